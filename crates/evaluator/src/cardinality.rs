@@ -37,17 +37,27 @@ impl<S: Snapshot> Overlay<'_, S> {
 
     /// The number of members of a key, or of fields if it is a map.
     pub(crate) fn count(&mut self, key: KeyId, kind: Kind) -> Result<u64, Stop> {
+        self.count_caching_above(key, kind, usize::MAX)
+    }
+
+    /// As [`Self::count`], and has the count of more than so many rows cached.
+    pub(crate) fn count_caching_above(
+        &mut self,
+        key: KeyId,
+        kind: Kind,
+        rows: usize,
+    ) -> Result<u64, Stop> {
         if let Some(count) = self.known_count(key, kind)? {
             return Ok(count);
         }
         let state = &self.keys[key];
         let is_cached = self.snapshot.cached_count(&state.located, kind).is_some();
         let should_cache = !is_cached && self.may_use_cache(key, kind);
-        let inline = self.settings.uncached_rows.saturating_add(state.cached_rows());
+        let inline = self.settings.uncached_rows.min(rows).saturating_add(state.cached_rows());
         let most = if should_cache { inline } else { usize::MAX };
         let (mut count, mut examined, mut has_nested, mut last) = (0, 0, false, None);
         let stopped = self.scan(key, &Range::of_kind(kind), |row| {
-            if row.visible.is_some() {
+            if row.visible.is_some() && row.subkey.is_counted() {
                 let Subkey { field, part } = row.subkey;
                 has_nested |= field.is_some() && !matches!(part, Part::Row(Kind::Value, _));
                 count += u64::from(field.is_none() || field != last);

@@ -86,7 +86,10 @@ impl<S: Snapshot> Overlay<'_, S> {
 
     fn selection_of(&mut self, Pop { end, count }: Pop) -> Selection {
         let span = match end {
-            End::Random => Span::Random { seed: self.snapshot.random(), repeats: false },
+            End::Random => Span::Random {
+                seed: self.seed.unwrap_or_else(|| self.snapshot.random()),
+                repeats: false,
+            },
             End::Lowest | End::Highest => Span::All,
         };
         Selection { span, reversed: end == End::Highest, skip: 0, count: count as u64 }

@@ -7,6 +7,7 @@
 //! - `program`: requests and programs, each all or nothing.
 //! - `change`, `field`, `expiry`: what the steps of a change write.
 //! - `list`: commands on lists.
+//! - `stream`: the rows of Redis streams.
 //! - `read`: the parts of a key.
 //! - `lookup`, `cardinality`: a key's type, size and ordered members, without a scan where possible.
 //! - `overlay`: the rows of a key, pending writes included.
@@ -29,6 +30,7 @@ mod read;
 mod retry;
 mod snapshot;
 mod stop;
+mod stream;
 
 pub use budget::{MAX_GROUP_BYTES, MAX_READ_BYTES, MAX_REPLY_BYTES, MAX_ROWS_EXAMINED};
 pub use check::{check_change, check_count, check_read};

@@ -5,7 +5,8 @@ use meridian_crdt::typed::{Element, Format, Kind, Operation};
 use meridian_service::{
     BatchOutcome, Change, ChangeOutcome, Expiry, GetOutcome, Interpreter, KeyOutcome, KeyPart,
     ListCommand, ListOutcome, Outcome, Program, PutOutcome, ReadKey, ReadValue, Request,
-    RequestError, Results, Shows, Slot, Step, Touch, TouchOutcome, WriteCondition,
+    RequestError, Results, Shows, Slot, Step, StreamAccess, StreamRows, Touch, TouchOutcome,
+    WriteCondition,
 };
 use meridian_types::{Limits, Millis, TableName};
 
@@ -13,6 +14,7 @@ use crate::budget::MAX_REPLY_BYTES;
 use crate::change::Plan;
 use crate::check::{check_change, check_count, check_read};
 use crate::overlay::{Overlay, Write};
+use crate::stream::Stream;
 use crate::{Snapshot, Stop, list, new_deadline};
 
 /// The inputs of an evaluation besides its snapshot and program.
@@ -66,12 +68,14 @@ pub struct Evaluation<'a, S: Snapshot> {
     overlay: Overlay<'a, S>,
     /// Ends the program, even if an interpreter ignores the error that it got.
     abort: Option<Stop>,
+    /// Whether the writes are discarded at the end.
+    is_dry_run: bool,
 }
 
 impl<'a, S: Snapshot> Evaluation<'a, S> {
     /// Starts an evaluation without pending writes.
     pub fn new(snapshot: &'a mut S, settings: Settings<'a>) -> Self {
-        Self { overlay: Overlay::new(snapshot, settings), abort: None }
+        Self { overlay: Overlay::new(snapshot, settings), abort: None, is_dry_run: false }
     }
 
     /// Runs a program. [`Program::Commands`] needs an interpreter.
@@ -131,7 +135,7 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
     /// The program's deltas, with consecutive dots. They must be stored together.
     #[must_use]
     pub fn finish(self) -> Vec<Write<S::Key>> {
-        self.overlay.into_writes()
+        if self.is_dry_run { Vec::new() } else { self.overlay.into_writes() }
     }
 
     /// Runs one request. If it fails, it leaves no pending write.
@@ -313,6 +317,26 @@ impl<S: Snapshot> Slot for Evaluation<'_, S> {
 
     fn list(&mut self, command: &ListCommand) -> Result<ListOutcome, RequestError> {
         self.interpreted(|this| this.list_command(command))
+    }
+
+    fn stream(&mut self, key: &Bytes, access: &StreamAccess) -> Result<StreamRows, RequestError> {
+        self.interpreted(|this| {
+            if let StreamAccess::Write(_) = access {
+                this.check_write(this.overlay.settings.table)?;
+            }
+            this.overlay
+                .atomically(|overlay| Stream { key: overlay.key(key)?, overlay }.access(access))
+        })
+    }
+
+    fn make_repeatable(&mut self, seed: u64, began: Millis) {
+        let settings = &mut self.overlay.settings;
+        if self.overlay.seed.replace(seed).is_none() {
+            settings.default_expiry =
+                settings.default_expiry.map(|at| began.plus(at.since(settings.now)));
+            self.is_dry_run = std::mem::take(&mut settings.read_only);
+            settings.is_unconfirmed &= !self.is_dry_run;
+        }
     }
 
     fn time(&self) -> Millis {

@@ -9,6 +9,7 @@ use meridian_types::Hlc;
 
 use crate::budget::MAX_REPLY_BYTES;
 use crate::overlay::{KeyId, Overlay, Range, Visible, single_row};
+use crate::stream::Stream;
 use crate::{Snapshot, Stop};
 
 /// A page ends after this many rows, even if all of them are tombstones.
@@ -70,6 +71,9 @@ impl<S: Snapshot> Overlay<'_, S> {
             None => match self.kind(key, None)? {
                 None => (None, 0),
                 Some(Kind::Value) => (Some(Kind::Value), 1),
+                Some(Kind::LIST) if (Stream { overlay: self, key }).exists()? => {
+                    (Some(Kind::LIST), Stream { overlay: self, key }.length()?)
+                }
                 Some(kind) => (Some(kind), self.count(key, kind)?),
             },
         };
@@ -176,7 +180,7 @@ impl<S: Snapshot> Overlay<'_, S> {
             }
             (last, examined) = (row.encoded.slice(prefix.len()..), examined + 1);
             if let Some(visible) = row.visible.filter(|_| reading.shows(&row.subkey)) {
-                found.push(row.subkey.field, visible);
+                found.push(row.subkey.label().cloned(), visible);
             }
             ControlFlow::Continue(())
         })?;

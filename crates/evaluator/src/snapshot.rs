@@ -5,7 +5,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use meridian_crdt::typed::{Element, Kind, Mask, Selected, Selection, Tally};
 use meridian_crdt::{Dot, DotSet, Row, VnodeClock};
-use meridian_service::RequestError;
+use meridian_service::{RequestError, StreamWriter};
 use meridian_types::Hlc;
 
 /// Rows with their encoded subkeys, in storage order.
@@ -51,6 +51,11 @@ pub trait Snapshot {
 
     /// A timestamp above all earlier ones.
     fn next_stamp(&mut self) -> Hlc;
+
+    /// This replica's datacenter as a writer of streams; `None` while some node knows no streams.
+    fn stream_writer(&self) -> Option<StreamWriter> {
+        Some(StreamWriter::default())
+    }
 
     /// A random number.
     fn random(&mut self) -> u64;

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use meridian_service::{
     AdminCall, Audience, CallContext, Effect, InSession, Interpreter, KeyWait, MergeFailure,
-    Outcome, Publication, Reporting, Request, RequestError, Service, SessionOutcome, Shard,
-    Transaction, TransactionOutcome, UserObserver, Waiter, Watch,
+    Outcome, Publication, Reporting, Request, RequestError, Reviser, Service, SessionOutcome,
+    Shard, Transaction, TransactionOutcome, UserObserver, Waiter, Watch, WatchStream, Watching,
 };
 use meridian_telemetry::{Level, Operation, RequestResult, Requests, span};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, RequestId, TableName};
@@ -152,6 +152,11 @@ impl Front {
     /// See [`Service::waiter`]. A waiter returns no data; each pop is checked as a request.
     pub fn waiter(&self, context: CallContext, wait: KeyWait) -> Option<Box<dyn Waiter>> {
         self.service.waiter(context, wait)
+    }
+
+    /// Opens a watch that several clients share. The caller checks their rights for each event.
+    pub fn shared_watch(&self, watch: Watch) -> Watching<'_, Box<dyn WatchStream>> {
+        self.service.watch(self.context(None, None), watch)
     }
 
     /// See [`Service::slot_of`].
@@ -376,7 +381,7 @@ impl Front {
         self.to_the_end(async move { front.transact(&caller, context, transaction).await }).await
     }
 
-    /// Checks, runs and measures transactions on several slots.
+    /// Checks, runs and measures transactions on several slots. A reviser checks its own parts.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -385,18 +390,34 @@ impl Front {
         caller: &Principal,
         context: CallContext,
         parts: Vec<Transaction>,
+        reviser: Option<&dyn Reviser>,
     ) -> Result<Vec<TransactionOutcome>, RequestError> {
         let level =
             parts.first().map_or(Level::NONE, |it| Level::from_number(it.consistency as u8));
         let run = async {
-            let caller = &*self.current(caller);
-            parts.iter().try_for_each(|part| permissions::check_transaction(caller, part))?;
-            check_count(self.limits().data.batch_keys, parts.len())?;
-            parts.iter().try_for_each(|part| check_transaction(self.limits(), part))?;
+            self.check_parts(caller, &parts)?;
             let _running = self.memory.run(parts.iter().map(Transaction::bytes).sum());
-            self.service.transact_all(context, parts).await
+            match reviser {
+                None => self.service.transact_all(context, parts).await,
+                Some(reviser) => self.service.transact_revising(context, parts, reviser).await,
+            }
         };
         self.measured(&context, (Operation::Batch, level), run).await
+    }
+
+    /// Checks the parts of a transaction across slots.
+    ///
+    /// # Errors
+    /// The client lacks a role, or the parts exceed a limit.
+    pub fn check_parts(
+        &self,
+        caller: &Principal,
+        parts: &[Transaction],
+    ) -> Result<(), RequestError> {
+        let caller = &*self.current(caller);
+        parts.iter().try_for_each(|part| permissions::check_transaction(caller, part))?;
+        check_count(self.limits().data.batch_keys, parts.len())?;
+        parts.iter().try_for_each(|part| check_transaction(self.limits(), part))
     }
 
     async fn measured<T>(

@@ -20,6 +20,7 @@ mod outcome;
 mod precondition;
 mod request;
 mod shard;
+mod stream;
 mod transaction;
 mod typed;
 mod users;
@@ -51,8 +52,11 @@ pub use request::{
     SessionTokens, TableChange, TableWrite, Touch, Verify, WriteCondition,
 };
 pub use shard::Shard;
+#[doc(hidden)]
+pub use stream::{StreamAccess, StreamRows, StreamWriter};
 pub use transaction::{
-    Interpreter, KeyVersion, Program, Results, Slot, Transacting, Transaction, TransactionOutcome,
+    Interpreter, KeyVersion, Program, Results, Reviser, Slot, Transacting, Transaction,
+    TransactionOutcome,
 };
 pub use typed::{
     Change, ChangeOutcome, End, KeyElement, KeyOutcome, KeyPart, Mistyped, Only, Pop, ReadKey,
@@ -160,6 +164,18 @@ pub trait Service: Send + Sync + 'static {
         _context: CallContext,
         _parts: Vec<Transaction>,
     ) -> Transacting<'_, Vec<TransactionOutcome>> {
+        transaction::unsupported()
+    }
+
+    /// As [`Self::transact_all`], but `reviser` sees the outcomes before the commit, and may replace
+    /// the parts while their slots stay held. The default refuses them.
+    #[doc(hidden)]
+    fn transact_revising<'a>(
+        &'a self,
+        _context: CallContext,
+        _parts: Vec<Transaction>,
+        _reviser: &'a dyn Reviser,
+    ) -> Transacting<'a, Vec<TransactionOutcome>> {
         transaction::unsupported()
     }
 

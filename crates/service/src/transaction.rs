@@ -6,7 +6,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use meridian_types::{ConsistencyLevel, Hlc, Millis, TableName, WriteId};
 
-use crate::{ListCommand, ListOutcome, Outcome, Request, RequestError};
+use crate::{ListCommand, ListOutcome, Outcome, Request, RequestError, StreamAccess, StreamRows};
 
 /// A transaction that is being served.
 pub type Transacting<'a, T = TransactionOutcome> =
@@ -114,6 +114,17 @@ pub struct TransactionOutcome {
     pub session: Option<Bytes>,
 }
 
+/// Decides on a transaction across slots while they are held.
+#[doc(hidden)]
+pub trait Reviser: Sync {
+    /// Returns `None` to commit the parts that have these outcomes, or the parts to run instead. A
+    /// part keeps its hold if its table and keys stay the same. An error aborts the transaction.
+    fn revise(
+        &self,
+        outcomes: Vec<TransactionOutcome>,
+    ) -> Transacting<'_, Option<Vec<Transaction>>>;
+}
+
 /// The keys of one hash slot, as a running transaction sees them.
 pub trait Slot {
     /// Runs a key read or write. It sees the transaction's earlier writes, and its consistency
@@ -131,6 +142,18 @@ pub trait Slot {
         let why = "this transaction does not support lists".to_owned();
         Err(RequestError::InvalidArgument { what: "transaction", why })
     }
+
+    /// Reads or writes a stream's rows, as [`Self::run`] does a request. The default refuses it.
+    #[doc(hidden)]
+    fn stream(&mut self, _key: &Bytes, _access: &StreamAccess) -> Result<StreamRows, RequestError> {
+        let why = "this transaction does not support streams".to_owned();
+        Err(RequestError::InvalidArgument { what: "transaction", why })
+    }
+
+    /// Makes the next requests repeatable: random choices follow `seed`, and the default TTL counts
+    /// from `began`. A read-only transaction then accepts writes, and discards them at its end.
+    #[doc(hidden)]
+    fn make_repeatable(&mut self, _seed: u64, _began: Millis) {}
 
     /// The time by which values expire. It is constant during a transaction.
     fn time(&self) -> Millis;

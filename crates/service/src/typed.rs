@@ -246,6 +246,12 @@ impl KeyOutcome {
     pub fn is_list(&self) -> bool {
         self.kind.is_some_and(|kind| KeyElement::are_list(kind, &self.elements))
     }
+
+    /// Whether the elements are the rows of a Redis stream, each with its position as its field.
+    #[must_use]
+    pub fn is_stream(&self) -> bool {
+        self.kind == Some(Kind::LIST) && self.elements.first().is_some_and(|it| it.field.is_some())
+    }
 }
 
 /// One element of a key.
@@ -263,7 +269,8 @@ impl KeyElement {
     /// Whether these elements of a key of this kind are those of a [list](Kind::LIST).
     #[must_use]
     pub fn are_list(kind: Kind, elements: &[Self]) -> bool {
-        kind == Kind::LIST && matches!(elements, [Self { element: Element::Value(_), .. }, ..])
+        kind == Kind::LIST
+            && matches!(elements, [Self { field: None, element: Element::Value(_), .. }, ..])
     }
 
     /// The element's size in a response, in bytes.

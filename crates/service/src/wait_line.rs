@@ -17,13 +17,16 @@ pub struct KeyWait {
     pub is_list: bool,
     /// The number of elements that the client takes at most.
     pub wanted: usize,
+    /// Whether the client reads a stream instead. It then gets a turn whenever the stream may have
+    /// changed, regardless of other clients.
+    pub is_stream: bool,
 }
 
 impl KeyWait {
     /// Creates a wait.
     #[must_use]
     pub const fn new(table: TableName, key: Bytes, is_list: bool, wanted: usize) -> Self {
-        Self { table, key, is_list, wanted }
+        Self { table, key, is_list, wanted, is_stream: false }
     }
 }
 

@@ -25,13 +25,25 @@ pub struct Watch {
     /// Whether cursors must fit in an HTTP header. The nodes then keep long ones in memory, and the
     /// client gets a reference.
     pub short_cursors: bool,
+    /// Whether a typed state has only its first element, and an expired key a typed state with only
+    /// its expiry time. Keyspace notifications use it.
+    #[doc(hidden)]
+    pub summaries: bool,
 }
 
 impl Watch {
     /// Creates a watch that starts now.
     #[must_use]
     pub const fn new(table: TableName, keys: WatchedKeys) -> Self {
-        Self { table, keys, cursor: None, initial: false, expiries: false, short_cursors: false }
+        Self {
+            table,
+            keys,
+            cursor: None,
+            initial: false,
+            expiries: false,
+            short_cursors: false,
+            summaries: false,
+        }
     }
 }
 

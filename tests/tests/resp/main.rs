@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod across;
 mod blocking;
 mod boundaries;
 mod client;
@@ -14,7 +15,9 @@ mod import;
 mod limits;
 mod lists;
 mod many_keys;
+mod notifications;
 mod races;
 mod rights;
 mod scripts;
+mod streams;
 mod workload;

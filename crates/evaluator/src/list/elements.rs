@@ -10,6 +10,7 @@ use meridian_types::Millis;
 
 use crate::change::Changing;
 use crate::overlay::{self, KeyId, Overlay, encode, single_row};
+use crate::stream::Stream;
 use crate::{Snapshot, Stop};
 
 /// After this many elements, a walk from the left scans the rows instead of looking up each one.
@@ -48,6 +49,9 @@ fn length<S: Snapshot>(
         if overlay.visible(key, &single_row(None, kind))?.is_some() {
             return Ok(None);
         }
+    }
+    if (Stream { overlay, key }).exists()? {
+        return Ok(None);
     }
     overlay.open_index(key, Kind::LIST, &selection(side, 0, 0))?;
     Ok(match overlay.count(key, Kind::LIST)? {

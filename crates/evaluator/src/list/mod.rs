@@ -6,12 +6,14 @@ use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use meridian_crdt::typed::list::{Side, is_position};
+use meridian_crdt::typed::stream::Section;
 use meridian_service::{Expiry, ListCommand, ListOperation, ListOutcome, Only, RequestError};
 
 use self::elements::List;
 use crate::budget::MAX_REPLY_BYTES;
 use crate::check::check_count;
 use crate::overlay::Overlay;
+use crate::stream::Stream;
 use crate::{Settings, Snapshot, Stop};
 
 /// Checks the arguments of a command.
@@ -34,7 +36,15 @@ pub(crate) fn run<S: Snapshot>(
     overlay: &mut Overlay<'_, S>,
     ListCommand { key, operation, expiry, .. }: &ListCommand,
 ) -> Result<ListOutcome, Stop> {
+    let mut outcome = ListOutcome::default();
     let mut list = match operation {
+        ListOperation::Restore { elements }
+            if elements.iter().any(|it| Section::of(&it.0).is_some()) =>
+        {
+            Stream { key: overlay.key(key)?, overlay }.restore(elements, *expiry)?;
+            outcome.changed = elements.len() as u64;
+            return Ok(outcome);
+        }
         // A queue is popped at the other end.
         ListOperation::Push { side, .. } => List::open(overlay, key, side.opposite())?,
         ListOperation::Pop { side, .. } | ListOperation::Move { from: side, .. } => {
@@ -45,7 +55,6 @@ pub(crate) fn run<S: Snapshot>(
     // Restored elements must not make those of an existing list expire earlier.
     let joins = matches!(operation, ListOperation::Restore { .. }) && list.len() > 0;
     let only = if joins { Only::Higher } else { Only::Always };
-    let mut outcome = ListOutcome::default();
     apply(&mut list, operation, &mut outcome)?;
     match expiry {
         Expiry::At(at) if operation.writes() => list.expire(Some(*at), &only)?,

@@ -41,6 +41,8 @@ pub(crate) struct Overlay<'a, S: Snapshot> {
     pub(crate) settings: Settings<'a>,
     pub(crate) budget: Budget,
     pub(crate) keys: Keys<S::Key>,
+    /// Set if random choices must be repeatable.
+    pub(crate) seed: Option<u64>,
     group: Group,
     /// The last result of [`Self::visible`], until the next write. A command asks for the same row
     /// when it looks up the type and again when it runs.
@@ -196,7 +198,16 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
     pub(crate) fn new(snapshot: &'a mut S, settings: Settings<'a>) -> Self {
         let keys = Keys { states: Vec::with_capacity(1), ids: BTreeMap::new() };
         let (budget, group) = (Budget::default(), Group::default());
-        Self { snapshot, settings, budget, keys, group, last_visible: None, last_shown: None }
+        Self {
+            snapshot,
+            settings,
+            budget,
+            keys,
+            seed: None,
+            group,
+            last_visible: None,
+            last_shown: None,
+        }
     }
 
     pub(crate) fn end_program(&mut self) -> (usize, usize) {
@@ -296,6 +307,13 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
             && self.snapshot.is_known_empty(&state.located, below)
     }
 
+    /// Whether this replica has every write that the writers of a stored row had.
+    pub(crate) fn has_causes_of(&mut self, key: KeyId, subkey: &Subkey) -> Result<bool, Stop> {
+        let (id, clock) = (self.load(key, subkey)?, self.snapshot.clock());
+        let row = &self.keys[key].rows[id].stored;
+        Ok(clock.has_all(row.context()) && row.entries().iter().all(|it| clock.contains(it.dot)))
+    }
+
     /// Suggests a live row to later lookups of the key's type.
     pub(crate) fn set_witness(&mut self, key: KeyId, row: RowId) {
         let state = &self.keys[key];
@@ -332,8 +350,10 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
         let (state, mut changes) = (&self.keys[key], Vec::new());
         self.budget.charge(state.cached_rows(), 0);
         for cached in state.rows.iter() {
-            let Some(pending) =
-                cached.pending.as_ref().filter(|_| cached.subkey.kind() == Some(kind))
+            let Some(pending) = cached
+                .pending
+                .as_ref()
+                .filter(|_| cached.subkey.kind() == Some(kind) && cached.subkey.is_counted())
             else {
                 continue;
             };

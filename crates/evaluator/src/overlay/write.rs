@@ -214,7 +214,7 @@ impl<S: Snapshot> Overlay<'_, S> {
             state.has_nested_writes = true;
             state.memo.count = None;
         }
-        let Some(before) = before else { return Ok(()) };
+        let Some(before) = before.filter(|_| subkey.is_counted()) else { return Ok(()) };
         let after = self.element(key, subkey)?;
         let state = &mut self.keys[key];
         if let Some((_, count)) = state.memo.count.as_mut().filter(|(of, _)| *of == kind) {

@@ -159,6 +159,14 @@ impl RawCommand {
         }
     }
 
+    /// As [`Self::words`], for words that outlive the command.
+    pub(crate) fn to_words(&self) -> Vec<Bytes> {
+        match self {
+            Self::Words(words) => words.clone(),
+            Self::Piece(piece) => self.words().into_iter().map(|it| piece.slice_ref(it)).collect(),
+        }
+    }
+
     /// The name and the arguments.
     pub(crate) fn words(&self) -> Vec<&[u8]> {
         let mut rest = match self {

@@ -51,7 +51,7 @@ impl ReplyBudget {
             Reply::Array(all) | Reply::Set(all) | Reply::Push(all) | Reply::Each(all) => {
                 all.iter().for_each(|it| self.count(it));
             }
-            Reply::Map(pairs) | Reply::Pairs(pairs) => {
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Keyed(pairs) => {
                 pairs.iter().flat_map(|(name, value)| [name, value]).for_each(|it| self.count(it));
             }
             Reply::Simple(_)

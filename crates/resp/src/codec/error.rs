@@ -86,18 +86,8 @@ pub(crate) enum CommandError {
     /// The block cannot run atomically.
     #[error("EXECABORT Transaction discarded: {0}")]
     Discarded(String),
-    /// A `MULTI` block has a command that needs several slots in one step.
-    #[error(
-        "CROSSSLOT Transaction discarded: the keys of {0} must be in one hash slot and database; \
-         give them the same hash tag, as in {{user1}}:a and {{user1}}:b"
-    )]
-    CrossSlot(String),
-    /// A command can run only as one transaction.
-    #[error(
-        "CROSSSLOT The keys of {0} must be in one hash slot; give them the same hash tag, as in \
-         {{user1}}:a and {{user1}}:b"
-    )]
-    NotOneSlot(&'static str),
+    #[error("NOGROUP {0}")]
+    NoGroup(String),
     #[error("ERR {} unknown: internal error: unexpected response type", codes::BUG.id)]
     UnexpectedOutcome,
 }

@@ -23,14 +23,17 @@ pub(crate) enum Job {
     Dump,
     /// The only one is `key contents only_new`. The output is `1` if the key was written, or `0`.
     Restore,
+    /// The calls that a transaction across slots makes to one slot. The seed is its start time.
+    Calls,
 }
 
 impl Job {
-    const TAGS: [(u8, Self); 4] = [
+    const TAGS: [(u8, Self); 5] = [
         (0, Self::Dump),
         (1, Self::Restore),
         (2, Self::Commands(Protocol::Resp2)),
         (3, Self::Commands(Protocol::Resp3)),
+        (4, Self::Calls),
     ];
 }
 

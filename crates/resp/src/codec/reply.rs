@@ -49,6 +49,8 @@ pub(crate) enum Reply {
     Map(Vec<(Self, Self)>),
     /// An array of pairs; a flat array in RESP2.
     Pairs(Vec<(Self, Self)>),
+    /// A map; an array of pairs in RESP2.
+    Keyed(Vec<(Self, Self)>),
     /// A pub/sub message or confirmation; an array in RESP2.
     Push(Vec<Self>),
     /// A reply that a transaction has encoded in the connection's protocol version.
@@ -111,15 +113,9 @@ impl Reply {
                 sequence(out, b'~', items, protocol);
             }
             Self::Set(items) => sequence(out, b'*', items, protocol),
-            Self::Pairs(pairs) if protocol == Protocol::Resp3 => {
-                header(out, b'*', length(pairs.len()));
-                for (first, second) in pairs {
-                    header(out, b'*', 2);
-                    first.encode(protocol, out);
-                    second.encode(protocol, out);
-                }
-            }
-            Self::Map(pairs) | Self::Pairs(pairs) => {
+            Self::Pairs(pairs) if protocol == Protocol::Resp3 => nested(out, pairs, protocol),
+            Self::Keyed(pairs) if protocol == Protocol::Resp2 => nested(out, pairs, protocol),
+            Self::Map(pairs) | Self::Pairs(pairs) | Self::Keyed(pairs) => {
                 match protocol {
                     Protocol::Resp3 => header(out, b'%', length(pairs.len())),
                     Protocol::Resp2 => header(out, b'*', length(pairs.len() * 2)),
@@ -138,6 +134,15 @@ impl Reply {
 
 fn length(n: usize) -> i64 {
     i64::try_from(n).unwrap_or(i64::MAX)
+}
+
+fn nested(out: &mut BytesMut, pairs: &[(Reply, Reply)], protocol: Protocol) {
+    header(out, b'*', length(pairs.len()));
+    for (first, second) in pairs {
+        header(out, b'*', 2);
+        first.encode(protocol, out);
+        second.encode(protocol, out);
+    }
 }
 
 fn sequence(out: &mut BytesMut, kind: u8, items: &[Reply], protocol: Protocol) {

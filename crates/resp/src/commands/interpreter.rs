@@ -9,6 +9,8 @@ use meridian_script::Budget;
 use meridian_service::{Interpreter, Slot};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
+use super::across::remote::Remote;
+use super::across::{call, other_slot};
 use super::db::slot::SlotCalls;
 use super::prelude::*;
 use super::scripts::call::ScriptCall;
@@ -31,14 +33,74 @@ impl Interpreter for RedisInterpreter {
     ) -> Result<Bytes, RequestError> {
         let Decoded { job, seed, lists } =
             program::decode(commands.clone()).ok_or_else(program::malformed)?;
-        let (session, now) = (&mut Session::of_table(table.clone(), &self.0.options), slot.time());
+        let session = &mut Session::of_table(table.clone(), &self.0.options);
+        let now = if job == Job::Calls { Millis(seed) } else { slot.time() };
         let cx = &mut Ctx { session, shared: &self.0, now: &|| now };
         let output = match (job, &lists[..]) {
-            (Job::Commands(protocol), _) => run_commands(cx, (protocol, seed), &lists, slot)?,
+            (Job::Commands(protocol), _) => {
+                run_commands(cx, (protocol, seed), &lists, &mut Keys::Slot(slot))?
+            }
+            (Job::Calls, [expected, calls @ ..]) => call::serve(cx, expected.first(), calls, slot)?,
             (_, [words]) => vec![transfer(cx, job, words, slot)?],
             _ => return Err(program::malformed()),
         };
         Ok(program::encode_output(&output))
+    }
+}
+
+/// The keys of a running transaction.
+pub(crate) enum Keys<'a> {
+    /// One slot, on a replica.
+    Slot(&'a mut dyn Slot),
+    /// All slots, on the client's node.
+    Remote(&'a mut Remote),
+}
+
+impl Keys<'_> {
+    /// Whether another run of the same commands counts in the metrics.
+    pub(crate) fn is_repetition(&self) -> bool {
+        match self {
+            Self::Slot(slot) => slot.is_trial(),
+            Self::Remote(remote) => remote.runs > 0,
+        }
+    }
+
+    /// Returns a command's reply, and whether it wrote. An error aborts the transaction.
+    pub(crate) fn run(
+        &mut self,
+        cx: &Ctx<'_>,
+        (words, plan): (&[Bytes], Plan),
+        (protocol, seed): (Protocol, u64),
+    ) -> Result<(Reply, bool), RequestError> {
+        let (calls, leaves_slot) =
+            (SlotCalls::new((cx.now)(), seed), plan.has(Flags::OTHER_TABLE | Flags::OTHER_KEYS));
+        let reply = match self {
+            Self::Slot(_) if leaves_slot => return Err(other_slot()),
+            Self::Slot(slot) => {
+                calls.drive(|_, access| access.run(*slot), plan.evaluate(cx.db(&calls)))
+            }
+            Self::Remote(remote) if !leaves_slot && remote.is_one_slot(&plan.keys()) => {
+                return remote.command(&cx.session.table, (words, &plan), (protocol, seed));
+            }
+            Self::Remote(remote) => calls
+                .drive(|table, access| remote.access(table, access), plan.evaluate(cx.db(&calls))),
+        };
+        Ok((reply?.unwrap_or_else(Reply::from), calls.has_written()))
+    }
+
+    /// As [`Self::run`], for a command that is not parsed yet.
+    pub(crate) fn parse_and_run(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        words: &[Bytes],
+        how: (Protocol, u64),
+    ) -> Result<(Reply, bool), RequestError> {
+        match parse(cx, Args::Words(words)) {
+            Ok(Action::Run(plan)) => self.run(cx, (words, plan), how),
+            Ok(Action::Reply(reply)) => Ok((reply, false)),
+            Ok(_) => Err(program::malformed()),
+            Err(error) => Ok((error.into(), false)),
+        }
     }
 }
 
@@ -47,27 +109,22 @@ pub(crate) fn run_commands(
     cx: &mut Ctx<'_>,
     (protocol, seed): (Protocol, u64),
     commands: &[Vec<Bytes>],
-    slot: &mut dyn Slot,
+    keys: &mut Keys<'_>,
 ) -> Result<Vec<Bytes>, RequestError> {
     let (mut replies, mut out, mut bytes) = (Vec::new(), BytesMut::new(), 0);
-    // The leader waits for a trial.
-    let mut budget =
-        if slot.is_trial() { Budget::BRIEF } else { Budget::default().calling(leave_worker) };
+    let mut budget = match keys {
+        // The leader waits for a trial.
+        Keys::Slot(slot) if slot.is_trial() => Budget::BRIEF,
+        Keys::Slot(_) => Budget::default().calling(leave_worker),
+        Keys::Remote(_) => Budget::default(),
+    };
     for (n, words) in (0..).zip(commands) {
         let seed = seed.wrapping_add(n);
         let reply = match ScriptCall::decode(words) {
             Some(call) => {
-                Reply::Encoded(ScriptHost::new(&call, cx, slot, seed).run(protocol, &mut budget)?)
+                Reply::Encoded(ScriptHost::new(&call, cx, keys, seed).run(protocol, &mut budget)?)
             }
-            None => match parse(cx, Args::Words(words)) {
-                Ok(Action::Run(plan)) => {
-                    let calls = SlotCalls::new((cx.now)(), seed);
-                    calls.drive(slot, plan.evaluate(cx.db(&calls)))?.unwrap_or_else(Reply::from)
-                }
-                Ok(Action::Reply(reply)) => reply,
-                Ok(_) => return Err(program::malformed()),
-                Err(error) => error.into(),
-            },
+            None => keys.parse_and_run(cx, words, (protocol, seed))?.0,
         };
         reply.encode(protocol, &mut out);
         bytes += out.len();
@@ -108,13 +165,17 @@ fn transfer(
     let result = match (job, words) {
         (Job::Dump, [key, field @ ..]) => {
             let db = Db { field: field.first(), ..cx.db(&calls) };
-            calls.drive(slot, db.contents(key))?.map(program::encode_contents)
+            calls
+                .drive(|_, access| access.run(slot), db.contents(key))?
+                .map(program::encode_contents)
         }
         (Job::Restore, [key, contents, only_new]) => {
             let contents =
                 program::decode_contents(contents.clone()).ok_or_else(program::malformed)?;
             let restore = cx.db(&calls).restore(key, contents, only_new == "1");
-            calls.drive(slot, restore)?.map(|done| if done { "1" } else { "0" }.into())
+            calls
+                .drive(|_, access| access.run(slot), restore)?
+                .map(|done| if done { "1" } else { "0" }.into())
         }
         _ => return Err(program::malformed()),
     };

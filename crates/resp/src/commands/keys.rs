@@ -40,10 +40,14 @@ pub(super) fn key_type(_: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
 /// Redis's name for the type of a key. A type that Redis lacks gets the most similar name.
 pub(crate) async fn type_name(db: Db<'_>, key: &Bytes) -> Result<Option<&'static str>> {
     let kind = db.kind(key).await?;
-    // Lists share their kind with registers.
+    // Lists share their kind with registers and streams.
     if kind == Some(Kind::LIST) {
         match db.list(key, ListOperation::Length).await {
-            Err(RequestError::Mistyped(_)) => {}
+            Err(RequestError::Mistyped(_)) => {
+                if db.read(key, KeyPart::Page { after: None, limit: 1 }).await?.is_stream() {
+                    return Ok(Some("stream"));
+                }
+            }
             list => return Ok((list?.length > 0).then_some("list")),
         }
     }
@@ -61,7 +65,11 @@ pub(super) fn object_encoding(_: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     Plan::on_key(args.bytes(2), Flags::ATOMIC, async |db, key| {
         Ok(Reply::word(match db.kind(&key).await? {
             None => return Ok(Reply::Null),
-            Some(Kind::LIST) if type_name(db, &key).await? == Some("list") => "quicklist",
+            Some(Kind::LIST) => match type_name(db, &key).await? {
+                Some("list") => "quicklist",
+                Some("stream") => "stream",
+                _ => "raw",
+            },
             Some(Kind::Value) => {
                 encoding(Kind::Value, Some(&found_string(db.read(&key, STRING).await?)))
             }

@@ -4,6 +4,7 @@
 //! [`Action`], usually a [`Plan`] that holds the rest of its code. That code runs against a [`Db`],
 //! and so is the same alone, in `MULTI` and in a script.
 
+pub(crate) mod across;
 pub(crate) mod bitmap;
 pub(crate) mod bits;
 pub(crate) mod clients;
@@ -24,6 +25,7 @@ pub(crate) mod interpreter;
 pub(crate) mod introspection;
 pub(crate) mod keys;
 pub(crate) mod lists;
+pub(crate) mod notifications;
 pub(crate) mod plan;
 pub(crate) mod pops;
 pub(crate) mod prelude;
@@ -39,10 +41,13 @@ pub(crate) mod sorted_algebra;
 pub(crate) mod sorted_range;
 pub(crate) mod sorted_sets;
 pub(crate) mod spec;
+pub(crate) mod streams;
 pub(crate) mod strings;
 pub(crate) mod table;
 pub(crate) mod transactions;
 pub(crate) mod wait;
+
+use std::sync::Arc;
 
 use meridian_types::{Limits, Millis};
 
@@ -60,7 +65,7 @@ use crate::codec::reply::Reply;
 /// The context in which a command is parsed.
 pub(crate) struct Ctx<'a> {
     pub(crate) session: &'a mut Session,
-    pub(crate) shared: &'a Shared,
+    pub(crate) shared: &'a Arc<Shared>,
     /// Reads the service's clock, which most commands do not need.
     pub(crate) now: &'a dyn Fn() -> Millis,
 }

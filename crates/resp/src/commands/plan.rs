@@ -10,12 +10,14 @@ use meridian_base::boxed::pin_with;
 use meridian_service::{
     Change, Get, KeyPart, Outcome, Publication, ReadKey, Request, RequestError, Shows, Touch,
 };
-use meridian_types::Limits;
+use meridian_types::{ConsistencyLevel, Limits};
 
+use super::across::is_other_slot;
 use super::db::request::TypedRequest;
 use super::db::{Db, Support};
 use super::pops::MultiPop;
 use super::scripts::Script;
+use super::streams::read::StreamRead;
 use crate::codec::args::RawCommand;
 use crate::codec::budget::{MAX_REPLY_BYTES, ReplyBudget};
 use crate::codec::error::{CommandError, Replied};
@@ -28,7 +30,7 @@ impl Flags {
     pub(crate) const NONE: Self = Self(0);
     /// It writes keys.
     pub(crate) const WRITE: Self = Self(1);
-    /// Its requests must be one step, so it runs in a transaction if its keys share a slot.
+    /// Its requests must be one step, so it runs in a transaction. A read does only within a slot.
     pub(crate) const ATOMIC: Self = Self(1 << 1);
     /// It can share a transaction with its neighbours in a pipeline: a write with a short reply,
     /// whose cost is bounded by its arguments.
@@ -53,6 +55,10 @@ impl Flags {
     pub(crate) const PUBLISHES: Self = Self(1 << 11);
     /// It stands for several commands, whose replies do not share a size limit.
     pub(crate) const BUNDLE: Self = Self(1 << 12);
+    /// It reads keys that its arguments do not name.
+    pub(crate) const OTHER_KEYS: Self = Self(1 << 13);
+    /// It reads streams, which needs a transaction also across slots.
+    pub(crate) const READS_STREAMS: Self = Self(1 << 14);
     /// It reads keys and then writes.
     pub(crate) const UPDATE: Self = Self(Self::WRITE.0 | Self::ATOMIC.0);
 
@@ -90,6 +96,8 @@ pub(crate) enum Body {
     Steps(Vec<Bytes>, BoxedSteps),
     /// A pop that a connection repeats until it succeeds or times out. Elsewhere it runs once.
     Blocking(Box<MultiPop>, Option<Duration>),
+    /// The same for a read of streams.
+    BlockingRead(Box<StreamRead>, Option<Duration>),
     /// A script holds its messages back until it has committed.
     Publish(Publication),
     /// `MULTI` must find a script's text and slot before it plans its transactions.
@@ -173,7 +181,7 @@ impl Plan {
     }
 
     pub(crate) fn is_blocking(&self) -> bool {
-        matches!(self.body, Body::Blocking(..))
+        matches!(self.body, Body::Blocking(..) | Body::BlockingRead(..))
     }
 
     pub(crate) fn as_request(&self) -> Option<&Request> {
@@ -194,6 +202,7 @@ impl Plan {
             },
             Body::Steps(keys, _) => keys.iter().for_each(visit),
             Body::Blocking(pop, _) => pop.keys().for_each(visit),
+            Body::BlockingRead(read, _) => read.keys().for_each(visit),
             Body::Script(script) => script.call.slot_keys().for_each(visit),
             Body::Publish(_) => {}
         }
@@ -215,17 +224,21 @@ impl Plan {
         }
     }
 
-    /// Runs the command by itself. If it needs a transaction and one can hold it, its words go to
-    /// the leading replica, which parses and evaluates them.
+    /// Runs the command by itself. If it needs a transaction, its words are parsed again in there.
     pub(crate) async fn run(self, db: Db<'_>, raw: &RawCommand) -> Replied {
         if self.has(Flags::ATOMIC)
             && !self.has(Flags::OTHER_TABLE)
             && db.support() == Support::Programs
         {
             let keys = self.keys();
-            if db.is_one_slot(&keys) {
-                let replies = db.run_commands(keys, std::slice::from_ref(raw), self.writes());
-                return replies.await?.pop().ok_or(CommandError::UnexpectedOutcome);
+            let may_span =
+                self.has(Flags::WRITE | Flags::READS_STREAMS) && db.level != ConsistencyLevel::Any;
+            if may_span || db.is_one_slot(&keys) {
+                match db.run_commands(keys, std::slice::from_ref(raw), self.writes()).await {
+                    // During an upgrade, the command guards its keys as on other tables.
+                    Err(CommandError::Request(error)) if is_other_slot(&error) => {}
+                    replies => return replies?.pop().ok_or(CommandError::UnexpectedOutcome),
+                }
             }
         }
         self.evaluate(db).await
@@ -249,6 +262,7 @@ impl Plan {
             }),
             Body::Steps(keys, steps) => steps(db, keys).await,
             Body::Blocking(pop, _) => Box::pin(pop.run(db)).await,
+            Body::BlockingRead(read, _) => Box::pin(read.run(db)).await,
             Body::Publish(publication) => {
                 db.caller()?.authorize(db.shared.channel_permission(Level::Write))?;
                 Box::pin(super::datacenter::publish(db, publication)).await

@@ -1,7 +1,9 @@
 //! Commands about the node and whole databases.
 
+use meridian_auth::Permission;
 use meridian_service::{ChangeTable, TableChange};
 
+use super::notifications::Classes;
 use super::prelude::*;
 use super::shared::DATABASES;
 use super::shared::slow_log::{MAX_KEPT, SLOWER_THAN};
@@ -11,6 +13,9 @@ use crate::codec::glob;
 
 /// The number of entries that `SLOWLOG GET` returns by default.
 const SLOWLOG_ENTRIES: i64 = 10;
+
+/// The only setting that clients can change.
+const EVENTS: &str = "notify-keyspace-events";
 
 /// `[ASYNC | SYNC]`, which make no difference.
 fn check_flush_mode(args: Args<'_>) -> Result<()> {
@@ -65,7 +70,7 @@ fn settings(cx: &Ctx<'_>) -> Vec<(&'static str, String)> {
         ("maxclients", limits.connections.to_string()),
         ("maxmemory", "0".to_owned()),
         ("maxmemory-policy", "noeviction".to_owned()),
-        ("notify-keyspace-events", String::new()),
+        (EVENTS, cx.shared.notifier.classes().to_string()),
         ("proto-max-bulk-len", limits.data.value_bytes.to_string()),
         ("save", String::new()),
         ("slowlog-log-slower-than", SLOWER_THAN.as_micros().to_string()),
@@ -78,20 +83,47 @@ pub(super) fn config_get(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     let asked = |name: &str| {
         (2..args.len()).any(|n| glob::matches(&args.get(n).to_ascii_lowercase(), name.as_bytes()))
     };
-    let shown = settings(cx).into_iter().filter(|(name, _)| asked(name));
+    let mut shown = Vec::from_iter(settings(cx).into_iter().filter(|(name, _)| asked(name)));
     let pair = |(name, value)| (Reply::word(name), Reply::Text(value));
-    Reply::Map(shown.map(pair).collect()).into()
+    // An earlier command, or one on another node, may have changed a setting.
+    Plan::keyless(Flags::BARRIER | Flags::AFTER_BLOCK, async move |db, ()| {
+        if let Some((_, value)) = shown.iter_mut().find(|(name, _)| *name == EVENTS) {
+            db.shared.notifier.exchange(db.caller()?.front).await;
+            *value = db.shared.notifier.classes().to_string();
+        }
+        Ok(Reply::Map(shown.into_iter().map(pair).collect()))
+    })
+    .into()
 }
 
-/// Accepts the values that the settings have, which libraries set to be sure of them.
+/// Also accepts the values that the other settings have, which libraries set to be sure of them.
 pub(super) fn config_set(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     let settings = settings(cx);
     let holds = |n| settings.iter().any(|(name, value)| args.is(n, name) && args.is(n + 1, value));
     let has_pairs = args.is(1, "SET") && args.len() > 2 && args.len().is_multiple_of(2);
-    if has_pairs && (2..args.len()).step_by(2).all(holds) {
-        return Reply::OK.into();
+    let mut names = (2..args.len()).step_by(2);
+    if !has_pairs || !names.clone().all(|n| args.is(n, EVENTS) || holds(n)) {
+        return Err(refused(
+            "settings cannot be changed with CONFIG; edit the node's configuration file",
+        ));
     }
-    Err(refused("settings cannot be changed with CONFIG; edit the node's configuration file"))
+    let Some(n) = names.find(|n| args.is(*n, EVENTS)) else { return Reply::OK.into() };
+    let classes = Classes::parse(args.get(n + 1)).ok_or_else(|| {
+        refused(format!(
+            "CONFIG SET failed (possibly related to argument '{EVENTS}') - Invalid event class \
+             character. Use 'Ag$lshzxeKEtmdn'."
+        ))
+    })?;
+    Plan::keyless(Flags::EXCLUSIVE | Flags::BARRIER | Flags::AFTER_BLOCK, async move |db, ()| {
+        let (caller, notifier) = (db.caller()?, &db.shared.notifier);
+        match caller.authorize(Permission::CLUSTER_ADMIN) {
+            Ok(()) => notifier.set(caller.front, classes).await,
+            Err(_) if classes == notifier.classes() => {}
+            Err(denied) => return Err(denied.into()),
+        }
+        Ok(Reply::OK)
+    })
+    .into()
 }
 
 pub(super) fn slowlog_get(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {

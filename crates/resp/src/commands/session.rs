@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use meridian_front::access::Principal;
+use bytes::BytesMut;
+use meridian_front::access::{Principal, permissions};
 use meridian_front::{DoorsOptions, PipelineOrder};
 use meridian_types::{ConsistencyLevel, TableName};
 
@@ -10,7 +11,7 @@ use super::db::caller::CausalSession;
 use super::extensions::FaultMode;
 use super::shared::Shared;
 use super::shared::clients::Clients;
-use super::shared::subscriber::Subscriber;
+use super::shared::subscriber::{Subscriber, Subscription};
 use super::transactions::{Block, Watches};
 use super::wait::WriteLevels;
 use crate::codec::error::Result;
@@ -53,6 +54,36 @@ impl Session {
     pub(crate) fn new(id: u64, in_cluster: bool, shared: &Shared) -> Result<Self> {
         let defaults = Self::of_table(shared.database(0)?, &shared.options);
         Ok(Self { id, in_cluster, database: Some(0), ..defaults })
+    }
+
+    /// Changes the subscriptions, and writes their confirmations.
+    pub(crate) fn subscribe(
+        &mut self,
+        shared: &Shared,
+        (subscription, protocol): (Subscription, Protocol),
+        out: &mut BytesMut,
+    ) -> Result<()> {
+        let subscriber =
+            self.subscriber.get_or_insert_with(|| Subscriber::new(self.id, &shared.channels));
+        let changed = subscriber.change(subscription, protocol, out);
+        self.subscriber.take_if(|subscriber| subscriber.is_empty());
+        shared.clients.change(self.id, |client| client.is_subscribed = self.subscriber.is_some());
+        changed
+    }
+
+    /// Writes the messages that the client may get, until the output has `limit` bytes.
+    pub(crate) fn write_messages(&mut self, shared: &Shared, limit: usize, out: &mut BytesMut) {
+        let Some((subscriber, principal)) = self.subscriber.as_mut().zip(self.principal.as_ref())
+        else {
+            return;
+        };
+        subscriber.restrict(|database| {
+            !principal.is_restricted()
+                || shared
+                    .database(database)
+                    .is_ok_and(|it| principal.allows(permissions::read(&it)))
+        });
+        subscriber.write(self.protocol, limit, out);
     }
 
     /// The defaults, with a table selected.

@@ -47,12 +47,10 @@ pub(super) fn sort(_: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
         }
     }
     let reads_others = sort.by.iter().chain(&sort.get).any(|pattern| pattern.contains(&b'*'));
-    let flags = Flags::WRITE.when(destination.is_some()) | Flags::ATOMIC.when(!reads_others);
+    let flags = Flags::WRITE.when(destination.is_some())
+        | if reads_others { Flags::OTHER_KEYS } else { Flags::ATOMIC };
     let keys = [args.bytes(1)].into_iter().chain(destination).collect();
     Plan::on_keys(keys, flags, async move |db, keys| match &keys[..] {
-        _ if reads_others && db.in_transaction() => {
-            Err(refused("a BY or GET pattern with * is not allowed in a transaction or script"))
-        }
         [key, destination] => sort.store(db, key, destination).await,
         _ => Ok(Reply::Array(
             sort.run(db, &keys[0]).await?.into_iter().map(Reply::optional).collect(),

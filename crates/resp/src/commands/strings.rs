@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::BytesMut;
 use meridian_service::{Batch, GetOutcome};
 
+use super::db::Support;
 use super::db::contents::STRING;
 use super::db::multi_key::all_succeeded;
 use super::db::request::TypedRequest;
@@ -177,11 +178,9 @@ pub(super) fn msetnx(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
         // Only a transaction is all or nothing.
         if !db.in_transaction() {
             let why =
-                "MSETNX of several keys needs a typed table and a level below the serial ones";
-            return Err(match db.is_one_slot(&keys) {
-                true => refused(why),
-                false => CommandError::NotOneSlot("MSETNX"),
-            });
+                "MSETNX of several keys needs a typed table and a level other than ANY and the serial ones";
+            let is_upgrading = db.support() == Support::Programs && db.level != ConsistencyLevel::Any;
+            return Err(if is_upgrading { super::across::other_slot().into() } else { refused(why) });
         }
         if db.count_existing(&keys).await? > 0 {
             return Ok(Reply::Integer(0));

@@ -5,6 +5,7 @@ use meridian_auth::Level::{Admin, Read, Write};
 use super::spec::Right::{AnyUser, ClusterAdmin, Monitor, Nothing, PubSub, Table};
 use super::spec::Scope::{Alone, Anywhere, Immediate, Multi};
 use super::spec::{Class, Command, row, sub, unknown_subcommand};
+use super::streams::{self, entries, groups, pending};
 use super::{
     bits, clients, cluster, collection_scan, connection, copy, expire, extensions, hashes,
     hyperloglog, info, introspection, keys, lists, pops, pubsub, scan, scripts, server, sets, sort,
@@ -19,6 +20,7 @@ const WRITE_COUNTED: Class =
 const BLOCKING: Class = Class(&["write", "blocking"], Table(Write), Anywhere);
 const BLOCKING_COUNTED: Class =
     Class(&["write", "blocking", "movablekeys"], Table(Write), Anywhere);
+const BLOCKING_READ: Class = Class(&["readonly", "blocking", "movablekeys"], Table(Read), Anywhere);
 /// The commands of a script are checked when it calls them.
 const SCRIPT: Class = Class(&["noscript", "stale", "movablekeys"], Table(Read), Multi);
 const READ_SCRIPT: Class =
@@ -278,6 +280,33 @@ pub(crate) static COMMANDS: &[Command] = &[
     row("wait", 3, OPEN, NONE, "generic", "Counts the replicas that have this connection's writes.", wait::wait).runs(Multi),
     row("waitaof", 4, OPEN, NONE, "generic", "Not supported; see `storage.sync`.", wait::waitaof).runs(Multi),
     row("watch", -2, ADMIN, ALL, "transactions", "Aborts EXEC if a key changes.", transactions::watch).needs(Table(Read)).runs(Immediate),
+    row("xack", -4, WRITE, ONE, "stream", "Acknowledges delivered entries.", pending::xack),
+    row("xadd", -5, WRITE, ONE, "stream", "Appends an entry.", entries::xadd),
+    row("xautoclaim", -6, WRITE, ONE, "stream", "Takes over the next idle deliveries.", pending::xautoclaim),
+    row("xclaim", -6, WRITE, ONE, "stream", "Takes over deliveries.", pending::xclaim),
+    row("xdel", -3, WRITE, ONE, "stream", "Removes entries.", entries::xdel),
+    row("xgroup", -2, WRITE, SECOND, "stream", "Manages consumer groups.", unknown_subcommand).with(&[
+        sub("create", 5..=ANY, groups::position),
+        sub("createconsumer", 5..=5, groups::createconsumer),
+        sub("delconsumer", 5..=5, groups::delconsumer),
+        sub("destroy", 4..=4, groups::destroy),
+        sub("help", 2..=2, groups::help),
+        sub("setid", 5..=ANY, groups::position),
+    ]),
+    row("xinfo", -2, READ, SECOND, "stream", "Describes a stream, its groups or their consumers.", unknown_subcommand).with(&[
+        sub("consumers", 4..=4, streams::info::consumers),
+        sub("groups", 3..=3, streams::info::groups),
+        sub("help", 2..=2, streams::info::help),
+        sub("stream", 3..=ANY, streams::info::stream),
+    ]),
+    row("xlen", 2, READ, ONE, "stream", "Counts the entries.", entries::xlen),
+    row("xpending", -3, READ, ONE, "stream", "Lists unacknowledged deliveries.", pending::xpending),
+    row("xrange", -4, READ, ONE, "stream", "Returns a range of entries.", entries::xrange),
+    row("xread", -4, BLOCKING_READ, NONE, "stream", "Returns or waits for later entries.", streams::read::xread),
+    row("xreadgroup", -7, BLOCKING_COUNTED, NONE, "stream", "Delivers entries to a consumer.", streams::read::xread),
+    row("xrevrange", -4, READ, ONE, "stream", "Returns a range in reverse order.", entries::xrange),
+    row("xsetid", -3, WRITE, ONE, "stream", "Sets the last ID.", entries::xsetid),
+    row("xtrim", -4, WRITE, ONE, "stream", "Removes the oldest entries.", entries::xtrim),
     row("zadd", -4, WRITE, ONE, "sorted-set", "Adds members or updates their scores.", sorted_sets::zadd),
     row("zcard", 2, READ, ONE, "sorted-set", "Counts the members.", sorted_sets::zcard),
     row("zcount", 4, READ, ONE, "sorted-set", "Counts the members between two scores.", sorted_sets::zcount),
@@ -319,10 +348,11 @@ pub(crate) const UNSUPPORTED: &[(&str, &str)] = &[
         "Redis Functions are unavailable; run the code as a script with EVAL or EVALSHA",
     ),
     (
-        "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup \
-         xrevrange xsetid xtrim",
-        "stream ids need one order across all datacenters",
+        "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember \
+         georadiusbymember_ro geosearch geosearchstore",
+        "there are no geo commands",
     ),
+    ("lcs", "read both values and compare them in the client"),
     (
         "dump migrate restore",
         "the Redis serialization format is unavailable; copy values with ordinary reads and \

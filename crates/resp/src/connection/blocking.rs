@@ -1,4 +1,4 @@
-//! Blocks a connection until a pop succeeds (ADR 0062).
+//! Blocks a connection until a pop or a read of streams succeeds (ADR 0062).
 //!
 //! The client joins the wait line of each key and runs an ordinary pop whenever it gets a turn.
 //! INVARIANT: only the wait for a turn is ever cancelled. A pop runs to its end, and its elements
@@ -15,10 +15,12 @@ use meridian_service::{Effect, KeyWait, Mistyped, RequestError, Waiter};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::codec::error::{CommandError, Replied, Result, refused};
-use crate::commands::db::Db;
+use crate::codec::reply::Reply;
 use crate::commands::db::caller::Caller;
+use crate::commands::db::{Backend, Db};
 use crate::commands::pops::{MultiPop, Taken};
 use crate::commands::shared::clients::{Ending, Interrupt};
+use crate::commands::streams::read::StreamRead;
 
 /// The longest pause after turns that yielded nothing.
 const MAX_PAUSE: Duration = Duration::from_millis(200);
@@ -28,7 +30,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
 /// One blocking command of a connection.
 pub(crate) struct Blocked<'a> {
     db: Db<'a>,
-    pop: &'a MultiPop,
+    client: u64,
     interrupt: &'a Arc<Interrupt>,
     deadline: Option<Instant>,
     /// One for each key that was found empty, in the order of the keys.
@@ -36,26 +38,67 @@ pub(crate) struct Blocked<'a> {
 }
 
 impl<'a> Blocked<'a> {
-    pub(crate) async fn run(
+    pub(crate) fn new(
         db: Db<'a>,
         client: u64,
-        pop: &'a MultiPop,
         limit: Option<Duration>,
         interrupt: &'a Arc<Interrupt>,
-    ) -> Replied {
-        check_keys(db.limits(), &pop.keys().cloned().collect::<Vec<_>>())?;
+    ) -> Self {
         let deadline = limit.and_then(|limit| Instant::now().checked_add(limit));
-        let mut this = Self { db, pop, interrupt, deadline, waiters: Vec::new() };
-        let result = match this.first_attempt().await.transpose() {
-            Some(result) => result.map(Ok),
-            None => {
-                db.shared.clients.change(client, |it| it.blocked = Some(Arc::clone(interrupt)));
-                let result = this.wait().await;
-                db.shared.clients.change(client, |it| it.blocked = None);
-                result
+        Self { db, client, interrupt, deadline, waiters: Vec::new() }
+    }
+
+    pub(crate) async fn read(mut self, read: &StreamRead) -> Replied {
+        let replied = self.follow(read).await;
+        self.leave().await;
+        replied
+    }
+
+    /// A disconnect undoes nothing: entries that a group has delivered stay pending.
+    async fn follow(&mut self, read: &StreamRead) -> Replied {
+        let (db, keys) = (self.db, Vec::from_iter(read.keys().cloned()));
+        check_keys(db.limits(), &keys)?;
+        let command = [read.repeatable(db).await?];
+        for key in &keys {
+            let mut wait = KeyWait::new(db.table.clone(), key.clone(), false, 0);
+            wait.is_stream = true;
+            self.join(wait).await?;
+        }
+        let permission =
+            if read.writes() { permissions::write(db.table) } else { permissions::read(db.table) };
+        let mut has_waited = false;
+        loop {
+            // An empty attempt is no write that the command would have to complete.
+            let caller = db.caller()?.for_next_command();
+            let attempt = Db { backend: Backend::Service(&caller), ..db };
+            match attempt
+                .run_commands(keys.clone(), &command, read.writes())
+                .await
+                .map(|mut it| it.pop())
+            {
+                Ok(Some(Reply::Encoded(null))) if matches!(&null[..], b"*-1\r\n" | b"_\r\n") => {}
+                // As in Redis, a plain reader ignores a key that has become another type.
+                Ok(Some(Reply::Encoded(error)))
+                    if has_waited && !read.writes() && error.starts_with(b"-WRONGTYPE") => {}
+                Err(CommandError::Request(error))
+                    if (has_waited || is_slowness(&error)) && is_transient(&error) => {}
+                reply => return reply?.ok_or(CommandError::UnexpectedOutcome),
             }
+            if let Err(ending) = self.next_turn(permission, Duration::ZERO).await? {
+                return Ok(self.interrupt.reply(ending));
+            }
+            has_waited = true;
+        }
+    }
+
+    pub(crate) async fn pop(mut self, pop: &MultiPop) -> Replied {
+        let Self { db, interrupt, .. } = self;
+        check_keys(db.limits(), &pop.keys().cloned().collect::<Vec<_>>())?;
+        let result = match self.first_attempt(pop).await.transpose() {
+            Some(result) => result.map(Ok),
+            None => self.wait(pop).await,
         };
-        this.leave().await;
+        self.leave().await;
         // Lets the connection notice a disconnect that arrived during the pop.
         tokio::task::yield_now().await;
         Ok(match result? {
@@ -70,17 +113,23 @@ impl<'a> Blocked<'a> {
         })
     }
 
+    /// Joins a key's line, and returns whether it is the client's turn.
+    async fn join(&mut self, wait: KeyWait) -> Result<bool> {
+        let &Caller { front, context, .. } = self.db.caller()?;
+        let mut waiter = front
+            .waiter(context, wait)
+            .ok_or_else(|| refused("this node does not support blocking commands"))?;
+        let is_turn = waiter.join().await?;
+        self.waiters.push(waiter);
+        Ok(is_turn)
+    }
+
     /// Joins the lines in the order of the keys, until one yields elements.
-    async fn first_attempt(&mut self) -> Result<Option<Taken>> {
-        let (pop, &Caller { front, context, .. }) = (self.pop, self.db.caller()?);
+    async fn first_attempt(&mut self, pop: &MultiPop) -> Result<Option<Taken>> {
         for key in &pop.sources {
             let wait =
                 KeyWait::new(self.db.table.clone(), key.clone(), pop.is_list(), pop.wanted());
-            let mut waiter = front
-                .waiter(context, wait)
-                .ok_or_else(|| refused("this node does not support blocking commands"))?;
-            let is_turn = waiter.join().await?;
-            self.waiters.push(waiter);
+            let is_turn = self.join(wait).await?;
             if !is_turn || self.interrupt.ending() == Some(Ending::Disconnected) {
                 continue;
             }
@@ -95,32 +144,48 @@ impl<'a> Blocked<'a> {
         Ok(None)
     }
 
-    async fn wait(&mut self) -> Result<Result<Taken, Ending>> {
-        let (pop, deadline, mut pause) = (self.pop, self.deadline, Duration::ZERO);
-        let &Caller { front, principal, .. } = self.db.caller()?;
+    /// Waits for the client's turn at one of its keys, and returns the index of that key.
+    async fn next_turn(
+        &mut self,
+        permission: Permission<'_>,
+        pause: Duration,
+    ) -> Result<Result<usize, Ending>> {
+        let (&Caller { front, principal, .. }, deadline) = (self.db.caller()?, self.deadline);
+        self.db
+            .shared
+            .clients
+            .change(self.client, |it| it.blocked = Some(Arc::clone(self.interrupt)));
+        let turn = async {
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
+            let (_, key, _) = select_all(self.waiters.iter_mut().map(|it| it.turn())).await;
+            // Lets the connection notice a disconnect that arrived together with the turn.
+            tokio::task::yield_now().await;
+            key
+        };
+        tokio::select! {
+            biased;
+            ending = self.interrupt.ended() => Ok(Err(ending)),
+            denied = front.revoked(principal, permission) => {
+                match front.authorize(principal, Permission::Login) {
+                    Ok(()) => Err(denied.into()),
+                    Err(_) => Ok(Err(Ending::Dismissed)),
+                }
+            }
+            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
+                Ok(Err(Ending::Timeout))
+            }
+            key = turn => Ok(Ok(key)),
+        }
+    }
+
+    async fn wait(&mut self, pop: &MultiPop) -> Result<Result<Taken, Ending>> {
+        let mut pause = Duration::ZERO;
         loop {
-            let turn = async {
-                if !pause.is_zero() {
-                    sleep(pause).await;
-                }
-                let (_, key, _) = select_all(self.waiters.iter_mut().map(|it| it.turn())).await;
-                // Lets the connection notice a disconnect that arrived together with the turn.
-                tokio::task::yield_now().await;
-                key
-            };
-            let key = tokio::select! {
-                biased;
-                ending = self.interrupt.ended() => return Ok(Err(ending)),
-                denied = front.revoked(principal, permissions::write(self.db.table)) => {
-                    return match front.authorize(principal, Permission::Login) {
-                        Ok(()) => Err(denied.into()),
-                        Err(_) => Ok(Err(Ending::Dismissed)),
-                    };
-                }
-                () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
-                    return Ok(Err(Ending::Timeout));
-                }
-                key = turn => &pop.sources[key],
+            let key = match self.next_turn(permissions::write(self.db.table), pause).await? {
+                Ok(key) => &pop.sources[key],
+                Err(ending) => return Ok(Err(ending)),
             };
             match pop.take_reversibly(self.db, key).await {
                 Ok(Some(taken)) => return Ok(Ok(taken)),
@@ -134,6 +199,7 @@ impl<'a> Blocked<'a> {
 
     /// The reply waits for this, so that the client's next command is not behind its own places.
     async fn leave(&mut self) {
+        self.db.shared.clients.change(self.client, |it| it.blocked = None);
         let left = join_all(self.waiters.iter_mut().map(|waiter| waiter.leave()));
         drop(timeout(LEAVE_TIMEOUT, left).await);
     }
@@ -144,9 +210,14 @@ impl<'a> Blocked<'a> {
 fn may_keep_waiting(pop: &MultiPop, error: &RequestError) -> bool {
     match error {
         RequestError::Mistyped(Mistyped::OtherKind) => !pop.is_move(),
-        RequestError::AnswerFull { .. } => false,
-        _ => error.is_retryable() && error.effect() == Effect::NotApplied,
+        _ => is_transient(error),
     }
+}
+
+fn is_transient(error: &RequestError) -> bool {
+    !matches!(error, RequestError::AnswerFull { .. })
+        && error.is_retryable()
+        && error.effect() == Effect::NotApplied
 }
 
 fn is_slowness(error: &RequestError) -> bool {

@@ -37,7 +37,7 @@ use crate::commands::connection::Login;
 use crate::commands::plan::{Flags, Plan};
 use crate::commands::session::{ReplyMode, Session};
 use crate::commands::shared::clients::{Client, Ending, Interrupt};
-use crate::commands::shared::subscriber::{Subscriber, Subscription, messages};
+use crate::commands::shared::subscriber::{Subscriber, messages};
 use crate::commands::spec::{Command, Spec, find_command};
 
 /// A connection starts no command while it expects more than this from the earlier ones.
@@ -173,6 +173,15 @@ impl<'a> Connection<'a> {
         let closed = &mut when_woken(closing.cancelled());
         loop {
             poll_fn(|cx| self.advance(cx)).await;
+            // A client that has its confirmation must miss no keyspace notification.
+            if self
+                .session
+                .subscriber
+                .as_mut()
+                .is_some_and(|it| std::mem::take(&mut it.needs_watches))
+            {
+                Box::pin(self.executor.shared.notifier.review()).await;
+            }
             let queued = self.pipeline.queued_bytes();
             sizes.update(&mut self.input, &mut self.output, queued, &self.session);
             self.interrupt_blocked(closing);
@@ -339,8 +348,8 @@ impl<'a> Connection<'a> {
     fn advance(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.check_login();
         self.pipeline.write_replies(&mut self.output);
-        if let Some(subscriber) = self.session.subscriber.as_ref().filter(|_| self.reading) {
-            subscriber.write(self.session.protocol, PUSH_BYTES, &mut self.output);
+        if self.reading {
+            self.session.write_messages(&self.executor.shared, PUSH_BYTES, &mut self.output);
         }
         if self.pipeline.is_idle() && self.blocked.take().is_some_and(|it| it.is_unanswered()) {
             self.hang_up();
@@ -435,7 +444,10 @@ impl<'a> Connection<'a> {
             }
             // A client tells messages from replies by their position.
             Action::Subscribe(subscription) if self.pipeline.is_idle() => {
-                self.subscribe(envelope, subscription)
+                let (shared, change) = (&self.executor.shared, (subscription, envelope.protocol));
+                if let Err(error) = self.session.subscribe(shared, change, &mut self.output) {
+                    self.pipeline.reply(envelope, error.into(), &mut self.output);
+                }
             }
             Action::Reply(reply) => self.pipeline.reply(envelope, reply, &mut self.output),
             Action::Quit => {
@@ -514,21 +526,6 @@ impl<'a> Connection<'a> {
 
     fn is_write_next(&self) -> bool {
         self.batch.next_word(0).and_then(find_command).is_some_and(Command::writes_keys)
-    }
-
-    fn subscribe(&mut self, envelope: Envelope, subscription: Subscription) {
-        let (id, channels) = (self.session.id, &self.executor.shared.channels);
-        let subscriber =
-            self.session.subscriber.get_or_insert_with(|| Subscriber::new(id, channels));
-        let changed = subscriber.change(subscription, envelope.protocol, &mut self.output);
-        if subscriber.is_empty() {
-            self.session.subscriber = None;
-        }
-        let is_subscribed = self.session.subscriber.is_some();
-        self.executor.shared.clients.change(id, |client| client.is_subscribed = is_subscribed);
-        if let Err(error) = changed {
-            self.pipeline.reply(envelope, error.into(), &mut self.output);
-        }
     }
 
     fn start(&mut self, envelope: Envelope, mut plan: Plan, raw: RawCommand) -> usize {

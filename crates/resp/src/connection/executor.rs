@@ -147,7 +147,11 @@ impl Executor {
                 }
                 match (&task.plan.body, &task.interrupt) {
                     (Body::Blocking(pop, timeout), Some(interrupt)) => {
-                        Box::pin(Blocked::run(db, task.client, pop, *timeout, interrupt)).await
+                        Box::pin(Blocked::new(db, task.client, *timeout, interrupt).pop(pop)).await
+                    }
+                    (Body::BlockingRead(read, timeout), Some(interrupt)) => {
+                        Box::pin(Blocked::new(db, task.client, *timeout, interrupt).read(read))
+                            .await
                     }
                     // Most commands need no transaction, and their future stays small.
                     _ if !task.plan.has(Flags::ATOMIC) => task.plan.evaluate(db).await,

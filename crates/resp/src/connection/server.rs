@@ -13,10 +13,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::client::serve_client;
 use super::executor::Executor;
-use crate::commands::datacenter;
 use crate::commands::interpreter::RedisInterpreter;
 use crate::commands::shared::Shared;
 use crate::commands::shared::script_cache::SCRIPT_CHANNEL;
+use crate::commands::{datacenter, notifications};
 
 /// The reply to a connection over the limit.
 pub const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -48,6 +48,8 @@ impl Server {
         memory: Arc<ClientMemory>,
     ) -> Port {
         tokio::spawn(stopping.clone().run_until_cancelled_owned(close_revoked(self.0.clone())));
+        let notify = notifications::run(self.0.front.clone(), self.0.shared.clone());
+        tokio::spawn(stopping.clone().run_until_cancelled_owned(notify));
         Port { executor: self.0.clone(), in_cluster, stopping, metrics, memory }
     }
 }
@@ -96,6 +98,7 @@ impl Audience for PeerMessages {
             return datacenter::word(executor.shared.channels.deliver(publication));
         }
         executor.shared.scripts.receive(&executor.front, &publication.message);
-        datacenter::answer(&executor.shared, &publication.message).unwrap_or_default()
+        let answer = datacenter::answer(&executor.shared, &publication.message);
+        answer.or_else(|| executor.shared.notifier.answer(&publication.message)).unwrap_or_default()
     }
 }

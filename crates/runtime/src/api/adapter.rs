@@ -4,8 +4,8 @@ use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_crdt::typed::{Element, Kind};
 use meridian_service::{
     BatchOutcome, CallContext, InSession, KeyElement, KeyOutcome, KeyPart, MultiGet, Outcome,
-    Program, PutOutcome, ReadValue, Request, RequestError, Results, SessionOutcome, Transaction,
-    TransactionOutcome,
+    Program, PutOutcome, ReadValue, Request, RequestError, Results, Reviser, SessionOutcome,
+    Transaction, TransactionOutcome,
 };
 use meridian_types::ConsistencyLevel;
 
@@ -125,9 +125,10 @@ pub(crate) async fn transact_all(
     path: &RequestPath,
     call: CallContext,
     mut parts: Vec<Transaction>,
+    reviser: Option<&dyn Reviser>,
 ) -> Result<Vec<TransactionOutcome>, RequestError> {
     let Some(first) = parts.first_mut() else { return Ok(Vec::new()) };
-    let mut batch = Batch::new(Origin::CLIENT);
+    let mut batch = Batch::new(Origin { reviser, ..Origin::CLIENT });
     (batch.session, batch.mode) = (first.session.take(), Mode::Atomic);
     batch.commands.extend(parts.into_iter().map(Command::Program));
     let Replies { results, session } = path.run(call, &mut batch).await?;

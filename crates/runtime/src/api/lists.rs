@@ -88,7 +88,7 @@ impl ListMoves {
             pop.operation = ListOperation::PopExpected { side: from, value: value.clone() };
             let push = ListOperation::Push { side: to, values: vec![value], only_existing: false };
             let parts = vec![part(pop), part(ListCommand::new(destination.clone(), push))];
-            match transact_all(&self.path, budget.left(self.env.now()), parts).await {
+            match transact_all(&self.path, budget.left(self.env.now()), parts, None).await {
                 Err(error) if error == RequestError::list_changed() => {
                     self.env.pause(self.env.random() % MAX_PAUSE_MS).await;
                 }

@@ -35,5 +35,6 @@ pub(crate) use put::WriteCoordinator;
 pub(crate) use read::{KeyState, ReadCoordinator, SnapshotAnswer, SnapshotReads};
 pub(crate) use session::{MaybeSession, Need, OpenSession, raised_read_error, read_level};
 pub(crate) use staging::{
-    HoldResolver, PartPlan, Precondition, ReplicatedParts, StagedBatches, Stager,
+    Committed, Gate, HoldResolver, PartPlan, Precondition, ReplicatedParts, Revision,
+    StagedBatches, Stager,
 };

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use meridian_base::boxed::pin_with;
 use meridian_service::{
     AdminCall, AdminServing, Audience, CallContext, Interpreter, KeyWait, MergeFailure,
-    Publication, Reporting, Request, Service, Serving, ServingAll, Shard, Transacting, Transaction,
-    TransactionOutcome, UserObserver, Waiter, Watch, WatchStream, Watching,
+    Publication, Reporting, Request, RequestError, Reviser, Service, Serving, ServingAll, Shard,
+    Transacting, Transaction, TransactionOutcome, UserObserver, Waiter, Watch, WatchStream,
+    Watching,
 };
 use meridian_types::{ConflictPolicy, Millis, Partitioner, TableName, crc16};
 
@@ -24,6 +25,18 @@ fn may_write(request: &Request) -> bool {
         Request::Get(_) | Request::MultiGet(_) | Request::ReadKey(_) | Request::Scan(_) => false,
         _ => true,
     }
+}
+
+async fn transact_all(
+    node: &Node,
+    context: CallContext,
+    parts: Vec<Transaction>,
+    reviser: Option<&dyn Reviser>,
+) -> Result<Vec<TransactionOutcome>, RequestError> {
+    let admitted = node.subsystems.admit(context).await?;
+    let result =
+        adapter::transact_all(&admitted.generation.path, admitted.context, parts, reviser).await;
+    admitted.finish(result, true)
 }
 
 impl Service for Node {
@@ -106,12 +119,16 @@ impl Service for Node {
         context: CallContext,
         parts: Vec<Transaction>,
     ) -> Transacting<'_, Vec<TransactionOutcome>> {
-        Box::pin(async move {
-            let admitted = self.subsystems.admit(context).await?;
-            let result =
-                adapter::transact_all(&admitted.generation.path, admitted.context, parts).await;
-            admitted.finish(result, true)
-        })
+        Box::pin(transact_all(self, context, parts, None))
+    }
+
+    fn transact_revising<'a>(
+        &'a self,
+        context: CallContext,
+        parts: Vec<Transaction>,
+        reviser: &'a dyn Reviser,
+    ) -> Transacting<'a, Vec<TransactionOutcome>> {
+        Box::pin(transact_all(self, context, parts, Some(reviser)))
     }
 
     fn admin(&self, context: CallContext, call: AdminCall) -> AdminServing<'_> {

@@ -37,7 +37,7 @@ pub(crate) use evaluate::{
 };
 pub(crate) use read::Reading;
 pub(crate) use server::ReplicaServer;
-pub(crate) use votes::{Place, Voter, Votes};
+pub(crate) use votes::{EarlierParts, Place, Voter, Votes};
 pub(crate) use witness::Witness;
 
 /// One in this many operations is timed. A prime, so that periodic request patterns are sampled

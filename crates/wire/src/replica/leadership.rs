@@ -226,7 +226,11 @@ impl From<Result<TransactionOutcome, RequestError>> for v1::TransactionResult {
 }
 
 impl v1::TransactionResult {
-    pub(super) fn into_result(self) -> Result<Result<TransactionOutcome, RequestError>, WireFault> {
+    /// The outcome or error that it carries.
+    ///
+    /// # Errors
+    /// The message is malformed.
+    pub fn into_result(self) -> Result<Result<TransactionOutcome, RequestError>, WireFault> {
         let results = match self.result {
             None => None,
             Some(WireResult::Error(error)) => return Ok(Err(error.try_into()?)),

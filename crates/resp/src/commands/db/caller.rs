@@ -14,7 +14,7 @@ use meridian_front::token::{parse_session, session_text};
 use meridian_front::{Front, apart, in_session};
 use meridian_service::{
     CallContext, Effect, InSession, ListCommand, ListOperation, Outcome, Program, Request,
-    RequestError, Results, SessionTokens, Transaction, TransactionOutcome,
+    RequestError, Results, Reviser, SessionTokens, Transaction, TransactionOutcome,
 };
 use meridian_types::ConsistencyLevel;
 use parking_lot::Mutex;
@@ -215,21 +215,31 @@ impl<'a> Caller<'a> {
     /// Runs writing transactions on several slots, all or none.
     pub(crate) async fn transact_all(
         &self,
+        parts: Vec<Transaction>,
+    ) -> Result<Vec<TransactionOutcome>, RequestError> {
+        self.transact_revising(self.context, parts, None).await
+    }
+
+    /// As [`Self::transact_all`], with a timeout of its own and someone who may replace the parts.
+    pub(crate) async fn transact_revising(
+        &self,
+        context: CallContext,
         mut parts: Vec<Transaction>,
+        reviser: Option<&dyn Reviser>,
     ) -> Result<Vec<TransactionOutcome>, RequestError> {
         let rights = &*self.rights();
         let result = match self.session {
             Some(session) => {
                 let call = |tokens: Vec<Bytes>| async move {
                     parts.iter_mut().for_each(|part| part.session = Some(tokens.clone()));
-                    let outcomes = self.front.transact_all(rights, self.context, parts).await?;
+                    let outcomes = self.front.transact_all(rights, context, parts, reviser).await?;
                     // The service returns one token for all parts.
                     let next = outcomes.iter().rev().find_map(|outcome| outcome.session.clone());
                     Ok((outcomes, next))
                 };
                 Box::pin(session.around(call)).await
             }
-            None => self.front.transact_all(rights, self.context, parts).await,
+            None => self.front.transact_all(rights, context, parts, reviser).await,
         };
         self.record(true, &result, |outcomes| outcomes.iter().any(has_committed));
         result

@@ -145,7 +145,7 @@ impl Db<'_> {
         if only_new && self.kind(key).await?.is_some() {
             return Ok(false);
         }
-        if contents.is_list() {
+        if contents.is_list() || contents.is_stream() {
             return self.restore_list(key, contents).await.map(|()| true);
         }
         let steps = contents.elements.into_iter().map(|element| step(kind, element));
@@ -157,14 +157,19 @@ impl Db<'_> {
     async fn restore_list(self, key: &Bytes, contents: KeyOutcome) -> Result<()> {
         // Anywhere else the destination would be deleted in a step of its own.
         if !self.in_transaction() {
-            return Err(refused("a list needs a typed table"));
+            return Err(refused("a list or stream needs a typed table"));
         }
         self.call(self.target().delete(key.clone())).await?;
-        let values: Vec<_> =
-            contents.elements.into_iter().filter_map(|it| string_of(it.element)).collect();
-        for values in values.chunks(self.limits().data.batch_keys) {
-            let (side, values) = (Side::Right, values.to_vec());
-            self.list(key, ListOperation::Push { side, values, only_existing: false }).await?;
+        for chunk in contents.elements.chunks(self.limits().data.batch_keys) {
+            let chunk = chunk.iter().cloned();
+            let operation = if contents.is_stream() {
+                let rows = chunk.filter_map(|it| it.field.zip(string_of(it.element)));
+                ListOperation::Restore { elements: rows.collect() }
+            } else {
+                let values = chunk.filter_map(|it| string_of(it.element)).collect();
+                ListOperation::Push { side: Side::Right, values, only_existing: false }
+            };
+            self.list(key, operation).await?;
         }
         if contents.expires.is_some() {
             self.change(key, vec![Step::new(Operation::Expire(contents.expires))]).await?;

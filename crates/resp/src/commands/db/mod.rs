@@ -10,6 +10,7 @@ pub(crate) mod request;
 pub(crate) mod slot;
 pub(crate) mod window;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,17 +19,19 @@ use meridian_front::validate::{check, check_list};
 use meridian_front::{DoorLimits, Front};
 use meridian_service::{
     ChangeOutcome, Get, KeyOutcome, KeyPart, ListCommand, ListOperation, ListOutcome, Outcome,
-    ReadKey, Request, RequestError, Results, Step, Transaction, TransactionOutcome,
+    ReadKey, Request, RequestError, Results, Step, StreamAccess, StreamRows, Transaction,
+    TransactionOutcome,
 };
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, TableName};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use self::caller::Caller;
 use self::request::{Target, TypedRequest, single_value};
-use self::slot::SlotCalls;
+use self::slot::{Access, Accessed, SlotCalls};
+use super::across;
 use super::shared::Shared;
 use crate::codec::args::RawCommand;
-use crate::codec::error::{CommandError, Result};
+use crate::codec::error::{CommandError, Result, refused};
 use crate::codec::program;
 use crate::codec::program::{Job, Writer};
 use crate::codec::reply::{Protocol, Reply};
@@ -90,7 +93,7 @@ pub(crate) enum Backend<'a> {
 /// One command's view of a table.
 #[derive(Clone, Copy)]
 pub(crate) struct Db<'a> {
-    pub(crate) shared: &'a Shared,
+    pub(crate) shared: &'a Arc<Shared>,
     pub(crate) backend: Backend<'a>,
     pub(crate) table: &'a TableName,
     pub(crate) level: ConsistencyLevel,
@@ -174,7 +177,10 @@ impl<'a> Db<'a> {
             Backend::Service(caller) => caller.call(request).await,
             Backend::Slot(calls) => {
                 check(self.limits(), &request)?;
-                calls.call(*request).await
+                match Box::pin(calls.call(self.table, Access::Request(*request))).await? {
+                    Accessed::Request(outcome) => Ok(outcome),
+                    _ => Err(no_outcome()),
+                }
             }
         }
     }
@@ -241,9 +247,22 @@ impl<'a> Db<'a> {
         let command = ListCommand::new(key.clone(), operation);
         if let Backend::Slot(calls) = self.backend {
             check_list(self.limits(), &command)?;
-            return calls.list(command).await;
+            return match calls.call(self.table, Access::List(command)).await? {
+                Accessed::List(outcome) => Ok(outcome),
+                _ => Err(no_outcome()),
+            };
         }
         self.transact(command.into_transaction(self.table.clone(), self.level)).await?.try_into()
+    }
+
+    pub(crate) async fn stream(self, key: &Bytes, access: StreamAccess) -> Result<StreamRows> {
+        let Backend::Slot(calls) = self.backend else {
+            return Err(refused("streams need a typed table and a level below the serial ones"));
+        };
+        match calls.call(self.table, Access::Stream(key.clone(), access)).await? {
+            Accessed::Stream(rows) => Ok(rows),
+            _ => Err(no_outcome().into()),
+        }
     }
 
     pub(crate) async fn transact(
@@ -266,7 +285,7 @@ impl<'a> Db<'a> {
         program::output(self.transact(transaction).await?)?.ok_or(CommandError::UnexpectedOutcome)
     }
 
-    /// Runs commands on the keys of one slot as one transaction, and returns their replies.
+    /// Runs commands as one transaction, and returns their replies. They may use further keys.
     pub(crate) async fn run_commands(
         self,
         keys: Vec<Bytes>,
@@ -275,7 +294,17 @@ impl<'a> Db<'a> {
     ) -> Result<Vec<Reply>> {
         let mut writer = Writer::new(Job::Commands(self.protocol), self.seed());
         commands.iter().for_each(|command| writer.push(&command.words()));
-        let replies = self.run_program(keys, writer, writes).await?;
+        let in_slot = match self.is_one_slot(&keys) {
+            true => self.run_program(keys.clone(), writer, writes).await,
+            false => Err(across::other_slot().into()),
+        };
+        let replies = match in_slot {
+            Err(CommandError::Request(error)) if across::is_other_slot(&error) => {
+                let commands = commands.iter().map(RawCommand::to_words).collect();
+                Box::pin(across::run(self, &keys, commands, Vec::new())).await?.unwrap_or_default()
+            }
+            replies => replies?,
+        };
         if replies.len() != commands.len() {
             return Err(CommandError::UnexpectedOutcome);
         }

@@ -6,9 +6,12 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
+use bytes::Bytes;
 use futures::channel::oneshot;
-use meridian_service::{ListCommand, ListOutcome, Outcome, Request, RequestError, Slot};
-use meridian_types::Millis;
+use meridian_service::{
+    ListCommand, ListOutcome, Outcome, Request, RequestError, Slot, StreamAccess, StreamRows,
+};
+use meridian_types::{Millis, TableName};
 use parking_lot::Mutex;
 
 use super::request::{has_effect, is_write};
@@ -18,38 +21,50 @@ use crate::codec::error::{CommandError, Result};
 /// now and then, so a few are normal.
 const MAX_IDLE_POLLS: usize = 1_024;
 
-type Answer<T> = oneshot::Sender<Result<T, RequestError>>;
-
-enum Call {
-    Request(Request, Answer<Outcome>),
-    List(ListCommand, Answer<ListOutcome>),
+/// One step of a command.
+#[derive(Clone)]
+pub(crate) enum Access {
+    Request(Request),
+    List(ListCommand),
+    Stream(Bytes, StreamAccess),
 }
 
-impl Call {
-    /// Runs the call, and returns whether it wrote. An error aborts the transaction.
-    fn serve(self, slot: &mut dyn Slot) -> Result<bool, RequestError> {
+/// The result of the [`Access`] with the same name.
+pub(crate) enum Accessed {
+    Request(Outcome),
+    List(ListOutcome),
+    Stream(StreamRows),
+}
+
+pub(crate) type Served = Result<Accessed, RequestError>;
+
+impl Access {
+    pub(crate) fn writes(&self) -> bool {
         match self {
-            Self::Request(request, sender) => {
-                let writes = is_write(&request);
-                answer(slot.run(request), sender, |outcome| writes && has_effect(outcome))
-            }
-            Self::List(command, sender) => answer(slot.list(&command), sender, |it| it.changed > 0),
+            Self::Request(request) => is_write(request),
+            Self::List(command) => command.operation.writes(),
+            Self::Stream(_, access) => matches!(access, StreamAccess::Write(_)),
+        }
+    }
+
+    pub(crate) fn run(self, slot: &mut dyn Slot) -> Served {
+        match self {
+            Self::Request(request) => slot.run(request).map(Accessed::Request),
+            Self::List(command) => slot.list(&command).map(Accessed::List),
+            Self::Stream(key, access) => slot.stream(&key, &access).map(Accessed::Stream),
         }
     }
 }
 
-fn answer<T>(
-    result: Result<T, RequestError>,
-    sender: Answer<T>,
-    wrote: impl FnOnce(&T) -> bool,
-) -> Result<bool, RequestError> {
-    let has_written = match &result {
-        Err(error) if is_fault(error) => return Err(error.clone()),
-        result => result.as_ref().is_ok_and(wrote),
-    };
-    // The command drops a read whose result it no longer needs.
-    let _ = sender.send(result);
-    Ok(has_written)
+impl Accessed {
+    /// Whether a write with this result may have changed data.
+    fn has_effect(&self) -> bool {
+        match self {
+            Self::Request(outcome) => has_effect(outcome),
+            Self::List(outcome) => outcome.changed > 0,
+            Self::Stream(_) => true,
+        }
+    }
 }
 
 /// Whether an error concerns the node rather than the command.
@@ -65,7 +80,7 @@ fn is_fault(error: &RequestError) -> bool {
 pub(crate) struct SlotCalls {
     pub(crate) now: Millis,
     pub(crate) seed: u64,
-    queue: Mutex<Vec<Call>>,
+    queue: Mutex<Vec<(TableName, Access, oneshot::Sender<Served>)>>,
     has_written: AtomicBool,
 }
 
@@ -78,15 +93,9 @@ impl SlotCalls {
         self.has_written.load(Ordering::Relaxed)
     }
 
-    pub(crate) async fn call(&self, request: Request) -> Result<Outcome, RequestError> {
+    pub(crate) async fn call(&self, table: &TableName, access: Access) -> Served {
         let (sender, receiver) = oneshot::channel();
-        self.queue.lock().push(Call::Request(request, sender));
-        receiver.await.unwrap_or(Err(RequestError::Stopping))
-    }
-
-    pub(crate) async fn list(&self, command: ListCommand) -> Result<ListOutcome, RequestError> {
-        let (sender, receiver) = oneshot::channel();
-        self.queue.lock().push(Call::List(command, sender));
+        self.queue.lock().push((table.clone(), access, sender));
         receiver.await.unwrap_or(Err(RequestError::Stopping))
     }
 
@@ -94,7 +103,7 @@ impl SlotCalls {
     /// command's reply and means that the command wrote nothing.
     pub(crate) fn drive<T>(
         &self,
-        slot: &mut dyn Slot,
+        mut serve: impl FnMut(&TableName, Access) -> Served,
         command: impl Future<Output = Result<T>>,
     ) -> Result<Result<T>, RequestError> {
         let (mut command, mut cx) = (pin!(command), Context::from_waker(Waker::noop()));
@@ -106,10 +115,17 @@ impl SlotCalls {
                 Poll::Pending => idle += 1,
             }
             let calls = std::mem::take(&mut *self.queue.lock());
-            for call in calls {
-                if call.serve(slot)? {
-                    self.has_written.store(true, Ordering::Relaxed);
+            for (table, access, sender) in calls {
+                let (writes, result) = (access.writes(), serve(&table, access));
+                match &result {
+                    Err(error) if is_fault(error) => return Err(error.clone()),
+                    Ok(done) if writes && done.has_effect() => {
+                        self.has_written.store(true, Ordering::Relaxed)
+                    }
+                    _ => {}
                 }
+                // The command drops a read whose result it no longer needs.
+                drop(sender.send(result));
                 idle = 0;
             }
         }

@@ -1,16 +1,16 @@
-//! Runs a script inside a transaction, and executes its commands on the slot.
+//! Runs a script inside a transaction, and executes its commands.
 
 use bytes::BytesMut;
 use meridian_script::{Budget, Host, Invocation, Source, Stop};
-use meridian_service::{Publication, Slot};
+use meridian_service::Publication;
 use meridian_types::crc16;
 
-use super::CROSS_SLOT;
 use super::abort;
 use super::call::{ScriptCall, ScriptOutput, Writes};
 use crate::codec::error::with_unknown_effect;
 use crate::codec::reply::Protocol;
-use crate::commands::db::slot::SlotCalls;
+use crate::commands::across::other_slot;
+use crate::commands::interpreter::Keys;
 use crate::commands::prelude::*;
 use crate::commands::spec::{Scope, Spec};
 
@@ -34,10 +34,10 @@ impl From<RequestError> for Interruption {
 }
 
 /// The surroundings of one running script.
-pub(crate) struct ScriptHost<'a, 'd> {
+pub(crate) struct ScriptHost<'a, 'd, 'k> {
     call: &'a ScriptCall,
     cx: &'a mut Ctx<'d>,
-    slot: &'a mut dyn Slot,
+    keys: &'a mut Keys<'k>,
     seed: u64,
     publications: Vec<Publication>,
     published_bytes: usize,
@@ -45,18 +45,18 @@ pub(crate) struct ScriptHost<'a, 'd> {
     interruption: Option<Interruption>,
 }
 
-impl<'a, 'd> ScriptHost<'a, 'd> {
+impl<'a, 'd, 'k> ScriptHost<'a, 'd, 'k> {
     pub(crate) const fn new(
         call: &'a ScriptCall,
         cx: &'a mut Ctx<'d>,
-        slot: &'a mut dyn Slot,
+        keys: &'a mut Keys<'k>,
         seed: u64,
     ) -> Self {
         let publications = Vec::new();
         Self {
             call,
             cx,
-            slot,
+            keys,
             seed,
             publications,
             published_bytes: 0,
@@ -77,7 +77,7 @@ impl<'a, 'd> ScriptHost<'a, 'd> {
             Invocation { source, keys, arguments, seed: self.seed, resp3 }.run(&mut self, budget);
         let metrics = &self.cx.shared.script_metrics;
         let counter = match &ran {
-            _ if self.slot.is_trial() => None,
+            _ if self.keys.is_repetition() => None,
             Ok(reply) if reply.starts_with(b"-") => Some(&metrics.failed),
             Ok(_) => Some(&metrics.succeeded),
             Err(Stop::Host) => None,
@@ -98,7 +98,7 @@ impl<'a, 'd> ScriptHost<'a, 'd> {
         }
     }
 
-    fn execute(&mut self, words: &[Bytes]) -> Result<Reply, Interruption> {
+    fn execute(&mut self, words: &[Bytes], protocol: Protocol) -> Result<Reply, Interruption> {
         let refuse = |line: &str| Ok(Reply::Error(line.to_owned()));
         let plan = match parse(self.cx, Args::Words(words)) {
             Ok(Action::Run(plan)) => plan,
@@ -118,9 +118,6 @@ impl<'a, 'd> ScriptHost<'a, 'd> {
             _ if publishes && !self.call.may_publish => {
                 return refuse("NOPERM the user may not publish messages");
             }
-            _ if plan.has(Flags::OTHER_TABLE) => {
-                return refuse("ERR a script can use only the selected database");
-            }
             _ => {}
         }
         if let Body::Publish(publication) = plan.body {
@@ -133,23 +130,20 @@ impl<'a, 'd> ScriptHost<'a, 'd> {
             self.check_slot(key)?;
         }
         self.seed = self.seed.wrapping_add(1 << 16);
-        let calls = SlotCalls::new(self.slot.time(), self.seed);
-        let reply = calls.drive(self.slot, plan.evaluate(self.cx.db(&calls)))?;
-        self.has_written |= calls.has_written();
-        Ok(reply.unwrap_or_else(Reply::from))
+        let (reply, has_written) = self.keys.run(self.cx, (words, plan), (protocol, self.seed))?;
+        self.has_written |= has_written;
+        Ok(reply)
     }
 
-    /// A script may use undeclared keys, but only in its slot. A script that leaves its slot would
-    /// fail on every call, so it is aborted instead of being applied in part.
+    /// A script that leaves the slot of its replica is aborted, and runs again across slots.
     fn check_slot(&self, key: Bytes) -> Result<(), Interruption> {
         let Some(first) = self.call.slot_keys().next() else {
             return Err(Interruption::FirstKey(key));
         };
-        if *first == key || self.call.has_slots && crc16::slot(first) == crc16::slot(&key) {
-            return Ok(());
-        }
-        let key = key[..key.len().min(128)].escape_ascii();
-        Err(abort(format!("{CROSS_SLOT}. The script used '{key}'; nothing was written")).into())
+        let is_reachable = matches!(self.keys, Keys::Remote(_))
+            || *first == key
+            || self.call.has_slots && crc16::slot(first) == crc16::slot(&key);
+        if is_reachable { Ok(()) } else { Err(other_slot().into()) }
     }
 
     fn publish(&mut self, publication: Publication) -> Result<Reply, RequestError> {
@@ -167,11 +161,13 @@ impl<'a, 'd> ScriptHost<'a, 'd> {
     }
 }
 
-impl Host for ScriptHost<'_, '_> {
+impl Host for ScriptHost<'_, '_, '_> {
     fn call(&mut self, words: &[Bytes], resp3: bool) -> Option<Bytes> {
-        let reply = self.execute(words).map_err(|why| self.interruption = Some(why)).ok()?;
+        let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+        let reply =
+            self.execute(words, protocol).map_err(|why| self.interruption = Some(why)).ok()?;
         let mut out = BytesMut::new();
-        reply.encode(if resp3 { Protocol::Resp3 } else { Protocol::Resp2 }, &mut out);
+        reply.encode(protocol, &mut out);
         Some(out.freeze())
     }
 }
@@ -196,5 +192,7 @@ fn parse(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
         return Err(refused("This Redis command is not allowed from script"));
     }
     let name = spec.command.name.to_uppercase();
-    Err(refused(format!("{name} is not allowed from script: a script can use only one hash slot")))
+    Err(refused(format!(
+        "{name} is not allowed from script: a script can use only keys that it names"
+    )))
 }

@@ -1,7 +1,7 @@
 //! `EVAL`, its variants and `SCRIPT`.
 //!
-//! The client's node finds the script's text and sends it in a transaction to the leading replica,
-//! where `host` runs it. The messages that the script publishes come back with its reply, and the
+//! The client's node finds the script's text and starts a transaction, in which `host` runs
+//! it. The messages that the script publishes come back with its reply, and the
 //! client's node sends them after the commit.
 
 pub(crate) mod call;
@@ -17,15 +17,13 @@ use meridian_service::Slot;
 
 use self::call::{ScriptCall, ScriptOutput, Writes};
 use super::db::Support;
-use super::interpreter::run_commands;
+use super::interpreter::{Keys, run_commands};
+use crate::codec::args::RawCommand;
 use crate::codec::error::ERROR_LINE;
 use crate::codec::program;
-use crate::codec::program::{Job, Writer};
 use crate::commands::prelude::*;
 
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
-pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot. A script can use \
-     only one hash slot; give its keys the same hash tag, as in {user1}:a and {user1}:b";
 
 /// After a script that took this long, its connection pauses, so that other tasks get the thread.
 const LONG_SCRIPT: Duration = Duration::from_millis(20);
@@ -148,12 +146,13 @@ impl Script {
         if let Some(output) = self.prepare(db).await? {
             return output.send(db);
         }
-        let mut writer = Writer::new(Job::Commands(db.protocol), db.seed());
-        writer.push(&self.call.encode());
-        let keys = self.call.slot_keys().cloned().collect();
-        let mut output =
-            fairly(db.run_program(keys, writer, self.call.writes == Writes::Allowed)).await?;
-        ScriptOutput::committed(output.pop().unwrap_or_default())?.send(db)
+        let (keys, call) =
+            (self.call.slot_keys().cloned().collect(), [RawCommand::Words(self.call.encode())]);
+        match fairly(db.run_commands(keys, &call, self.call.writes == Writes::Allowed)).await?.pop()
+        {
+            Some(Reply::Encoded(output)) => ScriptOutput::committed(output)?.send(db),
+            _ => Err(CommandError::UnexpectedOutcome),
+        }
     }
 
     /// Does everything that needs no slot. Returns the output if that ends the script.
@@ -189,23 +188,23 @@ impl Script {
             let (session, now) =
                 (&mut Session::of_table(db.table.clone(), &db.shared.options), db.now());
             let cx = &mut Ctx { session, shared: db.shared, now: &|| now };
-            let mut output =
-                run_commands(cx, (db.protocol, db.seed()), &[call.encode()], &mut NoSlot(now))?;
+            let mut output = run_commands(
+                cx,
+                (db.protocol, db.seed()),
+                &[call.encode()],
+                &mut Keys::Slot(&mut NoSlot(now)),
+            )?;
             match ScriptOutput::decode(output.pop().unwrap_or_default())? {
                 Ok(output) => return Ok(Some(output)),
                 Err(key) => call.first_used = key,
             }
-        }
-        let keys: Vec<_> = call.slot_keys().cloned().collect();
-        if !db.is_one_slot(&keys) {
-            return Err(abort(CROSS_SLOT).into());
         }
         if matches!(db.support(), Support::Versions | Support::Serial) {
             return Err(refused(
                 "a script can use keys only in a typed table, and not at a serial level",
             ));
         }
-        call.has_slots = caller.front.slot_of(&keys[0]).is_some();
+        call.has_slots = caller.front.slot_of(b"any").is_some();
         Ok(None)
     }
 }

@@ -29,6 +29,17 @@ pub(crate) enum ChannelKind {
 }
 
 impl ChannelKind {
+    /// Whether a subscription to `name` may get the messages of a channel with this prefix.
+    pub(crate) fn may_match(self, name: &[u8], prefix: &[u8]) -> bool {
+        match self {
+            Self::Channel => name.starts_with(prefix),
+            Self::Pattern => {
+                name.starts_with(prefix) || prefix.starts_with(glob::literal_prefix(name))
+            }
+            Self::Sharded => false,
+        }
+    }
+
     /// The first word of the two confirmations and of a message.
     pub(crate) fn words(self) -> [&'static str; 3] {
         match self {
@@ -79,13 +90,33 @@ fn push(kind: ChannelKind, parts: &[&Bytes]) -> Bytes {
 impl Channels {
     /// Delivers a message, and returns the number of its receivers.
     pub(crate) fn deliver(&self, publication: &Publication) -> usize {
+        self.deliver_about(None, publication)
+    }
+
+    /// Whether some subscription may get the messages of a channel with this prefix.
+    pub(crate) fn may_match(&self, prefix: &[u8]) -> bool {
+        let table = self.0.read();
+        let next = table
+            .subscribers
+            .range((ChannelKind::Channel, Bytes::copy_from_slice(prefix))..)
+            .next();
+        next.is_some_and(|((kind, name), _)| kind.may_match(name, prefix))
+            || table
+                .of(ChannelKind::Pattern)
+                .any(|(name, _)| ChannelKind::Pattern.may_match(name, prefix))
+    }
+
+    /// A message about a database reaches only the subscribers that may read it.
+    pub(crate) fn deliver_about(&self, database: Option<u8>, publication: &Publication) -> usize {
         let Publication { channel, message, sharded } = publication;
         let kind = if *sharded { ChannelKind::Sharded } else { ChannelKind::Channel };
         let table = self.0.read();
         let mut receivers = 0;
         let mut put = |mailboxes: &BTreeMap<u64, Arc<Mailbox>>, push: Bytes| {
             receivers += mailboxes.len();
-            mailboxes.values().for_each(|mailbox| mailbox.put(push.clone(), mailboxes.len()));
+            mailboxes
+                .values()
+                .for_each(|mailbox| mailbox.put(push.clone(), mailboxes.len(), database));
         };
         if let Some(mailboxes) = table.subscribers.get(&(kind, channel.clone())) {
             put(mailboxes, push(kind, &[channel, message]));

@@ -19,6 +19,8 @@ use self::clients::Clients;
 use self::script_cache::ScriptCache;
 use self::slow_log::SlowLog;
 use self::stats::Stats;
+use super::across::Admission;
+use super::notifications::Notifier;
 use crate::codec::error::{Result, refused};
 
 /// The number of numbered databases, as in Redis.
@@ -33,13 +35,16 @@ pub(crate) struct Shared {
     pub(crate) script_metrics: ScriptMetrics,
     pub(crate) stats: Stats,
     pub(crate) slow: SlowLog,
+    pub(crate) across: Admission,
+    pub(crate) notifier: Notifier,
 }
 
 impl Shared {
     pub(crate) fn new(options: Arc<DoorsOptions>, script_metrics: ScriptMetrics) -> Self {
         let scripts = ScriptCache::new(script_metrics.clone());
-        let (clients, (channels, stats, slow)) = (Clients::new(), Default::default());
-        Self { options, clients, channels, scripts, script_metrics, stats, slow }
+        let (clients, (channels, stats, slow, across, notifier)) =
+            (Clients::new(), Default::default());
+        Self { options, clients, channels, scripts, script_metrics, stats, slow, across, notifier }
     }
 
     /// The table of a numbered database.

@@ -7,6 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::DATABASES;
 use super::channels::{ChannelKind, Channels, Name};
 use crate::codec::error::Result;
 use crate::codec::reply::{Protocol, Reply};
@@ -26,8 +27,8 @@ pub(crate) struct Mailbox {
 
 #[derive(Debug, Default)]
 struct Waiting {
-    /// Each with this subscriber's share of its memory.
-    messages: VecDeque<(Bytes, usize)>,
+    /// Each with this subscriber's share of its memory, and the database that it is about.
+    messages: VecDeque<(Bytes, usize, Option<u8>)>,
     bytes: usize,
     shares: usize,
     /// Whether the mailbox has overflowed. No later message may be sent then.
@@ -36,7 +37,7 @@ struct Waiting {
 
 impl Mailbox {
     /// Adds a message that so many subscribers share. An overflow closes the connection.
-    pub(crate) fn put(&self, message: Bytes, receivers: usize) {
+    pub(crate) fn put(&self, message: Bytes, receivers: usize, database: Option<u8>) {
         let mut waiting = self.waiting.lock();
         if waiting.is_broken {
             return;
@@ -48,23 +49,26 @@ impl Mailbox {
             waiting.bytes = bytes;
             let share = message.len() / receivers + MESSAGE_WEIGHT;
             waiting.shares += share;
-            waiting.messages.push_back((message, share));
+            waiting.messages.push_back((message, share, database));
         }
         drop(waiting);
         self.changed.notify_one();
     }
 
-    fn next(&self) -> Option<Bytes> {
+    fn next(&self) -> Option<(Bytes, Option<u8>)> {
         let mut waiting = self.waiting.lock();
-        let (message, share) = waiting.messages.pop_front()?;
+        let (message, share, database) = waiting.messages.pop_front()?;
         waiting.shares -= share;
         waiting.bytes -= message.len() + MESSAGE_WEIGHT;
-        Some(message)
+        Some((message, database))
     }
 
-    fn write(&self, protocol: Protocol, limit: usize, out: &mut BytesMut) {
+    fn write(&self, (protocol, hidden): (Protocol, u16), limit: usize, out: &mut BytesMut) {
         while out.len() < limit {
-            let Some(message) = self.next() else { return };
+            let Some((message, database)) = self.next() else { return };
+            if database.is_some_and(|database| hidden & 1 << database != 0) {
+                continue;
+            }
             out.reserve(message.len());
             out.put_u8(protocol.push_mark());
             out.put_slice(&message[1..]);
@@ -89,6 +93,11 @@ pub(crate) struct Subscriber {
     mailbox: Arc<Mailbox>,
     /// Channels and patterns, which Redis counts together; and sharded channels.
     names: [BTreeSet<Name>; 2],
+    /// One bit for each database that the client may not read.
+    hidden: u16,
+    /// Whether a subscription may get keyspace notifications, and whether one is new.
+    is_notified: bool,
+    pub(crate) needs_watches: bool,
 }
 
 /// Resolves when the subscriber has messages or has overflowed.
@@ -102,7 +111,22 @@ pub(crate) async fn messages(subscriber: Option<&Subscriber>) {
 impl Subscriber {
     pub(crate) fn new(connection: u64, channels: &Arc<Channels>) -> Self {
         let (channels, mailbox) = (Arc::clone(channels), Arc::default());
-        Self { connection, channels, mailbox, names: Default::default() }
+        Self {
+            connection,
+            channels,
+            mailbox,
+            names: Default::default(),
+            hidden: u16::MAX,
+            is_notified: false,
+            needs_watches: false,
+        }
+    }
+
+    /// Applies the client's current rights to its keyspace notifications.
+    pub(crate) fn restrict(&mut self, may_read: impl Fn(u8) -> bool) {
+        if self.is_notified {
+            self.hidden = (0..DATABASES).map(|it| u16::from(!may_read(it)) << it).sum();
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -125,7 +149,7 @@ impl Subscriber {
 
     /// Writes messages until the output has `limit` bytes.
     pub(crate) fn write(&self, protocol: Protocol, limit: usize, out: &mut BytesMut) {
-        self.mailbox.write(protocol, limit, out);
+        self.mailbox.write((protocol, self.hidden), limit, out);
     }
 
     /// Subscribes or unsubscribes, and writes a confirmation for each name.
@@ -141,6 +165,8 @@ impl Subscriber {
         if subscribes {
             let new = names.iter().filter(|name| !current.contains(*name)).cloned().collect();
             self.channels.add(self.connection, &self.mailbox, &new)?;
+            self.needs_watches |= new.iter().any(|(_, name)| kind.may_match(name, b"__key"));
+            self.is_notified |= self.needs_watches;
         } else {
             if names.is_empty() {
                 names = current.iter().filter(|(of, _)| *of == kind).cloned().collect();
@@ -148,7 +174,7 @@ impl Subscriber {
             let gone = names.iter().filter(|name| current.contains(*name)).cloned().collect();
             self.channels.remove(self.connection, &gone);
             // After its last confirmation, the client would take a message for a reply.
-            self.mailbox.write(protocol, usize::MAX, out);
+            self.mailbox.write((protocol, self.hidden), usize::MAX, out);
         }
         let [begun, ended, _] = kind.words();
         let mut confirm = |name: Reply, current: &BTreeSet<Name>| {

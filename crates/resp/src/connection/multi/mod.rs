@@ -10,6 +10,7 @@ use meridian_front::{Front, RespTransactions};
 
 use crate::codec::args::RawCommand;
 use crate::codec::budget::ReplyBudget;
+use crate::commands::across::is_other_slot;
 use crate::commands::db::window::Window;
 use crate::commands::db::{Backend, Support};
 use crate::commands::prelude::*;
@@ -107,12 +108,7 @@ async fn execute(
     watched: &Watches,
 ) -> Replied {
     if commands.len() > 1 || !watched.is_empty() {
-        let mut later = deferred(db, &commands);
-        let atomic: Vec<_> = commands.iter().filter(|it| !later.contains(&it.at)).collect();
-        let attempt = match db.support() {
-            Support::Programs => Box::pin(slots::run(db, &atomic, watched)).await?,
-            _ => Box::pin(plain::run(db, &atomic, watched)).await?,
-        };
+        let (attempt, mut later) = atomically(db, &commands, watched).await?;
         let may_pipeline = watched.is_empty()
             && db.shared.options.resp_transactions == RespTransactions::Pipelined;
         match attempt {
@@ -135,9 +131,33 @@ async fn execute(
     Ok(Reply::Array(replies))
 }
 
+/// Runs what a transaction can, and returns the positions of the other commands too.
+async fn atomically(
+    db: Db<'_>,
+    commands: &[Queued],
+    watched: &Watches,
+) -> Result<(Attempt, BTreeSet<usize>)> {
+    let mut can_span = db.support() == Support::Programs;
+    loop {
+        let later = deferred(db, commands, can_span);
+        let atomic: Vec<_> = commands.iter().filter(|it| !later.contains(&it.at)).collect();
+        let attempt = match db.support() {
+            Support::Programs => Box::pin(slots::run(db, &atomic, watched)).await?,
+            _ => Box::pin(plain::run(db, &atomic, watched)).await?,
+        };
+        match attempt {
+            // Some nodes are not upgraded yet.
+            Attempt::Refused(CommandError::Request(error)) if can_span && is_other_slot(&error) => {
+                can_span = false
+            }
+            attempt => return Ok((attempt, later)),
+        }
+    }
+}
+
 /// The positions of the commands that no transaction can run, but that give the same reply after
 /// the block's writes as at their own position.
-fn deferred(db: Db<'_>, commands: &[Queued]) -> BTreeSet<usize> {
+fn deferred(db: Db<'_>, commands: &[Queued], can_span: bool) -> BTreeSet<usize> {
     let writers = || commands.iter().filter(|command| command.plan.writes());
     let written: BTreeSet<_> = writers().flat_map(|command| command.plan.keys()).collect();
     let last_write = writers().map(|command| command.at).max();
@@ -146,7 +166,11 @@ fn deferred(db: Db<'_>, commands: &[Queued]) -> BTreeSet<usize> {
         (Plan { body: Body::Script(_), .. }, _) => false,
         (plan, _) if plan.writes() => false,
         (_, keys) if keys.is_empty() => last_write < Some(command.at),
-        (_, keys) => !slots::can_run(db, command) && keys.iter().all(|key| !written.contains(key)),
+        (_, keys) => {
+            !can_span
+                && !slots::can_run(db, command)
+                && keys.iter().all(|key| !written.contains(key))
+        }
     };
     commands.iter().filter(can_wait).map(|command| command.at).collect()
 }

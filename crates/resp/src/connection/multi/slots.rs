@@ -11,6 +11,7 @@ use crate::codec::error::with_unknown_effect;
 use crate::codec::frame::number;
 use crate::codec::program;
 use crate::codec::program::{Job, Writer};
+use crate::commands::across::{self, WatchedKey, is_other_slot, other_slot};
 use crate::commands::db::SlotId;
 use crate::commands::db::guard::Guard;
 use crate::commands::db::request::Target;
@@ -66,7 +67,7 @@ impl Join {
     }
 }
 
-/// Whether transactions can run a command.
+/// Whether each slot can run its share of a command by itself.
 pub(crate) fn can_run(db: Db<'_>, command: &Queued) -> bool {
     Join::of(db, &command.plan).is_some()
 }
@@ -149,41 +150,70 @@ impl Parts<'_> {
         Some((join, pieces.collect::<Option<_>>()?))
     }
 
-    fn watch(&mut self, watched: &Watches) -> Result<()> {
-        for watched in watched.iter() {
-            let Guard::Version(version) = watched.guard()? else {
-                let why = "a key that was watched at a serial level must be written at one";
-                return Err(CommandError::Discarded(why.to_owned()));
-            };
-            let at = self.part_of(&watched.table, &watched.key);
-            self.parts[at].keys.push(watched.key.clone());
-            self.parts[at].watched.push((watched.key.clone(), *version));
-        }
-        Ok(())
+    fn watch(&mut self, (table, key, version): &WatchedKey) {
+        let at = self.part_of(table, key);
+        self.parts[at].keys.push(key.clone());
+        self.parts[at].watched.push((key.clone(), *version));
     }
 }
 
+fn versions(watched: &Watches) -> Result<Vec<WatchedKey>> {
+    let why = "a key that was watched at a serial level must be written at one";
+    let versions = watched.iter().map(|watched| match watched.guard()? {
+        Guard::Version(version) => Ok((watched.table.clone(), watched.key.clone(), *version)),
+        _ => Err(CommandError::Discarded(why.to_owned())),
+    });
+    versions.collect()
+}
+
 pub(crate) async fn run(db: Db<'_>, commands: &[&Queued], watched: &Watches) -> Result<Attempt> {
+    if let Some(keyless) = commands.iter().find(|command| command.plan.keys().is_empty()) {
+        let name = Args::Words(&keyless.words).text(0).to_uppercase();
+        return Ok(Attempt::Refused(CommandError::Discarded(format!(
+            "{name} must come after all writes"
+        ))));
+    }
+    let watched = versions(watched)?;
+    let attempt = match run_by_slot(db, commands, &watched).await {
+        Err(CommandError::Request(error)) if is_other_slot(&error) => {
+            run_across(db, commands, watched).await
+        }
+        attempt => attempt,
+    };
+    match attempt {
+        Err(CommandError::Request(error)) if is_other_slot(&error) => {
+            Ok(Attempt::Refused(error.into()))
+        }
+        Err(CommandError::Request(RequestError::InvalidArgument { why, .. })) => {
+            Ok(Attempt::Refused(CommandError::Discarded(why)))
+        }
+        attempt => attempt,
+    }
+}
+
+async fn run_across(db: Db<'_>, commands: &[&Queued], watched: Vec<WatchedKey>) -> Result<Attempt> {
+    let keys = Vec::from_iter(commands.iter().flat_map(|command| command.plan.keys()));
+    let words = commands.iter().map(|command| command.words.clone()).collect();
+    let Some(replies) = across::run(db, &keys, words, watched).await? else {
+        return Ok(Attempt::Changed);
+    };
+    let positions = commands.iter().map(|command| command.at);
+    Ok(Attempt::Done(positions.zip(replies.into_iter().map(Reply::Encoded)).collect()))
+}
+
+/// Runs a block in which no slot depends on the data of another.
+async fn run_by_slot(db: Db<'_>, commands: &[&Queued], watched: &[WatchedKey]) -> Result<Attempt> {
     let mut by_slot = Parts { db, parts: Vec::new(), index: BTreeMap::new() };
     let mut planned = Vec::with_capacity(commands.len());
     for command in commands {
-        match by_slot.add(command) {
-            Some(pieces) => planned.push((*command, pieces)),
-            None => return Ok(Attempt::Refused(refusal(command))),
-        }
+        planned.push((*command, by_slot.add(command).ok_or_else(other_slot)?));
     }
-    by_slot.watch(watched)?;
+    watched.iter().for_each(|key| by_slot.watch(key));
     let has_commands: Vec<_> = by_slot.parts.iter().map(|part| part.commands > 0).collect();
-    let outcomes = match commit(db, by_slot.parts).await {
-        Ok(outcomes) if outcomes.iter().any(|it| it.results.is_none()) => {
-            return Ok(Attempt::Changed);
-        }
-        Ok(outcomes) => outcomes,
-        Err(RequestError::InvalidArgument { why, .. }) => {
-            return Ok(Attempt::Refused(CommandError::Discarded(why)));
-        }
-        Err(error) => return Err(error.into()),
-    };
+    let outcomes = commit(db, by_slot.parts).await?;
+    if outcomes.iter().any(|it| it.results.is_none()) {
+        return Ok(Attempt::Changed);
+    }
     let mut outputs = Vec::with_capacity(outcomes.len());
     for (outcome, has_commands) in outcomes.into_iter().zip(has_commands) {
         outputs.push(if has_commands { program::output(outcome)? } else { None });
@@ -220,15 +250,6 @@ async fn commit(db: Db<'_>, parts: Vec<Part>) -> Result<Vec<TransactionOutcome>,
         outcomes.push(outcome);
     }
     Ok(outcomes)
-}
-
-fn refusal(command: &Queued) -> CommandError {
-    let name = command.words.first().map(|name| String::from_utf8_lossy(name).to_uppercase());
-    let name = name.unwrap_or_default();
-    match command.plan.keys().is_empty() {
-        true => CommandError::Discarded(format!("{name} must come after all writes")),
-        false => CommandError::CrossSlot(name),
-    }
 }
 
 #[cfg(test)]

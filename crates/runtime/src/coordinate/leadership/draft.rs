@@ -154,9 +154,15 @@ impl Draft<'_, '_> {
     fn stage(&mut self, job: &Job, transaction: &Transaction, hold: &SlotHold) -> Drafted {
         // The coordinator has given up any earlier attempt to stage this part.
         let is_earlier = |it: &SlotHold| it.batch == hold.batch && it.ticket < hold.ticket;
-        self.ledger
-            .holds
-            .retain(|it| !(is_earlier(it) && (it.table, &it.tokens) == (hold.table, &hold.tokens)));
+        let is_replaced = |it: &mut SlotHold| {
+            is_earlier(it) && (it.table, &it.tokens) == (hold.table, &hold.tokens)
+        };
+        let (keyspace, vnode) = job.permit.place;
+        let unused = self.ledger.holds.extract_if(.., is_replaced).filter_map(|it| it.dots);
+        for dot in unused.flat_map(DotRange::dots).filter(|dot| dot.actor == self.store.actor()) {
+            // A dot that stays reserved is given up later, after an inquiry.
+            drop(self.store.release_dot(keyspace, vnode, dot));
+        }
         if let Some(held) = self.blocker(job, transaction) {
             return Ok(held);
         }

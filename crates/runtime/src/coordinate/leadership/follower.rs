@@ -15,7 +15,7 @@ use crate::env::{Env, Host, Spawner, millis};
 use crate::load::Load;
 use crate::net::{Caller, Rpc};
 use crate::repair::CatchUp;
-use crate::replica::{Evaluator, Replica, ReplicaServer, Voter, Votes};
+use crate::replica::{EarlierParts, Evaluator, Replica, ReplicaServer, Voter, Votes};
 
 /// Whether this replica's acknowledgement of an applied group counts.
 enum Verdict {
@@ -60,6 +60,11 @@ impl Follower {
     pub(crate) fn serve_probe(self: &Arc<Self>, caller: Caller, mut probe: Probe) {
         let Probe { keyspace, vnode, class, epoch, .. } = probe;
         let (needs, trial) = (probe.needs.take(), probe.trial.take());
+        let read =
+            trial.as_ref().filter(|(_, it)| it.read_only && probe.term.is_none() && !probe.leads);
+        let earlier = read.and_then(|(table, read)| {
+            self.votes.unapplied.before_read((keyspace, vnode), (*table, read.keys.first()?), class)
+        });
         let answer = move |this: &Arc<Self>| {
             let admitted = this.replica.check_read(keyspace, vnode, epoch, class).and_then(|()| {
                 // An unknown keyspace or vnode must not get an entry.
@@ -87,9 +92,30 @@ impl Follower {
             this.replica_server.answer_when_committed(caller, reply, &commit);
         };
         match needs.filter(|needs| !self.store.clock(keyspace, vnode).has_all(needs)) {
-            None => answer(self),
+            None => self.after_parts(caller, earlier, answer),
             Some(needs) => self.after_catching_up(caller, (keyspace, vnode), needs, answer),
         }
+    }
+
+    fn after_parts(
+        self: &Arc<Self>,
+        caller: Caller,
+        parts: Option<EarlierParts>,
+        then: impl FnOnce(&Arc<Self>) + Send + 'static,
+    ) {
+        let Some(parts) = parts else { return then(self) };
+        let Ok(permit) = Arc::clone(&self.load.peer_limits().lagging).try_acquire_owned() else {
+            return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
+        };
+        let timeout = millis(self.env.options().request_timeout);
+        let until = caller.deadline.unwrap_or_else(|| self.env.now().plus(timeout));
+        self.spawn(move |this| async move {
+            match parts.wait(until).await {
+                true => then(&this),
+                false => this.rpc.answer(caller, ReplicaReply::Refused(Refusal::DeadlinePassed)),
+            }
+            drop(permit);
+        });
     }
 
     /// A replica that cannot promise still counts for the probe as a read.

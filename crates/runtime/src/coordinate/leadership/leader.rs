@@ -261,6 +261,18 @@ impl Leadership {
         let Turn { level, read_at, .. } = *turn;
         let raised = |error| raised_read_error(read_level(level), read_at, error);
         let mut permit = self.plan(turn, ordering).map_err(raised)?;
+        if ordering == Ordering::Unordered
+            && let Some(key) =
+                turn.transaction.filter(|it| it.read_only).and_then(|it| it.keys.first())
+            && let Some(parts) = self.votes.unapplied.before_read(
+                permit.place,
+                (turn.table.def.id, key),
+                ReadClass::of(read_level(level)),
+            )
+            && !Box::pin(parts.wait(budget.deadline())).await
+        {
+            return Err(RequestError::Timeout { level, acks: Vec::new(), write: false });
+        }
         let is_alone = ReadClass::of(read_at) == ReadClass::One || permit.plan.replicas.len() == 1;
         let (mut is_ready, mut asks_all) = (is_alone && ordering != Ordering::Voted, false);
         while !is_ready {

@@ -15,7 +15,7 @@ use super::SnapshotReads;
 use crate::cluster::TableRef;
 use crate::env::{Spawner, millis};
 use crate::net::Caller;
-use crate::replica::{Attempt, LocalRead, Observed};
+use crate::replica::{Attempt, EarlierParts, LocalRead, Observed};
 
 /// A read of more elements than this does not run on a link's task.
 const INLINE_ELEMENTS: usize = 64;
@@ -59,7 +59,9 @@ impl SnapshotReads {
         is_compared: bool,
     ) -> Option<Answer> {
         let has = |wanted| self.store.has_seen(table.keyspace.def.id, vnode, wanted);
-        if !request.wanted.as_ref().is_none_or(has) {
+        if !request.wanted.as_ref().is_none_or(has)
+            || self.earlier_parts(table, vnode, &request.read).is_some()
+        {
             return None;
         }
         match at_once(|| self.evaluate(table, vnode, request, is_compared))? {
@@ -94,6 +96,11 @@ impl SnapshotReads {
         until: Millis,
     ) -> Answer {
         let (table, vnode) = self.locate(&request)?;
+        if let Some(parts) = self.earlier_parts(&table, vnode, &request.read)
+            && !parts.wait(until).await
+        {
+            return Err(Refusal::DeadlinePassed);
+        }
         if !self.reach_wanted(&table, vnode, &request, until).await {
             return Err(Refusal::Behind);
         }
@@ -124,6 +131,16 @@ impl SnapshotReads {
                 }
             }
         }
+    }
+
+    fn earlier_parts(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+        read: &ReadKey,
+    ) -> Option<EarlierParts> {
+        let (place, class) = ((table.def.keyspace, vnode), ReadClass::of(read.consistency));
+        self.votes.unapplied.before_read(place, (table.def.id, &read.key), class)
     }
 
     async fn reach_wanted(

@@ -5,25 +5,25 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 
-use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use meridian_coordinator::BatchDone;
 use meridian_coordinator::leadership::DotRange;
-use meridian_coordinator::message::{NamedWrite, Refusal, ReplicaReply, ReplicaRequest};
+use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
 use meridian_coordinator::stage::{FinishRequest, StageRequest, StagedPart, Ticket};
-use meridian_crdt::Context;
-use meridian_evaluator::MAX_REPLY_BYTES;
-use meridian_service::{CallContext, Effect, RequestError, Results, Transaction};
+use meridian_service::{CallContext, Effect, RequestError};
 use meridian_store::Store;
 use meridian_transport::{Class, together};
-use meridian_types::{ConsistencyLevel, NodeId, VnodeId, WriteId};
+use meridian_types::{ConsistencyLevel, NodeId};
 use meridian_wire::replica::PeerBody;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
+use super::parts::{
+    Earlier, Gate, Held, PartPlan, Revision, carry_over, check_replies, check_size, named_writes,
+};
 use super::{Stager, not_applied, unknown};
-use crate::cluster::{ClusterView, TableRef};
+use crate::cluster::ClusterView;
 use crate::coordinate::{BatchCoordinator, BatchRequest, Failover, LeaderRouter, RetryAfter};
 use crate::env::{Env, Host, Spawner, millis};
 use crate::load::{Budget, Load};
@@ -33,58 +33,11 @@ use crate::replica::reply_lost;
 /// The number of parts that are staged or committed at once.
 const PARTS_AT_ONCE: usize = 256;
 
-/// The limits for the deltas of all parts, which are logged in one message. They exceed those of
-/// one command, so that every key that can be copied can be moved.
-const MAX_DELTAS: usize = 200_000;
-const MAX_DELTA_BYTES: usize = 16 << 20;
-
-/// A node of internode protocol 3 reserves and decodes fewer.
-const MAX_DELTAS_BESIDE_OLDER: usize = 50_000;
-
 /// The pause before a part is staged again after its owners have changed, in milliseconds.
 const OWNERS_PAUSE_MS: u64 = 10;
 
-/// A part before it is staged.
-pub(crate) struct PartPlan {
-    pub(crate) transaction: Transaction,
-    /// The level with whose replicas the leader catches up first.
-    pub(crate) read_at: ConsistencyLevel,
-    /// What the client's session has seen of the vnode.
-    pub(crate) seen: Option<Context>,
-}
-
-/// Gets the dots of each staged part, and says whether the transaction may commit. Its errors must
-/// have no effect.
-pub(crate) type Precondition =
-    Box<dyn FnOnce(Vec<Option<DotRange>>) -> BoxFuture<'static, Result<bool, RequestError>> + Send>;
-
 /// The committed parts and the plain writes; `None` if a watched key had changed.
-type Committed = Option<(Vec<StagedPart>, BatchDone)>;
-
-/// A part that a leader has staged.
-struct Held {
-    leader: NodeId,
-    ticket: Ticket,
-    table: Arc<TableRef>,
-    vnode: VnodeId,
-    write_id: Option<WriteId>,
-    /// Whether any leader can finish it.
-    is_replicated: bool,
-    part: StagedPart,
-}
-
-impl Held {
-    fn release(&self) -> FinishRequest {
-        FinishRequest::release((self.table.def.keyspace, self.vnode), self.ticket)
-    }
-
-    fn reply_bytes(&self) -> usize {
-        match &self.part.outcome.results {
-            Some(Results::Replies(replies)) => replies.len(),
-            _ => 0,
-        }
-    }
-}
+pub(crate) type Committed = Option<(Vec<StagedPart>, BatchDone)>;
 
 /// Runs transactions across slots.
 pub(crate) struct StagedBatches {
@@ -120,24 +73,27 @@ impl StagedBatches {
         self: &Arc<Self>,
         parts: Vec<PartPlan>,
         batch: BatchRequest,
-        precondition: Option<Precondition>,
+        gate: Gate,
     ) -> Result<Committed, RequestError> {
         let (level, (reply, answer)) = (batch.level, oneshot::channel());
-        self.spawn(move |this| async move {
-            drop(reply.send(this.drive(parts, batch, precondition).await))
-        });
+        self.spawn(
+            move |this| async move { drop(reply.send(this.drive(parts, batch, gate).await)) },
+        );
         answer.await.unwrap_or_else(|_ended| Err(unknown(level, "the node stopped")))
     }
 
     async fn drive(
         &self,
-        parts: Vec<PartPlan>,
+        mut parts: Vec<PartPlan>,
         mut batch: BatchRequest,
-        precondition: Option<Precondition>,
+        gate: Gate,
     ) -> Result<Committed, RequestError> {
         let (budget, level) = (Budget::new(&batch.call, self.env.now()), batch.level);
         let _running = self.batches.batchlog().coordinate(batch.plan.id, self.env.now());
-        let Some(held) = self.hold_all(&budget, &batch, &parts).await? else { return Ok(None) };
+        let Gate { precondition, revisions } = gate;
+        let Some(held) = self.hold_all(&budget, &batch, &mut parts, revisions).await? else {
+            return Ok(None);
+        };
         let (writers, readers): (Vec<&Held>, Vec<&Held>) =
             held.iter().partition(|held| !held.part.group.is_empty());
         let mut done = BatchDone { writes: Vec::new() };
@@ -178,15 +134,26 @@ impl StagedBatches {
         &self,
         budget: &Budget,
         batch: &BatchRequest,
-        parts: &[PartPlan],
+        parts: &mut Vec<PartPlan>,
+        revisions: Option<mpsc::Sender<Revision>>,
     ) -> Result<Option<Vec<Held>>, RequestError> {
+        let mut earlier = Earlier::new();
         loop {
             let mut held = Vec::with_capacity(parts.len());
-            let ready = self.stage_all(budget, batch, parts, &mut held).await;
-            let most =
-                if self.cluster.has_non_voter() { MAX_DELTAS_BESIDE_OLDER } else { MAX_DELTAS };
-            let ready =
-                ready.and_then(|is_unchanged| check_size(&held, most).map(|()| is_unchanged));
+            let mut ready = self.stage_all(budget, batch, parts, (&mut held, &mut earlier)).await;
+            self.abort_earlier(budget, batch.level, &mut earlier).await;
+            if let Some(revisions) = revisions.as_ref().filter(|_| ready == Ok(true)) {
+                match Revision::ask(revisions, &held).await {
+                    Ok(None) => {}
+                    Ok(Some(revised)) => {
+                        earlier = carry_over(std::mem::replace(parts, revised), held, parts);
+                        continue;
+                    }
+                    Err(error) => ready = Err(error),
+                }
+            }
+            let fits = check_size(&held, self.cluster.has_non_voter());
+            let ready = ready.and_then(|is_unchanged| fits.map(|()| is_unchanged));
             if ready == Ok(true) {
                 let readers = held.iter().filter(|it| it.is_replicated && it.part.group.is_empty());
                 let releases = readers.map(|it| self.finish(budget, batch.level, it, it.release()));
@@ -228,16 +195,24 @@ impl StagedBatches {
         budget: &Budget,
         batch: &BatchRequest,
         parts: &[PartPlan],
-        held: &mut Vec<Held>,
+        (held, earlier): (&mut Vec<Held>, &mut Earlier),
     ) -> Result<bool, RequestError> {
         let mut may_wait = false;
         while held.len() < parts.len() {
             self.load.check_time(&budget.left(self.env.now()), batch.level)?;
-            let next = parts[held.len()..].iter().take(if may_wait { 1 } else { PARTS_AT_ONCE });
+            let next = (held.len()..parts.len()).take(if may_wait { 1 } else { PARTS_AT_ONCE });
             let replied = &AtomicUsize::new(held.iter().map(Held::reply_bytes).sum());
-            let stage = |part| async move {
-                check_replies(replied, 0)?;
-                let staged = self.stage(budget, batch, part, may_wait).await?;
+            let stage = |part, earlier| async move {
+                let staged = match earlier {
+                    Some((held, true)) => Some(held),
+                    Some((held, false)) => {
+                        Box::pin(self.replace(budget, batch, part, held)).await?
+                    }
+                    None => {
+                        check_replies(replied, 0)?;
+                        self.stage(budget, batch, part, may_wait).await?
+                    }
+                };
                 let bytes = staged.as_ref().map_or(0, Held::reply_bytes);
                 let fits = check_replies(replied, bytes);
                 if fits.is_err() {
@@ -245,7 +220,7 @@ impl StagedBatches {
                 }
                 fits.map(|()| staged)
             };
-            let next: Vec<_> = next.map(stage).collect();
+            let next: Vec<_> = next.map(|at| stage(&parts[at], earlier.remove(&at))).collect();
             let (mut later, mut failure, start) = (Vec::new(), None, held.len());
             may_wait = false;
             for result in all(next).await {
@@ -257,6 +232,9 @@ impl StagedBatches {
                 }
             }
             self.abort(budget, batch.level, later.iter().collect()).await;
+            if may_wait {
+                self.abort_earlier(budget, batch.level, earlier).await;
+            }
             if let Some(error) = failure {
                 return Err(error);
             }
@@ -265,6 +243,29 @@ impl StagedBatches {
             }
         }
         Ok(true)
+    }
+
+    /// Stages a part in place of `held`. A replicated hold passes to it without a gap.
+    async fn replace(
+        &self,
+        budget: &Budget,
+        batch: &BatchRequest,
+        plan: &PartPlan,
+        held: Held,
+    ) -> Result<Option<Held>, RequestError> {
+        if !held.is_replicated {
+            self.abort(budget, batch.level, vec![&held]).await;
+        }
+        let staged = self.stage(budget, batch, plan, false).await;
+        if held.is_replicated && !matches!(staged, Ok(Some(_))) {
+            self.abort(budget, batch.level, vec![&held]).await;
+        }
+        staged
+    }
+
+    async fn abort_earlier(&self, budget: &Budget, level: ConsistencyLevel, earlier: &mut Earlier) {
+        let earlier = std::mem::take(earlier);
+        self.abort(budget, level, earlier.values().map(|(held, _)| held).collect()).await;
     }
 
     /// Stages a part on the first replica that can lead it. Returns `None` if a key is held.
@@ -486,37 +487,4 @@ impl Spawner for StagedBatches {
 async fn all<F: Future>(steps: Vec<F>) -> Vec<F::Output> {
     let mut all = std::pin::pin!(stream::iter(steps).buffered(PARTS_AT_ONCE).collect());
     std::future::poll_fn(|context| together(|| all.as_mut().poll(context))).await
-}
-
-/// The deltas of a part as a batch logs them. The write ID marks the start of the group.
-fn named_writes<'a>(
-    (plan, held): (&PartPlan, &'a Held),
-) -> impl Iterator<Item = NamedWrite> + use<'a> {
-    let mut write_id = plan.transaction.write_id;
-    let group = held.part.group.iter().cloned();
-    group.map(move |(row, delta)| NamedWrite { row, delta, write_id: write_id.take() })
-}
-
-/// Adds to the size of the replies, and fails if it exceeds the limit.
-fn check_replies(total: &AtomicUsize, bytes: usize) -> Result<(), RequestError> {
-    if total.fetch_add(bytes, Ordering::Relaxed) + bytes > MAX_REPLY_BYTES {
-        return Err(RequestError::AnswerFull { limit: MAX_REPLY_BYTES });
-    }
-    Ok(())
-}
-
-fn check_size(held: &[Held], most: usize) -> Result<(), RequestError> {
-    let deltas = || held.iter().flat_map(|held| &held.part.group);
-    let bytes = deltas().map(|(row, delta)| {
-        row.key.len() + delta.entry.value.as_ref().map_or(0, bytes::Bytes::len)
-    });
-    if deltas().count() <= most && bytes.sum::<usize>() <= MAX_DELTA_BYTES {
-        return Ok(());
-    }
-    let why = format!(
-        "a transaction across slots can write at most {most} elements and {MAX_DELTA_BYTES} \
-         bytes; nothing was written"
-    );
-    let what = if most < MAX_DELTAS { RequestError::BEFORE_UPGRADE } else { "transaction" };
-    Err(RequestError::InvalidArgument { what, why })
 }

@@ -6,11 +6,13 @@
 
 mod commit;
 mod coordinator;
+mod parts;
 mod replicated;
 mod resolver;
 mod stager;
 
-pub(crate) use coordinator::{PartPlan, Precondition, StagedBatches};
+pub(crate) use coordinator::{Committed, StagedBatches};
+pub(crate) use parts::{Gate, PartPlan, Precondition, Revision};
 pub(crate) use replicated::ReplicatedParts;
 pub(crate) use resolver::HoldResolver;
 pub(crate) use stager::Stager;

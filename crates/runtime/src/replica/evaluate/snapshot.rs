@@ -7,7 +7,7 @@ use bytes::Bytes;
 use meridian_crdt::typed::{Element, Kind, Mask, Selected, Selection, Tally};
 use meridian_crdt::{Dot, DotSet, Row, VnodeClock};
 use meridian_evaluator::{Rows, Snapshot};
-use meridian_service::{KeyVersion, RequestError};
+use meridian_service::{KeyVersion, RequestError, StreamWriter};
 use meridian_store::{SlotKey, SlotTransaction, StoreError};
 use meridian_types::{ConsistencyLevel, Hlc};
 
@@ -100,6 +100,12 @@ impl Snapshot for SlotSnapshot<'_, '_> {
 
     fn next_stamp(&mut self) -> Hlc {
         self.slot.next_stamp()
+    }
+
+    fn stream_writer(&self) -> Option<StreamWriter> {
+        let (cluster, own) = (&self.evaluator.replica.cluster, self.evaluator.env.dc());
+        let lane = cluster.topology().dcs().iter().map(|dc| u32::from(dc.id < own)).sum();
+        (!cluster.has_non_voter()).then_some(StreamWriter { origin: own.0.into(), lane })
     }
 
     fn random(&mut self) -> u64 {

@@ -55,7 +55,9 @@ pub(crate) fn trial_of(
         program => program.clone(),
     };
     let (name, keys) = (transaction.table.clone(), transaction.keys.clone());
-    Some((table.def.id, Arc::new(Transaction::new(name, keys, program, transaction.consistency))))
+    let mut trial = Transaction::new(name, keys, program, transaction.consistency);
+    trial.read_only = transaction.read_only;
+    Some((table.def.id, Arc::new(trial)))
 }
 
 fn is_blind_put(request: &Request) -> bool {

@@ -1,5 +1,6 @@
 //! This replica's promises and votes on the order of commands (`docs/internals/transactions.md`).
 
+mod unapplied;
 mod voter;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +18,8 @@ use meridian_wire::replica::{decode_vote_record, encode_vote_record};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+pub(crate) use self::unapplied::EarlierParts;
+use self::unapplied::UnappliedParts;
 use self::voter::State;
 pub(crate) use self::voter::Voter;
 use super::Replica;
@@ -44,6 +47,7 @@ pub(crate) struct Votes {
     /// The vnodes that may have a hold, or a pending vote that no running round will decide.
     unsettled: Mutex<BTreeSet<Place>>,
     marked: Notify,
+    pub(crate) unapplied: UnappliedParts,
 }
 
 impl Votes {
@@ -56,7 +60,9 @@ impl Votes {
         let floor = Term { number: env.wall().0, leader: env.id() };
         let stripes = (0..STRIPES).map(|_| Mutex::default()).collect();
         let (unsettled, marked) = Default::default();
-        let votes = Self { env, store, cluster, replica, floor, stripes, unsettled, marked };
+        let unapplied = UnappliedParts::new(Arc::clone(&env), cluster.topology().partitioner());
+        let votes =
+            Self { env, store, cluster, replica, floor, stripes, unsettled, marked, unapplied };
         for (keyspace, vnode, record) in votes.store.vote_records()? {
             let stored = votes.decode(vnode, &record)?;
             votes.with((keyspace, vnode), |voter| voter.restore(&stored));

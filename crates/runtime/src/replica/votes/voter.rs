@@ -257,6 +257,7 @@ impl<'a> Voter<'a> {
         let commit = store.put_vote_record(self.place, epoch, &encode_vote_record(&next))?;
         let before = std::mem::replace(&mut self.state.acceptor, next);
         let VnodeAcceptor { promised, vote } = self.acceptor();
+        self.votes.unapplied.update(self.place, vote);
         let is_own = self.leads() == Some(vote.ballot.term);
         // A pull may have brought the groups of the replaced vote, and carries no write IDs.
         if !is_own && (vote.ballot != before.vote.ballot || vote.pending.is_none()) {
@@ -289,6 +290,7 @@ impl<'a> Voter<'a> {
 
     pub(super) fn restore(&mut self, stored: &VnodeAcceptor) {
         self.state.acceptor.inherit(stored);
+        self.votes.unapplied.update(self.place, &self.acceptor().vote);
         if !self.is_settled() {
             self.votes.mark(self.place);
         }
@@ -334,6 +336,6 @@ impl<'a> Voter<'a> {
     }
 }
 
-fn groups_of(vote: &VnodeVote) -> &[PendingGroup] {
+pub(super) fn groups_of(vote: &VnodeVote) -> &[PendingGroup] {
     vote.pending.as_deref().unwrap_or_default()
 }

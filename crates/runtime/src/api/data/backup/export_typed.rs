@@ -1,6 +1,7 @@
 //! Turns the rows of one typed key into backup records, across any number of pages.
 
 use bytes::Bytes;
+use meridian_crdt::typed::stream::Section;
 use meridian_crdt::typed::{Forecast, Head, Hiding, Kind, Mask, Part, Subkey, Timeline};
 use meridian_crdt::{DecodeError, Row};
 use meridian_types::Millis;
@@ -8,6 +9,9 @@ use meridian_wire::records::Record;
 
 /// Precedes the subkey of a record whose value is a [`Timeline`]. No subkey starts with it.
 pub(super) const TIMELINE: u8 = 0xff;
+
+/// Stands for a stream in [`OpenKey::field_kind`]. No field holds a map.
+const STREAM: Kind = Kind::Map;
 
 /// What the earlier rows of a key have decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,6 +87,7 @@ impl KeyExport {
         let (Some(kind), &Part::Row(part, _)) = (subkey.kind(), &subkey.part) else {
             return Ok(());
         };
+        let part = subkey.list_position().and_then(|it| Section::of(it)).map_or(part, |_| STREAM);
         let deadline = self.open.filter(|open| open.kind == kind).map(|open| open.expires);
         let timelines = self.forecast.timelines(self.hiding.mask(), (&subkey, row), deadline)?;
         let Some(expires) = timelines.first().map(|it| it.key_deadline) else { return Ok(()) };
@@ -90,13 +95,13 @@ impl KeyExport {
         let is_hidden = |open: OpenKey| {
             open.kind != kind
                 || subkey.field == self.field && open.field_kind.is_some_and(|it| it != part)
-                || subkey.list_position().is_some() && open.field_kind.is_some()
+                || subkey.list_position().is_some() && open.field_kind == Some(Kind::MvRegister)
         };
         let has_timelines = self.open.is_some_and(|open| open.has_timelines || is_hidden(open))
             || !timelines.iter().all(Timeline::ends_with_key);
-        // A register hides a concurrent list, which has the same kind.
+        // A register hides a concurrent stream, and both hide a list. All have the same kind.
         let is_register = part == Kind::MvRegister && subkey.list_position().is_none();
-        let field_kind = (subkey.field.is_some() || is_register).then_some(part);
+        let field_kind = (subkey.field.is_some() || is_register || part == STREAM).then_some(part);
         self.open = Some(OpenKey { kind, field_kind, expires, has_timelines });
         self.field = subkey.field;
         for mut timeline in timelines {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use meridian_coordinator::WritePlan;
 use meridian_coordinator::message::Refusal;
 use meridian_crdt::Delta;
+use meridian_crdt::typed::stream::{self, Section};
 use meridian_crdt::typed::{Subkey, Timeline};
 use meridian_service::{Effect, Mistyped, Program, RequestError, Transaction};
 use meridian_store::{Commit, NewValue, StoreError};
@@ -32,7 +33,10 @@ pub(super) fn timeline_of(record: &Record) -> Option<(Subkey, Timeline)> {
     }
     let subkey = Subkey::from_bytes(&record.subkey.slice(1..)).ok()?;
     let timeline = Timeline::from_bytes(&record.value).ok()?;
-    timeline.fits(&subkey).then_some((subkey, timeline))
+    let in_stream = subkey.list_position().filter(|it| Section::of(it).is_some());
+    let mut rows =
+        timeline.stages.iter().filter_map(|it| Some((in_stream?.clone(), it.value.clone())));
+    (timeline.fits(&subkey) && rows.all(|row| stream::is_valid(&row))).then_some((subkey, timeline))
 }
 
 pub(super) fn has_timeline(record: &Record) -> bool {

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use meridian_crdt::typed::stream::Section;
 use meridian_crdt::typed::{Kind, Part, Rebuild, Subkey};
 use meridian_crdt::{Delta, Dot, Row};
 use meridian_service::{Program, RequestError, Transaction, TransactionOutcome};
@@ -92,8 +93,8 @@ impl Command {
 }
 
 /// Readers see the type with the lowest rank that a key has.
-fn key_rank(subkey: &Subkey) -> (Option<Kind>, bool) {
-    (subkey.kind(), subkey.list_position().is_some())
+fn key_rank(subkey: &Subkey) -> (Option<Kind>, Option<bool>) {
+    (subkey.kind(), subkey.list_position().map(|it| Section::of(it).is_none()))
 }
 
 /// Refuses a record that would hide live data. One that the live data hides must pass: a backup

@@ -12,12 +12,13 @@ use meridian_coordinator::batch::keepers;
 use meridian_coordinator::{BatchPlan, BatchWrite, WritePlan};
 use meridian_crdt::Context;
 use meridian_service::{
-    Effect, Outcome, Program, RequestError, Results, Transaction, TransactionOutcome,
+    Effect, Outcome, Program, RequestError, Results, Reviser, Transaction, TransactionOutcome,
 };
 use meridian_store::{LocalWrite, Store, WriteContext};
 use meridian_types::{
     BatchId, ConflictPolicy, ConsistencyLevel, Hlc, KeyspaceId, TableId, VnodeId, WriteId,
 };
+use tokio::sync::mpsc;
 
 use super::evaluate::RowEvaluator;
 use super::plan::{Planner, invalid};
@@ -33,7 +34,8 @@ use crate::api::data::sibling_caps::SiblingCaps;
 use crate::cache::L2;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{
-    BatchCoordinator, BatchRequest, PartPlan, StagedBatches, batch_deadline, read_level, undecided,
+    BatchCoordinator, BatchRequest, Committed, Gate, PartPlan, Revision, StagedBatches,
+    batch_deadline, read_level, refused, undecided,
 };
 use crate::env::Env;
 use crate::load::Budget;
@@ -140,14 +142,9 @@ impl AtomicBatches {
         (commands, guards): (&[Command], &[SerialGuard]),
         (level, first): (ConsistencyLevel, WriteId),
     ) -> Result<Vec<Reply>, RequestError> {
-        let sorted = self.sort(commands)?;
+        let mut sorted = self.sort(commands)?;
         let batch = self.log_record(scope, &sorted, (level, first)).await?;
-        let plans = sorted.parts.values().map(|Part { vnode, transaction, .. }| {
-            let need = scope.session.map(|it| it.need(vnode.0, vnode.1, read_level(level)));
-            let (read_at, seen) = need.map_or((read_level(level), None), |it| (it.level, it.dots));
-            PartPlan { transaction: transaction.clone(), read_at, seen }
-        });
-        let (plans, id) = (Vec::from_iter(plans), batch.plan.id);
+        let (plans, id) = (plans_of(scope, &sorted.parts), batch.plan.id);
         let precondition = (!guards.is_empty()).then(|| {
             let guards = sorted.parts.values().enumerate().flat_map(|(index, part)| {
                 part.positions.iter().map(move |at| (index, guards[*at].clone()))
@@ -158,13 +155,19 @@ impl AtomicBatches {
                 guards.collect(),
             )
         });
-        let committed = match plans.is_empty() {
-            true => Some((Vec::new(), self.batches.run_batch(batch).await?)),
-            false => self.staged.run(plans, batch, precondition).await?,
+        let committed = match scope.origin.reviser {
+            _ if plans.is_empty() => Some((Vec::new(), self.batches.run_batch(batch).await?)),
+            None => self.staged.run(plans, batch, Gate { precondition, revisions: None }).await?,
+            Some(reviser) => {
+                Box::pin(self.run_revising(scope, (plans, batch), &mut sorted.parts, reviser))
+                    .await?
+            }
         };
         self.serial.end(&scope.budget, id, guards).await;
         let mut replies = Vec::new();
-        replies.resize_with(commands.len(), || Reply::Program(TransactionOutcome::default()));
+        replies.resize_with(commands.len().max(sorted.parts.len()), || {
+            Reply::Program(TransactionOutcome::default())
+        });
         let Some((staged, done)) = committed else { return Ok(replies) };
         for ((at, table, command), (dot, stamp)) in sorted.rows.iter().zip(done.writes) {
             if let Some(session) = scope.session {
@@ -182,13 +185,68 @@ impl AtomicBatches {
                 self.l2.written(&call, (&part.table, policy), key, false).await;
             }
             for (index, &at) in part.positions.iter().enumerate() {
-                replies[at] = match commands[at] {
-                    Command::Program(_) => Reply::Program(std::mem::take(&mut staged.outcome)),
+                replies[at] = match commands.get(at) {
+                    Some(Command::Program(_)) | None => {
+                        Reply::Program(std::mem::take(&mut staged.outcome))
+                    }
                     _ => Reply::Value(ValueReply::written(stamp_of(&staged.outcome, index))),
                 };
             }
         }
         Ok(replies)
+    }
+
+    /// Commits the parts that `reviser` accepts, and leaves them in `parts`.
+    async fn run_revising(
+        &self,
+        scope: Scope<'_>,
+        (plans, batch): (Vec<PartPlan>, BatchRequest),
+        parts: &mut BTreeMap<Rank, Part>,
+        reviser: &dyn Reviser,
+    ) -> Result<Committed, RequestError> {
+        self.planner.check_upgraded()?;
+        let ((sender, mut revisions), level, mut was_asked) =
+            (mpsc::channel(1), batch.level, false);
+        let run =
+            self.staged.run(plans, batch, Gate { precondition: None, revisions: Some(sender) });
+        let answer = async {
+            while let Some(Revision { outcomes, reply }) = revisions.recv().await {
+                was_asked = true;
+                let positions = parts.values().map(|part| part.positions[0]);
+                let outcomes = BTreeMap::from_iter(positions.zip(outcomes)).into_values().collect();
+                let revised = reviser.revise(outcomes).await;
+                let replace =
+                    |revised| self.replace(parts, revised).map(|()| plans_of(scope, parts));
+                drop(reply.send(revised.and_then(|it| it.map(replace).transpose())));
+            }
+        };
+        match futures::future::join(run, answer).await.0 {
+            // The request path would repeat the first parts, which the reviser may have given up.
+            Err(
+                error @ (RequestError::OwnersChanged { .. } | RequestError::SessionBehind { .. }),
+            ) if was_asked => Err(if error.effect() == Effect::Unknown {
+                undecided(level, error)
+            } else {
+                refused(level, error)
+            }),
+            result => result,
+        }
+    }
+
+    /// A part keeps its write ID, under which nothing has been applied yet.
+    fn replace(
+        &self,
+        parts: &mut BTreeMap<Rank, Part>,
+        revised: Vec<Transaction>,
+    ) -> Result<(), RequestError> {
+        let mut revised =
+            self.sort(&Vec::from_iter(revised.into_iter().map(Command::Program)))?.parts;
+        for (rank, part) in &mut revised {
+            let earlier = parts.get(rank).and_then(|part| part.transaction.write_id);
+            part.transaction.write_id = earlier.or_else(|| Some(WriteId(self.env.fresh_uuid())));
+        }
+        *parts = revised;
+        Ok(())
     }
 
     /// Plans each command. The value commands on one vnode of a typed table become one part.
@@ -321,6 +379,16 @@ impl AtomicBatches {
         };
         Ok((write, floor))
     }
+}
+
+fn plans_of(scope: Scope<'_>, parts: &BTreeMap<Rank, Part>) -> Vec<PartPlan> {
+    let plan = |Part { vnode, transaction, .. }: &Part| {
+        let level = read_level(transaction.consistency);
+        let need = scope.session.map(|it| it.need(vnode.0, vnode.1, level));
+        let (read_at, seen) = need.map_or((level, None), |it| (it.level, it.dots));
+        PartPlan { transaction: transaction.clone(), read_at, seen }
+    };
+    parts.values().map(plan).collect()
 }
 
 /// Checks the rules for a batch as a whole, and returns its level and first write ID.

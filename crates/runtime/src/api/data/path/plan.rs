@@ -239,7 +239,7 @@ impl Planner {
     }
 
     /// A node of internode protocol 3 stages no plain key, and knows no claims.
-    fn check_upgraded(&self) -> Result<(), RequestError> {
+    pub(super) fn check_upgraded(&self) -> Result<(), RequestError> {
         match self.cluster.has_non_voter() {
             true => Err(invalid(RequestError::BEFORE_UPGRADE, "every node must be upgraded first")),
             false => Ok(()),

@@ -2,6 +2,7 @@
 
 use meridian_coordinator::leadership::Submission;
 use meridian_coordinator::offer::WriteAttempt;
+use meridian_service::Reviser;
 use meridian_types::ConsistencyLevel;
 
 use crate::coordinate::MaybeSession;
@@ -17,11 +18,18 @@ pub(crate) struct Origin<'a> {
     pub(crate) submission: Option<Submission>,
     /// Set if the coordinator may withdraw a plain write.
     pub(crate) attempt: Option<&'a WriteAttempt>,
+    /// Set if the sender may replace the parts of an atomic batch once it knows their outcomes.
+    pub(crate) reviser: Option<&'a dyn Reviser>,
 }
 
 impl Origin<'_> {
-    pub(crate) const CLIENT: Self =
-        Self { forwarded: Forwarded::No, read_at: None, submission: None, attempt: None };
+    pub(crate) const CLIENT: Self = Self {
+        forwarded: Forwarded::No,
+        read_at: None,
+        submission: None,
+        attempt: None,
+        reviser: None,
+    };
     /// A coordinator that has chosen this replica.
     pub(crate) const PEER: Self = Self { forwarded: Forwarded::Yes, ..Self::CLIENT };
 }

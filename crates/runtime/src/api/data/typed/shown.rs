@@ -88,7 +88,7 @@ impl Shown {
         }
         self.outcome.kind = self.reading.kind();
         let stamp = row.entries().iter().map(|entry| entry.stamp).max().unwrap_or(Hlc::ZERO);
-        self.push(KeyElement { field: subkey.field.clone(), element, stamp });
+        self.push(KeyElement { field: subkey.label().cloned(), element, stamp });
         Ok(())
     }
 

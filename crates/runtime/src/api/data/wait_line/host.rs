@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use meridian_crdt::typed::Kind;
+use meridian_crdt::typed::{Element, Kind};
 use meridian_service::{KeyPart, ListCommand, ListOperation, ListOutcome, ReadKey, RequestError};
 use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, Epoch, ReadClass};
@@ -12,8 +12,9 @@ use meridian_wire::v1::wait_line_request::Step;
 use meridian_wire::v1::{WaitLineRequest, WaitLineResponse};
 use parking_lot::Mutex;
 use prost::Message;
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::lines::{IsFirst, LineId, Lines, Ticket};
+use super::lines::{Awaited, IsFirst, LineId, Lines, Ticket};
 use crate::cluster::{ClusterView, TableRef};
 use crate::env::{Env, Host, Spawner};
 use crate::net::{Caller, Rpc, operation_failed};
@@ -74,17 +75,32 @@ impl WaitLineHost {
         if self.env.is_stopping() {
             return Err(RequestError::Stopping);
         }
-        let WaitLineRequest { is_list, wanted, waiter, position, .. } = *request;
+        let WaitLineRequest { is_list, is_stream, wanted, waiter, position, .. } = *request;
         let table = request.table.parse().map_err(failed)?;
-        let line = LineId { table, key: request.key.clone(), is_list };
-        let (this, ticket, now) = (Arc::clone(self), Ticket { position, waiter }, self.env.now());
+        let (awaits, ticket) = match (is_stream, is_list) {
+            (true, _) => (Awaited::Stream, Ticket { position: 0, waiter }),
+            (_, true) => (Awaited::List, Ticket { position, waiter }),
+            _ => (Awaited::SortedSet, Ticket { position, waiter }),
+        };
+        let line = LineId { table, key: request.key.clone(), awaits };
+        let (this, now) = (Arc::clone(self), self.env.now());
         let mut lines = self.lines.lock();
         lines.expire(now);
         Ok(match Step::try_from(request.step).map_err(failed)? {
+            Step::Join if is_stream => Box::pin(async move {
+                Ok(WaitLineResponse {
+                    is_turn: true,
+                    position: this.header_digest(&line)?,
+                    has_place: false,
+                })
+            }),
             Step::Join => Box::pin(async move { this.join(&line, waiter, wanted).await }),
             Step::Wait => {
                 let is_first = lines.enter(&line, ticket, wanted, now.plus(LEASE_MS))?;
-                Box::pin(async move { this.wait(&line, ticket, is_first).await })
+                match is_stream {
+                    true => Box::pin(async move { this.follow(&line, position, is_first).await }),
+                    false => Box::pin(async move { this.wait(&line, ticket, is_first).await }),
+                }
             }
             Step::Leave => {
                 lines.leave(&line, ticket);
@@ -128,18 +144,14 @@ impl WaitLineHost {
         // A busy vnode could keep this loop from ever yielding to the timer.
         let until = self.env.now().plus(POLL_MS);
         while is_first.wait_for(|is_first| *is_first).await.is_ok() && self.env.now() < until {
-            let keyspace = self.cluster.table(&line.table)?.keyspace.def.id;
-            let vnode = Some(self.store.vnode_of(&line.key));
-            let changes = |since| self.store.next_changes(keyspace, since, vnode).map_err(failed);
-            let before = changes(None)?.await.position;
+            let before = self.next_change(line, None).await?;
             if self.elements(line, false).await?.is_some_and(|count| count > 0) {
                 return Ok(true);
             }
-            let changed = changes(Some(before))?;
             let has_ended = tokio::select! {
                 biased;
                 moved = is_first.changed() => moved.is_err(),
-                _ = changed => false,
+                changed = self.next_change(line, Some(before)) => changed.map(|_| false)?,
             };
             if has_ended {
                 break;
@@ -148,18 +160,62 @@ impl WaitLineHost {
         Ok(false)
     }
 
-    /// The number of elements on this replica, or `None` if the key has another type. Unless it
-    /// must be exact, it may be 1 for any key that is not empty.
-    async fn elements(&self, line: &LineId, is_exact: bool) -> Result<Option<u64>, RequestError> {
+    /// The position of the vnode's change feed, once it is past `since`.
+    async fn next_change(&self, line: &LineId, since: Option<u64>) -> Result<u64, RequestError> {
+        let keyspace = self.cluster.table(&line.table)?.keyspace.def.id;
+        let vnode = Some(self.store.vnode_of(&line.key));
+        Ok(self.store.next_changes(keyspace, since, vnode).map_err(failed)?.await.position)
+    }
+
+    /// Waits until a stream's header no longer has the digest `seen`. The end of the poll is a turn
+    /// too, because an entry of another datacenter can arrive after its header.
+    async fn follow(&self, line: &LineId, seen: u64, mut place: IsFirst) -> Answer {
+        let until = self.env.now().plus(POLL_MS);
+        loop {
+            let (before, position) =
+                (self.next_change(line, None).await?, self.header_digest(line)?);
+            if position != seen || self.env.now() >= until || place.has_changed().is_err() {
+                return Ok(WaitLineResponse { is_turn: true, position, has_place: true });
+            }
+            tokio::select! {
+                biased;
+                _ = place.changed() => {}
+                changed = self.next_change(line, Some(before)) => changed.map(drop)?,
+                () = self.env.sleep(until) => {}
+            }
+        }
+    }
+
+    fn header_digest(&self, line: &LineId) -> Result<u64, RequestError> {
+        let Some(table) = self.typed_table(line)? else { return Ok(0) };
+        let read = local_read(line, KeyPart::Page { after: None, limit: 1 });
+        let Attempt::Done(done) = self.evaluator.read(&table, &read, self.env.wall())? else {
+            return Ok(0);
+        };
+        Ok(match done.outcome?.elements.pop().map(|it| it.element) {
+            Some(Element::Value(header)) => xxh3_64(&header),
+            _ => 0,
+        })
+    }
+
+    /// Fails if this replica cannot read the key.
+    fn typed_table(&self, line: &LineId) -> Result<Option<Arc<TableRef>>, RequestError> {
         let table = self.cluster.table(&line.table)?;
         if !table.is_typed() {
             return Ok(None);
         }
         let (keyspace, vnode) = (table.keyspace.def.id, self.store.vnode_of(&line.key));
         self.replica.check_read(keyspace, vnode, Epoch(0), ReadClass::One).map_err(failed)?;
+        Ok(Some(table))
+    }
+
+    /// The number of elements on this replica, or `None` if the key has another type. Unless it
+    /// must be exact, it may be 1 for any key that is not empty.
+    async fn elements(&self, line: &LineId, is_exact: bool) -> Result<Option<u64>, RequestError> {
+        let Some(table) = self.typed_table(line)? else { return Ok(None) };
         let mut preparations = 0;
         loop {
-            let attempt = match line.is_list {
+            let attempt = match line.awaits == Awaited::List {
                 true => self.length(&table, line)?,
                 false => self.cardinality(&table, line, is_exact)?,
             };
@@ -191,9 +247,7 @@ impl WaitLineHost {
     }
 
     fn cardinality(&self, table: &TableRef, line: &LineId, is_exact: bool) -> Counted {
-        let part = if is_exact { KeyPart::Count } else { KeyPart::Kind };
-        let (key, consistency) = (line.key.clone(), ConsistencyLevel::LocalOne);
-        let read = ReadKey { table: line.table.clone(), key, field: None, part, consistency };
+        let read = local_read(line, if is_exact { KeyPart::Count } else { KeyPart::Kind });
         map_done(self.evaluator.read(table, &read, self.env.wall())?, |done| {
             let key = done.outcome?;
             Ok(key.kind.map_or(Some(0), |it| (it == Kind::SortedSet).then(|| key.count.max(1))))
@@ -205,6 +259,11 @@ impl Spawner for WaitLineHost {
     fn host(&self) -> &dyn Host {
         self.env.host().as_ref()
     }
+}
+
+fn local_read(line: &LineId, part: KeyPart) -> ReadKey {
+    let (key, consistency) = (line.key.clone(), ConsistencyLevel::LocalOne);
+    ReadKey { table: line.table.clone(), key, field: None, part, consistency }
 }
 
 fn map_done<T>(

@@ -14,12 +14,19 @@ const MAX_PLACES: usize = 1 << 17;
 /// The shortest interval between searches for expired places.
 const SWEEP_MS: u64 = 250;
 
-/// Waiters for a list and for a sorted set under one key must not hold up each other.
+/// Waiters for different types under one key must not hold up each other.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LineId {
     pub(super) table: TableName,
     pub(super) key: Bytes,
-    pub(super) is_list: bool,
+    pub(super) awaits: Awaited,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Awaited {
+    SortedSet,
+    List,
+    Stream,
 }
 
 /// Identifies and orders the places of a line.
@@ -128,7 +135,7 @@ mod tests {
     use super::*;
 
     fn line() -> LineId {
-        LineId { table: "a.b".parse().unwrap(), key: "k".into(), is_list: true }
+        LineId { table: "a.b".parse().unwrap(), key: "k".into(), awaits: Awaited::List }
     }
 
     fn ticket(position: u64) -> Ticket {

@@ -120,6 +120,7 @@ impl LineWaiter {
             table: self.wait.table.to_string(),
             key: self.wait.key.clone(),
             is_list: self.wait.is_list,
+            is_stream: self.wait.is_stream,
             wanted: self.wait.wanted as u64,
             waiter: self.id,
             position: self.position,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_crdt::VnodeClock;
 use meridian_service::{
-    KeyChange, KeyPart, ReadKey, RequestError, Watch, WatchedKeys, WatchedState,
+    KeyChange, KeyOutcome, KeyPart, ReadKey, RequestError, Watch, WatchedKeys, WatchedState,
 };
 use meridian_store::{ChangePage, Changes, ChangesSince, Listing, Store, StoreError};
 use meridian_types::{ConsistencyLevel, Epoch, KeyspaceId, Millis, ReadClass, VnodeId};
@@ -203,7 +203,8 @@ impl WatchSource {
         self: &Arc<Self>,
         mut fetch: v1::WatchFetch,
     ) -> Result<v1::WatchFetched, RequestError> {
-        let watch = Watch::try_from(fetch.watch.take().unwrap_or_default())?;
+        let mut watch = Watch::try_from(fetch.watch.take().unwrap_or_default())?;
+        watch.summaries = fetch.summaries;
         let table = self.cluster.table(&watch.table)?;
         if table.def.id.0 != fetch.table_id {
             return Err(failed("the nodes have different versions of the table"));
@@ -310,8 +311,7 @@ impl WatchSource {
             initial: asked.initial,
             from: (!fetch.check_only).then_some(&asked.from),
         };
-        // Collection keeps expired parts for three times the skew, and then only their keys.
-        let (now, kept_ms) = (self.env.wall(), 2 * millis(self.env.options().forgetting.max_skew));
+        let (now, kept_ms) = (self.env.wall(), self.expired_parts_kept_ms());
         let mut expired_since = asked.expired_since_ms.map(Millis);
         let listing = match expired_since.take_if(|since| now >= since.plus(kept_ms)) {
             Some(since) if watch.expiries => Listing::Expiries { since, now },
@@ -328,7 +328,7 @@ impl WatchSource {
         for (at, (key, after)) in keys.into_iter().enumerate() {
             let (state, expiry) = match fetch.keys_only {
                 true => (Some(WatchedState::Deleted), None),
-                false => self.examine(table, &key, expired_since, watch.expiries)?,
+                false => self.examine(table, &key, expired_since, watch)?,
             };
             next_expiry = earlier(next_expiry, expiry);
             let Some(state) = state else { continue };
@@ -341,6 +341,11 @@ impl WatchSource {
         }
         let next_expiry_ms = next_expiry.map(|at| at.0);
         Ok((Answer { next, next_expiry_ms, ..self.accepted(table, vnode, &clock)? }, changes))
+    }
+
+    /// Collection keeps expired parts for three times the skew, and then only their keys.
+    fn expired_parts_kept_ms(&self) -> u64 {
+        2 * millis(self.env.options().forgetting.max_skew)
     }
 
     /// Call it after reading the keys, whose states can be newer than `clock`.
@@ -363,7 +368,7 @@ impl WatchSource {
         table: &TableRef,
         key: &Bytes,
         expired_since: Option<Millis>,
-        expiries: bool,
+        &Watch { expiries, summaries, .. }: &Watch,
     ) -> Result<(Option<WatchedState>, Option<Millis>), RequestError> {
         let now = self.env.wall();
         let expiry_at =
@@ -374,7 +379,18 @@ impl WatchSource {
                 return Ok((None, next));
             }
         }
-        let (expiry, mut state) = (expiry_at(now)?, self.state_of(table, key)?);
+        let elements = if summaries { 1 } else { ELEMENTS };
+        let (expiry, mut state) = (expiry_at(now)?, self.state_of(table, key, elements)?);
+        if summaries && state == WatchedState::Deleted {
+            // A deleted key shows nothing at earlier times either.
+            let earlier = Millis(now.0.saturating_sub(self.expired_parts_kept_ms()));
+            if let Some(ended) = expiry_at(earlier)?.filter(|it| it.next <= self.env.wall()) {
+                state = WatchedState::Typed(KeyOutcome {
+                    expires: Some(ended.next),
+                    ..KeyOutcome::default()
+                });
+            }
+        }
         // A key that is collected before the watcher returns is in no rescan.
         if let (WatchedState::Typed(page), Some(expiry)) = (&mut state, expiry) {
             page.expires = earlier(page.expires, expiry.end);
@@ -383,7 +399,12 @@ impl WatchSource {
     }
 
     /// Reads a key from this replica, which has every write that the page's clock names.
-    fn state_of(&self, table: &TableRef, key: &Bytes) -> Result<WatchedState, RequestError> {
+    fn state_of(
+        &self,
+        table: &TableRef,
+        key: &Bytes,
+        elements: usize,
+    ) -> Result<WatchedState, RequestError> {
         if !table.is_typed() {
             let read = self.store.read(&self.store.row_key(&table.def, key.clone()));
             let values =
@@ -395,7 +416,7 @@ impl WatchSource {
                 WatchedState::Plain(values)
             });
         }
-        let (limit, mut after) = (ELEMENTS.min(self.env.options().limits.page_rows), None);
+        let (limit, mut after) = (elements.min(self.env.options().limits.page_rows), None);
         loop {
             let read = ReadKey {
                 table: table.def.name.clone(),

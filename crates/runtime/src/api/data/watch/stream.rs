@@ -240,6 +240,7 @@ impl Stream {
                 merge_digest: Some(self.annex.merge_digest),
                 check_only: !self.progress.is_open(),
                 keys_only: false,
+                summaries: self.watch.summaries,
                 vnodes: wanted.into_iter().map(encode_wanted).collect(),
             }),
         };

@@ -1,0 +1,167 @@
+//! Reads and writes the rows of a Redis stream. The commands on it know what they mean.
+
+use std::ops::{Bound, ControlFlow};
+
+use bytes::Bytes;
+use meridian_crdt::typed::stream::{self, END, HEADER, Header, StreamRow};
+use meridian_crdt::typed::{Element, Kind, Operation, Subkey};
+use meridian_service::{
+    Expiry, Mistyped, Only, RequestError, StreamAccess, StreamRows, StreamWriter,
+};
+
+use crate::change::Changing;
+use crate::overlay::{KeyId, Overlay, Range, encode};
+use crate::{Snapshot, Stop};
+
+/// A scan ends with the row that brings it to this size.
+const SCAN_BYTES: usize = 1 << 20;
+
+/// A stream with more rows has its length cached, because every trim needs it.
+const UNCACHED_ROWS: usize = 32;
+
+/// Tells the origin of a node from that of a datacenter.
+const NODE_ORIGIN: u32 = 1 << 31;
+
+/// A key that may hold a stream.
+pub(crate) struct Stream<'c, 'a, S: Snapshot> {
+    pub(crate) overlay: &'c mut Overlay<'a, S>,
+    pub(crate) key: KeyId,
+}
+
+impl<S: Snapshot> Stream<'_, '_, S> {
+    pub(crate) fn access(&mut self, access: &StreamAccess) -> Result<StreamRows, Stop> {
+        let mut found = StreamRows::default();
+        match access {
+            StreamAccess::Open => return self.open(),
+            StreamAccess::Scan(positions, limit) => return self.scan(positions, *limit),
+            StreamAccess::Length => found.length = self.length()?,
+            StreamAccess::Get(at) => found.rows.extend(self.get(at)?.map(|it| (at.clone(), it))),
+            StreamAccess::Write(rows) => self.write(rows)?,
+        }
+        Ok(found)
+    }
+
+    pub(crate) fn exists(&mut self) -> Result<bool, Stop> {
+        self.overlay.is_visible(self.key, &Subkey::of_list(HEADER))
+    }
+
+    fn open(&mut self) -> Result<StreamRows, Stop> {
+        let row = Subkey::of_list(HEADER);
+        let header = match (self.overlay.kind(self.key, Some(&row))?, self.get(&HEADER)?) {
+            (None, _) => None,
+            (Some(Kind::LIST), Some(header)) => Some((HEADER, header)),
+            // A delete has seen the header, but not yet an older row from another datacenter.
+            (Some(Kind::LIST), None) if !self.scan(&(HEADER..END), 1)?.rows.is_empty() => {
+                Some(Header::default().to_row())
+            }
+            _ => return Err(Mistyped::OtherKind.into()),
+        };
+        let is_complete = self.overlay.has_causes_of(self.key, &row)?;
+        Ok(StreamRows {
+            rows: Vec::from_iter(header),
+            length: 0,
+            is_complete,
+            writer: self.writer()?,
+        })
+    }
+
+    fn writer(&self) -> Result<StreamWriter, Stop> {
+        let Some(mut writer) = self.overlay.snapshot.stream_writer() else {
+            let why = "streams need every node to be upgraded first";
+            return Err(Stop::invalid(RequestError::BEFORE_UPGRADE, why));
+        };
+        // Below the quorum levels, a datacenter has no single order.
+        if self.overlay.settings.is_unconfirmed && !self.overlay.settings.read_only {
+            let dot = self.overlay.snapshot.first_dot().map_err(Stop::Aborted)?;
+            writer.origin = NODE_ORIGIN | dot.actor.node.0;
+        }
+        Ok(writer)
+    }
+
+    fn get(&mut self, position: &Bytes) -> Result<Option<Bytes>, Stop> {
+        Ok(match self.overlay.element(self.key, &Subkey::of_list(position.clone()))? {
+            Some(Element::Value(value)) => Some(value),
+            _ => None,
+        })
+    }
+
+    fn scan(
+        &mut self,
+        positions: &std::ops::Range<Bytes>,
+        limit: usize,
+    ) -> Result<StreamRows, Stop> {
+        let (mut rows, mut bytes, mut stopped) = (Vec::new(), 0, None);
+        if !positions.is_empty() {
+            let range = Range { end: Some(subkey_at(&positions.end)), ..from(&positions.start) };
+            stopped = self.overlay.scan(self.key, &range, |row| {
+                if let Some(Element::Value(value)) = row.visible.map(|it| it.element) {
+                    bytes += value.len();
+                    rows.extend(row.subkey.label().map(|position| (position.clone(), value)));
+                }
+                let is_full = rows.len() >= limit || bytes >= SCAN_BYTES;
+                if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
+        }
+        self.overlay.budget.charge(0, bytes);
+        Ok(StreamRows { rows, is_complete: stopped.is_none(), ..StreamRows::default() })
+    }
+
+    /// The number of entries.
+    pub(crate) fn length(&mut self) -> Result<u64, Stop> {
+        let rows = self.overlay.count_caching_above(self.key, Kind::LIST, UNCACHED_ROWS)?;
+        // Another datacenter may have made the key a list at the same time.
+        let mut others = u64::from(self.exists()?);
+        self.overlay.scan(self.key, &from(&END), |row| {
+            others += u64::from(row.visible.is_some());
+            ControlFlow::<()>::Continue(())
+        })?;
+        Ok(rows.saturating_sub(others))
+    }
+
+    fn write(&mut self, rows: &[StreamRow]) -> Result<(), Stop> {
+        let exists = self.exists()?;
+        self.overlay.prepare_head(self.key, exists)?;
+        let deadline = if exists { self.overlay.deadline(self.key, Kind::LIST)? } else { None };
+        for (position, value) in rows {
+            let (operation, until) = match value.is_empty() {
+                true => (Operation::Remove(position.clone()), None),
+                false => (Operation::Assign(value.clone()), deadline),
+            };
+            self.overlay.write_row(
+                self.key,
+                &Subkey::of_list(position.clone()),
+                &operation,
+                until,
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Adds exported rows, as if another datacenter had written them.
+    pub(crate) fn restore(&mut self, rows: &[StreamRow], expiry: Expiry) -> Result<(), Stop> {
+        if !rows.iter().all(stream::is_valid) {
+            return Err(Stop::invalid("elements", "a row of a stream is malformed"));
+        }
+        // Restored rows must not make those of an existing stream expire earlier.
+        let only = if self.open()?.rows.is_empty() { Only::Always } else { Only::Higher };
+        for (position, value) in [&Header::default().to_row()].into_iter().chain(rows) {
+            let stored = self.get(position)?;
+            let joined = stream::join(position, stored.iter().chain([value]));
+            self.write(&[(position.clone(), joined.unwrap_or_else(|| value.clone()))])?;
+        }
+        let mut changing = Changing::new(&mut *self.overlay, self.key, Some(Kind::LIST));
+        match expiry {
+            Expiry::At(at) => changing.expire(Some(at), &only).map(drop),
+            Expiry::Never => changing.expire(None, &only).map(drop),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn subkey_at(position: &Bytes) -> Bytes {
+    encode(&Subkey::of_list(position.clone()))
+}
+
+fn from(position: &Bytes) -> Range {
+    Range { start: Bound::Included(subkey_at(position)), ..Range::of_kind(Kind::LIST) }
+}

@@ -1,0 +1,201 @@
+//! Transactions whose commands carry data from one slot to another (ADR 0084).
+//!
+//! 1. The commands run on the client's node. A dry run on a replica answers each of their calls.
+//! 2. The calls to each slot are staged as one part, which holds the slot.
+//! 3. If every part got the answers that the run had, the transaction commits. Otherwise the commands
+//!    run again while the slots stay held, and the parts that changed are replaced.
+
+pub(crate) mod call;
+mod part;
+pub(crate) mod remote;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use meridian_service::{
+    CallContext, KeyVersion, Reviser, Transacting, Transaction, TransactionOutcome,
+};
+use tokio::sync::{Mutex, MutexGuard, Semaphore, mpsc};
+use tokio::time::{Instant, timeout_at};
+use xxhash_rust::xxh3::xxh3_64;
+
+use self::part::Part;
+use self::remote::{Parts, Remote, part_of};
+use super::db::caller::Caller;
+use super::interpreter::{Keys, run_commands};
+use super::prelude::*;
+use super::scripts::abort;
+use crate::codec::program;
+
+/// How long a transaction may wait for its turn, and then run.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The number of locks that declared keys share.
+const TURNS: usize = 1 << 12;
+
+/// The number of runs at a time. Each takes a thread, because a Lua script cannot be suspended.
+const THREADS: usize = 16;
+
+/// Aborts a program that needs more than its replica's slot. A client gets it only during an upgrade.
+pub(crate) fn other_slot() -> RequestError {
+    abort(
+        "CROSSSLOT Keys in request don't hash to the same slot. They must until every node is \
+         upgraded; nothing was written",
+    )
+}
+
+pub(crate) fn is_other_slot(error: &RequestError) -> bool {
+    matches!(error, RequestError::InvalidArgument { why, .. } if why.starts_with("CROSSSLOT"))
+}
+
+/// Admits the transactions of one node.
+pub(crate) struct Admission {
+    /// Transactions with a common key would only spoil each other's runs, so they take turns.
+    turns: Vec<Mutex<()>>,
+    threads: Arc<Semaphore>,
+}
+
+impl Default for Admission {
+    fn default() -> Self {
+        Self {
+            turns: (0..TURNS).map(|_| Mutex::new(())).collect(),
+            threads: Arc::new(Semaphore::new(THREADS)),
+        }
+    }
+}
+
+impl Admission {
+    async fn take_turn(&self, keys: &[Bytes]) -> Vec<MutexGuard<'_, ()>> {
+        let mut taken = Vec::new();
+        for at in BTreeSet::from_iter(keys.iter().map(|key| (xxh3_64(key) >> 48) as usize % TURNS))
+        {
+            taken.push(self.turns[at].lock().await);
+        }
+        taken
+    }
+}
+
+/// A watched key, with its table and version.
+pub(crate) type WatchedKey = (TableName, Bytes, KeyVersion);
+
+/// Runs commands as one transaction, and returns their encoded replies; `None` if a watched key has
+/// changed. `keys` are those that are known in advance.
+pub(crate) async fn run(
+    db: Db<'_>,
+    keys: &[Bytes],
+    commands: Vec<Vec<Bytes>>,
+    watched: Vec<WatchedKey>,
+) -> Result<Option<Vec<Bytes>>, RequestError> {
+    let (caller, mut state) =
+        (db.caller()?, State { parts: Parts::new(), runs: 0, output: Ok(Vec::new()) });
+    let turn = timeout_at(Instant::now() + TIMEOUT, db.shared.across.take_turn(keys)).await;
+    let _turn =
+        turn.or(Err(RequestError::Overloaded { queue: "atomic batches on one key", limit: 1 }))?;
+    for (table, key, version) in watched {
+        part_of(&mut state.parts, caller.front, &table, &key).watched.push((key, version));
+    }
+    let (commands, began, deadline) = (commands.into(), db.now(), Instant::now() + TIMEOUT);
+    let across = Across { db, caller, commands, began, deadline, state: Mutex::new(state) };
+    match across.commit().await {
+        Ok(true) => across.state.into_inner().output.map(Some),
+        Ok(false) => Ok(None),
+        // An older replica knows no dry runs.
+        Err(error) if error == program::malformed() => Err(other_slot()),
+        Err(RequestError::InvalidArgument { what: RequestError::BEFORE_UPGRADE, .. }) => {
+            Err(other_slot())
+        }
+        Err(error) => Err(error),
+    }
+}
+
+struct State {
+    parts: Parts,
+    runs: usize,
+    /// An error too counts only once the parts confirm the answers that led to it.
+    output: Result<Vec<Bytes>, RequestError>,
+}
+
+struct Across<'a> {
+    db: Db<'a>,
+    caller: &'a Caller<'a>,
+    commands: Arc<[Vec<Bytes>]>,
+    /// The time of every run.
+    began: Millis,
+    deadline: Instant,
+    state: Mutex<State>,
+}
+
+impl Across<'_> {
+    /// Returns false if a watched key has changed.
+    async fn commit(&self) -> Result<bool, RequestError> {
+        let parts = self.run_once(&mut *self.state.lock().await).await?;
+        let context =
+            CallContext { timeout: self.deadline - Instant::now(), ..self.caller.context };
+        let outcomes = self.caller.transact_revising(context, parts, Some(self)).await?;
+        Ok(outcomes.iter().all(|outcome| outcome.results.is_some()))
+    }
+
+    /// Runs the commands, and returns the parts to stage.
+    async fn run_once(&self, state: &mut State) -> Result<Vec<Transaction>, RequestError> {
+        let (level, ran) =
+            (self.db.level, timeout_at(self.deadline, self.run_on_thread(state)).await);
+        ran.or(Err(RequestError::Timeout { level, acks: Vec::new(), write: false }))??;
+        Ok(state.parts.values().map(|part| part.to_stage(level, self.began)).collect())
+    }
+
+    async fn run_on_thread(&self, state: &mut State) -> Result<(), RequestError> {
+        let (&Self { db, began, .. }, &Caller { front, principal, context, .. }) =
+            (self, self.caller);
+        let permit = Arc::clone(&db.shared.across.threads).acquire_owned().await;
+        let ((dry_runs, mut asked), parts) = (mpsc::channel(1), std::mem::take(&mut state.parts));
+        let mut remote =
+            Remote { front: front.clone(), began, runs: state.runs, parts, dry_runs, bytes: 0 };
+        let (shared, commands) = (Arc::clone(db.shared), Arc::clone(&self.commands));
+        let (table, how) = (db.table.clone(), (db.protocol, db.seed()));
+        let thread = tokio::task::spawn_blocking(move || {
+            let session = &mut Session::of_table(table, &shared.options);
+            let cx = &mut Ctx { session, shared: &shared, now: &|| began };
+            let output = run_commands(cx, how, &commands, &mut Keys::Remote(&mut remote));
+            drop(permit);
+            remote.check_size().map(|()| (remote.parts, output))
+        });
+        while let Some((dry_run, answer)) = asked.recv().await {
+            let outcome = front.transact(principal, context, dry_run).await?;
+            drop(answer.send(output_of(outcome)?.pop().unwrap_or_default()));
+        }
+        (state.parts, state.output) = thread.await.or(Err(RequestError::Stopping))??;
+        state.runs += 1;
+        Ok(())
+    }
+}
+
+impl Reviser for Across<'_> {
+    fn revise(
+        &self,
+        outcomes: Vec<TransactionOutcome>,
+    ) -> Transacting<'_, Option<Vec<Transaction>>> {
+        Box::pin(async move {
+            let (state, mut is_confirmed) = (&mut *self.state.lock().await, true);
+            for (part, outcome) in state.parts.values_mut().zip(outcomes) {
+                is_confirmed &= part.confirms(output_of(outcome)?);
+            }
+            if !is_confirmed {
+                state.parts.values_mut().for_each(Part::begin_run);
+                let parts = self.run_once(state).await?;
+                if !state.parts.values().all(Part::is_confirmed) {
+                    return self
+                        .caller
+                        .front
+                        .check_parts(self.caller.principal, &parts)
+                        .map(|()| Some(parts));
+                }
+            }
+            state.output.as_ref().map(|_| None).map_err(Clone::clone)
+        })
+    }
+}
+
+fn output_of(outcome: TransactionOutcome) -> Result<Vec<Bytes>, RequestError> {
+    Ok(program::output(outcome).map_err(CommandError::into_request)?.unwrap_or_default())
+}

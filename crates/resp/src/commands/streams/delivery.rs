@@ -1,0 +1,113 @@
+//! Decides which entries a group delivers next.
+//!
+//! An entry of another datacenter can arrive after entries with higher IDs, even after those of its
+//! own origin. A group therefore has a cursor for each origin, which passes no entry that may still come.
+
+use std::collections::BTreeMap;
+
+use meridian_crdt::typed::stream::{Entry, Group, Header, StreamId};
+
+/// One scan of a stream on behalf of a group.
+pub(super) struct Delivery<'g> {
+    group: &'g mut Group,
+    /// The origins that may have more to deliver: the ID of their last entry, and whether all of their
+    /// entries have arrived.
+    open: BTreeMap<u32, (StreamId, bool)>,
+}
+
+impl<'g> Delivery<'g> {
+    pub(super) fn new(
+        group: &'g mut Group,
+        header: &Header,
+        has_arrived: impl Fn(u32) -> bool,
+    ) -> Self {
+        let origins =
+            header.appended.iter().filter(|(origin, it)| group.cursor(**origin) < it.last);
+        let open = origins.map(|(&origin, it)| (origin, (it.last, has_arrived(origin)))).collect();
+        Self { group, open }
+    }
+
+    /// The lowest ID that may still be delivered.
+    pub(super) fn lowest(&self) -> Option<StreamId> {
+        self.open.keys().map(|origin| self.group.cursor(*origin)).min()?.next()
+    }
+
+    /// Notes that the scan has seen every entry up to an ID.
+    pub(super) fn pass(&mut self, id: StreamId) {
+        self.open.retain(|&origin, &mut (last, has_arrived)| {
+            if has_arrived && self.group.cursor(origin) < id {
+                self.group.cursors.insert(origin, id.min(last));
+            }
+            id < last
+        });
+    }
+
+    /// Takes the scan's next entry, and returns whether it is delivered.
+    pub(super) fn offer(&mut self, entry: &Entry) -> bool {
+        self.pass(entry.id.previous().unwrap_or_default());
+        let cursor = self.group.cursor(entry.origin);
+        let Some(&(last, has_arrived)) = self.open.get(&entry.origin).filter(|_| entry.id > cursor)
+        else {
+            return false;
+        };
+        // Otherwise its predecessor was either removed or is still on its way.
+        let is_next = has_arrived || entry.previous <= cursor;
+        if is_next {
+            self.group.cursors.insert(entry.origin, entry.id);
+        }
+        if !is_next || entry.id == last {
+            self.open.remove(&entry.origin);
+        }
+        is_next
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_base::random::SplitMix64;
+
+    use super::*;
+
+    fn read(
+        group: &mut Group,
+        (header, is_complete): (&Header, bool),
+        stored: &[Entry],
+        count: usize,
+    ) -> Vec<Entry> {
+        let mut delivery = Delivery::new(group, header, |_| is_complete);
+        let offered = stored
+            .iter()
+            .filter(|it| delivery.lowest().is_some_and(|id| id <= it.id) && delivery.offer(it));
+        let delivered: Vec<_> = offered.take(count).cloned().collect();
+        if delivered.len() < count {
+            delivery.pass(StreamId::MAX);
+        }
+        delivered
+    }
+
+    #[test]
+    fn every_entry_is_delivered_once_in_whatever_order_it_arrives() {
+        for seed in 0..300 {
+            let mut random = SplitMix64::new(seed);
+            let mut below = |n: usize| random.index(n);
+            let (mut header, mut coming) = (Header::default(), Vec::new());
+            for (id, origin) in (1..12).flat_map(|id| (0..3).map(move |origin| (id, origin))) {
+                coming.extend(
+                    (below(2) == 0).then(|| header.append(origin, StreamId(id), Vec::new())),
+                );
+            }
+            // These were trimmed or deleted before they arrived.
+            coming.retain(|_| below(5) > 0);
+            let (mut group, mut stored, mut delivered) = (Group::default(), Vec::new(), Vec::new());
+            while !coming.is_empty() {
+                stored.push(coming.swap_remove(below(coming.len())));
+                stored.sort_by_key(Entry::position);
+                delivered.extend(read(&mut group, (&header, coming.is_empty()), &stored, below(4)));
+            }
+            delivered.extend(read(&mut group, (&header, true), &stored, usize::MAX));
+            delivered.sort_by_key(Entry::position);
+            assert_eq!(delivered, stored, "seed {seed}");
+            assert_eq!(Delivery::new(&mut group, &header, |_| true).lowest(), None, "seed {seed}");
+        }
+    }
+}

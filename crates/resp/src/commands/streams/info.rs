@@ -1,0 +1,195 @@
+//! `XINFO`.
+
+use meridian_crdt::typed::stream::{Group, Header, Pending, StreamId};
+
+use super::delivery::Delivery;
+use super::groups::named_group;
+use super::pending::by_consumer;
+use super::store::Stream;
+use super::{ALL, entries_reply, entry_reply, id_reply, or_all, subcommand_syntax};
+use crate::commands::prelude::*;
+
+/// The number of entries and deliveries that `XINFO STREAM FULL` shows by default.
+const SHOWN: usize = 10;
+
+/// What tells how many entries precede an ID.
+pub(super) struct Extent<'s> {
+    header: &'s Header,
+    length: u64,
+    first: StreamId,
+}
+
+impl<'s> Extent<'s> {
+    pub(super) async fn of(stream: &'s Stream<'_>) -> Result<Self> {
+        let first = stream.first().await?.map(|entry| entry.id).unwrap_or_default();
+        Ok(Self { header: &stream.header, length: stream.length().await?, first })
+    }
+
+    /// The number of entries that were ever added up to an ID, if it is known. A group's own count
+    /// holds unless entries from that ID on were deleted.
+    pub(super) fn entries_read(&self, id: StreamId, counted: Option<u64>) -> Option<u64> {
+        let (&Header { last, max_deleted, .. }, added) = (self.header, self.header.added());
+        let has_holes = self.length > 0 && max_deleted >= self.first;
+        if counted.is_some() && !(has_holes && id <= max_deleted) {
+            return counted;
+        }
+        if added == 0 || id == last || id < last && self.length == 0 {
+            return Some(added);
+        }
+        (!has_holes && id <= self.first)
+            .then(|| added.saturating_sub(self.length) + u64::from(id == self.first))
+    }
+
+    fn lag(&self, group: &Group) -> Reply {
+        let added = self.header.added();
+        // Datacenters count their deliveries separately, and the counts do not add up.
+        if self.header.appended.len() > 1 || added == 0 {
+            let next = Delivery::new(&mut group.clone(), self.header, |_| true).lowest();
+            return next.filter(|_| added > 0).map_or(Reply::Integer(0), |_| Reply::Null);
+        }
+        let read = self.entries_read(group.last_delivered, group.entries_read);
+        read.map_or(Reply::Null, |read| Reply::count(i128::from(added) - i128::from(read)))
+    }
+
+    fn progress(&self, group: &Group) -> [(&'static str, Reply); 3] {
+        [
+            ("last-delivered-id", id_reply(group.last_delivered)),
+            ("entries-read", group.entries_read.map_or(Reply::Null, Reply::count)),
+            ("lag", self.lag(group)),
+        ]
+    }
+}
+
+fn record(fields: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
+    Reply::Map(fields.into_iter().map(|(name, value)| (Reply::word(name), value)).collect())
+}
+
+async fn all_pending(stream: &Stream<'_>, group: &Group) -> Result<Vec<Pending>> {
+    stream.pending((&group.name, ALL), usize::MAX, |_| true).await
+}
+
+on_stream!(stream, 2, Flags::ATOMIC, describe_stream);
+
+async fn describe_stream(stream: Stream<'_>, args: Args<'_>) -> Replied {
+    stream.require()?;
+    let shown = match args.len() {
+        3 => None,
+        4 if args.is(3, "FULL") => Some(SHOWN),
+        6 if args.is(3, "FULL") && args.is(4, "COUNT") => {
+            Some(or_all(args.integer(5)?.try_into().unwrap_or(SHOWN)))
+        }
+        _ => return Err(subcommand_syntax(args)),
+    };
+    let (extent, groups) = (Extent::of(&stream).await?, stream.groups().await?);
+    let mut fields = vec![
+        ("length", Reply::count(extent.length)),
+        // There is no such tree. These are about the numbers that Redis would have.
+        ("radix-tree-keys", Reply::count(extent.length.div_ceil(100))),
+        ("radix-tree-nodes", Reply::count(extent.length.div_ceil(100) + 1)),
+        ("last-generated-id", id_reply(stream.header.last)),
+        ("max-deleted-entry-id", id_reply(stream.header.max_deleted)),
+        ("entries-added", Reply::count(stream.header.added())),
+        ("recorded-first-entry-id", id_reply(extent.first)),
+    ];
+    let Some(shown) = shown else {
+        let ends = [stream.first().await?, stream.page(ALL, 1, true).await?.into_iter().next()];
+        let [first, last] = ends.map(|entry| entry.map_or(Reply::Null, entry_reply));
+        fields.extend([
+            ("groups", Reply::count(groups.len())),
+            ("first-entry", first),
+            ("last-entry", last),
+        ]);
+        return Ok(record(fields));
+    };
+    let mut described = Vec::new();
+    for group in &groups {
+        described.push(describe_fully(&stream, &extent, group, shown).await?);
+    }
+    let entries = entries_reply(stream.entries(ALL, shown).await?);
+    Ok(record(
+        fields.into_iter().chain([("entries", entries), ("groups", Reply::Array(described))]),
+    ))
+}
+
+async fn describe_fully(
+    stream: &Stream<'_>,
+    extent: &Extent<'_>,
+    group: &Group,
+    shown: usize,
+) -> Replied {
+    let (pending, consumers) =
+        (all_pending(stream, group).await?, stream.consumers(&group.name).await?);
+    let deliveries = |all: Vec<&Pending>, with_consumer: bool| {
+        let listed = all.iter().take(shown).map(|it| {
+            let consumer = with_consumer.then(|| Reply::Bulk(it.consumer.clone()));
+            let numbers = [it.delivered.0, it.count].map(Reply::count);
+            Reply::Array([id_reply(it.id)].into_iter().chain(consumer).chain(numbers).collect())
+        });
+        [("pel-count", Reply::count(all.len())), ("pending", Reply::Array(listed.collect()))]
+    };
+    let mut owned = by_consumer(&pending);
+    let consumers = consumers.iter().map(|consumer| {
+        let fields = [
+            ("name", Reply::Bulk(consumer.name.clone())),
+            ("seen-time", Reply::count(consumer.seen.0)),
+            ("active-time", consumer.active.map_or(Reply::Integer(-1), |at| Reply::count(at.0))),
+        ];
+        record(
+            fields
+                .into_iter()
+                .chain(deliveries(owned.remove(&consumer.name).unwrap_or_default(), false)),
+        )
+    });
+    let mut fields = vec![("name", Reply::Bulk(group.name.clone()))];
+    fields.extend(extent.progress(group));
+    fields.extend(deliveries(pending.iter().collect(), true));
+    fields.push(("consumers", Reply::Array(consumers.collect())));
+    Ok(record(fields))
+}
+
+on_stream!(groups, 2, Flags::ATOMIC, describe_groups);
+
+async fn describe_groups(stream: Stream<'_>, _: Args<'_>) -> Replied {
+    stream.require()?;
+    let (extent, mut described) = (Extent::of(&stream).await?, Vec::new());
+    for group in stream.groups().await? {
+        let fields = [
+            ("name", Reply::Bulk(group.name.clone())),
+            ("consumers", Reply::count(stream.consumers(&group.name).await?.len())),
+            ("pending", Reply::count(all_pending(&stream, &group).await?.len())),
+        ];
+        described.push(record(fields.into_iter().chain(extent.progress(&group))));
+    }
+    Ok(Reply::Array(described))
+}
+
+on_stream!(consumers, 2, Flags::ATOMIC, describe_consumers);
+
+async fn describe_consumers(stream: Stream<'_>, args: Args<'_>) -> Replied {
+    stream.require()?;
+    let (group, now) = (named_group(&stream, args).await?, stream.db.now());
+    let pending = all_pending(&stream, &group).await?;
+    let owned = by_consumer(&pending);
+    let described = stream.consumers(&group.name).await?.into_iter().map(|consumer| {
+        record([
+            ("name", Reply::Bulk(consumer.name.clone())),
+            ("pending", Reply::count(owned.get(&consumer.name).map_or(0, Vec::len))),
+            ("idle", Reply::count(now.since(consumer.seen))),
+            (
+                "inactive",
+                consumer.active.map_or(Reply::Integer(-1), |at| Reply::count(now.since(at))),
+            ),
+        ])
+    });
+    Ok(Reply::Array(described.collect()))
+}
+
+pub(crate) fn help(_: &mut Ctx<'_>, _: Args<'_>) -> Parsed {
+    let lines = [
+        "XINFO <subcommand> <key> [<arg> ...]. Subcommands are:",
+        "STREAM [FULL [COUNT <count>]]",
+        "GROUPS",
+        "CONSUMERS <group>",
+    ];
+    Reply::Array(lines.map(Reply::Simple).into()).into()
+}

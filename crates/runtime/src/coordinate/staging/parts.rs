@@ -1,0 +1,138 @@
+//! The parts of a transaction across slots, as its coordinator knows them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures::future::BoxFuture;
+use meridian_coordinator::leadership::DotRange;
+use meridian_coordinator::message::NamedWrite;
+use meridian_coordinator::stage::{FinishRequest, StagedPart, Ticket};
+use meridian_crdt::Context;
+use meridian_evaluator::MAX_REPLY_BYTES;
+use meridian_service::{RequestError, Results, Transaction, TransactionOutcome};
+use meridian_types::{ConsistencyLevel, NodeId, VnodeId, WriteId};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::cluster::TableRef;
+
+/// The limits for the deltas of all parts, which are logged in one message. They exceed those of
+/// one command, so that every key that can be copied can be moved.
+const MAX_DELTAS: usize = 200_000;
+const MAX_DELTA_BYTES: usize = 16 << 20;
+
+/// A node of internode protocol 3 reserves and decodes fewer.
+const MAX_DELTAS_BESIDE_OLDER: usize = 50_000;
+
+/// A part before it is staged.
+pub(crate) struct PartPlan {
+    pub(crate) transaction: Transaction,
+    /// The level with whose replicas the leader catches up first.
+    pub(crate) read_at: ConsistencyLevel,
+    /// What the client's session has seen of the vnode.
+    pub(crate) seen: Option<Context>,
+}
+
+/// Gets the dots of each staged part, and says whether the transaction may commit. Its errors must
+/// have no effect.
+pub(crate) type Precondition =
+    Box<dyn FnOnce(Vec<Option<DotRange>>) -> BoxFuture<'static, Result<bool, RequestError>> + Send>;
+
+/// What a transaction must pass once all its parts are held.
+pub(crate) struct Gate {
+    pub(crate) revisions: Option<mpsc::Sender<Revision>>,
+    pub(crate) precondition: Option<Precondition>,
+}
+
+/// The parts to stage instead; `None` accepts the held ones.
+type Revised = Result<Option<Vec<PartPlan>>, RequestError>;
+
+/// Offers the outcomes of the held parts to a [`meridian_service::Reviser`].
+pub(crate) struct Revision {
+    pub(crate) outcomes: Vec<TransactionOutcome>,
+    pub(crate) reply: oneshot::Sender<Revised>,
+}
+
+impl Revision {
+    pub(super) async fn ask(reviser: &mpsc::Sender<Self>, held: &[Held]) -> Revised {
+        let (reply, revised) = oneshot::channel();
+        let outcomes = held.iter().map(|held| held.part.outcome.clone()).collect();
+        // If the request was cancelled, this drops `reply` too.
+        drop(reviser.try_send(Self { outcomes, reply }));
+        revised.await.unwrap_or(Err(RequestError::Stopping))
+    }
+}
+
+/// A part that a leader has staged.
+pub(super) struct Held {
+    pub(super) leader: NodeId,
+    pub(super) ticket: Ticket,
+    pub(super) table: Arc<TableRef>,
+    pub(super) vnode: VnodeId,
+    pub(super) write_id: Option<WriteId>,
+    /// Whether any leader can finish it.
+    pub(super) is_replicated: bool,
+    pub(super) part: StagedPart,
+}
+
+impl Held {
+    pub(super) fn release(&self) -> FinishRequest {
+        FinishRequest::release((self.table.def.keyspace, self.vnode), self.ticket)
+    }
+
+    pub(super) fn reply_bytes(&self) -> usize {
+        match &self.part.outcome.results {
+            Some(Results::Replies(replies)) => replies.len(),
+            _ => 0,
+        }
+    }
+}
+
+/// The parts that were held before a revision, by the index of their successors, and whether these
+/// are the same. An index beyond the last part means that there is no successor.
+pub(super) type Earlier = BTreeMap<usize, (Held, bool)>;
+
+pub(super) fn carry_over(before: Vec<PartPlan>, held: Vec<Held>, after: &[PartPlan]) -> Earlier {
+    let name = |plan: &PartPlan| (plan.transaction.table.clone(), plan.transaction.keys.clone());
+    let successors: BTreeMap<_, usize> = after.iter().map(name).zip(0..).collect();
+    let carry =
+        |((plan, held), beyond): ((PartPlan, Held), usize)| match successors.get(&name(&plan)) {
+            Some(&at) => (at, (held, after[at].transaction == plan.transaction)),
+            None => (beyond, (held, false)),
+        };
+    before.into_iter().zip(held).zip(after.len()..).map(carry).collect()
+}
+
+/// The deltas of a part as a batch logs them. The write ID marks the start of the group.
+pub(super) fn named_writes<'a>(
+    (plan, held): (&PartPlan, &'a Held),
+) -> impl Iterator<Item = NamedWrite> + use<'a> {
+    let mut write_id = plan.transaction.write_id;
+    let group = held.part.group.iter().cloned();
+    group.map(move |(row, delta)| NamedWrite { row, delta, write_id: write_id.take() })
+}
+
+/// Adds to the size of the replies, and fails if it exceeds the limit.
+pub(super) fn check_replies(total: &AtomicUsize, bytes: usize) -> Result<(), RequestError> {
+    if total.fetch_add(bytes, Ordering::Relaxed) + bytes > MAX_REPLY_BYTES {
+        return Err(RequestError::AnswerFull { limit: MAX_REPLY_BYTES });
+    }
+    Ok(())
+}
+
+pub(super) fn check_size(held: &[Held], has_older_nodes: bool) -> Result<(), RequestError> {
+    let most = if has_older_nodes { MAX_DELTAS_BESIDE_OLDER } else { MAX_DELTAS };
+    let deltas = || held.iter().flat_map(|held| &held.part.group);
+    let bytes = deltas().map(|(row, delta)| {
+        row.key.len() + delta.entry.value.as_ref().map_or(0, bytes::Bytes::len)
+    });
+    if deltas().count() <= most && bytes.sum::<usize>() <= MAX_DELTA_BYTES {
+        return Ok(());
+    }
+    let why = format!(
+        "a transaction across slots can write at most {most} elements and {MAX_DELTA_BYTES} \
+         bytes; nothing was written"
+    );
+    let what = if has_older_nodes { RequestError::BEFORE_UPGRADE } else { "transaction" };
+    Err(RequestError::InvalidArgument { what, why })
+}

@@ -1,0 +1,89 @@
+//! The parts of transactions across slots whose writes this replica may still apply.
+//!
+//! A majority records each part before any part is applied. A quorum read that waits for the parts on
+//! its slot therefore sees the whole of every transaction of which an earlier read has seen something.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures::future::{Either, select};
+use meridian_coordinator::leadership::{DotRange, SlotHold, VnodeVote};
+use meridian_types::{Millis, Partitioner, ReadClass, TableId};
+use parking_lot::Mutex;
+
+use super::Place;
+use super::voter::groups_of;
+use crate::env::Env;
+use crate::replica::evaluate::Release;
+
+pub(crate) struct UnappliedParts {
+    env: Arc<Env>,
+    partitioner: Partitioner,
+    parts: Mutex<BTreeMap<Place, Vec<(SlotHold, Release)>>>,
+    /// It is usually false, and then no read or vote needs the lock.
+    has_any: AtomicBool,
+}
+
+/// The parts that a read found on its slot when it arrived. Later ones do not delay it.
+pub(crate) struct EarlierParts(Arc<Env>, Vec<Release>);
+
+impl EarlierParts {
+    /// Returns whether all were applied or aborted in time.
+    pub(crate) async fn wait(self, until: Millis) -> bool {
+        for release in &self.1 {
+            if let Either::Right(_) = select(Box::pin(release.wait()), self.0.sleep(until)).await {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+impl UnappliedParts {
+    pub(super) fn new(env: Arc<Env>, partitioner: Partitioner) -> Self {
+        Self { env, partitioner, parts: Mutex::default(), has_any: AtomicBool::new(false) }
+    }
+
+    /// Follows a vnode's vote. The caller holds the vnode's voting lock.
+    pub(super) fn update(&self, place: Place, vote: &VnodeVote) {
+        let holds = &vote.state.holds;
+        if holds.is_empty() && !self.has_any.load(Ordering::Acquire) {
+            return;
+        }
+        // The proposal that applies a part has already dropped its hold.
+        let is_open = |hold: &SlotHold| {
+            holds.iter().any(|it| it.ticket == hold.ticket)
+                || groups_of(vote).iter().any(|group| DotRange::of(&group.writes) == hold.dots)
+        };
+        let mut all = self.parts.lock();
+        let mut parts = all.remove(&place).unwrap_or_default();
+        parts.extract_if(.., |(hold, _)| !is_open(hold)).for_each(|(_, release)| release.end());
+        for hold in holds.iter().filter(|hold| hold.dots.is_some()) {
+            if parts.iter().all(|(known, _)| known.ticket != hold.ticket) {
+                parts.push((hold.clone(), Release::new()));
+            }
+        }
+        if !parts.is_empty() {
+            all.insert(place, parts);
+        }
+        self.has_any.store(!all.is_empty(), Ordering::Release);
+    }
+
+    /// What a read of a key must wait for, if anything.
+    pub(crate) fn before_read(
+        &self,
+        place: Place,
+        (table, key): (TableId, &[u8]),
+        class: ReadClass,
+    ) -> Option<EarlierParts> {
+        if !self.has_any.load(Ordering::Acquire) || class == ReadClass::One {
+            return None;
+        }
+        let (all, token) = (self.parts.lock(), self.partitioner.token(key));
+        let parts =
+            all.get(&place)?.iter().filter(|it| it.0.covers(self.partitioner, table, token));
+        let releases = Vec::from_iter(parts.map(|(_, release)| release.clone()));
+        (!releases.is_empty()).then(|| EarlierParts(Arc::clone(&self.env), releases))
+    }
+}

@@ -1,0 +1,74 @@
+//! Scripts on keys of several slots, against other clients.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::Result;
+use meridian_tests::Cluster;
+
+use crate::blocking::words;
+use crate::client::Client;
+use crate::client::Value::Integer;
+
+/// Copies a counter that other clients increment to undeclared keys, and counts its own calls.
+const COPY: &str = "local n = redis.call('INCR', KEYS[1]) \
+    redis.call('SET', 'copy:a', n) redis.call('SET', 'copy:b', n) redis.call('RPUSH', 'copies', n) \
+    redis.call('SET', 'calls', (redis.call('GET', 'calls') or 0) + 1) \
+    return redis.call('SETNX', 'job:' .. n, 1)";
+const CALLS: i64 = 10;
+
+/// Uses the replies of many writes to one key, which a first run guesses, and a random choice.
+const LONG: &str = "local sum = 0 for n = 1, 200 do sum = sum + redis.call('RPUSH', 'long', n) end \
+    redis.call('SADD', 'pool', 1, 2, 3, 4, 5, 6, 7, 8, 9) \
+    redis.call('SET', '{pool}:taken', redis.call('SPOP', 'pool')) \
+    redis.call('SET', 'sum', sum) return sum";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn contending_scripts_finish_and_are_seen_whole() -> Result<()> {
+    let cluster = Cluster::start("three-node").await?;
+    let [client, rival, reader] = &mut Client::of_each(&cluster)[..] else { panic!("three nodes") };
+    client.tell("SET next 0");
+    let is_done = &AtomicBool::new(false);
+    let increments = std::thread::scope(|scope| {
+        let running = || std::iter::repeat(()).take_while(|()| !is_done.load(Ordering::Relaxed));
+        let rival = scope.spawn(move || {
+            running()
+                .map(|()| i64::from(matches!(rival.tell("INCR next"), Integer(_))))
+                .sum::<i64>()
+        });
+        scope.spawn(move || {
+            let reads =
+                ["GET copy:a", "LINDEX copies -1", "GET copy:b"].iter().cycle().zip(running());
+            assert!(
+                reads.map(|(read, ())| reader.tell(read).number()).is_sorted(),
+                "half of a script was seen"
+            );
+        });
+        let callers = Vec::from_iter(Client::of_each(&cluster).into_iter().map(|mut caller| {
+            scope.spawn(move || {
+                (0..CALLS)
+                    .for_each(|_| assert_eq!(caller.send(&["EVAL", COPY, "1", "next"]), Integer(1)))
+            })
+        }));
+        let failures = callers.into_iter().filter_map(|it| it.join().err()).count();
+        is_done.store(true, Ordering::Relaxed);
+        assert_eq!(failures, 0);
+        rival.join().unwrap()
+    });
+    assert_eq!(client.tell("GET calls").number(), 3 * CALLS);
+    assert_eq!(client.tell("GET next").number(), 3 * CALLS + increments);
+    assert_eq!(
+        client.tell("KEYS job:*").items().len(),
+        client.tell("LRANGE copies 0 -1").items().len()
+    );
+
+    assert_eq!(client.send(&["EVAL", LONG, "0"]), Integer(20_100));
+    let taken = client.tell("GET {pool}:taken").number();
+    let after = client.pipeline(&format!("GET sum;LLEN long;SCARD pool;SISMEMBER pool {taken}"));
+    assert_eq!(Vec::from_iter(after.iter().map(words)), ["20100", "200", "8", "0"]);
+
+    let greedy = "redis.call('MSET', 'x', 1, 'y', 1) return string.rep('x', 2^27)";
+    assert!(words(&client.send(&["EVAL", greedy, "0"])).contains("nothing was written"));
+    assert!(client.tell("WATCH sum;INCR sum;MULTI;RENAME long x;SET y 1;EXEC").is_null());
+    assert_eq!(client.tell("EXISTS x y"), Integer(0));
+    Ok(())
+}
