@@ -15,7 +15,7 @@ use protox::prost_reflect::prost_types::method_options::IdempotencyLevel;
 const CLIENT_FILES: &str = include_str!("proto/client-files.txt");
 const OPERATIONS: &str = "meridian/v1/operations.proto";
 
-/// The responses that can gain fields. Programs may build the released ones by struct expressions.
+/// The messages that can gain fields. Programs may build the released ones by struct expressions.
 const EXTENSIBLE: &[&str] = &[
     "GetStreamsResponse",
     "NodeStreams",
@@ -28,6 +28,8 @@ const EXTENSIBLE: &[&str] = &[
     "ChangedRange",
     "GetTableActivityResponse",
     "RunBackupTaskResponse",
+    "StreamRangeRequest",
+    "StreamRangeResponse",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -35,6 +35,7 @@ mod http;
 mod listener;
 mod option_headers;
 mod rest;
+mod streams;
 
 use meridian_front::{self as front, codes, token, validate};
 
@@ -45,3 +46,5 @@ pub use meridian_front::{
     DoorAddresses, DoorLimits, DoorsOptions, Password, PipelineOrder, RespTransactions,
 };
 pub use rest::KeyContents;
+#[doc(hidden)]
+pub use streams::{next_shown, stream_entries};

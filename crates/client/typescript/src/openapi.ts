@@ -45,7 +45,7 @@ export interface components {
         Created: {
             new: boolean;
         };
-        DataType: "string" | "register" | "flag" | "grow_only_counter" | "set" | "grow_only_set" | "map" | "sorted_set" | "hyperloglog" | "list";
+        DataType: "string" | "register" | "flag" | "grow_only_counter" | "set" | "grow_only_set" | "map" | "sorted_set" | "hyperloglog" | "list" | "stream";
         Envelope: {
             context?: string | null;
             values: components["schemas"]["Value"][];
@@ -63,6 +63,7 @@ export interface components {
         };
         Field: {
             elements?: components["schemas"]["Bytes"][] | null;
+            entries?: components["schemas"]["StreamEntry"][] | null;
             estimate?: number | null;
             field: components["schemas"]["Bytes"];
             fields?: components["schemas"]["Field"][] | null;
@@ -88,6 +89,7 @@ export interface components {
         Infinity: "inf" | "-inf";
         KeyContents: {
             elements?: components["schemas"]["Bytes"][] | null;
+            entries?: components["schemas"]["StreamEntry"][] | null;
             estimate?: number | null;
             fields?: components["schemas"]["Field"][] | null;
             members?: components["schemas"]["Bytes"][] | null;
@@ -98,6 +100,7 @@ export interface components {
         };
         KeyPage: {
             elements?: components["schemas"]["Bytes"][] | null;
+            entries?: components["schemas"]["StreamEntry"][] | null;
             estimate?: number | null;
             expires?: number | null;
             fields?: components["schemas"]["Field"][] | null;
@@ -201,6 +204,7 @@ export interface components {
         Policy: "siblings" | "lww" | "typed";
         Preview: {
             elements?: components["schemas"]["Bytes"][] | null;
+            entries?: components["schemas"]["StreamEntry"][] | null;
             estimate?: number | null;
             expires?: number | null;
             fields?: components["schemas"]["Field"][] | null;
@@ -265,6 +269,14 @@ export interface components {
             increment?: components["schemas"]["ByName_Score"] | null;
             pop?: components["schemas"]["ScoredPop"] | null;
             remove?: components["schemas"]["Bytes"][];
+        };
+        StreamEntry: {
+            fields: components["schemas"]["StreamField"][];
+            id: string;
+        };
+        StreamField: {
+            name: components["schemas"]["Bytes"];
+            value: components["schemas"]["Bytes"];
         };
         Table: {
             disk_bytes?: number | null;

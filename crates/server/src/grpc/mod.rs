@@ -6,6 +6,7 @@ mod elements;
 mod gate;
 mod operations;
 mod services;
+mod streams;
 mod watch;
 
 use std::time::Duration;
@@ -18,6 +19,7 @@ use meridian_wire::v1::admin_server::AdminServer;
 use meridian_wire::v1::conditional_server::ConditionalServer;
 use meridian_wire::v1::kv_server::KvServer;
 use meridian_wire::v1::lists_server::ListsServer;
+use meridian_wire::v1::streams_server::StreamsServer;
 use meridian_wire::v1::watcher_server::WatcherServer;
 use tokio::net::TcpListener;
 use tonic::metadata::MetadataMap;
@@ -47,7 +49,9 @@ const KV: &str = "meridian.v1.Kv";
 const CONDITIONAL: &str = "meridian.v1.Conditional";
 const WATCHER: &str = "meridian.v1.Watcher";
 const LISTS: &str = "meridian.v1.Lists";
-const SERVICES: [&str; 7] = ["", KV, "meridian.v1.Admin", CONDITIONAL, LISTS, OPERATIONS, WATCHER];
+const STREAMS: &str = "meridian.v1.Streams";
+const SERVICES: [&str; 8] =
+    ["", KV, "meridian.v1.Admin", CONDITIONAL, LISTS, OPERATIONS, STREAMS, WATCHER];
 
 impl HealthReporter {
     pub(crate) async fn not_serving(&self) {
@@ -153,6 +157,9 @@ pub(crate) async fn open(
     let lists = ListsServer::new(Desk { front: front.clone() })
         .max_decoding_message_size(bytes)
         .max_encoding_message_size(usize::MAX);
+    let streams = StreamsServer::new(Desk { front: front.clone() })
+        .max_decoding_message_size(bytes)
+        .max_encoding_message_size(usize::MAX);
     let reflection = || {
         let builder = tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(meridian_wire::FILE_DESCRIPTOR_SET)
@@ -167,6 +174,7 @@ pub(crate) async fn open(
         .add_service(watcher)
         .add_service(conditional)
         .add_service(lists)
+        .add_service(streams)
         .add_service(reflection.max_decoding_message_size(SMALL_MESSAGE_BYTES))
         .add_service(reflection_alpha.max_decoding_message_size(SMALL_MESSAGE_BYTES))
         .add_service(health.max_decoding_message_size(SMALL_MESSAGE_BYTES))

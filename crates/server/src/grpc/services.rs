@@ -67,7 +67,11 @@ where
     Ok(with_metadata(answer, id, token))
 }
 
-fn with_metadata<A>(answer: A, id: RequestId, token: Option<bytes::Bytes>) -> Response<A> {
+pub(super) fn with_metadata<A>(
+    answer: A,
+    id: RequestId,
+    token: Option<bytes::Bytes>,
+) -> Response<A> {
     let mut response = Response::new(answer);
     if let Ok(value) = id.to_string().parse() {
         response.metadata_mut().insert(REQUEST_ID, value);

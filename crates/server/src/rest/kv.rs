@@ -225,14 +225,13 @@ async fn read_collection(desk: &Desk, call: &Call) -> Result<Response, Refusal> 
         return Ok(problem.with_advice("read it with `Accept: application/json`").into_response());
     }
     let (after, mut session) = (call.cursor()?, call.session.clone());
-    let is_first = after.is_none();
     let limit = call.query.limit.unwrap_or(desk.front.limits().default_page_rows);
-    let page = first_page(desk, call, call.key()?, (after, limit), &mut session).await?;
+    let page = first_page(desk, call, call.key()?, (after.clone(), limit), &mut session).await?;
     if let Some(response) = unmet_in_json(&precondition(&call.headers)?, page.kind.is_some(), &[]) {
         return Ok(response);
     }
     let found = match page.kind {
-        Some(kind) => Found::Collection(KeyPage::new(kind, &page, is_first)),
+        Some(kind) => Found::Collection(KeyPage::after(after.as_ref(), kind, &page)),
         None => Found::Values((&GetOutcome::default()).into()),
     };
     Ok(with_session(Json(found).into_response(), session.and_then(|mut it| it.pop())))

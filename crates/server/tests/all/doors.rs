@@ -315,6 +315,7 @@ async fn reflection_shows_the_clients_services() {
             "meridian.v1.Conditional",
             "meridian.v1.Lists",
             "meridian.v1.Operations",
+            "meridian.v1.Streams",
             "meridian.v1.Watcher",
             "grpc.health.v1.Health"
         ]

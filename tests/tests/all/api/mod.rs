@@ -6,6 +6,7 @@ mod collections;
 mod options;
 mod routes;
 mod schema;
+mod streams;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

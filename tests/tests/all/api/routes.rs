@@ -62,6 +62,8 @@ async fn every_described_route_is_served_and_answers_as_described() {
     let functions = api.expect(200, "GET /v1/merge-functions", "");
     assert_eq!(functions["functions"][0]["name"], "newest");
 
+    super::streams::check(&cluster, &node, &api).await;
+
     // The rest get a read, or a body that changes nothing because it does not parse.
     for (method, template, operation) in api.operations() {
         let is_stream = operation["responses"]["200"]["content"].get("text/event-stream").is_some();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use clap::Args;
 use meridian_client::{Element, Kind, Selection, Span};
-use meridian_server::KeyContents;
+use meridian_server::{KeyContents, next_shown, stream_entries};
 use meridian_service::{
     Change, End, KeyElement, KeyOutcome, KeyPart, Mistyped, Outcome, Pop, ReadKey, Request,
     RequestError, Shows,
@@ -150,6 +150,10 @@ impl Reader {
                 all.elements.extend(page.elements);
                 continue;
             }
+            if page.is_stream() {
+                entry_texts(&page).try_for_each(|entry| output.line(entry))?;
+                continue;
+            }
             for KeyElement { field, element, .. } in &page.elements {
                 let field = field.as_deref().filter(|_| names.len() != 1).map(show::text);
                 let words = field.into_iter().chain([text(element, "  ")]);
@@ -188,7 +192,7 @@ fn one_page(part: &KeyPart) -> KeyPart {
 fn rest(part: KeyPart, page: &KeyOutcome) -> Option<KeyPart> {
     match part {
         KeyPart::Page { limit, .. } => {
-            page.next.clone().map(|next| KeyPart::Page { after: Some(next), limit })
+            next_shown(page).cloned().map(|next| KeyPart::Page { after: Some(next), limit })
         }
         KeyPart::Selected(kind, selection) => {
             let read = page.elements.len() as u64;
@@ -220,6 +224,16 @@ fn text(element: &Element, before_score: &str) -> String {
     }
 }
 
+/// Each entry of a stream as `ID {name: value, ...}`.
+fn entry_texts(page: &KeyOutcome) -> impl Iterator<Item = String> {
+    stream_entries(&page.elements).map(|entry| {
+        let pairs = entry.fields.as_chunks().0.iter();
+        let pairs =
+            pairs.map(|[name, value]| format!("{}: {}", show::text(name), show::text(value)));
+        format!("{} {{{}}}", entry.id, Vec::from_iter(pairs).join(", "))
+    })
+}
+
 /// Prints a key of any type, for `get`. Returns whether the key exists.
 pub(in crate::cli) async fn print_any(
     session: Session,
@@ -232,7 +246,7 @@ pub(in crate::cli) async fn print_any(
     let by_score = Selection { span: Span::All, reversed: false, skip: 0, count: u64::MAX };
     let part = if kind == Kind::SortedSet { KeyPart::Selected(kind, by_score) } else { ALL };
     reader.print(kind, part, output).await?;
-    // Only an element tells a list from a register.
+    // Only an element tells a list or stream from a register.
     let first = if kind == Kind::LIST { reader.first(1).await? } else { KeyOutcome::default() };
     output.note(format_args!("type: {}", type_name(&json!(KeyContents::new(kind, &first)))));
     Ok(true)
@@ -255,7 +269,8 @@ pub(in crate::cli) async fn preview(
 /// The first page of a key as JSON and as text; `None` if the key is missing.
 pub(in crate::cli) fn describe(page: &KeyOutcome) -> Option<(Value, String)> {
     let mut contents = json!(KeyContents::new(page.kind?, page));
-    contents["truncated"] = page.next.is_some().into();
+    let more = next_shown(page).map(|_| "...".to_owned());
+    contents["truncated"] = more.is_some().into();
     contents["expires"] = json!(page.expires.map(show::time));
     let fields = page.elements.chunk_by(|one, next| one.field.is_some() && one.field == next.field);
     let parts = fields.map(|elements| {
@@ -270,7 +285,8 @@ pub(in crate::cli) fn describe(page: &KeyOutcome) -> Option<(Value, String)> {
     });
     let parts = match contents.get("estimate") {
         Some(estimate) => vec![format!("about {estimate} items")],
-        None => parts.chain(page.next.is_some().then(|| "...".to_owned())).collect(),
+        None if page.is_stream() => entry_texts(page).chain(more).collect(),
+        None => parts.chain(more).collect(),
     };
     let summary = format!("{} {{{}}}", type_name(&contents), parts.join(", "));
     Some((contents, summary))

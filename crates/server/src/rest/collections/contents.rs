@@ -6,7 +6,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::value::RawValue;
 
+use super::stream::StreamEntry;
 use crate::rest::text::JsonBytes;
+use crate::streams::stream_entries;
 
 /// The data type of a key or map field. A counter is a string that holds a number.
 #[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
@@ -22,6 +24,7 @@ enum DataType {
     SortedSet,
     Hyperloglog,
     List,
+    Stream,
 }
 
 impl From<Kind> for DataType {
@@ -125,6 +128,9 @@ pub struct KeyContents {
     /// The elements of a list, from left to right.
     #[serde(skip_serializing_if = "Option::is_none")]
     elements: Option<Vec<JsonBytes>>,
+    /// The entries of a stream, in the order of their IDs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    entries: Option<Vec<StreamEntry>>,
     /// The members of a set.
     #[serde(skip_serializing_if = "Option::is_none")]
     members: Option<Vec<JsonBytes>>,
@@ -156,6 +162,9 @@ impl KeyContents {
 
     /// Keeps only the first elements of a key. The others still determine its type.
     pub(super) fn first(kind: Kind, elements: &[KeyElement], count: usize) -> Self {
+        if are_stream(kind, elements) {
+            return Self::of_stream(&elements[..count]);
+        }
         let mut contents = Self::of(kind, &elements[..count]);
         if KeyElement::are_list(kind, elements) {
             contents.kind = DataType::List;
@@ -163,12 +172,21 @@ impl KeyContents {
         contents
     }
 
+    pub(super) fn of_stream(rows: &[KeyElement]) -> Self {
+        let entries = Some(stream_entries(rows).map(Into::into).collect());
+        Self { kind: DataType::Stream, entries, ..Self::of(Kind::LIST, &[]) }
+    }
+
     /// Groups any run of elements.
     pub(super) fn of(kind: Kind, elements: &[KeyElement]) -> Self {
+        if are_stream(kind, elements) {
+            return Self::of_stream(elements);
+        }
         let is_list = KeyElement::are_list(kind, elements);
         let mut contents = Self {
             kind: if is_list { DataType::List } else { kind.into() },
             elements: is_list.then(Vec::new),
+            entries: None,
             value: None,
             versions: None,
             members: matches!(kind, Kind::Set | Kind::GSet).then(Vec::new),
@@ -203,6 +221,10 @@ impl KeyContents {
             Element::On | Element::Registers(..) => {}
         }
     }
+}
+
+fn are_stream(kind: Kind, elements: &[KeyElement]) -> bool {
+    kind == Kind::LIST && elements.first().is_some_and(|it| it.field.is_some())
 }
 
 /// Elements do not tell whether their field is grow-only, so it shows as a string or a set.

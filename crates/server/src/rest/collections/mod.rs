@@ -6,6 +6,7 @@ mod list;
 mod read;
 mod score_cursor;
 mod small;
+mod stream;
 mod update;
 
 use axum::http::Method;
@@ -30,7 +31,10 @@ const START: Parameter =
     Parameter::own::<i64>("start", "The first index; negative ones count from the right.");
 const STOP: Parameter =
     Parameter::own::<i64>("stop", "The last index, inclusive. Default: the end of one page.");
+const FIRST_ID: Parameter = Parameter::own::<String>("start", "The first ID, as for `XRANGE`.");
+const LAST_ID: Parameter = Parameter::own::<String>("end", "The last ID, as for `XRANGE`.");
 
+const STREAM: &str = "/v1/streams/{keyspace}/{table}/{*key}";
 const LIST: &str = "/v1/lists/{keyspace}/{table}/{*key}";
 const COUNTER: &str = "/v1/counters/{keyspace}/{table}/{*key}";
 const SET: &str = "/v1/sets/{keyspace}/{table}/{*key}";
@@ -63,6 +67,10 @@ pub(super) fn routes() -> Vec<Route> {
             .with(&[TTL, EXPIRES, WRITE_ID])
             .takes::<list::ListUpdate>()
             .returns::<list::ListResult>(),
+        Route::new(Method::GET, STREAM, stream::read, "GetStreamRange", "Reads a Redis stream.")
+            .of_data()
+            .with(&[FIRST_ID, LAST_ID, LIMIT, CURSOR])
+            .returns::<stream::StreamPage>(),
         whole::<small::Register>(REGISTER, "GetRegister", "Reads a multi-value register."),
         updating::<small::RegisterUpdate>(REGISTER, "UpdateRegister", "Sets a register.")
             .with(&[IN_FIELD]),

@@ -15,12 +15,11 @@ use serde_json::value::RawValue;
 
 use super::score_cursor::{ScoreCursor, turn_page};
 use super::{COUNT, FIELDS, IN_FIELD, KeyContents, MAX, MEMBERS, MIN, OFFSET, REVERSE};
-use crate::codes;
-use crate::front::{apart, in_session};
 use crate::rest::Desk;
 use crate::rest::extract::{Call, Refusal};
 use crate::rest::kv::answer;
 use crate::rest::problem::{Problem, invalid};
+use crate::streams::{PageReader, is_among_entries, next_shown};
 use crate::token::token;
 
 /// The most elements that a scan shows of one collection.
@@ -69,7 +68,19 @@ impl KeyPage {
         Self {
             contents,
             expires: read.expires.map(|at| at.0),
-            next: read.next.as_deref().map(token),
+            next: next_shown(read).map(|next| token(next)),
+        }
+    }
+
+    /// A page of a key of any type. One without rows has only its cursor to tell a stream by.
+    pub(in crate::rest) fn after(cursor: Option<&Bytes>, kind: Kind, read: &KeyOutcome) -> Self {
+        if !cursor.is_some_and(is_among_entries) {
+            return Self::new(kind, read, cursor.is_none());
+        }
+        Self {
+            contents: KeyContents::of_stream(&read.elements),
+            expires: read.expires.map(|at| at.0),
+            next: read.next.as_ref().filter(|it| is_among_entries(it)).map(|next| token(next)),
         }
     }
 }
@@ -199,31 +210,27 @@ fn selection(call: &Call, cursor: Option<Bytes>, count: u64) -> Result<Selection
     after.ok_or_else(|| invalid("cursor", "not from this sorted set".to_owned()))
 }
 
-/// Reads a page of a key of any type. It passes over pages that hold only tombstones, so the result
-/// has a type unless the key is missing. `session` holds the latest tokens before and after.
+pub(super) fn page_reader<'a>(
+    desk: &'a Desk,
+    call: &Call,
+    key: Bytes,
+    session: &'a mut Option<Vec<Bytes>>,
+) -> Result<PageReader<'a>, Refusal> {
+    let (table, consistency) = (call.table()?, call.consistency);
+    let key = ReadKey { table, key, field: None, part: KeyPart::Kind, consistency };
+    let (caller, context) = (call.caller.clone(), call.context);
+    Ok(PageReader { front: &desk.front, caller, context, key, session })
+}
+
+/// See [`PageReader::page`].
 pub(in crate::rest) async fn first_page(
     desk: &Desk,
     call: &Call,
     key: Bytes,
-    (mut after, limit): (Option<Bytes>, usize),
+    (after, limit): (Option<Bytes>, usize),
     session: &mut Option<Vec<Bytes>>,
 ) -> Result<KeyOutcome, Refusal> {
-    loop {
-        let (table, part) = (call.table()?, KeyPart::Page { after, limit });
-        let consistency = call.consistency;
-        let read = ReadKey { table, key: key.clone(), field: None, part, consistency };
-        let request = in_session(session.clone(), Request::ReadKey(read));
-        let outcome =
-            desk.front.call_to_the_end(call.caller.clone(), call.context, request).await?;
-        let (Outcome::Key(page), token) = apart(outcome) else {
-            return Err(Refusal::Door(codes::BUG, "unexpected response type".to_owned()));
-        };
-        *session = token.map(|token| vec![token]);
-        if page.kind.is_some() || page.next.is_none() {
-            return Ok(page);
-        }
-        after = page.next;
-    }
+    Ok(page_reader(desk, call, key, session)?.page(after, limit).await?)
 }
 
 /// The first elements of a collection in a scan.
@@ -247,7 +254,7 @@ impl Preview {
                 .is_some()
         });
         let (fit, kind) = (fit.count(), read.kind?);
-        let truncated = read.next.is_some() || fit < read.elements.len();
+        let truncated = next_shown(&read).is_some() || fit < read.elements.len();
         let contents = match truncated {
             true => KeyContents::first(kind, &read.elements, fit),
             false => KeyContents::new(kind, &read),

@@ -29,8 +29,10 @@ pub(super) async fn read<W: Whole>(State(desk): State<Desk>, call: Call) -> Resp
     let request = request.and_then(|field| read_of(&call, field, part)).map(Request::ReadKey);
     answer(&desk, &call, request, |outcome| {
         let Outcome::Key(read) = outcome else { return None };
-        let is_other =
-            read.kind.is_some_and(|kind| kind != W::KIND) || read.is_list() || read.next.is_some();
+        let is_other = read.kind.is_some_and(|kind| kind != W::KIND)
+            || read.is_list()
+            || read.is_stream()
+            || read.next.is_some();
         Some(if is_other {
             refuse(Mistyped::OtherKind)
         } else {
