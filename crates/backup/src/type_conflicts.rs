@@ -9,6 +9,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use meridian_crdt::typed::stream::Section;
 use meridian_crdt::typed::{Element, Kind, Part, Subkey};
 use meridian_service::{KeyOutcome, KeyPart, MultiGet, Outcome, ReadKey, Request};
 use meridian_types::{ConsistencyLevel, TableName};
@@ -30,13 +31,25 @@ pub fn may_be_hidden(record: &Record) -> bool {
     record.subkey.first() == Some(&TIMELINE)
 }
 
+/// The types that share their kind with registers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Sequence {
+    List,
+    Stream,
+}
+
+impl Sequence {
+    fn of(subkey: &Subkey) -> Option<Self> {
+        subkey.list_position().map(|it| Section::of(it).map_or(Self::List, |_| Self::Stream))
+    }
+}
+
 /// The types that the key and the map field of a record had when they were saved.
 #[derive(Clone, Debug)]
 pub struct SavedType {
     key: Bytes,
     kind: Kind,
-    /// A list has the kind of a register.
-    is_list: bool,
+    sequence: Option<Sequence>,
     field: Option<(Bytes, Kind)>,
     is_expired: bool,
 }
@@ -50,14 +63,14 @@ impl SavedTypes {
     pub fn of(&mut self, Record { key, subkey, expires, .. }: &Record) -> SavedType {
         let is_expired = expires.is_some_and(|at| at.0 <= unix_millis(SystemTime::now()));
         let subkey = subkey.slice(usize::from(subkey.first() == Some(&TIMELINE))..);
-        let (kind, is_list, field) = match Subkey::from_bytes(&subkey) {
+        let (kind, sequence, field) = match Subkey::from_bytes(&subkey) {
             Ok(Subkey { field: Some(name), part: Part::Row(kind, _) }) => {
-                (Kind::Map, false, Some((name, kind)))
+                (Kind::Map, None, Some((name, kind)))
             }
-            Ok(it) => (it.kind().unwrap_or(Kind::Value), it.list_position().is_some(), None),
-            Err(_) => (Kind::Value, false, None),
+            Ok(it) => (it.kind().unwrap_or(Kind::Value), Sequence::of(&it), None),
+            Err(_) => (Kind::Value, None, None),
         };
-        let own = SavedType { key: key.clone(), kind, is_list, field, is_expired };
+        let own = SavedType { key: key.clone(), kind, sequence, field, is_expired };
         if is_expired {
             return own;
         }
@@ -145,16 +158,22 @@ impl<E: From<CallError>, R: Future<Output = Result<Outcome, E>>, F: Fn(Request) 
             Some(is_string) => is_string.then_some(Kind::Value),
             None => self.read(key, None, KeyPart::Kind).await?.kind,
         };
-        let is_list = kind == Some(Kind::LIST) && {
+        let sequence = if kind == Some(Kind::LIST) {
             let first = self.read(key, None, KeyPart::Page { after: None, limit: 1 }).await?;
-            !first.elements.iter().any(|it| matches!(it.element, Element::Versions(_)))
+            match first.elements.first().map(|it| &it.element) {
+                Some(Element::Versions(_)) => None,
+                _ if first.is_stream() => Some(Sequence::Stream),
+                _ => Some(Sequence::List),
+            }
+        } else {
+            None
         };
         let fields = match kind {
             Some(Kind::Map) => self.field_kinds(records).await?,
             _ => BTreeMap::new(),
         };
         let verdict = |saved: &SavedType| match &saved.field {
-            _ if kind.is_some_and(|kind| (kind, is_list) != (saved.kind, saved.is_list)) => {
+            _ if kind.is_some_and(|kind| (kind, sequence) != (saved.kind, saved.sequence)) => {
                 saved.skipped(None)
             }
             Some((name, kind)) if fields.get(name).is_some_and(|live| live != kind) => {

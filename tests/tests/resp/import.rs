@@ -9,7 +9,8 @@ use crate::differential::Reference;
 
 const READS: &str = "GET text;GET counter;LRANGE short 0 -1;LRANGE long 0 -1;SCARD set;\
     SMISMEMBER set 0 2499 extra;HLEN hash;HGET hash 7;ZRANGE ranks 0 -1 WITHSCORES;\
-    PFCOUNT few;PFCOUNT many;TTL counter;TYPE changed";
+    PFCOUNT few;PFCOUNT many;TTL counter;TYPE changed;XRANGE events - +;XINFO GROUPS events;\
+    XPENDING events g;XLEN idle;XINFO GROUPS idle;XREADGROUP GROUP g cy COUNT 2 STREAMS events >";
 
 fn numbers(count: usize, each: impl Fn(usize) -> String) -> String {
     (0..count).map(each).collect::<Vec<_>>().join(" ")
@@ -17,10 +18,13 @@ fn numbers(count: usize, each: impl Fn(usize) -> String) -> String {
 
 fn fill(redis: &mut Client) {
     let (many, pairs) = (numbers(2_500, |n| n.to_string()), numbers(700, |n| format!("{n} v{n}")));
+    let adds: String = (1..1_100).map(|n| format!("XADD events {n} a {n} a x;")).collect();
     let replies = redis.pipeline(&format!(
         "SET other 1;SELECT 2;SET text é EX 5000;INCRBY counter 7;RPUSH short a  a;RPUSH long {many};\
          EXPIRE long 5000;SADD set {many};HSET hash {pairs};ZADD ranks -inf a 1.5 b;PFADD few a b c;\
-         PFADD many {many};SADD changed a;XADD events * a 1"
+         PFADD many {many};SADD changed a;PFADD nothing;{adds}XGROUP CREATE events g 0;\
+         XREADGROUP GROUP g ann COUNT 1050 STREAMS events >;XCLAIM events g bo 0 5;XACK events g 2;\
+         XDEL events 3 1099;EXPIRE events 5000;XGROUP CREATE idle g 7 MKSTREAM"
     ));
     assert!(!replies.iter().any(|reply| matches!(reply, Value::Error(_))), "{replies:?}");
 }
@@ -31,18 +35,23 @@ fn copies_a_database_twice(cluster: &Cluster, source: &Reference) -> Result<()> 
     fill(&mut redis);
     let url = format!("redis://:s3%2Fcret@{}/2", source.address);
     let report = cluster.meridian(&["import", &url])?;
-    assert_eq!((&report["keys"], &report["table"]), (&10.into(), &"redis.db2".into()), "{report}");
-    assert_eq!(report["skipped_keys"], serde_json::json!([{ "key": "events", "type": "stream" }]));
+    assert_eq!((&report["keys"], &report["table"]), (&12.into(), &"redis.db2".into()), "{report}");
+    assert_eq!(
+        report["skipped_keys"],
+        serde_json::json!([{ "key": "nothing", "type": "empty HyperLogLog" }])
+    );
     assert!(report["notes"].to_string().contains("skipped database 0 with 1 key"), "{report}");
     let mut ours = Client::of_each(cluster).remove(0);
     ours.tell("SELECT 2");
     assert_eq!(ours.pipeline(READS), redis.pipeline(READS));
 
+    assert!(matches!(ours.tell("XADD events 1099 a 1"), Value::Error(_)));
+
     ours.tell("INCR counter;EXPIRE counter 100;SADD set extra;RPUSH short z");
     redis.tell("LPOP long 3;SET changed text");
     cluster.meridian(&["import", &url])?;
     assert_eq!(ours.pipeline(READS), redis.pipeline(READS));
-    for ttl in ours.pipeline("TTL text;TTL long") {
+    for ttl in ours.pipeline("TTL text;TTL long;TTL events") {
         assert!(matches!(ttl, Integer(4_000..=5_001)), "{ttl:?}");
     }
 
@@ -72,11 +81,12 @@ fn stale_keys_are_reported_or_deleted(cluster: &Cluster, source: &Reference) -> 
     import(&[])?;
     redis.tell("DEL gone stream;SREM emptied a;XADD stream * a 1");
     let report = import(&[])?;
-    assert_eq!((&report["stale"], &report["deleted"]), (&3.into(), &0.into()), "{report}");
-    assert!(report["notes"].to_string().contains("redis.db4 keeps 3 keys"), "{report}");
+    assert_eq!((&report["stale"], &report["deleted"]), (&2.into(), &0.into()), "{report}");
+    assert!(report["notes"].to_string().contains("redis.db4 keeps 2 keys"), "{report}");
     assert_eq!(ours.tell("SELECT 4;EXISTS gone stream emptied"), Integer(3));
-    assert_eq!(import(&["--delete-stale", "--consistency", "each-quorum"])?["deleted"], 3);
-    assert_eq!(ours.tell("EXISTS gone stream emptied"), Integer(0));
+    assert_eq!(import(&["--delete-stale", "--consistency", "each-quorum"])?["deleted"], 2);
+    assert_eq!(ours.tell("EXISTS gone emptied"), Integer(0));
+    assert_eq!(ours.tell("XLEN stream"), Integer(1));
     assert_eq!(import(&[])?["stale"], 0);
 
     redis.tell("FLUSHDB");

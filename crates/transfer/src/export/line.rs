@@ -2,18 +2,21 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::list::{Positions, is_position};
+use meridian_crdt::typed::stream::Section;
 use meridian_crdt::typed::{Kind, Part, Registers, SKETCH_ROWS, Subkey};
 use meridian_types::{Limits, Millis};
 use meridian_wire::records::{Record, from_base64, to_base64};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::stream::{self, EntryJson};
 use crate::error::{list, quote};
 use crate::json::{describe, key_text};
 
 const LIST: &str = "list";
+const STREAM: &str = "stream";
 
-const TYPES: [(Kind, &str); 9] = [
+const TYPES: [(Kind, &str); 10] = [
     (Kind::Value, "string"),
     (Kind::MvRegister, "register"),
     (Kind::Flag, "flag"),
@@ -23,6 +26,7 @@ const TYPES: [(Kind, &str); 9] = [
     (Kind::SortedSet, "sorted-set"),
     (Kind::HyperLogLog, "hyperloglog"),
     (Kind::LIST, LIST),
+    (Kind::LIST, STREAM),
 ];
 
 /// Precedes the subkey of an element that does not simply end with its key.
@@ -62,6 +66,8 @@ pub(super) struct Line {
     #[serde(skip_serializing_if = "Option::is_none")]
     index: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    entry: Option<EntryJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
@@ -72,7 +78,7 @@ pub(super) struct Line {
 }
 
 /// Text, or else base64. Control characters would take six bytes each in JSON.
-fn encode(bytes: &[u8]) -> (Option<String>, Option<String>) {
+pub(super) fn encode(bytes: &[u8]) -> (Option<String>, Option<String>) {
     let is_plain = |byte: &u8| *byte >= b' ' || b"\t\n\r".contains(byte);
     match str::from_utf8(bytes) {
         Ok(text) if bytes.iter().all(is_plain) => (Some(text.to_owned()), None),
@@ -118,12 +124,15 @@ impl Line {
             }
             Kind::HyperLogLog => line.row = member.first().copied(),
             Kind::LIST if !member.is_empty() => {
-                (line.kind, line.position_base64) =
-                    (Some(LIST.to_owned()), Some(to_base64(&member)));
+                line.kind = Some(Section::of(&member).map_or(LIST, |_| STREAM).to_owned());
+                let row = (!is_timeline).then(|| (member.clone(), record.value.clone()));
+                line.entry = row.as_ref().and_then(EntryJson::of);
+                line.position_base64 = line.entry.is_none().then(|| to_base64(&member));
             }
             _ => {}
         }
         match kind {
+            _ if line.entry.is_some() => {}
             _ if is_timeline => line.timeline_base64 = Some(to_base64(&record.value)),
             Kind::Value | Kind::MvRegister | Kind::GCounter => {
                 (line.value, line.value_base64) = encode(&record.value);
@@ -154,7 +163,17 @@ impl Line {
             return Err("only a typed table can hold this type".to_owned());
         }
         let mut position = decode("position", None, line.position_base64)?;
+        let is_stream = line.kind.as_deref() == Some(STREAM);
         let name = match kind {
+            _ if is_stream && field.is_some() => {
+                return Err("a map field cannot hold a stream".to_owned());
+            }
+            _ if is_stream && value.is_none() && !is_timeline => {
+                let row = required(&mut line.entry, "entry")?.into_row()?;
+                value = Some(row.1);
+                row.0
+            }
+            _ if is_stream => required(&mut position, "position_base64")?,
             Kind::LIST if line.kind.as_deref() == Some(LIST) && field.is_some() => {
                 return Err("a map field cannot hold a list".to_owned());
             }
@@ -181,8 +200,13 @@ impl Line {
                 .ok_or("invalid HyperLogLog registers")?,
             (None, Kind::Set | Kind::GSet | Kind::Flag | Kind::Map) => Bytes::new(),
         };
+        let in_stream = is_stream || kind == Kind::LIST && Section::of(&name).is_some();
+        if in_stream && !stream::is_valid(&name, &content, is_timeline) {
+            return Err("not a valid row of a stream".to_owned());
+        }
+        let has_value = value.is_some() || line.score.is_some() || line.entry.is_some();
         let has_place = position.is_some() || line.index.is_some() || line.row.is_some();
-        if member.is_some() || value.is_some() || line.score.is_some() || has_place {
+        if member.is_some() || has_value || has_place {
             return Err("the line has a field that does not belong to its `type`".to_owned());
         }
         let mut subkey = Vec::from_iter(is_timeline.then_some(TIMELINE));

@@ -1,6 +1,7 @@
 //! The export format of `docs/formats/export.md`: a header, one line per record, and an end line.
 
 mod line;
+mod stream;
 mod writer;
 
 use std::collections::BTreeMap;

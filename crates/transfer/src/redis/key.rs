@@ -8,6 +8,7 @@ use meridian_wire::records::Record;
 use redis::{Cmd, FromRedisValue, Value, cmd, from_redis_value};
 
 use super::sketch;
+use super::stream::StreamCopy;
 use crate::size::check_size;
 
 /// The size at which a page aims.
@@ -27,6 +28,7 @@ pub(super) enum Type {
     Set,
     Hash,
     SortedSet,
+    Stream,
 }
 
 impl Type {
@@ -37,6 +39,7 @@ impl Type {
             "set" => Self::Set,
             "hash" => Self::Hash,
             "zset" => Self::SortedSet,
+            "stream" => Self::Stream,
             _ => return None,
         })
     }
@@ -60,6 +63,7 @@ pub(super) struct Key {
     /// A scan cursor, or a list index.
     cursor: u64,
     count: usize,
+    stream: StreamCopy,
 }
 
 /// The value of a reply, or the error that Redis has sent.
@@ -69,9 +73,15 @@ pub(super) fn parse<T: FromRedisValue>(reply: Value) -> Result<T, String> {
 }
 
 impl Key {
-    pub(super) fn new(name: Bytes, kind: Type, bytes: usize, expires: Option<Millis>) -> Self {
+    pub(super) fn new(
+        name: Bytes,
+        kind: Type,
+        bytes: usize,
+        expires: Option<Millis>,
+        now: fn() -> Millis,
+    ) -> Self {
         let count = if bytes < PAGE_BYTES { PAGE_ELEMENTS } else { FIRST_ELEMENTS };
-        Self { name, kind, bytes, expires, cursor: 0, count }
+        Self { name, kind, bytes, expires, cursor: 0, count, stream: StreamCopy::new(now) }
     }
 
     pub(super) fn rewind(&mut self) {
@@ -86,6 +96,7 @@ impl Key {
             Type::Set => "SSCAN",
             Type::Hash => "HSCAN",
             Type::SortedSet => "ZSCAN",
+            Type::Stream => return self.stream.command(&self.name, self.count),
         });
         command.arg(&self.name[..]);
         match self.kind {
@@ -101,6 +112,13 @@ impl Key {
         let (start, mut page) = (self.cursor, Page::default());
         let words: Vec<Vec<u8>> = match self.kind {
             Type::String => return self.string(parse(reply)?),
+            Type::Stream => {
+                let rows = self.stream.rows(reply, self.count)?;
+                page.is_last = self.stream.is_done();
+                rows.into_iter()
+                    .flat_map(|(position, value)| [position.into(), value.into()])
+                    .collect()
+            }
             Type::List => {
                 let values: Vec<Vec<u8>> = parse(reply)?;
                 (self.cursor, page.is_last) =
@@ -139,6 +157,7 @@ impl Key {
                 let index = u32::try_from(index).ok().ok_or("the list is too long")?;
                 self.record(None, Kind::LIST, Positions::imported(index), word)
             }
+            Type::Stream => self.record(None, Kind::LIST, word, second()?),
             Type::Set => self.record(None, Kind::Set, word, Bytes::new()),
             Type::Hash => self.record(Some(word), Kind::Value, Bytes::new(), second()?),
             Type::SortedSet => {

@@ -5,6 +5,7 @@ mod lookup;
 mod node;
 mod server;
 mod sketch;
+mod stream;
 
 use std::collections::{BTreeSet, VecDeque};
 

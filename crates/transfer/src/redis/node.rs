@@ -104,7 +104,7 @@ impl NodeScan {
             Limits::DEFAULT.check_value(bytes).map_err(|error| error.to_string())?;
         }
         let expires = u64::try_from(ttl).ok().map(|ttl| now.plus(ttl));
-        self.described.push_back(Key::new(name.clone(), kind, bytes, expires));
+        self.described.push_back(Key::new(name.clone(), kind, bytes, expires, self.now));
         Ok(())
     }
 

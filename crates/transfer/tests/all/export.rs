@@ -47,7 +47,7 @@ fn a_truncated_extended_or_newer_export_is_refused() {
     for (text, cause) in [
         (VERSION_1.replace("{\"end\":true}\n", ""), "truncated"),
         (VERSION_1[..VERSION_1.len() - 30].to_owned(), "truncated"),
-        (VERSION_1.repeat(2), "line 17: text follows the end"),
+        (VERSION_1.repeat(2), "line 20: text follows the end"),
         (VERSION_1.replace("export\":1", "export\":2"), "format 1, not `2`"),
     ] {
         let checked = open(text.as_bytes()).and_then(|source| source.check(Typed, drop));
@@ -67,7 +67,11 @@ fn siblings_are_duplicates_only_where_the_table_keeps_one_value() {
 #[test]
 fn an_edited_line_that_a_node_would_refuse_fails_alone() {
     for (fields, cause) in [
-        (r#""type":"stream","value":"v""#, "unknown type `stream`"),
+        (r#""type":"graph","value":"v""#, "unknown type `graph`"),
+        (r#""type":"stream""#, "missing field `entry`"),
+        (r#""type":"stream","position_base64":"AFMAAAAAAAAAAAAAAAA=","value":"v""#, "valid row"),
+        (r#""type":"stream","entry":{"id":"x","origin":0,"previous":"0"}"#, "`id` must"),
+        (r#""type":"stream","entry":{"id":"1","fields":["a"],"origin":0,"previous":"0"}"#, "pairs"),
         (r#""type":"list","value":"v""#, "missing field `index`"),
         (r#""type":"list","position_base64":"AA==","value":"v""#, "invalid `position_base64`"),
         (r#""type":"list","field":"f","index":0,"value":"v""#, "cannot hold a list"),

@@ -10,12 +10,13 @@ use super::timelines::{import, member};
 use super::{Location, files};
 
 /// How to add an element to each type, and how to count them.
-const TYPES: [(&str, &str); 5] = [
+const TYPES: [(&str, &str); 6] = [
     ("SADD KEY ITEM", "SCARD"),
     ("HSET KEY ITEM 1", "HLEN"),
     ("ZADD KEY 1 ITEM", "ZCARD"),
     ("RPUSH KEY ITEM", "LLEN"),
     ("PFADD KEY ITEM", "PFCOUNT"),
+    ("XADD KEY * ITEM 1", "XLEN"),
 ];
 
 /// The saved deadline, the live one, and the result.

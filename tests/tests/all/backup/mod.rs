@@ -8,6 +8,7 @@ mod partitions;
 mod races;
 mod s3;
 mod s3_faults;
+mod streams;
 pub(crate) mod timelines;
 
 use std::collections::BTreeMap;

@@ -9,7 +9,7 @@ use meridian_tests::{Cluster, Node, eventually};
 
 use super::Location;
 
-const TOPOLOGY: &str =
+pub(super) const TOPOLOGY: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/backup/two-datacenters.toml");
 
 /// Deadlines in milliseconds that do not pass during the test.

@@ -1,0 +1,66 @@
+//! Redis streams in backups and exports.
+
+use anyhow::{Context, Result};
+use meridian_tests::{Cluster, Node};
+use redis::Value;
+
+use super::Location;
+use super::partitions::{FAR, TOPOLOGY};
+
+/// Runs commands that are separated by commas.
+fn run(node: &Node, table: &str, commands: &str) -> Result<Vec<Value>> {
+    let mut connection = redis::Client::open(format!("redis://{}", node.resp))?.get_connection()?;
+    let reply = |command: &str| {
+        let words = Vec::from_iter(command.split_whitespace());
+        redis::Cmd::new().arg(words).query(&mut connection).with_context(|| command.to_owned())
+    };
+    format!("SELECT {table},{commands}").split(',').map(reply).collect()
+}
+
+fn state(node: &Node, table: &str) -> Result<Vec<Value>> {
+    let keys = ["log", "empty", "uneven", "retyped"];
+    let reads = keys.map(|key| format!(",XINFO STREAM {key} FULL COUNT 0,PEXPIRETIME {key}"));
+    run(node, table, &format!("CONSISTENCY ALL{}", reads.concat()))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_comes_back_with_its_groups() -> Result<()> {
+    let cluster = Cluster::start_with(TOPOLOGY, &["replication.request_timeout_ms=30000"]).await?;
+    let cli = |line: &str| cluster.meridian(&Vec::from_iter(line.split(' ')));
+    let (nodes, folder) = (cluster.nodes()?, tempfile::tempdir()?);
+    let [us, eu] = ["us", "eu"].map(|dc| nodes.iter().find(|it| it.datacenter == dc).unwrap());
+    let [backups, export] =
+        ["backups", "export.jsonl"].map(|name| Location::directory(&folder.path().join(name)));
+    let (table, address) = ("redis.db0", format!("--address {}", us.grpc));
+    // More entries than one transaction of a restore writes.
+    let adds: String = (1..300).map(|n| format!("XADD log {n} n {n},")).collect();
+    run(us, table, &format!("{adds} XGROUP CREATE log g 0, PEXPIREAT log {FAR}"))?;
+    run(us, table, "XREADGROUP GROUP g ann COUNT 3 STREAMS log >, XADD uneven 1 a 1")?;
+    let create = format!("backup create --replicas all {address}");
+    backups.run(&create)?;
+
+    cli("dev cut us eu --wait")?;
+    run(eu, table, "XADD log 400 from eu, XADD uneven 2 b \u{1}, RPUSH retyped a")?;
+    run(us, table, "XADD log 400 from us, XACK log g 1, XDEL log 7, XADD retyped 1 a 1")?;
+    run(us, table, &format!("PEXPIREAT uneven {FAR}, XGROUP CREATE empty g 5 MKSTREAM"))?;
+    cli("dev heal --wait")?;
+    backups.run(&create)?;
+    let saved = state(us, table)?;
+    cli(&format!("export {table} {}", export.name))?;
+    let lines = std::fs::read_to_string(&export.name)?;
+    assert!(lines.contains(r#""entry":{"id":"400-0","fields":["from","eu"]"#), "{lines}");
+
+    let restore = "restore --allow-non-empty --table redis.db0 --as";
+    let import = "import --create-table typed --table";
+    for (location, command, copy) in [(backups, restore, "redis.a"), (export, import, "redis.b")] {
+        let command = format!("{command} {copy} {address}");
+        location.run(&command)?;
+        assert_eq!(state(us, copy)?, saved, "{command}");
+        // Neither the last ID nor the group moves back.
+        run(us, copy, "XADD log 500 a 1, XADD uneven 9 a 1, XREADGROUP GROUP g cy STREAMS log >")?;
+        let live = state(us, copy)?;
+        location.run(&command)?;
+        assert_eq!(state(us, copy)?, live, "{command}");
+    }
+    Ok(())
+}
