@@ -137,6 +137,9 @@ pub struct Command {
 }
 
 impl Command {
+    /// Delivers again every entry that the group of the stream at key 0 has delivered.
+    pub(crate) const REDELIVER: Self = Self { key: 1, data: DataType::Stream, op: Op::Read };
+
     pub(crate) fn only_read(commands: &[Self]) -> bool {
         commands.iter().all(|command| command.op == Op::Read)
     }
@@ -164,6 +167,10 @@ impl Command {
             (Op::Read, DataType::List) => "LRANGE",
             (Op::Assign(..), DataType::List) => "RPUSH",
             (Op::Pop, DataType::List) => "LPOP",
+            _ if *self == Self::REDELIVER => "XREADGROUP 0",
+            (Op::Read, DataType::Stream) => "XRANGE",
+            (Op::Assign(..), DataType::Stream) => "XADD",
+            (Op::Pop, DataType::Stream) => "XREADGROUP",
             (Op::Move(_), _) => "LMOVE",
             (Op::Read, DataType::String | DataType::Account) => "GET",
             (Op::Read, DataType::Set) => "SMEMBERS",
@@ -204,6 +211,8 @@ pub enum DataType {
     List,
     /// A string that holds a balance, which is 0 if absent. Its amounts are arbitrary numbers.
     Account,
+    /// A stream with one group. It is like a list, but a pop delivers an entry and leaves it there.
+    Stream,
 }
 
 /// An operation. Its values must come from [`Self::value`] and [`Self::increment`].

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::remote::Remote;
 use super::run::Run;
 use crate::check::{Contract, Report};
-use crate::history::{Call, Command, Object};
+use crate::history::{Call, Command, DataType, Object, Op, Reply};
 use crate::sim::Micros;
 use crate::workload::commands::Target;
 
@@ -24,6 +24,9 @@ const MIN_ROUNDS: u32 = 3;
 
 /// After this many objects have not converged, the rest is not read.
 const MAX_DIVERGED: usize = 32;
+
+/// The attempts to read a stream's group to its end.
+const MAX_DELIVERIES: usize = 3 * Object::MAX_CALLS as usize;
 
 /// Records the final reads and the time of convergence.
 pub(super) async fn wait(run: &Run) {
@@ -46,6 +49,33 @@ pub(super) async fn wait(run: &Run) {
         }
     }
     run.history.lock().converged = (diverged == 0).then_some(converged);
+    if diverged == 0 {
+        let objects = futures::stream::iter(run.objects.lock().all());
+        objects.for_each_concurrent(CONCURRENCY, |object| drain(run, object)).await;
+    }
+}
+
+/// Reads from a stream's group until it delivers nothing, and then its pending entries, because
+/// replies may have been lost.
+async fn drain(run: &Run, object: Object) {
+    let nodes = run.members(None).into_iter().cycle().skip(object.number as usize);
+    let mut command = Command { key: 0, data: DataType::Stream, op: Op::Pop };
+    for node in nodes.take(MAX_DELIVERIES) {
+        let times = (run.now(), run.scenario.workload.deadline);
+        let next = run.objects.lock().delivery(object, command, (node.id, node.dc), times);
+        let next = next.filter(|_| run.history.lock().incomplete.is_none());
+        let Some((mut call, mut target)) = next else { return };
+        let result = target.run(node, &call.commands).await;
+        (call.result, call.ended) = (result.clone(), run.now());
+        run.record(call);
+        match result.as_deref() {
+            Ok(_) if command == Command::REDELIVER => return,
+            Ok([Reply::Elements(all)]) if all.is_empty() => command = Command::REDELIVER,
+            Ok(_) => {}
+            Err(_) => sleep(RETRY_AFTER).await,
+        }
+    }
+    run.abort(format!("the group of stream c{} did not reach its end", object.number));
 }
 
 /// The calls of each object on which a multi-key call has an unknown outcome.

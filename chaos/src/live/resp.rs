@@ -25,7 +25,7 @@ use crate::workload::commands::request::{foreign, groups, number, text};
 /// Idle connections that are kept for a node.
 const MAX_IDLE: usize = 16;
 
-/// The largest reply that is read. The workloads' replies have under a kilobyte.
+/// The largest reply that is read. The workloads' replies have a few kilobytes.
 const MAX_REPLY: usize = 1 << 20;
 
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,6 +78,10 @@ impl Pool {
         let groups = groups(&resolved);
         let is_block = groups.len() > 1 || commands.iter().any(|it| it.watched().is_some());
         let mut requests: Vec<_> = groups.iter().map(|group| words(target, group)).collect();
+        if let [read @ Command { data: DataType::Stream, op: Op::Pop, .. }] = commands {
+            // Only the last reply counts, so the group may exist.
+            requests.insert(0, with_key("XGROUP CREATE KEY group 0 MKSTREAM", &target.key(read)));
+        }
         if is_block {
             requests.insert(0, vec![word("MULTI")]);
             requests.push(vec![word("EXEC")]);
@@ -204,9 +208,31 @@ fn word(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
+fn with_key(line: &str, key: &Bytes) -> Vec<Bytes> {
+    line.split(' ').map(|it| if it == "KEY" { key.clone() } else { word(it) }).collect()
+}
+
+/// The values of the entries in a reply to `XRANGE` or `XREADGROUP`.
+fn entry_values(frame: &Frame) -> Vec<(u8, i64)> {
+    let Frame::Array(items) = frame else { return Vec::new() };
+    match items.as_slice() {
+        [Frame::BulkString(_), Frame::BulkString(value)] => vec![(0, number(value))],
+        _ => items.iter().flat_map(entry_values).collect(),
+    }
+}
+
 /// The Redis command for a group of commands on one key.
 fn words(target: &Target, group: &[Command]) -> Vec<Bytes> {
     let first = &group[0];
+    if first.data == DataType::Stream {
+        let line = match first.op {
+            _ if *first == Command::REDELIVER => "XREADGROUP GROUP group consumer STREAMS KEY 0",
+            Op::Assign(_, value) => &format!("XADD KEY * value {value}"),
+            Op::Pop => "XREADGROUP GROUP group consumer COUNT 1 STREAMS KEY >",
+            _ => "XRANGE KEY - +",
+        };
+        return with_key(line, &target.object.key_name(0).into());
+    }
     let name = if let Op::AssignUntil(..) = first.op { "SET" } else { first.name() };
     let mut words = vec![word(name), target.key(first)];
     let wall = |at| word(&target.wall(at).0.to_string());
@@ -248,7 +274,11 @@ fn reply(group: &[Command], frame: &Frame) -> Option<Reply> {
         n => (n < group.len()).then_some(Reply::Done),
     };
     let mut elements = match (op, data, frame) {
-        (Op::Assign(..), DataType::List, Frame::Integer(_)) => return Some(Reply::Done),
+        (Op::Assign(..), DataType::List, Frame::Integer(_))
+        | (Op::Assign(..), DataType::Stream, Frame::BulkString(_)) => return Some(Reply::Done),
+        (Op::Read | Op::Pop, DataType::Stream, Frame::Array(_)) => {
+            return Some(Reply::Elements(entry_values(frame)));
+        }
         (_, DataType::List, Frame::Null) => Vec::new(),
         (_, DataType::List, Frame::BulkString(_)) => vec![(0, value(frame)?)],
         (_, DataType::List, Frame::Array(all)) => {

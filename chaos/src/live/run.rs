@@ -123,7 +123,7 @@ impl Run {
     }
 
     /// Ends the run early. It can still fail, but it cannot pass.
-    fn abort(&self, why: String) {
+    pub(super) fn abort(&self, why: String) {
         self.history.lock().incomplete.get_or_insert(why);
         self.stop.send_replace(true);
     }

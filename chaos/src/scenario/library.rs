@@ -85,6 +85,7 @@ const EXPERIMENTS: &[(&str, &str)] = &[
     ("network", include_str!("../../experiments/network.toml")),
     ("partition", include_str!("../../experiments/partition.toml")),
     ("puts-failover", include_str!("../../experiments/puts-failover.toml")),
+    ("redis-streams", include_str!("../../experiments/redis-streams.toml")),
     ("restarts", include_str!("../../experiments/restarts.toml")),
     ("serial-failover", include_str!("../../experiments/serial-failover.toml")),
     ("smoke", include_str!("../../experiments/smoke.toml")),

@@ -58,6 +58,10 @@ impl Mode {
             return Err((scenario.invalid("nemesis.kinds", kind.clone(), &allowed), 0));
         }
         if *self == Self::Simulated {
+            if scenario.workload.mix.contains_key(&OpKind::StreamCommands) {
+                let allowed = "the other workloads; this one needs `chaos run`";
+                return Err((scenario.invalid("workload.mix", "stream-commands", allowed), 0));
+            }
             return Ok(());
         }
         if let Some(nemesis) = scenario.nemesis.as_mut().filter(|it| it.kinds.is_empty()) {

@@ -140,6 +140,8 @@ pub enum OpKind {
     CrossSlotBank,
     /// On a typed table: transactions that watch a key and write one in another slot.
     WriteSkew,
+    /// On a typed table of real processes: `XADD`, `XRANGE` and `XREADGROUP`.
+    StreamCommands,
 }
 
 impl OpKind {
@@ -171,6 +173,7 @@ impl OpKind {
             | Self::StringCommands
             | Self::SetCommands
             | Self::ListCommands
+            | Self::StreamCommands
             | Self::HashCommands
             | Self::ExpiryCommands
             | Self::Transaction
@@ -195,6 +198,7 @@ impl OpKind {
                 self,
                 Self::SetCommands
                     | Self::ListCommands
+                    | Self::StreamCommands
                     | Self::HashCommands
                     | Self::Transaction
                     | Self::CrossSlot
@@ -249,6 +253,7 @@ impl OpKind {
                 | Self::Count
                 | Self::SetCommands
                 | Self::ListCommands
+                | Self::StreamCommands
                 | Self::HashCommands
                 | Self::Transaction
                 | Self::CrossSlot

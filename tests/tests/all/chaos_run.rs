@@ -96,6 +96,22 @@ fn three_nodes_pass_a_partition_a_kill_and_a_pause() {
 }
 
 #[test]
+fn a_stream_and_its_group_lose_nothing_in_a_partition() {
+    let cut = "[[fault]]\nat = '500ms'\nfor = '2s'\nfrom = 'us'\nto = '*'\nkind = 'cut'\n";
+    let workspace = Workspace::with_scenario("");
+    let scenario =
+        format!("{ONE_NODE}reads.LOCAL_QUORUM = 1\nwrites.LOCAL_QUORUM = 1\n{STRINGS}{cut}");
+    let scenario = scenario.replace("string-", "stream-").replace("one-node", "three-dc");
+    workspace.write("test.toml", &scenario.replace("10ms", "100ms"));
+    let ended = workspace.chaos(&["run", "test.toml", "--history", "h.jsonl"]);
+    assert_eq!(ended.code, 0, "{}", ended.text);
+    assert!(ended.check("visibility", "t")["checked"].as_u64() > Some(0));
+    assert_eq!(workspace.chaos(&["check", "h.jsonl"]).code, 0);
+    let refused = workspace.chaos(&["sim", "--scenario", "test.toml"]).text;
+    assert!(refused.contains("needs `chaos run`"), "{refused}");
+}
+
+#[test]
 fn read_modify_write_loses_updates_on_an_lww_table_only() {
     let workspace = Workspace::with_scenario(
         "mix = { lww-read-modify-write = 1, read-modify-write = 1 }\n\

@@ -11,6 +11,7 @@ mod lists;
 mod model;
 mod order;
 mod serial;
+mod streams;
 #[cfg(test)]
 mod tests;
 mod visibility;
@@ -70,6 +71,9 @@ impl Contract {
         report: &mut Report,
     ) -> Result<(), Anomaly<'a>> {
         match self {
+            Self::Visibility | Self::Order | Self::Atomicity if streams::applies(calls) => {
+                streams::check(self, calls, table, report)
+            }
             Self::Order if lists::applies(calls) => {
                 lists::check(self, calls, table, report)?;
                 // The rules of lists have counted these calls.

@@ -396,3 +396,17 @@ fn only_a_read_may_lag_behind_an_open_transaction_across_slots() {
     let credited = debited(failed(Effect::Unknown)).call(&[(2, Op::Add(0, 2))], Ok(vec![Sum(3)]));
     credited.fails(Order, UNORDERED);
 }
+
+#[test]
+fn a_stream_keeps_and_delivers_every_entry() {
+    let added = typed(DataType::Stream).then(Op::Assign(0, A), Done).at(US, L::LocalQuorum);
+    let added = added.then(Op::Assign(0, B), Done).then(Op::Pop, elements(&[(0, B)])).converged();
+    added.gets(&[B]).fails(Visibility, "an element stays in its list until it is popped");
+    added.gets(&[A, B]).gets(&[B, A]).fails(Order, "a list has the same order everywhere");
+    let read = added.gets(&[A, B]).at(US, L::All);
+    let pending = |all: &[(u8, i64)]| read.call(&[(1, Op::Read)], Ok(vec![elements(all)]));
+    pending(&[(0, B)]).fails(Visibility, "a group delivers every entry at least once");
+    pending(&[(0, A), (0, B)]).passes();
+    read.then(Op::Pop, elements(&[(0, 1)]))
+        .fails(Visibility, "a group delivers only what was added");
+}

@@ -123,7 +123,7 @@ fn step(command: Command, result: Option<&Reply>) -> (&'static str, String) {
         (Op::Read, data) => ("read", result.map_or_else(nil, |result| reply(data, result))),
         (Op::Assign(element, _), DataType::Set) => ("add", element.to_string()),
         (Op::Assign(field, value), DataType::Hash) => ("write", format!("{{{field} {value}}}")),
-        (Op::Assign(_, value), DataType::List) => ("append", value.to_string()),
+        (Op::Assign(_, value), DataType::List | DataType::Stream) => ("append", value.to_string()),
         (Op::AssignFrom(source, by), _) => ("write-from", format!("[{source} {by}]")),
         (Op::Move(to), _) => ("move", to.to_string()),
         (Op::Assign(_, value), _) => ("write", value.to_string()),
@@ -152,7 +152,7 @@ fn reply(data: DataType, reply: &Reply) -> String {
         (Reply::Elements(all), DataType::Hash) => {
             format!("{{{}}}", join(all.iter().map(|(field, value)| format!("{field} {value}"))))
         }
-        (Reply::Elements(all), DataType::List) => {
+        (Reply::Elements(all), DataType::List | DataType::Stream) => {
             format!("[{}]", join(all.iter().map(|(_, value)| value.to_string())))
         }
         (Reply::Elements(all), DataType::String | DataType::Account) => match all.as_slice() {

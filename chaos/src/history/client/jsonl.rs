@@ -413,6 +413,8 @@ fn has_valid_values(command: &Command) -> bool {
             (1 - unit..unit).contains(&by)
         }
         op if command.data == DataType::Account => op == Op::Read,
+        Op::Assign(0, value) if command.data == DataType::Stream => is_value(value),
+        op if command.data == DataType::Stream => matches!(op, Op::Read | Op::Pop),
         Op::AssignFrom(..) => false,
         Op::Assign(_, value) if command.data == DataType::Set => value == 0,
         Op::Assign(_, value)

@@ -49,6 +49,7 @@ impl Choice {
                 let key = if matches!(op, Op::Read | Op::Pop) { element } else { 0 };
                 vec![on(key, DataType::List, op)]
             }
+            OpKind::StreamCommands => vec![on(0, DataType::Stream, any(&[set, Op::Pop]))],
             OpKind::HashCommands => {
                 let add = Op::Add(2, by);
                 on_fields(any(&[set, set, set, add, add, Op::Remove(0), Op::Remove(2), Op::Delete]))

@@ -215,6 +215,18 @@ impl Objects {
         Some((call, target))
     }
 
+    /// A read by a stream's group at ALL; `None` for any other object.
+    pub(crate) fn delivery(
+        &mut self,
+        object: Object,
+        command: Command,
+        coordinator: (NodeId, DcId),
+        times: (Micros, Micros),
+    ) -> Option<(Call, Target)> {
+        self.known.get(&object).filter(|known| known.kind == OpKind::StreamCommands)?;
+        self.begin(object, coordinator, ConsistencyLevel::All, vec![command], times)
+    }
+
     /// Keeps the tokens that a completed call received. Returns its session, if it had one.
     pub(crate) fn finish(&mut self, call: &mut Call, target: Target) -> Option<Session> {
         if let (Some(known), Ok(replies)) = (self.known.get_mut(&call.object), &mut call.result) {

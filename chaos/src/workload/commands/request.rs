@@ -136,7 +136,8 @@ impl Target {
         if let ([command], true) = (commands, self.is_updated()) {
             return Ok(vec![self.run_update(connection, command).await?]);
         }
-        if commands.iter().any(|it| it.data == DataType::List || it.watched().is_some()) {
+        let is_sequence = |it: &Command| matches!(it.data, DataType::List | DataType::Stream);
+        if commands.iter().any(|it| is_sequence(it) || it.watched().is_some()) {
             return connection.transaction(self, commands).await;
         }
         let groups = groups(commands);
@@ -293,7 +294,7 @@ impl Target {
                 DataType::String | DataType::Account => Kind::Value,
                 DataType::Set => Kind::Set,
                 DataType::Hash => Kind::Map,
-                DataType::List => Kind::LIST,
+                DataType::List | DataType::Stream => Kind::LIST,
             }),
             replaces: false,
             condition: None,
@@ -365,9 +366,11 @@ fn step(command: &Command) -> Option<Step> {
     };
     Some(match command.data {
         DataType::Hash => Step::of_field(name(element), operation),
-        DataType::String | DataType::Set | DataType::List | DataType::Account => {
-            Step::new(operation)
-        }
+        DataType::String
+        | DataType::Set
+        | DataType::List
+        | DataType::Account
+        | DataType::Stream => Step::new(operation),
     })
 }
 
