@@ -1,7 +1,7 @@
-"""One job for three queue libraries. Their own worker programs import this module.
+"""One job for four queue libraries. Their own worker programs import this module.
 
 The job appends its number to a file, so the evidence that it ran does not depend on the cluster.
-huey has its default settings. The scripts of Celery and Dramatiq need a hash tag in the key prefix.
+Every library has its default settings.
 """
 
 import os
@@ -15,18 +15,25 @@ from pathlib import Path
 import celery
 import dramatiq
 import huey
+import redis
+import rq
 from dramatiq.brokers.redis import RedisBroker
 
 WORKERS = {
     "huey": ["huey.bin.huey_consumer", "jobs.huey_app", "--workers", "2", "--quiet"],
     "celery": ["celery", "--app", "jobs:celery_app", "worker", "--concurrency", "2"],
     "dramatiq": ["dramatiq", "jobs", "--processes", "1", "--threads", "2"],
+    "rq": ["rq.cli", "worker", "--config", "jobs"],
 }
 
 
 def record(log: str, number: int) -> None:
     with open(log, "a") as file:
         file.write(f"{number}\n")
+
+
+def divide(dividend: int, divisor: int) -> int:
+    return dividend // divisor
 
 
 def recorded(log: Path) -> list[int]:
@@ -41,51 +48,52 @@ def wait_for(numbers: set[int], log: Path, seconds: float) -> list[int]:
     return recorded(log)
 
 
-def celery_at(url: str) -> celery.Celery:
-    app = celery.Celery(broker=url)
-    app.conf.broker_transport_options = {"global_keyprefix": "{celery}"}
-    return app
-
-
-def dramatiq_at(url: str) -> dramatiq.Broker:
-    return RedisBroker(url=url, namespace="{dramatiq}")
-
-
 def producer(queue: str, url: str) -> Callable[[str, int], object]:
     """Returns a function that enqueues a job, and returns once the cluster has acknowledged it."""
     if queue == "huey":
         task = huey.RedisHuey(url=url).task()(record)
         return lambda *arguments: task(*arguments)
     if queue == "celery":
-        app = celery_at(url)
+        app = celery.Celery(broker=url)
         return lambda *arguments: app.send_task("record", arguments)
-    return dramatiq.actor(broker=dramatiq_at(url))(record).send
+    if queue == "rq":
+        default = rq.Queue(connection=redis.Redis.from_url(url))
+        return lambda *arguments: default.enqueue(record, *arguments)
+    return dramatiq.actor(broker=RedisBroker(url=url))(record).send
 
 
 @contextmanager
-def worker(queue: str, url: str) -> Iterator[None]:
-    """Runs the library's worker program, and fails if it exits early."""
-    process = subprocess.Popen(
-        [sys.executable, "-B", "-m", *WORKERS[queue]],
-        cwd=Path(__file__).parent,
-        env={**os.environ, "JOBS_URL": url},
-        stdout=subprocess.DEVNULL,
-    )
+def workers(queue: str, *urls: str) -> Iterator[None]:
+    """Runs the library's worker program once for each URL, and fails if one exits early."""
+    processes = [
+        subprocess.Popen(
+            [sys.executable, "-m", *WORKERS[queue]],
+            cwd=Path(__file__).parent,
+            env={**os.environ, "JOBS_URL": url},
+            stdout=subprocess.DEVNULL,
+        )
+        for url in urls
+    ]
     try:
         yield
-        assert process.poll() is None, f"the {queue} worker exited with {process.returncode}"
+        for process in processes:
+            assert process.poll() is None, f"a {queue} worker exited with {process.returncode}"
     finally:
-        process.terminate()
-        try:
-            process.wait(20)
-        except subprocess.TimeoutExpired:
-            process.kill()
+        for process in processes:
+            process.terminate()
+        for process in processes:
+            try:
+                process.wait(20)
+            except subprocess.TimeoutExpired:
+                process.kill()
 
 
 if worker_url := os.environ.get("JOBS_URL"):
+    REDIS_URL = worker_url  # RQ reads this setting.
     huey_app = huey.RedisHuey(url=worker_url)
     huey_app.task()(record)
-    celery_app = celery_at(worker_url)
-    celery_app.task(name="record")(record)
-    dramatiq.set_broker(dramatiq_at(worker_url))
+    celery_app = celery.Celery(broker=worker_url, backend=worker_url)
+    celery_app.task(name="record", ignore_result=True)(record)
+    celery_app.task(name="divide")(divide)
+    dramatiq.set_broker(RedisBroker(url=worker_url))
     dramatiq.actor(record)

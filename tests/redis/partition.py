@@ -1,6 +1,6 @@
 """A job queue, redis-py's lock and `limits` in two datacenters, through a partition.
 
-Usage: meridian chaos run partition.toml -- python partition.py [huey | celery | dramatiq]
+Usage: meridian chaos run partition.toml -- python partition.py [huey | celery | dramatiq | rq]
 
 The datacenters share the queue and the limiter's keys. Each has its own lock, as the manual advises.
 """
@@ -155,7 +155,7 @@ def run(queue: str, log: Path) -> None:
     with ExitStack() as workers:
         clients = []
         for dc, other in ((main, spare), (spare, main)):
-            workers.enter_context(jobs.worker(queue, dc.urls[1]))
+            workers.enter_context(jobs.workers(queue, dc.urls[1]))
             steps = [dc.heartbeat(other.name), dc.producer(queue, log)]
             steps += [client(url) for client in (dc.locker, dc.limiter) for url in dc.urls]
             clients += [(dc, step) for step in steps]
