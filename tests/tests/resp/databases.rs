@@ -53,9 +53,8 @@ async fn the_cluster_ports_share_the_keys_and_flushall_spares_other_tables() -> 
     assert_eq!(all, keys);
     assert_eq!(plain.tell("DBSIZE"), Integer(120));
 
-    assert!(
-        matches!(plain.tell("MSETNX a 1 b 2"), Value::Error(it) if it.starts_with("CROSSSLOT"))
-    );
+    assert_eq!(plain.pipeline("MSETNX a 1 b 2;MSETNX c 3 b 4;EXISTS c"), [1, 0, 0].map(Integer));
+    assert_eq!(texts(&plain.tell("MGET a b")), ["1", "2"]);
     cluster.meridian(&["table", "create", "redis.db16", "--policy", "lww"])?;
     let created = || std::future::ready(plain.tell("SELECT redis.db16;SET kept 1").is_ok());
     eventually("the node knows the table", created).await?;

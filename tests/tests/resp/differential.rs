@@ -83,6 +83,14 @@ fn normalized(command: &str, reply: Value, start: i64) -> Value {
             parts.push(sorted(page, if name == "SSCAN" { 1 } else { 2 }));
             Value::List(kind, parts)
         }
+        ("EVAL", Value::List(kind, items)) => {
+            let commands = Vec::from_iter(command.split(" / ").skip(1));
+            assert_eq!(items.len(), commands.len(), "{command}: {items:?}");
+            let replies = commands.into_iter().zip(items);
+            Value::List(kind, replies.map(|(it, reply)| normalized(it, reply, start)).collect())
+        }
+        ("XINFO", reply) => stream_info(reply),
+        ("XPENDING", reply) if command.split(' ').count() > 3 => pending_entries(reply),
         ("HGETALL", reply) => sorted(reply, 2),
         (
             "SMEMBERS" | "SUNION" | "SINTER" | "SDIFF" | "SPOP" | "SRANDMEMBER" | "HKEYS" | "HVALS"
@@ -92,6 +100,38 @@ fn normalized(command: &str, reply: Value, start: i64) -> Value {
         (_, reply) if name.starts_with('Z') || name.starts_with("BZ") => scores(reply),
         (_, reply) => reply,
     }
+}
+
+/// Zeroes the idle or delivery time, which is the last item but one of each pending entry.
+fn pending_entries(mut reply: Value) -> Value {
+    let Value::List(_, entries) = &mut reply else { return reply };
+    for entry in entries {
+        if let Value::List(_, items) = entry
+            && let [.., Value::Integer(time @ 0..), _] = &mut items[..]
+        {
+            *time = 0;
+        }
+    }
+    reply
+}
+
+/// Zeroes times and radix tree sizes, and removes the fields that Redis 7.0 lacks or computes
+/// differently from 7.2. `boundaries.txt` checks those.
+fn stream_info(reply: Value) -> Value {
+    let Value::List(kind, items) = reply else { return reply };
+    let mut kept = Vec::new();
+    for item in items {
+        match (kept.last().and_then(Value::text), item) {
+            (Some("inactive" | "active-time" | "entries-read" | "lag"), _) => drop(kept.pop()),
+            (
+                Some("idle" | "seen-time" | "radix-tree-keys" | "radix-tree-nodes"),
+                Value::Integer(0..),
+            ) => kept.push(Value::Integer(0)),
+            (Some("pending"), item) => kept.push(pending_entries(item)),
+            (_, item) => kept.push(stream_info(item)),
+        }
+    }
+    Value::List(kind, kept)
 }
 
 fn sorted(reply: Value, width: usize) -> Value {
@@ -141,11 +181,24 @@ fn inspection(redis: &mut Client, pipeline: &str) -> String {
             Value::Line(kind) if kind == "+hash" => format!("HGETALL {key};HLEN {key}"),
             Value::Line(kind) if kind == "+zset" => format!("ZRANGE {key} 0 -1 WITHSCORES"),
             Value::Line(kind) if kind == "+list" => format!("LRANGE {key} 0 -1;LLEN {key}"),
+            Value::Line(kind) if kind == "+stream" => format!("XINFO STREAM {key} FULL COUNT 0"),
             _ => format!("GET {key}"),
         };
         commands.push(format!("{read};TTL {key}"));
     }
     commands.join(";")
+}
+
+/// Also inspects database 1 if the pipeline may have written to it.
+fn full_inspection(redis: &mut Client, pipeline: &str) -> String {
+    let first = inspection(redis, pipeline);
+    if !pipeline.split([' ', ';']).any(|word| word == "MOVE" || word == "DB") {
+        return first;
+    }
+    redis.tell("SELECT 1");
+    let second = inspection(redis, pipeline);
+    redis.tell("SELECT 0");
+    format!("{first};SELECT 1;{second};SELECT 0")
 }
 
 fn difference(ours: &mut Client, redis: &mut Client, pipeline: &str, start: i64) -> Option<String> {
@@ -154,7 +207,7 @@ fn difference(ours: &mut Client, redis: &mut Client, pipeline: &str, start: i64)
     Some(format!("`{}` gave {:?} instead of {:?}", got.0, got.1, wanted.1))
 }
 
-/// Runs one seed. Consecutive pipelines go to different nodes.
+/// Runs one seed. Consecutive pipelines go to different nodes. Two seeds in six favour streams.
 fn differences(cluster: &Cluster, reference: &Reference, seed: u64) -> Vec<String> {
     let (mut nodes, mut redis) = (Client::of_each(cluster), Client::connect(&reference.address));
     for client in nodes.iter_mut().chain([&mut redis]) {
@@ -165,7 +218,8 @@ fn differences(cluster: &Cluster, reference: &Reference, seed: u64) -> Vec<Strin
     // Meridian has no empty HyperLogLogs, which PFMERGE could otherwise create.
     let sketches = SKETCHES.map(|key| format!("PFADD {key} a")).join(";");
     let reset = format!("SELECT 1;{delete};SELECT 0;{delete};{sketches}");
-    let (mut workload, mut found, mut history) = (Workload::new(seed, start), vec![], vec![]);
+    let workload = if seed % 6 < 4 { Workload::new } else { Workload::of_streams };
+    let (mut workload, mut found, mut history) = (workload(seed, start), vec![], vec![]);
     for step in 0..STEPS {
         let count = nodes.len();
         let ours = &mut nodes[step % count];
@@ -175,7 +229,7 @@ fn differences(cluster: &Cluster, reference: &Reference, seed: u64) -> Vec<Strin
         }
         let pipeline = workload.next();
         let differs = difference(ours, &mut redis, &pipeline, start).or_else(|| {
-            let inspection = inspection(&mut redis, &pipeline);
+            let inspection = full_inspection(&mut redis, &pipeline);
             difference(ours, &mut redis, &inspection, start)
         });
         history.push(pipeline);
@@ -198,7 +252,7 @@ async fn compare(shape: &'static str, first_seed: u64) -> Result<()> {
     };
     let cluster = Cluster::start(shape).await?;
     let seeds = std::env::var_os("MERIDIAN_SEEDS").and_then(|it| it.to_str()?.parse().ok());
-    let seeds = first_seed..first_seed + seeds.unwrap_or(4);
+    let seeds = first_seed..first_seed + seeds.unwrap_or(6);
     let found = seeds.flat_map(|seed| differences(&cluster, &reference, seed));
     let found: Vec<_> = found.take(MAX_DIFFERENCES).collect();
     assert!(found.is_empty(), "{}", found.join("\n"));
@@ -207,13 +261,13 @@ async fn compare(shape: &'static str, first_seed: u64) -> Result<()> {
 }
 
 fn the_workload_has_every_data_command(client: &mut Client) {
-    let templates = TEMPLATES.into_iter().flatten().chain(&ALONE);
+    let templates = TEMPLATES.into_iter().flatten().chain([&ALONE]);
+    let templates = templates.flat_map(|it| it.split(';'));
     let mut covered: BTreeSet<_> =
         templates.flat_map(|it| it.split(' ').next().unwrap().split('|')).collect();
     // Their replies are specific to a server.
     covered.extend(["OBJECT", "RANDOMKEY", "SCAN", "WAIT", "WAITAOF"]);
-    for group in ["string", "bitmap", "set", "hash", "sortedset", "list", "hyperloglog", "generic"]
-    {
+    for group in "string bitmap set hash sortedset list hyperloglog stream generic".split(' ') {
         let names = client.tell(&format!("COMMAND LIST FILTERBY ACLCAT {group}"));
         assert!(!names.items().is_empty(), "{group}");
         for name in names.items().iter().map(|name| name.text().unwrap().to_uppercase()) {

@@ -77,7 +77,23 @@ const RENAME_RACES: [Race; 4] = [
     },
 ];
 
-const TYPED_RACES: [Race; 8] = [
+const TYPED_RACES: [Race; 10] = [
+    Race {
+        before: "PING",
+        rivals: ["MSETNX @a 1 @ 1", "MSETNX @ 2 @b 2"],
+        after: "MGET @a @ @b",
+        holds: |a, b, end| one_wins(a, b) && matches!(&*words(end), "1 1 $-1" | "$-1 2 2"),
+    },
+    // Write skew: each script writes the key that the other only reads.
+    Race {
+        before: "PING",
+        rivals: [
+            "EVAL return(redis.call('GET','@a')and(0)or(redis.call('INCR','@b'))) 0",
+            "EVAL return(redis.call('GET','@b')and(0)or(redis.call('INCR','@a'))) 0",
+        ],
+        after: "EXISTS @a @b",
+        holds: |a, b, end| one_wins(a, b) && *end == Integer(1),
+    },
     Race {
         before: "ZADD @ 1 w",
         rivals: ["ZREMRANGEBYSCORE @ 0 10", "ZADD @ 100 w"],
@@ -294,9 +310,11 @@ fn a_refused_command_changes_nothing(clients: &mut [Client]) {
     let member = "m".repeat(100_000);
     let replies = clients[0].pipeline(&format!("SADD refused a {member} b;EXISTS refused"));
     assert!(matches!(replies[..], [Value::Error(_), Integer(0)]), "{replies:?}");
-    let replies = clients[0].pipeline("MULTI;SET x 1;RENAME x y;EXEC;EXISTS x y");
-    assert!(matches!(&replies[3], Value::Error(it) if it.starts_with("CROSSSLOT")), "{replies:?}");
-    assert_eq!(replies[4], Integer(0));
+}
+
+fn a_block_renames_its_own_write_to_another_slot(clients: &mut [Client]) {
+    assert_eq!(words(&clients[0].tell("MULTI;SET x 1;RENAME x y;GET y;EXEC")), "+OK +OK 1");
+    assert_eq!(words(&clients[1].tell("MGET x y")), "$-1 1");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -332,7 +350,8 @@ async fn concurrent_clients_see_atomic_and_ordered_writes() -> Result<()> {
         a_pipelined_unlock_follows_the_write,
         watch_loses_no_update,
         watch_loses_no_update_on_an_lww_table_at_one,
-        a_refused_command_changes_nothing
+        a_refused_command_changes_nothing,
+        a_block_renames_its_own_write_to_another_slot
     ];
     // The cases share a cluster, and one failure must not hide the others.
     let fails = |case: fn(&mut [Client])| {

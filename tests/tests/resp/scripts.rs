@@ -38,13 +38,15 @@ async fn replies_equal_those_of_redis(nodes: &mut [Client]) -> Result<()> {
     let mut redis = Client::connect(&reference.address);
     let scripts = include_str!("scripts.txt").lines().filter(|line| !line.starts_with('#'));
     for (n, script) in scripts.enumerate() {
-        for hello in ["HELLO 3", "HELLO 2"] {
+        // The keys share a slot, or they do not.
+        let keys = if script.contains("KEYS") { &["{t}a {t}b", "a b"][..] } else { &["{t}a {t}b"] };
+        for (hello, keys) in keys.iter().flat_map(|keys| [("HELLO 3", keys), ("HELLO 2", keys)]) {
             let [ours, theirs] = [&mut nodes[n % 3], &mut redis].map(|client| {
-                client.tell(&format!("{hello};DEL {{t}}a {{t}}b"));
-                let reply = error_code(eval(client, script, "2 {t}a {t}b 1 two"));
-                (reply, client.tell("MGET {t}a {t}b"))
+                client.tell(&format!("{hello};DEL {keys} other"));
+                let reply = error_code(eval(client, script, &format!("2 {keys} 1 two")));
+                (reply, client.tell(&format!("MGET {keys} other")))
             });
-            assert_eq!(ours, theirs, "{hello}: {script}");
+            assert_eq!(ours, theirs, "{hello}, keys {keys}: {script}");
         }
     }
     Ok(())
@@ -72,15 +74,15 @@ fn an_aborted_script_writes_nothing(nodes: &mut [Client]) {
     let endings = [
         ("while true do pcall(function() while true do end end) end", "ERR the script exceeded"),
         ("pcall(string.rep, 'x', 2^30)", "bytes of memory; nothing was written"),
-        ("redis.pcall('GET', 'elsewhere')", "CROSSSLOT"),
+        ("redis.call('SET', 'aborted:too', 1) string.rep('x', 2^30)", "nothing was written"),
     ];
     for (node, (ending, error)) in nodes.iter_mut().zip(endings) {
         let script = format!("redis.call('SET', KEYS[1], 1) {ending}");
         assert_error(&eval(node, &script, "1 aborted"), error);
-        assert_eq!(node.tell("EXISTS aborted"), Integer(0), "{ending}");
+        assert_eq!(node.tell("EXISTS aborted aborted:too"), Integer(0), "{ending}");
     }
     let node = &mut nodes[0];
-    assert_error(&eval(node, "return 1", "2 a b"), "hash tag");
+    assert_eq!(eval(node, "return 1", "2 a b"), Integer(1));
     let write = "return redis.call('SET', 'undeclared', 1)";
     assert_error(&node.send(&["EVAL_RO", write, "0"]), "read-only scripts");
     assert_error(&eval(node, &format!("#!lua flags=no-writes\n{write}"), "0"), "read-only scripts");
