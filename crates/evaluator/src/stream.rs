@@ -3,7 +3,7 @@
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use meridian_crdt::typed::stream::{self, END, HEADER, Header, StreamRow};
+use meridian_crdt::typed::stream::{self, END, Entry, HEADER, Header, Section, StreamRow};
 use meridian_crdt::typed::{Element, Kind, Operation, Subkey};
 use meridian_service::{
     Expiry, Mistyped, Only, RequestError, StreamAccess, StreamRows, StreamWriter,
@@ -144,10 +144,28 @@ impl<S: Snapshot> Stream<'_, '_, S> {
         }
         // Restored rows must not make those of an existing stream expire earlier.
         let only = if self.open()?.rows.is_empty() { Only::Always } else { Only::Higher };
-        for (position, value) in [&Header::default().to_row()].into_iter().chain(rows) {
-            let stored = self.get(position)?;
-            let joined = stream::join(position, stored.iter().chain([value]));
-            self.write(&[(position.clone(), joined.unwrap_or_else(|| value.clone()))])?;
+        let stored = self.get(&HEADER)?;
+        let headers =
+            stored.iter().chain(rows.iter().filter(|row| row.0 == HEADER).map(|row| &row.1));
+        let mut header = stream::join(&HEADER, headers)
+            .as_ref()
+            .map(Header::decode)
+            .transpose()?
+            .unwrap_or_default();
+        // An export reads the header first, so the stream may have grown before its last page.
+        for row in rows.iter().filter(|row| Section::of(&row.0) == Some(Section::Entry)) {
+            let Entry { id, origin, .. } = Entry::decode(row)?;
+            if header.appended.get(&origin).is_none_or(|known| known.last < id) {
+                header.append(origin, id, Vec::new());
+            }
+        }
+        let mut written = vec![header.to_row()];
+        for (position, value) in rows.iter().filter(|row| row.0 != HEADER) {
+            let joined = stream::join(position, self.get(position)?.iter().chain([value]));
+            written.push((position.clone(), joined.unwrap_or_else(|| value.clone())));
+        }
+        if written.len() > 1 || stored.as_ref() != Some(&written[0].1) {
+            self.write(&written)?;
         }
         let mut changing = Changing::new(&mut *self.overlay, self.key, Some(Kind::LIST));
         match expiry {

@@ -62,5 +62,19 @@ async fn a_stream_comes_back_with_its_groups() -> Result<()> {
         location.run(&command)?;
         assert_eq!(state(us, copy)?, live, "{command}");
     }
+
+    // Without its first line, a stream has a header that is older than all its entries.
+    let mut keys = std::collections::BTreeSet::new();
+    let is_header = |line: &&str| {
+        ["\"log\"", "\"uneven\""].into_iter().any(|key| line.contains(key) && keys.insert(key))
+    };
+    let stale = Location::directory(&folder.path().join("stale.jsonl"));
+    let (_, kept): (Vec<_>, Vec<_>) = lines.lines().partition(is_header);
+    std::fs::write(&stale.name, kept.join("\n") + "\n")?;
+    stale.run(&format!("{import} redis.c {address}"))?;
+    for key in ["log", "uneven"] {
+        let refusal = run(us, "redis.c", &format!("XADD {key} 2 over written")).unwrap_err();
+        assert!(format!("{refusal:#}").contains("equal or smaller"), "{refusal:#}");
+    }
     Ok(())
 }

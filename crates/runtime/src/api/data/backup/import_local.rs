@@ -76,7 +76,10 @@ impl Import<'_> {
             let group;
             (group, left) = left.split_at(group_length(left));
             match has_timeline(&group[0]) {
-                true => Box::pin(self.write_timelines(vnode, group)).await?,
+                true => {
+                    Box::pin(self.write_timelines(vnode, group)).await?;
+                    Box::pin(self.cover_entries(group)).await?;
+                }
                 false => self.write_group(vnode, group, self.is_repeat && has_siblings).await?,
             }
             self.receipt.replicated(&group[0].key);

@@ -3,10 +3,12 @@
 
 use std::sync::Arc;
 
-use meridian_crdt::typed::stream::Section;
+use meridian_crdt::typed::stream::{Entry, Header, Section};
 use meridian_crdt::typed::{Kind, Part, Rebuild, Subkey};
 use meridian_crdt::{Delta, Dot, Row};
-use meridian_service::{Program, RequestError, Transaction, TransactionOutcome};
+use meridian_service::{
+    ListCommand, ListOperation, Program, RequestError, Transaction, TransactionOutcome,
+};
 use meridian_store::{SlotTransaction, SlotWrite};
 use meridian_types::{ConsistencyLevel, Epoch, Millis, RowKey, RowName, VnodeId};
 use meridian_wire::records::Record;
@@ -15,8 +17,10 @@ use super::import::{Import, Importer};
 use super::import_local::timeline_of;
 use super::import_timelines::joined;
 use super::lifetimes::{Lifetimes, RowError};
+use crate::api::data::Origin;
 use crate::cluster::TableRef;
-use crate::coordinate::{Group, Led, Turn, Work};
+use crate::coordinate::{Group, Led, Turn, Work, unreplicated};
+use crate::env::millis;
 use crate::replica::{Attempt, Evaluated};
 
 /// Timeline records of one vnode, in a form that can wait for a vote.
@@ -66,6 +70,31 @@ impl Import<'_> {
         let group = Group { writes, write_id: None, basis: permit.basis(&clock) };
         importer.leadership.replicate(budget, &permit, &group, (commit, replication)).await
     }
+
+    /// Raises the headers of streams to the entries among some timeline records. A backup reads a
+    /// header first, and the stream may grow before its last page.
+    pub(super) async fn cover_entries(&self, records: &[Record]) -> Result<(), RequestError> {
+        for records in records.chunk_by(|one, other| one.key == other.key) {
+            let (mut header, call) = (Header::default(), self.left());
+            // A header must not create a stream that has expired.
+            let latest = self.importer.env.wall().plus(millis(call.timeout));
+            let lasting = records.iter().filter(|it| it.expires.is_none_or(|end| end > latest));
+            for Entry { id, origin, .. } in lasting.filter_map(entry_of) {
+                header.append(origin, id, Vec::new());
+            }
+            if header.appended.is_empty() {
+                continue;
+            }
+            let restore = ListOperation::Restore { elements: vec![header.to_row()] };
+            let command = ListCommand::new(records[0].key.clone(), restore);
+            let transaction = command.into_transaction(self.table.def.name.clone(), self.level);
+            match self.importer.path.run_program(&call, transaction, Origin::CLIENT).await {
+                Ok(_) | Err(RequestError::Mistyped(_)) => {}
+                Err(error) => return Err(unreplicated(self.level, &error)),
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Command {
@@ -90,6 +119,12 @@ impl Command {
         let done = done.unwrap_or_else(|error| Err(RowError::Store(error)));
         done.map_err(|error| self.importer.request_error(&error, self.level))
     }
+}
+
+fn entry_of(record: &Record) -> Option<Entry> {
+    let (subkey, mut timeline) = timeline_of(record)?;
+    let position = subkey.list_position().filter(|it| Section::of(it) == Some(Section::Entry))?;
+    Entry::decode(&(position.clone(), timeline.stages.pop()?.value)).ok()
 }
 
 /// Readers see the type with the lowest rank that a key has.
