@@ -66,6 +66,9 @@ async fn contending_scripts_finish_and_are_seen_whole() -> Result<()> {
     let after = client.pipeline(&format!("GET sum;LLEN long;SCARD pool;SISMEMBER pool {taken}"));
     assert_eq!(Vec::from_iter(after.iter().map(words)), ["20100", "200", "8", "0"]);
 
+    let failure =
+        words(&client.send(&["EVAL", "redis.call('INCR', 'z') redis.call('INCR', 'long')", "0"]));
+    assert!(failure.contains("of value script: ") && failure.ends_with(" unknown)"), "{failure}");
     let greedy = "redis.call('MSET', 'x', 1, 'y', 1) return string.rep('x', 2^27)";
     assert!(words(&client.send(&["EVAL", greedy, "0"])).contains("nothing was written"));
     assert!(client.tell("WATCH sum;INCR sum;MULTI;RENAME long x;SET y 1;EXEC").is_null());

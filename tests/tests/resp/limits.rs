@@ -66,10 +66,13 @@ async fn an_oversized_reply_is_refused_and_nothing_is_written() -> Result<()> {
     let members: String = (0..250).map(|n| format!(" {n}{member}")).collect();
     client.tell(&format!("SADD s{members}"));
     assert!(fails_with(&client.tell(&format!("SUNION other{}", " s".repeat(300))), "FULL"));
-    // Reads across slots run after the commit, so only the excess ones fail.
-    let block = client.tell(&format!("MULTI;{}PUBLISH c m;EXEC", "SUNION other s;".repeat(40)));
+    let unions = "SUNION other s;".repeat(40);
+    assert!(fails_with(&client.tell(&format!("MULTI;{unions}EXEC")), "FULL"));
+    // `KEYS` runs after the commit, so only the excess ones fail.
+    client.tell(&format!("MSET m{} 1", members.replace(' ', " 1 {k}")));
+    let block = client.tell(&format!("MULTI;{}PUBLISH c m;EXEC", "KEYS {k}*;".repeat(40)));
     let [first, .., last, published] = block.items() else { panic!("too few replies") };
-    assert!(first.items().len() == 251 && fails_with(last, "FULL") && *published == Integer(0));
+    assert!(first.items().len() == 250 && fails_with(last, "FULL") && *published == Integer(0));
 
     let twice = client.tell("MERIDIAN.FIELD tags SADD cart tea;HMGET cart tags tags");
     assert_eq!(twice.items(), vec![client.tell("HGET cart tags"); 2]);

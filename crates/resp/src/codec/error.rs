@@ -188,3 +188,13 @@ pub(crate) fn with_unknown_effect(reply: Bytes) -> Bytes {
         _ => reply,
     }
 }
+
+/// Moves our code behind the position that a script has appended to Redis's text.
+pub(crate) fn with_code_last(reply: Bytes) -> Bytes {
+    let reordered = reply.strip_prefix(b"-").and_then(|line| {
+        let (text, rest) = str::from_utf8(line).ok()?.trim_end().split_once(" (MER-")?;
+        let (code, position) = rest.split_once(") script: ")?;
+        Some(format!("-{text} script: {position} (MER-{code})\r\n"))
+    });
+    reordered.map_or(reply, Bytes::from)
+}

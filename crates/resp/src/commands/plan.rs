@@ -10,9 +10,9 @@ use meridian_base::boxed::pin_with;
 use meridian_service::{
     Change, Get, KeyPart, Outcome, Publication, ReadKey, Request, RequestError, Shows, Touch,
 };
-use meridian_types::{ConsistencyLevel, Limits};
+use meridian_types::Limits;
 
-use super::across::is_other_slot;
+use super::across::{is_other_slot, run_command};
 use super::db::request::TypedRequest;
 use super::db::{Db, Support};
 use super::pops::MultiPop;
@@ -231,13 +231,11 @@ impl Plan {
             && db.support() == Support::Programs
         {
             let keys = self.keys();
-            let may_span =
-                self.has(Flags::WRITE | Flags::READS_STREAMS) && db.level != ConsistencyLevel::Any;
-            if may_span || db.is_one_slot(&keys) {
-                match db.run_commands(keys, std::slice::from_ref(raw), self.writes()).await {
+            if self.has(Flags::WRITE | Flags::READS_STREAMS) || db.is_one_slot(&keys) {
+                match run_command(db, &keys, raw, self.writes()).await {
                     // During an upgrade, the command guards its keys as on other tables.
                     Err(CommandError::Request(error)) if is_other_slot(&error) => {}
-                    replies => return replies?.pop().ok_or(CommandError::UnexpectedOutcome),
+                    replied => return replied,
                 }
             }
         }

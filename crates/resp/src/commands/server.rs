@@ -3,9 +3,9 @@
 use meridian_auth::Permission;
 use meridian_service::{ChangeTable, TableChange};
 
-use super::notifications::Classes;
 use super::prelude::*;
 use super::shared::DATABASES;
+use super::shared::event_classes::Classes;
 use super::shared::slow_log::{MAX_KEPT, SLOWER_THAN};
 use super::shared::stats::process_memory;
 use super::spec::unknown_subcommand;

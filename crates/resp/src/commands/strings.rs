@@ -178,9 +178,13 @@ pub(super) fn msetnx(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
         // Only a transaction is all or nothing.
         if !db.in_transaction() {
             let why =
-                "MSETNX of several keys needs a typed table and a level other than ANY and the serial ones";
-            let is_upgrading = db.support() == Support::Programs && db.level != ConsistencyLevel::Any;
-            return Err(if is_upgrading { super::across::other_slot().into() } else { refused(why) });
+                "MSETNX of several keys needs a typed table and a level below the serial ones";
+            let is_upgrading = db.support() == Support::Programs;
+            return Err(if is_upgrading {
+                super::across::other_slot().into()
+            } else {
+                refused(why)
+            });
         }
         if db.count_existing(&keys).await? > 0 {
             return Ok(Reply::Integer(0));

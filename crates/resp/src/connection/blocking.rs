@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::codec::error::{CommandError, Replied, Result, refused};
 use crate::codec::reply::Reply;
+use crate::commands::across::run_command;
 use crate::commands::db::caller::Caller;
 use crate::commands::db::{Backend, Db};
 use crate::commands::pops::{MultiPop, Taken};
@@ -58,7 +59,7 @@ impl<'a> Blocked<'a> {
     async fn follow(&mut self, read: &StreamRead) -> Replied {
         let (db, keys) = (self.db, Vec::from_iter(read.keys().cloned()));
         check_keys(db.limits(), &keys)?;
-        let command = [read.repeatable(db).await?];
+        let command = read.repeatable(db).await?;
         for key in &keys {
             let mut wait = KeyWait::new(db.table.clone(), key.clone(), false, 0);
             wait.is_stream = true;
@@ -71,18 +72,14 @@ impl<'a> Blocked<'a> {
             // An empty attempt is no write that the command would have to complete.
             let caller = db.caller()?.for_next_command();
             let attempt = Db { backend: Backend::Service(&caller), ..db };
-            match attempt
-                .run_commands(keys.clone(), &command, read.writes())
-                .await
-                .map(|mut it| it.pop())
-            {
-                Ok(Some(Reply::Encoded(null))) if matches!(&null[..], b"*-1\r\n" | b"_\r\n") => {}
+            match run_command(attempt, &keys, &command, read.writes()).await {
+                Ok(Reply::Encoded(null)) if matches!(&null[..], b"*-1\r\n" | b"_\r\n") => {}
                 // As in Redis, a plain reader ignores a key that has become another type.
-                Ok(Some(Reply::Encoded(error)))
+                Ok(Reply::Encoded(error))
                     if has_waited && !read.writes() && error.starts_with(b"-WRONGTYPE") => {}
                 Err(CommandError::Request(error))
                     if (has_waited || is_slowness(&error)) && is_transient(&error) => {}
-                reply => return reply?.ok_or(CommandError::UnexpectedOutcome),
+                replied => return replied,
             }
             if let Err(ending) = self.next_turn(permission, Duration::ZERO).await? {
                 return Ok(self.interrupt.reply(ending));

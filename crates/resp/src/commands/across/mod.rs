@@ -9,16 +9,14 @@ pub(crate) mod call;
 mod part;
 pub(crate) mod remote;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_service::{
     CallContext, KeyVersion, Reviser, Transacting, Transaction, TransactionOutcome,
 };
-use tokio::sync::{Mutex, MutexGuard, Semaphore, mpsc};
+use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, timeout_at};
-use xxhash_rust::xxh3::xxh3_64;
 
 use self::part::Part;
 use self::remote::{Parts, Remote, part_of};
@@ -26,16 +24,11 @@ use super::db::caller::Caller;
 use super::interpreter::{Keys, run_commands};
 use super::prelude::*;
 use super::scripts::abort;
+use crate::codec::args::RawCommand;
 use crate::codec::program;
 
 /// How long a transaction may wait for its turn, and then run.
 const TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The number of locks that declared keys share.
-const TURNS: usize = 1 << 12;
-
-/// The number of runs at a time. Each takes a thread, because a Lua script cannot be suspended.
-const THREADS: usize = 16;
 
 /// Aborts a program that needs more than its replica's slot. A client gets it only during an upgrade.
 pub(crate) fn other_slot() -> RequestError {
@@ -49,31 +42,21 @@ pub(crate) fn is_other_slot(error: &RequestError) -> bool {
     matches!(error, RequestError::InvalidArgument { why, .. } if why.starts_with("CROSSSLOT"))
 }
 
-/// Admits the transactions of one node.
-pub(crate) struct Admission {
-    /// Transactions with a common key would only spoil each other's runs, so they take turns.
-    turns: Vec<Mutex<()>>,
-    threads: Arc<Semaphore>,
-}
-
-impl Default for Admission {
-    fn default() -> Self {
-        Self {
-            turns: (0..TURNS).map(|_| Mutex::new(())).collect(),
-            threads: Arc::new(Semaphore::new(THREADS)),
+/// Runs one command as a transaction: in the slot of its `keys` if that is enough, or else across slots.
+pub(crate) async fn run_command(
+    db: Db<'_>,
+    keys: &[Bytes],
+    command: &RawCommand,
+    writes: bool,
+) -> Replied {
+    if db.is_one_slot(keys) {
+        match db.run_commands(keys.to_vec(), std::slice::from_ref(command), writes).await {
+            Err(CommandError::Request(error)) if is_other_slot(&error) => {}
+            replies => return replies?.pop().ok_or(CommandError::UnexpectedOutcome),
         }
     }
-}
-
-impl Admission {
-    async fn take_turn(&self, keys: &[Bytes]) -> Vec<MutexGuard<'_, ()>> {
-        let mut taken = Vec::new();
-        for at in BTreeSet::from_iter(keys.iter().map(|key| (xxh3_64(key) >> 48) as usize % TURNS))
-        {
-            taken.push(self.turns[at].lock().await);
-        }
-        taken
-    }
+    let replies = Box::pin(run(db, keys, vec![command.to_words()], Vec::new())).await?;
+    replies.and_then(|mut it| it.pop()).map(Reply::Encoded).ok_or(CommandError::UnexpectedOutcome)
 }
 
 /// A watched key, with its table and version.
@@ -130,6 +113,9 @@ impl Across<'_> {
     /// Returns false if a watched key has changed.
     async fn commit(&self) -> Result<bool, RequestError> {
         let parts = self.run_once(&mut *self.state.lock().await).await?;
+        if parts.is_empty() {
+            return Ok(true);
+        }
         let context =
             CallContext { timeout: self.deadline - Instant::now(), ..self.caller.context };
         let outcomes = self.caller.transact_revising(context, parts, Some(self)).await?;

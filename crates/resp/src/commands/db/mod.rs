@@ -28,7 +28,6 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use self::caller::Caller;
 use self::request::{Target, TypedRequest, single_value};
 use self::slot::{Access, Accessed, SlotCalls};
-use super::across;
 use super::shared::Shared;
 use crate::codec::args::RawCommand;
 use crate::codec::error::{CommandError, Result, refused};
@@ -285,7 +284,7 @@ impl<'a> Db<'a> {
         program::output(self.transact(transaction).await?)?.ok_or(CommandError::UnexpectedOutcome)
     }
 
-    /// Runs commands as one transaction, and returns their replies. They may use further keys.
+    /// Runs commands on the keys of one slot as one transaction, and returns their replies.
     pub(crate) async fn run_commands(
         self,
         keys: Vec<Bytes>,
@@ -294,17 +293,7 @@ impl<'a> Db<'a> {
     ) -> Result<Vec<Reply>> {
         let mut writer = Writer::new(Job::Commands(self.protocol), self.seed());
         commands.iter().for_each(|command| writer.push(&command.words()));
-        let in_slot = match self.is_one_slot(&keys) {
-            true => self.run_program(keys.clone(), writer, writes).await,
-            false => Err(across::other_slot().into()),
-        };
-        let replies = match in_slot {
-            Err(CommandError::Request(error)) if across::is_other_slot(&error) => {
-                let commands = commands.iter().map(RawCommand::to_words).collect();
-                Box::pin(across::run(self, &keys, commands, Vec::new())).await?.unwrap_or_default()
-            }
-            replies => replies?,
-        };
+        let replies = self.run_program(keys, writer, writes).await?;
         if replies.len() != commands.len() {
             return Err(CommandError::UnexpectedOutcome);
         }

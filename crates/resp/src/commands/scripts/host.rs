@@ -7,7 +7,7 @@ use meridian_types::crc16;
 
 use super::abort;
 use super::call::{ScriptCall, ScriptOutput, Writes};
-use crate::codec::error::with_unknown_effect;
+use crate::codec::error::{with_code_last, with_unknown_effect};
 use crate::codec::reply::Protocol;
 use crate::commands::across::other_slot;
 use crate::commands::interpreter::Keys;
@@ -86,7 +86,7 @@ impl<'a, 'd, 'k> ScriptHost<'a, 'd, 'k> {
         if let Some(counter) = counter {
             counter.inc();
         }
-        match (ran, self.interruption) {
+        match (ran.map(with_code_last), self.interruption) {
             (_, Some(Interruption::Abort(error))) => Err(error),
             (_, Some(Interruption::FirstKey(key))) => Ok(ScriptOutput::encode_first_key(key)),
             // As in Redis, a script that fails keeps its earlier writes.
@@ -117,6 +117,12 @@ impl<'a, 'd, 'k> ScriptHost<'a, 'd, 'k> {
             }
             _ if publishes && !self.call.may_publish => {
                 return refuse("NOPERM the user may not publish messages");
+            }
+            _ if matches!(plan.body, Body::BlockingRead(..)) => {
+                let name = Args::Words(words).quoted(0);
+                return refuse(&format!(
+                    "ERR {name} command is not allowed with BLOCK option from scripts"
+                ));
             }
             _ => {}
         }

@@ -16,6 +16,7 @@ use meridian_script::Source;
 use meridian_service::Slot;
 
 use self::call::{ScriptCall, ScriptOutput, Writes};
+use super::across::run_command;
 use super::db::Support;
 use super::interpreter::{Keys, run_commands};
 use crate::codec::args::RawCommand;
@@ -147,10 +148,9 @@ impl Script {
             return output.send(db);
         }
         let (keys, call) =
-            (self.call.slot_keys().cloned().collect(), [RawCommand::Words(self.call.encode())]);
-        match fairly(db.run_commands(keys, &call, self.call.writes == Writes::Allowed)).await?.pop()
-        {
-            Some(Reply::Encoded(output)) => ScriptOutput::committed(output)?.send(db),
+            (Vec::from_iter(self.call.slot_keys().cloned()), RawCommand::Words(self.call.encode()));
+        match fairly(run_command(db, &keys, &call, self.call.writes == Writes::Allowed)).await? {
+            Reply::Encoded(output) => ScriptOutput::committed(output)?.send(db),
             _ => Err(CommandError::UnexpectedOutcome),
         }
     }

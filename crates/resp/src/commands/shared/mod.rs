@@ -1,7 +1,10 @@
 //! The state that all connections of a node share.
 
+pub(crate) mod admission;
 pub(crate) mod channels;
 pub(crate) mod clients;
+pub(crate) mod event_classes;
+pub(crate) mod notifier;
 pub(crate) mod script_cache;
 pub(crate) mod slow_log;
 pub(crate) mod stats;
@@ -14,13 +17,13 @@ use meridian_front::DoorsOptions;
 use meridian_telemetry::ScriptMetrics;
 use meridian_types::TableName;
 
+use self::admission::Admission;
 use self::channels::Channels;
 use self::clients::Clients;
+use self::notifier::Notifier;
 use self::script_cache::ScriptCache;
 use self::slow_log::SlowLog;
 use self::stats::Stats;
-use super::across::Admission;
-use super::notifications::Notifier;
 use crate::codec::error::{Result, refused};
 
 /// The number of numbered databases, as in Redis.

@@ -25,15 +25,29 @@ impl<'s> Extent<'s> {
         Ok(Self { header: &stream.header, length: stream.length().await?, first })
     }
 
-    /// The number of entries that were ever added up to an ID, if it is known. A group's own count
-    /// holds unless entries from that ID on were deleted.
-    pub(super) fn entries_read(&self, id: StreamId, counted: Option<u64>) -> Option<u64> {
-        let (&Header { last, max_deleted, .. }, added) = (self.header, self.header.added());
-        let has_holes = self.length > 0 && max_deleted >= self.first;
-        if counted.is_some() && !(has_holes && id <= max_deleted) {
-            return counted;
-        }
-        if added == 0 || id == last || id < last && self.length == 0 {
+    fn has_holes(&self) -> bool {
+        self.length > 0 && self.header.max_deleted >= self.first
+    }
+
+    /// A group's own count, unless entries were removed that it has not read.
+    fn counted(&self, group: &Group) -> Option<u64> {
+        let last = group.last_delivered;
+        group.entries_read.filter(|_| {
+            last >= self.first && !(self.has_holes() && last <= self.header.max_deleted)
+        })
+    }
+
+    /// Counts the delivery of an entry.
+    pub(super) fn advance(&self, group: &mut Group, id: StreamId) {
+        let counted = self.counted(group).map(|read| read.saturating_add(1));
+        group.entries_read = counted.or_else(|| self.estimate(id));
+        group.last_delivered = group.last_delivered.max(id);
+    }
+
+    /// The number of entries that were ever added up to an ID, if it is known.
+    fn estimate(&self, id: StreamId) -> Option<u64> {
+        let (last, added, has_holes) = (self.header.last, self.header.added(), self.has_holes());
+        if id == last {
             return Some(added);
         }
         (!has_holes && id <= self.first)
@@ -42,12 +56,15 @@ impl<'s> Extent<'s> {
 
     fn lag(&self, group: &Group) -> Reply {
         let added = self.header.added();
-        // Datacenters count their deliveries separately, and the counts do not add up.
-        if self.header.appended.len() > 1 || added == 0 {
-            let next = Delivery::new(&mut group.clone(), self.header, |_| true).lowest();
-            return next.filter(|_| added > 0).map_or(Reply::Integer(0), |_| Reply::Null);
+        if self.length == 0 {
+            return Reply::Integer(0);
         }
-        let read = self.entries_read(group.last_delivered, group.entries_read);
+        // Datacenters count their deliveries separately, and the counts do not add up.
+        if self.header.appended.len() > 1 {
+            let next = Delivery::new(&mut group.clone(), self.header, |_| true).lowest();
+            return next.map_or(Reply::Integer(0), |_| Reply::Null);
+        }
+        let read = self.counted(group).or_else(|| self.estimate(group.last_delivered));
         read.map_or(Reply::Null, |read| Reply::count(i128::from(added) - i128::from(read)))
     }
 

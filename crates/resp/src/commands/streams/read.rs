@@ -204,25 +204,16 @@ impl StreamRead {
         before: Group,
         consumer: &Bytes,
     ) -> Result<Vec<Reply>> {
-        let (mut group, mut rows, mut extent) = (before.clone(), Vec::new(), None);
+        let (mut group, mut rows) = (before.clone(), Vec::new());
         let entries = self.undelivered(stream, &mut group).await?;
-        for &Entry { id, .. } in &entries {
-            group.last_delivered = group.last_delivered.max(id);
-            if extent.is_none() && (group.entries_read.is_none() || id <= stream.header.max_deleted)
-            {
-                extent = Some(Extent::of(stream).await?);
-            }
-            let next = group.entries_read.map(|read| read.saturating_add(1));
-            group.entries_read = extent.as_ref().map_or(next, |it| it.entries_read(id, next));
-            if self.acknowledges {
-                let pending = Pending {
-                    id,
-                    consumer: consumer.clone(),
-                    delivered: stream.db.now(),
-                    count: 1,
-                };
-                rows.push(pending.to_row(&group.name));
-            }
+        if !entries.is_empty() {
+            let extent = Extent::of(stream).await?;
+            entries.iter().for_each(|entry| extent.advance(&mut group, entry.id));
+        }
+        for &Entry { id, .. } in entries.iter().filter(|_| self.acknowledges) {
+            let pending =
+                Pending { id, consumer: consumer.clone(), delivered: stream.db.now(), count: 1 };
+            rows.push(pending.to_row(&group.name));
         }
         let is_active = !rows.is_empty();
         rows.extend((group != before).then(|| group.to_row()));

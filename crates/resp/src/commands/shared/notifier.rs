@@ -1,27 +1,18 @@
-//! Keyspace notifications. A node watches the databases that its own subscribers ask about.
-//!
-//! The setting is in the memory of the datacenter's nodes, which exchange it. The latest one wins.
+//! The setting for keyspace notifications. It is in the memory of the datacenter's nodes, which
+//! exchange it. The latest one wins.
 
-mod classes;
-mod feed;
-
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use meridian_front::Front;
 use meridian_service::Publication;
 use parking_lot::Mutex;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::task::AbortOnDropHandle;
 
-pub(crate) use self::classes::Classes;
-use self::feed::Feed;
-use super::prelude::*;
-use super::shared::script_cache::SCRIPT_CHANNEL;
-use super::shared::{DATABASES, Shared};
+use super::event_classes::Classes;
+use super::script_cache::SCRIPT_CHANNEL;
 
 /// Starts a message on the reserved channel that holds a setting.
 const OFFER: u8 = b'N';
@@ -33,11 +24,6 @@ const REVIEW_EVERY: Duration = Duration::from_secs(5);
 /// How long a client waits for watches to open, and the pause between two questions.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const OPEN_PAUSE: Duration = Duration::from_millis(10);
-
-/// The beginnings of a database's channels.
-fn prefixes(database: u8) -> [String; 2] {
-    ["keyspace", "keyevent"].map(|kind| format!("__{kind}@{database}__:"))
-}
 
 #[derive(Default)]
 pub(crate) struct Notifier {
@@ -78,6 +64,23 @@ impl Notifier {
         Some(self.encode(if self.is_opening() { OPENING } else { OFFER }))
     }
 
+    /// Returns whether the caller is the first, and so must open the watches.
+    pub(crate) fn claim(&self) -> bool {
+        !self.is_running.swap(true, Ordering::Relaxed)
+    }
+
+    /// Ends the review with the number `done`, and waits for the next. Returns its number.
+    pub(crate) async fn next_review(&self, front: &Front, done: u64) -> u64 {
+        self.reviewed.send_replace(done);
+        let mut requested = self.requested.subscribe();
+        drop(timeout(REVIEW_EVERY, requested.wait_for(|count| *count > done)).await);
+        let count = *requested.borrow();
+        if count > 0 {
+            self.exchange(front).await;
+        }
+        count
+    }
+
     fn is_opening(&self) -> bool {
         self.is_running.load(Ordering::Relaxed)
             && *self.reviewed.borrow() < *self.requested.borrow()
@@ -114,35 +117,5 @@ impl Notifier {
         let answers = front.survey(&offer).await;
         answers.iter().for_each(|answer| self.receive(answer.get(1..).unwrap_or_default()));
         answers.iter().all(|answer| answer.first() != Some(&OPENING))
-    }
-}
-
-/// Keeps a feed for each database that has subscribers. A second call returns at once.
-pub(crate) async fn run(front: Front, shared: Arc<Shared>) {
-    let (notifier, mut feeds) = (&shared.notifier, BTreeMap::new());
-    let mut requested = notifier.requested.subscribe();
-    if notifier.is_running.swap(true, Ordering::Relaxed) {
-        return;
-    }
-    loop {
-        let count = *requested.borrow_and_update();
-        if count > 0 {
-            notifier.exchange(&front).await;
-        }
-        for database in 0..DATABASES {
-            let has_subscribers = |prefix: &String| shared.channels.may_match(prefix.as_bytes());
-            if !notifier.classes().is_enabled() || !prefixes(database).iter().any(has_subscribers) {
-                feeds.remove(&database);
-            } else if let (false, Ok(table)) =
-                (feeds.contains_key(&database), shared.database(database))
-            {
-                let (opening, opened) = oneshot::channel();
-                let feed = Feed::new(front.clone(), Arc::clone(&shared), database, table);
-                feeds.insert(database, AbortOnDropHandle::new(tokio::spawn(feed.run(opening))));
-                drop(opened.await);
-            }
-        }
-        notifier.reviewed.send_replace(count);
-        drop(timeout(REVIEW_EVERY, requested.changed()).await);
     }
 }

@@ -18,11 +18,11 @@ impl Classes {
         letters.iter().try_fold(0, |all, letter| Some(all | bits(*letter)?)).map(Self)
     }
 
-    pub(super) fn has(self, letter: u8) -> bool {
+    pub(crate) fn has(self, letter: u8) -> bool {
         bits(letter).is_some_and(|bits| self.0 & bits == bits)
     }
 
-    pub(super) fn is_enabled(self) -> bool {
+    pub(crate) fn is_enabled(self) -> bool {
         self.0 & ALL != 0 && (self.has(b'K') || self.has(b'E'))
     }
 }

@@ -1,5 +1,6 @@
-//! Turns the watch of one database into notifications for this node's subscribers.
+//! Keyspace notifications. A node watches the databases that its own subscribers ask about.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,10 +9,11 @@ use meridian_service::{KeyChange, Publication, Watch, WatchEvent, WatchedKeys, W
 use meridian_types::Hlc;
 use quick_cache::unsync::Cache;
 use tokio::sync::oneshot;
+use tokio_util::task::AbortOnDropHandle;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::commands::prelude::*;
-use crate::commands::shared::Shared;
+use crate::commands::shared::{DATABASES, Shared};
 
 /// The pause before a failed watch is opened again.
 const REOPEN_AFTER: Duration = Duration::from_millis(200);
@@ -78,7 +80,37 @@ impl Summary {
     }
 }
 
-pub(super) struct Feed {
+/// The beginnings of a database's channels.
+fn prefixes(database: u8) -> [String; 2] {
+    ["keyspace", "keyevent"].map(|kind| format!("__{kind}@{database}__:"))
+}
+
+/// Keeps a feed for each database that has subscribers. A second call returns at once.
+pub(crate) async fn run(front: Front, shared: Arc<Shared>) {
+    let (notifier, mut feeds, mut review) = (&shared.notifier, BTreeMap::new(), 0);
+    if !notifier.claim() {
+        return;
+    }
+    loop {
+        review = notifier.next_review(&front, review).await;
+        for database in 0..DATABASES {
+            let has_subscribers = |prefix: &String| shared.channels.may_match(prefix.as_bytes());
+            if !notifier.classes().is_enabled() || !prefixes(database).iter().any(has_subscribers) {
+                feeds.remove(&database);
+            } else if let (false, Ok(table)) =
+                (feeds.contains_key(&database), shared.database(database))
+            {
+                let (opening, opened) = oneshot::channel();
+                let feed = Feed::new(front.clone(), Arc::clone(&shared), database, table);
+                feeds.insert(database, AbortOnDropHandle::new(tokio::spawn(feed.run(opening))));
+                drop(opened.await);
+            }
+        }
+    }
+}
+
+/// Turns the watch of one database into notifications.
+struct Feed {
     front: Front,
     shared: Arc<Shared>,
     database: u8,
@@ -89,7 +121,7 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    pub(super) fn new(front: Front, shared: Arc<Shared>, database: u8, table: TableName) -> Self {
+    fn new(front: Front, shared: Arc<Shared>, database: u8, table: TableName) -> Self {
         let mut watch = Watch::new(table, WatchedKeys::ALL);
         (watch.expiries, watch.summaries) = (true, true);
         Self {
@@ -103,7 +135,7 @@ impl Feed {
     }
 
     /// Runs until it is dropped. It drops `opening` once later writes will be reported.
-    pub(super) async fn run(mut self, opening: oneshot::Sender<()>) {
+    async fn run(mut self, opening: oneshot::Sender<()>) {
         let mut opening = Some(opening);
         loop {
             if self.front.policy_of(&self.watch.table).is_some()
@@ -152,7 +184,7 @@ impl Feed {
             (summary.events(self.last.get(&name).copied()), self.shared.notifier.classes());
         self.last.insert(name, summary);
         for (_, event) in events.into_iter().flatten().filter(|(class, _)| classes.has(*class)) {
-            let ([space, events], event) = (super::prefixes(self.database), &Bytes::from(event));
+            let ([space, events], event) = (prefixes(self.database), &Bytes::from(event));
             for (class, prefix, suffix, message) in
                 [(b'K', space, key, event), (b'E', events, event, key)]
             {
