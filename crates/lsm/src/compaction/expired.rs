@@ -13,8 +13,9 @@ pub(crate) fn wholly(view: &LevelsView) -> Option<Choice> {
     for level in view.levels.iter().rev() {
         // The tables of a level below 0 do not overlap; those of level 0 are newest first.
         for table in level.iter().rev() {
-            let covers = stays.iter().any(|older| older.overlaps(&table.smallest, &table.largest));
-            if is_over(view, table) && !table.busy && !covers {
+            let covers =
+                || stays.iter().any(|older| older.overlaps(&table.smallest, &table.largest));
+            if is_over(view, table) && !table.busy && !covers() {
                 inputs.push(table.id);
             } else {
                 stays.push(table);
