@@ -444,12 +444,14 @@ impl Core {
         tables: &[TableRecord],
     ) -> Result<(), Error> {
         self.unnoted.store(true, Ordering::Relaxed);
-        let mut state = manifest.state().clone();
-        if let Some(known) = state.trees.get_mut(&tree) {
-            known.tables.extend(tables.iter().map(|table| (table.id, table.clone())));
-        }
         let dropped = self.dropped.load(Ordering::Relaxed);
-        trees::write(&*self.fs, &self.dir, &state, dropped, &self.garbage.tables())
+        let mut changes = trees::changes(manifest.state(), dropped, &self.garbage.tables());
+        changes.extend(tables.iter().map(|it| Change::MoveTable {
+            tree,
+            table: it.id,
+            level: it.level,
+        }));
+        trees::write_changes(&*self.fs, &self.dir, &changes)
     }
 
     pub(crate) fn note_if_asked(&self, manifest: &Manifest) -> Result<(), Error> {

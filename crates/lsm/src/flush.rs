@@ -50,8 +50,14 @@ pub(crate) fn flush(core: &Core, tree: &Tree) -> Result<(), Error> {
     let times = TableTimes { written: now_ms, made: now_ms, ..TableTimes::default() };
     let origin = Origin { times, flushed: sealed_at, ..core.origin(tree) };
     let compression = config.compression;
-    let target =
-        Target { origin, compression, table_bytes: u64::MAX, cuts: Vec::new(), hold: false };
+    let target = Target {
+        origin,
+        compression,
+        table_bytes: u64::MAX,
+        cuts: Vec::new(),
+        partition_bits: 0,
+        hold: false,
+    };
     let outputs = write_tables(core, &config, stream, target)?;
     let written = written_bytes(&outputs);
     install(core, tree, memtable, &outputs)?;

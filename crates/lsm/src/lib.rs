@@ -56,6 +56,8 @@ mod wal;
 mod workers;
 
 pub use batch::WriteBatch;
+#[doc(hidden)]
+pub use care::backfill::{Backfill, Backfilled};
 pub use care::backup;
 pub use care::checkpoint::Checkpoint;
 pub use care::ingest::Ingested;

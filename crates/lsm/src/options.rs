@@ -50,6 +50,8 @@ pub const EXPIRED_SHARE_PERCENT: u64 = 50;
 pub const BLOB_FILE_TABLES: u64 = 4;
 /// Levels of a tree, level 0 included: with the default sizes the last one begins at 1 PB.
 pub const LEVELS: usize = 7;
+/// The size below which an SSTable is hardly worth its file.
+pub(crate) const SMALL_TABLE_BYTES: u64 = 4 << 20;
 
 /// When a write is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
@@ -151,6 +151,7 @@ pub(crate) struct TreeInner {
     /// The count at which neither slowed writers down.
     calm_at: AtomicU64,
     dropped: AtomicBool,
+    partition_bits: AtomicU32,
     counters: Counters,
     enrollment: Enrollment,
     shared: Arc<Shared>,
@@ -185,6 +186,7 @@ impl Tree {
                 changes: AtomicU64::new(1),
                 calm_at: AtomicU64::new(0),
                 dropped: AtomicBool::new(false),
+                partition_bits: AtomicU32::new(0),
                 counters: Counters::default(),
                 enrollment,
                 shared,
@@ -269,7 +271,7 @@ impl Tree {
     /// The keys of a range that were written behind `since`, ascending, as of a snapshot.
     #[must_use]
     pub fn changed(&self, range: KeyRange, since: Seqno, at: &Snapshot) -> Changed {
-        Changed::new(self, range, since, at.seqno())
+        Changed::new(self, range, since, at)
     }
 
     /// A value that every write batch changes, and that does not recur while the database is open.
@@ -278,7 +280,19 @@ impl Tree {
     pub fn write_mark(&self) -> [usize; 3] {
         let view = self.view();
         let sealed: usize = view.sealed.iter().map(|memtable| memtable.entries()).sum();
-        [view.active.number, view.sealed.len(), sealed + view.active.entries()]
+        let sources = view.active.number + self.enrollment().ingests() as usize;
+        [sources, view.sealed.len(), sealed + view.active.entries()]
+    }
+
+    /// Divides the keys into partitions by their first `bits` bits, at most 32. Compactions end an
+    /// SSTable before an empty partition, which leaves room to ingest it.
+    #[doc(hidden)]
+    pub fn set_partition_bits(&self, bits: u32) {
+        self.inner.partition_bits.store(bits.min(u32::BITS), Ordering::Relaxed);
+    }
+
+    pub(crate) fn partition_bits(&self) -> u32 {
+        self.inner.partition_bits.load(Ordering::Relaxed)
     }
 
     fn get_at(&self, view: &View, key: &[u8], at: Seqno) -> Result<Option<Bytes>, Error> {

@@ -87,12 +87,7 @@ fn write<K: AsRef<[u8]>, V: AsRef<[u8]>>(
     let mut seqno = 0;
     for (key, value) in sorted {
         let (key, value) = (key.as_ref(), value.as_ref());
-        if last.as_deref().is_some_and(|last| last >= key) {
-            return Err(Error::invalid(format!("key {key:02x?} is not in ascending order")));
-        }
-        if key.len() > MAX_KEY_BYTES || value.len() > MAX_VALUE_BYTES {
-            return Err(Error::invalid(format!("key {key:02x?} or its value is too long")));
-        }
+        check_next(&mut last, key, value)?;
         if outputs.open_bytes().is_some_and(|bytes| bytes >= core.options.table_bytes) {
             outputs.finish()?;
         }
@@ -100,11 +95,24 @@ fn write<K: AsRef<[u8]>, V: AsRef<[u8]>>(
             seqno = core.number_nothing(tree)?;
         }
         outputs.add(key, pack(seqno, ValueKind::Put), value)?;
-        let kept = last.get_or_insert_default();
-        kept.clear();
-        kept.extend_from_slice(key);
     }
     outputs.finish()?;
+    Ok(())
+}
+
+/// Checks that an entry may follow the key `last`, and makes its key the last.
+pub(super) fn check_next(
+    last: &mut Option<Vec<u8>>,
+    key: &[u8],
+    value: &[u8],
+) -> Result<(), Error> {
+    if last.as_deref().is_some_and(|last| last >= key) {
+        return Err(Error::invalid(format!("key {key:02x?} is not in ascending order")));
+    }
+    if key.len() > MAX_KEY_BYTES || value.len() > MAX_VALUE_BYTES {
+        return Err(Error::invalid(format!("key {key:02x?} or its value is too long")));
+    }
+    key.clone_into(last.get_or_insert_default());
     Ok(())
 }
 
@@ -114,7 +122,9 @@ fn install(core: &Core, tree: &Tree, tables: &[Arc<Table>]) -> Result<Ingested, 
     // durable before the manifest knows them.
     core.flush_all()?;
     core.log.sync_to(last.record.max_seqno)?;
-    core.exclusively(tree, true, || place(core, tree, tables))?;
+    let leveled = matches!(tree.config().compaction, Compaction::Leveled { .. });
+    let level_of = |version: &_, table: &_| if leveled { fitting_level(version, table) } else { 0 };
+    core.exclusively(tree, true, || place(core, tree, tables, level_of))?;
     let records = tables.iter().map(|table| &table.record);
     Ok(Ingested {
         entries: records.clone().map(|record| record.entries).sum(),
@@ -123,8 +133,14 @@ fn install(core: &Core, tree: &Tree, tables: &[Arc<Table>]) -> Result<Ingested, 
     })
 }
 
-fn place(core: &Core, tree: &Tree, tables: &[Arc<Table>]) -> Result<(), Error> {
-    let leveled = matches!(tree.config().compaction, Compaction::Leveled { .. });
+/// Makes the names of the tables durable, and adds them with one edit. The caller keeps compactions
+/// from starting, and wakes them afterwards.
+pub(super) fn place(
+    core: &Core,
+    tree: &Tree,
+    tables: &[Arc<Table>],
+    level_of: impl Fn(&Version, &TableRecord) -> usize,
+) -> Result<(), Error> {
     let mut manifest = core.manifest.lock();
     if tree.is_dropped() {
         return Err(Error::TreeDropped { tree: tree.name().to_owned() });
@@ -133,7 +149,7 @@ fn place(core: &Core, tree: &Tree, tables: &[Arc<Table>]) -> Result<(), Error> {
     let mut changes = Vec::new();
     let mut added = Vec::new();
     for table in tables {
-        let level = if leveled { fitting_level(&version, &table.record) } else { 0 };
+        let level = level_of(&version, &table.record);
         let mut record = table.record.clone();
         record.level = u8::try_from(level).unwrap_or(u8::MAX);
         changes.push(Change::AddTable { tree: tree.id(), table: record });
@@ -147,12 +163,11 @@ fn place(core: &Core, tree: &Tree, tables: &[Arc<Table>]) -> Result<(), Error> {
     let apart = written_bytes(tables) - in_tables;
     replace_version(core, tree, &mut manifest, changes, &[], &added)
         .inspect_err(|cause| forsake(tables, cause))?;
+    tree.enrollment().ingested();
     core.unnoted.store(false, Ordering::Relaxed);
     let counters = tree.counters();
     added.iter().for_each(|(level, table)| counters.ingested(*level, table.record.bytes));
     counters.ingested(added.first().map_or(0, |(level, _)| *level), apart);
-    drop(manifest);
-    core.jobs.notify();
     Ok(())
 }
 

@@ -11,6 +11,7 @@ use crate::table::cache::BlockCache;
 use crate::table::reader::{Garbage, Table};
 use crate::version::edit::TableRecord;
 
+pub(crate) mod backfill;
 pub mod backup;
 pub(crate) mod checkpoint;
 pub(crate) mod ingest;

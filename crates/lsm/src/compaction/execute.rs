@@ -13,7 +13,7 @@ use crate::db::Core;
 use crate::error::Error;
 use crate::flush::forsake;
 use crate::key::{ValueKind, kind_of};
-use crate::options::{Compression, TreeConfig};
+use crate::options::{Compression, SMALL_TABLE_BYTES, TreeConfig};
 use crate::table::metadata::Origin;
 use crate::table::reader::Table;
 use crate::tree::{Tree, View};
@@ -73,6 +73,8 @@ pub(crate) struct Target {
     pub(crate) table_bytes: u64,
     /// Keys from which the next one begins, ascending.
     pub(crate) cuts: Vec<Bytes>,
+    /// See [`Tree::set_partition_bits`].
+    pub(crate) partition_bits: u32,
     /// Whether writing waits for the rate limit.
     pub(crate) hold: bool,
 }
@@ -85,9 +87,10 @@ pub(crate) fn write_tables(
     mut stream: Stream<'_>,
     target: Target,
 ) -> Result<Vec<Arc<Table>>, Error> {
-    let Target { origin, compression, table_bytes, cuts, hold } = target;
+    let Target { origin, compression, table_bytes, cuts, partition_bits, hold } = target;
     let outputs = Outputs::new(core, config, compression, origin, stream.version);
-    let mut writing = Writing { core, config, table_bytes, hold, outputs, paced: 0 };
+    let mut writing =
+        Writing { core, config, table_bytes, partition_bits, hold, outputs, paced: 0 };
     let written = writing.run(&mut stream, &cuts).and_then(|()| writing.outputs.open());
     written.inspect_err(|_cause| writing.outputs.discard())
 }
@@ -99,6 +102,7 @@ struct Writing<'a> {
     core: &'a Core,
     config: &'a TreeConfig,
     table_bytes: u64,
+    partition_bits: u32,
     hold: bool,
     outputs: Outputs<'a>,
     /// Bytes that the rate limit knows of.
@@ -108,11 +112,19 @@ struct Writing<'a> {
 impl Writing<'_> {
     fn run(&mut self, stream: &mut Stream<'_>, mut cuts: &[Bytes]) -> Result<(), Error> {
         let filter = self.config.compaction_filter.as_deref();
+        let mut partition = 0;
         while let Some((key, kept)) = stream.next_key()? {
             self.pace(PACE_BYTES);
             let passed = cuts.iter().take_while(|cut| **cut <= key).count();
             cuts = &cuts[passed..];
-            if self.outputs.open_bytes().is_some_and(|it| passed > 0 || it >= self.table_bytes) {
+            let mut most = self.table_bytes;
+            if let Some(first) = key.first_chunk().filter(|_| !kept.is_empty()) {
+                let next = u64::from(u32::from_be_bytes(*first)) >> (32 - self.partition_bits);
+                if next > std::mem::replace(&mut partition, next) + 1 {
+                    most = most.min(SMALL_TABLE_BYTES);
+                }
+            }
+            if self.outputs.open_bytes().is_some_and(|it| passed > 0 || it >= most) {
                 self.finish()?;
             }
             for (tag, stored) in kept {

@@ -52,7 +52,10 @@ impl Targets {
     fn score(&self, view: &LevelsView, level: usize) -> u128 {
         let bytes = view.bytes(level);
         if level < self.base {
-            return if bytes > 0 { UNUSED_SCORE } else { 0 };
+            // Merging backfills frees nothing, so they gather first.
+            let gathers =
+                bytes <= self.base_bytes && view.levels[level].iter().all(|it| it.is_backfill);
+            return if bytes > 0 && !gathers { UNUSED_SCORE } else { 0 };
         }
         if level == LEVELS - 1 {
             return 0;
@@ -123,9 +126,16 @@ fn from_level(view: &LevelsView, level: usize, output: usize) -> Option<Choice> 
         view.levels[level].iter().filter(|table| !table.busy).collect();
     tables.sort_by_cached_key(|table| cost(table));
     tables.into_iter().find_map(|table| {
-        let below = view.overlapping(output, &table.smallest, &table.largest);
+        let below = Vec::from_iter(view.overlapping(output, &table.smallest, &table.largest));
         let mut inputs = vec![table.id];
-        inputs.extend(below.map(|table| table.id));
+        if let (Some(first), Some(last)) = (below.first(), below.last()) {
+            // Backfills can be small, and each would rewrite the same tables.
+            let is_within =
+                |it: &&TableView| first.smallest <= it.smallest && it.largest <= last.largest;
+            let others = view.levels[level].iter().filter(|it| it.is_backfill && it.id != table.id);
+            inputs.extend(others.filter(is_within).map(|it| it.id));
+        }
+        inputs.extend(below.iter().map(|table| table.id));
         let action = if inputs.len() == 1 { Action::Move } else { Action::Merge };
         let choice = Choice { inputs, output, action };
         view.allows(&choice).then_some(choice)

@@ -70,6 +70,7 @@ impl Merge {
         // A run of level 0 is one table.
         let whole = choice.output == 0;
         let table_bytes = if whole { u64::MAX } else { core.options.table_bytes };
+        let partition_bits = if whole { 0 } else { tree.partition_bits() };
         let bytes: u64 = inputs.iter().map(|table| table.record.bytes).sum();
         let tables = usize::try_from(bytes / table_bytes).unwrap_or(usize::MAX);
         let bounds = bounds(inputs, tables.min(core.options.subcompactions));
@@ -95,7 +96,7 @@ impl Merge {
             visible,
             now_ms,
             oldest: inputs.iter().map(|table| table.record.min_seqno).min().unwrap_or(0),
-            target: Target { origin, compression, table_bytes, cuts, hold: true },
+            target: Target { origin, compression, table_bytes, cuts, partition_bits, hold: true },
             bounds,
             parts: Mutex::new(Parts { outputs, ..Parts::default() }),
             ended: Condvar::new(),

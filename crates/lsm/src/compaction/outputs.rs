@@ -5,7 +5,9 @@
 //! [`Outputs::discard`]; whoever drops one without either leaves files to the next opening. What a
 //! table refers to is durable before the table is.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,14 +28,14 @@ use crate::table::writer::TableWriter;
 use crate::version::edit::TableRecord;
 use crate::version::levels::Version;
 
-pub(crate) struct Outputs<'a> {
-    core: &'a Core,
-    config: &'a TreeConfig,
+pub(crate) struct Outputs<'a, C = &'a Core> {
+    core: C,
+    config: Cow<'a, TreeConfig>,
     compression: Compression,
     /// Of every table, but for its id.
     origin: Origin,
     /// What the references that are handed on refer to.
-    version: &'a Version,
+    version: Cow<'a, Version>,
     /// Blob files whose values are written anew.
     collect: BTreeSet<u64>,
     /// What decides about the tables' filters.
@@ -54,6 +56,18 @@ impl<'a> Outputs<'a> {
         compression: Compression,
         origin: Origin,
         version: &'a Version,
+    ) -> Self {
+        Self::with(core, (Cow::Borrowed(config), Cow::Borrowed(version)), compression, origin)
+    }
+}
+
+impl<'a, C: Deref<Target = Core>> Outputs<'a, C> {
+    /// As [`Outputs::new`], for a writer that outlives the call.
+    pub(crate) fn with(
+        core: C,
+        (config, version): (Cow<'a, TreeConfig>, Cow<'a, Version>),
+        compression: Compression,
+        origin: Origin,
     ) -> Self {
         let level = usize::from(origin.level);
         let runs = config.bloom_by_run.then(|| version.runs_with(level, &origin.inputs));
@@ -94,7 +108,7 @@ impl<'a> Outputs<'a> {
                 let table = self.core.next_table.fetch_add(1, Ordering::Relaxed);
                 let origin = Origin { table, ..self.origin.clone() };
                 let (fs, dir) = (&*self.core.fs, &self.core.dir);
-                let made = TableWriter::create(fs, dir, self.config, self.compression, origin)?;
+                let made = TableWriter::create(fs, dir, &self.config, self.compression, origin)?;
                 Ok(closed.insert(made.with_runs(self.runs.clone())))
             }
         }
@@ -167,6 +181,18 @@ impl<'a> Outputs<'a> {
             return Ok(Vec::new());
         }
         self.core.fs.sync_dir(&self.core.dir)?;
+        self.open_done()
+    }
+
+    /// Opens those that are done. The caller makes their names durable, or forsakes them.
+    pub(crate) fn take(&mut self) -> Result<Vec<Arc<Table>>, Error> {
+        self.finish_blob()?;
+        let tables = self.open_done()?;
+        (self.done, self.done_blobs) = Default::default();
+        Ok(tables)
+    }
+
+    fn open_done(&self) -> Result<Vec<Arc<Table>>, Error> {
         let known = self.version.blobs().iter().map(|(id, used)| (*id, used.file.clone()));
         let mut files: BTreeMap<u64, Arc<BlobFile>> = known.collect();
         for record in &self.done_blobs {

@@ -25,6 +25,8 @@ pub(crate) struct TableView {
     pub(crate) times: TableTimes,
     /// Whether it refers to a blob file of which much is garbage.
     pub(crate) collect: bool,
+    /// Whether it was ingested and hides no older version.
+    pub(crate) is_backfill: bool,
     /// Whether a compaction has it for an input.
     pub(crate) busy: bool,
 }
@@ -97,6 +99,7 @@ impl LevelsView {
                     max_seqno: record.max_seqno,
                     times: record.times,
                     collect: record.blobs.iter().any(|share| blobs.contains(&share.file)),
+                    is_backfill: table.is_backfill,
                     busy: claims.iter().any(|claim| claim.inputs.contains(&record.id)),
                 }
             };

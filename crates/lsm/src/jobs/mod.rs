@@ -417,16 +417,29 @@ impl Core {
         act()
     }
 
-    /// Waits until nobody compacts the tree, and keeps it so.
-    fn hold_compactions(&self, tree: &Tree) -> Reserved<'_> {
+    /// Does something while no compaction of the tree begins, given those that are running.
+    pub(crate) fn between_compactions<T>(&self, tree: &Tree, act: impl FnOnce(&[Claim]) -> T) -> T {
+        let _reserved = self.reserve(tree);
+        let running = self.jobs.running.lock().compacting.get(&tree.id()).cloned();
+        act(&running.unwrap_or_default())
+    }
+
+    fn reserve(&self, tree: &Tree) -> Reserved<'_> {
         let mut running = self.jobs.running.lock();
         while !running.reserved.insert(tree.id()) {
             self.jobs.changed.wait(&mut running);
         }
+        Reserved { jobs: &self.jobs, tree: tree.id() }
+    }
+
+    /// Waits until nobody compacts the tree, and keeps it so.
+    fn hold_compactions(&self, tree: &Tree) -> Reserved<'_> {
+        let reserved = self.reserve(tree);
+        let mut running = self.jobs.running.lock();
         while running.compacting.get(&tree.id()).is_some_and(|claims| !claims.is_empty()) {
             self.jobs.changed.wait(&mut running);
         }
-        Reserved { jobs: &self.jobs, tree: tree.id() }
+        reserved
     }
 
     /// Claims all tables of a tree; what is flushed from then on is free.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::merge_iter::{Direction, MergeIter, Source};
 use super::range::{KeyRange, Reach, beginning, is_past};
+use super::snapshot::Snapshot;
 use crate::error::Error;
 use crate::key::{Seqno, is_same, seqno_of};
 use crate::memtable::MemCursor;
@@ -46,8 +47,8 @@ impl std::fmt::Debug for Changed {
 }
 
 impl Changed {
-    pub(crate) fn new(tree: &Tree, (start, end): KeyRange, since: Seqno, at: Seqno) -> Self {
-        let sources = tree.view().younger(&start, &end, since, at);
+    pub(crate) fn new(tree: &Tree, (start, end): KeyRange, since: Seqno, at: &Snapshot) -> Self {
+        let (sources, at) = (tree.view().younger(&start, &end, since, at), at.seqno());
         let direction = Direction::Forward;
         let merged = MergeIter::new(sources, direction, beginning(&start, direction));
         Self { merged: merged.map_err(Some), end, since, at, key: Vec::new(), is_told: false }
@@ -98,8 +99,10 @@ impl View {
         start: &Bound<Bytes>,
         end: &Bound<Bytes>,
         since: Seqno,
-        at: Seqno,
+        snapshot: &Snapshot,
     ) -> Vec<Source> {
+        let at = snapshot.seqno();
+        let caching = if snapshot.uses_caches() { Caching::All } else { Caching::Index };
         let range = Reach { start, end, direction: Direction::Forward };
         let is_young = |table: &&Arc<Table>| {
             let record = &table.record;
@@ -110,15 +113,15 @@ impl View {
         let mut sources: Vec<Source> =
             memtables.map(|memtable| Source::Memtable(MemCursor::new(memtable.clone()))).collect();
         for (level, tables) in self.version.levels().iter().enumerate() {
+            let tables = if level == 0 { tables } else { range.touched(tables) };
             let young = tables.iter().filter(is_young).cloned();
             if level == 0 {
-                sources.extend(young.map(|table| Source::Table(TableCursor::new(table, true))));
+                sources.extend(young.map(|table| Source::Table(TableCursor::with(table, caching))));
                 continue;
             }
             let young: Vec<_> = young.collect();
             if !young.is_empty() {
-                sources
-                    .push(Source::Level(LevelCursor::new(Disjoint::Chosen(young), Caching::All)));
+                sources.push(Source::Level(LevelCursor::new(Disjoint::Chosen(young), caching)));
             }
         }
         sources

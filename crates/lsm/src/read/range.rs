@@ -331,11 +331,20 @@ impl Reach<'_> {
             && !is_past(self.low(), Direction::Reverse, &record.largest)
     }
 
+    /// Those of these sorted, disjoint tables that may.
+    pub(crate) fn touched<'t>(&self, tables: &'t [Arc<Table>]) -> &'t [Arc<Table>] {
+        let rest = self.not_below(tables);
+        &rest[..rest.partition_point(|table| self.touches(&table.record))]
+    }
+
     /// Whether one of these sorted, disjoint tables may.
     pub(crate) fn touches_any(&self, tables: &[Arc<Table>]) -> bool {
+        self.not_below(tables).first().is_some_and(|table| self.touches(&table.record))
+    }
+
+    fn not_below<'t>(&self, tables: &'t [Arc<Table>]) -> &'t [Arc<Table>] {
         let is_below =
             |table: &Arc<Table>| is_past(self.low(), Direction::Reverse, &table.record.largest);
-        let first = tables.get(tables.partition_point(is_below));
-        first.is_some_and(|table| self.touches(&table.record))
+        &tables[tables.partition_point(is_below)..]
     }
 }

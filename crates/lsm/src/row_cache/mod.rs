@@ -7,6 +7,8 @@
 //! 2. A reader stores what it read only if no write of the key was numbered after the read began.
 //!    Writers record their seqno in a small table indexed by hash; a collision only skips a fill.
 //!
+//! An ingest adds keys without a write, so an absence counts only until the tree's next one.
+//!
 //! A write never adds an entry, so bulk loads leave the cache alone. Eviction is S3-FIFO, and
 //! depends only on the sequence of calls: shards are chosen by an unseeded hash.
 
@@ -14,7 +16,7 @@ mod ranges;
 mod value;
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -73,6 +75,14 @@ struct Entry {
     value: Option<Value>,
     /// For a head: the parts of its group that have no keys.
     empty: Classes,
+    /// The tree's number of ingests when an absence was read.
+    ingests: u32,
+}
+
+impl Entry {
+    fn knows_value(&self, ingests: u32) -> bool {
+        self.value.is_some() || self.ingests == ingests
+    }
 }
 
 #[derive(Clone)]
@@ -140,6 +150,7 @@ pub(crate) struct Enrollment {
     /// The last seqno whose writer may have ignored the cache, and the tree's grouping of keys.
     since: OnceLock<(Seqno, HeadLen)>,
     ended: AtomicBool,
+    ingests: AtomicU32,
 }
 
 impl Enrollment {
@@ -148,10 +159,19 @@ impl Enrollment {
         self.ended.store(true, Ordering::SeqCst);
     }
 
+    /// Call this once readers see the ingested keys.
+    pub(crate) fn ingested(&self) {
+        self.ingests.fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub(crate) fn ingests(&self) -> u32 {
+        self.ingests.load(Ordering::SeqCst)
+    }
+
     pub(crate) fn view<'a>(&self, tree: &'a Tree, cache: &'a RowCache) -> Option<TreeCache<'a>> {
         let &(since, head_len) = self.since.get()?;
         let is_ended = self.ended.load(Ordering::SeqCst);
-        (!is_ended).then_some(TreeCache { cache, tree, since, head_len })
+        (!is_ended).then_some(TreeCache { cache, tree, since, head_len, ingests: self.ingests() })
     }
 }
 
@@ -162,6 +182,7 @@ pub(crate) struct TreeCache<'a> {
     tree: &'a Tree,
     since: Seqno,
     head_len: HeadLen,
+    ingests: u32,
 }
 
 impl<'a> TreeCache<'a> {
@@ -181,7 +202,8 @@ impl<'a> TreeCache<'a> {
         read: impl FnOnce() -> Result<Option<Bytes>, Error>,
     ) -> Result<Option<Bytes>, Error> {
         let (mut shard, slot, name) = self.lock(key);
-        let entry = shard.entries.get(&name).filter(|entry| entry.from <= at);
+        let entry =
+            shard.entries.get(&name).filter(|it| it.from <= at && it.knows_value(self.ingests));
         let cached = entry.map(|entry| entry.value.as_ref().map(Value::to_bytes));
         shard.count(cached.is_some());
         let shard_lock = MutexGuard::mutex(&shard);
@@ -195,7 +217,7 @@ impl<'a> TreeCache<'a> {
         if from <= at && fits(shard.entries.capacity(), key, value.as_deref()) {
             // A copy, because the value may be a slice of a whole block.
             let value = value.as_deref().map(Value::new);
-            let entry = Entry { from, value, empty: Classes::NONE };
+            let entry = Entry { from, value, empty: Classes::NONE, ingests: self.ingests };
             shard.entries.insert(Key(name.0, SmallVec::from_slice(key)), entry);
         }
         Ok(value)
@@ -213,6 +235,7 @@ impl<'a> TreeCache<'a> {
         let next = match op.kind {
             // A later write overtook this one, and may have merged into a value that lacks it.
             _ if entry.from > seqno => None,
+            _ if !entry.knows_value(self.ingests) => None,
             ValueKind::Delete => Some(None),
             ValueKind::Put => Some(Some(op.value)),
             ValueKind::Merge => {

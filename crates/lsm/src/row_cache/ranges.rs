@@ -62,7 +62,8 @@ impl TreeCache<'_> {
 
     fn is_empty(&self, head: &[u8], classes: Classes, at: Seqno) -> bool {
         let (mut shard, _, name) = self.lock(head);
-        let entry = shard.entries.get(&name).filter(|entry| entry.from <= at);
+        let entry =
+            shard.entries.get(&name).filter(|it| it.from <= at && it.ingests == self.ingests);
         let is_empty = entry.is_some_and(|entry| classes.0 & !entry.empty.0 == 0);
         shard.count(is_empty);
         is_empty
@@ -74,7 +75,11 @@ impl TreeCache<'_> {
         let from = shard.written[slot].max(self.since);
         if from <= at
             && let Some(mut entry) = shard.entries.peek_mut(&name)
+            && entry.knows_value(self.ingests)
         {
+            if entry.ingests != self.ingests {
+                (entry.empty, entry.ingests) = (Classes::NONE, self.ingests);
+            }
             entry.from = entry.from.max(from);
             entry.empty.0 |= classes.0;
         }

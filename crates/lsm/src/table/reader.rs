@@ -48,6 +48,8 @@ pub(crate) struct Table {
     obsolete: AtomicBool,
     garbage: Arc<Garbage>,
     flushed: Seqno,
+    /// Whether it hides no older version (`care/backfill.rs`).
+    pub(crate) is_backfill: bool,
 }
 
 impl std::fmt::Debug for Table {
@@ -131,6 +133,7 @@ impl Table {
             pinned,
             obsolete,
             garbage,
+            is_backfill: meta.origin.as_ref().is_some_and(|it| it.ingested && it.level > 0),
             flushed: meta.origin.as_ref().map_or(0, |origin| origin.flushed),
         })
     }

@@ -57,8 +57,12 @@ pub(crate) fn write(
     dropped: Seqno,
     obsolete: &[u64],
 ) -> Result<(), Error> {
+    write_changes(fs, dir, &changes(state, dropped, obsolete))
+}
+
+pub(crate) fn write_changes(fs: &dyn Fs, dir: &Path, changes: &[Change]) -> Result<(), Error> {
     let mut bytes = FILE_MAGIC.to_vec();
-    let record = record(bytes.len() as u64, &edit::encode(&changes(state, dropped, obsolete)));
+    let record = record(bytes.len() as u64, &edit::encode(changes));
     bytes.extend_from_slice(&record);
     let new = dir.join("TREES.new");
     let file = fs.create(&new)?;
@@ -68,7 +72,7 @@ pub(crate) fn write(
     Ok(fs.sync_dir(dir)?)
 }
 
-fn changes(state: &State, dropped: Seqno, obsolete: &[u64]) -> Vec<Change> {
+pub(crate) fn changes(state: &State, dropped: Seqno, obsolete: &[u64]) -> Vec<Change> {
     let mut changes = vec![
         Change::NextIds { table: state.next_table, tree: state.next_tree },
         Change::WalFloor { segment: 0, last: dropped },

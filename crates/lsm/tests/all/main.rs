@@ -4,6 +4,7 @@
 
 mod common;
 
+mod backfill;
 mod basic;
 mod blob_cache;
 mod blobs;

@@ -1,0 +1,242 @@
+//! Ingests keys that a tree has no version of, while it is written to and compacted.
+//!
+//! Such keys hide nothing, so their SSTable needs no flush and fits into any level that has room
+//! for its range. They get the seqno at which the SSTable was begun.
+//!
+//! INVARIANT: a key that is written in the meantime has a put above the SSTable when that is
+//! installed. Running jobs do not know of it, and could drop a tombstone or resolve an operand.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::ingest::{check_next, place};
+use crate::batch::WriteBatch;
+use crate::compaction::outputs::Outputs;
+use crate::compaction::view::Claim;
+use crate::db::{Core, Db};
+use crate::error::Error;
+use crate::key::{Seqno, ValueKind, is_apart, pack};
+use crate::options::{LEVELS, SMALL_TABLE_BYTES};
+use crate::read::changed::Looked;
+use crate::read::merge_iter::Position;
+use crate::read::snapshot::Snapshot;
+use crate::table::cursor::TableCursor;
+use crate::table::filter::hash;
+use crate::table::metadata::Origin;
+use crate::table::reader::Table;
+use crate::tree::Tree;
+use crate::version::edit::TableTimes;
+use crate::version::levels::Version;
+
+/// The most keys of one SSTable that may be overwritten, and their size. Writers wait for them.
+const MAX_OVERWRITTEN: usize = 4_096;
+const MAX_OVERWRITTEN_BYTES: usize = 8 << 20;
+
+/// A database with so many SSTables takes no more small ones: each is an open file.
+const MANY_TABLES: usize = 4_096;
+
+/// An SSTable that is being written. Dropping it removes the file.
+pub struct Backfill {
+    core: Arc<Core>,
+    tree: Tree,
+    outputs: Outputs<'static, Arc<Core>>,
+    seqno: Seqno,
+    last: Option<Vec<u8>>,
+}
+
+/// A durable SSTable that readers do not see yet. Dropping it uninstalled removes the file.
+pub struct Backfilled {
+    core: Arc<Core>,
+    tree: Tree,
+    table: Arc<Table>,
+    /// Its entries whose keys were written up to `checked`; `None` if they are too many.
+    overwritten: Option<BTreeMap<Bytes, Bytes>>,
+    checked: Seqno,
+    may_be_installed: bool,
+}
+
+impl std::fmt::Debug for Backfill {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Backfill").field("tree", &self.tree).finish_non_exhaustive()
+    }
+}
+
+impl std::fmt::Debug for Backfilled {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Backfilled").field("table", &self.table).finish_non_exhaustive()
+    }
+}
+
+impl Db {
+    /// Begins an SSTable for a tree of this database that has no compaction filter.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn backfill(&self, tree: &Tree, since: &Snapshot) -> Backfill {
+        let (core, config, now) = (self.core.clone(), tree.config(), self.core.now_ms());
+        let origin = Origin {
+            ingested: true,
+            level: u8::try_from(LEVELS - 1).unwrap_or(u8::MAX),
+            times: TableTimes { written: now, made: now, ..TableTimes::default() },
+            ..core.origin(tree)
+        };
+        let compression = config.bottom_compression.unwrap_or(config.compression);
+        let parts = (Cow::Owned(Arc::unwrap_or_clone(config)), Cow::Owned(Version::empty()));
+        let outputs = Outputs::with(core.clone(), parts, compression, origin);
+        Backfill { core, tree: tree.clone(), outputs, seqno: since.seqno(), last: None }
+    }
+}
+
+impl Backfill {
+    /// Adds a key that [`Tree::changed`] since 0 does not list at the SSTable's snapshot, or at a
+    /// later one.
+    ///
+    /// # Errors
+    /// The keys do not ascend, or the disk failed. The SSTable must then be dropped.
+    pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
+        check_next(&mut self.last, key, value)?;
+        self.outputs.add(key, pack(self.seqno, ValueKind::Put), value)
+    }
+
+    /// Whether it has the size of the database's other SSTables.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.outputs.bytes() >= self.core.options.table_bytes
+    }
+
+    /// Makes the SSTable and all earlier writes durable. Returns `None` if it has no keys.
+    ///
+    /// # Errors
+    /// The disk failed. The tree is unchanged.
+    pub fn finish(mut self) -> Result<Option<Backfilled>, Error> {
+        let written = self.core.shared.visible();
+        self.outputs.finish()?;
+        self.core.log.sync_to(written)?;
+        Ok(self.outputs.take()?.pop().map(|table| Backfilled {
+            core: self.core.clone(),
+            tree: self.tree.clone(),
+            table,
+            overwritten: Some(BTreeMap::new()),
+            checked: self.seqno,
+            may_be_installed: false,
+        }))
+    }
+}
+
+impl Drop for Backfill {
+    fn drop(&mut self) {
+        self.outputs.discard();
+    }
+}
+
+impl Backfilled {
+    /// Its entries whose keys have been written since it was begun; `None` if they are too many
+    /// to install it. A further call looks up only the keys of newer writes.
+    ///
+    /// # Errors
+    /// As [`Tree::get`].
+    pub fn overwritten(&mut self) -> Result<Option<&BTreeMap<Bytes, Bytes>>, Error> {
+        let Some(mut found) = self.overwritten.take() else { return Ok(None) };
+        let (record, now) = (&self.table.record, Snapshot::take(&self.core.shared).uncached());
+        let range = [&record.smallest, &record.largest].map(|key| Bound::Included(key.clone()));
+        let mut written = self.tree.changed(range.into(), self.checked, &now);
+        let mut bytes: usize = found.iter().map(|(key, value)| key.len() + value.len()).sum();
+        while let Looked::Changed(key) = written.look(&mut { usize::MAX })? {
+            if found.contains_key(&key) {
+                continue;
+            }
+            let _found = self.table.visit(&key, hash(&key), now.seqno(), &mut |_, _, value| {
+                bytes += key.len() + value.len();
+                // A copy, because the value may be a slice of a whole block.
+                found.insert(key.clone(), Bytes::copy_from_slice(&value));
+                ControlFlow::Break(())
+            })?;
+            if found.len() > MAX_OVERWRITTEN || bytes > MAX_OVERWRITTEN_BYTES {
+                return Ok(None);
+            }
+        }
+        self.checked = now.seqno();
+        Ok(Some(self.overwritten.insert(found)))
+    }
+
+    /// Adds the SSTable to the tree, also for snapshots taken since it was begun. Overwritten keys
+    /// keep their values. Returns false if it has no place there, or one of its keys is deleted.
+    /// The caller must keep writers out of its key range during the call.
+    ///
+    /// # Errors
+    /// Nothing was added, unless the error is [`Error::Poisoned`].
+    pub fn install(&mut self) -> Result<bool, Error> {
+        let (core, tree) = (self.core.clone(), self.tree.clone());
+        let Some(overwritten) = self.overwritten()? else { return Ok(false) };
+        let mut puts = WriteBatch::new();
+        for key in overwritten.keys() {
+            match tree.get_latest(key)? {
+                Some(value) if puts.bytes() <= MAX_OVERWRITTEN_BYTES => puts.put(&tree, key, value),
+                _ => return Ok(false),
+            };
+        }
+        if !puts.is_empty() {
+            core.log.sync_to(core.write(&puts)?.seqno())?;
+        }
+        let placed = core.between_compactions(&tree, |running| {
+            let Some(level) = self.level(running, !puts.is_empty()) else { return Ok(false) };
+            place(&core, &tree, std::slice::from_ref(&self.table), |_, _| level).map(|()| true)
+        });
+        // After a failed edit the manifest may have it; the next opening knows.
+        self.may_be_installed |= matches!(placed, Ok(true) | Err(Error::Poisoned { .. }));
+        placed
+    }
+
+    /// The deepest level with room for the SSTable, unless a newer version may lie below that.
+    fn level(&self, running: &[Claim], is_overwritten: bool) -> Option<usize> {
+        let (own, version) = (&self.table.record, self.tree.view().version.clone());
+        let count = |tree: &Tree| tree.view().version.tables().count();
+        if own.bytes < SMALL_TABLE_BYTES
+            && self.core.trees.read().values().map(count).sum::<usize>() >= MANY_TABLES
+        {
+            return None;
+        }
+        let overlaps = |first: &Bytes, last: &Bytes| *first <= own.largest && own.smallest <= *last;
+        for level in (1..LEVELS).rev() {
+            let is_claimed =
+                running.iter().any(|it| it.output == level && overlaps(&it.smallest, &it.largest));
+            let records = version.level(level).iter().map(|table| &table.record);
+            let beside = records.filter(|it| overlaps(&it.smallest, &it.largest));
+            match beside.map(|it| it.max_seqno).max() {
+                None if !is_claimed => return Some(level),
+                newest if is_overwritten && (is_claimed || newest > Some(own.max_seqno)) => break,
+                _ => {}
+            }
+        }
+        None
+    }
+
+    /// Reads its keys and values, ascending.
+    pub fn entries(&self) -> impl Iterator<Item = Result<(Bytes, Bytes), Error>> {
+        let version = Version::empty().with(&[], &[(0, self.table.clone())]);
+        let (mut cursor, mut to) = (TableCursor::new(self.table.clone(), false), Position::First);
+        let mut next = move || {
+            cursor.go(std::mem::replace(&mut to, Position::Next))?;
+            if !cursor.valid() {
+                return Ok(None);
+            }
+            let value = match is_apart(cursor.tag()) {
+                true => version.apart_once(cursor.key(), cursor.value_ref())?,
+                false => cursor.value(),
+            };
+            Ok(Some((Bytes::copy_from_slice(cursor.key()), value)))
+        };
+        std::iter::from_fn(move || next().transpose())
+    }
+}
+
+impl Drop for Backfilled {
+    fn drop(&mut self) {
+        if !self.may_be_installed {
+            self.table.forsake();
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Keys that are ingested beneath concurrent writes.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_lsm::{Backfilled, Db, DbOptions, Error, Tree, WriteBatch};
+use meridian_vfs::{CrashChoice, Fs, MemFs};
+use parking_lot::Mutex;
+use proptest::prelude::*;
+use proptest::strategy::ValueTree;
+use proptest::test_runner::TestRunner;
+
+use crate::common::oracle::{State, Write, apply, batch, key, read_all, trees, write};
+use crate::common::{open_as, open_small, open_with};
+
+const VALUE: &[u8] = &[7; 60];
+
+fn disk(memory: &MemFs) -> Arc<dyn Fs> {
+    Arc::new(memory.clone())
+}
+
+fn written<K: AsRef<[u8]>>(db: &Db, tree: &Tree, keys: &[K]) -> Result<Backfilled, Error> {
+    let mut file = db.backfill(tree, &db.snapshot());
+    keys.iter().try_for_each(|key| file.add(key.as_ref(), VALUE))?;
+    Ok(file.finish()?.unwrap())
+}
+
+fn run(db: &Db, state: &mut State, steps: &[(Write, u8)]) {
+    for (write, then) in steps {
+        db.write(batch(&trees(db), std::slice::from_ref(write))).unwrap();
+        apply(state, std::slice::from_ref(write));
+        match then {
+            0..3 => db.flush().unwrap(),
+            3..5 => db.finish_jobs().unwrap(),
+            _ => {}
+        }
+    }
+    assert_eq!(read_all(db, &db.snapshot()).unwrap(), *state);
+    for key in (0..24).map(key) {
+        let found = trees(db)[0].get_latest(&key).unwrap();
+        assert_eq!(found.as_deref(), state.get(&(0, key)).map(Vec::as_slice));
+    }
+}
+
+#[test]
+fn written_keys_keep_their_values_under_every_strategy() {
+    let steps = || proptest::collection::vec((write(), 0..10u8), 0..20);
+    let (mut runner, mut outcomes) = (TestRunner::deterministic(), [0; 2]);
+    for settings in 0..60 {
+        let [before, during, after] =
+            [(); 3].map(|()| steps().new_tree(&mut runner).unwrap().current());
+        let (db, _) = open_as(&disk(&MemFs::new()), 0, [settings; 2]).unwrap();
+        let (tree, mut state) = (&trees(&db)[0], State::new());
+        db.set_row_cache_bytes(1 << 20);
+        db.cache_rows(tree, |_| None).unwrap();
+        run(&db, &mut state, &before);
+        let mut keys = Vec::from_iter((0..24).map(key));
+        for (Write::Put(_, k, _) | Write::Merge(_, k, _) | Write::Delete(_, k), _) in &before {
+            keys.retain(|it| *it != key(*k));
+        }
+        keys.sort();
+        let mut file = written(&db, tree, &keys).unwrap();
+        run(&db, &mut state, &during);
+        assert!(
+            file.entries()
+                .map(Result::unwrap)
+                .eq(keys.iter().map(|it| (it.clone().into(), VALUE.into())))
+        );
+        let is_installed = file.install().unwrap();
+        outcomes[usize::from(is_installed)] += 1;
+        for key in keys.into_iter().filter(|_| is_installed) {
+            state.entry((0, key)).or_insert(VALUE.to_vec());
+        }
+        drop(file);
+        run(&db, &mut state, &after);
+        db.compact("a").unwrap();
+        run(&db, &mut state, &[]);
+    }
+    assert!(outcomes.iter().all(|count| *count >= 10), "{outcomes:?}");
+}
+
+#[test]
+fn a_range_that_was_cached_as_empty_shows_ingested_keys() {
+    let (db, _) = open_small(&disk(&MemFs::new())).unwrap();
+    let (tree, mut head) = (&trees(&db)[0], WriteBatch::new());
+    db.set_row_cache_bytes(1 << 20);
+    db.cache_rows(tree, |_| Some(1)).unwrap();
+    head.put(tree, "a", "head");
+    db.write(head).unwrap();
+    tree.get_latest(b"a").unwrap();
+    let group = || (Bound::Excluded(Bytes::from("a")), Bound::Excluded(Bytes::from("b")));
+    assert_eq!(tree.scan_cached(group(), &db.snapshot()).count(), 0);
+    assert!(tree.is_known_empty(b"a", None));
+    assert!(written(&db, tree, &["a\x01"]).unwrap().install().unwrap());
+    assert_eq!(tree.scan_cached(group(), &db.snapshot()).count(), 1);
+}
+
+#[test]
+fn a_full_disk_or_a_power_cut_leaves_all_keys_or_none() {
+    let memory = MemFs::new();
+    let (db, _) = open_small(&disk(&memory)).unwrap();
+    let count = |db: &Db| read_all(db, &db.snapshot()).unwrap().len();
+    let cuts = Arc::new(Mutex::new(Vec::new()));
+    let taken = cuts.clone();
+    memory.set_sync_hook(move |fs, at| {
+        taken.lock().push(fs.crash_clone(CrashChoice::Torn(at.number)))
+    });
+    for room in (0..).step_by(100) {
+        memory.set_quota(Some(memory.used() + room));
+        let result = written(&db, &trees(&db)[0], &["a", "b"]).and_then(|mut it| it.install());
+        let Err(error) = result else { break };
+        assert!(error.to_string().contains("/db/"), "{error}");
+        db.finish_jobs().unwrap();
+        assert_eq!(count(&db), 0);
+    }
+    memory.clear_sync_hook();
+    let reopened = |fs: &MemFs| {
+        fs.set_quota(None);
+        count(&open_small(&disk(fs)).unwrap().0)
+    };
+    assert!(cuts.lock().iter().all(|fs| matches!(reopened(fs), 0 | 2)));
+    assert_eq!(reopened(&memory.crash_clone(CrashChoice::LoseUnsynced)), 2);
+}
+
+#[test]
+fn an_empty_partition_is_filled_without_a_compaction() {
+    let (db, _) = open_with(&disk(&MemFs::new()), DbOptions::default(), &[]);
+    let plain = meridian_lsm::Compression::None;
+    let tree = db
+        .create_tree(meridian_lsm::TreeConfig { compression: plain, ..crate::common::config("t") })
+        .unwrap();
+    tree.set_partition_bits(8);
+    let mut rows = WriteBatch::new();
+    rows.put(&tree, "a000", vec![0; 4 << 20]);
+    ["a001", "c000", "e000"].iter().for_each(|key| rows.put(&tree, key, VALUE));
+    db.write(rows).unwrap();
+    db.compact("t").unwrap();
+    // The second gap follows too little data to end an SSTable.
+    for key in ["b000", "d000"] {
+        assert!(written(&db, &tree, &[key]).unwrap().install().unwrap());
+    }
+    db.finish_jobs().unwrap();
+    let levels = Vec::from_iter(db.stats().trees[0].levels.iter().map(|level| level.tables));
+    assert_eq!(levels[5..], [1, 3]);
+}
