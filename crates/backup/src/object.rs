@@ -81,8 +81,13 @@ pub(crate) fn compress(content: &[u8]) -> Result<Vec<u8>> {
 /// `base` is the content that a patch of format 1 refers to.
 pub(crate) fn decompress(frame: &[u8], base: &[u8], length: u64) -> io::Result<Bytes> {
     let mut content = Vec::with_capacity(length.min(MAX_RESERVED).try_into().unwrap_or(0));
-    let decoder = zstd::Decoder::with_ref_prefix(frame, base)?;
-    decoder.take(length.saturating_add(1)).read_to_end(&mut content)?;
+    if base.is_empty() && length <= MAX_RESERVED {
+        // A streaming decoder would allocate a window, and copy every byte out of it.
+        zstd::bulk::Decompressor::new()?.decompress_to_buffer(frame, &mut content)?;
+    } else {
+        let decoder = zstd::Decoder::with_ref_prefix(frame, base)?;
+        decoder.take(length.saturating_add(1)).read_to_end(&mut content)?;
+    }
     if content.len() as u64 != length {
         return Err(io::Error::other("its content has the wrong length"));
     }

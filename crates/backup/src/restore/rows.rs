@@ -60,7 +60,6 @@ pub(crate) struct RestorePart {
 
 /// The records of one request.
 struct Batch {
-    base64: String,
     records: u64,
     encoded: Bytes,
     was_sent: AtomicBool,
@@ -78,7 +77,6 @@ fn batches(content: &Bytes, max_records: u64) -> Vec<Batch> {
     let (mut batches, mut start, mut end, mut records) = (Vec::new(), 0, 0, 0);
     let mut cut = |bytes: &[u8], records| {
         batches.push(Batch {
-            base64: to_base64(bytes),
             records,
             encoded: content.slice_ref(bytes),
             was_sent: AtomicBool::new(false),
@@ -225,7 +223,7 @@ impl RestorePart {
             }
             request.records = to_base64(&left);
         } else {
-            request.records.clone_from(&batch.base64);
+            request.records = to_base64(&batch.encoded);
         }
         if request.records.is_empty() {
             return Ok((0, verdicts));

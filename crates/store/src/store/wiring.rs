@@ -52,8 +52,8 @@ impl Store {
     }
 
     pub(super) fn local_writes(&self) -> LocalWrites<'_> {
-        let Owners { tables, minter, writer, .. } = &*self.owners;
-        LocalWrites { tables, minter, writer }
+        let Owners { engine, tables, minter, writer, .. } = &*self.owners;
+        LocalWrites { engine, tables, minter, writer }
     }
 
     pub(super) fn reserver(&self) -> DotReserver<'_> {
