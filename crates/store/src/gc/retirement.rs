@@ -254,6 +254,7 @@ impl Retirement<'_> {
         batch.delete(self.engine.records(), records::fence_key(keyspace, id, node));
         vnode.write(batch)?;
         vnode.clock_stored(true);
+        vnode.passing.interferences += 1;
         vnode.replace(clock);
         // Rows may remember what only a gap in these lives kept from the base.
         vnode.gc.set_garbage(true);

@@ -55,6 +55,11 @@ pub(crate) struct HlcBounds {
 }
 
 impl HlcBounds {
+    /// Whether a timestamp was too far in the future to follow.
+    pub(crate) const fn is_ahead(&self) -> bool {
+        self.ahead.is_some()
+    }
+
     pub(crate) fn add_to(self, batch: &mut WriteBatch, tree: &Tree) {
         for (key, stamp) in [(MARK_KEY, self.mark), (AHEAD_KEY, self.ahead)] {
             if let Some(stamp) = stamp {

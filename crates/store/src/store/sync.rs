@@ -6,6 +6,7 @@ use bytes::Bytes;
 use meridian_crdt::{Context, LiveEntry, Row, VnodeClock};
 use meridian_lsm::Commit;
 use meridian_types::{KeyspaceId, Millis, RowKey, TableId, VnodeId, VnodeKind};
+use parking_lot::Mutex;
 
 use super::Store;
 use crate::error::StoreError;
@@ -13,6 +14,7 @@ use crate::format::key::PagePosition;
 use crate::recovery::stream::Stream;
 use crate::rows::join_batch::loss::queue_suspected;
 use crate::sync::full_sync::{Swept, sweep_page};
+use crate::sync::ingest::{Ingest, OpenFile};
 use crate::sync::pull::{PullSource, Search, VnodePage};
 use crate::sync::span_digests::HeldSpan;
 use crate::sync::verify::{Digested, Inspected, Verifying};
@@ -94,7 +96,8 @@ impl Store {
     ) -> Result<FullPull, StoreError> {
         let vnodes = self.owners.tables.vnodes_with(keyspace, &[vnode])?;
         let number = vnodes.lock(vnode).passing.begin(Arc::clone(&peer));
-        Ok(FullPull { store: self.clone(), keyspace, vnode, number, peer, streams_from: None })
+        let (store, file) = (self.clone(), Box::default());
+        Ok(FullPull { store, keyspace, vnode, number, peer, streams_from: None, file })
     }
 
     /// As [`FullPull::sweep`], but without guarding the page's range.
@@ -291,6 +294,7 @@ pub struct FullPull {
     peer: Arc<VnodeClock>,
     /// The vnode's state before this pull became a stream.
     streams_from: Option<VnodeKind>,
+    file: Box<Mutex<Option<OpenFile>>>,
 }
 
 impl FullPull {
@@ -316,8 +320,23 @@ impl FullPull {
     /// As [`Store::join`].
     pub fn finish_stream(&self) -> Result<bool, StoreError> {
         let Some(before) = self.streams_from else { return Ok(true) };
+        self.with_ingest(|mut ingest| ingest.install())?;
         self.store.note_copied(self.keyspace, self.vnode, &self.peer)?;
         self.with_stream(|stream| stream.finish(before))
+    }
+
+    fn with_ingest<T>(
+        &self,
+        run: impl FnOnce(Ingest<'_>) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let Self { ref store, keyspace, vnode, number, ref peer, .. } = *self;
+        let (db, vnodes) = (&store.owners.db, &store.owners.tables.vnodes(keyspace)?);
+        let (joiner, open) = (&store.joiner(), &mut *self.file.lock());
+        run(Ingest { db, joiner, vnodes, vnode, number, peer, open }).inspect_err(|_| {
+            // Rows of earlier pages may be lost with the SSTable, so the stream must not finish.
+            *open = None;
+            vnodes.lock(vnode).passing.stream.take_if(|stream| *stream == number);
+        })
     }
 
     fn with_stream<T>(
@@ -345,8 +364,8 @@ impl FullPull {
         let passed = until.map_or(Passed::Everything, |until| Passed::UpTo(until.clone()));
         let vnodes = self.store.owners.tables.vnodes(self.keyspace)?;
         vnodes.lock(self.vnode).passing.come_to(self.number, passed);
-        let (name, by) = ((self.keyspace, self.vnode), Some(self.number));
-        sweep_page(&self.store.joiner(), name, (after, until), rows, peer, by)
+        let name = (self.keyspace, self.vnode);
+        self.with_ingest(|it| sweep_page(it.joiner, name, (after, until), rows, peer, Some(it)))
     }
 
     /// Skips rows through `until` whose digests matched when the clock was `then`. Returns false

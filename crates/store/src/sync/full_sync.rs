@@ -6,6 +6,7 @@ use bytes::Bytes;
 use meridian_crdt::{Row, VnodeClock};
 use meridian_types::{KeyspaceId, RowKey, TableId, VnodeId};
 
+use super::ingest::Ingest;
 use crate::error::StoreError;
 use crate::format::key::PagePosition;
 use crate::rows::join_batch::JoinBatch;
@@ -74,16 +75,17 @@ fn is_before(key: &Bytes, end: &Bound<Bytes>) -> bool {
     }
 }
 
-/// Joins a page, and an empty row for each local row that it lacks. `by` is the number of the
-/// sync.
+/// Joins a page, and an empty row for each local row that it lacks. `pull` is the sync that
+/// guards the page's range.
 pub(crate) fn sweep_page(
     joiner: &Joiner<'_>,
     (keyspace, vnode): (KeyspaceId, VnodeId),
     (after, until): (Option<&PagePosition>, Option<&PagePosition>),
     rows: &[(TableId, Bytes, Row)],
     peer: &VnodeClock,
-    by: Option<u64>,
+    pull: Option<Ingest<'_>>,
 ) -> Result<Swept, StoreError> {
+    let by = pull.as_ref().map(|pull| pull.number);
     let vnodes = joiner.tables.vnodes_with(keyspace, &[vnode])?;
     let mut swept = Swept::default();
     let mut page = Vec::with_capacity(rows.len());
@@ -112,6 +114,11 @@ pub(crate) fn sweep_page(
             joining.store()?;
         }
     }
+    if let Some(mut pull) = pull.filter(|pull| **pull.peer == *peer) {
+        let left = pull.take(&page)?;
+        swept.changed += (page.len() - left.len()) as u64;
+        page = left;
+    }
     let mut joining = JoinBatch::begin(joiner, &vnodes, vnode, by)?;
     for (place, row) in page {
         swept.add(sweep_row(&mut joining, place, row, peer)?);
@@ -121,7 +128,7 @@ pub(crate) fn sweep_page(
 }
 
 /// Joins a peer's row with its clock.
-fn sweep_row(
+pub(super) fn sweep_row(
     joining: &mut JoinBatch<'_>,
     place: Place,
     theirs: &Row,

@@ -3,13 +3,16 @@
 //! The puller digests its rows span by span, and its peer compares. Rows with equal entries are where neither side
 //! has a row: there is nothing to join, and what comes to them before the pull ends is refused
 //! ([`crate::FullPull::pass`]).
+//!
+//! A new replica that has copied an intact one offers the digest of its clock instead. Intact replicas
+//! with equal clocks have equal rows, and the verification after every full pull checks that.
 
 use std::ops::Bound;
 use std::sync::Arc;
 
 use meridian_crdt::{RangeDigest, Row, VnodeClock};
 use meridian_lsm::Snapshot;
-use meridian_types::{KeyspaceId, VnodeId};
+use meridian_types::{KeyspaceId, VnodeId, VnodeKind};
 
 use super::full_sync::Span;
 use super::pull::{PULL_ROWS_EXAMINED, Pulling};
@@ -42,6 +45,10 @@ impl SpanDigests<'_> {
         let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
         let (clock, snapshot) = {
             let locked = vnodes.lock(vnode);
+            let state = locked.state();
+            if after.is_none() && state.kind == VnodeKind::Fresh && state.found_sound {
+                return Ok((locked.clock().clone(), vec![(None, locked.clock().digest())]));
+            }
             (locked.clock().clone(), self.engine.snapshot().uncached())
         };
         let (Bound::Included(first), end) = self.tables.stored_range(vnode) else {
@@ -150,6 +157,12 @@ impl Pulling<'_> {
     ) -> Result<usize, StoreError> {
         if held.is_empty() {
             return Ok(0);
+        }
+        if let [(None, digest)] = held
+            && *digest == self.page.clock.digest()
+            && !self.page.standing.kind.is_unproven()
+        {
+            return Ok(1);
         }
         let mut comparing = Comparing { held, same: 0, digest: RangeDigest::default() };
         // There may be more of them here than the puller has.

@@ -328,6 +328,7 @@ impl Tables {
         };
         let tree = self.db.create_tree(config)?;
         self.db.cache_rows(&tree, key::head_len)?;
+        tree.set_partition_bits(self.count().get().ilog2());
         policy.set(def.options.policy);
         Ok(Table { def: Arc::new(def.clone()), settings, tree, policy, vnodes })
     }

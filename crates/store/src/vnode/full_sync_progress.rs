@@ -19,6 +19,8 @@ pub(crate) struct Passing {
     last: u64,
     /// The pull that may store orphans. A rebuild, takeover or reset clears it before handling them.
     pub(crate) stream: Option<u64>,
+    /// Counts full pulls and joined clocks, which may overrule rows that a stream has yet to store.
+    pub(crate) interferences: u64,
 }
 
 #[derive(Debug)]
@@ -51,6 +53,7 @@ impl Passing {
     /// A full pull begins; its number.
     pub(crate) fn begin(&mut self, began: Arc<VnodeClock>) -> u64 {
         self.last += 1;
+        self.interferences += 1;
         self.pulls.push(Pull { number: self.last, began, passed: Passed::Nothing });
         self.last
     }
@@ -60,6 +63,10 @@ impl Passing {
         let is_one = |pull: &&Pull| pull.number == number;
         let seen = |pull: &Pull| dots.difference(pull.began.dots()).len() < dots.len();
         dots.closings().next().is_some() || self.pulls.iter().find(is_one).is_none_or(seen)
+    }
+
+    pub(crate) fn is_single(&self) -> bool {
+        self.pulls.len() == 1
     }
 
     pub(crate) fn come_to(&mut self, number: u64, passed: Passed) {

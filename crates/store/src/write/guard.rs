@@ -84,12 +84,35 @@ impl<'a> VnodeGuard<'a> {
         place: &Place,
         row: &Row,
     ) -> Result<(), StoreError> {
+        self.note_garbage(place, row)?;
+        put_stored(batch, &place.table.tree, &place.key, row);
+        Ok(())
+    }
+
+    fn note_garbage(&mut self, place: &Place, row: &Row) -> Result<(), StoreError> {
         self.gc.note(row);
         if place.table.may_clear(&place.key)? {
             self.gc.set_garbage(true);
         }
-        put_stored(batch, &place.table.tree, &place.key, row);
         Ok(())
+    }
+
+    /// Does what [`Self::write_group`] would for orphans that go into an SSTable instead.
+    pub(crate) fn note_ingested(&mut self, rows: &[&(Place, &Row)]) -> Result<(), StoreError> {
+        let (mut bounds, mut followed) = (HlcBounds::default(), Hlc::ZERO);
+        for (place, row) in rows {
+            self.note_garbage(place, row)?;
+            self.writer.report_change(place, ChangeSource::Repair);
+            for stamp in row.entries().iter().map(|entry| entry.stamp) {
+                if stamp > followed {
+                    let more = self.writer.minter.hlc().follow(stamp);
+                    followed = if more.is_ahead() { followed } else { stamp };
+                    bounds = bounds.max(more);
+                    self.raise(stamp);
+                }
+            }
+        }
+        self.write_batch(WriteBatch::new(), bounds, None).map(drop)
     }
 
     /// Writes a group: every local write, replica write and repaired row ends here.
@@ -209,6 +232,7 @@ impl<'a> VnodeGuard<'a> {
             self.write_batch(batch, HlcBounds::default(), state)?;
         }
         if !new.is_empty() {
+            self.passing.interferences += 1;
             self.replace(clock);
         }
         Ok(())

@@ -1,11 +1,13 @@
 //! Streams store a snapshot's rows as they are, and an unfinished one leaves no trace.
 
+use meridian_crdt::typed::Operation;
 use meridian_store::{FullPull, Promise, VnodeKind};
 use meridian_topology::Gate;
 use meridian_types::{Epoch, VnodeId};
 
 use super::lost::{full_pull, others, sound};
 use super::pulls::{keyspace, pull};
+use super::typed::{bytes, row, run, shown, typed};
 use super::*;
 
 const TABLE: &str = "ks.siblings";
@@ -28,7 +30,11 @@ fn all_values(node: &Node) -> Vec<Vec<String>> {
 }
 
 /// Sends all pages, and calls `between` after each.
-fn stream(to: &Node, from: &Node, mut between: impl FnMut()) -> FullPull {
+fn stream(to: &Node, from: &Node, between: impl FnMut()) -> FullPull {
+    stream_pages(to, from, 500, between)
+}
+
+fn stream_pages(to: &Node, from: &Node, bytes: usize, mut between: impl FnMut()) -> FullPull {
     let [own, theirs] = [to, from].map(|node| node.store.clock(keyspace(), VNODE));
     let mut source = from.store.pull_source((keyspace(), VNODE), &own, None, true).unwrap();
     let (mut pull, mut after) =
@@ -36,7 +42,7 @@ fn stream(to: &Node, from: &Node, mut between: impl FnMut()) -> FullPull {
     pull.try_stream().unwrap();
     assert!(pull.is_stream());
     loop {
-        let page = from.store.page_of(&mut source, &own, (after.clone(), &[]), 500).unwrap();
+        let page = from.store.page_of(&mut source, &own, (after.clone(), &[]), bytes).unwrap();
         pull.sweep(after.as_ref(), &page.rows, page.next.as_ref(), &page.clock).unwrap();
         between();
         after = page.next;
@@ -108,4 +114,114 @@ fn a_stream_whose_rows_were_discarded_joins_no_clock() {
     take_over(&to);
     assert!(!pull.finish_stream().unwrap());
     assert!(to.store.clock(keyspace(), VNODE).is_empty());
+}
+
+/// A receiver, a sender, and a stream whose rows wait in an SSTable.
+fn waiting(table: &str) -> (Node, Node, FullPull) {
+    let (to, from) = (Node::new(1), Node::new(2));
+    to.store.set_row_cache_bytes(8 << 20);
+    for key in keys(&from) {
+        from.put(table, &key, &"v".repeat(4_000), WriteContext::None);
+    }
+    let pull = stream_pages(&to, &from, 150_000, || ());
+    assert!(keys(&to).iter().all(|key| to.read(table, key).is_empty()));
+    (to, from, pull)
+}
+
+#[track_caller]
+fn assert_same(table: &str, to: &Node, from: &Node) {
+    for key in keys(to) {
+        assert!(to.read(table, &key).entries() == from.read(table, &key).entries(), "{key}");
+    }
+}
+
+#[test]
+fn ingested_rows_bypass_the_wal_and_join_the_writes_that_they_missed() {
+    for (table, compacts) in [(TABLE, false), (TABLE, true), ("ks.lww", false), ("ks.lww", true)] {
+        let (to, from, pull) = waiting(table);
+        let delete = LocalWrite { context: WriteContext::WhatIsHere, ..LocalWrite::default() };
+        let writes = [write("a", WriteContext::None), write("b", WriteContext::WhatIsHere), delete];
+        for (key, write) in keys(&to).iter().zip(writes) {
+            let minted = from.store.mint(&from.row(table, key), write, NOW).unwrap();
+            to.store.apply(&to.row(table, key), &minted.delta, None, NOW).unwrap();
+        }
+        if compacts {
+            to.store.compact(to.table(table).id).unwrap();
+        }
+        assert!(pull.finish_stream().unwrap());
+        drop(pull);
+        let is_logged = to.store.latest().seqno() > keys(&to).len() as u64;
+        assert_eq!(is_logged, compacts, "an SSTable has no place above newer writes");
+        assert_same(table, &to, &from);
+        assert_same(table, &to.restarted(9), &from);
+    }
+}
+
+#[test]
+fn a_waiting_row_stays_deleted_if_another_pull_brings_its_collected_delete() {
+    for table in [TABLE, "ks.lww"] {
+        let (to, from, pull) = waiting(table);
+        // That pull has found no rows, under a clock that covers them.
+        to.store.join_clock(keyspace(), VNODE, &from.store.clock(keyspace(), VNODE)).unwrap();
+        assert!(pull.finish_stream().unwrap());
+        assert!(keys(&to).iter().all(|key| to.read(table, key).entries().is_empty()));
+    }
+}
+
+#[test]
+fn an_ingested_set_follows_the_commands_that_it_missed() {
+    let member = |n: u32| bytes(&format!("{n:0600}"));
+    for (missed, members) in [(Operation::Remove(member(7)), 299), (Operation::Clear, 0)] {
+        let (to, from) = (Node::new(1), Node::new(2));
+        to.store.set_row_cache_bytes(8 << 20);
+        let (table, key) = (typed(&to), &keys(&to)[0]);
+        let count = || to.store.count(&table, key.as_bytes(), NOW).unwrap().elements.rows;
+        (0..300).for_each(|n| _ = run(&from, key, Operation::Insert(member(n))));
+        let pull = stream_pages(&to, &from, 150_000, || ());
+        let minted = run(&from, key, missed.clone()).unwrap();
+        to.store.apply(&row(&to, key, &missed), &minted.delta, None, NOW).unwrap();
+        assert_eq!(count(), 0);
+        assert!(pull.finish_stream().unwrap());
+        assert!(to.store.latest().seqno() < 100, "the members went through the WAL");
+        assert_eq!(count(), members);
+        assert!(shown(&to, key, 100) == shown(&from, key, 100));
+    }
+}
+
+#[test]
+fn a_cancelled_stream_installs_nothing() {
+    let (to, _, pull) = waiting("ks.lww");
+    take_over(&to);
+    assert!(!pull.finish_stream().unwrap());
+    assert!(keys(&to).iter().all(|key| to.read("ks.lww", key).is_empty()));
+}
+
+#[test]
+fn a_stream_that_fills_the_disk_can_be_repeated() {
+    let (to, from, pull) = waiting(TABLE);
+    to.fs.set_quota(Some(to.fs.used()));
+    let error = pull.finish_stream().unwrap_err().to_string();
+    assert!(error.contains(DIR), "{error}");
+    assert!(!pull.finish_stream().unwrap(), "its rows are gone");
+    drop(pull);
+    to.fs.set_quota(None);
+    assert!(stream_pages(&to, &from, 150_000, || ()).finish_stream().unwrap());
+    assert_same(TABLE, &to, &from);
+}
+
+#[test]
+fn a_copy_is_not_read_again_for_an_intact_replica_with_its_clock() {
+    let (to, from) = (Node::new(1), Node::new(2));
+    overwrite(&from, "value");
+    full_pull(&to.store, &from.store, VNODE, Some(sound()));
+    let (clock, held) = to.store.held(keyspace(), VNODE, None, (1, 1 << 20)).unwrap();
+    let examined = || {
+        let page = from.store.pull_differing(keyspace(), VNODE, &clock, None, &held, 1 << 20);
+        page.unwrap().rows_examined
+    };
+    assert!(examined() > 0, "the clock of a fresh peer proves nothing");
+    take_over(&from);
+    assert_eq!(examined(), 0);
+    overwrite(&from, "later");
+    assert!(examined() > 0);
 }

@@ -23,7 +23,7 @@ pub(super) fn typed(node: &Node) -> Arc<TableDef> {
     node.store.table(id).unwrap()
 }
 
-fn row(node: &Node, key: &str, operation: &Operation) -> RowKey {
+pub(super) fn row(node: &Node, key: &str, operation: &Operation) -> RowKey {
     let subkey = operation.subkey(None).to_bytes();
     node.store.row_key(&typed(node), RowName::join(key.as_bytes(), &subkey))
 }

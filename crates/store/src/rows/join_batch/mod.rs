@@ -46,6 +46,8 @@ pub(crate) struct JoinBatch<'a> {
     by: Option<u64>,
     /// The hash slot of the row that was joined last.
     slot: Option<u16>,
+    /// Whether other threads must wait for all rows.
+    pub(crate) keeps_lock: bool,
 }
 
 /// A row that waits to be stored.
@@ -94,9 +96,14 @@ impl<'a> JoinBatch<'a> {
             room: 0,
             by,
             slot: None,
+            keeps_lock: false,
         };
         joining.look()?;
         Ok(joining)
+    }
+
+    pub(crate) fn vnode(&mut self) -> &mut VnodeGuard<'a> {
+        &mut self.vnode
     }
 
     /// The vnode as it is, when its lock was taken.
@@ -113,7 +120,7 @@ impl<'a> JoinBatch<'a> {
     /// slot: a reader must not see a part of the rows that one command wrote.
     fn make_room(&mut self, next_slot: u16) -> Result<(), StoreError> {
         self.store()?;
-        if self.slot != Some(next_slot) {
+        if self.slot != Some(next_slot) && !self.keeps_lock {
             self.vnode.yield_lock()?;
         }
         self.look()
