@@ -8,6 +8,7 @@ use meridian_repair::message::{
 use meridian_types::{
     Epoch, Goods, Incarnation, KeyspaceId, NodeId, PeerStanding, TableId, VnodeId, VnodeKind,
 };
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::WireFault;
 use super::lives::{ask_lives, end_round, lives, round_of, say_end};
@@ -376,9 +377,22 @@ impl From<&PulledRow> for v1::PulledRow {
     }
 }
 
+/// Without TLS only TCP's 16 bits would protect the rows, which is too little for a node's data.
+fn checksum(page: &v1::PulledPage) -> u64 {
+    if page.rows.is_empty() {
+        return 0;
+    }
+    let next = page.next.as_ref().map(prost::Message::encode_to_vec).unwrap_or_default();
+    let head = xxh3_64_with_seed(&next, xxh3_64_with_seed(&page.clock, 0));
+    page.rows.iter().fold(head, |sum, row| {
+        let name = xxh3_64_with_seed(&row.key, sum ^ u64::from(row.table));
+        name ^ xxh3_64_with_seed(&row.row, 0)
+    })
+}
+
 impl From<&PullPage> for v1::PulledPage {
     fn from(page: &PullPage) -> Self {
-        Self {
+        let page = Self {
             clock: page.clock.to_bytes().into(),
             standing: Some((&page.standing).into()),
             fence: page.fence.0,
@@ -392,7 +406,9 @@ impl From<&PullPage> for v1::PulledPage {
             },
             same: page.same as u64,
             vote_record: page.vote_record.clone(),
-        }
+            checksum: 0,
+        };
+        Self { checksum: checksum(&page), ..page }
     }
 }
 
@@ -400,6 +416,10 @@ impl TryFrom<v1::PulledPage> for PullPage {
     type Error = WireFault;
 
     fn try_from(page: v1::PulledPage) -> Result<Self, WireFault> {
+        if page.checksum != 0 && page.checksum != checksum(&page) {
+            let why = "its checksum does not match; none of its rows was stored".to_owned();
+            return Err(WireFault::Invalid { field: "page of rows", why });
+        }
         let one = |one: v1::PulledRow| {
             Ok(PulledRow { table: TableId(one.table), key: one.key, row: row(&one.row)? })
         };

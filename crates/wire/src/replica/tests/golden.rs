@@ -162,10 +162,17 @@ fn a_pull_of_several_vnodes() {
     let alike = PullPage { same: 1, ..PullPage::default() };
     golden(PeerBody::RepairReply(RepairReply::Page(alike)), "08ac02320c1a0a0a0201002202100f4001");
     let pages = PulledPages { covered: vec![VnodeId(3)], pages: vec![(VnodeId(300), page)] };
-    golden(
-        PeerBody::RepairReply(RepairReply::Pages(pages)),
-        "08ac02322a2a280a01031202ac021a1f0a0e01010100000000000000020100001209080212016b1a0201002202100f",
-    );
+    let body = PeerBody::RepairReply(RepairReply::Pages(pages));
+    let decode = |hex: &str| {
+        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+        PeerMessage::decode((0..hex.len()).step_by(2).map(byte).collect())
+    };
+    let unchecked = "08ac02322a2a280a01031202ac021a1f0a0e01010100000000000000020100001209080212016b1a0201002202100f";
+    assert_eq!(decode(unchecked).unwrap().body, body);
+    let checked = "08ac0232332a310a01031202ac021a280a0e01010100000000000000020100001209080212016b1a0201002202100f59f1d5c40d4fc935de";
+    golden(body, checked);
+    let damaged = decode(&checked.replace("12016b", "12016a")).unwrap_err();
+    assert!(damaged.to_string().contains("checksum"), "{damaged}");
 }
 
 #[test]
