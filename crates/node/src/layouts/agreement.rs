@@ -5,8 +5,9 @@
 //! 2. Every replica has synced with the others since then. A write that an earlier quorum
 //!    acknowledged is then on all replicas.
 //!
-//! An unreachable node may hold older layouts, so the change waits for it unless
-//! [`Agreement::is_needed`] says that those are harmless.
+//! An unreachable node may hold older layouts. Unless [`Agreement::is_needed`] says that those are
+//! harmless, all other nodes fence it before they sync. It then reaches no quorum, and a write that
+//! only it lacks is still in every majority after the step.
 
 use meridian_topology::{Placement, Transition};
 use meridian_types::{DcId, Epoch, KeyspaceId, NodeId};
@@ -18,6 +19,7 @@ use super::message::MovesRequest;
 pub struct Agreement {
     keyspace: KeyspaceId,
     request: MovesRequest,
+    nodes: Vec<NodeId>,
     pending: Vec<NodeId>,
 }
 
@@ -25,7 +27,8 @@ impl Agreement {
     /// Starts with the first condition, which all `nodes` of the cluster must confirm.
     #[must_use]
     pub fn new(keyspace: KeyspaceId, layouts: Vec<(DcId, Epoch)>, nodes: Vec<NodeId>) -> Self {
-        Self { keyspace, request: MovesRequest::Knows { keyspace, layouts }, pending: nodes }
+        let request = MovesRequest::Knows { keyspace, layouts };
+        Self { keyspace, request, pending: nodes.clone(), nodes }
     }
 
     /// Whether a step of `own` could leave two majorities that do not meet. Seals order the steps
@@ -58,13 +61,28 @@ impl Agreement {
         }
     }
 
+    /// Asks the others to fence the only node that has not confirmed the first condition, and
+    /// returns whether there is one. Each of its vnodes must have two other replicas.
+    pub fn begin_fence(&mut self) -> bool {
+        let (MovesRequest::Knows { .. }, &[node]) = (&self.request, &self.pending[..]) else {
+            return false;
+        };
+        self.request = MovesRequest::Fence { keyspace: self.keyspace, node };
+        self.pending = self.nodes.iter().copied().filter(|other| *other != node).collect();
+        true
+    }
+
     /// Moves on to the second condition if the first holds, and returns whether it did. The caller
     /// must read `replicas` after the first condition holds, when its own layouts are current.
     pub fn begin_sync(&mut self, replicas: Vec<NodeId>) -> bool {
         let begins = self.pending.is_empty() && !self.is_syncing();
         if begins {
-            self.request = MovesRequest::Compare { keyspace: self.keyspace };
-            self.pending = replicas;
+            let without = match self.request {
+                MovesRequest::Fence { node, .. } => Some(node),
+                _ => None,
+            };
+            self.request = MovesRequest::Compare { keyspace: self.keyspace, without };
+            self.pending = replicas.into_iter().filter(|node| Some(*node) != without).collect();
         }
         begins
     }
@@ -120,7 +138,7 @@ mod tests {
         assert_eq!(agreement.is_reached(), synced.is_some_and(|nodes| nodes & 0b011 == 0b011));
         let Some(depth) = depth.checked_sub(1) else { return agreement.is_reached().into() };
         let knows = MovesRequest::Knows { keyspace: KEYSPACE, layouts: Vec::new() };
-        let compare = MovesRequest::Compare { keyspace: KEYSPACE };
+        let compare = MovesRequest::Compare { keyspace: KEYSPACE, without: None };
         assert_eq!(agreement.request(), if synced.is_some() { &compare } else { &knows });
 
         let mut next = agreement.clone();

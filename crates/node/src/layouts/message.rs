@@ -1,6 +1,6 @@
 //! What nodes of a datacenter say to each other while vnodes change their owners.
 
-use meridian_types::{DcId, Epoch, KeyspaceId, VnodeId};
+use meridian_types::{DcId, Epoch, KeyspaceId, NodeId, VnodeId};
 
 use super::moves::{Report, Targets};
 
@@ -47,6 +47,15 @@ pub enum MovesRequest {
     Compare {
         /// Which keyspace.
         keyspace: KeyspaceId,
+        /// The fenced replica, which is not asked.
+        without: Option<NodeId>,
+    },
+    /// Acknowledge nothing to a node until it knows the current replication factors.
+    Fence {
+        /// The keyspace whose factor is about to change.
+        keyspace: KeyspaceId,
+        /// The unreachable node.
+        node: NodeId,
     },
     /// Pull what the sender has left of some vnodes: [`super::MovesAction::Offer`].
     Take {

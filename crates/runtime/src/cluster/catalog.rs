@@ -276,9 +276,9 @@ impl ClusterView {
             && self.store.catalog().is_dropped_keyspace(keyspace)
     }
 
-    /// Whether no running request still uses an earlier placement of the keyspace.
-    pub(crate) fn is_only_placement(&self, keyspace: &Arc<KeyspaceView>) -> bool {
-        self.planned.is_only(keyspace)
+    /// The views of a keyspace that running requests may use.
+    pub(crate) fn views_in_use(&self, keyspace: KeyspaceId) -> Vec<Arc<KeyspaceView>> {
+        self.planned.in_use(keyspace)
     }
 
     /// Rebuilds the catalog view from the current catalog and layouts.

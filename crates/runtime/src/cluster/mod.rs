@@ -7,6 +7,7 @@
 
 mod addresses;
 mod catalog;
+mod fenced;
 mod labels;
 mod layouts;
 mod members;
@@ -20,6 +21,7 @@ mod write_plans;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use arc_swap::ArcSwap;
 use meridian_node::AliveView;
@@ -54,6 +56,7 @@ pub(crate) struct ClusterView {
     /// The reachable nodes, as published by the control plane.
     alive: ArcSwap<AliveView>,
     sealed: Sealed,
+    has_fenced_each: AtomicBool,
     resp_listeners: RespListeners,
     upgrade: Upgrade,
 }
@@ -74,6 +77,7 @@ impl ClusterView {
             peers,
             alive: ArcSwap::default(),
             sealed: Sealed::default(),
+            has_fenced_each: AtomicBool::new(false),
             resp_listeners: RespListeners::default(),
             upgrade: Upgrade::default(),
             env,

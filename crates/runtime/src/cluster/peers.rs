@@ -40,6 +40,8 @@ pub(crate) struct Peer {
     pub(crate) metrics: PeerMetrics,
     pub(crate) repair_warnings: WarningLimit,
     pub(crate) silence: PeerSilence,
+    /// How often it was fenced since it last confirmed the replication factors.
+    pub(crate) fences: AtomicU64,
     differing_vnodes: AtomicU64,
     /// The read eligibility that the peer reported for its vnodes that are not intact.
     unsound: ArcSwapOption<Unsound>,
@@ -138,6 +140,7 @@ impl Peers {
                 metrics,
                 repair_warnings: WarningLimit::default(),
                 silence: PeerSilence::default(),
+                fences: AtomicU64::new(0),
                 differing_vnodes,
                 unsound,
                 half_round_trip_ms: AtomicU64::new(0),

@@ -26,13 +26,7 @@ impl Planned {
         }
     }
 
-    /// Whether no running request uses another view of the keyspace.
-    pub(crate) fn is_only(&self, keyspace: &Arc<KeyspaceView>) -> bool {
-        let all = self.0.lock();
-        let views = all.get(&keyspace.def.id).into_iter().flatten();
-        let is_over = |view: &Weak<KeyspaceView>| {
-            view.strong_count() == 0 || view.as_ptr() == Arc::as_ptr(keyspace)
-        };
-        views.into_iter().all(is_over)
+    pub(crate) fn in_use(&self, keyspace: KeyspaceId) -> Vec<Arc<KeyspaceView>> {
+        self.0.lock().get(&keyspace).into_iter().flatten().filter_map(Weak::upgrade).collect()
     }
 }

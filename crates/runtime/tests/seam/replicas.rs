@@ -319,7 +319,7 @@ fn replicas_compare_before_the_others_go() {
 fn the_factor_changes_while_a_node_is_down() {
     let dcs = [(DcId(1), "dc", 6), (DcId(2), "far", 3)];
     let level = ConsistencyLevel::Quorum;
-    for (far, down, factors) in [(0, 2, &[5, 2, 3][..]), (3, 2, &[4]), (3, 8, &[2])] {
+    for (far, down, factors) in [(0, 2, &[5, 2, 3][..]), (3, 2, &[4, 2]), (3, 8, &[2, 3])] {
         let replication = &[("dc", 3), ("far", far)][..1 + usize::from(far > 0)];
         let mut cluster = Cluster::replicated(&dcs, replication, SyncPolicy::default());
         cluster.world.pass(5_000);
@@ -340,6 +340,31 @@ fn the_factor_changes_while_a_node_is_down() {
         let copies = usize::from(far + factors[factors.len() - 1]);
         assert!(keys().all(|key| cluster.copies(&key) == copies), "{factors:?}");
     }
+}
+
+/// Two replicas in `far` are a majority of the three that node 4 knows, but not of five.
+#[test]
+fn a_node_that_missed_two_steps_reaches_no_quorum_until_it_knows_them() {
+    let mut cluster = Cluster::replicated(&DCS, &[("dc", 1), ("far", 2)], SyncPolicy::default());
+    let quorum = ConsistencyLevel::Quorum;
+    cluster.world.pass(5_000);
+    cluster.stop(NodeId(4));
+    cluster.world.pass(5_000);
+    cluster.replicate(1, "dc", 3);
+    cluster.arrive(1, "dc");
+    cluster.stop(NodeId(5));
+    cluster.start(NodeId(5), 1);
+    cluster.world.pass(3_000);
+    *cluster.world.lost.lock() = Some(|body| matches!(body, PeerBody::Register(_)));
+    *cluster.world.island.lock() = [4, 5, 6].map(NodeId).into();
+    cluster.start(NodeId(4), 1);
+    cluster.world.pass(3_000);
+    let calls = Vec::from_iter(keys().map(|key| cluster.call(4, put(&key, "value", quorum))));
+    assert!(cluster.world.run(futures::future::join_all(calls)).iter().all(Result::is_err));
+    *cluster.world.lost.lock() = None;
+    cluster.world.island.lock().clear();
+    cluster.world.pass(15_000);
+    keys().for_each(|key| cluster.put(4, &key, "value", ConsistencyLevel::All));
 }
 
 #[test]

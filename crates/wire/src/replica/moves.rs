@@ -44,7 +44,11 @@ impl From<&MovesRequest> for v1::MovesRequest {
                     layouts.iter().map(|(dc, epoch)| (u32::from(dc.0), epoch.0)).unzip();
                 (keyspace, Request::Knows(v1::KnownEpochs { datacenters, epochs }))
             }
-            MovesRequest::Compare { keyspace } => (keyspace, Request::Compare(true)),
+            MovesRequest::Compare { keyspace, without: None } => (keyspace, Request::Compare(true)),
+            MovesRequest::Compare { keyspace, without: Some(node) } => {
+                (keyspace, Request::CompareWithout(node.0))
+            }
+            MovesRequest::Fence { keyspace, node } => (keyspace, Request::Fence(node.0)),
             MovesRequest::Take { keyspace, vnodes } => {
                 let vnodes = vnodes.iter().map(|vnode| vnode.0).collect();
                 (keyspace, Request::Take(v1::VnodeList { vnodes }))
@@ -69,7 +73,11 @@ impl TryFrom<v1::MovesRequest> for MovesRequest {
                 Self::Begin { keyspace, replicas }
             }
             Request::Knows(known) => Self::Knows { keyspace, layouts: known.try_into()? },
-            Request::Compare(_) => Self::Compare { keyspace },
+            Request::Compare(_) => Self::Compare { keyspace, without: None },
+            Request::CompareWithout(node) => {
+                Self::Compare { keyspace, without: Some(NodeId(node)) }
+            }
+            Request::Fence(node) => Self::Fence { keyspace, node: NodeId(node) },
             Request::Take(v1::VnodeList { vnodes }) => {
                 Self::Take { keyspace, vnodes: vnodes.into_iter().map(VnodeId).collect() }
             }

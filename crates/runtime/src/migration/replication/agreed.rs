@@ -16,7 +16,7 @@ use crate::cluster::KeyspaceView;
 use crate::env::Spawner;
 
 /// The timeout for a node to confirm that it knows the layouts.
-const KNOWS_TIMEOUT_MS: u64 = 2_000;
+pub(super) const KNOWS_TIMEOUT_MS: u64 = 2_000;
 
 /// The timeout for a replica to sync. A repeated request continues with the remaining differences.
 const COMPARED_TIMEOUT_MS: u64 = 600_000;
@@ -25,10 +25,13 @@ impl ReplicationFactors {
     /// Whether the replication factor may change by one replica.
     pub(super) async fn is_agreed(self: &Arc<Self>, keyspace: &KeyspaceView) -> bool {
         let mut agreement = self.ask_who_knows(keyspace).await;
+        if self.may_do_without(keyspace, agreement.pending()) {
+            return true;
+        }
+        if self.may_fence(keyspace, agreement.pending()) && agreement.begin_fence() {
+            self.ask_pending(&mut agreement, KNOWS_TIMEOUT_MS).await;
+        }
         if !agreement.pending().is_empty() {
-            if self.may_do_without(keyspace, agreement.pending()) {
-                return true;
-            }
             let nodes: Vec<&str> =
                 agreement.pending().iter().map(|node| self.cluster.name_of(*node)).collect();
             tracing::debug!(
@@ -52,7 +55,15 @@ impl ReplicationFactors {
     /// The nodes that do not know the keyspace's current layouts yet, or do not respond.
     pub(crate) async fn who_lacks(self: &Arc<Self>, keyspace: &KeyspaceView) -> Vec<NodeId> {
         let pending = self.ask_who_knows(keyspace).await.pending().to_vec();
-        if self.may_do_without(keyspace, &pending) { Vec::new() } else { pending }
+        let goes_on = self.may_do_without(keyspace, &pending) || self.may_fence(keyspace, &pending);
+        if goes_on { Vec::new() } else { pending }
+    }
+
+    /// Whether these nodes are one that is down, and each of its vnodes has a majority without it.
+    fn may_fence(&self, keyspace: &KeyspaceView, nodes: &[NodeId]) -> bool {
+        let &[only] = nodes else { return false };
+        let has_majority = |vnode| keyspace.placement.replicas(vnode).len() > 2;
+        !self.cluster.is_alive(only) && keyspace.vnodes_of_owner(only).all(has_majority)
     }
 
     /// Whether these nodes are one that is down, and the next step is safe without it.
@@ -92,7 +103,12 @@ impl ReplicationFactors {
         }
     }
 
-    async fn is_so(self: &Arc<Self>, node: NodeId, request: MovesRequest, timeout_ms: u64) -> bool {
+    pub(super) async fn is_so(
+        self: &Arc<Self>,
+        node: NodeId,
+        request: MovesRequest,
+        timeout_ms: u64,
+    ) -> bool {
         if node == self.env.id() {
             return self.answer_about_replicas(request).await;
         }
@@ -104,7 +120,10 @@ impl ReplicationFactors {
     pub(crate) async fn answer_about_replicas(self: &Arc<Self>, request: MovesRequest) -> bool {
         match request {
             MovesRequest::Knows { keyspace, layouts } => self.knows_layouts(keyspace, &layouts),
-            MovesRequest::Compare { keyspace } => self.has_what_others_have(keyspace).await,
+            MovesRequest::Fence { node, .. } => self.fence(node),
+            MovesRequest::Compare { keyspace, without } => {
+                self.has_what_others_have(keyspace, without).await
+            }
             _ => false,
         }
     }
@@ -112,21 +131,27 @@ impl ReplicationFactors {
     fn knows_layouts(&self, keyspace: KeyspaceId, layouts: &[(DcId, Epoch)]) -> bool {
         let view = self.cluster.catalog();
         let Some(keyspace) = view.keyspace(keyspace) else { return false };
-        let knowledge = LayoutKnowledge {
+        let knowledge = |keyspace: &KeyspaceView, has_older_requests| LayoutKnowledge {
             expects_change: keyspace.def.wanted.is_some(),
-            has_older_requests: !self.cluster.is_only_placement(keyspace),
+            has_older_requests,
             epochs: keyspace.decided.iter().map(|(dc, layout)| (*dc, layout.epoch())).collect(),
         };
-        knowledge.covers(layouts)
+        let in_use = self.cluster.views_in_use(keyspace.def.id);
+        let has_older_requests = in_use.iter().any(|it| !knowledge(it, false).covers(layouts));
+        knowledge(keyspace, has_older_requests).covers(layouts)
     }
 
     /// Pulls everything that the other replicas hold now, and syncs it to disk.
-    async fn has_what_others_have(self: &Arc<Self>, keyspace: KeyspaceId) -> bool {
+    async fn has_what_others_have(
+        self: &Arc<Self>,
+        keyspace: KeyspaceId,
+        without: Option<NodeId>,
+    ) -> bool {
         let view = self.cluster.catalog_snapshot();
         let Some(shared) = view.keyspace(keyspace).map(|it| Arc::clone(&it.shared)) else {
             return false;
         };
-        for peer in shared.peers() {
+        for peer in shared.peers().filter(|peer| Some(*peer) != without) {
             let compared =
                 self.anti_entropy.compare(peer, keyspace, (false, false), COMPARE_TIMEOUT_MS).await;
             let Some(compared) = compared else { return false };

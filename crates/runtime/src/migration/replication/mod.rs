@@ -5,6 +5,7 @@
 //! themselves first, the layout chain accepts one step and refuses the other.
 
 mod agreed;
+mod fence;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -63,7 +64,13 @@ impl ReplicationFactors {
         // Keyspaces that need nothing until the catalog or the layouts change.
         let mut resting: BTreeMap<KeyspaceId, (Replication, u64, usize)> = BTreeMap::new();
         loop {
+            self.restore_fences();
+            if self.cluster.fences_all() {
+                self.env.pause(fence::ASK_EVERY_MS).await;
+                continue;
+            }
             self.env.pause(LOOK_EVERY_MS).await;
+            self.restore_fences();
             let mut own = self.cluster.topology().nodes_in(self.env.dc()).map(|node| node.id);
             if own.find(|node| self.cluster.is_alive(*node)) != Some(self.env.id()) {
                 continue;

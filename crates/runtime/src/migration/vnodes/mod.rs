@@ -119,7 +119,9 @@ impl VnodeMigration {
                 });
                 this.rpc.send_back(caller, PeerBody::MovesReply(MovesReply::Taken(begun.is_ok())));
             }),
-            MovesRequest::Knows { .. } | MovesRequest::Compare { .. } => {
+            MovesRequest::Knows { .. }
+            | MovesRequest::Fence { .. }
+            | MovesRequest::Compare { .. } => {
                 self.spawn(move |this| async move {
                     let is_so = this.replication.answer_about_replicas(request).await;
                     this.rpc.send_back(caller, PeerBody::MovesReply(MovesReply::Taken(is_so)));

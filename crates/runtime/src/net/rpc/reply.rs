@@ -4,8 +4,9 @@ use bytes::Bytes;
 use meridian_coordinator::message::{Refusal, ReplicaReply};
 use meridian_repair::message::RepairReply;
 use meridian_service::MergeFailure;
+use meridian_topology::Gate;
 use meridian_transport::{Class, SendRefused};
-use meridian_types::{Millis, Mutation, NodeId, RequestId, broken};
+use meridian_types::{Epoch, Millis, Mutation, NodeId, RequestId, broken};
 use meridian_wire::replica::{PeerBody, PeerMessage, annex};
 
 use super::Rpc;
@@ -52,6 +53,20 @@ impl Rpc {
 
     /// Sends a reply. If the link refuses it, the sender times out.
     pub(crate) fn answer(&self, caller: Caller, reply: ReplicaReply) {
+        use ReplicaReply::{Digest, Joined, Page, Probed, Refused, Row, Snapshot, Voted, Written};
+        // As with an epoch fence, the check follows the write, so a later sync finds all that counted.
+        let reply = match reply {
+            // A refusal would deny a vote that was cast.
+            Voted if self.cluster.is_fenced(caller.node) => {
+                return self.end_span(caller, &PeerBody::Reply(reply));
+            }
+            Written(_) | Row(_) | Digest(_) | Joined | Page(_) | Snapshot(_) | Probed(_)
+                if self.cluster.is_fenced(caller.node) =>
+            {
+                Refused(Refusal::StaleEpoch { asked: Epoch(0), has: Gate::CLOSED.fence })
+            }
+            reply => reply,
+        };
         self.send_back(caller, PeerBody::Reply(reply));
     }
 

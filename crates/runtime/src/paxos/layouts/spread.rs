@@ -110,7 +110,7 @@ impl LayoutChain {
     }
 
     /// Learns the datacenters from one peer, and then their layouts.
-    async fn hear_all(self: &Arc<Self>, peer: NodeId) {
+    pub(crate) async fn hear_all(self: &Arc<Self>, peer: NodeId) {
         if self.catalog_sync.compare_catalog(peer).await && self.compare_layouts(peer).await {
             self.cluster.mark_informed();
         }

@@ -185,6 +185,12 @@ fn about_vnodes_that_move() {
     golden(PeerBody::Moves(seal), "08ac02f2010d080112090a0303ac0212020204");
     let take = MovesRequest::Take { keyspace, vnodes: vec![VnodeId(3), VnodeId(300)] };
     golden(PeerBody::Moves(take), "08ac02f20109080152050a0303ac02");
+    golden(
+        PeerBody::Moves(MovesRequest::Fence { keyspace, node: NodeId(3) }),
+        "08ac02f2010408015803",
+    );
+    let compare = MovesRequest::Compare { keyspace, without: Some(NodeId(3)) };
+    golden(PeerBody::Moves(compare), "08ac02f2010408016003");
 }
 
 #[test]
