@@ -150,6 +150,13 @@ impl Tenure {
         })
     }
 
+    /// Whether pulls from the replicas that are up will complete the vnode.
+    pub(super) fn can_complete(&self, scene: Scene<'_>, is_up: impl Fn(NodeId) -> bool) -> bool {
+        let held = scene.ownership.held.nodes.iter().enumerate();
+        let up = held.filter(|(_, node)| is_up(**node) && !scene.gone.contains(node));
+        scene.is_enough(up.fold(self.pulled, |pulled, (place, _)| pulled | bit(place)))
+    }
+
     /// A pull is over, and what it brought is durable. Or `from` is the replica itself: what it has, it
     /// need not pull.
     pub fn pulled(&mut self, scene: Scene<'_>, from: NodeId, it: Source) {

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::{KeyspaceId, Millis, NodeId, VnodeId};
 
-use crate::limits::{REBUILD_AGAIN_MS, REBUILD_BACKOFF_MS, REBUILD_PULLS_AT_ONCE};
+use crate::limits::{PULL_BATCH, REBUILD_AGAIN_MS, REBUILD_BACKOFF_MS, REBUILD_PULLS_AT_ONCE};
 use wanted::Wanted;
 
 /// What one vnode lacks.
@@ -444,6 +444,10 @@ impl Rebuild {
     }
 
     fn pull(&mut self, out: &mut Vec<RebuildAction>) {
+        // Filling every free place would wear the groups down to one vnode per message.
+        if self.pulling.values().sum::<usize>() + PULL_BATCH > REBUILD_PULLS_AT_ONCE {
+            return;
+        }
         while self.pulling.values().sum::<usize>() < REBUILD_PULLS_AT_ONCE {
             let next = self.pulls.next().filter(|(peer, _)| self.is_ready(*peer));
             let load = |peer: NodeId| self.pulling.get(&peer).copied().unwrap_or(0);

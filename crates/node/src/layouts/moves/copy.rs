@@ -169,18 +169,23 @@ impl Copy {
         }
     }
 
+    pub(super) fn is_uncopied(&self) -> bool {
+        matches!(&self.work, Work::Joining(joining) if !joining.is_copied())
+    }
+
     /// Adds itself to what the node says; whom it waits for.
     pub(super) fn report(
         &self,
         vnode: VnodeId,
         scene: Scene<'_>,
         serves_early: &dyn Fn(VnodeId) -> bool,
+        is_up: &dyn Fn(NodeId) -> bool,
         report: &mut Report,
     ) -> Vec<NodeId> {
         match (&self.work, scene.ownership.target) {
             (Work::Leaving(leaving), _) => {
                 report.leaving += 1;
-                leaving.waits_for(scene)
+                if leaving.can_drop(scene, is_up) { Vec::new() } else { leaving.waits_for(scene) }
             }
             (Work::Joining(joining), Some(target)) => {
                 let waits_for: Vec<NodeId> = self.tenure.must_pull_from(scene).collect();
@@ -200,7 +205,7 @@ impl Copy {
                     }
                     () => report.copying += 1,
                 }
-                waits_for
+                if self.tenure.can_complete(scene, is_up) { Vec::new() } else { waits_for }
             }
             _ => Vec::new(),
         }

@@ -55,17 +55,22 @@ impl Leaving {
         owners.filter(|_| self.counted).filter(waits).collect()
     }
 
+    /// Whether the owners that are up suffice. A drop that has begun may still wait for the others
+    /// to take over its Paxos state.
+    pub(super) fn can_drop(&self, scene: Scene<'_>, is_up: &dyn Fn(NodeId) -> bool) -> bool {
+        let down = self.waits_for(scene).into_iter().filter(|node| !is_up(*node)).count();
+        let gone = scene.ownership.held.nodes.iter().filter(|node| scene.gone.contains(node));
+        !self.drops && may_drop_without(scene.ownership, down + gone.count())
+    }
+
     /// What to do next, if anything can be done.
     pub(super) fn begin(&mut self, scene: Scene<'_>, hands: &Hands<'_>) -> Option<End> {
         if self.offers || self.drops {
             return None;
         }
         let waits_for = self.waits_for(scene);
-        let gone =
-            scene.ownership.held.nodes.iter().filter(|node| scene.gone.contains(node)).count();
         let are_down = !waits_for.iter().any(|node| hands.peers.is_up(*node));
-        if waits_for.is_empty()
-            || are_down && may_drop_without(scene.ownership, waits_for.len() + gone)
+        if waits_for.is_empty() || are_down && self.can_drop(scene, &|node| hands.peers.is_up(node))
         {
             (self.drops, self.is_early) = (true, !waits_for.is_empty());
             return Some(End::Drop);

@@ -28,7 +28,7 @@ use meridian_types::{Epoch, KeyspaceId, Millis, NodeId, VnodeId};
 
 use super::peers::Peers;
 use super::tenure::{Scene, Source, Tenure};
-use crate::limits::MOVES_AT_ONCE;
+use crate::limits::{MOVES_AT_ONCE, PULL_BATCH};
 use copy::{Begun, Copy};
 use joining::Begin;
 use leaving::End;
@@ -234,6 +234,9 @@ pub struct Moves {
     /// Of these, those that something may be begun for: of the others it was looked, and nothing has changed since.
     /// There may be thousands, and something happens to one after the other.
     open: BTreeSet<Place>,
+    /// Those that wait for their first copy until there is room for a whole group. Filling every free
+    /// place would wear the groups down to single vnodes, each with its own messages and syncs.
+    uncopied: BTreeSet<Place>,
     under_way: UnderWay,
     peers: Peers,
     /// When it was looked last, and when it is to be looked again.
@@ -258,7 +261,8 @@ impl Moves {
         let mut peers = Peers::default();
         peers.rose(me);
         let (looked, look_again) = (Millis(0), None);
-        Self { me, layouts, copies, busy, open, under_way, peers, looked, look_again }
+        let uncopied = BTreeSet::new();
+        Self { me, layouts, copies, busy, open, uncopied, under_way, peers, looked, look_again }
     }
 
     /// Takes note of events, and says what is to be done. What happens together should be told together: what comes
@@ -341,13 +345,14 @@ impl Moves {
     #[must_use]
     pub fn report(&self, keyspace: KeyspaceId, serves_early: &dyn Fn(VnodeId) -> bool) -> Report {
         let mut report = Report::default();
+        let is_up = |node| node == self.me || self.peers.is_up(node);
         let all = (keyspace, VnodeId(0))..=(keyspace, VnodeId(u32::MAX));
         for &place in self.busy.range(all) {
             let (Some(copy), Some(scene)) = (self.copies.get(&place), self.scene(place)) else {
                 continue;
             };
-            for node in copy.report(place.1, scene, serves_early, &mut report) {
-                if node != self.me && !self.peers.is_up(node) {
+            for node in copy.report(place.1, scene, serves_early, &is_up, &mut report) {
+                if !is_up(node) {
                     *report.missing.entry(node).or_default() += 1;
                 }
             }
@@ -462,11 +467,17 @@ impl Moves {
         let mut room = MOVES_AT_ONCE.saturating_sub(self.under_way.len());
         let hands = Hands { peers: &self.peers, now };
         let mut seals: BTreeMap<(NodeId, KeyspaceId), Targets> = BTreeMap::new();
-        while room > 0
-            && let Some(place) = self.open.pop_first()
-        {
+        let mut copies = false;
+        while room > 0 {
+            copies |= self.open.is_empty() && room >= PULL_BATCH;
+            let queue = if copies { &mut self.uncopied } else { &mut self.open };
+            let Some(place) = queue.pop_first() else { break };
             let Some(layout) = self.layouts.get(&place.0) else { continue };
             let Some(copy) = self.copies.get_mut(&place) else { continue };
+            if !copies && copy.is_uncopied() {
+                self.uncopied.insert(place);
+                continue;
+            }
             let ownership = layout.ownership(place.1);
             let scene = Scene { me: self.me, ownership, gone: layout.gone() };
             match copy.begin(scene, &hands) {

@@ -283,8 +283,10 @@ impl Change {
             }
         }
         for (vnode, ..) in self.layout.moving() {
-            for node in self.layout.ownership(vnode).arriving().filter(|node| !up.contains(node)) {
-                *progress.missing.entry(node).or_default() += 1;
+            let ownership = self.layout.ownership(vnode);
+            let down = Vec::from_iter(ownership.arriving().filter(|node| !up.contains(node)));
+            if !may_move_without(ownership, &down) {
+                down.into_iter().for_each(|node| *progress.missing.entry(node).or_default() += 1);
             }
         }
         if let (Some((from, before)), Some((to, after))) = (self.pace.front(), self.pace.back()) {

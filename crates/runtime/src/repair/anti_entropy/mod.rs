@@ -16,6 +16,7 @@ use meridian_node::limits::COMPARE_TIMEOUT_MS;
 use meridian_node::{AntiEntropyAction, AntiEntropyEvent, NodeEvent};
 use meridian_store::Store;
 use meridian_types::{KeyspaceId, NodeId};
+use tokio::sync::Semaphore;
 
 use super::Gaps;
 use super::progress::StreamProgress;
@@ -49,6 +50,7 @@ pub(crate) struct AntiEntropy {
     sources: Sources,
     progress: StreamProgress,
     next_stream: AtomicU64,
+    full_pulls: Semaphore,
 }
 
 impl AntiEntropy {
@@ -71,6 +73,7 @@ impl AntiEntropy {
             sources: Sources::default(),
             progress: StreamProgress::default(),
             next_stream: AtomicU64::new(1),
+            full_pulls: Semaphore::new(pull::MAX_FULL_PULLS),
             env,
             store,
             health,

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use futures::stream;
+use futures::future::{Either, select};
 use futures::stream::{Stream, StreamExt};
+use futures::{FutureExt, stream};
 use meridian_crdt::{Entry, VnodeClock};
-use meridian_node::limits::PULL_BATCH;
 use meridian_repair::message::{
     HeldSpan, PullMany, PullPage, PullRequest, PulledPages, PulledRow, RepairReply, RepairRequest,
 };
@@ -37,6 +37,13 @@ const RESUME_PAUSE_MS: u64 = 250;
 /// How many vnodes of a group continue concurrently after their first pages. Each holds a page in
 /// memory.
 const TOGETHER: usize = 8;
+
+/// How many vnodes are pulled in full at once, in all groups. Each may have an SSTable open.
+pub(super) const MAX_FULL_PULLS: usize = 4 * TOGETHER;
+
+/// How long a finished full pull waits for others. Every later step has its messages and syncs once
+/// for the vnodes that are reported together.
+const GATHER_MS: u64 = 1_000;
 
 impl AntiEntropy {
     /// Pulls several vnodes from a peer, with one request for all their first pages. Interrupted
@@ -80,6 +87,8 @@ impl AntiEntropy {
         vnodes: Vec<VnodeId>,
         kind: PullKind,
     ) -> impl Stream<Item = Vec<(VnodeId, Option<Pulled>)>> {
+        let is_full = kind == PullKind::Full;
+        let width = u32::try_from(vnodes.len().min(TOGETHER)).unwrap_or(1);
         let begun = async move {
             let mut left = self.before(keyspace, &vnodes);
             let begun = self.first_pages(peer, keyspace, &mut left, Some(kind)).await;
@@ -103,7 +112,21 @@ impl AntiEntropy {
             }
             (vnode, ended.ok())
         };
-        stream::once(begun).flatten().map(end).buffer_unordered(TOGETHER).ready_chunks(PULL_BATCH)
+        let ended = stream::once(begun).flatten().map(end).buffer_unordered(TOGETHER);
+        stream::unfold((Box::pin(ended.fuse()), None), move |(mut ended, mut turn)| async move {
+            if is_full && turn.is_none() {
+                turn = self.full_pulls.acquire_many(width).await.ok();
+            }
+            let mut group = vec![ended.next().await?];
+            if is_full {
+                let mut late = self.env.sleep(self.env.now().plus(GATHER_MS));
+                while let Either::Left((Some(next), _)) = select(ended.next(), &mut late).await {
+                    group.push(next);
+                }
+            }
+            group.extend(std::iter::from_fn(|| ended.next().now_or_never().flatten()));
+            Some((group, (ended, turn)))
+        })
     }
 
     /// Pulls a vnode for a waiting request: ahead of background traffic and without throttling.
