@@ -43,6 +43,7 @@ pub async fn follow(
     let mut base = take_backup(cluster, repository, options, job, true).await?;
     while !job.is_stopped() {
         job.note(format!("created backup {}; following its changes", base.0.id));
+        job.begin(FOLLOWING, 0);
         let mut follower = Follower::new((cluster, repository, job), base);
         let Ok(is_open) = job.unless_stopped(async { Ok(follower.run(every, true).await) }).await
         else {
@@ -84,6 +85,8 @@ async fn next_backup(
     }
     None
 }
+
+const FOLLOWING: &str = "following";
 
 /// The stage of a continuous backup that cannot save changes at present.
 pub const FAILING: &str = "failing to save changes";
@@ -152,7 +155,7 @@ impl<'a, C: Connection> Follower<'a, C> {
             }
             self.reads.take_notes().into_iter().for_each(|note| self.command.note(note));
             if until_due {
-                self.command.begin(if self.is_failing { FAILING } else { "following" }, 0);
+                self.command.begin(if self.is_failing { FAILING } else { FOLLOWING }, 0);
                 self.command.advance(0, self.bytes as u64);
             }
         }

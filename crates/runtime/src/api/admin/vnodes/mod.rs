@@ -135,7 +135,8 @@ impl VnodeAdmin {
         let (topology, view) = (self.cluster.topology(), self.cluster.catalog_snapshot());
         let vnodes = topology.vnode_count().get();
         let dc = self.cluster.dc_name_of(self.env.id());
-        let nodes = topology.nodes_in(self.env.dc()).count() as u64;
+        let (_, layouts) = self.cluster.own_layouts();
+        let nodes = layouts.nodes().values().filter(|node| !node.leaves).count() as u64;
         let mut advice = Vec::from_iter(advice::for_nodes(vnodes.into(), dc, nodes));
         advice.extend(view.keyspaces().filter_map(|keyspace| self.size_advice(keyspace)));
         let hot = self.heat_advice();
