@@ -29,6 +29,9 @@ async fn clients_and_subscriptions_of_all_nodes_count() -> Result<()> {
         ("PUBSUB NUMPAT", "1"),
         ("PUBSUB SHARDNUMSUB shard", "shard 3"),
         ("PUBLISH all m", "6"),
+        ("EVAL return(redis.call('publish','all','m')) 0", "6"),
+        ("EVAL return(redis.call('spublish','shard','m')) 1 k", "3"),
+        ("MULTI;SET k v;EVAL return(redis.call('publish','all','m')) 1 k;EXEC", "+OK 6"),
         ("MULTI;SET k v;SPUBLISH shard m;EXEC", "+OK 3"),
     ] {
         expect(asker, command, wanted).await?;

@@ -81,6 +81,7 @@ fn in_resp2(reply: &Reply) -> Frame2 {
         }
         Reply::Double(_)
         | Reply::Pairs(_)
+        | Reply::Keyed(_)
         | Reply::Push(_)
         | Reply::NullArray
         | Reply::Silence

@@ -3,6 +3,7 @@
 //! Each node computes its part as a list of words, and the client's node merges the parts. A node
 //! that does not answer in time is left out.
 
+use meridian_front::Front;
 use meridian_service::Publication;
 
 use super::prelude::*;
@@ -22,10 +23,28 @@ const TOO_LARGE: &[u8] = b"!";
 pub(super) type Part = Vec<Bytes>;
 
 fn part(shared: &Shared, asker: u64, args: Args<'_>) -> Result<Part> {
+    if let Some(sharded) = args.choice(0, &[("PUBLISH", false), ("SPUBLISH", true)]) {
+        let publication = Publication { channel: args.bytes(1), message: Bytes::new(), sharded };
+        return Ok(vec![word(shared.channels.receivers(&publication))]);
+    }
     match args.is(0, "PUBSUB") {
         true => Ok(pubsub::part(&shared.channels, args)),
         false => clients::part(&shared.clients, asker, args),
     }
+}
+
+fn question(words: &[Bytes]) -> Publication {
+    let message = [QUESTION, &encode_output(words)].concat().into();
+    Publication { channel: SCRIPT_CHANNEL.into(), message, sharded: true }
+}
+
+/// Counts the receivers of a message on the other nodes, without sending it.
+pub(super) async fn receivers_elsewhere(front: &Front, publication: &Publication) -> usize {
+    let command = if publication.sharded { "SPUBLISH" } else { "PUBLISH" };
+    let answers =
+        front.survey(&question(&[word(0), command.into(), publication.channel.clone()])).await;
+    let parts = Vec::from_iter(answers.into_iter().filter_map(|mut it| take_words(&mut it)));
+    sum(&parts, 0).try_into().unwrap_or(0)
 }
 
 /// Runs a command on every node. The part of this node comes first.
@@ -36,13 +55,12 @@ pub(super) fn gather(
 ) -> Parsed {
     let asker = cx.session.id;
     let words = Vec::from_iter([word(asker)].into_iter().chain(args.from(0)));
-    let message = Bytes::from([QUESTION, &encode_output(&words)].concat());
-    if message.len() > MAX_BYTES {
+    let question = question(&words);
+    if question.message.len() > MAX_BYTES {
         return Err(refused(format!("the command exceeds the limit of {MAX_BYTES} bytes")));
     }
     Plan::keyless(Flags::BARRIER, async move |db, ()| {
         let mut parts = vec![part(db.shared, asker, Args::Words(&words[1..]))?];
-        let question = Publication { channel: SCRIPT_CHANNEL.into(), message, sharded: true };
         for mut answer in db.caller()?.front.survey(&question).await {
             if answer == TOO_LARGE {
                 return Err(RequestError::AnswerFull { limit: MAX_BYTES }.into());

@@ -1,7 +1,6 @@
 //! The values of a stream's rows (`docs/formats/typed-rows.md`).
 //!
 //! An *origin* appends in one order: a datacenter, or below the quorum levels a node.
-#![expect(clippy::missing_errors_doc, reason = "every error means that a row is malformed")]
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};

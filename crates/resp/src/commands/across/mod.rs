@@ -55,8 +55,17 @@ pub(crate) async fn run_command(
             replies => return replies?.pop().ok_or(CommandError::UnexpectedOutcome),
         }
     }
-    let replies = Box::pin(run(db, keys, vec![command.to_words()], Vec::new())).await?;
-    replies.and_then(|mut it| it.pop()).map(Reply::Encoded).ok_or(CommandError::UnexpectedOutcome)
+    Ok(Reply::Encoded(run_alone(db, keys, command.to_words()).await?))
+}
+
+/// As [`run`], for one command.
+pub(crate) async fn run_alone(
+    db: Db<'_>,
+    keys: &[Bytes],
+    words: Vec<Bytes>,
+) -> Result<Bytes, RequestError> {
+    let replies = Box::pin(run(db, keys, vec![words], Vec::new())).await?;
+    replies.and_then(|mut it| it.pop()).ok_or_else(program::malformed)
 }
 
 /// A watched key, with its table and version.

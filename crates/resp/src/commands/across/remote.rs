@@ -6,14 +6,16 @@ use std::collections::BTreeMap;
 use meridian_crdt::typed::list::Side;
 use meridian_front::Front;
 use meridian_service::{
-    BatchOutcome, Delete, ListCommand, ListOperation, ReadKey, Touch, Transaction,
+    BatchOutcome, Delete, ListCommand, ListOperation, Publication, ReadKey, Touch, Transaction,
 };
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 use super::call::{self, Call};
 use super::part::Part;
 use crate::codec::program::malformed;
 use crate::codec::reply::Protocol;
+use crate::commands::datacenter::receivers_elsewhere;
 use crate::commands::db::SlotId;
 use crate::commands::db::request::{Target, TypedRequest};
 use crate::commands::db::slot::{Access, Accessed, Served};
@@ -67,6 +69,14 @@ impl Remote {
         let answer =
             self.call((table, &plan.keys()), call::of_command(words, how), plan.writes(), None)?;
         call::decode_reply(answer).ok_or_else(malformed)
+    }
+
+    /// The number of subscribers on other nodes that a message would reach.
+    pub(crate) fn receivers(&self, publication: &Publication) -> Result<usize, RequestError> {
+        if self.dry_runs.is_closed() {
+            return Err(RequestError::Stopping);
+        }
+        Ok(Handle::current().block_on(receivers_elsewhere(&self.front, publication)))
     }
 
     /// Runs one step of a command on keys of several slots.

@@ -7,6 +7,7 @@ use meridian_types::crc16;
 
 use super::abort;
 use super::call::{ScriptCall, ScriptOutput, Writes};
+use super::publishing::uses_count;
 use crate::codec::error::{with_code_last, with_unknown_effect};
 use crate::codec::reply::Protocol;
 use crate::commands::across::other_slot;
@@ -41,6 +42,7 @@ pub(crate) struct ScriptHost<'a, 'd, 'k> {
     seed: u64,
     publications: Vec<Publication>,
     published_bytes: usize,
+    uses_count: Option<bool>,
     has_written: bool,
     interruption: Option<Interruption>,
 }
@@ -60,6 +62,7 @@ impl<'a, 'd, 'k> ScriptHost<'a, 'd, 'k> {
             seed,
             publications,
             published_bytes: 0,
+            uses_count: None,
             has_written: false,
             interruption: None,
         }
@@ -161,7 +164,12 @@ impl<'a, 'd, 'k> ScriptHost<'a, 'd, 'k> {
                  messages; nothing was written"
             )));
         }
-        let receivers = self.cx.shared.channels.receivers(&publication);
+        let mut receivers = self.cx.shared.channels.receivers(&publication);
+        if let Keys::Remote(remote) = &self.keys
+            && *self.uses_count.get_or_insert_with(|| uses_count(&self.call.text))
+        {
+            receivers += remote.receivers(&publication)?;
+        }
         self.publications.push(publication);
         Ok(Reply::count(receivers))
     }

@@ -6,6 +6,7 @@
 
 pub(crate) mod call;
 pub(crate) mod host;
+mod publishing;
 
 use std::future::Future;
 use std::time::{Duration, Instant};
@@ -16,7 +17,7 @@ use meridian_script::Source;
 use meridian_service::Slot;
 
 use self::call::{ScriptCall, ScriptOutput, Writes};
-use super::across::run_command;
+use super::across::{is_other_slot, run_alone, run_command};
 use super::db::Support;
 use super::interpreter::{Keys, run_commands};
 use crate::codec::args::RawCommand;
@@ -149,10 +150,21 @@ impl Script {
         }
         let (keys, call) =
             (Vec::from_iter(self.call.slot_keys().cloned()), RawCommand::Words(self.call.encode()));
+        if self.counts_subscribers() {
+            match run_alone(db, &keys, self.call.encode()).await {
+                // Some nodes are not upgraded yet.
+                Err(error) if is_other_slot(&error) => {}
+                output => return ScriptOutput::committed(output?)?.send(db),
+            }
+        }
         match fairly(run_command(db, &keys, &call, self.call.writes == Writes::Allowed)).await? {
             Reply::Encoded(output) => ScriptOutput::committed(output)?.send(db),
             _ => Err(CommandError::UnexpectedOutcome),
         }
+    }
+
+    pub(crate) fn counts_subscribers(&self) -> bool {
+        publishing::uses_count(&self.call.text)
     }
 
     /// Does everything that needs no slot. Returns the output if that ends the script.
@@ -169,11 +181,11 @@ impl Script {
                 self.call.text = text.ok_or_else(|| abort(NO_SCRIPT))?;
             }
         }
-        fairly(async { self.locate(db) }).await
+        fairly(self.locate(db)).await
     }
 
     /// Fixes the call's rights and slot. A script that declares no key runs here until it uses one.
-    fn locate(&mut self, db: Db<'_>) -> Result<Option<ScriptOutput>> {
+    async fn locate(&mut self, db: Db<'_>) -> Result<Option<ScriptOutput>> {
         let (call, caller) = (&mut self.call, db.caller()?);
         caller.authorize(permissions::read(db.table))?;
         call.may_publish = caller.authorize(db.shared.channel_permission(Level::Write)).is_ok();
@@ -185,16 +197,11 @@ impl Script {
             call.writes = Writes::Forbidden;
         }
         if call.slot_keys().next().is_none() {
-            let (session, now) =
-                (&mut Session::of_table(db.table.clone(), &db.shared.options), db.now());
-            let cx = &mut Ctx { session, shared: db.shared, now: &|| now };
-            let mut output = run_commands(
-                cx,
-                (db.protocol, db.seed()),
-                &[call.encode()],
-                &mut Keys::Slot(&mut NoSlot(now)),
-            )?;
-            match ScriptOutput::decode(output.pop().unwrap_or_default())? {
+            let output = match publishing::uses_count(&call.text) {
+                true => run_alone(db, &[], call.encode()).await?,
+                false => run_without_keys(db, call)?,
+            };
+            match ScriptOutput::decode(output)? {
                 Ok(output) => return Ok(Some(output)),
                 Err(key) => call.first_used = key,
             }
@@ -243,6 +250,14 @@ async fn fairly<T>(plan: impl Future<Output = T>) -> T {
     }
     tokio::task::coop::consume_budget().await;
     result
+}
+
+fn run_without_keys(db: Db<'_>, call: &ScriptCall) -> Result<Bytes> {
+    let (session, now) = (&mut Session::of_table(db.table.clone(), &db.shared.options), db.now());
+    let (cx, slot) = (&mut Ctx { session, shared: db.shared, now: &|| now }, &mut NoSlot(now));
+    let mut output =
+        run_commands(cx, (db.protocol, db.seed()), &[call.encode()], &mut Keys::Slot(slot))?;
+    Ok(output.pop().unwrap_or_default())
 }
 
 /// A clock without keys.

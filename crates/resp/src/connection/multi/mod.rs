@@ -142,7 +142,7 @@ async fn atomically(
         let later = deferred(db, commands, can_span);
         let atomic: Vec<_> = commands.iter().filter(|it| !later.contains(&it.at)).collect();
         let attempt = match db.support() {
-            Support::Programs => Box::pin(slots::run(db, &atomic, watched)).await?,
+            Support::Programs => Box::pin(slots::run(db, &atomic, watched, can_span)).await?,
             _ => Box::pin(plain::run(db, &atomic, watched)).await?,
         };
         match attempt {

@@ -166,7 +166,12 @@ fn versions(watched: &Watches) -> Result<Vec<WatchedKey>> {
     versions.collect()
 }
 
-pub(crate) async fn run(db: Db<'_>, commands: &[&Queued], watched: &Watches) -> Result<Attempt> {
+pub(crate) async fn run(
+    db: Db<'_>,
+    commands: &[&Queued],
+    watched: &Watches,
+    can_span: bool,
+) -> Result<Attempt> {
     if let Some(keyless) = commands.iter().find(|command| command.plan.keys().is_empty()) {
         let name = Args::Words(&keyless.words).text(0).to_uppercase();
         return Ok(Attempt::Refused(CommandError::Discarded(format!(
@@ -174,7 +179,13 @@ pub(crate) async fn run(db: Db<'_>, commands: &[&Queued], watched: &Watches) -> 
         ))));
     }
     let watched = versions(watched)?;
-    let attempt = match run_by_slot(db, commands, &watched).await {
+    let counts =
+        |it: &&Queued| matches!(&it.plan.body, Body::Script(script) if script.counts_subscribers());
+    let by_slot = match can_span && commands.iter().any(counts) {
+        true => Err(other_slot().into()),
+        false => run_by_slot(db, commands, &watched).await,
+    };
+    let attempt = match by_slot {
         Err(CommandError::Request(error)) if is_other_slot(&error) => {
             run_across(db, commands, watched).await
         }
