@@ -18,6 +18,8 @@ const SCAN_BYTES: usize = 1 << 20;
 
 /// A stream with more rows has its length cached, because every trim needs it.
 const UNCACHED_ROWS: usize = 32;
+/// That holds for so many keys of a program. The lengths of many more would evict each other.
+const CACHED_KEYS: usize = 16;
 
 /// Tells the origin of a node from that of a datacenter.
 const NODE_ORIGIN: u32 = 1 << 31;
@@ -108,7 +110,9 @@ impl<S: Snapshot> Stream<'_, '_, S> {
 
     /// The number of entries.
     pub(crate) fn length(&mut self) -> Result<u64, Stop> {
-        let rows = self.overlay.count_caching_above(self.key, Kind::LIST, UNCACHED_ROWS)?;
+        let uncached =
+            if self.overlay.keys.len() <= CACHED_KEYS { UNCACHED_ROWS } else { usize::MAX };
+        let rows = self.overlay.count_caching_above(self.key, Kind::LIST, uncached)?;
         // Another datacenter may have made the key a list at the same time.
         let mut others = u64::from(self.exists()?);
         self.overlay.scan(self.key, &from(&END), |row| {

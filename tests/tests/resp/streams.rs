@@ -133,3 +133,15 @@ async fn readers_on_all_nodes_follow_a_stream() -> Result<()> {
     assert_eq!(reader.tell("XPENDING c g").items()[0], Value::Integer(50));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_clients_can_ask_for_a_length_that_is_not_cached() -> Result<()> {
+    let cluster =
+        Cluster::start_with("one-node", &["replication.request_timeout_ms=30000"]).await?;
+    let address = &cluster.nodes()?[0].resp;
+    let mut clients = Vec::from_iter((0..32).map(|_| Client::connect(address)));
+    run(&mut clients[0], &["XADD s * f v"; 6_000].join(";"));
+    clients.iter_mut().for_each(|client| client.write("XLEN s"));
+    clients.iter_mut().for_each(|client| assert_eq!(client.read(), Value::Integer(6_000)));
+    Ok(())
+}

@@ -57,6 +57,12 @@ pub(crate) struct Keys<K> {
     ids: BTreeMap<Bytes, KeyId>,
 }
 
+impl<K> Keys<K> {
+    pub(crate) const fn len(&self) -> usize {
+        self.states.len()
+    }
+}
+
 impl<K> std::ops::Index<KeyId> for Keys<K> {
     type Output = KeyState<K>;
 

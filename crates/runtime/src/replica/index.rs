@@ -11,20 +11,24 @@ use super::Replica;
 use crate::env::Spawner;
 
 impl Replica {
-    /// Builds the order of a key's members if it is not cached, which reads all of them.
+    /// Builds the order of a key's members, or without a selection their count, if it is not cached.
+    /// Scans take turns, because a second one of the same key would void the first.
     pub(crate) async fn arrange(
         self: &Arc<Self>,
         table: &Arc<TableDef>,
         key: &Bytes,
         kind: Kind,
-        selection: &Selection,
+        selection: Option<Selection>,
     ) -> Result<(), Refusal> {
         let turn = Arc::clone(&self.arranging).lock_owned().await;
-        let (table, key, selection) = (Arc::clone(table), key.clone(), selection.clone());
+        let (table, key) = (Arc::clone(table), key.clone());
         let arranged = self.off_thread(move |this| {
             // The job continues after the caller has gone, so that a retry finds its result.
             let _turn = turn;
-            let arranged = this.store.arrange(&table, &key, kind, &selection);
+            let arranged = match selection {
+                Some(selection) => this.store.arrange(&table, &key, kind, &selection),
+                None => this.store.cache_count(&table, &key, kind, this.env.wall()),
+            };
             arranged.map_err(|error| this.refusal(&error))
         });
         arranged.await.map_err(|aborted| Refusal::Storage(aborted.to_string()))?

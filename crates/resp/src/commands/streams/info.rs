@@ -20,9 +20,22 @@ pub(super) struct Extent<'s> {
 }
 
 impl<'s> Extent<'s> {
-    pub(super) async fn of(stream: &'s Stream<'_>) -> Result<Self> {
-        let first = stream.first().await?.map(|entry| entry.id).unwrap_or_default();
-        Ok(Self { header: &stream.header, length: stream.length().await?, first })
+    async fn of(stream: &'s Stream<'_>) -> Result<Self> {
+        Self::for_group(stream, &Group::default()).await
+    }
+
+    /// Leaves the entries uncounted if the group needs no estimate.
+    pub(super) async fn for_group(stream: &'s Stream<'_>, group: &Group) -> Result<Self> {
+        let first = stream.first().await?.map(|entry| entry.id);
+        let mut extent = Self {
+            header: &stream.header,
+            length: first.is_some().into(),
+            first: first.unwrap_or_default(),
+        };
+        if extent.counted(group).is_none() {
+            extent.length = stream.length().await?;
+        }
+        Ok(extent)
     }
 
     fn has_holes(&self) -> bool {

@@ -207,7 +207,7 @@ impl StreamRead {
         let (mut group, mut rows) = (before.clone(), Vec::new());
         let entries = self.undelivered(stream, &mut group).await?;
         if !entries.is_empty() {
-            let extent = Extent::of(stream).await?;
+            let extent = Extent::for_group(stream, &group).await?;
             entries.iter().for_each(|entry| extent.advance(&mut group, entry.id));
         }
         for &Entry { id, .. } in entries.iter().filter(|_| self.acknowledges) {

@@ -31,7 +31,7 @@ use self::snapshot::SlotSnapshot;
 pub(crate) use self::trial::trial_of;
 use super::Replica;
 use crate::cluster::TableRef;
-use crate::env::{Env, Spawner};
+use crate::env::Env;
 
 /// How often one request prepares a collection before it gives up. Each attempt prepares one.
 const MAX_PREPARATIONS: usize = 64;
@@ -204,17 +204,9 @@ impl Evaluator {
             return Err(RequestError::Overloaded { queue, limit: MAX_PREPARATIONS });
         }
         let Preparation { key, kind, selection, .. } = *preparation;
-        let failed = |why: String| RequestError::Storage { why, effect: Effect::NotApplied };
-        if let Some(selection) = selection {
-            let arranged = self.replica.arrange(&table.def, &key, kind, &selection).await;
-            return arranged.map_err(|refusal| failed(refusal.to_string()));
-        }
-        let table = Arc::clone(&table.def);
-        let counted = self.replica.off_thread(move |replica| {
-            let counted = replica.store.cache_count(&table, &key, kind, replica.env.wall());
-            counted.map_err(|error| replica.refusal(&error).to_string())
-        });
-        counted.await.map_err(|aborted| failed(aborted.to_string()))?.map_err(failed)
+        let arranged = self.replica.arrange(&table.def, &key, kind, selection).await;
+        arranged
+            .map_err(|it| RequestError::Storage { why: it.to_string(), effect: Effect::NotApplied })
     }
 
     /// Locks a vnode for the duration of `body`.
