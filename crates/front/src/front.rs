@@ -149,6 +149,11 @@ impl Front {
         self.service.start_write(poll)
     }
 
+    /// Whether a transaction across slots speeds up an ordered pipeline.
+    pub fn batches_ordered_writes(&self) -> bool {
+        self.service.batches_ordered_writes()
+    }
+
     /// See [`Service::waiter`]. A waiter returns no data; each pop is checked as a request.
     pub fn waiter(&self, context: CallContext, wait: KeyWait) -> Option<Box<dyn Waiter>> {
         self.service.waiter(context, wait)

@@ -134,6 +134,13 @@ pub trait Service: Send + Sync + 'static {
         false
     }
 
+    /// Whether writes wait for other nodes, and [`Self::transact_all`] can keep their order in fewer
+    /// round trips: no read at LOCAL_QUORUM sees only some of its parts.
+    #[doc(hidden)]
+    fn batches_ordered_writes(&self) -> bool {
+        false
+    }
+
     /// Runs `calls`, which calls this service, and returns the report of the merges that failed in
     /// its requests and transactions. The default reports nothing.
     fn report_merges<'a>(&'a self, calls: Reporting<'a, ()>) -> Reporting<'a> {
@@ -153,8 +160,8 @@ pub trait Service: Send + Sync + 'static {
         transaction::unsupported()
     }
 
-    /// Runs transactions on different slots, all or none. Readers may see one slot change before
-    /// another. The outcomes are in the order of the parts. The default refuses them.
+    /// Runs transactions on different slots, all or none. Below the quorum levels, readers may see one
+    /// slot change before another. The outcomes are in the order of the parts. The default refuses them.
     ///
     /// The parts must use typed tables and one consistency level. If a watched key of any part has
     /// changed, no outcome has results. The first part carries the session, and the last outcome

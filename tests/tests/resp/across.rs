@@ -1,9 +1,10 @@
-//! Scripts on keys of several slots, against other clients.
+//! Scripts and pipelines on keys of several slots, against other clients.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Result;
 use meridian_tests::Cluster;
+use meridian_tests::sockets::http;
 
 use crate::blocking::words;
 use crate::client::Client;
@@ -73,5 +74,35 @@ async fn contending_scripts_finish_and_are_seen_whole() -> Result<()> {
     assert!(words(&client.send(&["EVAL", greedy, "0"])).contains("nothing was written"));
     assert!(client.tell("WATCH sum;INCR sum;MULTI;RENAME long x;SET y 1;EXEC").is_null());
     assert_eq!(client.tell("EXISTS x y"), Integer(0));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pipeline_is_one_batch_and_keeps_its_order() -> Result<()> {
+    let cluster = Cluster::start("three-node").await?;
+    let [writer, reader, _] = &mut Client::of_each(&cluster)[..] else { panic!("three nodes") };
+    writer.tell("SET text t");
+    let counters = Vec::from_iter((0..12).map(|n| format!("INCR k{n}"))).join(";");
+    std::thread::scope(|scope| {
+        let writing = scope.spawn(|| {
+            for round in 1..=CALLS {
+                let replies = writer.pipeline(&format!("SET first{round} 1;INCR text;{counters}"));
+                assert!(words(&replies[1]).starts_with("ERR value is not an integer"));
+                assert_eq!(replies[2..], vec![Integer(round); 12]);
+            }
+        });
+        for earlier in (0..11).cycle().take_while(|_| !writing.is_finished()) {
+            let last = reader.tell("GET k11").number();
+            let seen = match earlier {
+                0 => reader.tell("KEYS first*").items().len().try_into().unwrap(),
+                _ => reader.tell(&format!("GET k{earlier}")).number(),
+            };
+            assert!(seen >= last, "a later write was seen first");
+        }
+    });
+    let metrics = http(&cluster.nodes()?[0].rest, "GET /metrics", "")?.2;
+    let batches =
+        metrics.lines().filter(|it| it.contains("operation=\"batch\"") && !it.ends_with(" 0"));
+    assert_ne!(batches.count(), 0);
     Ok(())
 }

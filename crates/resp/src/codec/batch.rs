@@ -67,6 +67,14 @@ impl FrameBatch {
         self.block.get(self.spans.get(self.at + n).filter(|_| has_it)?.clone())
     }
 
+    /// The names of the next commands, up to the first inline one.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &[u8]> {
+        self.frames.iter().scan(self.at, |at, frame| {
+            let Frame::Array(count) = frame else { return None };
+            self.block.get(self.spans.get(std::mem::replace(at, *at + count))?.clone())
+        })
+    }
+
     /// Lets go of the input, once all frames are taken.
     pub(crate) fn release(&mut self) {
         self.block = Bytes::new();

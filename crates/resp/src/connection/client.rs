@@ -26,7 +26,7 @@ use super::executor::{Executor, Task};
 use super::linger::linger;
 use super::pipeline::{Claim, Envelope, FLUSH_BYTES, KEYS_BESIDE_OTHERS, Pipeline};
 use super::read_ahead::ReadAhead;
-use super::series::Series;
+use super::series::{Series, are_writes};
 use super::server::{Port, Stream};
 use crate::codec::args::{Args, RawCommand};
 use crate::codec::batch::FrameBatch;
@@ -38,7 +38,7 @@ use crate::commands::plan::{Flags, Plan};
 use crate::commands::session::{ReplyMode, Session};
 use crate::commands::shared::clients::{Client, Ending, Interrupt};
 use crate::commands::shared::subscriber::{Subscriber, messages};
-use crate::commands::spec::{Command, Spec, find_command};
+use crate::commands::spec::Spec;
 
 /// A connection starts no command while it expects more than this from the earlier ones.
 const PIPELINE_BYTES: usize = 2 << 20;
@@ -121,6 +121,8 @@ struct Connection<'a> {
     flush_at: Option<Instant>,
     /// Whether the last write that had to wait was sequenced.
     is_sequenced: bool,
+    /// Counts this connection in [`Executor::writers`].
+    writer: Option<Arc<()>>,
     reading: bool,
     /// Whether the client broke the protocol.
     broken: bool,
@@ -152,6 +154,7 @@ impl<'a> Connection<'a> {
             fault: None,
             flush_at: None,
             is_sequenced: false,
+            writer: None,
             reading: true,
             broken: false,
         }
@@ -354,6 +357,7 @@ impl<'a> Connection<'a> {
         if self.pipeline.is_idle() && self.blocked.take().is_some_and(|it| it.is_unanswered()) {
             self.hang_up();
         }
+        self.writer.take_if(|_| self.pipeline.is_idle());
         let mut begun = 0;
         while self.blocked.is_none() && self.output.len() < FLUSH_BYTES && !self.is_full() {
             // `RESET` has logged the connection out.
@@ -462,14 +466,17 @@ impl<'a> Connection<'a> {
         1
     }
 
-    /// Lets the next writes to the same slot share this write's round trip, and counts them all.
+    /// Lets the next writes share this write's round trip, and counts them all.
     fn group_writes(&mut self, envelope: Envelope, plan: &mut Plan, raw: &RawCommand) -> usize {
         let front = &self.executor.front;
-        if !self.pipeline.is_ordered() || !plan.has(Flags::GROUPED) || !self.may_share_slot(plan) {
+        if !self.pipeline.is_ordered() || !plan.has(Flags::GROUPED) || self.batch.frames.is_empty()
+        {
             return 1;
         }
-        let Some(mut series) = Series::begin(front, &self.session, plan, raw) else { return 1 };
-        while self.is_write_next()
+        let writers = Arc::strong_count(&self.executor.writers) - 1;
+        let series = Series::begin((front, &self.session), (plan, raw), &self.batch, writers);
+        let Some(mut series) = series else { return 1 };
+        while are_writes(&self.batch, 1)
             && let Some(frame) = self.batch.frames.pop_front()
         {
             // A write cannot change the connection's table, level or session.
@@ -512,20 +519,6 @@ impl<'a> Connection<'a> {
             }
         }
         bundle.finish(task);
-    }
-
-    /// A cheap test that spares the parsing ahead where consecutive keys are unrelated.
-    fn may_share_slot(&self, plan: &Plan) -> bool {
-        let Some(next) = self.batch.next_word(1) else { return false };
-        let (front, mut shares) = (&self.executor.front, None);
-        plan.each_key(|key| {
-            _ = shares.get_or_insert_with(|| front.slot_of(key) == front.slot_of(next))
-        });
-        shares == Some(true)
-    }
-
-    fn is_write_next(&self) -> bool {
-        self.batch.next_word(0).and_then(find_command).is_some_and(Command::writes_keys)
     }
 
     fn start(&mut self, envelope: Envelope, mut plan: Plan, raw: RawCommand) -> usize {
@@ -584,6 +577,8 @@ impl<'a> Connection<'a> {
             Poll::Ready(reply) => self.pipeline.reply(envelope, reply, &mut self.output),
             Poll::Pending => {
                 self.pipeline.add(envelope, claim, run);
+                self.writer = (writes && !is_sequenced && interrupt.is_none())
+                    .then(|| executor.writers.clone());
                 self.blocked = interrupt;
                 self.is_sequenced = if is_one_write { is_sequenced } else { self.is_sequenced };
             }

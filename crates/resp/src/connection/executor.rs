@@ -37,6 +37,8 @@ pub(crate) struct Executor {
     pub(crate) front: Front,
     pub(crate) shared: Arc<Shared>,
     pub(crate) order: PipelineOrder,
+    /// Each connection that waits for a write on other nodes has a clone.
+    pub(crate) writers: Arc<()>,
     /// One bit for each numbered database whose table is known to exist.
     databases: AtomicU32,
 }
@@ -64,7 +66,7 @@ pub(crate) struct Task {
 
 impl Executor {
     pub(crate) fn new(front: Front, shared: Arc<Shared>, order: PipelineOrder) -> Self {
-        Self { front, shared, order, databases: AtomicU32::new(0) }
+        Self { front, shared, order, writers: Arc::default(), databases: AtomicU32::new(0) }
     }
 
     /// Updates a connection's roles, and returns whether it may stay open.

@@ -1,75 +1,166 @@
-//! Groups consecutive writes of a pipeline to one slot, so that their order costs no round trips.
+//! Groups consecutive writes of a pipeline into one transaction, so that their order costs no round
+//! trips (ADR 0081).
 
-use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use meridian_front::Front;
+use meridian_service::{CallContext, Effect};
 
 use crate::codec::args::RawCommand;
-use crate::codec::reply::Reply;
+use crate::codec::batch::FrameBatch;
+use crate::codec::program;
 use crate::commands::db::{SlotId, Support};
-use crate::commands::plan::{Flags, Plan};
-use crate::commands::session::Session;
+use crate::commands::prelude::*;
+use crate::commands::spec::{Command, find_command};
 
 /// The most commands in one series. Other clients of the vnode wait while it is evaluated.
 const MAX_COMMANDS: usize = 128;
 /// The size limit of a series. It is far below the limits of a transaction, so commands that would
 /// succeed one by one also succeed together.
 const MAX_BYTES: usize = 32 << 10;
+/// A series across slots costs a second vote and the batchlog, which pays from this many commands on.
+const MIN_SPANNING: usize = 8;
+/// Concurrent writers share their messages anyway, so each raises that number by this.
+const PER_WRITER: usize = 8;
+/// One by one, each command of a series across slots would have had the request timeout.
+const SPANNING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Commands on one slot.
+struct Run {
+    slot: SlotId,
+    commands: Vec<RawCommand>,
+    keys: Vec<Bytes>,
+}
 
 pub(crate) struct Series<'a> {
     front: &'a Front,
-    slot: Option<SlotId>,
-    commands: Vec<RawCommand>,
+    /// The length from which it is one transaction across slots; `None` if it stays in one slot.
+    spans_from: Option<usize>,
+    runs: Vec<Run>,
+    count: usize,
     keys: Vec<Bytes>,
     bytes: usize,
 }
 
+/// Whether the next `count` commands are writes.
+pub(crate) fn are_writes(next: &FrameBatch, count: usize) -> bool {
+    let is_write = |name: &&[u8]| find_command(name).is_some_and(Command::writes_keys);
+    next.frames.len() >= count && next.names().take(count).take_while(is_write).count() == count
+}
+
 impl<'a> Series<'a> {
-    /// Begins a series with this command, if it can be part of one.
+    /// Begins a series with this command, if the `next` ones may join it. `writers` is the number of
+    /// other connections that wait for a write.
     pub(crate) fn begin(
-        front: &'a Front,
-        session: &Session,
-        plan: &Plan,
-        raw: &RawCommand,
+        (front, session): (&'a Front, &Session),
+        (plan, raw): (&Plan, &RawCommand),
+        next: &FrameBatch,
+        writers: usize,
     ) -> Option<Self> {
-        let (commands, keys) = (Vec::new(), Vec::new());
-        let mut series = Self { front, slot: None, commands, keys, bytes: 0 };
-        let support = Support::of(front, &session.table, session.level);
-        (support == Support::Programs && series.add(plan, raw)).then_some(series)
+        let (next_key, mut shares_slot) = (next.next_word(1)?, None);
+        plan.each_key(|key| {
+            _ = shares_slot.get_or_insert_with(|| front.slot_of(key) == front.slot_of(next_key))
+        });
+        let spans_from =
+            Some(MAX_COMMANDS.min(MIN_SPANNING + PER_WRITER * writers)).filter(|least| {
+                session.level == ConsistencyLevel::LocalQuorum
+                    && front.batches_ordered_writes()
+                    && are_writes(next, least - 1)
+            });
+        let mut series =
+            Self { front, spans_from, runs: Vec::new(), count: 0, keys: Vec::new(), bytes: 0 };
+        let is_possible = (spans_from.is_some() || shares_slot?)
+            && Support::of(front, &session.table, session.level) == Support::Programs;
+        (is_possible && series.add(plan, raw)).then_some(series)
     }
 
     /// Adds the next command if it fits.
     pub(crate) fn add(&mut self, plan: &Plan, raw: &RawCommand) -> bool {
-        let limits = &self.front.limits().data;
-        let bytes = self.bytes + raw.bytes();
-        if !plan.has(Flags::GROUPED) || self.commands.len() == MAX_COMMANDS || bytes > MAX_BYTES {
+        let (limits, bytes) = (&self.front.limits().data, self.bytes + raw.bytes());
+        if !plan.has(Flags::GROUPED) || self.count == MAX_COMMANDS || bytes > MAX_BYTES {
             return false;
         }
-        let (before, mut fits) = (self.keys.len(), true);
+        let (before, mut slot, mut fits) = (self.keys.len(), None, true);
         plan.each_key(|key| {
-            let slot = SlotId::of(self.front, key);
-            fits &= limits.check_key(key).is_ok() && *self.slot.get_or_insert(slot.clone()) == slot;
-            if fits {
-                self.keys.push(key.clone());
-            }
+            let own = SlotId::of(self.front, key);
+            fits &= limits.check_key(key).is_ok() && *slot.get_or_insert(own.clone()) == own;
+            self.keys.push(key.clone());
         });
-        if !fits || self.keys.len() > limits.batch_keys {
-            self.keys.truncate(before);
-            return false;
+        let keys = &self.keys[before..];
+        match (slot.filter(|_| fits && self.keys.len() <= limits.batch_keys), self.runs.last_mut())
+        {
+            (Some(slot), Some(run)) if run.slot == slot => {
+                run.commands.push(raw.clone());
+                run.keys.extend_from_slice(keys);
+            }
+            (Some(slot), last) if last.is_none() || self.spans_from.is_some() => {
+                self.runs.push(Run { slot, commands: vec![raw.clone()], keys: keys.to_vec() });
+            }
+            _ => {
+                self.keys.truncate(before);
+                return false;
+            }
         }
-        self.commands.push(raw.clone());
-        self.bytes = bytes;
+        (self.count, self.bytes) = (self.count + 1, bytes);
         true
     }
 
     /// Replaces the plan of the first command with that of the series, and counts its commands.
     pub(crate) fn finish(self, first: &mut Plan) -> usize {
-        let Self { commands, keys, .. } = self;
-        let count = commands.len();
+        let Self { spans_from, runs, count, keys, .. } = self;
         if count > 1 {
-            *first = Plan::on_keys(keys, Flags::WRITE | Flags::ONE_WRITE, async move |db, keys| {
-                db.run_commands(keys, &commands, true).await.map(Reply::Each)
+            let flags = Flags::WRITE | Flags::ONE_WRITE.when(runs.len() == 1);
+            *first = Plan::on_keys(keys, flags, async move |db, _| {
+                if spans_from.is_some_and(|least| runs.len() >= least) {
+                    match Box::pin(run_together(db, &runs)).await {
+                        // One unavailable slot must not fail the commands on the others.
+                        Err(error) if error.effect() == Effect::NotApplied => {}
+                        replies => return replies.map(Reply::Each),
+                    }
+                }
+                run_in_turn(db, runs).await.map(Reply::Each)
             });
         }
         count
     }
+}
+
+async fn run_in_turn(db: Db<'_>, runs: Vec<Run>) -> Result<Vec<Reply>> {
+    let mut replies = Vec::new();
+    for Run { commands, keys, .. } in runs {
+        match db.run_commands(keys, &commands, true).await {
+            Ok(more) => replies.extend(more),
+            // The executor then knows that it must create the database again.
+            Err(error @ CommandError::Request(RequestError::UnknownTable(_)))
+                if replies.is_empty() =>
+            {
+                return Err(error);
+            }
+            Err(error) => replies.resize(replies.len() + commands.len(), error.into()),
+        }
+    }
+    Ok(replies)
+}
+
+async fn run_together(db: Db<'_>, runs: &[Run]) -> Result<Vec<Reply>> {
+    let mut by_slot = BTreeMap::<&SlotId, Vec<&Run>>::new();
+    runs.iter().for_each(|run| by_slot.entry(&run.slot).or_default().push(run));
+    let parts = by_slot.values().map(|runs| {
+        let keys = runs.iter().flat_map(|run| run.keys.iter().cloned()).collect();
+        db.target()
+            .transaction(keys, db.program_of(runs.iter().flat_map(|run| &run.commands)).finish())
+    });
+    let (parts, caller) = (Vec::from_iter(parts), db.caller()?);
+    let context = CallContext { timeout: SPANNING_TIMEOUT, ..caller.context };
+    let outcomes = caller.transact_revising(context, parts, None).await?;
+    let (mut outputs, mut replies) = (BTreeMap::new(), Vec::new());
+    for (slot, outcome) in by_slot.into_keys().zip(outcomes) {
+        outputs.insert(slot, program::output(outcome)?.unwrap_or_default().into_iter());
+    }
+    for slot in runs.iter().flat_map(|run| std::iter::repeat_n(&run.slot, run.commands.len())) {
+        let reply = outputs.get_mut(slot).and_then(Iterator::next);
+        replies.push(Reply::Encoded(reply.ok_or(CommandError::UnexpectedOutcome)?));
+    }
+    Ok(replies)
 }

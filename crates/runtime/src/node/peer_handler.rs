@@ -305,12 +305,7 @@ impl PeerHandler {
             ReplicaRequest::Join { row, version, coverage, epoch } => {
                 self.replica_server.serve_read_repair(caller, &row, &version, &coverage, epoch);
             }
-            ReplicaRequest::Page(request) if request.seen.is_empty() => {
-                self.replica_server.answer_page(caller, request);
-            }
-            ReplicaRequest::Page(request) => {
-                self.replica_server.read_page_in_session(caller, request)
-            }
+            ReplicaRequest::Page(request) => self.replica_server.serve_page(caller, request),
             ReplicaRequest::Snapshot(request) => self.snapshots.serve(caller, *request),
             ReplicaRequest::Stage(request) => self.stage(caller, *request),
             ReplicaRequest::CommitStaged(ticket) => self.commit_staged(caller, ticket),

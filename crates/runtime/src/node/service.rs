@@ -98,6 +98,12 @@ impl Service for Node {
         sequences_write(poll) && self.subsystems.load.admission().has_short_queue()
     }
 
+    fn batches_ordered_writes(&self) -> bool {
+        let cluster = &self.subsystems.cluster;
+        let mut local = cluster.topology().nodes_in(self.subsystems.env.dc());
+        local.nth(1).is_some() && !cluster.has_non_voter()
+    }
+
     fn report_merges<'a>(&'a self, calls: Reporting<'a, ()>) -> Reporting<'a> {
         Box::pin(async move { with_merge_report(calls).await.1 })
     }

@@ -194,7 +194,7 @@ impl Subsystems {
         let offers = build!(Offers: env store cluster rpc load replica write_coordinator);
         let leaders = build!(LeaderRouter: env cluster rpc replica);
         let snapshots = build!(SnapshotReads: env store cluster rpc load replica evaluator catch_up
-            layout_chain read_coordinator votes);
+            layout_chain read_coordinator);
         let pending = build!(PendingWrites: env store batchlog intent_calls health cluster rpc load
             replica hints votes);
         let intents = build!(Intents: env store intent_calls health cluster hints pending floor);

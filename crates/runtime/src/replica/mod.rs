@@ -28,6 +28,7 @@ use meridian_types::{ConsistencyLevel, Epoch, RowKey};
 
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner};
+use votes::UnappliedParts;
 use wal_flusher::WalFlusher;
 
 pub(crate) use edit::{Edit, Update, last_deadline};
@@ -55,6 +56,7 @@ pub(crate) struct Replica {
     operations: AtomicU64,
     /// Held while the members of a collection are indexed.
     arranging: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) unapplied: UnappliedParts,
 }
 
 impl Replica {
@@ -68,6 +70,7 @@ impl Replica {
             wal_flusher: Arc::default(),
             operations: AtomicU64::new(0),
             arranging: Arc::default(),
+            unapplied: UnappliedParts::new(Arc::clone(&env), cluster.topology().partitioner()),
             env,
             store,
             health,

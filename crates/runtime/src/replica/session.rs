@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use futures::future::{Either, select};
-use meridian_coordinator::message::PageRequest;
+use meridian_coordinator::message::{PageRequest, Refusal};
 use meridian_crdt::Context;
 use meridian_service::RequestError;
 use meridian_store::Awaited;
-use meridian_types::{ConsistencyLevel, KeyspaceId, Millis, VnodeId};
+use meridian_types::{ConsistencyLevel, KeyspaceId, Millis, Token, VnodeId};
 use tokio::sync::oneshot;
 
-use super::Replica;
+use super::{EarlierParts, Replica};
+use crate::env::millis;
 
 /// How long a lagging replica waits to catch up with a session: a few times the local replication
 /// delay, and less than the hedge delay.
@@ -60,14 +61,37 @@ impl Replica {
         if has_all { Ok(()) } else { Err(RequestError::SessionBehind { level }) }
     }
 
-    /// As [`Self::wait_for_seen`], for all vnodes of a page.
-    pub(crate) async fn wait_for_page(self: &Arc<Self>, request: &PageRequest) -> bool {
+    /// Whether a page needs no [`Self::wait_for_page`].
+    pub(crate) fn is_page_ready(&self, request: &PageRequest) -> bool {
+        request.seen.is_empty() && self.parts_before(request).is_none()
+    }
+
+    fn parts_before(&self, request: &PageRequest) -> Option<EarlierParts> {
+        let place = |token| {
+            (request.keyspace, self.cluster.topology().vnode_of(Token(u128::from(token) << 64)))
+        };
+        let places =
+            place(request.after.as_ref().map_or(0, |after| after.token))..=place(request.until);
+        self.unapplied.among(places, request.class, |hold| hold.table == request.table)
+    }
+
+    /// Waits for the staged parts in a page's vnodes, and for what its session has seen of them.
+    pub(crate) async fn wait_for_page(
+        self: &Arc<Self>,
+        request: &PageRequest,
+    ) -> Result<(), Refusal> {
+        let timeout = millis(self.env.options().request_timeout);
+        if let Some(parts) = self.parts_before(request)
+            && !parts.wait(self.env.now().plus(timeout)).await
+        {
+            return Err(Refusal::DeadlinePassed);
+        }
         let until = self.session_wait();
         for (vnode, seen) in &request.seen {
             if !self.wait_for_seen(request.keyspace, *vnode, seen, until).await {
-                return false;
+                return Err(Refusal::Behind);
             }
         }
-        true
+        Ok(())
     }
 }

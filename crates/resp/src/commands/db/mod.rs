@@ -284,6 +284,15 @@ impl<'a> Db<'a> {
         program::output(self.transact(transaction).await?)?.ok_or(CommandError::UnexpectedOutcome)
     }
 
+    pub(crate) fn program_of<'c>(
+        self,
+        commands: impl IntoIterator<Item = &'c RawCommand>,
+    ) -> Writer {
+        let mut writer = Writer::new(Job::Commands(self.protocol), self.seed());
+        commands.into_iter().for_each(|command| writer.push(&command.words()));
+        writer
+    }
+
     /// Runs commands on the keys of one slot as one transaction, and returns their replies.
     pub(crate) async fn run_commands(
         self,
@@ -291,9 +300,7 @@ impl<'a> Db<'a> {
         commands: &[RawCommand],
         writes: bool,
     ) -> Result<Vec<Reply>> {
-        let mut writer = Writer::new(Job::Commands(self.protocol), self.seed());
-        commands.iter().for_each(|command| writer.push(&command.words()));
-        let replies = self.run_program(keys, writer, writes).await?;
+        let replies = self.run_program(keys, self.program_of(commands), writes).await?;
         if replies.len() != commands.len() {
             return Err(CommandError::UnexpectedOutcome);
         }

@@ -63,7 +63,11 @@ impl Follower {
         let read =
             trial.as_ref().filter(|(_, it)| it.read_only && probe.term.is_none() && !probe.leads);
         let earlier = read.and_then(|(table, read)| {
-            self.votes.unapplied.before_read((keyspace, vnode), (*table, read.keys.first()?), class)
+            self.replica.unapplied.before_read(
+                (keyspace, vnode),
+                (*table, read.keys.first()?),
+                class,
+            )
         });
         let answer = move |this: &Arc<Self>| {
             let admitted = this.replica.check_read(keyspace, vnode, epoch, class).and_then(|()| {

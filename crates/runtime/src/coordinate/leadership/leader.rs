@@ -264,7 +264,7 @@ impl Leadership {
         if ordering == Ordering::Unordered
             && let Some(key) =
                 turn.transaction.filter(|it| it.read_only).and_then(|it| it.keys.first())
-            && let Some(parts) = self.votes.unapplied.before_read(
+            && let Some(parts) = self.replica.unapplied.before_read(
                 permit.place,
                 (turn.table.def.id, key),
                 ReadClass::of(read_level(level)),

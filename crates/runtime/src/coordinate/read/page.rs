@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use meridian_coordinator::message::{PageRequest, Refusal, ReplicaReply, ReplicaRequest};
+use meridian_coordinator::message::{PageRequest, ReplicaReply, ReplicaRequest};
 use meridian_coordinator::page::{
     PageAction, PageActions, PageDone, PageEvent, PageMachine, PageTiming,
 };
@@ -182,15 +182,15 @@ impl ReadCoordinator {
 
     /// A page reads many blocks, so even the local read runs as a blocking job.
     fn read_own_page(self: &Arc<Self>, call: Call, request: PageRequest) {
-        if request.seen.is_empty() {
+        if self.replica.is_page_ready(&request) {
             return self.read_own_page_now(call, request);
         }
         self.spawn(move |this| async move {
-            if this.replica.wait_for_page(&request).await {
-                this.read_own_page_now(call, request);
-            } else {
-                let (from, refusal) = (this.env.id(), Refusal::Behind);
-                this.step_page(call, PageEvent::ReadRefused { from, refusal });
+            match this.replica.wait_for_page(&request).await {
+                Ok(()) => this.read_own_page_now(call, request),
+                Err(refusal) => {
+                    this.step_page(call, PageEvent::ReadRefused { from: this.env.id(), refusal })
+                }
             }
         });
     }

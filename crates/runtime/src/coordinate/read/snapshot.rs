@@ -22,7 +22,7 @@ use crate::load::{Budget, Load};
 use crate::net::Rpc;
 use crate::paxos::LayoutChain;
 use crate::repair::CatchUp;
-use crate::replica::{Evaluator, Replica, Votes};
+use crate::replica::{Evaluator, Replica};
 
 /// The longest time that a round waits for replicas to catch up.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
@@ -62,7 +62,6 @@ pub(crate) struct SnapshotReads {
     pub(super) catch_up: Arc<CatchUp>,
     layout_chain: Arc<LayoutChain>,
     pub(super) coordinator: Arc<ReadCoordinator>,
-    pub(super) votes: Arc<Votes>,
 }
 
 /// One attempt of a read.
@@ -88,7 +87,6 @@ impl SnapshotReads {
         catch_up: Arc<CatchUp>,
         layout_chain: Arc<LayoutChain>,
         coordinator: Arc<ReadCoordinator>,
-        votes: Arc<Votes>,
     ) -> Self {
         Self {
             env,
@@ -101,7 +99,6 @@ impl SnapshotReads {
             catch_up,
             layout_chain,
             coordinator,
-            votes,
         }
     }
 

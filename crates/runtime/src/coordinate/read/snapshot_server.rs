@@ -140,7 +140,7 @@ impl SnapshotReads {
         read: &ReadKey,
     ) -> Option<EarlierParts> {
         let (place, class) = ((table.def.keyspace, vnode), ReadClass::of(read.consistency));
-        self.votes.unapplied.before_read(place, (table.def.id, &read.key), class)
+        self.replica.unapplied.before_read(place, (table.def.id, &read.key), class)
     }
 
     async fn reach_wanted(

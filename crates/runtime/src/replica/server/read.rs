@@ -78,12 +78,14 @@ impl ReplicaServer {
     }
 
     /// As [`Self::serve_read_in_session`], for a page.
-    pub(crate) fn read_page_in_session(self: &Arc<Self>, caller: Caller, request: PageRequest) {
+    pub(crate) fn serve_page(self: &Arc<Self>, caller: Caller, request: PageRequest) {
+        if self.replica.is_page_ready(&request) {
+            return self.answer_page(caller, request);
+        }
         self.spawn(move |this| async move {
-            if this.replica.wait_for_page(&request).await {
-                this.answer_page(caller, request);
-            } else {
-                this.rpc.answer(caller, ReplicaReply::Refused(Refusal::Behind));
+            match this.replica.wait_for_page(&request).await {
+                Ok(()) => this.answer_page(caller, request),
+                Err(refusal) => this.rpc.answer(caller, ReplicaReply::Refused(refusal)),
             }
         });
     }
@@ -109,7 +111,7 @@ impl ReplicaServer {
     }
 
     /// Replies with a page once it is as durable as the read class requires.
-    pub(crate) fn answer_page(self: &Arc<Self>, caller: Caller, request: PageRequest) {
+    fn answer_page(self: &Arc<Self>, caller: Caller, request: PageRequest) {
         let Ok(permit) = Arc::clone(&self.load.peer_limits().blocking).try_acquire_owned() else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
         };

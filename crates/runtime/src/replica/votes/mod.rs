@@ -18,8 +18,7 @@ use meridian_wire::replica::{decode_vote_record, encode_vote_record};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-pub(crate) use self::unapplied::EarlierParts;
-use self::unapplied::UnappliedParts;
+pub(crate) use self::unapplied::{EarlierParts, UnappliedParts};
 use self::voter::State;
 pub(crate) use self::voter::Voter;
 use super::Replica;
@@ -47,7 +46,6 @@ pub(crate) struct Votes {
     /// The vnodes that may have a hold, or a pending vote that no running round will decide.
     unsettled: Mutex<BTreeSet<Place>>,
     marked: Notify,
-    pub(crate) unapplied: UnappliedParts,
 }
 
 impl Votes {
@@ -60,9 +58,7 @@ impl Votes {
         let floor = Term { number: env.wall().0, leader: env.id() };
         let stripes = (0..STRIPES).map(|_| Mutex::default()).collect();
         let (unsettled, marked) = Default::default();
-        let unapplied = UnappliedParts::new(Arc::clone(&env), cluster.topology().partitioner());
-        let votes =
-            Self { env, store, cluster, replica, floor, stripes, unsettled, marked, unapplied };
+        let votes = Self { env, store, cluster, replica, floor, stripes, unsettled, marked };
         for (keyspace, vnode, record) in votes.store.vote_records()? {
             let stored = votes.decode(vnode, &record)?;
             votes.with((keyspace, vnode), |voter| voter.restore(&stored));

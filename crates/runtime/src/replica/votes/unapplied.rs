@@ -4,6 +4,7 @@
 //! its slot therefore sees the whole of every transaction of which an earlier read has seen something.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -41,7 +42,7 @@ impl EarlierParts {
 }
 
 impl UnappliedParts {
-    pub(super) fn new(env: Arc<Env>, partitioner: Partitioner) -> Self {
+    pub(crate) fn new(env: Arc<Env>, partitioner: Partitioner) -> Self {
         Self { env, partitioner, parts: Mutex::default(), has_any: AtomicBool::new(false) }
     }
 
@@ -77,12 +78,23 @@ impl UnappliedParts {
         (table, key): (TableId, &[u8]),
         class: ReadClass,
     ) -> Option<EarlierParts> {
-        if !self.has_any.load(Ordering::Acquire) || class == ReadClass::One {
+        let covers =
+            |hold: &SlotHold| hold.covers(self.partitioner, table, self.partitioner.token(key));
+        self.among(place..=place, class, covers)
+    }
+
+    /// The parts in some vnodes that a read must wait for, if any.
+    pub(crate) fn among(
+        &self,
+        places: RangeInclusive<Place>,
+        class: ReadClass,
+        is_read: impl Fn(&SlotHold) -> bool,
+    ) -> Option<EarlierParts> {
+        if !self.has_any.load(Ordering::Acquire) || class == ReadClass::One || places.is_empty() {
             return None;
         }
-        let (all, token) = (self.parts.lock(), self.partitioner.token(key));
-        let parts =
-            all.get(&place)?.iter().filter(|it| it.0.covers(self.partitioner, table, token));
+        let all = self.parts.lock();
+        let parts = all.range(places).flat_map(|(_, parts)| parts).filter(|it| is_read(&it.0));
         let releases = Vec::from_iter(parts.map(|(_, release)| release.clone()));
         (!releases.is_empty()).then(|| EarlierParts(Arc::clone(&self.env), releases))
     }

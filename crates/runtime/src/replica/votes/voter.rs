@@ -257,7 +257,7 @@ impl<'a> Voter<'a> {
         let commit = store.put_vote_record(self.place, epoch, &encode_vote_record(&next))?;
         let before = std::mem::replace(&mut self.state.acceptor, next);
         let VnodeAcceptor { promised, vote } = self.acceptor();
-        self.votes.unapplied.update(self.place, vote);
+        self.votes.replica.unapplied.update(self.place, vote);
         let is_own = self.leads() == Some(vote.ballot.term);
         // A pull may have brought the groups of the replaced vote, and carries no write IDs.
         if !is_own && (vote.ballot != before.vote.ballot || vote.pending.is_none()) {
@@ -290,7 +290,7 @@ impl<'a> Voter<'a> {
 
     pub(super) fn restore(&mut self, stored: &VnodeAcceptor) {
         self.state.acceptor.inherit(stored);
-        self.votes.unapplied.update(self.place, &self.acceptor().vote);
+        self.votes.replica.unapplied.update(self.place, &self.acceptor().vote);
         if !self.is_settled() {
             self.votes.mark(self.place);
         }
