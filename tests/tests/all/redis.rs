@@ -103,9 +103,8 @@ fn commands_are_one_step_or_none(redis: &mut Connection) -> Result<()> {
     for command in ["MULTI", "SET session Eve", "RENAME session other"] {
         tell::<String>(redis, command)?;
     }
-    let error = tell::<Vec<String>>(redis, "EXEC").expect_err("two slots").to_string();
-    assert!(error.contains("Transaction discarded") && error.contains("hash tag"), "{error}");
-    assert_eq!(redis.get("session")?, Some("Ada".to_owned()));
+    assert_eq!(tell::<Vec<String>>(redis, "EXEC")?, ["OK", "OK"]);
+    assert_eq!((redis.get("session")?, redis.get("other")?), (None, Some("Eve".to_owned())));
     // Plain values are written together in a table of their own.
     tell::<String>(redis, "SELECT app.values")?;
     redis.set("c", 3)?;

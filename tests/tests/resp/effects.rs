@@ -13,7 +13,8 @@ async fn a_script_that_fails_reports_whether_it_has_written() -> Result<()> {
     for (first, effect) in [("'SET', 'k', 'v'", "unknown"), ("'GET', 'k'", "not_applied")] {
         let script = format!("redis.call({first}) redis.call('SADD', 'k', 'm')");
         let error = words(&client.send(&["EVAL", &script, "1", "k"]));
-        assert!(error.contains(&format!("kind of value (MER-1010 {effect})")), "{error}");
+        assert!(error.starts_with("WRONGTYPE Operation against"), "{error}");
+        assert!(error.ends_with(&format!("@user_script:1. (MER-1010 {effect})")), "{error}");
         assert_eq!(client.tell("GET k").text(), Some("v"));
     }
     Ok(())

@@ -389,7 +389,7 @@ fn unknown_words_are_repeated_but_not_at_length() {
     let text = "ERR unknown command 'NOSUCH', with args beginning with: 'a' 'b' ";
     assert_eq!(bench.error("NOSUCH a b"), text);
     assert!(bench.error(&format!("NOSUCH {}", "x".repeat(5_000))).len() < 300);
-    assert!(bench.error("XADD a b").starts_with("ERR XADD is not supported: stream"));
+    assert!(bench.error("GEOADD a b").starts_with("ERR GEOADD is not supported: "));
     assert!(bench.error("fcall a 0").starts_with("ERR FCALL is not supported: Redis Functions"));
     assert_eq!(bench.error("GET"), "ERR wrong number of arguments for 'get' command");
     assert_eq!(bench.error("CLIENT NOPE"), "ERR unknown subcommand 'NOPE'. Try CLIENT HELP.");
