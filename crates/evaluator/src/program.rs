@@ -277,7 +277,13 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
         let set = |value: &Bytes| Step::new(Operation::Set(value.clone()));
         let expire = |at| Step::new(Operation::Expire(at));
         let default = self.overlay.settings.default_expiry;
-        let steps: &[Step] = match value.map(|(value, it)| (value, new_deadline(it, default))) {
+        let mut value = value.map(|(value, it)| (value, new_deadline(it, default)));
+        // Replacing a collection deletes it first, and its deadline with it.
+        if let Some((_, deadline @ None)) = &mut value {
+            let old = self.read_part(key, None, &KeyPart::Kind)?;
+            *deadline = old.expires.filter(|_| old.kind != Some(Kind::Value)).map(Some);
+        }
+        let steps: &[Step] = match value {
             None => &[Step::new(Operation::Clear)],
             Some((value, None)) => &[set(value)],
             Some((value, Some(at))) => &[set(value), expire(at)],

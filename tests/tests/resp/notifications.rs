@@ -55,6 +55,7 @@ async fn subscribers_get_the_events_of_the_databases_that_they_may_read() -> Res
         ("FLUSHDB;XADD s * f v", "0__:s xadd"),
         ("EXPIRE s 900", "0__:s expire"),
         ("DEL s", "0__:s del"),
+        ("XGROUP CREATE e g $ MKSTREAM;EXPIRE e 900", "0__:e expire"),
         ("SELECT 1;SADD tags a", "1__:tags sadd"),
     ] {
         writer.tell(command);

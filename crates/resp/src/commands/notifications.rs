@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_crdt::typed::stream::Header;
 use meridian_front::Front;
 use meridian_service::{KeyChange, Publication, Watch, WatchEvent, WatchedKeys, WatchedState};
 use meridian_types::Hlc;
@@ -25,6 +26,7 @@ const REMEMBERED: usize = 8_192;
 type Event = (u8, &'static str);
 
 const SET: Event = (b'$', "set");
+const XADD: Event = (b't', "xadd");
 const DEL: Event = (b'g', "del");
 const EXPIRED: Event = (b'x', "expired");
 
@@ -35,10 +37,13 @@ struct Summary {
     /// When the value or the first element was written.
     stamp: Hlc,
     expires: Option<Millis>,
+    /// The number of entries that a stream has got.
+    added: u64,
 }
 
 impl Summary {
     fn of(state: &WatchedState) -> Self {
+        let mut added = 0;
         let (event, stamp, expires) = match state {
             WatchedState::Deleted => (DEL, None, None),
             WatchedState::Plain(values) => {
@@ -49,17 +54,22 @@ impl Summary {
                 let event = match key.kind {
                     None => EXPIRED,
                     _ if key.is_list() => (b'l', "rpush"),
-                    _ if key.is_stream() => (b't', "xadd"),
+                    _ if key.is_stream() => XADD,
                     Some(Kind::Set | Kind::GSet) => (b's', "sadd"),
                     Some(Kind::Map) => (b'h', "hset"),
                     Some(Kind::SortedSet) => (b'z', "zadd"),
                     Some(Kind::HyperLogLog) => (b'$', "pfadd"),
                     Some(_) => SET,
                 };
+                if let (XADD, [KeyElement { element: Element::Value(header), .. }, ..]) =
+                    (event, &key.elements[..])
+                {
+                    added = Header::decode(header).map_or(0, |header| header.added());
+                }
                 (event, key.elements.first().map(|it| it.stamp), key.expires)
             }
         };
-        Self { event, stamp: stamp.unwrap_or_default(), expires }
+        Self { event, stamp: stamp.unwrap_or_default(), expires, added }
     }
 
     fn events(self, before: Option<Self>) -> [Option<Event>; 2] {
@@ -67,6 +77,8 @@ impl Summary {
         let has_new_expiry = self.expires != before.and_then(|it| it.expires);
         let is_new = match self.event {
             SET => is_rewritten,
+            // The reads of a group are writes too.
+            XADD => self.added != before.map_or(0, |it| it.added),
             EXPIRED => return [(before != Some(self)).then_some(EXPIRED), None],
             // Collecting the rows of an expired key is a write.
             DEL => return [before.is_none_or(|it| it.event != EXPIRED).then_some(DEL), None],
@@ -180,8 +192,8 @@ impl Feed {
         {
             return;
         }
-        let (events, classes) =
-            (summary.events(self.last.get(&name).copied()), self.shared.notifier.classes());
+        let before = self.last.get(&name).copied();
+        let (events, classes) = (summary.events(before), self.shared.notifier.classes());
         self.last.insert(name, summary);
         for (_, event) in events.into_iter().flatten().filter(|(class, _)| classes.has(*class)) {
             let ([space, events], event) = (prefixes(self.database), &Bytes::from(event));

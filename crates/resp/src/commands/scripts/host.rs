@@ -207,6 +207,6 @@ fn parse(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     }
     let name = spec.command.name.to_uppercase();
     Err(refused(format!(
-        "{name} is not allowed from script: a script can use only keys that it names"
+        "{name} is not allowed from script: it concerns a whole database or the server"
     )))
 }
