@@ -30,6 +30,23 @@ const EXTENSIBLE: &[&str] = &[
     "RunBackupTaskResponse",
     "StreamRangeRequest",
     "StreamRangeResponse",
+    "SortKeyRange",
+    "ReadItemsRequest",
+    "ReadItemsResponse",
+    "Item",
+    "WriteItemsRequest",
+    "ItemWrite",
+    "WriteItemsResponse",
+    "QueryIndexRequest",
+    "QueryIndexResponse",
+    "IndexMatch",
+    "GetBoundedRequest",
+    "AddBoundedRequest",
+    "BoundedResponse",
+    "SchemaChanged",
+    "ListIndexesResponse",
+    "IndexStatus",
+    "ReclaimBoundedResponse",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -61,6 +78,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     for name in EXTENSIBLE {
         builder = builder.message_attribute(format!(".meridian.v1.{name}"), "#[non_exhaustive]");
+    }
+    for name in ["ItemWrite.action", "BoundedRefusal"] {
+        builder = builder.enum_attribute(format!(".meridian.v1.{name}"), "#[non_exhaustive]");
     }
     builder.bytes(".").btree_map(".").emit_rerun_if_changed(false).compile_fds(generated)?;
     Ok(())

@@ -6,6 +6,7 @@
 //!
 //! - `program`: requests and programs, each all or nothing.
 //! - `change`, `field`, `expiry`: what the steps of a change write.
+//! - `items`: partitions of tables with sort keys.
 //! - `list`: commands on lists.
 //! - `stream`: the rows of Redis streams.
 //! - `read`: the parts of a key.
@@ -21,6 +22,7 @@ mod change;
 mod check;
 mod expiry;
 mod field;
+mod items;
 mod list;
 mod lookup;
 mod one_row;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::{Element, Format, Kind, Operation};
+use meridian_service::items::{ItemAccess, ItemOperation, ItemOutcome};
 use meridian_service::{
     BatchOutcome, Change, ChangeOutcome, Expiry, GetOutcome, Interpreter, KeyOutcome, KeyPart,
     ListCommand, ListOutcome, Outcome, Program, PutOutcome, ReadKey, ReadValue, Request,
@@ -15,7 +16,7 @@ use crate::change::Plan;
 use crate::check::{check_change, check_count, check_read};
 use crate::overlay::{Overlay, Write};
 use crate::stream::Stream;
-use crate::{Snapshot, Stop, list, new_deadline};
+use crate::{Snapshot, Stop, items, list, new_deadline};
 
 /// The inputs of an evaluation besides its snapshot and program.
 #[derive(Clone, Copy, Debug)]
@@ -332,6 +333,15 @@ impl<S: Snapshot> Slot for Evaluation<'_, S> {
             }
             this.overlay
                 .atomically(|overlay| Stream { key: overlay.key(key)?, overlay }.access(access))
+        })
+    }
+
+    fn items(&mut self, access: &ItemAccess) -> Result<ItemOutcome, RequestError> {
+        self.interpreted(|this| {
+            if let ItemOperation::Write(_) = access.operation {
+                this.check_write(this.overlay.settings.table)?;
+            }
+            this.overlay.atomically(|overlay| items::run(overlay, access))
         })
     }
 

@@ -1,6 +1,6 @@
 //! What the evaluator needs from a replica.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use bytes::Bytes;
 use meridian_crdt::typed::{Element, Kind, Mask, Selected, Selection, Tally};
@@ -37,6 +37,9 @@ pub trait Snapshot {
         head: (&[u8], Mask),
         range: (Bound<&[u8]>, Option<&[u8]>),
     ) -> Rows<'a>;
+
+    /// As [`Self::scan`], in descending order and for rows outside map fields.
+    fn scan_back<'a>(&'a self, key: &Self::Key, mask: Mask, range: &Range<Bytes>) -> Rows<'a>;
 
     /// Whether a key is known without a scan to have no elements, or none of a kind before `below`.
     fn is_known_empty(&self, _key: &Self::Key, _below: Option<Kind>) -> bool {

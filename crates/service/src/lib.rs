@@ -9,10 +9,13 @@
 
 mod admin;
 mod channel;
+mod data;
 mod diagnosis;
 mod error;
 mod function;
 mod heat;
+#[doc(hidden)]
+pub mod items;
 mod layout;
 mod list;
 mod merge_failure;
@@ -29,6 +32,8 @@ mod watch;
 
 pub use admin::{AdminCall, AdminServing};
 pub use channel::{Audience, Publication, Surveying};
+#[doc(hidden)]
+pub use data::{DataCall, DataReply};
 pub use diagnosis::{Aspect, Diagnose, Diagnosis, Finding, NodeFacts, Severity};
 pub use error::{DcShortfall, DcTally, Effect, ErrorCode, RequestError};
 pub use function::{
@@ -153,6 +158,12 @@ pub trait Service: Send + Sync + 'static {
     /// Serves one admin operation. The default refuses it.
     fn admin(&self, _context: CallContext, call: AdminCall) -> AdminServing<'_> {
         Box::pin(std::future::ready(Err(call.unsupported("this node"))))
+    }
+
+    /// Serves one call on items, indexes or bounded counters. The default refuses it.
+    #[doc(hidden)]
+    fn data(&self, _context: CallContext, _call: DataCall) -> Transacting<'_, DataReply> {
+        transaction::unsupported()
     }
 
     /// Runs a transaction on the keys of one slot. The default refuses it.

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use meridian_types::{ConsistencyLevel, Hlc, Millis, TableName, WriteId};
 
+use crate::items::{ItemAccess, ItemOutcome};
 use crate::{ListCommand, ListOutcome, Outcome, Request, RequestError, StreamAccess, StreamRows};
 
 /// A transaction that is being served.
@@ -147,6 +148,13 @@ pub trait Slot {
     #[doc(hidden)]
     fn stream(&mut self, _key: &Bytes, _access: &StreamAccess) -> Result<StreamRows, RequestError> {
         let why = "this transaction does not support streams".to_owned();
+        Err(RequestError::InvalidArgument { what: "transaction", why })
+    }
+
+    /// Reads or writes a partition, as [`Self::run`] does a request. The default refuses it.
+    #[doc(hidden)]
+    fn items(&mut self, _access: &ItemAccess) -> Result<ItemOutcome, RequestError> {
+        let why = "this transaction does not support sort keys".to_owned();
         Err(RequestError::InvalidArgument { what: "transaction", why })
     }
 

@@ -7,10 +7,13 @@
 
 mod catalog;
 mod conditional;
+mod data;
 mod diagnosis;
 mod error;
 pub mod function;
 mod heat;
+#[doc(hidden)]
+pub mod items;
 mod layout;
 mod list;
 mod merge_failure;
@@ -24,6 +27,8 @@ mod verify;
 mod watch;
 mod words;
 
+#[doc(hidden)]
+pub use data::DataOperation;
 pub use error::{error_of, status_of};
 pub use merge_failure::{MERGE_FAULT, decode_merge_failure, encode_merge_failure};
 pub use request::{Defaults, IntoRequest};

@@ -21,6 +21,8 @@ mod decimal;
 mod element;
 mod expiry;
 mod head;
+#[doc(hidden)]
+pub mod items;
 mod limbs;
 pub mod list;
 mod mask;

@@ -5,12 +5,13 @@
 //! [`Horizon`] establishes. A live entry is never just dropped, because verification would take that
 //! for a loss; one replica first replaces it with a tombstone, in an ordinary write.
 
+use bytes::Bytes;
 use meridian_types::varint::DecodeError;
 use meridian_types::{Hlc, Millis};
 
 use super::cell;
 use crate::typed::{Cell, Head, Kind, Mask, Part, Subkey, TOMBSTONE_EXPIRY};
-use crate::{Delta, Dot, DotSet, Entry, Row, VnodeClock};
+use crate::{Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 
 /// What a replica knows about the other replicas of a vnode.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,7 +40,9 @@ pub struct Rewrite(Replacement);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Replacement {
-    Tombstone,
+    Value(Option<Bytes>),
+    /// A tombstone for some of the entries.
+    Without(Context),
     RetiredHead(DotSet),
     /// The cell, and the deadline that it was written under.
     Folded(Box<Cell>, Option<Millis>),
@@ -47,13 +50,29 @@ enum Replacement {
 
 impl Rewrite {
     /// Deletes a row that shows nothing.
-    pub const TOMBSTONE: Self = Self(Replacement::Tombstone);
+    pub const TOMBSTONE: Self = Self::assigning(None);
+
+    /// Replaces a row's entries with one value, or with a tombstone.
+    #[must_use]
+    pub const fn assigning(value: Option<Bytes>) -> Self {
+        Self(Replacement::Value(value))
+    }
+
+    /// Deletes some stable entries of a row.
+    #[must_use]
+    pub const fn deleting(dots: Context) -> Self {
+        Self(Replacement::Without(dots))
+    }
 
     /// The delta that replaces `row`, which must be the row that was judged.
     #[must_use]
     pub fn delta(&self, row: &Row, clock: &VnodeClock, dot: Dot, stamp: Hlc) -> Delta {
         let (value, expires) = match &self.0 {
-            Replacement::Tombstone => (None, None),
+            Replacement::Value(value) => (value.clone(), None),
+            Replacement::Without(dots) => {
+                let entry = Entry { dot, stamp, expires: None, value: None };
+                return Delta { entry, context: dots.clone() };
+            }
             Replacement::RetiredHead(cleared) => {
                 let head = Head { cleared: cleared.clone(), expires: None };
                 (Some(head.to_bytes()), Some(TOMBSTONE_EXPIRY))

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use meridian_types::varint::{DecodeError, Reader, len_u64, put_bytes};
 
 use super::stream::Section;
-use super::{list, sketch};
+use super::{items, list, sketch};
 
 /// The data type of a key or map field.
 ///
@@ -58,7 +58,11 @@ impl Kind {
     fn has_row(self, member: &[u8]) -> bool {
         match self {
             Self::Value | Self::Flag | Self::GCounter => member.is_empty(),
-            Self::MvRegister => member.is_empty() || list::is_position(member),
+            Self::MvRegister => {
+                member.is_empty()
+                    || list::is_position(member)
+                    || items::Position::of(member).is_some()
+            }
             Self::Set | Self::GSet | Self::SortedSet => true,
             // A map in a map has no place: a field's name can say as much.
             Self::Map => false,

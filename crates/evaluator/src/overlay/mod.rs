@@ -263,6 +263,12 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
         self.keys[key].rows.find(subkey).map_or_else(|| self.fetch(key, subkey), Ok)
     }
 
+    /// A row with all its entries.
+    pub(crate) fn row(&mut self, key: KeyId, subkey: &Subkey) -> Result<&Row, Stop> {
+        let id = self.load(key, subkey)?;
+        Ok(self.keys[key].rows[id].current())
+    }
+
     fn fetch(&mut self, key: KeyId, subkey: &Subkey) -> Result<RowId, Stop> {
         let mut head = None;
         if subkey.field.is_some() && subkey.part != Part::Head {

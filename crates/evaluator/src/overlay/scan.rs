@@ -4,10 +4,11 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use meridian_crdt::Row;
-use meridian_crdt::typed::{Hiding, Kind, Subkey};
+use meridian_crdt::typed::{Hiding, Kind, Mask, Subkey};
 
+use super::rows::CachedRow;
 use super::{KeyId, Overlay, Visible, encode, single_row};
-use crate::{Snapshot, Stop};
+use crate::{Rows, Snapshot, Stop};
 
 /// A range of the rows of a key, or of one of its fields.
 #[derive(Clone, Debug)]
@@ -59,34 +60,15 @@ impl<S: Snapshot> Overlay<'_, S> {
         let mut skipped = state.mask_of(state.head_of(range.field.as_ref()))?.dots().clone();
         skipped.union_with(state.expiry.expired().dots());
         let (start, end) = (range.start.as_ref().map(|start| &start[..]), range.end.as_deref());
-        let mut stored = self.snapshot.scan(&state.located, (&head, skipped.into()), (start, end));
+        let stored = self.snapshot.scan(&state.located, (&head, skipped.into()), (start, end));
         let first = if start == Bound::Unbounded { Bound::Excluded(&head[..]) } else { start };
-        let mut cached = state
+        let cached = state
             .rows
             .from(first)
-            .take_while(|(at, _)| at.starts_with(&head) && end.is_none_or(|end| at[..] < *end))
-            .peekable();
-        let mut next_stored: Option<(Bytes, Row)> = None;
-        let (mut examined, mut is_exhausted) = (0, false);
+            .take_while(|(at, _)| at.starts_with(&head) && end.is_none_or(|end| at[..] < *end));
+        let (mut rows, mut examined) = (merged(stored, cached, false), 0);
         let result = loop {
-            if next_stored.is_none() && !is_exhausted {
-                next_stored = stored.next().transpose().map_err(Stop::Aborted)?;
-                is_exhausted = next_stored.is_none();
-            }
-            let is_next = |at: &Bytes| next_stored.as_ref().is_none_or(|(next, _)| at <= next);
-            let (encoded, row) = match cached.next_if(|(at, _)| is_next(at)) {
-                Some((at, row)) => {
-                    next_stored.take_if(|(next, _)| next == at);
-                    (at.clone(), row.current().clone())
-                }
-                None => match next_stored.take() {
-                    Some(next) => next,
-                    None => break None,
-                },
-            };
-            if row.entries().is_empty() {
-                continue;
-            }
+            let Some((encoded, row)) = rows.next().transpose()? else { break None };
             examined += 1;
             let subkey = Subkey::from_bytes(&encoded)?;
             hiding.go_to(&subkey, &row)?;
@@ -97,6 +79,27 @@ impl<S: Snapshot> Overlay<'_, S> {
         };
         self.budget.charge(examined, 0);
         Ok(result)
+    }
+
+    /// The rows at these encoded subkeys, in either direction. Those that hold only tombstones or
+    /// `skipped` writes may be left out.
+    pub(crate) fn rows_in(
+        &mut self,
+        key: KeyId,
+        range: &std::ops::Range<Bytes>,
+        skipped: Mask,
+        reverse: bool,
+    ) -> impl Iterator<Item = Result<(Bytes, Row), Stop>> {
+        self.keys[key].rows.index_all();
+        let (state, start) = (&self.keys[key], Bound::Included(&range.start[..]));
+        let mut cached = Vec::from_iter(state.rows.from(start).take_while(|it| *it.0 < range.end));
+        let stored = if reverse {
+            cached.reverse();
+            self.snapshot.scan_back(&state.located, skipped, range)
+        } else {
+            self.snapshot.scan(&state.located, (b"", skipped), (start, Some(&range.end)))
+        };
+        merged(stored, cached.into_iter(), reverse)
     }
 
     /// The masks at the start of a range, which may lie inside a field.
@@ -113,4 +116,26 @@ impl<S: Snapshot> Overlay<'_, S> {
         }
         Ok(hiding)
     }
+}
+
+/// The rows that have entries. A cached row takes the place of the stored one.
+fn merged<'r>(
+    stored: Rows<'r>,
+    cached: impl Iterator<Item = (&'r Bytes, &'r CachedRow)>,
+    reverse: bool,
+) -> impl Iterator<Item = Result<(Bytes, Row), Stop>> {
+    let (mut stored, mut cached) = (stored.fuse().peekable(), cached.peekable());
+    let rows = std::iter::from_fn(move || {
+        let is_next = |(at, _): &(&Bytes, _)| match stored.peek() {
+            Some(Ok((next, _))) if reverse => *at >= next,
+            Some(Ok((next, _))) => *at <= next,
+            other => other.is_none(),
+        };
+        let Some((at, row)) = cached.next_if(is_next) else {
+            return Some(stored.next()?.map_err(Stop::Aborted));
+        };
+        stored.next_if(|next| next.as_ref().is_ok_and(|(next, _)| next == at));
+        Some(Ok((at.clone(), row.current().clone())))
+    });
+    rows.filter(|row| !row.as_ref().is_ok_and(|(_, row)| row.entries().is_empty()))
 }

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::{Element, Expiry, Kind, Mask, Operation, Part, Refused, Seen, Subkey};
-use meridian_crdt::{Delta, Dot, DotSet, Row, VnodeClock};
-use meridian_types::{Hlc, RowName};
+use meridian_crdt::{Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
+use meridian_types::{Hlc, Millis, RowName};
 
 use super::rows::{PendingRow, RowId};
 use super::{KeyId, Memo, Overlay};
@@ -86,6 +86,32 @@ impl<S: Snapshot> Overlay<'_, S> {
         operation: &Operation,
     ) -> Result<(), Stop> {
         self.write_until(key, field, operation, None)
+    }
+
+    /// Writes an entry with a dot of its own. It replaces what `context` covers, or else the whole row.
+    pub(crate) fn write_entry(
+        &mut self,
+        (key, subkey): (KeyId, &Subkey),
+        (value, expires): (Option<Bytes>, Option<Millis>),
+        context: Option<Context>,
+    ) -> Result<(), Stop> {
+        self.keys[key].barrier = self.group.len();
+        // A given context does not rely on this replica's clock.
+        let is_unconfirmed = self.settings.is_unconfirmed;
+        self.settings.is_unconfirmed &= context.is_none();
+        let written = self.write_with(key, subkey, &DotSet::default(), |seen, _| {
+            let entry = Entry { dot: seen.dot, stamp: seen.stamp, expires, value };
+            let context = context.unwrap_or_else(|| seen.row.reader_context(seen.clock));
+            Ok(Some(Delta { entry, context }))
+        });
+        self.settings.is_unconfirmed = is_unconfirmed;
+        written
+    }
+
+    /// The snapshot's clock with the pending writes.
+    pub(crate) fn clock(&mut self) -> &VnodeClock {
+        self.group.advance_clock(self.snapshot.clock());
+        self.group.clock.as_ref().map_or(self.snapshot.clock(), |(clock, _)| clock)
     }
 
     /// Adds the delta that `build` makes for a row, if there is one.

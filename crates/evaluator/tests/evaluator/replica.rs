@@ -177,6 +177,18 @@ impl Snapshot for Source<'_, '_> {
         }))
     }
 
+    fn scan_back<'a>(
+        &'a self,
+        key: &SlotKey,
+        mask: Mask,
+        range: &std::ops::Range<Bytes>,
+    ) -> Rows<'a> {
+        Box::new(self.slot.scan_back(key, mask, range).map(|row| {
+            self.charge(|cost| cost.scanned_rows += 1);
+            Ok(row.unwrap())
+        }))
+    }
+
     fn written_after_expiry(&self, key: &SlotKey, head: &Row) -> Result<DotSet, RequestError> {
         Ok(self.slot.written_after_expiry(key, head).unwrap())
     }

@@ -1,11 +1,12 @@
 //! Turns the released requests and transactions into batches of commands, and replies into outcomes.
 
+use bytes::Bytes;
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_crdt::typed::{Element, Kind};
 use meridian_service::{
-    BatchOutcome, CallContext, InSession, KeyElement, KeyOutcome, KeyPart, MultiGet, Outcome,
-    Program, PutOutcome, ReadValue, Request, RequestError, Results, Reviser, SessionOutcome,
-    Transaction, TransactionOutcome,
+    BatchOutcome, CallContext, DataCall, DataReply, InSession, KeyElement, KeyOutcome, KeyPart,
+    MultiGet, Outcome, Program, PutOutcome, ReadValue, Request, RequestError, Results, Reviser,
+    SessionOutcome, Transaction, TransactionOutcome,
 };
 use meridian_types::ConsistencyLevel;
 
@@ -14,6 +15,8 @@ use super::data::{
     is_serial_assignment, only_command, scope_of,
 };
 use crate::coordinate::refused;
+use crate::net::operation_failed;
+use crate::replica::data_program;
 
 /// How the replies to a request's commands become its outcome.
 #[derive(Clone, Copy)]
@@ -108,6 +111,24 @@ pub(crate) async fn transact(
         (reply, _) => reply.into_program()?,
     };
     Ok(TransactionOutcome { session: replies.session, ..outcome })
+}
+
+/// Serves a data operation on one key as a transaction.
+pub(crate) async fn transact_data(
+    path: &RequestPath,
+    context: CallContext,
+    call: DataCall,
+    key: Bytes,
+) -> Result<DataReply, RequestError> {
+    let program = data_program(call.operation, &call.request);
+    let mut transaction = Transaction::new(call.table, vec![key], program, call.consistency);
+    transaction.read_only = !call.writes;
+    (transaction.write_id, transaction.session) = (call.write_id, call.session);
+    let outcome = transact(path, context, transaction, Origin::CLIENT).await?;
+    match outcome.results {
+        Some(Results::Replies(response)) => Ok(DataReply { response, session: outcome.session }),
+        _ => Err(operation_failed("the leading replica sent no reply".to_owned(), call.writes)),
+    }
 }
 
 /// Serves a transaction as its leading replica.

@@ -7,8 +7,10 @@
 pub(crate) mod adapter;
 pub(crate) mod admin;
 pub(crate) mod data;
+mod items;
 mod lists;
 mod router;
 
+pub(crate) use items::Items;
 pub(crate) use lists::ListMoves;
 pub(crate) use router::Router;

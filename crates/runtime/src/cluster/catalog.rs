@@ -143,6 +143,8 @@ impl PlacementInputs<'_> {
 pub(crate) struct TableRef {
     pub(crate) def: Arc<TableDef>,
     pub(crate) settings: TableSettings,
+    /// The policy of each item, if the table has sort keys. Its rows are then those of a typed table.
+    pub(crate) item_policy: Option<ConflictPolicy>,
     /// How the table uses the L2 cache, if it does.
     pub(crate) l2: Option<Policy>,
     pub(crate) keyspace: Arc<KeyspaceView>,
@@ -187,7 +189,9 @@ impl CatalogView {
             let settings = catalog.table_settings(&def.name);
             // Settings from a newer release leave the cache unused here.
             let l2 = Policy::of(def, &settings).unwrap_or_default();
-            let table = TableRef { def: Arc::new(def.clone()), settings, l2, keyspace };
+            let item_policy = settings.item_policy();
+            let table =
+                TableRef { def: Arc::new(def.clone()), settings, item_policy, l2, keyspace };
             Some((def.name.clone(), Arc::new(table)))
         });
         let has_changed =

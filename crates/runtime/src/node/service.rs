@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use meridian_base::boxed::pin_with;
 use meridian_service::{
-    AdminCall, AdminServing, Audience, CallContext, Interpreter, KeyWait, MergeFailure,
-    Publication, Reporting, Request, RequestError, Reviser, Service, Serving, ServingAll, Shard,
-    Transacting, Transaction, TransactionOutcome, UserObserver, Waiter, Watch, WatchStream,
-    Watching,
+    AdminCall, AdminServing, Audience, CallContext, DataCall, DataReply, Interpreter, KeyWait,
+    MergeFailure, Publication, Reporting, Request, RequestError, Reviser, Service, Serving,
+    ServingAll, Shard, Transacting, Transaction, TransactionOutcome, UserObserver, Waiter, Watch,
+    WatchStream, Watching,
 };
 use meridian_types::{ConflictPolicy, Millis, Partitioner, TableName, crc16};
+use meridian_wire::client::DataOperation;
+use meridian_wire::v1;
 
 use super::Node;
 use super::resume::{ResumingWaiter, ResumingWatch};
@@ -135,6 +137,22 @@ impl Service for Node {
         reviser: &'a dyn Reviser,
     ) -> Transacting<'a, Vec<TransactionOutcome>> {
         Box::pin(transact_all(self, context, parts, Some(reviser)))
+    }
+
+    fn data(&self, context: CallContext, call: DataCall) -> Transacting<'_, DataReply> {
+        Box::pin(async move {
+            let admitted = self.subsystems.admit(context).await?;
+            let (node, context, writes) = (admitted.generation, admitted.context, call.writes);
+            let result = match call.operation {
+                v1::ReadItemsRequest::NAME => node.items.read(context, call).await,
+                v1::WriteItemsRequest::NAME => node.items.write(context, call).await,
+                unknown => {
+                    let why = format!("this node does not support {unknown}");
+                    Err(RequestError::InvalidArgument { what: "operation", why })
+                }
+            };
+            admitted.finish(result, writes)
+        })
     }
 
     fn admin(&self, context: CallContext, call: AdminCall) -> AdminServing<'_> {

@@ -19,7 +19,7 @@ use crate::api::data::{
     SerialOps, SerialUpkeep, SiblingCaps, TableActivity, TypedReads, WaitLineHost, WaitLines,
     WatchSource, Watches,
 };
-use crate::api::{ListMoves, Router};
+use crate::api::{Items, ListMoves, Router};
 use crate::cache::L2;
 use crate::cluster::{ClusterView, KnownTopology, Peers};
 use crate::coordinate::{
@@ -106,6 +106,7 @@ pub(super) struct Subsystems {
     pub(super) backups: Arc<BackupAdmin>,
     pub(super) drain: Arc<Drain>,
     pub(super) path: Arc<RequestPath>,
+    pub(super) items: Arc<Items>,
     pub(super) lists: Arc<ListMoves>,
     pub(super) watches: Arc<Watches>,
     pub(super) wait_lines: Arc<WaitLines>,
@@ -301,6 +302,7 @@ impl Subsystems {
             .with(&user_admin, UserAdmin::import_users)
             .with(&settings_admin, SettingsAdmin::get)
             .with(&settings_admin, SettingsAdmin::alter)
+            .with(&settings_admin, SettingsAdmin::create_sorted)
             .with(&keyspace_admin, KeyspaceAdmin::drop_keyspace)
             .with(&hint_admin, HintAdmin::get)
             .with(&hint_admin, HintAdmin::pause)
@@ -326,6 +328,7 @@ impl Subsystems {
         let operations = build!(Operations: env cluster rpc; handlers);
         let router = build!(Router: path status schema function_admin hot_spots layout_admin
             repair_admin diagnostics);
+        let items = build!(Items: cluster path row_reader);
         let lists = build!(ListMoves: env store path);
         let wait_line_host = build!(WaitLineHost: env store cluster rpc replica evaluator);
         let wait_lines = build!(WaitLines: env store cluster rpc leaders wait_line_host);
@@ -383,6 +386,7 @@ impl Subsystems {
             backups,
             drain,
             path,
+            items,
             lists,
             watches,
             wait_lines,

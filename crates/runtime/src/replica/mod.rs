@@ -33,8 +33,8 @@ use wal_flusher::WalFlusher;
 
 pub(crate) use edit::{Edit, Update, last_deadline};
 pub(crate) use evaluate::{
-    Attempt, Evaluated, Evaluator, Hold, LocalRead, Observed, held_unit, keys_of, reply_lost,
-    trial_of,
+    Attempt, Evaluated, Evaluator, Hold, LocalRead, Observed, data_program, held_unit, is_on_items,
+    keys_of, reply_lost, trial_of,
 };
 pub(crate) use read::Reading;
 pub(crate) use server::ReplicaServer;

@@ -163,6 +163,21 @@ impl SlotTransaction<'_> {
         self.table.tree.is_known_empty(&key.head, below.map(|kind| kind as u8))
     }
 
+    /// As [`Self::scan`], in descending order and for rows outside map fields.
+    pub fn scan_back<'s>(
+        &'s self,
+        key: &SlotKey,
+        mask: Mask,
+        subkeys: &std::ops::Range<Bytes>,
+    ) -> Box<dyn Iterator<Item = Result<(Bytes, Row), StoreError>> + 's> {
+        let stored = |subkey: &[u8]| Bytes::from([&key.head[..], subkey].concat());
+        let range = (Bound::Included(stored(&subkeys.start)), stored(&subkeys.end));
+        let moment = (&**self.vnode.clock(), self.snapshot());
+        let walk = Walk::new((self.store.recent, self.table), moment, (stored(b""), mask), range);
+        let prefix = key.head.len();
+        Box::new(walk.reversed().map(move |row| row.map(|(at, row)| (at.slice(prefix..), row))))
+    }
+
     /// Iterates over the rows below a head row, with their subkeys. Rows that are masked entirely
     /// are left out, and so are long runs of tombstones that an earlier scan has passed.
     ///

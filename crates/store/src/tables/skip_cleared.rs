@@ -5,7 +5,7 @@
 //! ([`crate::vnode::recent_dots`]). So whoever has passed some cleared rows asks for these, and goes on there. Where
 //! much was written since, he walks.
 
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
 use meridian_crdt::typed::{Hiding, Kind, Mask, Part, Subkey};
@@ -246,6 +246,28 @@ impl<'a> Walk<'a> {
                 Ok((stored, row))
             }))
         })
+    }
+
+    /// Yields the rows in descending order. They must lie outside map fields.
+    pub(crate) fn reversed(mut self) -> impl Iterator<Item = Result<(Bytes, Row), StoreError>> {
+        let (start, table, at) = (self.start.clone(), self.table, self.snapshot);
+        let mut scan = table.tree.scan_rev((start.clone(), Bound::Excluded(self.end.clone())), at);
+        let mut step = move || {
+            while let Some(found) = scan.next() {
+                let (stored, value) = found.map_err(|cause| table.failed(self.head(), cause))?;
+                if let Some(row) = self.left_of(&stored, value)? {
+                    return Ok(Some((stored, row)));
+                }
+                if let Some(Left { rows, .. }) = &self.hidden.left {
+                    let earlier = rows[..rows.partition_point(|row| *row < stored)].last();
+                    let rest = (start.clone(), Bound::Unbounded);
+                    let Some(next) = earlier.filter(|row| rest.contains(*row)) else { break };
+                    scan = table.tree.scan_rev((rest.0, Bound::Included(next.clone())), at);
+                }
+            }
+            Ok(None)
+        };
+        std::iter::from_fn(move || step().transpose())
     }
 
     fn left_of(&mut self, stored: &Bytes, value: Bytes) -> Result<Option<Row>, StoreError> {

@@ -27,6 +27,7 @@ const KNOWN: &[(&str, Check)] = &[
     }),
     (TableSettings::L2_TTL, check_cache_time),
     (TableSettings::MEMTABLE_SIZE, |value| check_size(value, 1 << 20..=1 << 30)),
+    (TableSettings::SORT_KEY, |value| check_word(value, &["siblings", "lww"])),
     (TableSettings::WATCH_RETENTION, check_cache_time),
 ];
 
@@ -63,6 +64,8 @@ impl TableSettings {
     pub const L2_TTL: &'static str = "l2_ttl";
     /// The size at which the table's memtable is flushed.
     pub const MEMTABLE_SIZE: &'static str = "memtable_size";
+    /// The policy of the items in a table with sort keys. It is fixed when the table is created.
+    pub const SORT_KEY: &'static str = "sort_key";
     /// How long replicas remember collected keys for the cursors of watches.
     pub const WATCH_RETENTION: &'static str = "watch_retention";
 
@@ -96,6 +99,12 @@ impl TableSettings {
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         self.values.get(name).map(String::as_str)
+    }
+
+    /// The policy of each item, if the table has sort keys.
+    #[must_use]
+    pub fn item_policy(&self) -> Option<crate::ConflictPolicy> {
+        self.get(Self::SORT_KEY)?.parse().ok()
     }
 
     /// The value of a size setting, in bytes.

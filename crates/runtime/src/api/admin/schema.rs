@@ -144,7 +144,8 @@ impl Schema {
         if let TableChange::Alter(edits) = &change {
             for edit in edits {
                 if let TableEdit::Merge(Some(merge)) = edit {
-                    self.check_merge(merge, policy)?;
+                    let of_items = self.store.catalog().table_settings(&name).item_policy();
+                    self.check_merge(merge, of_items.unwrap_or(policy))?;
                 }
             }
             let mut altered = Catalog::clone(&self.store.catalog());
@@ -342,7 +343,11 @@ impl Schema {
     }
 
     /// Refuses a merge function that does not exist or does not fit the conflict policy.
-    fn check_merge(&self, merge: &TableMerge, policy: ConflictPolicy) -> Result<(), RequestError> {
+    pub(super) fn check_merge(
+        &self,
+        merge: &TableMerge,
+        policy: ConflictPolicy,
+    ) -> Result<(), RequestError> {
         let refused = |why| Err(RequestError::InvalidArgument { what: "options.merge", why });
         if policy != ConflictPolicy::Siblings {
             return refused(format!("a table with the policy `{}` has no siblings", policy.name()));

@@ -1,15 +1,20 @@
 //! Reads and changes the settings of tables.
 
+use std::str::FromStr;
 use std::sync::Arc;
 
 use meridian_cache::Policy;
 use meridian_coordinator::majority::Datacenters;
-use meridian_service::{CallContext, RequestError};
+use meridian_service::{CallContext, Outcome, RequestError};
 use meridian_store::Store;
 use meridian_types::catalog::Version;
-use meridian_types::{Catalog, TableName, TableNameError, TableSettings};
+use meridian_types::{
+    Catalog, CatalogError, ConflictPolicy, TableMerge, TableName, TableNameError, TableOptions,
+    TableSettings,
+};
 use meridian_wire::operations::{
-    AlterTableSettingsRequest, GetTableSettingsRequest, TableSettingsResponse,
+    AlterTableSettingsRequest, CreateSortedTableRequest, GetTableSettingsRequest, SchemaChanged,
+    TableSettingsResponse,
 };
 
 use super::Schema;
@@ -42,7 +47,7 @@ impl SettingsAdmin {
     ) -> Result<TableSettingsResponse, RequestError> {
         let AlterTableSettingsRequest { table, set, reset } = request;
         let name = table_name(&table)?;
-        self.cluster.known_table(&name)?;
+        let item_policy = self.cluster.known_table(&name)?.item_policy;
         let values = set.iter().map(|(name, value)| (name, Some(value.as_str())));
         for (name, value) in values.chain(reset.iter().map(|name| (name, None))) {
             TableSettings::check(name, value).map_err(|why| invalid(why.to_string()))?;
@@ -52,6 +57,10 @@ impl SettingsAdmin {
         };
         let mut altered = Catalog::clone(&self.store.catalog());
         let changed = alter(&mut altered, Version::default());
+        if altered.table_settings(&name).item_policy() != item_policy {
+            let why = "`sort_key` is fixed when a table is created; use `table create --sort-key`";
+            return Err(invalid(why.to_owned()));
+        }
         if let Some(def) = altered.table(&name) {
             Policy::of(def, &altered.table_settings(&name)).map_err(invalid)?;
         }
@@ -67,6 +76,36 @@ impl SettingsAdmin {
         self.response(&name, changed)
     }
 
+    /// Creates a typed table together with the setting that gives it sort keys.
+    pub(crate) async fn create_sorted(
+        self: Arc<Self>,
+        context: CallContext,
+        request: CreateSortedTableRequest,
+    ) -> Result<SchemaChanged, RequestError> {
+        let (name, mut options) = (table_name(&request.table)?, item_options(&request)?);
+        if options.default_ttl_ms == Some(0) {
+            let why = "use at least 1, or leave it out".to_owned();
+            return Err(RequestError::InvalidArgument { what: "default_ttl_ms", why });
+        }
+        if self.cluster.has_non_voter() {
+            let why = "sort keys need every node to be upgraded first".to_owned();
+            return Err(RequestError::InvalidArgument { what: RequestError::BEFORE_UPGRADE, why });
+        }
+        let policy = std::mem::replace(&mut options.policy, ConflictPolicy::Typed);
+        options.merge.iter().try_for_each(|merge| self.schema.check_merge(merge, policy))?;
+        let set = [(TableSettings::SORT_KEY.to_owned(), policy.name().to_owned())].into();
+        let define = |catalog: &mut Catalog, version| {
+            catalog.create_table(&name, options.clone(), version)?;
+            catalog.alter_table_settings(&name, &set, &[], version);
+            Ok(None)
+        };
+        let defined =
+            self.schema.define(&context, request.if_not_exists, Datacenters::Most, define);
+        let mut response = SchemaChanged::default();
+        response.changed = defined.await? == Outcome::Created { new: true };
+        Ok(response)
+    }
+
     fn response(
         &self,
         name: &TableName,
@@ -75,6 +114,27 @@ impl SettingsAdmin {
         let settings = self.cluster.known_table(name)?.settings.values().clone();
         Ok(TableSettingsResponse { settings, changed })
     }
+}
+
+fn item_options(request: &CreateSortedTableRequest) -> Result<TableOptions, CatalogError> {
+    fn named<T: FromStr + Default>(name: Option<&str>) -> Result<T, T::Err> {
+        name.map_or_else(|| Ok(T::default()), str::parse)
+    }
+    let (given, on_fault) = (request.policy.as_deref(), named(request.on_merge_fault.as_deref())?);
+    let function = given.and_then(|policy| policy.strip_prefix("merge:"));
+    let policy = named(given.filter(|_| function.is_none())).ok();
+    let unknown = || CatalogError::UnknownOption {
+        option: "policy of a table with sort keys",
+        given: given.unwrap_or_default().to_owned(),
+        allowed: "siblings, lww, merge:NAME",
+    };
+    Ok(TableOptions {
+        policy: policy.filter(|it| *it != ConflictPolicy::Typed).ok_or_else(unknown)?,
+        default_ttl_ms: request.default_ttl_ms,
+        compression: named(request.compression.as_deref())?,
+        compaction: named(request.compaction.as_deref())?,
+        merge: function.map(|function| TableMerge { function: function.to_owned(), on_fault }),
+    })
 }
 
 fn table_name(text: &str) -> Result<TableName, RequestError> {

@@ -72,7 +72,7 @@ impl RowReader {
     }
 
     /// As [`Self::shown_values`], from the row's visible values.
-    pub(super) async fn merge_values(
+    pub(crate) async fn merge_values(
         self: &Arc<Self>,
         table: &TableRef,
         key: &[u8],

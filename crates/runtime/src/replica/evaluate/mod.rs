@@ -3,6 +3,8 @@
 //! The pure evaluator runs on a slot transaction of the store, under the vnode lock.
 
 mod holds;
+mod interpreters;
+mod items;
 mod observed;
 mod propose;
 mod retry;
@@ -21,10 +23,11 @@ use meridian_service::{
 };
 use meridian_store::{Commit, SlotKey, SlotWrite, Store};
 use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RowKey, TableName, VnodeId};
-use parking_lot::RwLock;
 
 use self::holds::KeyHolds;
 pub(crate) use self::holds::{Hold, Release, held_unit, keys_of};
+use self::interpreters::Interpreters;
+pub(crate) use self::interpreters::{data_program, is_on_items};
 pub(crate) use self::observed::Observed;
 pub(crate) use self::retry::{reply_lost, saved_reply};
 use self::snapshot::SlotSnapshot;
@@ -100,13 +103,14 @@ pub(crate) struct Evaluator {
     store: Store,
     replica: Arc<Replica>,
     holds: Arc<KeyHolds>,
-    interpreter: RwLock<Option<Arc<dyn Interpreter>>>,
+    interpreters: Interpreters,
 }
 
 impl Evaluator {
     pub(crate) fn new(env: Arc<Env>, store: Store, replica: Arc<Replica>) -> Self {
         let holds = Arc::new(KeyHolds::new(replica.cluster.topology().partitioner()));
-        Self { env, store, replica, holds, interpreter: RwLock::default() }
+        let interpreters = Interpreters::new(&env, &replica.cluster);
+        Self { env, store, replica, holds, interpreters }
     }
 
     /// The keys that staged parts hold.
@@ -116,7 +120,7 @@ impl Evaluator {
 
     /// Installs the interpreter for [`meridian_service::Program::Commands`].
     pub(crate) fn set_interpreter(&self, interpreter: Arc<dyn Interpreter>) {
-        *self.interpreter.write() = Some(interpreter);
+        self.interpreters.set_listener(interpreter);
     }
 
     /// Runs a transaction and stores its deltas in one WAL batch. An error has written nothing,
@@ -271,8 +275,7 @@ impl Evaluator {
             });
         }
         let mut evaluation = Evaluation::new(snapshot, settings);
-        let interpreter = self.interpreter.read();
-        let run = || evaluation.run_program(&transaction.program, interpreter.as_deref());
+        let run = || evaluation.run_program(&transaction.program, Some(&self.interpreters));
         let results = is_unchanged.then(run).transpose()?;
         let versioned = transaction.keys.iter().filter(|_| transaction.with_versions);
         let exist = versioned.map(|key| evaluation.exists(key)).collect::<Result<_, _>>()?;

@@ -64,14 +64,13 @@ impl Evaluator {
         {
             return Ok((vec![(Some(results), 1)], writes_of(writes)));
         }
-        let interpreter = self.interpreter.read();
         'again: loop {
             let (mut evaluation, mut done, mut before) =
                 (Evaluation::new(snapshot, settings), Vec::new(), 0);
             let mut replied = 0;
             for transaction in [first].iter().chain(others) {
                 let results =
-                    match evaluation.run_program(&transaction.program, interpreter.as_deref()) {
+                    match evaluation.run_program(&transaction.program, Some(&self.interpreters)) {
                         Ok(results) => results,
                         Err(stop) if done.is_empty() => return Err(stop),
                         // A failed program may have left writes behind.

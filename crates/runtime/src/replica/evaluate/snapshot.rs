@@ -1,7 +1,7 @@
 //! Presents a slot transaction of the store as the evaluator's snapshot.
 
 use std::cell::RefCell;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use bytes::Bytes;
 use meridian_crdt::typed::{Element, Kind, Mask, Selected, Selection, Tally};
@@ -44,6 +44,22 @@ impl SlotSnapshot<'_, '_> {
         }
     }
 
+    fn noted<'a>(
+        &'a self,
+        key: SlotKey,
+        mut rows: impl Iterator<Item = Result<(Bytes, Row), StoreError>> + 'a,
+    ) -> Rows<'a> {
+        let rows = std::iter::from_fn(move || {
+            let next = rows.next();
+            if let Some(Ok((subkey, row))) = &next {
+                self.note_read(&key, subkey, row);
+            }
+            self.observe(|observed| observed.is_summary |= self.slot.has_skipped_tombstones());
+            next
+        });
+        Box::new(rows.map(|row| row.map_err(|error| self.error(&error))))
+    }
+
     /// A key's version. Expiry writes no row, so the version includes whether the key exists.
     pub(super) fn version(&mut self, key: &[u8], exists: bool) -> Result<KeyVersion, RequestError> {
         let key = self.locate(key)?;
@@ -74,16 +90,11 @@ impl Snapshot for SlotSnapshot<'_, '_> {
         head: (&[u8], Mask),
         range: (Bound<&[u8]>, Option<&[u8]>),
     ) -> Rows<'a> {
-        let (mut rows, key) = (self.slot.scan(key, head, range), key.clone());
-        let rows = std::iter::from_fn(move || {
-            let next = rows.next();
-            if let Some(Ok((subkey, row))) = &next {
-                self.note_read(&key, subkey, row);
-            }
-            self.observe(|observed| observed.is_summary |= self.slot.has_skipped_tombstones());
-            next
-        });
-        Box::new(rows.map(|row| row.map_err(|error| self.error(&error))))
+        self.noted(key.clone(), self.slot.scan(key, head, range))
+    }
+
+    fn scan_back<'a>(&'a self, key: &SlotKey, mask: Mask, range: &Range<Bytes>) -> Rows<'a> {
+        self.noted(key.clone(), self.slot.scan_back(key, mask, range))
     }
 
     fn is_known_empty(&self, key: &SlotKey, below: Option<Kind>) -> bool {

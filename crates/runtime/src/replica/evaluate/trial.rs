@@ -82,13 +82,10 @@ impl Evaluator {
             now,
             |snapshot| {
                 snapshot.read_entries = Some(ReadEntries::default().into());
-                let (mut settings, interpreter) = (
-                    self.settings((table, &trial.table), trial.consistency, now),
-                    self.interpreter.read(),
-                );
+                let mut settings = self.settings((table, &trial.table), trial.consistency, now);
                 settings.is_trial = true;
                 stop = Evaluation::new(snapshot, settings)
-                    .run_program(&trial.program, interpreter.as_deref())
+                    .run_program(&trial.program, Some(&self.interpreters))
                     .err();
                 let entries = snapshot.read_entries.take().unwrap_or_default().into_inner().entries;
                 Ok(Attempt::Done(ProbeReply {

@@ -2,8 +2,10 @@
 //! head rows, and the counters of retired incarnations. [`Horizon`] holds the rules.
 
 mod expired;
+mod items;
 
 use bytes::Bytes;
+use meridian_crdt::typed::items::Position;
 use meridian_crdt::typed::{
     Horizon, Part, Reclaim, Rewrite, Seen, Subkey, TOMBSTONE_EXPIRY, needs_reset,
 };
@@ -12,6 +14,7 @@ use meridian_lsm::{Commit, Snapshot};
 use meridian_types::RowKey;
 
 use self::expired::KeyExpiry;
+use self::items::ItemJudge;
 use super::tombstones::{Collected, Collecting, Collector, Judged, Outcome};
 use crate::error::StoreError;
 use crate::tables::masks::Cleared;
@@ -67,6 +70,7 @@ pub(super) struct TypedPass<'a> {
     key: Option<KeyExpiry>,
     /// What all head rows hide, known everywhere or not.
     hidden: Cleared<fn(Dot) -> bool>,
+    items: ItemJudge<'a>,
 }
 
 impl<'a> TypedPass<'a> {
@@ -76,7 +80,18 @@ impl<'a> TypedPass<'a> {
         snapshot: &'a Snapshot,
     ) -> Self {
         let hidden = Cleared::<fn(Dot) -> bool>::new(|_| true);
-        Self { collector, table, part, judged, snapshot, heads: Vec::new(), key: None, hidden }
+        let items = ItemJudge::new(table, judged, snapshot);
+        Self {
+            collector,
+            table,
+            part,
+            judged,
+            snapshot,
+            heads: Vec::new(),
+            key: None,
+            hidden,
+            items,
+        }
     }
 
     /// Collects what may go of one row. `cleared` must be at this row.
@@ -113,6 +128,10 @@ impl<'a> TypedPass<'a> {
         (stored, row): (&Bytes, &Row),
         cleared: &Cleared<impl Fn(Dot) -> bool>,
     ) -> Result<Reclaim, StoreError> {
+        if let Some(position) = subkey.list_position().and_then(|it| Position::of(it)) {
+            let clock = || self.table.vnodes.clock(self.part.vnode).dots().clone();
+            return self.items.judge(position, (stored, row), clock);
+        }
         if self.has_expired(subkey, (stored, row), &cleared.mask())? {
             let (left, cut) = (cleared.left_of(row.clone()), self.judged.closed);
             // An entry that expired by a rule or with a sibling is live to verification, which would

@@ -95,7 +95,7 @@ impl Folder {
 
     /// The table's merge function, if it is a lattice.
     pub(super) fn lattice<'t>(&self, table: &'t TableRef) -> Option<&'t str> {
-        let function = &table.def.options.merge.as_ref()?.function;
+        let function = &table.def.options.merge.as_ref().filter(|_| !table.is_typed())?.function;
         (self.merger.strength_of(function)? == Strength::Lattice).then_some(function)
     }
 
@@ -133,7 +133,7 @@ impl Folder {
 
     /// Schedules background folds for a key that was seen with this many values.
     pub(super) fn note_siblings(self: &Arc<Self>, table: &TableRef, key: &[u8], values: usize) {
-        if values < select::MIN_VALUES {
+        if values < select::MIN_VALUES || table.is_typed() {
             return;
         }
         let name = self.store.row_key(&table.def, Bytes::copy_from_slice(key));

@@ -19,6 +19,7 @@ use crate::api::data::serial::scope_of;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::read_level;
 use crate::env::Env;
+use crate::replica::is_on_items;
 
 /// A checked command and the way in which it runs.
 pub(super) struct Plan<'c> {
@@ -116,6 +117,9 @@ fn check_support(
         Feature::Collection if is_serial => {
             "is not supported on typed tables, except to get, put and delete strings"
         }
+        Feature::Transaction if is_serial && table.item_policy.is_some() => {
+            "is not supported with sort keys; a condition at LOCAL_QUORUM has one winner per datacenter"
+        }
         Feature::Transaction if is_serial => "is not supported in transactions",
         Feature::ManyKeys if is_serial => {
             "is for single keys; use QUORUM, LOCAL_QUORUM or EACH_QUORUM"
@@ -157,12 +161,26 @@ impl Planner {
         &self.env.options().limits
     }
 
+    /// The table of a command. Both must have sort keys, or neither.
+    fn table_of(&self, command: &Command) -> Result<Arc<TableRef>, RequestError> {
+        let table = self.cluster.table(command.table())?;
+        let on_items = matches!(command, Command::Program(it) if is_on_items(&it.program));
+        if on_items == table.item_policy.is_some() || matches!(command, Command::Scan(_)) {
+            return Ok(table);
+        }
+        let why = match on_items {
+            true => "has no sort key; create a table with `--sort-key`",
+            false => "has a sort key; use `meridian item`, /v1/items or the Items service",
+        };
+        Err(invalid("table", format!("{} {why}", table.def.name)))
+    }
+
     pub(super) fn plan<'c>(
         &self,
         command: &'c Command,
         in_session: bool,
     ) -> Result<Plan<'c>, RequestError> {
-        let table = self.cluster.table(command.table())?;
+        let table = self.table_of(command)?;
         let step = match command {
             Command::Value(command) => self.plan_value(&table, Cow::Borrowed(command), in_session),
             Command::Program(transaction) => self.plan_program(&table, transaction),
@@ -177,7 +195,7 @@ impl Planner {
         &self,
         command: &Command,
     ) -> Result<(Arc<TableRef>, VnodeId), RequestError> {
-        let table = self.cluster.table(command.table())?;
+        let table = self.table_of(command)?;
         let vnode = match command {
             Command::Value(command) if command.action.reads_expiry() => {
                 let why = "an atomic batch cannot keep an existing expiry, because it does not \
@@ -214,7 +232,7 @@ impl Planner {
         &self,
         command: &Command,
     ) -> Result<(Arc<TableRef>, ValueCommand), RequestError> {
-        let table = self.cluster.table(command.table())?;
+        let table = self.table_of(command)?;
         if let Command::Program(part) = command
             && let Program::Requests(requests) = &part.program
             && let [Request::Change(change)] = &requests[..]

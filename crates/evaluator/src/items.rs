@@ -1,0 +1,220 @@
+//! Reads and writes a partition of a table with sort keys.
+
+use bytes::Bytes;
+use meridian_crdt::typed::TOMBSTONE_EXPIRY;
+use meridian_crdt::typed::items::{self, Deleted, Position, RangeTombstone, SortRange};
+use meridian_crdt::{Context, Entry, Row};
+use meridian_service::items::{
+    ItemAccess, ItemAction, ItemOperation, ItemOutcome, ItemRead, ItemWrite, StoredItem,
+};
+use meridian_service::{Condition, Expiry, ReadValue, RequestError};
+use meridian_types::{ConflictPolicy, KeyError, Limits, Millis};
+
+use crate::overlay::{KeyId, Overlay};
+use crate::{Snapshot, Stop, check_count, new_deadline};
+
+/// A page ends at this size, or after this many rows without a value.
+const PAGE_BYTES: usize = 1 << 20;
+const PAGE_DEAD_ROWS: usize = 10_000;
+
+/// The delete of a range gives so many items a tombstone, and hides the rest with a range tombstone.
+const ITEM_TOMBSTONES: usize = 16;
+/// Every command reads the range tombstones. Beyond this number, all items get a tombstone.
+const RANGE_TOMBSTONES: usize = 64;
+
+/// A put that would leave an item with more siblings, or more bytes in siblings, is refused.
+const MAX_SIBLINGS: usize = 100;
+const MAX_SIBLING_BYTES: usize = 8 << 20;
+
+pub(crate) fn run<S: Snapshot>(
+    overlay: &mut Overlay<'_, S>,
+    access: &ItemAccess,
+) -> Result<ItemOutcome, Stop> {
+    let key = overlay.key(&access.partition)?;
+    let deleted = Deleted::of(overlay.row(key, &Position::Deleted.subkey())?)?;
+    let mut partition = Partition { overlay, key, policy: access.policy, deleted };
+    match &access.operation {
+        ItemOperation::Read(read) => partition.read(read),
+        ItemOperation::Write(writes) => partition.write(writes),
+    }
+}
+
+struct Partition<'c, 'a, S: Snapshot> {
+    overlay: &'c mut Overlay<'a, S>,
+    key: KeyId,
+    policy: ConflictPolicy,
+    deleted: Deleted,
+}
+
+impl<S: Snapshot> Partition<'_, '_, S> {
+    fn read(&mut self, read: &ItemRead) -> Result<ItemOutcome, Stop> {
+        let (policy, settings) = (self.policy, self.overlay.settings);
+        let clock = read.with_context.then(|| self.overlay.clock().clone());
+        let context = |row: &Row| {
+            let seen = row.reader_context(clock.as_ref()?);
+            Some(settings.is_unconfirmed.then(|| row.lineage(&seen)).flatten().unwrap_or(seen))
+        };
+        let mut parts = self.deleted.divide(&read.range);
+        if read.reverse {
+            parts.reverse();
+        }
+        let (mut page, mut passed, mut bytes, mut dead) = (ItemOutcome::default(), None, 0, 0);
+        'page: for part in parts {
+            let (hidden, subkeys) = (self.deleted.at(&part.start), items::subkeys(policy, &part));
+            for found in
+                self.overlay.rows_in(self.key, &subkeys, hidden.clone().into(), read.reverse)
+            {
+                if page.items.len() >= read.limit || bytes >= PAGE_BYTES || dead >= PAGE_DEAD_ROWS {
+                    page.last = passed;
+                    break 'page;
+                }
+                let (subkey, row) = found?;
+                let Some(Position::Item(_, name)) = Position::of_encoded(&subkey) else { continue };
+                let sort_key = passed.insert(subkey.slice_ref(name)).clone();
+                let visible = || items::visible(policy, &row, &hidden, settings.now);
+                let values = values_of(visible());
+                if values.is_empty() {
+                    dead += 1;
+                    continue;
+                }
+                bytes += sort_key.len() + size_of_values(&values);
+                let (version, context) = (items::version(visible()), context(&row));
+                page.items.push(StoredItem { sort_key, values, version, context });
+            }
+        }
+        self.overlay.budget.charge(page.items.len() + dead, bytes);
+        self.overlay.budget.check().map(|()| page)
+    }
+
+    fn write(&mut self, writes: &[ItemWrite]) -> Result<ItemOutcome, Stop> {
+        check_count(writes.len(), &self.overlay.settings.limits).map_err(Stop::Failed)?;
+        let mut outcome = ItemOutcome::default();
+        for (position, write) in (0..).zip(writes) {
+            if !self.holds(write)? {
+                outcome.failed.push(position);
+            }
+        }
+        for write in writes.iter().filter(|_| outcome.failed.is_empty()) {
+            match &write.action {
+                ItemAction::Check => {}
+                ItemAction::Put(value, expiry) => self.put(write, value, *expiry)?,
+                // A plain tombstone would lose to an earlier write from another datacenter.
+                ItemAction::Delete if self.policy == ConflictPolicy::Lww => {
+                    self.store(
+                        &write.sort_key,
+                        (Some(Bytes::new()), Some(TOMBSTONE_EXPIRY)),
+                        None,
+                    )?;
+                }
+                ItemAction::Delete => {
+                    self.store(&write.sort_key, (None, None), write.context.clone())?
+                }
+                ItemAction::DeleteRange(range) => self.delete_range(range)?,
+            }
+        }
+        Ok(outcome)
+    }
+
+    fn visible(&mut self, sort_key: &[u8]) -> Result<Vec<Entry>, Stop> {
+        let (hidden, now) = (self.deleted.at(sort_key), self.overlay.settings.now);
+        let row = self.overlay.row(self.key, &Position::Item(self.policy, sort_key).subkey())?;
+        Ok(items::visible(self.policy, row, &hidden, now).cloned().collect())
+    }
+
+    fn holds(&mut self, write: &ItemWrite) -> Result<bool, Stop> {
+        if write.condition.is_none() && write.if_version.is_none() {
+            return Ok(true);
+        }
+        let entries = self.visible(&write.sort_key)?;
+        Ok(write.condition.is_none_or(|it| entries.is_empty() == (it == Condition::Absent))
+            && write.if_version.is_none_or(|it| it == items::version(entries.iter())))
+    }
+
+    fn put(&mut self, write: &ItemWrite, value: &Bytes, expiry: Expiry) -> Result<(), Stop> {
+        let settings = self.overlay.settings;
+        settings.limits.check_value(value.len()).map_err(|error| Stop::Failed(error.into()))?;
+        let mut left = self.visible(&write.sort_key)?;
+        let kept = || left.iter().map(|entry| entry.expires).reduce(later).flatten();
+        let expires = new_deadline(expiry, settings.default_expiry).unwrap_or_else(kept);
+        let entry = (Some(value.clone()), expires.map(|at| at.max(TOMBSTONE_EXPIRY)));
+        let is_blind = write.context.is_none();
+        if self.policy == ConflictPolicy::Lww || is_blind && write.if_version.is_some() {
+            return self.store(&write.sort_key, entry, None);
+        }
+        let (mut context, count) = (write.context.clone().unwrap_or_default(), left.len());
+        left.retain(|old| !context.contains(old.dot));
+        let others = values_of(left.iter().filter(|old| old.value != entry.0));
+        let is_full = others.len() >= MAX_SIBLINGS
+            || !others.is_empty() && size_of_values(&others) + value.len() > MAX_SIBLING_BYTES;
+        if is_full {
+            return Err(Stop::Failed(RequestError::Siblings { count }));
+        }
+        // Replacing what a reader could not tell apart keeps repeated puts from piling up.
+        left.retain(|old| old.value != entry.0 || later(old.expires, expires) != expires);
+        let row =
+            self.overlay.row(self.key, &Position::Item(self.policy, &write.sort_key).subkey())?;
+        for old in row.entries().iter().filter(|old| !left.iter().any(|it| it.dot == old.dot)) {
+            context.insert(old.dot);
+        }
+        self.store(&write.sort_key, entry, Some(context))
+    }
+
+    fn store(
+        &mut self,
+        sort_key: &[u8],
+        entry: (Option<Bytes>, Option<Millis>),
+        context: Option<Context>,
+    ) -> Result<(), Stop> {
+        let bytes = self.overlay.keys[self.key].name.len() + sort_key.len();
+        let limit = Limits::DEFAULT.key_bytes;
+        if bytes > limit {
+            return Err(Stop::Failed(KeyError::KeyTooLarge { bytes, limit }.into()));
+        }
+        let subkey = Position::Item(self.policy, sort_key).subkey();
+        self.overlay.write_entry((self.key, &subkey), entry, context)
+    }
+
+    fn delete_range(&mut self, range: &SortRange) -> Result<(), Stop> {
+        let (mut deleted, cleared) = (self.deleted.clone(), self.overlay.clock().dots().clone());
+        deleted.add(RangeTombstone { range: range.clone(), cleared, swept: None });
+        let has_room = deleted.tombstones().len() <= RANGE_TOMBSTONES;
+        let limit = if has_room { ITEM_TOMBSTONES } else { usize::MAX };
+        let mut rest = range.clone();
+        loop {
+            let page =
+                self.read(&ItemRead { range: rest, reverse: false, limit, with_context: false })?;
+            // These tombstones also make the collector visit the vnode.
+            for item in page.items {
+                self.store(&item.sort_key, (None, None), None)?;
+            }
+            match page.last {
+                None => return Ok(()),
+                Some(_) if has_room => break,
+                Some(last) => rest = range.within(&SortRange::beyond(last, false)),
+            }
+        }
+        self.deleted = deleted;
+        let entry = (self.deleted.to_value(), None);
+        self.overlay.write_entry((self.key, &Position::Deleted.subkey()), entry, None)
+    }
+}
+
+/// Equal siblings appear once, with the latest of their deadlines.
+fn values_of<'r>(entries: impl Iterator<Item = &'r Entry>) -> Vec<ReadValue> {
+    let mut values: Vec<ReadValue> = Vec::new();
+    for &Entry { stamp, expires, ref value, .. } in entries {
+        match values.iter_mut().find(|seen| Some(&seen.value) == value.as_ref()) {
+            Some(equal) => equal.expires = later(equal.expires, expires),
+            None => values.extend(value.clone().map(|value| ReadValue { value, stamp, expires })),
+        }
+    }
+    values
+}
+
+fn size_of_values(values: &[ReadValue]) -> usize {
+    values.iter().map(|it| it.value.len()).sum()
+}
+
+fn later(one: Option<Millis>, other: Option<Millis>) -> Option<Millis> {
+    one.zip(other).map(|(one, other)| one.max(other))
+}

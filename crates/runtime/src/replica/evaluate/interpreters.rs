@@ -1,0 +1,72 @@
+//! Runs [`Program::Commands`]: the node's own data operations, or those of a listener.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_service::{Interpreter, Program, RequestError, Slot};
+use meridian_types::TableName;
+use meridian_wire::client::DataOperation;
+use meridian_wire::v1::{ReadItemsRequest, WriteItemsRequest};
+use parking_lot::RwLock;
+
+use super::items::ItemPrograms;
+use crate::cluster::ClusterView;
+use crate::env::Env;
+
+/// Precedes the name of a data operation. A zero byte and its request follow.
+const MARK: &[u8] = b"\xff\0op";
+
+/// The program that runs a data operation with this encoded request.
+pub(crate) fn data_program(operation: &str, request: &[u8]) -> Program {
+    Program::Commands([MARK, operation.as_bytes(), &[0], request].concat().into())
+}
+
+fn split(commands: &Bytes) -> Option<(&str, Bytes)> {
+    let rest = commands.strip_prefix(MARK)?;
+    let end = rest.iter().position(|byte| *byte == 0)?;
+    Some((str::from_utf8(&rest[..end]).ok()?, commands.slice_ref(&rest[end + 1..])))
+}
+
+/// Whether a program needs a table with sort keys.
+pub(crate) fn is_on_items(program: &Program) -> bool {
+    let Program::Commands(commands) = program else { return false };
+    matches!(split(commands), Some((ReadItemsRequest::NAME | WriteItemsRequest::NAME, _)))
+}
+
+pub(super) struct Interpreters {
+    items: ItemPrograms,
+    listener: RwLock<Option<Arc<dyn Interpreter>>>,
+}
+
+impl Interpreters {
+    pub(super) fn new(env: &Env, cluster: &Arc<ClusterView>) -> Self {
+        Self { items: ItemPrograms::new(env, Arc::clone(cluster)), listener: RwLock::default() }
+    }
+
+    pub(super) fn set_listener(&self, interpreter: Arc<dyn Interpreter>) {
+        *self.listener.write() = Some(interpreter);
+    }
+}
+
+impl Interpreter for Interpreters {
+    fn run(
+        &self,
+        table: &TableName,
+        commands: &Bytes,
+        slot: &mut dyn Slot,
+    ) -> Result<Bytes, RequestError> {
+        match split(commands) {
+            Some((ReadItemsRequest::NAME, request)) => self.items.read(table, request, slot),
+            Some((WriteItemsRequest::NAME, request)) => self.items.write(table, request, slot),
+            Some((operation, _)) => {
+                let why = format!("the leading replica does not support {operation}; upgrade it");
+                Err(RequestError::InvalidArgument { what: "operation", why })
+            }
+            None => {
+                // A listener installs its interpreter while the node starts. Another replica can lead.
+                let listener = self.listener.read();
+                listener.as_ref().ok_or(RequestError::Stopping)?.run(table, commands, slot)
+            }
+        }
+    }
+}
