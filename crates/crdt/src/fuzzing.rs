@@ -105,6 +105,10 @@ pub fn typed(bytes: &[u8]) {
         assert_eq!(head.to_bytes(), bytes);
     }
     crate::typed::fuzz_lifetime(bytes);
+    if let Ok(counter) = crate::typed::bounded::Counter::decode(bytes) {
+        assert_eq!(counter.to_bytes(), bytes);
+        assert!(counter.value() >= counter.bound());
+    }
     if let Ok(registers) = Registers::from_bytes(bytes) {
         assert_eq!(registers.to_bytes(), bytes);
     }

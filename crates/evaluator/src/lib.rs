@@ -6,6 +6,7 @@
 //!
 //! - `program`: requests and programs, each all or nothing.
 //! - `change`, `field`, `expiry`: what the steps of a change write.
+//! - `bounded`: bounded counters.
 //! - `items`: partitions of tables with sort keys.
 //! - `list`: commands on lists.
 //! - `stream`: the rows of Redis streams.
@@ -16,6 +17,7 @@
 
 #![deny(missing_docs)]
 
+mod bounded;
 mod budget;
 mod cardinality;
 mod change;
@@ -34,6 +36,8 @@ mod snapshot;
 mod stop;
 mod stream;
 
+#[doc(hidden)]
+pub use bounded::Datacenters;
 pub use budget::{MAX_GROUP_BYTES, MAX_READ_BYTES, MAX_REPLY_BYTES, MAX_ROWS_EXAMINED};
 pub use check::{check_change, check_count, check_read};
 pub use expiry::new_deadline;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::{Element, Format, Kind, Operation};
+use meridian_service::bounded::{BoundedOperation, BoundedOutcome};
 use meridian_service::items::{ItemAccess, ItemOperation, ItemOutcome};
 use meridian_service::{
     BatchOutcome, Change, ChangeOutcome, Expiry, GetOutcome, Interpreter, KeyOutcome, KeyPart,
@@ -11,6 +12,7 @@ use meridian_service::{
 };
 use meridian_types::{Limits, Millis, TableName};
 
+use crate::bounded::Bounded;
 use crate::budget::MAX_REPLY_BYTES;
 use crate::change::Plan;
 use crate::check::{check_change, check_count, check_read};
@@ -39,6 +41,8 @@ pub struct Settings<'a> {
     /// Whether no other replica has checked the snapshot for lost rows. A write then replaces only
     /// the entries that it read and their ancestors, so a lost value survives as a concurrent one.
     pub is_unconfirmed: bool,
+    /// Whether the program has a place in its datacenter's single order of commands.
+    pub is_ordered: bool,
     /// The stored formats that every node can read.
     pub format: Format,
     /// A collection with more rows than this is counted outside the evaluation, and then cached.
@@ -58,6 +62,7 @@ impl<'a> Settings<'a> {
             read_only: false,
             is_trial: false,
             is_unconfirmed: false,
+            is_ordered: true,
             format: Format::Current,
             uncached_rows: 1_024,
         }
@@ -345,6 +350,19 @@ impl<S: Snapshot> Slot for Evaluation<'_, S> {
         })
     }
 
+    fn bounded(
+        &mut self,
+        key: &Bytes,
+        operation: BoundedOperation,
+    ) -> Result<BoundedOutcome, RequestError> {
+        self.interpreted(|this| {
+            if operation.writes() {
+                this.check_write(this.overlay.settings.table)?;
+            }
+            this.overlay.atomically(|overlay| Bounded::open(overlay, key)?.run(operation))
+        })
+    }
+
     fn make_repeatable(&mut self, seed: u64, began: Millis) {
         let settings = &mut self.overlay.settings;
         if self.overlay.seed.replace(seed).is_none() {
@@ -352,6 +370,7 @@ impl<S: Snapshot> Slot for Evaluation<'_, S> {
                 settings.default_expiry.map(|at| began.plus(at.since(settings.now)));
             self.is_dry_run = std::mem::take(&mut settings.read_only);
             settings.is_unconfirmed &= !self.is_dry_run;
+            settings.is_ordered |= self.is_dry_run;
         }
     }
 

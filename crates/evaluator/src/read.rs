@@ -71,6 +71,7 @@ impl<S: Snapshot> Overlay<'_, S> {
             None => match self.kind(key, None)? {
                 None => (None, 0),
                 Some(Kind::Value) => (Some(Kind::Value), 1),
+                Some(Kind::LIST) if self.live_counter(key)?.exists() => (Some(Kind::LIST), 1),
                 Some(Kind::LIST) if (Stream { overlay: self, key }).exists()? => {
                     (Some(Kind::LIST), Stream { overlay: self, key }.length()?)
                 }

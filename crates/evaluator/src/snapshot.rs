@@ -8,6 +8,8 @@ use meridian_crdt::{Dot, DotSet, Row, VnodeClock};
 use meridian_service::{RequestError, StreamWriter};
 use meridian_types::Hlc;
 
+use crate::Datacenters;
+
 /// Rows with their encoded subkeys, in storage order.
 pub type Rows<'a> = Box<dyn Iterator<Item = Result<(Bytes, Row), RequestError>> + 'a>;
 
@@ -58,6 +60,12 @@ pub trait Snapshot {
     /// This replica's datacenter as a writer of streams; `None` while some node knows no streams.
     fn stream_writer(&self) -> Option<StreamWriter> {
         Some(StreamWriter::default())
+    }
+
+    /// The table's datacenters; `None` while some node knows no bounded counters.
+    #[doc(hidden)]
+    fn datacenters(&self) -> Option<&dyn Datacenters> {
+        None
     }
 
     /// A random number.

@@ -51,6 +51,9 @@ impl<S: Snapshot> Stream<'_, '_, S> {
         let row = Subkey::of_list(HEADER);
         let header = match (self.overlay.kind(self.key, Some(&row))?, self.get(&HEADER)?) {
             (None, _) => None,
+            _ if self.overlay.live_counter(self.key)?.exists() => {
+                return Err(Mistyped::OtherKind.into());
+            }
             (Some(Kind::LIST), Some(header)) => Some((HEADER, header)),
             // A delete has seen the header, but not yet an older row from another datacenter.
             (Some(Kind::LIST), None) if !self.scan(&(HEADER..END), 1)?.rows.is_empty() => {

@@ -8,6 +8,8 @@
 #![deny(missing_docs)]
 
 mod admin;
+#[doc(hidden)]
+pub mod bounded;
 mod channel;
 mod data;
 mod diagnosis;
@@ -217,6 +219,12 @@ pub trait Service: Send + Sync + 'static {
     /// The conflict policy of a table, which determines the transactions that it can run. `None`
     /// means that the table is unknown or that the service runs no transactions.
     fn policy_of(&self, _table: &TableName) -> Option<ConflictPolicy> {
+        None
+    }
+
+    /// The policy of the items of a table with sort keys.
+    #[doc(hidden)]
+    fn item_policy_of(&self, _table: &TableName) -> Option<ConflictPolicy> {
         None
     }
 

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use meridian_types::{ConsistencyLevel, Hlc, Millis, TableName, WriteId};
 
+use crate::bounded::{BoundedOperation, BoundedOutcome};
 use crate::items::{ItemAccess, ItemOutcome};
 use crate::{ListCommand, ListOutcome, Outcome, Request, RequestError, StreamAccess, StreamRows};
 
@@ -155,6 +156,17 @@ pub trait Slot {
     #[doc(hidden)]
     fn items(&mut self, _access: &ItemAccess) -> Result<ItemOutcome, RequestError> {
         let why = "this transaction does not support sort keys".to_owned();
+        Err(RequestError::InvalidArgument { what: "transaction", why })
+    }
+
+    /// Reads or writes a bounded counter, as [`Self::run`] does a request. The default refuses it.
+    #[doc(hidden)]
+    fn bounded(
+        &mut self,
+        _key: &Bytes,
+        _operation: BoundedOperation,
+    ) -> Result<BoundedOutcome, RequestError> {
+        let why = "this transaction does not support bounded counters".to_owned();
         Err(RequestError::InvalidArgument { what: "transaction", why })
     }
 

@@ -1,6 +1,7 @@
 //! Requests about keys of typed tables: sets, maps, sorted sets, counters.
 
 use bytes::Bytes;
+use meridian_crdt::typed::bounded::{self, Counter};
 use meridian_crdt::typed::{Element, Kind, Operation, Selection};
 use meridian_types::{ConsistencyLevel, Hlc, Millis, TableName, WriteId};
 
@@ -250,7 +251,15 @@ impl KeyOutcome {
     /// Whether the elements are the rows of a Redis stream, each with its position as its field.
     #[must_use]
     pub fn is_stream(&self) -> bool {
-        self.kind == Some(Kind::LIST) && self.elements.first().is_some_and(|it| it.field.is_some())
+        let position = self.elements.first().and_then(|it| it.field.as_ref());
+        self.kind == Some(Kind::LIST) && position.is_some_and(|it| !bounded::is_position(it))
+    }
+
+    /// The bounded counter, if this is the first page of one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bounded(&self) -> Option<Counter> {
+        KeyElement::bounded(self.kind?, &self.elements)
     }
 }
 
@@ -271,6 +280,20 @@ impl KeyElement {
     pub fn are_list(kind: Kind, elements: &[Self]) -> bool {
         kind == Kind::LIST
             && matches!(elements, [Self { field: None, element: Element::Value(_), .. }, ..])
+    }
+
+    /// The bounded counter, if these elements of a key of this kind are one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bounded(kind: Kind, elements: &[Self]) -> Option<Counter> {
+        match elements.first()? {
+            Self { field: Some(position), element: Element::Value(value), .. }
+                if kind == Kind::LIST && bounded::is_position(position) =>
+            {
+                Counter::decode(value).ok()
+            }
+            _ => None,
+        }
     }
 
     /// The element's size in a response, in bytes.

@@ -6,6 +6,7 @@
 mod across;
 mod blocking;
 mod boundaries;
+mod bounded;
 mod client;
 mod databases;
 mod datacenter;

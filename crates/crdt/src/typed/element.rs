@@ -5,6 +5,7 @@ use meridian_types::Millis;
 use meridian_types::varint::DecodeError;
 
 use crate::Row;
+use crate::typed::bounded::Counter;
 use crate::typed::{Cell, Kind, Part, Registers, Subkey, stream};
 
 /// One element of a typed key or map field, with its siblings merged.
@@ -42,6 +43,9 @@ impl Element {
         }
         Ok(match *kind {
             Kind::Value | Kind::GCounter => Cell::value_of(live)?.map(Self::Value),
+            Kind::LIST if subkey.is_bounded() => {
+                Some(Self::Value(Counter::of(live, |_| false)?.to_bytes()))
+            }
             Kind::LIST if !member.is_empty() => {
                 let last = live.max_by_key(|entry| (entry.stamp, entry.dot));
                 let values = row.live(Millis(0)).filter_map(|entry| entry.value.as_ref());

@@ -10,7 +10,7 @@ use meridian_types::varint::DecodeError;
 use meridian_types::{Mutation, broken};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::typed::{Cell, Head, Part, Subkey, cell};
+use crate::typed::{Cell, Head, Part, Subkey, bounded, cell};
 use crate::{Dot, DotSet, Entry, Row, VnodeClock};
 
 /// What a replica hides of a key: kept beside its head row, and not replicated.
@@ -81,6 +81,9 @@ impl Mask {
     /// # Errors
     /// A value that the row cannot have.
     pub fn shown(&self, subkey: &Subkey, row: &Row) -> Result<Row, DecodeError> {
+        if subkey.is_bounded() && !self.is_empty() {
+            return bounded::shown(self, row);
+        }
         let left = self.left_of(row);
         if self.is_empty() || !subkey.is_cell() || !row.entries().iter().any(cell::is_current) {
             return Ok(left);

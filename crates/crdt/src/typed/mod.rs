@@ -14,6 +14,8 @@
 //! same time give.
 
 mod boundary;
+#[doc(hidden)]
+pub mod bounded;
 mod cell;
 mod checkpoint;
 mod counts;

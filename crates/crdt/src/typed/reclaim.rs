@@ -9,6 +9,7 @@ use bytes::Bytes;
 use meridian_types::varint::DecodeError;
 use meridian_types::{Hlc, Millis};
 
+use super::bounded::Counter;
 use super::cell;
 use crate::typed::{Cell, Head, Kind, Mask, Part, Subkey, TOMBSTONE_EXPIRY};
 use crate::{Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
@@ -142,6 +143,19 @@ impl Horizon {
             return self.fold(subkey, row, mask);
         };
         Ok(if self.covers(row) { reclaim } else { Reclaim::Wait })
+    }
+
+    /// Judges the row of a bounded counter, which can outlive the clear or expiry that ended it.
+    #[doc(hidden)]
+    pub fn bounded(&self, row: &Row, known: &Mask) -> Result<Reclaim, DecodeError> {
+        let is_purged = row.entries().iter().all(|it| is_tombstone(it) || known.hides(it.dot));
+        Ok(if is_purged || Counter::of(row.entries(), |dot| known.hides(dot))?.exists() {
+            Reclaim::Keep
+        } else if self.covers(row) {
+            Reclaim::Rewrite(Rewrite::TOMBSTONE)
+        } else {
+            Reclaim::Wait
+        })
     }
 
     /// Folds retired incarnations. The row itself need not be stable, or a busy counter would never

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use meridian_types::varint::{DecodeError, Reader, len_u64, put_bytes};
 
 use super::stream::Section;
-use super::{items, list, sketch};
+use super::{bounded, items, list, sketch};
 
 /// The data type of a key or map field.
 ///
@@ -119,19 +119,27 @@ impl Subkey {
         }
     }
 
-    /// The name beside the row's element in a page: a map's field, or the position of a stream's row.
+    /// The name beside the row's element in a page: a map's field, or a reserved list position.
     #[doc(hidden)]
     #[must_use]
     pub fn label(&self) -> Option<&Bytes> {
-        self.field.as_ref().or_else(|| self.list_position().filter(|it| Section::of(it).is_some()))
+        let is_reserved = |it: &&Bytes| Section::of(it).is_some() || bounded::is_position(it);
+        self.field.as_ref().or_else(|| self.list_position().filter(is_reserved))
     }
 
-    /// Whether the row counts towards the size of its key. Those of consumer groups do not.
+    /// Whether this is the row of a bounded counter.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_bounded(&self) -> bool {
+        self.list_position().is_some_and(|position| bounded::is_position(position))
+    }
+
+    /// Whether the row counts towards the size of its key. Consumer groups and bounded counters do not.
     #[doc(hidden)]
     #[must_use]
     pub fn is_counted(&self) -> bool {
         let section = self.list_position().and_then(|position| Section::of(position));
-        matches!(section, None | Some(Section::Header | Section::Entry))
+        matches!(section, None | Some(Section::Header | Section::Entry)) && !self.is_bounded()
     }
 
     /// What the key must be for this row to be shown.

@@ -50,7 +50,7 @@ fn length<S: Snapshot>(
             return Ok(None);
         }
     }
-    if (Stream { overlay, key }).exists()? {
+    if (Stream { overlay, key }).exists()? || overlay.live_counter(key)?.exists() {
         return Ok(None);
     }
     overlay.open_index(key, Kind::LIST, &selection(side, 0, 0))?;

@@ -5,11 +5,13 @@ mod elements;
 use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
+use meridian_crdt::typed::bounded;
 use meridian_crdt::typed::list::{Side, is_position};
 use meridian_crdt::typed::stream::Section;
 use meridian_service::{Expiry, ListCommand, ListOperation, ListOutcome, Only, RequestError};
 
 use self::elements::List;
+use crate::bounded::Bounded;
 use crate::budget::MAX_REPLY_BYTES;
 use crate::check::check_count;
 use crate::overlay::Overlay;
@@ -38,6 +40,12 @@ pub(crate) fn run<S: Snapshot>(
 ) -> Result<ListOutcome, Stop> {
     let mut outcome = ListOutcome::default();
     let mut list = match operation {
+        ListOperation::Restore { elements }
+            if elements.iter().any(|it| bounded::is_position(&it.0)) =>
+        {
+            outcome.changed = Bounded::open(overlay, key)?.restore(elements, *expiry)?.into();
+            return Ok(outcome);
+        }
         ListOperation::Restore { elements }
             if elements.iter().any(|it| Section::of(&it.0).is_some()) =>
         {

@@ -46,17 +46,14 @@ impl<S: Snapshot> Overlay<'_, S> {
         deadline: Option<Millis>,
     ) -> Result<(), Stop> {
         let (subkey, format) = (operation.subkey(field.cloned()), self.settings.format);
-        let none = DotSet::default();
         match (operation, field) {
             (Operation::Clear, None) => {
-                self.write_with(key, &subkey, &none, |seen, expiry| Ok(Some(expiry.clear(seen))))
+                self.write_head(key, |seen, expiry| Ok(Some(expiry.clear(seen))))
             }
             (Operation::Expire(at), None) => {
                 let id = self.load(key, &single_row(None, Kind::Value))?;
                 let string = self.keys[key].rows[id].current().clone();
-                self.write_with(key, &subkey, &none, |seen, expiry| {
-                    expiry.expire(seen, format, *at, &string)
-                })
+                self.write_head(key, |seen, expiry| expiry.expire(seen, format, *at, &string))
             }
             _ => self.write_row(key, &subkey, operation, deadline),
         }

@@ -2,6 +2,7 @@
 //!
 //! Each row is read from the snapshot at most once.
 
+mod bounded;
 mod expiry;
 mod reset;
 mod rows;

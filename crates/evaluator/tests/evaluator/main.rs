@@ -2,7 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod bounded;
 mod cost;
+mod items;
 mod lists;
 mod model;
 mod one_row;

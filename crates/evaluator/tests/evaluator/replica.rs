@@ -9,13 +9,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_crdt::typed::{Element, Kind, Mask, Selected, Selection, Tally};
 use meridian_crdt::{ConflictPolicy, Delta, Dot, DotSet, Row, VnodeClock};
-use meridian_evaluator::{Evaluation, Preparation, Rows, Settings, Snapshot, Stop, Write};
+use meridian_evaluator::{
+    Datacenters, Evaluation, Preparation, Rows, Settings, Snapshot, Stop, Write,
+};
 use meridian_service::{Outcome, Request, RequestError};
 use meridian_store::{
     Identity, MemMetadata, SlotKey, SlotTransaction, SlotWrite, Store, StoreOptions,
 };
 use meridian_types::catalog::Version;
-use meridian_types::{Catalog, Hlc, Incarnation, Millis, NodeId, RowKey, TableDef, TableOptions};
+use meridian_types::{
+    Catalog, DcId, Hlc, Incarnation, Millis, NodeId, RowKey, TableDef, TableOptions,
+};
 use meridian_vfs::MemFs;
 
 use crate::{START, key, table};
@@ -202,6 +206,10 @@ impl Snapshot for Source<'_, '_> {
         self.stamp.unwrap_or_else(|| self.slot.next_stamp())
     }
 
+    fn datacenters(&self) -> Option<&dyn Datacenters> {
+        Some(self)
+    }
+
     /// Constant, so that replicas with the same members pop the same ones.
     fn random(&mut self) -> u64 {
         7
@@ -244,4 +252,29 @@ impl Snapshot for Source<'_, '_> {
     fn set_witness(&mut self, key: &SlotKey, subkey: &[u8]) {
         self.slot.set_witness(key, subkey);
     }
+}
+
+/// Each of the nodes 1 to 3 is a datacenter. The third counts as departed when a test reclaims.
+impl Datacenters for Source<'_, '_> {
+    fn own(&self) -> DcId {
+        DcId(self.first_dot().unwrap().actor.node.0.try_into().unwrap())
+    }
+
+    fn holders(&self) -> Vec<DcId> {
+        (1..=3).map(DcId).collect()
+    }
+
+    fn is_reachable(&self, _: DcId) -> bool {
+        true
+    }
+
+    fn has_departed(&self, dc: DcId) -> bool {
+        dc == DcId(3)
+    }
+
+    fn name(&self, dc: DcId) -> String {
+        dc.0.to_string()
+    }
+
+    fn ask(&self, _: DcId, _: &Bytes, _: u64) {}
 }

@@ -88,6 +88,12 @@ pub(crate) enum CommandError {
     Discarded(String),
     #[error("NOGROUP {0}")]
     NoGroup(String),
+    #[error("SOLDOUT all datacenters together have {0} left; nothing was taken")]
+    SoldOut(u64),
+    #[error(
+        "NONEHERE this datacenter has {0} left and asks the others; nothing was taken, try again"
+    )]
+    NoneLeftHere(u64),
     #[error("ERR {} unknown: internal error: unexpected response type", codes::BUG.id)]
     UnexpectedOutcome,
 }

@@ -33,6 +33,7 @@ pub(super) fn copy(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     let flags = flags_for(cx, &keys, &into)?;
     Plan::on_keys(keys, flags, async move |db, keys| {
         let contents = db.pinned().contents(&keys[0]).await?;
+        check_copyable(&contents)?;
         let target = Db { table: &into, ..db.pinned() };
         Ok(Reply::flag(
             contents.kind.is_some() && target.restore(&keys[1], contents, only_new).await?,
@@ -48,6 +49,12 @@ pub(super) fn move_to(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
         Ok(Reply::flag(KeyMove::new(db, &into, &keys, true).run().await? == Some(true)))
     })
     .into()
+}
+
+fn check_copyable(contents: &KeyOutcome) -> Result<()> {
+    let why = "a bounded counter cannot be copied or moved, because other datacenters may be \
+               spending their shares";
+    if contents.bounded().is_some() { Err(refused(why)) } else { Ok(()) }
 }
 
 fn flags_for(cx: &Ctx<'_>, keys: &[Bytes], into: &TableName) -> Result<Flags> {
@@ -101,6 +108,7 @@ impl<'a> KeyMove<'a> {
             if contents.kind.is_none() || from == to && source.table == target.table {
                 return Ok(contents.kind.map(|_| false));
             }
+            check_copyable(&contents)?;
             match self.attempt(contents, &guard, attempts).await? {
                 None => source.back_off(&mut attempts).await?,
                 is_moved => return Ok(is_moved),

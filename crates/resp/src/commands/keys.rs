@@ -40,11 +40,15 @@ pub(super) fn key_type(_: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
 /// Redis's name for the type of a key. A type that Redis lacks gets the most similar name.
 pub(crate) async fn type_name(db: Db<'_>, key: &Bytes) -> Result<Option<&'static str>> {
     let kind = db.kind(key).await?;
-    // Lists share their kind with registers and streams.
+    // Lists share their kind with registers, streams and bounded counters.
     if kind == Some(Kind::LIST) {
         match db.list(key, ListOperation::Length).await {
             Err(RequestError::Mistyped(_)) => {
-                if db.read(key, KeyPart::Page { after: None, limit: 1 }).await?.is_stream() {
+                let first = db.read(key, KeyPart::Page { after: None, limit: 1 }).await?;
+                if first.bounded().is_some() {
+                    return Ok(Some("bounded"));
+                }
+                if first.is_stream() {
                     return Ok(Some("stream"));
                 }
             }

@@ -7,6 +7,7 @@
 pub(crate) mod across;
 pub(crate) mod bitmap;
 pub(crate) mod bits;
+pub(crate) mod bounded;
 pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod collection_cursor;

@@ -7,7 +7,7 @@ use super::spec::Scope::{Alone, Anywhere, Immediate, Multi};
 use super::spec::{Class, Command, row, sub, unknown_subcommand};
 use super::streams::{self, entries, groups, pending};
 use super::{
-    bits, clients, cluster, collection_scan, connection, copy, expire, extensions, hashes,
+    bits, bounded, clients, cluster, collection_scan, connection, copy, expire, extensions, hashes,
     hyperloglog, info, introspection, keys, lists, pops, pubsub, scan, scripts, server, sets, sort,
     sorted_algebra, sorted_sets, strings, transactions, wait,
 };
@@ -172,6 +172,10 @@ pub(crate) static COMMANDS: &[Command] = &[
         sub("stats", 2..=2, server::memory_stats),
         sub("usage", 3..=ANY, keys::memory_usage),
     ]),
+    row("meridian.bdecrby", 3, WRITE, ONE, "generic", "Takes from a bounded counter.", bounded::decrby),
+    row("meridian.bget", 2, READ, ONE, "generic", "Returns the value of a bounded counter.", bounded::get),
+    row("meridian.bincrby", -3, WRITE, ONE, "generic", "Adds to a bounded counter.", bounded::incrby),
+    row("meridian.binfo", 2, READ, ONE, "generic", "Returns a bounded counter with its shares.", bounded::info),
     row("meridian.del", -2, WRITE, ONE, "generic", "Deletes the values that were read.", extensions::del),
     row("meridian.faults", -1, OPEN, NONE, "connection", "Sets how failed merges are reported.", extensions::faults),
     // Whether and where it writes depends on its arguments, so only its requests need more.

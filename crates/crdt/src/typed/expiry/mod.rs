@@ -329,7 +329,8 @@ impl Expired {
         let values = || row.entries().iter().filter(|it| has_value(it) && !mask.hides(it.dot));
         let is_contested = subkey.is_cell() && row.entries().len() > 1;
         // A surviving increment can repeat expired writes whose entries it has replaced.
-        let mut gone = if subkey.is_cell() { self.dots.clone() } else { DotSet::default() };
+        let repeats = subkey.is_cell() || subkey.is_bounded();
+        let mut gone = if repeats { self.dots.clone() } else { DotSet::default() };
         let mut winner = None;
         for entry in values() {
             if has_expired(entry)? {

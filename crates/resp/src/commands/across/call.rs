@@ -96,10 +96,11 @@ pub(super) fn decode_reply(mut answer: Bytes) -> Option<(Reply, bool)> {
 }
 
 /// One step of a command on keys of several slots.
-pub(super) fn of_access(table: &TableName, access: Access) -> Call {
+pub(super) fn of_access(table: &TableName, access: Access) -> Result<Call, RequestError> {
     let program = match access {
         Access::Request(request) => Program::Requests(vec![request]),
         Access::List(command) => Program::List(command),
+        Access::Bounded(..) => return Err(malformed()),
         Access::Stream(key, access) => {
             let (tag, words) = match access {
                 StreamAccess::Open => ("o", Vec::new()),
@@ -110,11 +111,11 @@ pub(super) fn of_access(table: &TableName, access: Access) -> Call {
                 }
                 StreamAccess::Write(rows) => ("w", flatten(rows)),
             };
-            return [tag.into(), key].into_iter().chain(words).collect();
+            return Ok([tag.into(), key].into_iter().chain(words).collect());
         }
     };
     let carrier = Transaction::new(table.clone(), Vec::new(), program, ConsistencyLevel::One);
-    vec!["t".into(), v1::Transaction::from(&carrier).encode_to_vec().into()]
+    Ok(vec!["t".into(), v1::Transaction::from(&carrier).encode_to_vec().into()])
 }
 
 fn decode_access(tag: &[u8], words: &[Bytes]) -> Option<Access> {
@@ -176,16 +177,17 @@ pub(super) fn blind_result(access: &Access) -> Option<Accessed> {
 }
 
 fn encode_served(served: Served) -> Bytes {
-    let results = served.map(|accessed| match accessed {
-        Accessed::Request(outcome) => Results::Outcomes(vec![without_stamps(outcome)]),
-        Accessed::List(outcome) => Results::List(outcome),
+    let results = served.and_then(|accessed| match accessed {
+        Accessed::Request(outcome) => Ok(Results::Outcomes(vec![without_stamps(outcome)])),
+        Accessed::List(outcome) => Ok(Results::List(outcome)),
+        Accessed::Bounded(_) => Err(malformed()),
         Accessed::Stream(StreamRows { rows, length, is_complete, writer }) => {
             let mut out = BytesMut::from(encode_output(&flatten(rows)));
             out.put_u64(length);
             out.put_u8(is_complete.into());
             out.put_u32(writer.origin);
             out.put_u32(writer.lane);
-            Results::Replies(out.freeze())
+            Ok(Results::Replies(out.freeze()))
         }
     });
     let outcome =

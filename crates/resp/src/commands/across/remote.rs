@@ -111,11 +111,11 @@ impl Remote {
             )
             | Access::List(ListCommand { key, .. })
             | Access::Stream(key, _) => key.clone(),
-            Access::Request(_) => return Err(malformed()),
+            Access::Request(_) | Access::Bounded(..) => return Err(malformed()),
         };
         let (writes, blind) = (access.writes(), call::blind_result(&access));
         let guess = blind.as_ref().map(|_| Bytes::new());
-        let answer = self.call((table, &[key]), call::of_access(table, access), writes, guess)?;
+        let answer = self.call((table, &[key]), call::of_access(table, access)?, writes, guess)?;
         match blind.filter(|_| answer.is_empty()) {
             Some(success) => Ok(success),
             None => call::decode_served(answer).ok_or_else(malformed)?,

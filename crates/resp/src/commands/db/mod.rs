@@ -17,6 +17,7 @@ use bytes::Bytes;
 use meridian_crdt::typed::Kind;
 use meridian_front::validate::{check, check_list};
 use meridian_front::{DoorLimits, Front};
+use meridian_service::bounded::{BoundedOperation, BoundedOutcome};
 use meridian_service::{
     ChangeOutcome, Get, KeyOutcome, KeyPart, ListCommand, ListOperation, ListOutcome, Outcome,
     ReadKey, Request, RequestError, Results, Step, StreamAccess, StreamRows, Transaction,
@@ -260,6 +261,22 @@ impl<'a> Db<'a> {
         };
         match calls.call(self.table, Access::Stream(key.clone(), access)).await? {
             Accessed::Stream(rows) => Ok(rows),
+            _ => Err(no_outcome().into()),
+        }
+    }
+
+    pub(crate) async fn bounded(
+        self,
+        key: Bytes,
+        operation: BoundedOperation,
+    ) -> Result<BoundedOutcome> {
+        let Backend::Slot(calls) = self.backend else {
+            return Err(refused(
+                "bounded counters need a typed table and a level below the serial ones",
+            ));
+        };
+        match calls.call(self.table, Access::Bounded(key, operation)).await? {
+            Accessed::Bounded(outcome) => Ok(outcome),
             _ => Err(no_outcome().into()),
         }
     }

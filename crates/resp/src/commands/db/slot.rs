@@ -8,6 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use futures::channel::oneshot;
+use meridian_service::bounded::{BoundedOperation, BoundedOutcome};
 use meridian_service::{
     ListCommand, ListOutcome, Outcome, Request, RequestError, Slot, StreamAccess, StreamRows,
 };
@@ -27,6 +28,8 @@ pub(crate) enum Access {
     Request(Request),
     List(ListCommand),
     Stream(Bytes, StreamAccess),
+    /// Only commands on one key use it, so it never leaves the replica.
+    Bounded(Bytes, BoundedOperation),
 }
 
 /// The result of the [`Access`] with the same name.
@@ -34,6 +37,7 @@ pub(crate) enum Accessed {
     Request(Outcome),
     List(ListOutcome),
     Stream(StreamRows),
+    Bounded(BoundedOutcome),
 }
 
 pub(crate) type Served = Result<Accessed, RequestError>;
@@ -44,6 +48,7 @@ impl Access {
             Self::Request(request) => is_write(request),
             Self::List(command) => command.operation.writes(),
             Self::Stream(_, access) => matches!(access, StreamAccess::Write(_)),
+            Self::Bounded(_, operation) => operation.writes(),
         }
     }
 
@@ -52,6 +57,7 @@ impl Access {
             Self::Request(request) => slot.run(request).map(Accessed::Request),
             Self::List(command) => slot.list(&command).map(Accessed::List),
             Self::Stream(key, access) => slot.stream(&key, &access).map(Accessed::Stream),
+            Self::Bounded(key, operation) => slot.bounded(&key, operation).map(Accessed::Bounded),
         }
     }
 }
@@ -63,6 +69,7 @@ impl Accessed {
             Self::Request(outcome) => has_effect(outcome),
             Self::List(outcome) => outcome.changed > 0,
             Self::Stream(_) => true,
+            Self::Bounded(outcome) => outcome.refusal.is_none(),
         }
     }
 }

@@ -6,15 +6,21 @@ use bytes::Bytes;
 use meridian_service::{Interpreter, Program, RequestError, Slot};
 use meridian_types::TableName;
 use meridian_wire::client::DataOperation;
-use meridian_wire::v1::{ReadItemsRequest, WriteItemsRequest};
+use meridian_wire::v1::{
+    AddBoundedRequest, GetBoundedRequest, ReadItemsRequest, WriteItemsRequest,
+};
 use parking_lot::RwLock;
 
+use super::bounded;
 use super::items::ItemPrograms;
 use crate::cluster::ClusterView;
 use crate::env::Env;
 
 /// Precedes the name of a data operation. A zero byte and its request follow.
 const MARK: &[u8] = b"\xff\0op";
+
+/// As `Items/Write`, for the records of a backup. No client can call it.
+pub(crate) const RESTORE_ITEMS: &str = "Items/Restore";
 
 /// The program that runs a data operation with this encoded request.
 pub(crate) fn data_program(operation: &str, request: &[u8]) -> Program {
@@ -30,7 +36,10 @@ fn split(commands: &Bytes) -> Option<(&str, Bytes)> {
 /// Whether a program needs a table with sort keys.
 pub(crate) fn is_on_items(program: &Program) -> bool {
     let Program::Commands(commands) = program else { return false };
-    matches!(split(commands), Some((ReadItemsRequest::NAME | WriteItemsRequest::NAME, _)))
+    matches!(
+        split(commands),
+        Some((ReadItemsRequest::NAME | WriteItemsRequest::NAME | RESTORE_ITEMS, _))
+    )
 }
 
 pub(super) struct Interpreters {
@@ -57,7 +66,13 @@ impl Interpreter for Interpreters {
     ) -> Result<Bytes, RequestError> {
         match split(commands) {
             Some((ReadItemsRequest::NAME, request)) => self.items.read(table, request, slot),
-            Some((WriteItemsRequest::NAME, request)) => self.items.write(table, request, slot),
+            Some((name @ (WriteItemsRequest::NAME | RESTORE_ITEMS), request)) => {
+                self.items.write(table, request, name == RESTORE_ITEMS, slot)
+            }
+            Some((GetBoundedRequest::NAME, request)) => bounded::get(request, slot),
+            Some((AddBoundedRequest::NAME, request)) => bounded::add(request, slot),
+            Some((bounded::GIVE, request)) => bounded::give(request, slot),
+            Some((bounded::RECLAIM, key)) => bounded::reclaim(&key, slot),
             Some((operation, _)) => {
                 let why = format!("the leading replica does not support {operation}; upgrade it");
                 Err(RequestError::InvalidArgument { what: "operation", why })

@@ -2,12 +2,14 @@
 //!
 //! The pure evaluator runs on a slot transaction of the store, under the vnode lock.
 
+mod bounded;
 mod holds;
 mod interpreters;
 mod items;
 mod observed;
 mod propose;
 mod retry;
+mod shares;
 mod snapshot;
 mod stage;
 mod trial;
@@ -24,12 +26,15 @@ use meridian_service::{
 use meridian_store::{Commit, SlotKey, SlotWrite, Store};
 use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RowKey, TableName, VnodeId};
 
+pub(crate) use self::bounded::{give_program, reclaim_program};
 use self::holds::KeyHolds;
 pub(crate) use self::holds::{Hold, Release, held_unit, keys_of};
 use self::interpreters::Interpreters;
-pub(crate) use self::interpreters::{data_program, is_on_items};
+pub(crate) use self::interpreters::{RESTORE_ITEMS, data_program, is_on_items};
 pub(crate) use self::observed::Observed;
 pub(crate) use self::retry::{reply_lost, saved_reply};
+use self::shares::ShareRequests;
+pub(crate) use self::shares::{ShareRequest, has_settled_datacenters};
 use self::snapshot::SlotSnapshot;
 pub(crate) use self::trial::trial_of;
 use super::Replica;
@@ -104,13 +109,19 @@ pub(crate) struct Evaluator {
     replica: Arc<Replica>,
     holds: Arc<KeyHolds>,
     interpreters: Interpreters,
+    share_requests: ShareRequests,
 }
 
 impl Evaluator {
     pub(crate) fn new(env: Arc<Env>, store: Store, replica: Arc<Replica>) -> Self {
         let holds = Arc::new(KeyHolds::new(replica.cluster.topology().partitioner()));
         let interpreters = Interpreters::new(&env, &replica.cluster);
-        Self { env, store, replica, holds, interpreters }
+        Self { env, store, replica, holds, interpreters, share_requests: ShareRequests::default() }
+    }
+
+    /// What the bounded counters that were decremented here want of other datacenters.
+    pub(crate) const fn share_requests(&self) -> &ShareRequests {
+        &self.share_requests
     }
 
     /// The keys that staged parts hold.
@@ -227,6 +238,7 @@ impl Evaluator {
             body(&mut SlotSnapshot {
                 slot,
                 evaluator: self,
+                table,
                 level,
                 observed: None,
                 read_entries: None,
@@ -247,6 +259,7 @@ impl Evaluator {
     ) -> Settings<'a> {
         let mut settings = Settings::new(name, now);
         settings.is_unconfirmed = ReadClass::of(level) == ReadClass::One;
+        settings.is_ordered = is_ordered(level);
         settings.limits = self.env.options().limits;
         settings.row_limits = self.replica.cluster.typed_row_limits();
         let uncached_rows = self.env.options().store.counted_anew;
@@ -281,6 +294,12 @@ impl Evaluator {
         let exist = versioned.map(|key| evaluation.exists(key)).collect::<Result<_, _>>()?;
         Ok(Uncommitted { results, writes: writes_of(evaluation.finish()), exist })
     }
+}
+
+/// Whether any two acknowledged writes at this level share a replica.
+pub(crate) const fn is_ordered(level: ConsistencyLevel) -> bool {
+    use ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum};
+    matches!(level, LocalQuorum | EachQuorum | Quorum | All)
 }
 
 /// Whether the watched keys still have their versions.

@@ -6,7 +6,7 @@ use std::ops::{Bound, Range};
 use bytes::Bytes;
 use meridian_crdt::typed::{Element, Kind, Mask, Selected, Selection, Tally};
 use meridian_crdt::{Dot, DotSet, Row, VnodeClock};
-use meridian_evaluator::{Rows, Snapshot};
+use meridian_evaluator::{Datacenters, Rows, Snapshot};
 use meridian_service::{KeyVersion, RequestError, StreamWriter};
 use meridian_store::{SlotKey, SlotTransaction, StoreError};
 use meridian_types::{ConsistencyLevel, Hlc};
@@ -14,10 +14,12 @@ use meridian_types::{ConsistencyLevel, Hlc};
 use super::Evaluator;
 use super::observed::Observed;
 use super::trial::ReadEntries;
+use crate::cluster::TableRef;
 
 pub(super) struct SlotSnapshot<'a, 'lock> {
     pub(super) slot: &'a mut SlotTransaction<'lock>,
     pub(super) evaluator: &'a Evaluator,
+    pub(super) table: &'a TableRef,
     /// For error messages.
     pub(super) level: ConsistencyLevel,
     /// Set for a read whose answer is compared with those of other replicas.
@@ -117,6 +119,10 @@ impl Snapshot for SlotSnapshot<'_, '_> {
         let (cluster, own) = (&self.evaluator.replica.cluster, self.evaluator.env.dc());
         let lane = cluster.topology().dcs().iter().map(|dc| u32::from(dc.id < own)).sum();
         (!cluster.has_non_voter()).then_some(StreamWriter { origin: own.0.into(), lane })
+    }
+
+    fn datacenters(&self) -> Option<&dyn Datacenters> {
+        if self.evaluator.replica.cluster.has_non_voter() { None } else { Some(self) }
     }
 
     fn random(&mut self) -> u64 {

@@ -1,0 +1,137 @@
+//! Coordinates reads and writes of bounded counters, and reclaims the shares of removed datacenters.
+
+mod sharing;
+
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use futures::stream::{self, StreamExt};
+use meridian_service::{
+    CallContext, DataCall, DataReply, RequestError, Results, Scan, Transaction,
+};
+use meridian_types::{ConsistencyLevel, TableName};
+use meridian_wire::client::DataOperation;
+use meridian_wire::operations::{ReclaimBoundedRequest, ReclaimBoundedResponse};
+use meridian_wire::records::{from_base64, to_base64};
+use meridian_wire::v1::{AddBoundedRequest, GetBoundedRequest};
+
+pub(crate) use self::sharing::Sharing;
+use super::adapter::transact_data;
+use super::data::{Origin, RequestPath, Scans};
+use crate::cluster::{ClusterView, TableRef};
+use crate::env::Env;
+use crate::load::Budget;
+use crate::net::operation_failed;
+use crate::replica::{has_settled_datacenters, reclaim_program};
+
+/// The number of keys that one call of `ReclaimBounded` examines, all at once.
+const PAGE_KEYS: usize = 64;
+
+/// Runs each call as a transaction on its key.
+pub(crate) struct BoundedCounters {
+    env: Arc<Env>,
+    cluster: Arc<ClusterView>,
+    path: Arc<RequestPath>,
+    scans: Arc<Scans>,
+}
+
+fn invalid(what: &'static str, why: impl ToString) -> RequestError {
+    RequestError::InvalidArgument { what, why: why.to_string() }
+}
+
+impl BoundedCounters {
+    pub(crate) const fn new(
+        env: Arc<Env>,
+        cluster: Arc<ClusterView>,
+        path: Arc<RequestPath>,
+        scans: Arc<Scans>,
+    ) -> Self {
+        Self { env, cluster, path, scans }
+    }
+
+    fn check(&self, table: &TableRef) -> Result<(), RequestError> {
+        if !table.is_typed() || table.item_policy.is_some() {
+            let why = "cannot hold bounded counters; use a table with the policy `typed`";
+            return Err(invalid("table", format!("{} {why}", table.def.name)));
+        }
+        if self.cluster.has_non_voter() {
+            let why = "bounded counters need every node to be upgraded first";
+            return Err(invalid(RequestError::BEFORE_UPGRADE, why));
+        }
+        Ok(())
+    }
+
+    /// Serves `Get` and `Add`.
+    pub(crate) async fn call(
+        &self,
+        context: CallContext,
+        call: DataCall,
+    ) -> Result<DataReply, RequestError> {
+        self.check(&*self.cluster.known_table(&call.table)?)?;
+        let key = match call.operation {
+            AddBoundedRequest::NAME => AddBoundedRequest::decode_request(call.request.clone())?.key,
+            _ => GetBoundedRequest::decode_request(call.request.clone())?.key,
+        };
+        transact_data(&self.path, context, call, key).await
+    }
+
+    pub(crate) async fn reclaim(
+        self: Arc<Self>,
+        context: CallContext,
+        request: ReclaimBoundedRequest,
+    ) -> Result<ReclaimBoundedResponse, RequestError> {
+        let name: TableName = request.table.parse().map_err(|why| invalid("table", why))?;
+        let (table, budget) = (self.cluster.table(&name)?, Budget::new(&context, self.env.now()));
+        self.check(&table)?;
+        if !has_settled_datacenters(&self.cluster, &table) {
+            let why = "a datacenter is getting its first replicas of it or giving up its last; \
+                       try again when that has finished";
+            return Err(invalid("table", why));
+        }
+        let decode = |text: &str| {
+            from_base64(text).ok_or_else(|| invalid("cursor", "it is not from an earlier reply"))
+        };
+        let scan = Scan {
+            table: name,
+            cursor: request.cursor.as_deref().map(decode).transpose()?,
+            limit: PAGE_KEYS.min(self.env.options().limits.page_rows),
+            prefix: Bytes::new(),
+            with_values: false,
+            consistency: ConsistencyLevel::All,
+        };
+        let half = budget.half(self.env.now());
+        let page = Box::pin(self.scans.scan(&half, &table, &scan, None)).await?;
+        let (keys, next) = (page.rows.len() as u64, page.next.map(|next| to_base64(&next)));
+        let runs = page.rows.into_iter().map(|row| self.reclaim_key(budget, &scan.table, row.key));
+        let amounts: Vec<_> =
+            stream::iter(Vec::from_iter(runs)).buffered(PAGE_KEYS).collect().await;
+        let mut response = ReclaimBoundedResponse::default();
+        (response.keys, response.next) = (keys, next);
+        for amount in amounts {
+            // Other keys of the page may have been changed.
+            let amount =
+                amount.map_err(|it| operation_failed(format!("{it}; reclaim again"), true))?;
+            response.counters += u64::from(amount > 0);
+            response.amount = response.amount.saturating_add(amount);
+        }
+        Ok(response)
+    }
+
+    /// At ALL, the leader first gets every decrement of a removed datacenter that any replica has.
+    async fn reclaim_key(
+        &self,
+        budget: Budget,
+        table: &TableName,
+        key: Bytes,
+    ) -> Result<u64, RequestError> {
+        let (program, call) = (reclaim_program(&key), budget.left(self.env.now()));
+        let transaction =
+            Transaction::new(table.clone(), vec![key], program, ConsistencyLevel::All);
+        match self.path.run_program(&call, transaction, Origin::CLIENT).await.map(|it| it.results) {
+            Ok(Some(Results::Replies(mut amount))) if amount.len() == 8 => Ok(amount.get_u64()),
+            Ok(_) => Err(operation_failed("the leading replica sent no reply".to_owned(), true)),
+            Err(RequestError::Mistyped(_)) => Ok(0),
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Asks other datacenters for a part of their shares. A gift arrives as an ordinary replicated write.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt};
+use meridian_coordinator::leadership::ForwardedTransaction;
+use meridian_service::{CallContext, Transaction};
+use meridian_store::Store;
+use meridian_types::ConsistencyLevel;
+
+use crate::cluster::ClusterView;
+use crate::env::Env;
+use crate::net::Rpc;
+use crate::replica::{Evaluator, ShareRequest, give_program};
+
+/// Lets the decrement that caused a request reach the donor first, and limits the rate of requests.
+const PAUSE_MS: u64 = 20;
+const MAX_IN_FLIGHT: usize = 64;
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Sends the evaluator's requests.
+pub(crate) struct Sharing {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    evaluator: Arc<Evaluator>,
+}
+
+impl Sharing {
+    pub(crate) const fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        evaluator: Arc<Evaluator>,
+    ) -> Self {
+        Self { env, store, cluster, rpc, evaluator }
+    }
+
+    pub(crate) async fn run(self: Arc<Self>) {
+        let requests = self.evaluator.share_requests();
+        loop {
+            requests.added().await;
+            self.env.pause(PAUSE_MS).await;
+            let ask = |(request, needed)| self.ask(request, needed);
+            stream::iter(requests.take()).for_each_concurrent(MAX_IN_FLIGHT, ask).await;
+        }
+    }
+
+    /// Tries the donor's replicas in the order in which its own coordinators do.
+    async fn ask(&self, (name, key, donor): ShareRequest, needed: u64) {
+        let Ok(table) = self.cluster.table(&name) else { return };
+        let replicas = table.keyspace.placement.replicas(self.store.vnode_of(&key));
+        let (program, level) =
+            (give_program(&key, self.env.dc(), needed), ConsistencyLevel::LocalQuorum);
+        let transaction = Transaction::new(name, vec![key], program, level);
+        let request = ForwardedTransaction { transaction, read_at: level, submission: None };
+        for &node in replicas.in_dc(donor) {
+            if !self.cluster.is_alive(node) || self.rpc.is_silent(node) {
+                continue;
+            }
+            let call = CallContext { id: self.env.fresh_request_id(), timeout: TIMEOUT };
+            let Err(error) = self.rpc.forward_transaction(&call, node, request.clone()).await
+            else {
+                return;
+            };
+            let node = self.cluster.name_of(node);
+            tracing::debug!(node, %error, "cannot ask for a share of a bounded counter");
+        }
+    }
+}
