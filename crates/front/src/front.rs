@@ -28,9 +28,9 @@ use crate::{DoorLimits, DoorsOptions};
 /// The service with its limits.
 #[derive(Clone)]
 pub struct Front {
-    service: Arc<dyn Service>,
+    pub(crate) service: Arc<dyn Service>,
     authenticator: Arc<Authenticator>,
-    reads: Arc<ReadRoom>,
+    pub(crate) reads: Arc<ReadRoom>,
     memory: Arc<ClientMemory>,
     requests: Arc<Requests>,
     /// The settings of the listeners.
@@ -425,7 +425,7 @@ impl Front {
         parts.iter().try_for_each(|part| check_transaction(self.limits(), part))
     }
 
-    async fn measured<T>(
+    pub(crate) async fn measured<T>(
         &self,
         context: &CallContext,
         (operation, level): (Operation, Level),
@@ -481,7 +481,7 @@ impl Front {
         let caller = &*self.current(caller);
         let table = permissions::table_of_operation(&call);
         let permission = match &table {
-            Some((level, table)) => meridian_auth::Permission::Access(*level, table.into()),
+            Some((permission, table)) => permission(table),
             None => permissions::of_operation(&call.operation),
         };
         let audit = permissions::is_admin(permission)

@@ -7,6 +7,7 @@ pub mod access;
 pub mod clock;
 pub mod codes;
 mod conditional;
+mod data;
 mod front;
 pub mod memory;
 mod options;
@@ -17,6 +18,7 @@ mod trace;
 pub mod validate;
 mod watch;
 
+pub use data::{DataOutcome, DataRequest};
 pub use front::{Front, apart, in_session};
 pub use options::{DoorAddresses, DoorLimits, DoorsOptions, PipelineOrder, RespTransactions};
 pub use password::Password;

@@ -18,7 +18,7 @@ const MAX_CURSOR_BYTES: usize = 16 << 10;
 /// Most vnodes and keys that are shown as hot ones: nodes count little more.
 pub const MAX_SHOWN: u32 = 100;
 
-fn invalid(what: &'static str, why: String) -> RequestError {
+pub(crate) fn invalid(what: &'static str, why: String) -> RequestError {
     RequestError::InvalidArgument { what, why }
 }
 
@@ -60,10 +60,7 @@ pub fn check(limits: &DoorLimits, request: &Request) -> Result<(), RequestError>
         }
         Request::Scan(scan) => check_scan(data, scan)?,
         Request::InSession(InSession { tokens, request }) => {
-            if tokens.iter().any(|token| token.len() > MAX_SESSION_BYTES) {
-                let why = format!("a token exceeds the limit of {MAX_SESSION_BYTES} bytes");
-                return Err(invalid("session", why));
-            }
+            check_session(tokens)?;
             // One in another is refused by the service.
             if !matches!(**request, Request::InSession(_)) {
                 check(limits, request)?;
@@ -147,7 +144,15 @@ fn check_scan(data: &Limits, scan: &Scan) -> Result<(), RequestError> {
     check_cursor(scan.cursor.as_ref())
 }
 
-fn check_cursor(cursor: Option<&Bytes>) -> Result<(), RequestError> {
+pub(crate) fn check_session(tokens: &[Bytes]) -> Result<(), RequestError> {
+    if tokens.iter().any(|token| token.len() > MAX_SESSION_BYTES) {
+        let why = format!("a token exceeds the limit of {MAX_SESSION_BYTES} bytes");
+        return Err(invalid("session", why));
+    }
+    Ok(())
+}
+
+pub(crate) fn check_cursor(cursor: Option<&Bytes>) -> Result<(), RequestError> {
     if cursor.is_some_and(|cursor| cursor.len() > MAX_CURSOR_BYTES) {
         return Err(invalid("cursor", format!("longer than {MAX_CURSOR_BYTES} bytes")));
     }
@@ -180,7 +185,7 @@ fn check_item(limits: &DoorLimits, item: &PutItem) -> Result<(), RequestError> {
     check_context(item.context.as_deref())
 }
 
-fn check_context(context: Option<&[u8]>) -> Result<(), RequestError> {
+pub(crate) fn check_context(context: Option<&[u8]>) -> Result<(), RequestError> {
     match context {
         Some(context) if context.len() > MAX_CONTEXT_BYTES => {
             let why = format!("{} bytes; at most {MAX_CONTEXT_BYTES} are allowed", context.len());

@@ -8,8 +8,9 @@ use meridian_service::{
 use meridian_types::RequestId;
 use meridian_wire::operations::{
     AdminOperation, AlterTableSettingsRequest, AlterUserRequest, CompactRequest,
-    ConvertSerialRequest, CreateTokenRequest, CreateUserRequest, DropUserRequest,
-    InvalidateCacheRequest, RevokeTokenRequest, SplitVnodesRequest, WarmCacheRequest,
+    ConvertSerialRequest, CreateIndexRequest, CreateSortedTableRequest, CreateTokenRequest,
+    CreateUserRequest, DropIndexRequest, DropUserRequest, InvalidateCacheRequest,
+    ReclaimBoundedRequest, RevokeTokenRequest, SplitVnodesRequest, WarmCacheRequest,
 };
 
 use super::principal::{Identity, Principal};
@@ -151,6 +152,13 @@ fn describe_operation(call: &AdminCall) -> Option<String> {
         SplitVnodesRequest::NAME => {
             decode(call).map(|it: SplitVnodesRequest| it.vnodes.to_string())
         }
+        CreateSortedTableRequest::NAME => decode(call).map(|it: CreateSortedTableRequest| it.table),
+        CreateIndexRequest::NAME => decode(call)
+            .map(|it: CreateIndexRequest| format!("{} {} field={}", it.table, it.name, it.field)),
+        DropIndexRequest::NAME => {
+            decode(call).map(|it: DropIndexRequest| format!("{} {}", it.table, it.name))
+        }
+        ReclaimBoundedRequest::NAME => decode(call).map(|it: ReclaimBoundedRequest| it.table),
         CompactRequest::NAME => decode(call).map(|it: CompactRequest| it.table),
         ConvertSerialRequest::NAME => decode(call).map(|it: ConvertSerialRequest| it.table),
         _ => None,

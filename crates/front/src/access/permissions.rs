@@ -8,7 +8,9 @@ use meridian_service::{
 use meridian_types::TableName;
 use meridian_types::key::check_keyspace_name;
 use meridian_wire::operations::{
-    AdminOperation, GetRoutesRequest, InspectKeyRequest, InvalidateCacheRequest, WarmCacheRequest,
+    AdminOperation, CreateIndexRequest, CreateSortedTableRequest, DropIndexRequest,
+    GetRoutesRequest, GetTableSettingsRequest, InspectKeyRequest, InvalidateCacheRequest,
+    ListIndexesRequest, WarmCacheRequest,
 };
 
 use super::Principal;
@@ -21,8 +23,11 @@ const OPERATIONS: &[(&str, Permission<'static>)] = &[
     ("CacheStats", Permission::Monitor),
     ("Compact", Permission::CLUSTER_ADMIN),
     ("ConvertSerial", Permission::CLUSTER_ADMIN),
+    ("CreateIndex", Permission::CLUSTER_ADMIN),
+    ("CreateSortedTable", Permission::CLUSTER_ADMIN),
     ("CreateToken", Permission::CLUSTER_ADMIN),
     ("CreateUser", Permission::CLUSTER_ADMIN),
+    ("DropIndex", Permission::CLUSTER_ADMIN),
     ("DropKeyspace", Permission::CLUSTER_ADMIN),
     ("DropUser", Permission::CLUSTER_ADMIN),
     ("ExportModule", Permission::CLUSTER_ADMIN),
@@ -42,11 +47,13 @@ const OPERATIONS: &[(&str, Permission<'static>)] = &[
     ("InspectKey", Permission::CLUSTER_ADMIN),
     ("InvalidateCache", Permission::CLUSTER_ADMIN),
     ("ListChanges", Permission::CLUSTER_ADMIN),
+    ("ListIndexes", Permission::CLUSTER_ADMIN),
     ("ListNodes", Permission::Monitor),
     ("ListUsers", Permission::CLUSTER_ADMIN),
     ("PauseHints", Permission::CLUSTER_ADMIN),
     ("Ping", Permission::Monitor),
     ("PrepareExport", Permission::CLUSTER_ADMIN),
+    ("ReclaimBounded", Permission::CLUSTER_ADMIN),
     ("ReportBackup", Permission::CLUSTER_ADMIN),
     ("ResumeHints", Permission::CLUSTER_ADMIN),
     ("RevokeToken", Permission::CLUSTER_ADMIN),
@@ -64,24 +71,31 @@ pub(crate) fn of_operation(operation: &str) -> Permission<'static> {
     declared(operation).unwrap_or(Permission::CLUSTER_ADMIN)
 }
 
-/// The table of an operation that needs a role on that table only, instead of the declared
+type OnTable = fn(&TableName) -> Permission<'_>;
+
+/// The table of an operation that needs a role on it or its keyspace, instead of the declared
 /// permission. Applications invalidate and warm keys, so the right to write them suffices.
-pub(crate) fn table_of_operation(call: &AdminCall) -> Option<(Level, TableName)> {
-    let request = call.request.clone();
-    let (table, all) = match call.operation.as_str() {
+pub(crate) fn table_of_operation(call: &AdminCall) -> Option<(OnTable, TableName)> {
+    fn decode<O: AdminOperation>(call: &AdminCall) -> Option<O> {
+        O::decode_request(call.request.clone()).ok()
+    }
+    let on_cache = |all| -> OnTable { if all { alter } else { write } };
+    let (permission, table): (OnTable, String) = match call.operation.as_str() {
         InvalidateCacheRequest::NAME => {
-            InvalidateCacheRequest::decode_request(request).map(|it| (it.table, it.all)).ok()?
+            decode(call).map(|it: InvalidateCacheRequest| (on_cache(it.all), it.table))?
         }
         WarmCacheRequest::NAME => {
-            WarmCacheRequest::decode_request(request).map(|it| (it.table, it.all)).ok()?
+            decode(call).map(|it: WarmCacheRequest| (on_cache(it.all), it.table))?
         }
-        InspectKeyRequest::NAME => {
-            let table = InspectKeyRequest::decode_request(request).ok()?.table;
-            return Some((Level::Read, table.parse().ok()?));
-        }
+        InspectKeyRequest::NAME => (read, decode::<InspectKeyRequest>(call)?.table),
+        ListIndexesRequest::NAME => (read, decode::<ListIndexesRequest>(call)?.table),
+        GetTableSettingsRequest::NAME => (describe, decode::<GetTableSettingsRequest>(call)?.table),
+        CreateSortedTableRequest::NAME => (create, decode::<CreateSortedTableRequest>(call)?.table),
+        CreateIndexRequest::NAME => (create, decode::<CreateIndexRequest>(call)?.table),
+        DropIndexRequest::NAME => (create, decode::<DropIndexRequest>(call)?.table),
         _ => return None,
     };
-    Some((if all { Level::Admin } else { Level::Write }, table.parse().ok()?))
+    Some((permission, table.parse().ok()?))
 }
 
 /// Checks what an operation's arguments need beyond its declared permission.
@@ -112,6 +126,18 @@ pub fn write(table: &TableName) -> Permission<'_> {
     Permission::Access(Level::Write, table.into())
 }
 
+fn describe(table: &TableName) -> Permission<'_> {
+    Permission::Describe(table.into())
+}
+
+fn alter(table: &TableName) -> Permission<'_> {
+    Permission::Access(Level::Admin, table.into())
+}
+
+fn create(table: &TableName) -> Permission<'_> {
+    Permission::Access(Level::Admin, Resource::Keyspace(table.keyspace()))
+}
+
 /// Whether a request with this permission belongs in the audit log.
 pub fn is_admin(permission: Permission<'_>) -> bool {
     matches!(permission, Permission::Access(Level::Admin, _))
@@ -138,13 +164,13 @@ pub(crate) fn of_request<'a>(caller: &Principal, request: &'a Request) -> Permis
         Request::InSession(inside) => of_request(caller, &inside.request),
         // `hide_tables` filters the list, and `WAIT` and Redis Cluster clients need the members.
         Request::ListTables | Request::Cluster => Permission::Login,
-        Request::DescribeTable(table) => Permission::Describe(table.into()),
+        Request::DescribeTable(table) => describe(table),
         Request::Hot(_) | Request::Diagnose(_) | Request::MergeFunctions(MergeFunctions::List) => {
             Permission::Monitor
         }
         Request::ChangeLayout(change) if only_shows(change) => Permission::Monitor,
-        Request::ChangeTable(change) => Permission::Access(Level::Admin, (&change.name).into()),
-        Request::CreateTable(create) => keyspace_admin(create.name.keyspace()),
+        Request::ChangeTable(change) => alter(&change.name),
+        Request::CreateTable(table) => create(&table.name),
         Request::CreateKeyspace(create) => keyspace_admin(&create.name),
         Request::Verify(verify) => keyspace_admin(&verify.keyspace),
         Request::AcceptLoss(_) | Request::ChangeLayout(_) | Request::MergeFunctions(_) => {

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use meridian_auth::{Directory, PasswordHash, Token};
 use meridian_service::{
-    AdminCall, AdminServing, CallContext, Request, RequestError, Service, Serving, UserObserver,
+    AdminCall, AdminServing, CallContext, DataCall, DataReply, Request, RequestError, Service,
+    Serving, Transacting, UserObserver,
 };
 use meridian_telemetry::Metrics;
 use meridian_types::Millis;
@@ -25,6 +26,11 @@ pub(crate) struct Recorder(pub(crate) Mutex<Vec<String>>);
 impl Service for Recorder {
     fn call(&self, _: CallContext, request: Request) -> Serving<'_> {
         self.0.lock().push(format!("{request:?}"));
+        Box::pin(ready(Err(RequestError::Stopping)))
+    }
+
+    fn data(&self, _: CallContext, call: DataCall) -> Transacting<'_, DataReply> {
+        self.0.lock().push(call.operation.to_owned());
         Box::pin(ready(Err(RequestError::Stopping)))
     }
 

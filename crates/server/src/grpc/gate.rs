@@ -13,7 +13,7 @@ use meridian_wire::operations::NODE;
 use tonic::{Code, Status};
 
 use super::elements::Schema;
-use super::{CONDITIONAL, KV, LISTS, OPERATIONS, STREAMS};
+use super::{BOUNDED, CONDITIONAL, INDEXES, ITEMS, KEY_TYPES, KV, LISTS, OPERATIONS, STREAMS};
 use crate::access::http::{Gate, Refusal};
 use crate::front::Front;
 use crate::{codes, option_headers};
@@ -36,7 +36,9 @@ pub(super) fn protect(router: Router, front: Front) -> Router {
 /// The metadata that a method obeys. All other options are fields of its request.
 fn metadata_of(path: &str) -> &'static [&'static str] {
     match path.split('/').nth(1) {
-        Some(KV | CONDITIONAL | LISTS | STREAMS) => &[SESSION],
+        Some(KV | CONDITIONAL | LISTS | STREAMS | ITEMS | INDEXES | BOUNDED | KEY_TYPES) => {
+            &[SESSION]
+        }
         Some(OPERATIONS) => &[NODE],
         _ => &[],
     }

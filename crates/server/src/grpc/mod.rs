@@ -2,8 +2,10 @@
 //!
 //! The conversions are in `meridian-wire`; here is only who is asked, and for how long.
 
+mod data;
 mod elements;
 mod gate;
+mod key_types;
 mod operations;
 mod services;
 mod streams;
@@ -12,11 +14,12 @@ mod watch;
 use std::time::Duration;
 
 use bytes::Bytes;
-use meridian_types::{Millis, RequestId};
+use meridian_types::RequestId;
 use meridian_wire::client::{Defaults, REQUEST_ID, SESSION, status_of};
 use meridian_wire::operations::SERVICE as OPERATIONS;
 use meridian_wire::v1::admin_server::AdminServer;
 use meridian_wire::v1::conditional_server::ConditionalServer;
+use meridian_wire::v1::key_types_server::KeyTypesServer;
 use meridian_wire::v1::kv_server::KvServer;
 use meridian_wire::v1::lists_server::ListsServer;
 use meridian_wire::v1::streams_server::StreamsServer;
@@ -50,8 +53,24 @@ const CONDITIONAL: &str = "meridian.v1.Conditional";
 const WATCHER: &str = "meridian.v1.Watcher";
 const LISTS: &str = "meridian.v1.Lists";
 const STREAMS: &str = "meridian.v1.Streams";
-const SERVICES: [&str; 8] =
-    ["", KV, "meridian.v1.Admin", CONDITIONAL, LISTS, OPERATIONS, STREAMS, WATCHER];
+const ITEMS: &str = "meridian.v1.Items";
+const INDEXES: &str = "meridian.v1.Indexes";
+const BOUNDED: &str = "meridian.v1.BoundedCounters";
+const KEY_TYPES: &str = "meridian.v1.KeyTypes";
+const SERVICES: [&str; 12] = [
+    "",
+    KV,
+    "meridian.v1.Admin",
+    CONDITIONAL,
+    LISTS,
+    OPERATIONS,
+    STREAMS,
+    WATCHER,
+    ITEMS,
+    INDEXES,
+    BOUNDED,
+    KEY_TYPES,
+];
 
 impl HealthReporter {
     pub(crate) async fn not_serving(&self) {
@@ -68,13 +87,7 @@ struct Desk {
 
 impl Desk {
     fn defaults(&self) -> Defaults {
-        let now: Millis = self.front.now();
-        let options = &self.front.options;
-        Defaults {
-            consistency: options.default_consistency,
-            page_rows: options.limits.default_page_rows,
-            now,
-        }
+        self.front.defaults()
     }
 }
 
@@ -160,6 +173,8 @@ pub(crate) async fn open(
     let streams = StreamsServer::new(Desk { front: front.clone() })
         .max_decoding_message_size(bytes)
         .max_encoding_message_size(usize::MAX);
+    let key_types =
+        KeyTypesServer::new(Desk { front: front.clone() }).max_decoding_message_size(bytes);
     let reflection = || {
         let builder = tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(meridian_wire::FILE_DESCRIPTOR_SET)
@@ -175,12 +190,13 @@ pub(crate) async fn open(
         .add_service(conditional)
         .add_service(lists)
         .add_service(streams)
+        .add_service(key_types)
         .add_service(reflection.max_decoding_message_size(SMALL_MESSAGE_BYTES))
         .add_service(reflection_alpha.max_decoding_message_size(SMALL_MESSAGE_BYTES))
         .add_service(health.max_decoding_message_size(SMALL_MESSAGE_BYTES))
         .prepare()
         .into_axum_router();
-    let routes = operations::add_routes(routes, &front);
+    let routes = data::add_routes(operations::add_routes(routes, &front), &front);
     let router = gate::protect(routes, front);
     let inside = hall.clone();
     let welcome = move |stream, _| http::serve(stream, router.clone(), inside.clone(), limits);

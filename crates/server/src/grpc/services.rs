@@ -1,6 +1,8 @@
 //! The methods, each the same way: message, request, outcome, message.
 
-use meridian_service::{ListOutcome, Outcome, Request as ServiceRequest, RequestError};
+use meridian_service::{
+    ListOutcome, MergeFailure, Outcome, Request as ServiceRequest, RequestError,
+};
 use meridian_types::RequestId;
 use meridian_wire::client::{IntoRequest, Malformed, REQUEST_ID, SESSION, status_of};
 use meridian_wire::client::{MERGE_FAULT, encode_merge_failure};
@@ -37,11 +39,7 @@ impl Desk {
             }
             Err(refused) => (Err(refused), None),
         };
-        let mut response = respond(result, context.id)?;
-        if let Some(value) = report.and_then(|it| encode_merge_failure(&it).parse().ok()) {
-            response.metadata_mut().insert(MERGE_FAULT, value);
-        }
-        Ok(response)
+        Ok(with_merge_fault(respond(result, context.id)?, report))
     }
 
     async fn ask<M, A>(&self, request: Request<M>) -> Result<Response<A>, Status>
@@ -79,6 +77,16 @@ pub(super) fn with_metadata<A>(
     if let Some(token) = token {
         let token = BinaryMetadataValue::from_bytes(&token);
         response.metadata_mut().insert_bin(SESSION, token);
+    }
+    response
+}
+
+pub(super) fn with_merge_fault<A>(
+    mut response: Response<A>,
+    report: Option<MergeFailure>,
+) -> Response<A> {
+    if let Some(value) = report.and_then(|it| encode_merge_failure(&it).parse().ok()) {
+        response.metadata_mut().insert(MERGE_FAULT, value);
     }
     response
 }

@@ -159,6 +159,9 @@ struct JsonTable {
     id: u32,
     #[schemars(with = "foreign::TableOptions")]
     options: TableOptions,
+    /// Only on a table with sort keys: the policy of each item, `siblings` or `lww`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sort_key: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     replication: Option<BTreeMap<String, u8>>,
     /// An estimate of the rows on the responding node.
@@ -174,6 +177,7 @@ impl From<TableDef> for JsonTable {
             name: def.name.into(),
             id: def.id.0,
             options: def.options,
+            sort_key: None,
             replication: None,
             estimated_rows: None,
             disk_bytes: None,
@@ -375,11 +379,15 @@ async fn keyspaces(State(desk): State<Desk>, call: Call) -> Response {
     .await
 }
 
+fn sort_key(desk: &Desk, table: &TableDef) -> Option<&'static str> {
+    desk.front.item_policy_of(&table.name).map(|policy| policy.name())
+}
+
 async fn tables(State(desk): State<Desk>, call: Call) -> Response {
     answer(&desk, &call, Ok(Request::ListTables), |outcome| match outcome {
         Outcome::Tables { tables, .. } => {
-            let tables: Vec<JsonTable> = tables.into_iter().map(Into::into).collect();
-            Some(Json(Tables { tables }).into_response())
+            let show = |def| JsonTable { sort_key: sort_key(&desk, &def), ..def.into() };
+            Some(Json(Tables { tables: tables.into_iter().map(show).collect() }).into_response())
         }
         _ => None,
     })
@@ -389,7 +397,10 @@ async fn tables(State(desk): State<Desk>, call: Call) -> Response {
 async fn describe(State(desk): State<Desk>, call: Call) -> Response {
     let request = table(call.last_part()).map(Request::DescribeTable);
     answer(&desk, &call, request, |outcome| match outcome {
-        Outcome::Table(view) => Some(Json(JsonTable::from(view)).into_response()),
+        Outcome::Table(view) => {
+            let sort_key = sort_key(&desk, &view.def);
+            Some(Json(JsonTable { sort_key, ..view.into() }).into_response())
+        }
         _ => None,
     })
     .await

@@ -38,9 +38,10 @@ macro_rules! files {
 
 /// Name, media type and content.
 const FILES: &[(&str, &str, &str)] = files! {
-    SCRIPT: "api.js" "app.js" "charts.js" "cluster.js" "dom.js" "editor.js" "faults.js" "format.js"
-        "guide.js" "history.js" "key.js" "keys.js" "nodes.js" "overview.js" "replicas.js" "ring.js"
-        "route.js" "topology.js" "widgets.js";
+    SCRIPT: "api.js" "app.js" "bounded.js" "charts.js" "cluster.js" "dom.js" "editor.js" "faults.js"
+        "format.js" "guide.js" "history.js" "indexes.js" "key.js" "keys.js" "nodes.js" "overview.js"
+        "pager.js" "partition.js" "replicas.js" "ring.js" "route.js" "sort-key.js" "topology.js"
+        "widgets.js";
     STYLE: "console.css";
     IMAGE: "icon.svg";
 };

@@ -25,7 +25,7 @@ const RELAYED: [HeaderName; 4] =
 
 pub(super) fn routes() -> Vec<Route> {
     let relayed = |method, name| {
-        let summary = "Relays a `kv` or `inspect-key` request to another node of `meridian dev`.";
+        let summary = "Relays a request on a key to another node of `meridian dev`.";
         let route = Route::new(method, "/v1/dev/nodes/{node}/{*path}", relay, name, summary);
         Route { is_relay: true, ..route }.local(Access::PerRequest).reply(
             200,
@@ -97,8 +97,11 @@ async fn relay(
 fn target(uri: &Uri) -> Result<(&str, Uri), RequestError> {
     let rest = uri.path_and_query().and_then(|it| it.as_str().strip_prefix(NODES));
     let (node, path) = rest.and_then(|rest| rest.split_once('/')).unwrap_or_default();
-    if !path.starts_with("kv/") && path.split('?').next() != Some("inspect-key") {
-        return Err(invalid("path", "only `kv/...` and `inspect-key` are relayed".to_owned()));
+    let is_data = ["kv/", "items/", "bounded-counters/"].iter().any(|it| path.starts_with(it));
+    if !is_data && path.split('?').next() != Some("inspect-key") {
+        let why =
+            "only `kv/...`, `items/...`, `bounded-counters/...` and `inspect-key` are relayed";
+        return Err(invalid("path", why.to_owned()));
     }
     let uri = format!("/v1/{path}").parse::<Uri>();
     Ok((node, uri.map_err(|why| invalid("path", why.to_string()))?))

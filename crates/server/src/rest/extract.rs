@@ -191,9 +191,7 @@ impl Call {
         match (self.query.ttl.as_deref(), self.query.expires) {
             (None, None) => Ok(Expiry::TableDefault),
             (None, Some(millis)) => Ok(Expiry::At(Millis(millis))),
-            (Some("never"), None) => Ok(Expiry::Never),
-            (Some("keep"), None) => Ok(Expiry::Keep),
-            (Some(text), None) => Ok(Expiry::At(after(self.now, duration("ttl", text)?))),
+            (Some(text), None) => parse_ttl(text, self.now),
             (Some(_), Some(_)) => Err(invalid("ttl", "cannot be combined with expires".to_owned())),
         }
     }
@@ -209,6 +207,15 @@ impl Call {
     pub(super) fn wants_json(&self) -> bool {
         let accepted = self.headers.get_all(axum::http::header::ACCEPT).iter();
         accepted.filter_map(|value| value.to_str().ok()).any(|v| v.contains("application/json"))
+    }
+}
+
+/// Parses a duration, `never` or `keep`.
+pub(super) fn parse_ttl(text: &str, now: Millis) -> Result<Expiry, RequestError> {
+    match text {
+        "never" => Ok(Expiry::Never),
+        "keep" => Ok(Expiry::Keep),
+        _ => Ok(Expiry::At(after(now, duration("ttl", text)?))),
     }
 }
 

@@ -70,7 +70,7 @@ pub(super) fn routes() -> Vec<Route> {
 #[serde(untagged)]
 enum Found {
     Values(Envelope),
-    Collection(KeyPage),
+    Collection(Box<KeyPage>),
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -231,7 +231,7 @@ async fn read_collection(desk: &Desk, call: &Call) -> Result<Response, Refusal> 
         return Ok(response);
     }
     let found = match page.kind {
-        Some(kind) => Found::Collection(KeyPage::after(after.as_ref(), kind, &page)),
+        Some(kind) => Found::Collection(KeyPage::after(after.as_ref(), kind, &page).into()),
         None => Found::Values((&GetOutcome::default()).into()),
     };
     Ok(with_session(Json(found).into_response(), session.and_then(|mut it| it.pop())))

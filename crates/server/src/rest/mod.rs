@@ -8,6 +8,7 @@ mod accepted;
 mod catalog;
 mod collections;
 mod console;
+mod data;
 mod dev;
 mod diagnosis;
 mod etag;

@@ -61,9 +61,12 @@ async fn scan(State(desk): State<Desk>, call: Call) -> Response {
 }
 
 async fn page(desk: &Desk, call: &Call) -> Result<Response, Refusal> {
-    let with_values = call.query.values.unwrap_or(false);
+    let table = call.table()?;
+    // A partition has no value of its own.
+    let with_values =
+        call.query.values == Some(true) && desk.front.item_policy_of(&table).is_none();
     let scan = Request::Scan(Scan {
-        table: call.table()?,
+        table,
         cursor: call.cursor()?,
         limit: call.query.limit.unwrap_or(desk.front.limits().default_page_rows),
         prefix: call.own(&PREFIX)?.unwrap_or_default(),

@@ -109,8 +109,9 @@ pub(super) const TIMEOUT: Parameter = Parameter {
     schema: |_| matching("^0*[1-9][0-9]*(ms|s|m|h|d)$"),
     ..Parameter::query::<String>("timeout", "A duration with a unit, such as `500ms` or `2s`.")
 };
+pub(super) const TTL_PATTERN: &str = "^(0*[1-9][0-9]*(ms|s|m|h|d)|never|keep)$";
 pub(super) const TTL: Parameter = Parameter {
-    schema: |_| matching("^(0*[1-9][0-9]*(ms|s|m|h|d)|never|keep)$"),
+    schema: |_| matching(TTL_PATTERN),
     ..Parameter::query::<String>("ttl", "Time to live: a duration such as `7d`, `never` or `keep`.")
 };
 pub(super) const EXPIRES: Parameter =

@@ -5,8 +5,8 @@ use meridian_wire::v1;
 
 use super::route::Route;
 use super::{
-    catalog, collections, console, dev, diagnosis, functions, heat, kv, layout, many, openapi,
-    page, status, verify, watch,
+    catalog, collections, console, data, dev, diagnosis, functions, heat, kv, layout, many,
+    openapi, page, status, verify, watch,
 };
 
 /// Every route. A module with handlers lists its own.
@@ -16,6 +16,7 @@ pub(super) fn routes() -> Vec<Route> {
         page::routes,
         many::routes,
         collections::routes,
+        data::routes,
         watch::routes,
         catalog::routes,
         heat::routes,
@@ -70,6 +71,11 @@ fn operations() -> Vec<Route> {
         Route::operation::<v1::ConvertSerialRequest>(Method::POST, "/v1/convert-serial"),
         Route::operation::<v1::GetTableSettingsRequest>(Method::POST, "/v1/table-settings"),
         Route::operation::<v1::AlterTableSettingsRequest>(Method::POST, "/v1/table-settings/alter"),
+        Route::operation::<v1::CreateSortedTableRequest>(Method::POST, "/v1/sorted-tables"),
+        Route::operation::<v1::CreateIndexRequest>(Method::POST, "/v1/indexes"),
+        Route::operation::<v1::DropIndexRequest>(Method::POST, "/v1/indexes/drop"),
+        Route::operation::<v1::ListIndexesRequest>(Method::POST, "/v1/indexes/list"),
+        Route::operation::<v1::ReclaimBoundedRequest>(Method::POST, "/v1/bounded-counters/reclaim"),
         Route::operation::<v1::CacheStatsRequest>(Method::GET, "/v1/cache"),
         Route::operation::<v1::InvalidateCacheRequest>(Method::POST, "/v1/cache/invalidate"),
         Route::operation::<v1::WarmCacheRequest>(Method::POST, "/v1/cache/warm"),

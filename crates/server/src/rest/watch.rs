@@ -13,6 +13,7 @@ use serde_json::json;
 
 use super::Desk;
 use super::collections::KeyPage;
+use super::data::Item;
 use super::extract::Call;
 use super::kv::{JsonValue, with_id};
 use super::parameters::Parameter;
@@ -55,6 +56,8 @@ struct Change {
     #[serde(skip_serializing_if = "Option::is_none")]
     contents: Option<KeyPage>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    items: Option<Vec<Item>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     merge_fault: Option<serde_json::Value>,
 }
 
@@ -68,7 +71,7 @@ impl From<KeyChange> for Change {
         let merge_fault =
             merge_fault.map(|it| json!({ "function": it.function, "reason": it.reason }));
         let (key, deleted) = (key.as_ref().into(), state == WatchedState::Deleted);
-        Self { key, deleted, values, contents, merge_fault }
+        Self { key, deleted, values, contents, items: Item::changed(&state), merge_fault }
     }
 }
 

@@ -25,6 +25,7 @@ enum DataType {
     Hyperloglog,
     List,
     Stream,
+    Bounded,
 }
 
 impl From<Kind> for DataType {
@@ -122,6 +123,9 @@ pub struct KeyContents {
     /// The value of a string or counter.
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<JsonBytes>,
+    /// The lowest value that a bounded counter can have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bound: Option<i64>,
     /// The concurrent values of a register.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) versions: Option<Vec<JsonBytes>>,
@@ -160,8 +164,16 @@ impl KeyContents {
         contents
     }
 
+    /// The `type` property.
+    pub(crate) fn type_name(&self) -> Option<String> {
+        serde_json::json!(self.kind).as_str().map(str::to_owned)
+    }
+
     /// Keeps only the first elements of a key. The others still determine its type.
     pub(super) fn first(kind: Kind, elements: &[KeyElement], count: usize) -> Self {
+        if KeyElement::bounded(kind, elements).is_some() {
+            return Self::of(kind, elements);
+        }
         if are_stream(kind, elements) {
             return Self::of_stream(&elements[..count]);
         }
@@ -179,6 +191,11 @@ impl KeyContents {
 
     /// Groups any run of elements.
     pub(super) fn of(kind: Kind, elements: &[KeyElement]) -> Self {
+        if let Some(counter) = KeyElement::bounded(kind, elements) {
+            let (value, bound) =
+                (Some(JsonBytes::Text(counter.value().to_string())), Some(counter.bound()));
+            return Self { kind: DataType::Bounded, value, bound, ..Self::of(kind, &[]) };
+        }
         if are_stream(kind, elements) {
             return Self::of_stream(elements);
         }
@@ -188,6 +205,7 @@ impl KeyContents {
             elements: is_list.then(Vec::new),
             entries: None,
             value: None,
+            bound: None,
             versions: None,
             members: matches!(kind, Kind::Set | Kind::GSet).then(Vec::new),
             scores: (kind == Kind::SortedSet).then(Vec::new),

@@ -32,6 +32,7 @@ pub(super) async fn read<W: Whole>(State(desk): State<Desk>, call: Call) -> Resp
         let is_other = read.kind.is_some_and(|kind| kind != W::KIND)
             || read.is_list()
             || read.is_stream()
+            || read.bounded().is_some()
             || read.next.is_some();
         Some(if is_other {
             refuse(Mistyped::OtherKind)

@@ -4,10 +4,12 @@
 //! admin operations are generated. JSON Schema counts characters where the limits count bytes.
 
 use meridian_crdt::typed::Selection;
+use meridian_crdt::typed::items::MAX_SORT_KEY_BYTES;
 use meridian_service::Pop;
 use meridian_types::{Limits, TableName};
 use serde_json::{Value, json};
 
+use crate::rest::parameters::TTL_PATTERN;
 use crate::validate::MAX_SHOWN;
 
 /// Keywords, and the places that get them, separated by spaces. A place is a schema's name and a
@@ -76,6 +78,29 @@ fn data_rules(limits: &Limits) -> Vec<Rule> {
     ]
 }
 
+fn item_rules(limits: &Limits) -> Vec<Rule> {
+    let set = |name: &str| json!({ "required": [name], "properties": { name: { "not": { "enum": [null, false] } } } });
+    let any = |names: &[&str]| json!({ "anyOf": Vec::from_iter(names.iter().map(|it| set(it))) });
+    let expiries = ["ttl", "ttl_ms", "expires"];
+    let actions = any(&["put", "delete", "condition", "if_version"]);
+    let rules = [
+        json!({ "oneOf": [set("sort_key"), set("delete_range")] }),
+        json!({ "oneOf": [actions, set("delete_range")] }),
+        json!({ "if": set("context"), "then": set("sort_key") }),
+        json!({ "not": { "allOf": [set("put"), set("delete")] } }),
+        json!({ "if": any(&expiries), "then": { "required": ["put"], "oneOf": expiries.map(set) } }),
+    ];
+    vec![
+        (json!({ "minItems": 1, "maxItems": limits.batch_keys }), "ItemBatch/writes"),
+        (json!({ "maxLength": MAX_SORT_KEY_BYTES }), "ItemWrite/sort_key"),
+        (json!({ "maxLength": limits.value_bytes }), "ItemWrite/put"),
+        (matching(TOKEN), "ItemWrite/context"),
+        (matching("[0-9a-fA-F]{1,16}"), "ItemWrite/if_version"),
+        (json!({ "pattern": TTL_PATTERN }), "ItemWrite/ttl"),
+        (satisfying(&json!({ "allOf": rules })), "ItemWrite"),
+    ]
+}
+
 /// Wraps alternatives, which client generators would otherwise turn into a union type.
 fn satisfying(condition: &Value) -> Value {
     json!({ "not": { "not": condition } })
@@ -94,6 +119,8 @@ fn admin_rules() -> Vec<Rule> {
             "NewTable/name v1.InspectKeyRequest/table! v1.CompactRequest/table! \
              v1.GetTableSettingsRequest/table! v1.AlterTableSettingsRequest/table! \
              v1.InvalidateCacheRequest/table! v1.WarmCacheRequest/table! \
+             v1.CreateSortedTableRequest/table! v1.CreateIndexRequest/table! \
+             v1.DropIndexRequest/table! v1.ListIndexesRequest/table! v1.ReclaimBoundedRequest/table! \
              v1.ExportRowsRequest/table! v1.ImportRowsRequest/table! v1.ConvertSerialRequest/table!",
         ),
         (
@@ -106,7 +133,11 @@ fn admin_rules() -> Vec<Rule> {
             "v1.InspectKeyRequest/key_base64 v1.InvalidateCacheRequest/keys_base64/* \
              v1.WarmCacheRequest/keys_base64/*",
         ),
-        (json!({ "minLength": 1 }), "v1.InspectKeyRequest/key_base64! v1.RevokeTokenRequest/id!"),
+        (
+            json!({ "minLength": 1 }),
+            "v1.InspectKeyRequest/key_base64! v1.RevokeTokenRequest/id! \
+             v1.CreateIndexRequest/name! v1.CreateIndexRequest/field! v1.DropIndexRequest/name!",
+        ),
         (
             json!({ "maxLength": 1_024 }),
             "v1.CreateUserRequest/password v1.AlterUserRequest/password",
@@ -142,7 +173,7 @@ fn admin_rules() -> Vec<Rule> {
 /// Adds the rules to the schemas of a document.
 pub(super) fn constrain_schemas(schemas: &mut Value, limits: &Limits) {
     bound_integers(schemas);
-    for (keywords, places) in data_rules(limits).into_iter().chain(admin_rules()) {
+    for (keywords, places) in [data_rules(limits), item_rules(limits), admin_rules()].concat() {
         for place in places.split(' ') {
             let applied = apply(schemas, place, &keywords);
             debug_assert!(applied.is_some(), "no schema has {place}");
@@ -156,6 +187,9 @@ pub(super) fn constrain_parameter(parameter: &mut Value, path: &str, limits: &Li
         "table" if !path.contains("{keyspace}") => table(),
         "keyspace" | "table" | "name" => matching(&name()),
         "key" => key(limits),
+        "start" | "end" | "prefix" | "equals" if path.starts_with("/v1/items/") => {
+            json!({ "maxLength": MAX_SORT_KEY_BYTES + 1 })
+        }
         "prefix" => json!({ "maxLength": limits.key_bytes }),
         "cursor" | "Meridian-Context" | "Last-Event-ID" => matching(TOKEN),
         "limit" if path == "/v1/hot" => json!({ "maximum": MAX_SHOWN }),

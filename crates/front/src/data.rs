@@ -1,0 +1,162 @@
+//! Requests on items, indexes and bounded counters.
+
+use bytes::Bytes;
+use meridian_service::{CallContext, DataCall, DataReply, MergeFailure, RequestError};
+use meridian_telemetry::{Level, Operation};
+use meridian_types::{ConflictPolicy, TableName};
+use meridian_wire::client::{DataOperation, Defaults};
+use meridian_wire::v1::{self, item_write::Action};
+
+use crate::access::{Principal, permissions};
+use crate::validate::{check_context, check_cursor, check_session, invalid};
+use crate::{DoorLimits, Front};
+
+/// A request message that [`Front::data`] serves.
+pub trait DataRequest: DataOperation {
+    /// Its label in metrics and traces.
+    const OPERATION: Operation;
+
+    /// Checks the limits that all requests share. The service checks the rest.
+    ///
+    /// # Errors
+    /// An argument exceeds a limit.
+    fn check(&self, limits: &DoorLimits) -> Result<(), RequestError>;
+}
+
+/// The result of [`Front::data`].
+#[non_exhaustive]
+pub struct DataOutcome<R> {
+    /// The response message.
+    pub response: R,
+    /// The updated session token, if the request was part of a session.
+    pub session: Option<Bytes>,
+    /// Set if the table's merge function failed.
+    pub merge_failure: Option<MergeFailure>,
+}
+
+impl Front {
+    /// The values of the fields that a request message leaves unset.
+    pub fn defaults(&self) -> Defaults {
+        Defaults {
+            consistency: self.options.default_consistency,
+            page_rows: self.limits().default_page_rows,
+            now: self.now(),
+        }
+    }
+
+    /// Checks, serves and measures one request, in a task that outlives a client that disconnects.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn data<O: DataRequest>(
+        &self,
+        caller: &Principal,
+        context: CallContext,
+        session: Option<Vec<Bytes>>,
+        request: &O,
+    ) -> Result<DataOutcome<O::Response>, RequestError> {
+        let call = request.to_call(&self.defaults(), session)?;
+        let checked = request.check(self.limits());
+        let serving = self.clone().serve_data(caller.clone(), context, O::OPERATION, call, checked);
+        let (DataReply { response, session }, merge_failure) = self.to_the_end(serving).await?;
+        Ok(DataOutcome { response: O::decode_response(response)?, session, merge_failure })
+    }
+
+    async fn serve_data(
+        self,
+        caller: Principal,
+        context: CallContext,
+        operation: Operation,
+        call: DataCall,
+        checked: Result<(), RequestError>,
+    ) -> Result<(DataReply, Option<MergeFailure>), RequestError> {
+        let (level, writes) = (Level::from_number(call.consistency as u8), call.writes);
+        let run = async {
+            let permission = if writes { permissions::write } else { permissions::read };
+            self.authorize(&caller, permission(&call.table))?;
+            checked?;
+            check_session(call.session.as_deref().unwrap_or_default())?;
+            let (_running, mut context) = (self.memory().run(call.request.len()), context);
+            let is_large = !writes && self.reads.expected_bytes() > 0;
+            let _room = if is_large { Some(self.reads.reserve(&mut context).await?) } else { None };
+            let mut result = Ok(DataReply::default());
+            let serving = async { result = self.service.data(context, call).await };
+            let merge_failure = self.report_merges(Box::pin(serving)).await;
+            let reply = result?;
+            self.reads.note(reply.response.len());
+            Ok((reply, merge_failure))
+        };
+        self.measured(&context, (operation, level), run).await
+    }
+
+    /// The policy of the items, if the table has sort keys.
+    pub fn item_policy_of(&self, table: &TableName) -> Option<ConflictPolicy> {
+        self.service.item_policy_of(table)
+    }
+}
+
+fn check_page(limits: &DoorLimits, limit: u32, cursor: Option<&Bytes>) -> Result<(), RequestError> {
+    let most = limits.data.page_rows;
+    if limit as usize > most {
+        return Err(invalid("limit", format!("the page size is too large; use 1 to {most}")));
+    }
+    check_cursor(cursor)
+}
+
+impl DataRequest for v1::ReadItemsRequest {
+    const OPERATION: Operation = Operation::Get;
+
+    fn check(&self, limits: &DoorLimits) -> Result<(), RequestError> {
+        limits.data.check_key(&self.partition)?;
+        check_page(limits, self.limit, self.cursor.as_ref())
+    }
+}
+
+impl DataRequest for v1::WriteItemsRequest {
+    const OPERATION: Operation = Operation::Put;
+
+    fn check(&self, limits: &DoorLimits) -> Result<(), RequestError> {
+        limits.data.check_key(&self.partition)?;
+        let (count, most) = (self.writes.len(), limits.data.batch_keys);
+        if !(1..=most).contains(&count) {
+            let why = format!("{count} in one request; 1 to {most} are allowed");
+            return Err(invalid("writes", why));
+        }
+        for write in &self.writes {
+            if let Some(Action::Put(value)) = &write.action {
+                limits.data.check_value(value.len())?;
+            } else if write.expiry.is_some_and(|it| it != v1::Expiry::default()) {
+                return Err(invalid("writes", "only a put takes an expiry".to_owned()));
+            }
+            check_context(write.context.as_deref())?;
+        }
+        Ok(())
+    }
+}
+
+impl DataRequest for v1::QueryIndexRequest {
+    const OPERATION: Operation = Operation::Scan;
+
+    fn check(&self, limits: &DoorLimits) -> Result<(), RequestError> {
+        for bound in [&self.eq, &self.gt, &self.gte, &self.lt, &self.lte].into_iter().flatten() {
+            limits.data.check_value(bound.len())?;
+        }
+        check_page(limits, self.limit, self.cursor.as_ref())
+    }
+}
+
+impl DataRequest for v1::GetBoundedRequest {
+    const OPERATION: Operation = Operation::Get;
+
+    fn check(&self, limits: &DoorLimits) -> Result<(), RequestError> {
+        Ok(limits.data.check_key(&self.key)?)
+    }
+}
+
+impl DataRequest for v1::AddBoundedRequest {
+    const OPERATION: Operation = Operation::Put;
+
+    fn check(&self, limits: &DoorLimits) -> Result<(), RequestError> {
+        Ok(limits.data.check_key(&self.key)?)
+    }
+}

@@ -1,0 +1,83 @@
+//! Items, indexes and bounded counters. Each route converts between JSON and the messages of one RPC.
+
+mod bounded;
+mod indexes;
+mod items;
+
+use axum::Json;
+use axum::body::Bytes as Body;
+use axum::extract::State;
+use axum::extract::rejection::BytesRejection;
+use axum::http::Method;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use meridian_service::{ReadValue, RequestError};
+use meridian_wire::client::consistency;
+use meridian_wire::v1;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::Desk;
+use super::extract::{Call, Refusal};
+use super::kv::{JsonValue, with_id, with_merge_fault, with_session};
+use super::parameters::WRITE_ID;
+use super::problem::invalid;
+use super::route::Route;
+use crate::front::DataRequest;
+pub(super) use items::Item;
+
+pub(super) fn routes() -> Vec<Route> {
+    [items::routes(), indexes::routes(), bounded::routes()].into_iter().flatten().collect()
+}
+
+/// The REST form of an RPC.
+trait Endpoint: DataRequest {
+    type Reply: Serialize + JsonSchema;
+
+    fn parse(call: &Call, body: &Body) -> Result<Self, Refusal>;
+
+    fn reply(response: Self::Response) -> Self::Reply;
+}
+
+fn route<E: Endpoint>(path: &'static str, name: &'static str, summary: &'static str) -> Route {
+    let method = if E::WRITES { Method::POST } else { Method::GET };
+    Route::new(method, path, handle::<E>, name, summary)
+        .of_data()
+        .with(E::WRITES.then_some(WRITE_ID).as_slice())
+        .returns::<E::Reply>()
+}
+
+async fn handle<E: Endpoint>(
+    State(desk): State<Desk>,
+    call: Call,
+    body: Result<Body, BytesRejection>,
+) -> Response {
+    let serve = async {
+        let (request, session) = (E::parse(&call, &body?)?, call.session.clone());
+        let done = desk.front.data(&call.caller, call.context, session, &request).await?;
+        let response = with_session(Json(E::reply(done.response)).into_response(), done.session);
+        Ok::<_, Refusal>(with_merge_fault(response, done.merge_failure))
+    };
+    with_id(serve.await.into_response(), call.context.id)
+}
+
+/// The fields `table` and `consistency` of a message.
+fn target(call: &Call) -> Result<(String, i32), RequestError> {
+    Ok((call.table()?.into(), consistency(call.consistency).into()))
+}
+
+/// The fields `limit` and `cursor` of a message.
+fn page(call: &Call) -> Result<(u32, Option<Bytes>), RequestError> {
+    if call.query.limit == Some(0) {
+        return Err(invalid("limit", "must be at least 1".to_owned()));
+    }
+    Ok((call.query.limit.unwrap_or(0).try_into().unwrap_or(u32::MAX), call.cursor()?))
+}
+
+fn write_id(call: &Call) -> Result<Option<Bytes>, RequestError> {
+    Ok(call.write_id()?.map(|id| Bytes::copy_from_slice(&id.to_bytes())))
+}
+
+fn values(values: Vec<v1::Value>) -> Vec<JsonValue> {
+    values.into_iter().map(|value| (&ReadValue::from(value)).into()).collect()
+}
