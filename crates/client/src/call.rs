@@ -22,7 +22,7 @@ use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Status};
 
 use crate::ClientError;
-use crate::retry::{is_repeatable, writes};
+use crate::retry::{is_repeatable, mark_unknown, writes};
 use crate::routing::Destination;
 
 const UNKNOWN_METHOD: &str = "unknown gRPC method; the address is not a client listener \
@@ -66,6 +66,9 @@ pub(crate) trait Sendable: Sync {
         Destination::Datacenter
     }
 
+    /// Corrects a response that follows an attempt whose effect is unknown.
+    fn mark_unknown(&self, _response: &mut Self::Response) {}
+
     /// Makes one attempt.
     fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a, Self::Response>;
 }
@@ -83,6 +86,10 @@ impl Sendable for Request {
 
     fn destination(&self) -> Destination<'_> {
         Destination::of(self)
+    }
+
+    fn mark_unknown(&self, outcome: &mut Outcome) {
+        mark_unknown(self, outcome);
     }
 
     fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a> {
@@ -138,17 +145,14 @@ impl Sendable for OperationCall {
     fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a, Bytes> {
         Box::pin(async move {
             let AdminCall { operation, request, node, .. } = &self.call;
-            let invalid = |what, name| Status::invalid_argument(format!("invalid {what} {name:?}"));
-            let path = grpc_path(operation).parse().map_err(|_path| invalid("RPC", operation))?;
             let mut request = envelope.around::<Bytes>(request.clone());
             if let Some(node) = node {
-                let value = node.parse().map_err(|_header| invalid("node name", node))?;
+                let invalid =
+                    |_header| Status::invalid_argument(format!("invalid node name {node:?}"));
+                let value = node.parse().map_err(invalid)?;
                 request.metadata_mut().insert(NODE, value);
             }
-            let mut grpc =
-                tonic::client::Grpc::new(to).max_decoding_message_size(envelope.answer_bytes);
-            grpc.ready().await.map_err(|why| Status::from_error(why.into()))?;
-            Ok(grpc.unary(request, path, RawCodec).await?.into_inner())
+            Ok(envelope.send_encoded(to, &grpc_path(operation), request).await?.into_inner())
         })
     }
 }
@@ -201,8 +205,22 @@ impl Envelope<'_> {
         request
     }
 
+    /// Calls the RPC at `path` with an encoded message.
+    pub(crate) async fn send_encoded(
+        &self,
+        to: Channel,
+        path: &str,
+        request: tonic::Request<Bytes>,
+    ) -> Result<tonic::Response<Bytes>, Status> {
+        let invalid = |_uri| Status::invalid_argument(format!("invalid RPC {path:?}"));
+        let path = path.parse().map_err(invalid)?;
+        let mut grpc = tonic::client::Grpc::new(to).max_decoding_message_size(self.answer_bytes);
+        grpc.ready().await.map_err(|why| Status::from_error(why.into()))?;
+        grpc.unary(request, path, RawCodec).await
+    }
+
     /// What is answered; the session's token is kept.
-    fn answered<M>(&self, response: tonic::Response<M>) -> M {
+    pub(crate) fn answered<M>(&self, response: tonic::Response<M>) -> M {
         if let Some(session) = self.session {
             let token = session_token(&response);
             *session.token.lock().unwrap_or_else(PoisonError::into_inner) = token;

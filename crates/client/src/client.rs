@@ -165,12 +165,18 @@ impl Client {
         command: crate::ListCommand,
         level: ConsistencyLevel,
     ) -> Result<crate::ListOutcome, ClientError> {
-        let mut call = ListCall { table, command, level, tokens: None };
-        let Some(session) = &self.session else { return Ok(self.send(&call).await?.0) };
+        self.send_in_session(|tokens| ListCall { table, command, level, tokens }).await
+    }
+
+    /// Sends the call that `with` makes from the session's tokens, and keeps the next token.
+    pub(crate) async fn send_in_session<T, R: Sendable<Response = (T, Option<Bytes>)>>(
+        &self,
+        with: impl FnOnce(Option<Vec<Bytes>>) -> R,
+    ) -> Result<T, ClientError> {
+        let Some(session) = &self.session else { return Ok(self.send(&with(None)).await?.0) };
         let _room = session.room.acquire().await;
         let tokens = session.tokens();
-        call.tokens = Some(tokens.clone());
-        let (outcome, token) = self.send(&call).await?;
+        let (outcome, token) = self.send(&with(Some(tokens.clone()))).await?;
         session.answered(&tokens, token.ok_or_else(|| self.other_kind())?);
         Ok(outcome)
     }
@@ -282,7 +288,12 @@ impl Client {
         let mut earlier = None;
         loop {
             let error = match self.attempt(&target, id, request, deadline).await {
-                Ok(outcome) => return Ok(outcome),
+                Ok(mut outcome) => {
+                    if earlier.as_ref().map(ClientError::effect) == Some(Effect::Unknown) {
+                        request.mark_unknown(&mut outcome);
+                    }
+                    return Ok(outcome);
+                }
                 Err(error) => error,
             };
             let next = after(request.is_repeatable(), &error);

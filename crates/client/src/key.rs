@@ -7,7 +7,7 @@ use meridian_service::{
 };
 use meridian_types::{ConsistencyLevel, Millis, TableName};
 
-use crate::{Client, ClientError};
+use crate::{Client, ClientError, DataType};
 
 /// Elements of a page.
 const PAGE_ELEMENTS: usize = 1_000;
@@ -40,6 +40,19 @@ impl Key {
     #[must_use]
     pub fn field(&self, name: impl Into<Bytes>) -> Self {
         Self { field: Some(name.into()), ..self.clone() }
+    }
+
+    /// Returns the data type, or `None` if the key or field does not exist.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn data_type(&self) -> Result<Option<DataType>, ClientError> {
+        let mut page = self.read(KeyPart::Page { after: None, limit: 1 }).await?;
+        // The first pages can hold only tombstones.
+        while page.kind.is_none() && page.next.is_some() {
+            page = self.read(KeyPart::Page { after: page.next, limit: PAGE_ELEMENTS }).await?;
+        }
+        Ok(DataType::of(&page))
     }
 
     /// Writes a string or number, replacing a value of any type.

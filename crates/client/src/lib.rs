@@ -46,6 +46,10 @@
 //! # Ok(()) }
 //! ```
 //!
+//! # Sort keys, indexes and bounded counters
+//!
+//! See [`Partition`], [`IndexQuery`] and [`BoundedCounter`].
+//!
 //! # Scans
 //!
 //! ```no_run
@@ -95,32 +99,49 @@
 //! [`ClientError::effect`] tells whether a failed call may have changed data.
 #![deny(missing_docs)]
 
+mod bounded;
 mod builder;
 mod call;
 mod client;
+mod data;
+mod data_type;
 mod dial;
 mod error;
+mod index;
 mod key;
 mod list;
 mod node;
 mod options;
+mod page;
+mod partition;
 mod retry;
 mod routing;
 mod security;
 mod session;
+mod sort_key;
 mod table;
 mod update;
 mod watch;
 
+pub use bounded::{BoundedCounter, BoundedRefusal, BoundedState};
 pub use builder::ClientBuilder;
 pub use client::Client;
+#[doc(hidden)]
+pub use data::DataRequest;
+pub use data_type::DataType;
 pub use error::ClientError;
+pub use index::{IndexMatch, IndexQuery, IndexValue};
 pub use key::Key;
 pub use list::List;
 pub use options::{ClientOptions, Password};
+pub use page::Page;
+pub use partition::{
+    Item, ItemQuery, ItemWrite, ItemsWritten, Partition, SortKeyPrefix, SortKeyRange,
+};
 pub use routing::KnownNode;
 pub use security::Security;
 pub use session::Session;
+pub use sort_key::{SortKey, SortKeyPart};
 pub use table::{Pages, Resolved, Scanning, Table};
 pub use update::Update;
 pub use watch::Watcher;

@@ -1,6 +1,6 @@
 //! What may be tried again, and where.
 
-use meridian_service::{Effect, LayoutStep, MergeFunctions, Request, RequestError};
+use meridian_service::{Effect, LayoutStep, MergeFunctions, Outcome, Request, RequestError};
 
 use crate::ClientError;
 
@@ -59,6 +59,25 @@ pub(crate) fn is_repeatable(request: &Request) -> bool {
         Request::Batch(_) | Request::AtomicBatch(_) => true,
         Request::InSession(inside) => is_repeatable(&inside.request),
         other => !writes(other),
+    }
+}
+
+/// Corrects the outcome of a retry: an earlier attempt may have applied the items that it refused.
+pub(crate) fn mark_unknown(request: &Request, outcome: &mut Outcome) {
+    match (request, outcome) {
+        (Request::InSession(request), Outcome::InSession(inside)) => {
+            mark_unknown(&request.request, &mut inside.outcome);
+        }
+        (Request::Batch(batch), Outcome::Batch(done)) => {
+            let errors = done.results.iter_mut().filter_map(|result| result.as_mut().err());
+            for error in errors.filter(|error| error.effect() == Effect::NotApplied) {
+                let why =
+                    format!("an attempt had an unknown outcome, and its retry failed: {error}");
+                let (level, acks) = (batch.consistency, Vec::new());
+                *error = RequestError::Failed { level, acks, why, write: true };
+            }
+        }
+        _ => {}
     }
 }
 

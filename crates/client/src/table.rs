@@ -42,6 +42,11 @@ impl Table {
         &self.client
     }
 
+    /// The fields `table` and `consistency` of a request message.
+    pub(crate) fn target(&self) -> (String, i32) {
+        (self.name.to_string(), meridian_client_wire::client::consistency(self.consistency).into())
+    }
+
     /// Sets the consistency level of this handle.
     #[must_use]
     pub fn at(mut self, consistency: ConsistencyLevel) -> Self {

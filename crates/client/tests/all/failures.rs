@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use meridian_client::{
-    Client, ClientError, Condition, ConsistencyLevel, Delete, Effect, Expiry, GetOutcome, Outcome,
-    Put, PutItem, PutOutcome, Request, RequestError,
+    BatchOutcome, Client, ClientError, Condition, ConsistencyLevel, Delete, Effect, Expiry,
+    GetOutcome, Outcome, Put, PutItem, PutOutcome, Request, RequestError,
 };
 use meridian_types::WriteId;
 use tonic::Status;
@@ -205,4 +205,22 @@ async fn an_answer_over_the_bound_is_an_error() {
     let error = client.table("geo.cities").unwrap().get("k").await.unwrap_err();
     assert!(matches!(error, ClientError::Malformed { .. }), "{error}");
     assert_eq!(node.asked().len(), 1);
+}
+
+#[tokio::test]
+async fn a_refused_batch_item_stays_unknown_after_an_unknown_attempt() {
+    for (first, in_session) in
+        [(unavailable(), false), (timeout(true), false), (timeout(true), true)]
+    {
+        let (effect, results) =
+            (first.effect(), vec![Ok(PutOutcome::default()), Err(unavailable())]);
+        let node =
+            Node::with(vec![first.into(), Outcome::Batch(BatchOutcome { results }).into()]).await;
+        let client = client(&[&node]).await;
+        let client = if in_session { client.session().client().clone() } else { client };
+        let done =
+            client.table("geo.cities").unwrap().batch(vec![put(None).item; 2]).await.unwrap();
+        let effects = done.results.iter().map(|it| it.as_ref().err().map(RequestError::effect));
+        assert_eq!(Vec::from_iter(effects), [None, Some(effect)]);
+    }
 }

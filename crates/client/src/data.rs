@@ -1,0 +1,140 @@
+//! Sends the requests on items, indexes and bounded counters.
+
+use bytes::Bytes;
+use meridian_client_wire::client::DataOperation;
+use meridian_client_wire::v1;
+use meridian_types::TableName;
+use tonic::transport::Channel;
+use uuid::Uuid;
+
+use crate::call::{Asking, Envelope, Sendable, add_session, session_token};
+use crate::routing::Destination;
+use crate::{Client, ClientError};
+
+/// How a request message is routed and retried.
+pub trait DataRequest: DataOperation {
+    /// The key whose replicas should get it.
+    fn routing_key(&self) -> Option<&[u8]>;
+
+    /// The field `write_id`, if it has one.
+    fn write_id_mut(&mut self) -> Option<&mut Option<Bytes>> {
+        None
+    }
+
+    /// Whether it may follow an attempt with an unknown outcome, even on a replica that does not
+    /// know its write ID.
+    fn is_repeatable(&self) -> bool {
+        !Self::WRITES
+    }
+}
+
+impl DataRequest for v1::ReadItemsRequest {
+    fn routing_key(&self) -> Option<&[u8]> {
+        Some(&self.partition)
+    }
+}
+
+impl DataRequest for v1::WriteItemsRequest {
+    fn routing_key(&self) -> Option<&[u8]> {
+        Some(&self.partition)
+    }
+
+    fn write_id_mut(&mut self) -> Option<&mut Option<Bytes>> {
+        Some(&mut self.write_id)
+    }
+
+    /// A condition could fail because of the batch's own first attempt, and the delete of a range
+    /// could remove newer items.
+    fn is_repeatable(&self) -> bool {
+        self.writes.iter().all(|it| {
+            it.condition() == v1::Condition::None
+                && it.if_version.is_none()
+                && !matches!(it.action, Some(v1::item_write::Action::DeleteRange(_)))
+        })
+    }
+}
+
+impl DataRequest for v1::QueryIndexRequest {
+    fn routing_key(&self) -> Option<&[u8]> {
+        None
+    }
+}
+
+impl DataRequest for v1::GetBoundedRequest {
+    fn routing_key(&self) -> Option<&[u8]> {
+        Some(&self.key)
+    }
+}
+
+impl DataRequest for v1::AddBoundedRequest {
+    fn routing_key(&self) -> Option<&[u8]> {
+        Some(&self.key)
+    }
+
+    fn write_id_mut(&mut self) -> Option<&mut Option<Bytes>> {
+        Some(&mut self.write_id)
+    }
+}
+
+impl Client {
+    /// Sends a request message as [`Self::call`] sends a request.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    #[doc(hidden)]
+    pub async fn data<O: DataRequest>(&self, mut request: O) -> Result<O::Response, ClientError> {
+        if let Some(id) = request.write_id_mut() {
+            id.get_or_insert_with(|| Bytes::copy_from_slice(Uuid::now_v7().as_bytes()));
+        }
+        let table: TableName = request.common_fields().0.parse()?;
+        let of_key = |key| Destination::Key { keyspace: table.keyspace(), key };
+        let call = EncodedCall {
+            path: format!("/meridian.v1.{}", O::NAME),
+            request: request.encode_to_vec().into(),
+            destination: request.routing_key().map_or(Destination::Datacenter, of_key),
+            writes: O::WRITES,
+            is_repeatable: request.is_repeatable(),
+            tokens: None,
+        };
+        let response = self.send_in_session(|tokens| EncodedCall { tokens, ..call }).await?;
+        O::decode_response(response).map_err(|_malformed| self.other_kind())
+    }
+}
+
+struct EncodedCall<'a> {
+    path: String,
+    request: Bytes,
+    destination: Destination<'a>,
+    writes: bool,
+    is_repeatable: bool,
+    tokens: Option<Vec<Bytes>>,
+}
+
+impl Sendable for EncodedCall<'_> {
+    /// The encoded response, and the session's next token.
+    type Response = (Bytes, Option<Bytes>);
+
+    fn writes(&self) -> bool {
+        self.writes
+    }
+
+    fn is_repeatable(&self) -> bool {
+        self.is_repeatable
+    }
+
+    fn destination(&self) -> Destination<'_> {
+        self.destination
+    }
+
+    fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a, Self::Response> {
+        Box::pin(async move {
+            let mut request = envelope.around::<Bytes>(self.request.clone());
+            if let Some(tokens) = &self.tokens {
+                add_session(&mut request, tokens);
+            }
+            let response = envelope.send_encoded(to, &self.path, request).await?;
+            let token = session_token(&response);
+            Ok((envelope.answered(response), token))
+        })
+    }
+}
