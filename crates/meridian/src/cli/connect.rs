@@ -6,7 +6,9 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::join_all;
 use meridian_client::operations::AdminOperation;
-use meridian_client::{Client, ClientBuilder, ClientError, ClientOptions, Watch, Watcher};
+use meridian_client::{
+    Client, ClientBuilder, ClientError, ClientOptions, DataRequest, Watch, Watcher,
+};
 use meridian_service::{Effect, Outcome, Precondition, Put, PutOutcome, Request, RequestError};
 use meridian_types::ConsistencyLevel;
 use meridian_types::duration::ParseDurationError;
@@ -163,8 +165,7 @@ impl ConnectArgs {
 impl Session {
     /// Asks, and says in words where nobody answers.
     pub(crate) async fn call(&self, request: Request) -> Result<Outcome, Failure> {
-        let client = self.kept.as_ref().map_or(&self.client, SessionFile::client);
-        let outcome = client.call(request).await;
+        let outcome = self.client().call(request).await;
         let outcome = outcome.map_err(|error| failure(error, &self.addresses))?;
         if let Some(kept) = &self.kept {
             kept.save()?;
@@ -179,8 +180,7 @@ impl Session {
         command: meridian_service::ListCommand,
         level: ConsistencyLevel,
     ) -> Result<meridian_service::ListOutcome, Failure> {
-        let client = self.kept.as_ref().map_or(&self.client, SessionFile::client);
-        let done = client.list(table, command, level).await;
+        let done = self.client().list(table, command, level).await;
         let done = done.map_err(|error| failure(error, &self.addresses))?;
         self.kept.as_ref().map(SessionFile::save).transpose()?;
         Ok(done)
@@ -192,8 +192,21 @@ impl Session {
         put: Put,
         precondition: &Precondition,
     ) -> Result<PutOutcome, Failure> {
-        let client = self.kept.as_ref().map_or(&self.client, SessionFile::client);
-        let done = client.put_if(put, precondition).await;
+        self.finish(self.client().put_if(put, precondition).await).await
+    }
+
+    /// As [`Self::call`], for a request on items, indexes or bounded counters.
+    pub(crate) async fn data<O: DataRequest>(&self, request: O) -> Result<O::Response, Failure> {
+        self.finish(self.client().data(request).await).await
+    }
+
+    /// The client of data requests. Pass their results to [`Self::finish`].
+    pub(crate) fn client(&self) -> &Client {
+        self.kept.as_ref().map_or(&self.client, SessionFile::client)
+    }
+
+    /// Explains the error of a request, or saves the session file after its success.
+    pub(crate) async fn finish<T>(&self, done: Result<T, ClientError>) -> Result<T, Failure> {
         let done = done.map_err(|error| failure(error, &self.addresses));
         let done = explain(done, &self.addresses, &self.credentials).await?;
         if let Some(kept) = &self.kept {

@@ -9,7 +9,7 @@ use clap::Args;
 use meridian_server::DoorLimits;
 use meridian_service::{
     Condition, Delete, Expiry, Get, GetOutcome, Mistyped, Outcome, Precondition, Put, PutItem,
-    PutOutcome, Request, RequestError, ValueVersion,
+    PutOutcome, ReadValue, Request, RequestError, ValueVersion,
 };
 use meridian_types::{Millis, TableName, WriteId};
 use serde_json::{Map, Value, json};
@@ -170,9 +170,9 @@ fn for_programs(args: &GetArgs, got: &GetOutcome) -> Value {
     })
 }
 
-fn for_people(args: &GetArgs, got: &GetOutcome, output: Output) -> Result<(), Failure> {
-    let context = got.context.as_ref().map(show::context);
-    match got.values.as_slice() {
+/// Prints a value or its siblings for people.
+pub(super) fn print_values(values: &[ReadValue], output: Output) -> Result<(), Failure> {
+    match values {
         [] => {}
         [only] => {
             output.line(show::text(&only.value))?;
@@ -184,13 +184,20 @@ fn for_people(args: &GetArgs, got: &GetOutcome, output: Output) -> Result<(), Fa
                 let (value, when) = (show::text(&read.value), show::when(read));
                 output.line(format_args!("{number}  {value}  ({when})"))?;
             }
-            output.note(format_args!(
-                "to resolve these siblings, run: meridian put {} {} VALUE --context ...",
-                args.table, args.key
-            ));
         }
     }
-    if let Some(context) = context {
+    Ok(())
+}
+
+fn for_people(args: &GetArgs, got: &GetOutcome, output: Output) -> Result<(), Failure> {
+    print_values(&got.values, output)?;
+    if got.values.len() > 1 {
+        output.note(format_args!(
+            "to resolve these siblings, run: meridian put {} {} VALUE --context ...",
+            args.table, args.key
+        ));
+    }
+    if let Some(context) = got.context.as_ref().map(show::context) {
         output.note(format_args!("context: {context}"));
     }
     Ok(())
@@ -288,7 +295,7 @@ fn written_json(put: &PutOutcome) -> Value {
     Value::from(object)
 }
 
-fn value(text: &str) -> Result<Bytes, Failure> {
+pub(super) fn value(text: &str) -> Result<Bytes, Failure> {
     if text != "-" {
         return Ok(Bytes::from(text.to_owned()));
     }

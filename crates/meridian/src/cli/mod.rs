@@ -13,6 +13,7 @@ mod confirm;
 pub(crate) mod connect;
 mod convert;
 pub(crate) mod credentials;
+mod data;
 mod doctor;
 #[cfg(test)]
 mod documented;
@@ -117,6 +118,15 @@ enum Command {
     List(collections::ListCommand),
     #[command(flatten)]
     SmallType(collections::SmallType),
+    /// Read and change counters that never go below a bound, in a typed table.
+    #[command(subcommand)]
+    Bounded(data::BoundedCommand),
+    /// Read and write the items of a table with sort keys.
+    #[command(subcommand)]
+    Item(data::ItemCommand),
+    /// Manage and query secondary indexes on fields of JSON values.
+    #[command(subcommand)]
+    Index(data::IndexCommand),
     /// Write several keys of one keyspace as an atomic batch.
     Batch(batch::BatchArgs),
     /// List the rows of a table in token order.
@@ -248,6 +258,9 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::Map(command) => wait(collections::map(command, output)),
         Command::SortedSet(command) => wait(collections::sorted_set(command, output)),
         Command::List(command) => wait(collections::list(command, output)),
+        Command::Bounded(command) => wait(data::bounded(command, output)),
+        Command::Item(command) => wait(data::item(command, output)),
+        Command::Index(command) => wait(data::index(command, output)),
         Command::Batch(args) => wait(batch::batch(&args, output)),
         Command::Scan(args) => wait(scan::scan(&args, output)),
         Command::Watch(args) => wait(watch::watch(&args, output)),

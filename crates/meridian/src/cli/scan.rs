@@ -4,14 +4,14 @@ use bytes::Bytes;
 use clap::Args;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_service::{Outcome, Request, Scan, ScanRow};
-use meridian_types::TableName;
+use meridian_types::{TableName, TableSettings};
 use serde_json::{Map, Value};
 
 use super::collections::preview;
 use super::connect::{ConnectArgs, LevelArgs, Session};
 use super::output::{Failure, Output};
 use super::session::SessionArgs;
-use super::show;
+use super::{show, table_settings};
 
 /// Rows of one page.
 const PAGE: usize = 500;
@@ -50,6 +50,7 @@ pub(super) async fn scan(args: &ScanArgs, output: Output) -> Result<(), Failure>
     let session = args.connect.open_in(&args.session).await?;
     let mut left = if args.all { usize::MAX } else { args.limit };
     let (mut cursor, mut rows) = (None, 0);
+    let mut has_sort_keys = None;
     while left > 0 {
         let request = Request::Scan(Scan {
             table: args.table.clone(),
@@ -65,7 +66,14 @@ pub(super) async fn scan(args: &ScanArgs, output: Output) -> Result<(), Failure>
         });
         let page = page.await?;
         session.merge_warning.print(output);
-        let printed = print_rows(&session, args, &page.rows, output).await?;
+        // A partition arrives without values, like a collection.
+        if !args.keys && has_sort_keys.is_none() && page.rows.iter().any(|it| it.values.is_empty())
+        {
+            let settings = table_settings::get(&session, &args.table).await.unwrap_or_default();
+            has_sort_keys = Some(settings.contains_key(TableSettings::SORT_KEY));
+        }
+        let keys_only = args.keys || has_sort_keys == Some(true);
+        let printed = print_rows(&session, args, &page.rows, keys_only, output).await?;
         rows += printed;
         left = left.saturating_sub(printed);
         cursor = page.next;
@@ -75,6 +83,9 @@ pub(super) async fn scan(args: &ScanArgs, output: Output) -> Result<(), Failure>
     }
     let more = if cursor.is_some() { "; use --limit or --all for more" } else { "" };
     output.note(format_args!("{rows} rows{more}"));
+    if has_sort_keys == Some(true) {
+        output.note("each row is a partition; read its items with `meridian item list`");
+    }
     Ok(())
 }
 
@@ -83,9 +94,10 @@ async fn print_rows(
     session: &Session,
     args: &ScanArgs,
     rows: &[ScanRow],
+    keys_only: bool,
     output: Output,
 ) -> Result<usize, Failure> {
-    let is_collection = |row: &ScanRow| !args.keys && row.values.is_empty();
+    let is_collection = |row: &ScanRow| !keys_only && row.values.is_empty();
     let previews = stream::iter(rows.iter().filter(|row| is_collection(row)))
         .map(|row| preview(session, (&args.table, &row.key), args.level.consistency));
     let (mut previews, mut printed) = (previews.buffered(PREVIEWS_AT_ONCE), 0);
@@ -100,7 +112,7 @@ async fn print_rows(
             let line = format!("{}  {}", show::text(&row.key), shorten(summary));
             output.answer(&object.into(), line)?;
         } else {
-            row_line(row, args.keys, output)?;
+            row_line(row, keys_only, output)?;
         }
         printed += 1;
     }

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use meridian_client::operations::CreateSortedTableRequest;
 use meridian_service::{CreateTable, Outcome, Request, TableView};
 use meridian_types::{
     CatalogError, Compaction, Compression, ConflictPolicy, KeyspaceDef, OnMergeFault, TableDef,
-    TableMerge, TableName, TableOptions,
+    TableMerge, TableName, TableOptions, TableSettings,
 };
 use serde_json::{Value, json};
 
@@ -33,6 +34,10 @@ enum TableCommand {
         /// function).
         #[arg(long, default_value = "siblings")]
         policy: Policy,
+        /// Give the table a partition key and a sort key; see `meridian item`. The policy and the TTL
+        /// then apply to each item.
+        #[arg(long)]
+        sort_key: bool,
         /// Result of a read if the merge function fails: siblings, lww or error.
         #[arg(
             long = "on-merge-error",
@@ -110,6 +115,7 @@ pub(super) async fn tables(args: TableArgs, output: Output) -> Result<(), Failur
         TableCommand::Create {
             name,
             policy,
+            sort_key,
             on_merge_fault,
             ttl,
             compression,
@@ -121,6 +127,11 @@ pub(super) async fn tables(args: TableArgs, output: Output) -> Result<(), Failur
             if policy.merge.is_none() && on_merge_fault != OnMergeFault::default() {
                 return Err(Failure::Usage("--on-merge-error requires --policy merge:NAME".into()));
             }
+            if sort_key && policy.conflict == ConflictPolicy::Typed {
+                return Err(Failure::Usage(
+                    "--sort-key requires --policy siblings, lww or merge:NAME".into(),
+                ));
+            }
             let session = connect.open().await?;
             let merge = |function| TableMerge { function, on_fault: on_merge_fault };
             let options = TableOptions {
@@ -130,26 +141,32 @@ pub(super) async fn tables(args: TableArgs, output: Output) -> Result<(), Failur
                 compaction,
                 merge: policy.merge.map(merge),
             };
-            let policy = options.policy_name();
+            let policy = policy_text(&options, sort_key.then(|| options.policy.name()));
             if !set.is_empty() {
-                table_settings::check_new((&name, &options), &set)?;
+                let stored = if sort_key { ConflictPolicy::Typed } else { options.policy };
+                table_settings::check_new(
+                    (&name, &TableOptions { policy: stored, ..options.clone() }),
+                    &set,
+                )?;
             }
-            let new = create(&session, &name, options, if_not_exists, output).await?;
+            let new = match sort_key {
+                true => create_sorted(&session, &name, options, if_not_exists, output).await?,
+                false => create(&session, &name, options, if_not_exists, output).await?,
+            };
             if new && let Err(failure) = table_settings::alter(&session, &name, set, vec![]).await {
                 return Err(Failure::Partial(format!(
                     "table {name} was created without its settings, so repeat them with \
                      `meridian table alter --set`: {failure}"
                 )));
             }
-            created(&format!("table {name} ({policy})"), new, output)
+            // An existing table can have another policy.
+            let policy = if new { format!(" ({policy})") } else { String::new() };
+            created(&format!("table {name}{policy}"), new, output)
         }
         TableCommand::Alter(args) => alter(args, output).await,
         TableCommand::Truncate(args) => truncate(args, output).await,
         TableCommand::Drop(args) => drop_table(args, output).await,
-        TableCommand::List(connect) => {
-            let (keyspaces, tables) = definitions(&connect.open().await?).await?;
-            list(&keyspaces, &tables, output)
-        }
+        TableCommand::List(connect) => list(&connect.open().await?, output).await,
         TableCommand::Describe { name, connect } => {
             let session = connect.open().await?;
             let view = describe(&session, &name).await?;
@@ -166,15 +183,43 @@ pub(crate) async fn create(
     if_not_exists: bool,
     output: Output,
 ) -> Result<bool, Failure> {
-    if super::keyspace::create(session, name.keyspace(), BTreeMap::new(), true, output).await? {
-        output.note(format_args!(
-            "created keyspace {} with the cluster's default replication",
-            name.keyspace()
-        ));
-    }
+    create_keyspace(session, name, output).await?;
     let name = name.clone();
     let request = Request::CreateTable(CreateTable { name, options, if_not_exists });
     session.ask(request, is_new).await
+}
+
+/// As [`create`], for a table with sort keys. The options are those of its items.
+pub(crate) async fn create_sorted(
+    session: &Session,
+    name: &TableName,
+    options: TableOptions,
+    if_not_exists: bool,
+    output: Output,
+) -> Result<bool, Failure> {
+    create_keyspace(session, name, output).await?;
+    let request = CreateSortedTableRequest {
+        table: name.to_string(),
+        policy: Some(options.policy_name()),
+        on_merge_fault: options.merge.map(|merge| merge.on_fault.name().to_owned()),
+        default_ttl_ms: options.default_ttl_ms,
+        compression: Some(options.compression.name().to_owned()),
+        compaction: Some(options.compaction.name().to_owned()),
+        if_not_exists,
+    };
+    Ok(session.admin(None, &request).await?.changed)
+}
+
+async fn create_keyspace(
+    session: &Session,
+    table: &TableName,
+    output: Output,
+) -> Result<(), Failure> {
+    let name = table.keyspace();
+    if super::keyspace::create(session, name, BTreeMap::new(), true, output).await? {
+        output.note(format_args!("created keyspace {name} with the cluster's default replication"));
+    }
+    Ok(())
 }
 
 /// The keyspaces and tables that the user may see.
@@ -215,8 +260,32 @@ pub(super) fn replication_text(replication: &BTreeMap<String, u8>) -> String {
     parts.join(",")
 }
 
-fn list(keyspaces: &[KeyspaceDef], tables: &[TableDef], output: Output) -> Result<(), Failure> {
+/// A table with sort keys is stored as a typed table, but people know it by its items' policy.
+fn policy_text(options: &TableOptions, sort_key: Option<&str>) -> String {
+    match (sort_key, &options.merge) {
+        (None, _) => options.policy_name(),
+        (Some(policy), None) => format!("{policy}, sort key"),
+        (Some(_), Some(_)) => format!("{}, sort key", options.policy_name()),
+    }
+}
+
+fn table_json(def: &TableDef, sort_key: Option<&str>) -> Value {
+    let mut value = json!(def);
+    if let Some(policy) = sort_key {
+        value["sort_key"] = policy.into();
+    }
+    value
+}
+
+async fn list(session: &Session, output: Output) -> Result<(), Failure> {
+    let ((keyspaces, tables), mut sort_keys) = (definitions(session).await?, BTreeMap::new());
+    for def in tables.iter().filter(|def| def.options.policy == ConflictPolicy::Typed) {
+        let mut settings = table_settings::get(session, &def.name).await.unwrap_or_default();
+        sort_keys.extend(settings.remove(TableSettings::SORT_KEY).map(|it| (def.id, it)));
+    }
+    let sort_key = |def: &TableDef| sort_keys.get(&def.id).map(String::as_str);
     if output.json {
+        let tables = Vec::from_iter(tables.iter().map(|def| table_json(def, sort_key(def))));
         return output.line(json!({ "keyspaces": keyspaces, "tables": tables }));
     }
     let mut rows = table(["table", "policy", "replication", "ttl", "compression", "compaction"]);
@@ -231,7 +300,7 @@ fn list(keyspaces: &[KeyspaceDef], tables: &[TableDef], output: Output) -> Resul
             let TableOptions { default_ttl_ms, compression, compaction, .. } = &table.options;
             rows.add_row([
                 table.name.as_str(),
-                &table.options.policy_name(),
+                &policy_text(&table.options, sort_key(table)),
                 &replication,
                 &ttl_text(*default_ttl_ms),
                 compression.name(),
@@ -252,8 +321,10 @@ fn description(
     output: Output,
 ) -> Result<(), Failure> {
     let TableView { def, replication, estimated_rows, disk_bytes } = view;
+    let sort_key =
+        settings.as_ref().and_then(|it| it.get(TableSettings::SORT_KEY)).map(String::as_str);
     if output.json {
-        let mut value = serde_json::to_value(def).map_err(anyhow::Error::from)?;
+        let mut value = table_json(def, sort_key);
         value["replication"] = json!(replication);
         value["settings"] = json!(settings);
         value["estimated_rows"] = Value::from(*estimated_rows);
@@ -261,7 +332,7 @@ fn description(
         return output.line(value);
     }
     let mut rows = table([def.name.as_str(), ""]);
-    rows.add_row(["policy", &def.options.policy_name()]);
+    rows.add_row(["policy", &policy_text(&def.options, sort_key)]);
     if let Some(merge) = &def.options.merge {
         rows.add_row(["on merge error", merge.on_fault.name()]);
     }
@@ -269,7 +340,7 @@ fn description(
     rows.add_row(["default TTL", &ttl_text(def.options.default_ttl_ms)]);
     rows.add_row(["compression", def.options.compression.name()]);
     rows.add_row(["compaction", def.options.compaction.name()]);
-    for (name, value) in settings.iter().flatten() {
+    for (name, value) in settings.iter().flatten().filter(|it| it.0 != TableSettings::SORT_KEY) {
         rows.add_row([name, value]);
     }
     rows.add_row(["estimated rows on this node", &estimated_rows.to_string()]);

@@ -15,6 +15,11 @@ use super::output::Failure;
 pub(super) fn setting(text: &str) -> Result<(String, String), String> {
     let (name, value) =
         text.split_once('=').ok_or("expected NAME=VALUE, such as block_size=16KiB")?;
+    if name == TableSettings::SORT_KEY {
+        return Err(
+            "`sort_key` is fixed when a table is created; use `table create --sort-key`".to_owned()
+        );
+    }
     TableSettings::check(name, Some(value)).map_err(|why| why.to_string())?;
     Ok((name.to_owned(), value.to_owned()))
 }

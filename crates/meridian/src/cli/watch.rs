@@ -8,13 +8,14 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use clap::Args;
-use meridian_client::ClientError;
+use meridian_client::{ClientError, Item};
 use meridian_service::{KeyChange, Watch, WatchEvent, WatchedKeys, WatchedState};
 use meridian_types::TableName;
 use serde_json::{Map, json};
 
 use super::collections::describe;
 use super::connect::ConnectArgs;
+use super::data::describe_changes;
 use super::merge::warn_of_failure;
 use super::output::{Failure, Output, say};
 use super::show;
@@ -93,6 +94,11 @@ fn print(change: &KeyChange, output: Output) -> Result<(), Failure> {
     object.insert("deleted".to_owned(), (change.state == WatchedState::Deleted).into());
     if let Some(failure) = change.merge_fault.clone() {
         object.insert("merge_fault".to_owned(), warn_of_failure(failure, output));
+    }
+    if let Some(items) = Item::changed(change) {
+        let (items, lines) = describe_changes(&change.key, &items);
+        object.insert("items".to_owned(), items);
+        return output.answer(&object.into(), lines);
     }
     let text = match &change.state {
         WatchedState::Deleted => "(deleted)".to_owned(),

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::start;
 
-fn run(node: &Node, line: &str, input: &[u8]) -> Output {
+pub(super) fn run(node: &Node, line: &str, input: &[u8]) -> Output {
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(input).unwrap();
     file.rewind().unwrap();

@@ -3,6 +3,7 @@
 
 mod cli;
 mod collections;
+mod data;
 mod options;
 mod routes;
 mod schema;

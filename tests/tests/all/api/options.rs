@@ -89,6 +89,18 @@ const INVALID: &str = r#"
 /v1/sorted-sets/app/typed/k {"pop":{"lowest":1001}}
 /v1/maps/app/typed/k {"set":{}}
 /v1/lists/app/typed/k {"remove":{"value":"v","count":0}}
+/v1/items/app/sorted/p {"writes":[]}
+/v1/items/app/sorted/p {"writes":[{"put":"v"}]}
+/v1/items/app/sorted/p {"writes":[{"sort_key":"k"}]}
+/v1/items/app/sorted/p {"writes":[{"sort_key":"k","put":null,"condition":"absent"}]}
+/v1/items/app/sorted/p {"writes":[{"sort_key":"k","put":"v","delete":true}]}
+/v1/items/app/sorted/p {"writes":[{"sort_key":"k","put":"v","ttl":"1s","expires":1}]}
+/v1/items/app/sorted/p {"writes":[{"sort_key":"k","delete":true,"ttl_ms":1}]}
+/v1/items/app/sorted/p {"writes":[{"sort_key":"k","if_version":"new"}]}
+/v1/items/app/sorted/p {"writes":[{"sort_key":"","delete_range":{}}]}
+/v1/items/app/sorted/p {"writes":[{"delete_range":{},"condition":"present"}]}
+/v1/items/app/sorted/p {"writes":[{"delete_range":{"from":"a"}}]}
+/v1/bounded-counters/app/typed/k {"amount":0.5}
 /v1/keyspaces {"name":"Shop"}
 /v1/keyspaces {"name":"shop","replication":{"local":17}}
 /v1/tables {"name":"carts"}
@@ -105,6 +117,7 @@ const INVALID: &str = r#"
 async fn request_schemas_refuse_what_the_node_refuses() {
     let (_cluster, node) = start().await;
     let api = Api::new(&node);
+    api.expect(200, "POST /v1/sorted-tables", r#"{"table":"app.sorted"}"#);
     let posts = || api.operations().filter(|it| it.0 == "POST");
     let is_valid = |operation: &Value, body: &str| {
         let schema = operation.pointer("/requestBody/content/application~1json/schema")?;

@@ -150,6 +150,10 @@ impl Reader {
                 all.elements.extend(page.elements);
                 continue;
             }
+            if let Some(counter) = page.bounded() {
+                output.line(counter.value())?;
+                continue;
+            }
             if page.is_stream() {
                 entry_texts(&page).try_for_each(|entry| output.line(entry))?;
                 continue;
@@ -283,10 +287,11 @@ pub(in crate::cli) fn describe(page: &KeyOutcome) -> Option<(Value, String)> {
             (Some(field), _) => format!("{}: {texts}", show::text(field)),
         }
     });
-    let parts = match contents.get("estimate") {
-        Some(estimate) => vec![format!("about {estimate} items")],
-        None if page.is_stream() => entry_texts(page).chain(more).collect(),
-        None => parts.chain(more).collect(),
+    let parts = match (contents.get("estimate"), page.bounded()) {
+        (Some(estimate), _) => vec![format!("about {estimate} items")],
+        (_, Some(it)) => vec![format!("value: {}, bound: {}", it.value(), it.bound())],
+        _ if page.is_stream() => entry_texts(page).chain(more).collect(),
+        _ => parts.chain(more).collect(),
     };
     let summary = format!("{} {{{}}}", type_name(&contents), parts.join(", "));
     Some((contents, summary))

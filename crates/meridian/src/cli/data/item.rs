@@ -1,0 +1,283 @@
+//! `item`: the items of a table with sort keys.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use meridian_client::{Condition, Item, ItemQuery, ItemWrite, Partition, SortKeyRange};
+use serde_json::{Map, Value, json};
+
+use super::sort_key::{Format, range};
+use super::{OnTable, PageArgs, batch, print_page};
+use crate::cli::connect::{Session, duration};
+use crate::cli::output::{Failure, Output};
+use crate::cli::{kv, show};
+
+#[derive(Debug, Subcommand)]
+pub(in crate::cli) enum ItemCommand {
+    /// Write an item.
+    #[command(allow_negative_numbers = true)]
+    Put(OnPartition<Put>),
+    /// Read an item and print its value (or siblings), version and causal context.
+    #[command(allow_negative_numbers = true)]
+    Get(OnPartition<One>),
+    /// List the items of a partition in the order of their sort keys.
+    #[command(allow_negative_numbers = true)]
+    List(OnPartition<List>),
+    /// Delete an item, a range or a whole partition.
+    #[command(allow_negative_numbers = true)]
+    Delete(OnPartition<Delete>),
+    /// Apply writes to one partition, all or none.
+    Batch(OnPartition<Batch>),
+}
+
+type OnPartition<A> = OnTable<InPartition<A>>;
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct InPartition<A: Args> {
+    /// Partition key.
+    partition: String,
+    #[command(flatten)]
+    own: A,
+}
+
+#[derive(Debug, Args)]
+struct KeyArgs {
+    /// How sort keys are given and printed.
+    #[arg(long = "as", value_name = "TYPE", default_value = "text")]
+    format: Format,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct One {
+    /// Sort key.
+    sort_key: String,
+    #[command(flatten)]
+    keys: KeyArgs,
+}
+
+#[derive(Debug, Args)]
+struct Replacing {
+    /// Causal context printed by `item get`; replace exactly the values that were read.
+    #[arg(long, allow_hyphen_values = true)]
+    context: Option<String>,
+    /// Change the item only if it has this version, from `item get`.
+    #[arg(long, value_name = "VERSION")]
+    if_version: Option<String>,
+}
+
+impl Replacing {
+    fn add_to(&self, write: ItemWrite) -> Result<ItemWrite, Failure> {
+        let context = show::parse_context(self.context.as_deref().unwrap_or_default())?;
+        Ok(self.if_version.iter().fold(write.context(context), ItemWrite::if_version))
+    }
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Put {
+    #[command(flatten)]
+    item: One,
+    /// Value to write; `-` reads it from standard input.
+    value: String,
+    /// Time to live, such as 500ms, 2s, 1m, 3h or 1d.
+    #[arg(long, value_parser = duration)]
+    ttl: Option<Duration>,
+    #[command(flatten)]
+    replacing: Replacing,
+    /// Read the item first, and replace the values found instead of adding a sibling.
+    #[arg(long, conflicts_with = "context")]
+    replace: bool,
+    /// Write only if the item does not exist.
+    #[arg(long, conflicts_with_all = ["if_present", "if_version"])]
+    if_absent: bool,
+    /// Write only if the item exists.
+    #[arg(long, conflicts_with = "if_version")]
+    if_present: bool,
+}
+
+#[derive(Debug, Args)]
+struct RangeArgs {
+    /// Lowest sort key.
+    #[arg(long, value_name = "SORT_KEY")]
+    start: Option<String>,
+    /// End before this sort key.
+    #[arg(long, value_name = "SORT_KEY")]
+    end: Option<String>,
+    /// Only sort keys that begin with this text, or with these parts of a tuple.
+    #[arg(long, value_name = "SORT_KEY")]
+    prefix: Option<String>,
+}
+
+impl RangeArgs {
+    fn parse(&self, format: Format) -> Result<SortKeyRange, Failure> {
+        let key = |text: &Option<String>| text.as_deref().map(|it| format.parse(it)).transpose();
+        Ok(range(key(&self.start)?, key(&self.end)?, key(&self.prefix)?))
+    }
+
+    /// An empty start or prefix, as from an unset shell variable, is no bound.
+    fn is_unbounded(&self, format: Format) -> bool {
+        let is_empty =
+            |text: &String| format.parse(text).is_ok_and(|it| Bytes::from(it).is_empty());
+        self.end.is_none() && self.start.iter().chain(&self.prefix).all(is_empty)
+    }
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct List {
+    #[command(flatten)]
+    range: RangeArgs,
+    /// Start at the highest sort key.
+    #[arg(long)]
+    reverse: bool,
+    #[command(flatten)]
+    page: PageArgs,
+    #[command(flatten)]
+    keys: KeyArgs,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Delete {
+    /// Sort key of one item.
+    #[arg(conflicts_with_all = ["start", "end", "prefix", "all"])]
+    sort_key: Option<String>,
+    #[command(flatten)]
+    replacing: Replacing,
+    #[command(flatten)]
+    range: RangeArgs,
+    /// Delete the whole partition.
+    #[arg(long, conflicts_with_all = ["start", "end", "prefix"])]
+    all: bool,
+    #[command(flatten)]
+    keys: KeyArgs,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Batch {
+    /// JSON Lines file or JSON array, or `-` for standard input. Each write is `{"sort_key": K,
+    /// "put": VALUE}`, `{"sort_key": K, "delete": true}` or `{"delete_range": {"start": K, "end": K,
+    /// "prefix": K}}`. K is a tuple as for --as, or one of its parts. Optional: `ttl`, `context`,
+    /// `if_version` and `condition` (`absent` or `present`).
+    file: PathBuf,
+}
+
+impl<A: Args> OnPartition<A> {
+    async fn partition(&self) -> Result<(Session, Partition), Failure> {
+        let (session, table) = self.open().await?;
+        Ok((session, table.partition(self.args.partition.clone())))
+    }
+}
+
+pub(in crate::cli) async fn item(command: ItemCommand, output: Output) -> Result<(), Failure> {
+    match command {
+        ItemCommand::Put(on) => put(&on, output).await,
+        ItemCommand::Get(on) => get(&on, output).await,
+        ItemCommand::List(on) => list(&on, output).await,
+        ItemCommand::Delete(on) => delete(&on, output).await,
+        ItemCommand::Batch(on) => {
+            let writes = batch::read(&on.args.own.file)?;
+            let done = format!("applied {}", show::count(writes.len(), "write"));
+            apply(on.partition().await?, writes, &done, output).await
+        }
+    }
+}
+
+async fn put(on: &OnPartition<Put>, output: Output) -> Result<(), Failure> {
+    let args = &on.args.own;
+    let sort_key = Bytes::from(args.item.keys.format.parse(&args.item.sort_key)?);
+    let write = args.replacing.add_to(ItemWrite::put(sort_key.clone(), kv::value(&args.value)?))?;
+    let mut write = args.ttl.into_iter().fold(write, ItemWrite::ttl);
+    if args.if_absent || args.if_present {
+        write =
+            write.condition(if args.if_absent { Condition::Absent } else { Condition::Present });
+    }
+    let (session, partition) = on.partition().await?;
+    if args.replace {
+        let found = session.finish(partition.get(sort_key).await).await?;
+        write = write.context(found.and_then(|item| item.context));
+    }
+    apply((session, partition), vec![write], "stored", output).await
+}
+
+async fn delete(on: &OnPartition<Delete>, output: Output) -> Result<(), Failure> {
+    let Delete { sort_key, replacing, range, all, keys } = &on.args.own;
+    let write = replacing.add_to(match sort_key {
+        Some(text) => ItemWrite::delete(keys.format.parse(text)?),
+        None if range.is_unbounded(keys.format) && !all => {
+            let why = "name a sort key or a range, or delete the whole partition with --all";
+            return Err(Failure::Usage(why.to_owned()));
+        }
+        None => ItemWrite::delete_range(range.parse(keys.format)?),
+    })?;
+    apply(on.partition().await?, vec![write], "deleted", output).await
+}
+
+async fn apply(
+    (session, partition): (Session, Partition),
+    writes: Vec<ItemWrite>,
+    success: &str,
+    output: Output,
+) -> Result<(), Failure> {
+    let is_batch = writes.len() > 1;
+    let done = session.finish(partition.write(writes).await).await?;
+    if done.applied || output.json {
+        output.answer(&json!({ "applied": done.applied, "failed": done.failed }), success)?;
+    }
+    if done.applied {
+        return Ok(());
+    }
+    let numbers = Vec::from_iter(done.failed.iter().map(|at| (at + 1).to_string())).join(", ");
+    let which = if is_batch { format!(" of write {numbers}") } else { String::new() };
+    Err(Failure::No(format!("nothing was written: the condition{which} does not hold")))
+}
+
+async fn get(on: &OnPartition<One>, output: Output) -> Result<(), Failure> {
+    let InPartition { partition: name, own: One { sort_key, keys } } = &on.args;
+    let (given, (session, partition)) = (keys.format.parse(sort_key)?, on.partition().await?);
+    let missing = || {
+        Failure::No(format!("item `{sort_key}` not found in partition `{name}` of {}", on.table))
+    };
+    let item = session.finish(partition.get(given).await).await?.ok_or_else(missing)?;
+    session.merge_warning.print(output);
+    if output.json {
+        return output.line(item_json(&item, keys.format));
+    }
+    kv::print_values(&item.values, output)?;
+    output.note(format_args!("version: {}", item.version));
+    if let Some(context) = &item.context {
+        output.note(format_args!("context: {}", show::context(context)));
+    }
+    Ok(())
+}
+
+async fn list(on: &OnPartition<List>, output: Output) -> Result<(), Failure> {
+    let List { range, reverse, page, keys: KeyArgs { format } } = &on.args.own;
+    let (range, (session, partition)) = (range.parse(*format)?, on.partition().await?);
+    let query = partition.range(range).limit(page.limit.get());
+    let query = if *reverse { query.reverse() } else { query };
+    let query = page.cursor.clone().into_iter().fold(query, ItemQuery::after);
+    let found = session.finish(query.fetch().await).await?;
+    session.merge_warning.print(output);
+    let as_json = ("items", |item: &Item| item_json(item, *format));
+    print_page(&found, as_json, "sort key", |it| (format.show(&it.sort_key), &it.values), output)
+}
+
+fn item_json(item: &Item, format: Format) -> Value {
+    let mut object = Map::new();
+    show::put_bytes(&mut object, "sort_key", &item.sort_key);
+    object.extend(format.decode(&item.sort_key).map(|it| ("decoded".to_owned(), it)));
+    object.insert("values".to_owned(), show::values(&item.values).into());
+    object.insert("version".to_owned(), item.version.clone().into());
+    object.insert("context".to_owned(), item.context.as_ref().map(show::context).into());
+    object.into()
+}
+
+/// The changed items of a partition as JSON, and as one line each, for `watch`.
+pub(in crate::cli) fn describe_changes(partition: &[u8], items: &[Item]) -> (Value, String) {
+    let lines = items.iter().map(|item| {
+        let values = Vec::from_iter(item.values.iter().map(|read| show::text(&read.value)));
+        let state = if values.is_empty() { "(deleted)".to_owned() } else { values.join(" | ") };
+        format!("{}  {}  {state}", show::text(partition), Format::Text.show(&item.sort_key))
+    });
+    (items.iter().map(|it| item_json(it, Format::Text)).collect(), Vec::from_iter(lines).join("\n"))
+}

@@ -1,0 +1,93 @@
+//! `item`, `index` and `bounded`, and the arguments that they share.
+
+mod batch;
+mod bounded;
+mod index;
+mod item;
+mod sort_key;
+
+use std::num::NonZeroUsize;
+
+use bytes::Bytes;
+use clap::Args;
+use meridian_client::{Page, ReadValue, Table};
+use meridian_types::TableName;
+use serde_json::{Value, json};
+
+use super::connect::{ConnectArgs, LevelArgs, Session};
+use super::output::{Failure, Output, table};
+use super::session::SessionArgs;
+use super::show;
+pub(super) use bounded::{BoundedCommand, bounded};
+pub(super) use index::{IndexCommand, index};
+pub(super) use item::{ItemCommand, describe_changes, item};
+
+/// The arguments of a request on a table's data.
+#[derive(Debug, Args)]
+pub(super) struct OnTable<A: Args> {
+    /// Table name, such as geo.cities.
+    table: TableName,
+    #[command(flatten)]
+    args: A,
+    #[command(flatten)]
+    level: LevelArgs,
+    #[command(flatten)]
+    session: SessionArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+impl<A: Args> OnTable<A> {
+    async fn open(&self) -> Result<(Session, Table), Failure> {
+        let session = self.connect.open_in(&self.session).await?;
+        let table =
+            session.client().table(self.table.as_str()).map_err(|it| session.failure(it))?;
+        Ok((session, table.at(self.level.consistency)))
+    }
+}
+
+#[derive(Debug, Args)]
+struct PageArgs {
+    /// Maximum number of results.
+    #[arg(long, default_value = "100")]
+    limit: NonZeroUsize,
+    /// Continue where the same command stopped.
+    #[arg(long, value_parser = cursor, allow_hyphen_values = true)]
+    cursor: Option<Bytes>,
+}
+
+fn cursor(text: &str) -> Result<Bytes, &'static str> {
+    show::parse_context(text).ok().flatten().ok_or("expected the cursor of the previous page")
+}
+
+/// Prints a page as `{property: [..], "next"}`, or as a table with one row for each sibling.
+fn print_page<T>(
+    page: &Page<T>,
+    (property, to_json): (&str, impl Fn(&T) -> Value),
+    heading: &str,
+    to_row: impl Fn(&T) -> (String, &[ReadValue]),
+    output: Output,
+) -> Result<(), Failure> {
+    let next = page.next.as_ref().map(show::context);
+    if output.json {
+        let results = Vec::from_iter(page.items.iter().map(to_json));
+        return output.line(json!({ property: results, "next": next }));
+    }
+    let mut rows = table([heading, "value", "expires"]);
+    for (name, values) in page.items.iter().map(to_row) {
+        for (read, number) in values.iter().zip(1..) {
+            let name = match values.len() {
+                1 => name.clone(),
+                siblings => format!("{name} ({number} of {siblings})"),
+            };
+            let expires = read.expires.map_or_else(|| "-".to_owned(), show::time);
+            rows.add_row([name, show::text(&read.value), expires]);
+        }
+    }
+    if !page.items.is_empty() {
+        output.line(rows)?;
+    }
+    let more = next.map(|next| format!("; for more, add --cursor {next}")).unwrap_or_default();
+    output.note(format_args!("{}{more}", show::count(page.items.len(), "result")));
+    Ok(())
+}
