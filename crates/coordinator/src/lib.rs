@@ -66,6 +66,8 @@
 #![deny(missing_docs)]
 
 pub mod batch;
+#[doc(hidden)]
+pub mod cover;
 mod failure;
 pub mod get;
 mod joint;

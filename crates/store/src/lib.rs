@@ -70,6 +70,7 @@ mod format;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gc;
+mod index;
 mod logs;
 mod metadata;
 mod mint;
@@ -90,10 +91,13 @@ pub use collections::cache_build::Counted;
 pub use collections::single_key::{Field, Look, TypedError, TypedWrite};
 pub use collections::slot::{SlotKey, SlotTransaction, SlotWrite, StagedFor};
 pub use error::{CorruptRow, ForeignDirectory, StoreError};
+pub use format::index::IndexRange;
 pub use format::key::PagePosition;
+pub use format::term::IndexTerm;
 pub use gc::peer_reports::{Asked, MAX_EVIDENCE_VNODES};
 pub use gc::tombstones::{Collected, Collecting};
 pub use gc::typed::{Reclaimed, Reclaiming};
+pub use index::{IndexPage, IndexState};
 pub use logs::batchlog::{
     BatchCounters, BatchError, Batches, KeptBatch, KeptWrite, MAX_BATCH_BYTES,
 };

@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::Guard;
 use meridian_cache::Policy;
 use meridian_coordinator::Segments;
+use meridian_coordinator::cover::VnodeGroup;
 use meridian_service::RequestError;
 use meridian_topology::{
     DcInfo, KeyspaceMap, KeyspaceMapError, Placement, PlacementError, Topology, Transition,
@@ -30,6 +31,7 @@ pub(crate) struct KeyspaceView {
     pub(crate) placement: Arc<Placement>,
     /// Computed on the first scan, because a migration produces a new placement every few seconds.
     segments: Arc<OnceLock<Segments>>,
+    groups: Arc<OnceLock<Vec<VnodeGroup>>>,
     pub(crate) write_plans: Arc<WritePlans>,
     /// The vnodes that this node compares with each peer.
     pub(crate) shared: Arc<SharedVnodes>,
@@ -46,6 +48,11 @@ impl KeyspaceView {
     /// The ranges of the ring that have the same replicas, for scans.
     pub(crate) fn segments(&self) -> &Segments {
         self.segments.get_or_init(|| Segments::of(&self.placement))
+    }
+
+    /// The vnodes by their replicas, computed for the first index query.
+    pub(crate) fn groups(&self) -> &[VnodeGroup] {
+        self.groups.get_or_init(|| VnodeGroup::all_of(&self.placement))
     }
 
     /// A number that differs after every layout change: the sum of the epochs, combined with a
@@ -245,6 +252,7 @@ fn place(
         def,
         placement,
         segments,
+        groups: Arc::default(),
         write_plans: Arc::default(),
         shared,
         decided,
@@ -254,6 +262,16 @@ fn place(
 }
 
 impl TableRef {
+    /// The field of a secondary index.
+    pub(crate) fn indexed_field(&self, index: &str) -> Result<&str, RequestError> {
+        self.settings.indexed_field(index).ok_or_else(|| self.no_such_index(index))
+    }
+
+    pub(crate) fn no_such_index(&self, index: &str) -> RequestError {
+        let why = format!("{} has no index `{index:.64}`", self.def.name);
+        RequestError::InvalidArgument { what: "index", why }
+    }
+
     pub(crate) fn is_write_behind(&self) -> bool {
         self.l2.as_ref().is_some_and(|it| it.strategy == meridian_cache::Strategy::WriteBehind)
     }

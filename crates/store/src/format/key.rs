@@ -5,6 +5,7 @@
 //! bytes is that of (token, key, subkey), so a vnode is one contiguous range, and so are the rows of a
 //! key. `docs/formats/store.md`.
 
+use std::borrow::Cow;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -69,6 +70,14 @@ pub(crate) fn key_of(stored: &Bytes) -> Result<Bytes, DecodeError> {
     match RowName::split(&name) {
         Some((key, _)) => Ok(key),
         None => Err(DecodeError::Invalid { at: TOKEN_BYTES, what: "stored key" }),
+    }
+}
+
+/// The key of a row in a table that is not typed. It is copied only if it has escaped bytes.
+pub(crate) fn plain_key(stored: &[u8]) -> Option<Cow<'_, [u8]>> {
+    match stored.get(TOKEN_BYTES..)?.strip_suffix(&END_OF_KEY)? {
+        key if !key.contains(&0) => Some(Cow::Borrowed(key)),
+        _ => Some(Cow::Owned(key_of(&Bytes::copy_from_slice(stored)).ok()?.into())),
     }
 }
 

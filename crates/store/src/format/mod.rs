@@ -6,7 +6,9 @@
 //! - `merge_operators`: the engine's merge operators for rows and records.
 //! - `saved_cache`: the header of the caches that outlive a clean shutdown.
 
+pub(crate) mod index;
 pub(crate) mod key;
 pub(crate) mod merge_operators;
 pub(crate) mod records;
 pub(crate) mod saved_cache;
+pub(crate) mod term;

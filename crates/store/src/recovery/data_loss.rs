@@ -24,9 +24,11 @@ use meridian_types::{
 
 use super::startup::{FoundVnodes, VnodeName};
 use crate::error::{CorruptRow, StoreError};
+use crate::format::index::is_index_tree;
 use crate::format::key::{self, stored_range};
 use crate::format::merge_operators::{RowMerge, SharedPolicy};
 use crate::format::records::{self, AHEAD_KEY, CLOCKS_TREE, MARK_KEY};
+use crate::tables::indexes;
 use crate::tables::table::put_stored;
 
 /// Rows in one batch of a reset, at most.
@@ -69,6 +71,9 @@ impl Losses {
             losses.told.push(lost.to_string());
             if lost.tree == CLOCKS_TREE {
                 losses.everywhere = true;
+                continue;
+            }
+            if is_index_tree(&lost.tree) {
                 continue;
             }
             let table = records::table_of_tree(&lost.tree);
@@ -122,6 +127,10 @@ impl Room<'_> {
         vnodes: &mut FoundVnodes,
         life: Incarnation,
     ) -> Result<(), StoreError> {
+        // A lost file may have held entries, or hidden old values whose entries are gone.
+        if !losses.told.is_empty() {
+            indexes::retain(self.db, [])?;
+        }
         let mut hurt = BTreeSet::new();
         if losses.everywhere {
             hurt.extend(vnodes.names());

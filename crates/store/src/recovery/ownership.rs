@@ -143,6 +143,7 @@ impl Ownership<'_> {
             for stored in table.tree.scan((start, end), &snapshot) {
                 let (key, _) = stored.map_err(|cause| table.failed(b"", cause))?;
                 batch.delete(&table.tree, &key);
+                locked.index_values(&mut batch, (&table, &key), &[]);
                 rows += 1;
                 if rows == DROPPED_ROWS {
                     locked.write_unseen(batch)?;

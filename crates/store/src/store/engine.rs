@@ -102,7 +102,16 @@ impl Store {
     /// # Errors
     /// What a flush or compaction says: the files stay as they were.
     pub fn compact(&self, table: TableId) -> Result<(), StoreError> {
-        Ok(self.owners.db.compact(self.owners.tables.get(table)?.tree.name())?)
+        let (db, table) = (&self.owners.db, self.owners.tables.get(table)?);
+        db.compact(table.tree.name())?;
+        for index in table.indexes.all().iter() {
+            let compacted = db.compact(index.tree.name());
+            // It may have been dropped meanwhile.
+            if table.indexes.on(&index.field).is_some() {
+                compacted?;
+            }
+        }
+        Ok(())
     }
 
     /// Runs one pending flush or compaction of a store without workers, and returns whether there

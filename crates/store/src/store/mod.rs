@@ -4,6 +4,7 @@ mod catalog;
 mod collections;
 mod engine;
 mod gc;
+mod indexes;
 mod node;
 mod open;
 mod reads;

@@ -1,11 +1,14 @@
 //! Lends each handler the owners that it may use.
 
+use meridian_types::TableId;
+
 use super::{Owners, Store};
 use crate::collections::cache_build::CacheBuilder;
 use crate::collections::slot::Slots;
 use crate::gc::retirement::Retirement;
 use crate::gc::stability::Reporter;
 use crate::gc::tombstones::Collector;
+use crate::index::Indexer;
 use crate::recovery::orphans::Orphans;
 use crate::recovery::ownership::Ownership;
 use crate::recovery::rebuild::Rebuilds;
@@ -29,6 +32,19 @@ impl Store {
     pub(super) fn changes(&self) -> ChangeFinder<'_> {
         let Owners { engine, tables, writer, recent, retired, .. } = &*self.owners;
         ChangeFinder { engine, tables, writer, recent, retired }
+    }
+
+    /// Runs `work` on the index of a field, if there is one.
+    pub(super) fn with_indexer<T>(
+        &self,
+        table: TableId,
+        field: &str,
+        work: impl FnOnce(Indexer<'_>) -> T,
+    ) -> Option<T> {
+        let Owners { engine, tables, writer, .. } = &*self.owners;
+        let table = &tables.get(table).ok()?;
+        let index = &table.indexes.on(field)?;
+        Some(work(Indexer { engine, tables, writer, table, index }))
     }
 
     pub(super) fn reader(&self) -> RowReader<'_> {

@@ -68,7 +68,8 @@ impl Ingest<'_> {
                 self.install()?;
             }
             let vnode = self.vnodes.lock(self.vnode);
-            if !self.is_streaming(&vnode) || !vnode.passing.is_single() {
+            // Index entries must share a WAL batch with their rows.
+            if !self.is_streaming(&vnode) || !vnode.passing.is_single() || table.indexes.has_any() {
                 left.extend_from_slice(rows);
                 continue;
             }
@@ -142,6 +143,7 @@ impl Ingest<'_> {
             return Ok(());
         }
         let is_whole = joining.vnode().passing.interferences == interferences
+            && !table.indexes.has_any()
             && self.install_whole(&mut joining, &table, &mut file)?;
         tracing::debug!(table = %table.def.name, vnode = %self.vnode, is_whole, "storing a streamed SSTable");
         if is_whole {

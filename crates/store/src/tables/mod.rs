@@ -4,6 +4,7 @@ pub(crate) mod catalog;
 mod catalog_copy;
 pub(crate) mod dropped;
 pub(crate) mod hot_keys;
+pub(crate) mod indexes;
 pub(crate) mod masks;
 pub(crate) mod skip_cleared;
 pub(crate) mod table;
@@ -250,6 +251,8 @@ impl Tables {
         if !catalog.join(other) {
             return Ok(false);
         }
+        // A tree that an earlier change failed to drop must not serve a new index.
+        indexes::retain(&self.db, self.pinned_view().tables.values())?;
         catalog::save(&**self.node.metadata(), &catalog)?;
         catalog_copy::save(&*self.config.fs, &self.config.dir, &catalog)?;
         self.install(Arc::new(catalog))?;
@@ -278,6 +281,7 @@ impl Tables {
                 Some(table) => table.clone(),
                 None => Arc::new(self.table(def, settings, known, vnodes.clone())?),
             };
+            indexes::open(&self.db, &table, self.config.memtable_bytes)?;
             tables.insert(def.id, table);
         }
         let dropped = catalog.dropped_tables().filter(|id| !tables.contains_key(id)).collect();
@@ -295,7 +299,14 @@ impl Tables {
         };
         self.view.store(Arc::new(view));
         // New requests can no longer reach these trees.
-        dropped::remove(&self.db, &catalog)
+        dropped::remove(&self.db, &catalog)?;
+        indexes::retain(&self.db, self.pinned_view().tables.values())
+    }
+
+    /// Writes a batch of an index's build or progress, which belongs to no vnode.
+    pub(crate) fn write_index(&self, batch: WriteBatch) -> Result<(), StoreError> {
+        let _open = self.lock_catalog()?;
+        Ok(self.db.write(batch).map(drop)?)
     }
 
     fn table(
@@ -330,7 +341,8 @@ impl Tables {
         self.db.cache_rows(&tree, key::head_len)?;
         tree.set_partition_bits(self.count().get().ilog2());
         policy.set(def.options.policy);
-        Ok(Table { def: Arc::new(def.clone()), settings, tree, policy, vnodes })
+        let indexes = before.map(|table| table.indexes.clone()).unwrap_or_default();
+        Ok(Table { def: Arc::new(def.clone()), settings, tree, indexes, policy, vnodes })
     }
 
     /// Deletes the vnode records of dropped keyspaces. This runs at startup, when no background

@@ -185,4 +185,5 @@ fn store_blind(batch: &mut WriteBatch, place: &Place, vnode: &VnodeGuard<'_>, de
     } else {
         batch.merge(&table.tree, &place.key, operand);
     }
+    vnode.index_values(batch, (table, &place.key), std::slice::from_ref(&delta.entry));
 }

@@ -1,6 +1,6 @@
 //! A vnode that is locked for writing.
 
-use meridian_crdt::{ConflictPolicy, Dot, DotSet, Row, VnodeClock};
+use meridian_crdt::{ConflictPolicy, Dot, DotSet, Entry, Row, VnodeClock};
 use meridian_lsm::{Commit, Tree, WriteBatch};
 use meridian_types::{Hlc, Mutation, broken};
 use parking_lot::MutexGuard;
@@ -86,7 +86,21 @@ impl<'a> VnodeGuard<'a> {
     ) -> Result<(), StoreError> {
         self.note_garbage(place, row)?;
         put_stored(batch, &place.table.tree, &place.key, row);
+        self.index_values(batch, (&place.table, &place.key), row.entries());
         Ok(())
+    }
+
+    /// Adds the entries of the table's secondary indexes to the batch that stores these values.
+    #[inline]
+    pub(crate) fn index_values(
+        &self,
+        batch: &mut WriteBatch,
+        (table, key): (&Table, &[u8]),
+        values: &[Entry],
+    ) {
+        if table.indexes.has_any() {
+            table.indexes.add(batch, (key, values), self.clock());
+        }
     }
 
     fn note_garbage(&mut self, place: &Place, row: &Row) -> Result<(), StoreError> {
@@ -185,6 +199,7 @@ impl<'a> VnodeGuard<'a> {
     ) -> Result<(), StoreError> {
         let mut batch = WriteBatch::new();
         put_stored(&mut batch, &table.tree, key, row);
+        self.index_values(&mut batch, (table, key), row.entries());
         if let Some(agreed) = agreed {
             self.note_agreed(&mut batch, agreed);
         }

@@ -14,6 +14,7 @@ mod driven;
 mod dropped;
 mod forgetting;
 mod groups;
+mod indexes;
 mod lives;
 mod lost;
 mod model;

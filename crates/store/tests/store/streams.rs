@@ -189,6 +189,21 @@ fn an_ingested_set_follows_the_commands_that_it_missed() {
 }
 
 #[test]
+fn streamed_rows_enter_an_index_that_was_created_before_or_during_the_stream() {
+    for is_early in [true, false] {
+        let (to, from) = (Node::new(1), Node::new(2));
+        overwrite(&from, &format!("{{\"f\":1{:4000}}}", ""));
+        indexes::define(&to, TABLE, is_early.then_some("f"));
+        let pull = stream_pages(&to, &from, 150_000, || ());
+        indexes::define(&to, TABLE, Some("f"));
+        assert!(pull.finish_stream().unwrap());
+        let mut expected = keys(&to);
+        expected.sort();
+        assert_eq!(indexes::listed(&to, TABLE), Some(expected));
+    }
+}
+
+#[test]
 fn a_cancelled_stream_installs_nothing() {
     let (to, _, pull) = waiting("ks.lww");
     take_over(&to);

@@ -12,6 +12,7 @@
 
 mod datacenter;
 mod function;
+mod index;
 mod keyspace;
 mod merge;
 mod options;

@@ -80,6 +80,9 @@ impl TableSettings {
     /// # Errors
     /// The name is unknown or the value is invalid.
     pub fn check(name: &str, value: Option<&str>) -> Result<(), InvalidSetting> {
+        if let Some(index) = name.strip_prefix(Self::INDEX_PREFIX) {
+            return super::index::check(index, value).map_err(InvalidSetting);
+        }
         let Some((_, check)) = KNOWN.iter().find(|(known, _)| *known == name) else {
             let known: Vec<_> = KNOWN.iter().map(|(name, _)| *name).collect();
             let (name, known) = (name.escape_debug(), known.join(", "));

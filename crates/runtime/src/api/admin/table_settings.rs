@@ -20,6 +20,10 @@ use meridian_wire::operations::{
 use super::Schema;
 use crate::cluster::ClusterView;
 
+/// Each index slows the table's writes, and takes one of the storage engine's trees.
+const MAX_TABLE_INDEXES: usize = 8;
+const MAX_INDEXES: usize = 1_000;
+
 /// Validates table settings and commits them to the catalog.
 pub(crate) struct SettingsAdmin {
     store: Store,
@@ -61,6 +65,7 @@ impl SettingsAdmin {
             let why = "`sort_key` is fixed when a table is created; use `table create --sort-key`";
             return Err(invalid(why.to_owned()));
         }
+        check_indexes(&self.cluster, &name, &altered)?;
         if let Some(def) = altered.table(&name) {
             Policy::of(def, &altered.table_settings(&name)).map_err(invalid)?;
         }
@@ -137,7 +142,31 @@ fn item_options(request: &CreateSortedTableRequest) -> Result<TableOptions, Cata
     })
 }
 
-fn table_name(text: &str) -> Result<TableName, RequestError> {
+/// Refuses the indexes that `altered` adds to a table, if it cannot have them.
+pub(super) fn check_indexes(
+    cluster: &ClusterView,
+    name: &TableName,
+    altered: &Catalog,
+) -> Result<(), RequestError> {
+    let (table, settings) = (cluster.known_table(name)?, altered.table_settings(name));
+    if settings.indexes().all(|(index, field)| table.settings.indexed_field(index) == Some(field)) {
+        return Ok(());
+    }
+    let in_cluster = altered.all_table_settings().flat_map(|(_, it)| it.indexes()).count();
+    let why = if table.is_typed() {
+        let kind = if table.item_policy.is_some() { "has a sort key" } else { "is a typed table" };
+        format!("{name} {kind}; indexes need a siblings, lww or merge table without a sort key")
+    } else if settings.indexes().count() > MAX_TABLE_INDEXES || in_cluster > MAX_INDEXES {
+        format!("a table can have {MAX_TABLE_INDEXES} indexes, and a cluster {MAX_INDEXES}")
+    } else if cluster.has_non_voter() {
+        "indexes need every node to be upgraded first".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(RequestError::InvalidArgument { what: "index", why })
+}
+
+pub(super) fn table_name(text: &str) -> Result<TableName, RequestError> {
     let invalid =
         |why: TableNameError| RequestError::InvalidArgument { what: "table", why: why.to_string() };
     text.parse().map_err(invalid)

@@ -1,5 +1,6 @@
 //! Coordinates reads of single rows, pages and typed keys.
 
+mod candidates;
 mod digests;
 mod get;
 mod hedging;

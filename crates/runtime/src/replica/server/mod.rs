@@ -3,6 +3,7 @@
 //! Small requests run on the link's task, because a hand-over would cost more than the work.
 //! Requests that wait for the disk run as blocking jobs, so that they do not delay the link.
 
+mod candidates;
 mod read;
 mod write;
 

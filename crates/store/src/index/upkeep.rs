@@ -1,0 +1,114 @@
+//! Builds an index and then removes its stale entries, in short steps.
+
+use std::ops::Bound;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use meridian_crdt::VnodeClock;
+use meridian_lsm::WriteBatch;
+
+use super::Indexer;
+use crate::error::StoreError;
+use crate::format::index::{IndexRange, PROGRESS_KEY, Progress};
+use crate::tables::indexes::Pace;
+
+/// The rows of a build step, the entries of a cleanup step, and the bytes of values of either.
+const BUILD_ROWS: usize = 1_024;
+const CLEANUP_ENTRIES: usize = 256;
+const STEP_BYTES: usize = 4 << 20;
+
+/// The cleanup passes one current entry for this many writes. That bounds its useless reads, and
+/// also the number of stale entries for each current one.
+const WRITES_PER_CHECK: u64 = 8;
+
+impl Indexer<'_> {
+    /// Returns whether the next step is due at once.
+    pub(crate) fn step(&self) -> Result<bool, StoreError> {
+        let mut pace = self.index.pace.lock();
+        let before = self.index.progress.lock().clone();
+        let (mut progress, mut batch) = (before.clone(), WriteBatch::new());
+        let has_more = if progress.is_built {
+            self.remove_reported()? || self.clean(&mut progress.after, &mut pace)?
+        } else {
+            self.build(&mut progress, &mut batch)?;
+            !progress.is_built
+        };
+        progress.not_json = self.index.not_json.load(Ordering::Relaxed);
+        if progress != before {
+            batch.put(&self.index.tree, PROGRESS_KEY, progress.to_bytes());
+            self.tables.write_index(batch)?;
+            *self.index.progress.lock() = progress;
+        }
+        Ok(has_more)
+    }
+
+    /// Needs no vnode lock: a concurrent write adds its own entries, and at worst makes these stale.
+    fn build(&self, progress: &mut Progress, batch: &mut WriteBatch) -> Result<(), StoreError> {
+        let rest = (Bound::Excluded(progress.after.clone()), Bound::Unbounded);
+        let (snapshot, counted) = (self.engine.snapshot().uncached(), VnodeClock::default());
+        let mut bytes = 0;
+        for (rows, found) in (1..).zip(self.table.tree.scan(rest, &snapshot)) {
+            let (key, stored) = found.map_err(|cause| self.table.failed(b"", cause))?;
+            bytes += stored.len();
+            let row = self.table.decode(&key, Some(stored))?;
+            self.index.add(batch, (&key, row.entries()), &counted);
+            if rows == BUILD_ROWS || bytes >= STEP_BYTES {
+                progress.after = Bytes::copy_from_slice(&key);
+                return Ok(());
+            }
+        }
+        (progress.is_built, progress.after) = (true, Bytes::new());
+        Ok(())
+    }
+
+    /// Removes stale entries that queries have met, and returns whether more may be waiting.
+    fn remove_reported(&self) -> Result<bool, StoreError> {
+        for _ in 0..CLEANUP_ENTRIES {
+            let Some(entry) = self.index.stale.lock().pop_first() else { return Ok(false) };
+            self.remove_if_stale(&entry)?;
+        }
+        Ok(true)
+    }
+
+    fn clean(&self, after: &mut Bytes, pace: &mut Pace) -> Result<bool, StoreError> {
+        let writes = self.index.writes.swap(0, Ordering::Relaxed);
+        if writes > 0 {
+            // The rest of this pass, and a whole one.
+            *pace = Pace { passes: 2, writes: pace.writes + writes };
+        }
+        if pace.passes == 0 {
+            return Ok(false);
+        }
+        let start = Bound::Excluded(after.clone().max(Bytes::from_static(PROGRESS_KEY)));
+        let (snapshot, mut bytes) = (self.engine.snapshot().uncached(), 0);
+        for (entries, found) in
+            (1..).zip(self.index.tree.scan((start, Bound::Unbounded), &snapshot))
+        {
+            let (entry, _) = found?;
+            if self.is_current(&entry, &snapshot, &mut bytes)? {
+                pace.writes = pace.writes.saturating_sub(WRITES_PER_CHECK);
+            } else {
+                self.remove_if_stale(&entry)?;
+            }
+            if entries == CLEANUP_ENTRIES || bytes >= STEP_BYTES {
+                *after = Bytes::copy_from_slice(&entry);
+                return Ok(pace.writes > 0);
+            }
+        }
+        (*after, *pace) = (Bytes::new(), Pace { passes: pace.passes - 1, writes: 0 });
+        Ok(false)
+    }
+
+    /// Reads the row under the vnode lock, because a write may have brought the term back.
+    fn remove_if_stale(&self, entry: &Bytes) -> Result<(), StoreError> {
+        let Some(key) = IndexRange::key_of(entry) else { return Ok(()) };
+        let (vnode, stored_key) = self.locate(&key);
+        let locked = self.writer.lock(&self.table.vnodes, vnode)?;
+        if self.yields(&key, &self.table.row_now(&stored_key)?, entry) {
+            return Ok(());
+        }
+        let mut batch = WriteBatch::new();
+        batch.delete(&self.index.tree, entry);
+        locked.write_unseen(batch)
+    }
+}

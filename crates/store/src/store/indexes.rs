@@ -1,0 +1,60 @@
+//! Secondary indexes. The settings of a table define them, and a field identifies one.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use meridian_types::TableId;
+
+use super::Store;
+use crate::error::StoreError;
+use crate::index::{IndexPage, IndexState};
+
+impl Store {
+    /// The table and field of every index.
+    #[must_use]
+    pub fn indexed_fields(&self) -> Vec<(TableId, String)> {
+        let mut fields = Vec::new();
+        for table in self.owners.tables.view().tables.values() {
+            fields.extend(table.indexes.all().iter().map(|it| (table.def.id, it.field.clone())));
+        }
+        fields
+    }
+
+    /// The state of an index, if this node has it.
+    #[must_use]
+    pub fn index_state(&self, table: TableId, field: &str) -> Option<IndexState> {
+        self.with_indexer(table, field, |indexer| indexer.state())
+    }
+
+    /// The first entries of a range; `None` unless this node has built the index.
+    ///
+    /// # Errors
+    /// The index or a row cannot be read.
+    pub fn index_page(
+        &self,
+        table: TableId,
+        field: &str,
+        range: Range<Bytes>,
+        limit: usize,
+    ) -> Result<Option<IndexPage>, StoreError> {
+        unless_dropped(self.with_indexer(table, field, |indexer| indexer.page(range, limit)))
+    }
+
+    /// Does one short step of an index's build or cleanup. Returns true if the next one is due at
+    /// once; otherwise it is due in about a second.
+    ///
+    /// # Errors
+    /// The disk failed or is full. The step can be repeated.
+    pub fn maintain_index(&self, table: TableId, field: &str) -> Result<bool, StoreError> {
+        unless_dropped(self.with_indexer(table, field, |indexer| indexer.step()))
+    }
+}
+
+fn unless_dropped<T: Default>(result: Option<Result<T, StoreError>>) -> Result<T, StoreError> {
+    match result {
+        None | Some(Err(StoreError::Storage(meridian_lsm::Error::TreeDropped { .. }))) => {
+            Ok(T::default())
+        }
+        Some(result) => result,
+    }
+}

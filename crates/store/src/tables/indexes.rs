@@ -1,0 +1,179 @@
+//! The open secondary indexes of a table.
+//!
+//! INVARIANT: a built index has an entry for every value in the table's rows, visible or not. So a
+//! tree that may have missed a write is dropped, never used again.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use meridian_crdt::{Entry, Renewal, VnodeClock};
+use meridian_lsm::{Db, Tree, TreeConfig, WriteBatch};
+use parking_lot::Mutex;
+
+use super::table::Table;
+use crate::error::StoreError;
+use crate::format::index::{self, PROGRESS_KEY, Progress};
+use crate::format::key;
+use crate::format::term::{IndexTerm, NotJson};
+
+/// Inserts into a small memtable are faster, and entries are short.
+const MAX_MEMTABLE_BYTES: usize = 8 << 20;
+
+/// The index on one field. Definitions with the same field share it.
+pub(crate) struct Index {
+    pub(crate) field: String,
+    pub(crate) tree: Tree,
+    /// As stored.
+    pub(crate) progress: Mutex<Progress>,
+    pub(crate) not_json: AtomicU64,
+    /// The row writes that the cleanup has not yet accounted for.
+    pub(crate) writes: AtomicU64,
+    /// Stale entries that queries have met.
+    pub(crate) stale: Mutex<BTreeSet<Bytes>>,
+    /// Held during each step of background work, and taken before any other lock.
+    pub(crate) pace: Mutex<Pace>,
+}
+
+/// How much cleanup is due.
+#[derive(Default)]
+pub(crate) struct Pace {
+    /// How often the cleanup must still reach the end of the index.
+    pub(crate) passes: u8,
+    /// Writes that have not yet been paid for with checks.
+    pub(crate) writes: u64,
+}
+
+impl Index {
+    fn open(db: &Db, table: &Table, field: &str, memtable: usize) -> Result<Self, StoreError> {
+        let tree = db.create_tree(TreeConfig {
+            memtable_bytes: memtable.min(MAX_MEMTABLE_BYTES),
+            bloom_bits_per_key: 0,
+            ..TreeConfig::new(index::tree_name(table.def.id, field))
+        })?;
+        let stored = tree.get_latest(PROGRESS_KEY)?;
+        let progress = stored.and_then(|it| Progress::from_bytes(&it)).unwrap_or_default();
+        Ok(Self {
+            field: field.to_owned(),
+            tree,
+            not_json: AtomicU64::new(progress.not_json),
+            progress: Mutex::new(progress),
+            // The writes before this start may have left stale entries.
+            writes: AtomicU64::new(1),
+            stale: Mutex::default(),
+            pace: Mutex::default(),
+        })
+    }
+
+    /// The term of a client's value. Renewals and fold records have none.
+    pub(crate) fn term(&self, entry: &Entry) -> Result<Option<IndexTerm>, NotJson> {
+        let value = entry.value.as_ref().filter(|_| entry.expires != Some(Renewal::EXPIRES));
+        value.map_or(Ok(None), |value| IndexTerm::of_field(value, &self.field))
+    }
+
+    /// Adds a row's values to a batch. Those that are not JSON count, unless `counted` has them.
+    pub(crate) fn add(
+        &self,
+        batch: &mut WriteBatch,
+        (stored_key, entries): (&[u8], &[Entry]),
+        counted: &VnodeClock,
+    ) {
+        let Some(key) = key::plain_key(stored_key) else { return };
+        for entry in entries {
+            match self.term(entry) {
+                Ok(Some(term)) => batch.put(&self.tree, index::entry(&term, &key), b""),
+                Err(NotJson) if !counted.contains(entry.dot) => {
+                    self.not_json.fetch_add(1, Ordering::Relaxed);
+                }
+                Ok(None) | Err(NotJson) => {}
+            }
+        }
+    }
+}
+
+/// All versions of a [`Table`] share this, because a write finds its table before it locks its vnode.
+#[derive(Default)]
+pub(crate) struct Indexes {
+    /// Spares the writes of other tables a look at the list.
+    has_any: AtomicBool,
+    list: ArcSwap<Vec<Arc<Index>>>,
+}
+
+impl Indexes {
+    #[inline]
+    pub(crate) fn has_any(&self) -> bool {
+        self.has_any.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn all(&self) -> Arc<Vec<Arc<Index>>> {
+        self.list.load_full()
+    }
+
+    pub(crate) fn on(&self, field: &str) -> Option<Arc<Index>> {
+        self.list.load().iter().find(|index| index.field == field).cloned()
+    }
+
+    /// Indexes a row or delta. The caller holds the vnode lock until the batch is written.
+    #[inline(never)]
+    pub(crate) fn add(&self, batch: &mut WriteBatch, row: (&[u8], &[Entry]), clock: &VnodeClock) {
+        for index in self.list.load().iter() {
+            index.writes.fetch_add(1, Ordering::Relaxed);
+            index.add(batch, row, clock);
+        }
+    }
+}
+
+/// Makes a table's writes maintain exactly the indexes of its settings.
+pub(super) fn open(db: &Db, table: &Table, memtable_bytes: usize) -> Result<(), StoreError> {
+    let defined = table.settings.indexes().filter(|_| !table.is_typed());
+    let fields = BTreeSet::from_iter(defined.map(|(_, field)| field));
+    if table.indexes.all().iter().map(|index| index.field.as_str()).eq(fields.iter().copied()) {
+        return Ok(());
+    }
+    let (mut list, mut opened) = (Vec::new(), Vec::new());
+    for field in fields {
+        if let Some(index) = table.indexes.on(field) {
+            list.push(index);
+        } else {
+            let index = Arc::new(Index::open(db, table, field, memtable_bytes)?);
+            opened.push(index.clone());
+            list.push(index);
+        }
+    }
+    // A build must not start before the writes that lack its entries have ended.
+    let _paused = Vec::from_iter(opened.iter().map(|index| index.pace.lock()));
+    let has_any = !list.is_empty();
+    table.indexes.list.store(Arc::new(list));
+    table.indexes.has_any.store(has_any, Ordering::SeqCst);
+    table.vnodes.drain();
+    for index in opened.iter().filter(|index| !index.progress.lock().is_built) {
+        if table.tree.scan((Bound::Unbounded, Bound::Unbounded), &db.snapshot()).next().is_none() {
+            let (built, mut batch) =
+                (Progress { is_built: true, ..Progress::default() }, WriteBatch::new());
+            batch.put(&index.tree, PROGRESS_KEY, built.to_bytes());
+            // After a failure, the ordinary build takes over.
+            if db.write(batch).is_ok() {
+                *index.progress.lock() = built;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Drops every index tree that none of these tables maintains.
+pub(crate) fn retain<'a>(
+    db: &Db,
+    tables: impl IntoIterator<Item = &'a Arc<Table>>,
+) -> Result<(), StoreError> {
+    let mut unused =
+        BTreeSet::from_iter(db.trees().into_iter().filter(|it| index::is_index_tree(it)));
+    for table in tables {
+        for index in table.indexes.all().iter() {
+            unused.remove(index.tree.name());
+        }
+    }
+    Ok(unused.iter().try_for_each(|name| db.drop_tree(name))?)
+}

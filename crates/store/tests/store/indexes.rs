@@ -1,0 +1,191 @@
+//! Secondary indexes: their order and format, builds, cleanup and lost files.
+
+use std::ops::Bound::{Excluded, Included, Unbounded};
+
+use meridian_lsm::{Db, DbOptions};
+use meridian_store::{IndexRange, IndexTerm};
+use meridian_vfs::{CrashChoice, Fs};
+
+use super::*;
+
+const LWW: &str = "ks.lww";
+
+/// Creates or drops the table's only index.
+pub(super) fn define(node: &Node, table: &str, field: Option<&str>) {
+    let (mut catalog, name) = (Catalog::clone(&node.store.catalog()), "index.i".to_owned());
+    let set = field.iter().map(|field| (name.clone(), (*field).to_owned())).collect();
+    catalog.alter_table_settings(&table.parse().unwrap(), &set, &[name], Version::default());
+    node.store.join_catalog(&catalog).unwrap();
+}
+
+fn everything() -> IndexRange {
+    IndexRange::new(Unbounded, Unbounded).unwrap()
+}
+
+/// The keys in the index on `f`, if it is built.
+pub(super) fn listed(node: &Node, name: &str) -> Option<Vec<String>> {
+    let page = node.store.index_page(table(name), "f", everything().entries(), usize::MAX);
+    let key = |entry| String::from_utf8(IndexRange::key_of(&entry).unwrap().into()).unwrap();
+    Some(page.unwrap()?.entries.into_iter().map(key).collect())
+}
+
+fn set(node: &Node, key: impl ToString, json: impl std::fmt::Display) {
+    node.put(LWW, &key.to_string(), &format!(r#"{{"f":{json}}}"#), WriteContext::None);
+}
+
+fn step(node: &Node) -> bool {
+    node.store.maintain_index(table(LWW), "f").unwrap()
+}
+
+fn indexed() -> Node {
+    let node = Node::new(1);
+    define(&node, LWW, Some("f"));
+    node
+}
+
+fn numbers(count: usize) -> Option<Vec<String>> {
+    Some((0..count).map(|n| n.to_string()).collect())
+}
+
+/// Closes the store, and returns everything in its index trees.
+fn stored(node: Node) -> Vec<(Bytes, Bytes)> {
+    node.store.close().unwrap();
+    let (db, _) =
+        Db::open(Arc::new(node.fs), Path::new(DIR), DbOptions::default(), vec![]).unwrap();
+    let trees = db.trees().into_iter().filter(|name| name.starts_with("index1-"));
+    let scan = |name: String| db.tree(&name).unwrap().scan((Unbounded, Unbounded), &db.snapshot());
+    trees.flat_map(scan).map(Result::unwrap).collect()
+}
+
+#[test]
+fn entries_sort_as_their_values() {
+    let ascending = r#"false true -1e400 -10 -1.5 -1 -0.01 0 1e-9 0.5 1 1.05 2 10
+        9007199254740992 9007199254740993 1e400 "" "1" "a" "a\u0000" "a\"" "ab" "é""#;
+    let (node, ascending) = (indexed(), Vec::from_iter(ascending.split_whitespace()));
+    ascending.iter().for_each(|json| set(&node, json, json));
+    assert_eq!(listed(&node, LWW).unwrap(), ascending);
+    for (one, other) in
+        [("42", "4.20E+1"), ("0", "-0.0"), ("0.05", "5e-2"), (r#""é""#, r#""\u00e9""#)]
+    {
+        assert_eq!(IndexTerm::parse(one).unwrap(), IndexTerm::parse(other).unwrap());
+    }
+}
+
+#[test]
+fn a_range_tells_long_strings_apart() {
+    let json = |end| format!("\"{}{end}\"", "x".repeat(2_000));
+    let term = |end| IndexTerm::parse(&json(end)).unwrap();
+    for (lower, upper, expected) in [
+        (Excluded(term(1)), Excluded(term(3)), [false, true, false]),
+        (Included(term(2)), Unbounded, [false, true, true]),
+    ] {
+        let range = IndexRange::new(lower, upper).unwrap();
+        let is_found = |end| {
+            let value = format!(r#" {{"b":1,"a":{{"b":{}}}}}"#, json(end));
+            let entry = range.matching_entry("a.b", b"key", value.as_bytes());
+            entry.is_some_and(|entry| range.entries().contains(&entry))
+        };
+        assert_eq!([1, 2, 3].map(is_found), expected);
+    }
+}
+
+#[test]
+fn format_1_is_unchanged() {
+    let node = indexed();
+    let values = ["true", "-1.5", "0", "420", r#""ann""#, "null", "[1]", "{}", "broken", "1} }"];
+    ('a'..).zip(values).for_each(|(key, json)| set(&node, format!("{key}\0"), json));
+    step(&node);
+    let fixture: [(&[u8], &[u8]); 6] = [
+        (b"\0", b"\x01\0\0\0\0\0\0\0\x02"),
+        (b"\x01\x01\0\x01a\0", b""),
+        (b"\x02\x01\x7f\xff\xff\xfe\xce\xca\xff\0\x01b\0", b""),
+        (b"\x02\x02\0\x01c\0", b""),
+        (b"\x02\x03\x80\0\xff\0\xff\x0342\0\x01d\0", b""),
+        (b"\x03ann\0\x01e\0", b""),
+    ];
+    assert_eq!(stored(node), fixture.map(|(key, value)| (Bytes::from(key), Bytes::from(value))));
+}
+
+#[test]
+fn a_build_resumes_after_a_power_cut_and_a_split() {
+    let node = Node::new(1);
+    (0..2_500).for_each(|n| set(&node, n, n));
+    define(&node, LWW, Some("f"));
+    assert!(step(&node));
+    (2_500..2_600).for_each(|n| set(&node, n, n));
+    node.store.sync().unwrap();
+    let disk = node.fs.crash_clone(CrashChoice::LoseUnsynced);
+    let mut node = Node::on(1, disk, node.metadata.crash_clone(), 2);
+    assert!((30..50).contains(&node.store.index_state(table(LWW), "f").unwrap().percent));
+    assert_eq!(listed(&node, LWW), None);
+    node.store.record_split(1).unwrap();
+    node.store = node.store.split(options(), Incarnation(99), NOW).unwrap();
+    assert_eq!([step(&node), step(&node)], [true, false]);
+    assert_eq!(listed(&node.restarted(100), LWW), numbers(2_600));
+}
+
+#[test]
+fn a_dropped_index_leaves_nothing_for_its_successor() {
+    let node = indexed();
+    set(&node, 0, 0);
+    define(&node, LWW, None);
+    set(&node, 1, 1);
+    define(&node, LWW, Some("f"));
+    assert_eq!(listed(&node, LWW), None);
+    step(&node);
+    assert_eq!(listed(&node, LWW), numbers(2));
+    define(&node, LWW, None);
+    assert_eq!(stored(node), []);
+}
+
+#[test]
+fn the_cleanup_removes_stale_entries_but_not_one_that_a_write_has_revived() {
+    let node = indexed();
+    set(&node, 0, 1);
+    set(&node, 0, 2);
+    assert_eq!(listed(&node, LWW), numbers(1), "this reports the first entry as stale");
+    set(&node, 0, 1);
+    (0..600).for_each(|n| set(&node, 1, n));
+    while step(&node) {}
+    assert_eq!(listed(&node, LWW), numbers(2));
+    assert_eq!(stored(node).len(), 3, "two entries and the progress");
+}
+
+#[test]
+fn writes_that_race_with_a_drop_a_build_and_the_cleanup_are_indexed() {
+    let node = Node::new(1);
+    for round in 0..30 {
+        std::thread::scope(|scope| {
+            let writer =
+                scope.spawn(|| (0..200).for_each(|n| set(&node, n % 10, (round + n / 10) % 3)));
+            define(&node, LWW, None);
+            define(&node, LWW, Some("f"));
+            while step(&node) || !writer.is_finished() {
+                std::thread::yield_now();
+            }
+        });
+        assert_eq!(listed(&node, LWW), numbers(10));
+    }
+}
+
+#[test]
+fn the_loss_of_any_sstable_rebuilds_the_index() {
+    let node = indexed();
+    for value in [1, 2] {
+        set(&node, 0, value);
+        step(&node);
+        node.store.flush().unwrap();
+    }
+    node.store.close().unwrap();
+    let mut files = node.fs.list(Path::new(DIR)).unwrap();
+    files.retain(|file| file.extension().is_some_and(|it| it == "sst"));
+    assert!(files.len() >= 6, "{files:?}");
+    for file in files {
+        let disk = node.fs.crash_clone(CrashChoice::KeepEverything);
+        disk.remove(&Path::new(DIR).join(&file)).unwrap();
+        let node = Node::on(1, disk, node.metadata.crash_clone(), 2);
+        assert_eq!(listed(&node, LWW), None, "{file:?}");
+        step(&node);
+        assert_eq!(listed(&node, LWW), numbers(1), "{file:?}");
+    }
+}

@@ -1,0 +1,66 @@
+//! An index on real processes: its build, a crash, a rebuild, a restore and a restart.
+
+use anyhow::Result;
+use meridian_tests::sockets::http;
+use meridian_tests::{Cluster, eventually};
+use serde_json::{Value, json};
+
+const USERS: u32 = 1_200;
+
+fn run(cluster: &Cluster, line: &str) -> Result<Value> {
+    cluster.meridian(&Vec::from_iter(line.split(' ')))
+}
+
+/// Gives each user the age `id + offset`.
+fn import(cluster: &Cluster, offset: u32) -> Result<()> {
+    let file = cluster.folder().join(format!("users-{offset}.jsonl"));
+    let user = |id| format!("{}\n", json!({ "id": format!("u{id}"), "age": id + offset }));
+    std::fs::write(&file, String::from_iter((0..USERS).map(user)))?;
+    run(cluster, &format!("import {} --table app.users --key id", file.display())).map(drop)
+}
+
+/// Checks the first answer that a node gives about the ages from 100 to 199.
+async fn expect(rest: &str, table: &str, level: &str, offset: u32) -> Result<()> {
+    let get = format!("GET /v1/indexes/app/{table}/age?gte=100&lt=200&consistency={level}");
+    let expected = Vec::from_iter((100..200).map(|age| format!("u{}", age - offset)));
+    eventually("the query is answered", async || {
+        let Ok((200, _, body)) = http(rest, &get, "") else { return false };
+        let page: Value = serde_json::from_str(&body).unwrap();
+        let keys = page["matches"].as_array().unwrap().iter().map(|it| it["key"].clone());
+        assert_eq!(Vec::from_iter(keys), expected, "{get}");
+        true
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_index_follows_its_rows_through_a_crash_a_rebuild_and_a_restore() -> Result<()> {
+    let mut cluster = Cluster::start("three-node").await?;
+    let third = cluster.nodes()?.remove(2).rest;
+    run(&cluster, "table create app.users --policy lww")?;
+    import(&cluster, 0)?;
+    run(&cluster, "index create app.users age --field age")?;
+    expect(&third, "users", "ALL", 0).await?;
+
+    run(&cluster, "dev kill local-3")?;
+    import(&cluster, 50)?;
+    run(&cluster, "dev start local-3")?;
+    expect(&third, "users", "QUORUM", 50).await?;
+
+    run(&cluster, "dev kill local-3")?;
+    std::fs::remove_dir_all(cluster.folder().join("local-3/data"))?;
+    run(&cluster, "dev start local-3")?;
+    expect(&third, "users", "QUORUM", 50).await?;
+    expect(&third, "users", "ALL", 50).await?;
+    cluster.wait_until_whole().await?;
+
+    let backup = cluster.folder().join("backup").display().to_string();
+    run(&cluster, &format!("backup create {backup} --keyspace app"))?;
+    run(&cluster, &format!("restore {backup} --table app.users --as app.copy"))?;
+    cluster.restart().await?;
+    let third = cluster.nodes()?.remove(2).rest;
+    expect(&third, "copy", "ALL", 50).await?;
+    run(&cluster, "dev kill local-1")?;
+    run(&cluster, "dev kill local-2")?;
+    expect(&third, "users", "ONE", 50).await
+}
