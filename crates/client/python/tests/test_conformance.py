@@ -9,7 +9,22 @@ import pytest
 from cluster import Cluster
 from either import done, each
 
-from meridian import Action, Change, Consistency, Delete, Effect, MeridianError, Put, Row
+from meridian import (
+    Action,
+    Change,
+    CheckItem,
+    Consistency,
+    Delete,
+    DeleteItem,
+    DeleteRange,
+    Effect,
+    Item,
+    MeridianError,
+    Put,
+    PutItem,
+    Row,
+    sort_keys,
+)
 
 FILES = sorted((Path(__file__).parents[2] / "conformance").glob("*.json"))
 CASES = [case for file in FILES for case in json.loads(file.read_text())]
@@ -26,7 +41,7 @@ def to_json(value: Any) -> Any:
     match value:
         case bytes():
             return value.decode("latin-1")
-        case Row() | Change():
+        case Row() | Change() | Item():
             return sorted(to_json(it.data) for it in value.values)
         case set():
             return sorted(map(to_json, value))
@@ -57,10 +72,106 @@ async def typed(table: Any, name: str, key: Any, *arguments: Any) -> Any:
     return str(await done(result)) if kind.endswith("counter") else await done(result)
 
 
+def part(value: Any) -> Any:
+    if not isinstance(value, dict):
+        return value
+    [(kind, it)] = value.items()
+    return {"bytes": from_json, "integer": int, "float": float, "time": sort_keys.to_time}[kind](it)
+
+
+def sort_key(value: Any) -> Any:
+    return tuple(map(part, value)) if isinstance(value, list) else part(from_json(value))
+
+
+def bounds(options: dict[str, Any]) -> dict[str, Any]:
+    return {name: sort_key(it) for name, it in options.items()}
+
+
 class Runner:
     def __init__(self, table: Any) -> None:
         self.table = table
         self.context = None
+        self.item: Any = None
+
+    async def run(self, name: str, *arguments: Any) -> Any:
+        family, _, method = name.partition(".")
+        if family in ("sort_key", "items", "index", "bounded"):
+            return await getattr(self, family)(method, *arguments)
+        return await self.call(name, *map(from_json, arguments))
+
+    async def initial(self, **keys: bytes) -> list[Change]:
+        watch, changes = self.table.watch(**keys, initial=True), []
+        async for event in each(watch):
+            if isinstance(event, Change):
+                changes.append(event)
+            elif event.initial_done:
+                watch.close()
+        return changes
+
+    async def sort_key(self, method: str, key: Any) -> Any:
+        data = sort_keys.encode(sort_key(key))
+        try:
+            assert sort_keys.encode(sort_keys.decode(data)) == data
+        except ValueError:
+            return False
+        return {"encode": data.hex(), "is_tuple": True}[method]
+
+    def item_write(self, write: dict[str, Any]) -> Any:
+        if "delete_range" in write:
+            return DeleteRange(**bounds(write["delete_range"]))
+        options = {**write, "sort_key": sort_key(write["sort_key"])}
+        if "context" in write:
+            options["context"] = self.item.context
+        if "if_version" in write:
+            options["if_version"] = self.item.version
+        if "put" in write:
+            return PutItem(value=from_json(options.pop("put")), **options)
+        return DeleteItem(**options) if options.pop("delete", False) else CheckItem(**options)
+
+    async def items(self, method: str, name: str, *arguments: Any) -> Any:
+        partition = self.table.partition(from_json(name))
+        match method, *arguments:
+            case "get", key:
+                self.item = await done(partition.get(sort_key(key)))
+                return self.item
+            case "expires", key:
+                item = await done(partition.get(sort_key(key)))
+                return [it.expires_ms is not None for it in item.values]
+            case "put" | "delete", key, *value:
+                return await done(getattr(partition, method)(sort_key(key), *from_json(value)))
+            case "delete_range", options:
+                return await done(partition.delete_range(**bounds(options)))
+            case "range", options:
+                found = partition.range(**bounds(options), page_rows=2)
+                return [it.value async for it in each(found)]
+            case "batch", writes:
+                result = await done(partition.batch(map(self.item_write, writes)))
+                assert bool(result) == (not result.failed)
+                return result.failed
+            case ("watch",):
+                changes = await self.initial(key=from_json(name))
+                latest = {it.sort_key: it for change in changes for it in change.items}
+                return {key: it for key, it in latest.items() if it.values}
+        raise NotImplementedError(method)
+
+    async def index(self, method: str, name: str = "", *arguments: Any) -> Any:
+        index = self.table.index(name)
+        if method == "list":
+            return [(it.name, it.field) for it in await done(self.table.indexes())]
+        if method == "query":
+            return [row.key async for row in each(index.query(**arguments[0], page_rows=2))]
+        return await done(getattr(index, method)(*arguments))
+
+    async def bounded(self, method: str, key: str, amount: str = "0", bound: str = "") -> Any:
+        counter = self.table.bounded_counter(from_json(key))
+        if method == "watch":
+            return [str(it) for it in (await self.initial(key=from_json(key)))[-1].bounded]
+        if method == "get":
+            state = await done(counter.get())
+            return state and [str(state.value), str(state.bound), str(sum(state.shares.values()))]
+        options = {"bound": int(bound)} if bound else {}
+        result = await done(getattr(counter, method)(int(amount), **options))
+        return str(result.value) if result else result.refusal.value
 
     async def call(self, name: str, *arguments: Any) -> Any:
         table = self.table
@@ -89,13 +200,7 @@ class Runner:
             case "scan", prefix:
                 return sorted([row.key async for row in each(table.scan(prefix, page_rows=2))])
             case "watch", prefix:
-                watch, states = table.watch(prefix=prefix, initial=True), {}
-                async for event in each(watch):
-                    if isinstance(event, Change):
-                        states[event.key] = event
-                    elif event.initial_done:
-                        watch.close()
-                return states
+                return {it.key: it for it in await self.initial(prefix=prefix)}
         return await typed(table, name, *arguments)
 
 
@@ -104,11 +209,13 @@ def test_case(cluster: Cluster, api: Any, case: dict[str, Any]) -> None:
     async def run() -> None:
         client = cluster.client("us-1", api=api)
         name = f"app.{api.__name__.replace('.', '-')}-{case['name']}"
-        table = await done(client.create_table(name, policy=case["policy"]))
+        table = await done(
+            client.create_table(name, policy=case["policy"], sort_key="sort_key" in case)
+        )
         # A watch reads one replica, which must have every write.
         runner = Runner(table.at(Consistency.ALL))
         for step in case["steps"]:
-            call = runner.call(step["call"][0], *from_json(step["call"][1:]))
+            call = runner.run(*step["call"])
             if "error" in step:
                 with pytest.raises(MeridianError) as raised:
                     await call

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
 from typing import Any
 
 import grpc
@@ -15,6 +16,7 @@ from google.protobuf.message import Message
 import meridian
 from meridian import Client, Effect
 from meridian._ring import PARTITIONERS
+from meridian.v1 import bounded_pb2, items_pb2, operations_pb2
 from meridian.v1 import client_pb2 as pb
 from meridian.v1.conditional_pb2 import VersionsResponse
 from meridian.v1.operations_pb2 import GetRoutesResponse, RouteNode, RouteRing
@@ -109,6 +111,11 @@ def test_a_put_is_repeated_and_an_increment_is_not(start: Start) -> None:
         lambda it: it.set("k").pop(),
         lambda it: it.put("k", "v", if_absent=True),
         lambda it: it.touch("k", 1),
+        lambda it: it.partition("p").put(1, "v", if_absent=True),
+        lambda it: it.partition("p").delete(1, if_version="1"),
+        lambda it: it.partition("p").delete_range(),
+        lambda it: it.bounded_counter("k").decrement(),
+        lambda it: it.index("i").create("field"),
     ],
 )
 def test_a_write_that_depends_on_the_key_is_sent_once(start: Start, api: Any, write: Any) -> None:
@@ -139,6 +146,35 @@ def test_a_multi_get_asks_again_for_keys_that_did_not_fit(start: Start) -> None:
     assert pb.MultiGetRequest.FromString(node.requests[1]).keys == [b"b"]
 
 
+def test_the_put_of_an_item_is_repeated_with_its_write_id(start: Start) -> None:
+    node = start(LOST, items_pb2.WriteItemsResponse(applied=True))
+    assert table(node).partition("p").put(1, "v")
+    assert node.requests[0] == node.requests[1]
+    assert len(items_pb2.WriteItemsRequest.FromString(node.requests[0]).write_id) == 16
+
+
+def test_a_range_goes_on_after_an_empty_page(start: Start) -> None:
+    page = items_pb2.ReadItemsResponse
+    node = start(page(next=b"1"), page(items=[{"sort_key": b"a"}], next=b"2"))
+    assert [it.sort_key for it in table(node).partition("p").range(limit=1)] == [b"a"]
+    assert [items_pb2.ReadItemsRequest.FromString(it).cursor for it in node.requests] == [b"", b"1"]
+
+
+def test_a_decrement_tells_when_the_rest_is_elsewhere(start: Start) -> None:
+    node = start(bounded_pb2.BoundedResponse(refusal="BOUNDED_REFUSAL_NONE_LEFT_HERE", value=5))
+    result = table(node).bounded_counter("k").decrement()
+    assert (bool(result), result.refusal) == (False, meridian.Refusal.NONE_LEFT_HERE)
+
+
+def test_the_wait_for_an_index_ends_at_its_timeout_or_drop(start: Start) -> None:
+    building = operations_pb2.ListIndexesResponse(indexes=[{"name": "i", "percent": 40}])
+    index = table(start(building, building, operations_pb2.ListIndexesResponse())).index("i")
+    with pytest.raises(meridian.RequestTimeoutError, match="40%"):
+        index.wait(timeout=0)
+    with pytest.raises(meridian.InvalidRequestError, match="no index"):
+        index.wait()
+
+
 def test_bad_arguments_send_nothing(start: Start) -> None:
     node = start()
     kv = table(node)
@@ -152,6 +188,15 @@ def test_bad_arguments_send_nothing(start: Start) -> None:
         lambda: kv.set("k", field="f").pop(),
         lambda: kv.grow_only_counter("k").increment(-1),
         lambda: kv.sorted_set("k").add({"a": None}),
+        lambda: kv.partition("p").put(1, None),
+        lambda: kv.partition("p").put(float("nan"), "v"),
+        lambda: kv.partition("p").put(2**64, "v"),
+        lambda: kv.partition("p").put(datetime(2026, 1, 1), "v"),
+        lambda: kv.partition("p").delete_range(prefix=None),
+        lambda: kv.partition("p").batch([meridian.Put("k", "v")]),
+        lambda: kv.index("i").page(eq=None),
+        lambda: kv.index("i").page(table="app.other"),
+        lambda: kv.bounded_counter("k").decrement(-1),
     ]:
         with pytest.raises((TypeError, ValueError)):
             call()

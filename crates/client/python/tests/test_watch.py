@@ -49,6 +49,19 @@ def test_a_watch_delivers_existing_keys_and_resumes_elsewhere(
         client.table("app.none").watch()
 
 
+def test_a_watch_delivers_merged_and_deleted_items(client: Client) -> None:
+    table = client.create_table("app.items", sort_key=True, merge="union-json", default_ttl=1000)
+    room = table.partition("room")
+    with table.watch() as watch:
+        items = (item for it in events(watch) if isinstance(it, Change) for item in it.items)
+        for value in ("[1]", "[2]"):
+            room.put(("ann", 7), value)
+        assert next(it for it in items if it.value == b"[1,2]").values[0].expires_ms
+        room.delete_range()
+        deleted = next(it for it in items if not it.values)
+        assert meridian.sort_keys.decode(deleted.sort_key) == ("ann", 7)
+
+
 def test_a_watch_survives_its_node(own_cluster: Cluster) -> None:
     async def kill_and_put() -> Change:
         async with (

@@ -1,10 +1,10 @@
 // Turns a node's OpenAPI document into the source of src/openapi.ts.
 
-import openapiTS, { astToString } from "openapi-typescript";
+import openapiTS, { astToString, NULL } from "openapi-typescript";
 import ts from "typescript";
 
 /** The routes that the client calls. */
-const USED = /^\/v1\/(kv|counters|sets|maps|sorted-sets|lists|registers|flags|grow-only-\w+|hyperloglogs)\/|^\/v1\/(keyspaces|tables|table-settings\/alter)$/;
+const USED = /^\/v1\/(kv|items|indexes|bounded-counters(?!\/reclaim)|counters|sets|maps|sorted-sets|lists|registers|flags|grow-only-\w+|hyperloglogs)\/|^\/v1\/(keyspaces|tables|sorted-tables|indexes|table-settings\/alter)$/;
 
 export const TYPES_FILE = new URL("../src/openapi.ts", import.meta.url);
 
@@ -21,9 +21,10 @@ function collect(document, value, found) {
 
 /** Signed 64-bit integers are amounts and indexes, which can exceed the precision of a number. */
 function transform(schema) {
-  if (schema.format !== "int64" || schema.type !== "integer") return undefined;
+  if (schema.format !== "int64" || ![schema.type].flat().includes("integer")) return undefined;
   const kinds = [ts.SyntaxKind.NumberKeyword, ts.SyntaxKind.BigIntKeyword];
-  return ts.factory.createUnionTypeNode(kinds.map((kind) => ts.factory.createKeywordTypeNode(kind)));
+  const types = kinds.map((kind) => ts.factory.createKeywordTypeNode(kind));
+  return ts.factory.createUnionTypeNode(schema.type.includes("null") ? [...types, NULL] : types);
 }
 
 export async function generateTypes(endpoint) {

@@ -2,10 +2,12 @@ import { type Schemas, splitName } from "./encoding.js";
 import type { ClientOptions, Consistency } from "./options.js";
 import { Scope } from "./scope.js";
 import { Table } from "./table.js";
-import { json, post, Transport } from "./transport.js";
+import { json, post, type Request, Transport } from "./transport.js";
 
 export interface TableOptions extends Pick<Schemas["TableOptions"], "policy" | "compression" | "compaction"> {
   ifNotExists?: boolean;
+  /** Whether each key is a partition of sorted items, which have the `policy`. */
+  sortKey?: boolean;
   /** The replicas per datacenter, if the keyspace is missing. */
   replication?: Record<string, number>;
   /** The lifetime of values that are written without one. */
@@ -36,12 +38,12 @@ export class Client {
 
   /** Creates `keyspace.table`, and its keyspace if that is missing. */
   async createTable(name: string, given: TableOptions = {}): Promise<Table> {
-    const { ifNotExists, replication, defaultTtlMs, merge, onMergeFault, settings, ...rest } = given;
+    const { ifNotExists, sortKey, replication, defaultTtlMs, merge, onMergeFault, settings, ...rest } = given;
     const options: Schemas["TableOptions"] = { ...rest, default_ttl_ms: defaultTtlMs };
     if (merge !== undefined) options.merge = { function: merge, on_fault: onMergeFault };
     else if (onMergeFault !== undefined) throw new RangeError("onMergeFault needs a merge function");
     const keyspace = post<"NewKeyspace">("keyspaces", { name: splitName(name)[0], replication, if_not_exists: true });
-    const table = post<"NewTable">("tables", { name, options, if_not_exists: ifNotExists });
+    const table = sortKey ? sortedTable(name, options, ifNotExists) : post<"NewTable">("tables", { name, options, if_not_exists: ifNotExists });
     await this.#transport.call({ ...keyspace, write: "repeatable" }, json);
     await this.#transport.call({ ...table, write: ifNotExists ? "repeatable" : "once" }, json);
     if (Object.keys(settings ?? {}).length > 0) {
@@ -50,4 +52,15 @@ export class Client {
     }
     return this.table(name);
   }
+}
+
+function sortedTable(table: string, { policy, merge, ...rest }: Schemas["TableOptions"], ifNotExists = false): Request {
+  if (policy === "typed" || (policy === "lww" && merge)) throw new RangeError("items have the policy siblings, lww or a merge function");
+  return post<"v1.CreateSortedTableRequest">("sorted-tables", {
+    ...rest,
+    table,
+    policy: merge ? `merge:${merge.function}` : policy,
+    on_merge_fault: merge?.on_fault,
+    if_not_exists: ifNotExists,
+  });
 }

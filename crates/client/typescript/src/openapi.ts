@@ -21,6 +21,28 @@ export interface components {
             value?: components["schemas"]["Bytes"] | null;
             write_id?: string | null;
         };
+        BoundedCounter: {
+            available: number;
+            bound: number | bigint;
+            exists: boolean;
+            shares: {
+                [key: string]: number;
+            };
+            value: number | bigint;
+        };
+        BoundedRefusal: "sold_out" | "none_left_here";
+        BoundedResult: {
+            applied: boolean;
+            available: number;
+            bound: number | bigint;
+            exists: boolean;
+            refusal?: components["schemas"]["BoundedRefusal"] | null;
+            value: number | bigint;
+        };
+        BoundedUpdate: {
+            amount: number | bigint;
+            bound?: number | bigint | null;
+        };
         ByName_Bytes: {
             [key: string]: components["schemas"]["Bytes"];
         } | components["schemas"]["Named_Bytes"][];
@@ -45,7 +67,7 @@ export interface components {
         Created: {
             new: boolean;
         };
-        DataType: "string" | "register" | "flag" | "grow_only_counter" | "set" | "grow_only_set" | "map" | "sorted_set" | "hyperloglog" | "list" | "stream";
+        DataType: "string" | "register" | "flag" | "grow_only_counter" | "set" | "grow_only_set" | "map" | "sorted_set" | "hyperloglog" | "list" | "stream" | "bounded";
         Envelope: {
             context?: string | null;
             values: components["schemas"]["Value"][];
@@ -62,6 +84,7 @@ export interface components {
             estimate: number;
         };
         Field: {
+            bound?: number | bigint | null;
             elements?: components["schemas"]["Bytes"][] | null;
             entries?: components["schemas"]["StreamEntry"][] | null;
             estimate?: number | null;
@@ -86,8 +109,48 @@ export interface components {
         HyperLogLogUpdate: {
             add: components["schemas"]["Bytes"][];
         };
+        IndexMatch: {
+            context?: string | null;
+            key: components["schemas"]["Bytes"];
+            values: components["schemas"]["Value"][];
+        };
+        IndexPage: {
+            matches: components["schemas"]["IndexMatch"][];
+            next?: string | null;
+        };
         Infinity: "inf" | "-inf";
+        Item: {
+            context?: string | null;
+            sort_key: components["schemas"]["Bytes"];
+            values: components["schemas"]["Value"][];
+            version: string;
+        };
+        ItemBatch: {
+            writes: components["schemas"]["ItemWrite"][];
+        };
+        ItemCondition: "absent" | "present";
+        ItemPage: {
+            items: components["schemas"]["Item"][];
+            next?: string | null;
+        };
+        ItemsWritten: {
+            applied: boolean;
+            failed: number[];
+        };
+        ItemWrite: {
+            condition?: components["schemas"]["ItemCondition"] | null;
+            context?: string | null;
+            delete?: boolean | null;
+            delete_range?: components["schemas"]["SortKeyRange"] | null;
+            expires?: number | null;
+            if_version?: string | null;
+            put?: components["schemas"]["Bytes"];
+            sort_key?: components["schemas"]["Bytes"] | null;
+            ttl?: string | null;
+            ttl_ms?: number | null;
+        };
         KeyContents: {
+            bound?: number | bigint | null;
             elements?: components["schemas"]["Bytes"][] | null;
             entries?: components["schemas"]["StreamEntry"][] | null;
             estimate?: number | null;
@@ -99,6 +162,7 @@ export interface components {
             versions?: components["schemas"]["Bytes"][] | null;
         };
         KeyPage: {
+            bound?: number | bigint | null;
             elements?: components["schemas"]["Bytes"][] | null;
             entries?: components["schemas"]["StreamEntry"][] | null;
             estimate?: number | null;
@@ -203,6 +267,7 @@ export interface components {
         };
         Policy: "siblings" | "lww" | "typed";
         Preview: {
+            bound?: number | bigint | null;
             elements?: components["schemas"]["Bytes"][] | null;
             entries?: components["schemas"]["StreamEntry"][] | null;
             estimate?: number | null;
@@ -270,6 +335,11 @@ export interface components {
             pop?: components["schemas"]["ScoredPop"] | null;
             remove?: components["schemas"]["Bytes"][];
         };
+        SortKeyRange: {
+            end?: components["schemas"]["Bytes"] | null;
+            prefix?: components["schemas"]["Bytes"] | null;
+            start?: components["schemas"]["Bytes"] | null;
+        };
         StreamEntry: {
             fields: components["schemas"]["StreamField"][];
             id: string;
@@ -287,6 +357,7 @@ export interface components {
             replication?: {
                 [key: string]: number;
             } | null;
+            sort_key?: string | null;
         };
         TableMerge: {
             function: string;
@@ -329,6 +400,45 @@ export interface components {
                 [key: string]: string;
             };
             table: string;
+        };
+        "v1.CreateIndexRequest": {
+            field: string;
+            if_not_exists?: boolean;
+            name: string;
+            table: string;
+        };
+        "v1.CreateSortedTableRequest": {
+            compaction?: string | null;
+            compression?: string | null;
+            default_ttl_ms?: number | null;
+            if_not_exists?: boolean;
+            on_merge_fault?: string | null;
+            policy?: string | null;
+            table: string;
+        };
+        "v1.DropIndexRequest": {
+            if_exists?: boolean;
+            name: string;
+            table: string;
+        };
+        "v1.IndexStatus": {
+            building: string[];
+            field: string;
+            name: string;
+            not_json: number;
+            percent: number;
+            ready: boolean;
+        };
+        "v1.ListIndexesRequest": {
+            local?: boolean;
+            table: string;
+        };
+        "v1.ListIndexesResponse": {
+            indexes: components["schemas"]["v1.IndexStatus"][];
+            unreachable: string[];
+        };
+        "v1.SchemaChanged": {
+            changed: boolean;
         };
         "v1.TableSettingsResponse": {
             changed: boolean;

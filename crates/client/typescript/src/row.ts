@@ -36,6 +36,35 @@ export class Row {
   }
 }
 
+/** An item of a partition. */
+export class Item {
+  /** `decodeSortKey` turns it back into a tuple. */
+  readonly sortKey: Uint8Array;
+  /** One value, or several siblings. */
+  readonly values: readonly Value[];
+  /** For `ifVersion`. It changes whenever the values do. */
+  readonly version: string;
+  /** A write with this causal context replaces exactly these values. */
+  readonly context: string | undefined;
+
+  constructor(item: Schemas["Item"]) {
+    this.sortKey = fromJson(item.sort_key);
+    this.values = valuesOf(item.values);
+    this.version = item.version;
+    this.context = item.context ?? undefined;
+  }
+
+  /** The only value. Throws if there are siblings. */
+  get value(): Uint8Array | undefined {
+    return new Row(this.sortKey, this.values).value;
+  }
+
+  /** `value`, decoded as UTF-8. */
+  get text(): string | undefined {
+    return this.value && text(this.value);
+  }
+}
+
 export function valuesOf(values: Schemas["Value"][] | null | undefined): Value[] {
   return (values ?? []).map((it) => ({ data: fromJson(it.value), stamp: it.stamp, expiresMs: it.expires ?? undefined }));
 }

@@ -1,11 +1,14 @@
 // Reads and writes of one table.
 
 import { v4 as uuid } from "uuid";
+import { BoundedCounter } from "./bounded.js";
 import { Counter, FieldMap, Flag, GrowOnlyCounter, type GrowOnlySet, HyperLogLog, List, MemberSet, Register, SortedSet } from "./datatypes.js";
 import { bytes, type Data, fromJson, isDotSegment, positive, type Schemas, splitName, toJson } from "./encoding.js";
 import { fromProblem, hasReason, MeridianError } from "./errors.js";
+import { Index, type IndexStatus, listIndexes } from "./indexes.js";
 import { Key } from "./key.js";
 import type { Consistency } from "./options.js";
+import { Partition } from "./partition.js";
 import { Row, valuesOf, versioned } from "./row.js";
 import { Scope } from "./scope.js";
 import { json, post } from "./transport.js";
@@ -139,6 +142,26 @@ export class Table {
   /** Watches a key, a prefix or the whole table. Every write after this call resolves is reported. */
   watch(options: WatchOptions = {}): Promise<Watch> {
     return Watch.open(this.#scope, options);
+  }
+
+  /** The items with this partition key, in a table with sort keys. */
+  partition(key: Data): Partition {
+    return new Partition(this.#scope, key);
+  }
+
+  /** A handle for a secondary index. This does not check that the index exists. */
+  index(name: string): Index {
+    return new Index(this.#scope, name);
+  }
+
+  /** The table's secondary indexes, with the progress of their builds. */
+  indexes(): Promise<IndexStatus[]> {
+    return listIndexes(this.#scope);
+  }
+
+  /** The bounded counter at a key of a typed table. */
+  boundedCounter(key: Data): BoundedCounter {
+    return new BoundedCounter(new Key(this.#scope, "bounded-counters", key));
   }
 
   /** The counter at a key of a typed table, or in a field of its map. */

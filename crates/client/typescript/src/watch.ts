@@ -1,10 +1,12 @@
 // Streams changes as server-sent events. `EventSource` could neither log in nor change nodes.
 
 import { createParser, type EventSourceMessage } from "eventsource-parser";
+import { parse } from "lossless-json";
+import type { BoundedState } from "./bounded.js";
 import { type Data, fromJson, type Schemas } from "./encoding.js";
 import { fromFailure, fromProblem, MeridianError } from "./errors.js";
 import type { MergeFault } from "./options.js";
-import { type Value, valuesOf } from "./row.js";
+import { Item, type Value, valuesOf } from "./row.js";
 import type { Scope } from "./scope.js";
 import { PAUSE_MS, type Request, sleep, type Transport } from "./transport.js";
 
@@ -31,6 +33,10 @@ export interface Change {
   values: Value[];
   /** Its first 1,000 elements, in a typed table. */
   contents?: Schemas["KeyPage"];
+  /** The changed items of a partition. One without values was deleted or has expired. */
+  items: Item[];
+  /** Set if the key is a bounded counter. */
+  bounded?: Pick<BoundedState, "value" | "bound">;
   mergeFault?: MergeFault;
 }
 
@@ -50,6 +56,7 @@ interface ChangeJson {
   deleted: boolean;
   values?: Schemas["Value"][];
   contents?: Schemas["KeyPage"];
+  items?: Schemas["Item"][];
   merge_fault?: MergeFault;
 }
 
@@ -188,6 +195,21 @@ function decode({ event, id, data }: EventSourceMessage): WatchEvent | undefined
     return { type: event, cursor: id, initialDone: (JSON.parse(data) as { initial_done: boolean }).initial_done };
   }
   if (event !== "change") return undefined;
-  const { key, deleted, values, contents, merge_fault } = JSON.parse(data) as ChangeJson;
-  return { type: event, key: fromJson(key), deleted, values: valuesOf(values), contents, mergeFault: merge_fault };
+  const { key, deleted, values, contents, items = [], merge_fault } = JSON.parse(data) as ChangeJson;
+  return {
+    type: event,
+    key: fromJson(key),
+    deleted,
+    values: valuesOf(values),
+    contents,
+    items: items.map((it) => new Item(it)),
+    bounded: contents?.type === "bounded" ? exactCounter(data) : undefined,
+    mergeFault: merge_fault,
+  };
+}
+
+/** `JSON.parse` would round a large bound. */
+function exactCounter(data: string): Change["bounded"] {
+  const { contents } = parse(data, null, String) as { contents: { value: string; bound: string } };
+  return { value: BigInt(contents.value), bound: BigInt(contents.bound) };
 }

@@ -8,7 +8,7 @@ import { chromium } from "playwright-core";
 import { startCluster } from "../../../../tests/console/cluster.js";
 import { generateTypes, TYPES_FILE } from "../scripts/types.js";
 import { CASES, runCase } from "./conformance.js";
-import { Client, ENTRY, KEEP, PATIENCE_MS, text } from "./installed.js";
+import { Client, decodeSortKey, ENTRY, KEEP, PATIENCE_MS, text } from "./installed.js";
 import { forwardTo, serve } from "./servers.js";
 
 const cluster = await startCluster("one-node");
@@ -100,7 +100,19 @@ test("a watch resumes at the next endpoint without a gap", async (t) => {
   await assert.rejects(client.table("app.none").watch(), { reason: "unknown_table" });
 });
 
-test("the package works in a browser", async (t) => {
+test("a watch delivers merged and deleted items", async () => {
+  const table = await client.createTable("app.items", { sortKey: true, merge: "union-json", defaultTtlMs: 1e6, compression: "zstd" });
+  const [room, watch] = [table.partition("room"), await table.watch()];
+  for (const value of ["[1]", "[2]"]) await room.put(["ann", 7], value);
+  assert.ok((await room.get(["ann", 7])).values[0].expiresMs);
+  for await (const { items: [item] = [] } of watch) {
+    if (item?.text === "[1,2]") await room.deleteRange({});
+    if (item?.values.length === 0) return assert.deepEqual(decodeSortKey(item.sortKey), ["ann", 7]);
+  }
+  assert.fail("the watch ended");
+});
+
+test("the package works in a browser, but only through a proxy on the page's origin", async (t) => {
   const bundle = await build({ entryPoints: [ENTRY], bundle: true, format: "esm", platform: "browser", write: false });
   const site = await serve(t, (request, response) => {
     if (request.url.startsWith("/v1/")) forwardTo(endpoint)(request, response);
@@ -120,4 +132,9 @@ test("the package works in a browser", async (t) => {
     for await (const { key, values } of watch) if (values?.length === 1) return [key, values[0].data].map(text);
   }, [site.url, PATIENCE_MS]);
   assert.deepEqual(seen, ["é/../k", "a,b"]);
+  const direct = await page.evaluate(async (url) => {
+    const { Client } = await import("/client.js");
+    return new Client(url, { token: "any" }).table("app.browser").get("k").catch((error) => error.reason);
+  }, endpoint);
+  assert.equal(direct, "no_answer");
 });

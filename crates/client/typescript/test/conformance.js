@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
-import { DELETE, Row } from "./installed.js";
+import { decodeSortKey, DELETE, encodeSortKey, Item, Row } from "./installed.js";
 
 const FOLDER = new URL("../../conformance/", import.meta.url);
 
@@ -18,7 +18,7 @@ function fromJson(value) {
 
 function toJson(value) {
   if (value instanceof Uint8Array) return Buffer.from(value).toString("latin1");
-  if (value instanceof Row || value?.type === "change") return value.values.map((it) => toJson(it.data)).sort();
+  if (value instanceof Row || value instanceof Item || value?.type === "change") return value.values.map((it) => toJson(it.data)).sort();
   if (Array.isArray(value)) return value.map(toJson);
   return typeof value === "bigint" ? String(value) : (value ?? null);
 }
@@ -56,23 +56,85 @@ function operations(table) {
       for await (const row of table.scan(prefix, { pageRows: 2 })) keys.push(row.key);
       return keys.sort(Buffer.compare);
     },
-    async watch(prefix) {
-      const states = new Map();
-      for await (const event of await table.watch({ prefix, initial: true })) {
-        if (event.type === "change") states.set(toJson(event.key), event);
-        else if (event.initialDone) break;
-      }
-      return [...states.keys()].sort().map((key) => [key, states.get(key)]);
-    },
+    watch: async (prefix) => latest((await initial(table, { prefix })).map((it) => [it.key, it])),
   };
 }
 
-export async function runCase(client, { name, policy, steps }) {
-  const table = await client.createTable(`conformance.${name}`, { policy });
-  const plain = operations(table);
+async function initial(table, keys) {
+  const changes = [];
+  for await (const event of await table.watch({ ...keys, initial: true })) {
+    if (event.type === "change") changes.push(event);
+    else if (event.initialDone) break;
+  }
+  return changes;
+}
+
+/** The last state of each key, in the order of the keys. */
+const latest = (pairs) => [...new Map(pairs.map(([key, state]) => [toJson(key), state]))].sort(([a], [b]) => (a < b ? -1 : 1));
+
+async function collect(rows, field) {
+  const found = [];
+  for await (const row of rows) found.push(row[field]);
+  return found;
+}
+
+function part(value) {
+  if (typeof value !== "object") return value;
+  const [[kind, given]] = Object.entries(value);
+  return { bytes: fromJson, integer: BigInt, float: (it) => ({ float: Number(it) }), time: (it) => new Date(it) }[kind](given);
+}
+
+const sortKey = (value) => (Array.isArray(value) ? value.map(part) : typeof value === "string" ? fromJson(value) : part(value));
+const bounds = (options) => Object.fromEntries(Object.entries(options).map(([name, it]) => [name, sortKey(it)]));
+
+/** These take their arguments as JSON. */
+function jsonOperations(table) {
+  let item;
+  const [items, counter] = [(key) => table.partition(fromJson(key)), (key) => table.boundedCounter(fromJson(key))];
+  const outcome = ({ applied, value, refusal }) => (applied ? value : refusal);
+  const write = (it) => {
+    if (it.delete_range) return { deleteRange: bounds(it.delete_range) };
+    const conditions = { ifAbsent: it.if_absent, ifPresent: it.if_present, ifVersion: it.if_version && item.version };
+    if (!it.delete && !("put" in it)) return { check: sortKey(it.sort_key), ...conditions };
+    const options = { context: it.context && item.context, ttlMs: it.ttl && it.ttl * 1000 };
+    return { sortKey: sortKey(it.sort_key), value: fromJson(it.put ?? null), ...options, ...conditions };
+  };
+  return {
+    "sort_key.encode"(key) {
+      const data = encodeSortKey(sortKey(key));
+      assert.deepEqual(encodeSortKey(decodeSortKey(data)), data);
+      return Buffer.from(data).toString("hex");
+    },
+    "sort_key.is_tuple": (key) => Promise.resolve(sortKey(key)).then(decodeSortKey).then(() => true, () => false),
+    "items.get": async (name, key) => (item = await items(name).get(sortKey(key))),
+    "items.expires": async (name, key) => (await items(name).get(sortKey(key))).values.map((it) => it.expiresMs !== undefined),
+    "items.put": (name, key, value) => items(name).put(sortKey(key), fromJson(value)),
+    "items.delete": (name, key) => items(name).delete(sortKey(key)),
+    "items.delete_range": (name, range) => items(name).deleteRange(bounds(range)),
+    "items.range": (name, options) => collect(items(name).range({ ...bounds(options), pageRows: 2 }), "value"),
+    "items.batch": async (name, writes) => (await items(name).batch(writes.map(write))).failed,
+    async "items.watch"(name) {
+      const all = (await initial(table, { key: fromJson(name) })).flatMap((it) => it.items);
+      return latest(all.map((it) => [it.sortKey, it])).filter(([, it]) => it.values.length > 0);
+    },
+    "index.create": (name, field) => table.index(name).create(field),
+    "index.wait": (name) => table.index(name).wait(),
+    "index.drop": (name) => table.index(name).drop(),
+    "index.list": async () => (await table.indexes()).map((it) => [it.name, it.field]),
+    "index.query": (name, options) => collect(table.index(name).query({ ...options, pageRows: 2 }), "key"),
+    "bounded.increment": (key, amount, bound) => counter(key).increment(BigInt(amount), { bound: bound && BigInt(bound) }).then(outcome),
+    "bounded.decrement": (key, amount) => counter(key).decrement(BigInt(amount)).then(outcome),
+    "bounded.get": (key) => counter(key).get().then((it) => it && [it.value, it.bound, Object.values(it.shares).reduce((a, b) => a + b, 0n)]),
+    "bounded.watch": async (key) => Object.values((await initial(table, { key: fromJson(key) })).at(-1).bounded),
+  };
+}
+
+export async function runCase(client, { name, policy, sort_key, steps }) {
+  const table = await client.createTable(`conformance.${name}`, { policy, sortKey: sort_key });
+  const [plain, json] = [operations(table), jsonOperations(table)];
   for (const step of steps) {
     const [operation, ...args] = step.call;
-    const result = plain[operation]?.(...fromJson(args)) ?? typed(table, operation, ...fromJson(args));
+    const result = json[operation]?.(...args) ?? plain[operation]?.(...fromJson(args)) ?? typed(table, operation, ...fromJson(args));
     if ("error" in step) await assert.rejects(result, { code: step.error, effect: "not_applied" });
     else if ("expect" in step) assert.deepEqual({ ...step, expect: toJson(await result) }, step);
     else await result;

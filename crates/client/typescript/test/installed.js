@@ -6,7 +6,7 @@ import { createRequire } from "node:module";
 const application = process.env.MERIDIAN_APPLICATION ?? assert.fail("run the tests through `check`");
 
 export const ENTRY = createRequire(`${application}/`).resolve("meridian-client");
-export const { Client, DELETE, KEEP, Row, text } = await import(ENTRY);
+export const { Client, decodeSortKey, DELETE, encodeSortKey, Item, KEEP, Row, text } = await import(ENTRY);
 
 /** Fails a test that hangs; no result depends on it. */
 export const PATIENCE_MS = 60_000;

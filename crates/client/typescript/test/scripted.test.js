@@ -58,6 +58,35 @@ test("a multi-get asks again for keys that did not fit", async (t) => {
   assert.deepEqual((await table([node]).multiGet(["a", "b"])).map((it) => it.text), ["1", "2"]);
 });
 
+test("the put of an item is repeated, but not a condition, a range delete or a decrement", async (t) => {
+  const node = await start(t, LOST, answer({ applied: true }), LOST, LOST, LOST, LOST);
+  const [items, counter] = [table([node]).partition("p"), table([node]).boundedCounter("n")];
+  assert.equal(await items.put(1, "v"), true);
+  for (const call of [
+    () => items.put(1, "v", { ifAbsent: true }),
+    () => items.delete(1, { ifVersion: "1" }),
+    () => items.deleteRange({}),
+    () => counter.decrement(),
+  ]) {
+    await assert.rejects(call, { effect: "unknown" });
+  }
+  const ids = node.requests.map((it) => it.headers["idempotency-key"] ?? assert.fail("no write id"));
+  assert.deepEqual(ids.map((id) => ids.indexOf(id)), [0, 0, 2, 3, 4, 5]);
+});
+
+test("a query goes on after an empty page", async (t) => {
+  const node = await start(t, answer({ matches: [], next: "c1" }), answer({ matches: [{ key: "k", values: [{ value: "1" }] }] }));
+  assert.equal((await table([node]).index("i").query({ eq: 2n ** 63n }).next()).value.text, "1");
+  assert.match(node.requests[1].url, /cursor=c1&eq=9223372036854775808&/);
+});
+
+test("the wait for an index ends at its timeout or drop", async (t) => {
+  const building = answer({ indexes: [{ name: "i", percent: 40 }] });
+  const index = table([await start(t, building, building, answer({ indexes: [] }))]).index("i");
+  await assert.rejects(index.wait({ timeoutMs: 0 }), /40% built/);
+  await assert.rejects(index.wait(), /has no index/);
+});
+
 test("responses are limited in size and time", async (t) => {
   const large = "x".repeat(200);
   const kv = table([await start(t, answer(large), stream(`data: ${large}`))], { maxResponseBytes: 100 });
@@ -94,6 +123,12 @@ test("bad arguments send nothing", async (t) => {
     () => kv.counter("n").increment(2 ** 53),
     () => kv.counter("n").increment(2n ** 63n),
     () => kv.list("l").remove("v", NaN),
+    ...[1.5, 2n ** 64n, new Date(NaN), { float: NaN }, [undefined], [[1]]].map((key) => () => kv.partition("p").put(key, "v")),
+    ...[undefined, 5, new Date(), { before: 5 }, { end: undefined }].map((range) => () => kv.partition("p").deleteRange(range)),
+    () => kv.partition("p").put(1, null),
+    () => kv.partition("p").batch([{ deleteRange: {}, ifVersion: "1" }]),
+    () => kv.index("i").page({ eq: undefined }),
+    () => kv.boundedCounter("n").decrement(-1),
   ]) {
     await assert.rejects(async () => call(), { name: /^(Type|Range)Error$/ }, String(call));
   }

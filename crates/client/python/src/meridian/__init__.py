@@ -1,6 +1,7 @@
 """The Python client for Meridian. See docs/sdks.md."""
 
-from meridian import aio
+from meridian import aio, sort_keys
+from meridian._sync.bounded import BoundedCounter
 from meridian._sync.datatypes import (
     Counter,
     Flag,
@@ -12,7 +13,9 @@ from meridian._sync.datatypes import (
     Set,
     SortedSet,
 )
+from meridian._sync.indexes import Index
 from meridian._sync.lists import List
+from meridian._sync.partition import Partition
 from meridian.client import Client, Session
 from meridian.errors import (
     AuthenticationError,
@@ -32,16 +35,37 @@ from meridian.errors import (
     UnsupportedError,
     WrongTypeError,
 )
+from meridian.events import BoundedValue
+from meridian.items import BatchResult, CheckItem, DeleteItem, DeleteRange, Item, ItemWrite, PutItem
 from meridian.merge_fault import MergeFault, MergeFaultWarning
 from meridian.security import Tls
 from meridian.table import Table
-from meridian.values import Action, Consistency, Delete, KnownNode, Put, Row, Value
+from meridian.values import (
+    Action,
+    BoundedResult,
+    BoundedState,
+    Consistency,
+    Delete,
+    IndexStatus,
+    KnownNode,
+    Page,
+    Put,
+    Refusal,
+    Row,
+    Value,
+)
 from meridian.watch import Change, Checkpoint, Watch
 
 __all__ = [
     "Action",
     "AuthenticationError",
+    "BatchResult",
+    "BoundedCounter",
+    "BoundedResult",
+    "BoundedState",
+    "BoundedValue",
     "Change",
+    "CheckItem",
     "Checkpoint",
     "Client",
     "ConflictError",
@@ -49,13 +73,19 @@ __all__ = [
     "Counter",
     "CursorExpiredError",
     "Delete",
+    "DeleteItem",
+    "DeleteRange",
     "Effect",
     "Flag",
     "ForbiddenError",
     "GrowOnlyCounter",
     "GrowOnlySet",
     "HyperLogLog",
+    "Index",
+    "IndexStatus",
     "InvalidRequestError",
+    "Item",
+    "ItemWrite",
     "KnownNode",
     "List",
     "Map",
@@ -65,7 +95,11 @@ __all__ = [
     "NoAnswerError",
     "NotReachedError",
     "OverloadedError",
+    "Page",
+    "Partition",
     "Put",
+    "PutItem",
+    "Refusal",
     "Register",
     "RequestTimeoutError",
     "Row",
@@ -82,4 +116,5 @@ __all__ = [
     "Watch",
     "WrongTypeError",
     "aio",
+    "sort_keys",
 ]

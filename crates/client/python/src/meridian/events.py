@@ -1,11 +1,21 @@
 """What a watch delivers."""
 
 from dataclasses import dataclass
+from typing import NamedTuple
 
+from meridian.items import Item, _item
 from meridian.merge_fault import MergeFault
-from meridian.v1.client_pb2 import ReadKeyResponse
+from meridian.v1.client_pb2 import KEY_KIND_MV_REGISTER, ReadKeyResponse
+from meridian.v1.items_pb2 import ReadItemsResponse
 from meridian.v1.watch_pb2 import KeyChange
 from meridian.values import Value, _values
+
+
+class BoundedValue(NamedTuple):
+    """A bounded counter in a watch."""
+
+    value: int
+    bound: int
 
 
 @dataclass(frozen=True)
@@ -20,6 +30,10 @@ class Change:
     """Its first 1,000 elements, in a typed table."""
     merge_fault: MergeFault | None = None
     """Set if the table's merge function failed, so that `values` is the fallback."""
+    items: tuple[Item, ...] = ()
+    """The changed items of a partition. One without values was deleted or has expired."""
+    bounded: BoundedValue | None = None
+    """Set if the key is a bounded counter."""
 
 
 @dataclass(frozen=True)
@@ -36,5 +50,15 @@ def _change(change: KeyChange) -> Change:
     fault = None
     if change.HasField("merge_fault"):
         fault = MergeFault(change.merge_fault.function, change.merge_fault.reason, change.key)
-    values = _values(change.plain.values)
-    return Change(change.key, change.HasField("deleted"), values, typed, fault)
+    if typed is not None and not typed.kind and typed.elements:
+        items = ReadItemsResponse.FromString(typed.elements[0].element.value).items
+        return Change(change.key, False, (), None, fault, items=tuple(map(_item, items)))
+    values, bounded = _values(change.plain.values), _bounded(change.typed)
+    return Change(change.key, change.HasField("deleted"), values, typed, fault, bounded=bounded)
+
+
+def _bounded(typed: ReadKeyResponse) -> BoundedValue | None:
+    fields = typed.elements[1:3]
+    if typed.kind != KEY_KIND_MV_REGISTER or [it.field for it in fields] != [b"value", b"bound"]:
+        return None
+    return BoundedValue(*(int(it.element.value) for it in fields))

@@ -3,8 +3,9 @@
 import enum
 import math
 import uuid
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass
+from typing import Generic, TypeVar
 
 from meridian.errors import SiblingsError
 from meridian.merge_fault import MergeFault
@@ -12,6 +13,8 @@ from meridian.v1 import client_pb2
 
 Data = bytes | str
 """A key or a value. Text is stored as UTF-8."""
+
+Entry = TypeVar("Entry")
 
 
 class Consistency(enum.Enum):
@@ -89,6 +92,65 @@ class Delete:
     context: bytes | None = None
     table: str | None = None
     """In an atomic batch, another `keyspace.table` of the same keyspace."""
+
+
+@dataclass(frozen=True)
+class Page(Generic[Entry]):
+    """A part of a range or of a query's result. Any page can be short or empty."""
+
+    items: tuple[Entry, ...]
+    next: bytes | None
+    """The `cursor` of the next page, or None after the last."""
+
+
+@dataclass(frozen=True)
+class IndexStatus:
+    """A secondary index and the progress of its build."""
+
+    name: str
+    field: str
+    ready: bool
+    """Whether every node that answered has built it."""
+    percent: int
+    building: tuple[str, ...]
+    """The nodes that are still building it."""
+    not_json: int
+    """How many values the replicas have skipped because they are not JSON."""
+    unreachable: tuple[str, ...]
+    """The nodes that did not answer."""
+
+
+class Refusal(enum.Enum):
+    """Why a bounded counter was not decremented."""
+
+    SOLD_OUT = "sold_out"
+    """All datacenters together have too little, as far as this one knows."""
+    NONE_LEFT_HERE = "none_left_here"
+    """Other datacenters hold the rest. A retry can succeed once they have shared it."""
+
+
+@dataclass(frozen=True)
+class BoundedState:
+    """A bounded counter, as one datacenter knows it."""
+
+    value: int
+    bound: int
+    available: int
+    """How much this datacenter can take without the others."""
+    shares: Mapping[str, int]
+    """The same for each datacenter."""
+
+
+@dataclass(frozen=True)
+class BoundedResult:
+    """The outcome of a change to a bounded counter. It is true if the change was applied."""
+
+    refusal: Refusal | None
+    value: int
+    available: int
+
+    def __bool__(self) -> bool:
+        return self.refusal is None
 
 
 @dataclass(frozen=True)

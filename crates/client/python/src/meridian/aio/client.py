@@ -93,6 +93,7 @@ class Client:
         name: str,
         *,
         policy: Literal["siblings", "lww", "typed"] = "siblings",
+        sort_key: bool = False,
         replication: Mapping[str, int] | None = None,
         if_not_exists: bool = False,
         default_ttl: float | None = None,
@@ -105,6 +106,7 @@ class Client:
         """Creates `keyspace.table`, and with `replication` its keyspace if that is missing.
 
         Args:
+            sort_key: Whether each key is a partition of sorted items, which have the `policy`.
             default_ttl: The lifetime of values that are written without one, in seconds.
             merge: The name of the merge function that resolves siblings.
             on_merge_fault: What a read returns if that function fails.
@@ -122,6 +124,8 @@ class Client:
             options.merge.CopyFrom(client_pb2.TableMerge(function=merge, on_fault=on_fault))
         elif on_merge_fault is not None:
             raise ValueError("on_merge_fault needs a merge function")
+        if sort_key and (policy == "typed" or (policy == "lww" and merge is not None)):
+            raise ValueError("items have the policy siblings, lww or a merge function")
         alter = operations_pb2.AlterTableSettingsRequest(table=name, set=settings)
         keyspace, dot, _ = name.partition(".")
         if not dot:
@@ -131,10 +135,30 @@ class Client:
             name=keyspace, replication=replication, if_not_exists=True
         )
         await self._caller.call("Admin/CreateKeyspace", new_keyspace, created, writes=True)
-        new = client_pb2.CreateTableRequest(name=name, options=options, if_not_exists=if_not_exists)
-        await self._caller.call(
-            "Admin/CreateTable", new, created, writes=True, repeatable=if_not_exists
-        )
+        if sort_key:
+            new_sorted = operations_pb2.CreateSortedTableRequest(
+                table=name,
+                policy=policy if merge is None else f"merge:{merge}",
+                on_merge_fault=on_merge_fault,
+                default_ttl_ms=options.default_ttl_ms or None,
+                compression=compression,
+                compaction=compaction,
+                if_not_exists=if_not_exists,
+            )
+            await self._caller.call(
+                "Operations/CreateSortedTable",
+                new_sorted,
+                operations_pb2.SchemaChanged,
+                writes=True,
+                repeatable=if_not_exists,
+            )
+        else:
+            new = client_pb2.CreateTableRequest(
+                name=name, options=options, if_not_exists=if_not_exists
+            )
+            await self._caller.call(
+                "Admin/CreateTable", new, created, writes=True, repeatable=if_not_exists
+            )
         if settings:
             altered = operations_pb2.TableSettingsResponse
             await self._caller.call("Operations/AlterTableSettings", alter, altered, writes=True)

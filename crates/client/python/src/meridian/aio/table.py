@@ -9,7 +9,10 @@ from typing import Self
 from meridian.aio import _update, datatypes
 from meridian.aio._caller import Caller, Report
 from meridian.aio._key import Key
+from meridian.aio.bounded import BoundedCounter
+from meridian.aio.indexes import Index, list_indexes
 from meridian.aio.lists import List
+from meridian.aio.partition import Partition
 from meridian.aio.watch import Watch
 from meridian.errors import MeridianError, _from_detail
 from meridian.v1 import client_pb2 as pb
@@ -18,6 +21,7 @@ from meridian.values import (
     Consistency,
     Data,
     Delete,
+    IndexStatus,
     Put,
     Row,
     _after,
@@ -209,6 +213,22 @@ class Table:
                 key=items[0].item.key,
                 writes=True,
             )
+
+    def partition(self, key: Data) -> Partition:
+        """The items with this partition key, in a table with sort keys."""
+        return Partition(self._key(key, None))
+
+    def index(self, name: str) -> Index:
+        """A handle for a secondary index. This does not check that the index exists."""
+        return Index(self._caller, self.name, self.consistency, name)
+
+    async def indexes(self) -> builtins.list[IndexStatus]:
+        """The table's secondary indexes, with the progress of their builds."""
+        return await list_indexes(self._caller, self.name)
+
+    def bounded_counter(self, key: Data) -> BoundedCounter:
+        """The bounded counter at a key of a typed table."""
+        return BoundedCounter(self._key(key, None))
 
     def counter(self, key: Data, *, field: Data | None = None) -> datatypes.Counter:
         """The counter at a key of a typed table, or in a field of its map."""

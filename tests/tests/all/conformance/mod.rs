@@ -1,15 +1,17 @@
 //! Runs the clients' shared cases, `crates/client/conformance`, through the Rust SDK.
 
+mod features;
+
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use meridian_client::{
-    AtomicBatch, Change, Client, ClientError, Effect, Element, End, Expiry, Key, KeyPart, Kind,
-    ListOperation, Millis, Operation, Pop, Precondition, PutItem, ReadKey, ReadValue, Resolved,
-    Selection, Shows, Side, Span, Step, StepOutcome, Table, TableWrite, Update, Versions, Watch,
-    WatchEvent, WatchedKeys, WatchedState,
+    AtomicBatch, Change, Client, ClientError, Effect, Element, End, Expiry, Item, Key, KeyChange,
+    KeyPart, Kind, ListOperation, Millis, Operation, Pop, Precondition, PutItem, ReadKey,
+    ReadValue, Resolved, Selection, Shows, Side, Span, Step, StepOutcome, Table, TableWrite,
+    Update, Versions, Watch, WatchEvent, WatchedKeys, WatchedState,
 };
 use meridian_crdt::typed::estimate;
 use meridian_tests::{Cluster, PATIENCE};
@@ -54,10 +56,20 @@ fn shown(element: &Element) -> Value {
     }
 }
 
+fn latest_values(changes: &[KeyChange]) -> Result<Value> {
+    let mut states = BTreeMap::new();
+    for change in changes {
+        let WatchedState::Plain(values) = &change.state else { bail!("no value") };
+        states.insert(text(&change.key), texts(&sorted(values)));
+    }
+    Ok(json!(Vec::from_iter(states)))
+}
+
 struct Runner {
     client: Client,
     table: Table,
     context: Option<Bytes>,
+    item: Option<Item>,
 }
 
 impl Runner {
@@ -66,6 +78,10 @@ impl Runner {
         match name.split_once('.') {
             None => Box::pin(self.plain(name, key, &call[2])).await,
             Some(("list", method)) => Box::pin(self.list(method, key, &call[2], &call[3])).await,
+            Some(("sort_key", method)) => features::encoding(method, key),
+            Some(("items", method)) => Box::pin(self.items(method, call)).await,
+            Some(("index", method)) => Box::pin(self.index(method, call)).await,
+            Some(("bounded", method)) => Box::pin(self.bounded(method, call)).await,
             Some(_) => {
                 let (key, field) = (data(key.get(0).unwrap_or(key)), key.get(1).map(data));
                 let typed = Typed { client: &self.client, table: &self.table, key, field };
@@ -139,24 +155,19 @@ impl Runner {
                 keys.sort();
                 texts(&keys)
             }
-            "watch" => self.initial(data(first)).await?,
+            "watch" => latest_values(&self.initial(data(first)).await?)?,
             _ => bail!("unknown operation"),
         })
     }
 
-    async fn initial(&self, prefix: Bytes) -> Result<Value> {
+    async fn initial(&self, prefix: Bytes) -> Result<Vec<KeyChange>> {
         let mut watch = Watch::new(self.table.name().clone(), WatchedKeys::Prefix(prefix));
         watch.initial = true;
-        let (mut watcher, mut states) = (self.client.watch(watch).await?, BTreeMap::new());
+        let (mut watcher, mut changes) = (self.client.watch(watch).await?, Vec::new());
         loop {
             match watcher.next().await? {
-                WatchEvent::Change(change) => {
-                    let WatchedState::Plain(values) = &change.state else { bail!("no value") };
-                    states.insert(text(&change.key), texts(&sorted(values)));
-                }
-                WatchEvent::Checkpoint(it) if it.initial_done => {
-                    return Ok(json!(Vec::from_iter(states)));
-                }
+                WatchEvent::Change(change) => changes.push(change),
+                WatchEvent::Checkpoint(it) if it.initial_done => return Ok(changes),
                 _ => {}
             }
         }
@@ -391,9 +402,15 @@ async fn the_rust_sdk_passes_the_shared_cases() -> Result<()> {
     for case in cases {
         let name = format!("conformance.{}", case["name"].as_str().unwrap());
         let policy = case["policy"].as_str().unwrap();
-        cluster.meridian(&["table", "create", &name, "--policy", policy])?;
-        let mut runner =
-            Runner { client: client.clone(), table: client.table(&name)?, context: None };
+        let mut create = vec!["table", "create", &name, "--policy", policy];
+        create.extend(case.get("sort_key").map(|_| "--sort-key"));
+        cluster.meridian(&create)?;
+        let mut runner = Runner {
+            client: client.clone(),
+            table: client.table(&name)?,
+            context: None,
+            item: None,
+        };
         for step in case["steps"].as_array().unwrap() {
             let place = || format!("{name}: {step}");
             let result = tokio::time::timeout(PATIENCE, runner.call(&step["call"])).await;
