@@ -1,6 +1,7 @@
 // The console of a development cluster without logins.
 
 import assert from "node:assert/strict";
+import { readFile } from "node:fs/promises";
 import { after, before, test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { button, region, shows, showsValues, startBrowser, startCluster, withPage, write } from "./harness.js";
@@ -84,6 +85,116 @@ test("keys and values with HTML stay text, and binary siblings resolve exactly",
     await button(eu, "Delete").click();
     await shows(eu, "The key has no value.");
     assert.equal((await cluster.api(path)).status, 404);
+  }));
+
+test("a partition is browsed and edited, and a concurrent write is not overwritten", () =>
+  withPage(browser, `${cluster.url}#keys`, {}, async (page) => {
+    await page.getByText("New table").click();
+    await page.getByLabel("Table name").fill("app.chat");
+    await page.getByLabel("Policy").selectOption("siblings with sort keys");
+    await button(page, "Create table").click();
+    await page.waitForURL(/app\.chat$/);
+    const path = "v1/items/app/chat/lobby";
+    const put = (number, value) => ({ sort_key: `\x02ann\0\x15${String.fromCharCode(number)}`, put: value });
+    await post(path, { writes: Array.from({ length: 52 }, (_, at) => put(at + 1, `message ${at + 1}`)) });
+    await button(page, "List keys").click();
+    await page.getByRole("link", { name: "lobby" }).click();
+    const items = region(page, "Items");
+    const row = (sortKey) => items.getByRole("row").filter({ has: page.getByText(sortKey, { exact: true }) });
+    await button(items, "Next page").click();
+    await showsValues(row('"ann", 51'), ["message 51"]);
+    await items.getByLabel("Order").selectOption("descending");
+    await button(page, "List items").click();
+    await shows(items.getByRole("row").nth(1), "message 52");
+
+    await button(row('"ann", 52'), "Edit").click();
+    await page.getByLabel("New value").fill("<img src=x>");
+    await post(path, { writes: [put(52, "meanwhile")] });
+    await button(page, "Save").click();
+    await shows(page, "The item has changed, so nothing was written.");
+    await showsValues(row('"ann", 52'), ["message 52", "meanwhile"]);
+    await button(page, "Save").click();
+    await showsValues(row('"ann", 52'), ["<img src=x>"]);
+
+    await page.getByLabel("New value").fill("hi");
+    for (const [sortKey, result] of [["bob", "is not quoted text"], ['"ann", 1', "sort key exists"], ['"bob", 2026-01-31T12:00:00Z', '"bob", 1769860800000']]) {
+      await page.getByLabel("Sort key", { exact: true }).fill(sortKey);
+      await button(page, "Add").click();
+      await shows(page, result);
+    }
+    await post(path, { writes: [put(51, "kept")] });
+    await button(page, "Refresh").click();
+    await button(items.getByRole("listitem").filter({ hasText: "kept" }), "Keep").click();
+    await showsValues(row('"ann", 51'), ["kept"]);
+    await button(row('"ann", 51'), "Delete").click();
+    await row('"ann", 51').waitFor({ state: "hidden" });
+    await items.getByLabel("Prefix").fill('"ann"');
+    await items.getByLabel("Before").fill('"ann", 51');
+    await button(page, "List items").click();
+    await button(page, "Delete range").click();
+    await shows(items, "No items found.");
+    const left = await (await cluster.api(path)).json();
+    assert.deepEqual(left.items.map((it) => it.values[0].value), ["<img src=x>", "hi"]);
+  }));
+
+test("tuples are read and written as in the SDKs", () =>
+  withPage(browser, cluster.url, {}, async (page) => {
+    const cases = JSON.parse(await readFile(new URL("../../crates/client/conformance/sort-keys.json", import.meta.url)));
+    const vectors = cases.flatMap((it) => it.steps).filter((it) => it.call[0] === "sort_key.encode");
+    const typed = (part) => {
+      if (part.bytes !== undefined) return `0x${Buffer.from(part.bytes, "latin1").toString("hex")}`;
+      return part.time ? new Date(part.time).toISOString() : (part.integer ?? part.float ?? JSON.stringify(part));
+    };
+    const found = await page.evaluate(async (texts) => {
+      const { parseSortKey, toHex, tupleParts } = await import("/console/sort-key.js");
+      const parse = (text) => parseSortKey(text, "tuple");
+      return texts.map(parse).map((key) => [key, parse(tupleParts(key).join(", "))].map(toHex));
+    }, vectors.map((it) => it.call[1].map(typed).join()));
+    assert.ok(vectors.length > 0);
+    assert.deepEqual(found, vectors.map((it) => [it.expect, it.expect]));
+  }));
+
+test("an index shows the progress of its build and answers queries", () =>
+  withPage(browser, cluster.url, { prepare: () => cluster.meridian("table", "create", "app.users") }, async (page) => {
+    await cluster.meridian("index", "create", "app.users", "by-age", "--field", "age");
+    for (const [key, age] of [["<b>ann</b>", 30], ["bob", 9], ["eve", "30"]]) await cluster.meridian("put", "app.users", key, JSON.stringify({ age }), "--consistency", "all");
+    const building = { name: "by-age", field: "age", ready: false, percent: 40, building: ["eu-1"], not_json: 0 };
+    await page.route("**/v1/indexes/list", (route) => route.fulfill({ json: { indexes: [building], unreachable: ["ap-1"] } }));
+    await page.goto(`${cluster.url}#keys/app.users`);
+    await shows(region(page, "Indexes"), "40%, building on eu-1");
+    await shows(region(page, "Indexes"), "No answer from ap-1");
+    await page.unrouteAll();
+    await shows(region(page, "Indexes"), "ready");
+    const query = region(page, "Query");
+    for (const [label, bound, keys] of [["At least", "9", ["bob", "<b>ann</b>"]], ["Equals", '"30"', ["eve"]]]) {
+      await query.getByLabel(label).fill(bound);
+      await button(query, "Query").click();
+      await query.getByRole("link", { name: keys[0] }).waitFor();
+      assert.deepEqual(await query.getByRole("link").allInnerTexts(), keys);
+      await query.getByLabel(label).clear();
+    }
+    await query.getByRole("link").click();
+    await showsValues(region(page, "Client in us"), ['{"age":"30"}']);
+  }));
+
+test("a bounded counter is created, shared and spent, with all its digits", () =>
+  withPage(browser, `${cluster.url}#keys/redis.db0/stock`, {}, async (page) => {
+    const [us, eu] = ["us", "eu"].map((name) => region(page, `Client in ${name}`));
+    const change = async (editor, action, amount) => {
+      await editor.getByLabel("Amount").fill(amount);
+      await button(editor, action).click();
+    };
+    await us.getByText("New bounded counter").click();
+    await us.getByLabel("Bound", { exact: true }).fill("9007199254741001");
+    await change(us, "Create counter", "90");
+    await eu.getByRole("row", { name: /^eu [1-9]\d$/ }).waitFor();
+    await shows(eu, "Never below 9007199254741001;");
+    await change(eu, "Take", "2");
+    await shows(us.getByLabel("Bounded counter"), "9007199254741089");
+    await change(us, "Take", "89");
+    await shows(us, "Sold out");
+    await change(us, "Add", "4");
+    await shows(eu.getByLabel("Bounded counter"), "9007199254741093");
   }));
 
 test("the overview and the ring follow the cluster, and a hidden tab sends nothing", () =>

@@ -18,6 +18,7 @@ before(async () => {
   for (const [user, role] of Object.entries(ROLES)) {
     await cluster.meridian("user", "create", user, "--role", role, "--new-password-file", file);
   }
+  await cluster.meridian("user", "create", "guest", "--role", "read:app", "--new-password-file", file);
   for (const table of ["app.notes", "app.secrets"]) await cluster.meridian("table", "create", table, "--policy", "siblings");
   for (const value of ["one", "two"]) await cluster.meridian("put", "app.notes", "k", value);
   browser = await startBrowser();
@@ -46,6 +47,25 @@ test("a reader sees siblings but no way to change them", () =>
     await page.getByRole("link", { name: "Overview" }).click();
     await shows(page, "needs the role monitor");
   }));
+
+test("a reader sees items, indexes and bounded counters but no way to change them", async () => {
+  for (const command of [
+    "table create app.chat --sort-key",
+    "item put app.chat lobby first hello",
+    "table create app.stock --policy typed",
+    "bounded add app.stock tea 7",
+    "index create app.secrets by-owner --field owner",
+  ]) {
+    await cluster.meridian(...command.split(" "));
+  }
+  await asUser("guest", "#keys", async (page) => {
+    for (const [path, text] of [["app.chat/lobby", "hello"], ["app.stock/tea", "7 available here"], ["app.secrets", "by-owner"]]) {
+      await page.goto(`${cluster.url}#keys/${path}`);
+      await shows(page, text);
+      assert.equal(await page.getByRole("button", { name: /Add|Take|Edit|Delete/ }).count(), 0);
+    }
+  });
+});
 
 test("a monitor sees the cluster but no values and no faults", () =>
   asUser("watcher", "", async (page) => {

@@ -1,7 +1,7 @@
 // Requests to the node that served the page, the login, and polling.
 
 import { redraw } from "./dom.js";
-import { toBase64, utf8 } from "./format.js";
+import { hex, toBase64, utf8 } from "./format.js";
 
 /** Longer than the node's default timeout, so that the node's own error arrives first. */
 const TIMEOUT_MS = 8_000;
@@ -35,17 +35,26 @@ export const messageOf = (error) => (error instanceof Error ? error.message : St
  * @property {string} [context] a causal context
  * @property {string} [via] the node of a development cluster to relay to
  * @property {boolean} [changes] whether the request changes anything
+ * @property {boolean} [once] adds a write ID, because a browser may resend a request by itself
+ * @property {boolean} [exact] returns numbers as their digits, which can exceed a double
  */
+
+/** `crypto.randomUUID` is missing on a page without TLS. */
+const writeId = () => [4, 2, 2, 2, 6].map((size) => Array.from(crypto.getRandomValues(new Uint8Array(size)), hex).join("")).join("-");
+
+/** @param {string} json */
+const quoteNumbers = (json) => json.replace(/"(?:[^"\\]|\\.)*"|(-?\d[\d.e+-]*)/g, (token, digits) => (digits ? `"${digits}"` : token));
 
 /**
  * Returns the JSON response, or throws an error whose message is meant for the user.
  * @param {string} path relative to the page, so that a proxy can add a prefix
  * @param {Options} [options] @returns {Promise<any>}
  */
-export async function request(path, { method, json, body, context, via, changes } = {}) {
+export async function request(path, { method, json, body, context, via, changes, once, exact } = {}) {
   const headers = new Headers({ Accept: "application/json", "X-Requested-With": "console" });
   if (connection.authorization) headers.set("Authorization", connection.authorization);
   if (context) headers.set("Meridian-Context", context);
+  if (once) headers.set("Idempotency-Key", writeId());
   const url = via ? path.replace("v1/", `v1/dev/nodes/${encodeURIComponent(via)}/`) : path;
   const sentAt = performance.now();
   let response, reply;
@@ -58,7 +67,8 @@ export async function request(path, { method, json, body, context, via, changes 
       signal: AbortSignal.timeout(changes ? CHANGE_TIMEOUT_MS : TIMEOUT_MS),
     });
     // A proxy's error page fails to parse, and so counts as no answer.
-    reply = response.status === 204 ? null : await response.json();
+    const text = response.status === 204 ? "null" : await response.text();
+    reply = JSON.parse(exact ? quoteNumbers(text) : text);
   } catch (cause) {
     // One slow request does not make a node unreachable while it answers others.
     if (answeredAt <= sentAt) connection.lostAt ||= Date.now();

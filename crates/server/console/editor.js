@@ -3,9 +3,12 @@
 import { Task, messageOf, request } from "./api.js";
 import { h } from "./dom.js";
 import { toBytes, utf8 } from "./format.js";
-import { badge, button, card, control, data, form, note, problem, select } from "./widgets.js";
+import { badge, button, card, control, data, form, note, problem, select, storedValue } from "./widgets.js";
 
 export const LEVELS = ["LOCAL_ONE", "ONE", "LOCAL_QUORUM", "QUORUM", "EACH_QUORUM", "ALL"];
+
+/** @param {Caller} caller */
+export const defaultLevel = ({ default_consistency: level }) => (LEVELS.includes(level) ? level : "LOCAL_QUORUM");
 
 const SHOWN_BYTES = 4_000;
 
@@ -26,12 +29,21 @@ export class Editor {
   #path;
   #level;
   #written;
+  #counter;
 
-  /** @param {string} path the key's REST path @param {string} level @param {() => Promise<void>} written */
-  constructor(path, level, written) {
+  /**
+   * @param {string} path the key's REST path @param {string} level @param {() => Promise<void>} written
+   * @param {import("./bounded.js").BoundedCounter} [counter] the same key as a counter, in a typed table
+   */
+  constructor(path, level, written, counter) {
+    this.#counter = counter;
     this.#path = path;
     this.#level = level;
     this.#written = written;
+  }
+
+  get isCounter() {
+    return this.#read?.type === "bounded";
   }
 
   get hasFailed() {
@@ -41,8 +53,9 @@ export class Editor {
   /** @param {string} level */
   async load(level) {
     try {
-      this.#read = await request(`${this.#path}?consistency=${level}`, { via: this.via });
-      this.#readError = "";
+      const read = await request(`${this.#path}?consistency=${level}`, { via: this.via });
+      if (read.type === "bounded") await this.#counter?.load(level, this.via);
+      [this.#read, this.#readError] = [read, ""];
     } catch (error) {
       [this.#read, this.#readError] = [undefined, messageOf(error)];
     }
@@ -77,7 +90,7 @@ export class Editor {
     const keep = () => this.#send(expires ? `&expires=${expires}` : "&ttl=never", { method: "PUT", body: bytes, context: read.context });
     const edit = () => ([this.#draft, this.#base] = [String(value), read]);
     return h("li", { "data-key": read.context },
-      h("div", { class: "value" }, data(bytes, SHOWN_BYTES), expires !== undefined && note(`expires ${new Date(expires).toLocaleString("en-GB")}`)),
+      storedValue({ value, expires }, SHOWN_BYTES),
       canWrite && typeof value === "string" && button("Edit", edit, { kind: "small" }),
       canWrite && read.values?.length !== 1 &&
         button("Keep", keep, { kind: "small", off, title: "Replace all these siblings with this value" }));
@@ -85,6 +98,7 @@ export class Editor {
 
   /** @param {KeyRead} read @param {boolean} canWrite */
   #contents(read, canWrite) {
+    if (this.isCounter) return this.#counter?.render(this.#level, this.via, canWrite);
     if (read.type) {
       const { next, ...page } = read;
       return [h("div", { class: "value" }, data(utf8(JSON.stringify(page, null, 2)), 4 * SHOWN_BYTES)), next && note("Only the first page is shown.")];
@@ -120,6 +134,7 @@ export class Editor {
       siblings > 1 && h("div", {}, badge("warn", `${siblings} siblings`)),
       problem(this.#readError),
       h("div", {}, read ? this.#contents(read, canWrite) : !this.hasFailed && note("Loading…")),
-      canWrite ? this.#form(read) : note("Writing needs the role write on this table."));
+      canWrite ? this.#form(read) : note("Writing needs the role write on this table."),
+      canWrite && read && !read.type && siblings === 0 && this.#counter?.creator(this.#level, this.via));
   }
 }

@@ -42,7 +42,7 @@ export function toBytes(json) {
 export const toBase64 = (key) => btoa(Array.from(key, (byte) => String.fromCharCode(byte)).join(""));
 
 /** @param {number} byte */
-const hex = (byte) => byte.toString(16).padStart(2, "0");
+export const hex = (byte) => byte.toString(16).padStart(2, "0");
 
 /** @param {Uint8Array} key */
 export function percentEncode(key) {

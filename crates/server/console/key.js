@@ -1,11 +1,12 @@
 // One open key: an editor for each datacenter that the page can reach, and the replicas.
 
 import { Poll, request } from "./api.js";
+import { BoundedCounter } from "./bounded.js";
 import { h } from "./dom.js";
-import { Editor, LEVELS } from "./editor.js";
+import { Editor, LEVELS, defaultLevel } from "./editor.js";
 import { groupBy, percentEncode, sum, toBase64 } from "./format.js";
 import { replicaTable, signature } from "./replicas.js";
-import { tablePath } from "./route.js";
+import { isAddressable, tablePath } from "./route.js";
 import { button, data, note, problem, select } from "./widgets.js";
 
 const EVERY_MS = 2_000;
@@ -35,12 +36,7 @@ export class OpenKey {
     this.#cluster = cluster;
     this.#table = table;
     this.#key = key;
-    this.#level = this.#defaultLevel();
-  }
-
-  #defaultLevel() {
-    const level = this.#cluster.caller.default_consistency;
-    return LEVELS.includes(level) ? level : "LOCAL_QUORUM";
+    this.#level = defaultLevel(cluster.caller);
   }
 
   /** A running node in each datacenter of a development cluster; otherwise only the page's node. */
@@ -53,10 +49,20 @@ export class OpenKey {
     });
   }
 
+  #newEditor() {
+    const path = (/** @type {string} */ route) => `${tablePath(this.#table.name, route)}/${percentEncode(this.#key)}`;
+    const counter = this.#table.options.policy === "typed" ? new BoundedCounter(path("bounded-counters"), this.#written) : undefined;
+    return new Editor(path("kv"), defaultLevel(this.#cluster.caller), this.#written, counter);
+  }
+
+  /** A bounded counter is small, and its shares move in the background. */
+  get #isCounter() {
+    return [...this.#editors.values()].some((editor) => editor.isCounter);
+  }
+
   /** @param {{ datacenter: string, via: string }} coordinator */
   #editorOf({ datacenter, via }) {
-    const path = `${tablePath(this.#table.name)}/${percentEncode(this.#key)}`;
-    const editor = this.#editors.get(datacenter) ?? new Editor(path, this.#defaultLevel(), this.#written);
+    const editor = this.#editors.get(datacenter) ?? this.#newEditor();
     editor.via = via;
     this.#editors.set(datacenter, editor);
     return editor;
@@ -80,7 +86,7 @@ export class OpenKey {
     const inspection = this.#table.options.policy === "typed" ? null : await this.#inspect();
     const coordinators = this.#coordinators();
     const state = JSON.stringify([coordinators, inspection?.replicas.map(signature)]);
-    const hasChanged = state !== this.#loadedFor;
+    const hasChanged = state !== this.#loadedFor || this.#isCounter;
     this.#loadedFor = state;
     const editors = coordinators.map((it) => this.#editorOf(it)).filter((editor) => hasChanged || editor.hasFailed);
     await Promise.all(editors.map((editor) => editor.load(this.#level)));
@@ -94,26 +100,21 @@ export class OpenKey {
 
   get #isLive() {
     const inspection = this.#state.value;
-    if (inspection === undefined) return true;
+    if (inspection === undefined || this.#isCounter) return true;
     const isSmall = (/** @type {Replica} */ { entries, entry_count: total }) =>
       entries.length === total && sum(entries, (entry) => entry.value_bytes) <= MAX_LIVE_BYTES;
     return inspection !== null && inspection.replicas.every(isSmall);
   }
 
-  /** Browsers remove these two from a URL's path, even when they are percent-encoded. */
-  get #isAddressable() {
-    return ![".", ".."].includes(percentEncode(this.#key));
-  }
-
   tick() {
     const { caller, dev, overview } = this.#cluster;
     const knowsNodes = !caller.monitor || ((overview.value || overview.error) && (!caller.dev || dev.value || dev.error));
-    if (knowsNodes && this.#isAddressable && this.#isLive) this.#state.tick();
+    if (knowsNodes && isAddressable(this.#key) && this.#isLive) this.#state.tick();
   }
 
   /** @param {boolean} canWrite */
   render(canWrite) {
-    if (!this.#isAddressable) return problem("A browser cannot address this key. Use meridian get.");
+    if (!isAddressable(this.#key)) return problem("A browser cannot address this key. Use meridian get.");
     const inspection = this.#state.value;
     const chooseLevel = (/** @type {string} */ level) => {
       this.#level = level;

@@ -4,38 +4,24 @@ import { Poll, Task, request } from "./api.js";
 import { h } from "./dom.js";
 import { naturalOrder, percentEncode, toBytes, utf8 } from "./format.js";
 import { guide } from "./guide.js";
+import { Indexes } from "./indexes.js";
 import { OpenKey } from "./key.js";
+import { Pager } from "./pager.js";
+import { OpenPartition } from "./partition.js";
 import { currentRoute, keyLink, tablePath } from "./route.js";
 import { button, card, control, data, form, note, problem, select } from "./widgets.js";
 
-const PAGE_KEYS = 50;
+/** The ending of a policy in the form that creates a table. */
+const SORTED = " with sort keys";
 
-/** A page can be short or empty, so one click may take several requests. */
-const MAX_REQUESTS_PER_PAGE = 20;
+/** @typedef {Pager<{ key: JsonBytes }>} KeyList */
 
-/** One page of a table's keys. */
-class KeyList {
-  /** @type {Uint8Array[]} */
-  keys = [];
-  /** @type {string | null} */
-  next = null;
-  task = new Task();
-
-  /** @param {string} table @param {string} prefix @param {string | null} cursor */
-  constructor(table, prefix, cursor) {
-    this.prefix = prefix;
-    this.start = cursor;
-    void this.task.run("Loading…", async () => {
-      for (let requests = 0; requests < MAX_REQUESTS_PER_PAGE && this.keys.length < PAGE_KEYS; requests++) {
-        const query = new URLSearchParams({ limit: String(PAGE_KEYS - this.keys.length), prefix, ...(cursor && { cursor }) });
-        /** @type {{ rows: { key: JsonBytes }[], next: string | null }} */
-        const page = await request(`${tablePath(table)}?${query}`);
-        this.keys.push(...page.rows.map((row) => toBytes(row.key)));
-        this.next = cursor = page.next;
-        if (!cursor) break;
-      }
-    });
-  }
+/** @param {string} table @param {string} prefix */
+function listKeys(table, prefix) {
+  /** @type {KeyList} */
+  const list = new Pager(`${tablePath(table)}?${new URLSearchParams({ prefix })}`, "rows");
+  void list.load();
+  return list;
 }
 
 export class KeysPage {
@@ -46,9 +32,9 @@ export class KeysPage {
     const { tables } = await request("v1/tables");
     return { tables: tables.sort((a, b) => naturalOrder(a.name, b.name)) };
   });
-  /** @type {{ table: Table, rights: Poll<Caller>, list?: KeyList } | undefined} */
+  /** @type {{ table: Table, rights: Poll<Caller>, indexes: Indexes, list?: KeyList } | undefined} */
   #open;
-  /** @type {{ link: string, view: OpenKey } | undefined} */
+  /** @type {{ link: string, view: OpenKey | OpenPartition } | undefined} */
   #key;
   #search = "";
   #newTable = { name: "", policy: "siblings" };
@@ -67,7 +53,11 @@ export class KeysPage {
     const table = route.table ? tables.find((it) => it.name === route.table) : tables[0];
     if (table?.name !== this.#open?.table.name) {
       this.#search = "";
-      this.#open = table && { table, rights: new Poll(10_000, () => request(`v1/whoami?table=${table.name}`)) };
+      this.#open = table && {
+        table,
+        rights: new Poll(10_000, () => request(`v1/whoami?table=${table.name}`)),
+        indexes: new Indexes(table.name),
+      };
     }
     this.#open?.rights.tick();
     if (!this.#open?.rights.value?.table?.read) {
@@ -75,12 +65,12 @@ export class KeysPage {
       return;
     }
     const [open, { name }] = [this.#open, this.#open.table];
-    const relist = () => (open.list = new KeyList(name, open.list?.prefix ?? "", open.list?.start ?? null));
-    if (!open.list) relist();
-    const link = keyLink(name, route.key);
+    open.list ??= listKeys(name, "");
+    const [link, View] = [keyLink(name, route.key), open.table.sort_key ? OpenPartition : OpenKey];
     if (route.key.length === 0) this.#key = undefined;
-    else if (this.#key?.link !== link) this.#key = { link, view: new OpenKey(this.#cluster, open.table, route.key, relist) };
+    else if (this.#key?.link !== link) this.#key = { link, view: new View(this.#cluster, open.table, route.key, () => open.list?.load()) };
     this.#key?.view.tick();
+    if (route.key.length === 0 && open.table.options.policy !== "typed") open.indexes.tick();
   }
 
   /** Creates a table and, if needed, its keyspace. @param {string} name @param {string} policy @param {string} [key] */
@@ -91,7 +81,8 @@ export class KeysPage {
       const create = (/** @type {string} */ what, /** @type {object} */ json) =>
         request(`v1/${what}?timeout=30s`, { json, changes: true });
       await create("keyspaces", { name: name.split(".")[0], if_not_exists: true });
-      await create("tables", { name, options: { policy }, if_not_exists: key !== undefined });
+      if (policy.endsWith(SORTED)) await create("sorted-tables", { table: name, policy: policy.replace(SORTED, "") });
+      else await create("tables", { name, options: { policy }, if_not_exists: key !== undefined });
       await this.#tables.refresh();
       this.#newTable.name = "";
       location.hash = keyLink(name, key === undefined ? undefined : utf8(key));
@@ -113,16 +104,18 @@ export class KeysPage {
         guide(this.#cluster, openExample),
         problem(this.#creating.error),
         h("div", { class: "stack", "data-key": this.#key?.link },
-          this.#key ? this.#key.view.render(rights?.write ?? false) : h("div", { class: "card empty" }, note(hint)))));
+          this.#key ? this.#key.view.render(rights?.write ?? false) : [h("div", { class: "card empty" }, note(hint)), rights?.read && this.#open?.indexes.render()])));
   }
 
   #sidebar() {
     const open = this.#open;
     const names = this.#tables.value?.tables.map((table) => table.name) ?? [];
     const options = open?.table.options;
-    return card("Keys", note(options?.merge ? `merged by ${options.merge.function}` : options?.policy),
+    const items = open?.table.sort_key;
+    return card("Keys", note(options?.merge ? `merged by ${options.merge.function}` : (items ?? options?.policy), items && SORTED),
       problem(this.#tables.error || (open?.rights.error ?? "")),
       select("Table", names, open?.table.name ?? "", (name) => (location.hash = keyLink(name))),
+      open && this.#key && options?.policy !== "typed" && h("a", { href: keyLink(open.table.name) }, "Indexes"),
       open?.list && this.#list(open, open.list));
   }
 
@@ -138,12 +131,8 @@ export class KeysPage {
         control("input", { "aria-label": "Key or prefix", placeholder: "Key or prefix", required: true }, this.#search, (text) => (this.#search = text)),
         h("div", { class: "row tight" },
           h("button", {}, "Open key"),
-          button(this.#search ? "List by prefix" : "List keys", () => (open.list = new KeyList(name, this.#search, null))))),
-      problem(list.task.error),
-      list.keys.length > 0
-        ? h("ul", { class: "keys", "aria-label": "Keys in ring order" }, list.keys.map(item))
-        : !list.task.error && note(list.task.running || (list.next ? "No keys in this part of the ring." : "No keys found.")),
-      list.next && button("Next page", () => (open.list = new KeyList(name, list.prefix, list.next)), { off: list.task.running !== "" }),
+          button(this.#search ? "List by prefix" : "List keys", () => (open.list = listKeys(name, this.#search))))),
+      list.render("keys", (rows) => h("ul", { class: "keys", "aria-label": "Keys in ring order" }, rows.map((row) => item(toBytes(row.key))))),
     ];
   }
 
@@ -153,7 +142,7 @@ export class KeysPage {
       h("summary", {}, "New table"),
       form("stack", () => this.#create(draft.name, draft.policy),
         control("input", { "aria-label": "Table name", placeholder: "keyspace.table", required: true }, draft.name, (name) => (draft.name = name)),
-        select("Policy", ["siblings", "lww", "typed"], draft.policy, (policy) => (draft.policy = policy)),
+        select("Policy", ["siblings", "lww", "typed", `siblings${SORTED}`, `lww${SORTED}`], draft.policy, (policy) => (draft.policy = policy)),
         note("Needs the role admin on the keyspace. A new keyspace gets the default replication."),
         h("button", {}, this.#creating.running || "Create table")));
   }

@@ -11,4 +11,7 @@ export function currentRoute() {
 export const keyLink = (table, key) => `#keys/${table}${key ? `/${percentEncode(key)}` : ""}`;
 
 /** The REST path of a table. @param {string} table `keyspace.table` */
-export const tablePath = (table) => `v1/kv/${table.split(".").map(encodeURIComponent).join("/")}`;
+export const tablePath = (table, route = "kv") => `v1/${route}/${table.split(".").map(encodeURIComponent).join("/")}`;
+
+/** Browsers remove two keys from a URL's path, even when they are percent-encoded. @param {Uint8Array} key */
+export const isAddressable = (key) => ![".", ".."].includes(percentEncode(key));

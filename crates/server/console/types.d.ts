@@ -128,6 +128,8 @@ interface Migration {
 
 interface Table {
   name: string;
+  /** The policy of the items, if the table has sort keys. */
+  sort_key?: string;
   options: { policy?: string; merge?: { function: string } | null };
 }
 
@@ -142,6 +144,35 @@ interface KeyRead {
   context?: string;
   type?: string;
   next?: string | null;
+}
+
+interface Item {
+  sort_key: JsonBytes;
+  values: StoredValue[];
+  version: string;
+}
+
+interface IndexStatus {
+  name: string;
+  field: string;
+  ready: boolean;
+  percent: number;
+  building: string[];
+  not_json: number;
+}
+
+interface IndexMatch {
+  key: JsonBytes;
+  values: StoredValue[];
+}
+
+/** The numbers are their exact digits. */
+interface BoundedState {
+  exists: boolean;
+  value: string;
+  bound: string;
+  available: string;
+  shares: Record<string, string>;
 }
 
 interface VectorEntry {

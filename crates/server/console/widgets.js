@@ -1,7 +1,7 @@
 // Small elements that several pages use.
 
 import { h, redraw } from "./dom.js";
-import { describeBytes } from "./format.js";
+import { describeBytes, toBytes } from "./format.js";
 
 /** @param {string} title @param {Child} extra @param {Child[]} content */
 export const card = (title, extra, ...content) =>
@@ -54,6 +54,10 @@ export function control(tag, props, value, change, content = []) {
   return h(tag, { spellcheck: "false", ...props, value, oninput }, content);
 }
 
+/** @param {string} label @param {string} value @param {(value: string) => unknown} change @param {import("./dom.js").Props} [props] */
+export const input = (label, value, change, props = {}) =>
+  h("label", { class: "field text" }, h("span", {}, label), control("input", props, value, change));
+
 /** @param {string} label @param {string[]} options @param {string} value @param {(value: string) => unknown} change */
 export function select(label, options, value, change) {
   const choices = options.map((option) => h("option", { value: option }, option));
@@ -81,3 +85,7 @@ export function data(bytes, limit, size = bytes.length) {
   const { text, remark } = describeBytes(bytes.subarray(0, limit), size);
   return h("span", {}, h("bdi", { class: "data" }, text), remark && h("span", { class: "remark" }, remark));
 }
+
+/** A value with its expiry. @param {StoredValue} stored @param {number} limit */
+export const storedValue = ({ value, expires }, limit) =>
+  h("div", { class: "value" }, data(toBytes(value), limit), expires !== undefined && note(`expires ${new Date(expires).toLocaleString("en-GB")}`));

@@ -1,0 +1,59 @@
+// The pages of a range or query, one at a time.
+
+import { Task, request } from "./api.js";
+import { h } from "./dom.js";
+import { button, note, problem } from "./widgets.js";
+
+const PAGE_ROWS = 50;
+
+/** A response can be short or empty, so one click may take several requests. */
+const MAX_REQUESTS_PER_PAGE = 20;
+
+/** @template T */
+export class Pager {
+  /** @type {T[]} */
+  rows = [];
+  /** @type {string | null} */
+  #start = null;
+  /** @type {string | null} */
+  #next = null;
+  #task = new Task();
+  #url;
+  #field;
+
+  /** @param {string} url with a query @param {string} field where a response has its rows */
+  constructor(url, field) {
+    this.#url = url;
+    this.#field = field;
+  }
+
+  /** Loads a page, by default the current one again. Of overlapping loads, the last one counts. */
+  load(start = this.#start) {
+    const task = (this.#task = new Task());
+    return task.run("Loading…", async () => {
+      const rows = [];
+      let cursor = start;
+      for (let requests = 0; requests < MAX_REQUESTS_PER_PAGE && rows.length < PAGE_ROWS; requests++) {
+        const query = new URLSearchParams({ limit: String(PAGE_ROWS - rows.length), ...(cursor && { cursor }) });
+        const page = await request(`${this.#url}&${query}`);
+        rows.push(...page[this.#field]);
+        cursor = page.next;
+        if (!cursor) break;
+      }
+      if (task === this.#task) [this.rows, this.#start, this.#next] = [rows, start, cursor];
+    });
+  }
+
+  /** @param {string} what the rows, as a plural @param {(rows: T[]) => Child} show @returns {Child} */
+  render(what, show) {
+    const { running, error } = this.#task;
+    const options = { off: running !== "" };
+    return [
+      problem(error),
+      this.rows.length > 0 ? show(this.rows) : !error && note(running || (this.#next ? `No ${what} on this page.` : `No ${what} found.`)),
+      (this.#start || this.#next) && h("div", { class: "row tight" },
+        this.#start && button("First page", () => this.load(null), options),
+        this.#next && button("Next page", () => this.load(this.#next), options)),
+    ];
+  }
+}
