@@ -4,12 +4,12 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use meridian_types::Partitioner;
+use meridian_types::{Partitioner, RowName};
 use meridian_wire::operations::{
     AdminOperation, ChangedRange, ExportRowsRequest, ListChangesRequest, PrepareExportRequest,
     RangeMark,
 };
-use meridian_wire::records::{MAX_EXPORTED_KEYS, Records, from_base64, to_base64};
+use meridian_wire::records::{MAX_EXPORTED_KEYS, Record, Records, from_base64, to_base64};
 
 use crate::error::Result;
 use crate::job::{RETRY_FOR, compute, retry_for};
@@ -28,7 +28,43 @@ const MAX_KEY_BYTES: usize = 4 << 20;
 /// What is left to read of the listed vnodes.
 enum Read {
     Range(u64, u64),
-    Keys(Vec<Bytes>),
+    Keys(Vec<Changed>),
+}
+
+/// A changed key, partition or item, in the order of their records.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Changed {
+    key: Bytes,
+    /// With sort keys, the subkey of an item; empty for the whole partition.
+    item: Option<Bytes>,
+}
+
+impl Changed {
+    fn decode(text: &str, by_item: bool) -> Option<Self> {
+        let name = from_base64(text)?;
+        match by_item {
+            true => RowName::split(&name).map(|(key, item)| Self { key, item: Some(item) }),
+            false => Some(Self { key: name, item: None }),
+        }
+    }
+
+    fn encode(&self) -> String {
+        let name = self.item.as_ref().map(|item| RowName::join(&self.key, item));
+        to_base64(name.as_ref().unwrap_or(&self.key))
+    }
+
+    fn is_partition(&self) -> bool {
+        self.item.as_ref().is_some_and(Bytes::is_empty)
+    }
+
+    fn has(&self, record: &Record) -> bool {
+        self.key == record.key
+            && self.item.as_ref().is_none_or(|it| it.is_empty() || *it == record.subkey)
+    }
+
+    fn removal(&self) -> Record {
+        key_removal(self.key.clone(), self.item.clone().unwrap_or_default())
+    }
 }
 
 /// What an export has covered.
@@ -124,13 +160,14 @@ impl<'a, C: Connection> Export<'a, C> {
             })
         };
         let mut listed = ask(first_token, last_token, String::new()).await?;
+        listed.ranges.iter_mut().for_each(|it| it.whole &= !it.by_item);
         let last = listed.ranges.last_mut().ok_or_else(CallError::unexpected)?;
         let (tokens, mut cursor) = (tokens_of(last)?, listed.cursor);
         while !cursor.is_empty() && !last.whole {
             let mut more = ask(tokens.0, tokens.1, cursor).await?;
             let page = more.ranges.pop().ok_or_else(CallError::unexpected)?;
             // A split changes the tokens.
-            last.whole = page.whole || tokens_of(&page)? != tokens;
+            last.whole = page.whole && !page.by_item || tokens_of(&page)? != tokens;
             last.keys_base64.extend(page.keys_base64);
             last.whole |= last.keys_base64.iter().map(String::len).sum::<usize>() > MAX_KEY_BYTES;
             cursor = more.cursor;
@@ -158,10 +195,13 @@ impl<'a, C: Connection> Export<'a, C> {
             return Ok(());
         }
         self.covered.is_partial = true;
-        let locate =
-            |key: &String| from_base64(key).map(|key| (partitioner.token(&key).high(), key));
+        let locate = |key: &String| {
+            Changed::decode(key, changed.by_item).map(|it| (partitioner.token(&it.key).high(), it))
+        };
         let keys: Option<BTreeSet<_>> = changed.keys_base64.iter().map(locate).collect();
-        for (token, key) in keys.ok_or_else(CallError::unexpected)? {
+        let mut keys = Vec::from_iter(keys.ok_or_else(CallError::unexpected)?);
+        keys.dedup_by(|(_, item), (_, before)| before.is_partition() && before.key == item.key);
+        for (token, key) in keys {
             match self.reads.back_mut() {
                 _ if !(first..=last).contains(&token) => {}
                 Some(Read::Keys(keys)) if keys.len() < MAX_EXPORTED_KEYS => keys.push(key),
@@ -181,7 +221,7 @@ impl<'a, C: Connection> Export<'a, C> {
                     (request.first_token, request.last_token) = (*first, *last)
                 }
                 Read::Keys(keys) => {
-                    request.keys_base64 = keys.iter().map(|key| to_base64(key)).collect()
+                    request.keys_base64 = keys.iter().map(Changed::encode).collect()
                 }
             }
             request
@@ -202,19 +242,18 @@ impl<'a, C: Connection> Export<'a, C> {
             Read::Keys(keys) => {
                 for record in Records::new(&records) {
                     let (record, encoded) = record.map_err(|_invalid| CallError::unexpected())?;
-                    while keys[..appeared].last() != Some(&record.key) {
+                    while keys[..appeared].last().is_none_or(|key| !key.has(&record)) {
                         let key = keys.get(appeared).ok_or_else(CallError::unexpected)?;
-                        if *key != record.key {
-                            key_removal(key.clone()).encode(&mut out);
+                        // A partition's records replace only their own items.
+                        if !key.has(&record) || key.is_partition() {
+                            key.removal().encode(&mut out);
                         }
                         appeared += 1;
                     }
                     out.extend_from_slice(encoded);
                 }
                 match self.cursor.0.is_empty() {
-                    true => keys[appeared..]
-                        .iter()
-                        .for_each(|key| key_removal(key.clone()).encode(&mut out)),
+                    true => keys[appeared..].iter().for_each(|key| key.removal().encode(&mut out)),
                     false => self.cursor.1 = appeared,
                 }
             }

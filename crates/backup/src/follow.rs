@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_types::TableDef;
-use meridian_wire::operations::{GetTableActivityRequest, RangeMark};
+use meridian_wire::operations::{GetTableActivityRequest, GetTableSettingsRequest, RangeMark};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::connection::list_tables;
@@ -24,6 +24,9 @@ const BACKUP_AFTER_BYTES: usize = 64 << 20;
 
 /// An empty point tells a restore that nothing had changed.
 const EMPTY_POINT_EVERY: Duration = Duration::from_secs(10);
+
+/// Comparing the settings, which define the indexes, takes one request per table.
+const COMPARE_SETTINGS_EVERY: Duration = Duration::from_secs(10);
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
@@ -113,6 +116,7 @@ struct Follower<'a, C> {
     points: u64,
     bytes: usize,
     written: Option<Instant>,
+    compared: Instant,
 }
 
 impl<'a, C: Connection> Follower<'a, C> {
@@ -135,6 +139,7 @@ impl<'a, C: Connection> Follower<'a, C> {
             points,
             bytes,
             written,
+            compared: Instant::now(),
         }
     }
 
@@ -170,7 +175,7 @@ impl<'a, C: Connection> Follower<'a, C> {
         tables.retain(|def| {
             self.base.source.keyspace.as_ref().is_none_or(|it| it == def.name.keyspace())
         });
-        if tables != self.tables {
+        if tables != self.tables || self.has_new_settings().await? {
             return Ok(false);
         }
         if self.base.source.replicas == "reachable" {
@@ -218,6 +223,19 @@ impl<'a, C: Connection> Follower<'a, C> {
         // A failed write leaves a gap, and a prune may have removed the backup.
         Ok(written.is_ok()
             && self.repository.size_of(&Folder::Complete.file(&self.base.id)).await?.is_some())
+    }
+
+    async fn has_new_settings(&mut self) -> Result<bool> {
+        if self.compared.elapsed() >= COMPARE_SETTINGS_EVERY {
+            for table in &self.base.tables {
+                let request = GetTableSettingsRequest { table: table.name.to_string() };
+                if self.cluster.admin(&request).await?.settings != table.settings {
+                    return Ok(true);
+                }
+            }
+            self.compared = Instant::now();
+        }
+        Ok(false)
     }
 
     /// `None` if the changes exceed the room that is left.

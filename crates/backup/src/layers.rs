@@ -1,9 +1,11 @@
 //! Merges layers of records. A key's records come from the newest layer that names or removes it.
+//! In a table with sort keys, the same holds for each item.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use bytes::Bytes;
+use meridian_crdt::typed::items;
 use meridian_types::{Millis, Partitioner};
 use meridian_wire::records::{Record, Records};
 
@@ -22,22 +24,30 @@ pub(crate) fn is_removal(record: &Record) -> bool {
     record.subkey == REMOVAL
 }
 
-/// Removes a key from the older layers.
-pub(crate) fn key_removal(key: Bytes) -> Record {
-    Record { key, subkey: REMOVAL, ..Record::default() }
+/// Removes the item with this subkey from the older layers or, if that is empty, the whole key.
+pub(crate) fn key_removal(key: Bytes, item: Bytes) -> Record {
+    Record { key, subkey: REMOVAL, value: item, expires: None }
+}
+
+/// The subkey of the item that a record holds or removes; otherwise empty.
+fn item_of(record: &Record) -> Bytes {
+    let subkey =
+        if is_removal(record) && !record.key.is_empty() { &record.value } else { &record.subkey };
+    items::Position::of_encoded(subkey).map(|_| subkey.clone()).unwrap_or_default()
 }
 
 /// Removes a range of tokens from the older layers. Its empty key precedes all others.
 pub(crate) fn range_removal(first: u64, last: u64) -> Record {
     Record {
         value: [first, last].map(u64::to_be_bytes).concat().into(),
-        ..key_removal(Bytes::new())
+        subkey: REMOVAL,
+        ..Record::default()
     }
 }
 
 fn removed_range(record: &Record) -> Option<[u64; 2]> {
     let tokens: [[u8; 8]; 2] = record.value.as_chunks().0.try_into().ok()?;
-    is_removal(record).then(|| tokens.map(u64::from_be_bytes))
+    (is_removal(record) && record.key.is_empty()).then(|| tokens.map(u64::from_be_bytes))
 }
 
 /// The unread records of one layer.
@@ -48,7 +58,10 @@ struct Input {
     chunks: VecDeque<Chunk>,
 }
 
-type Position = (u64, Bytes);
+/// A key, and the subkey of an item.
+type Name = (Bytes, Bytes);
+
+type Position = (u64, Name);
 
 /// Reads layers as one. It holds one chunk of each.
 pub(crate) struct Merge<'a> {
@@ -57,8 +70,10 @@ pub(crate) struct Merge<'a> {
     /// Oldest first.
     inputs: Vec<Input>,
     heads: BinaryHeap<(Reverse<Position>, usize)>,
-    /// The last key, and the newest input that has it.
-    current: (Bytes, usize),
+    /// The last name, and the newest input that has it.
+    current: (Name, usize),
+    /// The newest input that removes or replaces all of that key.
+    replaced_by: usize,
     /// The last token and the input of each removed range that has begun.
     removed: Vec<(u64, usize)>,
 }
@@ -66,7 +81,7 @@ pub(crate) struct Merge<'a> {
 impl<'a> Merge<'a> {
     pub(crate) fn new(repository: &'a Repository, partitioner: Partitioner) -> Self {
         let (inputs, heads, current, removed) = Default::default();
-        Self { repository, partitioner, inputs, heads, current, removed }
+        Self { repository, partitioner, inputs, heads, current, replaced_by: 0, removed }
     }
 
     /// Adds a stored layer above the others.
@@ -93,7 +108,7 @@ impl<'a> Merge<'a> {
             .ok_or_else(|| BackupError::Refused("the backup holds an invalid record".to_owned()))?;
         let token = removed_range(&record)
             .map_or_else(|| self.partitioner.token(&record.key).high(), |[first, _]| first);
-        self.heads.push((Reverse((token, record.key.clone())), number));
+        self.heads.push((Reverse((token, (record.key.clone(), item_of(&record)))), number));
         input.head = (record, input.content.split_to(length));
         Ok(())
     }
@@ -101,17 +116,21 @@ impl<'a> Merge<'a> {
     async fn next_page(&mut self, is_wanted: &dyn Fn(&Record) -> bool) -> Result<Option<Bytes>> {
         let mut page = Vec::new();
         while page.len() < PAGE_BYTES
-            && let Some((Reverse((token, key)), number)) = self.heads.pop()
+            && let Some((Reverse((token, name)), number)) = self.heads.pop()
         {
             let (record, encoded) = &self.inputs[number].head;
             self.removed.retain(|(last, _)| token <= *last);
             let range = removed_range(record).map(|[_, last]| (last, number));
             self.removed.extend(range);
-            if self.current.0 != key {
-                self.current = (key, number);
+            if self.current.0.0 != name.0 {
+                self.replaced_by = if name.1.is_empty() { number } else { 0 };
             }
-            let is_newest =
-                self.current.1 == number && self.removed.iter().all(|(_, by)| *by <= number);
+            if self.current.0 != name {
+                self.current = (name, number);
+            }
+            let is_newest = self.current.1 == number
+                && self.replaced_by <= number
+                && self.removed.iter().all(|(_, by)| *by <= number);
             if (is_newest || range.is_some()) && is_wanted(record) {
                 page.extend_from_slice(encoded);
             }

@@ -23,6 +23,8 @@ mod prune;
 mod repository;
 mod restore;
 mod save;
+#[doc(hidden)]
+pub mod sorted;
 mod task;
 mod temporary;
 #[doc(hidden)]

@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_crdt::typed::stream::Section;
-use meridian_crdt::typed::{Element, Kind, Part, Subkey};
+use meridian_crdt::typed::{Element, Kind, Part, Subkey, bounded, items};
 use meridian_service::{KeyOutcome, KeyPart, MultiGet, Outcome, ReadKey, Request};
 use meridian_types::{ConsistencyLevel, TableName};
 use meridian_wire::records::Record;
@@ -36,11 +36,17 @@ pub fn may_be_hidden(record: &Record) -> bool {
 enum Sequence {
     List,
     Stream,
+    Bounded,
+    Item,
 }
 
 impl Sequence {
     fn of(subkey: &Subkey) -> Option<Self> {
-        subkey.list_position().map(|it| Section::of(it).map_or(Self::List, |_| Self::Stream))
+        Some(match subkey.list_position()? {
+            it if bounded::is_position(it) => Self::Bounded,
+            it if items::Position::of(it).is_some() => Self::Item,
+            it => Section::of(it).map_or(Self::List, |_| Self::Stream),
+        })
     }
 }
 
@@ -127,6 +133,10 @@ impl<E: From<CallError>, R: Future<Output = Result<Outcome, E>>, F: Fn(Request) 
     /// # Errors
     /// The type of a key could not be read.
     pub async fn check(&self, records: &[SavedType]) -> Result<Vec<Verdict>, E> {
+        // A table with sort keys has no other types.
+        if records.iter().any(|it| it.sequence == Some(Sequence::Item)) {
+            return Ok(records.iter().map(|_| Verdict::Write).collect());
+        }
         let by_key = || records.chunk_by(|one, other| one.key == other.key);
         let known = self.strings(by_key().map(|it| it[0].key.clone()).collect()).await;
         let checks: Vec<_> =
@@ -162,6 +172,7 @@ impl<E: From<CallError>, R: Future<Output = Result<Outcome, E>>, F: Fn(Request) 
             let first = self.read(key, None, KeyPart::Page { after: None, limit: 1 }).await?;
             match first.elements.first().map(|it| &it.element) {
                 Some(Element::Versions(_)) => None,
+                _ if first.bounded().is_some() => Some(Sequence::Bounded),
                 _ if first.is_stream() => Some(Sequence::Stream),
                 _ => Some(Sequence::List),
             }

@@ -7,6 +7,7 @@ use meridian_wire::records::Record;
 use crate::duplicates::{Names, Replaced};
 use crate::error::{NOT_UTF8, Result, at_line, quote};
 use crate::export::{self, ExportReader};
+use crate::items::{EncodeSortKey, SortFields};
 use crate::json::{Document, Documents, Framing, key_of};
 use crate::size::check_size;
 use crate::table::{Layout, TableReader, is_total};
@@ -57,6 +58,7 @@ enum Content {
 pub struct Source {
     input: Input,
     content: Content,
+    sort_fields: Option<SortFields>,
 }
 
 /// A file that was read to its end.
@@ -113,7 +115,25 @@ impl Source {
                 }
             }
         };
-        Ok(Self { input, content })
+        Ok(Self { input, content, sort_fields: None })
+    }
+
+    /// Makes each row an item, whose sort key `encode` makes of these fields or columns.
+    ///
+    /// # Errors
+    /// The file is an export, or lacks one of the columns.
+    pub fn with_sort_key(self, names: Vec<String>, encode: EncodeSortKey) -> Result<Self> {
+        let names = match &self.content {
+            Content::Json { .. } => names,
+            Content::Table(layout) => {
+                names.iter().map(|it| layout.column(it)).collect::<Result<_>>()?
+            }
+            Content::Export(_) => {
+                let why = "the file is an export, which needs no --sort-key";
+                return Err(ReadError::Invalid(why.to_owned()));
+            }
+        };
+        Ok(Self { sort_fields: Some(SortFields { names, encode }), ..self })
     }
 
     /// The header, if the file is an export.
@@ -125,7 +145,8 @@ impl Source {
         }
     }
 
-    /// Reads the whole file for a table with this policy. `progress` gets the position in the file.
+    /// Reads the whole file for a table whose keys or items have this policy. `progress` gets
+    /// the position in the file.
     ///
     /// # Errors
     /// The file is damaged or ambiguous, or all of its rows are invalid.
@@ -139,7 +160,7 @@ impl Source {
         }
         let (mut reader, mut names) = (self.reader(policy)?, Names::default());
         let (mut count, mut valid, mut first_error, mut odd_key) = (0, 0, None, None);
-        while let Some(Item { line, record }) = reader.next()? {
+        while let Some(Item { line, record }) = reader.next(self.sort_fields.as_ref())? {
             match record {
                 Ok(record) => {
                     valid += 1;
@@ -175,7 +196,7 @@ impl Source {
             Content::Json { is_dynamodb: true, key, .. } if replaced.count > 0 => {
                 return Err(ReadError::Invalid(format!(
                     "several DynamoDB items have the same `{key}`; if the table has a sort key, \
-                     combine both keys in one attribute first"
+                     name it with --sort-key"
                 )));
             }
             Content::Json { is_dynamodb: true, .. } => {
@@ -185,7 +206,13 @@ impl Source {
         }
         notes.extend(odd_key);
         let (duplicates, reader) = (replaced.count, Some(self.reader(policy)?));
-        let items = Items { reader, replaced, position: 0, input: self.input };
+        let items = Items {
+            reader,
+            replaced,
+            position: 0,
+            input: self.input,
+            sort_fields: self.sort_fields,
+        };
         Ok(Checked { count: count - duplicates, duplicates, notes, items })
     }
 
@@ -197,7 +224,7 @@ impl Source {
                 Reader::Json { documents, key: key.clone(), is_dynamodb: *is_dynamodb }
             }
             Content::Table(layout) => Reader::Table(TableReader::new(text, layout.clone())?),
-            Content::Export(_) => Reader::Export(ExportReader::new(text, policy)?),
+            Content::Export(header) => Reader::Export(ExportReader::new(text, header, policy)?),
         })
     }
 }
@@ -234,7 +261,7 @@ enum Reader {
 }
 
 impl Reader {
-    fn next(&mut self) -> Result<Option<Item>> {
+    fn next(&mut self, sort_fields: Option<&SortFields>) -> Result<Option<Item>> {
         let limits = Limits::DEFAULT;
         let next = match self {
             Self::Json { documents, key, is_dynamodb } => {
@@ -249,7 +276,11 @@ impl Reader {
             Self::Table(reader) => reader.next()?,
             Self::Export(reader) => reader.next()?,
         };
-        Ok(next.map(|(line, record)| Item { line, record: record.and_then(check_size) }))
+        let finish = |record| match sort_fields {
+            Some(fields) => check_size(fields.item_of(record)?),
+            None => check_size(record),
+        };
+        Ok(next.map(|(line, record)| Item { line, record: record.and_then(finish) }))
     }
 }
 
@@ -258,13 +289,14 @@ pub struct Items {
     reader: Option<Reader>,
     replaced: Replaced,
     position: u64,
+    sort_fields: Option<SortFields>,
     input: Input,
 }
 
 impl Items {
     fn read(&mut self) -> Result<Option<Item>> {
         let Some(reader) = &mut self.reader else { return Ok(None) };
-        while let Some(item) = reader.next()? {
+        while let Some(item) = reader.next(self.sort_fields.as_ref())? {
             self.position += 1;
             if !self.replaced.contains(self.position - 1).map_err(ReadError::Temporary)? {
                 return Ok(Some(item));

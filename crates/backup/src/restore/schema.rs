@@ -8,8 +8,10 @@ use meridian_service::{
     ChangeTable, ClusterView, CreateKeyspace, CreateTable, GoldenMerge, MergeFunctions,
     ModuleState, Outcome, RegisterModule, Request, Scan, TableChange,
 };
-use meridian_types::{TableDef, TableEdit, TableName};
-use meridian_wire::operations::{AlterTableSettingsRequest, ImportUsersRequest};
+use meridian_types::{ConflictPolicy, TableDef, TableEdit, TableName, TableOptions};
+use meridian_wire::operations::{
+    AlterTableSettingsRequest, GetTableSettingsRequest, ImportUsersRequest,
+};
 
 use super::Restore;
 use super::checkpoint::Checkpoint;
@@ -19,7 +21,7 @@ use crate::error::Result;
 use crate::identity::Incarnations;
 use crate::job::retry;
 use crate::manifest::Function;
-use crate::{BackupError, CallError, Connection};
+use crate::{BackupError, CallError, Connection, sorted};
 
 impl<C: Connection> Restore<'_, C> {
     pub(super) async fn call(&self, request: Request) -> Result<Outcome> {
@@ -32,7 +34,13 @@ impl<C: Connection> Restore<'_, C> {
         let mut existing = Vec::new();
         for Target { source, name } in &plan.tables {
             let Some(def) = tables.iter().find(|def| def.name == *name) else { continue };
-            let (has, needs) = (def.options.policy.name(), source.options.policy.name());
+            let mut settings = BTreeMap::new();
+            if def.options.policy == ConflictPolicy::Typed {
+                let request = GetTableSettingsRequest { table: name.to_string() };
+                settings = retry(|| self.cluster.admin(&request)).await?.settings;
+            }
+            let has = describe_policy(def.options.policy, &settings);
+            let needs = describe_policy(source.options.policy, &source.settings);
             if has != needs {
                 return Err(BackupError::Refused(format!(
                     "{name} has the policy {has}, but {needs} in the backup; drop the table, or \
@@ -135,8 +143,7 @@ impl<C: Connection> Restore<'_, C> {
                     self.call(Request::ChangeTable(alter)).await?;
                 }
                 None => {
-                    let create = CreateTable { name, options, if_not_exists: true };
-                    self.call(Request::CreateTable(create)).await?;
+                    self.create_table(name, options, sorted::item_policy(&settings.set)).await?
                 }
             }
             // A table that is in use keeps its own settings.
@@ -152,6 +159,20 @@ impl<C: Connection> Restore<'_, C> {
             return Err(BackupError::Refused("a target table was dropped meanwhile".to_owned()));
         }
         Ok(tables)
+    }
+
+    async fn create_table(
+        &self,
+        name: TableName,
+        options: TableOptions,
+        items: Option<ConflictPolicy>,
+    ) -> Result<()> {
+        let Some(policy) = items else {
+            let create = CreateTable { name, options, if_not_exists: true };
+            return self.call(Request::CreateTable(create)).await.map(drop);
+        };
+        let create = sorted::create_request(&name, options, policy);
+        retry(|| self.cluster.admin(&create)).await.map(drop)
     }
 
     async fn create_keyspaces(&self, plan: &Plan<'_>) -> Result<()> {
@@ -220,6 +241,13 @@ impl<C: Connection> Restore<'_, C> {
             only_samples: true,
         };
         self.call(Request::MergeFunctions(MergeFunctions::Register(register))).await.map(drop)
+    }
+}
+
+fn describe_policy(policy: ConflictPolicy, settings: &BTreeMap<String, String>) -> String {
+    match sorted::item_policy(settings) {
+        Some(policy) => format!("{} with a sort key", policy.name()),
+        None => policy.name().to_owned(),
     }
 }
 

@@ -8,11 +8,14 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::{Entry, VnodeClock};
+use meridian_crdt::VnodeClock;
 use meridian_lsm::{Looked, Seqno, Snapshot, WriteBatch};
 use meridian_types::{KeyspaceId, Millis, TableId, VnodeId};
 
-use super::history::{CollectedKeys, Listed, Missed, UNDATED, head_of, overlap, up_to_highest};
+use super::history::{
+    CollectedKeys, Listed, Missed, UNDATED, end_of, head_of, overlap, up_to_highest,
+};
+use super::partitions::{Partitions, position_of};
 use super::retention::{has_passed, retention_of};
 use crate::engine::Engine;
 use crate::error::StoreError;
@@ -24,9 +27,9 @@ use crate::vnode::retired::{RetiredActors, missing_dots};
 use crate::write::Writer;
 
 /// The number of keys after which a page ends.
-const PAGE_KEYS: usize = 1_000;
+pub(super) const PAGE_KEYS: usize = 1_000;
 /// The number of examined rows after which a page ends.
-const PAGE_ROWS: usize = 10_000;
+pub(super) const PAGE_ROWS: usize = 10_000;
 
 /// A request for a page of changed keys.
 #[derive(Clone, Copy, Debug)]
@@ -80,7 +83,8 @@ pub enum Changes {
 pub struct ChangePage {
     /// The vnode's clock. After the last page the watcher has seen the clock of the *first* one.
     pub clock: Arc<VnodeClock>,
-    /// Each key, and the position after it.
+    /// Each key, and the position after it. In a table with sort keys it is the
+    /// [`meridian_types::RowName`] of an item or, for a backup, of a whole partition.
     pub keys: Vec<(Bytes, Bytes)>,
     /// Where the next page starts; `None` after the last.
     pub next: Option<Bytes>,
@@ -150,7 +154,9 @@ impl ChangeFinder<'_> {
         };
         let snapshot = self.engine.snapshot();
         drop(vnode);
-        let mut finder = Finder { table: &table, wanted, snapshot, heads: BTreeSet::new() };
+        let (partitions, snapshot) = (Partitions::new(&table, &snapshot), &snapshot);
+        let mut finder =
+            Finder { table: &table, wanted, snapshot, partitions, heads: BTreeSet::new() };
         let (mut range, mut listed_until) = (self.watched_range(wanted, from), None);
         if let Some(range) =
             range.as_mut().filter(|_| missed == Missed::Listed || collected_since.is_some())
@@ -168,15 +174,27 @@ impl ChangeFinder<'_> {
             (Search::WrittenAfter(since), Some(range)) => finder.written_after(range, since)?,
             (Search::Scan, Some(range)) => finder.scan(range)?,
         };
-        let next = next.or(listed_until);
-        for head in heads {
-            // A page can start or end within the rows of a key.
-            let is_in_page = end_behind(&head) > from && next.as_ref().is_none_or(|it| head < it);
-            if is_in_page && finder.is_watched(&head)? {
-                finder.heads.insert(head);
-            }
+        let mut next = next.or(listed_until);
+        finder.add(heads, from, next.as_ref())?;
+        let is_backup = listing == Listing::Backup;
+        if !is_backup {
+            next = self.add_hidden(&mut finder, from, next)?;
         }
-        finder.into_page(clock, next).map(Changes::Page)
+        finder.into_page(clock, next, is_backup).map(Changes::Page)
+    }
+
+    /// Adds the items of deleted ranges, and returns where the page must end.
+    fn add_hidden(
+        &self,
+        Finder { table, wanted, partitions, heads, .. }: &mut Finder<'_>,
+        from: &Bytes,
+        next: Option<Bytes>,
+    ) -> Result<Option<Bytes>, StoreError> {
+        let may_have_items =
+            !from.is_empty() || heads.first().is_some_and(|it| position_of(it).is_some());
+        let policy = || self.tables.view().catalog.table_settings(&table.def.name).item_policy();
+        let Some(policy) = may_have_items.then(policy).flatten() else { return Ok(next) };
+        partitions.add_hidden(heads, (policy, wanted.seen), (from, next))
     }
 
     /// Adds the collected keys that are news, and returns where the page must end.
@@ -188,8 +206,7 @@ impl ChangeFinder<'_> {
         heads: &mut Vec<Bytes>,
     ) -> Result<Option<Bytes>, StoreError> {
         let (list, most) = (CollectedKeys(self.engine.records()), heads.len() + PAGE_KEYS);
-        for (examined, listed) in
-            list.scan(finder.wanted.table, range, &finder.snapshot).enumerate()
+        for (examined, listed) in list.scan(finder.wanted.table, range, finder.snapshot).enumerate()
         {
             let (head, listed) = listed?;
             if examined >= PAGE_ROWS || heads.len() >= most {
@@ -239,14 +256,32 @@ type Range = (Bound<Bytes>, Bound<Bytes>);
 struct Finder<'a> {
     table: &'a Table,
     wanted: &'a ChangesSince<'a>,
-    snapshot: Snapshot,
+    snapshot: &'a Snapshot,
+    partitions: Partitions<'a>,
     /// The stored keys of their first rows.
     heads: BTreeSet<Bytes>,
 }
 
 impl Finder<'_> {
+    /// Adds those of some changed keys that belong to the page.
+    fn add(
+        &mut self,
+        heads: Vec<Bytes>,
+        from: &Bytes,
+        next: Option<&Bytes>,
+    ) -> Result<(), StoreError> {
+        for head in heads {
+            // A page can start or end within the rows of a key.
+            let is_in_page = end_of(&head) > from && next.is_none_or(|it| head < it);
+            if is_in_page && self.is_watched(&head)? {
+                self.heads.insert(head);
+            }
+        }
+        Ok(())
+    }
+
     fn scan(&mut self, range: Range) -> Result<Option<Bytes>, StoreError> {
-        for (examined, found) in self.table.tree.scan(range, &self.snapshot).enumerate() {
+        for (examined, found) in self.table.tree.scan(range, self.snapshot).enumerate() {
             let (stored, value) = found.map_err(|cause| self.table.failed(b"", cause))?;
             self.examine(&stored, Some(value))?;
             if examined >= PAGE_ROWS || self.heads.len() >= PAGE_KEYS {
@@ -258,7 +293,7 @@ impl Finder<'_> {
 
     fn written_after(&mut self, range: Range, since: Seqno) -> Result<Option<Bytes>, StoreError> {
         let tree = &self.table.tree;
-        let (mut changed, mut entries) = (tree.changed(range, since, &self.snapshot), PAGE_ROWS);
+        let (mut changed, mut entries) = (tree.changed(range, since, self.snapshot), PAGE_ROWS);
         let failed = |cause| self.table.failed(b"", cause);
         loop {
             let stored = match changed.look(&mut entries).map_err(failed)? {
@@ -266,7 +301,7 @@ impl Finder<'_> {
                 Looked::Passed(stored) => return Ok(Some(self.after(&stored))),
                 Looked::End => return Ok(None),
             };
-            let value = tree.get(&stored, &self.snapshot).map_err(failed)?;
+            let value = tree.get(&stored, self.snapshot).map_err(failed)?;
             self.examine(&stored, value)?;
             if self.heads.len() >= PAGE_KEYS {
                 return Ok(Some(self.after(&stored)));
@@ -276,7 +311,7 @@ impl Finder<'_> {
 
     /// The found key that a row belongs to. Rows are examined in order, so it can only be the last.
     fn found(&self, stored: &Bytes) -> Option<&Bytes> {
-        self.heads.last().filter(|head| stored.starts_with(head))
+        self.heads.last().filter(|head| stored.starts_with(head) && position_of(head).is_none())
     }
 
     /// The position after a row, and after the other rows of its key if that was found.
@@ -289,9 +324,10 @@ impl Finder<'_> {
             return Ok(());
         }
         let ChangesSince { seen, initial, .. } = self.wanted;
-        let is_news =
-            |entry: &Entry| !seen.contains(entry.dot) || *initial && entry.value.is_some();
-        if self.table.decode(stored, value)?.entries().iter().any(is_news) {
+        let row = self.table.decode(stored, value)?;
+        if row.entries().iter().any(|entry| !seen.contains(entry.dot))
+            || *initial && self.partitions.has_value(stored, &row)?
+        {
             self.heads.insert(head_of(stored));
         }
         Ok(())
@@ -307,14 +343,23 @@ impl Finder<'_> {
     }
 
     fn into_page(
-        self,
+        mut self,
         clock: Arc<VnodeClock>,
         mut next: Option<Bytes>,
+        is_backup: bool,
     ) -> Result<ChangePage, StoreError> {
         let mut heads = self.heads.iter();
-        let keys = heads.by_ref().take(PAGE_KEYS);
-        let keys = keys.map(|head| Ok((self.key_of(head)?, end_behind(head))));
-        let keys = keys.collect::<Result<_, StoreError>>()?;
+        let mut keys: Vec<(Bytes, Bytes)> = Vec::new();
+        for head in heads.by_ref().take(PAGE_KEYS) {
+            let name = match position_of(head) {
+                None => Some(self.key_of(head)?),
+                // The previous page may have ended in a partition that is not watched.
+                Some(_) if !self.is_watched(head)? => None,
+                Some(_) => self.partitions.name_of(head, is_backup)?,
+            };
+            keys.pop_if(|(last, _)| Some(&*last) == name.as_ref());
+            keys.extend(name.map(|name| (name, end_of(head))));
+        }
         next = heads.next().cloned().or(next);
         Ok(ChangePage { clock, keys, next })
     }

@@ -10,10 +10,11 @@ use std::ops::Bound;
 use bytes::Bytes;
 use meridian_crdt::{CounterSet, DecodeError, DotSet};
 use meridian_lsm::{KeyRange, Snapshot, Tree, WriteBatch};
-use meridian_types::{Millis, RowName, TableId};
+use meridian_types::{Millis, TableId};
 
+use super::partitions::position_of;
 use crate::error::StoreError;
-use crate::format::key::end_behind;
+use crate::format::key::{end_behind, head_len, successor};
 use crate::format::records::{self, COLLECTED_KEY};
 use crate::vnode::locks::Vnode;
 use crate::write::guard::VnodeGuard;
@@ -212,16 +213,16 @@ pub(super) fn overlap(counted: &DotSet, other: &DotSet) -> bool {
     counted.difference(other) != *counted
 }
 
-/// The stored key of the first row of the key that a row belongs to.
+/// The stored key under which a row's changes are listed: that of its key's first row. The rows of a
+/// table with sort keys are listed one by one.
 pub(super) fn head_of(stored: &[u8]) -> Bytes {
-    let stored = Bytes::copy_from_slice(stored);
-    let name = stored.slice(size_of::<u64>().min(stored.len())..);
-    match RowName::split(&name) {
-        Some((_, subkey)) if !subkey.is_empty() => {
-            Bytes::copy_from_slice(&stored[..stored.len() - subkey.len()])
-        }
-        _ => stored,
-    }
+    let head = head_len(stored).filter(|_| position_of(stored).is_none());
+    Bytes::copy_from_slice(&stored[..head.unwrap_or(stored.len())])
+}
+
+/// The position after the rows that are listed under `head`.
+pub(super) fn end_of(head: &[u8]) -> Bytes {
+    if position_of(head).is_some() { successor(head) } else { end_behind(head) }
 }
 
 /// Adds all lower counters of each actor.

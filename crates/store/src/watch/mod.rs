@@ -2,4 +2,5 @@
 
 pub(crate) mod changes;
 pub(crate) mod history;
+mod partitions;
 pub(crate) mod retention;

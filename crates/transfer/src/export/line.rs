@@ -1,6 +1,7 @@
 //! Converts between a record and its line in an export.
 
 use bytes::Bytes;
+use meridian_crdt::typed::bounded::{self, Counter};
 use meridian_crdt::typed::list::{Positions, is_position};
 use meridian_crdt::typed::stream::Section;
 use meridian_crdt::typed::{Kind, Part, Registers, SKETCH_ROWS, Subkey};
@@ -13,10 +14,11 @@ use super::stream::{self, EntryJson};
 use crate::error::{list, quote};
 use crate::json::{describe, key_text};
 
+const BOUNDED: &str = "bounded";
 const LIST: &str = "list";
 const STREAM: &str = "stream";
 
-const TYPES: [(Kind, &str); 10] = [
+const TYPES: [(Kind, &str); 11] = [
     (Kind::Value, "string"),
     (Kind::MvRegister, "register"),
     (Kind::Flag, "flag"),
@@ -27,6 +29,7 @@ const TYPES: [(Kind, &str); 10] = [
     (Kind::HyperLogLog, "hyperloglog"),
     (Kind::LIST, LIST),
     (Kind::LIST, STREAM),
+    (Kind::LIST, BOUNDED),
 ];
 
 /// Precedes the subkey of an element that does not simply end with its key.
@@ -72,6 +75,8 @@ pub(super) struct Line {
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    bound: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     timeline_base64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires: Option<u64>,
@@ -101,7 +106,7 @@ pub(crate) fn decode(
     }
 }
 
-fn required<T>(field: &mut Option<T>, name: &str) -> Result<T, String> {
+pub(super) fn required<T>(field: &mut Option<T>, name: &str) -> Result<T, String> {
     field.take().ok_or_else(|| format!("missing field `{name}`"))
 }
 
@@ -123,6 +128,12 @@ impl Line {
                 (line.member, line.member_base64) = encode(&member);
             }
             Kind::HyperLogLog => line.row = member.first().copied(),
+            Kind::LIST if bounded::is_position(&member) => {
+                let counter = Counter::decode(&record.value).ok()?;
+                let [value, bound] =
+                    [counter.value(), counter.bound()].map(|it| Some(it.to_string()));
+                return Some(Self { kind: Some(BOUNDED.to_owned()), value, bound, ..line });
+            }
             Kind::LIST if !member.is_empty() => {
                 line.kind = Some(Section::of(&member).map_or(LIST, |_| STREAM).to_owned());
                 let row = (!is_timeline).then(|| (member.clone(), record.value.clone()));
@@ -163,8 +174,15 @@ impl Line {
             return Err("only a typed table can hold this type".to_owned());
         }
         let mut position = decode("position", None, line.position_base64)?;
-        let is_stream = line.kind.as_deref() == Some(STREAM);
+        let [is_stream, is_bounded] = [STREAM, BOUNDED].map(|it| line.kind.as_deref() == Some(it));
         let name = match kind {
+            _ if is_bounded => {
+                if field.is_some() || is_timeline {
+                    return Err("a bounded counter has no `field` or timeline".to_owned());
+                }
+                value = Some(counter(&required(&mut value, "value")?, line.bound.take())?);
+                bounded::POSITION
+            }
             _ if is_stream && field.is_some() => {
                 return Err("a map field cannot hold a stream".to_owned());
             }
@@ -180,7 +198,7 @@ impl Line {
             Kind::LIST if line.kind.as_deref() == Some(LIST) => match line.index.take() {
                 Some(index) => Positions::imported(index),
                 None => Some(required(&mut position, "index")?)
-                    .filter(|position| is_position(position))
+                    .filter(|position| is_position(position) && !bounded::is_position(position))
                     .ok_or("invalid `position_base64`")?,
             },
             Kind::Set | Kind::GSet | Kind::SortedSet => required(&mut member, "member")?,
@@ -206,7 +224,7 @@ impl Line {
         }
         let has_value = value.is_some() || line.score.is_some() || line.entry.is_some();
         let has_place = position.is_some() || line.index.is_some() || line.row.is_some();
-        if member.is_some() || has_value || has_place {
+        if member.is_some() || has_value || has_place || line.bound.is_some() {
             return Err("the line has a field that does not belong to its `type`".to_owned());
         }
         let mut subkey = Vec::from_iter(is_timeline.then_some(TIMELINE));
@@ -226,6 +244,13 @@ fn kind_named(name: &str) -> Result<Kind, String> {
 fn total(text: Bytes) -> Result<Bytes, String> {
     let is_valid = str::from_utf8(&text).is_ok_and(|text| text.parse::<u64>().is_ok());
     is_valid.then_some(text).ok_or_else(|| "`value` must be an unsigned 64-bit integer".to_owned())
+}
+
+fn counter(value: &[u8], bound: Option<String>) -> Result<Bytes, String> {
+    let value = str::from_utf8(value).ok().and_then(|text| text.parse().ok());
+    let numbers = value.zip(bound.map_or(Some(0), |text| text.parse().ok()));
+    let (value, bound) = numbers.ok_or("`value` and `bound` must be 64-bit integers")?;
+    Ok(Counter::detached(value, bound).ok_or("`value` is below `bound`")?.to_bytes())
 }
 
 fn score(raw: &RawValue) -> Result<Bytes, String> {

@@ -1,5 +1,6 @@
 //! The export format of `docs/formats/export.md`: a header, one line per record, and an end line.
 
+mod item;
 mod line;
 mod stream;
 mod writer;
@@ -7,7 +8,7 @@ mod writer;
 use std::collections::BTreeMap;
 
 use meridian_crdt::typed::{Kind, Part};
-use meridian_types::{ConflictPolicy, TableName, TableOptions};
+use meridian_types::{ConflictPolicy, TableName, TableOptions, TableSettings};
 use meridian_wire::records::Record;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -17,6 +18,7 @@ use crate::error::{Result, at_line, quote};
 use crate::input::Text;
 use crate::json::{Document, Documents, Framing, describe, is_remark};
 use crate::source::{Parsed, text_of};
+use item::ItemLine;
 use line::Line;
 
 pub(crate) use line::{decode, subkey_of};
@@ -24,6 +26,8 @@ pub use writer::{Compression, ExportWriter};
 
 const VERSION_FIELD: &str = "meridian_export";
 const VERSION: u32 = 1;
+/// Only a table with sort keys is written in this version.
+const ITEMS_VERSION: u32 = 2;
 
 /// Enough for the largest value, which escaping can double, with its names.
 const LINE_BYTES: usize = 20 << 20;
@@ -53,6 +57,18 @@ impl Header {
         Self { meridian_export: VERSION, table, options, settings }
     }
 
+    fn has_items(&self) -> bool {
+        self.settings.contains_key(TableSettings::SORT_KEY)
+    }
+
+    /// The header with the oldest version that can hold its table.
+    fn versioned(&self) -> Self {
+        Self {
+            meridian_export: if self.has_items() { ITEMS_VERSION } else { VERSION },
+            ..self.clone()
+        }
+    }
+
     /// `None` if the text is not an export.
     pub(crate) fn detect(head: &[u8]) -> Result<Option<Self>> {
         let mut lines = head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
@@ -60,12 +76,15 @@ impl Header {
         let first: Value = serde_json::from_slice(first).unwrap_or_default();
         match first.get(VERSION_FIELD) {
             None => Ok(None),
-            Some(version) if *version == VERSION => Self::deserialize(first)
-                .map(Some)
-                .map_err(|error| at_line(1, format!("invalid header: {}", describe(&error, "")))),
+            Some(version) if *version == VERSION || *version == ITEMS_VERSION => {
+                Self::deserialize(first).map(Some).map_err(|error| {
+                    at_line(1, format!("invalid header: {}", describe(&error, "")))
+                })
+            }
             Some(other) => {
                 let other = quote(&other.to_string());
-                Err(at_line(1, format!("this release reads export format {VERSION}, not {other}")))
+                let known = format!("formats {VERSION} and {ITEMS_VERSION}");
+                Err(at_line(1, format!("this release reads export {known}, not {other}")))
             }
         }
     }
@@ -85,13 +104,18 @@ pub(crate) fn is_sibling(record: &Record, policy: ConflictPolicy) -> bool {
 pub(crate) struct ExportReader {
     documents: Documents,
     is_typed: bool,
+    has_items: bool,
 }
 
 impl ExportReader {
-    pub(crate) fn new(text: Text, policy: ConflictPolicy) -> Result<Self> {
+    pub(crate) fn new(text: Text, header: &Header, policy: ConflictPolicy) -> Result<Self> {
         let mut documents = Documents::new(text, Framing::Lines, LINE_BYTES);
         let _header = documents.next()?;
-        Ok(Self { documents, is_typed: policy == ConflictPolicy::Typed })
+        Ok(Self {
+            documents,
+            is_typed: policy == ConflictPolicy::Typed,
+            has_items: header.has_items(),
+        })
     }
 
     pub(crate) fn next(&mut self) -> Result<Option<(u64, Parsed)>> {
@@ -103,7 +127,8 @@ impl ExportReader {
             Ok(text) => text,
             Err(why) => return Ok(Some((line, Err(why)))),
         };
-        let record = Line::parse(&text, self.is_typed);
+        let record =
+            if self.has_items { ItemLine::parse(&text) } else { Line::parse(&text, self.is_typed) };
         if record.is_ok() || serde_json::from_str::<Value>(&text).ok() != Some(end_line()) {
             return Ok(Some((line, record)));
         }

@@ -7,7 +7,7 @@ use flate2::write::GzEncoder;
 use meridian_wire::records::Record;
 use serde::Serialize;
 
-use super::{Header, Line, end_line};
+use super::{Header, ItemLine, Line, end_line};
 
 /// How an export is compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +75,7 @@ impl<W: Write> ExportWriter<W> {
             }
         };
         let mut writer = Self(BufWriter::with_capacity(64 << 10, encoder));
-        writer.line(header)?;
+        writer.line(&header.versioned())?;
         Ok(writer)
     }
 
@@ -84,6 +84,9 @@ impl<W: Write> ExportWriter<W> {
     /// # Errors
     /// Writing failed, or the record is malformed.
     pub fn write(&mut self, record: &Record) -> io::Result<()> {
+        if let Some(item) = ItemLine::of(record) {
+            return self.line(&item);
+        }
         let unknown = || io::Error::other(format!("unknown kind of record in {:?}", record.key));
         self.line(&Line::of(record).ok_or_else(unknown)?)
     }

@@ -162,6 +162,19 @@ impl Layout {
         })
     }
 
+    /// The header's spelling of a column's name.
+    pub(crate) fn column(&self, name: &str) -> Result<String> {
+        let similar = Vec::from_iter(self.names.iter().filter(|it| is_named(it.as_bytes(), name)));
+        match (self.names.iter().find(|it| *it == name), &similar[..]) {
+            (Some(found), _) | (None, &[found]) => Ok(found.clone()),
+            (None, _) => {
+                let names = list(self.names.iter().map(String::as_str));
+                let why = format!("no column is named {}; the header has {names}", quote(name));
+                Err(at_line(self.header_line, why))
+            }
+        }
+    }
+
     /// Tells the user what was detected.
     pub(crate) fn describe(&self) -> String {
         let separator = quote(&char::from(self.separator).to_string());

@@ -48,7 +48,7 @@ fn a_truncated_extended_or_newer_export_is_refused() {
         (VERSION_1.replace("{\"end\":true}\n", ""), "truncated"),
         (VERSION_1[..VERSION_1.len() - 30].to_owned(), "truncated"),
         (VERSION_1.repeat(2), "line 20: text follows the end"),
-        (VERSION_1.replace("export\":1", "export\":2"), "format 1, not `2`"),
+        (VERSION_1.replace("export\":1", "export\":3"), "formats 1 and 2, not `3`"),
     ] {
         let checked = open(text.as_bytes()).and_then(|source| source.check(Typed, drop));
         let error = checked.err().unwrap().to_string();
@@ -88,4 +88,18 @@ fn an_edited_line_that_a_node_would_refuse_fails_alone() {
         assert!(found[0].starts_with("2: ") && found[0].contains(cause), "{found:?}");
         assert_eq!(found[1], "a b");
     }
+}
+
+#[test]
+fn version_2_is_read_and_written_unchanged() {
+    let text = include_bytes!("../export-2.jsonl");
+    let (source, mut out) = (open(text).unwrap(), Vec::new());
+    let mut writer =
+        ExportWriter::new(&mut out, Compression::None, source.header().unwrap()).unwrap();
+    for item in source.check(Siblings, drop).unwrap().items {
+        writer.write(&item.unwrap().record.unwrap()).unwrap();
+    }
+    writer.finish().unwrap();
+    assert_eq!(out, text);
+    assert_eq!(show(open(text).unwrap().check(Lww, drop).unwrap())[2..], ["lobby café"]);
 }

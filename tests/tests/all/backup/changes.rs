@@ -10,7 +10,7 @@ use meridian_tests::{Cluster, Node, eventually};
 use super::partitions::{FAR, run};
 use super::{Location, files};
 
-fn cli(cluster: &Cluster, line: &str) -> Result<()> {
+pub(super) fn cli(cluster: &Cluster, line: &str) -> Result<()> {
     cluster.meridian(&Vec::from_iter(line.split(' '))).map(drop)
 }
 
@@ -90,7 +90,7 @@ async fn the_nodes_save_only_the_changes_and_restore_all() -> Result<()> {
     at("elsewhere").refuses(&create, "is not the command's location")
 }
 
-struct Follower(Child);
+pub(super) struct Follower(pub(super) Child);
 
 impl Drop for Follower {
     fn drop(&mut self) {
@@ -100,7 +100,7 @@ impl Drop for Follower {
 
 /// Waits for a recovery point that began after the call, and returns a time after it.
 #[expect(clippy::disallowed_methods, reason = "`restore --at` takes a time of the wall clock")]
-async fn saved_time(location: &Location, node: &Node) -> Result<String> {
+pub(super) async fn saved_time(location: &Location, node: &Node) -> Result<String> {
     let now = || {
         u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis()).unwrap()
     };

@@ -3,6 +3,8 @@
 mod changes;
 mod clusters;
 pub(crate) mod data;
+mod item_watches;
+mod items;
 mod live_data;
 mod partitions;
 mod races;

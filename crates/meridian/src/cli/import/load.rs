@@ -10,9 +10,10 @@ use meridian_client::{Kind, Operation};
 use meridian_service::{
     Batch, Change, Expiry, Mistyped, Outcome, PutItem, Request, RequestError, Shows, Step,
 };
-use meridian_transfer::{Item, is_string};
+use meridian_transfer::{Item, is_string, sort_key_of};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, TableDef, WriteId};
 use meridian_wire::records::{Record, to_base64};
+use meridian_wire::v1::{self, item_write::Action};
 use tokio::sync::mpsc;
 
 use super::batches::Piece;
@@ -26,8 +27,11 @@ use crate::cli::retry::{ATTEMPTS, back_off, is_retryable};
 /// The number of failed rows whose reasons are kept.
 const KEPT_FAILURES: usize = 1_000;
 
-/// The number of strings of one piece that are written to a typed table at once.
+/// The number of strings or partitions of one piece that are written to a typed table at once.
 const STRINGS_AT_ONCE: usize = 32;
+
+/// The number of items in one batch, which holds its vnode's lock.
+const BATCH_ITEMS: usize = 256;
 
 /// What an import did.
 #[derive(Debug, Default)]
@@ -334,10 +338,48 @@ impl Loader<'_> {
     }
 
     async fn put(&self, rows: &[Sending]) -> Result<Vec<Result<(), RequestError>>, Failure> {
+        if sort_key_of(&rows[0].record).is_some() {
+            return Box::pin(self.put_items(rows)).await;
+        }
         if self.is_typed() {
             return Box::pin(self.set_strings(rows)).await;
         }
         self.batch(rows.iter().map(Sending::item).collect()).await
+    }
+
+    /// Writes the consecutive items of each partition as one batch. A repeated put adds no sibling.
+    async fn put_items(&self, rows: &[Sending]) -> Result<Vec<Result<(), RequestError>>, Failure> {
+        let write = async |rows: &[Sending]| {
+            let result = self.put_partition(rows).await?;
+            if rows.len() == 1 || result.as_ref().err().is_none_or(RequestError::is_retryable) {
+                return Ok::<_, Failure>(vec![result; rows.len()]);
+            }
+            // One refused row fails its whole batch.
+            stream::iter(rows.chunks(1)).then(|row| self.put_partition(row)).try_collect().await
+        };
+        let partitions = rows.chunk_by(|a, b| a.record.key == b.record.key);
+        let writes = Vec::from_iter(
+            partitions.flat_map(|it| it.chunks(BATCH_ITEMS)).map(|it| Box::pin(write(it))),
+        );
+        stream::iter(writes).buffered(STRINGS_AT_ONCE).try_concat().await
+    }
+
+    async fn put_partition(&self, rows: &[Sending]) -> Result<Result<(), RequestError>, Failure> {
+        let mut request = v1::WriteItemsRequest::default();
+        (request.table, request.partition) =
+            (self.table.name.to_string(), rows[0].record.key.clone());
+        request.set_consistency(meridian_wire::client::consistency(self.level));
+        for Sending { record, .. } in rows {
+            let mut write = v1::ItemWrite::default();
+            write.sort_key = sort_key_of(record).unwrap_or_default();
+            write.action = Some(Action::Put(record.value.clone()));
+            request.writes.push(write);
+        }
+        match Box::pin(self.session.data(request)).await {
+            Err(Failure::Request(error @ RequestError::Siblings { .. })) => Ok(Err(error)),
+            Err(Failure::Request(error)) if concerns_one_row(&error) => Ok(Err(error)),
+            written => written.map(|_| Ok(())),
+        }
     }
 
     /// Writes strings to a typed table. Unlike a put, a row fails on a key of another type.

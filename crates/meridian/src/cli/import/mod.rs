@@ -3,17 +3,22 @@
 mod batches;
 mod load;
 mod redis;
+mod sort_key;
 mod stale;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context, anyhow};
 use clap::{Args, ValueEnum};
+use meridian_backup::sorted;
 use meridian_transfer::{
     Backslashes, Checked, Format, Header, ReadOptions, RedisServer, Source, TableSyntax,
 };
-use meridian_types::{ConflictPolicy, ConsistencyLevel, TableDef, TableName, TableOptions};
+use meridian_types::{
+    ConflictPolicy, ConsistencyLevel, TableDef, TableName, TableOptions, TableSettings,
+};
 use serde_json::json;
 
 use super::connect::{ConnectArgs, LevelArgs, Session, is_unknown_table};
@@ -48,6 +53,10 @@ pub(super) struct ImportArgs {
     /// the value. Omit it for a file from `meridian export`.
     #[arg(long, value_name = "FIELD")]
     key: Option<String>,
+    /// Field or column to use as the sort key; --key is then the partition. TYPE is text, integer,
+    /// float or time. Repeat it for a tuple.
+    #[arg(long, value_name = "FIELD[:TYPE]", requires = "key")]
+    sort_key: Vec<sort_key::SortField>,
     /// Conflict policy if the table is created: lww, siblings or typed. Default: lww, or the
     /// exported table's.
     #[arg(long, value_name = "POLICY")]
@@ -124,10 +133,13 @@ impl ImportArgs {
         ReadOptions { key: self.key.clone(), format, table }
     }
 
-    /// The options with which a missing table is created.
+    /// The options with which a missing table is created. With sort keys, the policy is the items'.
     fn new_options(&self, export: Option<&Header>) -> TableOptions {
         let lww = || TableOptions { policy: ConflictPolicy::Lww, ..TableOptions::default() };
-        let options = export.map_or_else(lww, |header| header.options.clone());
+        let options = export.map_or_else(lww, |Header { options, settings, .. }| TableOptions {
+            policy: sorted::item_policy(settings).unwrap_or(options.policy),
+            ..options.clone()
+        });
         match self.create_table {
             Some(policy) if policy != options.policy => {
                 TableOptions { policy, merge: None, ..options }
@@ -151,7 +163,10 @@ impl ImportArgs {
         policy: ConflictPolicy,
     ) -> anyhow::Result<()> {
         self.check_level("an export")?;
-        if header.options.policy == ConflictPolicy::Typed && policy != ConflictPolicy::Typed {
+        if header.options.policy == ConflictPolicy::Typed
+            && policy != ConflictPolicy::Typed
+            && sorted::item_policy(&header.settings).is_none()
+        {
             let policy = policy.name();
             return Err(anyhow!(
                 "the export needs a typed table, but the policy of {table} is {policy}; nothing \
@@ -182,12 +197,37 @@ async fn existing_table(session: &Session, name: &TableName) -> Result<Option<Ta
     }
 }
 
+/// The policy of a table's keys or items. Both it and the source must have sort keys, or neither.
+async fn policy_of(
+    session: &Session,
+    table: &TableDef,
+    has_items: bool,
+) -> Result<ConflictPolicy, Failure> {
+    let (name, policy) = (&table.name, table.options.policy);
+    let settings = match policy {
+        ConflictPolicy::Typed => table_settings::get(session, name).await,
+        _ => Some(BTreeMap::new()),
+    };
+    let why = match (settings.as_ref().map(sorted::item_policy), has_items) {
+        (Some(Some(policy)), true) => return Ok(policy),
+        // The nodes refuse a mismatch too, and this policy drops no record.
+        (None, true) => return Ok(ConflictPolicy::Siblings),
+        (None | Some(None), false) => return Ok(policy),
+        (Some(None), true) => "has no sort key, but the source has; choose a new table",
+        (Some(Some(_)), false) => {
+            "has a sort key; import rows with --sort-key, or the export of such a table"
+        }
+    };
+    Err(anyhow!("{name} {why}; nothing was written").into())
+}
+
 async fn import_file(args: &ImportArgs, name: &TableName, output: Output) -> Result<(), Failure> {
     let begun = Instant::now();
     let refuse = |error| unreadable(&args.file, &error);
     let input = args.encoding.open(&args.file, output)?;
     let bytes = input.size();
     let source = Source::open(input, &args.read_options()).map_err(refuse)?;
+    let source = sort_key::apply(&args.sort_key, source).map_err(refuse)?;
     let (export, mut connect) = (source.header().cloned(), args.connect.clone());
     if export.is_some() {
         connect.default_timeout(BULK_TIMEOUT);
@@ -195,7 +235,15 @@ async fn import_file(args: &ImportArgs, name: &TableName, output: Output) -> Res
     let session = connect.open().await?;
     let existing = existing_table(&session, name).await?;
     let options = args.new_options(export.as_ref());
-    let policy = existing.as_ref().map_or(options.policy, |table| table.options.policy);
+    let mut settings = export.as_ref().map(|it| it.settings.clone()).unwrap_or_default();
+    let has_items = settings.remove(TableSettings::SORT_KEY).is_some() || !args.sort_key.is_empty();
+    let policy = match &existing {
+        Some(table) => policy_of(&session, table, has_items).await?,
+        None => options.policy,
+    };
+    if has_items && policy == ConflictPolicy::Typed {
+        return Err(Failure::Usage("a table with a sort key is lww or siblings".to_owned()));
+    }
     export.iter().try_for_each(|header| args.check_export(header, name, policy))?;
     if args.create_table.is_some_and(|wanted| wanted != policy) {
         let policy = policy.name();
@@ -210,6 +258,9 @@ async fn import_file(args: &ImportArgs, name: &TableName, output: Output) -> Res
     let mut meter = Meter::new(Some(bytes), output);
     let checked = source.check(policy, move |done| meter.show(done, "checking".to_owned()));
     let Checked { count, duplicates, notes, items, .. } = checked.map_err(refuse)?;
+    if count > 0 {
+        sort_key::check_types(&args.sort_key).map_err(refuse)?;
+    }
     notes.iter().for_each(|note| output.note(note));
 
     let method = match export {
@@ -219,8 +270,7 @@ async fn import_file(args: &ImportArgs, name: &TableName, output: Output) -> Res
     let table = match existing {
         Some(table) => table,
         None => {
-            let settings = export.into_iter().flat_map(|header| header.settings).collect();
-            create(&session, name, options, settings, output).await?
+            create(&session, name, (options, has_items), Vec::from_iter(settings), output).await?
         }
     };
     let (level, in_flight) = (args.level.consistency, usize::from(args.concurrency));
@@ -246,21 +296,26 @@ async fn import_file(args: &ImportArgs, name: &TableName, output: Output) -> Res
 async fn create(
     session: &Session,
     name: &TableName,
-    options: TableOptions,
+    (options, has_items): (TableOptions, bool),
     settings: Vec<(String, String)>,
     output: Output,
 ) -> Result<TableDef, Failure> {
     let policy = options.policy;
-    let is_new = schema::create(session, name, options, true, output).await?;
+    let described = options.policy_name() + if has_items { ", with a sort key" } else { "" };
+    let is_new = if has_items {
+        schema::create_sorted(session, name, options, true, output).await?
+    } else {
+        schema::create(session, name, options, true, output).await?
+    };
     let table = schema::describe(session, name).await?.def;
-    if table.options.policy != policy {
+    if policy_of(session, &table, has_items).await? != policy {
         return Err(
             anyhow!("{name} was just created with another policy; repeat the import").into()
         );
     }
     if is_new {
-        output.note(format_args!("created table {name} (policy {})", table.options.policy_name()));
-        // Settings only tune a table, so the rows are loaded even if the cluster refuses them.
+        output.note(format_args!("created table {name} (policy {described})"));
+        // Settings and indexes can be added later, so the rows are loaded even without them.
         if let Err(failure) = table_settings::alter(session, name, settings, Vec::new()).await {
             say(format_args!(
                 "warning: the exported settings were not applied; set them with `meridian table \

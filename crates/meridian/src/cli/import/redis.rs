@@ -151,7 +151,10 @@ pub(super) async fn import(args: &ImportArgs, url: &str, output: Output) -> Resu
     let may_exist = existing.is_some();
     let method = Method::Keys { may_exist };
     let table = match existing {
-        Some(table) if table.options.policy == ConflictPolicy::Typed => table,
+        Some(table) if table.options.policy == ConflictPolicy::Typed => {
+            super::policy_of(&session, &table, false).await?;
+            table
+        }
         Some(table) => {
             let policy = table.options.policy.name();
             let why =
@@ -160,7 +163,7 @@ pub(super) async fn import(args: &ImportArgs, url: &str, output: Output) -> Resu
         }
         None => {
             let options = TableOptions { policy: ConflictPolicy::Typed, ..TableOptions::default() };
-            create(&session, &name, options, Vec::new(), output).await?
+            create(&session, &name, (options, false), Vec::new(), output).await?
         }
     };
     let meter = Meter::new(Some(source.keys), output);

@@ -106,6 +106,9 @@ impl Scans {
         let (at, pause_at) = (At::After(start), self.env.now().plus(millis(context.timeout) / 2));
         let mut progress =
             Progress { session, rows: Vec::new(), bytes: 0, examined: 0, at, pause_at };
+        if table.item_policy.is_some() {
+            return Box::pin(self.scan_partitions(budget, table, scan, progress)).await;
+        }
         if table.is_typed() {
             return Box::pin(self.scan_keys(budget, table, scan, progress)).await;
         }
@@ -184,21 +187,7 @@ impl Scans {
         let session = progress.session;
         let positions: Vec<_> = items.iter().map(|item| item.position().clone()).collect();
         let row = |item: PageItem| async move {
-            let (key, row) = match item {
-                PageItem::Agreed(position, row) => {
-                    if let Some(session) = session {
-                        let vnode = self.store.vnode_of(&position.key);
-                        let dots = row.entries().iter().map(|entry| entry.dot);
-                        session.note(table.keyspace.def.id, vnode, dots, None, scan.consistency);
-                    }
-                    (position.key, row)
-                }
-                PageItem::Differs(position) => {
-                    let key = position.key;
-                    let row = self.settled_row(context, table, scan, key.clone(), session).await?;
-                    (key, row)
-                }
-            };
+            let (key, row) = self.row_of(context, table, scan, item, session).await?;
             let mut values = self.resolver.visible_values(&row);
             let is_shown = !values.is_empty();
             if !scan.with_values {
@@ -229,16 +218,30 @@ impl Scans {
         Ok(())
     }
 
-    async fn settled_row(
-        self: &Arc<Self>,
+    /// The name and the row of an item, which is read again if the replicas differ.
+    pub(super) async fn row_of(
+        &self,
         context: &CallContext,
         table: &TableRef,
         scan: &Scan,
-        key: Bytes,
+        item: PageItem,
         session: MaybeSession<'_>,
-    ) -> Result<Row, RequestError> {
+    ) -> Result<(Bytes, Row), RequestError> {
         let level = scan.consistency;
-        Ok(self.row_reader.read(context, table, key, level, false, session).await?.row)
+        match item {
+            PageItem::Agreed(RingPosition { key, .. }, row) => {
+                if let Some(session) = session {
+                    let vnode = self.store.row_key(&table.def, key.clone()).vnode;
+                    let dots = row.entries().iter().map(|entry| entry.dot);
+                    session.note(table.keyspace.def.id, vnode, dots, None, level);
+                }
+                Ok((key, row))
+            }
+            PageItem::Differs(RingPosition { key, .. }) => {
+                let read = self.row_reader.read(context, table, key.clone(), level, false, session);
+                Ok((key, read.await?.row))
+            }
+        }
     }
 }
 

@@ -27,7 +27,6 @@ pub(super) async fn export_keys(
         let mut reads = Vec::new();
         for key in keys[done..].iter().take(at_once) {
             let key = from_base64(key).ok_or_else(|| invalid("keys", "not base64"))?;
-            meridian_types::Limits::DEFAULT.check_key(&key)?;
             reads.push(reader.export_key(key, within.take()));
         }
         // The reads behind a large key are wasted, so their number grows only while keys are small.

@@ -1,11 +1,15 @@
 //! Turns the rows of one typed key into backup records, across any number of pages.
 
 use bytes::Bytes;
+use meridian_crdt::typed::bounded::{self, Counter};
+use meridian_crdt::typed::items::{self, Deleted, Position};
 use meridian_crdt::typed::stream::Section;
 use meridian_crdt::typed::{Forecast, Head, Hiding, Kind, Mask, Part, Subkey, Timeline};
 use meridian_crdt::{DecodeError, Row};
 use meridian_types::Millis;
 use meridian_wire::records::Record;
+
+use super::range::encode_values;
 
 /// Precedes the subkey of a record whose value is a [`Timeline`]. No subkey starts with it.
 pub(super) const TIMELINE: u8 = 0xff;
@@ -32,6 +36,8 @@ pub(super) struct KeyExport {
     key: Bytes,
     forecast: Forecast,
     hiding: Hiding,
+    /// The range tombstones, if the key is a partition.
+    deleted: Deleted,
     open: Option<OpenKey>,
     /// The field that [`OpenKey::field_kind`] describes.
     field: Option<Bytes>,
@@ -41,7 +47,14 @@ impl KeyExport {
     /// Starts before the key's first row.
     pub(super) fn new(key: Bytes, now: Millis) -> Self {
         let forecast = Forecast::without_head(now);
-        Self { key, forecast, hiding: Hiding::default(), open: None, field: None }
+        Self {
+            key,
+            forecast,
+            hiding: Hiding::default(),
+            deleted: Deleted::default(),
+            open: None,
+            field: None,
+        }
     }
 
     /// Continues in the middle of a key. `field` is the map field in which the last page ended,
@@ -82,7 +95,25 @@ impl KeyExport {
         if encoded.is_empty() {
             return self.take_head(row);
         }
-        let subkey = Subkey::from_bytes(&encoded)?;
+        match Position::of_encoded(&encoded) {
+            Some(Position::Deleted) => self.deleted = Deleted::of(row)?,
+            Some(Position::Item(policy, sort_key)) => {
+                let (hidden, now) = (self.deleted.at(sort_key), self.forecast.present().now());
+                let record = Record { key: self.key.clone(), subkey: encoded, ..Record::default() };
+                encode_values(record, items::visible(policy, row, &hidden, now), out);
+            }
+            None => self.take_element(&encoded, row, out)?,
+        }
+        Ok(())
+    }
+
+    fn take_element(
+        &mut self,
+        encoded: &Bytes,
+        row: &Row,
+        out: &mut Vec<u8>,
+    ) -> Result<(), DecodeError> {
+        let subkey = Subkey::from_bytes(encoded)?;
         self.hiding.go_to(&subkey, row)?;
         let (Some(kind), &Part::Row(part, _)) = (subkey.kind(), &subkey.part) else {
             return Ok(());
@@ -99,14 +130,22 @@ impl KeyExport {
         };
         let has_timelines = self.open.is_some_and(|open| open.has_timelines || is_hidden(open))
             || !timelines.iter().all(Timeline::ends_with_key);
-        // A register hides a concurrent stream, and both hide a list. All have the same kind.
-        let is_register = part == Kind::MvRegister && subkey.list_position().is_none();
+        let is_counter = subkey.list_position().is_some_and(|it| bounded::is_position(it));
+        // A restore cannot create a bounded counter behind another type.
+        if is_counter && self.open.is_some() {
+            return Ok(());
+        }
+        // A register or bounded counter hides a concurrent stream, and all hide a list. They have the
+        // same kind.
+        let is_register =
+            part == Kind::MvRegister && subkey.list_position().is_none() || is_counter;
         let field_kind = (subkey.field.is_some() || is_register || part == STREAM).then_some(part);
         self.open = Some(OpenKey { kind, field_kind, expires, has_timelines });
         self.field = subkey.field;
         for mut timeline in timelines {
             let (key, expires) = (self.key.clone(), timeline.end());
             let (subkey, value) = match has_timelines {
+                _ if is_counter => (encoded.clone(), detached(&timeline.stages[0].value)?),
                 true => ([&[TIMELINE], &encoded[..]].concat().into(), timeline.to_bytes()),
                 false => (encoded.clone(), timeline.stages.swap_remove(0).value),
             };
@@ -120,4 +159,10 @@ impl KeyExport {
         let open = self.open?;
         Some(OpenKey { field_kind: open.field_kind.filter(|_| subkey.field == self.field), ..open })
     }
+}
+
+/// A bounded counter without its shares, which name this cluster's datacenters and writes.
+fn detached(stored: &[u8]) -> Result<Bytes, DecodeError> {
+    let counter = Counter::decode(stored)?;
+    Ok(Counter::detached(counter.value(), counter.bound()).unwrap_or(counter).to_bytes())
 }

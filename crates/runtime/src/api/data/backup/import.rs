@@ -11,6 +11,7 @@ use meridian_types::{ConsistencyLevel, NodeId, VnodeId};
 use meridian_wire::operations::{AdminOperation, ImportRowsRequest, ImportRowsResponse};
 use meridian_wire::records::{MAX_IMPORTED, Record, Records, from_base64, to_base64};
 
+use super::import_items::sort_key_of;
 use super::import_local::{has_timeline, timeline_of};
 use super::import_typed::{check_name, check_typed, is_version};
 use super::receipts::{Receipt, Receipts};
@@ -161,6 +162,9 @@ impl Importer {
                 None => limits.check_value(record.value.len()),
             }?;
             let is_valid = match table.is_typed() {
+                true if table.item_policy.is_some() => {
+                    !as_siblings && sort_key_of(&record).is_some()
+                }
                 true if timeline.is_some() => true,
                 true => check_typed(&record) && (!as_siblings || is_version(&record)),
                 false => record.subkey.is_empty(),
@@ -220,6 +224,9 @@ impl Import<'_> {
         }
         if is_forwarded {
             return self.write_here(self.by_vnode(records)).await;
+        }
+        if self.table.item_policy.is_some() {
+            return Box::pin(self.write_items(&records)).await;
         }
         if self.table.is_typed() {
             // The simple records of a key precede its timelines.

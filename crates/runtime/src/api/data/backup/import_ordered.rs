@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use meridian_crdt::typed::stream::{Entry, Header, Section};
-use meridian_crdt::typed::{Kind, Part, Rebuild, Subkey};
+use meridian_crdt::typed::{Kind, Part, Rebuild, Subkey, bounded};
 use meridian_crdt::{Delta, Dot, Row};
 use meridian_service::{
     ListCommand, ListOperation, Program, RequestError, Transaction, TransactionOutcome,
@@ -128,8 +128,9 @@ fn entry_of(record: &Record) -> Option<Entry> {
 }
 
 /// Readers see the type with the lowest rank that a key has.
-fn key_rank(subkey: &Subkey) -> (Option<Kind>, Option<bool>) {
-    (subkey.kind(), subkey.list_position().map(|it| Section::of(it).is_none()))
+fn key_rank(subkey: &Subkey) -> (Option<Kind>, Option<[bool; 2]>) {
+    let position = subkey.list_position();
+    (subkey.kind(), position.map(|it| [!bounded::is_position(it), Section::of(it).is_none()]))
 }
 
 /// Refuses a record that would hide live data. One that the live data hides must pass: a backup

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Element, Kind, Operation, Part, Registers, Subkey};
+use meridian_crdt::typed::{Element, Kind, Operation, Part, Registers, Subkey, bounded, items};
 use meridian_service::{
     Change, Condition, Expiry, ListCommand, ListOperation, Only, Outcome, Program, Request,
     RequestError, Results, Shows, Step, Transaction,
@@ -12,6 +12,7 @@ use meridian_types::{ConsistencyLevel, KeyError, Limits, VnodeId};
 use meridian_wire::records::Record;
 
 use super::import::{Import, run_all};
+use super::import_items::sort_key_of;
 use super::import_local::has_timeline;
 use crate::api::data::Origin;
 use crate::api::data::many::sent_together;
@@ -21,7 +22,7 @@ use crate::net::operation_failed;
 const GROUP_RECORDS: usize = 256;
 
 /// A transaction ends with the record that brings it to this size.
-const GROUP_BYTES: usize = 256 << 10;
+pub(super) const GROUP_BYTES: usize = 256 << 10;
 
 /// How a record is written.
 enum Write {
@@ -42,6 +43,10 @@ fn write_of(Record { subkey, value, .. }: &Record) -> Option<Write> {
     };
     let operation = match kind {
         Kind::Value => Operation::Set(value.clone()),
+        Kind::LIST if items::Position::of(&member).is_some() => return None,
+        Kind::LIST if bounded::is_position(&member) && bounded::Counter::decode(value).is_err() => {
+            return None;
+        }
         Kind::LIST if !member.is_empty() => return Some(Write::Listed(member)),
         Kind::MvRegister => return Some(Write::Version { field }),
         Kind::Flag => Operation::Switch(true),
@@ -74,7 +79,7 @@ pub(super) fn check_name(record: &Record) -> Result<(), KeyError> {
     let Ok(Subkey { field, part }) = Subkey::from_bytes(&subkey) else { return Ok(()) };
     let member = match part {
         Part::Row(Kind::Set | Kind::GSet | Kind::SortedSet, member) => member.len(),
-        _ => 0,
+        _ => sort_key_of(record).map_or(0, |sort_key| sort_key.len()),
     };
     let bytes = record.key.len() + field.map_or(0, |field| field.len()) + member;
     let limit = Limits::DEFAULT.key_bytes;
@@ -170,7 +175,7 @@ impl Import<'_> {
     }
 
     /// Leaves room for the step that sets the deadline.
-    fn max_steps(&self) -> usize {
+    pub(super) fn max_steps(&self) -> usize {
         self.importer.env.options().limits.batch_keys.saturating_sub(1).clamp(1, GROUP_RECORDS)
     }
 
@@ -194,7 +199,7 @@ impl Import<'_> {
         self.write_once(&all, Transaction::new(table, names, program, self.level)).await
     }
 
-    async fn write_once(
+    pub(super) async fn write_once(
         &self,
         records: &[&Record],
         mut transaction: Transaction,

@@ -5,6 +5,7 @@ mod export;
 mod export_keys;
 mod export_typed;
 mod import;
+mod import_items;
 mod import_local;
 mod import_ordered;
 mod import_timelines;
@@ -25,6 +26,7 @@ use crate::paxos::{Mode, TableModes};
 pub(crate) use export::Exporter;
 pub(crate) use import::Importer;
 pub(super) use lifetimes::{Lifetimes, RowError};
+pub(super) use range::distinct_values;
 
 pub(super) fn invalid(what: &'static str, why: impl ToString) -> RequestError {
     RequestError::InvalidArgument { what, why: why.to_string() }

@@ -7,14 +7,16 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_coordinator::message::{PageRequest, ReadKind};
 use meridian_coordinator::page::{PageDone, PageItem};
 use meridian_crdt::typed::Subkey;
+use meridian_crdt::typed::items::Position;
 use meridian_crdt::{DecodeError, Entry, Row};
-use meridian_service::{Effect, RequestError};
+use meridian_service::{Effect, ReadValue, RequestError};
 use meridian_types::{Epoch, Millis, ReadClass, RingPosition, RowName};
 use meridian_wire::records::Record;
 
 use super::cursor::Cursor;
 use super::export::Exporter;
 use super::export_typed::KeyExport;
+use super::invalid;
 use super::sources::Sources;
 use crate::cluster::TableRef;
 use crate::load::Budget;
@@ -50,9 +52,16 @@ impl RangeReader<'_> {
         cursor: Cursor,
         out: &mut Vec<u8>,
     ) -> Result<Option<Cursor>, RequestError> {
+        let partition = match self.table.item_policy.and_then(|_| RowName::split(&cursor.after.key))
+        {
+            Some((key, _)) => Some(Box::pin(self.open_partition(key)).await?),
+            None => None,
+        };
         let page = self.page(cursor.after.clone(), self.last_token, self.prefix.clone()).await?;
         if self.table.is_typed() {
-            return self.export_typed(cursor, page, out).await;
+            let resumed =
+                if partition.is_some() { partition } else { self.resume(&cursor).await? };
+            return self.export_typed(resumed, page, out).await;
         }
         let now = self.exporter.env.wall();
         for (key, row) in self.join(page.items).await? {
@@ -61,13 +70,27 @@ impl RangeReader<'_> {
         Ok(page.next.map(Cursor::at))
     }
 
-    /// The records of one page of a key, and the position of its next page.
+    /// The records of one page of a key, and the position of its next page. With sort keys, `key`
+    /// is the row name of an item or a partition.
     pub(super) async fn export_key(
         &self,
-        key: Bytes,
+        mut key: Bytes,
         cursor: Option<Cursor>,
     ) -> Result<(Vec<u8>, Option<Cursor>), RequestError> {
         let mut records = Vec::new();
+        let (name, mut item) = (key.clone(), Bytes::new());
+        if self.table.item_policy.is_some() {
+            (key, item) = RowName::split(&name)
+                .filter(|(_, item)| item.is_empty() || Position::of_encoded(item).is_some())
+                .ok_or_else(|| invalid("keys", "not the row name of an item or a partition"))?;
+        }
+        meridian_types::Limits::DEFAULT.check_key(&key)?;
+        if !item.is_empty() {
+            let mut export = Box::pin(self.open_partition(key.clone())).await?;
+            let row = self.row(name).await?;
+            export.take(item, &row, &mut records).map_err(|cause| self.unreadable(&key, cause))?;
+            return Ok((records, None));
+        }
         if !self.table.is_typed() {
             let row = self.row(key.clone()).await?;
             encode_siblings(key, &row, self.exporter.env.wall(), &mut records);
@@ -83,7 +106,7 @@ impl RangeReader<'_> {
 
     async fn export_typed(
         &self,
-        cursor: Cursor,
+        mut current: Option<KeyExport>,
         PageDone { items, mut next }: PageDone,
         out: &mut Vec<u8>,
     ) -> Result<Option<Cursor>, RequestError> {
@@ -104,7 +127,6 @@ impl RangeReader<'_> {
         {
             (next, cut) = (Some(before(&key)), None);
         }
-        let mut current = self.resume(&cursor).await?;
         let mut reads = Vec::new();
         for (key, items) in keys {
             let is_whole = current.as_ref().is_none_or(|resumed| *resumed.key() != key.key)
@@ -125,6 +147,16 @@ impl RangeReader<'_> {
             export.open_at(&Subkey::from_bytes(&subkey).ok()?).filter(|_| *export.key() == key)
         });
         Ok(next.map(|after| Cursor { after, open }))
+    }
+
+    /// Reads the range tombstones. Items must be read later: a newer tombstone would hide an item
+    /// that its own batch has put back.
+    async fn open_partition(&self, key: Bytes) -> Result<KeyExport, RequestError> {
+        let subkey = Position::Deleted.encoded();
+        let row = self.row(RowName::join(&key, &subkey)).await?;
+        let mut export = KeyExport::new(key.clone(), self.exporter.env.wall());
+        export.take(subkey, &row, &mut Vec::new()).map_err(|cause| self.unreadable(&key, cause))?;
+        Ok(export)
     }
 
     /// Rereads the head rows of the key in whose middle the cursor stands.
@@ -241,18 +273,33 @@ fn before(RingPosition { token, key }: &RingPosition) -> RingPosition {
     RingPosition { token: *token, key: head.slice(..head.len() - 1) }
 }
 
-/// Encodes the live siblings, oldest first. Of equal values, the one that lives longest is kept.
 fn encode_siblings(key: Bytes, row: &Row, now: Millis, out: &mut Vec<u8>) {
-    let row = row.renewed();
-    let mut live: Vec<&Entry> = row.live(now).collect();
-    live.sort_by_key(|entry| entry.stamp);
-    let rank = |entry: &Entry| (entry.expires.map_or(u64::MAX, |at| at.0), entry.dot);
-    let mut record = Record { key, ..Record::default() };
-    for entry in &live {
-        if !live.iter().any(|other| rank(other) > rank(entry) && other.value == entry.value) {
-            record.value = entry.value.clone().unwrap_or_default();
-            record.expires = entry.expires;
-            record.encode(out);
-        }
+    encode_values(Record { key, ..Record::default() }, row.renewed().live(now), out);
+}
+
+/// Encodes the siblings of a key or item, oldest first.
+pub(super) fn encode_values<'r>(
+    mut record: Record,
+    live: impl Iterator<Item = &'r Entry>,
+    out: &mut Vec<u8>,
+) {
+    let mut values = distinct_values(live);
+    values.sort_by_key(|value| value.stamp);
+    for ReadValue { value, expires, .. } in values {
+        (record.value, record.expires) = (value, expires);
+        record.encode(out);
     }
+}
+
+/// Of equal values, the one that lives longest is kept.
+pub(crate) fn distinct_values<'r>(live: impl Iterator<Item = &'r Entry>) -> Vec<ReadValue> {
+    let live = Vec::from_iter(live);
+    let rank = |entry: &Entry| (entry.expires.map_or(u64::MAX, |at| at.0), entry.dot);
+    let is_kept = |entry: &&Entry| {
+        !live.iter().any(|other| rank(other) > rank(entry) && other.value == entry.value)
+    };
+    let value = |it: &Entry| {
+        Some(ReadValue { value: it.value.clone()?, stamp: it.stamp, expires: it.expires })
+    };
+    live.iter().copied().filter(is_kept).filter_map(value).collect()
 }

@@ -85,7 +85,8 @@ impl ChangeLister {
             }
             let ((mark, page), mut changed) = (vnode.finish(), ChangedRange::default());
             now.mark = to_base64(&mark.encode_to_vec());
-            (changed.now, changed.whole) = (Some(now), page.is_none());
+            changed.by_item = page.is_some() && table.item_policy.is_some();
+            (changed.now, changed.whole) = (Some(now), page.is_none() || changed.by_item);
             let (keys, next) = page.unwrap_or_default();
             changed.keys_base64 = keys.iter().map(|key| to_base64(key)).collect();
             bytes += changed.keys_base64.iter().map(String::len).sum::<usize>();

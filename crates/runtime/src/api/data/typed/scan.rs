@@ -5,8 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::stream;
 use futures::stream::{StreamExt, TryStreamExt};
+use meridian_crdt::Row;
 use meridian_crdt::typed::Kind;
-use meridian_service::{KeyPart, ReadKey, RequestError, Scan, ScanOutcome, ScanRow};
+use meridian_crdt::typed::items::{self, Deleted, Position};
+use meridian_service::{Effect, KeyPart, ReadKey, RequestError, Scan, ScanOutcome, ScanRow};
 use meridian_types::{RingPosition, RowName};
 
 use super::string_values;
@@ -17,6 +19,9 @@ use crate::load::Budget;
 
 /// The number of keys of a page that are read at once.
 const KEYS_AT_ONCE: usize = 64;
+
+/// The fewest and the most rows that a scan of partitions asks for at once.
+const ITEM_ROWS: (usize, usize) = (16, 1_000);
 
 impl Scans {
     pub(in crate::api::data) async fn scan_keys(
@@ -59,7 +64,80 @@ impl Scans {
                 progress.rows.push(row);
             }
         }
-        self.shorten(budget, table, &rows, &mut progress).await?;
+        self.finish(budget, table, &rows, progress).await
+    }
+
+    /// Lists the partitions that have an item. A page can end among the deleted items of one.
+    pub(in crate::api::data) async fn scan_partitions(
+        self: &Arc<Self>,
+        budget: &Budget,
+        table: &TableRef,
+        scan: &Scan,
+        mut progress: Progress<'_>,
+    ) -> Result<ScanOutcome, RequestError> {
+        let rows = Scan { prefix: in_names(&scan.prefix), ..scan.clone() };
+        let (left, session) = (|| budget.left(self.env.now()), progress.session);
+        let (mut current, mut deleted, mut dead) = (Bytes::new(), Deleted::default(), 0);
+        if let At::After(after) = &progress.at
+            && let Some((key, _)) = RowName::split(&after.key)
+        {
+            let (name, call) = (RowName::join(&key, &Position::Deleted.encoded()), left());
+            let read = self.row_reader.read(&call, table, name, scan.consistency, false, session);
+            (deleted, current) = (range_tombstones(&key, &read.await?.row)?, key);
+        }
+        while let At::After(after) = &progress.at {
+            if progress.must_pause(scan.limit, self.env.now()) {
+                break;
+            }
+            let wanted = (scan.limit - progress.rows.len() + dead).clamp(ITEM_ROWS.0, ITEM_ROWS.1);
+            let after = after.clone();
+            for item in self.next_items(&left(), table, &rows, after, wanted, &mut progress).await?
+            {
+                let at = item.position().clone();
+                let (key, subkey) = RowName::split(&at.key).unwrap_or_default();
+                if progress.rows.last().is_some_and(|last| last.key == key) {
+                    continue;
+                }
+                let (_, row) = self.row_of(&left(), table, scan, item, session).await?;
+                let is_live = match Position::of_encoded(&subkey) {
+                    Some(Position::Item(policy, name)) => {
+                        let hidden = if current == key { deleted.at(name) } else { <_>::default() };
+                        items::visible(policy, &row, &hidden, self.env.wall()).next().is_some()
+                    }
+                    Some(Position::Deleted) => {
+                        (deleted, current) = (range_tombstones(&key, &row)?, key.clone());
+                        false
+                    }
+                    None => false,
+                };
+                dead = if is_live { 0 } else { dead + 1 };
+                if is_live {
+                    progress.bytes += key.len();
+                    progress.rows.push(ScanRow { key: key.clone(), values: Vec::new() });
+                }
+                let is_last = progress.must_pause(scan.limit, self.env.now());
+                if is_last {
+                    progress.at = At::After(at.clone());
+                }
+                if is_live {
+                    progress.go_behind(at.token, &key);
+                }
+                if is_last {
+                    break;
+                }
+            }
+        }
+        self.finish(budget, table, &rows, progress).await
+    }
+
+    async fn finish(
+        self: &Arc<Self>,
+        budget: &Budget,
+        table: &TableRef,
+        rows: &Scan,
+        mut progress: Progress<'_>,
+    ) -> Result<ScanOutcome, RequestError> {
+        self.shorten(budget, table, rows, &mut progress).await?;
         let next = match progress.at {
             At::End => None,
             At::After(position) => Some(cursor_of(&position)),
@@ -110,6 +188,13 @@ impl Scans {
         }
         Ok(())
     }
+}
+
+fn range_tombstones(partition: &Bytes, row: &Row) -> Result<Deleted, RequestError> {
+    Deleted::of(row).map_err(|cause| RequestError::Storage {
+        why: format!("cannot decode a row of {partition:?}: {cause}"),
+        effect: Effect::NotApplied,
+    })
 }
 
 /// Converts a prefix of keys into a prefix of row names.

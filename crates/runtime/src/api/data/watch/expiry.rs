@@ -62,7 +62,7 @@ impl PartialExpiry {
     }
 }
 
-fn first_event(deadlines: &[Option<Millis>], expiries: bool) -> Option<Millis> {
+pub(super) fn first_event(deadlines: &[Option<Millis>], expiries: bool) -> Option<Millis> {
     let first = deadlines.iter().copied().flatten().min();
     first.filter(|_| expiries || deadlines.iter().any(|deadline| *deadline != first))
 }

@@ -4,11 +4,12 @@
 //! - `expiry`, `merging`, `starts`: the changes that no clock shows.
 //! - `progress`: the pure state machine that follows one replica of each vnode.
 //! - `stream`: runs that machine for one client.
-//! - `source`: answers the machine's requests from this replica's rows.
+//! - `source`, `items`: answer the machine's requests from this replica's rows.
 //! - `parked`: cursors that are too long for an HTTP header.
 
 mod cursor;
 mod expiry;
+mod items;
 mod merging;
 mod parked;
 mod progress;

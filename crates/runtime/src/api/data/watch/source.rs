@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_crdt::VnodeClock;
+use meridian_crdt::typed::Element;
 use meridian_service::{
-    KeyChange, KeyOutcome, KeyPart, ReadKey, RequestError, Watch, WatchedKeys, WatchedState,
+    KeyChange, KeyElement, KeyOutcome, KeyPart, ReadKey, RequestError, Watch, WatchedKeys,
+    WatchedState,
 };
 use meridian_store::{ChangePage, Changes, ChangesSince, Listing, Store, StoreError};
 use meridian_types::{ConsistencyLevel, Epoch, KeyspaceId, Millis, ReadClass, VnodeId};
@@ -17,6 +19,7 @@ use prost::Message;
 use tokio::sync::Semaphore;
 
 use super::expiry::{ELEMENTS, PartialExpiry, earlier};
+use super::items::{ChangedItems, ItemReader};
 use super::merging::{active_module, merge_digest};
 use super::parked::Parked;
 use super::starts::Starts;
@@ -38,20 +41,25 @@ const MAX_PEER_REQUESTS: usize = 16_384;
 const MAX_READING: usize = 4;
 
 /// A response ends with the key that brings it to this size.
-const RESPONSE_BYTES: usize = 256 << 10;
+pub(super) const RESPONSE_BYTES: usize = 256 << 10;
 
 /// A response ends with the vnode that brings its reading time to this.
 const RESPONSE_MS: u64 = 100;
 
 /// The approximate size of a change besides its key and values.
-const CHANGE_BYTES: usize = 64;
+pub(super) const CHANGE_BYTES: usize = 64;
 
 /// The pause after a pass over the collected keys: at least this long, and this multiple of its time.
 const TRIM_EVERY_MS: u64 = 60_000;
 const TRIM_PAUSE_FACTOR: u64 = 20;
 
 /// The answer for one vnode, with siblings that are not merged yet.
-type Unmerged = (Answer, Vec<KeyChange>);
+type Unmerged = (Answer, Vec<Changed>);
+
+enum Changed {
+    Key(KeyChange),
+    Items(ChangedItems),
+}
 
 /// Serves polls and fetches, and keeps parked cursors.
 pub(crate) struct WatchSource {
@@ -220,7 +228,11 @@ impl WatchSource {
         self.replica.committed(&self.store.latest()).await.map_err(failed)?;
         let mut vnodes = Vec::with_capacity(read.len());
         for (mut answer, changes) in read {
-            for mut change in changes {
+            for change in changes {
+                let mut change = match change {
+                    Changed::Key(change) => change,
+                    Changed::Items(items) => items.merged(&table, &self.row_reader).await,
+                };
                 if let WatchedState::Plain(values) = &mut change.state
                     && values.len() > 1
                 {
@@ -324,6 +336,14 @@ impl WatchSource {
             Changes::Behind(clock) => return without_keys(Status::Behind, &clock),
             Changes::Expired => return expired(),
         };
+        if table.item_policy.is_some() && !fetch.keys_only {
+            let (store, expiries) = (&self.store, watch.expiries);
+            let reader = ItemReader { store, table, now: self.env.wall(), expiries, expired_since };
+            let page = reader.read(vnode, keys, bytes).map_err(failed)?;
+            let (next, next_expiry_ms) = (page.next.or(next), page.next_expiry.map(|at| at.0));
+            let answer = Answer { next, next_expiry_ms, ..self.accepted(table, vnode, &clock)? };
+            return Ok((answer, page.changes.into_iter().map(Changed::Items).collect()));
+        }
         let (count, mut changes, mut next_expiry) = (keys.len(), Vec::new(), None);
         for (at, (key, after)) in keys.into_iter().enumerate() {
             let (state, expiry) = match fetch.keys_only {
@@ -333,7 +353,7 @@ impl WatchSource {
             next_expiry = earlier(next_expiry, expiry);
             let Some(state) = state else { continue };
             *bytes += CHANGE_BYTES + key.len() + size_of_state(&state);
-            changes.push(KeyChange { key, state, merge_fault: None });
+            changes.push(Changed::Key(KeyChange { key, state, merge_fault: None }));
             if *bytes >= RESPONSE_BYTES && at + 1 < count {
                 next = Some(after);
                 break;
@@ -430,7 +450,7 @@ impl WatchSource {
             };
             let page = done.outcome?;
             if page.kind.is_some() {
-                return Ok(WatchedState::Typed(page));
+                return Ok(WatchedState::Typed(with_counter_fields(page)));
             }
             if page.next.is_none() {
                 return Ok(WatchedState::Deleted);
@@ -449,6 +469,16 @@ impl Spawner for WatchSource {
     fn host(&self) -> &dyn Host {
         self.env.host().as_ref()
     }
+}
+
+/// Adds the numbers of a bounded counter as text, for clients that cannot decode its row.
+fn with_counter_fields(mut page: KeyOutcome) -> KeyOutcome {
+    let Some(counter) = page.bounded() else { return page };
+    for (name, number) in [("value", counter.value()), ("bound", counter.bound())] {
+        let (element, stamp) = (Element::Value(number.to_string().into()), page.elements[0].stamp);
+        page.elements.push(KeyElement { field: Some(name.into()), element, stamp });
+    }
+    page
 }
 
 fn answer(status: Status, clock: &VnodeClock) -> Answer {
