@@ -1,12 +1,14 @@
 //! Which ports the nodes get, and who holds one that is taken.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::ValueEnum;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// How ports are chosen.
@@ -55,6 +57,13 @@ impl Ports {
         Ok(Self { links: at(0)?, resp: at(RESP)?, rest: at(REST)?, grpc: at(GRPC)? })
     }
 
+    /// Fails if another process listens on one of them.
+    pub(super) fn check_free(self, node: &str) -> Result<()> {
+        let is_taken = |(_, port): &(&str, u16)| TcpListener::bind(local(*port)).is_err();
+        let found = self.every().into_iter().find(is_taken);
+        found.map_or(Ok(()), |(what, port)| Err(taken(node, what, port)))
+    }
+
     pub(super) fn every(self) -> [(&'static str, u16); 4] {
         let Self { links, resp, rest, grpc } = self;
         [("internode", links), ("RESP", resp), ("REST", rest), ("gRPC", grpc)]
@@ -79,11 +88,7 @@ pub(super) fn choose(
     let mut chosen = BTreeMap::new();
     for (name, number) in names.iter().zip(1..) {
         let ports = Ports::stable(base, number)?;
-        for (what, port) in ports.every() {
-            if TcpListener::bind(local(port)).is_err() {
-                return Err(taken(name, what, port));
-            }
-        }
+        ports.check_free(name)?;
         chosen.insert(name.clone(), ports);
     }
     Ok(chosen)
@@ -107,6 +112,17 @@ fn candidates(pid: u32) -> impl Iterator<Item = u16> {
     (first..FREE_PORTS.end).chain(FREE_PORTS.start..first)
 }
 
+/// Binds a port, and reserves its block until this process ends. Otherwise another cluster would
+/// take the ports of a node that is down. Nodes do not use UDP, so a UDP socket is the lock.
+fn reserve(port: u16) -> std::io::Result<TcpListener> {
+    static BLOCKS: Mutex<BTreeMap<u16, UdpSocket>> = Mutex::new(BTreeMap::new());
+    let block = port - port % PORTS_A_CLUSTER;
+    if let Entry::Vacant(entry) = BLOCKS.lock().entry(block) {
+        entry.insert(UdpSocket::bind(local(block))?);
+    }
+    TcpListener::bind(local(port))
+}
+
 fn free(
     pid: u32,
     names: &[String],
@@ -118,7 +134,7 @@ fn free(
     if let Some(known) = known {
         let ports = known.iter().flat_map(|ports| ports.every());
         if ports
-            .map(|(_, port)| TcpListener::bind(local(port)))
+            .map(|(_, port)| reserve(port))
             .all(|bound| bound.map(|listener| held.push(listener)).is_ok())
         {
             return Ok(names.iter().cloned().zip(known).collect());
@@ -126,7 +142,7 @@ fn free(
     }
     let mut candidates = candidates(pid);
     let mut next = || -> Result<u16> {
-        let bound = candidates.find_map(|port| TcpListener::bind(local(port)).ok());
+        let bound = candidates.find_map(|port| reserve(port).ok());
         let listener = bound.with_context(|| format!("no free port in {FREE_PORTS:?}"))?;
         let port = listener.local_addr()?.port();
         held.push(listener);
@@ -213,6 +229,18 @@ mod tests {
             all.sort_unstable();
             assert!(all.iter().copied().eq(FREE_PORTS));
         }
+    }
+
+    #[test]
+    fn clusters_do_not_share_a_block_even_if_no_node_listens() {
+        let pid = std::process::id().wrapping_add(200);
+        let theirs = candidates(pid).next().unwrap();
+        // If this fails, a real cluster holds the block.
+        let other = UdpSocket::bind(local(theirs));
+        let port = free(pid, &names(1), &BTreeMap::new()).unwrap()["us-1"].links;
+        let ours = port - port % PORTS_A_CLUSTER;
+        assert!(other.is_err() || ours != theirs);
+        assert!(UdpSocket::bind(local(ours)).is_err());
     }
 
     #[test]

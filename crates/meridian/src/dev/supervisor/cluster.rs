@@ -196,6 +196,8 @@ impl Cluster {
         if matches!(node.state, State::Running { .. }) {
             return Err(format!("{name} is already running"));
         }
+        // Another process on these ports would pass for the node.
+        node.ports.check_free(name).map_err(|error| error.to_string())?;
         let process = Process::start(&node.plan, ended).map_err(|error| format!("{error:#}"))?;
         node.state = State::running(process);
         Ok(())
