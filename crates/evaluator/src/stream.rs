@@ -76,7 +76,7 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             return Err(Stop::invalid(RequestError::BEFORE_UPGRADE, why));
         };
         // Below the quorum levels, a datacenter has no single order.
-        if self.overlay.settings.is_unconfirmed && !self.overlay.settings.read_only {
+        if !self.overlay.settings.is_ordered && !self.overlay.settings.read_only {
             let dot = self.overlay.snapshot.first_dot().map_err(Stop::Aborted)?;
             writer.origin = NODE_ORIGIN | dot.actor.node.0;
         }
