@@ -43,6 +43,8 @@ const EXTENSIBLE: &[&str] = &[
     "GetBoundedRequest",
     "AddBoundedRequest",
     "BoundedResponse",
+    "GetKeyTypeRequest",
+    "KeyTypeResponse",
     "SchemaChanged",
     "ListIndexesResponse",
     "IndexStatus",

@@ -97,7 +97,9 @@ impl<S: Snapshot> Partition<'_, '_, S> {
         for write in writes.iter().filter(|_| outcome.failed.is_empty()) {
             match &write.action {
                 ItemAction::Check => {}
-                ItemAction::Put(value, expiry) => self.put(write, value, *expiry)?,
+                ItemAction::Put(value, expiry) | ItemAction::Restore(value, expiry) => {
+                    self.put(write, value, *expiry)?;
+                }
                 // A plain tombstone would lose to an earlier write from another datacenter.
                 ItemAction::Delete if self.policy == ConflictPolicy::Lww => {
                     self.store(
@@ -141,22 +143,28 @@ impl<S: Snapshot> Partition<'_, '_, S> {
         if self.policy == ConflictPolicy::Lww || is_blind && write.if_version.is_some() {
             return self.store(&write.sort_key, entry, None);
         }
-        let (mut context, count) = (write.context.clone().unwrap_or_default(), left.len());
+        let (context, count) = (write.context.clone().unwrap_or_default(), left.len());
         left.retain(|old| !context.contains(old.dot));
-        let others = values_of(left.iter().filter(|old| old.value != entry.0));
-        let is_full = others.len() >= MAX_SIBLINGS
-            || !others.is_empty() && size_of_values(&others) + value.len() > MAX_SIBLING_BYTES;
-        if is_full {
-            return Err(Stop::Failed(RequestError::Siblings { count }));
+        // Repeated puts of the only value do not pile up. Naming just some entries in the context is
+        // no option, because a context must also cover what those have replaced.
+        let repeats = |old: &Entry| old.value == entry.0 && later(old.expires, expires) == expires;
+        let subkey = Position::Item(self.policy, &write.sort_key).subkey();
+        let is_new = self.overlay.row(self.key, &subkey)?.entries().is_empty();
+        if is_blind && !is_new && left.iter().all(repeats) {
+            return self.store(&write.sort_key, entry, None);
         }
-        // Replacing what a reader could not tell apart keeps repeated puts from piling up.
-        left.retain(|old| old.value != entry.0 || later(old.expires, expires) != expires);
-        let row =
-            self.overlay.row(self.key, &Position::Item(self.policy, &write.sort_key).subkey())?;
-        for old in row.entries().iter().filter(|old| !left.iter().any(|it| it.dot == old.dot)) {
-            context.insert(old.dot);
+        let bytes: usize = left.iter().flat_map(|old| &old.value).map(Bytes::len).sum();
+        let is_full =
+            left.len() >= MAX_SIBLINGS || bytes > 0 && bytes + value.len() > MAX_SIBLING_BYTES;
+        match write.action {
+            ItemAction::Put(..) if is_full => Err(Stop::Failed(RequestError::Siblings { count })),
+            ItemAction::Restore(..)
+                if left.iter().any(|old| repeats(old) && old.expires == expires) =>
+            {
+                Ok(())
+            }
+            _ => self.store(&write.sort_key, entry, Some(context)),
         }
-        self.store(&write.sort_key, entry, Some(context))
     }
 
     fn store(

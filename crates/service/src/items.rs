@@ -62,6 +62,8 @@ pub enum ItemAction {
     Check,
     /// Writes a value.
     Put(Bytes, Expiry),
+    /// As `Put`, without the cap on siblings, which concurrent writes in a backup can exceed.
+    Restore(Bytes, Expiry),
     /// Deletes the item.
     Delete,
     /// Deletes other items.

@@ -192,6 +192,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "mint",
             "cache",
             "write",
+            "index",
             "watch",
             "rows",
             "collections",

@@ -23,6 +23,7 @@ mod health;
 mod hint_backlog;
 mod hint_pause;
 mod house;
+mod indexes;
 mod internode;
 mod keyspaces;
 mod l2;

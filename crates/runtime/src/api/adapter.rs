@@ -239,7 +239,7 @@ fn outcome_of(shape: Shape, reply: Reply) -> Result<Outcome, RequestError> {
             Reply::Value(reply) => Outcome::Key(as_string(reply.values, with_value)?),
             Reply::Elements(key) => Outcome::Key(key),
             Reply::Page(page) => Outcome::Page(page),
-            program @ Reply::Program(_) => program.into_only_outcome()?,
+            other @ (Reply::Program(_) | Reply::Matches(_)) => other.into_only_outcome()?,
         },
         Shape::Gets | Shape::Puts => return Err(not_pipelined()),
     })

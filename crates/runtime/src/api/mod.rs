@@ -6,11 +6,15 @@
 
 pub(crate) mod adapter;
 pub(crate) mod admin;
+mod bounded;
 pub(crate) mod data;
+mod indexes;
 mod items;
 mod lists;
 mod router;
 
+pub(crate) use bounded::{BoundedCounters, Sharing};
+pub(crate) use indexes::query_index;
 pub(crate) use items::Items;
 pub(crate) use lists::ListMoves;
 pub(crate) use router::Router;

@@ -29,6 +29,7 @@ impl Subsystems {
         tasks.spawn(host, Arc::clone(&self.stager).resolve_abandoned());
         tasks.spawn(host, Arc::clone(&self.hold_resolver).run());
         tasks.spawn(host, Arc::clone(&self.hints).maintain());
+        tasks.spawn(host, Arc::clone(&self.sharing).run());
         if self.l2.cache().has_servers() {
             tasks.spawn(host, Arc::clone(&self.l2).monitor());
             tasks.spawn(host, Arc::clone(&self.l2).invalidate());
@@ -51,5 +52,6 @@ impl Subsystems {
         tasks.spawn(host, Arc::clone(&self.verifier).check_pulled_vnodes());
         tasks.spawn(host, Arc::clone(&self.retirement).run());
         tasks.spawn(host, Arc::clone(&self.batches).replay());
+        tasks.spawn(host, Arc::clone(&self.replica).maintain_indexes());
     }
 }

@@ -241,6 +241,9 @@ impl PeerHandler {
         if operation.operation == WaitLineHost::OPERATION {
             return self.wait_line_host.serve_peer(caller, operation.request);
         }
+        if operation.operation == ReplicaServer::READ_INDEX {
+            return self.replica_server.serve_index(caller, operation.request);
+        }
         if operation.operation == WatchSource::OPERATION {
             return self.watch_source.serve_peer(caller, operation.request);
         }

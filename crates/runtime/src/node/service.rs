@@ -17,6 +17,7 @@ use super::Node;
 use super::resume::{ResumingWaiter, ResumingWatch};
 use crate::api::adapter;
 use crate::api::data::Origin;
+use crate::api::query_index;
 use crate::env::with_merge_report;
 use crate::load::sequences_write;
 
@@ -144,8 +145,12 @@ impl Service for Node {
             let admitted = self.subsystems.admit(context).await?;
             let (node, context, writes) = (admitted.generation, admitted.context, call.writes);
             let result = match call.operation {
+                v1::QueryIndexRequest::NAME => query_index(&node.path, context, call).await,
                 v1::ReadItemsRequest::NAME => node.items.read(context, call).await,
                 v1::WriteItemsRequest::NAME => node.items.write(context, call).await,
+                v1::GetBoundedRequest::NAME | v1::AddBoundedRequest::NAME => {
+                    node.bounded.call(context, call).await
+                }
                 unknown => {
                     let why = format!("this node does not support {unknown}");
                     Err(RequestError::InvalidArgument { what: "operation", why })
@@ -186,6 +191,10 @@ impl Service for Node {
 
     fn policy_of(&self, table: &TableName) -> Option<ConflictPolicy> {
         Some(self.subsystems.cluster.catalog().table(table)?.def.options.policy)
+    }
+
+    fn item_policy_of(&self, table: &TableName) -> Option<ConflictPolicy> {
+        self.subsystems.cluster.catalog().table(table)?.item_policy
     }
 
     fn time(&self) -> Option<Millis> {

@@ -9,9 +9,9 @@ use super::generation::Blueprint;
 use super::peer_handler::PeerHandler;
 use crate::api::admin::{
     BackupAdmin, CacheAdmin, Diagnostics, FunctionAdmin, Gauges, Handlers, HealthMonitor,
-    HintAdmin, HotSpots, KeyspaceAdmin, LayoutAdmin, Maintenance, NodeList, Operations, Overview,
-    RateAdmin, RepairAdmin, ReplicaSurvey, Routes, Schema, SettingsAdmin, Status, Streams,
-    UserAdmin, UserReplica, VnodeAdmin,
+    HintAdmin, HotSpots, IndexAdmin, KeyspaceAdmin, LayoutAdmin, Maintenance, NodeList, Operations,
+    Overview, RateAdmin, RepairAdmin, ReplicaSurvey, Routes, Schema, SettingsAdmin, Status,
+    Streams, UserAdmin, UserReplica, VnodeAdmin,
 };
 use crate::api::data::{
     AtomicBatches, ChangeLister, Claims, Committer, Dispatcher, Drain, Exporter, Folder, Importer,
@@ -19,7 +19,7 @@ use crate::api::data::{
     SerialOps, SerialUpkeep, SiblingCaps, TableActivity, TypedReads, WaitLineHost, WaitLines,
     WatchSource, Watches,
 };
-use crate::api::{Items, ListMoves, Router};
+use crate::api::{BoundedCounters, Items, ListMoves, Router, Sharing};
 use crate::cache::L2;
 use crate::cluster::{ClusterView, KnownTopology, Peers};
 use crate::coordinate::{
@@ -107,6 +107,8 @@ pub(super) struct Subsystems {
     pub(super) drain: Arc<Drain>,
     pub(super) path: Arc<RequestPath>,
     pub(super) items: Arc<Items>,
+    pub(super) bounded: Arc<BoundedCounters>,
+    pub(super) sharing: Arc<Sharing>,
     pub(super) lists: Arc<ListMoves>,
     pub(super) watches: Arc<Watches>,
     pub(super) wait_lines: Arc<WaitLines>,
@@ -276,6 +278,7 @@ impl Subsystems {
         let diagnostics = build!(Diagnostics: env cluster rpc monitor layout_admin);
         let maintenance = build!(Maintenance: env store health cluster);
         let settings_admin = build!(SettingsAdmin: store cluster schema);
+        let index_admin = build!(IndexAdmin: env store cluster rpc schema);
         let keyspace_admin = build!(KeyspaceAdmin: env store cluster schema);
         let hint_admin = build!(HintAdmin: env cluster hints handoff pause);
         let node_list = build!(NodeList: cluster discovery);
@@ -285,6 +288,8 @@ impl Subsystems {
         let rate_admin = build!(RateAdmin: env store cluster load hints; *compaction_limit);
         rate_admin.restore()?;
         let vnode_admin = build!(VnodeAdmin: env store cluster rpc ring load hot_spots);
+        let bounded = build!(BoundedCounters: env cluster path scans);
+        let sharing = build!(Sharing: env store cluster rpc evaluator);
         let handlers = Handlers::default()
             .with(&maintenance, Maintenance::ping)
             .with(&node_list, NodeList::list)
@@ -303,6 +308,9 @@ impl Subsystems {
             .with(&settings_admin, SettingsAdmin::get)
             .with(&settings_admin, SettingsAdmin::alter)
             .with(&settings_admin, SettingsAdmin::create_sorted)
+            .with(&index_admin, IndexAdmin::create)
+            .with(&index_admin, IndexAdmin::drop_index)
+            .with(&index_admin, IndexAdmin::list)
             .with(&keyspace_admin, KeyspaceAdmin::drop_keyspace)
             .with(&hint_admin, HintAdmin::get)
             .with(&hint_admin, HintAdmin::pause)
@@ -316,6 +324,7 @@ impl Subsystems {
             .with(&cache_admin, CacheAdmin::stats)
             .with_bulk(&cache_admin, CacheAdmin::invalidate)
             .with_bulk(&cache_admin, CacheAdmin::warm)
+            .with_bulk(&bounded, BoundedCounters::reclaim)
             .with(&exporter, Exporter::prepare)
             .with_bulk(&exporter, Exporter::rows)
             .with_bulk(&changes, ChangeLister::list)
@@ -387,6 +396,8 @@ impl Subsystems {
             drain,
             path,
             items,
+            bounded,
+            sharing,
             lists,
             watches,
             wait_lines,

@@ -10,6 +10,7 @@ mod edit;
 mod evaluate;
 mod fence;
 mod index;
+mod index_upkeep;
 mod read;
 mod server;
 mod session;
@@ -33,8 +34,9 @@ use wal_flusher::WalFlusher;
 
 pub(crate) use edit::{Edit, Update, last_deadline};
 pub(crate) use evaluate::{
-    Attempt, Evaluated, Evaluator, Hold, LocalRead, Observed, data_program, held_unit, is_on_items,
-    keys_of, reply_lost, trial_of,
+    Attempt, Evaluated, Evaluator, Hold, LocalRead, Observed, RESTORE_ITEMS, ShareRequest,
+    data_program, give_program, has_settled_datacenters, held_unit, is_on_items, is_ordered,
+    keys_of, reclaim_program, reply_lost, trial_of,
 };
 pub(crate) use read::Reading;
 pub(crate) use server::ReplicaServer;

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod across_slots;
+mod bounded;
 mod catalog_races;
 mod channels;
 mod clocks;
@@ -12,6 +13,8 @@ mod expiry;
 mod failover;
 mod fields;
 mod folding;
+mod indexes;
+mod items;
 mod kept;
 mod late;
 mod layouts;

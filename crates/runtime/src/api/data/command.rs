@@ -6,6 +6,9 @@ use meridian_service::{
     TransactionOutcome,
 };
 use meridian_types::{ConsistencyLevel, Hlc, TableName, WriteId};
+use meridian_wire::v1::QueryIndexResponse;
+
+use super::query::IndexQuery;
 
 /// One read or write.
 #[derive(Debug)]
@@ -17,6 +20,7 @@ pub(crate) enum Command {
     /// Reads a part of a typed key.
     Elements(ReadKey),
     Scan(Scan),
+    Query(Box<IndexQuery>),
 }
 
 impl Command {
@@ -26,6 +30,7 @@ impl Command {
             Self::Program(transaction) => &transaction.table,
             Self::Elements(read) => &read.table,
             Self::Scan(scan) => &scan.table,
+            Self::Query(query) => &query.table,
         }
     }
 
@@ -40,7 +45,7 @@ impl Command {
                 _ => (it.keys.len(), it.bytes()),
             },
             Self::Elements(read) => (1, read.key.len()),
-            Self::Scan(_) => (1, 0),
+            Self::Scan(_) | Self::Query(_) => (1, 0),
         }
     }
 }
@@ -121,6 +126,7 @@ pub(crate) enum Reply {
     Program(TransactionOutcome),
     Elements(KeyOutcome),
     Page(ScanOutcome),
+    Matches(QueryIndexResponse),
 }
 
 /// The reply to a [`ValueCommand`].

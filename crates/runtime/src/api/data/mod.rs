@@ -11,6 +11,8 @@ mod folding;
 mod many;
 mod merge_failures;
 mod path;
+mod query;
+mod query_cursor;
 mod read;
 mod released;
 mod resolve;
@@ -30,6 +32,8 @@ pub(crate) use path::{
     AtomicBatches, Batch, Committer, Dispatcher, Drain, Mode, Origin, Planner, Replies,
     RequestPath, RowEvaluator, SerialBatches, is_serial_assignment, only_command,
 };
+pub(crate) use query::IndexQuery;
+pub(crate) use query_cursor::QueryCursor;
 pub(crate) use read::Reads;
 pub(crate) use resolve::Resolver;
 pub(crate) use rows::RowReader;

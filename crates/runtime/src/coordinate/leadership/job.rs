@@ -15,6 +15,7 @@ use crate::coordinate::put::PutAnswer;
 use crate::coordinate::read_level;
 use crate::coordinate::running::Waiting;
 use crate::load::Budget;
+pub(crate) use crate::replica::is_ordered;
 use crate::replica::{Attempt, Evaluated, Place};
 
 /// How a transaction gets its place among those of other replicas.
@@ -156,12 +157,6 @@ impl Job {
     pub(super) fn is_retry(&self) -> bool {
         self.submission.is_some_and(|submission| submission.retry.is_some())
     }
-}
-
-/// Whether any two acknowledged writes at this level share a replica.
-pub(crate) const fn is_ordered(level: ConsistencyLevel) -> bool {
-    use ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum};
-    matches!(level, LocalQuorum | EachQuorum | Quorum | All)
 }
 
 /// The error that sends the coordinator to the next replica.

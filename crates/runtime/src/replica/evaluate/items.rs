@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_crdt::{ContextToken, TokenKey, TokenScope};
-use meridian_service::items::{ItemAccess, ItemOperation};
+use meridian_service::items::{ItemAccess, ItemAction, ItemOperation};
 use meridian_service::{RequestError, Slot};
 use meridian_types::{ConflictPolicy, Limits, RowName, TableId, TableName};
 use meridian_wire::client::{DataOperation, items};
@@ -59,6 +59,7 @@ impl ItemPrograms {
         &self,
         name: &TableName,
         request: Bytes,
+        is_restore: bool,
         slot: &mut dyn Slot,
     ) -> Result<Bytes, RequestError> {
         let (table, policy) = self.table(name)?;
@@ -69,7 +70,13 @@ impl ItemPrograms {
             Ok(ContextToken::open(&self.token_key, scope, token)?)
         };
         let writes = writes.into_iter().map(|write| items::write(write, slot.time(), &open));
-        let operation = ItemOperation::Write(writes.collect::<Result<_, _>>()?);
+        let mut writes = writes.collect::<Result<Vec<_>, _>>()?;
+        for write in writes.iter_mut().filter(|_| is_restore) {
+            if let ItemAction::Put(value, expiry) = &write.action {
+                write.action = ItemAction::Restore(value.clone(), *expiry);
+            }
+        }
+        let operation = ItemOperation::Write(writes);
         let outcome = slot.items(&ItemAccess { partition, policy, operation })?;
         Ok(items::written(outcome).encode_to_vec().into())
     }

@@ -143,6 +143,9 @@ impl<'a> TypedPass<'a> {
                 true => Reclaim::Drop,
             });
         }
+        if subkey.is_bounded() {
+            return self.horizon().bounded(row, &cleared.mask()).map_err(self.corrupt(stored));
+        }
         if !subkey.is_cell() {
             return Ok(Reclaim::Keep);
         }

@@ -273,7 +273,7 @@ impl AtomicBatches {
                     command.clone().into_transaction()
                 }
                 Command::Program(transaction) => transaction.clone(),
-                Command::Elements(_) | Command::Scan(_) => continue,
+                Command::Elements(_) | Command::Scan(_) | Command::Query(_) => continue,
             };
             let rank = self.rank(&table, transaction.keys.first().map_or(&[][..], |key| key));
             let part = Part {
@@ -396,7 +396,7 @@ fn check_batch(commands: &[Command]) -> Result<(ConsistencyLevel, WriteId), Requ
     let identity = |command: &Command| match command {
         Command::Value(command) => Some((command.level, command.write_id?)),
         Command::Program(part) => Some((part.consistency, part.write_id?)),
-        Command::Elements(_) | Command::Scan(_) => None,
+        Command::Elements(_) | Command::Scan(_) | Command::Query(_) => None,
     };
     let Some((level, first)) = commands.first().and_then(identity) else {
         return Err(invalid("writes", "an atomic batch needs at least one write"));

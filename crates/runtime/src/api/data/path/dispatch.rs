@@ -76,6 +76,10 @@ impl Dispatcher {
                 let read = pin_with(|| self.reads.typed().read(budget, table, read, *session));
                 return read.await.map(Reply::Elements);
             }
+            Step::Query(query) => {
+                let query = pin_with(|| self.scans.query(budget, table, query, *session));
+                return query.await.map(Reply::Matches);
+            }
             Step::Scan(scan) => {
                 let scan = Box::pin(self.scans.scan(budget, table, scan, *session));
                 return scan.await.map(Reply::Page);
@@ -418,7 +422,7 @@ fn has_written(reply: &Reply) -> bool {
     match reply {
         Reply::Value(reply) => reply.applied,
         Reply::Program(outcome) => outcome.stamp != Hlc::ZERO,
-        Reply::Elements(_) | Reply::Page(_) => false,
+        Reply::Elements(_) | Reply::Page(_) | Reply::Matches(_) => false,
     }
 }
 

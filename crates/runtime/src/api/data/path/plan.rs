@@ -14,6 +14,7 @@ use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, Limits, VnodeId, WriteId};
 
 use crate::api::data::command::{Action, Command, ValueCommand};
+use crate::api::data::query::IndexQuery;
 use crate::api::data::resolve::Resolver;
 use crate::api::data::serial::scope_of;
 use crate::cluster::{ClusterView, TableRef};
@@ -33,6 +34,7 @@ pub(super) enum Step<'c> {
     Get(Cow<'c, ValueCommand>),
     Elements(&'c ReadKey),
     Scan(&'c Scan),
+    Query(&'c IndexQuery),
     /// One replica of the vnode evaluates the command and commits its result.
     Execute(VnodeId, Strategy<'c>),
 }
@@ -185,7 +187,12 @@ impl Planner {
             Command::Value(command) => self.plan_value(&table, Cow::Borrowed(command), in_session),
             Command::Program(transaction) => self.plan_program(&table, transaction),
             Command::Elements(read) => self.plan_elements(&table, read),
-            Command::Scan(scan) => self.plan_scan(&table, scan),
+            Command::Scan(scan) => {
+                self.check_page(&table, scan.limit, scan.consistency).map(|()| Step::Scan(scan))
+            }
+            Command::Query(query) => {
+                self.check_page(&table, query.limit, query.level).map(|()| Step::Query(query))
+            }
         }?;
         Ok(Plan { table, step })
     }
@@ -340,7 +347,7 @@ impl Planner {
             Command::Value(command) => Some(&command.key),
             Command::Program(transaction) => transaction.keys.first(),
             Command::Elements(read) => Some(&read.key),
-            Command::Scan(_) => None,
+            Command::Scan(_) | Command::Query(_) => None,
         };
         let (Some(key), Ok(table)) = (key, self.cluster.table(command.table())) else {
             return self.cluster.down().is_empty();
@@ -407,15 +414,20 @@ impl Planner {
         check_read(read, self.limits()).map(|()| Step::Elements(read))
     }
 
-    fn plan_scan<'c>(&self, table: &TableRef, scan: &'c Scan) -> Result<Step<'c>, RequestError> {
-        let (limit, most) = (scan.limit, self.limits().page_rows);
+    fn check_page(
+        &self,
+        table: &TableRef,
+        limit: usize,
+        level: ConsistencyLevel,
+    ) -> Result<(), RequestError> {
+        let most = self.limits().page_rows;
         if !(1..=most).contains(&limit) {
             return Err(invalid(
                 "limit",
                 format!("invalid page size {limit}; use 1 to {most} rows"),
             ));
         }
-        check_support(Feature::ManyKeys, table, scan.consistency).map(|()| Step::Scan(scan))
+        check_support(Feature::ManyKeys, table, level)
     }
 }
 
