@@ -79,8 +79,8 @@ impl Call {
     pub fn summary(&self) -> String {
         let commands: Vec<_> = self.commands.iter().map(ToString::to_string).collect();
         let text = |(command, reply): (&Command, &Reply)| match (command.data, reply) {
-            (DataType::Account, Reply::Sum(balance)) => balance.to_string(),
-            (DataType::Account, Reply::Elements(all)) => {
+            (DataType::Account | DataType::Bounded, Reply::Sum(balance)) => balance.to_string(),
+            (DataType::Account | DataType::Bounded, Reply::Elements(all)) => {
                 format!("{:?}", Vec::from_iter(all.iter().map(|it| it.1)))
             }
             _ => reply.to_string(),
@@ -141,7 +141,7 @@ impl Command {
     pub(crate) const REDELIVER: Self = Self { key: 1, data: DataType::Stream, op: Op::Read };
 
     pub(crate) fn only_read(commands: &[Self]) -> bool {
-        commands.iter().all(|command| command.op == Op::Read)
+        commands.iter().all(|command| command.op.is_read())
     }
 
     pub(crate) fn cross_slots(commands: &[Self]) -> bool {
@@ -160,10 +160,19 @@ impl Command {
         if let Op::AssignFrom(source, _) = self.op { Some(source) } else { None }
     }
 
-    /// The name of the corresponding Redis command.
+    /// The name of the corresponding Redis or CLI command.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match (self.op, self.data) {
+            (Op::Read, DataType::Partition) | (Op::ReadRange(..), _) => "item list",
+            (Op::Assign(..), DataType::Partition) => "item put",
+            (Op::Remove(_), DataType::Partition) | (Op::RemoveRange(..), _) => "item delete",
+            (Op::Read, DataType::Indexed) | (Op::Query(..), _) => "index query",
+            (Op::Assign(..), DataType::Indexed) => "SET",
+            (Op::Remove(_), DataType::Indexed) => "DEL",
+            (Op::Read, DataType::Bounded) => "bounded get",
+            (Op::Add(_, ..0), DataType::Bounded) => "bounded take",
+            (_, DataType::Bounded) => "bounded add",
             (Op::Read, DataType::List) => "LRANGE",
             (Op::Assign(..), DataType::List) => "RPUSH",
             (Op::Pop, DataType::List) => "LPOP",
@@ -213,6 +222,12 @@ pub enum DataType {
     Account,
     /// A stream with one group. It is like a list, but a pop delivers an entry and leaves it there.
     Stream,
+    /// A partition of a table with sort keys. Its elements are the items.
+    Partition,
+    /// Keys with an indexed field. Each element is a key, and all reads are queries.
+    Indexed,
+    /// A bounded counter whose bound is 0. Its amounts are arbitrary small numbers.
+    Bounded,
 }
 
 /// An operation. Its values must come from [`Self::value`] and [`Self::increment`].
@@ -250,9 +265,31 @@ pub enum Op {
     /// Gives an account the balance of this one plus an amount, and returns the sum. The client
     /// watches and reads the source before it sends the call's transaction.
     AssignFrom(u8, i64),
+    /// Reads the items from the first to the second, in several pages and in that direction.
+    ReadRange(u8, u8),
+    /// Deletes the items from the first to the second. It returns those that the replica may have
+    /// had, with the value 0.
+    RemoveRange(u8, u8),
+    /// Returns the keys with a value from the first to the second, with all their siblings.
+    Query(i64, i64),
 }
 
 impl Op {
+    pub(crate) const fn is_read(self) -> bool {
+        matches!(self, Self::Read | Self::ReadRange(..) | Self::Query(..))
+    }
+
+    /// Whether an element is in the operation's range. True if it has none.
+    pub(crate) fn selects(self, (element, value): (u8, i64)) -> bool {
+        match self {
+            Self::ReadRange(a, b) | Self::RemoveRange(a, b) => {
+                (a.min(b)..=a.max(b)).contains(&element)
+            }
+            Self::Query(low, high) => (low..=high).contains(&value),
+            _ => true,
+        }
+    }
+
     /// The value that an object's `nth` call assigns. It has no bit in common with any increment,
     /// so a number identifies the assignment and all increments that it consists of.
     #[must_use]
@@ -282,6 +319,10 @@ pub enum Reply {
     Sum(i64),
     /// Whether a compare-and-set found the expected value.
     Applied(bool),
+    /// A bounded counter has too little in all datacenters together.
+    SoldOut,
+    /// Other datacenters hold the rest of a bounded counter.
+    NoneLeftHere,
 }
 
 impl Reply {
@@ -312,11 +353,19 @@ impl fmt::Display for Command {
         write!(f, "{} k{}", self.name(), self.key)?;
         match (self.op, self.data) {
             (Op::AssignFrom(source, by), _) => write!(f, " (watched k{source}){by:+}"),
+            (Op::Add(_, by), DataType::Bounded) => write!(f, " {}", by.unsigned_abs()),
+            (Op::ReadRange(first, last) | Op::RemoveRange(first, last), _) => {
+                write!(f, " e{first} to e{last}")
+            }
+            (Op::Query(low, high), _) => write!(f, " {} to {}", Parts(low), Parts(high)),
             (Op::Add(_, by), DataType::Account) => write!(f, " {by}"),
             (Op::Assign(element, _), DataType::Set) | (Op::Remove(element), _) => {
                 write!(f, " e{element}")
             }
-            (Op::Assign(element, value) | Op::Add(element, value), DataType::Hash) => {
+            (
+                Op::Assign(element, value) | Op::Add(element, value),
+                DataType::Hash | DataType::Partition | DataType::Indexed,
+            ) => {
                 write!(f, " e{element} {}", Parts(value))
             }
             (Op::Assign(_, n) | Op::Add(_, n) | Op::AssignIfAbsent(n) | Op::Swap(n), _) => {
@@ -338,6 +387,8 @@ impl fmt::Display for Reply {
             Self::Done => f.write_str("ok"),
             Self::Existed(existed) => f.write_str(if *existed { "existed" } else { "was absent" }),
             Self::Applied(applied) => f.write_str(if *applied { "applied" } else { "refused" }),
+            Self::SoldOut => f.write_str("sold out"),
+            Self::NoneLeftHere => f.write_str("none left here"),
             Self::Sum(sum) => Parts(*sum).fmt(f),
             Self::Elements(all) => {
                 let all = all.iter().map(|(element, n)| format!("e{element}={}", Parts(*n)));

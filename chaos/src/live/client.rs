@@ -52,6 +52,7 @@ impl Client<'_> {
         let Some((mut call, mut target)) = drawn else { return };
         // Redis clients use typed tables. Half of those calls go over RESP.
         let over_resp = target.table.spec.policy == ConflictPolicy::Typed
+            && kind != OpKind::BoundedCounters
             && call.session.is_none()
             && !call.is_serial()
             && self.draw.below(2) == 0;

@@ -28,6 +28,9 @@ const MAX_DIVERGED: usize = 32;
 /// The attempts to read a stream's group to its end.
 const MAX_DELIVERIES: usize = 3 * Object::MAX_CALLS as usize;
 
+/// The time that datacenters get to share a counter, even if its turn comes after the deadline.
+const MIN_SHARING: Micros = Micros::from_secs(10);
+
 /// Records the final reads and the time of convergence.
 pub(super) async fn wait(run: &Run) {
     let (healed, objects) = (run.history.lock().healed, run.objects.lock().all());
@@ -52,6 +55,56 @@ pub(super) async fn wait(run: &Run) {
     if diverged == 0 {
         let objects = futures::stream::iter(run.objects.lock().all());
         objects.for_each_concurrent(CONCURRENCY, |object| drain(run, object)).await;
+        let deadline = run.now() + run.scenario.heal;
+        let counters = futures::stream::iter(final_values(run));
+        counters.for_each_concurrent(CONCURRENCY, |counter| sell_out(run, counter, deadline)).await;
+    }
+}
+
+/// What is left of each bounded counter.
+fn final_values(run: &Run) -> BTreeMap<Object, i64> {
+    let value = |call: &Call| match (call.commands.as_slice(), call.result.as_deref()) {
+        ([Command { data: DataType::Bounded, .. }], Ok([reply])) if call.is_final => {
+            Some((call.object, reply.balance()))
+        }
+        _ => None,
+    };
+    run.history.lock().calls.iter().filter_map(value).collect()
+}
+
+/// Takes all that is left of a counter in one datacenter, and then tries to take one more in each.
+async fn sell_out(run: &Run, (object, left): (Object, i64), deadline: Micros) {
+    let nodes: BTreeMap<_, _> = run.members(None).into_iter().map(|it| (it.dc, it)).collect();
+    let buyer = nodes.values().cycle().nth(object.number as usize);
+    if let Some(buyer) = buyer.filter(|_| left > 0) {
+        take(run, (object, left), buyer, deadline.max(run.now() + MIN_SHARING)).await;
+    }
+    for node in nodes.values() {
+        take(run, (object, 1), node, Micros::ZERO).await;
+    }
+}
+
+/// Retries while other datacenters hold the amount. Of those refusals, it records only the last.
+async fn take(run: &Run, (object, amount): (Object, i64), node: &Remote, deadline: Micros) {
+    let mut failures = 0;
+    while run.history.lock().incomplete.is_none() {
+        let times = (run.now(), run.scenario.workload.deadline);
+        let next = run.objects.lock().take(object, amount, (node.id, node.dc), times);
+        let Some((mut call, mut target)) = next else { return };
+        call.result = target.run(node, &call.commands).await;
+        call.ended = run.now();
+        match call.result.as_deref() {
+            Ok([Reply::NoneLeftHere]) if call.began < deadline => {}
+            Ok(_) => return run.record(call),
+            Err(_) => {
+                failures += 1;
+                run.record(call);
+            }
+        }
+        if failures == Object::MAX_CALLS {
+            run.abort(format!("cannot take the rest of counter c{}", object.number));
+        }
+        sleep(RETRY_AFTER).await;
     }
 }
 

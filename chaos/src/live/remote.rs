@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use meridian_client::{Client, ClientError, ClientOptions};
+use meridian_client::{Client, ClientError, ClientOptions, DataRequest};
 use meridian_service::{CallContext, Effect, Outcome, Request};
 use meridian_topology::NodeInfo;
 use meridian_types::{DcId, NodeId};
@@ -69,17 +69,15 @@ impl Remote {
 
 impl Connection for Remote {
     async fn send(&self, _: CallContext, request: Request) -> Result<Outcome, Failure> {
-        self.grpc.call(request).await.map_err(|error| match &error {
-            ClientError::Request(error) => failure(error),
-            ClientError::NotReached { .. } => NOT_REACHED,
-            ClientError::NoAnswer { effect, .. } => {
-                Failure { effect: *effect, ..Failure::NO_REPLY }
-            }
-            ClientError::Malformed { effect, .. } => {
-                Failure { effect: *effect, code: "malformed reply" }
-            }
-            _ => Failure { effect: error.effect(), code: "refused" },
-        })
+        self.grpc.call(request).await.map_err(|error| failure_of(&error))
+    }
+
+    async fn send_data<O: DataRequest>(
+        &self,
+        _: &Target,
+        request: O,
+    ) -> Result<O::Response, Failure> {
+        self.grpc.data(request).await.map_err(|error| failure_of(&error))
     }
 
     /// gRPC has no transactions, so this sends `MULTI`.
@@ -89,5 +87,17 @@ impl Connection for Remote {
         commands: &[Command],
     ) -> Result<Vec<Reply>, Failure> {
         self.resp.run(target, commands).await
+    }
+}
+
+fn failure_of(error: &ClientError) -> Failure {
+    match error {
+        ClientError::Request(error) => failure(error),
+        ClientError::NotReached { .. } => NOT_REACHED,
+        ClientError::NoAnswer { effect, .. } => Failure { effect: *effect, ..Failure::NO_REPLY },
+        ClientError::Malformed { effect, .. } => {
+            Failure { effect: *effect, code: "malformed reply" }
+        }
+        _ => Failure { effect: error.effect(), code: "refused" },
     }
 }

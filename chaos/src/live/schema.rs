@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use meridian_client::ClientError;
+use meridian_client::operations::{CreateIndexRequest, CreateSortedTableRequest};
 use meridian_service::{
     ChangeTable, CreateKeyspace, CreateTable, Get, MergeFunctions, MultiGet, RegisterModule,
     TableChange,
@@ -18,6 +19,7 @@ use super::remote::Remote;
 use super::{Experiment, SetupError};
 use crate::schedule::newcomers;
 use crate::workload::Table;
+use crate::workload::commands::indexes::FIELD;
 
 /// How long a new table may take to be readable on every node.
 const READY_WITHIN: Duration = Duration::from_secs(90);
@@ -64,7 +66,7 @@ impl Experiment {
         self.create_keyspace(first).await?;
         let probes = TableOptions { policy: ConflictPolicy::Lww, ..TableOptions::default() };
         let mut tables = vec![(self.probes.clone(), probes)];
-        for table in &self.tables {
+        for table in self.tables.iter().filter(|table| !table.spec.sort_key) {
             let merge = self.register_function(first, table).await?;
             let options =
                 TableOptions { policy: table.spec.policy, merge, ..TableOptions::default() };
@@ -79,6 +81,13 @@ impl Experiment {
         }
         let names: Vec<_> = tables.iter().map(|(name, _)| name).collect();
         try_join_all(nodes.iter().map(|node| self.wait_for_tables(node, &names))).await?;
+        for table in &self.tables {
+            if table.spec.sort_key {
+                create_sorted_table(first, &nodes, table).await?;
+            } else if table.spec.index {
+                create_index(first, &nodes, table).await?;
+            }
+        }
         Ok(())
     }
 
@@ -186,4 +195,46 @@ impl Experiment {
         };
         node.eventually("read from all replicas".to_owned(), read_all).await
     }
+}
+
+async fn create_sorted_table(
+    first: &Remote,
+    nodes: &[&Remote],
+    table: &Table,
+) -> Result<(), SetupError> {
+    let name = table.name.to_string();
+    let request = CreateSortedTableRequest {
+        table: name.clone(),
+        policy: Some(table.spec.policy.name().to_owned()),
+        if_not_exists: true,
+        ..Default::default()
+    };
+    let create = async || first.setup.admin(&request).await.map(drop);
+    first.eventually(format!("create table {name}"), create).await?;
+    for node in nodes {
+        let read =
+            async || node.setup.table(&name)?.partition("ready").get("ready").await.map(drop);
+        node.eventually(format!("read table {name}"), read).await?;
+    }
+    Ok(())
+}
+
+async fn create_index(first: &Remote, nodes: &[&Remote], table: &Table) -> Result<(), SetupError> {
+    let name = table.name.to_string();
+    let request = CreateIndexRequest {
+        table: name.clone(),
+        name: FIELD.to_owned(),
+        field: FIELD.to_owned(),
+        if_not_exists: true,
+    };
+    let create = async || first.setup.admin(&request).await.map(drop);
+    first.eventually(format!("create an index of {name}"), create).await?;
+    for node in nodes {
+        let query = async || {
+            let table = node.setup.table(&name)?.at(ConsistencyLevel::All);
+            table.index(FIELD).eq("ready").fetch().await.map(drop)
+        };
+        node.eventually(format!("query the index of {name}"), query).await?;
+    }
+    Ok(())
 }

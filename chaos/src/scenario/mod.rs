@@ -179,6 +179,12 @@ pub struct TableSpec {
     /// The user's merge function, which `merge-commands` tests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub merge: Option<MergeSpec>,
+    /// Whether it has sort keys, which `items` tests. `policy` is then that of each item.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sort_key: bool,
+    /// Whether it has the index that `index-queries` tests.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub index: bool,
 }
 
 impl TableSpec {
@@ -190,7 +196,9 @@ impl TableSpec {
         }
         match kind {
             OpKind::MergeCommands => self.merge.is_some(),
-            _ if self.merge.is_some() => false,
+            OpKind::Items => self.sort_key,
+            OpKind::IndexQueries => self.index,
+            _ if self.merge.is_some() || self.sort_key => false,
             OpKind::ReadModifyWrite => self.policy == ConflictPolicy::Siblings,
             OpKind::LwwReadModifyWrite => self.policy == ConflictPolicy::Lww,
             _ => kind.fits_any_table() || (self.policy == ConflictPolicy::Typed) == kind.is_typed(),
@@ -375,6 +383,15 @@ impl Scenario {
             within("table.name", entry, table.name.clone(), once, "a unique name")?;
             let plain = TableName::new(&table.name, &table.name).is_ok();
             within("table.name", entry, table.name.clone(), plain, "a-z, 0-9, _ and -")?;
+            let is_plain =
+                table.policy != ConflictPolicy::Typed && !table.merges && table.merge.is_none();
+            for (key, is_set) in [("table.sort_key", table.sort_key), ("table.index", table.index)]
+            {
+                let ok = !is_set || is_plain && table.sort_key != table.index;
+                let allowed =
+                    "`sort_key` or `index`, on a siblings or lww table that does not merge";
+                within(key, entry, "set".to_owned(), ok, allowed)?;
+            }
             let may_merge = table.policy == ConflictPolicy::Siblings && !table.merges;
             let ok = table.merge.is_none() || may_merge;
             within(

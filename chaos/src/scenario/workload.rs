@@ -142,6 +142,12 @@ pub enum OpKind {
     WriteSkew,
     /// On a typed table of real processes: `XADD`, `XRANGE` and `XREADGROUP`.
     StreamCommands,
+    /// On a table with `sort_key`: batches of puts, deletes of items and ranges, and paged reads.
+    Items,
+    /// On a table with `index`: puts, deletes and paged queries.
+    IndexQueries,
+    /// On a typed table: adds to bounded counters, and takes from them in all datacenters.
+    BoundedCounters,
 }
 
 impl OpKind {
@@ -187,6 +193,9 @@ impl OpKind {
             | Self::CompareAndSet
             | Self::SessionCommands
             | Self::BatchCommands
+            | Self::Items
+            | Self::IndexQueries
+            | Self::BoundedCounters
             | Self::MergeCommands => true,
         }
     }
@@ -209,6 +218,9 @@ impl OpKind {
                     | Self::LwwReadModifyWrite
                     | Self::CompareAndSet
                     | Self::BatchCommands
+                    | Self::Items
+                    | Self::IndexQueries
+                    | Self::BoundedCounters
                     | Self::MergeCommands
             )
     }
@@ -251,6 +263,7 @@ impl OpKind {
                 | Self::Expire
                 | Self::Elements
                 | Self::Count
+                | Self::BoundedCounters
                 | Self::SetCommands
                 | Self::ListCommands
                 | Self::StreamCommands

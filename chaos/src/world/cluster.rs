@@ -18,13 +18,14 @@ use meridian_types::catalog::{OnMergeFault, TableMerge, Version};
 use meridian_types::{
     Catalog, CatalogError, ConflictPolicy, ConsistencyLevel, DcId, Incarnation, KeyspaceId, Limits,
     Mutation, NodeId, SplitVnode, Strength, TableId, TableName, TableNameError, TableOptions,
-    VnodeId, broken,
+    TableSettings, VnodeId, broken,
 };
 
 use crate::history::{Key, Place, Setting, SyncPromise, TableSetting};
 use crate::scenario::{NodeSettings, OpKind, Scenario, Sync, TableSpec};
 use crate::sim::{LinkTiming, Micros, Way};
 use crate::workload::Table;
+use crate::workload::commands::indexes::FIELD;
 
 /// The secret that tokens are sealed with.
 const SECRET: &[u8] = b"simulated";
@@ -361,13 +362,20 @@ fn catalog(scenario: &Scenario, topology: &Topology) -> Result<(Catalog, Vec<Tab
         let own = spec.merge.as_ref().map(|_| own_function(spec));
         let function = own.or_else(|| spec.merges.then(|| "union-json".to_owned()));
         let options = TableOptions {
-            policy: spec.policy,
+            policy: if spec.sort_key { ConflictPolicy::Typed } else { spec.policy },
             default_ttl_ms: spec.default_ttl.map(Micros::to_millis),
             merge: function.map(|function| TableMerge { function, on_fault: OnMergeFault::Error }),
             ..TableOptions::default()
         };
         catalog.create_keyspace(&spec.name, replication.clone(), Version::default())?;
         let id = catalog.create_table(&name, options, Version::default())?.id;
+        if spec.sort_key {
+            let set = [(TableSettings::SORT_KEY.to_owned(), spec.policy.name().to_owned())].into();
+            catalog.alter_table_settings(&name, &set, &[], Version::default());
+        } else if spec.index {
+            let set = [(format!("index.{FIELD}"), FIELD.to_owned())].into();
+            catalog.alter_table_settings(&name, &set, &[], Version::default());
+        }
         tables.push(Table { name, id, spec: spec.clone() });
     }
     Ok((catalog, tables))
@@ -385,9 +393,10 @@ fn setting(
     let (mut keys, mut vnodes, mut tables) = (BTreeMap::new(), Vnodes::new(), BTreeMap::new());
     for table in catalog.tables() {
         let options = &table.options;
+        let policy = catalog.table_settings(&table.name).item_policy().unwrap_or(options.policy);
         let setting = TableSetting {
             keyspace: table.keyspace,
-            policy: options.policy,
+            policy,
             ttl_ms: options.default_ttl_ms,
             merges: options.merge.is_some(),
         };
@@ -395,12 +404,15 @@ fn setting(
         for vnode in topology.vnode_count().vnodes() {
             vnodes.entry((table.keyspace, vnode)).or_default();
         }
-        let is_typed = options.policy == ConflictPolicy::Typed;
+        let is_typed = policy == ConflictPolicy::Typed;
         for key in Key::all(table.id, scenario.workload.keys, is_typed) {
             let vnode = topology.vnode_of(topology.token(&key.to_bytes()));
             let replicas = placement.replicas(vnode).all().to_vec();
             keys.insert(key, Place { vnode, replicas });
-            vnodes.entry((table.keyspace, vnode)).or_default().push(key);
+            // A table with sort keys has no rows of these names.
+            if policy == options.policy {
+                vnodes.entry((table.keyspace, vnode)).or_default().push(key);
+            }
         }
     }
     let sync = match scenario.sync {

@@ -38,6 +38,18 @@ fn sessions_hold_over_hops() {
 }
 
 #[test]
+fn sort_keys_indexes_and_bounded_counters_pass_a_partition_and_a_kill() {
+    // The collector takes several rounds to remove a range tombstone.
+    for (name, heal) in [("sort-keys", 50), ("indexes", 12), ("bounded-counters", 12)] {
+        let mut scenario = scenario::named(name).unwrap();
+        scenario.heal = Micros::from_secs(heal);
+        let until = Some(Micros::from_secs(8));
+        let case = Case { until, ..Case::whole(Arc::new(scenario), name, 1) };
+        assert_eq!(run(&case).verdict, Verdict::Pass, "{name}");
+    }
+}
+
+#[test]
 fn a_replay_does_the_same_also_of_a_part() {
     let whole = case("mixed", 1);
     let part = Case {

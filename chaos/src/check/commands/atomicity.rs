@@ -5,7 +5,7 @@
 
 use super::events::{Event, Events, Part};
 use super::{Anomaly, Report, TableFacts, Treatment};
-use crate::history::{Call, Command, DataType};
+use crate::history::{Call, Command, DataType, Op};
 use crate::sim::Micros;
 
 pub(super) fn check<'a>(
@@ -14,7 +14,10 @@ pub(super) fn check<'a>(
     report: &mut Report,
 ) -> Result<(), Anomaly<'a>> {
     let events = Events::new(calls, table);
-    let is_snapshot = |call: &Call| call.is_final || !Command::cross_slots(&call.commands);
+    let is_snapshot = |call: &Call| {
+        let is_paged = call.commands.iter().any(|it| it.op != Op::Read);
+        !is_paged && (call.is_final || !Command::cross_slots(&call.commands))
+    };
     for &call in calls.iter().filter(|call| call.only_reads() && call.result.is_ok()) {
         let mut treatment = Treatment::Exempt;
         let reads = events.all.iter().filter(|event| event.call.id == call.id);
@@ -61,10 +64,19 @@ fn may_be_gone_alone<'a>(
         Command::cross_slots(&call.commands) && call.id != write.call.id
             || !events.all.iter().any(|it| it.call.id == call.id && removes(it, shown))
     };
+    // Deleting the range of a concurrent write uncovers the value that had lost to it.
+    let is_uncovered = |winner: &Event<'a>| {
+        let is_range = |it: &Event<'a>| matches!(it.command.op, Op::RemoveRange(..));
+        let uncovers =
+            |it: &Event<'a>| is_range(it) && it.deletes(shown) && events.may_replace(it, winner);
+        events.overwrites(winner, missing)
+            && !events.must_see(winner, write)
+            && events.all.iter().any(uncovers)
+    };
     let removed = |event: &Event<'a>| {
         removes(event, missing)
             && reader.may_follow(event, Micros::ZERO)
-            && spares_shown(event.call)
+            && (spares_shown(event.call) || is_uncovered(event))
     };
     events.all.iter().any(removed) || events.may_have_expired(write, reader)
 }

@@ -55,6 +55,9 @@ impl Event<'_> {
             }
             Op::Add(element, by) => (element, by, true),
             Op::Read
+            | Op::ReadRange(..)
+            | Op::Query(..)
+            | Op::RemoveRange(..)
             | Op::Remove(_)
             | Op::Pop
             | Op::Move(_)
@@ -81,7 +84,10 @@ impl Event<'_> {
             && match (self.command.op, self.reply) {
                 (Op::Delete, _) | (Op::Pop, None) => true,
                 (Op::Remove(element), _) => element == part.element,
-                (Op::Pop, Some(Reply::Elements(all))) => all.iter().any(|it| it.0 == part.element),
+                (op @ Op::RemoveRange(..), None) => op.selects((part.element, part.value)),
+                (Op::Pop | Op::RemoveRange(..), Some(Reply::Elements(all))) => {
+                    all.iter().any(|it| it.0 == part.element)
+                }
                 _ => false,
             }
     }
@@ -165,7 +171,7 @@ impl<'a, 'b> Events<'a, 'b> {
         let is_weak = |it: &Event<'_>| !self.reaches[it.origin].0 && !it.call.is_final;
         let mut writes = self.all.iter().filter(|it| {
             it.command.key == reader.command.key
-                && it.command.op != Op::Read
+                && !it.command.op.is_read()
                 && it.call.id != reader.call.id
         });
         if writes.clone().any(|write| self.must_see(reader, write)) {
@@ -219,8 +225,11 @@ impl<'a, 'b> Events<'a, 'b> {
     pub(super) fn may_replace(&self, event: &Event<'_>, write: &Event<'_>) -> bool {
         // Timestamps decide between writes that have not seen each other, and on an lww table
         // between all writes.
-        let has_timestamp = self.table.policy == ConflictPolicy::Lww
-            || !matches!(event.command.op, Op::Delete | Op::Remove(_) | Op::Pop);
+        let has_timestamp = match event.command.op {
+            Op::RemoveRange(..) => false,
+            Op::Delete | Op::Remove(_) | Op::Pop => self.table.policy == ConflictPolicy::Lww,
+            _ => true,
+        };
         let is_concurrent = has_timestamp && !self.must_see(write, event);
         let by_timestamp = is_concurrent || self.is_by_timestamp(write);
         event.may_follow(write, if by_timestamp { self.table.skew } else { Micros::ZERO })
@@ -241,6 +250,7 @@ impl<'a, 'b> Events<'a, 'b> {
     fn is_by_timestamp(&self, event: &Event<'_>) -> bool {
         self.table.policy == ConflictPolicy::Lww
             && !event.call.is_serial()
+            && event.command.data != DataType::Partition
             && !matches!(event.command.op, Op::AssignIfAbsent(_))
     }
 

@@ -6,10 +6,12 @@
 mod accounts;
 mod agreement;
 mod atomicity;
+mod bounded;
 mod events;
 mod lists;
 mod model;
 mod order;
+mod ranges;
 mod serial;
 mod streams;
 #[cfg(test)]
@@ -74,6 +76,9 @@ impl Contract {
             Self::Visibility | Self::Order | Self::Atomicity if streams::applies(calls) => {
                 streams::check(self, calls, table, report)
             }
+            Self::Visibility if bounded::applies(calls) => bounded::check(calls, table, report),
+            Self::Order | Self::Atomicity if bounded::applies(calls) => Ok(()),
+            Self::Order if ranges::applies(calls) => ranges::check(calls, report),
             Self::Order if lists::applies(calls) => {
                 lists::check(self, calls, table, report)?;
                 // The rules of lists have counted these calls.

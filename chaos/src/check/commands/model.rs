@@ -49,6 +49,8 @@ impl State {
         match op {
             Op::Read => Reply::Elements(all),
             Op::Expire(_) => existed,
+            // Objects with ranges are not searched for an order.
+            Op::ReadRange(..) | Op::RemoveRange(..) | Op::Query(..) => Reply::Done,
             Op::AssignIfAbsent(_) if !all.is_empty() => existed,
             Op::Assign(_, value) if data == DataType::List => {
                 self.edit(key, |list| list.push((0, value)));

@@ -410,3 +410,84 @@ fn a_stream_keeps_and_delivers_every_entry() {
     read.then(Op::Pop, elements(&[(0, 1)]))
         .fails(Visibility, "a group delivers only what was added");
 }
+
+const UNMATCHED: &str = "a page holds only what matches";
+const UNSORTED: &str = "pages are in order and repeat nothing";
+
+fn untyped(data: DataType) -> [History; 2] {
+    [ConflictPolicy::Siblings, ConflictPolicy::Lww].map(|policy| History { policy, ..typed(data) })
+}
+
+impl History {
+    fn shows(&self, all: &[(u8, i64)]) -> Self {
+        self.then(Op::Read, elements(all))
+    }
+}
+
+#[test]
+fn a_delete_of_items_removes_exactly_those_that_it_saw() {
+    for history in untyped(DataType::Partition) {
+        let put = history.then(Op::Assign(20, A), Done);
+        put.shows(&[]).fails(Visibility, LOST);
+        put.then(Op::Remove(20), Done).shows(&[(20, A)]).fails(Visibility, DELETED);
+        put.then(Op::RemoveRange(0, 20), elements(&[])).fails(Visibility, LOST);
+        put.unknown(Op::RemoveRange(0, 19)).shows(&[]).fails(Visibility, LOST);
+        put.unknown(Op::RemoveRange(0, 20)).shows(&[]).passes();
+        let both = put.at(US, L::LocalQuorum).then(Op::Assign(1, B), Done).at(EU, L::LocalQuorum);
+        let deleted = both.then(Op::RemoveRange(0, 20), elements(&[(20, 0)])).converged();
+        deleted.shows(&[(1, B)]).passes();
+        deleted.shows(&[]).fails(Visibility, LOST);
+        deleted.shows(&[(1, B), (20, A)]).fails(Visibility, DELETED);
+    }
+}
+
+#[test]
+fn a_batch_of_items_is_read_whole_and_in_order() {
+    for history in untyped(DataType::Partition) {
+        let batch = [(0, Op::Assign(1, A)), (0, Op::Assign(2, A))];
+        let put = history.call(&batch, failed(Effect::Unknown));
+        put.shows(&[(1, A)]).fails(Atomicity, TORN);
+        let down = |all: &[(u8, i64)]| put.then(Op::ReadRange(2, 1), elements(all));
+        down(&[(2, A), (1, A)]).passes();
+        down(&[(1, A), (2, A)]).fails(Order, UNSORTED);
+        down(&[(2, A), (2, A), (1, A)]).fails(Order, UNSORTED);
+        put.then(Op::ReadRange(2, 3), elements(&[(1, A), (2, A)])).fails(Order, UNMATCHED);
+        let differing = put.converged().shows(&[]).shows(&[(1, A), (2, A)]);
+        differing.fails(Contract::Agreement, "all nodes return the same after convergence");
+    }
+}
+
+#[test]
+fn an_index_has_no_missing_and_no_stale_match() {
+    let finds = |history: &History, all: &[(u8, i64)]| history.then(Op::Query(A, A), elements(all));
+    let [siblings, lww] = untyped(DataType::Indexed).map(|history| {
+        let put = history.then(Op::Assign(1, A), Done);
+        finds(&put, &[(1, A)]).passes();
+        finds(&put, &[]).fails(Visibility, LOST);
+        finds(&put.then(Op::Remove(1), Done), &[(1, A)]).fails(Visibility, DELETED);
+        put.then(Op::Assign(1, B), Done)
+    });
+    finds(&siblings, &[(1, A), (1, B)]).passes();
+    finds(&siblings, &[]).fails(Visibility, LOST);
+    finds(&lww, &[]).passes();
+    finds(&lww, &[(1, A)]).fails(Visibility, OVERWRITTEN);
+    finds(&lww, &[(1, B)]).fails(Order, UNMATCHED);
+}
+
+#[test]
+fn a_bounded_counter_sells_all_that_it_has_and_no_more() {
+    let take = |amount: i64| Op::Add(0, -amount);
+    let sold = typed(DataType::Bounded).then(Op::Add(0, 10), Sum(10)).then(take(6), Sum(4));
+    let elsewhere = sold.at(US, L::LocalQuorum);
+    elsewhere.then(take(5), Sum(5)).fails(Visibility, "a bounded counter is never oversold");
+    elsewhere.gets(&[-6]).fails(Visibility, "a bounded counter never shows less than its bound");
+    sold.then(take(4), Reply::NoneLeftHere).then(take(5), Reply::SoldOut).passes();
+    sold.then(take(4), Reply::SoldOut)
+        .fails(Visibility, "a counter is sold out only if too little is left");
+    let end = |value| sold.unknown(take(2)).converged().gets(&[value]).at(US, L::LocalQuorum);
+    end(2).then(take(2), Sum(0)).then(take(1), Reply::SoldOut).passes();
+    end(3).fails(Visibility, "a bounded counter ends at the sum of its changes");
+    end(4)
+        .then(take(4), Reply::NoneLeftHere)
+        .fails(Visibility, "all that is left can be taken after healing");
+}

@@ -29,7 +29,8 @@ pub(super) fn check<'a>(
         };
         match (reply, reader.command.op) {
             (Reply::Applied(true), Op::CompareAndSet(old, _)) => view.shows(&parts(&[(0, old)]))?,
-            (Reply::Done | Reply::Applied(_), _) => continue,
+            (Reply::Done | Reply::Applied(_) | Reply::SoldOut | Reply::NoneLeftHere, _) => continue,
+            (_, Op::RemoveRange(..)) => view.shows_only(&[])?,
             (Reply::Existed(true), _) => view.shows_one_of(|part| view.covers(part))?,
             (Reply::Elements(all), Op::Pop) if !all.is_empty() => view.shows(&parts(all))?,
             (Reply::Elements(all), _) => view.shows_only(&parts(all))?,
@@ -53,7 +54,13 @@ struct View<'a, 'b> {
 
 impl<'a> View<'a, '_> {
     fn covers(&self, part: Part) -> bool {
-        part.key == self.reader.command.key && self.element.is_none_or(|it| it == part.element)
+        let op = self.reader.command.op;
+        // A range delete tells only which items it did not find.
+        let is_untold = matches!(op, Op::RemoveRange(..)) && self.reader.deletes(part);
+        part.key == self.reader.command.key
+            && self.element.is_none_or(|it| it == part.element)
+            && op.selects((part.element, part.value))
+            && !is_untold
     }
 
     fn anomaly(&self, property: &'static str, cause: Option<&Event<'a>>) -> Anomaly<'a> {
@@ -120,7 +127,7 @@ impl<'a> View<'a, '_> {
         // An assignment explains the absence of another only if it is accounted for itself.
         let took_its_place = |event: &Event<'a>| {
             part.is_increment
-                || event.written().is_some_and(|it| shown.contains(&it))
+                || event.written().is_some_and(|it| shown.contains(&it) || !self.covers(it))
                 || events.may_have_expired(event, reader)
         };
         let removed = |event: &Event<'a>| {

@@ -108,7 +108,7 @@ impl History {
 /// Jepsen calls a conditional write that was refused a failure.
 fn completion(call: &Call) -> &'static str {
     match (call.commands.as_slice(), call.result.as_deref()) {
-        (_, Ok([Reply::Applied(false)]))
+        (_, Ok([Reply::Applied(false) | Reply::SoldOut | Reply::NoneLeftHere]))
         | ([Command { op: Op::AssignIfAbsent(_), .. }], Ok([Reply::Existed(true)])) => "fail",
         (_, Ok(_)) => "ok",
         (_, Err(_)) if call.may_have_run() => "info",
@@ -119,10 +119,16 @@ fn completion(call: &Call) -> &'static str {
 /// The function and value of a command.
 fn step(command: Command, result: Option<&Reply>) -> (&'static str, String) {
     let nil = || "nil".to_owned();
+    let found = || result.map_or_else(nil, |result| reply(command.data, result));
     match (command.op, command.data) {
-        (Op::Read, data) => ("read", result.map_or_else(nil, |result| reply(data, result))),
+        (Op::Read, _) => ("read", found()),
+        (Op::ReadRange(first, last), _) => ("read-range", format!("[{first} {last} {}]", found())),
+        (Op::Query(low, high), _) => ("query", format!("[{low} {high} {}]", found())),
+        (Op::RemoveRange(first, last), _) => ("remove-range", format!("[{first} {last}]")),
         (Op::Assign(element, _), DataType::Set) => ("add", element.to_string()),
-        (Op::Assign(field, value), DataType::Hash) => ("write", format!("{{{field} {value}}}")),
+        (Op::Assign(field, value), DataType::Hash | DataType::Partition | DataType::Indexed) => {
+            ("write", format!("{{{field} {value}}}"))
+        }
         (Op::Assign(_, value), DataType::List | DataType::Stream) => ("append", value.to_string()),
         (Op::AssignFrom(source, by), _) => ("write-from", format!("[{source} {by}]")),
         (Op::Move(to), _) => ("move", to.to_string()),
@@ -145,6 +151,11 @@ fn reply(data: DataType, reply: &Reply) -> String {
     match (reply, data) {
         (Reply::Done, _) => ":ok".to_owned(),
         (Reply::Existed(flag) | Reply::Applied(flag), _) => flag.to_string(),
+        (Reply::SoldOut, _) => ":sold-out".to_owned(),
+        (Reply::NoneLeftHere, _) => ":none-left-here".to_owned(),
+        (Reply::Elements(all), DataType::Partition | DataType::Indexed) => {
+            format!("[{}]", join(all.iter().map(|(element, value)| format!("[{element} {value}]"))))
+        }
         (Reply::Sum(sum), _) => sum.to_string(),
         (Reply::Elements(all), DataType::Set) => {
             format!("#{{{}}}", join(all.iter().map(|(element, _)| element.to_string())))
@@ -155,11 +166,15 @@ fn reply(data: DataType, reply: &Reply) -> String {
         (Reply::Elements(all), DataType::List | DataType::Stream) => {
             format!("[{}]", join(all.iter().map(|(_, value)| value.to_string())))
         }
-        (Reply::Elements(all), DataType::String | DataType::Account) => match all.as_slice() {
-            [] => "nil".to_owned(),
-            [(_, value)] => value.to_string(),
-            siblings => format!("[{}]", join(siblings.iter().map(|(_, value)| value.to_string()))),
-        },
+        (Reply::Elements(all), DataType::String | DataType::Account | DataType::Bounded) => {
+            match all.as_slice() {
+                [] => "nil".to_owned(),
+                [(_, value)] => value.to_string(),
+                siblings => {
+                    format!("[{}]", join(siblings.iter().map(|(_, value)| value.to_string())))
+                }
+            }
+        }
     }
 }
 

@@ -378,7 +378,8 @@ impl Reader {
             return Err(format!(
                 "{} has an invalid number; assigned values are 1 to 8191 times 2^40, and \
                  increments are powers of two below 2^40; an account takes only `read`, and \
-                 `add` or `assign-from` with an amount between -2^40 and 2^40",
+                 `add` or `assign-from` with an amount between -2^40 and 2^40; a bounded \
+                 counter takes `read`, and `add` with an amount from -255 to 255",
                 command.name()
             ));
         }
@@ -390,7 +391,7 @@ impl Reader {
                 return Err(format!("{} commands have {} replies", commands.len(), replies.len()));
             }
             let mut pairs = commands.iter().zip(&*replies);
-            if pairs.any(|it| it.0.op == Op::Read && !matches!(it.1, Reply::Elements(_))) {
+            if pairs.any(|it| it.0.op.is_read() && !matches!(it.1, Reply::Elements(_))) {
                 return Err("the reply to a read must be `elements`".to_owned());
             }
             replies.shrink_to_fit();
@@ -415,6 +416,10 @@ fn has_valid_values(command: &Command) -> bool {
         op if command.data == DataType::Account => op == Op::Read,
         Op::Assign(0, value) if command.data == DataType::Stream => is_value(value),
         op if command.data == DataType::Stream => matches!(op, Op::Read | Op::Pop),
+        Op::Add(0, by) if command.data == DataType::Bounded => (-255..=255).contains(&by),
+        op if command.data == DataType::Bounded => op == Op::Read,
+        Op::ReadRange(..) | Op::RemoveRange(..) => command.data == DataType::Partition,
+        Op::Query(..) => command.data == DataType::Indexed,
         Op::AssignFrom(..) => false,
         Op::Assign(_, value) if command.data == DataType::Set => value == 0,
         Op::Assign(_, value)

@@ -3,6 +3,9 @@
 //! This file runs them in the simulator. [`crate::live`] runs the same ones on real processes.
 
 pub(crate) mod accounts;
+mod bounded;
+pub(crate) mod indexes;
+mod items;
 mod list;
 mod mix;
 mod objects;

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use meridian_service::CallContext;
 use meridian_types::{ConsistencyLevel, DcId, Millis, NodeId, RequestId, TableId, TableName};
 
-use super::accounts;
 use super::mix::Choice;
 use super::request::{FOREIGN, Session, Target};
+use super::{accounts, bounded, indexes, items};
 use crate::history::{Call, Command, DataType, Object, Op, OpId, Reply, SessionId};
 use crate::scenario::{Merge, OpKind, TableSpec, Workload};
 use crate::sim::{Draw, Micros};
@@ -132,9 +132,12 @@ impl Objects {
         let (object, nth) = self.next(lane, if fresh { 0 } else { most });
         let revision = self.known.get(&object)?.revision.as_ref().map(|(value, _)| *value);
         let choice = Choice { policy, reads, is_local, is_serial, nth, deadline, revision };
-        let commands = match kind.uses_accounts() {
-            true => accounts::draw(kind, choice, draw),
-            false => choice.draw(kind, draw),
+        let commands = match kind {
+            OpKind::Items => items::draw(choice, draw),
+            OpKind::IndexQueries => indexes::draw(choice, draw),
+            OpKind::BoundedCounters => bounded::draw(choice, draw),
+            _ if kind.uses_accounts() => accounts::draw(kind, choice, draw),
+            _ => choice.draw(kind, draw),
         };
         let (mut call, mut target) =
             self.begin(object, (node, dc), level, commands, (now, workload.deadline))?;
@@ -225,6 +228,18 @@ impl Objects {
     ) -> Option<(Call, Target)> {
         self.known.get(&object).filter(|known| known.kind == OpKind::StreamCommands)?;
         self.begin(object, coordinator, ConsistencyLevel::All, vec![command], times)
+    }
+
+    /// Takes an amount from a bounded counter at `LOCAL_QUORUM`.
+    pub(crate) fn take(
+        &mut self,
+        object: Object,
+        amount: i64,
+        coordinator: (NodeId, DcId),
+        times: (Micros, Micros),
+    ) -> Option<(Call, Target)> {
+        let take = Command { key: 0, data: DataType::Bounded, op: Op::Add(0, -amount) };
+        self.begin(object, coordinator, ConsistencyLevel::LocalQuorum, vec![take], times)
     }
 
     /// Keeps the tokens that a completed call received. Returns its session, if it had one.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use meridian_client::DataRequest;
 use meridian_crdt::typed::{Element, Kind, Operation};
 use meridian_runtime::Node;
 use meridian_service::{
@@ -11,6 +12,7 @@ use meridian_service::{
     SessionOutcome, Shows, Step, StepOutcome, TableWrite, Touch, Transaction,
 };
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis};
+use meridian_wire::client::{Defaults, consistency};
 
 use super::Table;
 use super::accounts::{Balances, unsent};
@@ -21,6 +23,9 @@ use crate::workload::failure;
 
 /// More elements than any key has.
 const PAGE: usize = 100;
+
+/// A read that has not ended after this many pages has a cursor that does not advance.
+pub(super) const MAX_PAGES: usize = 1_000;
 
 /// Stands for a value that no client wrote.
 pub(super) const FOREIGN: i64 = -1;
@@ -34,6 +39,13 @@ pub(crate) trait Connection: Sync {
         request: Request,
     ) -> impl Future<Output = Result<Outcome, Failure>> + Send;
 
+    /// Sends one request on items, an index or a bounded counter.
+    fn send_data<O: DataRequest>(
+        &self,
+        target: &Target,
+        request: O,
+    ) -> impl Future<Output = Result<O::Response, Failure>> + Send;
+
     /// Runs commands on a typed table as one transaction.
     fn transaction(
         &self,
@@ -45,6 +57,18 @@ pub(crate) trait Connection: Sync {
 impl Connection for Node {
     async fn send(&self, context: CallContext, request: Request) -> Result<Outcome, Failure> {
         self.call(context, request).await.map_err(|error| failure(&error))
+    }
+
+    async fn send_data<O: DataRequest>(
+        &self,
+        target: &Target,
+        request: O,
+    ) -> Result<O::Response, Failure> {
+        let defaults =
+            Defaults { consistency: target.consistency, page_rows: PAGE, now: target.epoch };
+        let call = request.to_call(&defaults, None).map_err(|error| failure(&error))?;
+        let reply = Service::data(self, target.context, call).await;
+        reply.and_then(|it| O::decode_response(it.response)).map_err(|error| failure(&error))
     }
 
     async fn transaction(
@@ -136,6 +160,16 @@ impl Target {
         if let ([command], true) = (commands, self.is_updated()) {
             return Ok(vec![self.run_update(connection, command).await?]);
         }
+        match (self.kind, commands) {
+            (OpKind::Items, _) => return self.run_items(connection, commands).await,
+            (OpKind::IndexQueries, [only]) => {
+                return Ok(vec![self.run_indexed(connection, only.op).await?]);
+            }
+            (OpKind::BoundedCounters, [only]) => {
+                return Ok(vec![self.run_bounded(connection, only).await?]);
+            }
+            _ => {}
+        }
         let is_sequence = |it: &Command| matches!(it.data, DataType::List | DataType::Stream);
         if commands.iter().any(|it| is_sequence(it) || it.watched().is_some()) {
             return connection.transaction(self, commands).await;
@@ -167,6 +201,11 @@ impl Target {
             replies.extend(self.run(connection, read).await?);
         }
         Ok(replies)
+    }
+
+    /// The table and the consistency level, as messages have them.
+    pub(super) fn table_and_level(&self) -> (String, i32) {
+        (self.table.name.to_string(), consistency(self.consistency).into())
     }
 
     /// The wall time of a time in the run.
@@ -291,10 +330,10 @@ impl Target {
             table: self.table.name.clone(),
             key: self.key(&group[0]),
             kind: Some(match data {
-                DataType::String | DataType::Account => Kind::Value,
                 DataType::Set => Kind::Set,
                 DataType::Hash => Kind::Map,
                 DataType::List | DataType::Stream => Kind::LIST,
+                _ => Kind::Value,
             }),
             replaces: false,
             condition: None,
@@ -366,11 +405,7 @@ fn step(command: &Command) -> Option<Step> {
     };
     Some(match command.data {
         DataType::Hash => Step::of_field(name(element), operation),
-        DataType::String
-        | DataType::Set
-        | DataType::List
-        | DataType::Account
-        | DataType::Stream => Step::new(operation),
+        _ => Step::new(operation),
     })
 }
 
