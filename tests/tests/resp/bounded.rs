@@ -110,3 +110,24 @@ async fn stock_is_sold_once_through_a_partition_and_the_loss_of_a_datacenter() -
     assert_eq!(run(&mut us[2], ".BDECRBY rice 17;.BDECRBY rice 1"), "0 SOLDOUT");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_creations_keep_their_own_ttls_in_an_export() -> Result<()> {
+    let (cluster, file) = (Cluster::start(TOPOLOGY).await?, tempfile::tempdir()?);
+    let (nodes, file) = (cluster.nodes()?, format!("{}/stock.jsonl", file.path().display()));
+    let [mut us, mut eu] = ["us", "eu"]
+        .map(|dc| Client::connect(&nodes.iter().find(|it| it.datacenter == dc).unwrap().resp));
+    cluster.meridian(&["table", "create", "redis.db1", "--policy", "typed"])?;
+    cluster.meridian(&["dev", "cut", "us", "eu"])?;
+    run(&mut eu, ".BINCRBY brief 100;.BINCRBY long 100");
+    run(&mut us, ".BINCRBY brief 2;EXPIRE brief 10;.BINCRBY long 2;EXPIRE long 9999");
+    cluster.meridian(&["dev", "heal", "--wait"])?;
+    run(&mut us, "CONSISTENCY ALL");
+    until(&mut us, ".BGET long;EXISTS brief", "102 1").await?;
+    cluster.meridian(&["export", "redis.db0", &file])?;
+    for left in ["+OK 101", "+OK 100"] {
+        cluster.meridian(&["import", &file, "--table", "redis.db1"])?;
+        assert_eq!(run(&mut us, "SELECT 1;.BDECRBY long 1"), left);
+    }
+    until(&mut us, ".BGET brief;.BGET long", "100 100").await
+}

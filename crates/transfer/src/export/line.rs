@@ -128,6 +128,9 @@ impl Line {
                 (line.member, line.member_base64) = encode(&member);
             }
             Kind::HyperLogLog => line.row = member.first().copied(),
+            Kind::LIST if bounded::is_position(&member) && is_timeline => {
+                line.kind = Some(BOUNDED.to_owned())
+            }
             Kind::LIST if bounded::is_position(&member) => {
                 let counter = Counter::decode(&record.value).ok()?;
                 let [value, bound] =
@@ -176,10 +179,9 @@ impl Line {
         let mut position = decode("position", None, line.position_base64)?;
         let [is_stream, is_bounded] = [STREAM, BOUNDED].map(|it| line.kind.as_deref() == Some(it));
         let name = match kind {
+            _ if is_bounded && field.is_some() => Err("a bounded counter has no `field`")?,
+            _ if is_bounded && is_timeline => bounded::POSITION,
             _ if is_bounded => {
-                if field.is_some() || is_timeline {
-                    return Err("a bounded counter has no `field` or timeline".to_owned());
-                }
                 value = Some(counter(&required(&mut value, "value")?, line.bound.take())?);
                 bounded::POSITION
             }

@@ -75,9 +75,18 @@ impl Counter {
     /// have seen the same deletes create the same pool, so they do not add up.
     #[must_use]
     pub fn restored(&self, origin: Dot, cleared: &Mask, holders: &[DcId]) -> Self {
-        let (bound, mut left) = (self.bound(), self.value().abs_diff(self.bound()));
-        let mut pool =
-            Pool { id: cleared.digest(), origins: vec![origin], bound, totals: Vec::new() };
+        self.restored_above(&Self::default(), (cleared.digest(), origin), holders)
+    }
+
+    /// As [`Self::restored`], for the part of this counter that expires before `later` does.
+    pub(super) fn restored_above(
+        &self,
+        later: &Self,
+        (id, origin): (u64, Dot),
+        holders: &[DcId],
+    ) -> Self {
+        let (bound, mut left) = (self.bound(), self.remaining().saturating_sub(later.remaining()));
+        let mut pool = Pool { id, origins: vec![origin], bound, totals: Vec::new() };
         for (served, dc) in holders.iter().enumerate() {
             let share = left.div_ceil((holders.len() - served) as u64);
             pool.record((Account::BACKUP, (*dc).into()), share.into());

@@ -7,10 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use meridian_types::{Hlc, Millis};
+use meridian_types::{DcId, Hlc, Millis};
 
 use super::timeline::{Stage, Timeline, is_before};
 use super::{Expiry, is_string};
+use crate::typed::bounded::{self, Counter};
 use crate::typed::decimal::Decimal;
 use crate::typed::number::CellWrite;
 use crate::typed::{Cell, Format, Head, Kind, Mask, Part, Refused, Registers, Seen, Subkey};
@@ -115,6 +116,44 @@ impl<'a> Rebuild<'a> {
         Ok(())
     }
 
+    /// Adds a bounded counter with one pool for each stage, unless its stored `row` has a live one.
+    ///
+    /// # Errors
+    /// A value is not a counter.
+    pub fn add_counter(
+        &mut self,
+        row: &Row,
+        timeline: &Timeline,
+        holders: &[DcId],
+    ) -> Result<(), Refused> {
+        let mut ended = self.mask.dots().clone();
+        ended.union_with(self.expiry.expired().dots());
+        if Counter::of(row.entries(), |dot| ended.contains(dot))?.exists() {
+            return Ok(());
+        }
+        let (now, id, mut later) =
+            (self.expiry.now, Mask::from(ended).digest(), Counter::default());
+        for Stage { value, until } in timeline.stages.iter().rev() {
+            if until.is_some_and(|at| at <= now) {
+                break;
+            }
+            let (saved, (dot, stamp)) = (Counter::decode(value)?, (self.mint)());
+            let pool =
+                saved.restored_above(&later, (id ^ until.map_or(0, |at| at.0), dot), holders);
+            // A pool ends only by a rule that names its creation.
+            if until.is_some() {
+                self.rules.entry(*until).or_default().insert(dot);
+                if is_before(*until, timeline.key_deadline) {
+                    self.rules.entry(timeline.key_deadline).or_default();
+                }
+            }
+            let entry = Entry { dot, stamp, expires: None, value: Some(pool.to_bytes()) };
+            self.deltas.push((bounded::subkey(), Delta { entry, context: Context::default() }));
+            later = saved;
+        }
+        Ok(())
+    }
+
     /// A field has a head row before it holds anything but a value.
     fn add_field_head(&mut self, subkey: &Subkey, stored: &Row, mask: &Mask) {
         let needs_head = !matches!(subkey.part, Part::Row(Kind::Value, _));
@@ -176,6 +215,7 @@ impl Timeline {
     #[must_use]
     pub fn fits(&self, subkey: &Subkey) -> bool {
         let is_valid = |Stage { value, .. }: &Stage| match subkey.part {
+            _ if subkey.is_bounded() => Counter::decode(value).is_ok(),
             Part::Head | Part::Row(Kind::Map, _) => false,
             Part::Row(Kind::Value | Kind::MvRegister, _) => true,
             Part::Row(Kind::Flag | Kind::Set | Kind::GSet, _) => value.is_empty(),

@@ -1,7 +1,7 @@
 //! Turns the rows of one typed key into backup records, across any number of pages.
 
 use bytes::Bytes;
-use meridian_crdt::typed::bounded::{self, Counter};
+use meridian_crdt::typed::bounded::Counter;
 use meridian_crdt::typed::items::{self, Deleted, Position};
 use meridian_crdt::typed::stream::Section;
 use meridian_crdt::typed::{Forecast, Head, Hiding, Kind, Mask, Part, Subkey, Timeline};
@@ -130,11 +130,7 @@ impl KeyExport {
         };
         let has_timelines = self.open.is_some_and(|open| open.has_timelines || is_hidden(open))
             || !timelines.iter().all(Timeline::ends_with_key);
-        let is_counter = subkey.list_position().is_some_and(|it| bounded::is_position(it));
-        // A restore cannot create a bounded counter behind another type.
-        if is_counter && self.open.is_some() {
-            return Ok(());
-        }
+        let is_counter = subkey.is_bounded();
         // A register or bounded counter hides a concurrent stream, and all hide a list. They have the
         // same kind.
         let is_register =
@@ -143,9 +139,11 @@ impl KeyExport {
         self.open = Some(OpenKey { kind, field_kind, expires, has_timelines });
         self.field = subkey.field;
         for mut timeline in timelines {
+            for stage in timeline.stages.iter_mut().filter(|_| is_counter) {
+                stage.value = detached(&stage.value)?;
+            }
             let (key, expires) = (self.key.clone(), timeline.end());
             let (subkey, value) = match has_timelines {
-                _ if is_counter => (encoded.clone(), detached(&timeline.stages[0].value)?),
                 true => ([&[TIMELINE], &encoded[..]].concat().into(), timeline.to_bytes()),
                 false => (encoded.clone(), timeline.stages.swap_remove(0).value),
             };

@@ -5,7 +5,7 @@ use meridian_coordinator::WritePlan;
 use meridian_coordinator::message::Refusal;
 use meridian_crdt::Delta;
 use meridian_crdt::typed::stream::{self, Section};
-use meridian_crdt::typed::{Subkey, Timeline, bounded, items};
+use meridian_crdt::typed::{Subkey, Timeline, items};
 use meridian_service::{Effect, Mistyped, Program, RequestError, Transaction};
 use meridian_store::{Commit, NewValue, StoreError};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, RowKey, RowName, VnodeId};
@@ -33,10 +33,7 @@ pub(super) fn timeline_of(record: &Record) -> Option<(Subkey, Timeline)> {
     }
     let subkey = Subkey::from_bytes(&record.subkey.slice(1..)).ok()?;
     // These rows are valid only if their own commands write them.
-    if subkey
-        .list_position()
-        .is_some_and(|it| bounded::is_position(it) || items::Position::of(it).is_some())
-    {
+    if subkey.list_position().is_some_and(|it| items::Position::of(it).is_some()) {
         return None;
     }
     let timeline = Timeline::from_bytes(&record.value).ok()?;

@@ -10,7 +10,7 @@ use meridian_service::{
     ListCommand, ListOperation, Program, RequestError, Transaction, TransactionOutcome,
 };
 use meridian_store::{SlotTransaction, SlotWrite};
-use meridian_types::{ConsistencyLevel, Epoch, Millis, RowKey, RowName, VnodeId};
+use meridian_types::{ConsistencyLevel, DcId, Epoch, Millis, RowKey, RowName, VnodeId};
 use meridian_wire::records::Record;
 
 use super::import::{Import, Importer};
@@ -39,6 +39,12 @@ impl Import<'_> {
         records: &[Record],
     ) -> Result<(), RequestError> {
         let (Self { importer, table, budget, .. }, level) = (self, self.level);
+        if importer.cluster.has_non_voter()
+            && records.iter().filter_map(timeline_of).any(|it| it.0.is_bounded())
+        {
+            let why = "bounded counters need every node to be upgraded first".to_owned();
+            return Err(RequestError::InvalidArgument { what: RequestError::BEFORE_UPGRADE, why });
+        }
         let keys = records.chunk_by(|a, b| a.key == b.key).map(|it| it[0].key.clone()).collect();
         // It only names the keys, which transactions across slots may hold.
         let transaction =
@@ -102,10 +108,11 @@ impl Command {
     fn evaluate(&self, epoch: Epoch, needs_vote: bool) -> Result<Evaluated, RequestError> {
         let (keyspace, table, vnode) = (self.table.def.keyspace, self.table.def.id, self.vnode);
         let now = self.importer.env.wall();
+        let holders = Vec::from_iter(self.table.keyspace.placement.dcs());
         let done = self.importer.store.with_slot((table, vnode), Some(epoch), now, |slot| {
             let (mut next, mut writes) = (slot.first_dot()?, Vec::new());
             for elements in self.records.chunk_by(|one, other| one.key == other.key) {
-                writes.extend(rebuild_key(slot, (elements, &mut next), now)?);
+                writes.extend(rebuild_key(slot, (elements, &mut next), &holders, now)?);
             }
             let row = |(key, delta)| (RowKey { keyspace, table, vnode, key }, delta);
             let group = match needs_vote {
@@ -143,6 +150,7 @@ fn check_stays_shown<T: Ord>(live: T, saved: T) -> Result<(), RowError> {
 fn rebuild_key(
     slot: &mut SlotTransaction<'_>,
     (records, next): (&[Record], &mut Dot),
+    holders: &[DcId],
     now: Millis,
 ) -> Result<Vec<SlotWrite>, RowError> {
     let name = &records[0].key;
@@ -188,7 +196,10 @@ fn rebuild_key(
     };
     let mut rebuild = Rebuild::new(head, &clock, now, &mut mint)?;
     for (row, field_head, subkey, timeline) in &elements {
-        rebuild.add((subkey, row), field_head, timeline)?;
+        match subkey.is_bounded() {
+            true => rebuild.add_counter(row, timeline, holders)?,
+            false => rebuild.add((subkey, row), field_head, timeline)?,
+        }
     }
     let write = |(subkey, delta): (Subkey, Delta)| {
         let name = RowName::join(name, &subkey.to_bytes());
