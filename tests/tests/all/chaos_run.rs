@@ -112,6 +112,23 @@ fn a_stream_and_its_group_lose_nothing_in_a_partition() {
 }
 
 #[test]
+fn items_indexes_and_bounded_counters_are_checked_from_a_saved_history() {
+    let workspace = Workspace::with_scenario(
+        "rate = 100\nmix = { items = 1, index-queries = 1, bounded-counters = 1 }\n\
+         [[table]]\nname = 'items'\nsort_key = true\n\
+         [[table]]\nname = 'indexed'\nindex = true\n\
+         [[table]]\nname = 'stock'\npolicy = 'typed'\n",
+    );
+    let ended = workspace.chaos(&["run", "test.toml", "--history", "h.jsonl"]);
+    let again = workspace.chaos(&["check", "h.jsonl"]);
+    assert_eq!((ended.code, again.code), (0, 0), "{}{}", ended.text, again.text);
+    for table in ["items", "indexed", "stock"] {
+        assert!(again.check("visibility", table)["checked"].as_u64() > Some(0), "{table}");
+    }
+    assert!(workspace.read("h.jsonl").contains("sold-out"));
+}
+
+#[test]
 fn read_modify_write_loses_updates_on_an_lww_table_only() {
     let workspace = Workspace::with_scenario(
         "mix = { lww-read-modify-write = 1, read-modify-write = 1 }\n\
