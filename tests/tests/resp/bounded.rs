@@ -117,7 +117,6 @@ async fn concurrent_creations_keep_their_own_ttls_in_an_export() -> Result<()> {
     let (nodes, file) = (cluster.nodes()?, format!("{}/stock.jsonl", file.path().display()));
     let [mut us, mut eu] = ["us", "eu"]
         .map(|dc| Client::connect(&nodes.iter().find(|it| it.datacenter == dc).unwrap().resp));
-    cluster.meridian(&["table", "create", "redis.db1", "--policy", "typed"])?;
     cluster.meridian(&["dev", "cut", "us", "eu"])?;
     run(&mut eu, ".BINCRBY brief 100;.BINCRBY long 100");
     run(&mut us, ".BINCRBY brief 2;EXPIRE brief 10;.BINCRBY long 2;EXPIRE long 9999");
