@@ -12,7 +12,8 @@ pub fn item_policy(settings: &BTreeMap<String, String>) -> Option<ConflictPolicy
 }
 
 /// Creates such a table unless it exists. `policy` takes the place of that in `options`.
-pub(crate) fn create_request(
+#[must_use]
+pub fn create_request(
     name: &TableName,
     options: TableOptions,
     policy: ConflictPolicy,

@@ -198,15 +198,9 @@ pub(crate) async fn create_sorted(
     output: Output,
 ) -> Result<bool, Failure> {
     create_keyspace(session, name, output).await?;
-    let request = CreateSortedTableRequest {
-        table: name.to_string(),
-        policy: Some(options.policy_name()),
-        on_merge_fault: options.merge.map(|merge| merge.on_fault.name().to_owned()),
-        default_ttl_ms: options.default_ttl_ms,
-        compression: Some(options.compression.name().to_owned()),
-        compaction: Some(options.compaction.name().to_owned()),
-        if_not_exists,
-    };
+    let policy = options.policy;
+    let request = meridian_backup::sorted::create_request(name, options, policy);
+    let request = CreateSortedTableRequest { if_not_exists, ..request };
     Ok(session.admin(None, &request).await?.changed)
 }
 
