@@ -11,7 +11,7 @@ use meridian_service::{Condition, Expiry, ReadValue, RequestError};
 use meridian_types::{ConflictPolicy, KeyError, Limits, Millis};
 
 use crate::overlay::{KeyId, Overlay};
-use crate::{Snapshot, Stop, check_count, new_deadline};
+use crate::{Snapshot, Stop, check_count, distinct_values, later_deadline, new_deadline};
 
 /// A page ends at this size, or after this many rows without a value.
 const PAGE_BYTES: usize = 1 << 20;
@@ -72,7 +72,7 @@ impl<S: Snapshot> Partition<'_, '_, S> {
                 let Some(Position::Item(_, name)) = Position::of_encoded(&subkey) else { continue };
                 let sort_key = passed.insert(subkey.slice_ref(name)).clone();
                 let visible = || items::visible(policy, &row, &hidden, settings.now);
-                let values = values_of(visible());
+                let values = distinct_values(visible());
                 if values.is_empty() {
                     dead += 1;
                     continue;
@@ -136,7 +136,7 @@ impl<S: Snapshot> Partition<'_, '_, S> {
         let settings = self.overlay.settings;
         settings.limits.check_value(value.len()).map_err(|error| Stop::Failed(error.into()))?;
         let mut left = self.visible(&write.sort_key)?;
-        let kept = || left.iter().map(|entry| entry.expires).reduce(later).flatten();
+        let kept = || left.iter().map(|entry| entry.expires).reduce(later_deadline).flatten();
         let expires = new_deadline(expiry, settings.default_expiry).unwrap_or_else(kept);
         let entry = (Some(value.clone()), expires.map(|at| at.max(TOMBSTONE_EXPIRY)));
         let is_blind = write.context.is_none();
@@ -147,7 +147,8 @@ impl<S: Snapshot> Partition<'_, '_, S> {
         left.retain(|old| !context.contains(old.dot));
         // Repeated puts of the only value do not pile up. Naming just some entries in the context is
         // no option, because a context must also cover what those have replaced.
-        let repeats = |old: &Entry| old.value == entry.0 && later(old.expires, expires) == expires;
+        let repeats =
+            |old: &Entry| old.value == entry.0 && later_deadline(old.expires, expires) == expires;
         let subkey = Position::Item(self.policy, &write.sort_key).subkey();
         let is_new = self.overlay.row(self.key, &subkey)?.entries().is_empty();
         if is_blind && !is_new && left.iter().all(repeats) {
@@ -207,22 +208,6 @@ impl<S: Snapshot> Partition<'_, '_, S> {
     }
 }
 
-/// Equal siblings appear once, with the latest of their deadlines.
-fn values_of<'r>(entries: impl Iterator<Item = &'r Entry>) -> Vec<ReadValue> {
-    let mut values: Vec<ReadValue> = Vec::new();
-    for &Entry { stamp, expires, ref value, .. } in entries {
-        match values.iter_mut().find(|seen| Some(&seen.value) == value.as_ref()) {
-            Some(equal) => equal.expires = later(equal.expires, expires),
-            None => values.extend(value.clone().map(|value| ReadValue { value, stamp, expires })),
-        }
-    }
-    values
-}
-
 fn size_of_values(values: &[ReadValue]) -> usize {
     values.iter().map(|it| it.value.len()).sum()
-}
-
-fn later(one: Option<Millis>, other: Option<Millis>) -> Option<Millis> {
-    one.zip(other).map(|(one, other)| one.max(other))
 }

@@ -35,6 +35,7 @@ mod retry;
 mod snapshot;
 mod stop;
 mod stream;
+mod values;
 
 #[doc(hidden)]
 pub use bounded::Datacenters;
@@ -47,3 +48,4 @@ pub use program::{Evaluation, Settings};
 pub use retry::{replay, results_bytes, saved_results};
 pub use snapshot::{Rows, Snapshot};
 pub use stop::{Preparation, Stop};
+pub use values::{distinct_values, later_deadline};

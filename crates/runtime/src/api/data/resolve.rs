@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_crdt::{Context, ContextToken, Row, TokenKey, TokenScope};
-use meridian_evaluator::new_deadline;
+use meridian_evaluator::{distinct_values, new_deadline};
 use meridian_service::{ReadValue, RequestError};
 use meridian_store::WriteContext;
-use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, ReadClass};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, ReadClass};
 
 use super::command::{Action, ValueCommand};
 use crate::cluster::TableRef;
@@ -41,17 +41,7 @@ impl Resolver {
 
     /// The live values of a row now. Equal siblings appear once, with the latest of their deadlines.
     pub(crate) fn visible_values(&self, row: &Row) -> Vec<ReadValue> {
-        let (row, now) = (row.renewed(), self.env.wall());
-        let value = |entry: &meridian_crdt::Entry| {
-            let mut expires = entry.expires;
-            if expires.is_some() {
-                for equal in row.live(now).filter(|other| other.value == entry.value) {
-                    expires = later_deadline(expires, equal.expires);
-                }
-            }
-            Some(ReadValue { value: entry.value.clone()?, stamp: entry.stamp, expires })
-        };
-        row.visible(now).filter_map(value).collect()
+        distinct_values(row.renewed().live(self.env.wall()))
     }
 
     pub(super) fn seal(&self, table: &TableRef, key: &[u8], context: &Context) -> Bytes {
@@ -127,9 +117,4 @@ pub(super) fn confirmed_context(
     let is_unconfirmed = ReadClass::of(level) == ReadClass::One
         && table.def.options.policy == ConflictPolicy::Siblings;
     is_unconfirmed.then(|| row.lineage(&seen)).flatten().unwrap_or(seen)
-}
-
-/// The later of two deadlines, of which `None` never comes.
-pub(super) fn later_deadline(one: Option<Millis>, other: Option<Millis>) -> Option<Millis> {
-    one.zip(other).map(|(one, other)| one.max(other))
 }

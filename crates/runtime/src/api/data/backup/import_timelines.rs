@@ -1,9 +1,8 @@
 //! Keeps the timelines of a backup from shortening the TTL of a collection that exists.
 
 use meridian_crdt::typed::{Stage, Timeline};
+use meridian_evaluator::later_deadline;
 use meridian_types::Millis;
-
-use crate::api::data::resolve::later_deadline;
 
 /// The timeline with which a saved element joins a live collection. `live_deadline` is that
 /// collection's, and `replaced` are the timelines that the element has there.

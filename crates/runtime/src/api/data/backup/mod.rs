@@ -26,7 +26,6 @@ use crate::paxos::{Mode, TableModes};
 pub(crate) use export::Exporter;
 pub(crate) use import::Importer;
 pub(super) use lifetimes::{Lifetimes, RowError};
-pub(super) use range::distinct_values;
 
 pub(super) fn invalid(what: &'static str, why: impl ToString) -> RequestError {
     RequestError::InvalidArgument { what, why: why.to_string() }

@@ -9,6 +9,7 @@ use meridian_coordinator::page::{PageDone, PageItem};
 use meridian_crdt::typed::Subkey;
 use meridian_crdt::typed::items::Position;
 use meridian_crdt::{DecodeError, Entry, Row};
+use meridian_evaluator::distinct_values;
 use meridian_service::{Effect, ReadValue, RequestError};
 use meridian_types::{Epoch, Millis, ReadClass, RingPosition, RowName};
 use meridian_wire::records::Record;
@@ -289,17 +290,4 @@ pub(super) fn encode_values<'r>(
         (record.value, record.expires) = (value, expires);
         record.encode(out);
     }
-}
-
-/// Of equal values, the one that lives longest is kept.
-pub(crate) fn distinct_values<'r>(live: impl Iterator<Item = &'r Entry>) -> Vec<ReadValue> {
-    let live = Vec::from_iter(live);
-    let rank = |entry: &Entry| (entry.expires.map_or(u64::MAX, |at| at.0), entry.dot);
-    let is_kept = |entry: &&Entry| {
-        !live.iter().any(|other| rank(other) > rank(entry) && other.value == entry.value)
-    };
-    let value = |it: &Entry| {
-        Some(ReadValue { value: it.value.clone()?, stamp: it.stamp, expires: it.expires })
-    };
-    live.iter().copied().filter(is_kept).filter_map(value).collect()
 }

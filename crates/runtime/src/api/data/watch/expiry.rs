@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::Timeline;
+use meridian_evaluator::later_deadline;
 use meridian_store::Store;
 use meridian_types::Millis;
 
 use crate::api::data::backup::{Lifetimes, RowError};
-use crate::api::data::resolve::later_deadline;
 use crate::cluster::TableRef;
 
 /// The number of elements that an event shows of a typed key.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use meridian_crdt::Entry;
 use meridian_crdt::typed::Element;
 use meridian_crdt::typed::items::{self, Deleted, Position};
+use meridian_evaluator::distinct_values;
 use meridian_service::items::{ItemOutcome, StoredItem};
 use meridian_service::{KeyChange, KeyElement, KeyOutcome, WatchedState};
 use meridian_store::{SlotTransaction, Store};
@@ -14,7 +15,7 @@ use prost::Message;
 
 use super::expiry::{earlier, first_event};
 use super::source::{CHANGE_BYTES, RESPONSE_BYTES};
-use crate::api::data::backup::{RowError, distinct_values};
+use crate::api::data::backup::RowError;
 use crate::api::data::rows::RowReader;
 use crate::cluster::TableRef;
 use crate::env::with_merge_report;
