@@ -97,7 +97,7 @@ pub use format::term::IndexTerm;
 pub use gc::peer_reports::{Asked, MAX_EVIDENCE_VNODES};
 pub use gc::tombstones::{Collected, Collecting};
 pub use gc::typed::{Reclaimed, Reclaiming};
-pub use index::{IndexPage, IndexState};
+pub use index::{IndexMerge, IndexPage, IndexState};
 pub use logs::batchlog::{
     BatchCounters, BatchError, Batches, KeptBatch, KeptWrite, MAX_BATCH_BYTES,
 };
@@ -131,7 +131,9 @@ pub use sync::verify::{Digested, Inspected, VERIFIED_BYTES, VERIFIED_ROWS, Verif
 pub use vnode::feed::{ChangedVnodes, NextChanges};
 pub use vnode::heat::{COUNTED_KEYS, Heat, VnodeLoad};
 pub use vnode::session_waiters::{Awaited, MAX_WAITING};
-pub use watch::changes::{ChangePage, Changes, ChangesSince, Listing};
+pub use watch::changes::{
+    ChangePage, Changes, ChangesSince, Listing, ViewedRow, ViewedRows, VnodeView,
+};
 pub use write::{ChangeSource, RowObserver};
 
 pub use meridian_lsm::{Commit, LogDriver, RateLimit, SyncPolicy, Unsynced};

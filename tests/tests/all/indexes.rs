@@ -1,4 +1,4 @@
-//! An index on real processes: its build, a crash, a rebuild, a restore and a restart.
+//! An index on real processes: its build, a merge function, a crash, a rebuild, a restore and a restart.
 
 use anyhow::Result;
 use meridian_tests::sockets::http;
@@ -33,6 +33,24 @@ async fn expect(rest: &str, table: &str, level: &str, offset: u32) -> Result<()>
     .await
 }
 
+/// Gives a key two siblings, and then a function that computes a third text from them.
+async fn expect_merged(cluster: &Cluster, rest: &str) -> Result<()> {
+    run(cluster, "table create app.notes --policy siblings")?;
+    run(cluster, "index create app.notes text --field text")?;
+    for text in ["A\nb\nc", "a\nb\nC"] {
+        let value = json!({ "base": "a\nb\nc", "text": text }).to_string();
+        http(rest, "PUT /v1/kv/app/notes/note?consistency=ALL", &value)?;
+    }
+    run(cluster, "table alter app.notes --merge three-way-text")?;
+    eventually("the query is answered", async || {
+        let get = "GET /v1/indexes/app/notes/text?eq=%22A%5Cnb%5CnC%22&consistency=ALL";
+        let Ok((200, _, body)) = http(rest, get, "") else { return false };
+        assert!(body.contains(r#""key":"note""#), "{body}");
+        true
+    })
+    .await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_index_follows_its_rows_through_a_crash_a_rebuild_and_a_restore() -> Result<()> {
     let mut cluster = Cluster::start("three-node").await?;
@@ -41,6 +59,7 @@ async fn an_index_follows_its_rows_through_a_crash_a_rebuild_and_a_restore() -> 
     import(&cluster, 0)?;
     run(&cluster, "index create app.users age --field age")?;
     expect(&third, "users", "ALL", 0).await?;
+    expect_merged(&cluster, &third).await?;
 
     run(&cluster, "dev kill local-3")?;
     import(&cluster, 50)?;

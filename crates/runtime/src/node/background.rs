@@ -52,6 +52,10 @@ impl Subsystems {
         tasks.spawn(host, Arc::clone(&self.verifier).check_pulled_vnodes());
         tasks.spawn(host, Arc::clone(&self.retirement).run());
         tasks.spawn(host, Arc::clone(&self.batches).replay());
-        tasks.spawn(host, Arc::clone(&self.replica).maintain_indexes());
+        let merger = Arc::clone(&self.merger);
+        tasks.spawn(
+            host,
+            Arc::clone(&self.replica).maintain_indexes(move |it| merger.function_of(it)),
+        );
     }
 }

@@ -184,8 +184,9 @@ impl Subsystems {
 
         let write_coordinator = build!(WriteCoordinator: env store cluster rpc load replica hints
             layout_chain);
+        let merger = build!(Merger: env store cluster rpc);
         let read_coordinator = build!(ReadCoordinator: env store cluster rpc load replica
-            layout_chain);
+            layout_chain merger);
         let prober = build!(Prober: env store cluster rpc replica votes catch_up layout_chain
             read_coordinator);
         let follower = build!(Follower: env store cluster rpc load replica evaluator replica_server
@@ -208,7 +209,6 @@ impl Subsystems {
         let stager = build!(Stager: env store health cluster load replica evaluator
             write_coordinator leadership pending parts);
         let staged = build!(StagedBatches: env store cluster rpc load leaders batches stager);
-        let merger = build!(Merger: env store cluster rpc);
 
         let l2 = build!(L2: env store cluster read_coordinator; cache);
 
@@ -247,13 +247,13 @@ impl Subsystems {
         let path = build!(RequestPath: env cluster load resolver planner dispatcher atomic);
         let serial_upkeep = build!(SerialUpkeep: registers health reconfiguration serial reads
             dispatcher);
-        let exporter = build!(Exporter: env store cluster rpc replica hints batchlog catalog_sync modes
-            read_coordinator);
         let importer = build!(Importer: env store cluster rpc load replica modes write_coordinator
             path evaluator leadership);
         let watch_source = build!(WatchSource: env store cluster rpc replica evaluator resolver
             row_reader merger);
         let watches = build!(Watches: env store cluster rpc modes resolver watch_source);
+        let exporter = build!(Exporter: env store cluster rpc replica hints batchlog catalog_sync modes
+            read_coordinator watches);
         let changes = build!(ChangeLister: cluster exporter watches);
         let activity = build!(TableActivity: env store cluster rpc exporter);
         let backups = build!(BackupAdmin: env cluster);
@@ -345,7 +345,7 @@ impl Subsystems {
         let peer_handler = build!(PeerHandler: env store cluster rpc pubsub discovery load
             replica_server repair_server catalog_sync acceptor snapshots stager pending batches
             follower migration catalog_server operations router path watch_source
-            wait_line_host folder);
+            wait_line_host folder merger);
         let control_plane = build!(ControlPlane: env store cluster rpc gossiper load hints
             handoff rebuild_state anti_entropy rebuilder modes reconfiguration migration);
 

@@ -1,7 +1,10 @@
-//! Drives the builds and the cleanup of this node's secondary indexes.
+//! Drives the builds, the merges and the cleanup of this node's secondary indexes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+
+use meridian_store::{IndexMerge, StoreError};
+use meridian_types::TableDef;
 
 use super::Replica;
 use crate::env::Spawner;
@@ -14,13 +17,22 @@ const RETRY_MS: u64 = 10_000;
 
 impl Replica {
     /// Runs for as long as the node does, as throttled background work.
-    pub(crate) async fn maintain_indexes(self: Arc<Self>) {
+    pub(crate) async fn maintain_indexes<M: IndexMerge + 'static>(
+        self: Arc<Self>,
+        merge_of: impl Fn(&TableDef) -> Option<M>,
+    ) {
         loop {
             let (end, mut pause) = (self.env.now().plus(ROUND_MS), 0);
             let mut due = VecDeque::from(self.store.indexed_fields());
             while let Some(index) = due.pop_front() {
                 let (table, field) = index.clone();
-                match self.off_thread(move |this| this.store.maintain_index(table, &field)).await {
+                let merge = self.store.table(table).and_then(|table| merge_of(&table));
+                let step = self.off_thread(move |this| -> Result<bool, StoreError> {
+                    let has_more = this.store.maintain_index(table, &field)?;
+                    let Some(merge) = merge else { return Ok(has_more) };
+                    Ok(this.store.merge_index(table, &field, &merge, 0)? || has_more)
+                });
+                match step.await {
                     Ok(Ok(true)) if self.env.now() < end => due.push_back(index),
                     Ok(Err(error)) if !error.would_wait() => {
                         self.health.note_storage_error(&error);

@@ -156,6 +156,24 @@ fn a_sibling_that_arrives_before_the_cursor_does_not_hide_its_key() {
 }
 
 #[test]
+fn pages_neither_repeat_nor_hide_any_of_many_keys_with_siblings() {
+    let cluster = indexed(Cluster::of(3));
+    *cluster.world.island.lock() = [NodeId(3)].into();
+    cluster.put(3, "late", &doc(-1), One);
+    cluster.put(1, "late", &doc(2_000), Quorum);
+    let mut all = fill(&cluster, 200, Quorum);
+    all.iter().for_each(|key| cluster.put(1, key, &doc(1_000), Quorum));
+    all.push("late".into());
+    assert_eq!(keys(&cluster, (1, Quorum), "limit=70"), all);
+    let mut query = query("limit=200");
+    query.cursor = page(&cluster, (1, Quorum), &query, None).unwrap().next;
+    cluster.world.island.lock().clear();
+    cluster.world.pass(10_000);
+    let rest = page(&cluster, (1, All), &query, None).unwrap().matches;
+    assert_eq!((rest.len(), &rest[0].key[..], rest[0].values.len()), (1, &b"late"[..], 2));
+}
+
+#[test]
 fn a_stale_replica_neither_hides_a_match_nor_adds_one() {
     let cluster = indexed(Cluster::of(3));
     fill(&cluster, 3, All);
@@ -257,20 +275,92 @@ fn a_key_matches_until_its_renewed_ttl_ends() {
     assert_eq!(status(&cluster).not_json, 0);
 }
 
-#[test]
-fn only_the_merged_value_matches_before_and_after_a_fold() {
-    fn highest(siblings: &[Bytes]) -> Result<Bytes, MergeFault> {
-        Ok(siblings.iter().max().unwrap().clone())
-    }
+/// An indexed table whose function is `highest`, `sum` or `product`.
+fn merged(function: Option<&str>) -> Cluster {
+    let reducing = |step: fn(u32, u32) -> u32| {
+        move |siblings: &[Bytes]| -> Result<Bytes, MergeFault> {
+            let number =
+                |it: &Bytes| str::from_utf8(&it[5..it.len() - 1]).unwrap().parse().unwrap();
+            Ok(doc(siblings.iter().map(number).reduce(step).unwrap()).into())
+        }
+    };
     let mut cluster = Cluster::of(3);
-    cluster.functions = OwnFunctions::default().with("highest", Strength::Lattice, highest);
+    cluster.functions = OwnFunctions::default()
+        .with("highest", Strength::Lattice, reducing(u32::max))
+        .with("sum", Strength::Resolver, reducing(|a, b| a + b))
+        .with("product", Strength::Resolver, reducing(|a, b| a * b));
     for node in [1, 2, 3].map(NodeId) {
         cluster.stop(node);
         cluster.start(node, 1);
     }
     let cluster = indexed(cluster);
-    let merge = TableMerge { function: "highest".into(), on_fault: OnMergeFault::Error };
-    change(&cluster, TableChange::Alter(vec![TableEdit::Merge(Some(merge))]));
+    set_merge(&cluster, function);
+    cluster
+}
+
+fn set_merge(cluster: &Cluster, function: Option<&str>) {
+    let merge =
+        function.map(|it| TableMerge { function: it.into(), on_fault: OnMergeFault::Error });
+    change(cluster, TableChange::Alter(vec![TableEdit::Merge(merge)]));
+}
+
+#[test]
+fn a_computed_field_matches_under_each_function_that_the_table_gets() {
+    let mut cluster = merged(None);
+    let all = fill(&cluster, 40, All);
+    all.iter().for_each(|key| cluster.put(2, key, &doc(100), All));
+    set_merge(&cluster, Some("sum"));
+    cluster.world.pass(3_000);
+    for (function, seventh) in [("sum", "eq=107"), ("product", "eq=700"), ("sum", "eq=107")] {
+        set_merge(&cluster, Some(function));
+        for level in [One, Quorum, All] {
+            assert_eq!(keys(&cluster, (1, level), seventh), ["7"]);
+            assert_eq!(keys(&cluster, (2, level), "gt=101 limit=7"), all[2..]);
+            cluster.world.pass(2_000);
+        }
+    }
+    cluster.lose_disks([2], 1);
+    cluster.world.pass(60_000);
+    assert_eq!(keys(&cluster, (2, One), "eq=107"), ["7"]);
+    set_merge(&cluster, None);
+    cluster.world.pass(3_000);
+    assert_eq!(keys(&cluster, (1, All), "eq=107"), NONE);
+    assert_eq!(keys(&cluster, (1, All), "eq=7"), ["7"]);
+}
+
+#[test]
+fn a_computed_field_matches_when_each_replica_has_one_sibling() {
+    let cluster = merged(Some("sum"));
+    for (node, n) in [(1, 1), (2, 10), (3, 100)] {
+        *cluster.world.island.lock() = [NodeId(node)].into();
+        cluster.put(node, "k", &doc(n), One);
+        cluster.world.pass(20);
+    }
+    assert_eq!(cluster.entries("k"), [1, 1, 1]);
+    assert_eq!(keys(&cluster, (1, Quorum), "eq=11"), ["k"]);
+    cluster.world.island.lock().clear();
+    assert_eq!(cluster.entries_at(3, "k"), 1);
+    assert_eq!(keys(&cluster, (3, All), "eq=111"), ["k"]);
+    assert_eq!(keys(&cluster, (3, All), "lt=111"), NONE);
+}
+
+#[test]
+fn a_computed_field_follows_the_expiry_of_siblings() {
+    let cluster = merged(Some("sum"));
+    let start = cluster.world.wall();
+    for (n, millis) in [(1, 9_000), (10, 6_000), (100, 3_000)] {
+        put_item(&cluster, "k", n, |it| it.expiry = Expiry::At(start.plus(millis)));
+    }
+    for sum in [111, 11, 1] {
+        assert_eq!(keys(&cluster, (2, Quorum), &format!("eq={sum}")), ["k"]);
+        assert_eq!(keys(&cluster, (2, Quorum), &format!("lt={sum}")), NONE);
+        cluster.world.pass(3_000);
+    }
+}
+
+#[test]
+fn only_the_merged_value_matches_before_and_after_a_fold() {
+    let cluster = merged(Some("highest"));
     for n in 10..60 {
         cluster.put(1, "k", &doc(n), All);
         assert_eq!(keys(&cluster, (2, Quorum), &format!("lt={n}")), NONE);

@@ -15,9 +15,24 @@ const MAX_TERM_BYTES: usize = 1 + (1 << 10);
 /// It sorts before all entries.
 pub(crate) const PROGRESS_KEY: &[u8] = &[0];
 
+/// Marks sort after all entries. Each is this byte, the ID of a merge function, and a row's key.
+pub(crate) const MARKS: &[u8] = &[u8::MAX];
+
+/// The ID in the mark of a row that no function has merged since it was written.
+pub(crate) const UNMERGED: u64 = 0;
+
 /// The name has the format's version, so a release with another format builds its own tree.
-pub(crate) fn tree_name(table: TableId, field: &str) -> String {
-    format!("index1-{}-{:032x}", table.0, xxh3_128(field.as_bytes()))
+pub(crate) fn tree_name(table: TableId, field: &str, is_merged: bool) -> String {
+    let suffix = if is_merged { "-merged" } else { "" };
+    format!("index1-{}-{:032x}{suffix}", table.0, xxh3_128(field.as_bytes()))
+}
+
+pub(crate) fn mark(function: u64, key: &[u8]) -> Bytes {
+    [MARKS, &function.to_be_bytes(), key].concat().into()
+}
+
+pub(crate) fn marked_key(mark: &[u8]) -> &[u8] {
+    mark.get(MARKS.len() + size_of::<u64>()..).unwrap_or_default()
 }
 
 pub(crate) fn is_index_tree(name: &str) -> bool {

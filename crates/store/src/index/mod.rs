@@ -1,5 +1,6 @@
 //! Reads, builds and cleans secondary indexes (`docs/internals/indexes.md`).
 
+mod merged;
 mod upkeep;
 
 use std::ops::{Bound, Range};
@@ -18,6 +19,8 @@ use crate::tables::Tables;
 use crate::tables::indexes::Index;
 use crate::tables::table::Table;
 use crate::write::Writer;
+
+pub use merged::IndexMerge;
 
 /// A page ends after this many stale entries, and at most as many wait for their removal.
 const MAX_STALE: usize = 4_096;
@@ -67,27 +70,35 @@ impl Indexer<'_> {
         range: Range<Bytes>,
         limit: usize,
     ) -> Result<Option<IndexPage>, StoreError> {
-        if !self.index.progress.lock().is_built {
-            return Ok(None);
-        }
-        let (mut page, snapshot) = (IndexPage::default(), self.engine.snapshot());
+        let is_built = self.index.progress.lock().is_built;
+        is_built.then(|| self.page_at(range, limit, &self.engine.snapshot())).transpose()
+    }
+
+    fn page_at(
+        &self,
+        range: Range<Bytes>,
+        limit: usize,
+        snapshot: &Snapshot,
+    ) -> Result<IndexPage, StoreError> {
+        let mut page = IndexPage::default();
         if range.is_empty() {
-            return Ok(Some(page));
+            return Ok(page);
         }
         let (mut stale, mut entry_bytes, mut value_bytes) = (0, 0, 0);
         let range = (Bound::Included(range.start), Bound::Excluded(range.end));
-        for found in self.index.tree.scan(range, &snapshot) {
+        for found in self.index.tree.scan(range, snapshot) {
             if page.entries.len() >= limit.max(1)
                 || stale >= MAX_STALE
                 || entry_bytes >= PAGE_ENTRY_BYTES
                 || value_bytes >= PAGE_VALUE_BYTES
             {
-                return Ok(Some(page));
+                return Ok(page);
             }
+            let (entry, digest) = found?;
             // A view would keep its whole block in memory.
-            let entry = Bytes::copy_from_slice(&found?.0);
+            let entry = Bytes::copy_from_slice(&entry);
             page.last = Some(entry.clone());
-            if self.is_current(&entry, &snapshot, &mut value_bytes)? {
+            if self.is_current((&entry, &digest), snapshot, &mut value_bytes)? {
                 entry_bytes += entry.len();
                 page.entries.push(entry);
             } else {
@@ -98,23 +109,27 @@ impl Indexer<'_> {
                 }
             }
         }
-        Ok(Some(IndexPage { last: None, ..page }))
+        Ok(IndexPage { last: None, ..page })
     }
 
     /// Whether an entry's row has its value. Adds the size of the row's values to `bytes`.
     fn is_current(
         &self,
-        entry: &Bytes,
+        (entry, digest): (&Bytes, &[u8]),
         at: &Snapshot,
         bytes: &mut usize,
     ) -> Result<bool, StoreError> {
         let Some(key) = IndexRange::key_of(entry) else { return Ok(false) };
         let row = self.table.row_at(&self.locate(&key).1, at)?;
         *bytes += row.entries().iter().flat_map(|it| &it.value).map(Bytes::len).sum::<usize>();
-        Ok(self.yields(&key, &row, entry))
+        Ok(self.yields(&key, &row, (entry, digest)))
     }
 
-    fn yields(&self, key: &[u8], row: &Row, entry: &[u8]) -> bool {
+    /// The entry of a merged value holds the digest of the row that it was computed from.
+    fn yields(&self, key: &[u8], row: &Row, (entry, digest): (&[u8], &[u8])) -> bool {
+        if !digest.is_empty() && digest == row.digest().to_be_bytes() {
+            return true;
+        }
         let mut terms = row.entries().iter().filter_map(|value| self.index.term(value).ok()?);
         terms.any(|term| index::entry(&term, key)[..] == *entry)
     }

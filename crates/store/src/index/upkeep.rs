@@ -9,7 +9,7 @@ use meridian_lsm::WriteBatch;
 
 use super::Indexer;
 use crate::error::StoreError;
-use crate::format::index::{IndexRange, PROGRESS_KEY, Progress};
+use crate::format::index::{IndexRange, MARKS, PROGRESS_KEY, Progress};
 use crate::tables::indexes::Pace;
 
 /// The rows of a build step, the entries of a cleanup step, and the bytes of values of either.
@@ -52,6 +52,9 @@ impl Indexer<'_> {
             bytes += stored.len();
             let row = self.table.decode(&key, Some(stored))?;
             self.index.add(batch, (&key, row.entries()), &counted);
+            if row.entries().len() > 1 {
+                self.index.mark(batch, &key);
+            }
             if rows == BUILD_ROWS || bytes >= STEP_BYTES {
                 progress.after = Bytes::copy_from_slice(&key);
                 return Ok(());
@@ -80,12 +83,11 @@ impl Indexer<'_> {
             return Ok(false);
         }
         let start = Bound::Excluded(after.clone().max(Bytes::from_static(PROGRESS_KEY)));
+        let end = Bound::Excluded(Bytes::from_static(MARKS));
         let (snapshot, mut bytes) = (self.engine.snapshot().uncached(), 0);
-        for (entries, found) in
-            (1..).zip(self.index.tree.scan((start, Bound::Unbounded), &snapshot))
-        {
-            let (entry, _) = found?;
-            if self.is_current(&entry, &snapshot, &mut bytes)? {
+        for (entries, found) in (1..).zip(self.index.tree.scan((start, end), &snapshot)) {
+            let (entry, digest) = found?;
+            if self.is_current((&entry, &digest), &snapshot, &mut bytes)? {
                 pace.writes = pace.writes.saturating_sub(WRITES_PER_CHECK);
             } else {
                 self.remove_if_stale(&entry)?;
@@ -104,7 +106,16 @@ impl Indexer<'_> {
         let Some(key) = IndexRange::key_of(entry) else { return Ok(()) };
         let (vnode, stored_key) = self.locate(&key);
         let locked = self.writer.lock(&self.table.vnodes, vnode)?;
-        if self.yields(&key, &self.table.row_now(&stored_key)?, entry) {
+        // The entries of a stream precede its rows.
+        if locked.passing.stream.is_some() {
+            return Ok(());
+        }
+        let digest = if self.index.is_merged { self.index.tree.get_latest(entry)? } else { None };
+        if self.yields(
+            &key,
+            &self.table.row_now(&stored_key)?,
+            (entry, &digest.unwrap_or_default()),
+        ) {
             return Ok(());
         }
         let mut batch = WriteBatch::new();

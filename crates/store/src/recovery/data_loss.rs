@@ -204,6 +204,8 @@ impl Room<'_> {
         if let Some(tree) = self.orphan()? {
             return Err(StoreError::LostWithCatalog { lost: format!("the clocks of tree {tree}") });
         }
+        // Without its write contexts a row may merge to another value.
+        indexes::retain(self.db, [])?;
         for (keyspace, vnode) in &resetting {
             for (def, tree) in self.tables().filter(|(def, _)| def.keyspace == *keyspace) {
                 top = top.max(self.take_contexts(def, &tree, *vnode)?);

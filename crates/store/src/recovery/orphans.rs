@@ -58,6 +58,7 @@ impl Orphans<'_> {
             }
         }
         put_stored(batch, &table.tree, key, &Row::new(entries, row.context().clone()));
+        table.indexes.add(batch, (key, &[]), clock);
         Ok(())
     }
 
@@ -70,6 +71,7 @@ impl Orphans<'_> {
     ) -> Result<(), StoreError> {
         let Some(table) = self.tables.view().tables.get(table).cloned() else { return Ok(()) };
         put_stored(batch, &table.tree, key, &proven(table.row_now(key)?, clock));
+        table.indexes.add(batch, (key, &[]), clock);
         Ok(())
     }
 

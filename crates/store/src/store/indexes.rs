@@ -7,7 +7,7 @@ use meridian_types::TableId;
 
 use super::Store;
 use crate::error::StoreError;
-use crate::index::{IndexPage, IndexState};
+use crate::index::{IndexMerge, IndexPage, IndexState};
 
 impl Store {
     /// The table and field of every index.
@@ -26,7 +26,8 @@ impl Store {
         self.with_indexer(table, field, |indexer| indexer.state())
     }
 
-    /// The first entries of a range; `None` unless this node has built the index.
+    /// The first entries of a range; `None` unless this node has built the index. With a merge
+    /// function they include those of merged values, and [`Self::merge_index`] must have finished.
     ///
     /// # Errors
     /// The index or a row cannot be read.
@@ -36,8 +37,27 @@ impl Store {
         field: &str,
         range: Range<Bytes>,
         limit: usize,
+        merge: Option<&dyn IndexMerge>,
     ) -> Result<Option<IndexPage>, StoreError> {
-        unless_dropped(self.with_indexer(table, field, |indexer| indexer.page(range, limit)))
+        unless_dropped(self.with_indexer(table, field, |indexer| match merge {
+            Some(merge) => indexer.merged_page(range, limit, merge),
+            None => indexer.page(range, limit),
+        }))
+    }
+
+    /// Indexes the merged values of some rows, unless at most `tolerated` rows wait for that.
+    /// Returns false once it has caught up.
+    ///
+    /// # Errors
+    /// As [`Self::maintain_index`].
+    pub fn merge_index(
+        &self,
+        table: TableId,
+        field: &str,
+        merge: &dyn IndexMerge,
+        tolerated: usize,
+    ) -> Result<bool, StoreError> {
+        unless_dropped(self.with_indexer(table, field, |it| it.merge_step(merge, tolerated)))
     }
 
     /// Does one short step of an index's build or cleanup. Returns true if the next one is due at

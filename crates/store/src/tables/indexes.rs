@@ -14,9 +14,10 @@ use meridian_crdt::{Entry, Renewal, VnodeClock};
 use meridian_lsm::{Db, Tree, TreeConfig, WriteBatch};
 use parking_lot::Mutex;
 
+use super::merge_backlog::MergeBacklog;
 use super::table::Table;
 use crate::error::StoreError;
-use crate::format::index::{self, PROGRESS_KEY, Progress};
+use crate::format::index::{self, PROGRESS_KEY, Progress, UNMERGED};
 use crate::format::key;
 use crate::format::term::{IndexTerm, NotJson};
 
@@ -27,6 +28,9 @@ const MAX_MEMTABLE_BYTES: usize = 8 << 20;
 pub(crate) struct Index {
     pub(crate) field: String,
     pub(crate) tree: Tree,
+    /// Whether the table has a merge function, so that writes mark their rows.
+    pub(crate) is_merged: bool,
+    pub(crate) backlog: Mutex<MergeBacklog>,
     /// As stored.
     pub(crate) progress: Mutex<Progress>,
     pub(crate) not_json: AtomicU64,
@@ -49,16 +53,19 @@ pub(crate) struct Pace {
 
 impl Index {
     fn open(db: &Db, table: &Table, field: &str, memtable: usize) -> Result<Self, StoreError> {
+        let is_merged = table.def.options.merge.is_some();
         let tree = db.create_tree(TreeConfig {
             memtable_bytes: memtable.min(MAX_MEMTABLE_BYTES),
             bloom_bits_per_key: 0,
-            ..TreeConfig::new(index::tree_name(table.def.id, field))
+            ..TreeConfig::new(index::tree_name(table.def.id, field, is_merged))
         })?;
         let stored = tree.get_latest(PROGRESS_KEY)?;
         let progress = stored.and_then(|it| Progress::from_bytes(&it)).unwrap_or_default();
         Ok(Self {
             field: field.to_owned(),
             tree,
+            is_merged,
+            backlog: Mutex::default(),
             not_json: AtomicU64::new(progress.not_json),
             progress: Mutex::new(progress),
             // The writes before this start may have left stale entries.
@@ -72,6 +79,17 @@ impl Index {
     pub(crate) fn term(&self, entry: &Entry) -> Result<Option<IndexTerm>, NotJson> {
         let value = entry.value.as_ref().filter(|_| entry.expires != Some(Renewal::EXPIRES));
         value.map_or(Ok(None), |value| IndexTerm::of_field(value, &self.field))
+    }
+
+    /// Adds the mark that has a row merged again.
+    pub(crate) fn mark(&self, batch: &mut WriteBatch, stored_key: &[u8]) {
+        if self.is_merged
+            && let Some(key) = key::plain_key(stored_key)
+        {
+            let mark = index::mark(UNMERGED, &key);
+            batch.put(&self.tree, &mark, b"");
+            self.backlog.lock().insert(mark);
+        }
     }
 
     /// Adds a row's values to a batch. Those that are not JSON count, unless `counted` has them.
@@ -122,6 +140,7 @@ impl Indexes {
         for index in self.list.load().iter() {
             index.writes.fetch_add(1, Ordering::Relaxed);
             index.add(batch, row, clock);
+            index.mark(batch, row.0);
         }
     }
 }
@@ -130,12 +149,14 @@ impl Indexes {
 pub(super) fn open(db: &Db, table: &Table, memtable_bytes: usize) -> Result<(), StoreError> {
     let defined = table.settings.indexes().filter(|_| !table.is_typed());
     let fields = BTreeSet::from_iter(defined.map(|(_, field)| field));
-    if table.indexes.all().iter().map(|index| index.field.as_str()).eq(fields.iter().copied()) {
+    let is_merged = table.def.options.merge.is_some();
+    let wanted = fields.iter().map(|field| (*field, is_merged));
+    if table.indexes.all().iter().map(|it| (it.field.as_str(), it.is_merged)).eq(wanted) {
         return Ok(());
     }
     let (mut list, mut opened) = (Vec::new(), Vec::new());
     for field in fields {
-        if let Some(index) = table.indexes.on(field) {
+        if let Some(index) = table.indexes.on(field).filter(|it| it.is_merged == is_merged) {
             list.push(index);
         } else {
             let index = Arc::new(Index::open(db, table, field, memtable_bytes)?);

@@ -6,6 +6,7 @@ pub(crate) mod dropped;
 pub(crate) mod hot_keys;
 pub(crate) mod indexes;
 pub(crate) mod masks;
+mod merge_backlog;
 pub(crate) mod skip_cleared;
 pub(crate) mod table;
 

@@ -1,9 +1,11 @@
 //! Secondary indexes: their order and format, builds, cleanup and lost files.
 
+use std::num::NonZeroU64;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use meridian_lsm::{Db, DbOptions};
-use meridian_store::{IndexRange, IndexTerm};
+use meridian_store::{IndexMerge, IndexRange, IndexTerm};
+use meridian_types::{OnMergeFault, TableEdit, TableMerge};
 use meridian_vfs::{CrashChoice, Fs};
 
 use super::*;
@@ -24,7 +26,7 @@ fn everything() -> IndexRange {
 
 /// The keys in the index on `f`, if it is built.
 pub(super) fn listed(node: &Node, name: &str) -> Option<Vec<String>> {
-    let page = node.store.index_page(table(name), "f", everything().entries(), usize::MAX);
+    let page = node.store.index_page(table(name), "f", everything().entries(), usize::MAX, None);
     let key = |entry| String::from_utf8(IndexRange::key_of(&entry).unwrap().into()).unwrap();
     Some(page.unwrap()?.entries.into_iter().map(key).collect())
 }
@@ -188,4 +190,90 @@ fn the_loss_of_any_sstable_rebuilds_the_index() {
         step(&node);
         assert_eq!(listed(&node, LWW), numbers(1), "{file:?}");
     }
+}
+
+const MERGED: &str = "ks.siblings";
+
+/// Merges siblings into their number.
+struct Count;
+
+impl IndexMerge for Count {
+    fn id(&self) -> NonZeroU64 {
+        NonZeroU64::MIN
+    }
+
+    fn past(&self) -> Millis {
+        NOW
+    }
+
+    fn merge(&self, siblings: &[Bytes]) -> Option<Bytes> {
+        Some(format!(r#"{{"f":"{}"}}"#, siblings.len()).into())
+    }
+
+    fn is_cancelled(&self) -> bool {
+        false
+    }
+}
+
+/// Merges what is due, and counts the entries.
+fn merge_all(node: &Node) -> usize {
+    while node.store.merge_index(table(MERGED), "f", &Count, 0).unwrap() {}
+    let (id, range) = (table(MERGED), everything().entries());
+    let (mut start, mut count) = (Some(range.start), 0);
+    while let Some(from) = start {
+        let page = node.store.index_page(id, "f", from..range.end.clone(), 100, Some(&Count));
+        let page = page.unwrap().unwrap();
+        count += page.entries.len();
+        start = page.last.map(|last| [&last[..], &[0]].concat().into());
+    }
+    count
+}
+
+fn merging() -> Node {
+    let node = Node::new(1);
+    let mut catalog = Catalog::clone(&node.store.catalog());
+    let merge = TableMerge { function: "count".into(), on_fault: OnMergeFault::Error };
+    catalog.alter_table(
+        &MERGED.parse().unwrap(),
+        &[TableEdit::Merge(Some(merge))],
+        Version::default(),
+    );
+    node.store.join_catalog(&catalog).unwrap();
+    define(&node, MERGED, Some("f"));
+    assert_eq!(merge_all(&node), 0);
+    node
+}
+
+fn add_siblings(node: &Node, key: &str, values: &[&str]) {
+    for value in values {
+        node.put(MERGED, key, value, WriteContext::None);
+    }
+}
+
+#[test]
+fn rows_are_merged_after_the_backlog_has_overflowed_and_after_a_restart() {
+    let node = merging();
+    (0..1_200).for_each(|n| add_siblings(&node, &format!("{n:4000}"), &["1", "2"]));
+    assert_eq!(merge_all(&node), 1_200);
+    add_siblings(&node, "last", &["1", "2"]);
+    assert_eq!(merge_all(&node.restarted(2)), 1_201);
+}
+
+#[test]
+fn the_format_of_merged_entries_is_unchanged_and_stale_ones_are_removed() {
+    let node = merging();
+    for value in ["1", "2", "3"] {
+        add_siblings(&node, "a", &[value]);
+        merge_all(&node);
+    }
+    add_siblings(&node, "b", &["1"]);
+    node.store.maintain_index(table(MERGED), "f").unwrap();
+    let fixture: [(&[u8], usize); 4] = [
+        (b"\0", 9),
+        (b"\x033\0\x01a", 16),
+        (b"\xff\0\0\0\0\0\0\0\0b", 0),
+        (b"\xff\0\0\0\0\0\0\0\x01a", 0),
+    ];
+    let stored = stored(node);
+    assert_eq!(Vec::from_iter(stored.iter().map(|(key, value)| (&key[..], value.len()))), fixture);
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_service::RequestError;
 use meridian_store::IndexRange;
-use meridian_types::{ConsistencyLevel, TableName};
+use meridian_types::{ConsistencyLevel, Hlc, TableName};
 use meridian_wire::v1::{IndexMatch, QueryIndexResponse};
 use prost::Message;
 
@@ -42,6 +42,8 @@ pub(crate) struct IndexQuery {
 /// A matching key, with the lowest and the highest entry of its values.
 struct Hit {
     position: Bytes,
+    /// The timestamp of the value at the position.
+    stamp: Hlc,
     highest: Bytes,
     found: IndexMatch,
 }
@@ -58,17 +60,21 @@ impl Scans {
     ) -> Result<QueryIndexResponse, RequestError> {
         let index = (&**table, table.indexed_field(&query.index)?);
         let pause_at = budget.half(self.env.now()).deadline();
-        let (mut hits, mut keys) = (Vec::new(), BTreeSet::new());
+        let (mut hits, mut keys) = (Vec::<Hit>::new(), BTreeSet::new());
         let (mut last, mut room) = (query.cursor.after.clone(), MAX_ANSWER_BYTES);
         for round in 0..MAX_ROUNDS {
             let mut range = query.range.entries();
             if let Some(last) = &last {
                 range.start = [&last[..], &[0]].concat().into();
             }
-            let wanted = (range, if round == 0 { query.limit } else { query.limit.max(REFILL) });
-            let reads = &self.read_coordinator;
-            let candidates =
+            let limit = if round == 0 { query.limit } else { query.limit.max(REFILL) };
+            let (reads, wanted) = (&self.read_coordinator, (range.clone(), limit));
+            let mut candidates =
                 reads.index_candidates(budget, index, wanted, query.level, session).await?;
+            let diverged = std::mem::take(&mut candidates.diverged);
+            let mut positions = self.positions(budget, index, query, diverged, session).await?;
+            positions.retain(|entry| range.contains(entry));
+            candidates.add(positions, None, limit);
             let (mut entries, mut new_keys) = (Vec::new(), Vec::new());
             for entry in candidates.entries {
                 if let Some(key) = IndexRange::key_of(&entry).filter(|it| keys.insert(it.clone())) {
@@ -86,14 +92,29 @@ impl Scans {
                 hits.extend(result?);
             }
             let Some(last) = &last else { break };
-            let is_new =
-                |it: &&Hit| it.position <= *last && !query.cursor.has_returned(&it.found.key);
-            let has_enough = hits.iter().filter(is_new).count() >= query.limit;
+            let has_enough = hits.iter().filter(|it| it.position <= *last).count() >= query.limit;
             if has_enough || is_full || room < MAX_ANSWER_BYTES / 2 || self.env.now() > pause_at {
                 break;
             }
         }
         Ok(page_of(query, hits, last))
+    }
+
+    /// Reads keys that may have no entry, and returns the positions of those that match.
+    async fn positions(
+        &self,
+        budget: &Budget,
+        index: (&TableRef, &str),
+        query: &IndexQuery,
+        keys: BTreeSet<Bytes>,
+        session: MaybeSession<'_>,
+    ) -> Result<Vec<Bytes>, RequestError> {
+        let reads = keys.into_iter().map(|key| async move {
+            let hit = self.validate(budget, index, query, key, session).await;
+            hit.map(|hit| hit.map(|hit| hit.position))
+        });
+        let results = sent_together(read_in_order(reads, MAX_ANSWER_BYTES, |_| 0)).await;
+        results.into_iter().filter_map(Result::transpose).collect()
     }
 
     /// Reads a candidate as a get does, but never from the L2 cache.
@@ -113,11 +134,19 @@ impl Scans {
             Err(RequestError::NotMerged { .. }) => self.resolver.visible_values(&done.row),
             shown => shown?,
         };
-        let entries =
-            values.iter().filter_map(|it| query.range.matching_entry(field, &key, &it.value));
-        let entries =
-            BTreeSet::from_iter(entries.filter(|it| Some(it) > query.cursor.after.as_ref()));
-        let Some((position, highest)) = entries.first().cloned().zip(entries.last().cloned())
+        let mut entries = BTreeSet::new();
+        for value in &values {
+            let Some(entry) = query.range.matching_entry(field, &key, &value.value) else {
+                continue;
+            };
+            if Some(&entry) > query.cursor.after.as_ref() {
+                entries.insert((entry, value.stamp));
+            } else if query.cursor.has_returned(&entry, value.stamp) {
+                return Ok(None);
+            }
+        }
+        let Some(((position, stamp), (highest, _))) =
+            entries.first().cloned().zip(entries.pop_last())
         else {
             return Ok(None);
         };
@@ -126,25 +155,23 @@ impl Scans {
         let mut found = IndexMatch::default();
         found.context = seen.map(|seen| self.resolver.seal(table, &key, &seen));
         (found.key, found.values) = (key, values.into_iter().map(Into::into).collect());
-        Ok(Some(Hit { position, highest, found }))
+        Ok(Some(Hit { position, stamp, highest, found }))
     }
 }
 
 /// Cuts the hits, which are complete up to `last`, to one page.
 fn page_of(query: &IndexQuery, mut hits: Vec<Hit>, mut last: Option<Bytes>) -> QueryIndexResponse {
     hits.sort_unstable_by(|a, b| a.position.cmp(&b.position));
-    let is_new = |hit: &Hit| !query.cursor.has_returned(&hit.found.key);
-    let mut rest = hits.iter().filter(|hit| is_new(hit)).skip(query.limit - 1);
-    if let (Some(cut), Some(_)) = (rest.next(), rest.next()) {
+    if let Some([cut, _, ..]) = hits.get(query.limit - 1..) {
         last = last.into_iter().chain([cut.position.clone()]).min();
     }
     let mut page = QueryIndexResponse::default();
     if let Some(last) = last {
         hits.retain(|hit| hit.position <= last);
-        let keys = hits.iter().map(|hit| (&hit.found.key[..], hit.highest > last));
-        page.next = Some(query.cursor.next(&last, keys));
+        let recurring = hits.iter().filter(|hit| hit.highest > last);
+        page.next = Some(query.cursor.next(&last, recurring.map(|hit| (&hit.position, hit.stamp))));
     }
-    page.matches = hits.into_iter().filter(is_new).map(|hit| hit.found).collect();
+    page.matches = hits.into_iter().map(|hit| hit.found).collect();
     page
 }
 

@@ -1,16 +1,18 @@
-//! The cursor of an index query: a version, a count, that many hashes of keys, and an entry.
+//! The cursor of an index query: a version, a timestamp, a filter unless that is zero, and an entry.
 //!
-//! A key with siblings can have entries on several pages. A value before the cursor does not prove that
-//! the key was returned, because that value may have arrived since. So the cursor lists such keys.
+//! A key is returned at its first matching sibling, so later pages skip a key with a sibling before
+//! the cursor. But that sibling may have arrived since. To notice that, the cursor summarises the
+//! entries at which keys with further siblings were returned: by their newest timestamp, which
+//! exposes a new write, and in a Bloom filter, which exposes an old one that was replicated late.
 
 use bytes::Bytes;
 use meridian_store::IndexRange;
+use meridian_types::Hlc;
 use xxhash_rust::xxh3::xxh3_64;
 
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
-/// Beyond this the oldest keys are forgotten, and may be returned again.
-const MAX_KEYS: u8 = 128;
+const FILTER_BYTES: usize = 1 << 10;
 
 /// No entry is longer, even with an escaped term and the largest key.
 const MAX_ENTRY_BYTES: usize = 8 << 10;
@@ -19,41 +21,48 @@ const MAX_ENTRY_BYTES: usize = 8 << 10;
 pub(crate) struct QueryCursor {
     /// The last entry of the previous page.
     pub(super) after: Option<Bytes>,
-    /// Keys of earlier pages that also have entries after it.
-    returned: Vec<[u8; 8]>,
+    newest: u64,
+    filter: Vec<u8>,
 }
 
 impl QueryCursor {
     /// Returns `None` unless the bytes are a cursor within the range.
     pub(crate) fn decode(bytes: &Bytes, range: &IndexRange) -> Option<Self> {
-        let [VERSION, count, rest @ ..] = &bytes[..] else { return None };
-        let (hashes, entry) = rest.split_at_checked(8 * usize::from(*count))?;
+        let (newest, rest) = bytes.strip_prefix(&[VERSION])?.split_first_chunk()?;
+        let newest = u64::from_be_bytes(*newest);
+        let (filter, entry) = rest.split_at_checked(if newest == 0 { 0 } else { FILTER_BYTES })?;
         let entry = bytes.slice_ref(entry);
         let is_valid = entry.len() <= MAX_ENTRY_BYTES && range.entries().contains(&entry);
-        is_valid.then(|| Self { after: Some(entry), returned: hashes.as_chunks().0.to_vec() })
+        is_valid.then(|| Self { after: Some(entry), newest, filter: filter.to_vec() })
     }
 
-    pub(super) fn has_returned(&self, key: &[u8]) -> bool {
-        self.returned.contains(&hash(key))
+    /// Whether a key was returned at this entry before the cursor, whose value has this timestamp.
+    pub(super) fn has_returned(&self, entry: &[u8], stamp: Hlc) -> bool {
+        stamp.0 <= self.newest
+            && bits(entry).all(|(at, bit)| self.filter.get(at).is_some_and(|it| it & bit != 0))
     }
 
-    /// The cursor after a page, from the keys that it has passed and whether each has a later entry.
+    /// The cursor after a page, from the positions of its keys that also have later entries.
     pub(super) fn next<'a>(
         &self,
         last: &[u8],
-        keys: impl Iterator<Item = (&'a [u8], bool)>,
+        recurring: impl Iterator<Item = (&'a Bytes, Hlc)>,
     ) -> Bytes {
-        let mut returned = self.returned.clone();
-        for (key, recurs) in keys.map(|(key, recurs)| (hash(key), recurs)) {
-            returned.retain(|other| *other != key);
-            returned.extend(recurs.then_some(key));
-            returned.drain(..returned.len().saturating_sub(MAX_KEYS.into()));
+        let (mut newest, mut filter) = (self.newest, self.filter.clone());
+        for (entry, stamp) in recurring {
+            newest = newest.max(stamp.0).max(1);
+            filter.resize(FILTER_BYTES, 0);
+            bits(entry).for_each(|(at, bit)| filter[at] |= bit);
         }
-        let count = u8::try_from(returned.len()).unwrap_or(u8::MAX);
-        [&[VERSION, count][..], returned.as_flattened(), last].concat().into()
+        [&[VERSION][..], &newest.to_be_bytes(), &filter, last].concat().into()
     }
 }
 
-fn hash(key: &[u8]) -> [u8; 8] {
-    xxh3_64(key).to_be_bytes()
+/// The offsets and masks of an entry's four bits in the filter.
+fn bits(entry: &[u8]) -> impl Iterator<Item = (usize, u8)> {
+    let hash = xxh3_64(entry).to_be_bytes();
+    (0..4).map(move |n| {
+        let bit = usize::from(u16::from_be_bytes([hash[2 * n], hash[2 * n + 1]]));
+        (bit / 8 % FILTER_BYTES, 1 << (bit % 8))
+    })
 }

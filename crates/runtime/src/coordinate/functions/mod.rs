@@ -6,6 +6,7 @@
 
 mod cache;
 mod fetch;
+mod indexing;
 mod queue;
 mod run;
 
@@ -115,6 +116,8 @@ pub(crate) struct Merger {
     functions: Functions,
     cache: MergeCache,
     queue: MergeQueue,
+    /// On the wall clock.
+    started: Millis,
 }
 
 impl Merger {
@@ -128,6 +131,7 @@ impl Merger {
             functions: Functions::new(env.metrics().merges(), &env.options().merge_functions),
             cache: MergeCache::new(env.metrics().caches().level("merge")),
             queue: MergeQueue::new(),
+            started: env.wall(),
             env,
             store,
             cluster,

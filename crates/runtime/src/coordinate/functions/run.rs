@@ -40,7 +40,7 @@ impl Loaded {
         Arc::new(Self { name: name.to_owned(), code, metrics, costs })
     }
 
-    fn key(&self, siblings: &[Bytes]) -> Key {
+    pub(super) fn key(&self, siblings: &[Bytes]) -> Key {
         match &self.code {
             Code::Module(module) => MergeCache::key(&self.name, &module.id().0, siblings),
             Code::Builtin(_) | Code::Own(_) => MergeCache::key(&self.name, &[], siblings),
@@ -99,7 +99,7 @@ impl Merger {
     }
 
     /// Calls the function on this thread and caches the result.
-    fn run(&self, function: &Loaded, key: Key, siblings: &[Bytes]) -> Merged {
+    pub(super) fn run(&self, function: &Loaded, key: Key, siblings: &[Bytes]) -> Merged {
         let Loaded { code, metrics, costs, .. } = function;
         let (bytes, most) = (total_bytes(siblings), Limits::default().input_bytes);
         let began = self.host().nanos();

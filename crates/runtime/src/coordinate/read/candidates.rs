@@ -17,6 +17,7 @@ use meridian_wire::v1::{self, ReadIndexRequest, ReadIndexResponse};
 use prost::Message;
 
 use super::ReadCoordinator;
+use super::divergence::Divergence;
 use crate::cluster::TableRef;
 use crate::coordinate::{MaybeSession, raised_read_error};
 use crate::load::Budget;
@@ -28,14 +29,17 @@ pub(crate) struct IndexCandidates {
     pub(crate) entries: BTreeSet<Bytes>,
     /// They are complete up to this entry; `None` if up to the end of the range.
     pub(crate) last: Option<Bytes>,
+    /// Keys whose merged values may have no entry on any replica.
+    pub(crate) diverged: BTreeSet<Bytes>,
 }
 
 impl IndexCandidates {
-    fn add(&mut self, response: ReadIndexResponse, limit: usize) {
-        self.entries.extend(response.entries);
+    /// Adds entries that are complete up to `last`, and keeps the first `limit` of all.
+    pub(crate) fn add(&mut self, entries: Vec<Bytes>, last: Option<Bytes>, limit: usize) {
+        self.entries.extend(entries);
         let cut =
             self.entries.iter().nth(limit - 1).filter(|_| self.entries.len() > limit).cloned();
-        self.last = [self.last.take(), response.last, cut].into_iter().flatten().min();
+        self.last = [self.last.take(), last, cut].into_iter().flatten().min();
         if let Some(last) = &self.last {
             self.entries.retain(|entry| entry <= last);
         }
@@ -65,6 +69,7 @@ impl ReadCoordinator {
             end,
             limit: u32::try_from(limit).unwrap_or(u32::MAX),
             class: v1::ReadClass::from(ReadClass::of(asked)).into(),
+            merge: self.merger.function_of(&table.def).map(|it| it.version),
             ..ReadIndexRequest::default()
         };
         let mut unfinished = Vec::new();
@@ -98,9 +103,14 @@ impl ReadCoordinator {
         }
         let (mut cover, mut candidates) = (Cover::new(plans), IndexCandidates::default());
         let (mut running, mut hedge_at) = (FuturesUnordered::new(), None);
+        let mut divergence = Divergence::default();
         loop {
             let asks = cover.advance().map_err(|it| it.into_error(self.cluster.topology()))?;
             if cover.is_complete() {
+                let failed =
+                    |why| RequestError::Failed { level, acks: Vec::new(), why, write: false };
+                candidates.diverged =
+                    self.diverged_keys(budget, divergence).await.map_err(failed)?;
                 return Ok(candidates);
             }
             if !asks.is_empty() {
@@ -108,6 +118,7 @@ impl ReadCoordinator {
             }
             for node in asks {
                 let request = request_to(node, &cover, request, seen);
+                divergence.asked(node, &request);
                 running.push(async move { (node, self.ask_index(budget, node, request).await) });
             }
             let (node, answer) = tokio::select! {
@@ -131,8 +142,9 @@ impl ReadCoordinator {
                     let refused =
                         refused.map(|(vnode, why)| (VnodeId(vnode), refusal_of(why))).collect();
                     self.learn_owners(node, table.def.keyspace, &refused);
+                    divergence.answered(node, response.clocks, &refused);
                     cover.answered(node, refused);
-                    candidates.add(response, request.limit as usize);
+                    candidates.add(response.entries, response.last, request.limit as usize);
                 }
                 Err(refusal) => cover.failed(node, refusal),
             }
@@ -140,17 +152,18 @@ impl ReadCoordinator {
     }
 
     /// Ends by the deadline. An error without a refusal means that the node did not answer.
-    async fn ask_index(
+    pub(super) async fn ask_index(
         &self,
         budget: &Budget,
         node: NodeId,
         request: ReadIndexRequest,
     ) -> Result<ReadIndexResponse, Option<Refusal>> {
         if node == self.env.id() {
+            let (merge, deadline) = (self.merger.function_for(&request), budget.deadline());
             return tokio::select! {
                 biased;
-                read = self.replica.read_index(request, budget.deadline()) => read.map_err(Some),
-                () = self.env.sleep(budget.deadline()) => Err(None),
+                read = self.replica.read_index(request, merge, deadline) => read.map_err(Some),
+                () = self.env.sleep(deadline) => Err(None),
             };
         }
         let call = AdminCall::new(ReplicaServer::READ_INDEX, request.encode_to_vec().into(), None);

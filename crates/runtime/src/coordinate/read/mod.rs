@@ -2,6 +2,7 @@
 
 mod candidates;
 mod digests;
+mod divergence;
 mod get;
 mod hedging;
 mod page;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 
 use meridian_store::Store;
 
+use super::Merger;
 use crate::cluster::ClusterView;
 use crate::env::{Env, Host, Spawner};
 use crate::load::Load;
@@ -31,9 +33,11 @@ pub(crate) struct ReadCoordinator {
     load: Arc<Load>,
     replica: Arc<Replica>,
     layout_chain: Arc<LayoutChain>,
+    merger: Arc<Merger>,
 }
 
 impl ReadCoordinator {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
     pub(crate) fn new(
         env: Arc<Env>,
         store: Store,
@@ -42,8 +46,9 @@ impl ReadCoordinator {
         load: Arc<Load>,
         replica: Arc<Replica>,
         layout_chain: Arc<LayoutChain>,
+        merger: Arc<Merger>,
     ) -> Self {
-        Self { env, store, cluster, rpc, load, replica, layout_chain }
+        Self { env, store, cluster, rpc, load, replica, layout_chain, merger }
     }
 }
 

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_coordinator::message::Refusal;
-use meridian_crdt::Context;
+use meridian_crdt::{Context, VnodeClock};
+use meridian_store::{Changes, ChangesSince, IndexMerge, Listing};
 use meridian_topology::Gate;
-use meridian_types::{Epoch, KeyspaceId, Millis, ReadClass, TableId, VnodeId};
+use meridian_types::{Epoch, KeyspaceId, Millis, ReadClass, TableId, VnodeId, VnodeKind};
 use meridian_wire::v1::{self, ReadIndexRequest, ReadIndexResponse};
 use prost::Message;
 
@@ -16,20 +17,32 @@ use crate::env::{Spawner, millis};
 use crate::net::Caller;
 use crate::replica::Replica;
 
+/// A query merges up to this many rows just for itself. Of more it stores the results.
+const TOLERATED_BACKLOG: usize = 32;
+
+const MAX_CHANGED_BYTES: usize = 1 << 20;
+
 impl ReplicaServer {
     /// The name of the internode operation.
     pub(crate) const READ_INDEX: &str = "ReadIndex";
 
-    pub(crate) fn serve_index(self: &Arc<Self>, caller: Caller, request: Bytes) {
+    pub(crate) fn serve_index<M: IndexMerge + 'static>(
+        self: &Arc<Self>,
+        caller: Caller,
+        request: Bytes,
+        merge_for: impl FnOnce(&ReadIndexRequest) -> Option<M>,
+    ) {
         let Ok(permit) = Arc::clone(&self.load.peer_limits().blocking).try_acquire_owned() else {
             return self.answer_index(caller, Err(Refusal::Overloaded));
         };
         let latest = self.env.now().plus(millis(self.env.options().max_timeout));
+        let request = match ReadIndexRequest::decode(request) {
+            Ok(request) => request,
+            Err(why) => return self.answer_index(caller, Err(malformed(why))),
+        };
+        let (merge, deadline) = (merge_for(&request), caller.deadline.unwrap_or(latest));
         self.spawn(move |this| async move {
-            let result = match ReadIndexRequest::decode(request) {
-                Ok(it) => this.replica.read_index(it, caller.deadline.unwrap_or(latest)).await,
-                Err(why) => Err(malformed(why)),
-            };
+            let result = this.replica.read_index(request, merge, deadline).await;
             this.answer_index(caller, result);
             drop(permit);
         });
@@ -52,6 +65,7 @@ impl Replica {
     pub(crate) async fn read_index(
         self: &Arc<Self>,
         request: ReadIndexRequest,
+        merge: Option<impl IndexMerge + 'static>,
         deadline: Millis,
     ) -> Result<ReadIndexResponse, Refusal> {
         let (keyspace, table) = (KeyspaceId(request.keyspace), TableId(request.table));
@@ -80,19 +94,100 @@ impl Replica {
             }
             // A vnode may arrive or leave during the read.
             this.check_runs(&request, class, &mut refused_vnodes);
-            let range = request.start.clone()..request.end.clone();
-            let page = this.store.index_page(table, &request.field, range, request.limit as usize);
-            let page = page.map_err(|error| this.refusal(&error))?;
+            let mut response = ReadIndexResponse::default();
+            if request.merge.is_some() && merge.is_none() {
+                response.unfinished = true;
+            } else if request.changed_since.is_empty() {
+                let merge = merge.as_ref().map(|it| -> &dyn IndexMerge { it });
+                response = this.read_entries(&request, class, merge, deadline)?;
+            } else {
+                response.changed_keys = this.keys_changed_since(&request, deadline)?;
+            }
             this.check_runs(&request, class, &mut refused_vnodes);
-            let unfinished = page.is_none();
-            let (entries, last) = page.map(|it| (it.entries, it.last)).unwrap_or_default();
-            Ok(ReadIndexResponse { entries, last, refused_vnodes, refusal: None, unfinished })
+            Ok(ReadIndexResponse { refused_vnodes, ..response })
         });
         let response = read.await.map_err(|aborted| Refusal::Storage(aborted.to_string()))??;
         if class != ReadClass::One {
             self.committed(&self.store.latest()).await?;
         }
         Ok(response)
+    }
+
+    fn read_entries(
+        &self,
+        request: &ReadIndexRequest,
+        class: ReadClass,
+        merge: Option<&dyn IndexMerge>,
+        deadline: Millis,
+    ) -> Result<ReadIndexResponse, Refusal> {
+        let (table, field) = (TableId(request.table), &request.field);
+        let (mut response, failed) = (ReadIndexResponse::default(), |error| self.refusal(&error));
+        if let Some(merge) = merge {
+            // The other half of the time is for asking another replica.
+            let until = Millis(self.env.now().0.midpoint(deadline.0));
+            while self.store.merge_index(table, field, merge, TOLERATED_BACKLOG).map_err(failed)? {
+                if self.env.now() >= until {
+                    return Ok(ReadIndexResponse { unfinished: true, ..response });
+                }
+            }
+            let runs = request.runs.iter().filter(|_| class != ReadClass::One);
+            for vnode in runs.flat_map(|run| run.first..=run.last) {
+                let clock = self.store.clock(KeyspaceId(request.keyspace), VnodeId(vnode));
+                if !clock.is_empty() {
+                    response.clocks.insert(vnode, clock.to_bytes().into());
+                }
+            }
+        }
+        let (range, limit) = (request.start.clone()..request.end.clone(), request.limit as usize);
+        match self.store.index_page(table, field, range, limit, merge).map_err(failed)? {
+            Some(page) => (response.entries, response.last) = (page.entries, page.last),
+            None => response.unfinished = true,
+        }
+        Ok(response)
+    }
+
+    fn keys_changed_since(
+        &self,
+        request: &ReadIndexRequest,
+        deadline: Millis,
+    ) -> Result<Vec<Bytes>, Refusal> {
+        let (table, mut keys, mut bytes) = (TableId(request.table), Vec::new(), 0);
+        for (vnode, clock) in &request.changed_since {
+            let mut seen = Arc::new(VnodeClock::from_bytes(clock).map_err(malformed)?);
+            let (vnode, mut next, mut initial) = (VnodeId(*vnode), Some(Bytes::new()), false);
+            while let from @ Some(_) = next.as_ref() {
+                let wanted = ChangesSince {
+                    table,
+                    vnode,
+                    seen: &seen,
+                    prefix: b"",
+                    is_key: false,
+                    initial,
+                    from,
+                };
+                match self
+                    .store
+                    .list_changes(&wanted, Listing::Backup)
+                    .map_err(|it| self.refusal(&it))?
+                {
+                    Changes::Page(page) => {
+                        bytes += page.keys.iter().map(|(key, _)| key.len()).sum::<usize>();
+                        keys.extend(page.keys.into_iter().map(|(key, _)| key));
+                        next = page.next;
+                    }
+                    _ if initial => return Err(Refusal::Rebuilding),
+                    // The changes are no longer known, so any key may have one.
+                    _ => {
+                        (seen, initial) =
+                            (self.store.clock(KeyspaceId(request.keyspace), vnode), true)
+                    }
+                }
+                if bytes > MAX_CHANGED_BYTES || self.env.now() >= deadline {
+                    return Err(Refusal::Overloaded);
+                }
+            }
+        }
+        Ok(keys)
     }
 
     fn check_runs(
@@ -105,6 +200,14 @@ impl Replica {
         let has_fences =
             self.cluster.catalog().keyspace(keyspace).is_some_and(|it| it.changed.is_some());
         for run in &request.runs {
+            if request.merge.is_some() {
+                // Readers do not see orphaned siblings, but the index has merged them.
+                let hides = |it: &u32| {
+                    self.store.standing(keyspace, VnodeId(*it)).kind() == VnodeKind::Rebuilding
+                };
+                let vnodes = (run.first..=run.last).filter(hides);
+                refused.extend(vnodes.map(|vnode| (vnode, (&Refusal::Rebuilding).into())));
+            }
             if !has_fences
                 && self.store.all_answer(keyspace, VnodeId(run.first), VnodeId(run.last), class)
             {

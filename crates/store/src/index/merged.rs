@@ -1,0 +1,179 @@
+//! Indexes the merged values of a table with a merge function.
+//!
+//! INVARIANT: a row with siblings has a mark. If its only mark names the current function, the
+//! index has the entries of its merged values. Any other mark is due.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroU64;
+use std::ops::{Bound, Range};
+
+use bytes::Bytes;
+use meridian_crdt::Row;
+use meridian_lsm::WriteBatch;
+use meridian_types::Millis;
+
+use super::{IndexPage, Indexer};
+use crate::error::StoreError;
+use crate::format::index::{self, MARKS};
+use crate::format::term::IndexTerm;
+
+/// A step ends after this many rows, or bytes of siblings.
+const STEP_ROWS: usize = 256;
+const STEP_BYTES: usize = 4 << 20;
+
+/// A table's merge function, as its indexes use it. It is never called under a vnode lock.
+pub trait IndexMerge: Send {
+    /// Changes whenever the function's results may.
+    fn id(&self) -> NonZeroU64;
+
+    /// A time that the clock of every reader has passed.
+    fn past(&self) -> Millis;
+
+    /// The merged value; `None` if readers get the table's fallback.
+    fn merge(&self, siblings: &[Bytes]) -> Option<Bytes>;
+
+    /// Whether a shutdown may have made a merge fail.
+    fn is_cancelled(&self) -> bool;
+}
+
+impl Indexer<'_> {
+    /// As [`Self::page`], with the entries that the rows in the backlog will get.
+    pub(crate) fn merged_page(
+        &self,
+        range: Range<Bytes>,
+        limit: usize,
+        merge: &dyn IndexMerge,
+    ) -> Result<Option<IndexPage>, StoreError> {
+        let (marks, snapshot) = {
+            let backlog = self.index.backlog.lock();
+            if !backlog.is_complete(merge.id().get()) {
+                return Ok(None);
+            }
+            (backlog.marks().clone(), self.engine.snapshot())
+        };
+        let IndexPage { entries, mut last } = self.page_at(range.clone(), limit, &snapshot)?;
+        let mut entries = BTreeSet::from_iter(entries);
+        for key in marks.iter().map(|mark| index::marked_key(mark)) {
+            let row = self.table.row_at(&self.locate(key).1, &snapshot)?;
+            for entry in self.merged_entries(key, &row, merge, &mut 0) {
+                if range.contains(&entry) && last.as_ref().is_none_or(|last| entry <= *last) {
+                    entries.insert(entry);
+                }
+                if entries.len() > limit.max(1) {
+                    entries.pop_last();
+                    last = entries.last().cloned();
+                }
+            }
+        }
+        Ok((!merge.is_cancelled()).then(|| IndexPage { entries: Vec::from_iter(entries), last }))
+    }
+
+    /// Merges some rows, unless at most `tolerated` wait. Returns whether to continue.
+    pub(crate) fn merge_step(
+        &self,
+        merge: &dyn IndexMerge,
+        tolerated: usize,
+    ) -> Result<bool, StoreError> {
+        let (function, backlog) = (merge.id().get(), &self.index.backlog);
+        let exceeds = |count| {
+            let backlog = backlog.lock();
+            !backlog.is_complete(function) || backlog.marks().len() > count
+        };
+        let is_built = self.index.progress.lock().is_built;
+        if !(self.index.is_merged && is_built && exceeds(tolerated)) {
+            return Ok(false);
+        }
+        let _step = self.index.pace.lock();
+        self.load_marks(function)?;
+        let marks = Vec::from_iter(backlog.lock().marks().iter().take(STEP_ROWS).cloned());
+        let (mut bytes, mut stored) = (0, 0);
+        for mark in &marks {
+            stored += usize::from(self.merge_row(mark, merge, &mut bytes)?);
+            if bytes >= STEP_BYTES && stored > 0 {
+                return Ok(true);
+            }
+        }
+        Ok(!merge.is_cancelled() && (marks.len() == STEP_ROWS || exceeds(STEP_ROWS)))
+    }
+
+    /// Refills the backlog after a start, an overflow or a change of the function.
+    fn load_marks(&self, function: u64) -> Result<(), StoreError> {
+        let backlog = &self.index.backlog;
+        let has_started = backlog.lock().start_scan(function, Bytes::from_static(MARKS));
+        if has_started {
+            // A mark that was left out may not be in the tree yet.
+            self.table.vnodes.drain();
+        }
+        let has_room = backlog.lock().marks().len() < STEP_ROWS;
+        let Some(from) = backlog.lock().scan_from.clone().filter(|_| has_room) else {
+            return Ok(());
+        };
+        let (snapshot, current) = (self.engine.snapshot().uncached(), index::mark(function, b""));
+        let (rest, mut next) = ((Bound::Included(from), Bound::Unbounded), None);
+        for (count, found) in self.index.tree.scan(rest, &snapshot).enumerate() {
+            let mark = Bytes::copy_from_slice(&found?.0);
+            if mark.starts_with(&current) {
+                next = function.checked_add(1).map(|next| index::mark(next, b""));
+                break;
+            }
+            if count == STEP_ROWS {
+                next = Some(mark);
+                break;
+            }
+            backlog.lock().insert(mark);
+        }
+        backlog.lock().scan_from = next;
+        Ok(())
+    }
+
+    /// Replaces a due mark with its row's entries. Returns false if it stays due.
+    fn merge_row(
+        &self,
+        mark: &Bytes,
+        merge: &dyn IndexMerge,
+        bytes: &mut usize,
+    ) -> Result<bool, StoreError> {
+        let (key, tree) = (index::marked_key(mark), &self.index.tree);
+        let (vnode, stored_key) = self.locate(key);
+        let row = self.table.row_at(&stored_key, &self.engine.snapshot())?;
+        let (mut batch, current) = (WriteBatch::new(), index::mark(merge.id().get(), key));
+        batch.delete(tree, mark);
+        if row.entries().len() > 1 {
+            batch.put(tree, current, b"");
+            let digest = row.digest().to_be_bytes();
+            for entry in self.merged_entries(key, &row, merge, bytes) {
+                batch.put(tree, entry, digest);
+            }
+        } else {
+            batch.delete(tree, current);
+        }
+        let locked = self.writer.lock(&self.table.vnodes, vnode)?;
+        if merge.is_cancelled() || self.table.row_now(&stored_key)? != row {
+            return Ok(false);
+        }
+        locked.write_unseen(batch)?;
+        self.index.backlog.lock().remove(mark);
+        Ok(true)
+    }
+
+    /// The entries of a row's merged value now and after each expiry of a sibling, which no write
+    /// announces. Adds the size of the function's inputs to `bytes`.
+    fn merged_entries(
+        &self,
+        key: &[u8],
+        row: &Row,
+        merge: &dyn IndexMerge,
+        bytes: &mut usize,
+    ) -> Vec<Bytes> {
+        let (row, past) = (row.renewed(), merge.past());
+        let times = BTreeSet::from_iter(row.live(past).filter_map(|it| it.expires).chain([past]));
+        let entry_at = |time| {
+            let siblings = Vec::from_iter(row.visible(time).filter_map(|it| it.value.clone()));
+            *bytes += siblings.iter().map(Bytes::len).sum::<usize>();
+            let merged = (siblings.len() > 1).then(|| merge.merge(&siblings))??;
+            let term = IndexTerm::of_field(&merged, &self.index.field).ok()??;
+            Some(Bytes::copy_from_slice(&index::entry(&term, key)))
+        };
+        times.into_iter().filter_map(entry_at).collect()
+    }
+}
