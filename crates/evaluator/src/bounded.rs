@@ -44,8 +44,9 @@ pub(crate) struct Bounded<'c, 'a, S: Snapshot> {
 }
 
 fn datacenters<S: Snapshot>(snapshot: &S) -> Result<&dyn Datacenters, Stop> {
-    let why = "bounded counters need every node to be upgraded first";
-    snapshot.datacenters().ok_or_else(|| Stop::invalid(RequestError::BEFORE_UPGRADE, why))
+    snapshot
+        .datacenters()
+        .ok_or_else(|| Stop::Failed(RequestError::needs_upgrade("bounded counters")))
 }
 
 impl<'c, 'a, S: Snapshot> Bounded<'c, 'a, S> {

@@ -184,6 +184,7 @@ async fn features_span_versions(servers: &mut Servers) -> Result<()> {
             }
         }
     }
+    new_features_are_refused(servers)?;
     servers.split(2).await?;
     // Each version's CLI works with the other's node, and continues its backups.
     servers.run(&older, "backup create backup --keyspace app")?;
@@ -200,6 +201,32 @@ async fn features_span_versions(servers: &mut Servers) -> Result<()> {
     let token =
         servers.run(&older, &format!("token create admin --user admin --password={password}"))?;
     assert_eq!(resp(&nodes[2].resp, &["AUTH", token["token"].as_str().unwrap()])?, "+OK");
+    Ok(())
+}
+
+fn new_features_are_refused(servers: &Servers) -> Result<()> {
+    let (older, newer) = (older_binary()?, binary()?);
+    if older == newer {
+        return Ok(());
+    }
+    let refusal = |feature| format!("{feature} need every node to be upgraded first");
+    servers.run(&newer, "table create app.stock --policy typed")?;
+    for (feature, command) in [
+        ("sort keys", "table create app.sorted --sort-key --policy lww"),
+        ("indexes", "index create app.watched by_age --field age"),
+        ("indexes", "table alter app.watched --set index.by_age=age"),
+        ("bounded counters", "bounded add app.stock tea 10"),
+    ] {
+        let error = servers.run(&newer, command).unwrap_err().to_string();
+        assert!(error.contains(&refusal(feature)), "{error}");
+    }
+    // The older node leads some of these keys, and refuses in its own words.
+    for key in (0..12).map(|n| format!("stream-{n}")) {
+        let reply = resp(&servers.nodes[0].resp, &["XADD", &key, "*", "field", "value"])?;
+        let is_unsupported = reply.starts_with("-ERR XADD is not supported");
+        assert!(is_unsupported || reply.contains(&refusal("streams")), "{key}: {reply}");
+        assert_eq!(resp(&servers.nodes[2].resp, &["EXISTS", &key])?, ":0");
+    }
     Ok(())
 }
 

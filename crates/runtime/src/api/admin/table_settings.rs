@@ -92,10 +92,7 @@ impl SettingsAdmin {
             let why = "use at least 1, or leave it out".to_owned();
             return Err(RequestError::InvalidArgument { what: "default_ttl_ms", why });
         }
-        if self.cluster.has_non_voter() {
-            let why = "sort keys need every node to be upgraded first".to_owned();
-            return Err(RequestError::InvalidArgument { what: RequestError::BEFORE_UPGRADE, why });
-        }
+        self.cluster.check_upgraded("sort keys")?;
         let policy = std::mem::replace(&mut options.policy, ConflictPolicy::Typed);
         options.merge.iter().try_for_each(|merge| self.schema.check_merge(merge, policy))?;
         let set = [(TableSettings::SORT_KEY.to_owned(), policy.name().to_owned())].into();
@@ -158,10 +155,8 @@ pub(super) fn check_indexes(
         format!("{name} {kind}; indexes need a siblings, lww or merge table without a sort key")
     } else if settings.indexes().count() > MAX_TABLE_INDEXES || in_cluster > MAX_INDEXES {
         format!("a table can have {MAX_TABLE_INDEXES} indexes, and a cluster {MAX_INDEXES}")
-    } else if cluster.has_non_voter() {
-        "indexes need every node to be upgraded first".to_owned()
     } else {
-        return Ok(());
+        return cluster.check_upgraded("indexes");
     };
     Err(RequestError::InvalidArgument { what: "index", why })
 }

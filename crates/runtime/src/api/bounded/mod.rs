@@ -54,11 +54,7 @@ impl BoundedCounters {
             let why = "cannot hold bounded counters; use a table with the policy `typed`";
             return Err(invalid("table", format!("{} {why}", table.def.name)));
         }
-        if self.cluster.has_non_voter() {
-            let why = "bounded counters need every node to be upgraded first";
-            return Err(invalid(RequestError::BEFORE_UPGRADE, why));
-        }
-        Ok(())
+        self.cluster.check_upgraded("bounded counters")
     }
 
     /// Serves `Get` and `Add`.

@@ -39,11 +39,8 @@ impl Import<'_> {
         records: &[Record],
     ) -> Result<(), RequestError> {
         let (Self { importer, table, budget, .. }, level) = (self, self.level);
-        if importer.cluster.has_non_voter()
-            && records.iter().filter_map(timeline_of).any(|it| it.0.is_bounded())
-        {
-            let why = "bounded counters need every node to be upgraded first".to_owned();
-            return Err(RequestError::InvalidArgument { what: RequestError::BEFORE_UPGRADE, why });
+        if records.iter().filter_map(timeline_of).any(|it| it.0.is_bounded()) {
+            importer.cluster.check_upgraded("bounded counters")?;
         }
         let keys = records.chunk_by(|a, b| a.key == b.key).map(|it| it[0].key.clone()).collect();
         // It only names the keys, which transactions across slots may hold.
