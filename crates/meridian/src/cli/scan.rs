@@ -69,7 +69,7 @@ pub(super) async fn scan(args: &ScanArgs, output: Output) -> Result<(), Failure>
         // A partition arrives without values, like a collection.
         if !args.keys && has_sort_keys.is_none() && page.rows.iter().any(|it| it.values.is_empty())
         {
-            let settings = table_settings::get(&session, &args.table).await.unwrap_or_default();
+            let settings = table_settings::get(&session, &args.table).await?.unwrap_or_default();
             has_sort_keys = Some(settings.contains_key(TableSettings::SORT_KEY));
         }
         let keys_only = args.keys || has_sort_keys == Some(true);

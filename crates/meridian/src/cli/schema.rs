@@ -170,7 +170,7 @@ pub(super) async fn tables(args: TableArgs, output: Output) -> Result<(), Failur
         TableCommand::Describe { name, connect } => {
             let session = connect.open().await?;
             let view = describe(&session, &name).await?;
-            description(&view, table_settings::get(&session, &name).await, output)
+            description(&view, table_settings::get(&session, &name).await?, output)
         }
     }
 }
@@ -274,7 +274,7 @@ fn table_json(def: &TableDef, sort_key: Option<&str>) -> Value {
 async fn list(session: &Session, output: Output) -> Result<(), Failure> {
     let ((keyspaces, tables), mut sort_keys) = (definitions(session).await?, BTreeMap::new());
     for def in tables.iter().filter(|def| def.options.policy == ConflictPolicy::Typed) {
-        let mut settings = table_settings::get(session, &def.name).await.unwrap_or_default();
+        let mut settings = table_settings::get(session, &def.name).await?.unwrap_or_default();
         sort_keys.extend(settings.remove(TableSettings::SORT_KEY).map(|it| (def.id, it)));
     }
     let sort_key = |def: &TableDef| sort_keys.get(&def.id).map(String::as_str);

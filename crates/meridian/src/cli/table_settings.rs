@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::Context;
 use meridian_cache::Policy;
 use meridian_client::operations::{AlterTableSettingsRequest, GetTableSettingsRequest};
+use meridian_service::{ErrorCode, RequestError};
 use meridian_types::catalog::Version;
 use meridian_types::{Catalog, TableName, TableOptions, TableSettings};
 
@@ -53,8 +54,16 @@ pub(super) async fn alter(
     Ok(session.admin(None, &AlterTableSettingsRequest { table, set, reset }).await?.changed)
 }
 
-/// The settings of a table; `None` if the node is too old or the user may not see them.
-pub(super) async fn get(session: &Session, table: &TableName) -> Option<BTreeMap<String, String>> {
-    let request = GetTableSettingsRequest { table: table.to_string() };
-    Some(session.admin(None, &request).await.ok()?.settings)
+/// The settings of a table; `None` if it is gone, the node is too old or the user may not see them.
+pub(super) async fn get(
+    session: &Session,
+    table: &TableName,
+) -> Result<Option<BTreeMap<String, String>>, Failure> {
+    match session.admin(None, &GetTableSettingsRequest { table: table.to_string() }).await {
+        Ok(response) => Ok(Some(response.settings)),
+        Err(Failure::Request(RequestError::UnknownTable(_))) => Ok(None),
+        Err(Failure::Request(error)) if error.code() == ErrorCode::FORBIDDEN => Ok(None),
+        Err(Failure::Refused(why)) if why.contains("unknown gRPC method") => Ok(None),
+        Err(failure) => Err(failure),
+    }
 }

@@ -205,7 +205,7 @@ async fn policy_of(
 ) -> Result<ConflictPolicy, Failure> {
     let (name, policy) = (&table.name, table.options.policy);
     let settings = match policy {
-        ConflictPolicy::Typed => table_settings::get(session, name).await,
+        ConflictPolicy::Typed => table_settings::get(session, name).await?,
         _ => Some(BTreeMap::new()),
     };
     let why = match (settings.as_ref().map(sorted::item_policy), has_items) {
