@@ -104,13 +104,6 @@ fn decrypt(key: Option<&Key>, file: Bytes) -> io::Result<Bytes> {
     key.decrypt(&file).ok_or_else(|| io::Error::other("it cannot be decrypted"))
 }
 
-fn unpack(key: Option<&Key>, object: Object, file: Bytes, base: &[u8]) -> io::Result<Bytes> {
-    if Digest::of(&file) != object.hash {
-        return Err(io::Error::other("its BLAKE3 hash does not match"));
-    }
-    decompress(&decrypt(key, file)?, base, object.length)
-}
-
 /// The first line and the rest.
 pub(crate) fn split_line(bytes: &Bytes) -> (&str, Bytes) {
     let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else { return ("", Bytes::new()) };
@@ -185,15 +178,37 @@ impl Repository {
     pub(crate) async fn read_objects(&self, chain: &[Object]) -> Result<Bytes> {
         let mut content = Bytes::new();
         for &object in chain {
-            let file = object.hash.file();
-            let kept = self.scratch.as_ref().and_then(|it| it.lock().get(&object.hash).cloned());
-            let frame = if kept.is_some() { kept } else { self.read(&file, object.size).await? };
-            let frame = frame.ok_or_else(|| self.damaged(&file, "is missing"))?;
             let key = self.key().cloned();
-            let unpacked = compute(move || unpack(key.as_ref(), object, frame, &content)).await?;
-            content = unpacked.map_err(|why| self.damaged(&file, format!("is damaged: {why}")))?;
+            let unpack =
+                move |file| decompress(&decrypt(key.as_ref(), file)?, &content, object.length);
+            content = self.read_object(object, unpack).await?;
         }
         Ok(content)
+    }
+
+    /// Checks that the files hold the bytes that were written, without unpacking them.
+    pub(crate) async fn check_objects(&self, objects: &[Object]) -> Result<()> {
+        for &object in objects {
+            self.read_object(object, Ok).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the file of an object, and unpacks it if its hash matches.
+    async fn read_object(
+        &self,
+        object: Object,
+        unpack: impl FnOnce(Bytes) -> io::Result<Bytes> + Send + 'static,
+    ) -> Result<Bytes> {
+        let file = object.hash.file();
+        let kept = self.scratch.as_ref().and_then(|it| it.lock().get(&object.hash).cloned());
+        let frame = if kept.is_some() { kept } else { self.read(&file, object.size).await? };
+        let frame = frame.ok_or_else(|| self.damaged(&file, "is missing"))?;
+        let open = move || match Digest::of(&frame) == object.hash {
+            true => unpack(frame),
+            false => Err(io::Error::other("its BLAKE3 hash does not match")),
+        };
+        compute(open).await?.map_err(|why| self.damaged(&file, format!("is damaged: {why}")))
     }
 
     /// Whether the files exist and have the right sizes.

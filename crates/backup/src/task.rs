@@ -13,6 +13,7 @@ use crate::error::Result;
 use crate::job::retry;
 use crate::manifest::{Part, to_json};
 use crate::restore::{RestorePart, Written, random_id};
+use crate::verify::{Depth, check_part};
 use crate::{BackupError, CallError, Connection, Job, Key, Repository};
 
 /// The most tasks of one command on a node.
@@ -39,7 +40,7 @@ impl Task {
                 Box::pin(crate::save::save_part(cluster, repository, job, range, earlier.as_ref()))
                     .await?
             ),
-            Self::Verify(part) => json!(crate::verify::check_part(repository, part, job).await?),
+            Self::Verify(part) => json!(check_part(repository, part, Depth::Files, job).await?),
             Self::Restore(part) => {
                 json!(Box::pin(part.run(cluster, repository, job, on_written)).await?)
             }

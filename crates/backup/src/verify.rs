@@ -15,6 +15,15 @@ use crate::{BackupError, Job, Repository};
 /// The check ends after this many damaged files.
 const MAX_DAMAGED: usize = 100;
 
+/// How much of a chunk is checked.
+#[derive(Clone, Copy)]
+pub(crate) enum Depth {
+    /// The hashes of its files, which show any change since they were written.
+    Files,
+    /// Also that they unpack to the saved records. A restore checks that when it writes them.
+    Records,
+}
+
 /// The result of checking one backup.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
@@ -43,8 +52,8 @@ pub async fn verify(repository: &Repository, ids: &[String], job: &Job) -> Resul
         let manifest = repository.read_manifest(Folder::Complete, &id).await;
         if let Some(manifest) = note_damage(manifest, &mut damaged)? {
             let tables: Vec<_> = manifest.tables.iter().collect();
-            let check =
-                (async |part: &Part| check_part(repository, part, job).await, job.concurrency());
+            let check = async |part: &Part| check_part(repository, part, Depth::Records, job).await;
+            let check = (check, job.concurrency());
             damaged =
                 job.unless_stopped(find_damage(repository, &manifest, &tables, job, check)).await?;
             let names = repository.points(&manifest).await?;
@@ -83,6 +92,7 @@ pub(crate) async fn find_damage(
 pub(crate) async fn check_part(
     repository: &Repository,
     part: &Part,
+    depth: Depth,
     job: &Job,
 ) -> Result<BTreeSet<String>> {
     let mut damaged = BTreeSet::new();
@@ -91,7 +101,11 @@ pub(crate) async fn check_part(
         chunks.extend(note_damage(repository.read_index(layer).await, &mut damaged)?);
     }
     for chunk in chunks.iter().flatten() {
-        note_damage(check_chunk(repository, chunk).await, &mut damaged)?;
+        let checked = match depth {
+            Depth::Files => repository.check_objects(&chunk.objects).await,
+            Depth::Records => check_chunk(repository, chunk).await,
+        };
+        note_damage(checked, &mut damaged)?;
         job.advance(chunk.length(), chunk.length());
         if damaged.len() == MAX_DAMAGED {
             break;

@@ -72,8 +72,8 @@ pub(crate) fn random_id() -> Result<String> {
     Ok(to_base64(&bytes))
 }
 
-/// Splits verified records into requests.
-fn batches(content: &Bytes, max_records: u64) -> Vec<Batch> {
+/// Splits records into requests.
+fn batches(content: &Bytes, max_records: u64) -> Result<Vec<Batch>> {
     let (mut batches, mut start, mut end, mut records) = (Vec::new(), 0, 0, 0);
     let mut cut = |bytes: &[u8], records| {
         batches.push(Batch {
@@ -82,7 +82,9 @@ fn batches(content: &Bytes, max_records: u64) -> Vec<Batch> {
             was_sent: AtomicBool::new(false),
         });
     };
-    for (_, encoded) in Records::new(content).flatten() {
+    let invalid = |why| BackupError::Refused(format!("the backup holds an invalid record: {why}"));
+    for record in Records::new(content) {
+        let (_, encoded) = record.map_err(invalid)?;
         if records == max_records || records > 0 && end - start + encoded.len() > REQUEST_BYTES {
             cut(&content[start..end], records);
             (start, records) = (end, 0);
@@ -90,7 +92,7 @@ fn batches(content: &Bytes, max_records: u64) -> Vec<Batch> {
         (end, records) = (end + encoded.len(), records + 1);
     }
     cut(&content[start..], records);
-    batches
+    Ok(batches)
 }
 
 impl<C: Connection> Restore<'_, C> {
@@ -167,7 +169,7 @@ impl RestorePart {
             job.advance(bytes, 0);
         }
         while let Some(content) = source.next().await? {
-            for batch in compute(move || batches(&content, max_records)).await? {
+            for batch in compute(move || batches(&content, max_records)).await?? {
                 let bytes = batch.encoded.len();
                 job.throttle(bytes).await;
                 let typed = Records::new(&batch.encoded).flatten().take_while(|_| is_typed);
