@@ -6,6 +6,7 @@ use meridian_lsm::{Commit, WriteBatch};
 use meridian_types::{Millis, RowKey, WriteId};
 use meridian_vfs::at_once;
 
+use super::bulk_reader::{BulkReader, MIN_BULK_ROWS};
 use super::read::RowReader;
 use crate::engine::counters::Counters;
 use crate::error::StoreError;
@@ -182,6 +183,11 @@ impl ReplicaWrites<'_> {
         }
         let (mut staged, mut bounds) = (StagedGroup::default(), HlcBounds::default());
         let (mut own, mut thinned) = (Vec::new(), Vec::new());
+        // Many values that replace nothing come from a restore or an import.
+        let is_bulk =
+            deltas.len() >= MIN_BULK_ROWS && deltas.iter().all(|it| it.1.context.is_empty());
+        let bulk =
+            is_bulk.then(|| BulkReader::new(self.reader.engine, deltas.iter().map(|it| &it.0)));
         for (place, delta) in deltas {
             let dot = delta.entry.dot;
             if staged.dots().contains(dot) {
@@ -196,7 +202,8 @@ impl ReplicaWrites<'_> {
             if place.table.is_typed() && may_lose_boundary(&delta.entry) {
                 thinned.push(place.clone());
             }
-            staged.add(vnode, place, delta.clone(), None)?;
+            let stored = bulk.as_ref().map(|reader| reader.row(&place)).transpose()?;
+            staged.add(vnode, place, delta.clone(), stored)?;
         }
         if staged.dots().is_empty() {
             return Ok(Applied { new: false, commit: vnode.commit() });
@@ -235,6 +242,8 @@ impl ReplicaWrites<'_> {
         if new {
             let clock = vnode.clock_with(dot);
             vnode.join_clock(WriteBatch::new(), clock, None)?;
+            // The key may be watched since before a truncation.
+            vnode.watches.clear();
             // A pull of this dot then needs no scan.
             self.recent.applied(vnode.id(), &[dot].into_iter().collect(), row.table, &[]);
         }

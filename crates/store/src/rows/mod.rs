@@ -1,6 +1,7 @@
 //! Reads and writes of rows.
 
 pub(crate) mod apply;
+mod bulk_reader;
 pub(crate) mod join_batch;
 pub(crate) mod read;
 pub(crate) mod repair;

@@ -5,6 +5,7 @@ use meridian_crdt::{ConflictPolicy, Context, Delta, Entry, Fold, Renewal, Row};
 use meridian_lsm::Commit;
 use meridian_types::{Epoch, Hlc, Limits, Millis, RowKey, WriteId};
 
+use super::bulk_reader::BulkReader;
 use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::mint::Minter;
@@ -185,11 +186,10 @@ impl LocalWrites<'_> {
         stored_table.vnodes.check_here(id)?;
         let mut dots = self.minter.dots(&vnode);
         let (mut staged, mut bounds) = (StagedGroup::default(), HlcBounds::default());
-        // A restore must not displace the rows of clients from the row cache.
-        let snapshot = self.engine.snapshot().uncached();
+        let reader = BulkReader::new(self.engine, places.iter());
         let mut group: Vec<(RowKey, Delta)> = Vec::with_capacity(values.len());
         for (NewValue { row, value, expires }, place) in values.into_iter().zip(places) {
-            let stored = place.table.row_at(&place.key, &snapshot)?;
+            let stored = reader.row(&place)?;
             if skip_stored {
                 let stored = proven(stored.clone(), vnode.clock());
                 let is_same =

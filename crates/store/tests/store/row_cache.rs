@@ -138,3 +138,33 @@ fn verification_reads_the_files_and_not_the_cache() {
     assert_eq!(node.store.row_cache_stats(), before);
     assert!(blocks(node.store.stats().engine.cache) > blocks_before);
 }
+
+#[test]
+fn a_restored_group_bypasses_the_cache_and_keeps_a_live_row_anywhere_in_its_span() {
+    for live in 0..=32 {
+        let (leader, replica) = (Node::new(1), Node::new(2));
+        let keys = (0..200).map(|number| format!("k{number}"));
+        let keys = keys.filter(|key| leader.row(SIBLINGS, key).vnode == VnodeId(0));
+        let keys = Vec::from_iter(keys.take(33));
+        for node in [&leader, &replica] {
+            node.put(SIBLINGS, &keys[live], "live", WriteContext::None);
+        }
+        replica.store.flush().unwrap();
+        let saved = |key: &String| meridian_store::NewValue {
+            row: leader.row(SIBLINGS, key),
+            value: bytes("saved"),
+            expires: None,
+        };
+        let saved = keys[..32].iter().map(saved).collect();
+        let before = [&leader, &replica].map(|node| node.store.row_cache_stats());
+        let (group, _) = leader.store.mint_group(saved, (None, false), NOW).unwrap();
+        replica.store.apply_group(&group, None, NOW).unwrap();
+        for (node, before) in [&leader, &replica].into_iter().zip(before) {
+            assert_eq!(node.store.row_cache_stats().misses, before.misses);
+            for (number, key) in keys[..32].iter().enumerate() {
+                let expected = if number == live { &["live", "saved"][..] } else { &["saved"] };
+                assert_eq!(values(&node.read(SIBLINGS, key)), expected);
+            }
+        }
+    }
+}
