@@ -14,6 +14,9 @@ use libmimalloc_sys::{
 /// As in C, a block is aligned for every basic type that fits into it.
 const NATURAL_ALIGNMENT: usize = 2 * size_of::<usize>();
 
+/// The free memory that may stay at the end of the system's heap until [`release_free_pages`].
+const KEPT_FREE_BYTES: usize = 16 << 20;
+
 /// Partly used huge pages cost about 80 MiB, so a smaller memory budget does without them.
 pub(crate) const HUGE_PAGES_FROM_BYTES: u64 = 1 << 30;
 
@@ -32,6 +35,9 @@ pub(crate) fn share_large_blocks() {
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, 1);
     }
+    // glibc keeps free pages up to twice the largest block that was ever freed (see mallopt(3)).
+    // With less, the buffers of each bulk request would be returned and faulted in again.
+    drop(std::hint::black_box(Vec::<u8>::with_capacity(KEPT_FREE_BYTES / 2)));
 }
 
 /// Returns the pages of freed blocks to the system. Using them again costs page faults.

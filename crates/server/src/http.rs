@@ -31,6 +31,9 @@ use crate::listener::{Hall, Stream};
 /// Bytes of all headers of a request. The longest is a causal context of 64 KiB, base64url-encoded.
 const MAX_HEAD_BYTES: usize = 128 << 10;
 
+/// The largest HTTP/2 frame from a client. Each costs both sides a system call.
+const MAX_FRAME_BYTES: u32 = 128 << 10;
+
 /// How long a closing connection may do nothing before it is dropped.
 const CLOSE_WHEN_QUIET_FOR: Duration = Duration::from_secs(1);
 
@@ -105,6 +108,7 @@ fn builder(limits: &DoorLimits, window: u32) -> auto::Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         .initial_stream_window_size(window)
         .initial_connection_window_size(window)
+        .max_frame_size(MAX_FRAME_BYTES.min(window / 4))
         .max_header_list_size(u32::try_from(MAX_HEAD_BYTES).unwrap_or(u32::MAX))
         .max_concurrent_streams(limits.streams);
     builder

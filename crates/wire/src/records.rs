@@ -1,7 +1,7 @@
 //! The logical records of a table, which backups store (`docs/formats/backup.md`).
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::PAD;
 use bytes::Bytes;
 use meridian_types::Millis;
 use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
@@ -11,6 +11,15 @@ pub const MAX_IMPORTED: usize = 10_000;
 
 /// The maximum number of keys in one `ExportRows` request.
 pub const MAX_EXPORTED_KEYS: usize = 1_000;
+
+/// The subkey of a record that removes something from the older layers of a backup.
+pub const REMOVAL: Bytes = Bytes::from_static(&[0xff]);
+
+/// Occurs in the cursor of `ExportRows` only while it depends on the replicas' snapshots of a key.
+pub const IN_SNAPSHOT: char = '.';
+
+/// Part of the error for such a cursor once a snapshot is gone. The key must be read from its start.
+pub const SNAPSHOT_LOST: &str = "a replica no longer has its snapshot of a large key";
 
 /// One sibling of a key, or one element of a typed key. It holds no dot, clock or timestamp.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -71,14 +80,25 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
+/// Every byte of a backup or restore passes through it twice, so it uses vector instructions.
+#[cfg(any(target_arch = "x86_64", all(target_arch = "aarch64", target_feature = "neon")))]
+fn base64_engine() -> impl Engine {
+    base64::engine::Simd::standard(PAD)
+}
+
+#[cfg(not(any(target_arch = "x86_64", all(target_arch = "aarch64", target_feature = "neon"))))]
+fn base64_engine() -> impl Engine {
+    base64::engine::GeneralPurpose::new(&base64::alphabet::STANDARD, PAD)
+}
+
 /// Encodes bytes for a string field of an admin operation.
 #[must_use]
 pub fn to_base64(bytes: &[u8]) -> String {
-    STANDARD.encode(bytes)
+    base64_engine().encode(bytes)
 }
 
 /// Reverses [`to_base64`]; `None` if the text is not base64.
 #[must_use]
 pub fn from_base64(text: &str) -> Option<Bytes> {
-    STANDARD.decode(text).ok().map(Bytes::from)
+    base64_engine().decode(text).ok().map(Bytes::from)
 }
