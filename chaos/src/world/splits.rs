@@ -103,7 +103,7 @@ impl World {
     }
 
     /// Runs a task in a node's process, if that is running.
-    fn operate<F: Future<Output = ()> + Send + 'static>(
+    pub fn operate<F: Future<Output = ()> + Send + 'static>(
         &self,
         node: NodeId,
         task: impl FnOnce(Arc<Node>) -> F,

@@ -8,6 +8,7 @@ mod hurt;
 mod invariants;
 mod load;
 mod overload;
+mod restore;
 mod scenarios;
 mod transport;
 
