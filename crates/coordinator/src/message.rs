@@ -54,6 +54,8 @@ pub enum ReplicaRequest {
         /// with what is durable at every level: the session would wait for ever for what a power
         /// cut took back.
         seen: Option<Context>,
+        /// Whether it first waits for the staged writes in its slot.
+        is_isolated: bool,
     },
     /// Join a version of a row: read repair.
     Join {

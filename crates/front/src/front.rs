@@ -129,6 +129,11 @@ impl Front {
         self.service.survey(said)
     }
 
+    /// See [`Service::ask_all`].
+    pub fn ask_all<'a>(&'a self, question: &'a Publication) -> meridian_service::Asking<'a> {
+        self.service.ask_all(question)
+    }
+
     /// See [`Service::attend`].
     pub fn attend(&self, audience: Arc<dyn Audience>) {
         self.service.attend(audience);
@@ -150,8 +155,8 @@ impl Front {
     }
 
     /// Whether a transaction across slots speeds up an ordered pipeline.
-    pub fn batches_ordered_writes(&self) -> bool {
-        self.service.batches_ordered_writes()
+    pub fn batches_ordered_writes(&self, table: &TableName) -> bool {
+        self.service.batches_ordered_writes(table)
     }
 
     /// See [`Service::waiter`]. A waiter returns no data; each pop is checked as a request.

@@ -33,7 +33,7 @@ mod wait_line;
 mod watch;
 
 pub use admin::{AdminCall, AdminServing};
-pub use channel::{Audience, Publication, Surveying};
+pub use channel::{Answers, Asking, Audience, Publication, Surveying};
 #[doc(hidden)]
 pub use data::{DataCall, DataReply};
 pub use diagnosis::{Aspect, Diagnose, Diagnosis, Finding, NodeFacts, Severity};
@@ -144,7 +144,7 @@ pub trait Service: Send + Sync + 'static {
     /// Whether writes wait for other nodes, and [`Self::transact_all`] can keep their order in fewer
     /// round trips: no read at LOCAL_QUORUM sees only some of its parts.
     #[doc(hidden)]
-    fn batches_ordered_writes(&self) -> bool {
+    fn batches_ordered_writes(&self, _table: &TableName) -> bool {
         false
     }
 
@@ -246,6 +246,11 @@ pub trait Service: Send + Sync + 'static {
     fn survey(&self, said: &Publication) -> Surveying<'_> {
         self.publish(said);
         Box::pin(std::future::ready(Vec::new()))
+    }
+
+    /// As [`Self::survey`], but waits for slow nodes and names those that do not answer.
+    fn ask_all<'a>(&'a self, _question: &'a Publication) -> Asking<'a> {
+        Box::pin(std::future::ready(Answers::default()))
     }
 
     /// Registers the subscribers that receive messages published on other nodes.

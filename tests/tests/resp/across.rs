@@ -100,9 +100,54 @@ async fn a_pipeline_is_one_batch_and_keeps_its_order() -> Result<()> {
             assert!(seen >= last, "a later write was seen first");
         }
     });
+    assert_ne!(batches(&cluster)?, 0.0);
+    Ok(())
+}
+
+/// A sum that grows with each batch that the first node coordinates.
+fn batches(cluster: &Cluster) -> Result<f64> {
     let metrics = http(&cluster.nodes()?[0].rest, "GET /metrics", "")?.2;
-    let batches =
-        metrics.lines().filter(|it| it.contains("operation=\"batch\"") && !it.ends_with(" 0"));
-    assert_ne!(batches.count(), 0);
+    let lines = metrics.lines().filter(|it| it.contains("operation=\"batch\""));
+    Ok(lines.filter_map(|it| it.rsplit(' ').next()?.parse::<f64>().ok()).sum())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pipeline_on_an_untyped_table_is_one_batch_and_keeps_its_order() -> Result<()> {
+    let cluster =
+        Cluster::start_with("three-node", &["replication.request_timeout_ms=30000"]).await?;
+    let [writer, reader, _] = &mut Client::of_each(&cluster)[..] else { panic!("three nodes") };
+    // Every other key is in one slot.
+    let key = |n: usize| format!("{}k{n}", ["", "{t}"][n % 2]);
+    let each =
+        |command: &str| Vec::from_iter((0..40).map(|n| command.replace('#', &key(n)))).join(";");
+    for policy in ["siblings", "lww"] {
+        cluster.meridian(&["table", "create", &format!("redis.{policy}"), "--policy", policy])?;
+        assert!(writer.tell(&format!("SELECT redis.{policy}")).is_ok());
+        let before = batches(&cluster)?;
+        assert!(writer.pipeline(&each("SET # a EX 900")).iter().all(|it| it.is_ok()));
+        assert!(batches(&cluster)? > before);
+        assert!(writer.pipeline(&each("TTL #")).iter().all(|it| matches!(it, Integer(1..))));
+        writer.pipeline(&each("SET # b"));
+        let expected = if policy == "lww" { "b" } else { "SIBLINGS" };
+        assert!(writer.pipeline(&each("GET #")).iter().all(|it| words(it).starts_with(expected)));
+        assert_eq!(
+            writer.pipeline(&each("DEL #;DEL no#")),
+            vec![[Integer(1), Integer(0)]; 40].concat()
+        );
+        assert_eq!(writer.pipeline(&each("EXISTS #")), vec![Integer(0); 40]);
+        let replies = writer.pipeline(&format!("SET {} v;{}", "k".repeat(5_000), each("SET # 0")));
+        assert!(!replies[0].is_ok() && replies[1..].iter().all(|it| it.is_ok()));
+    }
+    assert!(reader.tell("SELECT redis.lww").is_ok());
+    std::thread::scope(|scope| {
+        let writing = scope.spawn(|| {
+            (1..=CALLS).for_each(|round| _ = writer.pipeline(&each(&format!("SET # {round}"))));
+        });
+        for earlier in (0..20).cycle().take_while(|_| !writing.is_finished()) {
+            let [last, seen] =
+                [39 - earlier, earlier].map(|n| reader.tell(&format!("GET {}", key(n))).number());
+            assert!(seen >= last, "a later write was seen first");
+        }
+    });
     Ok(())
 }

@@ -11,7 +11,8 @@ pub(crate) mod linger;
 pub(crate) mod merge_faults;
 pub(crate) mod multi;
 pub(crate) mod pipeline;
-pub(crate) mod read_ahead;
+pub(crate) mod plain_series;
+mod read_ahead;
 pub(crate) mod series;
 pub(crate) mod server;
 #[cfg(test)]

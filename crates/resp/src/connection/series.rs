@@ -7,6 +7,8 @@ use std::time::Duration;
 use meridian_front::Front;
 use meridian_service::{CallContext, Effect};
 
+use super::multi::plain::items_of;
+use super::plain_series;
 use crate::codec::args::RawCommand;
 use crate::codec::batch::FrameBatch;
 use crate::codec::program;
@@ -23,6 +25,8 @@ const MAX_BYTES: usize = 32 << 10;
 const MIN_SPANNING: usize = 8;
 /// Concurrent writers share their messages anyway, so each raises that number by this.
 const PER_WRITER: usize = 8;
+/// Both numbers are this many times higher on an untyped table, whose single writes need no vote.
+const PLAIN_FACTOR: usize = 4;
 /// One by one, each command of a series across slots would have had the request timeout.
 const SPANNING_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -38,6 +42,8 @@ pub(crate) struct Series<'a> {
     /// The length from which it is one transaction across slots; `None` if it stays in one slot.
     spans_from: Option<usize>,
     runs: Vec<Run>,
+    /// An untyped table runs no programs, so there the series is these writes in place of runs.
+    items: Option<Vec<PutItem>>,
     count: usize,
     keys: Vec<Bytes>,
     bytes: usize,
@@ -62,25 +68,60 @@ impl<'a> Series<'a> {
         plan.each_key(|key| {
             _ = shares_slot.get_or_insert_with(|| front.slot_of(key) == front.slot_of(next_key))
         });
+        let may_span = session.level == ConsistencyLevel::LocalQuorum
+            && front.batches_ordered_writes(&session.table);
+        if !may_span && !shares_slot? {
+            return None;
+        }
+        let least = MIN_SPANNING + PER_WRITER * writers;
+        let (least, items) = match Support::of(front, &session.table, session.level) {
+            Support::Programs => (least.min(MAX_COMMANDS), None),
+            Support::Versions => (least * PLAIN_FACTOR, Some(Vec::new())),
+            Support::Serial | Support::Requests => return None,
+        };
         let spans_from =
-            Some(MAX_COMMANDS.min(MIN_SPANNING + PER_WRITER * writers)).filter(|least| {
-                session.level == ConsistencyLevel::LocalQuorum
-                    && front.batches_ordered_writes()
-                    && are_writes(next, least - 1)
-            });
-        let mut series =
-            Self { front, spans_from, runs: Vec::new(), count: 0, keys: Vec::new(), bytes: 0 };
-        let is_possible = (spans_from.is_some() || shares_slot?)
-            && Support::of(front, &session.table, session.level) == Support::Programs;
+            (may_span && least <= MAX_COMMANDS && are_writes(next, least - 1)).then_some(least);
+        let is_possible = spans_from.is_some() || shares_slot? && items.is_none();
+        let mut series = Self {
+            front,
+            spans_from,
+            runs: Vec::new(),
+            items,
+            count: 0,
+            keys: Vec::new(),
+            bytes: 0,
+        };
         (is_possible && series.add(plan, raw)).then_some(series)
     }
 
     /// Adds the next command if it fits.
     pub(crate) fn add(&mut self, plan: &Plan, raw: &RawCommand) -> bool {
-        let (limits, bytes) = (&self.front.limits().data, self.bytes + raw.bytes());
-        if !plan.has(Flags::GROUPED) || self.count == MAX_COMMANDS || bytes > MAX_BYTES {
-            return false;
+        let bytes = self.bytes + raw.bytes();
+        let fits = plan.has(Flags::GROUPED)
+            && self.count < MAX_COMMANDS
+            && bytes <= MAX_BYTES
+            && if self.items.is_some() {
+                self.add_item(plan).is_some()
+            } else {
+                self.add_to_run(plan, raw)
+            };
+        if fits {
+            (self.count, self.bytes) = (self.count + 1, bytes);
         }
+        fits
+    }
+
+    fn add_item(&mut self, plan: &Plan) -> Option<()> {
+        let ([item], items) =
+            (<[PutItem; 1]>::try_from(items_of(plan)?).ok()?, self.items.as_mut()?);
+        (item.context.is_none() && !self.keys.contains(&item.key)).then(|| {
+            self.keys.push(item.key.clone());
+            items.push(item);
+        })
+    }
+
+    fn add_to_run(&mut self, plan: &Plan, raw: &RawCommand) -> bool {
+        let limits = &self.front.limits().data;
         let (before, mut slot, mut fits) = (self.keys.len(), None, true);
         plan.each_key(|key| {
             let own = SlotId::of(self.front, key);
@@ -102,24 +143,36 @@ impl<'a> Series<'a> {
                 return false;
             }
         }
-        (self.count, self.bytes) = (self.count + 1, bytes);
         true
     }
 
     /// Replaces the plan of the first command with that of the series, and counts its commands.
     pub(crate) fn finish(self, first: &mut Plan) -> usize {
-        let Self { spans_from, runs, count, keys, .. } = self;
+        let Self { spans_from, runs, items, count, keys, .. } = self;
         if count > 1 {
             let flags = Flags::WRITE | Flags::ONE_WRITE.when(runs.len() == 1);
             *first = Plan::on_keys(keys, flags, async move |db, _| {
-                if spans_from.is_some_and(|least| runs.len() >= least) {
-                    match Box::pin(run_together(db, &runs)).await {
+                let parts = items.as_ref().map_or(runs.len(), Vec::len);
+                if spans_from.is_some_and(|least| parts >= least) {
+                    let context = CallContext { timeout: SPANNING_TIMEOUT, ..db.caller()?.context };
+                    let result = match &items {
+                        Some(items) => {
+                            Box::pin(plain_series::run_together(db, context, items)).await
+                        }
+                        None => Box::pin(run_together(db, context, &runs)).await,
+                    };
+                    match result {
                         // One unavailable slot must not fail the commands on the others.
                         Err(error) if error.effect() == Effect::NotApplied => {}
                         replies => return replies.map(Reply::Each),
                     }
                 }
-                run_in_turn(db, runs).await.map(Reply::Each)
+                match items {
+                    Some(items) => {
+                        Ok(Reply::Each(Box::pin(plain_series::run_in_turn(db, items)).await))
+                    }
+                    None => run_in_turn(db, runs).await.map(Reply::Each),
+                }
             });
         }
         count
@@ -143,7 +196,7 @@ async fn run_in_turn(db: Db<'_>, runs: Vec<Run>) -> Result<Vec<Reply>> {
     Ok(replies)
 }
 
-async fn run_together(db: Db<'_>, runs: &[Run]) -> Result<Vec<Reply>> {
+async fn run_together(db: Db<'_>, context: CallContext, runs: &[Run]) -> Result<Vec<Reply>> {
     let mut by_slot = BTreeMap::<&SlotId, Vec<&Run>>::new();
     runs.iter().for_each(|run| by_slot.entry(&run.slot).or_default().push(run));
     let parts = by_slot.values().map(|runs| {
@@ -152,7 +205,6 @@ async fn run_together(db: Db<'_>, runs: &[Run]) -> Result<Vec<Reply>> {
             .transaction(keys, db.program_of(runs.iter().flat_map(|run| &run.commands)).finish())
     });
     let (parts, caller) = (Vec::from_iter(parts), db.caller()?);
-    let context = CallContext { timeout: SPANNING_TIMEOUT, ..caller.context };
     let outcomes = caller.transact_revising(context, parts, None).await?;
     let (mut outputs, mut replies) = (BTreeMap::new(), Vec::new());
     for (slot, outcome) in by_slot.into_keys().zip(outcomes) {

@@ -20,7 +20,7 @@ use crate::api::admin::Operations;
 use crate::api::data::{Folder, Origin, RequestPath, WaitLineHost, WatchSource};
 use crate::api::{Router, adapter};
 use crate::cluster::{ClusterView, Peer};
-use crate::coordinate::{BatchCoordinator, Follower, PendingWrites, SnapshotReads, Stager};
+use crate::coordinate::{BatchCoordinator, Follower, Merger, PendingWrites, SnapshotReads, Stager};
 use crate::env::{ControlEvent, Env, Host, Spawner, with_merge_report};
 use crate::load::{Budget, Load};
 use crate::migration::{CatalogServer, VnodeMigration};
@@ -138,6 +138,7 @@ pub(crate) struct PeerHandler {
     watch_source: Arc<WatchSource>,
     wait_line_host: Arc<WaitLineHost>,
     folder: Arc<Folder>,
+    merger: Arc<Merger>,
 }
 
 impl PeerHandler {
@@ -167,6 +168,7 @@ impl PeerHandler {
         watch_source: Arc<WatchSource>,
         wait_line_host: Arc<WaitLineHost>,
         folder: Arc<Folder>,
+        merger: Arc<Merger>,
     ) -> Self {
         Self {
             env,
@@ -193,6 +195,7 @@ impl PeerHandler {
             watch_source,
             wait_line_host,
             folder,
+            merger,
         }
     }
 
@@ -242,7 +245,8 @@ impl PeerHandler {
             return self.wait_line_host.serve_peer(caller, operation.request);
         }
         if operation.operation == ReplicaServer::READ_INDEX {
-            return self.replica_server.serve_index(caller, operation.request);
+            let merge_for = |request: &_| self.merger.function_for(request);
+            return self.replica_server.serve_index(caller, operation.request, merge_for);
         }
         if operation.operation == WatchSource::OPERATION {
             return self.watch_source.serve_peer(caller, operation.request);
@@ -299,11 +303,14 @@ impl PeerHandler {
                     this.rpc.send_reporting(caller, reply, report);
                 });
             }
-            ReplicaRequest::Read { row, kind, class, epoch, seen: None } => {
-                self.replica_server.serve_read(caller, &row, (kind, class, epoch), false);
-            }
-            ReplicaRequest::Read { row, kind, class, epoch, seen: Some(seen) } => {
-                self.replica_server.serve_read_in_session(caller, row, (kind, class, epoch), seen);
+            ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated } => {
+                self.replica_server.serve_read(
+                    caller,
+                    row,
+                    (kind, class, epoch),
+                    seen,
+                    is_isolated,
+                );
             }
             ReplicaRequest::Join { row, version, coverage, epoch } => {
                 self.replica_server.serve_read_repair(caller, &row, &version, &coverage, epoch);

@@ -101,10 +101,12 @@ impl Service for Node {
         sequences_write(poll) && self.subsystems.load.admission().has_short_queue()
     }
 
-    fn batches_ordered_writes(&self) -> bool {
+    fn batches_ordered_writes(&self, table: &TableName) -> bool {
         let cluster = &self.subsystems.cluster;
         let mut local = cluster.topology().nodes_in(self.subsystems.env.dc());
         local.nth(1).is_some() && !cluster.has_non_voter()
+// A hit in an L2 cache waits for no staged write.
+&& cluster.table(table).is_ok_and(|it| it.l2.is_none())
     }
 
     fn report_merges<'a>(&'a self, calls: Reporting<'a, ()>) -> Reporting<'a> {
@@ -207,6 +209,10 @@ impl Service for Node {
 
     fn survey(&self, said: &Publication) -> meridian_service::Surveying<'_> {
         Box::pin(self.subsystems.pubsub.survey(said))
+    }
+
+    fn ask_all<'a>(&'a self, question: &'a Publication) -> meridian_service::Asking<'a> {
+        Box::pin(self.subsystems.pubsub.ask_all(question))
     }
 
     fn attend(&self, audience: Arc<dyn Audience>) {

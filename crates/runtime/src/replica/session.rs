@@ -1,4 +1,4 @@
-//! Waits until this replica has the writes that a session has seen.
+//! Waits until this replica has the writes that a read must see.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use meridian_coordinator::message::{PageRequest, Refusal};
 use meridian_crdt::Context;
 use meridian_service::RequestError;
 use meridian_store::Awaited;
-use meridian_types::{ConsistencyLevel, KeyspaceId, Millis, Token, VnodeId};
+use meridian_types::{ConsistencyLevel, KeyspaceId, Millis, ReadClass, RowKey, Token, VnodeId};
 use tokio::sync::oneshot;
 
 use super::{EarlierParts, Replica};
@@ -61,6 +61,40 @@ impl Replica {
         if has_all { Ok(()) } else { Err(RequestError::SessionBehind { level }) }
     }
 
+    /// Whether a read needs no [`Self::wait_for_row`].
+    pub(crate) fn is_row_ready(
+        &self,
+        row: &RowKey,
+        isolation: Option<ReadClass>,
+        seen: Option<&Context>,
+    ) -> bool {
+        self.parts_on(row, isolation).is_none()
+            && seen.is_none_or(|seen| self.store.has_seen(row.keyspace, row.vnode, seen))
+    }
+
+    fn parts_on(&self, row: &RowKey, isolation: Option<ReadClass>) -> Option<EarlierParts> {
+        self.unapplied.before_read((row.keyspace, row.vnode), (row.table, &row.key), isolation?)
+    }
+
+    /// Waits for the staged parts that an isolated read of a plain row must see, and for its session.
+    pub(crate) async fn wait_for_row(
+        self: &Arc<Self>,
+        row: &RowKey,
+        isolation: Option<ReadClass>,
+        seen: Option<&Context>,
+    ) -> Result<(), Refusal> {
+        self.wait_for_parts(self.parts_on(row, isolation)).await?;
+        let Some(seen) = seen else { return Ok(()) };
+        let has_all = self.wait_for_seen(row.keyspace, row.vnode, seen, self.session_wait()).await;
+        has_all.then_some(()).ok_or(Refusal::Behind)
+    }
+
+    async fn wait_for_parts(&self, parts: Option<EarlierParts>) -> Result<(), Refusal> {
+        let Some(parts) = parts else { return Ok(()) };
+        let until = self.env.now().plus(millis(self.env.options().request_timeout));
+        parts.wait(until).await.then_some(()).ok_or(Refusal::DeadlinePassed)
+    }
+
     /// Whether a page needs no [`Self::wait_for_page`].
     pub(crate) fn is_page_ready(&self, request: &PageRequest) -> bool {
         request.seen.is_empty() && self.parts_before(request).is_none()
@@ -80,12 +114,7 @@ impl Replica {
         self: &Arc<Self>,
         request: &PageRequest,
     ) -> Result<(), Refusal> {
-        let timeout = millis(self.env.options().request_timeout);
-        if let Some(parts) = self.parts_before(request)
-            && !parts.wait(self.env.now().plus(timeout)).await
-        {
-            return Err(Refusal::DeadlinePassed);
-        }
+        self.wait_for_parts(self.parts_before(request)).await?;
         let until = self.session_wait();
         for (vnode, seen) in &request.seen {
             if !self.wait_for_seen(request.keyspace, *vnode, seen, until).await {

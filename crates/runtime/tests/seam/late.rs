@@ -31,7 +31,14 @@ fn read(cluster: &Cluster) -> ReplicaRequest {
     let table = store.catalog().table(&cities()).cloned().unwrap();
     let row = store.row_key(&table, Bytes::from_static(b"k"));
     let class = ReadClass::of(ConsistencyLevel::One);
-    ReplicaRequest::Read { row, kind: ReadKind::Data, class, epoch: Epoch(1), seen: None }
+    ReplicaRequest::Read {
+        row,
+        kind: ReadKind::Data,
+        class,
+        epoch: Epoch(1),
+        seen: None,
+        is_isolated: true,
+    }
 }
 
 const LATE: ReplicaReply = ReplicaReply::Refused(Refusal::DeadlinePassed);

@@ -30,13 +30,16 @@ impl From<&ReplicaRequest> for v1::ReplicaRequest {
             ReplicaRequest::Withdraw(asked) => Kind::Withdraw((&**asked).into()),
             ReplicaRequest::Inquire(inquiry) => Kind::Inquire((*inquiry).into()),
             ReplicaRequest::Transact(forwarded) => Kind::Transact((&**forwarded).into()),
-            ReplicaRequest::Read { row, kind, class, epoch, seen } => Kind::Read(v1::ReadRow {
-                row: Some(row.into()),
-                kind: v1::ReadKind::from(*kind).into(),
-                epoch: epoch.0,
-                class: v1::ReadClass::from(*class).into(),
-                seen: seen.as_ref().map(|seen| seen.to_bytes().into()),
-            }),
+            ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated } => {
+                Kind::Read(v1::ReadRow {
+                    is_isolated: *is_isolated,
+                    row: Some(row.into()),
+                    kind: v1::ReadKind::from(*kind).into(),
+                    epoch: epoch.0,
+                    class: v1::ReadClass::from(*class).into(),
+                    seen: seen.as_ref().map(|seen| seen.to_bytes().into()),
+                })
+            }
             ReplicaRequest::Join { row, version, coverage, epoch } => Kind::Join(v1::JoinRow {
                 row: Some(row.into()),
                 version: version.to_bytes().into(),
@@ -97,6 +100,7 @@ impl TryFrom<v1::ReplicaRequest> for ReplicaRequest {
             Kind::Inquire(inquiry) => Self::Inquire(inquiry.try_into()?),
             Kind::Transact(forwarded) => Self::Transact(Box::new(forwarded.try_into()?)),
             Kind::Read(read) => Self::Read {
+                is_isolated: read.is_isolated,
                 kind: read.kind().try_into()?,
                 class: read.class().try_into()?,
                 row: required(read.row, "row of a read")?,

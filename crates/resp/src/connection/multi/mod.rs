@@ -1,7 +1,7 @@
 //! `EXEC`. On a typed table the commands become one transaction per slot (`slots`). Other tables
 //! and the serial levels take a few combinations of plain writes (`plain`).
 
-mod plain;
+pub(super) mod plain;
 mod slots;
 
 use std::collections::BTreeSet;
@@ -142,7 +142,7 @@ async fn atomically(
         let later = deferred(db, commands, can_span);
         let atomic: Vec<_> = commands.iter().filter(|it| !later.contains(&it.at)).collect();
         let attempt = match db.support() {
-            Support::Programs => Box::pin(slots::run(db, &atomic, watched, can_span)).await?,
+            Support::Programs => Box::pin(slots::run(db, &atomic, watched)).await?,
             _ => Box::pin(plain::run(db, &atomic, watched)).await?,
         };
         match attempt {

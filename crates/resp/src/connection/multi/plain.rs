@@ -58,7 +58,7 @@ pub(crate) async fn run(db: Db<'_>, commands: &[&Queued], watched: &Watches) -> 
 }
 
 /// The writes of a command, if an atomic batch can hold them.
-fn items_of(plan: &Plan) -> Option<Vec<PutItem>> {
+pub(crate) fn items_of(plan: &Plan) -> Option<Vec<PutItem>> {
     let delete = |key| put_item(key, None, Expiry::Never);
     match (plain_set(plan), plan.as_request()) {
         (Some(item), _) if item.expiry != Expiry::Keep => Some(vec![item.clone()]),

@@ -1,6 +1,7 @@
 //! Turns the jobs at the head of a vnode's queue into its next proposal.
 
 use std::collections::VecDeque;
+use std::mem::discriminant;
 
 use meridian_coordinator::leadership::{DotRange, Earlier, Ledger, PendingGroup, SlotHold};
 use meridian_coordinator::stage::FinishRequest;
@@ -8,7 +9,7 @@ use meridian_crdt::Delta;
 use meridian_evaluator::results_bytes;
 use meridian_service::{RequestError, Results, Transaction, TransactionOutcome};
 use meridian_store::{StagedFor, Store};
-use meridian_types::{ConflictPolicy, Partitioner, RowKey, RowName};
+use meridian_types::{ConflictPolicy, Partitioner, RowKey, RowName, WriteId};
 
 use super::job::{Job, Work, command_of, refused};
 use crate::replica::{Attempt, Evaluated, Evaluator, Voter, keys_of, reply_lost};
@@ -21,6 +22,9 @@ const MAX_REPLY_BYTES: usize = 16 << 20;
 
 /// The most holds in one vnode. Further parts wait.
 const MAX_HOLDS: usize = 1_024;
+
+/// The largest value of a part that shares its proposal.
+const SMALL_PART_BYTES: usize = 4 << 10;
 
 type Drafted = Result<Attempt<Vec<Evaluated>>, RequestError>;
 
@@ -37,10 +41,8 @@ pub(super) struct Draft<'a, 'lock> {
 impl Draft<'_, '_> {
     /// Evaluates `job` and some of the jobs that follow it. Anything but results concerns only `job`.
     pub(super) fn add(&mut self, job: &Job, queue: &VecDeque<Job>) -> Drafted {
-        let (transaction, row) = match &*job.work {
-            Work::Command { transaction, row, .. } => (transaction, row),
-            Work::Stage(transaction, hold) => return self.stage(job, transaction, hold),
-            Work::Finish(request) => return Ok(Attempt::Done(vec![self.finish(job, request)])),
+        let Work::Command { transaction, row, .. } = &*job.work else {
+            return self.add_parts(job, queue);
         };
         if let Some(submission) = &job.submission {
             if self.ledger.is_fenced(submission) {
@@ -72,6 +74,37 @@ impl Draft<'_, '_> {
             all.iter().zip(batch).for_each(|(done, transaction)| self.include(done, transaction));
         }
         Ok(attempt)
+    }
+
+    /// Each plain key is a part of its own, so many parts of a transaction may share a vnode.
+    fn add_parts(&mut self, job: &Job, queue: &VecDeque<Job>) -> Drafted {
+        let mut attempt = self.add_part(job)?;
+        let (Attempt::Done(all), Some(first)) = (&mut attempt, small_part(job)) else {
+            return Ok(attempt);
+        };
+        let mut names = vec![first];
+        for next in queue.iter().take(MAX_BATCH - 1) {
+            // A repeated request must see the committed effect of the first.
+            let name = small_part(next).filter(|it| !names.contains(it));
+            // A hold that ends here no longer shields its key, whose write is not applied yet.
+            let fits = discriminant(&*next.work) == discriminant(&*job.work)
+                && (next.permit.term, next.permit.epoch) == (job.permit.term, job.permit.epoch);
+            let Some(name) = name.filter(|_| fits) else { break };
+            let Ok(Attempt::Done(done)) = self.add_part(next) else { break };
+            names.push(name);
+            all.extend(done);
+        }
+        Ok(attempt)
+    }
+
+    fn add_part(&mut self, job: &Job) -> Drafted {
+        match &*job.work {
+            Work::Stage(transaction, hold) => self.stage(job, transaction, hold),
+            Work::Finish(request) => Ok(Attempt::Done(vec![self.finish(job, request)])),
+            Work::Command { transaction, .. } => {
+                Err(refused(transaction.consistency, "it is not a part"))
+            }
+        }
     }
 
     fn include(&mut self, done: &Evaluated, transaction: &Transaction) {
@@ -214,5 +247,19 @@ impl Draft<'_, '_> {
         let (keyspace, vnode) = job.permit.place;
         let (clock, commit) = self.store.clock_with_commit(keyspace, vnode).unwrap_or_default();
         Evaluated { outcome, group: Vec::new(), commit, clock, retried: false }
+    }
+}
+
+/// The write ID of a part that is cheap enough to share a proposal.
+fn small_part(job: &Job) -> Option<WriteId> {
+    match &*job.work {
+        Work::Stage(transaction, _) if !job.table.is_typed() => transaction.write_id,
+        Work::Finish(FinishRequest { writes, write_id, .. }) => {
+            let [(_, delta)] = &writes[..] else { return None };
+            write_id.filter(|_| {
+                delta.entry.value.as_ref().is_none_or(|it| it.len() <= SMALL_PART_BYTES)
+            })
+        }
+        _ => None,
     }
 }

@@ -59,7 +59,14 @@ impl ReadCoordinator {
             return Some(version.row.digest());
         }
         let (row, kind) = (row.clone(), ReadKind::Digest);
-        let body = PeerBody::Request(ReplicaRequest::Read { row, kind, class, epoch, seen: None });
+        let body = PeerBody::Request(ReplicaRequest::Read {
+            row,
+            kind,
+            class,
+            epoch,
+            seen: None,
+            is_isolated: false,
+        });
         let timeout = millis(call.timeout);
         match self.rpc.ask(node, Class::Foreground, Some(call.id), body, timeout).await {
             Ok(PeerBody::Reply(ReplicaReply::Digest(digest))) => Some(digest),

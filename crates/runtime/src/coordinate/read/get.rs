@@ -34,6 +34,14 @@ pub(crate) struct ReadRow {
     pub(crate) epoch: Epoch,
     /// What the reader's session has seen of the vnode, if there is a session.
     pub(crate) seen: Option<Arc<Context>>,
+    /// Whether it waits for the staged writes in its slot.
+    is_isolated: bool,
+}
+
+impl ReadRow {
+    fn isolation(&self) -> Option<ReadClass> {
+        self.is_isolated.then_some(self.class)
+    }
 }
 
 /// A get that waits for its replicas.
@@ -98,6 +106,31 @@ impl ReadCoordinator {
         with_context: bool,
         seen: Option<Arc<Context>>,
     ) -> Result<Waiting<GetAnswer>, RequestError> {
+        self.start_get(call, (table, row), plan, with_context, seen, !table.is_typed())
+    }
+
+    /// Reads a row with its context for Paxos, whose caller may itself hold the key.
+    pub(crate) fn get_past_holds(
+        self: &Arc<Self>,
+        call: &CallContext,
+        table: &TableRef,
+        key: Bytes,
+        level: ConsistencyLevel,
+    ) -> Result<Waiting<GetAnswer>, RequestError> {
+        let row = self.store.row_key(&table.def, key);
+        let plan = self.plan_read(table, row.vnode, level)?;
+        self.start_get(call, (table, row), &plan, true, None, false)
+    }
+
+    fn start_get(
+        self: &Arc<Self>,
+        call: &CallContext,
+        (table, row): (&TableRef, RowKey),
+        plan: &ReadPlan,
+        with_context: bool,
+        seen: Option<Arc<Context>>,
+        is_isolated: bool,
+    ) -> Result<Waiting<GetAnswer>, RequestError> {
         let class = ReadClass::of(plan.level);
         self.load.check_time(call, plan.level)?;
         self.rpc.check_room()?;
@@ -114,7 +147,7 @@ impl ReadCoordinator {
         get.machine.set_wall_clock(self.env.wall());
         let epoch = get.machine.epoch_for(self.env.id());
         let bytes = row.key.len();
-        let target = ReadRow { row, class, epoch, seen };
+        let target = ReadRow { row, class, epoch, seen, is_isolated };
         let number = self.rpc.next_call();
         let actions = self.read_here(&mut get, &target, actions, now);
         if get.machine.is_done() {
@@ -145,7 +178,7 @@ impl ReadCoordinator {
         for action in actions {
             match action {
                 GetAction::Read { from, kind, covering }
-                    if from == self.env.id() && !(covering && self.is_behind(target)) =>
+                    if from == self.env.id() && self.is_ready(target, covering) =>
                 {
                     match self.read_store(target, kind) {
                         (event, None) => get.machine.step(event, now, &mut rest),
@@ -159,22 +192,26 @@ impl ReadCoordinator {
         rest
     }
 
-    /// Whether this node lacks something that the reader's session has seen.
-    fn is_behind(&self, target: &ReadRow) -> bool {
-        let ReadRow { row, seen, .. } = target;
-        seen.as_ref().is_some_and(|seen| !self.store.has_seen(row.keyspace, row.vnode, seen))
+    /// Whether this node has what the read must see. Only a `covering` read needs the session's writes.
+    fn is_ready(&self, target: &ReadRow, covering: bool) -> bool {
+        let seen = target.seen.as_deref().filter(|_| covering);
+        self.replica.is_row_ready(&target.row, target.isolation(), seen)
     }
 
-    /// Reads once this node has caught up with the session, or reports that it is behind.
-    fn read_when_seen(self: &Arc<Self>, call: Call, target: ReadRow, kind: ReadKind) {
+    /// Reads once this node is ready, or reports that it is not.
+    fn read_when_ready(
+        self: &Arc<Self>,
+        call: Call,
+        target: ReadRow,
+        kind: ReadKind,
+        covering: bool,
+    ) {
         self.spawn(move |this| async move {
-            let (from, until) = (this.env.id(), this.replica.session_wait());
-            let RowKey { keyspace, vnode, .. } = target.row;
-            let (mut event, unsettled) = match &target.seen {
-                Some(seen) if !this.replica.wait_for_seen(keyspace, vnode, seen, until).await => {
-                    (GetEvent::ReadRefused { from, refusal: Refusal::Behind }, None)
-                }
-                _ => this.read_store(&target, kind),
+            let (from, seen) = (this.env.id(), target.seen.as_deref().filter(|_| covering));
+            let waited = this.replica.wait_for_row(&target.row, target.isolation(), seen).await;
+            let (mut event, unsettled) = match waited {
+                Ok(()) => this.read_store(&target, kind),
+                Err(refusal) => (GetEvent::ReadRefused { from, refusal }, None),
             };
             if let Some(commit) = unsettled
                 && let Err(refusal) = this.replica.committed(&commit).await
@@ -296,8 +333,8 @@ impl ReadCoordinator {
         covering: bool,
     ) -> Option<GetEvent> {
         if from == self.env.id() {
-            if covering && self.is_behind(target) {
-                self.read_when_seen(call, target.clone(), kind);
+            if !self.is_ready(target, covering) {
+                self.read_when_ready(call, target.clone(), kind, covering);
                 return None;
             }
             let (event, unsettled) = self.read_store(target, kind);
@@ -308,10 +345,10 @@ impl ReadCoordinator {
             });
             return None;
         }
-        let ReadRow { row, class, seen, .. } = target.clone();
+        let ReadRow { row, class, seen, is_isolated, .. } = target.clone();
         let epoch = get.machine.epoch_for(from);
         let seen = seen.filter(|_| covering).map(|seen| Context::clone(&seen));
-        let request = ReplicaRequest::Read { row, kind, class, epoch, seen };
+        let request = ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated };
         let (trace, body) = (Some(get.trace), PeerBody::Request(request));
         let left = get.deadline.since(self.env.now());
         let message = encode_by(call, trace, left, body);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::Format;
-use meridian_crdt::{Delta, Entry};
+use meridian_crdt::{Delta, Entry, Row};
 use meridian_evaluator::{Stop, new_deadline};
 use meridian_service::{
     Outcome, Program, PutItem, PutOutcome, Request, RequestError, Results, Transaction,
@@ -13,6 +13,10 @@ use meridian_types::{ConflictPolicy, Epoch, Hlc, KeptAs, WriteId};
 
 use super::{Attempt, Evaluated, Evaluator, Uncommitted, retry, unstored};
 use crate::cluster::TableRef;
+
+/// A staged put adds a sibling only to a row below this count and size. Staging cannot fold or
+/// deduplicate, so it stays far from the sibling caps.
+const FEW_SIBLINGS: (usize, usize) = (32, 1 << 20);
 
 impl Evaluator {
     /// Runs a transaction and reserves the dots of its deltas. The caller holds its keys, so
@@ -29,10 +33,7 @@ impl Evaluator {
             return Err(RequestError::InvalidArgument { what: "keys", why });
         };
         if !table.is_typed() {
-            let staged = self.stage_row(table, first, transaction, staged);
-            return staged
-                .map(Attempt::Done)
-                .map_err(|it| self.replica.request_error(&it, transaction.consistency));
+            return self.stage_row(table, first, transaction, staged).map(Attempt::Done);
         }
         let (level, now) = (transaction.consistency, self.env.wall());
         self.with_snapshot(
@@ -56,53 +57,70 @@ impl Evaluator {
         )
     }
 
-    /// Stages one put or delete on an LWW or siblings table. It replaces every value of its key.
+    /// Stages one put or delete on an LWW or siblings table.
     fn stage_row(
         &self,
         table: &TableRef,
         key: &Bytes,
         transaction: &Transaction,
         staged: StagedFor<'_>,
-    ) -> Result<Evaluated, StoreError> {
+    ) -> Result<Evaluated, RequestError> {
         let (row, now) = (self.store.row_key(&table.def, key.clone()), self.env.wall());
+        let refused = |it: StoreError| self.replica.request_error(&it, transaction.consistency);
+        let (item, stored) =
+            (put_of(transaction), self.store.read_with_commit(&row).map_err(refused)?);
+        let adds_sibling = item.is_some_and(|it| it.context.is_some());
+        let is_new =
+            transaction.write_id.is_none_or(|id| !self.store.knows_write(&table.def, key, id, now));
+        if is_new && adds_sibling && table.def.options.policy == ConflictPolicy::Siblings {
+            check_few_siblings(&stored.version.row)?;
+        }
+        let is_missing = stored.version.row.renewed().live(now).next().is_none();
+        if is_new && is_missing && item.is_none() && transaction.watched.is_empty() {
+            let outcome =
+                Ok(outcome_of(PutOutcome { existed: Some(false), ..PutOutcome::default() }));
+            let (commit, clock) = (stored.commit, stored.version.clock);
+            return Ok(Evaluated { outcome, group: Vec::new(), commit, clock, retried: false });
+        }
         let asked = Reserving {
             row: &row,
             write_id: transaction.write_id.unwrap_or_else(|| WriteId(self.env.fresh_uuid())),
             keeper: staged.coordinator,
             kept_as: KeptAs::Batch(staged.batch),
             holders: staged.holders.to_vec(),
-            over_what_is_here: true,
+            over_what_is_here: !adds_sibling,
             must_win: true,
         };
         // A move removes only the version that it has read, not a put that is on its way. Its
         // tombstone therefore follows that version, even below a closed timestamp.
         let follows_version = table.def.options.policy == ConflictPolicy::Lww
-            && put_of(transaction).is_none()
+            && item.is_none()
             && !transaction.watched.is_empty();
         let accepted = follows_version.then_some(Hlc::ZERO);
-        let (delta, retried) = match self.store.reserve_as_of(asked, accepted, now)? {
-            Reserved::Written { delta, .. } => (delta, true),
-            Reserved::Dot { dot, context, not_below } => {
-                let (item, default) = (put_of(transaction), table.def.options.default_end(now));
-                let expires = item.and_then(|it| new_deadline(it.expiry, default)?);
-                let value = item.and_then(|it| it.value.clone());
-                let stamp = match follows_version {
-                    true => not_below,
-                    false => self.store.tick(now)?.max(not_below),
-                };
-                (Delta { entry: Entry { dot, stamp, expires, value }, context }, false)
-            }
-        };
+        let (delta, retried) =
+            match self.store.reserve_as_of(asked, accepted, now).map_err(refused)? {
+                Reserved::Written { delta, .. } => (delta, true),
+                Reserved::Dot { dot, context, not_below } => {
+                    let default = table.def.options.default_end(now);
+                    let expires = item.and_then(|it| new_deadline(it.expiry, default)?);
+                    let value = item.and_then(|it| it.value.clone());
+                    let stamp = match follows_version {
+                        true => not_below,
+                        false => self.store.tick(now).map_err(refused)?.max(not_below),
+                    };
+                    (Delta { entry: Entry { dot, stamp, expires, value }, context }, false)
+                }
+            };
         // Checked after the reservation, whose context covers any plain put that came in between.
-        let version = self.replica.row_version(&row, now)?;
+        let version = self.replica.row_version(&row, now).map_err(refused)?;
         let runs = retried || transaction.watched.iter().all(|(_, watched)| *watched == version);
-        let stamp = delta.entry.stamp;
-        let done = Outcome::Put(PutOutcome { applied: true, stamp, ..PutOutcome::default() });
-        let results = runs.then(|| Results::Outcomes(vec![done]));
-        let outcome = Ok(TransactionOutcome { results, stamp, ..TransactionOutcome::default() });
+        let (stamp, existed) = (delta.entry.stamp, item.is_none().then_some(true));
+        let mut outcome =
+            outcome_of(PutOutcome { applied: true, existed, stamp, ..PutOutcome::default() });
+        outcome.results.take_if(|_| !runs);
         let (clock, commit) =
             self.store.clock_with_commit(row.keyspace, row.vnode).unwrap_or_default();
-        Ok(Evaluated { outcome, group: vec![(row, delta)], commit, clock, retried })
+        Ok(Evaluated { outcome: Ok(outcome), group: vec![(row, delta)], commit, clock, retried })
     }
 }
 
@@ -111,4 +129,16 @@ fn put_of(transaction: &Transaction) -> Option<&PutItem> {
     let Program::Requests(requests) = &transaction.program else { return None };
     let Request::Put(put) = requests.first()? else { return None };
     put.item.value.is_some().then_some(&put.item)
+}
+
+fn outcome_of(put: PutOutcome) -> TransactionOutcome {
+    let (stamp, results) = (put.stamp, Some(Results::Outcomes(vec![Outcome::Put(put)])));
+    TransactionOutcome { results, stamp, ..TransactionOutcome::default() }
+}
+
+fn check_few_siblings(row: &Row) -> Result<(), RequestError> {
+    let values = row.entries().iter().filter_map(|entry| entry.value.as_ref());
+    let (count, bytes) = (values.clone().count(), values.map(Bytes::len).sum::<usize>());
+    let are_few = count < FEW_SIBLINGS.0 && bytes < FEW_SIBLINGS.1;
+    are_few.then_some(()).ok_or(RequestError::Siblings { count })
 }

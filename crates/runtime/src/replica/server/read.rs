@@ -13,7 +13,7 @@ use crate::net::Caller;
 use crate::replica::read::Reading;
 
 impl ReplicaServer {
-    pub(crate) fn serve_read(
+    fn read_now(
         self: &Arc<Self>,
         caller: Caller,
         row: &RowKey,
@@ -56,28 +56,28 @@ impl ReplicaServer {
         }
     }
 
-    /// Reads once this replica has caught up with the session, or replies that it is behind.
-    pub(crate) fn serve_read_in_session(
+    /// Reads once this replica has caught up with the session and any staged writes, or refuses.
+    pub(crate) fn serve_read(
         self: &Arc<Self>,
         caller: Caller,
         row: RowKey,
-        how: (ReadKind, ReadClass, Epoch),
-        seen: Context,
+        how @ (_, class, _): (ReadKind, ReadClass, Epoch),
+        seen: Option<Context>,
+        is_isolated: bool,
     ) {
-        if self.store.has_seen(row.keyspace, row.vnode, &seen) {
-            return self.serve_read(caller, &row, how, true);
+        let isolation = is_isolated.then_some(class);
+        if self.replica.is_row_ready(&row, isolation, seen.as_ref()) {
+            return self.read_now(caller, &row, how, seen.is_some());
         }
         self.spawn(move |this| async move {
-            let until = this.replica.session_wait();
-            if this.replica.wait_for_seen(row.keyspace, row.vnode, &seen, until).await {
-                this.serve_read(caller, &row, how, true);
-            } else {
-                this.rpc.answer(caller, ReplicaReply::Refused(Refusal::Behind));
+            match this.replica.wait_for_row(&row, isolation, seen.as_ref()).await {
+                Ok(()) => this.read_now(caller, &row, how, seen.is_some()),
+                Err(refusal) => this.rpc.answer(caller, ReplicaReply::Refused(refusal)),
             }
         });
     }
 
-    /// As [`Self::serve_read_in_session`], for a page.
+    /// As [`Self::serve_read`], for a page.
     pub(crate) fn serve_page(self: &Arc<Self>, caller: Caller, request: PageRequest) {
         if self.replica.is_page_ready(&request) {
             return self.answer_page(caller, request);

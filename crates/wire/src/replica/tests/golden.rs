@@ -96,7 +96,14 @@ fn a_read_says_what_it_waits_for() {
     };
     let (kind, class, epoch) = (ReadKind::Digest, ReadClass::Global, Epoch(1));
     golden(
-        PeerBody::Request(ReplicaRequest::Read { row, kind, class, epoch, seen: None }),
+        PeerBody::Request(ReplicaRequest::Read {
+            row,
+            kind,
+            class,
+            epoch,
+            seen: None,
+            is_isolated: false,
+        }),
         "08ac021a1312110a0908011002180322016b100218012003",
     );
     golden(PeerBody::Reply(ReplicaReply::Refused(Refusal::Rebuilding)), "08ac0222043a026a00");
@@ -205,7 +212,14 @@ fn what_a_session_has_seen() {
     };
     let kind = ReadKind::Data;
     let class = ReadClass::One;
-    let read = ReplicaRequest::Read { row, kind, class, epoch: Epoch(1), seen: Some(seen) };
+    let read = ReplicaRequest::Read {
+        row,
+        kind,
+        class,
+        epoch: Epoch(1),
+        seen: Some(seen),
+        is_isolated: false,
+    };
     golden(
         PeerBody::Request(read),
         "08ac021a2312210a0908011002180322016b1001180120012a0e0101010000000000000002010200",

@@ -155,9 +155,9 @@ fn reserve() -> impl Strategy<Value = Reserve> {
 fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
     prop_oneof![
         write().prop_map(ReplicaRequest::Write),
-        (row_key(), kind(), class(), any::<u64>(), option::of(context())).prop_map(
-            |(row, kind, class, epoch, seen)| {
-                ReplicaRequest::Read { row, kind, class, epoch: Epoch(epoch), seen }
+        (row_key(), kind(), class(), any::<u64>(), option::of(context()), any::<bool>()).prop_map(
+            |(row, kind, class, epoch, seen, is_isolated)| {
+                ReplicaRequest::Read { row, kind, class, epoch: Epoch(epoch), seen, is_isolated }
             }
         ),
         (row_key(), row(), context(), any::<u64>()).prop_map(|(row, version, coverage, epoch)| {

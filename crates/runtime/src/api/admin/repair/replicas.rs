@@ -77,6 +77,7 @@ impl RepairAdmin {
             class: ReadClass::One,
             epoch,
             seen: None,
+            is_isolated: false,
         };
         let body = PeerBody::Request(request);
         let timeout = millis(context.timeout);

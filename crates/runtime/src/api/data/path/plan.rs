@@ -265,15 +265,15 @@ impl Planner {
 
     /// A node of internode protocol 3 stages no plain key, and knows no claims.
     pub(super) fn check_upgraded(&self) -> Result<(), RequestError> {
-        match self.cluster.has_non_voter() {
-            true => Err(invalid(RequestError::BEFORE_UPGRADE, "every node must be upgraded first")),
-            false => Ok(()),
-        }
+        self.cluster.check_upgraded("transactions of this kind")
     }
 
-    /// Whether a part is one write that replaces a plain key whole, as in a rename.
+    /// Whether a part is one write of a plain key: without a context it replaces all siblings, as
+    /// in a rename, and with an empty one none.
     fn can_stage_row(table: &TableRef, part: &Transaction) -> bool {
-        let is_blind = |it: ValueCommand| replaces_value(&it) && it.context.is_none();
+        let is_blind = |it: ValueCommand| {
+            replaces_value(&it) && it.context.as_ref().is_none_or(Bytes::is_empty)
+        };
         !table.is_typed()
             && !part.with_versions
             && only_command(part).is_ok_and(|command| command.is_some_and(is_blind))

@@ -53,7 +53,7 @@ impl SerialOps {
             return Box::pin(self.typed_snapshot(context, target)).await;
         }
         let (key, level) = (target.name().clone(), target.quorum());
-        let read = self.read_coordinator.get_row(context, &target.table, key, level, true, None)?;
+        let read = self.read_coordinator.get_past_holds(context, &target.table, key, level)?;
         let done = read.answer().await?;
         let (row, context) = (done.row, done.reader.unwrap_or_default());
         let state = State {
