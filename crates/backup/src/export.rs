@@ -1,6 +1,6 @@
 //! Reads what has changed in a range of a table, as one layer. Without marks, everything has.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use meridian_wire::operations::{
     AdminOperation, ChangedRange, ExportRowsRequest, ListChangesRequest, PrepareExportRequest,
     RangeMark,
 };
-use meridian_wire::records::{MAX_EXPORTED_KEYS, Record, Records, from_base64, to_base64};
+use meridian_wire::records::{MAX_EXPORTED_KEYS, Records, from_base64, to_base64};
 
 use crate::error::Result;
 use crate::job::{RETRY_FOR, compute, retry_for};
@@ -28,43 +28,9 @@ const MAX_KEY_BYTES: usize = 4 << 20;
 /// What is left to read of the listed vnodes.
 enum Read {
     Range(u64, u64),
-    Keys(Vec<Changed>),
-}
-
-/// A changed key, partition or item, in the order of their records.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Changed {
-    key: Bytes,
-    /// With sort keys, the subkey of an item; empty for the whole partition.
-    item: Option<Bytes>,
-}
-
-impl Changed {
-    fn decode(text: &str, by_item: bool) -> Option<Self> {
-        let name = from_base64(text)?;
-        match by_item {
-            true => RowName::split(&name).map(|(key, item)| Self { key, item: Some(item) }),
-            false => Some(Self { key: name, item: None }),
-        }
-    }
-
-    fn encode(&self) -> String {
-        let name = self.item.as_ref().map(|item| RowName::join(&self.key, item));
-        to_base64(name.as_ref().unwrap_or(&self.key))
-    }
-
-    fn is_partition(&self) -> bool {
-        self.item.as_ref().is_some_and(Bytes::is_empty)
-    }
-
-    fn has(&self, record: &Record) -> bool {
-        self.key == record.key
-            && self.item.as_ref().is_none_or(|it| it.is_empty() || *it == record.subkey)
-    }
-
-    fn removal(&self) -> Record {
-        key_removal(self.key.clone(), self.item.clone().unwrap_or_default())
-    }
+    Keys(Vec<Bytes>),
+    /// By their listed names. The node adds the removals.
+    Partitions(Vec<Bytes>),
 }
 
 /// What an export has covered.
@@ -195,17 +161,22 @@ impl<'a, C: Connection> Export<'a, C> {
             return Ok(());
         }
         self.covered.is_partial = true;
-        let locate = |key: &String| {
-            Changed::decode(key, changed.by_item).map(|it| (partitioner.token(&it.key).high(), it))
+        let locate = |text: &String| {
+            let name = from_base64(text)?;
+            let key = if changed.by_item { RowName::split(&name)?.0 } else { name.clone() };
+            Some(((partitioner.token(&key).high(), key), name))
         };
-        let keys: Option<BTreeSet<_>> = changed.keys_base64.iter().map(locate).collect();
-        let mut keys = Vec::from_iter(keys.ok_or_else(CallError::unexpected)?);
-        keys.dedup_by(|(_, item), (_, before)| before.is_partition() && before.key == item.key);
-        for (token, key) in keys {
+        let names: Option<BTreeMap<_, _>> = changed.keys_base64.iter().map(locate).collect();
+        for ((token, _), name) in names.ok_or_else(CallError::unexpected)? {
             match self.reads.back_mut() {
                 _ if !(first..=last).contains(&token) => {}
-                Some(Read::Keys(keys)) if keys.len() < MAX_EXPORTED_KEYS => keys.push(key),
-                _ => self.reads.push_back(Read::Keys(vec![key])),
+                Some(Read::Keys(names) | Read::Partitions(names))
+                    if names.len() < MAX_EXPORTED_KEYS =>
+                {
+                    names.push(name)
+                }
+                _ if changed.by_item => self.reads.push_back(Read::Partitions(vec![name])),
+                _ => self.reads.push_back(Read::Keys(vec![name])),
             }
         }
         Ok(())
@@ -220,8 +191,8 @@ impl<'a, C: Connection> Export<'a, C> {
                 Read::Range(first, last) => {
                     (request.first_token, request.last_token) = (*first, *last)
                 }
-                Read::Keys(keys) => {
-                    request.keys_base64 = keys.iter().map(Changed::encode).collect()
+                Read::Keys(names) | Read::Partitions(names) => {
+                    request.keys_base64 = names.iter().map(|name| to_base64(name)).collect()
                 }
             }
             request
@@ -234,6 +205,7 @@ impl<'a, C: Connection> Export<'a, C> {
         self.cursor.0 = page.cursor;
         let mut out = Vec::new();
         match read {
+            Read::Partitions(_) => return Ok(records),
             Read::Range(..) if !cursor.is_empty() => return Ok(records),
             Read::Range(first, last) => {
                 range_removal(*first, *last).encode(&mut out);
@@ -242,18 +214,19 @@ impl<'a, C: Connection> Export<'a, C> {
             Read::Keys(keys) => {
                 for record in Records::new(&records) {
                     let (record, encoded) = record.map_err(|_invalid| CallError::unexpected())?;
-                    while keys[..appeared].last().is_none_or(|key| !key.has(&record)) {
+                    while keys[..appeared].last() != Some(&record.key) {
                         let key = keys.get(appeared).ok_or_else(CallError::unexpected)?;
-                        // A partition's records replace only their own items.
-                        if !key.has(&record) || key.is_partition() {
-                            key.removal().encode(&mut out);
+                        if *key != record.key {
+                            key_removal(key.clone()).encode(&mut out);
                         }
                         appeared += 1;
                     }
                     out.extend_from_slice(encoded);
                 }
                 match self.cursor.0.is_empty() {
-                    true => keys[appeared..].iter().for_each(|key| key.removal().encode(&mut out)),
+                    true => keys[appeared..]
+                        .iter()
+                        .for_each(|key| key_removal(key.clone()).encode(&mut out)),
                     false => self.cursor.1 = appeared,
                 }
             }

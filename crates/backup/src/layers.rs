@@ -7,15 +7,12 @@ use std::collections::{BinaryHeap, VecDeque};
 use bytes::Bytes;
 use meridian_crdt::typed::items;
 use meridian_types::{Millis, Partitioner};
-use meridian_wire::records::{Record, Records};
+use meridian_wire::records::{REMOVAL, Record, Records};
 
 use crate::chunk::{Chunk, LayerWriter};
 use crate::error::Result;
 use crate::manifest::{Layer, Part};
 use crate::{BackupError, Repository};
-
-/// The subkey of a removal. No element has it.
-const REMOVAL: Bytes = Bytes::from_static(&[0xff]);
 
 /// The size at which a page of merged records ends. Checkpoints count these pages.
 const PAGE_BYTES: usize = 1 << 20;
@@ -24,9 +21,9 @@ pub(crate) fn is_removal(record: &Record) -> bool {
     record.subkey == REMOVAL
 }
 
-/// Removes the item with this subkey from the older layers or, if that is empty, the whole key.
-pub(crate) fn key_removal(key: Bytes, item: Bytes) -> Record {
-    Record { key, subkey: REMOVAL, value: item, expires: None }
+/// Removes a key from the older layers.
+pub(crate) fn key_removal(key: Bytes) -> Record {
+    Record { key, subkey: REMOVAL, ..Record::default() }
 }
 
 /// The subkey of the item that a record holds or removes; otherwise empty.

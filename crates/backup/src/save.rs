@@ -5,13 +5,14 @@ use std::time::SystemTime;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_types::Millis;
 use meridian_wire::operations::{ExportRowsRequest, RangeMark};
+use meridian_wire::records::SNAPSHOT_LOST;
 
 use crate::chunk::{LayerWriter, undamaged};
 use crate::error::Result;
 use crate::export::Export;
 use crate::layers::Merge;
 use crate::manifest::{Layer, Part, to_json, unix_millis};
-use crate::{Connection, Job, Repository};
+use crate::{BackupError, Connection, Job, Repository};
 
 /// The most layers of changes that a restore must merge.
 const MAX_CHANGES: usize = 8;
@@ -22,8 +23,32 @@ const EXPIRED_MARGIN_MS: u64 = 86_400_000;
 /// The number of files that are looked up at once.
 const AT_ONCE: usize = 16;
 
-/// Builds on `earlier` unless its files turn out to be missing or damaged.
+/// How often a part is read again because a replica failed in the middle of a large key.
+const MAX_RESTARTS: usize = 5;
+
 pub(crate) async fn save_part(
+    cluster: &impl Connection,
+    repository: &Repository,
+    job: &Job,
+    range: &ExportRowsRequest,
+    earlier: Option<&Part>,
+) -> Result<Part> {
+    let mut restarts = 0;
+    loop {
+        match Box::pin(try_save(cluster, repository, job, range, earlier)).await {
+            Err(BackupError::Cluster(error))
+                if error.message.contains(SNAPSHOT_LOST) && restarts < MAX_RESTARTS =>
+            {
+                job.note_once(format!("reading a part of {} again: {SNAPSHOT_LOST}", range.table));
+                restarts += 1;
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Builds on `earlier` unless its files turn out to be missing or damaged.
+async fn try_save(
     cluster: &impl Connection,
     repository: &Repository,
     job: &Job,

@@ -45,6 +45,6 @@ pub use health::{Check, CheckStatus, Health, HealthSource, Readiness};
 pub use meridian_front::{
     DoorAddresses, DoorLimits, DoorsOptions, Password, PipelineOrder, RespTransactions,
 };
-pub use rest::KeyContents;
+pub use rest::{KeyContents, stream_change};
 #[doc(hidden)]
 pub use streams::{next_shown, stream_entries};

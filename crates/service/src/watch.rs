@@ -4,6 +4,8 @@ use std::future::Future;
 use std::pin::Pin;
 
 use bytes::Bytes;
+use meridian_crdt::typed::Element;
+use meridian_crdt::typed::stream::Entry;
 use meridian_types::TableName;
 
 use crate::{KeyOutcome, MergeFailure, ReadValue, RequestError};
@@ -25,8 +27,8 @@ pub struct Watch {
     /// Whether cursors must fit in an HTTP header. The nodes then keep long ones in memory, and the
     /// client gets a reference.
     pub short_cursors: bool,
-    /// Whether a typed state has only its first element, and an expired key a typed state with only
-    /// its expiry time. Keyspace notifications use it.
+    /// Whether a change has events in place of a state, for keyspace notifications. Each plain value
+    /// is a write: a word that identifies it, then a word of a class letter and a name for each event.
     #[doc(hidden)]
     pub summaries: bool,
 }
@@ -84,6 +86,52 @@ pub struct KeyChange {
     pub merge_fault: Option<MergeFailure>,
 }
 
+impl KeyChange {
+    /// The flags that `watch.proto` defines for the `count` of a typed state.
+    #[doc(hidden)]
+    pub const PARTIAL: u64 = 1;
+    #[doc(hidden)]
+    pub const CONTINUED: u64 = 2;
+    #[doc(hidden)]
+    pub const RESET: u64 = 4;
+
+    /// Whether more changes of this partition or stream follow. To apply only whole batches, buffer
+    /// the key's events until one is not partial.
+    #[must_use]
+    pub const fn is_partial(&self) -> bool {
+        self.has(Self::PARTIAL)
+    }
+
+    /// Whether this continues the key's last [partial](Self::is_partial) event. If not, it replaces
+    /// the buffered events.
+    #[must_use]
+    pub const fn is_continued(&self) -> bool {
+        self.has(Self::CONTINUED)
+    }
+
+    /// Whether a stream is delivered from its start, so that its earlier entries must be dropped.
+    #[must_use]
+    pub const fn is_reset(&self) -> bool {
+        self.has(Self::RESET)
+    }
+
+    /// The changed entries, or `None` if the key is not a Redis stream. An entry without fields was
+    /// deleted or trimmed.
+    #[must_use]
+    pub fn stream_entries(&self) -> Option<Vec<Entry>> {
+        let WatchedState::Typed(state) = &self.state else { return None };
+        let entries = state.elements.iter().skip(1).filter_map(|row| match &row.element {
+            Element::Value(value) => Entry::decode(&(row.field.clone()?, value.clone())).ok(),
+            _ => None,
+        });
+        state.is_stream().then(|| entries.collect())
+    }
+
+    const fn has(&self, flag: u64) -> bool {
+        matches!(&self.state, WatchedState::Typed(state) if state.count & flag != 0)
+    }
+}
+
 /// What a watched key holds.
 #[derive(Clone, Debug, PartialEq)]
 pub enum WatchedState {
@@ -91,7 +139,7 @@ pub enum WatchedState {
     Deleted,
     /// The value or siblings of a key of a plain table.
     Plain(Vec<ReadValue>),
-    /// The first page of elements of a key of a typed table.
+    /// The first page of elements of a key of a typed table, or the changes of a partition or stream.
     Typed(KeyOutcome),
 }
 

@@ -1,6 +1,7 @@
 """Watches, also across the death of their node."""
 
 import asyncio
+import socket
 import threading
 from collections.abc import Iterator
 
@@ -60,6 +61,19 @@ def test_a_watch_delivers_merged_and_deleted_items(client: Client) -> None:
         room.delete_range()
         deleted = next(it for it in items if not it.values)
         assert meridian.sort_keys.decode(deleted.sort_key) == ("ann", 7)
+
+
+def test_a_watch_delivers_the_entries_of_a_stream(client: Client, cluster: Cluster) -> None:
+    table, value = client.create_table("app.logs", policy="typed"), b"x" * 200
+    host, port = cluster.nodes["us-1"]["resp"].split(":")
+    with table.watch() as watch, socket.create_connection((host, int(port))) as redis:
+        redis.sendall(b"SELECT app.logs\r\nXADD log 300-1 a 1\r\n")
+        change_of(b"log", watch)
+        redis.sendall(b"XADD log MAXLEN 1 400-2 b " + value + b"\r\n")
+        change = change_of(b"log", watch)
+    entries = [(it.id, it.fields) for it in change.entries or ()]
+    assert entries == [("300-1", ()), ("400-2", ((b"b", value),))]
+    assert (change.partial, change.continued, change.reset) == (False, False, False)
 
 
 def test_a_watch_survives_its_node(own_cluster: Cluster) -> None:

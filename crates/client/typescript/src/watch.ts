@@ -35,6 +35,18 @@ export interface Change {
   contents?: Schemas["KeyPage"];
   /** The changed items of a partition. One without values was deleted or has expired. */
   items: Item[];
+  /** Set in place of `contents` if the key is a Redis stream. */
+  stream?: {
+    /** The stream is delivered from its start, so its earlier entries must be dropped. */
+    reset: boolean;
+    /** The changed entries. One without fields was deleted. */
+    entries: (Schemas["StreamEntry"] & { origin: number })[];
+    expires: number | null;
+  };
+  /** More changes of the partition or stream follow, which can belong to the same batch. */
+  partial: boolean;
+  /** This continues the key's last partial event. Otherwise it replaces such events. */
+  continued: boolean;
   /** Set if the key is a bounded counter. */
   bounded?: Pick<BoundedState, "value" | "bound">;
   mergeFault?: MergeFault;
@@ -57,6 +69,9 @@ interface ChangeJson {
   values?: Schemas["Value"][];
   contents?: Schemas["KeyPage"];
   items?: Schemas["Item"][];
+  stream?: Change["stream"];
+  partial?: boolean;
+  continued?: boolean;
   merge_fault?: MergeFault;
 }
 
@@ -195,7 +210,8 @@ function decode({ event, id, data }: EventSourceMessage): WatchEvent | undefined
     return { type: event, cursor: id, initialDone: (JSON.parse(data) as { initial_done: boolean }).initial_done };
   }
   if (event !== "change") return undefined;
-  const { key, deleted, values, contents, items = [], merge_fault } = JSON.parse(data) as ChangeJson;
+  const change = JSON.parse(data) as ChangeJson;
+  const { key, deleted, values, contents, items = [], stream, partial = false, continued = false, merge_fault } = change;
   return {
     type: event,
     key: fromJson(key),
@@ -203,6 +219,9 @@ function decode({ event, id, data }: EventSourceMessage): WatchEvent | undefined
     values: valuesOf(values),
     contents,
     items: items.map((it) => new Item(it)),
+    stream,
+    partial,
+    continued,
     bounded: contents?.type === "bounded" ? exactCounter(data) : undefined,
     mergeFault: merge_fault,
   };

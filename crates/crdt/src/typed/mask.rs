@@ -7,9 +7,10 @@
 
 use bytes::Bytes;
 use meridian_types::varint::DecodeError;
-use meridian_types::{Mutation, broken};
+use meridian_types::{Millis, Mutation, broken};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::typed::items::{self, Deleted, Position};
 use crate::typed::{Cell, Head, Part, Subkey, bounded, cell};
 use crate::{Dot, DotSet, Entry, Row, VnodeClock};
 
@@ -149,13 +150,38 @@ pub struct Hiding {
     key: Mask,
     /// The field whose rows come now, and what is hidden of them by both.
     field: Option<(Bytes, Mask)>,
+    /// The range tombstones, if the key is a partition.
+    ranges: Option<Deleted>,
 }
 
 impl Hiding {
     /// Behind the head row of a key.
     #[must_use]
     pub const fn by(key: Mask) -> Self {
-        Self { key, field: None }
+        Self { key, field: None, ranges: None }
+    }
+
+    /// Goes to a row of a partition, and returns the entries that a reader sees of it at `now`. The
+    /// row of the range tombstones shows none, and must come first.
+    ///
+    /// # Errors
+    /// The range tombstones are malformed.
+    pub fn item<'r>(
+        &mut self,
+        subkey: &[u8],
+        row: &'r Row,
+        now: Millis,
+    ) -> Result<Vec<&'r Entry>, DecodeError> {
+        match Position::of_encoded(subkey) {
+            Some(Position::Item(policy, sort_key)) => {
+                let hidden = self.ranges.as_ref().map(|it| it.at(sort_key)).unwrap_or_default();
+                let visible = items::visible(policy, row, &hidden, now);
+                return Ok(visible.filter_map(|entry| row.entry(entry.dot)).collect());
+            }
+            Some(Position::Deleted) => self.ranges = Some(Deleted::of(row)?),
+            None => {}
+        }
+        Ok(Vec::new())
     }
 
     /// Goes to a row that holds this. The head row of a field lies before its others: who begins behind it

@@ -1,7 +1,7 @@
 //! `export`: writes a table's records to a file that `import` reads.
 
 use std::fs::{File, Permissions};
-use std::io::{self, Write};
+use std::io::{self, BufRead, BufReader, Seek, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -14,21 +14,24 @@ use meridian_client::operations::{
 use meridian_service::RequestError;
 use meridian_transfer::{Compression, ExportWriter, Header};
 use meridian_types::TableName;
-use meridian_wire::records::{Records, from_base64};
+use meridian_wire::records::{IN_SNAPSHOT, Records, SNAPSHOT_LOST, from_base64};
 use serde_json::json;
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, SpooledTempFile};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::connect::{ConnectArgs, Session};
 use super::meter::{Meter, rate};
 use super::output::{Failure, Output, say};
-use super::retry::{BULK_TIMEOUT, retried};
+use super::retry::{ATTEMPTS, BULK_TIMEOUT, retried};
 use super::spelling::OneOf;
 use super::{schema, show};
 
 /// The ring is read as this many equal ranges, which are the steps of the progress bar.
 const RANGES: u64 = 32;
 const RANGE_TOKENS: u64 = u64::MAX / RANGES + 1;
+
+/// The pages of a larger key wait in a temporary file.
+const BUFFER_BYTES: usize = 32 << 20;
 
 #[derive(Debug, Args)]
 pub(super) struct ExportArgs {
@@ -167,16 +170,16 @@ impl<'a> Export<'a> {
             let last_token = first_token + (RANGE_TOKENS - 1);
             let mut request = ExportRowsRequest { first_token, last_token, ..self.request.clone() };
             loop {
-                let page = read(&self.session, &request).await?;
-                for record in Records::new(&from_base64(&page.records).ok_or_else(malformed)?) {
-                    let (record, _) = record.map_err(|_invalid| malformed())?;
-                    writer.write(&record).map_err(failed)?;
-                    counts.records += 1;
-                    counts.keys += u64::from(last_key.as_ref() != Some(&record.key));
-                    last_key = Some(record.key);
+                for page in BufReader::new(self.whole_keys(&mut request).await?).lines() {
+                    for record in Records::new(&from_base64(&page?).ok_or_else(malformed)?) {
+                        let (record, _) = record.map_err(|_invalid| malformed())?;
+                        writer.write(&record).map_err(failed)?;
+                        counts.records += 1;
+                        counts.keys += u64::from(last_key.as_ref() != Some(&record.key));
+                        last_key = Some(record.key);
+                    }
                 }
                 meter.show(range, format!("{} records", counts.records));
-                request.cursor = page.cursor;
                 if request.cursor.is_empty() {
                     break;
                 }
@@ -184,6 +187,32 @@ impl<'a> Export<'a> {
         }
         writer.finish().map_err(failed)?;
         Ok(counts)
+    }
+
+    /// Reads pages up to the end of a key, one per line. They are held back because a replica can
+    /// fail in the middle of a large key, which must then be read from its start.
+    async fn whole_keys(
+        &self,
+        request: &mut ExportRowsRequest,
+    ) -> Result<SpooledTempFile, Failure> {
+        let (start, mut attempt) = (request.cursor.clone(), 1);
+        let mut pages = SpooledTempFile::new(BUFFER_BYTES);
+        loop {
+            let page = match read(&self.session, request).await {
+                Err(lost) if lost.to_string().contains(SNAPSHOT_LOST) && attempt < ATTEMPTS => {
+                    (request.cursor, pages) = (start.clone(), SpooledTempFile::new(BUFFER_BYTES));
+                    attempt += 1;
+                    continue;
+                }
+                page => page?,
+            };
+            writeln!(pages, "{}", page.records).context("cannot buffer a large key in $TMPDIR")?;
+            request.cursor = page.cursor;
+            if !request.cursor.contains(IN_SNAPSHOT) {
+                pages.rewind()?;
+                return Ok(pages);
+            }
+        }
     }
 
     fn unwritable(&self, error: io::Error) -> Failure {

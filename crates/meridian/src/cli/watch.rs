@@ -9,6 +9,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use clap::Args;
 use meridian_client::{ClientError, Item};
+use meridian_server::stream_change;
 use meridian_service::{KeyChange, Watch, WatchEvent, WatchedKeys, WatchedState};
 use meridian_types::TableName;
 use serde_json::{Map, json};
@@ -57,18 +58,21 @@ pub(super) async fn watch(args: &WatchArgs, output: Output) -> Result<(), Failur
     let mut watcher = session.watch(watch).await?;
     watcher.on_interruption(move |error| note_interruption(error, output));
     output.note(format_args!("watching {}; press Ctrl-C to stop", args.table));
-    let mut changes = 0;
+    let (mut changes, mut is_partial) = (0, false);
     loop {
         match watcher.next().await.map_err(|error| session.failure(error))? {
             WatchEvent::Change(change) => {
                 print(&change, output)?;
-                changes += 1;
+                (changes, is_partial) = (changes + 1, change.is_partial());
             }
             WatchEvent::Checkpoint(checkpoint) => {
                 if let Some(path) = &args.cursor_file {
                     save(path, &checkpoint.cursor)?;
                 }
-                if checkpoint.initial_done && args.count.is_some_and(|count| changes >= count) {
+                if checkpoint.initial_done
+                    && !is_partial
+                    && args.count.is_some_and(|count| changes >= count)
+                {
                     return Ok(());
                 }
             }
@@ -95,6 +99,9 @@ fn print(change: &KeyChange, output: Output) -> Result<(), Failure> {
     if let Some(failure) = change.merge_fault.clone() {
         object.insert("merge_fault".to_owned(), warn_of_failure(failure, output));
     }
+    for (name, is_set) in [("partial", change.is_partial()), ("continued", change.is_continued())] {
+        object.extend(is_set.then(|| (name.to_owned(), true.into())));
+    }
     if let Some(items) = Item::changed(change) {
         let (items, lines) = describe_changes(&change.key, &items);
         object.insert("items".to_owned(), items);
@@ -108,8 +115,11 @@ fn print(change: &KeyChange, output: Output) -> Result<(), Failure> {
         }
         WatchedState::Typed(page) => {
             let (contents, summary) = describe(page).unwrap_or_default();
-            object.insert("contents".to_owned(), contents);
-            summary
+            match stream_change(change) {
+                Some(stream) => object.insert("stream".to_owned(), stream),
+                None => object.insert("contents".to_owned(), contents),
+            };
+            if change.is_reset() { format!("(reset) {summary}") } else { summary }
         }
     };
     output.answer(&object.into(), format_args!("{}  {text}", show::text(&change.key)))

@@ -55,6 +55,7 @@ use parameters::Declared;
 use problem::Problem;
 use route::Access;
 use routes::routes;
+pub use watch::stream_change;
 
 /// What the handlers see.
 #[derive(Clone)]

@@ -58,21 +58,57 @@ struct Change {
     #[serde(skip_serializing_if = "Option::is_none")]
     items: Option<Vec<Item>>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    stream: Option<serde_json::Value>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    partial: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    continued: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
     merge_fault: Option<serde_json::Value>,
 }
 
 impl From<KeyChange> for Change {
-    fn from(KeyChange { key, state, merge_fault }: KeyChange) -> Self {
+    fn from(change: KeyChange) -> Self {
+        let (stream, partial, continued) =
+            (stream_change(&change), change.is_partial(), change.is_continued());
+        let KeyChange { key, state, merge_fault } = change;
         let (values, contents) = match &state {
             WatchedState::Deleted => (None, None),
             WatchedState::Plain(values) => (Some(values.iter().map(Into::into).collect()), None),
+            WatchedState::Typed(_) if stream.is_some() => (None, None),
             WatchedState::Typed(page) => (None, page.kind.map(|it| KeyPage::new(it, page, true))),
         };
         let merge_fault =
             merge_fault.map(|it| json!({ "function": it.function, "reason": it.reason }));
         let (key, deleted) = (key.as_ref().into(), state == WatchedState::Deleted);
-        Self { key, deleted, values, contents, items: Item::changed(&state), merge_fault }
+        Self {
+            key,
+            deleted,
+            values,
+            contents,
+            items: Item::changed(&state),
+            stream,
+            partial,
+            continued,
+            merge_fault,
+        }
     }
+}
+
+/// The `stream` member of an event, or `None` if its key is not a Redis stream.
+#[doc(hidden)]
+#[must_use]
+pub fn stream_change(change: &KeyChange) -> Option<serde_json::Value> {
+    let WatchedState::Typed(state) = &change.state else { return None };
+    let entries = change.stream_entries()?.into_iter().map(|entry| {
+        let fields = entry.fields.as_chunks().0.iter().map(|[name, value]| {
+            json!({ "name": JsonBytes::from(&name[..]), "value": JsonBytes::from(&value[..]) })
+        });
+        let fields = Vec::from_iter(fields);
+        json!({ "id": entry.id.to_string(), "origin": entry.origin, "fields": fields })
+    });
+    let (entries, expires) = (Vec::from_iter(entries), state.expires.map(|at| at.0));
+    Some(json!({ "reset": change.is_reset(), "entries": entries, "expires": expires }))
 }
 
 async fn watch(State(desk): State<Desk>, call: Call) -> Response {

@@ -12,6 +12,7 @@ mod recovery;
 mod split;
 pub(crate) mod stats;
 pub(crate) mod sync;
+mod views;
 mod votes;
 mod wiring;
 mod writes;

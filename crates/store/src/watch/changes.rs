@@ -8,15 +8,13 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::VnodeClock;
-use meridian_lsm::{Looked, Seqno, Snapshot, WriteBatch};
+use meridian_crdt::{DotSet, Entry, Row, VnodeClock};
+use meridian_lsm::{Looked, Seqno, Snapshot, Tree, WriteBatch};
 use meridian_types::{KeyspaceId, Millis, TableId, VnodeId};
 
-use super::history::{
-    CollectedKeys, Listed, Missed, UNDATED, end_of, head_of, overlap, up_to_highest,
-};
-use super::partitions::{Partitions, position_of};
+use super::history::{CollectedKeys, Listed, Missed, UNDATED, overlap, up_to_highest};
 use super::retention::{has_passed, retention_of};
+use super::traces::is_label;
 use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::format::key::{self, end_behind};
@@ -27,7 +25,7 @@ use crate::vnode::retired::{RetiredActors, missing_dots};
 use crate::write::Writer;
 
 /// The number of keys after which a page ends.
-pub(super) const PAGE_KEYS: usize = 1_000;
+const PAGE_KEYS: usize = 1_000;
 /// The number of examined rows after which a page ends.
 pub(super) const PAGE_ROWS: usize = 10_000;
 
@@ -83,19 +81,68 @@ pub enum Changes {
 pub struct ChangePage {
     /// The vnode's clock. After the last page the watcher has seen the clock of the *first* one.
     pub clock: Arc<VnodeClock>,
-    /// Each key, and the position after it. In a table with sort keys it is the
-    /// [`meridian_types::RowName`] of an item or, for a backup, of a whole partition.
+    /// Each key, and the position after it.
     pub keys: Vec<(Bytes, Bytes)>,
     /// Where the next page starts; `None` after the last.
     pub next: Option<Bytes>,
 }
 
-/// Where the rows with unseen entries are.
-enum Search {
-    /// All are among the keys found already.
-    Done,
-    WrittenAfter(Seqno),
-    Scan,
+/// A snapshot of one table and vnode, which knows what changed since a clock. It holds every write
+/// group whole or not at all, and compaction keeps its rows until it is dropped.
+pub struct VnodeView {
+    pub(super) table: Arc<Table>,
+    pub(super) snapshot: Snapshot,
+    pub(super) clock: Arc<VnodeClock>,
+    pub(super) seen: VnodeClock,
+    unseen: DotSet,
+    /// The stored keys of the rows with unseen entries, if the index of recent dots has them all.
+    pub(super) recent: Option<BTreeSet<Bytes>>,
+    /// Otherwise those rows were written after this sequence number, or must be found by a scan.
+    pub(super) written_after: Option<Seqno>,
+    /// The tree with the list of collected keys, if some of them may be news.
+    pub(super) collected: Option<Tree>,
+    collected_since: Option<Millis>,
+}
+
+impl VnodeView {
+    /// The vnode's clock at the time of the snapshot.
+    #[must_use]
+    pub const fn clock(&self) -> &Arc<VnodeClock> {
+        &self.clock
+    }
+
+    /// Bounds the memory of a view that is kept between requests.
+    pub fn shrink(&mut self) {
+        self.recent.take_if(|rows| rows.len() > PAGE_KEYS);
+    }
+
+    pub(super) fn is_news(&self, listed: &Listed) -> bool {
+        overlap(&self.unseen, &listed.dots)
+            || self.collected_since.is_some_and(|since| listed.at == UNDATED || listed.at >= since)
+    }
+}
+
+/// A row of a [`VnodeView`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ViewedRow {
+    /// The encoded subkey.
+    pub subkey: Bytes,
+    /// Empty if it has been collected.
+    pub row: Row,
+    /// Whether it was written, collected, or hidden by a range tombstone since the clock. Except in
+    /// a partition, the head row stands for all collected rows.
+    pub is_changed: bool,
+}
+
+/// A page of one key.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ViewedRows {
+    /// In the order of their subkeys.
+    pub rows: Vec<ViewedRow>,
+    /// Where the next page starts; `None` after the last.
+    pub next: Option<Bytes>,
 }
 
 /// Finds changed keys, and records which changes this replica cannot find.
@@ -113,12 +160,21 @@ impl ChangeFinder<'_> {
         wanted: &ChangesSince<'_>,
         listing: Listing,
     ) -> Result<Changes, StoreError> {
+        self.view(wanted, listing)?
+            .map_or_else(Ok, |view| self.keys(&view, wanted).map(Changes::Page))
+    }
+
+    pub(crate) fn view(
+        &self,
+        wanted: &ChangesSince<'_>,
+        listing: Listing,
+    ) -> Result<Result<VnodeView, Changes>, StoreError> {
         let table = self.tables.get(wanted.table)?;
         table.vnodes.check(wanted.vnode)?;
         let vnode = table.vnodes.lock(wanted.vnode);
         let (place, clock) = (vnode.id(), Arc::clone(vnode.clock()));
         if listing != Listing::Backup && !wanted.seen.is_covered_by(&clock) {
-            return Ok(Changes::Behind(clock));
+            return Ok(Err(Changes::Behind(clock)));
         }
         let unseen = missing_dots(
             &clock,
@@ -128,93 +184,59 @@ impl ChangeFinder<'_> {
         let list = CollectedKeys(self.engine.records());
         let missed = list.missed(&vnode, wanted.table, &unseen)?;
         if missed == Missed::Forgotten {
-            return Ok(Changes::Expired);
+            return Ok(Err(Changes::Expired));
         }
         let mut collected_since = None;
         if let Listing::Expiries { since, now } = listing {
             let retention =
                 retention_of(&self.tables.view().catalog.table_settings(&table.def.name));
             if has_passed(retention, since, now) || list.has_gap_since(&vnode, since)? {
-                return Ok(Changes::Expired);
+                return Ok(Err(Changes::Expired));
             }
             collected_since = Some(since);
         }
-        let mut heads = Vec::new();
-        let Some(from) = wanted.from else {
-            return Ok(Changes::Page(ChangePage { clock, keys: Vec::new(), next: None }));
-        };
-        let search = if wanted.initial {
-            Search::Scan
-        } else if let Some(rows) = self.recent.rows_of(place, &unseen) {
-            let rows = rows.iter().filter(|(of, _)| *of == wanted.table);
-            heads.extend(rows.map(|(_, stored)| head_of(stored)));
-            Search::Done
-        } else {
-            vnode.seen_by(wanted.seen).map_or(Search::Scan, Search::WrittenAfter)
-        };
-        let snapshot = self.engine.snapshot();
+        let is_searched = wanted.from.is_some() && !wanted.initial;
+        let recent = is_searched.then(|| self.recent.rows_of(place, &unseen)).flatten();
+        let (written_after, snapshot) = (vnode.seen_by(wanted.seen), self.engine.snapshot());
         drop(vnode);
-        let (partitions, snapshot) = (Partitions::new(&table, &snapshot), &snapshot);
-        let mut finder =
-            Finder { table: &table, wanted, snapshot, partitions, heads: BTreeSet::new() };
-        let (mut range, mut listed_until) = (self.watched_range(wanted, from), None);
-        if let Some(range) =
-            range.as_mut().filter(|_| missed == Missed::Listed || collected_since.is_some())
-        {
-            let is_news = |listed: &Listed| {
-                overlap(&unseen, &listed.dots)
-                    || collected_since
-                        .is_some_and(|since| listed.at == UNDATED || listed.at >= since)
-            };
-            listed_until = self.collected(&finder, range.clone(), &is_news, &mut heads)?;
-            range.1 = listed_until.clone().map_or_else(|| range.1.clone(), Bound::Excluded);
-        }
-        let next = match (search, range) {
-            (Search::Done, _) | (_, None) => None,
-            (Search::WrittenAfter(since), Some(range)) => finder.written_after(range, since)?,
-            (Search::Scan, Some(range)) => finder.scan(range)?,
+        let in_table = |(of, stored)| (of == wanted.table).then_some(stored);
+        let has_collected = missed == Missed::Listed || collected_since.is_some();
+        Ok(Ok(VnodeView {
+            table,
+            snapshot,
+            clock,
+            seen: wanted.seen.clone(),
+            unseen,
+            recent: recent.map(|rows| rows.into_iter().filter_map(in_table).collect()),
+            written_after,
+            collected: has_collected.then(|| list.0.clone()),
+            collected_since,
+        }))
+    }
+
+    pub(crate) fn keys(
+        &self,
+        view: &VnodeView,
+        wanted: &ChangesSince<'_>,
+    ) -> Result<ChangePage, StoreError> {
+        let (VnodeView { table, snapshot, .. }, clock) = (view, Arc::clone(&view.clock));
+        let mut finder = Finder { table, wanted, snapshot, heads: BTreeSet::new() };
+        let Some((from, mut range)) =
+            wanted.from.and_then(|it| Some((it, self.watched_range(wanted, it)?)))
+        else {
+            return finder.into_page(clock, None);
         };
-        let mut next = next.or(listed_until);
+        let mut heads = Vec::from_iter(view.recent.iter().flatten().map(head_of));
+        let listed_until = collected(view, range.clone(), &mut heads)?;
+        range.1 = listed_until.clone().map_or(range.1, Bound::Excluded);
+        let next = match view.written_after {
+            _ if view.recent.is_some() => None,
+            Some(since) if !wanted.initial => finder.written_after(range, since)?,
+            _ => finder.scan(range)?,
+        };
+        let next = next.or(listed_until);
         finder.add(heads, from, next.as_ref())?;
-        let is_backup = listing == Listing::Backup;
-        if !is_backup {
-            next = self.add_hidden(&mut finder, from, next)?;
-        }
-        finder.into_page(clock, next, is_backup).map(Changes::Page)
-    }
-
-    /// Adds the items of deleted ranges, and returns where the page must end.
-    fn add_hidden(
-        &self,
-        Finder { table, wanted, partitions, heads, .. }: &mut Finder<'_>,
-        from: &Bytes,
-        next: Option<Bytes>,
-    ) -> Result<Option<Bytes>, StoreError> {
-        let may_have_items =
-            !from.is_empty() || heads.first().is_some_and(|it| position_of(it).is_some());
-        let policy = || self.tables.view().catalog.table_settings(&table.def.name).item_policy();
-        let Some(policy) = may_have_items.then(policy).flatten() else { return Ok(next) };
-        partitions.add_hidden(heads, (policy, wanted.seen), (from, next))
-    }
-
-    /// Adds the collected keys that are news, and returns where the page must end.
-    fn collected(
-        &self,
-        finder: &Finder<'_>,
-        range: Range,
-        is_news: &dyn Fn(&Listed) -> bool,
-        heads: &mut Vec<Bytes>,
-    ) -> Result<Option<Bytes>, StoreError> {
-        let (list, most) = (CollectedKeys(self.engine.records()), heads.len() + PAGE_KEYS);
-        for (examined, listed) in list.scan(finder.wanted.table, range, finder.snapshot).enumerate()
-        {
-            let (head, listed) = listed?;
-            if examined >= PAGE_ROWS || heads.len() >= most {
-                return Ok(Some(head));
-            }
-            heads.extend(is_news(&listed).then_some(head));
-        }
-        Ok(None)
+        finder.into_page(clock, next)
     }
 
     /// The stored keys of the watched rows from a position on, if any are left.
@@ -252,12 +274,34 @@ impl ChangeFinder<'_> {
 
 type Range = (Bound<Bytes>, Bound<Bytes>);
 
+/// The stored key of the head row of a row's key.
+fn head_of(stored: &Bytes) -> Bytes {
+    Bytes::copy_from_slice(&stored[..key::head_len(stored).unwrap_or(stored.len())])
+}
+
+/// Adds the collected keys that are news, and returns where the page must end.
+fn collected(
+    view: &VnodeView,
+    range: Range,
+    heads: &mut Vec<Bytes>,
+) -> Result<Option<Bytes>, StoreError> {
+    let Some(list) = view.collected.as_ref().map(CollectedKeys) else { return Ok(None) };
+    let most = heads.len() + PAGE_KEYS;
+    for (examined, listed) in list.scan(view.table.def.id, range, &view.snapshot).enumerate() {
+        let (stored, listed) = listed?;
+        if examined >= PAGE_ROWS || heads.len() >= most {
+            return Ok(Some(stored));
+        }
+        heads.extend(view.is_news(&listed).then(|| head_of(&stored)));
+    }
+    Ok(None)
+}
+
 /// Collects the keys of one page. Its searches return where the next page starts.
 struct Finder<'a> {
     table: &'a Table,
     wanted: &'a ChangesSince<'a>,
     snapshot: &'a Snapshot,
-    partitions: Partitions<'a>,
     /// The stored keys of their first rows.
     heads: BTreeSet<Bytes>,
 }
@@ -272,7 +316,7 @@ impl Finder<'_> {
     ) -> Result<(), StoreError> {
         for head in heads {
             // A page can start or end within the rows of a key.
-            let is_in_page = end_of(&head) > from && next.is_none_or(|it| head < it);
+            let is_in_page = end_behind(&head) > from && next.is_none_or(|it| head < it);
             if is_in_page && self.is_watched(&head)? {
                 self.heads.insert(head);
             }
@@ -311,7 +355,7 @@ impl Finder<'_> {
 
     /// The found key that a row belongs to. Rows are examined in order, so it can only be the last.
     fn found(&self, stored: &Bytes) -> Option<&Bytes> {
-        self.heads.last().filter(|head| stored.starts_with(head) && position_of(head).is_none())
+        self.heads.last().filter(|head| stored.starts_with(head))
     }
 
     /// The position after a row, and after the other rows of its key if that was found.
@@ -325,9 +369,8 @@ impl Finder<'_> {
         }
         let ChangesSince { seen, initial, .. } = self.wanted;
         let row = self.table.decode(stored, value)?;
-        if row.entries().iter().any(|entry| !seen.contains(entry.dot))
-            || *initial && self.partitions.has_value(stored, &row)?
-        {
+        let is_listed = |it: &Entry| !seen.contains(it.dot) || *initial && it.value.is_some();
+        if row.entries().iter().any(is_listed) || *initial && is_label(stored) {
             self.heads.insert(head_of(stored));
         }
         Ok(())
@@ -343,24 +386,17 @@ impl Finder<'_> {
     }
 
     fn into_page(
-        mut self,
+        self,
         clock: Arc<VnodeClock>,
-        mut next: Option<Bytes>,
-        is_backup: bool,
+        next: Option<Bytes>,
     ) -> Result<ChangePage, StoreError> {
-        let mut heads = self.heads.iter();
-        let mut keys: Vec<(Bytes, Bytes)> = Vec::new();
+        let (mut heads, mut keys) = (self.heads.iter(), Vec::new());
         for head in heads.by_ref().take(PAGE_KEYS) {
-            let name = match position_of(head) {
-                None => Some(self.key_of(head)?),
-                // The previous page may have ended in a partition that is not watched.
-                Some(_) if !self.is_watched(head)? => None,
-                Some(_) => self.partitions.name_of(head, is_backup)?,
-            };
-            keys.pop_if(|(last, _)| Some(&*last) == name.as_ref());
-            keys.extend(name.map(|name| (name, end_of(head))));
+            keys.push((self.key_of(head)?, end_behind(head)));
         }
-        next = heads.next().cloned().or(next);
+        // A search can end among the rows of the last key, which must not be listed again.
+        let behind = keys.last().map(|(_, after)| after.clone()).unwrap_or_default();
+        let next = heads.next().cloned().or(next.map(|next| next.max(behind)));
         Ok(ChangePage { clock, keys, next })
     }
 }

@@ -8,13 +8,13 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
+use meridian_crdt::typed::items::Position;
 use meridian_crdt::{CounterSet, DecodeError, DotSet};
 use meridian_lsm::{KeyRange, Snapshot, Tree, WriteBatch};
 use meridian_types::{Millis, TableId};
 
-use super::partitions::position_of;
 use crate::error::StoreError;
-use crate::format::key::{end_behind, head_len, successor};
+use crate::format::key::{end_behind, head_len};
 use crate::format::records::{self, COLLECTED_KEY};
 use crate::vnode::locks::Vnode;
 use crate::write::guard::VnodeGuard;
@@ -215,14 +215,9 @@ pub(super) fn overlap(counted: &DotSet, other: &DotSet) -> bool {
 
 /// The stored key under which a row's changes are listed: that of its key's first row. The rows of a
 /// table with sort keys are listed one by one.
-pub(super) fn head_of(stored: &[u8]) -> Bytes {
-    let head = head_len(stored).filter(|_| position_of(stored).is_none());
+fn head_of(stored: &[u8]) -> Bytes {
+    let head = head_len(stored).filter(|at| Position::of_encoded(&stored[*at..]).is_none());
     Bytes::copy_from_slice(&stored[..head.unwrap_or(stored.len())])
-}
-
-/// The position after the rows that are listed under `head`.
-pub(super) fn end_of(head: &[u8]) -> Bytes {
-    if position_of(head).is_some() { successor(head) } else { end_behind(head) }
 }
 
 /// Adds all lower counters of each actor.

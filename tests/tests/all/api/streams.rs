@@ -71,10 +71,14 @@ fn views(cluster: &Cluster, api: &Api) {
         &get("kv/app/typed/log"),
         &get("kv/app/typed?prefix=log&values=true")["rows"][0]["contents"],
         &cli("get app.typed log"),
-        &cli("watch app.typed log --initial --count 1")["contents"],
     ] {
         assert_eq!((&view["type"], &view["entries"]), (&Value::from("stream"), entries), "{view}");
     }
+    let mut watched = cli("watch app.typed log --initial --count 1")["stream"].take();
+    for entry in watched["entries"].as_array_mut().unwrap() {
+        assert!(entry.as_object_mut().unwrap().remove("origin").unwrap().is_u64());
+    }
+    assert_eq!(watched, json!({ "reset": true, "entries": entries, "expires": null }));
     assert_eq!(get("kv/app/typed/empty"), json!({ "type": "stream", "entries": [], "next": null }));
 }
 

@@ -1,10 +1,11 @@
 """What a watch delivers."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from meridian.items import Item, _item
 from meridian.merge_fault import MergeFault
+from meridian.stream_entries import StreamEntry, _entries
 from meridian.v1.client_pb2 import KEY_KIND_MV_REGISTER, ReadKeyResponse
 from meridian.v1.items_pb2 import ReadItemsResponse
 from meridian.v1.watch_pb2 import KeyChange
@@ -34,6 +35,14 @@ class Change:
     """The changed items of a partition. One without values was deleted or has expired."""
     bounded: BoundedValue | None = None
     """Set if the key is a bounded counter."""
+    entries: tuple[StreamEntry, ...] | None = None
+    """The changed entries, if the key is a Redis stream. One without fields was deleted."""
+    reset: bool = False
+    """The stream is delivered from its start, so its earlier entries must be dropped."""
+    partial: bool = False
+    """More changes of the partition or stream follow, which can belong to the same batch."""
+    continued: bool = False
+    """This continues the key's last partial event. Otherwise it replaces such events."""
 
 
 @dataclass(frozen=True)
@@ -46,6 +55,17 @@ class Checkpoint:
 
 
 def _change(change: KeyChange) -> Change:
+    flags = change.typed.count
+    return replace(
+        _state(change),
+        entries=_entries(change.typed),
+        partial=bool(flags & 1),
+        continued=bool(flags & 2),
+        reset=bool(flags & 4),
+    )
+
+
+def _state(change: KeyChange) -> Change:
     typed = change.typed if change.HasField("typed") else None
     fault = None
     if change.HasField("merge_fault"):

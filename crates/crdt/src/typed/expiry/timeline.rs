@@ -107,6 +107,12 @@ impl Forecast {
         Self { head: Row::default(), present: Expiry::without_head(now), later: Vec::new() }
     }
 
+    /// The next time at which any element of a collection can expire.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Millis> {
+        self.later.first().map(Expiry::now)
+    }
+
     /// The lifetimes now.
     #[must_use]
     pub const fn present(&self) -> &Expiry {

@@ -1,11 +1,12 @@
-//! The position of an export. It holds all state, so any node of the datacenter can continue.
+//! The position of an export. Any node of the datacenter can continue from it.
 
 use bytes::{Buf, BufMut, Bytes};
 use meridian_crdt::typed::Kind;
 use meridian_types::{Millis, RingPosition};
-use meridian_wire::records::{from_base64, to_base64};
+use meridian_wire::records::{IN_SNAPSHOT, from_base64, to_base64};
 
 use super::export_typed::OpenKey;
+use super::snapshots::Snapshots;
 
 /// The token, the two kinds, the deadline and a flag.
 const FIXED_BYTES: usize = 8 + 2 + 8 + 1;
@@ -16,11 +17,13 @@ pub(super) struct Cursor {
     pub(super) after: RingPosition,
     /// Set in the middle of a typed key that has shown an element.
     pub(super) open: Option<OpenKey>,
+    /// Set in the middle of a typed key, unless a node has an older release.
+    pub(super) snapshots: Option<Snapshots>,
 }
 
 impl Cursor {
     pub(super) const fn at(after: RingPosition) -> Self {
-        Self { after, open: None }
+        Self { after, open: None, snapshots: None }
     }
 
     pub(super) fn encode(&self) -> String {
@@ -32,10 +35,17 @@ impl Cursor {
         out.put_u64(self.open.and_then(|open| open.expires).map_or(0, |at| at.0));
         out.put_u8(self.open.is_some_and(|open| open.has_timelines).into());
         out.put_slice(&self.after.key);
-        to_base64(&out)
+        match &self.snapshots {
+            Some(it) => format!("{}{IN_SNAPSHOT}{}", to_base64(&out), to_base64(&it.encode())),
+            None => to_base64(&out),
+        }
     }
 
     pub(super) fn decode(text: &str) -> Option<Self> {
+        let (text, snapshots) = match text.split_once(IN_SNAPSHOT) {
+            Some((text, rest)) => (text, Some(Snapshots::decode(from_base64(rest)?)?)),
+            None => (text, None),
+        };
         let mut bytes: Bytes = from_base64(text).filter(|it| it.len() >= FIXED_BYTES)?;
         let token = bytes.get_u64();
         let [kind, field_kind] = [bytes.get_u8(), bytes.get_u8()]
@@ -43,6 +53,6 @@ impl Cursor {
         let expires = Some(Millis(bytes.get_u64())).filter(|at| at.0 != 0);
         let has_timelines = bytes.get_u8() != 0;
         let open = kind.map(|kind| OpenKey { kind, field_kind, expires, has_timelines });
-        Some(Self { after: RingPosition { token, key: bytes }, open })
+        Some(Self { after: RingPosition { token, key: bytes }, open, snapshots })
     }
 }

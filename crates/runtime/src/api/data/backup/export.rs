@@ -19,6 +19,7 @@ use super::export_keys::export_keys;
 use super::range::RangeReader;
 use super::sources::Sources;
 use super::{check_converted, invalid, same_table};
+use crate::api::data::watch::Watches;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{Batchlog, ReadCoordinator};
 use crate::env::{Env, Host, Spawner, millis};
@@ -46,6 +47,7 @@ pub(crate) struct Exporter {
     catalog_sync: Arc<CatalogSync>,
     modes: Arc<TableModes>,
     pub(super) read_coordinator: Arc<ReadCoordinator>,
+    pub(super) watches: Arc<Watches>,
 }
 
 impl Exporter {
@@ -61,6 +63,7 @@ impl Exporter {
         catalog_sync: Arc<CatalogSync>,
         modes: Arc<TableModes>,
         read_coordinator: Arc<ReadCoordinator>,
+        watches: Arc<Watches>,
     ) -> Self {
         Self {
             env,
@@ -73,6 +76,7 @@ impl Exporter {
             catalog_sync,
             modes,
             read_coordinator,
+            watches,
         }
     }
 
@@ -185,9 +189,8 @@ impl Exporter {
         let pause_at = self.env.now().plus(millis(context.timeout) / 4);
         let is_full =
             |records: &[u8]| records.len() >= RESPONSE_BYTES || self.env.now() >= pause_at;
-        let (last_token, prefix) = (request.last_token, Bytes::new());
-        let reader =
-            RangeReader { exporter: &self, table, sources: &sources, last_token, prefix, budget };
+        let last_token = request.last_token;
+        let reader = RangeReader { exporter: &self, table, sources: &sources, last_token, budget };
         if !request.keys_base64.is_empty() {
             return Box::pin(export_keys(&reader, &request, &is_full)).await;
         }
@@ -202,8 +205,12 @@ impl Exporter {
         }
         let mut records = Vec::new();
         while let Some(at) = cursor {
+            let had_snapshots = at.snapshots.is_some();
             cursor = Box::pin(reader.export_page(at, &mut records)).await?;
-            if is_full(&records) {
+            // Once they are released, a later failure could not be retried with the request's cursor.
+            let is_released =
+                had_snapshots && cursor.as_ref().is_none_or(|it| it.snapshots.is_none());
+            if is_released || is_full(&records) {
                 break;
             }
         }

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::bounded::Counter;
-use meridian_crdt::typed::items::{self, Deleted, Position};
+use meridian_crdt::typed::items::Position;
 use meridian_crdt::typed::stream::Section;
 use meridian_crdt::typed::{Forecast, Head, Hiding, Kind, Mask, Part, Subkey, Timeline};
 use meridian_crdt::{DecodeError, Row};
 use meridian_types::Millis;
-use meridian_wire::records::Record;
+use meridian_wire::records::{REMOVAL, Record};
 
 use super::range::encode_values;
 
@@ -36,8 +36,8 @@ pub(super) struct KeyExport {
     key: Bytes,
     forecast: Forecast,
     hiding: Hiding,
-    /// The range tombstones, if the key is a partition.
-    deleted: Deleted,
+    /// Whether the rows are the changes of a partition, so that an item without values is removed.
+    pub(super) changes_only: bool,
     open: Option<OpenKey>,
     /// The field that [`OpenKey::field_kind`] describes.
     field: Option<Bytes>,
@@ -51,7 +51,7 @@ impl KeyExport {
             key,
             forecast,
             hiding: Hiding::default(),
-            deleted: Deleted::default(),
+            changes_only: false,
             open: None,
             field: None,
         }
@@ -75,10 +75,6 @@ impl KeyExport {
         Ok(export)
     }
 
-    pub(super) const fn key(&self) -> &Bytes {
-        &self.key
-    }
-
     fn take_head(&mut self, row: &Row) -> Result<(), DecodeError> {
         self.forecast = Forecast::new(row, self.forecast.present().now())?;
         self.hiding = Hiding::by(Mask::from(Head::of(row.entries())?.cleared));
@@ -95,14 +91,15 @@ impl KeyExport {
         if encoded.is_empty() {
             return self.take_head(row);
         }
-        match Position::of_encoded(&encoded) {
-            Some(Position::Deleted) => self.deleted = Deleted::of(row)?,
-            Some(Position::Item(policy, sort_key)) => {
-                let (hidden, now) = (self.deleted.at(sort_key), self.forecast.present().now());
-                let record = Record { key: self.key.clone(), subkey: encoded, ..Record::default() };
-                encode_values(record, items::visible(policy, row, &hidden, now), out);
-            }
-            None => self.take_element(&encoded, row, out)?,
+        let Some(position) = Position::of_encoded(&encoded) else {
+            return self.take_element(&encoded, row, out);
+        };
+        let visible = self.hiding.item(&encoded, row, self.forecast.present().now())?;
+        if self.changes_only && visible.is_empty() && position != Position::Deleted {
+            encode_removal(&self.key, encoded, out);
+        } else {
+            let record = Record { key: self.key.clone(), subkey: encoded, ..Record::default() };
+            encode_values(record, visible.into_iter(), out);
         }
         Ok(())
     }
@@ -157,6 +154,11 @@ impl KeyExport {
         let open = self.open?;
         Some(OpenKey { field_kind: open.field_kind.filter(|_| subkey.field == self.field), ..open })
     }
+}
+
+/// Removes the item with this subkey from the older layers or, if that is empty, the partition.
+pub(super) fn encode_removal(partition: &Bytes, item: Bytes, out: &mut Vec<u8>) {
+    Record { key: partition.clone(), subkey: REMOVAL, value: item, expires: None }.encode(out);
 }
 
 /// A bounded counter without its shares, which name this cluster's datacenters and writes.

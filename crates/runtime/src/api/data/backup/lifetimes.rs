@@ -39,6 +39,11 @@ impl Lifetimes {
         *present != Expiry::without_head(present.now())
     }
 
+    /// The next time at which any element of a collection can expire.
+    pub(crate) fn next_deadline(&self) -> Option<Millis> {
+        self.forecast.next_deadline()
+    }
+
     /// The timelines of the key's first `limit` live rows.
     pub(crate) fn first(
         &self,

@@ -13,6 +13,7 @@ mod import_typed;
 mod lifetimes;
 mod range;
 mod receipts;
+mod snapshots;
 mod sources;
 
 use std::sync::Arc;

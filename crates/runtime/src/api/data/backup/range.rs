@@ -1,4 +1,7 @@
 //! Reads a range of the ring page by page, joins the replicas' rows and encodes them as records.
+//!
+//! A typed key is taken from a page only if that has all its rows and the replicas agree on them.
+//! Any other is read from [snapshots](super::snapshots), so that no batch appears in part.
 
 use std::sync::Arc;
 
@@ -8,7 +11,7 @@ use meridian_coordinator::message::{PageRequest, ReadKind};
 use meridian_coordinator::page::{PageDone, PageItem};
 use meridian_crdt::typed::Subkey;
 use meridian_crdt::typed::items::Position;
-use meridian_crdt::{DecodeError, Entry, Row};
+use meridian_crdt::{DecodeError, Entry, Row, VnodeClock};
 use meridian_evaluator::distinct_values;
 use meridian_service::{Effect, ReadValue, RequestError};
 use meridian_types::{Epoch, Millis, ReadClass, RingPosition, RowName};
@@ -16,33 +19,34 @@ use meridian_wire::records::Record;
 
 use super::cursor::Cursor;
 use super::export::Exporter;
-use super::export_typed::KeyExport;
+use super::export_typed::{KeyExport, encode_removal};
 use super::invalid;
+use super::snapshots::{KeyReader, Snapshots};
 use super::sources::Sources;
 use crate::cluster::TableRef;
 use crate::load::Budget;
 
-/// The number of rows in a page. A typed key with fewer rows is read in one piece.
+/// The number of rows in a page.
 const PAGE_ROWS: usize = 2_048;
+
+/// A changed partition with fewer rows is read whole, which costs less than finding its changes.
+const SMALL_PARTITION: usize = 128;
 
 /// The number of differing rows, and of typed keys, that are read at once.
 pub(super) const AT_ONCE: usize = 16;
 
-/// How often a typed key whose replicas differed is reread to get one state of it.
+/// How often a typed key whose replicas differed is reread beside nodes that keep no snapshots.
 const REREADS: usize = 3;
 
-/// The joined rows of a page, by name.
-type Rows = Vec<(Bytes, Row)>;
+/// The joined rows of a page, by key or, within a typed key, by subkey.
+pub(super) type Rows = Vec<(Bytes, Row)>;
 
 /// The reads of one `ExportRows` request.
-#[derive(Clone)]
 pub(super) struct RangeReader<'a> {
     pub(super) exporter: &'a Exporter,
     pub(super) table: Arc<TableRef>,
     pub(super) sources: &'a Sources,
     pub(super) last_token: u64,
-    /// The start of the names of all rows.
-    pub(super) prefix: Bytes,
     pub(super) budget: Budget,
 }
 
@@ -53,16 +57,15 @@ impl RangeReader<'_> {
         cursor: Cursor,
         out: &mut Vec<u8>,
     ) -> Result<Option<Cursor>, RequestError> {
-        let partition = match self.table.item_policy.and_then(|_| RowName::split(&cursor.after.key))
+        if let Some((key, _)) = RowName::split(&cursor.after.key).filter(|_| self.table.is_typed())
         {
-            Some((key, _)) => Some(Box::pin(self.open_partition(key)).await?),
-            None => None,
-        };
-        let page = self.page(cursor.after.clone(), self.last_token, self.prefix.clone()).await?;
+            let key = RingPosition { token: cursor.after.token, key };
+            let next = Box::pin(self.export_large(&key, cursor, None, out)).await?;
+            return Ok(Some(next.unwrap_or_else(|| Cursor::at(behind(&key)))));
+        }
+        let page = self.page(cursor.after, self.last_token, Bytes::new(), PAGE_ROWS).await?;
         if self.table.is_typed() {
-            let resumed =
-                if partition.is_some() { partition } else { self.resume(&cursor).await? };
-            return self.export_typed(resumed, page, out).await;
+            return Ok(self.export_typed(page, out).await?.map(Cursor::at));
         }
         let now = self.exporter.env.wall();
         for (key, row) in self.join(page.items).await? {
@@ -72,127 +75,191 @@ impl RangeReader<'_> {
     }
 
     /// The records of one page of a key, and the position of its next page. With sort keys, `key`
-    /// is the row name of an item or a partition.
+    /// is a name from `ListChanges`, and the records include removals.
     pub(super) async fn export_key(
         &self,
         mut key: Bytes,
         cursor: Option<Cursor>,
     ) -> Result<(Vec<u8>, Option<Cursor>), RequestError> {
-        let mut records = Vec::new();
-        let (name, mut item) = (key.clone(), Bytes::new());
+        let (mut records, mut since) = (Vec::new(), None);
         if self.table.item_policy.is_some() {
-            (key, item) = RowName::split(&name)
-                .filter(|(_, item)| item.is_empty() || Position::of_encoded(item).is_some())
-                .ok_or_else(|| invalid("keys", "not the row name of an item or a partition"))?;
+            let name = RowName::split(&key).filter(|it| VnodeClock::from_bytes(&it.1).is_ok());
+            let name = name.ok_or_else(|| invalid("keys", "use the names from ListChanges"))?;
+            (key, since) = (name.0, Some(name.1));
         }
         meridian_types::Limits::DEFAULT.check_key(&key)?;
-        if !item.is_empty() {
-            let mut export = Box::pin(self.open_partition(key.clone())).await?;
-            let row = self.row(name).await?;
-            export.take(item, &row, &mut records).map_err(|cause| self.unreadable(&key, cause))?;
-            return Ok((records, None));
-        }
         if !self.table.is_typed() {
             let row = self.row(key.clone()).await?;
             encode_siblings(key, &row, self.exporter.env.wall(), &mut records);
             return Ok((records, None));
         }
         let token = self.exporter.cluster.topology().partitioner().token(&key).high();
-        let reader = Self { last_token: token, prefix: RowName::join(&key, b""), ..self.clone() };
-        let cursor = cursor.filter(|cursor| cursor.after.token == token);
-        let cursor = cursor.unwrap_or_else(|| Cursor::at(before(&RingPosition { token, key })));
-        let next = Box::pin(reader.export_page(cursor, &mut records)).await?;
-        Ok((records, next))
+        let key = RingPosition { token, key };
+        if let Some(cursor) = cursor.filter(|cursor| cursor.after.token == token) {
+            let next = Box::pin(self.export_large(&key, cursor, since, &mut records)).await?;
+            return Ok((records, next));
+        }
+        let limit = if since.is_some() { SMALL_PARTITION } else { PAGE_ROWS };
+        let page = Box::pin(self.page(before(&key), token, head(&key).key, limit)).await?;
+        let changes_only = page.next.is_some() && since.is_some();
+        let rows = match page.next {
+            None => self.rows_of_key(&key, page.items).await?,
+            Some(_) if changes_only => {
+                Box::pin(KeyReader::new(self, &key.key)?.at_once(since.clone())).await?
+            }
+            Some(_) => None,
+        };
+        let Some(rows) = rows else { return Ok((records, Some(Cursor::at(head(&key))))) };
+        if since.is_some() && !changes_only {
+            encode_removal(&key.key, Bytes::new(), &mut records);
+        }
+        let mut export = KeyExport::new(key.key.clone(), self.exporter.env.wall());
+        export.changes_only = changes_only;
+        self.encode(&key.key, &mut export, rows, &mut records)?;
+        Ok((records, None))
     }
 
+    /// Exports the keys of a page up to the first large one, and returns the next position.
     async fn export_typed(
         &self,
-        mut current: Option<KeyExport>,
-        PageDone { items, mut next }: PageDone,
+        PageDone { items, next }: PageDone,
         out: &mut Vec<u8>,
-    ) -> Result<Option<Cursor>, RequestError> {
+    ) -> Result<Option<RingPosition>, RequestError> {
+        let key_of = |RingPosition { token, key }: &RingPosition| {
+            RowName::split(key).map(|(key, _)| RingPosition { token: *token, key })
+        };
+        let cut = next.as_ref().and_then(key_of);
         let mut keys: Vec<(RingPosition, Vec<PageItem>)> = Vec::new();
         for item in items {
-            let RingPosition { token, key: name } = item.position().clone();
-            let (key, _) = RowName::split(&name).unwrap_or_default();
+            let Some(key) = key_of(item.position()) else { continue };
             match keys.last_mut() {
-                Some((last, rows)) if last.key == key => rows.push(item),
-                _ => keys.push((RingPosition { token, key }, vec![item])),
+                _ if cut.as_ref() == Some(&key) => break,
+                Some((last, rows)) if *last == key => rows.push(item),
+                _ => keys.push((key, vec![item])),
             }
         }
         // A key that the page cuts is left to the next page, which may hold all of it.
-        let mut cut = next.as_ref().and_then(|next| RowName::split(&next.key));
-        let is_cut = |key: &Bytes| cut.as_ref().is_some_and(|(cut, _)| cut == key);
-        if keys.len() > 1
-            && let Some((key, _)) = keys.pop_if(|(last, _)| is_cut(&last.key))
-        {
-            (next, cut) = (Some(before(&key)), None);
-        }
+        let next = cut.map(|key| if keys.is_empty() { head(&key) } else { before(&key) }).or(next);
         let mut reads = Vec::new();
         for (key, items) in keys {
-            let is_whole = current.as_ref().is_none_or(|resumed| *resumed.key() != key.key)
-                && cut.as_ref().is_none_or(|(cut, _)| *cut != key.key);
-            reads.push(self.rows_of_key(key, items, is_whole));
+            reads.push(async move { self.rows_of_key(&key, items).await.map(|rows| (key, rows)) });
         }
-        let keys: Vec<_> = stream::iter(reads).buffered(AT_ONCE).try_collect().await?;
-        let now = self.exporter.env.wall();
-        for (key, rows) in keys {
-            current.take_if(|export| *export.key() != key);
-            let export = current.get_or_insert_with(|| KeyExport::new(key.clone(), now));
-            for (name, row) in rows {
-                let (_, subkey) = RowName::split(&name).unwrap_or_default();
-                export.take(subkey, &row, out).map_err(|cause| self.unreadable(&key, cause))?;
+        let (mut reads, now) = (stream::iter(reads).buffered(AT_ONCE), self.exporter.env.wall());
+        while let Some((key, rows)) = reads.try_next().await? {
+            let Some(rows) = rows else { return Ok(Some(head(&key))) };
+            self.encode(&key.key, &mut KeyExport::new(key.key.clone(), now), rows, out)?;
+        }
+        Ok(next)
+    }
+
+    /// Exports the rows of a key that follow the cursor, which is its head row at first. Returns
+    /// `None` after the last page. `since` asks for a layer above the backup with that clock.
+    async fn export_large(
+        &self,
+        key: &RingPosition,
+        mut cursor: Cursor,
+        since: Option<Bytes>,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Cursor>, RequestError> {
+        let reader = KeyReader::new(self, &key.key)?;
+        if cursor == Cursor::at(head(key)) && !self.exporter.cluster.has_non_voter() {
+            let snapshots = cursor.snapshots.insert(reader.open(since.clone()).await?);
+            if since.is_some() && !snapshots.changes_only {
+                encode_removal(&key.key, Bytes::new(), out);
             }
         }
-        let open = cut.zip(current).and_then(|((key, subkey), export)| {
-            export.open_at(&Subkey::from_bytes(&subkey).ok()?).filter(|_| *export.key() == key)
-        });
-        Ok(next.map(|after| Cursor { after, open }))
+        let mut export = Box::pin(self.resume(&reader, &key.key, &cursor)).await?;
+        let (rows, has_more) = if let Some(snapshots) = &mut cursor.snapshots {
+            export.changes_only = snapshots.changes_only;
+            let (rows, has_more) = reader.next_page(snapshots).await?;
+            if let Some((last, _)) = rows.last() {
+                cursor.after.key = RowName::join(&key.key, last);
+            }
+            (rows, has_more)
+        } else {
+            let page = self.page(cursor.after.clone(), key.token, head(key).key, PAGE_ROWS).await?;
+            let next = page.next.filter(|next| *next < behind(key));
+            cursor.after = next.clone().unwrap_or(cursor.after);
+            (by_subkey(self.join(page.items).await?), next.is_some())
+        };
+        self.encode(&key.key, &mut export, rows, out)?;
+        cursor.open = export.open_at(&self.subkey_at(&cursor)?);
+        Ok(has_more.then_some(cursor))
     }
 
-    /// Reads the range tombstones. Items must be read later: a newer tombstone would hide an item
-    /// that its own batch has put back.
-    async fn open_partition(&self, key: Bytes) -> Result<KeyExport, RequestError> {
-        let subkey = Position::Deleted.encoded();
-        let row = self.row(RowName::join(&key, &subkey)).await?;
-        let mut export = KeyExport::new(key.clone(), self.exporter.env.wall());
-        export.take(subkey, &row, &mut Vec::new()).map_err(|cause| self.unreadable(&key, cause))?;
-        Ok(export)
-    }
-
-    /// Rereads the head rows of the key in whose middle the cursor stands.
-    async fn resume(&self, cursor: &Cursor) -> Result<Option<KeyExport>, RequestError> {
-        let Some((key, subkey)) = RowName::split(&cursor.after.key) else { return Ok(None) };
-        let subkey = Subkey::from_bytes(&subkey).map_err(|cause| self.unreadable(&key, cause))?;
-        let head = self.row(RowName::join(&key, b"")).await?;
-        let mut field = None;
-        if let Some(name) = subkey.field {
-            let row = RowName::join(&key, &Subkey::head(Some(name.clone())).to_bytes());
-            field = Some((name, self.row(row).await?));
-        }
+    /// Rereads the rows that govern those after the cursor: range tombstones or head rows.
+    async fn resume(
+        &self,
+        reader: &KeyReader<'_>,
+        key: &Bytes,
+        cursor: &Cursor,
+    ) -> Result<KeyExport, RequestError> {
+        let row = |subkey| self.row_in(reader, cursor.snapshots.as_ref(), key, subkey);
         let now = self.exporter.env.wall();
+        if self.table.item_policy.is_some() {
+            let (mut export, first) =
+                (KeyExport::new(key.clone(), now), Position::Deleted.encoded());
+            let rows = vec![(first.clone(), row(first).await?)];
+            return self.encode(key, &mut export, rows, &mut Vec::new()).map(|()| export);
+        }
+        let (head, mut field) = (row(Bytes::new()).await?, None);
+        if let Some(name) = self.subkey_at(cursor)?.field {
+            field = Some((name.clone(), row(Subkey::head(Some(name)).to_bytes().into()).await?));
+        }
         let export = KeyExport::resume(key.clone(), now, &head, field, cursor.open);
-        export.map(Some).map_err(|cause| self.unreadable(&key, cause))
+        export.map_err(|cause| self.unreadable(key, cause))
     }
 
-    /// Rows that differ are joined one by one, at different times, which could show a part of a
-    /// concurrent command. That join repairs the replicas, so a second page usually agrees.
+    async fn row_in(
+        &self,
+        reader: &KeyReader<'_>,
+        snapshots: Option<&Snapshots>,
+        key: &Bytes,
+        subkey: Bytes,
+    ) -> Result<Row, RequestError> {
+        match snapshots {
+            Some(snapshots) => reader.row(snapshots, subkey).await,
+            None => self.row(RowName::join(key, &subkey)).await,
+        }
+    }
+
+    fn subkey_at(&self, cursor: &Cursor) -> Result<Subkey, RequestError> {
+        let (key, subkey) = RowName::split(&cursor.after.key).unwrap_or_default();
+        Subkey::from_bytes(&subkey).map_err(|cause| self.unreadable(&key, cause))
+    }
+
+    fn encode(
+        &self,
+        key: &Bytes,
+        export: &mut KeyExport,
+        rows: Rows,
+        out: &mut Vec<u8>,
+    ) -> Result<(), RequestError> {
+        let taken = rows.into_iter().try_for_each(|(subkey, row)| export.take(subkey, &row, out));
+        taken.map_err(|cause| self.unreadable(key, cause))
+    }
+
+    /// One state of a key that a page has in full. `None` if it must be read as a large key.
     async fn rows_of_key(
         &self,
-        key: RingPosition,
+        key: &RingPosition,
         items: Vec<PageItem>,
-        is_whole: bool,
-    ) -> Result<(Bytes, Rows), RequestError> {
-        let rereads = if is_whole && items.len() > 1 && differ(&items) { REREADS } else { 0 };
-        let rows = self.join(items).await?;
+    ) -> Result<Option<Rows>, RequestError> {
+        if differ(&items) && !self.exporter.cluster.has_non_voter() {
+            return Box::pin(async { KeyReader::new(self, &key.key)?.at_once(None).await }).await;
+        }
+        // Joining differing rows repairs the replicas, so a second page usually agrees.
+        let rereads = if items.len() > 1 && differ(&items) { REREADS } else { 0 };
+        let mut rows = self.join(items).await?;
         for _ in 0..rereads {
-            let page = self.page(before(&key), key.token, RowName::join(&key.key, b""));
+            let page = self.page(before(key), key.token, head(key).key, PAGE_ROWS);
             let PageDone { items, next } = Box::pin(page).await?;
             if next.is_none() && !differ(&items) {
-                return Ok((key.key, self.join(items).await?));
+                rows = self.join(items).await?;
+                break;
             }
         }
-        Ok((key.key, rows))
+        Ok(Some(by_subkey(rows)))
     }
 
     /// The rows after a position. `next` is `None` only when no row up to `last_token` is left.
@@ -201,6 +268,7 @@ impl RangeReader<'_> {
         after: RingPosition,
         last_token: u64,
         prefix: Bytes,
+        limit: usize,
     ) -> Result<PageDone, RequestError> {
         let (Exporter { env, read_coordinator, .. }, table) = (self.exporter, &self.table);
         let segment = table.keyspace.segments().at(after.token).ok_or_else(|| {
@@ -214,7 +282,7 @@ impl RangeReader<'_> {
             table: table.def.id,
             after: Some(after),
             until,
-            limit: PAGE_ROWS,
+            limit,
             prefix,
             kind: ReadKind::Data,
             in_session: false,
@@ -249,7 +317,7 @@ impl RangeReader<'_> {
         Ok(rows)
     }
 
-    async fn row(&self, name: Bytes) -> Result<Row, RequestError> {
+    pub(super) async fn row(&self, name: Bytes) -> Result<Row, RequestError> {
         let (Exporter { env, store, read_coordinator, .. }, table) = (self.exporter, &self.table);
         let row = store.row_key(&table.def, name);
         let plan = self.exporter.plan(table, row.vnode, self.sources)?;
@@ -258,7 +326,7 @@ impl RangeReader<'_> {
         Ok(read.answer().await?.row)
     }
 
-    fn unreadable(&self, key: &Bytes, cause: DecodeError) -> RequestError {
+    pub(super) fn unreadable(&self, key: &Bytes, cause: DecodeError) -> RequestError {
         let why = format!("cannot decode a row of {key:?} in {}: {cause}", self.table.def.name);
         RequestError::Storage { why, effect: Effect::NotApplied }
     }
@@ -266,6 +334,20 @@ impl RangeReader<'_> {
 
 fn differ(items: &[PageItem]) -> bool {
     items.iter().any(|item| matches!(item, PageItem::Differs(_)))
+}
+
+fn by_subkey(rows: Rows) -> Rows {
+    rows.into_iter().map(|(name, row)| (RowName::split(&name).unwrap_or_default().1, row)).collect()
+}
+
+/// The position of the head row of a typed key.
+fn head(RingPosition { token, key }: &RingPosition) -> RingPosition {
+    RingPosition { token: *token, key: RowName::join(key, b"") }
+}
+
+/// The position after all rows of a typed key. It is not the name of a row.
+fn behind(key: &RingPosition) -> RingPosition {
+    RingPosition { token: key.token, key: [&before(key).key[..], &[2]].concat().into() }
 }
 
 /// The position just before the head row of a typed key. It is not the name of a row.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use meridian_service::{CallContext, RequestError, Watch, WatchedKeys};
-use meridian_types::{NodeId, Token, VnodeId};
+use meridian_types::{NodeId, RowName, Token, VnodeId};
 use meridian_wire::operations::{ChangedRange, ListChangesRequest, ListChangesResponse, RangeMark};
 use meridian_wire::records::{from_base64, to_base64};
 use meridian_wire::v1::{self, watch_replica_request::Request};
@@ -83,12 +83,17 @@ impl ChangeLister {
             if !vnode.sources.is_empty() || !response.cursor.is_empty() || bytes >= RESPONSE_BYTES {
                 break;
             }
+            let since = vnode.since();
             let ((mark, page), mut changed) = (vnode.finish(), ChangedRange::default());
             now.mark = to_base64(&mark.encode_to_vec());
             changed.by_item = page.is_some() && table.item_policy.is_some();
             (changed.now, changed.whole) = (Some(now), page.is_none() || changed.by_item);
             let (keys, next) = page.unwrap_or_default();
-            changed.keys_base64 = keys.iter().map(|key| to_base64(key)).collect();
+            // The changed items are found later, in the snapshot from which they are read.
+            let names = keys
+                .into_iter()
+                .map(|key| if changed.by_item { RowName::join(&key, &since) } else { key });
+            changed.keys_base64 = names.map(|name| to_base64(&name)).collect();
             bytes += changed.keys_base64.iter().map(String::len).sum::<usize>();
             response.cursor = to_base64(&next.unwrap_or_default());
             response.ranges.push(changed);

@@ -76,6 +76,11 @@ impl VnodeChanges {
         Some(())
     }
 
+    /// The encoded clock of the earlier mark.
+    pub(super) fn since(&self) -> Bytes {
+        self.mark.clock.clone()
+    }
+
     pub(super) const fn has_answer(&self) -> bool {
         self.everywhere.is_some()
     }

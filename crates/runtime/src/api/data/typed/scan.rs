@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures::stream;
 use futures::stream::{StreamExt, TryStreamExt};
 use meridian_crdt::Row;
-use meridian_crdt::typed::Kind;
-use meridian_crdt::typed::items::{self, Deleted, Position};
+use meridian_crdt::typed::items::Position;
+use meridian_crdt::typed::{Hiding, Kind};
 use meridian_service::{Effect, KeyPart, ReadKey, RequestError, Scan, ScanOutcome, ScanRow};
 use meridian_types::{RingPosition, RowName};
 
@@ -77,13 +77,23 @@ impl Scans {
     ) -> Result<ScanOutcome, RequestError> {
         let rows = Scan { prefix: in_names(&scan.prefix), ..scan.clone() };
         let (left, session) = (|| budget.left(self.env.now()), progress.session);
-        let (mut current, mut deleted, mut dead) = (Bytes::new(), Deleted::default(), 0);
+        let (mut current, mut hiding, mut dead) = (Bytes::new(), Hiding::default(), 0);
+        let mut shows_item = |key: &Bytes, subkey: &[u8], row: &Row| {
+            if current != key {
+                (current, hiding) = (key.clone(), Hiding::default());
+            }
+            let visible = hiding.item(subkey, row, self.env.wall());
+            visible.map(|it| !it.is_empty()).map_err(|cause| RequestError::Storage {
+                why: format!("cannot decode a row of {key:?}: {cause}"),
+                effect: Effect::NotApplied,
+            })
+        };
         if let At::After(after) = &progress.at
             && let Some((key, _)) = RowName::split(&after.key)
         {
             let (name, call) = (RowName::join(&key, &Position::Deleted.encoded()), left());
             let read = self.row_reader.read(&call, table, name, scan.consistency, false, session);
-            (deleted, current) = (range_tombstones(&key, &read.await?.row)?, key);
+            shows_item(&key, &Position::Deleted.encoded(), &read.await?.row)?;
         }
         while let At::After(after) = &progress.at {
             if progress.must_pause(scan.limit, self.env.now()) {
@@ -99,17 +109,7 @@ impl Scans {
                     continue;
                 }
                 let (_, row) = self.row_of(&left(), table, scan, item, session).await?;
-                let is_live = match Position::of_encoded(&subkey) {
-                    Some(Position::Item(policy, name)) => {
-                        let hidden = if current == key { deleted.at(name) } else { <_>::default() };
-                        items::visible(policy, &row, &hidden, self.env.wall()).next().is_some()
-                    }
-                    Some(Position::Deleted) => {
-                        (deleted, current) = (range_tombstones(&key, &row)?, key.clone());
-                        false
-                    }
-                    None => false,
-                };
+                let is_live = shows_item(&key, &subkey, &row)?;
                 dead = if is_live { 0 } else { dead + 1 };
                 if is_live {
                     progress.bytes += key.len();
@@ -188,13 +188,6 @@ impl Scans {
         }
         Ok(())
     }
-}
-
-fn range_tombstones(partition: &Bytes, row: &Row) -> Result<Deleted, RequestError> {
-    Deleted::of(row).map_err(|cause| RequestError::Storage {
-        why: format!("cannot decode a row of {partition:?}: {cause}"),
-        effect: Effect::NotApplied,
-    })
 }
 
 /// Converts a prefix of keys into a prefix of row names.

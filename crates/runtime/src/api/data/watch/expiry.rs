@@ -39,7 +39,10 @@ impl PartialExpiry {
                 // Otherwise only a string matters, and whether it hides an element.
                 let limit = if lifetimes.has_deadlines() { ELEMENTS + 1 } else { 2 };
                 let rows = lifetimes.first(slot, &key, limit)?;
-                Ok(Self::of_elements(&rows.concat(), rows.len() == limit, expiries))
+                // Elements that were not read may end at the next deadline, or never.
+                let unread =
+                    if rows.len() == limit { &[lifetimes.next_deadline(), None][..] } else { &[] };
+                Ok(Self::of_elements(&rows.concat(), unread, expiries))
             })?;
         }
         // Siblings that are not merged each show their own deadline.
@@ -51,11 +54,13 @@ impl PartialExpiry {
         Ok(first_event(&deadlines, expiries).map(|next| Self { next, end: None }))
     }
 
-    fn of_elements(timelines: &[Timeline], has_more: bool, expiries: bool) -> Option<Self> {
-        // Elements that were not read may never end.
-        let unread = has_more.then_some(None);
+    fn of_elements(
+        timelines: &[Timeline],
+        unread: &[Option<Millis>],
+        expiries: bool,
+    ) -> Option<Self> {
         let stages = timelines.iter().flat_map(|it| &it.stages).map(|stage| stage.until);
-        let mut deadlines = Vec::from_iter(stages.chain(unread));
+        let mut deadlines = Vec::from_iter(stages.chain(unread.iter().copied()));
         let end = deadlines.iter().copied().reduce(later_deadline)?;
         deadlines.push(timelines.first()?.key_deadline);
         first_event(&deadlines, expiries).map(|next| Self { next, end })

@@ -1,20 +1,20 @@
-//! Reads the changed items of a table with sort keys.
+//! Turns the rows of a partition into the items of events.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_crdt::Entry;
-use meridian_crdt::typed::Element;
-use meridian_crdt::typed::items::{self, Deleted, Position};
+use meridian_crdt::typed::items::{self, Position};
+use meridian_crdt::typed::{Element, Hiding, TOMBSTONE_EXPIRY};
 use meridian_evaluator::distinct_values;
 use meridian_service::items::{ItemOutcome, StoredItem};
 use meridian_service::{KeyChange, KeyElement, KeyOutcome, WatchedState};
-use meridian_store::{SlotTransaction, Store};
-use meridian_types::{Hlc, Millis, RowName, VnodeId};
+use meridian_store::ViewedRow;
+use meridian_types::{Hlc, Millis};
 use prost::Message;
 
 use super::expiry::{earlier, first_event};
-use super::source::{CHANGE_BYTES, RESPONSE_BYTES};
+use super::source::CHANGE_BYTES;
 use crate::api::data::backup::RowError;
 use crate::api::data::rows::RowReader;
 use crate::cluster::TableRef;
@@ -22,103 +22,71 @@ use crate::env::with_merge_report;
 
 /// Some items of one partition. One without values was deleted or has expired.
 pub(super) struct ChangedItems {
-    partition: Bytes,
-    items: Vec<StoredItem>,
+    pub(super) key: Bytes,
+    pub(super) items: Vec<StoredItem>,
+    pub(super) flags: u64,
 }
 
-/// What a page of listed items holds.
-#[derive(Default)]
-pub(super) struct ItemPage {
-    pub(super) changes: Vec<ChangedItems>,
-    /// Set if the response was full before the page's end.
-    pub(super) next: Option<Bytes>,
-    pub(super) next_expiry: Option<Millis>,
-}
-
-/// Reads listed items from this replica.
-pub(super) struct ItemReader<'a> {
-    pub(super) store: &'a Store,
-    pub(super) table: &'a TableRef,
+/// A partition at one time.
+pub(super) struct Items {
+    /// It has the partition's range tombstones.
+    pub(super) hiding: Hiding,
     pub(super) now: Millis,
     pub(super) expiries: bool,
-    /// Selects only the items of which a value has expired since then.
+    pub(super) is_merged: bool,
+    /// Whether unchanged items are delivered too.
+    pub(super) initial: bool,
+    /// Restricts those to the items of which a value has expired since then.
     pub(super) expired_since: Option<Millis>,
 }
 
-impl ItemReader<'_> {
-    /// `listed` has row names, each with the position after it. `bytes` is the response's size.
+impl Items {
+    /// The items of a page, and when one of them expires next.
     pub(super) fn read(
-        &self,
-        vnode: VnodeId,
-        listed: Vec<(Bytes, Bytes)>,
-        bytes: &mut usize,
-    ) -> Result<ItemPage, RowError> {
-        let split =
-            |(name, after): (Bytes, Bytes)| RowName::split(&name).map(|it| (it.0, it.1, after));
-        let (rows, mut page) =
-            (Vec::from_iter(listed.into_iter().filter_map(split)), ItemPage::default());
-        for rows in rows.chunk_by(|one, other| one.0 == other.0) {
-            self.store.with_slot((self.table.def.id, vnode), None, self.now, |slot| {
-                self.read_partition(slot, rows, &mut page, bytes)
-            })??;
-            if page.next.is_some() {
-                break;
-            }
-        }
-        Ok(page)
-    }
-
-    fn read_partition(
-        &self,
-        slot: &SlotTransaction<'_>,
-        rows: &[(Bytes, Bytes, Bytes)],
-        page: &mut ItemPage,
-        bytes: &mut usize,
-    ) -> Result<(), RowError> {
-        let (partition, mut items) = (rows[0].0.clone(), Vec::new());
-        let key = slot.locate(&partition)?;
-        let deleted = Deleted::of(&slot.row(&key, &Position::Deleted.encoded())?)?;
-        for (_, subkey, after) in rows {
-            let Some(Position::Item(policy, name)) = Position::of_encoded(subkey) else { continue };
-            let (row, hidden) = (slot.row(&key, subkey)?, deleted.at(name));
-            let visible = |at| items::visible(policy, &row, &hidden, at);
-            page.next_expiry = earlier(page.next_expiry, self.next_event(visible(self.now)));
-            if let Some(since) = self.expired_since {
-                let next = self.next_event(visible(Millis(since.0.saturating_sub(1))));
-                if next.is_none_or(|next| next > self.now) {
-                    continue;
+        &mut self,
+        rows: &[ViewedRow],
+    ) -> Result<(Vec<StoredItem>, Option<Millis>), RowError> {
+        let (mut items, mut next_expiry) = (Vec::new(), None);
+        for ViewedRow { subkey, row, is_changed, .. } in rows {
+            let Some(Position::Item(_, name)) = Position::of_encoded(subkey) else { continue };
+            let visible = self.hiding.item(subkey, row, self.now)?;
+            next_expiry = earlier(next_expiry, self.next_event(&visible));
+            let is_wanted = match self.expired_since {
+                _ if *is_changed => true,
+                Some(since) => {
+                    let before =
+                        self.hiding.item(subkey, row, Millis(since.0.saturating_sub(1)))?;
+                    self.next_event(&before).is_some_and(|next| next <= self.now)
                 }
-            }
-            let (values, version) =
-                (distinct_values(visible(self.now)), items::version(visible(self.now)));
-            *bytes += CHANGE_BYTES + partition.len() + name.len();
-            *bytes += values.iter().map(|it| it.value.len()).sum::<usize>();
-            items.push(StoredItem {
+                None => !self.hiding.item(subkey, row, TOMBSTONE_EXPIRY)?.is_empty(),
+            };
+            items.extend(is_wanted.then(|| StoredItem {
                 sort_key: subkey.slice_ref(name),
-                values,
-                version,
+                values: distinct_values(visible.iter().copied()),
+                version: items::version(visible.iter().copied()),
                 context: None,
-            });
-            if *bytes >= RESPONSE_BYTES {
-                page.next = Some(after.clone());
-                break;
-            }
+            }));
         }
-        page.changes.extend((!items.is_empty()).then_some(ChangedItems { partition, items }));
-        Ok(())
+        Ok((items, next_expiry))
     }
 
     /// When expiry next needs an event. Siblings that are not merged each show their own deadline.
-    fn next_event<'r>(&self, visible: impl Iterator<Item = &'r Entry>) -> Option<Millis> {
-        (self.expiries || self.table.def.options.merge.is_some()).then_some(())?;
-        first_event(&Vec::from_iter(visible.map(|entry| entry.expires)), self.expiries)
+    fn next_event(&self, visible: &[&Entry]) -> Option<Millis> {
+        (self.expiries || self.is_merged).then_some(())?;
+        first_event(&Vec::from_iter(visible.iter().map(|entry| entry.expires)), self.expiries)
     }
 }
 
 impl ChangedItems {
+    pub(super) fn bytes(&self) -> usize {
+        let names = self.items.iter().map(|it| CHANGE_BYTES + it.sort_key.len());
+        let values = self.items.iter().flat_map(|it| &it.values).map(|it| it.value.len());
+        self.key.len() + names.chain(values).sum::<usize>()
+    }
+
     /// The event, in the form that `watch.proto` describes.
     pub(super) async fn merged(self, table: &TableRef, rows: &Arc<RowReader>) -> KeyChange {
-        let Self { partition: key, mut items } = self;
+        let Self { key, mut items, flags } = self;
         let merging = async {
             for item in &mut items {
                 // A faulty merge function must not block the other items, so siblings stay.
@@ -132,7 +100,8 @@ impl ChangedItems {
         let page = meridian_wire::client::items::page(outcome, false, &|_, _| Bytes::new());
         let element = Element::Value(page.encode_to_vec().into());
         let elements = vec![KeyElement { field: None, element, stamp: Hlc::ZERO }];
-        let state = WatchedState::Typed(KeyOutcome { elements, ..KeyOutcome::default() });
+        let state =
+            WatchedState::Typed(KeyOutcome { elements, count: flags, ..KeyOutcome::default() });
         KeyChange { key, state, merge_fault }
     }
 }

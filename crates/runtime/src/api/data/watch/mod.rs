@@ -4,12 +4,19 @@
 //! - `expiry`, `merging`, `starts`: the changes that no clock shows.
 //! - `progress`: the pure state machine that follows one replica of each vnode.
 //! - `stream`: runs that machine for one client.
-//! - `source`, `items`: answer the machine's requests from this replica's rows.
+//! - `source`: answers the machine's requests from this replica's rows.
+//! - `by_row`, `items`, `entries`: partitions and Redis streams, whose events have the changed rows.
+//! - `leases`, `key_rows`: snapshots that outlast a request, and the pages that backups read of them.
 //! - `parked`: cursors that are too long for an HTTP header.
 
+mod by_row;
 mod cursor;
+mod entries;
+mod events;
 mod expiry;
 mod items;
+mod key_rows;
+mod leases;
 mod merging;
 mod parked;
 mod progress;
@@ -277,7 +284,7 @@ impl Watches {
                 return Err(RequestError::Overloaded { queue, limit });
             };
             let timeout = match &request {
-                ReplicaRequest::Fetch(_) => FETCH_TIMEOUT_MS,
+                ReplicaRequest::Fetch(_) | ReplicaRequest::Rows(_) => FETCH_TIMEOUT_MS,
                 ReplicaRequest::Poll(poll) if poll.since.is_some() => {
                     source::POLL_MS + CALL_TIMEOUT_MS
                 }

@@ -17,6 +17,7 @@ use meridian_crdt::{DotSet, VnodeClock};
 use meridian_types::{Millis, NodeId, VnodeId};
 use meridian_wire::v1::{WatchPolled, WatchPosition};
 
+use super::by_row::Within;
 use super::cursor::Cursor;
 use super::expiry::earlier;
 use super::seen::{Seen, common, latest_writes};
@@ -114,7 +115,7 @@ struct Slot {
     is_fetching: bool,
     /// The clock of the running pass's first page, and the position of its next one.
     pass: Option<(VnodeClock, Bytes)>,
-    /// Precedes the next page of `pass`.
+    /// Precedes the next page of `pass`, unless that continues a key.
     rescan: Option<Rescan>,
     /// Whether the last fetch was for `rescan`.
     is_rescanning: bool,
@@ -313,8 +314,11 @@ impl Progress {
             }
             (slot.is_queued, slot.is_fetching) = (false, true);
             source.fetching.push(vnode);
-            slot.is_rescanning = slot.rescan.is_some();
-            let from = slot.rescan.as_ref().map(|rescan| &rescan.from);
+            let is_within =
+                slot.pass.as_ref().is_some_and(|(_, from)| Within::decode(from).is_some());
+            slot.is_rescanning = slot.rescan.is_some() && !is_within;
+            let from =
+                slot.rescan.as_ref().filter(|_| slot.is_rescanning).map(|rescan| &rescan.from);
             wanted.push(Wanted {
                 vnode,
                 clock: (slot.is_open || self.has_cursor).then(|| slot.seen.clock.clone()),
@@ -369,11 +373,14 @@ impl Progress {
     ) {
         let Some(source) = self.sources.get_mut(&node) else { return };
         let (has_failed, mut answers) = (answers.is_empty(), answers.into_iter());
-        let mut unanswered = Vec::new();
+        let (mut unanswered, mut within) = (Vec::new(), None);
         for vnode in std::mem::take(&mut source.fetching) {
             self.slots.entry(vnode).and_modify(|slot| slot.is_fetching = false);
             match answers.next().or(has_failed.then_some(Err(Refusal::Unavailable))) {
-                Some(Ok(page)) => self.paged(vnode, page, replicas, now),
+                Some(Ok(page)) => {
+                    within = page.next.as_ref().and_then(Within::decode).map(|_| vnode);
+                    self.paged(vnode, page, replicas, now);
+                }
                 Some(Err(refusal)) => self.refused(vnode, (node, refusal), replicas, now),
                 None => unanswered.push(vnode),
             }
@@ -386,6 +393,11 @@ impl Progress {
             {
                 source.queue.push_front(vnode);
             }
+        }
+        // A key is finished first, so that the source keeps one snapshot for this watch.
+        if let Some((vnode, source)) = within.zip(self.sources.get_mut(&node)) {
+            source.queue.retain(|queued| *queued != vnode);
+            source.queue.push_front(vnode);
         }
     }
 

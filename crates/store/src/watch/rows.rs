@@ -1,0 +1,219 @@
+//! Pages through all or the changed rows of one typed key in a snapshot.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included};
+use std::ops::Range;
+
+use bytes::Bytes;
+use meridian_crdt::typed::items::{self, Deleted, Position, SortRange};
+use meridian_crdt::{DotSet, Entry, Row};
+use meridian_lsm::{Looked, Seqno};
+use meridian_types::RingPosition;
+
+use super::changes::{PAGE_ROWS, ViewedRow, ViewedRows, VnodeView};
+use super::history::CollectedKeys;
+use crate::error::StoreError;
+use crate::format::key::{self, successor};
+use crate::tables::table::proven;
+
+/// The approximate size of a row besides its name and values.
+const ROW_BYTES: usize = 64;
+
+impl VnodeView {
+    /// The subkeys of all rows of a key.
+    pub const SUBKEYS: Range<Bytes> = Bytes::new()..Bytes::from_static(&[u8::MAX]);
+
+    /// The position from which a page of keys starts with this key.
+    #[must_use]
+    pub fn position(key: &RingPosition) -> Bytes {
+        Bytes::copy_from_slice(&key::encode(key.token, &key.key))
+    }
+
+    /// Reads one row.
+    ///
+    /// # Errors
+    /// It cannot be read.
+    pub fn row(&self, key: &RingPosition, subkey: &[u8]) -> Result<Row, StoreError> {
+        let stored = key::concat([&key::encode(key.token, &key.key), subkey]);
+        Ok(proven(self.table.row_at(&stored, &self.snapshot)?, &self.clock))
+    }
+
+    /// Whether a row has an entry that was written since the clock.
+    #[must_use]
+    pub fn is_written(&self, row: &Row) -> bool {
+        row.entries().iter().any(|entry| !self.seen.contains(entry.dot))
+    }
+
+    /// Reads the first changed rows in a range, and with `all` the others too. Each of the searches
+    /// for written, hidden and collected rows ends with the row that brings it to `max_bytes`.
+    ///
+    /// # Errors
+    /// A row cannot be read.
+    pub fn rows(
+        &self,
+        key: &RingPosition,
+        subkeys: &Range<Bytes>,
+        all: bool,
+        max_bytes: usize,
+    ) -> Result<ViewedRows, StoreError> {
+        let head = Self::position(key);
+        let range = stored_range(&head, subkeys);
+        let mut page = Page {
+            view: self,
+            head,
+            range: range.clone(),
+            all,
+            max_bytes,
+            spent: (0, 0),
+            rows: BTreeMap::new(),
+        };
+        if !range.is_empty() {
+            page.add_written()?;
+            page.add_hidden(key)?;
+            page.add_collected()?;
+        }
+        let end = page.range.end;
+        let rows =
+            page.rows.into_iter().take_while(|(stored, _)| *stored < end).map(|it| it.1).collect();
+        Ok(ViewedRows { rows, next: (end < range.end).then(|| end.slice(page.head.len()..)) })
+    }
+}
+
+fn stored_range(head: &[u8], subkeys: &Range<Bytes>) -> Range<Bytes> {
+    [head, &subkeys.start].concat().into()..[head, &subkeys.end].concat().into()
+}
+
+struct Page<'a> {
+    view: &'a VnodeView,
+    head: Bytes,
+    /// The stored keys that the page covers. A search that reaches its limits lowers the end.
+    range: Range<Bytes>,
+    all: bool,
+    max_bytes: usize,
+    /// The rows that the current search has examined, and the bytes that it has added.
+    spent: (usize, usize),
+    rows: BTreeMap<Bytes, ViewedRow>,
+}
+
+impl Page<'_> {
+    fn add_written(&mut self) -> Result<(), StoreError> {
+        match (&self.view.recent, self.view.written_after) {
+            (Some(recent), _) if !self.all => {
+                for stored in recent.range(self.range.clone()) {
+                    if !self.has_room_for(stored) {
+                        break;
+                    }
+                    self.look_up(stored, true)?;
+                }
+                Ok(())
+            }
+            (None, Some(since)) if !self.all => self.add_written_after(since),
+            _ => self.scan(self.range.clone(), &DotSet::default()),
+        }
+    }
+
+    fn add_written_after(&mut self, since: Seqno) -> Result<(), StoreError> {
+        let (VnodeView { table, snapshot, .. }, Range { start, end }) =
+            (self.view, self.range.clone());
+        let mut changed = table.tree.changed((Included(start), Excluded(end)), since, snapshot);
+        let mut entries = PAGE_ROWS;
+        loop {
+            match changed.look(&mut entries).map_err(|it| table.failed(&self.head, it))? {
+                Looked::Changed(stored) if self.has_room_for(&stored) => {
+                    self.look_up(&stored, false)?
+                }
+                Looked::Passed(stored) if stored.is_empty() => entries = PAGE_ROWS,
+                Looked::Passed(stored) => {
+                    self.range.end = successor(&stored);
+                    return Ok(());
+                }
+                Looked::Changed(_) | Looked::End => return Ok(()),
+            }
+        }
+    }
+
+    /// Adds the items that new range tombstones may hide.
+    fn add_hidden(&mut self, key: &RingPosition) -> Result<(), StoreError> {
+        let view = self.view;
+        let Some(policy) = view.table.settings.item_policy() else { return Ok(()) };
+        let first = view.row(key, &Position::Deleted.encoded())?;
+        if !view.is_written(&first) {
+            return Ok(());
+        }
+        let deleted = Deleted::of(&first).map_err(view.table.undecodable(&self.head))?;
+        self.spent = (0, 0);
+        for part in deleted.divide(&SortRange::default()) {
+            let (hidden, range) =
+                (deleted.at(&part.start), stored_range(&self.head, &items::subkeys(policy, &part)));
+            let range =
+                range.start.max(self.range.start.clone())..range.end.min(self.range.end.clone());
+            if !range.is_empty() && hidden != DotSet::default() {
+                self.scan(range, &hidden)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_collected(&mut self) -> Result<(), StoreError> {
+        let (view, Range { start, end }) = (self.view, self.range.clone());
+        let Some(list) = view.collected.as_ref().map(CollectedKeys) else { return Ok(()) };
+        self.spent = (0, 0);
+        for listed in list.scan(view.table.def.id, (Included(start), Excluded(end)), &view.snapshot)
+        {
+            let (stored, listed) = listed?;
+            if stored < self.range.start {
+                continue;
+            }
+            if !self.has_room_for(&stored) {
+                break;
+            }
+            if view.is_news(&listed) {
+                self.look_up(&stored, true)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn scan(&mut self, range: Range<Bytes>, hidden: &DotSet) -> Result<(), StoreError> {
+        let VnodeView { table, snapshot, .. } = self.view;
+        for found in table.tree.scan((Included(range.start), Excluded(range.end)), snapshot) {
+            let (stored, value) = found.map_err(|it| table.failed(&self.head, it))?;
+            if !self.has_room_for(&stored) {
+                break;
+            }
+            let row = table.decode(&stored, Some(value))?;
+            let is_hidden =
+                row.entries().iter().any(|it| it.value.is_some() && hidden.contains(it.dot));
+            self.add(stored, row, is_hidden);
+        }
+        Ok(())
+    }
+
+    /// Counts a row as examined, or ends the page before it.
+    fn has_room_for(&mut self, stored: &Bytes) -> bool {
+        self.spent.0 += 1;
+        let has_room = self.spent.0 <= PAGE_ROWS && self.spent.1 < self.max_bytes;
+        if !has_room {
+            self.range.end = stored.clone();
+        }
+        has_room
+    }
+
+    fn look_up(&mut self, stored: &Bytes, is_changed: bool) -> Result<(), StoreError> {
+        let row = self.view.table.row_at(stored, &self.view.snapshot)?;
+        self.add(stored.clone(), row, is_changed);
+        Ok(())
+    }
+
+    fn add(&mut self, stored: Bytes, row: Row, is_changed: bool) {
+        let row = proven(row, &self.view.clock);
+        let is_changed = is_changed || self.view.is_written(&row);
+        if is_changed || self.all {
+            let size = |it: &Entry| it.value.as_ref().map_or(0, Bytes::len);
+            self.spent.1 +=
+                ROW_BYTES + stored.len() + row.entries().iter().map(size).sum::<usize>();
+            let subkey = stored.slice(self.head.len()..);
+            self.rows.insert(stored, ViewedRow { subkey, row, is_changed });
+        }
+    }
+}
