@@ -1,7 +1,4 @@
-//! Compiles the Lua 5.1 of the `lua-src` crate with one change: long strings are hashed whole.
-//!
-//! Lua interns every string, but hashes at most 32 of its bytes. Strings that differ only in other
-//! bytes collide, so creating many of them takes quadratic time.
+//! Compiles the Lua 5.1 of the `lua-src` crate with the additions in [`PATCHES`].
 //!
 //! `lua-src` does not expose its sources. This script therefore runs itself with `-E` in `CFLAGS`,
 //! which makes `lua-src` write preprocessed C in place of each object file.
@@ -12,11 +9,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-/// The statement of `luaS_newlstr` that decides how many bytes the hash `h` skips.
-const SAMPLING: &str = "size_t step = (l>>5)+1;";
-
-const ADDITION: &str = "unsigned int meridian_string_hash(const char *, size_t); \
-                        if (step > 1) h = meridian_string_hash(str, l);";
+/// Statements of Lua, and what is added after each.
+const PATCHES: [(&str, &str); 2] = [
+    // Lua interns every string, but hashes at most 32 of its bytes. Strings that differ only in other
+    // bytes collide, so creating many of them would take quadratic time.
+    (
+        "size_t step = (l>>5)+1;",
+        "unsigned int meridian_string_hash(const char *, size_t); \
+         if (step > 1) h = meridian_string_hash(str, l);",
+    ),
+    // `lua_getinfo` tells a native function that its caller discards the results.
+    ("funcinfo(ar, f);", r#"if (ci && f->c.isC && ci->nresults == 0) ar->what = "C statement";"#),
+];
 
 const HASH_FILE: &str = "src/string_hash.c";
 
@@ -25,16 +29,19 @@ fn main() -> Result<(), Box<dyn Error>> {
         return lua_src::Build::new().out_dir(dir).try_build(lua_src::Lua51).map(drop);
     }
     println!("cargo::rerun-if-changed={HASH_FILE}");
-    let (mut build, mut patched) = (cc::Build::new(), 0);
+    let (mut build, mut patched) = (cc::Build::new(), [0; PATCHES.len()]);
     for file in preprocess(&Path::new(&env::var("OUT_DIR")?).join("preprocessed"))? {
-        let (text, source) = (fs::read_to_string(&file)?, file.with_extension("i"));
-        patched += text.matches(SAMPLING).count();
-        fs::write(&source, text.replace(SAMPLING, &format!("{SAMPLING} {ADDITION}")))?;
+        let (mut text, source) = (fs::read_to_string(&file)?, file.with_extension("i"));
+        for ((statement, addition), count) in PATCHES.iter().zip(&mut patched) {
+            *count += text.matches(statement).count();
+            text = text.replace(statement, &format!("{statement} {addition}"));
+        }
+        fs::write(&source, text)?;
         build.file(source);
     }
-    if patched != 1 {
+    if let Some(((statement, _), count)) = PATCHES.iter().zip(patched).find(|it| it.1 != 1) {
         return Err(
-            format!("expected `{SAMPLING}` once in Lua, but found it {patched} times").into()
+            format!("expected `{statement}` once in Lua, but found it {count} times").into()
         );
     }
     // `mlua` calls the library, but follows it on the linker's command line.

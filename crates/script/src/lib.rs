@@ -29,6 +29,17 @@ const REDIS_VERSION: [u8; 3] = [7, 2, 0];
 pub trait Host {
     /// Returns the command's reply in RESP2 or RESP3. `None` ends the script with [`Stop::Host`].
     fn call(&mut self, words: &[Bytes], resp3: bool) -> Option<Bytes>;
+
+    /// As [`Self::call`], for a host that saves work if the script cannot see the reply. It cannot if
+    /// the call is a statement, unless the reply is an error.
+    fn call_lazily(
+        &mut self,
+        words: &[Bytes],
+        resp3: bool,
+        _is_statement: &dyn Fn() -> bool,
+    ) -> Option<Bytes> {
+        self.call(words, resp3)
+    }
 }
 
 /// One run of a script.

@@ -165,7 +165,8 @@ impl State {
         } else if words.len() < arguments.len() {
             error_reply("ERR Lua redis lib command arguments must be strings or integers")
         } else {
-            host.call(&words, self.shared.resp3.get()).ok_or_else(|| meter.stop(Stop::Host))?
+            host.call_lazily(&words, self.shared.resp3.get(), &|| is_statement(lua))
+                .ok_or_else(|| meter.stop(Stop::Host))?
         };
         match reply.strip_prefix(b"-").filter(|_| raises) {
             Some(line) => {
@@ -192,6 +193,11 @@ impl State {
         let digest = Digest::of(source.text);
         error_reply(&format!("{text:.MAX_ERROR_CHARS$} script: {digest}, on @user_script:{line}."))
     }
+}
+
+/// Whether the caller of the running native function discards its results. See `build.rs`.
+fn is_statement(lua: &Lua) -> bool {
+    lua.inspect_stack(0, |frame| frame.source().what == "C statement") == Some(true)
 }
 
 fn error_reply(line: &str) -> Bytes {

@@ -179,3 +179,30 @@ fn every_byte_of_a_long_string_is_hashed() {
         return distinct";
     assert_eq!(run(script).unwrap(), ":100\r\n");
 }
+
+#[test]
+fn a_host_learns_which_calls_are_statements() {
+    struct Statements(Vec<bool>);
+
+    impl Host for Statements {
+        fn call(&mut self, _: &[Bytes], _: bool) -> Option<Bytes> {
+            Some(":1\r\n".into())
+        }
+
+        fn call_lazily(
+            &mut self,
+            words: &[Bytes],
+            resp3: bool,
+            is_statement: &dyn Fn() -> bool,
+        ) -> Option<Bytes> {
+            self.0.push(is_statement());
+            self.call(words, resp3)
+        }
+    }
+
+    let text = b"local f = redis.call f(1) redis.pcall(1) local n = f(1) pcall(f, 1) return f(1)";
+    let (source, mut host) = (Source::parse(text).unwrap(), Statements(Vec::new()));
+    let invocation = Invocation { source, keys: &[], arguments: &[], seed: 0, resp3: false };
+    invocation.run(&mut host, &mut Budget::default()).unwrap();
+    assert_eq!(host.0, [true, true, false, false, false]);
+}

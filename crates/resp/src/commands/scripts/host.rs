@@ -7,7 +7,6 @@ use meridian_types::crc16;
 
 use super::abort;
 use super::call::{ScriptCall, ScriptOutput, Writes};
-use super::publishing::uses_count;
 use crate::codec::error::{with_code_last, with_unknown_effect};
 use crate::codec::reply::Protocol;
 use crate::commands::across::other_slot;
@@ -42,7 +41,6 @@ pub(crate) struct ScriptHost<'a, 'd, 'k> {
     seed: u64,
     publications: Vec<Publication>,
     published_bytes: usize,
-    uses_count: Option<bool>,
     has_written: bool,
     interruption: Option<Interruption>,
 }
@@ -62,7 +60,6 @@ impl<'a, 'd, 'k> ScriptHost<'a, 'd, 'k> {
             seed,
             publications,
             published_bytes: 0,
-            uses_count: None,
             has_written: false,
             interruption: None,
         }
@@ -101,7 +98,12 @@ impl<'a, 'd, 'k> ScriptHost<'a, 'd, 'k> {
         }
     }
 
-    fn execute(&mut self, words: &[Bytes], protocol: Protocol) -> Result<Reply, Interruption> {
+    fn execute(
+        &mut self,
+        words: &[Bytes],
+        protocol: Protocol,
+        is_statement: &dyn Fn() -> bool,
+    ) -> Result<Reply, Interruption> {
         let refuse = |line: &str| Ok(Reply::Error(line.to_owned()));
         let plan = match parse(self.cx, Args::Words(words)) {
             Ok(Action::Run(plan)) => plan,
@@ -130,7 +132,7 @@ impl<'a, 'd, 'k> ScriptHost<'a, 'd, 'k> {
             _ => {}
         }
         if let Body::Publish(publication) = plan.body {
-            return Ok(self.publish(publication)?);
+            return Ok(self.publish(publication, !is_statement())?);
         }
         for key in plan.keys() {
             if let Err(error) = self.cx.limits().check_key(&key) {
@@ -155,7 +157,11 @@ impl<'a, 'd, 'k> ScriptHost<'a, 'd, 'k> {
         if is_reachable { Ok(()) } else { Err(other_slot().into()) }
     }
 
-    fn publish(&mut self, publication: Publication) -> Result<Reply, RequestError> {
+    fn publish(
+        &mut self,
+        publication: Publication,
+        needs_count: bool,
+    ) -> Result<Reply, RequestError> {
         self.published_bytes +=
             MESSAGE_BYTES + publication.channel.len() + publication.message.len();
         if self.published_bytes > MAX_PUBLISHED_BYTES {
@@ -165,10 +171,11 @@ impl<'a, 'd, 'k> ScriptHost<'a, 'd, 'k> {
             )));
         }
         let mut receivers = self.cx.shared.channels.receivers(&publication);
-        if let Keys::Remote(remote) = &self.keys
-            && *self.uses_count.get_or_insert_with(|| uses_count(&self.call.text))
-        {
-            receivers += remote.receivers(&publication)?;
+        match &self.keys {
+            Keys::Remote(remote) if needs_count => receivers += remote.receivers(&publication)?,
+            // A replica cannot wait for other nodes, so the script runs again on the client's node.
+            Keys::Slot(slot) if needs_count && slot.can_span_slots() => return Err(other_slot()),
+            _ => {}
         }
         self.publications.push(publication);
         Ok(Reply::count(receivers))
@@ -177,9 +184,20 @@ impl<'a, 'd, 'k> ScriptHost<'a, 'd, 'k> {
 
 impl Host for ScriptHost<'_, '_, '_> {
     fn call(&mut self, words: &[Bytes], resp3: bool) -> Option<Bytes> {
+        self.call_lazily(words, resp3, &|| false)
+    }
+
+    fn call_lazily(
+        &mut self,
+        words: &[Bytes],
+        resp3: bool,
+        is_statement: &dyn Fn() -> bool,
+    ) -> Option<Bytes> {
         let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-        let reply =
-            self.execute(words, protocol).map_err(|why| self.interruption = Some(why)).ok()?;
+        let reply = self
+            .execute(words, protocol, is_statement)
+            .map_err(|why| self.interruption = Some(why))
+            .ok()?;
         let mut out = BytesMut::new();
         reply.encode(protocol, &mut out);
         Some(out.freeze())

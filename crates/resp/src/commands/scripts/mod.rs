@@ -6,7 +6,6 @@
 
 pub(crate) mod call;
 pub(crate) mod host;
-mod publishing;
 
 use std::future::Future;
 use std::time::{Duration, Instant};
@@ -150,21 +149,10 @@ impl Script {
         }
         let (keys, call) =
             (Vec::from_iter(self.call.slot_keys().cloned()), RawCommand::Words(self.call.encode()));
-        if self.counts_subscribers() {
-            match run_alone(db, &keys, self.call.encode()).await {
-                // Some nodes are not upgraded yet.
-                Err(error) if is_other_slot(&error) => {}
-                output => return ScriptOutput::committed(output?)?.send(db),
-            }
-        }
         match fairly(run_command(db, &keys, &call, self.call.writes == Writes::Allowed)).await? {
             Reply::Encoded(output) => ScriptOutput::committed(output)?.send(db),
             _ => Err(CommandError::UnexpectedOutcome),
         }
-    }
-
-    pub(crate) fn counts_subscribers(&self) -> bool {
-        publishing::uses_count(&self.call.text)
     }
 
     /// Does everything that needs no slot. Returns the output if that ends the script.
@@ -197,9 +185,11 @@ impl Script {
             call.writes = Writes::Forbidden;
         }
         if call.slot_keys().next().is_none() {
-            let output = match publishing::uses_count(&call.text) {
-                true => run_alone(db, &[], call.encode()).await?,
-                false => run_without_keys(db, call)?,
+            let output = match run_without_keys(db, call) {
+                Err(CommandError::Request(error)) if is_other_slot(&error) => {
+                    run_alone(db, &[], call.encode()).await?
+                }
+                output => output?,
             };
             match ScriptOutput::decode(output)? {
                 Ok(output) => return Ok(Some(output)),

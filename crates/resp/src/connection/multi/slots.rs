@@ -166,12 +166,7 @@ fn versions(watched: &Watches) -> Result<Vec<WatchedKey>> {
     versions.collect()
 }
 
-pub(crate) async fn run(
-    db: Db<'_>,
-    commands: &[&Queued],
-    watched: &Watches,
-    can_span: bool,
-) -> Result<Attempt> {
+pub(crate) async fn run(db: Db<'_>, commands: &[&Queued], watched: &Watches) -> Result<Attempt> {
     if let Some(keyless) = commands.iter().find(|command| command.plan.keys().is_empty()) {
         let name = Args::Words(&keyless.words).text(0).to_uppercase();
         return Ok(Attempt::Refused(CommandError::Discarded(format!(
@@ -179,13 +174,7 @@ pub(crate) async fn run(
         ))));
     }
     let watched = versions(watched)?;
-    let counts =
-        |it: &&Queued| matches!(&it.plan.body, Body::Script(script) if script.counts_subscribers());
-    let by_slot = match can_span && commands.iter().any(counts) {
-        true => Err(other_slot().into()),
-        false => run_by_slot(db, commands, &watched).await,
-    };
-    let attempt = match by_slot {
+    let attempt = match run_by_slot(db, commands, &watched).await {
         Err(CommandError::Request(error)) if is_other_slot(&error) => {
             run_across(db, commands, watched).await
         }
