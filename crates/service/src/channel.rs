@@ -27,3 +27,18 @@ pub trait Audience: Send + Sync + 'static {
 
 /// The answers of other nodes to a message.
 pub type Surveying<'a> = std::pin::Pin<Box<dyn Future<Output = Vec<Bytes>> + Send + 'a>>;
+
+/// What the other nodes of a datacenter made of a question.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Answers {
+    /// The answers that arrived.
+    pub given: Vec<Bytes>,
+    /// The names of the nodes that are up but gave none. They may still act on the question.
+    pub silent: Vec<String>,
+    /// The names of the nodes that went down after they were asked. So may these.
+    pub failed: Vec<String>,
+}
+
+/// The pending [`Answers`].
+pub type Asking<'a> = std::pin::Pin<Box<dyn Future<Output = Answers> + Send + 'a>>;

@@ -6,7 +6,7 @@ use meridian_tests::{Cluster, eventually};
 use crate::blocking::words;
 use crate::client::Client;
 
-/// A node that is slow to answer is left out, so a busy machine may need several tries.
+/// `PUBLISH` does not count a slow node, so a busy machine may need several tries.
 async fn expect(client: &mut Client, command: &str, wanted: &str) -> Result<()> {
     eventually(command, || std::future::ready(words(&client.tell(command)) == wanted)).await
 }
@@ -32,6 +32,12 @@ async fn clients_and_subscriptions_of_all_nodes_count() -> Result<()> {
         ("EVAL return(redis.call('publish','all','m')) 0", "6"),
         ("EVAL return(redis.call('spublish','shard','m')) 1 k", "3"),
         ("MULTI;SET k v;EVAL return(redis.call('publish','all','m')) 1 k;EXEC", "+OK 6"),
+        ("EVAL return(redis.call(unpack(ARGV))) 0 publish all m", "6"),
+        (
+            "DEL n;EVAL return{redis.call('incr','n'),redis.pcall(unpack(ARGV))} 1 n publish all m",
+            "1 6",
+        ),
+        ("EVAL return(select(2,pcall(redis.call,'pub'..'lish','all','m'))) 1 k", "6"),
         ("MULTI;SET k v;SPUBLISH shard m;EXEC", "+OK 3"),
     ] {
         expect(asker, command, wanted).await?;
@@ -44,5 +50,18 @@ async fn clients_and_subscriptions_of_all_nodes_count() -> Result<()> {
     asker.tell(&format!("CLIENT KILL ID {}", ids[2]));
     expect(asker, "PUBSUB CHANNELS own*", "own0 own1").await?;
     assert_eq!(words(&asker.tell("CLIENT KILL TYPE pubsub")), "1");
-    expect(asker, "PUBSUB CHANNELS own*", "own1").await
+    expect(asker, "PUBSUB CHANNELS own*", "own1").await?;
+
+    let (slow, kill) = (&cluster.nodes()?[1].name, format!("CLIENT KILL ID {}", ids[1]));
+    cluster.meridian(&["dev", "pause", slow])?;
+    let reply = words(&asker.tell(&kill));
+    cluster.meridian(&["dev", "resume", slow])?;
+    cluster.wait_until_whole().await?;
+    // A node that is already known to be down is not asked.
+    if reply == "0" {
+        assert_eq!(words(&asker.tell(&kill)), "1", "the client was killed after the reply 0");
+    } else {
+        assert!(reply.starts_with(&format!("TIMEOUT MER-2002 unknown: node {slow} ")), "{reply}");
+    }
+    Ok(())
 }

@@ -80,6 +80,9 @@ pub(crate) enum CommandError {
         too_large()
     )]
     TooLarge,
+    /// A command that covers the datacenter lacks the part of a node.
+    #[error("{} {}: node {node} did not answer for its clients; try again", timeout(), effect.name())]
+    Unanswered { node: String, effect: Effect },
     /// A command could not be queued.
     #[error("EXECABORT Transaction discarded because of previous errors.")]
     ExecAbort,
@@ -102,7 +105,7 @@ impl CommandError {
     pub(crate) fn effect(&self) -> Effect {
         match self {
             Self::Request(error) | Self::Worded(error, _) => error.effect(),
-            Self::Partly { effect, .. } => *effect,
+            Self::Partly { effect, .. } | Self::Unanswered { effect, .. } => *effect,
             Self::UnexpectedOutcome => Effect::Unknown,
             _ => Effect::NotApplied,
         }
@@ -117,6 +120,12 @@ impl CommandError {
             other => RequestError::InvalidArgument { what: "command", why: other.to_string() },
         }
     }
+}
+
+fn timeout() -> String {
+    let level = meridian_types::ConsistencyLevel::One;
+    let code = RequestError::Timeout { level, acks: Vec::new(), write: false }.code();
+    format!("{} {}", code.resp, code.id)
 }
 
 fn too_large() -> String {

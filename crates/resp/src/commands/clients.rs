@@ -1,7 +1,7 @@
 //! The subcommands of `CLIENT`.
 
 use super::connection::parse_name;
-use super::datacenter::{Part, gather, sum, word};
+use super::datacenter::{Part, act_on_client, gather, word};
 use super::prelude::*;
 use super::session::ReplyMode;
 use super::shared::clients::{Client, Clients, Ending};
@@ -70,7 +70,7 @@ pub(super) fn reply(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
 
 /// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`.
 pub(super) fn unblock(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
-    gather(cx, args, |parts| Ok(Reply::Integer(sum(&parts, 0))))
+    act_on_client(cx, args, |count| Ok(Reply::Integer(count)))
 }
 
 fn unblock_here(clients: &Clients, args: Args<'_>) -> Result<bool> {
@@ -130,7 +130,7 @@ pub(super) fn kill(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     if !is_address && !(2..args.len()).step_by(2).any(|n| args.is(n, "ID") || args.is(n, "ADDR")) {
         return Reply::count(kill_here(&cx.shared.clients, cx.session.id, args)?).into();
     }
-    gather(cx, args, move |parts| match (is_address, sum(&parts, 0)) {
+    act_on_client(cx, args, move |count| match (is_address, count) {
         (false, count) => Ok(Reply::Integer(count)),
         (true, 0) => Err(refused("No such client")),
         (true, _) => Ok(Reply::OK),

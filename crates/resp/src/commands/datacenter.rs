@@ -1,10 +1,10 @@
 //! Commands about the clients and subscriptions of all nodes of the datacenter.
 //!
 //! Each node computes its part as a list of words, and the client's node merges the parts. A node
-//! that does not answer in time is left out.
+//! that is down is left out.
 
 use meridian_front::Front;
-use meridian_service::Publication;
+use meridian_service::{Effect, Publication};
 
 use super::prelude::*;
 use super::shared::Shared;
@@ -43,31 +43,65 @@ pub(super) async fn receivers_elsewhere(front: &Front, publication: &Publication
     let command = if publication.sharded { "SPUBLISH" } else { "PUBLISH" };
     let answers =
         front.survey(&question(&[word(0), command.into(), publication.channel.clone()])).await;
-    let parts = Vec::from_iter(answers.into_iter().filter_map(|mut it| take_words(&mut it)));
-    sum(&parts, 0).try_into().unwrap_or(0)
+    sum_of(answers).try_into().unwrap_or(0)
 }
 
-/// Runs a command on every node. The part of this node comes first.
+/// A client's command as a question.
+fn question_of(asker: u64, command: &[Bytes]) -> Result<Publication> {
+    let question = question(&[&[word(asker)], command].concat());
+    if question.message.len() > MAX_BYTES {
+        return Err(refused(format!("the command exceeds the limit of {MAX_BYTES} bytes")));
+    }
+    Ok(question)
+}
+
+fn sum_of(answers: Vec<Bytes>) -> i64 {
+    sum(&Vec::from_iter(answers.into_iter().filter_map(|mut it| take_words(&mut it))), 0)
+}
+
+/// Runs a command that only reads on every node. The part of this node comes first.
 pub(super) fn gather(
     cx: &Ctx<'_>,
     args: Args<'_>,
     merge: impl FnOnce(Vec<Part>) -> Replied + Send + Sync + 'static,
 ) -> Parsed {
-    let asker = cx.session.id;
-    let words = Vec::from_iter([word(asker)].into_iter().chain(args.from(0)));
-    let question = question(&words);
-    if question.message.len() > MAX_BYTES {
-        return Err(refused(format!("the command exceeds the limit of {MAX_BYTES} bytes")));
-    }
+    let (asker, words) = (cx.session.id, Vec::from_iter(args.from(0)));
+    let question = question_of(asker, &words)?;
     Plan::keyless(Flags::BARRIER, async move |db, ()| {
-        let mut parts = vec![part(db.shared, asker, Args::Words(&words[1..]))?];
-        for mut answer in db.caller()?.front.survey(&question).await {
+        let mut parts = vec![part(db.shared, asker, Args::Words(&words))?];
+        let mut answers = db.caller()?.front.ask_all(&question).await;
+        if let Some(node) = answers.silent.pop() {
+            return Err(CommandError::Unanswered { node, effect: Effect::NotApplied });
+        }
+        for mut answer in answers.given {
             if answer == TOO_LARGE {
                 return Err(RequestError::AnswerFull { limit: MAX_BYTES }.into());
             }
             parts.extend(take_words(&mut answer));
         }
         ReplyBudget::default().admit(merge(parts)?)
+    })
+    .into()
+}
+
+/// Runs a command that acts on one client of any node. `reply` gets the number of affected clients.
+pub(super) fn act_on_client(
+    cx: &Ctx<'_>,
+    args: Args<'_>,
+    reply: impl FnOnce(i64) -> Replied + Send + Sync + 'static,
+) -> Parsed {
+    let (asker, words) = (cx.session.id, Vec::from_iter(args.from(0)));
+    let question = question_of(asker, &words)?;
+    Plan::keyless(Flags::BARRIER, async move |db, ()| {
+        let here = sum(&[part(db.shared, asker, Args::Words(&words))?], 0);
+        if here > 0 {
+            return reply(here);
+        }
+        let mut answers = db.caller()?.front.ask_all(&question).await;
+        match (sum_of(answers.given), answers.silent.pop().or(answers.failed.pop())) {
+            (0, Some(node)) => Err(CommandError::Unanswered { node, effect: Effect::Unknown }),
+            (count, _) => reply(count),
+        }
     })
     .into()
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use meridian_service::RequestError;
 use meridian_topology::Replicas;
 use meridian_types::{Limits, NodeId};
 
@@ -46,6 +47,16 @@ impl ClusterView {
     /// Whether any node is too old to take part in transactions with replicated holds.
     pub(crate) fn has_non_voter(&self) -> bool {
         self.has_peer_before(VOTING_PROTOCOL)
+    }
+
+    /// Whether a node answers questions about its Redis clients.
+    pub(crate) fn answers_questions(&self, node: NodeId) -> bool {
+        self.upgrade.protocols.load().get(&node).is_none_or(|theirs| *theirs >= VOTING_PROTOCOL)
+    }
+
+    /// Refuses a feature, named in the plural, that a node of the previous release lacks.
+    pub(crate) fn check_upgraded(&self, feature: &str) -> Result<(), RequestError> {
+        if self.has_non_voter() { Err(RequestError::needs_upgrade(feature)) } else { Ok(()) }
     }
 
     /// Whether every node hides a superseded folded value.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_service::{Audience, Publication};
+use meridian_service::{Answers, Audience, Publication};
 use meridian_transport::Class;
 use meridian_types::NodeId;
 use meridian_wire::replica::PeerBody;
@@ -21,6 +21,8 @@ pub(super) const PUBSUB_FACT: &str = "channels";
 const ANSWER_MS: u64 = 500;
 /// The same for a node that has been silent since it missed one. It must not stall publishers.
 const LATE_ANSWER_MS: u64 = 10;
+/// How long a question waits. By default, a node that hangs is declared down before that.
+const QUESTION_MS: u64 = 5_000;
 
 /// The local subscribers, once the client listeners have started.
 #[derive(Default)]
@@ -94,6 +96,28 @@ impl PubSub {
             }
             answers
         }
+    }
+
+    /// Asks every reachable node, and accounts for each.
+    pub(crate) async fn ask_all(&self, question: &Publication) -> Answers {
+        let peers = Vec::from_iter(self.peers().filter(|it| self.cluster.answers_questions(*it)));
+        let _room = self.awaited.acquire_many(u32::try_from(peers.len()).unwrap_or(0)).await;
+        let asked = Vec::from_iter(peers.into_iter().map(|peer| {
+            let body = PeerBody::Published(question.clone());
+            (peer, self.rpc.ask_now(peer, Class::Foreground, None, body, QUESTION_MS))
+        }));
+        let mut answers = Answers::default();
+        for (peer, answer) in asked {
+            let (answer, name) = (answer.await, || self.cluster.name_of(peer).to_owned());
+            let is_up = self.cluster.is_alive(peer) && self.rpc.incarnation_of(peer).is_some();
+            match answer {
+                Ok(PeerBody::PublishedReply(answer)) => answers.given.push(answer),
+                _ if is_up => answers.silent.push(name()),
+                Err(RpcError::NotSent) => {}
+                _ => answers.failed.push(name()),
+            }
+        }
+        answers
     }
 
     /// Sends a message to the other nodes of the datacenter. It shares the request queues; a link
