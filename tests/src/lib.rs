@@ -64,7 +64,7 @@ impl Cluster {
         Self::start_with(shape, &[]).await
     }
 
-    /// The same, with settings of every node: `links.gossip_interval_ms=300`.
+    /// The same, with settings of every node (`links.gossip_interval_ms=300`) or flags of `dev`.
     ///
     /// # Errors
     /// It does not come up.
@@ -206,7 +206,9 @@ impl Drop for Cluster {
 
 fn spawn(program: &Path, shape: &str, settings: &[&str], folder: &Path) -> Result<Child> {
     let arguments = ["dev", "--shape", shape, "--ports", "auto"];
-    let settings = settings.iter().flat_map(|setting| ["--set", setting]);
+    let settings = settings
+        .iter()
+        .flat_map(|it| (!it.starts_with("--")).then_some("--set").into_iter().chain([*it]));
     let log = std::fs::File::create(folder.join("dev.log"))?;
     let child = Command::new(program)
         .args(arguments)

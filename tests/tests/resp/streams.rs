@@ -10,7 +10,7 @@ use crate::client::{Client, Value};
 const TOPOLOGY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/sdk.toml");
 const PAGE: &str = include_str!("../../../docs/redis-streams.md");
 
-fn run(client: &mut Client, commands: &str) {
+pub(crate) fn run(client: &mut Client, commands: &str) {
     let replies = client.pipeline(commands);
     assert!(
         !replies.iter().any(|it| matches!(it, Value::Error(_))),
@@ -92,6 +92,36 @@ async fn the_conflict_table_is_true() -> Result<()> {
             row[4],
             "{row:?}"
         );
+    }
+    Ok(())
+}
+
+/// These levels let both sides of a split datacenter append, so it has no single order.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_entry_is_lost_or_skipped_at_two_and_three() -> Result<()> {
+    const LEVELS: [&str; 2] = ["TWO", "THREE"];
+    let topology = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/resp/two-racks.toml");
+    let settings = &["--proxy-all", "replication.request_timeout_ms=60000"];
+    let cluster = Cluster::start_with(topology, settings).await?;
+    let [one, .., other] = &mut Client::of_each(&cluster)[..] else { panic!("six nodes") };
+    for key in LEVELS {
+        run(one, &format!("CONSISTENCY ALL;XGROUP CREATE {key} g 0 MKSTREAM"));
+    }
+    cluster.meridian(&["dev", "partition", "us/@a", "us/@b", "--wait"])?;
+    for key in LEVELS {
+        run(one, &format!("CONSISTENCY {key};XADD {key} 1 f v;XADD {key} 4 f v"));
+        run(other, &format!("CONSISTENCY {key};XADD {key} 2 f w;XADD {key} 4 f w"));
+        assert_eq!(cell(one, &format!("XREADGROUP GROUP g ann STREAMS {key} >")), "1 4");
+    }
+    cluster.meridian(&["dev", "heal"])?;
+    cluster.wait_until_whole().await?;
+    for key in LEVELS {
+        let range = format!("CONSISTENCY ALL;XRANGE {key} - +");
+        expect(one, &range, "1 2 4 4").await;
+        expect(other, &range, "1 2 4 4").await;
+        assert_eq!(one.tell(&range), other.tell(&range));
+        let late = one.tell(&format!("XREADGROUP GROUP g ann STREAMS {key} >"));
+        assert_eq!(words(&late), format!("{key} 2-0 f w 4-0 f w"));
     }
     Ok(())
 }
