@@ -163,6 +163,19 @@ impl CounterSet {
         out
     }
 
+    /// A superset with few ranges: the gaps of `spared` that hold these counters, up to the highest.
+    /// The two sets must be disjoint.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn widened(&self, spared: &Self) -> Self {
+        let mut gaps = Self::up_to(self.highest()).difference(spared);
+        gaps.ranges.retain(|&mut (lo, hi)| {
+            let at = self.ranges.partition_point(|&(_, end)| end < lo);
+            self.ranges.get(at).is_some_and(|&(start, _)| start <= hi)
+        });
+        gaps
+    }
+
     /// Everything above `base`.
     #[must_use]
     pub fn above(&self, base: u64) -> Self {

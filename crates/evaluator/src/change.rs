@@ -170,6 +170,9 @@ impl<'c, 'a, S: Snapshot> Changing<'c, 'a, S> {
             let element = before.filter(|_| self.shows != Shows::Nothing);
             return Ok(StepOutcome { applied, existed, changed: false, element });
         }
+        if matches!(operation, Operation::Insert(_) | Operation::Score(..) | Operation::Raise(..)) {
+            self.overlay.keep_change(self.key, row)?;
+        }
         let known = self.overlay.keys[self.key].known_kind();
         match removes {
             true => self.overlay.write(self.key, field.as_ref(), operation)?,

@@ -68,6 +68,15 @@ pub trait Snapshot {
         None
     }
 
+    /// Runs work that can take seconds, during which the replica must keep answering its peers.
+    #[doc(hidden)]
+    fn run_long(work: &mut dyn FnMut())
+    where
+        Self: Sized,
+    {
+        work();
+    }
+
     /// A random number.
     fn random(&mut self) -> u64;
 

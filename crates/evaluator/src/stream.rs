@@ -3,7 +3,7 @@
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use meridian_crdt::typed::stream::{self, END, Entry, HEADER, Header, Section, StreamRow};
+use meridian_crdt::typed::stream::{self, END, Entry, HEADER, Header, Pending, Section, StreamRow};
 use meridian_crdt::typed::{Element, Kind, Operation, Subkey};
 use meridian_service::{
     Expiry, Mistyped, Only, RequestError, StreamAccess, StreamRows, StreamWriter,
@@ -39,6 +39,9 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             StreamAccess::Length => found.length = self.length()?,
             StreamAccess::Get(at) => found.rows.extend(self.get(at)?.map(|it| (at.clone(), it))),
             StreamAccess::Write(rows) => self.write(rows)?,
+            StreamAccess::Remove(positions, limit, consumer) => {
+                found.length = self.remove(positions, *limit, consumer.as_ref())? as u64;
+            }
         }
         Ok(found)
     }
@@ -72,8 +75,7 @@ impl<S: Snapshot> Stream<'_, '_, S> {
 
     fn writer(&self) -> Result<StreamWriter, Stop> {
         let Some(mut writer) = self.overlay.snapshot.stream_writer() else {
-            let why = "streams need every node to be upgraded first";
-            return Err(Stop::invalid(RequestError::BEFORE_UPGRADE, why));
+            return Err(Stop::Failed(RequestError::needs_upgrade("streams")));
         };
         // Below the quorum levels, a datacenter has no single order.
         if !self.overlay.settings.is_ordered && !self.overlay.settings.read_only {
@@ -142,6 +144,45 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             )?;
         }
         Ok(())
+    }
+
+    fn remove(
+        &mut self,
+        positions: &std::ops::Range<Bytes>,
+        limit: usize,
+        consumer: Option<&Bytes>,
+    ) -> Result<usize, Stop> {
+        if limit == 0 || positions.is_empty() {
+            return Ok(0);
+        }
+        let matches = |position: &Bytes, value| {
+            consumer.is_none_or(|name| {
+                Pending::decode(&(position.clone(), value)).is_ok_and(|it| it.consumer == name)
+            })
+        };
+        let (most, mut rows) = (self.overlay.most_tombstones(self.key), Vec::new());
+        let range = Range { end: Some(subkey_at(&positions.end)), ..from(&positions.start) };
+        self.overlay.scan(self.key, &range, |row| {
+            if let Some(Element::Value(value)) = row.visible.map(|it| it.element) {
+                let position = row.subkey.label().filter(|it| matches(it, value));
+                rows.extend(position.map(|it| (it.clone(), Bytes::new())));
+            }
+            let is_done = rows.len() == limit || rows.len() > most;
+            if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        if rows.is_empty() {
+            return Ok(0);
+        }
+        if rows.len() <= most {
+            return self.write(&rows).map(|()| rows.len());
+        }
+        let mut count = 0;
+        self.overlay.mask_rows(self.key, |position, value| {
+            let goes = count < limit && positions.contains(position) && matches(position, value);
+            count += usize::from(goes);
+            goes
+        })?;
+        Ok(count)
     }
 
     /// Adds exported rows, as if another datacenter had written them.

@@ -18,6 +18,17 @@ pub enum StreamAccess {
     Scan(Range<Bytes>, usize),
     /// Writes rows. An empty value removes its row.
     Write(Vec<StreamRow>),
+    /// Removes and counts up to so many rows of a range. With a consumer's name, it removes only
+    /// that consumer's pending deliveries.
+    Remove(Range<Bytes>, usize, Option<Bytes>),
+}
+
+impl StreamAccess {
+    /// Whether it can change rows.
+    #[must_use]
+    pub const fn writes(&self) -> bool {
+        matches!(self, Self::Write(_) | Self::Remove(..))
+    }
 }
 
 /// Who appends to a stream.
@@ -34,7 +45,7 @@ pub struct StreamWriter {
 pub struct StreamRows {
     /// The rows that were read.
     pub rows: Vec<StreamRow>,
-    /// The number of entries, if they were counted.
+    /// The number of entries, if they were counted, or of removed rows.
     pub length: u64,
     /// After a scan, whether the range has no more rows. After opening, whether the replica has
     /// every write that the header's writers had.

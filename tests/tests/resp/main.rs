@@ -21,4 +21,6 @@ mod races;
 mod rights;
 mod scripts;
 mod streams;
+mod trimming;
+mod watching;
 mod workload;

@@ -225,6 +225,29 @@ impl<'c, 'a, S: Snapshot> List<'c, 'a, S> {
         Ok(())
     }
 
+    /// Removes the elements outside a range of indexes.
+    pub(super) fn trim(&mut self, kept: Range<u64>) -> Result<(), Stop> {
+        if kept.is_empty() {
+            return self.delete();
+        }
+        let count = kept.start + (self.len - kept.end);
+        if count > self.overlay.most_tombstones(self.key) as u64 {
+            let mut indexes = 0..;
+            self.overlay
+                .mask_rows(self.key, |_, _| indexes.next().is_some_and(|it| !kept.contains(&it)))?;
+            (self.len, self.changed) = (self.len - count, self.changed + count);
+            return Ok(());
+        }
+        let mut removed = Vec::new();
+        for (side, count) in [(Side::Left, kept.start), (Side::Right, self.len - kept.end)] {
+            self.walk(side, 0..count, |position, _| {
+                removed.push(position);
+                ControlFlow::Continue(())
+            })?;
+        }
+        removed.into_iter().try_for_each(|position| self.remove(position))
+    }
+
     fn changing(&mut self) -> Changing<'_, 'a, S> {
         Changing::new(&mut *self.overlay, self.key, (self.len > 0).then_some(Kind::LIST))
     }

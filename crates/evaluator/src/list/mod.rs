@@ -119,7 +119,7 @@ fn apply<S: Snapshot>(
                 list.remove(position)?;
             }
         }
-        ListOperation::Trim { start, stop } => trim(list, span(*start, *stop, list.len()))?,
+        ListOperation::Trim { start, stop } => list.trim(span(*start, *stop, list.len()))?,
         ListOperation::Restore { elements } => {
             for (position, value) in elements {
                 list.put(position.clone(), value)?;
@@ -206,18 +206,4 @@ fn find<S: Snapshot>(
         }
     })?;
     Ok(found)
-}
-
-fn trim<S: Snapshot>(list: &mut List<'_, '_, S>, kept: Range<u64>) -> Result<(), Stop> {
-    if kept.is_empty() {
-        return list.delete();
-    }
-    let mut removed = Vec::new();
-    for (side, count) in [(Side::Left, kept.start), (Side::Right, list.len() - kept.end)] {
-        list.walk(side, 0..count, |position, _| {
-            removed.push(position);
-            ControlFlow::Continue(())
-        })?;
-    }
-    removed.into_iter().try_for_each(|position| list.remove(position))
 }

@@ -4,6 +4,7 @@
 
 mod bounded;
 mod expiry;
+mod remove;
 mod reset;
 mod rows;
 mod scan;
@@ -105,6 +106,8 @@ pub(crate) struct Memo {
     pub(crate) count: Option<(Kind, u64)>,
     /// The kind whose member index is open and includes the pending writes.
     pub(crate) index: Option<Kind>,
+    /// Whether [`Overlay::keep_change`] has kept a delta.
+    has_kept_change: bool,
 }
 
 /// The only row of a kind that has no members.
@@ -325,6 +328,22 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
         let (id, clock) = (self.load(key, subkey)?, self.snapshot.clock());
         let row = &self.keys[key].rows[id].stored;
         Ok(clock.has_all(row.context()) && row.entries().iter().all(|it| clock.contains(it.dot)))
+    }
+
+    /// Precedes a write to a member. A program that changes a member and then restores it must abort
+    /// a `WATCH`, so one such change of each key keeps a delta of its own.
+    pub(crate) fn keep_change(&mut self, key: KeyId, row: RowId) -> Result<(), Stop> {
+        let (state, cached) = (&self.keys[key], &self.keys[key].rows[row]);
+        let show =
+            |row| state.show(&state.mask, &cached.subkey, row).map(|it| it.map(|it| it.element));
+        if cached.pending.is_some()
+            && !state.memo.has_kept_change
+            && show(&cached.stored)? != show(cached.current())?
+        {
+            let state = &mut self.keys[key];
+            (state.barrier, state.memo.has_kept_change) = (self.group.len(), true);
+        }
+        Ok(())
     }
 
     /// Suggests a live row to later lookups of the key's type.

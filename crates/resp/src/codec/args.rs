@@ -159,6 +159,15 @@ impl RawCommand {
         }
     }
 
+    /// Whether this is the named command.
+    pub(crate) fn is(&self, name: &str) -> bool {
+        let own = match self {
+            Self::Piece(piece) => piece.split(|byte| *byte == b'\r').next(),
+            Self::Words(words) => words.first().map(|word| &word[..]),
+        };
+        own.is_some_and(|own| own.eq_ignore_ascii_case(name.as_bytes()))
+    }
+
     /// As [`Self::words`], for words that outlive the command.
     pub(crate) fn to_words(&self) -> Vec<Bytes> {
         match self {

@@ -6,6 +6,7 @@
 use meridian_front::access::permissions;
 use meridian_types::Hlc;
 
+use super::across::{is_other_slot, other_slot, run_alone};
 use super::connection::parse_database;
 use super::db::guard::Guard;
 use super::db::request::single_value;
@@ -45,8 +46,14 @@ pub(super) fn copy(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
 pub(super) fn move_to(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     let (keys, into) = (vec![args.bytes(1); 2], parse_database(cx, args, 2)?.1);
     let flags = flags_for(cx, &keys, &into)?;
+    let words = args.from(0).collect();
     Plan::on_keys(keys, flags, async move |db, keys| {
-        Ok(Reply::flag(KeyMove::new(db, &into, &keys, true).run().await? == Some(true)))
+        match KeyMove::new(db, &into, &keys, true).run().await {
+            Err(CommandError::Request(error)) if is_other_slot(&error) => {
+                Ok(Reply::Encoded(run_alone(db, &keys[..1], words).await?))
+            }
+            moved => Ok(Reply::flag(moved? == Some(true))),
+        }
     })
     .into()
 }
@@ -109,6 +116,11 @@ impl<'a> KeyMove<'a> {
                 return Ok(contents.kind.map(|_| false));
             }
             check_copyable(&contents)?;
+            // A guard does not cover consumer groups.
+            if contents.is_stream() && guard != Guard::None && target.support() == Support::Programs
+            {
+                return Err(other_slot().into());
+            }
             match self.attempt(contents, &guard, attempts).await? {
                 None => source.back_off(&mut attempts).await?,
                 is_moved => return Ok(is_moved),

@@ -5,8 +5,8 @@ use meridian_crdt::RowVersion;
 use meridian_service::KeyVersion;
 use meridian_store::{Commit, StoreError};
 use meridian_types::{
-    Epoch, KeyspaceId, Millis, Mutation, NodeId, ReadClass, RowKey, Token, VnodeId, VnodeKind,
-    broken,
+    Epoch, KeyspaceId, Millis, Mutation, NodeId, ReadClass, RowKey, TableId, Token, VnodeId,
+    VnodeKind, broken,
 };
 
 use super::Replica;
@@ -105,7 +105,7 @@ impl Replica {
     pub(crate) fn row_version(&self, name: &RowKey, now: Millis) -> Result<KeyVersion, StoreError> {
         let version = self.store.key_version(name, now)?;
         let live = self.store.read(name)?.row.live(now).count() as u128;
-        Ok(KeyVersion(version ^ live.reverse_bits()))
+        Ok(key_version(version, name.table, live))
     }
 
     /// Whether this replica may vote. One that has lost data must first inherit the others' promises.
@@ -144,4 +144,14 @@ fn is_check_disabled(kind: VnodeKind) -> bool {
         VnodeKind::Fresh => broken(Mutation::FreshAfterWipe),
         VnodeKind::Rebuilding => broken(Mutation::ReadWhileRebuilding),
     }
+}
+
+/// Adds to the store's version what changes without a write: the number of live values, by expiry,
+/// and the table that holds them, by a truncation.
+pub(super) fn key_version(stored: u128, table: TableId, live: u128) -> KeyVersion {
+    KeyVersion(if live == 0 {
+        stored
+    } else {
+        stored ^ live.reverse_bits() ^ (u128::from(table.0) << 64)
+    })
 }

@@ -39,7 +39,8 @@ pub(crate) struct ChangedRow<'a> {
     pub(crate) place: &'a Place,
     /// The row's dots that the vnode's clock lacks.
     pub(crate) dots: &'a DotSet,
-    /// False if repair has only extended the row's context or removed tombstones.
+    /// Whether the key loses its version. It does not if repair has only extended the row's context
+    /// or removed tombstones.
     pub(crate) is_modified: bool,
     /// `None` for a blind write.
     pub(crate) has_context: Option<bool>,

@@ -267,7 +267,7 @@ impl SlotTransaction<'_> {
     /// Returns a number that stays the same until a row of the key changes on this replica. Other
     /// replicas, and this one after a restart, return different numbers.
     pub fn watch(&mut self, key: &SlotKey) -> u128 {
-        self.store.minter.key_version(&mut self.vnode, self.table.def.id, key.token, self.now)
+        self.store.minter.key_version(&mut self.vnode, &self.table.def.name, key.token, self.now)
     }
 
     /// What an earlier attempt with this write ID wrote, if `key` was its first key.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use meridian_crdt::{Actor, Delta, Dot, Renewal, VnodeClock};
 use meridian_lsm::{Db, WriteBatch};
 use meridian_types::{
-    ConflictPolicy, Hlc, KeyspaceId, Millis, Mutation, TableId, Token, VnodeId, WriteId, broken,
+    ConflictPolicy, Hlc, KeyspaceId, Millis, Mutation, TableName, Token, VnodeId, WriteId, broken,
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -129,7 +129,7 @@ impl Minter {
     pub(crate) fn key_version(
         &self,
         vnode: &mut Vnode,
-        table: TableId,
+        table: &TableName,
         key: Token,
         now: Millis,
     ) -> u128 {

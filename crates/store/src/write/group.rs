@@ -12,6 +12,7 @@ use meridian_lsm::{Commit, WriteBatch};
 use meridian_types::{Hlc, TableId};
 
 use super::guard::{Group, NewClock, VnodeGuard};
+use super::watched::changes_watched_key;
 use super::{ChangeSource, Derived};
 use crate::cache::ChangedRow;
 use crate::error::StoreError;
@@ -29,6 +30,7 @@ struct StagedRow {
     after: Row,
     dots: DotSet,
     value_bytes: usize,
+    is_modified: bool,
 }
 
 /// The deltas of a transaction before they are stored. The vnode must stay locked until then.
@@ -68,11 +70,20 @@ impl StagedGroup {
                 let after = stored.map_or_else(|| place.table.row_now(&place.key), Ok)?;
                 let has_caches = vnode.has_caches();
                 let (before, dots) = (has_caches.then(|| after.clone()), DotSet::default());
-                free.insert(Box::new(StagedRow { place, before, after, dots, value_bytes: 0 }))
+                free.insert(Box::new(StagedRow {
+                    place,
+                    before,
+                    after,
+                    dots,
+                    value_bytes: 0,
+                    is_modified: false,
+                }))
             }
         };
         self.dots.insert(delta.entry.dot);
         self.top = self.top.max(delta.entry.stamp);
+        let staged = (!row.dots.is_empty()).then_some(&row.after);
+        row.is_modified |= changes_watched_key(vnode, &row.place, &delta, staged);
         row.dots.insert(delta.entry.dot);
         row.value_bytes += value_bytes;
         row.after.apply_keeping_lineage(row.place.table.policy(), delta);
@@ -101,7 +112,7 @@ impl StagedGroup {
         let changed = rows.values().map(|row| ChangedRow {
             place: &row.place,
             dots: &row.dots,
-            is_modified: true,
+            is_modified: row.is_modified,
             has_context: Some(!row.after.context().is_empty()),
             value_bytes: row.value_bytes,
             versions: row.before.as_ref().zip(Some(&row.after)),
@@ -160,7 +171,8 @@ pub(crate) fn store_delta(
         }
     }
     let versions = before.as_ref().zip(after.as_ref());
-    let row = ChangedRow { place, dots, is_modified: true, has_context, value_bytes, versions };
+    let is_modified = changes_watched_key(vnode, place, delta, None);
+    let row = ChangedRow { place, dots, is_modified, has_context, value_bytes, versions };
     let group = Group { batch, dots, clock, top: delta.entry.stamp, bounds };
     vnode.write_group(group, std::iter::once(row), ChangeSource::Write)
 }

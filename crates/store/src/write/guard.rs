@@ -175,7 +175,7 @@ impl<'a> VnodeGuard<'a> {
             caches.dead_ranges().row_written(place.vnode, table, &place.key);
         }
         if row.is_modified {
-            self.watches.invalidate(table, place.token);
+            self.watches.invalidate(&place.table.def.name, place.token);
         }
         self.writer.report_change(place, source);
         if source == ChangeSource::Write && self.load.wrote(row.value_bytes) {

@@ -98,6 +98,16 @@ impl Expiry {
         head_delta(seen, cleared, self.lifetime())
     }
 
+    /// The head write that deletes some of a key's entries and keeps its TTL, which must not be in the
+    /// release format.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn clear_some(&self, seen: &Seen<'_>, dots: &DotSet) -> Delta {
+        let mut cleared = dots.intersection(seen.clock.dots());
+        cleared.union_with(key_mask(seen).dots());
+        self.extend_rule(&Seen { masks: &[&Mask::from(cleared)], ..*seen }, None, self.horizon)
+    }
+
     /// The head write of `EXPIRE` or `PERSIST`. `string` is the stored row of the key's string.
     ///
     /// # Errors

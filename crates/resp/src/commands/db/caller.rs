@@ -26,7 +26,8 @@ use crate::codec::reply::Reply;
 
 /// The shortest timeout of a pop. A pop that times out may have removed elements that nobody
 /// receives, and a Redis client has no write ID with which to ask for them again.
-const POP_TIMEOUT: Duration = Duration::from_secs(20);
+/// A trim gets it too, because it may read its whole key.
+const PATIENT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The tokens of a connection's `SESSION`, which its running commands share.
 #[derive(Debug)]
@@ -151,17 +152,19 @@ impl<'a> Caller<'a> {
         self.front.authorize(&self.rights(), permission)
     }
 
-    fn context_for(&self, is_pop: bool) -> CallContext {
-        match is_pop {
-            true => CallContext { timeout: self.context.timeout.max(POP_TIMEOUT), ..self.context },
+    fn context_for(&self, is_patient: bool) -> CallContext {
+        match is_patient {
+            true => {
+                CallContext { timeout: self.context.timeout.max(PATIENT_TIMEOUT), ..self.context }
+            }
             false => self.context,
         }
     }
 
     pub(crate) async fn call(&self, request: Box<Request>) -> Result<Outcome, RequestError> {
-        let is_pop = matches!(&*request, Request::Change(change) if change.pop.is_some());
+        let is_patient = matches!(&*request, Request::Change(change) if change.pop.is_some());
         let (context, rights, writes) =
-            (self.context_for(is_pop), &*self.rights(), is_write(&request));
+            (self.context_for(is_patient), &*self.rights(), is_write(&request));
         let result = match self.session {
             Some(session) if request.may_be_in_session() => {
                 let call = |tokens| async move {
@@ -180,22 +183,25 @@ impl<'a> Caller<'a> {
         &self,
         transaction: Transaction,
     ) -> Result<TransactionOutcome, RequestError> {
-        let is_pop = matches!(
+        let is_patient = matches!(
             &transaction.program,
-            Program::List(ListCommand { operation: ListOperation::Pop { .. }, .. })
+            Program::List(ListCommand {
+                operation: ListOperation::Pop { .. } | ListOperation::Trim { .. },
+                ..
+            })
         );
-        self.transact_with(transaction, is_pop, has_committed).await
+        self.transact_with(transaction, is_patient, has_committed).await
     }
 
     /// Runs a transaction. `wrote` tells from its outcome whether it has changed data.
     pub(crate) async fn transact_with(
         &self,
         mut transaction: Transaction,
-        is_pop: bool,
+        is_patient: bool,
         wrote: fn(&TransactionOutcome) -> bool,
     ) -> Result<TransactionOutcome, RequestError> {
         let (context, rights, writes) =
-            (self.context_for(is_pop), &*self.rights(), !transaction.read_only);
+            (self.context_for(is_patient), &*self.rights(), !transaction.read_only);
         let result = match self.session {
             Some(session) => {
                 let call = |tokens| async move {
@@ -246,7 +252,7 @@ impl<'a> Caller<'a> {
     }
 }
 
-fn has_committed(outcome: &TransactionOutcome) -> bool {
+pub(super) fn has_committed(outcome: &TransactionOutcome) -> bool {
     match &outcome.results {
         Some(Results::List(list)) => list.changed > 0,
         results => results.is_some(),

@@ -301,6 +301,14 @@ impl<'a> Db<'a> {
         program::output(self.transact(transaction).await?)?.ok_or(CommandError::UnexpectedOutcome)
     }
 
+    /// As [`Self::run_program`], with a longer timeout.
+    async fn run_trim(self, keys: Vec<Bytes>, writer: Writer) -> Result<Vec<Bytes>> {
+        let transaction = self.target().transaction(keys, writer.finish());
+        let outcome =
+            self.caller()?.transact_with(transaction, true, caller::has_committed).await?;
+        program::output(outcome)?.ok_or(CommandError::UnexpectedOutcome)
+    }
+
     pub(crate) fn program_of<'c>(
         self,
         commands: impl IntoIterator<Item = &'c RawCommand>,
@@ -317,7 +325,11 @@ impl<'a> Db<'a> {
         commands: &[RawCommand],
         writes: bool,
     ) -> Result<Vec<Reply>> {
-        let replies = self.run_program(keys, self.program_of(commands), writes).await?;
+        let writer = self.program_of(commands);
+        let replies = match commands {
+            [only] if only.is("XTRIM") => Box::pin(self.run_trim(keys, writer)).await?,
+            _ => self.run_program(keys, writer, writes).await?,
+        };
         if replies.len() != commands.len() {
             return Err(CommandError::UnexpectedOutcome);
         }

@@ -67,7 +67,7 @@ impl Trim {
     }
 
     /// Returns the number of removed entries.
-    async fn run(&self, stream: &Stream<'_>) -> Result<usize> {
+    async fn run(&self, stream: &Stream<'_>) -> Result<u64> {
         let Some(threshold) = self.threshold else { return Ok(0) };
         let length = stream.length().await?;
         let (ids, excess) = match threshold {
@@ -80,10 +80,11 @@ impl Trim {
             all if all as u64 == length => all,
             count => count - count % NODE_ENTRIES,
         };
-        let most = round(excess.try_into().unwrap_or(usize::MAX));
-        let mut positions = stream.positions(Entry::range(&ids), most).await?;
-        positions.truncate(round(positions.len()));
-        stream.remove(positions).await
+        let mut most = round(excess.try_into().unwrap_or(usize::MAX));
+        if self.is_approximate && matches!(threshold, Threshold::MinId(_)) {
+            most = round(stream.count(Entry::range(&ids), most).await?);
+        }
+        stream.remove_first(Entry::range(&ids), most, None).await
     }
 }
 

@@ -112,7 +112,7 @@ fn start_at(stream: &Stream<'_>, id: Option<StreamId>) -> Group {
 /// Removes a group's consumers and pending deliveries.
 async fn remove_members(stream: &Stream<'_>, group: &[u8]) -> Result<()> {
     for range in [Consumer::range(group), Pending::range(group, &ALL)] {
-        stream.remove(stream.positions(range, usize::MAX).await?).await?;
+        stream.remove_first(range, usize::MAX, None).await?;
     }
     Ok(())
 }
@@ -143,10 +143,11 @@ on_stream!(delconsumer, 2, Flags::UPDATE, remove_consumer);
 
 async fn remove_consumer(stream: Stream<'_>, args: Args<'_>) -> Replied {
     let (group, name) = (named_group(&stream, args).await?.name, args.bytes(4));
-    let pending = stream.pending((&group, ALL), usize::MAX, |it| it.consumer == name).await?;
-    let mut positions = vec![Consumer::position(&group, &name)];
-    positions.extend(pending.iter().map(|it| Pending::position(&group, it.id)));
-    stream.remove(positions).await.map(|_| Reply::count(pending.len()))
+    stream.remove(vec![Consumer::position(&group, &name)]).await?;
+    stream
+        .remove_first(Pending::range(&group, &ALL), usize::MAX, Some(name))
+        .await
+        .map(Reply::count)
 }
 
 pub(crate) fn help(_: &mut Ctx<'_>, _: Args<'_>) -> Parsed {

@@ -136,15 +136,26 @@ impl<'a> Stream<'a> {
         Ok(count)
     }
 
-    /// The positions of the first rows of a range.
-    pub(super) async fn positions(&self, range: Range<Bytes>, count: usize) -> Result<Vec<Bytes>> {
-        let (mut rows, mut all) = (self.rows(range, count), Vec::new());
-        while all.len() < count
-            && let Some((position, _)) = rows.next().await?
-        {
-            all.push(position);
+    /// Removes the first rows of a range, or only a consumer's deliveries, and returns their number.
+    pub(super) async fn remove_first(
+        &self,
+        range: Range<Bytes>,
+        most: usize,
+        consumer: Option<Bytes>,
+    ) -> Result<u64> {
+        if most == 0 {
+            return Ok(0);
         }
-        Ok(all)
+        Ok(self.access(StreamAccess::Remove(range, most, consumer)).await?.length)
+    }
+
+    /// Counts the first rows of a range.
+    pub(super) async fn count(&self, range: Range<Bytes>, most: usize) -> Result<usize> {
+        let (mut rows, mut count) = (self.rows(range, most), 0);
+        while count < most && rows.next().await?.is_some() {
+            count += 1;
+        }
+        Ok(count)
     }
 
     pub(super) async fn entries(&self, ids: Ids, count: usize) -> Result<Vec<Entry>> {

@@ -15,6 +15,8 @@ use super::Evaluator;
 use super::observed::Observed;
 use super::trial::ReadEntries;
 use crate::cluster::TableRef;
+use crate::env::block_in_place;
+use crate::replica::read::key_version;
 
 pub(super) struct SlotSnapshot<'a, 'lock> {
     pub(super) slot: &'a mut SlotTransaction<'lock>,
@@ -62,10 +64,9 @@ impl SlotSnapshot<'_, '_> {
         Box::new(rows.map(|row| row.map_err(|error| self.error(&error))))
     }
 
-    /// A key's version. Expiry writes no row, so the version includes whether the key exists.
     pub(super) fn version(&mut self, key: &[u8], exists: bool) -> Result<KeyVersion, RequestError> {
         let key = self.locate(key)?;
-        Ok(KeyVersion(self.slot.watch(&key) ^ (u128::from(exists) << 127)))
+        Ok(key_version(self.slot.watch(&key), self.table.def.id, exists.into()))
     }
 }
 
@@ -113,6 +114,10 @@ impl Snapshot for SlotSnapshot<'_, '_> {
 
     fn next_stamp(&mut self) -> Hlc {
         self.slot.next_stamp()
+    }
+
+    fn run_long(work: &mut dyn FnMut()) {
+        block_in_place(work);
     }
 
     fn stream_writer(&self) -> Option<StreamWriter> {

@@ -268,7 +268,10 @@ impl<'a> TypedPass<'a> {
         let Some(delta) = delta.filter(|delta| dots.mint(&delta.context).is_ok()) else {
             return Ok(());
         };
+        // No reader sees this write, so it must not abort a `WATCH`.
+        let watches = std::mem::take(&mut vnode.watches);
         done.commit = store_delta(&mut vnode, &place, &delta, Some(found), bounds)?;
+        vnode.watches = watches;
         done.written.push((name, delta));
         Ok(())
     }
