@@ -55,6 +55,10 @@ fn hash_of(entry: &Entry) -> u64 {
 }
 
 impl Renewal {
+    pub(crate) const fn has_deadline(&self) -> bool {
+        self.until.is_some()
+    }
+
     /// The [`Entry::expires`] of every renewal.
     pub const EXPIRES: Millis = Millis(0);
 

@@ -6,7 +6,7 @@
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Kind, Part, Subkey};
+use meridian_crdt::typed::{Kind, Part, Subkey, label};
 
 use crate::overlay::{KeyId, Overlay, Range, single_row};
 use crate::{Snapshot, Stop};
@@ -135,7 +135,7 @@ impl<S: Snapshot> Overlay<'_, S> {
             return Ok(true);
         }
         let start = Bound::Included(Bytes::from_static(&[Kind::Value as u8 + 1]));
-        let range = Range { start, ..Range::all(None) };
+        let range = Range { field: None, start, end: Some(Bytes::from_static(label::PREFIX)) };
         Ok(self.scan(key, &range, |_| ControlFlow::Break(()))?.is_some())
     }
 }

@@ -76,12 +76,19 @@ pub struct Evaluation<'a, S: Snapshot> {
     abort: Option<Stop>,
     /// Whether the writes are discarded at the end.
     is_dry_run: bool,
+    /// The number of deltas before the interpreter began.
+    first_delta: usize,
 }
 
 impl<'a, S: Snapshot> Evaluation<'a, S> {
     /// Starts an evaluation without pending writes.
     pub fn new(snapshot: &'a mut S, settings: Settings<'a>) -> Self {
-        Self { overlay: Overlay::new(snapshot, settings), abort: None, is_dry_run: false }
+        Self {
+            overlay: Overlay::new(snapshot, settings),
+            abort: None,
+            is_dry_run: false,
+            first_delta: 0,
+        }
     }
 
     /// Runs a program. [`Program::Commands`] needs an interpreter.
@@ -105,6 +112,7 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
             Program::Commands(commands) => {
                 // A node installs its interpreter while it starts. Another replica can lead.
                 let interpreter = interpreter.ok_or(Stop::Aborted(RequestError::Stopping))?;
+                self.first_delta = self.overlay.deltas();
                 let replies = interpreter.run(self.overlay.settings.table, commands, self);
                 match self.abort.take() {
                     Some(stop) => Err(stop),
@@ -333,7 +341,7 @@ impl<S: Snapshot> Slot for Evaluation<'_, S> {
 
     fn stream(&mut self, key: &Bytes, access: &StreamAccess) -> Result<StreamRows, RequestError> {
         self.interpreted(|this| {
-            if let StreamAccess::Write(_) = access {
+            if access.writes() {
                 this.check_write(this.overlay.settings.table)?;
             }
             this.overlay
@@ -363,6 +371,16 @@ impl<S: Snapshot> Slot for Evaluation<'_, S> {
         })
     }
 
+    fn label(&mut self, key: &Bytes, text: Bytes) {
+        drop(self.interpreted(|this| {
+            this.check_write(this.overlay.settings.table)?;
+            this.overlay.atomically(|overlay| {
+                let key = overlay.key(key)?;
+                overlay.label(key, text, this.first_delta)
+            })
+        }));
+    }
+
     fn make_repeatable(&mut self, seed: u64, began: Millis) {
         let settings = &mut self.overlay.settings;
         if self.overlay.seed.replace(seed).is_none() {
@@ -376,6 +394,11 @@ impl<S: Snapshot> Slot for Evaluation<'_, S> {
 
     fn time(&self) -> Millis {
         self.overlay.settings.now
+    }
+
+    fn can_span_slots(&self) -> bool {
+        // Streams came with the same release.
+        self.overlay.snapshot.stream_writer().is_some()
     }
 
     fn is_trial(&self) -> bool {

@@ -27,8 +27,12 @@ fn settings(context: &str, change: Option<(&str, &str)>) -> Result<String, Strin
     let context = context.split_whitespace().filter_map(|setting| setting.split_once('='));
     let loaded = load(context.chain(change).collect())?;
     let options = &loaded.options;
-    let translated =
-        (node_options(options).unwrap(), doors_options(options), pipeline_order(&loaded));
+    let translated = (
+        node_options(options).unwrap(),
+        doors_options(options),
+        pipeline_order(&loaded),
+        loaded.keyspace_events(),
+    );
     // The L2 options hide their password when they are printed.
     let direct = (options.node.worker_threads, start_settings(options), &options.l2.redis_password);
     // These sections count only as translated. The others, such as `tls`, are handed over whole.
@@ -80,6 +84,7 @@ fn other_value(key: &Key, secret_file: &str) -> String {
         ("node.name", ..) => "local-2".to_owned(),
         ("node.join_as", ..) => "local/a/9".to_owned(),
         ("cluster.topology", ..) => TOPOLOGY.to_owned(),
+        ("listen.resp_keyspace_events", ..) => "Ex".to_owned(),
         ("telemetry.level", ..) => "debug".to_owned(),
         ("limits.key_bytes", ..) => "100".to_owned(),
         ("telemetry.otlp_endpoint", ..) => "http://127.0.0.1:1".to_owned(),

@@ -41,6 +41,7 @@ pub(crate) async fn run(
     reloader: Reloader,
     dev: Option<Arc<dyn DevCluster>>,
 ) -> Result<()> {
+    let keyspace_events = loaded.keyspace_events().to_owned();
     let (order, mut options) = (pipeline_order(&loaded), loaded.options);
     // Listening for signals comes first: a node that is told to stop while it opens must hear it.
     let mut terminate = signal(SignalKind::terminate()).context("cannot install signal handler")?;
@@ -73,6 +74,7 @@ pub(crate) async fn run(
     let mut settings = ListenerSettings::default();
     settings.client_memory_bytes = Some(options.storage.client_memory_bytes());
     (settings.order, settings.tls, settings.dev) = (order, tls, dev);
+    settings.keyspace_events = keyspace_events;
     let doors = Doors::open_with(node.clone(), metrics, health, listeners, settings).await?;
     let addresses = doors.addresses();
     tracing::info!(

@@ -46,6 +46,13 @@ impl Loaded {
         self.effective.iter().filter(is_lowered).map(describe).collect()
     }
 
+    /// The value of `listen.resp_keyspace_events`; empty if it is not set.
+    #[must_use]
+    pub fn keyspace_events(&self) -> &str {
+        let key = self.effective.iter().find(|it| it.key == "listen.resp_keyspace_events");
+        key.and_then(|it| it.value.strip_prefix('"')?.strip_suffix('"')).unwrap_or_default()
+    }
+
     /// Whether `listen.resp_pipelines` is `unordered`.
     #[must_use]
     pub fn has_unordered_pipelines(&self) -> bool {

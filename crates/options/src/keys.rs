@@ -208,6 +208,13 @@ pub const KEYS: &[Key] = &[
          followed by an unlock.",
     ),
     key(
+        "listen.resp_keyspace_events",
+        Kind::Text,
+        Default::Unset,
+        "Redis's `notify-keyspace-events`, such as `Ex`. Use the same value on all nodes. \
+         `CONFIG SET` overrides it until all nodes of the datacenter have stopped.",
+    ),
+    key(
         "listen.password",
         Kind::Secret,
         Default::Unset,

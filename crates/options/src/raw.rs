@@ -73,6 +73,7 @@ section!(Doors {
     advertise: String,
     resp_transactions: String,
     resp_pipelines: String,
+    resp_keyspace_events: String,
     password: String,
     password_file: String,
     allow_unauthenticated: bool,

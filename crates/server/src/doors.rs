@@ -58,6 +58,8 @@ pub enum DoorError {
 pub struct ListenerSettings {
     /// How RESP pipelines are ordered.
     pub order: PipelineOrder,
+    /// The value of Redis's `notify-keyspace-events` at the start.
+    pub keyspace_events: String,
     /// The node's certificates.
     pub tls: Option<NodeTls>,
     /// The development cluster that runs this node, if any.
@@ -175,6 +177,7 @@ impl Doors {
         let front =
             Front::new(service, metrics.requests().clone(), options.clone()).with_memory(memory);
         let redis = Server::new(front.clone(), metrics.scripts(), settings.order);
+        redis.configure_notifications(&settings.keyspace_events);
         let resp = bind(&options, Door::Resp, options.resp)?;
         let shard = bind(&options, Door::RespCluster, options.resp_cluster)?;
         let rest = bind(&options, Door::Rest, options.rest)?;

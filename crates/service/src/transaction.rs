@@ -170,10 +170,22 @@ pub trait Slot {
         Err(RequestError::InvalidArgument { what: "transaction", why })
     }
 
+    /// Tells watchers what the program's last writes to a key mean. An empty text hides them. A
+    /// label that cannot be stored is left out.
+    #[doc(hidden)]
+    fn label(&mut self, _key: &Bytes, _text: Bytes) {}
+
     /// Makes the next requests repeatable: random choices follow `seed`, and the default TTL counts
     /// from `began`. A read-only transaction then accepts writes, and discards them at its end.
     #[doc(hidden)]
     fn make_repeatable(&mut self, _seed: u64, _began: Millis) {}
+
+    /// Whether a program that this replica aborts can run again across slots. It cannot until every
+    /// node is upgraded.
+    #[doc(hidden)]
+    fn can_span_slots(&self) -> bool {
+        true
+    }
 
     /// The time by which values expire. It is constant during a transaction.
     fn time(&self) -> Millis;

@@ -1,21 +1,120 @@
 //! Keyspace notifications.
 
+use std::collections::BTreeMap;
+
 use anyhow::Result;
 use meridian_tests::{Cluster, eventually};
 
 use crate::blocking::words;
 use crate::client::Client;
+use crate::differential::Reference;
+use crate::workload::{KEYS, SKETCHES, Workload};
 
 const ROOT: &str = "the-bootstrap-password";
 
-/// Reads up to an event. Only earlier events may come before it, since an event can repeat.
-fn expect(subscriber: &mut Client, earlier: &mut Vec<String>, event: &str) {
-    let wanted = format!("pmessage __keyspace@*__:* __keyspace@{event}");
-    let messages = std::iter::repeat_with(|| words(&subscriber.read()));
-    messages
-        .take_while(|it| *it != wanted)
-        .for_each(|it| assert!(earlier.contains(&it), "{it} before {event}"));
-    earlier.push(wanted);
+/// The database and key of the next event, and its name.
+fn next(subscriber: &mut Client) -> (String, String) {
+    let message = subscriber.read();
+    (words(&message.items()[2]).replace("__keyspace@", ""), words(&message.items()[3]))
+}
+
+/// Reads the events of a key, which follow it in `events`.
+fn expect(subscriber: &mut Client, events: &str) {
+    let (key, names) = events.split_once(' ').unwrap();
+    for name in names.split(' ') {
+        assert_eq!(next(subscriber), (key.to_owned(), name.to_owned()), "{events}");
+    }
+}
+
+fn subscribe(address: &str) -> Client {
+    let mut subscriber = Client::connect(address);
+    subscriber.tell("PSUBSCRIBE __keyspace@*");
+    subscriber
+}
+
+/// Runs seeded commands through all nodes, and compares the events of each key.
+fn differences(cluster: &Cluster, reference: &Reference, seed: u64) -> Result<Vec<String>> {
+    let (mut nodes, mut redis) = (Client::of_each(cluster), Client::connect(&reference.address));
+    let (mut ours, mut theirs) =
+        (subscribe(&cluster.nodes()?[1].resp), subscribe(&reference.address));
+    let workload = if seed % 3 < 2 { Workload::new } else { Workload::of_streams };
+    let mut workload = workload(seed, redis.tell("TIME").items()[0].number());
+    let mut pipelines = Vec::from(SKETCHES.map(|key| format!("PFADD {key} a")));
+    pipelines.extend((0..400).map(|_| workload.next()));
+    let mut wanted = BTreeMap::<String, Vec<(String, &str)>>::new();
+    for (step, pipeline) in pipelines.iter().enumerate() {
+        nodes[step % 3].tell(pipeline);
+        redis.tell(&format!("{pipeline};PUBLISH __keyspace@end 1"));
+        for (key, name) in
+            std::iter::repeat_with(|| next(&mut theirs)).take_while(|it| it.0 != "end")
+        {
+            wanted.entry(key).or_default().push((name, pipeline));
+        }
+    }
+    assert!(wanted.values().flatten().count() > 50);
+    redis.tell("FLUSHALL");
+    // Redis has no such event, so it can mark the end for each key.
+    let mut got = BTreeMap::<String, Vec<String>>::new();
+    for key in KEYS.iter().chain(&SKETCHES).chain(&["{t}lex"]) {
+        for database in 0..2 {
+            let exists = nodes[0].tell(&format!("SELECT {database};DEL {key}"));
+            nodes[0].tell(&format!("MERIDIAN.FIELD f SADD {key} m;DEL {key}"));
+            let key = format!("{database}__:{key}");
+            let end =
+                ["del", "new", "changed", "del"].into_iter().skip((words(&exists) == "0").into());
+            wanted.entry(key.clone()).or_default().extend(end.map(|it| (it.to_owned(), "the end")));
+            while !got.get(&key).is_some_and(|it| it.ends_with(&["changed".into(), "del".into()])) {
+                let (key, name) = next(&mut ours);
+                got.entry(key).or_default().push(name);
+            }
+        }
+    }
+    let differences = wanted.iter().filter_map(|(key, wanted)| {
+        let at = wanted.iter().zip(&got[key]).position(|(one, other)| one.0 != *other)?;
+        let around = at.saturating_sub(1)..=at;
+        Some(format!(
+            "seed {seed}, {key}: {:?} for {:?}",
+            &got[key][around.clone()],
+            &wanted[around]
+        ))
+    });
+    Ok(differences.collect())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_have_the_events_that_they_have_in_redis() -> Result<()> {
+    let options = ["--hz", "200", "--notify-keyspace-events", "KAn"];
+    let Some(reference) = Reference::start_with(&options).await? else {
+        return meridian_tests::skip("the names of events", "redis-server is not installed");
+    };
+    let cluster = Cluster::start_with("three-node", &["listen.resp_keyspace_events=KAn"]).await?;
+    let seeds = std::env::var_os("MERIDIAN_SEEDS").and_then(|it| it.to_str()?.parse().ok());
+    let found = (0..seeds.unwrap_or(3)).map(|seed| differences(&cluster, &reference, seed));
+    let found = found.collect::<Result<Vec<_>>>()?.concat();
+    assert!(found.is_empty(), "{}", found.join("\n"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn other_datacenters_keep_their_names_and_other_protocols_get_no_false_ones() -> Result<()> {
+    let cluster = Cluster::start_with("two-dc-uneven", &["listen.resp_keyspace_events=KA"]).await?;
+    let [first, .., last] = &cluster.nodes()?[..] else { panic!("several nodes") };
+    let subscriber = &mut subscribe(&last.resp);
+    Client::connect(&first.resp).tell("HSET h f 1;HINCRBY h f 1;HDEL h f");
+    expect(subscriber, "0__:h hset hincrby hdel del");
+    for (line, events) in [
+        ("put redis.db0 k 1", "0__:k set"),
+        ("counter increment redis.db0 k 5", "0__:k changed"),
+        ("put redis.db0 k v --ttl 1d", "0__:k set expire"),
+        ("del redis.db0 k", "0__:k del"),
+        ("list push redis.db0 l a b", "0__:l changed"),
+        ("list pop redis.db0 l", "0__:l changed"),
+        ("del redis.db0 l", "0__:l del"),
+    ] {
+        cluster.meridian(&Vec::from_iter(line.split(' ')))?;
+        expect(subscriber, events);
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -42,24 +141,24 @@ async fn subscribers_get_the_events_of_the_databases_that_they_may_read() -> Res
     }
     root.tell("PSUBSCRIBE __keyspace@*__:*");
     ann.tell("PSUBSCRIBE __keyevent@*");
-    let earlier = &mut Vec::new();
     for (command, event) in [
         ("SET k v", "0__:k set"),
         ("EXPIRE k 900", "0__:k expire"),
         ("PERSIST k", "0__:k persist"),
         ("DEL old", "0__:old del"),
-        ("PEXPIRE k 50", "0__:k expired"),
+        ("PEXPIRE k 50", "0__:k expire expired"),
         ("HSET h f v", "0__:h hset"),
         ("EXPIRE h 900", "0__:h expire"),
-        ("PEXPIRE h 50", "0__:h expired"),
+        ("PEXPIRE h 50", "0__:h expire expired"),
+        ("FLUSHDB;INCR n;DEL n", "0__:n incrby del"),
         ("FLUSHDB;XADD s * f v", "0__:s xadd"),
         ("EXPIRE s 900", "0__:s expire"),
         ("DEL s", "0__:s del"),
-        ("XGROUP CREATE e g $ MKSTREAM;EXPIRE e 900", "0__:e expire"),
+        ("XGROUP CREATE e g $ MKSTREAM;EXPIRE e 900", "0__:e xgroup-create expire"),
         ("SELECT 1;SADD tags a", "1__:tags sadd"),
     ] {
         writer.tell(command);
-        expect(root, earlier, event);
+        expect(root, event);
     }
     assert_eq!(words(&ann.read()), "pmessage __keyevent@* __keyevent@1__:sadd tags");
     Ok(())

@@ -25,6 +25,8 @@ mod expiry;
 mod head;
 #[doc(hidden)]
 pub mod items;
+#[doc(hidden)]
+pub mod label;
 mod limbs;
 pub mod list;
 mod mask;

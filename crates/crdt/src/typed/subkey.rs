@@ -4,7 +4,7 @@ use bytes::Bytes;
 use meridian_types::varint::{DecodeError, Reader, len_u64, put_bytes};
 
 use super::stream::Section;
-use super::{bounded, items, list, sketch};
+use super::{bounded, items, label, list, sketch};
 
 /// The data type of a key or map field.
 ///
@@ -66,7 +66,10 @@ impl Kind {
             Self::Set | Self::GSet | Self::SortedSet => true,
             // A map in a map has no place: a field's name can say as much.
             Self::Map => false,
-            Self::HyperLogLog => matches!(member, [row] if usize::from(*row) < sketch::ROWS),
+            Self::HyperLogLog => {
+                matches!(member, [row] if usize::from(*row) < sketch::ROWS)
+                    || member.starts_with(&label::PREFIX[1..])
+            }
         }
     }
 }

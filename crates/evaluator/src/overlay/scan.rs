@@ -4,7 +4,7 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use meridian_crdt::Row;
-use meridian_crdt::typed::{Hiding, Kind, Mask, Subkey};
+use meridian_crdt::typed::{Hiding, Kind, Mask, Subkey, label};
 
 use super::rows::CachedRow;
 use super::{KeyId, Overlay, Visible, encode, single_row};
@@ -62,10 +62,11 @@ impl<S: Snapshot> Overlay<'_, S> {
         let (start, end) = (range.start.as_ref().map(|start| &start[..]), range.end.as_deref());
         let stored = self.snapshot.scan(&state.located, (&head, skipped.into()), (start, end));
         let first = if start == Bound::Unbounded { Bound::Excluded(&head[..]) } else { start };
+        // A script can add a label with every command, and none of them shows anything.
         let cached = state
             .rows
             .from(first)
-            .take_while(|(at, _)| at.starts_with(&head) && end.is_none_or(|end| at[..] < *end));
+            .take_while(|(at, _)| at.starts_with(&head) && at[..] < *end.unwrap_or(label::PREFIX));
         let (mut rows, mut examined) = (merged(stored, cached, false), 0);
         let result = loop {
             let Some((encoded, row)) = rows.next().transpose()? else { break None };

@@ -1,6 +1,7 @@
 //! Pending writes: building a delta, adding it to the group, and rolling a request back.
 
 use bytes::Bytes;
+use meridian_crdt::typed::label::Label;
 use meridian_crdt::typed::{Element, Expiry, Kind, Mask, Operation, Part, Refused, Seen, Subkey};
 use meridian_crdt::{Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 use meridian_types::{Hlc, Millis, RowName};
@@ -106,6 +107,31 @@ impl<S: Snapshot> Overlay<'_, S> {
         });
         self.settings.is_unconfirmed = is_unconfirmed;
         written
+    }
+
+    /// The number of pending deltas.
+    pub(crate) const fn deltas(&self) -> usize {
+        self.group.len()
+    }
+
+    /// Adds a label to the program that began with the delta `first`.
+    pub(crate) fn label(&mut self, key: KeyId, text: Bytes, first: usize) -> Result<(), Stop> {
+        let (state, earlier) = (&self.keys[key], self.group.len() - first);
+        let is_written =
+            state.lowest_written.is_some() || state.rows[RowId::HEAD].pending.is_some();
+        // A node that knows no streams cannot decode labels either.
+        if text.is_empty() && (earlier == 0 || !is_written)
+            || self.snapshot.stream_writer().is_none()
+        {
+            return Ok(());
+        }
+        let (label, kind) = (Label::new(self.next_dot()?, earlier as u64, text), state.memo.kind);
+        self.write_with(key, &label.subkey(), &DotSet::default(), |seen, _| {
+            let entry = Entry { dot: seen.dot, stamp: seen.stamp, expires: None, value: None };
+            Ok(Some(Delta { entry, context: Context::default() }))
+        })?;
+        self.keys[key].memo.kind = kind;
+        Ok(())
     }
 
     /// The snapshot's clock with the pending writes.

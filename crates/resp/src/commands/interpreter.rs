@@ -11,7 +11,8 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::across::remote::Remote;
 use super::across::{call, other_slot};
-use super::db::slot::SlotCalls;
+use super::db::slot::{Access, Served, SlotCalls};
+use super::notifications::recorder;
 use super::prelude::*;
 use super::scripts::call::ScriptCall;
 use super::scripts::host::ScriptHost;
@@ -74,16 +75,17 @@ impl Keys<'_> {
     ) -> Result<(Reply, bool), RequestError> {
         let (calls, leaves_slot) =
             (SlotCalls::new((cx.now)(), seed), plan.has(Flags::OTHER_TABLE | Flags::OTHER_KEYS));
-        let reply = match self {
+        let serve: &mut dyn FnMut(&TableName, Access) -> Served = match self {
             Self::Slot(_) if leaves_slot => return Err(other_slot()),
-            Self::Slot(slot) => {
-                calls.drive(|_, access| access.run(*slot), plan.evaluate(cx.db(&calls)))
-            }
+            Self::Slot(slot) => &mut |_, access| access.run(*slot),
             Self::Remote(remote) if !leaves_slot && remote.is_one_slot(&plan.keys()) => {
                 return remote.command(&cx.session.table, (words, &plan), (protocol, seed));
             }
-            Self::Remote(remote) => calls
-                .drive(|table, access| remote.access(table, access), plan.evaluate(cx.db(&calls))),
+            Self::Remote(remote) => &mut |table, access| remote.access(table, access),
+        };
+        let reply = match cx.shared.labels(&cx.session.table) && plan.writes() {
+            true => recorder::drive(cx, &calls, (words, plan), serve),
+            false => calls.drive(serve, plan.evaluate(cx.db(&calls))),
         };
         Ok((reply?.unwrap_or_else(Reply::from), calls.has_written()))
     }

@@ -15,6 +15,7 @@ use meridian_types::Limits;
 use super::across::{is_other_slot, run_command};
 use super::db::request::TypedRequest;
 use super::db::{Db, Support};
+use super::notifications::routing;
 use super::pops::MultiPop;
 use super::scripts::Script;
 use super::streams::read::StreamRead;
@@ -226,6 +227,9 @@ impl Plan {
 
     /// Runs the command by itself. If it needs a transaction, its words are parsed again in there.
     pub(crate) async fn run(self, db: Db<'_>, raw: &RawCommand) -> Replied {
+        if self.writes() && routing::applies(db) && routing::is_write(raw) {
+            return Box::pin(routing::run(db, self, raw)).await;
+        }
         if self.has(Flags::ATOMIC)
             && !self.has(Flags::OTHER_TABLE)
             && db.support() == Support::Programs

@@ -8,15 +8,18 @@ use meridian_crdt::typed::list::Side;
 use meridian_service::{End, ListOperation, Pop};
 use meridian_types::Hlc;
 
-use super::db::Support;
+use super::across::{is_other_slot, run_command};
 use super::db::contents::string_of;
+use super::db::{Backend, Support};
 use super::elements::{name_of, pairs_of};
 use super::lists::parse_side;
+use super::notifications::routing;
 use super::prelude::*;
 use super::sorted_range::scored_members;
 use super::sorted_sets::score_steps;
-use crate::codec::args::parse_float;
+use crate::codec::args::{RawCommand, parse_float};
 use crate::codec::budget::MAX_REPLY_BYTES;
+use crate::commands::db::pop::words_of;
 
 /// Removes members, with several requests if one cannot take them all.
 async fn pop_members(db: Db<'_>, key: &Bytes, wanted: usize, end: End) -> Result<Vec<KeyElement>> {
@@ -148,6 +151,15 @@ impl MultiPop {
             (Take::Values(Side::Right), Support::Programs) => "RPOP",
             (Take::Members(End::Lowest), Support::Programs) => "ZPOPMIN",
             (Take::Members(End::Highest), Support::Programs) => "ZPOPMAX",
+            (Take::Move { from, destination, to }, _) if routing::applies(db) => {
+                return match Box::pin(move_by_name(db, [key, destination], [*from, *to])).await {
+                    // Some nodes are not upgraded yet.
+                    Err(CommandError::Request(error)) if is_other_slot(&error) => {
+                        self.take(db, key).await
+                    }
+                    taken => taken,
+                };
+            }
             // A move is never undone, and the service refuses the other pops.
             _ => return self.take(db, key).await,
         };
@@ -280,6 +292,25 @@ impl MultiPop {
         Plan { flags: Flags::UPDATE, body: Body::Blocking(Box::new(self), timeout(seconds)?) }
             .into()
     }
+}
+
+/// Moves an element with `LMOVE`, so that it has that command's notifications.
+async fn move_by_name(db: Db<'_>, keys: [&Bytes; 2], sides: [Side; 2]) -> Result<Option<Taken>> {
+    let sides = sides.map(|side| Bytes::from(if side == Side::Left { "LEFT" } else { "RIGHT" }));
+    let keys = keys.map(Bytes::clone);
+    let command = RawCommand::Words([&[Bytes::from("LMOVE")][..], &keys, &sides].concat());
+    // An empty attempt is no write that the command would have to complete.
+    let caller = db.caller()?.for_next_command();
+    let db = Db { backend: Backend::Service(&caller), ..db };
+    let Reply::Encoded(reply) = run_command(db, &keys, &command, true).await? else {
+        return Err(CommandError::UnexpectedOutcome);
+    };
+    let values = match &reply[..] {
+        b"$-1\r\n" | b"_\r\n" => return Ok(None),
+        [b'-', ..] => words_of(&reply),
+        value => words_of(&[b"*1\r\n", value].concat().into()),
+    };
+    Ok(Some(Taken { values: values?, ..Taken::default() }))
 }
 
 /// Seconds with a fraction. Zero waits without limit.

@@ -34,6 +34,7 @@ use crate::codec::frame::{Frame, FrameError, FrameLimits, Parser};
 use crate::codec::reply::Reply;
 use crate::commands::Action;
 use crate::commands::connection::Login;
+use crate::commands::notifications::routing;
 use crate::commands::plan::{Flags, Plan};
 use crate::commands::session::{ReplyMode, Session};
 use crate::commands::shared::clients::{Client, Ending, Interrupt};
@@ -529,6 +530,9 @@ impl<'a> Connection<'a> {
         let (executor, session) = (self.executor, &mut self.session);
         if plan.writes() {
             session.written.note(&session.table, session.level);
+            if executor.shared.labels(&session.table) && commands == 1 && routing::is_write(&raw) {
+                plan.flags = plan.flags | Flags::ATOMIC;
+            }
         }
         self.next_id = self.next_id.wrapping_add(1);
         let mut task = Task {

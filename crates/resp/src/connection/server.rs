@@ -15,6 +15,7 @@ use super::client::serve_client;
 use super::executor::Executor;
 use crate::commands::interpreter::RedisInterpreter;
 use crate::commands::shared::Shared;
+use crate::commands::shared::event_classes::Classes;
 use crate::commands::shared::script_cache::SCRIPT_CHANNEL;
 use crate::commands::{datacenter, notifications};
 
@@ -38,6 +39,14 @@ impl Server {
         Self(executor)
     }
 
+    /// Sets `notify-keyspace-events`, unless a client has.
+    pub fn configure_notifications(&self, letters: &str) {
+        match Classes::parse(letters.as_bytes()) {
+            Some(classes) => self.0.shared.notifier.configure(classes),
+            None => tracing::error!(letters, "ignoring invalid classes of keyspace notifications"),
+        }
+    }
+
     /// Opens a port until `stopping` is cancelled. `in_cluster` is for Redis Cluster clients.
     #[must_use]
     pub fn port(
@@ -48,7 +57,7 @@ impl Server {
         memory: Arc<ClientMemory>,
     ) -> Port {
         tokio::spawn(stopping.clone().run_until_cancelled_owned(close_revoked(self.0.clone())));
-        let notify = notifications::run(self.0.front.clone(), self.0.shared.clone());
+        let notify = notifications::feed::run(self.0.front.clone(), self.0.shared.clone());
         tokio::spawn(stopping.clone().run_until_cancelled_owned(notify));
         Port { executor: self.0.clone(), in_cluster, stopping, metrics, memory }
     }

@@ -28,6 +28,7 @@ use crate::tables::table::Table;
 use crate::vnode::gc_state::is_garbage;
 use crate::vnode::locks::{Vnode, Vnodes};
 use crate::watch::history::CollectedKeys;
+use crate::watch::traces::is_label;
 use crate::write::Writer;
 
 /// A part of a walk.
@@ -344,6 +345,12 @@ impl Collector<'_> {
         }
         let subkey = table.subkey(key)?;
         let is_dead = |row: &Row, entry: &Entry| match &subkey {
+            // Watchers need time to read it.
+            Some(_)
+                if is_label(key) && judged.now.since(entry.stamp.millis()) < judged.max_skew_ms =>
+            {
+                false
+            }
             // Whether a typed value has expired depends on its head row and its siblings.
             Some(subkey) if entry.value.is_some() => {
                 cleared.removes(entry) && !goes_with_row(subkey, entry)

@@ -1,6 +1,7 @@
 //! Typed keys.
 
 use meridian_crdt::DotSet;
+use meridian_crdt::typed::label::Trace;
 use meridian_crdt::typed::{Kind, Selection, Subkey};
 use meridian_types::{Epoch, Millis, TableDef, TableId, VnodeId};
 
@@ -10,8 +11,22 @@ use crate::collections::single_key::{self, Look, TypedError, TypedWrite};
 use crate::collections::slot::SlotTransaction;
 use crate::error::StoreError;
 use crate::rows::write::Minted;
+use crate::watch::changes::{Changes, ChangesSince};
 
 impl Store {
+    /// The writes to each key of a page, and whether some may be missing. It can shorten the page.
+    #[doc(hidden)]
+    pub fn traces(
+        &self,
+        wanted: &ChangesSince<'_>,
+        changes: &mut Changes,
+    ) -> Result<Vec<(Vec<Trace>, bool)>, StoreError> {
+        match changes {
+            Changes::Page(page) if !page.keys.is_empty() => self.changes().traces(wanted, page),
+            _ => Ok(Vec::new()),
+        }
+    }
+
     /// The rows of a key to which any of `dots` was applied. Returns `None` if the index of recent
     /// dots lacks one of them.
     #[must_use]

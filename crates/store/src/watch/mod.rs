@@ -2,5 +2,6 @@
 
 pub(crate) mod changes;
 pub(crate) mod history;
-mod partitions;
 pub(crate) mod retention;
+mod rows;
+pub(crate) mod traces;

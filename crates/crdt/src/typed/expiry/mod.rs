@@ -15,6 +15,7 @@ use meridian_types::Millis;
 use meridian_types::varint::DecodeError;
 
 use self::lifetime::{Generation, Lifetime, Rule};
+use super::label::Effect;
 use super::{Cell, Head, Kind, Mask, Part, Subkey, TOMBSTONE_EXPIRY, head};
 use crate::{Dot, DotSet, Entry, Row};
 
@@ -367,6 +368,18 @@ pub(super) fn observed_by_rules(head: &[Entry]) -> Result<Vec<DotSet>, DecodeErr
 
 fn lifetime_of(entry: &Entry) -> Result<Option<Lifetime>, DecodeError> {
     head::lifetime_section(entry)?.map(Lifetime::from_bytes).transpose()
+}
+
+/// See [`Effect::of`].
+pub(super) fn effect_of_head(entry: &Entry, seen: &DotSet) -> Result<Option<Effect>, DecodeError> {
+    let lifetime = lifetime_of(entry)?.unwrap_or_default();
+    if let Some(rule) = lifetime.rule {
+        return Ok(Some(Effect::Renewed(rule.until.is_some())));
+    }
+    // A delete clears its writer's whole clock, and the collector only what has expired.
+    let is_delete =
+        lifetime.floor == Millis(0) || seen.counted().is_subset(&Head::from_entry(entry)?.cleared);
+    Ok(is_delete.then_some(Effect::Removed))
 }
 
 /// The key's deadline as the entry's writer knew it.

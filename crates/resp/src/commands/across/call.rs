@@ -101,6 +101,7 @@ pub(super) fn of_access(table: &TableName, access: Access) -> Result<Call, Reque
         Access::Request(request) => Program::Requests(vec![request]),
         Access::List(command) => Program::List(command),
         Access::Bounded(..) => return Err(malformed()),
+        Access::Label(key, events) => return Ok(vec!["e".into(), key, events]),
         Access::Stream(key, access) => {
             let (tag, words) = match access {
                 StreamAccess::Open => ("o", Vec::new()),
@@ -110,6 +111,8 @@ pub(super) fn of_access(table: &TableName, access: Access) -> Result<Call, Reque
                     ("s", vec![range.start, range.end, limit.to_string().into()])
                 }
                 StreamAccess::Write(rows) => ("w", flatten(rows)),
+                // Only commands on one key use it.
+                StreamAccess::Remove(..) => return Err(malformed()),
             };
             return Ok([tag.into(), key].into_iter().chain(words).collect());
         }
@@ -131,6 +134,7 @@ fn decode_access(tag: &[u8], words: &[Bytes]) -> Option<Access> {
                 Program::Commands(_) => None,
             };
         }
+        (b"e", [events]) => return Some(Access::Label(first.clone(), events.clone())),
         (b"o", []) => StreamAccess::Open,
         (b"l", []) => StreamAccess::Length,
         (b"g", [position]) => StreamAccess::Get(position.clone()),
@@ -154,7 +158,7 @@ pub(super) fn blind_result(access: &Access) -> Option<Accessed> {
             shows: Shows::Nothing,
             ..
         })) => {
-            let steps = vec![StepOutcome::default()];
+            let steps = vec![StepOutcome { applied: true, ..StepOutcome::default() }];
             Some(Accessed::Request(Outcome::Changed(ChangeOutcome {
                 applied: true,
                 steps,
@@ -171,6 +175,7 @@ pub(super) fn blind_result(access: &Access) -> Option<Accessed> {
             outcome.changed = 1;
             Some(Accessed::List(outcome))
         }
+        Access::Label(..) => Some(Accessed::Label),
         Access::Stream(_, StreamAccess::Write(_)) => Some(Accessed::Stream(StreamRows::default())),
         _ => None,
     }
@@ -180,7 +185,7 @@ fn encode_served(served: Served) -> Bytes {
     let results = served.and_then(|accessed| match accessed {
         Accessed::Request(outcome) => Ok(Results::Outcomes(vec![without_stamps(outcome)])),
         Accessed::List(outcome) => Ok(Results::List(outcome)),
-        Accessed::Bounded(_) => Err(malformed()),
+        Accessed::Bounded(_) | Accessed::Label => Err(malformed()),
         Accessed::Stream(StreamRows { rows, length, is_complete, writer }) => {
             let mut out = BytesMut::from(encode_output(&flatten(rows)));
             out.put_u64(length);

@@ -110,6 +110,7 @@ impl Remote {
                 | Request::ReadKey(ReadKey { key, .. }),
             )
             | Access::List(ListCommand { key, .. })
+            | Access::Label(key, _)
             | Access::Stream(key, _) => key.clone(),
             Access::Request(_) | Access::Bounded(..) => return Err(malformed()),
         };

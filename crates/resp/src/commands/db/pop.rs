@@ -41,6 +41,14 @@ impl Db<'_> {
 fn decode(outcome: TransactionOutcome) -> Result<(Option<Millis>, Vec<Bytes>)> {
     let replies = program::output(outcome)?.unwrap_or_default();
     let [deadline, popped] = &replies[..] else { return Err(CommandError::UnexpectedOutcome) };
+    // A negative number means that there is no deadline.
+    let deadline =
+        String::from_utf8_lossy(deadline).trim_start_matches(':').trim_end().parse().ok();
+    Ok((deadline.map(Millis), words_of(popped)?))
+}
+
+/// Decodes a reply that is an array of bulk strings, or an error.
+pub(crate) fn words_of(popped: &Bytes) -> Result<Vec<Bytes>> {
     if popped.starts_with(b"-WRONGTYPE") {
         return Err(wrong_type());
     }
@@ -52,8 +60,5 @@ fn decode(outcome: TransactionOutcome) -> Result<(Option<Millis>, Vec<Bytes>)> {
     let (mut parser, mut spans) = (Parser::default(), Vec::new());
     parser.next(popped, &UNLIMITED).ok().flatten().ok_or(CommandError::UnexpectedOutcome)?;
     parser.cut(&mut spans);
-    // A negative number means that there is no deadline.
-    let deadline =
-        String::from_utf8_lossy(deadline).trim_start_matches(':').trim_end().parse().ok();
-    Ok((deadline.map(Millis), spans.into_iter().map(|span| popped.slice(span)).collect()))
+    Ok(spans.into_iter().map(|span| popped.slice(span)).collect())
 }

@@ -30,6 +30,8 @@ pub(crate) enum Access {
     Stream(Bytes, StreamAccess),
     /// Only commands on one key use it, so it never leaves the replica.
     Bounded(Bytes, BoundedOperation),
+    /// A key and its events.
+    Label(Bytes, Bytes),
 }
 
 /// The result of the [`Access`] with the same name.
@@ -38,6 +40,7 @@ pub(crate) enum Accessed {
     List(ListOutcome),
     Stream(StreamRows),
     Bounded(BoundedOutcome),
+    Label,
 }
 
 pub(crate) type Served = Result<Accessed, RequestError>;
@@ -47,8 +50,9 @@ impl Access {
         match self {
             Self::Request(request) => is_write(request),
             Self::List(command) => command.operation.writes(),
-            Self::Stream(_, access) => matches!(access, StreamAccess::Write(_)),
+            Self::Stream(_, access) => access.writes(),
             Self::Bounded(_, operation) => operation.writes(),
+            Self::Label(..) => true,
         }
     }
 
@@ -58,6 +62,10 @@ impl Access {
             Self::List(command) => slot.list(&command).map(Accessed::List),
             Self::Stream(key, access) => slot.stream(&key, &access).map(Accessed::Stream),
             Self::Bounded(key, operation) => slot.bounded(&key, operation).map(Accessed::Bounded),
+            Self::Label(key, events) => {
+                slot.label(&key, events);
+                Ok(Accessed::Label)
+            }
         }
     }
 }
@@ -70,6 +78,7 @@ impl Accessed {
             Self::List(outcome) => outcome.changed > 0,
             Self::Stream(_) => true,
             Self::Bounded(outcome) => outcome.refusal.is_none(),
+            Self::Label => false,
         }
     }
 }

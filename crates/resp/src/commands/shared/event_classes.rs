@@ -23,7 +23,12 @@ impl Classes {
     }
 
     pub(crate) fn is_enabled(self) -> bool {
-        self.0 & ALL != 0 && (self.has(b'K') || self.has(b'E'))
+        (self.0 & ALL != 0 || self.has(b'n')) && (self.has(b'K') || self.has(b'E'))
+    }
+
+    /// Whether some commands have events.
+    pub(crate) fn covers_commands(self) -> bool {
+        self.is_enabled() && b"g$lshztn".iter().any(|letter| self.has(*letter))
     }
 }
 

@@ -55,6 +55,17 @@ impl Shared {
         TableName::new(&self.options.resp_keyspace, &format!("db{index}")).map_err(refused)
     }
 
+    /// Whether commands on a table must label their writes for keyspace notifications.
+    #[inline]
+    pub(crate) fn labels(&self, table: &TableName) -> bool {
+        self.notifier.needs_labels() && self.is_database(table)
+    }
+
+    fn is_database(&self, table: &TableName) -> bool {
+        let index = table.table().strip_prefix("db").and_then(|it| it.parse::<u8>().ok());
+        table.keyspace() == self.options.resp_keyspace && index.is_some_and(|it| it < DATABASES)
+    }
+
     /// Subscribing needs `Read`, and publishing `Write`. Roles treat all channels as one table.
     pub(crate) fn channel_permission(&self, level: Level) -> Permission<'_> {
         Permission::Access(level, Resource::Table(&self.options.resp_keyspace, "channels"))

@@ -1,5 +1,5 @@
 //! The setting for keyspace notifications. It is in the memory of the datacenter's nodes, which
-//! exchange it. The latest one wins.
+//! exchange it. The latest one wins, and a configured one counts as the oldest.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -20,7 +20,7 @@ const OFFER: u8 = b'N';
 const OPENING: u8 = b'O';
 
 /// The interval at which a node offers its setting, for those that have started or missed it.
-const REVIEW_EVERY: Duration = Duration::from_secs(5);
+const REVIEW_EVERY: Duration = Duration::from_secs(1);
 /// How long a client waits for watches to open, and the pause between two questions.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const OPEN_PAUSE: Duration = Duration::from_millis(10);
@@ -33,11 +33,22 @@ pub(crate) struct Notifier {
     requested: watch::Sender<u64>,
     reviewed: watch::Sender<u64>,
     is_running: AtomicBool,
+    /// Follows from the setting. Every write reads it.
+    needs_labels: AtomicBool,
 }
 
 impl Notifier {
     pub(crate) fn classes(&self) -> Classes {
         self.setting.lock().1
+    }
+
+    pub(crate) fn needs_labels(&self) -> bool {
+        self.needs_labels.load(Ordering::Relaxed)
+    }
+
+    /// Takes the setting of the node's configuration.
+    pub(crate) fn configure(&self, classes: Classes) {
+        self.adopt((0, classes));
     }
 
     /// Changes the setting on all nodes of the datacenter, and waits for their watches.
@@ -103,6 +114,7 @@ impl Notifier {
         let mut setting = self.setting.lock();
         if offered > *setting {
             *setting = offered;
+            self.needs_labels.store(offered.1.covers_commands(), Ordering::Relaxed);
             self.requested.send_modify(|count| *count += 1);
         }
     }
