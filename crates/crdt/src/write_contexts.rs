@@ -10,6 +10,7 @@
 
 use meridian_types::ConflictPolicy;
 use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
+use smallvec::SmallVec;
 
 use crate::{Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 
@@ -87,7 +88,7 @@ pub(crate) fn decode(
     const WHAT: &str = "write contexts of a row";
     let mut reader = Reader::new(bytes);
     reader.u8(WHAT)?;
-    let mut listed: Vec<(u64, Context)> = Vec::new();
+    let mut listed: SmallVec<[(u64, Context); 1]> = SmallVec::new();
     for _ in 0..reader.count(2, WHAT)? {
         let (at, encoded) = (reader.u64(WHAT)?, reader.bytes(WHAT)?);
         let context =
@@ -102,6 +103,7 @@ pub(crate) fn decode(
         return Err(reader.invalid(WHAT));
     }
     let mut row = plain(reader.position())?;
+    row.write_contexts.0.reserve_exact(listed.len());
     for (at, context) in listed {
         let entry = usize::try_from(at).ok().and_then(|at| row.entries().get(at));
         let dot = entry.ok_or_else(|| reader.invalid(WHAT))?.dot;

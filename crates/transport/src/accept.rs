@@ -45,6 +45,9 @@ const OTHER_CONNECTIONS: usize = 64;
 /// Streams that one connection may have: one is used, a second may overlap while the first ends.
 const STREAMS_PER_CONNECTION: u32 = 4;
 
+/// Each frame costs system calls on both sides. One must arrive within the HTTP/2 keep-alive's time.
+const HTTP2_FRAME_BYTES: u32 = 128 << 10;
+
 /// How long nothing is accepted after an attempt has failed: the process is out of sockets, and
 /// would try again in a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -170,20 +173,23 @@ async fn connection(socket: Box<dyn Socket>, service: LinksServer<Door>, shared:
             Ok(Err(why)) => return tracing::debug!("internode TLS handshake failed: {why}"),
             Err(_elapsed) => return,
         };
-    let of_requests = caller.clone();
+    let (of_requests, activity) = (caller.clone(), Activity::default());
+    let socket = activity.watch(socket);
     let responder = Responder::service(Arc::clone(&shared));
     let service = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(of_requests.clone());
         if request.uri().path() == discovery::PATH {
             return responder.clone().call(request);
         }
-        service.clone().call(Activity::watch(request))
+        request.extensions_mut().insert(activity.clone());
+        service.clone().call(request)
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
         .timer(TokioTimer::new())
         .initial_stream_window_size(options.window_bytes)
         .initial_connection_window_size(options.window_bytes)
+        .max_frame_size(HTTP2_FRAME_BYTES)
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
         // HTTP/2 pings only close abandoned connections. If they were sent while a stream is alive,
         // their answers could time out behind its data.

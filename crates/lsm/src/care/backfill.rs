@@ -56,6 +56,8 @@ pub struct Backfilled {
     /// Its entries whose keys were written up to `checked`; `None` if they are too many.
     overwritten: Option<BTreeMap<Bytes, Bytes>>,
     checked: Seqno,
+    /// The writes up to this one must be durable before it is installed.
+    needs: Seqno,
     may_be_installed: bool,
 }
 
@@ -107,20 +109,19 @@ impl Backfill {
         self.outputs.bytes() >= self.core.options.table_bytes
     }
 
-    /// Makes the SSTable and all earlier writes durable. Returns `None` if it has no keys.
+    /// Makes the SSTable durable. Returns `None` if it has no keys.
     ///
     /// # Errors
     /// The disk failed. The tree is unchanged.
     pub fn finish(mut self) -> Result<Option<Backfilled>, Error> {
-        let written = self.core.shared.visible();
         self.outputs.finish()?;
-        self.core.log.sync_to(written)?;
         Ok(self.outputs.take()?.pop().map(|table| Backfilled {
             core: self.core.clone(),
             tree: self.tree.clone(),
             table,
             overwritten: Some(BTreeMap::new()),
             checked: self.seqno,
+            needs: self.core.shared.visible(),
             may_be_installed: false,
         }))
     }
@@ -164,14 +165,56 @@ impl Backfilled {
 
     /// Adds the SSTable to the tree, also for snapshots taken since it was begun. Overwritten keys
     /// keep their values. Returns false if it has no place there, or one of its keys is deleted.
-    /// The caller must keep writers out of its key range during the call.
+    /// The caller must keep writers out of its key range during the call. All writes from before
+    /// [`Backfill::finish`] become durable first.
     ///
     /// # Errors
     /// Nothing was added, unless the error is [`Error::Poisoned`].
     pub fn install(&mut self) -> Result<bool, Error> {
-        let (core, tree) = (self.core.clone(), self.tree.clone());
+        Ok(Self::install_all(&mut [self])? == [true])
+    }
+
+    /// As [`Self::install`], with one manifest edit for ascending, disjoint SSTables of one tree.
+    ///
+    /// # Errors
+    /// As [`Self::install`].
+    pub fn install_all(files: &mut [&mut Self]) -> Result<Vec<bool>, Error> {
+        let Some(first) = files.first() else { return Ok(Vec::new()) };
+        let (core, tree) = (first.core.clone(), first.tree.clone());
+        if !files.is_sorted_by(|a, b| {
+            a.tree.id() == b.tree.id() && a.table.record.largest < b.table.record.smallest
+        }) {
+            return Err(Error::invalid("the SSTables overlap or are not of one tree".to_owned()));
+        }
+        let covered: Vec<bool> =
+            files.iter_mut().map(|file| file.cover_overwritten()).collect::<Result<_, _>>()?;
+        files.iter().try_for_each(|file| core.log.sync_to(file.needs))?;
+        core.between_compactions(&tree, |running| {
+            let (mut tables, mut levels) = (Vec::new(), BTreeMap::new());
+            for (file, _) in files.iter().zip(covered).filter(|(_, is_covered)| *is_covered) {
+                if let Some(level) = file.level(running) {
+                    tables.push(file.table.clone());
+                    levels.insert(file.table.record.id, level);
+                }
+            }
+            let placed = match tables.is_empty() {
+                true => Ok(()),
+                false => place(&core, &tree, &tables, |_, table| levels[&table.id]),
+            };
+            // After a failed edit the manifest may have them; the next opening knows.
+            if matches!(placed, Ok(()) | Err(Error::Poisoned { .. })) {
+                for file in files.iter_mut() {
+                    file.may_be_installed |= levels.contains_key(&file.table.record.id);
+                }
+            }
+            placed.map(|()| files.iter().map(|file| file.may_be_installed).collect())
+        })
+    }
+
+    /// Writes a put for each overwritten key. Returns false if one is deleted, or they are too many.
+    fn cover_overwritten(&mut self) -> Result<bool, Error> {
+        let (tree, mut puts) = (self.tree.clone(), WriteBatch::new());
         let Some(overwritten) = self.overwritten()? else { return Ok(false) };
-        let mut puts = WriteBatch::new();
         for key in overwritten.keys() {
             match tree.get_latest(key)? {
                 Some(value) if puts.bytes() <= MAX_OVERWRITTEN_BYTES => puts.put(&tree, key, value),
@@ -179,21 +222,16 @@ impl Backfilled {
             };
         }
         if !puts.is_empty() {
-            core.log.sync_to(core.write(&puts)?.seqno())?;
+            self.needs = self.core.write(&puts)?.seqno();
         }
-        let placed = core.between_compactions(&tree, |running| {
-            let Some(level) = self.level(running, !puts.is_empty()) else { return Ok(false) };
-            place(&core, &tree, std::slice::from_ref(&self.table), |_, _| level).map(|()| true)
-        });
-        // After a failed edit the manifest may have it; the next opening knows.
-        self.may_be_installed |= matches!(placed, Ok(true) | Err(Error::Poisoned { .. }));
-        placed
+        Ok(true)
     }
 
     /// The deepest level with room for the SSTable, unless a newer version may lie below that.
-    fn level(&self, running: &[Claim], is_overwritten: bool) -> Option<usize> {
+    fn level(&self, running: &[Claim]) -> Option<usize> {
+        let is_overwritten = !self.overwritten.as_ref()?.is_empty();
         let (own, version) = (&self.table.record, self.tree.view().version.clone());
-        let count = |tree: &Tree| tree.view().version.tables().count();
+        let count = |tree: &Tree| tree.view().version.levels().iter().map(Vec::len).sum::<usize>();
         if own.bytes < SMALL_TABLE_BYTES
             && self.core.trees.read().values().map(count).sum::<usize>() >= MANY_TABLES
         {
@@ -203,8 +241,10 @@ impl Backfilled {
         for level in (1..LEVELS).rev() {
             let is_claimed =
                 running.iter().any(|it| it.output == level && overlaps(&it.smallest, &it.largest));
-            let records = version.level(level).iter().map(|table| &table.record);
-            let beside = records.filter(|it| overlaps(&it.smallest, &it.largest));
+            let tables = version.level(level);
+            let first = tables.partition_point(|it| it.record.largest < own.smallest);
+            let records = tables[first..].iter().map(|table| &table.record);
+            let beside = records.take_while(|it| it.smallest <= own.largest);
             match beside.map(|it| it.max_seqno).max() {
                 None if !is_claimed => return Some(level),
                 newest if is_overwritten && (is_claimed || newest > Some(own.max_seqno)) => break,

@@ -49,13 +49,17 @@ impl Targets {
         (first..self.base).find(|below| !view.levels[*below].is_empty()).unwrap_or(self.base)
     }
 
+    /// The bytes that count against a level's target. Merging backfills frees nothing, so they wait
+    /// for the merges that writes cause, unless they outgrow the last level.
+    fn load(&self, view: &LevelsView, level: usize) -> u64 {
+        let backfills = view.levels[level].iter().filter(|it| it.is_backfill).map(|it| it.bytes);
+        view.bytes(level) - backfills.sum::<u64>().min(view.bytes(LEVELS - 1).max(self.base_bytes))
+    }
+
     fn score(&self, view: &LevelsView, level: usize) -> u128 {
-        let bytes = view.bytes(level);
+        let bytes = self.load(view, level);
         if level < self.base {
-            // Merging backfills frees nothing, so they gather first.
-            let gathers =
-                bytes <= self.base_bytes && view.levels[level].iter().all(|it| it.is_backfill);
-            return if bytes > 0 && !gathers { UNUSED_SCORE } else { 0 };
+            return if bytes > 0 { UNUSED_SCORE } else { 0 };
         }
         if level == LEVELS - 1 {
             return 0;
@@ -73,7 +77,7 @@ impl Targets {
                 return 0;
             }
             let target = if level < self.base { 0 } else { self.of(level) };
-            view.bytes(level).saturating_sub(target).saturating_mul(1 + self.factor)
+            self.load(view, level).saturating_sub(target).saturating_mul(1 + self.factor)
         };
         (1..LEVELS - 1).map(of).fold(0, u64::saturating_add)
     }

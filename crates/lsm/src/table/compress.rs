@@ -31,6 +31,28 @@ thread_local! {
     static DECODER: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
 }
 
+/// Tries only a sample of the blocks in a run that does not compress.
+#[derive(Default)]
+pub(crate) struct Backoff {
+    /// The blocks since the last compressed one.
+    run: u64,
+}
+
+impl Backoff {
+    /// Long enough to be rare in a mix of values.
+    const PATIENCE: u64 = 8;
+    /// A prime, so that the sample follows no short pattern.
+    const STRIDE: u64 = 17;
+
+    pub(crate) const fn is_due(&self) -> bool {
+        self.run < Self::PATIENCE || self.run.is_multiple_of(Self::STRIDE)
+    }
+
+    pub(crate) const fn note(&mut self, is_compressed: bool) {
+        self.run = if is_compressed { 0 } else { self.run + 1 };
+    }
+}
+
 /// A dictionary to compress with, and what is stored of it.
 pub(crate) struct Trained {
     pub(crate) dictionary: Vec<u8>,

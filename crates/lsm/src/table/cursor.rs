@@ -43,7 +43,7 @@ impl TableCursor {
     pub(crate) const fn with(table: Arc<Table>, caching: Caching) -> Self {
         let is_whole = matches!(caching, Caching::None);
         let leaf = Leaf::new(!is_whole);
-        let ahead = Readahead::new(is_whole);
+        let ahead = Readahead::new(caching);
         let keeps_blocks = matches!(caching, Caching::All);
         Self { table, leaf, keeps_blocks, ahead, at: 0, block: None, spare: Vec::new() }
     }

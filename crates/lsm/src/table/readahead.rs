@@ -9,12 +9,15 @@ use std::path::Path;
 use bytes::Bytes;
 use meridian_vfs::File;
 
+use super::cursor::Caching;
 use super::format::Handle;
 use super::index::Index;
 use super::stretch::Stretch;
 
 /// Most bytes read at once: beyond it a disk gains nothing, and each source of a scan holds as many.
 pub(crate) const READAHEAD_BYTES: usize = 256 << 10;
+/// The same for scans in short pages, each of which discards what it has read too far.
+const PAGED_BYTES: usize = 32 << 10;
 /// Blocks of the first read ahead.
 const FIRST_BLOCKS: usize = 2;
 
@@ -24,6 +27,7 @@ pub(crate) struct Readahead {
     stretch: Stretch,
     /// Bytes of the last read ahead; 0: none.
     window: usize,
+    max_window: usize,
     /// Whether the first read is as large as any.
     eager: bool,
     /// The block that was entered last.
@@ -31,9 +35,11 @@ pub(crate) struct Readahead {
 }
 
 impl Readahead {
-    /// `eager`: for those who will read everything.
-    pub(crate) const fn new(eager: bool) -> Self {
-        Self { stretch: Stretch::new(), window: 0, eager, last: None }
+    pub(crate) const fn new(caching: Caching) -> Self {
+        let eager = matches!(caching, Caching::None);
+        let max_window =
+            if matches!(caching, Caching::Index) { PAGED_BYTES } else { READAHEAD_BYTES };
+        Self { stretch: Stretch::new(), window: 0, max_window, eager, last: None }
     }
 
     #[cfg(test)]
@@ -68,7 +74,7 @@ impl Readahead {
         // One of them may be the larger.
         let least = FIRST_BLOCKS * first.len as usize + first.len as usize / 2;
         let grown = if self.eager { READAHEAD_BYTES } else { least.max(2 * self.window) };
-        let window = grown.min(READAHEAD_BYTES);
+        let window = grown.min(self.max_window);
         let mut len = first.len as usize;
         let mut next = at + 1;
         while let Some(handle) = index.handle(next)

@@ -304,7 +304,7 @@ impl Table {
         Ok(block)
     }
 
-    /// As [`Table::block`], for a cursor that may go on to the blocks behind. [`Leaf::keep`]: it goes
+    /// As [`Table::block`], for a cursor that may go on to the blocks behind. `keep`: it goes
     /// into the cache; that of a long scan only while there is room, for others may want what it
     /// pushes out, and nobody may ever want what it has read.
     pub(crate) fn block_ahead(
@@ -325,7 +325,7 @@ impl Table {
         if goes_on && ahead.get(handle).is_none() {
             ahead.read(&*self.file, &self.path, index, local);
         }
-        let block = self.parse(block_at, self.raw(handle, ahead.get(handle), leaf.keep)?)?;
+        let block = self.parse(block_at, self.raw(handle, ahead.get(handle), keep)?)?;
         if keep && (!ahead.is_long() || self.cache.has_room(&block)) {
             self.cache.insert(id, offset, block.clone());
         }

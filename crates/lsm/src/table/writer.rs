@@ -9,7 +9,7 @@ use bytes::Bytes;
 use meridian_vfs::{File, Fs};
 
 use super::block::BlockBuilder;
-use super::compress::{SAMPLE_BYTES, Trained};
+use super::compress::{Backoff, SAMPLE_BYTES, Trained};
 use super::filter_bits::Runs;
 use super::format::{BLOCK_TRAILER, Footer, HEADER, Handle, block_checksum, header, path};
 use super::metadata::{Metadata, Origin};
@@ -44,6 +44,7 @@ pub(crate) struct TableWriter {
     /// Blocks that wait for a dictionary to be trained from them.
     samples: Option<Samples>,
     trained: Option<Trained>,
+    backoff: Backoff,
     /// The last key of a written block and where it is: its separator needs the next key.
     pending: Option<(Vec<u8>, Handle)>,
     part: OpenPart,
@@ -90,6 +91,8 @@ impl TableWriter {
     ) -> Result<Self, Error> {
         let path = path(dir, origin.table);
         let file = fs.create(&path)?;
+        let mut out = Vec::with_capacity(WRITE_BYTES + WRITE_BYTES / 8);
+        out.extend_from_slice(&header());
         Ok(Self {
             file,
             path,
@@ -104,12 +107,13 @@ impl TableWriter {
             block_hashes: Vec::new(),
             samples: matches!(compression, Compression::ZstdTrained(_)).then(Samples::default),
             trained: None,
+            backoff: Backoff::default(),
             pending: None,
             part: OpenPart::default(),
             top: Vec::new(),
             keys: 0,
             hasher: blake3::Hasher::new(),
-            out: header().to_vec(),
+            out,
             offset: HEADER as u64,
         })
     }
@@ -217,7 +221,11 @@ impl TableWriter {
         hashes: &[u64],
     ) -> Result<(), Error> {
         let (out, trained) = (&mut self.out, self.trained.as_mut());
-        let handle = put_block(out, self.offset, self.compression, trained, raw);
+        let handle = match self.backoff.is_due() {
+            true => put_block(out, self.offset, self.compression, trained, raw),
+            false => put_block(out, self.offset, Compression::None, None, raw),
+        };
+        self.backoff.note((handle.len as usize) < raw.len() + BLOCK_TRAILER);
         self.offset += u64::from(handle.len);
         let known = usize::from(self.part.hashes.last() == hashes.first());
         let fresh = hashes.get(known..).unwrap_or_default();

@@ -144,3 +144,24 @@ fn an_empty_partition_is_filled_without_a_compaction() {
     let levels = Vec::from_iter(db.stats().trees[0].levels.iter().map(|level| level.tables));
     assert_eq!(levels[5..], [1, 3]);
 }
+
+#[test]
+fn backfills_above_older_data_are_installed_together_and_not_merged() {
+    let (db, _) = open_with(&disk(&MemFs::new()), DbOptions::default(), &[]);
+    let compaction = meridian_lsm::Compaction::Leveled { l0_files: 2, l1_bytes: 1_000, factor: 10 };
+    let tree = db
+        .create_tree(meridian_lsm::TreeConfig { compaction, ..crate::common::config("t") })
+        .unwrap();
+    let file = |prefixes: &str| {
+        let keys = prefixes.chars().flat_map(|it| (100..300).map(move |n| format!("{it}{n}")));
+        written(&db, &tree, &Vec::from_iter(keys)).unwrap()
+    };
+    assert!(file("acef").install().unwrap());
+    let (mut b, mut d) = (file("b"), file("d"));
+    assert!(Backfilled::install_all(&mut [&mut d, &mut b]).is_err());
+    assert_eq!(Backfilled::install_all(&mut [&mut b, &mut d]).unwrap(), [true, true]);
+    db.finish_jobs().unwrap();
+    let levels = Vec::from_iter(db.stats().trees[0].levels.iter().map(|level| level.tables));
+    assert_eq!(levels[5..], [2, 1]);
+    assert_eq!(tree.scan((Bound::Unbounded, Bound::Unbounded), &db.snapshot()).count(), 1_200);
+}

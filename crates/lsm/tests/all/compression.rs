@@ -168,3 +168,20 @@ fn what_is_ingested_into_an_empty_tree_is_its_bottom() {
     let newest = tables(&disk).into_iter().max_by_key(|(_, newest, _)| *newest).unwrap();
     assert!(PLAIN.contains(&newest.2) && tables(&disk).len() == found.len() + 1, "{newest:?}");
 }
+
+#[test]
+fn compression_resumes_after_a_run_of_random_values() {
+    let disk: Arc<dyn Fs> = Arc::new(MemFs::new());
+    let trees = vec![TreeConfig { compression: Compression::Lz4, ..TreeConfig::new("t") }];
+    let (db, _) = Db::open(disk, Path::new(DIR), DbOptions::default(), trees).unwrap();
+    let rows = (0..340u32).map(|n| {
+        let mut value = vec![0; 5_000];
+        if n < 40 {
+            blake3::Hasher::new().update(&n.to_be_bytes()).finalize_xof().fill(&mut value);
+        }
+        (n.to_be_bytes(), value)
+    });
+    let bytes = db.ingest(&db.tree("t").unwrap(), rows).unwrap().bytes;
+    assert!((200_000..320_000).contains(&bytes), "{bytes}");
+    db.verify().unwrap();
+}

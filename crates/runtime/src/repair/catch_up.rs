@@ -88,6 +88,7 @@ impl CatchUp {
         let running =
             RunningPull { owner: Arc::clone(self), vnode: (keyspace, vnode, peer), _ended: ended };
         self.spawn(move |this| async move {
+            this.anti_entropy.fill_early(peer, keyspace, vnode).await;
             let _permit = this.permits.acquire().await;
             this.anti_entropy.pull_urgently(peer, keyspace, vnode).await;
             drop(running);

@@ -33,3 +33,6 @@ pub(crate) use verification::{Compared, Differing, Part, Verifier};
 
 /// Bytes of rows in one page of a pull: small enough to share a link with requests.
 const PAGE_BYTES: usize = 256 << 10;
+
+/// A stream's pages are this many times as large, and as many times fewer are under way.
+const STREAM_PAGE_FACTOR: usize = 2;

@@ -100,13 +100,17 @@ impl Ownership<'_> {
         vnode: VnodeId,
     ) -> Result<(), StoreError> {
         let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
-        let mut after = None;
+        let version = |vnode: &VnodeGuard<'_>| (vnode.commit(), vnode.passing.interferences);
+        let (mut locked, mut after) = (self.writer.lock(&vnodes, vnode)?, None);
+        locked.passing.stream = None;
+        let begun = version(&locked);
+        drop(locked);
         while self.drop_some(&self.writer.lock(&vnodes, vnode)?, &mut after)? {}
         self.writer.trim_counter_history(&vnodes, vnode, |_| true)?;
         let mut locked = self.writer.lock(&vnodes, vnode)?;
         // Rows that arrived meanwhile were never acknowledged, because the fence is closed.
         after = None;
-        while self.drop_some(&locked, &mut after)? {}
+        while version(&locked) != begun && self.drop_some(&locked, &mut after)? {}
         let used = self.minter.last_counter(&locked, locked.clock()).max(locked.minted);
         let mut batch = WriteBatch::new();
         let delete =
@@ -140,14 +144,14 @@ impl Ownership<'_> {
             let (first, end) = self.tables.stored_range(vnode);
             let last = after.take().filter(|(id, _)| *id == table.def.id);
             let start = last.map_or(first, |(_, key)| Bound::Excluded(key));
-            for stored in table.tree.scan((start, end), &snapshot) {
-                let (key, _) = stored.map_err(|cause| table.failed(b"", cause))?;
-                batch.delete(&table.tree, &key);
-                locked.index_values(&mut batch, (&table, &key), &[]);
+            let mut scan = table.tree.scan((start, end), &snapshot);
+            while let Some((key, _)) = scan.next_ref().map_err(|cause| table.failed(b"", cause))? {
+                batch.delete(&table.tree, key);
+                locked.index_values(&mut batch, (&table, key), &[]);
                 rows += 1;
                 if rows == DROPPED_ROWS {
                     locked.write_unseen(batch)?;
-                    *after = Some((table.def.id, key));
+                    *after = Some((table.def.id, Bytes::copy_from_slice(key)));
                     return Ok(true);
                 }
             }

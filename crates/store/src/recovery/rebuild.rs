@@ -242,8 +242,8 @@ impl Rebuilds<'_> {
         })
     }
 
-    /// Updates and publishes the states of ascending `vnodes`. This is the only function that locks
-    /// several vnodes. `note` may edit a state in memory, or return the next one, which is stored
+    /// Updates and publishes the states of ascending `vnodes`. Several vnodes are only ever locked
+    /// in that order. `note` may edit a state in memory, or return the next one, which is stored
     /// if it is healthy.
     fn prove(
         &self,

@@ -66,7 +66,7 @@ impl Stream<'_> {
         }
         let state = VnodeState { kind: before, ..vnode.state().into_owned() };
         vnode.join_clock(batch, clock, Some(state))?;
-        vnode.passing.stream = None;
+        (vnode.passing.stream, vnode.passing.has_streamed) = (None, true);
         self.publish(&mut vnode);
         Ok(true)
     }
@@ -75,6 +75,13 @@ impl Stream<'_> {
         self.caches.invalidate_vnode(vnode);
         self.vnodes.publish(self.vnode, Standing::new(&vnode.state(), Goods::NONE));
     }
+}
+
+/// Whether a replica lacks most of its peer's writes. Those of retired incarnations have no count.
+pub(crate) fn lacks_most(own: &VnodeClock, peer: &VnodeClock) -> bool {
+    let missing = peer.beyond(own);
+    own.dots().closings().next().is_none()
+        && (missing.len() > own.dots().len() || missing.closings().next().is_some())
 }
 
 /// The key of the record that marks an unfinished stream into a fresh vnode.

@@ -11,14 +11,16 @@ use parking_lot::Mutex;
 use super::Store;
 use crate::error::StoreError;
 use crate::format::key::PagePosition;
-use crate::recovery::stream::Stream;
+use crate::recovery::stream::{Stream, lacks_most};
 use crate::rows::join_batch::loss::queue_suspected;
+use crate::rows::repair::Joiner;
 use crate::sync::full_sync::{Swept, sweep_page};
-use crate::sync::ingest::{Ingest, OpenFile};
+use crate::sync::ingest::{Files, Ingest, install_whole};
 use crate::sync::pull::{PullSource, Search, VnodePage};
 use crate::sync::span_digests::HeldSpan;
 use crate::sync::verify::{Digested, Inspected, Verifying};
-use crate::vnode::full_sync_progress::Passed;
+use crate::vnode::full_sync_progress::{Passed, Passing};
+use crate::vnode::locks::{Vnode, Vnodes};
 
 impl Store {
     /// Queues a row that some replica may have lost, for [`Self::take_suspected_rows`].
@@ -96,8 +98,34 @@ impl Store {
     ) -> Result<FullPull, StoreError> {
         let vnodes = self.owners.tables.vnodes_with(keyspace, &[vnode])?;
         let number = vnodes.lock(vnode).passing.begin(Arc::clone(&peer));
-        let (store, file) = (self.clone(), Box::default());
-        Ok(FullPull { store, keyspace, vnode, number, peer, streams_from: None, file })
+        let (store, files) = (self.clone(), Box::default());
+        Ok(FullPull { store, keyspace, vnode, number, peer, streams_from: None, files })
+    }
+
+    /// Whether a stream into the vnode is running.
+    #[must_use]
+    pub fn is_streaming(&self, keyspace: KeyspaceId, vnode: VnodeId) -> bool {
+        self.vnode_is(keyspace, vnode, |it| it.passing.stream.is_some())
+    }
+
+    /// Whether a stream has filled the new vnode since the store was opened.
+    #[must_use]
+    pub fn has_streamed(&self, keyspace: KeyspaceId, vnode: VnodeId) -> bool {
+        self.vnode_is(keyspace, vnode, |it| it.passing.has_streamed && !it.may_have_orphans())
+    }
+
+    /// Whether no full pull of the vnode has begun since the store was opened, or its stream has failed.
+    #[must_use]
+    pub fn is_unfilled(&self, keyspace: KeyspaceId, vnode: VnodeId) -> bool {
+        self.vnode_is(keyspace, vnode, |it| {
+            let Passing { stream, has_streamed, .. } = it.passing;
+            !it.passing.has_begun_any()
+                || it.may_have_orphans() && stream.is_none() && !has_streamed
+        })
+    }
+
+    fn vnode_is(&self, keyspace: KeyspaceId, vnode: VnodeId, test: fn(&Vnode) -> bool) -> bool {
+        self.owners.tables.vnodes_with(keyspace, &[vnode]).is_ok_and(|it| test(&it.lock(vnode)))
     }
 
     /// As [`FullPull::sweep`], but without guarding the page's range.
@@ -294,7 +322,7 @@ pub struct FullPull {
     peer: Arc<VnodeClock>,
     /// The vnode's state before this pull became a stream.
     streams_from: Option<VnodeKind>,
-    file: Box<Mutex<Option<OpenFile>>>,
+    files: Box<Mutex<Files>>,
 }
 
 impl FullPull {
@@ -314,6 +342,41 @@ impl FullPull {
         self.streams_from.is_some()
     }
 
+    /// Whether it streams into a new replica that lacks most writes, so that no span would match.
+    #[must_use]
+    pub fn is_first_copy(&self) -> bool {
+        self.streams_from == Some(VnodeKind::Fresh)
+            && lacks_most(&self.store.clock(self.keyspace, self.vnode), &self.peer)
+    }
+
+    /// Ends the last SSTable, and returns whether there are any for [`Self::install_together`].
+    ///
+    /// # Errors
+    /// The disk failed, and the stream is cancelled.
+    pub fn finish_files(&self) -> Result<bool, StoreError> {
+        self.with_ingest(|mut ingest| ingest.finish_file())
+    }
+
+    /// Installs the finished SSTables of several streams into one keyspace, which share the syncs.
+    /// [`Self::finish_stream`] stores whatever is left.
+    ///
+    /// # Errors
+    /// The disk failed, and the streams are cancelled.
+    pub fn install_together(mut pulls: Vec<&Self>) -> Result<(), StoreError> {
+        let Some(&first) = pulls.first() else { return Ok(()) };
+        pulls.retain(|pull| pull.keyspace == first.keyspace);
+        pulls.sort_unstable_by_key(|pull| pull.vnode);
+        pulls.dedup_by_key(|pull| pull.vnode);
+        let (joiner, vnodes) =
+            (first.store.joiner(), first.store.owners.tables.vnodes(first.keyspace)?);
+        let mut locked = Vec::from_iter(pulls.into_iter().map(|pull| (pull, pull.files.lock())));
+        let streams = locked.iter_mut().map(|(pull, files)| pull.ingest(&joiner, &vnodes, files));
+        let installed = install_whole(&mut Vec::from_iter(streams));
+        installed.inspect_err(|_| {
+            locked.iter_mut().for_each(|(pull, files)| pull.cancel(&vnodes, files))
+        })
+    }
+
     /// Makes the streamed rows count. If it returns false, the pull has failed and must join no clock.
     ///
     /// # Errors
@@ -329,14 +392,26 @@ impl FullPull {
         &self,
         run: impl FnOnce(Ingest<'_>) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        let Self { ref store, keyspace, vnode, number, ref peer, .. } = *self;
-        let (db, vnodes) = (&store.owners.db, &store.owners.tables.vnodes(keyspace)?);
-        let (joiner, open) = (&store.joiner(), &mut *self.file.lock());
-        run(Ingest { db, joiner, vnodes, vnode, number, peer, open }).inspect_err(|_| {
-            // Rows of earlier pages may be lost with the SSTable, so the stream must not finish.
-            *open = None;
-            vnodes.lock(vnode).passing.stream.take_if(|stream| *stream == number);
-        })
+        let vnodes = self.store.owners.tables.vnodes(self.keyspace)?;
+        let (joiner, mut files) = (self.store.joiner(), self.files.lock());
+        run(self.ingest(&joiner, &vnodes, &mut files))
+            .inspect_err(|_| self.cancel(&vnodes, &mut files))
+    }
+
+    fn ingest<'a>(
+        &'a self,
+        joiner: &'a Joiner<'a>,
+        vnodes: &'a Vnodes,
+        files: &'a mut Files,
+    ) -> Ingest<'a> {
+        let Self { ref store, vnode, number, ref peer, .. } = *self;
+        Ingest { db: &store.owners.db, joiner, vnodes, vnode, number, peer, files }
+    }
+
+    /// After an error, rows of earlier pages may be lost with their SSTable.
+    fn cancel(&self, vnodes: &Vnodes, files: &mut Files) {
+        *files = Files::default();
+        vnodes.lock(self.vnode).passing.stream.take_if(|stream| *stream == self.number);
     }
 
     fn with_stream<T>(

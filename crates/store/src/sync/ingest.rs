@@ -6,39 +6,54 @@
 //! INVARIANT: the clock gets no dot of a waiting row unnoticed. The stream has passed the row, so a
 //! write with that dot is refused, and every other way counts as an interference.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use meridian_crdt::typed::may_lose_boundary;
 use meridian_crdt::{Row, VnodeClock};
-use meridian_lsm::{Backfill, Backfilled, Db, Looked, Snapshot};
+use meridian_lsm::{Backfill, Backfilled, Db, Looked, Snapshot, WriteBatch};
 use meridian_types::{RowKey, VnodeId};
 
 use super::full_sync::sweep_row;
 use crate::error::StoreError;
 use crate::rows::join_batch::JoinBatch;
 use crate::rows::repair::Joiner;
+use crate::tables::indexes::Index;
 use crate::tables::table::{Place, Table};
 use crate::vnode::locks::{Vnode, Vnodes};
 
-/// Fewer bytes of a table in one page do not start an SSTable, whose syncs would cost more.
-const MIN_BYTES: usize = 128 << 10;
+/// Fewer bytes of a table in one page do not start an SSTable, whose sync would cost more.
+const MIN_BYTES: usize = 64 << 10;
+
+/// How many finished SSTables of one stream may wait for their installation.
+const MAX_WAITING: usize = 8;
 
 /// A row of a page, and where it belongs.
 pub(crate) type PageRow<'a> = (Place, &'a Row);
 
-/// The SSTable that a stream is writing. It holds rows of one table and one vnode.
-pub(crate) struct OpenFile {
+/// An SSTable with rows of one table and one vnode.
+struct Streamed<File> {
     table: Arc<Table>,
-    file: Backfill,
+    file: File,
     /// The vnode's count of them before the first row.
     interferences: u64,
+    /// The indexes that have entries for its rows.
+    indexes: Arc<Vec<Arc<Index>>>,
 }
 
-impl std::fmt::Debug for OpenFile {
+/// The SSTables that a stream has yet to install.
+#[derive(Default)]
+pub(crate) struct Files {
+    open: Option<Streamed<Backfill>>,
+    waiting: Vec<Streamed<Backfilled>>,
+}
+
+impl std::fmt::Debug for Files {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.file.fmt(f)
+        f.debug_struct("Files").field("waiting", &self.waiting.len()).finish_non_exhaustive()
     }
 }
 
@@ -51,43 +66,58 @@ pub(crate) struct Ingest<'a> {
     pub(crate) number: u64,
     /// The clock of the peer's snapshot.
     pub(crate) peer: &'a Arc<VnodeClock>,
-    pub(crate) open: &'a mut Option<OpenFile>,
+    pub(crate) files: &'a mut Files,
 }
 
-impl Ingest<'_> {
+impl<'a> Ingest<'a> {
     /// Takes the rows of a page that need no join, and returns the others.
     pub(crate) fn take<'r>(
         &mut self,
         page: &[PageRow<'r>],
     ) -> Result<Vec<PageRow<'r>>, StoreError> {
-        let mut left = Vec::new();
+        let (mut left, mut encoded) = (Vec::new(), Vec::new());
         for rows in page.chunk_by(|a, b| a.0.table.def.id == b.0.table.def.id) {
             let table = &rows[0].0.table;
-            let has_ended = |it: &OpenFile| it.table.def.id != table.def.id || it.file.is_full();
-            if self.open.as_ref().is_some_and(has_ended) {
-                self.install()?;
+            if let Some(open) = &self.files.open {
+                if open.file.is_full() || self.files.waiting.len() >= MAX_WAITING {
+                    self.install()?;
+                } else if open.table.def.id != table.def.id {
+                    self.finish_file()?;
+                }
             }
             let vnode = self.vnodes.lock(self.vnode);
-            // Index entries must share a WAL batch with their rows.
-            if !self.is_streaming(&vnode) || !vnode.passing.is_single() || table.indexes.has_any() {
+            if !self.is_streaming(&vnode) || !vnode.passing.is_single() {
                 left.extend_from_slice(rows);
                 continue;
             }
             let (clock, interferences) = (vnode.clock().clone(), vnode.passing.interferences);
             let snapshot = self.joiner.engine.snapshot().uncached();
             drop(vnode);
-            let [new, others] = self.split(rows, &clock, &snapshot)?;
-            if self.open.is_none() && new.iter().map(|it| size(it)).sum::<usize>() < MIN_BYTES {
+            let indexes = table.indexes.all();
+            let [new, others] = self.split(rows, &clock, &snapshot, !indexes.is_empty())?;
+            if self.files.open.is_none() && new.iter().map(|it| size(it)).sum::<usize>() < MIN_BYTES
+            {
                 left.extend_from_slice(rows);
                 continue;
             }
             left.extend(others.into_iter().cloned());
-            self.joiner.writer.lock_owned(self.vnodes, self.vnode)?.note_ingested(&new)?;
-            let open = self.open.get_or_insert_with(|| {
+            let entries = index_entries(&indexes, &new, &clock);
+            let mut vnode = self.joiner.writer.lock_owned(self.vnodes, self.vnode)?;
+            vnode.note_ingested(&new)?;
+            // Otherwise an index may be gone, and the file will be joined row by row.
+            if !entries.is_empty() && Arc::ptr_eq(&indexes, &table.indexes.all()) {
+                vnode.write_unseen(entries)?;
+            }
+            drop(vnode);
+            let open = self.files.open.get_or_insert_with(|| {
                 let file = self.db.backfill(&table.tree, &snapshot);
-                OpenFile { table: table.clone(), file, interferences }
+                Streamed { table: table.clone(), file, interferences, indexes }
             });
-            new.iter().try_for_each(|(place, row)| open.file.add(&place.key, &row.to_bytes()))?;
+            for (place, row) in &new {
+                encoded.clear();
+                row.encode(&mut encoded);
+                open.file.add(&place.key, &encoded)?;
+            }
             self.joiner.counters.joined.add_many(new.len() as u64);
         }
         Ok(left)
@@ -104,6 +134,7 @@ impl Ingest<'_> {
         rows: &'p [PageRow<'r>],
         clock: &VnodeClock,
         snapshot: &Snapshot,
+        is_indexed: bool,
     ) -> Result<[Vec<&'p PageRow<'r>>; 2], StoreError> {
         if !rows.is_sorted_by(|a, b| a.0.key[..] < b.0.key[..]) {
             return Ok([Vec::new(), rows.iter().collect()]);
@@ -122,6 +153,8 @@ impl Ingest<'_> {
                 || row.is_empty()
                 || !row.context().is_empty()
                 || row.entries().iter().any(|entry| clock.contains(entry.dot))
+                // An index reads siblings back to merge them.
+|| is_indexed && row.entries().len() > 1
                 // Counter boundaries are derived when these rows arrive.
                 || has_history && table.may_clear(&place.key)?
                 || table.is_typed() && row.entries().iter().any(may_lose_boundary);
@@ -130,48 +163,62 @@ impl Ingest<'_> {
         Ok(parts)
     }
 
-    /// Ends the open SSTable and stores its rows, unless the stream was cancelled.
+    /// Ends the open SSTable, and returns whether any is waiting.
+    pub(crate) fn finish_file(&mut self) -> Result<bool, StoreError> {
+        if let Some(Streamed { table, file, interferences, indexes }) = self.files.open.take()
+            && let Some(mut file) = file.finish()?
+        {
+            // This leaves few lookups for the time under the lock.
+            file.overwritten()?;
+            self.files.waiting.push(Streamed { table, file, interferences, indexes });
+        }
+        Ok(!self.files.waiting.is_empty())
+    }
+
+    /// Stores the rows of all SSTables, unless the stream was cancelled.
     pub(crate) fn install(&mut self) -> Result<(), StoreError> {
-        let Some(OpenFile { table, file, interferences }) = self.open.take() else { return Ok(()) };
-        let Some(mut file) = file.finish()? else { return Ok(()) };
-        // This leaves few lookups for the time under the lock.
-        file.overwritten()?;
+        self.finish_file()?;
+        install_whole(std::slice::from_mut(self))?;
+        for Streamed { table, file, .. } in std::mem::take(&mut self.files.waiting) {
+            let Some(mut joining) = self.lock_for(&table)? else { continue };
+            tracing::debug!(table = %table.def.name, vnode = %self.vnode, "joining a streamed SSTable row by row");
+            for entry in file.entries() {
+                let (key, value) = entry?;
+                self.join(&mut joining, &table, &key, value)?;
+            }
+            joining.store()?;
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if the table was dropped or the stream cancelled.
+    fn lock_for(&self, table: &Table) -> Result<Option<JoinBatch<'a>>, StoreError> {
         let mut joining =
             JoinBatch::begin(self.joiner, self.vnodes, self.vnode, Some(self.number))?;
         let is_dropped = self.joiner.tables.view().dropped.contains(&table.def.id);
-        if is_dropped || !self.is_streaming(joining.vnode()) {
-            return Ok(());
-        }
-        let is_whole = joining.vnode().passing.interferences == interferences
-            && !table.indexes.has_any()
-            && self.install_whole(&mut joining, &table, &mut file)?;
-        tracing::debug!(table = %table.def.name, vnode = %self.vnode, is_whole, "storing a streamed SSTable");
-        if is_whole {
-            return Ok(());
-        }
-        joining.keeps_lock = false;
-        for entry in file.entries() {
-            let (key, value) = entry?;
-            self.join(&mut joining, &table, &key, value)?;
-        }
-        joining.store().map(drop)
+        Ok((!is_dropped && self.is_streaming(joining.vnode())).then_some(joining))
     }
 
-    /// Returns false if the storage engine cannot take the file.
-    fn install_whole(
+    /// Joins the overwritten rows of an SSTable. It may be installed while the result holds the lock.
+    fn prepare(
         &self,
-        joining: &mut JoinBatch<'_>,
-        table: &Table,
-        file: &mut Backfilled,
-    ) -> Result<bool, StoreError> {
-        let Some(overwritten) = file.overwritten()? else { return Ok(false) };
+        streamed: &mut Streamed<Backfilled>,
+    ) -> Result<Option<JoinBatch<'a>>, StoreError> {
+        let Streamed { table, file, interferences, indexes } = streamed;
+        let Some(mut joining) = self.lock_for(table)? else { return Ok(None) };
+        if joining.vnode().passing.interferences != *interferences
+            || !Arc::ptr_eq(indexes, &table.indexes.all())
+        {
+            return Ok(None);
+        }
+        let Some(overwritten) = file.overwritten()? else { return Ok(None) };
         joining.keeps_lock = true;
         for (key, value) in overwritten {
-            self.join(joining, table, key, value.clone())?;
+            self.join(&mut joining, table, key, value.clone())?;
         }
         joining.store()?;
         self.joiner.caches.invalidate_vnode(joining.vnode());
-        Ok(file.install()?)
+        Ok(Some(joining))
     }
 
     fn join(
@@ -187,6 +234,50 @@ impl Ingest<'_> {
             self.joiner.tables.locate(&RowKey { keyspace, table: table.def.id, vnode, key })?;
         sweep_row(joining, place, &table.decode(stored_key, Some(value))?, self.peer).map(drop)
     }
+}
+
+/// Installs waiting SSTables with one manifest edit for each table. Those that must be joined row by
+/// row keep waiting. The vnodes must ascend, because they are locked together.
+pub(crate) fn install_whole(streams: &mut [Ingest<'_>]) -> Result<(), StoreError> {
+    let waiting = streams.iter().flat_map(|stream| &stream.files.waiting);
+    let tables = BTreeSet::from_iter(waiting.map(|it| it.table.def.id));
+    if !tables.is_empty() {
+        // Writers would otherwise wait for this sync too.
+        streams[0].joiner.engine.sync()?;
+    }
+    for table in tables {
+        let mut ready = Vec::new();
+        for stream in streams.iter_mut() {
+            let is_of_table = |it: &mut Streamed<Backfilled>| it.table.def.id == table;
+            let Some(mut streamed) = stream.files.waiting.extract_if(.., is_of_table).next() else {
+                continue;
+            };
+            match stream.prepare(&mut streamed) {
+                Ok(Some(lock)) => ready.push((stream, streamed, lock)),
+                // A lasting error recurs row by row, and then fails only its own stream.
+                Ok(None) | Err(_) => stream.files.waiting.push(streamed),
+            }
+        }
+        let mut files = Vec::from_iter(ready.iter_mut().map(|(_, it, _)| &mut it.file));
+        let installed = Backfilled::install_all(&mut files)?;
+        for ((stream, streamed, _lock), is_installed) in ready.into_iter().zip(installed) {
+            stream.files.waiting.extend((!is_installed).then_some(streamed));
+        }
+    }
+    Ok(())
+}
+
+/// These go through the WAL ahead of their rows. Queries skip them until the rows are installed.
+fn index_entries(indexes: &[Arc<Index>], rows: &[&PageRow<'_>], clock: &VnodeClock) -> WriteBatch {
+    let mut batch = WriteBatch::new();
+    for index in indexes {
+        // They become stale if the stream fails.
+        index.writes.fetch_add(1, Ordering::Relaxed);
+        for (place, row) in rows {
+            index.add(&mut batch, (&place.key, row.entries()), clock);
+        }
+    }
+    batch
 }
 
 /// The approximate stored size of a row.

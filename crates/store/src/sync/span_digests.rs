@@ -46,7 +46,8 @@ impl SpanDigests<'_> {
         let (clock, snapshot) = {
             let locked = vnodes.lock(vnode);
             let state = locked.state();
-            if after.is_none() && state.kind == VnodeKind::Fresh && state.found_sound {
+            let is_copy = state.found_sound || locked.passing.has_streamed;
+            if after.is_none() && state.kind == VnodeKind::Fresh && is_copy {
                 return Ok((locked.clock().clone(), vec![(None, locked.clock().digest())]));
             }
             (locked.clock().clone(), self.engine.snapshot().uncached())

@@ -19,6 +19,8 @@ pub(crate) struct Passing {
     last: u64,
     /// The pull that may store orphans. A rebuild, takeover or reset clears it before handling them.
     pub(crate) stream: Option<u64>,
+    /// Whether a stream has completed. The replica state of a joiner does not record that.
+    pub(crate) has_streamed: bool,
     /// Counts full pulls and joined clocks, which may overrule rows that a stream has yet to store.
     pub(crate) interferences: u64,
 }
@@ -63,6 +65,10 @@ impl Passing {
         let is_one = |pull: &&Pull| pull.number == number;
         let seen = |pull: &Pull| dots.difference(pull.began.dots()).len() < dots.len();
         dots.closings().next().is_some() || self.pulls.iter().find(is_one).is_none_or(seen)
+    }
+
+    pub(crate) fn has_begun_any(&self) -> bool {
+        self.last > 0
     }
 
     pub(crate) fn is_single(&self) -> bool {

@@ -1,7 +1,8 @@
 //! Streams store a snapshot's rows as they are, and an unfinished one leaves no trace.
 
+use meridian_crdt::VnodeClock;
 use meridian_crdt::typed::Operation;
-use meridian_store::{FullPull, Promise, VnodeKind};
+use meridian_store::{Changes, ChangesSince, FullPull, Promise, VnodeKind};
 use meridian_topology::Gate;
 use meridian_types::{Epoch, VnodeId};
 
@@ -34,11 +35,21 @@ fn stream(to: &Node, from: &Node, between: impl FnMut()) -> FullPull {
     stream_pages(to, from, 500, between)
 }
 
-fn stream_pages(to: &Node, from: &Node, bytes: usize, mut between: impl FnMut()) -> FullPull {
-    let [own, theirs] = [to, from].map(|node| node.store.clock(keyspace(), VNODE));
-    let mut source = from.store.pull_source((keyspace(), VNODE), &own, None, true).unwrap();
+fn stream_pages(to: &Node, from: &Node, bytes: usize, between: impl FnMut()) -> FullPull {
+    stream_vnode(to, from, VNODE, bytes, between)
+}
+
+fn stream_vnode(
+    to: &Node,
+    from: &Node,
+    vnode: VnodeId,
+    bytes: usize,
+    mut between: impl FnMut(),
+) -> FullPull {
+    let [own, theirs] = [to, from].map(|node| node.store.clock(keyspace(), vnode));
+    let mut source = from.store.pull_source((keyspace(), vnode), &own, None, true).unwrap();
     let (mut pull, mut after) =
-        (to.store.begin_full_pull(keyspace(), VNODE, theirs).unwrap(), None);
+        (to.store.begin_full_pull(keyspace(), vnode, theirs).unwrap(), None);
     pull.try_stream().unwrap();
     assert!(pull.is_stream());
     loop {
@@ -196,7 +207,12 @@ fn streamed_rows_enter_an_index_that_was_created_before_or_during_the_stream() {
         indexes::define(&to, TABLE, is_early.then_some("f"));
         let pull = stream_pages(&to, &from, 150_000, || ());
         indexes::define(&to, TABLE, Some("f"));
+        // Neither a query nor the cleanup may remove the entries of waiting rows.
+        assert_eq!(indexes::listed(&to, TABLE), Some(Vec::new()));
+        (0..3).for_each(|_| _ = to.store.maintain_index(table(TABLE), "f").unwrap());
         assert!(pull.finish_stream().unwrap());
+        drop(pull);
+        let to = to.restarted(9);
         let mut expected = keys(&to);
         expected.sort();
         assert_eq!(indexes::listed(&to, TABLE), Some(expected));
@@ -239,4 +255,64 @@ fn a_copy_is_not_read_again_for_an_intact_replica_with_its_clock() {
     assert_eq!(examined(), 0);
     overwrite(&from, "later");
     assert!(examined() > 0);
+}
+
+#[test]
+fn streams_are_installed_together_unless_one_is_cancelled_or_the_disk_is_full() {
+    for (cancels, is_full) in [(false, false), (true, false), (false, true)] {
+        let (to, from) = (Node::new(1), Node::new(2));
+        let all = || (0..120).flat_map(|n| [TABLE, "ks.lww"].map(|table| (table, n.to_string())));
+        all().for_each(|(table, key)| {
+            drop(from.put(table, &key, &"v".repeat(4_000), WriteContext::None))
+        });
+        let pulls = [VnodeId(1), VNODE].map(|it| stream_vnode(&to, &from, it, 1 << 20, || ()));
+        assert!(pulls.iter().all(|pull| pull.finish_files().unwrap()));
+        if cancels {
+            take_over(&to);
+        }
+        to.store.sync().unwrap();
+        to.fs.set_quota(is_full.then(|| to.fs.used()));
+        assert_eq!(FullPull::install_together(pulls.iter().collect()).is_err(), is_full);
+        to.fs.set_quota(None);
+        let arrives = |vnode| !(is_full || cancels && vnode == VNODE);
+        assert!(!pulls[0].finish_files().unwrap(), "an SSTable is still waiting");
+        assert_eq!(pulls.map(|it| it.finish_stream().unwrap()), [VnodeId(1), VNODE].map(arrives));
+        assert!(to.store.latest().seqno() < 50, "the rows went through the WAL");
+        let to = to.restarted(9);
+        for (table, key) in all() {
+            let expected = arrives(to.row(table, &key).vnode).then(|| from.read(table, &key));
+            assert!(
+                to.read(table, &key).entries() == expected.unwrap_or_default().entries(),
+                "{table} {key}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_watcher_is_never_told_that_ingested_rows_are_no_change() {
+    let (to, from, pull) = waiting(TABLE);
+    let listed = |to: &Node, seen: &VnodeClock, initial| {
+        let (table, from) = (table(TABLE), Some(&Bytes::new()));
+        let wanted =
+            ChangesSince { table, vnode: VNODE, seen, prefix: b"", is_key: false, initial, from };
+        match to.store.changes_since(&wanted).unwrap() {
+            Changes::Page(page) => Some(Vec::from_iter(page.keys.into_iter().map(|it| it.0))),
+            Changes::Expired | Changes::Behind(_) => None,
+        }
+    };
+    let (snapshot, key) = (from.store.clock(keyspace(), VNODE), &keys(&to)[0]);
+    let minted = from.put(TABLE, key, "meanwhile", WriteContext::WhatIsHere);
+    to.store.apply(&to.row(TABLE, key), &minted.delta, None, NOW).unwrap();
+    // This clock is younger than the SSTable's sequence number, but lacks its rows.
+    let meanwhile = to.store.clock(keyspace(), VNODE);
+    assert!(pull.finish_stream().unwrap());
+    drop(pull);
+    let check = |to: &Node| {
+        assert_eq!(listed(to, &meanwhile, false), None, "another replica must answer");
+        assert_eq!(listed(to, &snapshot, false), Some(vec![bytes(key)]));
+        assert_eq!(listed(to, &snapshot, true).unwrap().len(), keys(to).len());
+    };
+    check(&to);
+    check(&to.restarted(9));
 }

@@ -377,6 +377,28 @@ impl From<&PulledRow> for v1::PulledRow {
     }
 }
 
+/// Encodes the rows into one buffer, which costs less than an allocation for each.
+fn encode_rows(rows: &[PulledRow]) -> Vec<v1::PulledRow> {
+    const ENTRY_BYTES: usize = 64;
+    let entries = rows.iter().flat_map(|it| it.row.entries());
+    let sizes = entries.map(|entry| ENTRY_BYTES + entry.value.as_ref().map_or(0, Bytes::len));
+    let mut buffer = Vec::with_capacity(sizes.sum());
+    let ranges = Vec::from_iter(rows.iter().map(|it| {
+        let start = buffer.len();
+        it.row.encode(&mut buffer);
+        start..buffer.len()
+    }));
+    let buffer = Bytes::from(buffer);
+    rows.iter()
+        .zip(ranges)
+        .map(|(it, at)| v1::PulledRow {
+            table: it.table.0,
+            key: it.key.clone(),
+            row: buffer.slice(at),
+        })
+        .collect()
+}
+
 /// Without TLS only TCP's 16 bits would protect the rows, which is too little for a node's data.
 fn checksum(page: &v1::PulledPage) -> u64 {
     if page.rows.is_empty() {
@@ -396,7 +418,7 @@ impl From<&PullPage> for v1::PulledPage {
             clock: page.clock.to_bytes().into(),
             standing: Some((&page.standing).into()),
             fence: page.fence.0,
-            rows: page.rows.iter().map(Into::into).collect(),
+            rows: encode_rows(&page.rows),
             next: page.next.as_ref().map(Into::into),
             closings: page.closings.iter().map(Into::into).collect(),
             must_sweep: page.must_sweep,
@@ -420,10 +442,10 @@ impl TryFrom<v1::PulledPage> for PullPage {
             let why = "its checksum does not match; none of its rows was stored".to_owned();
             return Err(WireFault::Invalid { field: "page of rows", why });
         }
-        let one = |one: v1::PulledRow| {
-            Ok(PulledRow { table: TableId(one.table), key: one.key, row: row(&one.row)? })
-        };
-        let rows: Result<_, WireFault> = page.rows.into_iter().map(one).collect();
+        let mut rows = Vec::with_capacity(page.rows.len());
+        for one in page.rows {
+            rows.push(PulledRow { table: TableId(one.table), key: one.key, row: row(&one.row)? });
+        }
         let closings: Result<_, WireFault> =
             page.closings.into_iter().map(TryInto::try_into).collect();
         Ok(Self {
@@ -433,7 +455,7 @@ impl TryFrom<v1::PulledPage> for PullPage {
                 .ok_or(WireFault::Missing("replica state of a peer"))?
                 .try_into()?,
             fence: Epoch(page.fence),
-            rows: rows?,
+            rows,
             closings: closings?,
             next: page.next.map(Into::into),
             must_sweep: page.must_sweep,

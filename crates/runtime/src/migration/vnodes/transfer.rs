@@ -59,9 +59,11 @@ impl VnodeMigration {
             self.env.control().tell_moves(pulled.into_iter().map(event));
         };
         // Only a full pull can be a stream.
-        let (new, known): (Vec<_>, Vec<_>) = vnodes
-            .into_iter()
-            .partition(|it| !sealed && self.rebuild_state.is_arriving(keyspace, *it));
+        let (new, known): (Vec<_>, Vec<_>) = vnodes.into_iter().partition(|it| {
+            !sealed
+                && self.rebuild_state.is_arriving(keyspace, *it)
+                && !self.store.has_streamed(keyspace, *it)
+        });
         for (vnodes, kind) in [(known, PullKind::Missing), (new, PullKind::Full)] {
             if !vnodes.is_empty() {
                 self.pull_all(from, keyspace, (vnodes, kind), told).await;

@@ -2,6 +2,7 @@
 
 mod clocks;
 mod compare;
+mod group;
 mod lag;
 mod pull;
 mod resume;
@@ -51,6 +52,7 @@ pub(crate) struct AntiEntropy {
     progress: StreamProgress,
     next_stream: AtomicU64,
     full_pulls: Semaphore,
+    early_fills: Semaphore,
 }
 
 impl AntiEntropy {
@@ -73,7 +75,8 @@ impl AntiEntropy {
             sources: Sources::default(),
             progress: StreamProgress::default(),
             next_stream: AtomicU64::new(1),
-            full_pulls: Semaphore::new(pull::MAX_FULL_PULLS),
+            full_pulls: Semaphore::new(group::MAX_FULL_PULLS),
+            early_fills: Semaphore::new(group::TOGETHER),
             env,
             store,
             health,
@@ -158,8 +161,14 @@ impl AntiEntropy {
             }
             AntiEntropyAction::Pull { peer, keyspace, vnodes } => {
                 self.spawn(move |this| async move {
-                    if let Err(error) = this.pull_many(peer, keyspace, &vnodes).await {
-                        this.pull_failed(peer, keyspace, &vnodes, &error);
+                    // The control plane may not know yet that a rebuild will stream a vnode.
+                    let mut filled = vnodes.clone();
+                    filled.retain(|vnode| {
+                        let state = this.store.state(keyspace, *vnode);
+                        !state.awaits_stream() || state.swept.contains_key(&peer)
+                    });
+                    if let Err(error) = this.pull_many(peer, keyspace, &filled).await {
+                        this.pull_failed(peer, keyspace, &filled, &error);
                     }
                     let ended = AntiEntropyEvent::PullEnded { keyspace, vnodes };
                     this.env.control().tell(ControlEvent::Node(NodeEvent::AntiEntropy(ended)));

@@ -5,9 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use futures::future::{Either, select};
-use futures::stream::{Stream, StreamExt};
-use futures::{FutureExt, stream};
 use meridian_crdt::{Entry, VnodeClock};
 use meridian_repair::message::{
     HeldSpan, PullMany, PullPage, PullRequest, PulledPages, PulledRow, RepairReply, RepairRequest,
@@ -25,7 +22,7 @@ use super::session::{Before, Session};
 use crate::env::Spawner;
 use crate::load::Direction;
 use crate::net::RpcError;
-use crate::repair::PAGE_BYTES;
+use crate::repair::{PAGE_BYTES, STREAM_PAGE_FACTOR};
 
 /// How long a pull waits for one page.
 const PAGE_TIMEOUT_MS: u64 = 10_000;
@@ -33,17 +30,6 @@ const PAGE_TIMEOUT_MS: u64 = 10_000;
 /// How long a stream asks again for a page before it gives up, and the pause between its requests.
 const RESUME_FOR_MS: u64 = 15_000;
 const RESUME_PAUSE_MS: u64 = 250;
-
-/// How many vnodes of a group continue concurrently after their first pages. Each holds a page in
-/// memory.
-const TOGETHER: usize = 8;
-
-/// How many vnodes are pulled in full at once, in all groups. Each may have an SSTable open.
-pub(super) const MAX_FULL_PULLS: usize = 4 * TOGETHER;
-
-/// How long a finished full pull waits for others. Every later step has its messages and syncs once
-/// for the vnodes that are reported together.
-const GATHER_MS: u64 = 1_000;
 
 impl AntiEntropy {
     /// Pulls several vnodes from a peer, with one request for all their first pages. Interrupted
@@ -78,57 +64,6 @@ impl AntiEntropy {
         Ok(())
     }
 
-    /// Pulls several vnodes with their first pages together. Vnodes that finish at the same time
-    /// are reported together; `None` means that the pull failed.
-    pub(crate) fn pull_each(
-        self: &Arc<Self>,
-        peer: NodeId,
-        keyspace: KeyspaceId,
-        vnodes: Vec<VnodeId>,
-        kind: PullKind,
-    ) -> impl Stream<Item = Vec<(VnodeId, Option<Pulled>)>> {
-        let is_full = kind == PullKind::Full;
-        let width = u32::try_from(vnodes.len().min(TOGETHER)).unwrap_or(1);
-        let begun = async move {
-            let mut left = self.before(keyspace, &vnodes);
-            let begun = self.first_pages(peer, keyspace, &mut left, Some(kind)).await;
-            let mut begun: BTreeMap<VnodeId, Result<Session, PullError>> = match begun {
-                Ok(begun) => begun.into_iter().map(|it| (it.place().2, Ok(it))).collect(),
-                Err(error) => vnodes.iter().map(|vnode| (*vnode, Err(error.clone()))).collect(),
-            };
-            stream::iter(vnodes.into_iter().map(move |vnode| (vnode, begun.remove(&vnode))))
-        };
-        let end = move |(vnode, begun)| async move {
-            let ended = match begun {
-                Some(Ok(session)) => self.run(session).await,
-                Some(Err(error)) => Err(error),
-                // The vnode did not fit into the reply, or the peer is older and serves one vnode
-                // at a time.
-                None => self.pull(peer, keyspace, vnode, kind).await,
-            };
-            match &ended {
-                Ok(pulled) => self.cluster.peers().pulled(peer, pulled.rows),
-                Err(error) => self.pull_failed(peer, keyspace, &[vnode], error),
-            }
-            (vnode, ended.ok())
-        };
-        let ended = stream::once(begun).flatten().map(end).buffer_unordered(TOGETHER);
-        stream::unfold((Box::pin(ended.fuse()), None), move |(mut ended, mut turn)| async move {
-            if is_full && turn.is_none() {
-                turn = self.full_pulls.acquire_many(width).await.ok();
-            }
-            let mut group = vec![ended.next().await?];
-            if is_full {
-                let mut late = self.env.sleep(self.env.now().plus(GATHER_MS));
-                while let Either::Left((Some(next), _)) = select(ended.next(), &mut late).await {
-                    group.push(next);
-                }
-            }
-            group.extend(std::iter::from_fn(|| ended.next().now_or_never().flatten()));
-            Some((group, (ended, turn)))
-        })
-    }
-
     /// Pulls a vnode for a waiting request: ahead of background traffic and without throttling.
     pub(crate) async fn pull_urgently(
         self: &Arc<Self>,
@@ -144,13 +79,17 @@ impl AntiEntropy {
         }
     }
 
-    fn before(&self, keyspace: KeyspaceId, vnodes: &[VnodeId]) -> BTreeMap<VnodeId, Before> {
+    pub(super) fn before(
+        &self,
+        keyspace: KeyspaceId,
+        vnodes: &[VnodeId],
+    ) -> BTreeMap<VnodeId, Before> {
         vnodes.iter().map(|vnode| (*vnode, Before::of(self, keyspace, *vnode))).collect()
     }
 
     /// Requests the first pages of several vnodes and joins them. With `all`, vnodes that lack
     /// nothing are included too. Vnodes that the reply omits stay in `left`.
-    async fn first_pages(
+    pub(super) async fn first_pages(
         self: &Arc<Self>,
         peer: NodeId,
         keyspace: KeyspaceId,
@@ -234,18 +173,18 @@ impl AntiEntropy {
         self.run(Session::begin(peer, Before::of(self, keyspace, vnode), begin)).await
     }
 
-    /// Pulls a vnode in a session of its own.
-    async fn pull(
-        self: &Arc<Self>,
+    /// Starts the session of a vnode whose first page did not come with those of its group.
+    pub(super) fn start_alone(
+        &self,
         peer: NodeId,
         keyspace: KeyspaceId,
         vnode: VnodeId,
         kind: PullKind,
-    ) -> Result<Pulled, PullError> {
+    ) -> Session {
         let mut session = self.start(peer, keyspace, vnode, kind);
         session.vote_record.get_or_insert_default();
         session.stream = self.stream_number(session.is_full() && session.awaits_stream);
-        self.run(session).await
+        session
     }
 
     fn stream_number(&self, may_stream: bool) -> u64 {
@@ -260,7 +199,7 @@ impl AntiEntropy {
 
     /// Runs a session to its end. If the peer has collected tombstones that this node lacks, the
     /// vnode is pulled in full.
-    async fn run(self: &Arc<Self>, session: Session) -> Result<Pulled, PullError> {
+    pub(super) async fn run(self: &Arc<Self>, session: Session) -> Result<Pulled, PullError> {
         let (peer, keyspace, vnode) = session.place();
         let inherits = session.vote_record.is_some();
         let fills = session.awaits_stream && session.is_full();
@@ -285,19 +224,32 @@ impl AntiEntropy {
         self.run_to_end(session).await
     }
 
-    async fn run_to_end(self: &Arc<Self>, mut session: Session) -> Result<Pulled, PullError> {
-        loop {
+    async fn run_to_end(self: &Arc<Self>, session: Session) -> Result<Pulled, PullError> {
+        let mut session = self.advance(session).await?;
+        if let Some(rest) = session.machine.rest() {
+            self.save_resume_point(session.place(), rest);
+        }
+        match session.actions.pop() {
+            Some(PullAction::Ended(result)) => result,
+            _ => Err(PullError::Store("the stream has no group to install it".to_owned())),
+        }
+    }
+
+    /// Runs a session until it has ended or waits for its group.
+    pub(super) async fn advance(
+        self: &Arc<Self>,
+        mut session: Session,
+    ) -> Result<Session, PullError> {
+        while !session.awaits_install() && !session.machine.is_over() {
             match session.actions.pop() {
                 None => return Err(PullError::PeerDown),
                 Some(PullAction::Request(request)) => {
                     let event = self.next_page(&session, request).await;
                     session.step(self, event);
-                }
-                Some(PullAction::Ended(result)) => {
-                    if let Some(rest) = session.machine.rest() {
-                        self.save_resume_point(session.place(), rest);
+                    if session.stream != 0 {
+                        // Only the first page of a stream may pass the rate limits.
+                        session.class = Class::Background;
                     }
-                    return result;
                 }
                 Some(to_be_done) => {
                     session.actions.push(to_be_done);
@@ -309,6 +261,7 @@ impl AntiEntropy {
                 }
             }
         }
+        Ok(session)
     }
 
     /// Joins the pages of several sessions until each is finished or needs its peer. One job does
@@ -318,6 +271,10 @@ impl AntiEntropy {
         mut sessions: Vec<Session>,
     ) -> Result<Vec<Session>, PullError> {
         if sessions.iter().any(Session::is_full) {
+            let unstarted = sessions.iter().filter(|it| it.stream != 0 && !it.is_stream());
+            for (_, keyspace, vnode) in Vec::from_iter(unstarted.map(Session::place)) {
+                self.await_stream(keyspace, vnode).await;
+            }
             self.load.note_streaming();
             for session in sessions.iter().filter(|it| it.awaits_stream && it.bytes() > 0) {
                 let (_, keyspace, vnode) = session.place();
@@ -335,7 +292,10 @@ impl AntiEntropy {
 
     /// A stream outlasts a short outage, because it would otherwise start its vnode over.
     async fn next_page(self: &Arc<Self>, session: &Session, request: PullRequest) -> PullEvent {
-        let (request, mut failed) = (PullRequest { stream: session.stream, ..request }, None);
+        let (mut request, mut failed) = (PullRequest { stream: session.stream, ..request }, None);
+        if request.stream != 0 && request.held.is_empty() {
+            request.max_bytes *= STREAM_PAGE_FACTOR;
+        }
         loop {
             let event = self.ask_page(session.peer, session.class, request.clone()).await;
             let now = self.env.now();

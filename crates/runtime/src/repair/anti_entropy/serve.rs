@@ -20,7 +20,7 @@ use super::pull::bytes_of;
 use crate::env::{ControlEvent, Spawner};
 use crate::load::Direction;
 use crate::net::Caller;
-use crate::repair::PAGE_BYTES;
+use crate::repair::{PAGE_BYTES, STREAM_PAGE_FACTOR};
 
 /// The longest that throttling delays a page. One very large row would otherwise wait beyond the
 /// puller's timeout at every attempt. The remaining delay is charged to later pages.
@@ -79,7 +79,8 @@ impl AntiEntropy {
 
     pub(crate) fn serve_pull(&self, peer: NodeId, request: &PullRequest) -> RepairReply {
         let PullRequest { keyspace, vnode, clock, after, full, max_bytes, held, stream } = request;
-        let (place, bytes) = ((*keyspace, *vnode), (*max_bytes).min(PAGE_BYTES));
+        let (place, bytes) =
+            ((*keyspace, *vnode), (*max_bytes).min(STREAM_PAGE_FACTOR * PAGE_BYTES));
         let votes = after.is_none().then(|| self.votes_for(peer, place)).flatten();
         match self.page((peer, *stream, place), clock, after.as_ref(), full.then_some(held), bytes)
         {

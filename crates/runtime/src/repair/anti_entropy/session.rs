@@ -64,6 +64,15 @@ pub(super) struct Session {
     told_at: Arc<VnodeClock>,
     /// Guards the rows that a full pull has passed against late writes, until the pull ends.
     guard: Option<FullPull>,
+    install: Install,
+}
+
+/// A stream shares the installation of its last SSTables with its group.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Install {
+    NotYet,
+    Waiting,
+    Done,
 }
 
 impl AntiEntropy {
@@ -109,11 +118,29 @@ impl Session {
             stream: 0,
             awaits_stream,
             guard: None,
+            install: Install::NotYet,
         }
     }
 
     pub(super) fn is_stream(&self) -> bool {
         self.guard.as_ref().is_some_and(FullPull::is_stream)
+    }
+
+    /// Whether it has all its pages, and waits for [`Self::install`].
+    pub(super) fn awaits_install(&self) -> bool {
+        self.install == Install::Waiting
+    }
+
+    /// Installs the SSTables of waiting sessions, which can then be joined. Waits for the disk.
+    pub(super) fn install(sessions: &mut [Self], anti_entropy: &AntiEntropy) {
+        let pulls = sessions.iter().filter_map(|session| session.guard.as_ref());
+        let installed = FullPull::install_together(pulls.collect());
+        for session in sessions {
+            session.install = Install::Done;
+            if let Err(error) = &installed {
+                session.step(anti_entropy, PullEvent::JoinFailed(error.to_string()));
+            }
+        }
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -143,7 +170,8 @@ impl Session {
         }
     }
 
-    /// Joins the received rows until the session needs its peer or is finished. Waits for the disk.
+    /// Joins the received rows until the session needs its peer or its group, or is finished. Waits
+    /// for the disk.
     ///
     /// # Errors
     /// The session has failed and must not be resumed.
@@ -161,6 +189,16 @@ impl Session {
                 PullAction::Join { rows, coverage, sweep: Some(span) } => self
                     .sweep_page(anti_entropy, rows, &span, &coverage)
                     .map(|()| PullEvent::Joined),
+                PullAction::JoinClock { .. }
+                    if self.is_stream() && self.install != Install::Done =>
+                {
+                    self.actions.push(action);
+                    match self.finish_files() {
+                        Ok(true) => return Ok(()),
+                        Ok(false) => continue,
+                        Err(error) => Err(error),
+                    }
+                }
                 PullAction::JoinClock { clock, standing, own_entries } => {
                     let (peer, round) = (self.peer, self.round);
                     if own_entries {
@@ -183,6 +221,9 @@ impl Session {
                             false => Ok(PullEvent::JoinFailed("the stream was cancelled".into())),
                         })
                 }
+                PullAction::Digest { .. } if self.is_first_copy() => {
+                    Ok(PullEvent::Digested(Vec::new()))
+                }
                 PullAction::Digest { after, spans } => {
                     anti_entropy.held((keyspace, vnode), after, spans).map(|(clock, held)| {
                         self.told_at = clock;
@@ -203,6 +244,17 @@ impl Session {
             );
         }
         Ok(())
+    }
+
+    fn is_first_copy(&self) -> bool {
+        self.guard.as_ref().is_some_and(FullPull::is_first_copy)
+    }
+
+    /// Returns whether the session must now wait for its group.
+    fn finish_files(&mut self) -> Result<bool, StoreError> {
+        let has_files = self.guard.as_ref().map_or(Ok(false), FullPull::finish_files)?;
+        self.install = if has_files { Install::Waiting } else { Install::Done };
+        Ok(has_files)
     }
 
     /// Joins a page of a full pull. A local row that the peer lacks is removed if the peer's clock
