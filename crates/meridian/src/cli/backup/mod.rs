@@ -88,9 +88,10 @@ struct ThrottleArgs {
     /// Maximum rate in MiB of uncompressed data per second. Default: unlimited.
     #[arg(long, value_name = "MIB", value_parser = bytes_per_second)]
     rate_mb: Option<u64>,
-    /// Number of token ranges to copy at once, from 1 to 8.
-    #[arg(long, default_value_t = CONCURRENCY, value_parser = clap::value_parser!(u8).range(1..=8))]
-    concurrency: u8,
+    /// Number of token ranges to copy at once, from 1 to 8. Default: 4; for a restore, at most one
+    /// per node.
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=8))]
+    concurrency: Option<u8>,
     /// Let the nodes of the datacenter copy the data in parallel. LOCATION must be their
     /// `backup.location`.
     #[arg(long)]
@@ -195,8 +196,12 @@ impl SourceArgs {
 }
 
 impl ThrottleArgs {
+    fn ranges(&self) -> u8 {
+        self.concurrency.unwrap_or(CONCURRENCY)
+    }
+
     fn job(&self) -> Job {
-        Job::new(self.concurrency.into(), self.rate_mb)
+        Job::new(self.ranges().into(), self.rate_mb)
     }
 }
 
@@ -214,8 +219,8 @@ impl From<CallError> for Failure {
 
 pub(super) fn backup(args: BackupArgs, output: Output) -> Result<(), Failure> {
     match args.command {
-        BackupCommand::Create(args) => run(args.source.throttle.concurrency, create(*args, output)),
-        BackupCommand::Follow(args) => run(args.source.throttle.concurrency, follow(*args, output)),
+        BackupCommand::Create(args) => run(args.source.throttle.ranges(), create(*args, output)),
+        BackupCommand::Follow(args) => run(args.source.throttle.ranges(), follow(*args, output)),
         BackupCommand::Keygen { file } => {
             let id = Key::generate(&file)?.id();
             output.answer(

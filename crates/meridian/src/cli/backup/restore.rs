@@ -87,7 +87,7 @@ impl RestoreArgs {
 }
 
 pub(crate) fn restore(args: RestoreArgs, output: Output) -> Result<(), Failure> {
-    run(args.throttle.concurrency, restore_backup(args, output))
+    run(args.throttle.ranges(), restore_backup(args, output))
 }
 
 async fn restore_backup(args: RestoreArgs, output: Output) -> Result<(), Failure> {
@@ -97,8 +97,16 @@ async fn restore_backup(args: RestoreArgs, output: Output) -> Result<(), Failure
     (options.consistency, options.allow_non_empty) = (args.consistency, args.allow_non_empty);
     (options.skip_users, options.at_ms, options.direct) =
         (args.skip_users, args.at, args.throttle.direct);
-    let (repository, job) = (args.location.open()?, args.throttle.job());
+    let (repository, mut throttle) = (args.location.open()?, args.throttle);
     let (cluster, begun) = (Cluster::open(args.connect).await?, Instant::now());
+    // Ranges that interleave on a node make it compact what it has just written.
+    if throttle.concurrency.is_none()
+        && let Ok(Outcome::Cluster(view)) = cluster.call(Request::Cluster).await
+    {
+        throttle.concurrency =
+            u8::try_from(view.nodes.len()).ok().filter(|it| *it < throttle.ranges());
+    }
+    let job = throttle.job();
     let restore = meridian_backup::restore(&cluster, &repository, &options, &job);
     let restore = reported((&cluster, &job), ("restore", &args.location.location), restore, |it| {
         it.id.clone()
