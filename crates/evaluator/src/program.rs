@@ -397,8 +397,7 @@ impl<S: Snapshot> Slot for Evaluation<'_, S> {
     }
 
     fn can_span_slots(&self) -> bool {
-        // Streams came with the same release.
-        self.overlay.snapshot.stream_writer().is_some()
+        self.overlay.snapshot.is_upgraded()
     }
 
     fn is_trial(&self) -> bool {

@@ -57,6 +57,12 @@ pub trait Snapshot {
     /// A timestamp above all earlier ones.
     fn next_stamp(&mut self) -> Hlc;
 
+    /// Whether every node of the cluster runs this release.
+    #[doc(hidden)]
+    fn is_upgraded(&self) -> bool {
+        true
+    }
+
     /// This replica's datacenter as a writer of streams; `None` while some node knows no streams.
     fn stream_writer(&self) -> Option<StreamWriter> {
         Some(StreamWriter::default())
