@@ -12,7 +12,7 @@ pub(crate) mod merge_faults;
 pub(crate) mod multi;
 pub(crate) mod pipeline;
 pub(crate) mod plain_series;
-mod read_ahead;
+pub(crate) mod read_ahead;
 pub(crate) mod series;
 pub(crate) mod server;
 #[cfg(test)]
