@@ -57,7 +57,7 @@ struct Holders {
     /// Whether a large request has ended since the last tick.
     has_served: bool,
     last_ticket: u64,
-    /// The ticket of the upload that had waited longest. It does not pause, or larger ones would starve it.
+    /// The ticket of the upload that had waited longest. It pauses last, or larger ones would starve it.
     favoured: Option<u64>,
 }
 
@@ -313,12 +313,14 @@ impl Held {
         let must_wait = holders.is_busy
             || self.bytes >= holders.pause_bytes(pool.limit)
                 && holders.all.keys().next_back() != Some(&own);
-        let Holders { all, last_ticket, favoured, .. } = &mut *holders;
+        let favoured =
+            holders.favoured.filter(|_| holders.running / HARD_FACTOR < pool.limit / RUNNING_SHARE);
+        let Holders { all, last_ticket, .. } = &mut *holders;
         let Some(Holder { paused, is_paused, ticket, .. }) = all.get_mut(&own) else {
             return Poll::Ready(Ok(()));
         };
         *last_ticket += 1;
-        *is_paused = must_wait && Some(*ticket.get_or_insert(*last_ticket)) != *favoured;
+        *is_paused = must_wait && Some(*ticket.get_or_insert(*last_ticket)) != favoured;
         if !*is_paused {
             return Poll::Ready(Ok(()));
         }
@@ -377,6 +379,20 @@ mod tests {
         drop(running);
         // The pool is still full, so of the large uploads only the oldest and the largest go on.
         assert_eq!(held.each_ref().map(may_read), [true, true, false, true, true]);
+    }
+
+    #[test]
+    fn the_oldest_upload_waits_only_for_a_large_request_and_keeps_its_turn() {
+        let (pool, held) = holders([MIB, 6 * MIB, 4 * MIB]);
+        let first = pool.run(MIB);
+        assert!(!held.iter().any(may_read));
+        drop(first);
+        let small = pool.run(MIB / 2);
+        assert_eq!(held.each_ref().map(may_read), [true, false, false]);
+        let large = pool.run(MIB);
+        assert!(!held.iter().any(may_read));
+        drop((small, large));
+        assert_eq!(held.each_ref().map(may_read), [true, true, false]);
     }
 
     #[test]

@@ -2,15 +2,15 @@
 //!
 //! The system reads a program page by page as it is used for the first time, and takes back what was not used for long.
 //! Requests that came upon such a page waited 0.3 s for a disk that was busy with other files. Cassandra and ScyllaDB lock
-//! their memory for the same reason; here that is the program alone, some 40 MB that all its processes share.
+//! their memory for the same reason; here that is the program alone, which all its processes share.
 
 use std::ops::Range;
 
-/// Reads what is mapped of the program and its libraries into memory, and keeps it there. Where the system allows nobody that,
-/// or not for so much, it is only read, and the log says so.
-pub(crate) fn keep_program() {
+/// Locks the executable and its libraries in memory, or with `only_used` each page from its first
+/// use. If the system refuses, they are only read, and the log says so.
+pub(crate) fn keep_program(only_used: bool) {
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
-    let refused = mapped_code(&maps).filter_map(|pages| keep(&pages).err()).last();
+    let refused = mapped_code(&maps).filter_map(|pages| keep(&pages, only_used).err()).last();
     if let Some(error) = refused {
         tracing::info!(%error, "cannot lock the executable in memory; raise the limit to 128 MB (`ulimit -l`, LimitMEMLOCK)");
     }
@@ -30,20 +30,23 @@ fn mapped_code(maps: &str) -> impl Iterator<Item = Range<usize>> {
 
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "the calls take an address")]
-fn keep(pages: &Range<usize>) -> rustix::io::Result<()> {
-    use rustix::mm::{Advice, madvise, mlock};
+fn keep(pages: &Range<usize>, only_used: bool) -> rustix::io::Result<()> {
+    use rustix::mm::{Advice, MlockFlags, madvise, mlock_with};
     let start = std::ptr::with_exposed_provenance_mut(pages.start);
+    let (advice, flags) = match only_used {
+        true => (Advice::WillNeed, MlockFlags::ONFAULT),
+        false => (Advice::LinuxPopulateRead, MlockFlags::empty()),
+    };
     // SAFETY: both change nothing that the program knows of, whatever is at these addresses.
     unsafe {
-        mlock(start, pages.len()).inspect_err(|_refused| {
-            // Older kernels cannot do that; then it is read as it is used.
-            let _unknown = madvise(start, pages.len(), Advice::LinuxPopulateRead);
-        })
+        // Older kernels cannot do that; then it is read as it is used.
+        let _unknown = madvise(start, pages.len(), advice);
+        mlock_with(start, pages.len(), flags)
     }
 }
 
 #[cfg(not(target_os = "linux"))]
-fn keep(_pages: &Range<usize>) -> rustix::io::Result<()> {
+fn keep(_pages: &Range<usize>, _only_used: bool) -> rustix::io::Result<()> {
     Ok(())
 }
 

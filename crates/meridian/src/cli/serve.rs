@@ -63,10 +63,11 @@ pub(super) fn run(mut args: ServerArgs, output: Output) -> Result<(), Failure> {
     loaded.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     crate::permissions::restrict(&options.node.data_dir);
     raise_limits();
-    if options.storage.memory_bytes < crate::allocator::HUGE_PAGES_FROM_BYTES {
+    let is_small = options.storage.memory_bytes < crate::allocator::HUGE_PAGES_FROM_BYTES;
+    if is_small {
         crate::allocator::use_small_pages();
     }
-    crate::resident::keep_program();
+    crate::resident::keep_program(is_small);
     if args.stop_with_input {
         std::thread::Builder::new().name("parent".into()).spawn(stop_with_input)?;
     }

@@ -329,6 +329,22 @@ impl Batches {
             .map_err(|cause| BatchError::Damaged { id, cause })
     }
 
+    /// Some writes of a logged batch. They are copied, so that they do not keep the rest in memory.
+    ///
+    /// # Errors
+    /// See [`BatchError`].
+    #[doc(hidden)]
+    pub fn part(
+        &self,
+        id: BatchId,
+        is_wanted: &dyn Fn(&KeptWrite) -> bool,
+    ) -> Result<Option<KeptBatch>, BatchError> {
+        let Some(mut batch) = self.batch(id)? else { return Ok(None) };
+        batch.writes.retain(is_wanted);
+        let copy = KeptBatch::from_bytes(id, &batch.to_bytes().into());
+        copy.map(Some).map_err(|cause| BatchError::Damaged { id, cause })
+    }
+
     /// Batches behind `after` in the order of their names: at most `max_batches`, and no more than
     /// `max_bytes` of them, but at least one where there is one. A damaged one is in its place.
     ///
@@ -480,6 +496,8 @@ mod tests {
             let last = Some(batch(2, 0).id);
             assert_eq!(names(log.page(last, 9, 1).unwrap()), [3]);
             assert_eq!(log.batch(batch(1, 0).id).unwrap(), Some(batch(1, 2)));
+            let first = log.part(batch(1, 0).id, &|it| it.delta.entry.dot.counter == 1);
+            assert_eq!(first.unwrap(), Some(batch(1, 1)));
             log.forget(&[batch(1, 0).id, batch(7, 0).id]).unwrap();
             assert_eq!(log.batch(batch(1, 0).id).unwrap(), None);
             let counters = log.counters();

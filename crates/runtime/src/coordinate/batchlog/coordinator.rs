@@ -362,11 +362,7 @@ impl BatchCoordinator {
     }
 
     async fn finish_some(self: &Arc<Self>) {
-        let some: Vec<(LoggedBatch, Millis)> = {
-            let finishing = &mut self.batchlog.finishing.lock();
-            let most = finishing.len().min(AT_ONCE);
-            finishing.drain(..most).collect()
-        };
+        let some = self.batchlog.finishing.lock().take(AT_ONCE);
         let since: BTreeMap<BatchId, Millis> =
             some.iter().map(|(batch, since)| (batch.id, *since)).collect();
         let batches = some.into_iter().map(|(batch, _)| batch).collect();

@@ -1,6 +1,7 @@
 //! The batchlog: atomic batches that this node coordinates or stores for another coordinator.
 
 mod coordinator;
+mod finishing;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -13,11 +14,9 @@ use meridian_types::{BatchId, Millis, Mutation, broken};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-pub(crate) use coordinator::{BatchCoordinator, BatchRequest, batch_deadline};
+use finishing::Finishing;
 
-/// The maximum number of written batches that the coordinator completes itself. The batchlog nodes
-/// replay any further ones.
-const MAX_FINISHING: usize = 4_096;
+pub(crate) use coordinator::{BatchCoordinator, BatchRequest, batch_deadline};
 
 /// The number of released dots that are remembered, so that a batch with such a dot is refused if
 /// it arrives late. A batch is in transit for seconds.
@@ -31,7 +30,7 @@ pub(crate) struct Batchlog {
     running: Mutex<BTreeMap<BatchId, Arc<Mutex<BatchMachine>>>>,
     /// The transactions across slots that this node coordinates, and when each began.
     transactions: Mutex<BTreeMap<BatchId, Millis>>,
-    finishing: Mutex<VecDeque<(LoggedBatch, Millis)>>,
+    finishing: Mutex<Finishing>,
     /// Notified when a batch is left to be completed.
     left: Notify,
     given_up: Mutex<ReleasedDots>,
@@ -90,17 +89,17 @@ impl Batchlog {
         let Some((keyspace, vnode, dots)) = part.filter(|_| !is_running) else {
             return Ok(ReplicaReply::Needed(is_running));
         };
+        let is_asked = |it: &KeptWrite| {
+            (it.row.keyspace, it.row.vnode) == (keyspace, vnode)
+                && dots.contains(it.delta.entry.dot)
+        };
         let mut given_up = self.given_up.lock();
-        let Some(mut kept) = self.log.batch(batch)?.map(logged) else {
+        let Some(kept) = self.log.part(batch, &is_asked)?.map(logged) else {
             given_up.insert((batch, VnodeDot { keyspace, vnode, dot: dots.first }));
             return Ok(ReplicaReply::Needed(false));
         };
         drop(given_up);
         self.log.flush()?;
-        kept.writes.retain(|it| {
-            (it.row.keyspace, it.row.vnode) == (keyspace, vnode)
-                && dots.contains(it.delta.entry.dot)
-        });
         Ok(ReplicaReply::KeptBefore(kept))
     }
 
@@ -132,7 +131,7 @@ impl Batchlog {
         if machine.is_some_and(|machine| machine.lock().needs(dot)) {
             return Ok(true);
         }
-        if self.finishing.lock().iter().any(|(batch, _)| batch.id == id) {
+        if self.finishing.lock().contains(id) {
             return Ok(true);
         }
         let mut given_up = self.given_up.lock();
@@ -151,11 +150,8 @@ impl Batchlog {
 
     /// Leaves a batch to [`BatchCoordinator::finish`].
     fn finish_later(&self, batch: LoggedBatch, since: Millis) {
-        let mut finishing = self.finishing.lock();
-        if finishing.len() < MAX_FINISHING {
-            finishing.push_back((batch, since));
-            self.left.notify_one();
-        }
+        self.finishing.lock().push(batch, since);
+        self.left.notify_one();
     }
 
     /// The number of coordinated or logged batches that are not known to be complete.
