@@ -110,6 +110,7 @@ fn run_jobs(core: &Core) {
     while !core.jobs.is_stopping() {
         let seen = core.jobs.changes();
         core.now_ms.store(now_ms(), Ordering::Relaxed);
+        core.shared.supply.release_if_idle(now_ms());
         let go_on = match core.poll_job() {
             Ok(true) => true,
             Ok(false) => core.sleep_until_job(seen, IDLE_TICK),

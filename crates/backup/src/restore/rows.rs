@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::try_join;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, TableDef};
 use meridian_wire::operations::ImportRowsRequest;
@@ -95,6 +96,11 @@ fn batches(content: &Bytes, max_records: u64) -> Result<Vec<Batch>> {
     Ok(batches)
 }
 
+async fn read_page(source: &mut Pages<'_>, max_records: u64) -> Result<Option<Vec<Batch>>> {
+    let Some(content) = source.next().await? else { return Ok(None) };
+    compute(move || batches(&content, max_records)).await?.map(Some)
+}
+
 impl<C: Connection> Restore<'_, C> {
     /// Writes the chunks that the checkpoint does not list, and keeps saving it.
     pub(super) async fn copy_rows(
@@ -168,36 +174,43 @@ impl RestorePart {
             let Some(bytes) = source.skip().await? else { break };
             job.advance(bytes, 0);
         }
-        while let Some(content) = source.next().await? {
-            for batch in compute(move || batches(&content, max_records)).await?? {
-                let bytes = batch.encoded.len();
-                job.throttle(bytes).await;
-                let typed = Records::new(&batch.encoded).flatten().take_while(|_| is_typed);
-                let saved = Vec::from_iter(typed.map(|(record, _)| types.of(&record)));
-                let (mut is_repeat, batch_id) = (self.is_repeat, random_id()?);
-                let attempt = || {
-                    let is_repeat = std::mem::replace(&mut is_repeat, true);
-                    let request = ImportRowsRequest {
-                        is_repeat,
-                        batch_id: batch_id.clone(),
-                        table: def.name.to_string(),
-                        table_id: def.id.0,
-                        consistency: self.consistency.to_string(),
-                        ..ImportRowsRequest::default()
+        let mut next = read_page(&mut source, max_records).await;
+        while let Some(page) = next? {
+            let write = async {
+                for batch in page {
+                    let bytes = batch.encoded.len();
+                    job.throttle(bytes).await;
+                    let typed = Records::new(&batch.encoded).flatten().take_while(|_| is_typed);
+                    let saved = Vec::from_iter(typed.map(|(record, _)| types.of(&record)));
+                    let (mut is_repeat, batch_id) = (self.is_repeat, random_id()?);
+                    let attempt = || {
+                        let is_repeat = std::mem::replace(&mut is_repeat, true);
+                        let request = ImportRowsRequest {
+                            is_repeat,
+                            batch_id: batch_id.clone(),
+                            table: def.name.to_string(),
+                            table_id: def.id.0,
+                            consistency: self.consistency.to_string(),
+                            ..ImportRowsRequest::default()
+                        };
+                        Box::pin(self.send(cluster, request, &batch, &saved))
                     };
-                    Box::pin(self.send(cluster, request, &batch, &saved))
-                };
-                let (expired, verdicts) = retry(attempt).await?;
-                counts.expired += expired;
-                counts.sent += batch.records;
-                self.report_skipped(job, verdicts, &mut counts);
-                job.advance(bytes as u64, bytes as u64);
-            }
-            // A resumed restore must find and report the conflicts again.
-            if counts.conflicts == 0 {
-                pages += 1;
-                on_written(Written { pages, counts });
-            }
+                    let (expired, verdicts) = retry(attempt).await?;
+                    counts.expired += expired;
+                    counts.sent += batch.records;
+                    self.report_skipped(job, verdicts, &mut counts);
+                    job.advance(bytes as u64, bytes as u64);
+                }
+                // A resumed restore must find and report the conflicts again.
+                if counts.conflicts == 0 {
+                    pages += 1;
+                    on_written(Written { pages, counts });
+                }
+                Ok::<_, BackupError>(())
+            };
+            // A failed read must not abandon a write.
+            let read_ahead = async { Ok(read_page(&mut source, max_records).await) };
+            (next, ()) = Box::pin(try_join(read_ahead, write)).await?;
         }
         Ok(counts)
     }

@@ -94,7 +94,7 @@ impl Arena {
 
 impl Drop for Arena {
     fn drop(&mut self) {
-        self.supply.gone(self.allocated());
+        self.chunks.lock().drain(..).for_each(|chunk| self.supply.give_back(chunk));
     }
 }
 

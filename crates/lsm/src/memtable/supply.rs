@@ -3,6 +3,7 @@
 //! A fresh huge page costs its first writer a third of a millisecond, and several where the kernel
 //! has to move other pages out of the way first; so a thread that nobody waits for takes that upon
 //! itself ([`Supply::prepare_until_stopped`]). Without it a chunk is made when it is needed.
+//! While writes continue, the chunks of a flushed memtable go to the next one.
 
 #![expect(unsafe_code, reason = "nodes of the skip list are laid out in raw chunks")]
 
@@ -18,6 +19,9 @@ pub(super) const LARGEST_CHUNK: usize = 2 << 20;
 const PAGE: usize = 4 << 10;
 /// Alignment of everything handed out.
 pub(super) const ALIGN: usize = 8;
+
+/// Reusable chunks are freed once no memtable has taken a chunk of their size for this long.
+const IDLE_MS: u64 = 1_000;
 
 /// States of [`Supply::asked`], in the order in which they override each other.
 const QUIET: u32 = 0;
@@ -83,11 +87,24 @@ impl Drop for Chunk {
 // is its arena's affair.
 unsafe impl Send for Chunk {}
 
+/// The largest chunks of dropped memtables. Reusing one saves its page faults.
+#[derive(Default)]
+struct Reusable {
+    #[expect(clippy::vec_box, reason = "arenas hold boxed chunks")]
+    chunks: Vec<Box<Chunk>>,
+    /// The most that memtables have had. These chunks never take the total beyond it.
+    peak_bytes: usize,
+    has_demand: bool,
+    /// When demand was last noticed. Without it, no chunk is kept.
+    busy_at_ms: Option<u64>,
+}
+
 /// The chunks of all memtables of a database.
 pub(crate) struct Supply {
     /// Bytes that memtables have; the spare one is nobody's.
     allocated: AtomicUsize,
     spare: Mutex<Option<Box<Chunk>>>,
+    reusable: Mutex<Reusable>,
     asked: AtomicU32,
 }
 
@@ -96,6 +113,7 @@ impl Default for Supply {
         Self {
             allocated: AtomicUsize::new(0),
             spare: Mutex::new(None),
+            reusable: Mutex::new(Reusable::default()),
             asked: AtomicU32::new(QUIET),
         }
     }
@@ -114,10 +132,17 @@ impl Supply {
     }
 
     pub(super) fn take(&self, size: usize) -> Box<Chunk> {
-        let spare = if size == LARGEST_CHUNK { self.spare.lock().take() } else { None };
-        let chunk = spare.unwrap_or_else(|| Chunk::new(size));
-        self.allocated.fetch_add(chunk.bytes(), Ordering::Relaxed);
-        chunk
+        let allocated = self.allocated.fetch_add(size, Ordering::Relaxed) + size;
+        let (mut reusable, mut ready) = (self.reusable.lock(), None);
+        if size == LARGEST_CHUNK {
+            reusable.has_demand = true;
+            ready = reusable.chunks.pop().or_else(|| self.spare.lock().take());
+        }
+        reusable.peak_bytes = reusable.peak_bytes.max(allocated);
+        let room = (reusable.peak_bytes - allocated) / LARGEST_CHUNK;
+        reusable.chunks.truncate(room);
+        drop(reusable);
+        ready.unwrap_or_else(|| Chunk::new(size))
     }
 
     /// Says that the next chunk will be one of the largest.
@@ -127,8 +152,23 @@ impl Supply {
         }
     }
 
-    pub(super) fn gone(&self, bytes: usize) {
-        self.allocated.fetch_sub(bytes, Ordering::Relaxed);
+    pub(super) fn give_back(&self, chunk: Box<Chunk>) {
+        let mut reusable = self.reusable.lock();
+        self.allocated.fetch_sub(chunk.bytes(), Ordering::Relaxed);
+        if chunk.bytes() == LARGEST_CHUNK && reusable.busy_at_ms.is_some() {
+            reusable.chunks.push(chunk);
+        }
+    }
+
+    /// Frees the reusable chunks if writes have paused. A database that never calls this keeps none.
+    pub(crate) fn release_if_idle(&self, now_ms: u64) {
+        let mut reusable = self.reusable.lock();
+        if std::mem::take(&mut reusable.has_demand) {
+            reusable.busy_at_ms = Some(now_ms);
+        } else if reusable.busy_at_ms.is_some_and(|at| at.abs_diff(now_ms) >= IDLE_MS) {
+            let _freed_after_unlocking = std::mem::take(&mut *reusable);
+            drop(reusable);
+        }
     }
 
     /// Keeps a chunk ready, until [`Supply::stop`].
@@ -176,6 +216,24 @@ impl Supply {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn chunks_are_reused_within_the_peak_until_writes_pause() {
+        let supply = Supply::default();
+        let kept = || supply.reusable.lock().chunks.len();
+        let chunks = [(); 3].map(|()| supply.take(LARGEST_CHUNK));
+        let last = chunks[2].base;
+        supply.release_if_idle(0);
+        chunks.into_iter().for_each(|chunk| supply.give_back(chunk));
+        let reused = supply.take(LARGEST_CHUNK);
+        assert_eq!((reused.base, kept()), (last, 2));
+        let _small = supply.take(PAGE);
+        supply.release_if_idle(IDLE_MS);
+        assert_eq!(kept(), 1);
+        supply.release_if_idle(2 * IDLE_MS);
+        supply.give_back(reused);
+        assert_eq!((kept(), supply.allocated()), (0, PAGE));
+    }
 
     #[test]
     fn a_chunk_that_was_asked_for_is_there_before_it_is_needed() {

@@ -24,6 +24,9 @@ const STRIPES: usize = 16;
 /// Bytes that a stripe's dots take at most; all together 8 MiB.
 const DOT_BYTES: usize = 512 << 10;
 
+/// A vnode may keep unused room for this many dots.
+const SHORT_QUEUE: usize = 128;
+
 /// Rows with a context that are listed of one vnode; beyond it a scan finds them.
 const CONTEXT_ROWS: usize = 4_096;
 
@@ -249,7 +252,12 @@ impl Known {
 impl Stripe {
     fn note(&mut self, place: Place, dot: Dot, row: DotRow) {
         self.dot_bytes += size(&row);
-        self.vnodes.entry(place).or_default().dots.push_back((dot, row));
+        let dots = &mut self.vnodes.entry(place).or_default().dots;
+        if dots.len() < dots.capacity() {
+            dots.push_back((dot, row));
+        } else {
+            self.grow(place).push_back((dot, row));
+        }
         self.order.push_back(place);
         while self.order.len() > self.most || self.dot_bytes > DOT_BYTES {
             let Some(oldest) = self.order.pop_front() else { return };
@@ -258,6 +266,20 @@ impl Stripe {
                 self.dot_bytes -= size(&row);
             }
         }
+    }
+
+    /// Returns a vnode's full queue. Before a long one grows, the others free their unused room: a
+    /// restore fills one vnode after another, and each would keep room for the whole stripe.
+    #[cold]
+    fn grow(&mut self, place: Place) -> &mut VecDeque<(Dot, DotRow)> {
+        if self.vnodes.get(&place).is_some_and(|known| known.dots.len() >= SHORT_QUEUE) {
+            for Known { dots, .. } in self.vnodes.values_mut() {
+                if dots.capacity() > SHORT_QUEUE.max(4 * dots.len()) {
+                    dots.shrink_to(2 * dots.len());
+                }
+            }
+        }
+        &mut self.vnodes.entry(place).or_default().dots
     }
 
     /// Lists rows with a context, if they are listed. Where they are too many, none are any more.
@@ -398,6 +420,17 @@ mod tests {
         recent.stored(PLACE, TableId(1), b"c", false);
         assert_eq!(found(&recent, []), Some(vec![row("b")]));
         assert_eq!(recent.scan_begins(PLACE, None), None);
+    }
+
+    #[test]
+    fn vnodes_that_are_filled_in_turn_free_their_room() {
+        let recent = RecentDots::new(DOTS * STRIPES);
+        for vnode in (2..512).step_by(STRIPES) {
+            recent.applied((PLACE.0, VnodeId(vnode)), &dots(1..=DOTS as u64), TableId(1), b"a");
+        }
+        let stripe = recent.stripe(PLACE).lock();
+        let room: usize = stripe.vnodes.values().map(|known| known.dots.capacity()).sum();
+        assert!(room <= 4 * DOTS, "{room}");
     }
 
     #[test]

@@ -16,6 +16,9 @@ use crate::cli::output::{Failure, Output};
 use crate::cli::schema::replicas;
 use crate::cli::show::count;
 
+/// The nodes that one range keeps busy, at the usual replication factor.
+const NODES_PER_RANGE: usize = 3;
+
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("selection")))]
 pub(crate) struct RestoreArgs {
@@ -103,8 +106,10 @@ async fn restore_backup(args: RestoreArgs, output: Output) -> Result<(), Failure
     if throttle.concurrency.is_none()
         && let Ok(Outcome::Cluster(view)) = cluster.call(Request::Cluster).await
     {
-        throttle.concurrency =
-            u8::try_from(view.nodes.len()).ok().filter(|it| *it < throttle.ranges());
+        // Between datacenters, more ranges are needed to hide the round trips.
+        let is_local = view.nodes.iter().all(|it| it.datacenter == view.nodes[0].datacenter);
+        let ranges = view.nodes.len().div_ceil(if is_local { NODES_PER_RANGE } else { 1 });
+        throttle.concurrency = u8::try_from(ranges).ok().filter(|it| *it < throttle.ranges());
     }
     let job = throttle.job();
     let restore = meridian_backup::restore(&cluster, &repository, &options, &job);

@@ -47,14 +47,16 @@ pub(super) fn has_timeline(record: &Record) -> bool {
     record.subkey.first() == Some(&TIMELINE)
 }
 
-/// The length of the first group of some records. A group has only timelines or none.
-fn group_length(records: &[Record]) -> usize {
-    let mut bytes = 0;
-    let fits = |record: &&Record| {
-        bytes += record.key.len() + record.subkey.len() + record.value.len();
-        bytes <= GROUP_BYTES && has_timeline(record) == has_timeline(&records[0])
-    };
-    records.iter().take(GROUP_RECORDS).take_while(fits).count().max(1)
+fn groups(mut records: &[Record]) -> impl Iterator<Item = &[Record]> {
+    std::iter::from_fn(move || {
+        let mut bytes = 0;
+        let fits = |record: &&Record| {
+            bytes += record.key.len() + record.subkey.len() + record.value.len();
+            bytes <= GROUP_BYTES
+        };
+        let length = records.iter().take(GROUP_RECORDS).take_while(fits).count().max(1);
+        records.split_off(..length)
+    })
 }
 
 impl Import<'_> {
@@ -75,18 +77,16 @@ impl Import<'_> {
             let level = if needs_all { ConsistencyLevel::All } else { self.level };
             Box::pin(self.catch_up(records[0].key.clone(), level)).await?;
         }
-        let mut left = &records[..];
-        while !left.is_empty() {
-            let group;
-            (group, left) = left.split_at(group_length(left));
-            match has_timeline(&group[0]) {
-                true => {
-                    Box::pin(self.write_timelines(vnode, group)).await?;
-                    Box::pin(self.cover_entries(group)).await?;
-                }
-                false => self.write_group(vnode, group, self.is_repeat && has_siblings).await?,
+        for run in records.chunk_by(|a, b| has_timeline(a) == has_timeline(b)) {
+            if !has_timeline(&run[0]) {
+                self.write_values(vnode, run, self.is_repeat && has_siblings).await?;
+                continue;
             }
-            self.receipt.replicated(&group[0].key);
+            for group in groups(run) {
+                Box::pin(self.write_timelines(vnode, group)).await?;
+                Box::pin(self.cover_entries(group)).await?;
+                self.receipt.replicated(&group[0].key);
+            }
         }
         Ok(())
     }
@@ -104,12 +104,31 @@ impl Import<'_> {
         self.importer.path.run_program(&self.left(), transaction, Origin::PEER).await.map(drop)
     }
 
-    async fn write_group(
+    /// Stores all groups before it waits, so that the next vnode's rows do not come between them.
+    /// Rows that arrive in key order give disjoint SSTables, which need no compaction.
+    async fn write_values(
         &self,
         vnode: VnodeId,
         records: &[Record],
         skip_stored: bool,
     ) -> Result<(), RequestError> {
+        let mut replications = Vec::new();
+        let stored = groups(records).try_for_each(|group| {
+            self.store_group(vnode, group, skip_stored)
+                .map(|(plan, minted)| replications.push(self.replicate_minted(plan, minted)))
+        });
+        run_all(replications).await??;
+        stored?;
+        groups(records).for_each(|group| self.receipt.replicated(&group[0].key));
+        Ok(())
+    }
+
+    fn store_group(
+        &self,
+        vnode: VnodeId,
+        records: &[Record],
+        skip_stored: bool,
+    ) -> Result<(WritePlan, Minted), RequestError> {
         let (importer, level) = (self.importer, self.level);
         let (env, cluster) = (&importer.env, &importer.cluster);
         let replicas = self.table.keyspace.placement.replicas(vnode);
@@ -119,10 +138,18 @@ impl Import<'_> {
         importer.rpc.check_room()?;
         let epoch = Some(plan.epochs.of(env.dc()));
         let minted = self.mint_values(records, (epoch, skip_stored));
-        let (writes, commit) = minted.map_err(|error| importer.request_error(&error, level))?;
+        let minted = minted.map_err(|error| importer.request_error(&error, level))?;
         self.receipt.note_stored(records);
+        Ok((plan, minted))
+    }
+
+    async fn replicate_minted(
+        &self,
+        plan: WritePlan,
+        (writes, commit): Minted,
+    ) -> Result<(), RequestError> {
         let (group, left) = (Group { writes, write_id: None, basis: None }, self.left());
-        importer.write_coordinator.replicate_group(&left, plan, &group, Some(commit)).await
+        self.importer.write_coordinator.replicate_group(&left, plan, &group, Some(commit)).await
     }
 
     fn mint_values(
