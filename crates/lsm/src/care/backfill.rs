@@ -1,7 +1,8 @@
-//! Ingests keys that a tree has no version of, while it is written to and compacted.
+//! Ingests keys that a tree has no value for, while it is written to and compacted.
 //!
-//! Such keys hide nothing, so their SSTable needs no flush and fits into any level that has room
-//! for its range. They get the seqno at which the SSTable was begun.
+//! New keys hide nothing, so their SSTable needs no flush and fits into any level that has room
+//! for its range. Deleted keys need a level above their tombstones. All get the seqno at which the
+//! SSTable was begun.
 //!
 //! INVARIANT: a key that is written in the meantime has a put above the SSTable when that is
 //! installed. Running jobs do not know of it, and could drop a tombstone or resolve an operand.
@@ -29,7 +30,7 @@ use crate::table::filter::hash;
 use crate::table::metadata::Origin;
 use crate::table::reader::Table;
 use crate::tree::Tree;
-use crate::version::edit::TableTimes;
+use crate::version::edit::{TableRecord, TableTimes};
 use crate::version::levels::Version;
 
 /// The most keys of one SSTable that may be overwritten, and their size. Writers wait for them.
@@ -45,6 +46,8 @@ pub struct Backfill {
     tree: Tree,
     outputs: Outputs<'static, Arc<Core>>,
     seqno: Seqno,
+    /// The newest tombstone that it hides, or 0.
+    hidden: Seqno,
     last: Option<Vec<u8>>,
 }
 
@@ -53,6 +56,8 @@ pub struct Backfilled {
     core: Arc<Core>,
     tree: Tree,
     table: Arc<Table>,
+    /// As in [`Backfill`].
+    hidden: Seqno,
     /// Its entries whose keys were written up to `checked`; `None` if they are too many.
     overwritten: Option<BTreeMap<Bytes, Bytes>>,
     checked: Seqno,
@@ -88,13 +93,26 @@ impl Db {
         let compression = config.bottom_compression.unwrap_or(config.compression);
         let parts = (Cow::Owned(Arc::unwrap_or_clone(config)), Cow::Owned(Version::empty()));
         let outputs = Outputs::with(core.clone(), parts, compression, origin);
-        Backfill { core, tree: tree.clone(), outputs, seqno: since.seqno(), last: None }
+        Backfill { core, tree: tree.clone(), outputs, seqno: since.seqno(), hidden: 0, last: None }
     }
 }
 
 impl Backfill {
+    /// Prepares for keys that were deleted at `deleted_at` or earlier, and returns whether they may
+    /// be added. It can wait some seconds for a flush and a compaction.
+    ///
+    /// # Errors
+    /// The disk failed.
+    pub fn hide_tombstones(&mut self, deleted_at: Seqno) -> Result<bool, Error> {
+        let is_due = self.hidden < deleted_at && deleted_at < self.seqno;
+        if is_due && self.core.sink(&self.tree, deleted_at)? {
+            self.hidden = deleted_at;
+        }
+        Ok(deleted_at <= self.hidden)
+    }
+
     /// Adds a key that [`Tree::changed`] since 0 does not list at the SSTable's snapshot, or at a
-    /// later one.
+    /// later one; or a deleted key that [`Self::hide_tombstones`] has allowed.
     ///
     /// # Errors
     /// The keys do not ascend, or the disk failed. The SSTable must then be dropped.
@@ -119,6 +137,7 @@ impl Backfill {
             core: self.core.clone(),
             tree: self.tree.clone(),
             table,
+            hidden: self.hidden,
             overwritten: Some(BTreeMap::new()),
             checked: self.seqno,
             needs: self.core.shared.visible(),
@@ -227,7 +246,8 @@ impl Backfilled {
         Ok(true)
     }
 
-    /// The deepest level with room for the SSTable, unless a newer version may lie below that.
+    /// The deepest level with room for the SSTable above the tombstones that it hides, unless a
+    /// newer version may lie below that.
     fn level(&self, running: &[Claim]) -> Option<usize> {
         let is_overwritten = !self.overwritten.as_ref()?.is_empty();
         let (own, version) = (&self.table.record, self.tree.view().version.clone());
@@ -238,17 +258,27 @@ impl Backfilled {
             return None;
         }
         let overlaps = |first: &Bytes, last: &Bytes| *first <= own.largest && own.smallest <= *last;
-        for level in (1..LEVELS).rev() {
-            let is_claimed =
-                running.iter().any(|it| it.output == level && overlaps(&it.smallest, &it.largest));
+        let beside = |level: usize| {
             let tables = version.level(level);
             let first = tables.partition_point(|it| it.record.largest < own.smallest);
             let records = tables[first..].iter().map(|table| &table.record);
-            let beside = records.take_while(|it| it.smallest <= own.largest);
-            match beside.map(|it| it.max_seqno).max() {
-                None if !is_claimed => return Some(level),
-                newest if is_overwritten && (is_claimed || newest > Some(own.max_seqno)) => break,
-                _ => {}
+            records.take_while(|it| it.smallest <= own.largest)
+        };
+        // `Backfill::hide_tombstones` has left none of them in level 0 or in memory.
+        let is_hidden = |it: &TableRecord| self.hidden > 0 && it.min_seqno <= self.hidden;
+        let floor = (1..LEVELS).find(|level| beside(*level).any(is_hidden)).unwrap_or(LEVELS);
+        let is_newer = |it: &TableRecord| it.max_seqno > own.max_seqno;
+        let brings_newer = |claim: &Claim| {
+            version.tables().any(|it| is_newer(&it.record) && claim.inputs.contains(&it.record.id))
+        };
+        for level in (1..LEVELS).rev() {
+            let is_here = |it: &&Claim| it.output == level && overlaps(&it.smallest, &it.largest);
+            let claims = || running.iter().filter(is_here);
+            if level < floor && beside(level).next().is_none() && claims().next().is_none() {
+                return Some(level);
+            }
+            if is_overwritten && (beside(level).any(is_newer) || claims().any(brings_newer)) {
+                break;
             }
         }
         None

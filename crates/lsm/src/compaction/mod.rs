@@ -15,6 +15,7 @@ mod leveled;
 pub(crate) mod limiter;
 pub(crate) mod merge;
 pub(crate) mod outputs;
+pub(crate) mod sink;
 pub(crate) mod stream;
 mod tiered;
 pub(crate) mod view;

@@ -25,7 +25,7 @@ pub(crate) struct TableView {
     pub(crate) times: TableTimes,
     /// Whether it refers to a blob file of which much is garbage.
     pub(crate) collect: bool,
-    /// Whether it was ingested and hides no older version.
+    /// Whether it was ingested and hides no live value.
     pub(crate) is_backfill: bool,
     /// Whether a compaction has it for an input.
     pub(crate) busy: bool,

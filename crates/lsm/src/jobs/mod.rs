@@ -1,6 +1,7 @@
 //! What may run now: flushes first, then removing files, then compactions. No threads: whoever
 //! has some calls [`Core::poll_job`].
 
+mod sink;
 mod stall;
 mod survey;
 
@@ -16,6 +17,7 @@ use crate::compaction::choice::{Choice, choose, everything, pending_bytes};
 use crate::compaction::execute::compact;
 use crate::compaction::limiter::Load;
 use crate::compaction::merge::Merge;
+use crate::compaction::sink::choose as choose_sink;
 use crate::compaction::view::{Claim, LevelsView};
 use crate::db::Core;
 use crate::error::Error;
@@ -36,6 +38,8 @@ struct Running {
     removal_failed: bool,
     /// Trees that somebody wants whole: no further compaction of them begins.
     reserved: BTreeSet<u32>,
+    /// By tree.
+    sinking: BTreeMap<u32, sink::Sinking>,
     /// The tree that had the last compaction: the others come first.
     turn: u32,
     /// Merges with parts that anybody may take.
@@ -265,7 +269,10 @@ impl Core {
             let strategy = tree.config_ref().compaction;
             let pending = pending_bytes(strategy, &view);
             tree.counters().pending_bytes.store(pending, Ordering::Relaxed);
-            if let Some(choice) = choose(strategy, &view) {
+            // A backfill waits for this one.
+            let sink =
+                running.sinking.get(&tree.id()).and_then(|it| choose_sink(&view, it.through));
+            if let Some(choice) = sink.or_else(|| choose(strategy, &view)) {
                 let claim = view.claim(&choice);
                 claims.push(claim.clone());
                 running.turn = tree.id();

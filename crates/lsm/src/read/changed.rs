@@ -10,7 +10,7 @@ use super::merge_iter::{Direction, MergeIter, Source};
 use super::range::{KeyRange, Reach, beginning, is_past};
 use super::snapshot::Snapshot;
 use crate::error::Error;
-use crate::key::{Seqno, is_same, seqno_of};
+use crate::key::{Seqno, ValueKind, is_same, kind_of, seqno_of};
 use crate::memtable::MemCursor;
 use crate::table::cursor::{Caching, Disjoint, LevelCursor, TableCursor};
 use crate::table::reader::Table;
@@ -37,6 +37,7 @@ pub struct Changed {
     /// The key that was come to last.
     key: Vec<u8>,
     is_told: bool,
+    deleted_at: Option<Seqno>,
 }
 
 impl std::fmt::Debug for Changed {
@@ -51,7 +52,15 @@ impl Changed {
         let (sources, at) = (tree.view().younger(&start, &end, since, at), at.seqno());
         let direction = Direction::Forward;
         let merged = MergeIter::new(sources, direction, beginning(&start, direction));
-        Self { merged: merged.map_err(Some), end, since, at, key: Vec::new(), is_told: false }
+        Self {
+            merged: merged.map_err(Some),
+            end,
+            since,
+            at,
+            key: Vec::new(),
+            is_told: false,
+            deleted_at: None,
+        }
     }
 
     /// Looks for the next one, and passes no more than so many entries, which are counted down.
@@ -64,6 +73,13 @@ impl Changed {
             self.merged = Err(None);
         }
         looked
+    }
+
+    /// The seqno of the tombstone, if that is the newest version of the last [`Looked::Changed`].
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn deleted_at(&self) -> Option<Seqno> {
+        self.deleted_at
     }
 
     fn go_on(&mut self, entries: &mut usize) -> Result<Looked, Error> {
@@ -81,10 +97,12 @@ impl Changed {
                 self.is_told = false;
             }
             *entries = entries.saturating_sub(1);
-            let written = seqno_of(merged.tag());
+            let tag = merged.tag();
+            let written = seqno_of(tag);
             merged.advance()?;
             if !self.is_told && written > self.since && written <= self.at {
                 self.is_told = true;
+                self.deleted_at = (kind_of(tag) == ValueKind::Delete).then_some(written);
                 return Ok(Looked::Changed(Bytes::copy_from_slice(&self.key)));
             }
         }

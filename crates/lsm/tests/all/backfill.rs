@@ -1,5 +1,6 @@
 //! Keys that are ingested beneath concurrent writes.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -78,6 +79,49 @@ fn written_keys_keep_their_values_under_every_strategy() {
         run(&db, &mut state, &[]);
     }
     assert!(outcomes.iter().all(|count| *count >= 10), "{outcomes:?}");
+}
+
+#[test]
+fn deleted_keys_are_filled_again_and_again_under_every_strategy() {
+    let steps = |most| proptest::collection::vec((write(), 0..10u8), 0..most);
+    let (mut runner, mut installed) = (TestRunner::deterministic(), 0);
+    for settings in 0..24 {
+        let memory = MemFs::new();
+        let (db, _) = open_as(&disk(&memory), 0, [settings; 2]).unwrap();
+        let (tree, mut state) = (&trees(&db)[0], State::new());
+        db.set_row_cache_bytes(1 << 20);
+        db.cache_rows(tree, |_| None).unwrap();
+        for round in 0..6 {
+            let [before, during] =
+                [20usize, 5].map(|most| steps(most).new_tree(&mut runner).unwrap().current());
+            run(&db, &mut state, &before);
+            let numbers = round..round + 12;
+            let deletes = numbers.clone().map(|n| (Write::Delete(0, n), n));
+            run(&db, &mut state, &Vec::from_iter(deletes));
+            let deleted_at = db.snapshot().seqno();
+            assert!(!db.backfill(tree, &db.snapshot()).hide_tombstones(deleted_at).unwrap());
+            run(&db, &mut state, &[(Write::Delete(1, 0), 9)]);
+            let mut file = db.backfill(tree, &db.snapshot());
+            assert!(file.hide_tombstones(deleted_at).unwrap());
+            let keys = BTreeSet::from_iter(numbers.map(key));
+            keys.iter().for_each(|key| file.add(key, &[round; 60]).unwrap());
+            run(&db, &mut state, &during);
+            let is_installed = file.finish().unwrap().unwrap().install().unwrap();
+            assert!(is_installed || !during.is_empty(), "it had no room");
+            installed += usize::from(is_installed);
+            for key in keys.into_iter().filter(|_| is_installed) {
+                state.entry((0, key)).or_insert(vec![round; 60]);
+            }
+            run(&db, &mut state, &[]);
+        }
+        db.sync().unwrap();
+        let crashed = disk(&memory.crash_clone(CrashChoice::LoseUnsynced));
+        let (db, _) = open_as(&crashed, 0, [settings; 2]).unwrap();
+        run(&db, &mut state, &[]);
+        db.compact("a").unwrap();
+        run(&db, &mut state, &[]);
+    }
+    assert!(installed >= 90, "{installed} of 144");
 }
 
 #[test]

@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use meridian_crdt::typed::may_lose_boundary;
 use meridian_crdt::{Row, VnodeClock};
-use meridian_lsm::{Backfill, Backfilled, Db, Looked, Snapshot, WriteBatch};
+use meridian_lsm::{Backfill, Backfilled, Db, Looked, Seqno, Snapshot, WriteBatch};
 use meridian_types::{RowKey, VnodeId};
 
 use super::full_sync::sweep_row;
@@ -33,6 +33,16 @@ const MAX_WAITING: usize = 8;
 
 /// A row of a page, and where it belongs.
 pub(crate) type PageRow<'a> = (Place, &'a Row);
+
+/// The rows of one table in a page.
+#[derive(Default)]
+struct Split<'p, 'r> {
+    /// Those that need no join.
+    new: Vec<&'p PageRow<'r>>,
+    others: Vec<&'p PageRow<'r>>,
+    /// When the last of `new` was deleted here, as by the drop of an earlier copy; 0 if none was.
+    deleted_at: Seqno,
+}
 
 /// An SSTable with rows of one table and one vnode.
 struct Streamed<File> {
@@ -94,9 +104,18 @@ impl<'a> Ingest<'a> {
             let snapshot = self.joiner.engine.snapshot().uncached();
             drop(vnode);
             let indexes = table.indexes.all();
-            let [new, others] = self.split(rows, &clock, &snapshot, !indexes.is_empty())?;
+            let Split { new, others, deleted_at } =
+                self.split(rows, &clock, &snapshot, !indexes.is_empty())?;
             if self.files.open.is_none() && new.iter().map(|it| size(it)).sum::<usize>() < MIN_BYTES
             {
+                left.extend_from_slice(rows);
+                continue;
+            }
+            let open = self.files.open.get_or_insert_with(|| {
+                let file = self.db.backfill(&table.tree, &snapshot);
+                Streamed { table: table.clone(), file, interferences, indexes: indexes.clone() }
+            });
+            if !open.file.hide_tombstones(deleted_at)? {
                 left.extend_from_slice(rows);
                 continue;
             }
@@ -109,10 +128,6 @@ impl<'a> Ingest<'a> {
                 vnode.write_unseen(entries)?;
             }
             drop(vnode);
-            let open = self.files.open.get_or_insert_with(|| {
-                let file = self.db.backfill(&table.tree, &snapshot);
-                Streamed { table: table.clone(), file, interferences, indexes }
-            });
             for (place, row) in &new {
                 encoded.clear();
                 row.encode(&mut encoded);
@@ -135,32 +150,43 @@ impl<'a> Ingest<'a> {
         clock: &VnodeClock,
         snapshot: &Snapshot,
         is_indexed: bool,
-    ) -> Result<[Vec<&'p PageRow<'r>>; 2], StoreError> {
+    ) -> Result<Split<'p, 'r>, StoreError> {
         if !rows.is_sorted_by(|a, b| a.0.key[..] < b.0.key[..]) {
-            return Ok([Vec::new(), rows.iter().collect()]);
+            return Ok(Split { others: rows.iter().collect(), ..Split::default() });
         }
         let table = &*rows[0].0.table;
         let bound = |at: usize| Bound::Included(Bytes::copy_from_slice(&rows[at].0.key));
         let mut stored = table.tree.changed((bound(0), bound(rows.len() - 1)), 0, snapshot);
-        let mut look = || stored.look(&mut { usize::MAX }).map_err(|it| table.failed(b"", it));
-        let (mut next, mut parts) = (look()?, [Vec::with_capacity(rows.len()), Vec::new()]);
+        let mut look = || match stored.look(&mut { usize::MAX }) {
+            Ok(Looked::Changed(key)) => Ok(Some((key, stored.deleted_at()))),
+            Ok(Looked::Passed(_) | Looked::End) => Ok(None),
+            Err(cause) => Err(table.failed(b"", cause)),
+        };
+        let (mut next, mut split) = (look()?, Split::default());
         let has_history = self.joiner.boundaries.counter_history.covers(table);
         for page_row @ (place, row) in rows {
-            while matches!(&next, Looked::Changed(key) if key[..] < place.key[..]) {
+            while matches!(&next, Some((key, _)) if key[..] < place.key[..]) {
                 next = look()?;
             }
-            let needs_join = matches!(&next, Looked::Changed(key) if key[..] == place.key[..])
+            let local = next.as_ref().filter(|(key, _)| key[..] == place.key[..]);
+            let deleted_at = local.and_then(|(_, at)| *at);
+            let needs_join = local.is_some() && deleted_at.is_none()
                 || row.is_empty()
                 || !row.context().is_empty()
                 || row.entries().iter().any(|entry| clock.contains(entry.dot))
                 // An index reads siblings back to merge them.
-|| is_indexed && row.entries().len() > 1
+                || is_indexed && row.entries().len() > 1
                 // Counter boundaries are derived when these rows arrive.
                 || has_history && table.may_clear(&place.key)?
                 || table.is_typed() && row.entries().iter().any(may_lose_boundary);
-            parts[usize::from(needs_join)].push(page_row);
+            if needs_join {
+                split.others.push(page_row);
+            } else {
+                split.new.push(page_row);
+                split.deleted_at = split.deleted_at.max(deleted_at.unwrap_or(0));
+            }
         }
-        Ok(parts)
+        Ok(split)
     }
 
     /// Ends the open SSTable, and returns whether any is waiting.

@@ -169,6 +169,39 @@ fn ingested_rows_bypass_the_wal_and_join_the_writes_that_they_missed() {
 }
 
 #[test]
+fn a_vnode_that_returns_is_ingested_above_its_dropped_copy() {
+    for table in [TABLE, "ks.lww"] {
+        let (mut to, from) = (Node::new(1), Node::new(2));
+        // More rounds than the tree has levels.
+        for round in 0..8 {
+            to.store.set_row_cache_bytes(8 << 20);
+            for key in keys(&from) {
+                from.put(table, &key, &round.to_string().repeat(4_000), WriteContext::WhatIsHere);
+            }
+            to.store.drop_vnode(keyspace(), VNODE).unwrap();
+            let gate = Gate { fence: Epoch(0), complete: Epoch(0) };
+            to.store
+                .promise(keyspace(), VNODE, Promise { gate, sound: false, record: &[] })
+                .unwrap();
+            let (before, key) = (to.store.latest().seqno(), &keys(&to)[0]);
+            let pull = stream_pages(&to, &from, 150_000, || ());
+            assert!(keys(&to).iter().all(|key| to.read(table, key).is_empty()));
+            let minted = from.put(table, key, "meanwhile", WriteContext::None);
+            to.store.apply(&to.row(table, key), &minted.delta, None, NOW).unwrap();
+            assert!(pull.finish_stream().unwrap());
+            drop(pull);
+            let logged = to.store.latest().seqno() - before;
+            assert!(logged < keys(&to).len() as u64, "round {round} went through the WAL");
+            assert_same(table, &to, &from);
+            to = to.restarted(9);
+            assert_same(table, &to, &from);
+        }
+        to.store.compact(to.table(table).id).unwrap();
+        assert_same(table, &to, &from);
+    }
+}
+
+#[test]
 fn a_waiting_row_stays_deleted_if_another_pull_brings_its_collected_delete() {
     for table in [TABLE, "ks.lww"] {
         let (to, from, pull) = waiting(table);
