@@ -35,7 +35,7 @@ const SAVE_EVERY: Duration = Duration::from_secs(2);
 pub struct CreateOptions {
     /// The keyspace; `None` for the whole cluster.
     pub keyspace: Option<String>,
-    /// The replicas that must answer: `reachable`, `all`, `local` or `local-quorum`.
+    /// The replicas that must answer: `reachable`, `all`, `local`, `local-quorum` or `salvage`.
     pub replicas: String,
     /// Whether to read and write everything instead of building on earlier backups.
     pub full: bool,

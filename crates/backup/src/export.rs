@@ -14,7 +14,8 @@ use meridian_wire::records::{MAX_EXPORTED_KEYS, Records, from_base64, to_base64}
 use crate::error::Result;
 use crate::job::{RETRY_FOR, compute, retry_for};
 use crate::layers::{key_removal, range_removal};
-use crate::{CallError, Connection, Job};
+use crate::restart::ReadError;
+use crate::{BackupError, CallError, Connection, Job};
 
 /// How long a request is retried before the backup goes on without the replicas that have failed.
 const WAIT_FOR_REPLICA: Duration = Duration::from_secs(10);
@@ -24,6 +25,8 @@ const MAX_WINDOW: usize = 256;
 
 /// A vnode whose changed keys exceed this size is read whole.
 const MAX_KEY_BYTES: usize = 4 << 20;
+
+pub(crate) type ReadResult<T> = std::result::Result<T, ReadError<BackupError>>;
 
 /// What is left to read of the listed vnodes.
 enum Read {
@@ -83,10 +86,15 @@ impl<'a, C: Connection> Export<'a, C> {
     }
 
     /// The next records of the layer.
-    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>> {
+    pub(crate) async fn next(&mut self) -> ReadResult<Option<Bytes>> {
         loop {
             if let Some(read) = self.reads.pop_front() {
-                let records = self.read(&read).await?;
+                let cursor = self.cursor.0.clone();
+                let records = self.read(&read).await.map_err(|error| {
+                    let is_retryable =
+                        matches!(&error, BackupError::Cluster(it) if it.is_retryable);
+                    ReadError::at(&cursor, is_retryable, error)
+                })?;
                 if !self.cursor.0.is_empty() {
                     self.reads.push_front(read);
                 }
@@ -103,7 +111,7 @@ impl<'a, C: Connection> Export<'a, C> {
                     (self.unlisted, self.reads) =
                         (None, [Read::Range(first, self.range.last_token)].into());
                 }
-                listed => listed?,
+                listed => listed.map_err(BackupError::from)?,
             }
         }
     }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_types::TableDef;
 use meridian_wire::operations::{GetTableActivityRequest, GetTableSettingsRequest, RangeMark};
+use meridian_wire::records::SALVAGE;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::connection::list_tables;
@@ -15,6 +16,7 @@ use crate::error::Result;
 use crate::export::Export;
 use crate::manifest::{Folder, Manifest, PARTS, unix_millis};
 use crate::points::{MAX_BYTES, Point, PointLayer, PointName};
+use crate::restart::ReadError;
 use crate::save::marks_of;
 use crate::{BackupError, Connection, CreateOptions, Job, Repository};
 
@@ -178,7 +180,7 @@ impl<'a, C: Connection> Follower<'a, C> {
         if tables != self.tables || self.has_new_settings().await? {
             return Ok(false);
         }
-        if self.base.source.replicas == "reachable" {
+        if matches!(&*self.base.source.replicas, "reachable" | SALVAGE) {
             // Most refusals last a moment, so a node is skipped only after a failure.
             let before = self.reads.skipped();
             let refusing =
@@ -258,7 +260,7 @@ impl<'a, C: Connection> Follower<'a, C> {
         );
         let mut content = Vec::new();
         while room.get() > 0
-            && let Some(records) = export.next().await?
+            && let Some(records) = export.next().await.map_err(ReadError::into_inner)?
         {
             room.set(room.get().saturating_sub(records.len()));
             content.extend_from_slice(&records);

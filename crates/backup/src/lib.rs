@@ -21,6 +21,8 @@ mod object;
 mod points;
 mod prune;
 mod repository;
+#[doc(hidden)]
+pub mod restart;
 mod restore;
 mod save;
 #[doc(hidden)]

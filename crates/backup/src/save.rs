@@ -5,14 +5,14 @@ use std::time::SystemTime;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_types::Millis;
 use meridian_wire::operations::{ExportRowsRequest, RangeMark};
-use meridian_wire::records::SNAPSHOT_LOST;
 
 use crate::chunk::{LayerWriter, undamaged};
 use crate::error::Result;
-use crate::export::Export;
+use crate::export::{Export, ReadResult};
 use crate::layers::Merge;
 use crate::manifest::{Layer, Part, to_json, unix_millis};
-use crate::{BackupError, Connection, Job, Repository};
+use crate::restart::with_restarts;
+use crate::{Connection, Job, Repository};
 
 /// The most layers of changes that a restore must merge.
 const MAX_CHANGES: usize = 8;
@@ -23,9 +23,7 @@ const EXPIRED_MARGIN_MS: u64 = 86_400_000;
 /// The number of files that are looked up at once.
 const AT_ONCE: usize = 16;
 
-/// How often a part is read again because a replica failed in the middle of a large key.
-const MAX_RESTARTS: usize = 5;
-
+/// Builds on `earlier` unless its files turn out to be missing or damaged.
 pub(crate) async fn save_part(
     cluster: &impl Connection,
     repository: &Repository,
@@ -33,36 +31,19 @@ pub(crate) async fn save_part(
     range: &ExportRowsRequest,
     earlier: Option<&Part>,
 ) -> Result<Part> {
-    let mut restarts = 0;
-    loop {
-        match Box::pin(try_save(cluster, repository, job, range, earlier)).await {
-            Err(BackupError::Cluster(error))
-                if error.message.contains(SNAPSHOT_LOST) && restarts < MAX_RESTARTS =>
-            {
-                job.note_once(format!("reading a part of {} again: {SNAPSHOT_LOST}", range.table));
-                restarts += 1;
-            }
-            result => return result,
-        }
-    }
-}
-
-/// Builds on `earlier` unless its files turn out to be missing or damaged.
-async fn try_save(
-    cluster: &impl Connection,
-    repository: &Repository,
-    job: &Job,
-    range: &ExportRowsRequest,
-    earlier: Option<&Part>,
-) -> Result<Part> {
+    let save = |base: Part| {
+        with_restarts(
+            move || Box::pin(extend(cluster, repository, job, range, base.clone())),
+            |cause| job.note_once(format!("reading a part of {} again: {cause}", range.table)),
+        )
+    };
     if let Some(earlier) = earlier.filter(|earlier| earlier.marks.is_some())
         && is_intact(repository, earlier).await?
-        && let Some(part) =
-            undamaged(extend(cluster, repository, job, range, earlier.clone()).await)?
+        && let Some(part) = undamaged(save(earlier.clone()).await)?
     {
         return Ok(part);
     }
-    extend(cluster, repository, job, range, Part::default()).await
+    save(Part::default()).await
 }
 
 pub(crate) async fn is_intact(repository: &Repository, part: &Part) -> Result<bool> {
@@ -87,7 +68,7 @@ async fn extend(
     job: &Job,
     range: &ExportRowsRequest,
     mut part: Part,
-) -> Result<Part> {
+) -> ReadResult<Part> {
     let (since, mut added) = (marks_of(repository, &part).await?, 0);
     let mut export = Export::new((cluster, job), range.clone(), &since, true);
     let mut writer = LayerWriter::new(repository, since.is_empty());

@@ -18,8 +18,8 @@ pub const REMOVAL: Bytes = Bytes::from_static(&[0xff]);
 /// Occurs in the cursor of `ExportRows` only while it depends on the replicas' snapshots of a key.
 pub const IN_SNAPSHOT: char = '.';
 
-/// Part of the error for such a cursor once a snapshot is gone. The key must be read from its start.
-pub const SNAPSHOT_LOST: &str = "a replica no longer has its snapshot of a large key";
+/// As the `replicas` of an export: `reachable`, but keys that may hold part of a batch are read too.
+pub const SALVAGE: &str = "salvage";
 
 /// One sibling of a key, or one element of a typed key. It holds no dot, clock or timestamp.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -13,6 +13,7 @@ use meridian_tests::sockets::{Resp, resp};
 use meridian_tests::{Cluster, Node, PATIENCE, binary, eventually, older_binary};
 use meridian_types::ConsistencyLevel::Quorum;
 
+use crate::backup::large_keys::reads_a_hash;
 use crate::operations::connect;
 use crate::release_data::expect_changes;
 
@@ -146,6 +147,8 @@ async fn an_older_node_runs_an_admin_operation_or_refuses_it() -> Result<()> {
             assert_eq!(error.effect(), Effect::NotApplied);
         }
     }
+    // An export takes its snapshot on the only upgraded replica.
+    reads_a_hash(&connect(newer).await?, older).await?;
     Ok(())
 }
 

@@ -8,13 +8,14 @@ use std::time::Instant;
 
 use anyhow::{Context, anyhow};
 use clap::Args;
+use meridian_backup::restart::{ReadError, with_restarts};
 use meridian_client::operations::{
     AdminOperation, ExportRowsRequest, GetTableSettingsRequest, PrepareExportRequest,
 };
 use meridian_service::RequestError;
 use meridian_transfer::{Compression, ExportWriter, Header};
 use meridian_types::TableName;
-use meridian_wire::records::{IN_SNAPSHOT, Records, SNAPSHOT_LOST, from_base64};
+use meridian_wire::records::{IN_SNAPSHOT, Records, from_base64};
 use serde_json::json;
 use tempfile::{NamedTempFile, SpooledTempFile};
 use tokio::signal::unix::{SignalKind, signal};
@@ -22,7 +23,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::connect::{ConnectArgs, Session};
 use super::meter::{Meter, rate};
 use super::output::{Failure, Output, say};
-use super::retry::{ATTEMPTS, BULK_TIMEOUT, retried};
+use super::retry::{BULK_TIMEOUT, is_retryable, retried};
 use super::spelling::OneOf;
 use super::{schema, show};
 
@@ -170,7 +171,10 @@ impl<'a> Export<'a> {
             let last_token = first_token + (RANGE_TOKENS - 1);
             let mut request = ExportRowsRequest { first_token, last_token, ..self.request.clone() };
             loop {
-                for page in BufReader::new(self.whole_keys(&mut request).await?).lines() {
+                let (pages, cursor) =
+                    with_restarts(|| self.whole_keys(request.clone()), drop).await?;
+                request.cursor = cursor;
+                for page in BufReader::new(pages).lines() {
                     for record in Records::new(&from_base64(&page?).ok_or_else(malformed)?) {
                         let (record, _) = record.map_err(|_invalid| malformed())?;
                         writer.write(&record).map_err(failed)?;
@@ -189,28 +193,26 @@ impl<'a> Export<'a> {
         Ok(counts)
     }
 
-    /// Reads pages up to the end of a key, one per line. They are held back because a replica can
-    /// fail in the middle of a large key, which must then be read from its start.
+    /// The pages up to the end of a key, one per line, and the next cursor. They are held back
+    /// because a large key may have to be read again from its start.
     async fn whole_keys(
         &self,
-        request: &mut ExportRowsRequest,
-    ) -> Result<SpooledTempFile, Failure> {
-        let (start, mut attempt) = (request.cursor.clone(), 1);
+        mut request: ExportRowsRequest,
+    ) -> Result<(SpooledTempFile, String), ReadError<Failure>> {
+        let failed = |error: io::Error| {
+            Failure::from(
+                anyhow::Error::from(error).context("cannot buffer a large key in $TMPDIR"),
+            )
+        };
         let mut pages = SpooledTempFile::new(BUFFER_BYTES);
         loop {
-            let page = match read(&self.session, request).await {
-                Err(lost) if lost.to_string().contains(SNAPSHOT_LOST) && attempt < ATTEMPTS => {
-                    (request.cursor, pages) = (start.clone(), SpooledTempFile::new(BUFFER_BYTES));
-                    attempt += 1;
-                    continue;
-                }
-                page => page?,
-            };
-            writeln!(pages, "{}", page.records).context("cannot buffer a large key in $TMPDIR")?;
+            let page = read(&self.session, &request).await;
+            let page = page.map_err(|it| ReadError::at(&request.cursor, is_retryable(&it), it))?;
+            writeln!(pages, "{}", page.records).map_err(failed)?;
             request.cursor = page.cursor;
             if !request.cursor.contains(IN_SNAPSHOT) {
-                pages.rewind()?;
-                return Ok(pages);
+                pages.rewind().map_err(failed)?;
+                return Ok((pages, request.cursor));
             }
         }
     }

@@ -54,6 +54,11 @@ impl ClusterView {
         self.upgrade.protocols.load().get(&node).is_none_or(|theirs| *theirs >= VOTING_PROTOCOL)
     }
 
+    /// Whether a node serves the rows of a key from a snapshot.
+    pub(crate) fn keeps_snapshots(&self, node: NodeId) -> bool {
+        self.upgrade.protocols.load().get(&node).is_none_or(|theirs| *theirs >= LISTING_PROTOCOL)
+    }
+
     /// Refuses a feature, named in the plural, that a node of the previous release lacks.
     pub(crate) fn check_upgraded(&self, feature: &str) -> Result<(), RequestError> {
         if self.has_non_voter() { Err(RequestError::needs_upgrade(feature)) } else { Ok(()) }

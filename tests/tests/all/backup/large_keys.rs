@@ -17,7 +17,7 @@ fn filler() -> String {
     "x".repeat(600)
 }
 
-async fn whole_table(client: &Client, table: &str) -> Result<ExportRowsRequest> {
+pub(super) async fn whole_table(client: &Client, table: &str) -> Result<ExportRowsRequest> {
     let (table, replicas) = (table.to_owned(), "all".to_owned());
     let prepare = PrepareExportRequest { replicas: replicas.clone(), ..<_>::default() };
     let prepared = client.admin(&prepare).await?;
@@ -33,7 +33,7 @@ async fn whole_table(client: &Client, table: &str) -> Result<ExportRowsRequest> 
 }
 
 /// The values of all records. `between` runs after each response that leaves some.
-async fn values(
+pub(super) async fn values(
     client: &Client,
     mut request: ExportRowsRequest,
     mut between: impl AsyncFnMut() -> Result<()>,
@@ -83,12 +83,7 @@ async fn a_large_key_is_read_with_whole_batches() -> Result<()> {
     cli(&cluster, "table create app.chat --sort-key --policy lww")?;
     reads_a_partition(&client, us).await?;
 
-    let fields = String::from_iter((0..4_000).map(|n| format!(" {n:04} {}", filler())));
-    run(us, &format!("HSET hash{fields},HSET hash 0000 old 3999 old"))?;
-    let table = whole_table(&client, "redis.db0").await?;
-    let batch = async || run(us, "HSET hash 0000 new 3999 new").map(drop);
-    let read = values(&client, table.clone(), batch).await?;
-    assert_eq!((read.len(), &*read[0], &*read[3_999]), (4_000, "old", "old"));
+    let table = reads_a_hash(&client, us).await?;
 
     let restart = async || {
         cli(&cluster, "dev kill eu-1")?;
@@ -100,6 +95,17 @@ async fn a_large_key_is_read_with_whole_batches() -> Result<()> {
     let read = values(&client, table, async || run(us, "DEL hash").map(drop)).await?;
     assert_eq!((read.len(), &*read[0], &*read[3_999]), (4_000, "new", "new"));
     Ok(())
+}
+
+/// Returns the request for its table.
+pub(crate) async fn reads_a_hash(client: &Client, node: &Node) -> Result<ExportRowsRequest> {
+    let fields = String::from_iter((0..4_000).map(|n| format!(" {n:04} {}", filler())));
+    run(node, &format!("HSET hash{fields},HSET hash 0000 old 3999 old"))?;
+    let table = whole_table(client, "redis.db0").await?;
+    let batch = async || run(node, "HSET hash 0000 new 3999 new").map(drop);
+    let read = values(client, table.clone(), batch).await?;
+    assert_eq!((read.len(), &*read[0], &*read[3_999]), (4_000, "old", "old"));
+    Ok(table)
 }
 
 async fn reads_a_partition(client: &Client, us: &Node) -> Result<()> {

@@ -88,8 +88,8 @@ struct ThrottleArgs {
     /// Maximum rate in MiB of uncompressed data per second. Default: unlimited.
     #[arg(long, value_name = "MIB", value_parser = bytes_per_second)]
     rate_mb: Option<u64>,
-    /// Number of token ranges to copy at once, from 1 to 8. Default: 4; for a restore, at most one
-    /// per node.
+    /// Number of token ranges to copy at once, from 1 to 8. Default: 4; fewer for a restore
+    /// into a small cluster.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=8))]
     concurrency: Option<u8>,
     /// Let the nodes of the datacenter copy the data in parallel. LOCATION must be their
@@ -126,7 +126,8 @@ struct SourceArgs {
     keyspace: Option<String>,
     /// Replicas to read: every reachable one; or, refusing to start without them, all in the
     /// cluster, all in this datacenter, or a majority of those.
-    #[arg(long, default_value = "reachable", value_parser = super::spelling::OneOf(&["reachable", "all", "local", "local-quorum"]))]
+    /// `salvage` is like `reachable`, but also saves keys whose repair is unfinished.
+    #[arg(long, default_value = "reachable", value_parser = super::spelling::OneOf(&["reachable", "all", "local", "local-quorum", "salvage"]))]
     replicas: String,
     /// Read and write all data again, without building on earlier backups.
     #[arg(long)]

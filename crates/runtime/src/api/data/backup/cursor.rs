@@ -17,7 +17,7 @@ pub(super) struct Cursor {
     pub(super) after: RingPosition,
     /// Set in the middle of a typed key that has shown an element.
     pub(super) open: Option<OpenKey>,
-    /// Set in the middle of a typed key, unless a node has an older release.
+    /// Set in the middle of a typed key.
     pub(super) snapshots: Option<Snapshots>,
 }
 

@@ -12,7 +12,7 @@ use meridian_wire::operations::{
     ExportModuleRequest, ExportModuleResponse, ExportRowsRequest, ExportRowsResponse,
     PrepareExportRequest, PrepareExportResponse,
 };
-use meridian_wire::records::to_base64;
+use meridian_wire::records::{IN_SNAPSHOT, SALVAGE, to_base64};
 
 use super::cursor::Cursor;
 use super::export_keys::export_keys;
@@ -190,7 +190,15 @@ impl Exporter {
         let is_full =
             |records: &[u8]| records.len() >= RESPONSE_BYTES || self.env.now() >= pause_at;
         let last_token = request.last_token;
-        let reader = RangeReader { exporter: &self, table, sources: &sources, last_token, budget };
+        let reader = RangeReader {
+            exporter: &self,
+            table,
+            sources: &sources,
+            last_token,
+            budget,
+            salvages: request.replicas == SALVAGE,
+            is_within_key: request.cursor.contains(IN_SNAPSHOT),
+        };
         if !request.keys_base64.is_empty() {
             return Box::pin(export_keys(&reader, &request, &is_full)).await;
         }

@@ -11,6 +11,7 @@ mod import_ordered;
 mod import_timelines;
 mod import_typed;
 mod lifetimes;
+mod partial;
 mod range;
 mod receipts;
 mod snapshots;

@@ -1,7 +1,8 @@
 //! Reads a range of the ring page by page, joins the replicas' rows and encodes them as records.
 //!
-//! A typed key is taken from a page only if that has all its rows and the replicas agree on them.
-//! Any other is read from [snapshots](super::snapshots), so that no batch appears in part.
+//! A typed key is taken from a page only if that has all its rows, the replicas agree on them,
+//! and none may be [part of a batch](super::partial). Any other is read from
+//! [snapshots](super::snapshots).
 
 use std::sync::Arc;
 
@@ -21,6 +22,7 @@ use super::cursor::Cursor;
 use super::export::Exporter;
 use super::export_typed::{KeyExport, encode_removal};
 use super::invalid;
+use super::partial::required_writes;
 use super::snapshots::{KeyReader, Snapshots};
 use super::sources::Sources;
 use crate::cluster::TableRef;
@@ -35,9 +37,6 @@ const SMALL_PARTITION: usize = 128;
 /// The number of differing rows, and of typed keys, that are read at once.
 pub(super) const AT_ONCE: usize = 16;
 
-/// How often a typed key whose replicas differed is reread beside nodes that keep no snapshots.
-const REREADS: usize = 3;
-
 /// The joined rows of a page, by key or, within a typed key, by subkey.
 pub(super) type Rows = Vec<(Bytes, Row)>;
 
@@ -48,6 +47,10 @@ pub(super) struct RangeReader<'a> {
     pub(super) sources: &'a Sources,
     pub(super) last_token: u64,
     pub(super) budget: Budget,
+    /// Whether a key is read even if it may hold part of a batch.
+    pub(super) salvages: bool,
+    /// Whether the request's cursor depends on snapshots.
+    pub(super) is_within_key: bool,
 }
 
 impl RangeReader<'_> {
@@ -162,26 +165,27 @@ impl RangeReader<'_> {
         out: &mut Vec<u8>,
     ) -> Result<Option<Cursor>, RequestError> {
         let reader = KeyReader::new(self, &key.key)?;
-        if cursor == Cursor::at(head(key)) && !self.exporter.cluster.has_non_voter() {
-            let snapshots = cursor.snapshots.insert(reader.open(since.clone()).await?);
-            if since.is_some() && !snapshots.changes_only {
-                encode_removal(&key.key, Bytes::new(), out);
+        let mut snapshots = match cursor.snapshots.take() {
+            Some(snapshots) => snapshots,
+            None if cursor == Cursor::at(head(key)) => {
+                let snapshots = reader.open(since.clone()).await?;
+                if since.is_some() && !snapshots.changes_only {
+                    encode_removal(&key.key, Bytes::new(), out);
+                }
+                snapshots
             }
-        }
-        let mut export = Box::pin(self.resume(&reader, &key.key, &cursor)).await?;
-        let (rows, has_more) = if let Some(snapshots) = &mut cursor.snapshots {
-            export.changes_only = snapshots.changes_only;
-            let (rows, has_more) = reader.next_page(snapshots).await?;
-            if let Some((last, _)) = rows.last() {
-                cursor.after.key = RowName::join(&key.key, last);
+            None => {
+                let why = "an older node began this key; repeat the command with upgraded nodes";
+                return Err(invalid("cursor", why));
             }
-            (rows, has_more)
-        } else {
-            let page = self.page(cursor.after.clone(), key.token, head(key).key, PAGE_ROWS).await?;
-            let next = page.next.filter(|next| *next < behind(key));
-            cursor.after = next.clone().unwrap_or(cursor.after);
-            (by_subkey(self.join(page.items).await?), next.is_some())
         };
+        let mut export = Box::pin(self.resume(&reader, &snapshots, &key.key, &cursor)).await?;
+        export.changes_only = snapshots.changes_only;
+        let (rows, has_more) = reader.next_page(&mut snapshots).await?;
+        if let Some((last, _)) = rows.last() {
+            cursor.after.key = RowName::join(&key.key, last);
+        }
+        cursor.snapshots = Some(snapshots);
         self.encode(&key.key, &mut export, rows, out)?;
         cursor.open = export.open_at(&self.subkey_at(&cursor)?);
         Ok(has_more.then_some(cursor))
@@ -191,10 +195,11 @@ impl RangeReader<'_> {
     async fn resume(
         &self,
         reader: &KeyReader<'_>,
+        snapshots: &Snapshots,
         key: &Bytes,
         cursor: &Cursor,
     ) -> Result<KeyExport, RequestError> {
-        let row = |subkey| self.row_in(reader, cursor.snapshots.as_ref(), key, subkey);
+        let row = |subkey| reader.row(snapshots, subkey);
         let now = self.exporter.env.wall();
         if self.table.item_policy.is_some() {
             let (mut export, first) =
@@ -208,19 +213,6 @@ impl RangeReader<'_> {
         }
         let export = KeyExport::resume(key.clone(), now, &head, field, cursor.open);
         export.map_err(|cause| self.unreadable(key, cause))
-    }
-
-    async fn row_in(
-        &self,
-        reader: &KeyReader<'_>,
-        snapshots: Option<&Snapshots>,
-        key: &Bytes,
-        subkey: Bytes,
-    ) -> Result<Row, RequestError> {
-        match snapshots {
-            Some(snapshots) => reader.row(snapshots, subkey).await,
-            None => self.row(RowName::join(key, &subkey)).await,
-        }
     }
 
     fn subkey_at(&self, cursor: &Cursor) -> Result<Subkey, RequestError> {
@@ -245,21 +237,10 @@ impl RangeReader<'_> {
         key: &RingPosition,
         items: Vec<PageItem>,
     ) -> Result<Option<Rows>, RequestError> {
-        if differ(&items) && !self.exporter.cluster.has_non_voter() {
-            return Box::pin(async { KeyReader::new(self, &key.key)?.at_once(None).await }).await;
+        match items.into_iter().map(settled).collect() {
+            None => Box::pin(async { KeyReader::new(self, &key.key)?.at_once(None).await }).await,
+            rows => Ok(rows),
         }
-        // Joining differing rows repairs the replicas, so a second page usually agrees.
-        let rereads = if items.len() > 1 && differ(&items) { REREADS } else { 0 };
-        let mut rows = self.join(items).await?;
-        for _ in 0..rereads {
-            let page = self.page(before(key), key.token, head(key).key, PAGE_ROWS);
-            let PageDone { items, next } = Box::pin(page).await?;
-            if next.is_none() && !differ(&items) {
-                rows = self.join(items).await?;
-                break;
-            }
-        }
-        Ok(Some(by_subkey(rows)))
     }
 
     /// The rows after a position. `next` is `None` only when no row up to `last_token` is left.
@@ -332,12 +313,11 @@ impl RangeReader<'_> {
     }
 }
 
-fn differ(items: &[PageItem]) -> bool {
-    items.iter().any(|item| matches!(item, PageItem::Differs(_)))
-}
-
-fn by_subkey(rows: Rows) -> Rows {
-    rows.into_iter().map(|(name, row)| (RowName::split(&name).unwrap_or_default().1, row)).collect()
+/// A row with its subkey, if the replicas agree on it and it needs no other writes.
+fn settled(item: PageItem) -> Option<(Bytes, Row)> {
+    let PageItem::Agreed(position, row) = item else { return None };
+    let (_, subkey) = RowName::split(&position.key)?;
+    required_writes(&subkey, &row).is_empty().then_some((subkey, row))
 }
 
 /// The position of the head row of a typed key.

@@ -1,7 +1,8 @@
 //! Reads a typed key from one snapshot on each replica, and joins the rows.
 //!
 //! A replica stores a batch in one step, so each snapshot has it whole or not at all, and so has
-//! their join. The snapshots need not be of the same time.
+//! their join. The snapshots need not be of the same time. Where a repair may have left
+//! [part of a batch](super::partial), the key is refused unless another snapshot has the rest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,17 +12,27 @@ use futures::future::{join_all, try_join_all};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_coordinator::ReadPlan;
 use meridian_coordinator::get::reconcile;
+use meridian_coordinator::message::{ReadKind, ReplicaReply, ReplicaRequest};
 use meridian_crdt::typed::TOMBSTONE_EXPIRY;
-use meridian_crdt::{ConflictPolicy, Coverage, DecodeError, Dot, Row, RowVersion, VnodeClock};
+use meridian_crdt::{
+    ConflictPolicy, Coverage, DecodeError, Dot, DotSet, Row, RowVersion, VnodeClock,
+};
 use meridian_service::RequestError;
 use meridian_store::VnodeView;
-use meridian_types::{NodeId, ReadClass, RowName};
-use meridian_wire::records::SNAPSHOT_LOST;
+use meridian_transport::Class;
+use meridian_types::{Epoch, NodeId, ReadClass, RowName};
+use meridian_wire::replica::PeerBody;
 use meridian_wire::v1::watch_replica_request::Request;
 use meridian_wire::v1::{KeyRowsRequest, KeyRowsResponse};
 
 use super::invalid;
+use super::partial::required_writes;
 use super::range::{AT_ONCE, RangeReader, Rows};
+use crate::env::millis;
+use crate::net::operation_failed;
+
+/// The longest interval at which the replicas are asked whether missing writes have arrived.
+const MAX_POLL_MS: u64 = 200;
 
 /// The snapshots that the replicas keep of a large key, and how far they have been read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,16 +93,22 @@ impl<'a> KeyReader<'a> {
     pub(super) async fn at_once(&self, since: Option<Bytes>) -> Result<Option<Rows>, RequestError> {
         let changes_only = since.is_some();
         let request = KeyRowsRequest { open: true, since, changes_only, ..self.all.clone() };
-        let pages = self.ask(&self.contacts(), &request).await?;
+        let nodes = self.sources().await?;
+        let pages = self.ask(&nodes, &request).await?;
         if pages.iter().any(|page| page.next.is_some() || changes_only && !page.has_changes) {
             return Ok(None);
+        }
+        let missing = self.missing(&pages)?;
+        if !missing.is_empty() {
+            return Err(self.refuse(&nodes, &missing).await);
         }
         self.join(pages, changes_only).await.map(Some)
     }
 
     /// Has the replicas take snapshots and keep them.
     pub(super) async fn open(&self, since: Option<Bytes>) -> Result<Snapshots, RequestError> {
-        let (id, nodes) = (self.range.exporter.env.fresh_uuid().as_u64_pair().1, self.contacts());
+        let (id, nodes) =
+            (self.range.exporter.env.fresh_uuid().as_u64_pair().1, self.sources().await?);
         let request = KeyRowsRequest {
             snapshot: Some(id),
             open: true,
@@ -126,7 +143,13 @@ impl<'a> KeyReader<'a> {
         let (nearest, others) = nodes.split_at(nodes.len().min(1));
         let mut pages = self.ask(nearest, &request).await?;
         request.known_digest = pages.first().map(|it| it.digest.clone()).unwrap_or_default();
-        let others = self.ask(others, &request).await?;
+        pages.extend(self.ask(others, &request).await?);
+        let missing = self.missing(&pages)?;
+        if !missing.is_empty() {
+            self.release(snapshots).await;
+            return Err(self.refuse(&nodes, &missing).await);
+        }
+        let others = pages.split_off(nearest.len());
         pages.extend(others.into_iter().filter(|it| it.digest != request.known_digest));
         let next = pages.iter().filter_map(|page| page.next.clone()).min();
         for page in &mut pages {
@@ -134,19 +157,136 @@ impl<'a> KeyReader<'a> {
         }
         let rows = self.join(pages, changes_only).await?;
         let Some(next) = next else {
-            // A replica that misses this drops its snapshot when the lease ends.
-            join_all(Vec::from_iter(
-                nodes.iter().map(|node| self.send(*node, Request::Release(id))),
-            ))
-            .await;
+            self.release(snapshots).await;
             return Ok((rows, false));
         };
         snapshots.start = next;
         Ok((rows, true))
     }
 
-    fn contacts(&self) -> Vec<NodeId> {
-        self.plan.contacts().iter().map(|replica| replica.node).collect()
+    /// A replica that misses this drops its snapshot when the lease ends.
+    async fn release(&self, Snapshots { id, nodes, .. }: &Snapshots) {
+        join_all(Vec::from_iter(nodes.iter().map(|node| self.send(*node, Request::Release(*id)))))
+            .await;
+    }
+
+    /// The replicas that take snapshots. Those of the previous release cannot, so the others must
+    /// first have their writes.
+    async fn sources(&self) -> Result<Vec<NodeId>, RequestError> {
+        let is_upgraded = |node: &NodeId| self.range.exporter.cluster.keeps_snapshots(*node);
+        let (mut nodes, older): (Vec<_>, Vec<_>) =
+            self.plan.contacts().iter().map(|replica| replica.node).partition(is_upgraded);
+        if older.is_empty() {
+            return Ok(nodes);
+        }
+        if nodes.is_empty() {
+            nodes.extend(self.plan.replicas.iter().map(|replica| replica.node).find(is_upgraded));
+        }
+        let mut wanted = DotSet::default();
+        for clock in
+            try_join_all(Vec::from_iter(older.iter().map(|it| self.older_clock(*it)))).await?
+        {
+            wanted.union_with(&clock.dots().counted());
+        }
+        if !nodes.is_empty() && self.await_writes(&nodes, &wanted).await? {
+            return Ok(nodes);
+        }
+        let why = format!(
+            "cannot read {} in one state: no upgraded replica is up to date; upgrade one of {}",
+            self.name(),
+            self.range.exporter.names(older).join(", ")
+        );
+        Err(operation_failed(why, false))
+    }
+
+    async fn older_clock(&self, node: NodeId) -> Result<Arc<VnodeClock>, RequestError> {
+        let RangeReader { exporter, table, budget, .. } = self.range;
+        let read = PeerBody::Request(ReplicaRequest::Read {
+            row: exporter.store.row_key(&table.def, RowName::join(&self.all.key, b"")),
+            kind: ReadKind::Data,
+            class: ReadClass::of(self.plan.level),
+            epoch: self.epoch_of(node)?,
+            seen: None,
+            is_isolated: false,
+        });
+        let timeout = millis(budget.left(exporter.env.now()).timeout);
+        let reply = exporter.rpc.ask(node, Class::Foreground, None, read, timeout).await;
+        let Ok(PeerBody::Reply(ReplicaReply::Row(version))) = reply else {
+            let why = format!("cannot read {} on {}", self.name(), exporter.cluster.name_of(node));
+            return Err(operation_failed(why, false));
+        };
+        Ok(version.clock)
+    }
+
+    /// Whether the replicas get these writes between them within a quarter of the time left.
+    async fn await_writes(&self, nodes: &[NodeId], wanted: &DotSet) -> Result<bool, RequestError> {
+        let (env, mut pause) = (&self.range.exporter.env, 5);
+        let until = env.now().plus(millis(self.range.budget.left(env.now()).timeout) / 4);
+        let request = KeyRowsRequest { open: true, end: Bytes::new(), ..self.all.clone() };
+        loop {
+            let has_all =
+                self.lacking(wanted.clone(), &self.ask(nodes, &request).await?)?.is_empty();
+            if has_all || env.now() >= until {
+                return Ok(has_all);
+            }
+            env.pause(pause).await;
+            pause = MAX_POLL_MS.min(2 * pause);
+        }
+    }
+
+    /// The writes that the rows of these pages require, and that none of the snapshots has.
+    fn missing(&self, pages: &[KeyRowsResponse]) -> Result<DotSet, RequestError> {
+        let mut required = DotSet::default();
+        if self.range.salvages {
+            return Ok(required);
+        }
+        for stored in pages.iter().flat_map(|page| &page.rows) {
+            let row = Row::from_bytes(&stored.row).map_err(|cause| self.unreadable(cause))?;
+            required.union_with(&required_writes(&stored.subkey, &row));
+        }
+        self.lacking(required, pages)
+    }
+
+    fn lacking(&self, wanted: DotSet, pages: &[KeyRowsResponse]) -> Result<DotSet, RequestError> {
+        pages.iter().try_fold(wanted, |left, page| {
+            let clock = VnodeClock::from_bytes(&page.clock).map_err(|it| self.unreadable(it))?;
+            Ok(left.difference(clock.dots()))
+        })
+    }
+
+    /// Waits for the missing writes, so that the client's next attempt is likely to succeed.
+    async fn refuse(&self, nodes: &[NodeId], missing: &DotSet) -> RequestError {
+        if let Err(error) = self.await_writes(nodes, missing).await {
+            return error;
+        }
+        let why = format!(
+            "{} may hold part of a batch until its repair on {} has ended; start the nodes that are \
+             down and retry, or pass `--replicas salvage` to a backup to save the key as it is",
+            self.name(),
+            self.range.exporter.names(nodes.iter().copied()).join(", "),
+        );
+        if self.range.is_within_key { invalid("cursor", why) } else { operation_failed(why, false) }
+    }
+
+    fn name(&self) -> String {
+        format!("{:?} in {}", self.all.key, self.all.table)
+    }
+
+    fn unreadable(&self, cause: DecodeError) -> RequestError {
+        self.range.unreadable(&self.all.key, cause)
+    }
+
+    fn lost(&self) -> RequestError {
+        invalid(
+            "cursor",
+            format!("a replica no longer has its snapshot of {}; read it again", self.name()),
+        )
+    }
+
+    fn epoch_of(&self, node: NodeId) -> Result<Epoch, RequestError> {
+        let is_planned = self.plan.replicas.iter().any(|replica| replica.node == node);
+        let dc = self.range.exporter.cluster.topology().dc_of(node).filter(|_| is_planned);
+        Ok(self.plan.epochs.of(dc.ok_or_else(|| self.lost())?))
     }
 
     async fn ask(
@@ -154,21 +294,13 @@ impl<'a> KeyReader<'a> {
         nodes: &[NodeId],
         request: &KeyRowsRequest,
     ) -> Result<Vec<KeyRowsResponse>, RequestError> {
-        let lost = || {
-            invalid(
-                "cursor",
-                format!("{SNAPSHOT_LOST}, {:?} in {}; read it again", request.key, request.table),
-            )
-        };
         let mut calls = Vec::new();
         for &node in nodes {
-            let is_planned = self.plan.replicas.iter().any(|replica| replica.node == node);
-            let dc = self.range.exporter.cluster.topology().dc_of(node).filter(|_| is_planned);
-            let epoch = self.plan.epochs.of(dc.ok_or_else(lost)?).0;
+            let epoch = self.epoch_of(node)?.0;
             calls.push(self.send(node, Request::Rows(KeyRowsRequest { epoch, ..request.clone() })));
         }
         let pages = try_join_all(calls).await?;
-        if pages.iter().any(|page| page.lost) { Err(lost()) } else { Ok(pages) }
+        if pages.iter().any(|page| page.lost) { Err(self.lost()) } else { Ok(pages) }
     }
 
     async fn send(&self, node: NodeId, request: Request) -> Result<KeyRowsResponse, RequestError> {
@@ -181,11 +313,10 @@ impl<'a> KeyReader<'a> {
         pages: Vec<KeyRowsResponse>,
         changes_only: bool,
     ) -> Result<Rows, RequestError> {
-        let versions = versions(pages, changes_only)
-            .map_err(|cause| self.range.unreadable(&self.all.key, cause))?;
+        let versions = versions(pages, changes_only).map_err(|cause| self.unreadable(cause))?;
         let (mut rows, mut votes) = (Rows::new(), Vec::new());
         for (at, (subkey, mut versions)) in versions.into_iter().enumerate() {
-            if versions.len() == 1 {
+            if versions.windows(2).all(|pair| pair[0].row.entries() == pair[1].row.entries()) {
                 rows.push((subkey, versions.swap_remove(0).row));
                 continue;
             }

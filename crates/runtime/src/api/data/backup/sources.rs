@@ -8,6 +8,7 @@ use meridian_coordinator::ReadPlan;
 use meridian_service::{CallContext, Effect, RequestError};
 use meridian_types::{ConsistencyLevel, KeyspaceId, Millis, NodeId, ReadClass, RowKey, VnodeId};
 use meridian_wire::operations::{AdminOperation, PrepareExportRequest, PrepareExportResponse};
+use meridian_wire::records::SALVAGE;
 
 use super::export::Exporter;
 use super::invalid;
@@ -41,7 +42,7 @@ impl Exporter {
     /// `skipped` names the nodes that `reachable` leaves out.
     pub(super) fn sources(&self, name: &str, skipped: &[String]) -> Result<Sources, RequestError> {
         match name {
-            "reachable" => {
+            "reachable" | SALVAGE => {
                 let nodes = self.cluster.others().map(|peer| peer.id).chain([self.env.id()]);
                 let is_skipped =
                     |node: &NodeId| skipped.iter().any(|it| it == self.cluster.name_of(*node));
@@ -50,7 +51,10 @@ impl Exporter {
             "all" => Ok(Sources::All),
             "local" => Ok(Sources::Local),
             "local-quorum" => Ok(Sources::LocalQuorum),
-            _ => Err(invalid("replicas", "use `reachable`, `all`, `local` or `local-quorum`")),
+            _ => Err(invalid(
+                "replicas",
+                "use `reachable`, `all`, `local`, `local-quorum` or `salvage`",
+            )),
         }
     }
 
