@@ -32,7 +32,7 @@ pub(crate) use leadership::{
 pub(crate) use offers::Offers;
 pub(crate) use pending::PendingWrites;
 pub(crate) use put::WriteCoordinator;
-pub(crate) use read::{KeyState, ReadCoordinator, SnapshotAnswer, SnapshotReads};
+pub(crate) use read::{DivergedKeys, KeyState, ReadCoordinator, SnapshotAnswer, SnapshotReads};
 pub(crate) use session::{MaybeSession, Need, OpenSession, raised_read_error, read_level};
 pub(crate) use staging::{
     Committed, Gate, HoldResolver, PartPlan, Precondition, ReplicatedParts, Revision,

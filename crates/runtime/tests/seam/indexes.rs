@@ -1,5 +1,6 @@
 //! Index queries through partitions, lost disks and moves.
 
+use meridian_coordinator::message::ReplicaRequest;
 use meridian_service::{ChangeTable, CreateTable, InSession, TableChange, Touch};
 use meridian_types::ConsistencyLevel::{All, EachQuorum, LocalQuorum, One, Quorum, Serial, Two};
 use meridian_types::{ConflictPolicy, OnMergeFault, TableEdit, TableMerge};
@@ -94,7 +95,16 @@ fn page(
 /// The keys of all pages.
 #[track_caller]
 fn keys(cluster: &Cluster, at: (u32, ConsistencyLevel), text: &str) -> Vec<String> {
-    let (mut query, mut keys) = (query(text), Vec::new());
+    remaining_keys(cluster, at, query(text))
+}
+
+#[track_caller]
+fn remaining_keys(
+    cluster: &Cluster,
+    at: (u32, ConsistencyLevel),
+    mut query: QueryIndexRequest,
+) -> Vec<String> {
+    let mut keys = Vec::new();
     loop {
         let page = page(cluster, at, &query, None).unwrap();
         keys.extend(page.matches.iter().map(|it| String::from_utf8(it.key.to_vec()).unwrap()));
@@ -171,6 +181,26 @@ fn pages_neither_repeat_nor_hide_any_of_many_keys_with_siblings() {
     cluster.world.pass(10_000);
     let rest = page(&cluster, (1, All), &query, None).unwrap().matches;
     assert_eq!((rest.len(), &rest[0].key[..], rest[0].values.len()), (1, &b"late"[..], 2));
+}
+
+#[test]
+fn a_full_cursor_hides_no_key_whose_earlier_sibling_arrives_late() {
+    let cluster = indexed(Cluster::of(3));
+    *cluster.world.island.lock() = [NodeId(3)].into();
+    let late = Vec::from_iter((100..200).map(|n| format!("late{n}")));
+    for key in &late {
+        cluster.put(3, key, &doc(-1), One);
+        cluster.put(1, key, &doc(9_000), Quorum);
+    }
+    fill(&cluster, 1_500, Quorum).iter().for_each(|key| cluster.put(1, key, &doc(5_000), Quorum));
+    let mut query = query("limit=1500");
+    query.cursor = page(&cluster, (1, Quorum), &query, None).unwrap().next;
+    assert!(query.cursor.as_ref().unwrap().len() < 4_200);
+    cluster.world.island.lock().clear();
+    cluster.world.pass(10_000);
+    let mut rest = remaining_keys(&cluster, (2, All), query);
+    rest.retain(|key| key.starts_with("late"));
+    assert_eq!(rest, late);
 }
 
 #[test]
@@ -342,6 +372,27 @@ fn a_computed_field_matches_when_each_replica_has_one_sibling() {
     assert_eq!(cluster.entries_at(3, "k"), 1);
     assert_eq!(keys(&cluster, (3, All), "eq=111"), ["k"]);
     assert_eq!(keys(&cluster, (3, All), "lt=111"), NONE);
+}
+
+#[test]
+fn a_query_pages_through_megabytes_of_keys_on_which_replicas_differ() {
+    let cluster = merged(Some("sum"));
+    let all = Vec::from_iter((0..1_200).map(|n| format!("{n:02000}")));
+    *cluster.world.lost.lock() = Some(|body| {
+        matches!(body, PeerBody::Repair(_) | PeerBody::Request(ReplicaRequest::Write(_)))
+    });
+    for (n, key) in all.iter().enumerate() {
+        cluster.put(1, key, &doc(n), One);
+        cluster.put(2, key, &doc(10_000), One);
+        cluster.put(3, key, &doc(20_000), One);
+    }
+    assert_eq!(cluster.entries(&all[0]), [1, 1, 1]);
+    let mut query = query("gte=30100 lt=30160");
+    let first = page(&cluster, (1, All), &query, None).unwrap();
+    assert_eq!(first.matches, [], "a key that was not read yet may come first");
+    assert!(first.next.as_ref().unwrap().len() < 10_000);
+    query.cursor = first.next;
+    assert_eq!(remaining_keys(&cluster, (2, All), query), all[100..160]);
 }
 
 #[test]

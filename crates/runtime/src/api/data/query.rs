@@ -2,6 +2,9 @@
 //!
 //! A key's position is the lowest entry of its matching values after the cursor. A page holds the keys
 //! whose positions lie between two cursors, whichever entry led to them.
+//!
+//! A merged value may have no entry while replicas differ. So candidates are complete only after a
+//! sweep over the keys on which they differ, which can take several rounds and requests.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,7 +12,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_service::RequestError;
 use meridian_store::IndexRange;
-use meridian_types::{ConsistencyLevel, Hlc, TableName};
+use meridian_types::{ConsistencyLevel, Millis, TableName};
+use meridian_wire::v1::index_cursor::Sweep;
 use meridian_wire::v1::{IndexMatch, QueryIndexResponse};
 use prost::Message;
 
@@ -18,7 +22,7 @@ use super::query_cursor::QueryCursor;
 use super::resolve::confirmed_context;
 use super::scan::Scans;
 use crate::cluster::TableRef;
-use crate::coordinate::MaybeSession;
+use crate::coordinate::{DivergedKeys, MaybeSession};
 use crate::load::Budget;
 
 /// How often a page asks for candidates before it ends short.
@@ -26,6 +30,9 @@ const MAX_ROUNDS: usize = 8;
 
 /// The minimum number of candidates of a round after the first.
 const REFILL: usize = 128;
+
+/// A sweep advances by this many keys even if its time is up.
+const MIN_SWEPT: usize = 32;
 
 /// Reads one page of the keys whose indexed field is in a range.
 #[derive(Debug)]
@@ -42,8 +49,6 @@ pub(crate) struct IndexQuery {
 /// A matching key, with the lowest and the highest entry of its values.
 struct Hit {
     position: Bytes,
-    /// The timestamp of the value at the position.
-    stamp: Hlc,
     highest: Bytes,
     found: IndexMatch,
 }
@@ -61,20 +66,27 @@ impl Scans {
         let index = (&**table, table.indexed_field(&query.index)?);
         let pause_at = budget.half(self.env.now()).deadline();
         let (mut hits, mut keys) = (Vec::<Hit>::new(), BTreeSet::new());
-        let (mut last, mut room) = (query.cursor.after.clone(), MAX_ANSWER_BYTES);
-        for round in 0..MAX_ROUNDS {
+        let (mut after, mut sweep) = (query.cursor.after.clone(), query.cursor.sweep.clone());
+        let mut room = MAX_ANSWER_BYTES;
+        for round in (0..MAX_ROUNDS).take_while(|it| *it == 0 || self.env.now() <= pause_at) {
             let mut range = query.range.entries();
-            if let Some(last) = &last {
-                range.start = [&last[..], &[0]].concat().into();
-            }
+            range.start = range.start.max([&after[..], &[0]].concat().into());
             let limit = if round == 0 { query.limit } else { query.limit.max(REFILL) };
-            let (reads, wanted) = (&self.read_coordinator, (range.clone(), limit));
+            let swept = sweep.take().unwrap_or_default();
+            let (reads, wanted) = (&self.read_coordinator, (range.clone(), limit, swept.from));
             let mut candidates =
                 reads.index_candidates(budget, index, wanted, query.level, session).await?;
-            let diverged = std::mem::take(&mut candidates.diverged);
-            let mut positions = self.positions(budget, index, query, diverged, session).await?;
+            let diverged = (std::mem::take(&mut candidates.diverged), pause_at);
+            let (mut positions, next) = self.sweep(budget, index, query, diverged, session).await?;
             positions.retain(|entry| range.contains(entry));
-            candidates.add(positions, None, limit);
+            positions.extend(swept.entries);
+            candidates.add(positions, swept.last, limit);
+            if let Some(from) = next {
+                // The index entries are kept too, because other replicas may answer the next round.
+                let entries = Vec::from_iter(candidates.entries);
+                sweep = Some(Sweep { from, entries, last: candidates.last });
+                continue;
+            }
             let (mut entries, mut new_keys) = (Vec::new(), Vec::new());
             for entry in candidates.entries {
                 if let Some(key) = IndexRange::key_of(&entry).filter(|it| keys.insert(it.clone())) {
@@ -86,35 +98,41 @@ impl Scans {
                 new_keys.into_iter().map(|key| self.validate(budget, index, query, key, session));
             let results = sent_together(read_in_order(reads, room, size)).await;
             let is_full = results.len() < entries.len();
-            last = if is_full { entries[..results.len()].last().cloned() } else { candidates.last };
+            let last =
+                if is_full { entries[..results.len()].last().cloned() } else { candidates.last };
             for result in results {
                 room = room.saturating_sub(size(&result));
                 hits.extend(result?);
             }
-            let Some(last) = &last else { break };
-            let has_enough = hits.iter().filter(|it| it.position <= *last).count() >= query.limit;
-            if has_enough || is_full || room < MAX_ANSWER_BYTES / 2 || self.env.now() > pause_at {
+            let Some(last) = last else { return Ok(page_of(query, hits, None, None)) };
+            after = last;
+            let has_enough = hits.iter().filter(|it| it.position <= after).count() >= query.limit;
+            if has_enough || is_full || room < MAX_ANSWER_BYTES / 2 {
                 break;
             }
         }
-        Ok(page_of(query, hits, last))
+        Ok(page_of(query, hits, Some(after), sweep))
     }
 
-    /// Reads keys that may have no entry, and returns the positions of those that match.
-    async fn positions(
+    /// Reads keys that may have no entry. Returns the positions of those that match, and where the
+    /// sweep continues.
+    async fn sweep(
         &self,
         budget: &Budget,
         index: (&TableRef, &str),
         query: &IndexQuery,
-        keys: BTreeSet<Bytes>,
+        (diverged, pause_at): (DivergedKeys, Millis),
         session: MaybeSession<'_>,
-    ) -> Result<Vec<Bytes>, RequestError> {
-        let reads = keys.into_iter().map(|key| async move {
-            let hit = self.validate(budget, index, query, key, session).await;
-            hit.map(|hit| hit.map(|hit| hit.position))
+    ) -> Result<(Vec<Bytes>, Option<Bytes>), RequestError> {
+        let reads = diverged.keys().into_iter().enumerate().map_while(|(count, key)| {
+            (count < MIN_SWEPT || self.env.now() <= pause_at).then_some(async move {
+                let hit = self.validate(budget, index, query, key, session).await;
+                hit.map(|hit| hit.map(|hit| hit.position))
+            })
         });
         let results = sent_together(read_in_order(reads, MAX_ANSWER_BYTES, |_| 0)).await;
-        results.into_iter().filter_map(Result::transpose).collect()
+        let next = diverged.next_after(results.len());
+        Ok((results.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?, next))
     }
 
     /// Reads a candidate as a get does, but never from the L2 cache.
@@ -126,6 +144,9 @@ impl Scans {
         key: Bytes,
         session: MaybeSession<'_>,
     ) -> Validated {
+        if query.cursor.has_returned(&key) {
+            return Ok(None);
+        }
         let (call, &IndexQuery { level, with_context, .. }) = (budget.left(self.env.now()), query);
         let done =
             self.row_reader.read(&call, table, key.clone(), level, with_context, session).await?;
@@ -134,20 +155,10 @@ impl Scans {
             Err(RequestError::NotMerged { .. }) => self.resolver.visible_values(&done.row),
             shown => shown?,
         };
-        let mut entries = BTreeSet::new();
-        for value in &values {
-            let Some(entry) = query.range.matching_entry(field, &key, &value.value) else {
-                continue;
-            };
-            if Some(&entry) > query.cursor.after.as_ref() {
-                entries.insert((entry, value.stamp));
-            } else if query.cursor.has_returned(&entry, value.stamp) {
-                return Ok(None);
-            }
-        }
-        let Some(((position, stamp), (highest, _))) =
-            entries.first().cloned().zip(entries.pop_last())
-        else {
+        let entries =
+            values.iter().filter_map(|it| query.range.matching_entry(field, &key, &it.value));
+        let mut entries = BTreeSet::from_iter(entries.filter(|it| *it > query.cursor.after));
+        let Some((position, highest)) = entries.first().cloned().zip(entries.pop_last()) else {
             return Ok(None);
         };
         let seen = done.reader.filter(|_| with_context);
@@ -155,12 +166,18 @@ impl Scans {
         let mut found = IndexMatch::default();
         found.context = seen.map(|seen| self.resolver.seal(table, &key, &seen));
         (found.key, found.values) = (key, values.into_iter().map(Into::into).collect());
-        Ok(Some(Hit { position, stamp, highest, found }))
+        Ok(Some(Hit { position, highest, found }))
     }
 }
 
-/// Cuts the hits, which are complete up to `last`, to one page.
-fn page_of(query: &IndexQuery, mut hits: Vec<Hit>, mut last: Option<Bytes>) -> QueryIndexResponse {
+/// Cuts the hits, which are complete up to `last`, to one page. A sweep starts at `last`, and only
+/// if the hits up to there do not fill the page.
+fn page_of(
+    query: &IndexQuery,
+    mut hits: Vec<Hit>,
+    mut last: Option<Bytes>,
+    sweep: Option<Sweep>,
+) -> QueryIndexResponse {
     hits.sort_unstable_by(|a, b| a.position.cmp(&b.position));
     if let Some([cut, _, ..]) = hits.get(query.limit - 1..) {
         last = last.into_iter().chain([cut.position.clone()]).min();
@@ -168,8 +185,7 @@ fn page_of(query: &IndexQuery, mut hits: Vec<Hit>, mut last: Option<Bytes>) -> Q
     let mut page = QueryIndexResponse::default();
     if let Some(last) = last {
         hits.retain(|hit| hit.position <= last);
-        let recurring = hits.iter().filter(|hit| hit.highest > last);
-        page.next = Some(query.cursor.next(&last, recurring.map(|hit| (&hit.position, hit.stamp))));
+        page.next = Some(query.cursor.next(last, hits.iter().map(|hit| &hit.highest), sweep));
     }
     page.matches = hits.into_iter().map(|hit| hit.found).collect();
     page

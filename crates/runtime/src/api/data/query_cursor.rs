@@ -1,68 +1,80 @@
-//! The cursor of an index query: a version, a timestamp, a filter unless that is zero, and an entry.
+//! The cursor of an index query.
 //!
-//! A key is returned at its first matching sibling, so later pages skip a key with a sibling before
-//! the cursor. But that sibling may have arrived since. To notice that, the cursor summarises the
-//! entries at which keys with further siblings were returned: by their newest timestamp, which
-//! exposes a new write, and in a Bloom filter, which exposes an old one that was replicated late.
+//! A key with siblings can match on several pages. A sibling before the cursor does not prove that
+//! the key was returned, because it may have arrived since. So a page leaves out only the keys that
+//! the cursor names, and those for which it has no room are returned again.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use meridian_store::IndexRange;
-use meridian_types::Hlc;
-use xxhash_rust::xxh3::xxh3_64;
+use meridian_wire::v1::IndexCursor;
+use meridian_wire::v1::index_cursor::Sweep;
+use prost::Message;
 
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 
-const FILTER_BYTES: usize = 1 << 10;
+/// The room for each list of entries. A cursor must fit into a URL.
+const LIST_BYTES: usize = 4 << 10;
 
-/// No entry is longer, even with an escaped term and the largest key.
-const MAX_ENTRY_BYTES: usize = 8 << 10;
+/// No cursor is longer, even with escaped terms and the largest keys.
+const MAX_BYTES: usize = 48 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct QueryCursor {
-    /// The last entry of the previous page.
-    pub(super) after: Option<Bytes>,
-    newest: u64,
-    filter: Vec<u8>,
+    /// The entry up to which keys have been returned; empty at the start.
+    pub(super) after: Bytes,
+    pub(super) sweep: Option<Sweep>,
+    /// The returned keys that also match later, each with its highest entry.
+    returned: BTreeMap<Bytes, Bytes>,
 }
 
 impl QueryCursor {
     /// Returns `None` unless the bytes are a cursor within the range.
     pub(crate) fn decode(bytes: &Bytes, range: &IndexRange) -> Option<Self> {
-        let (newest, rest) = bytes.strip_prefix(&[VERSION])?.split_first_chunk()?;
-        let newest = u64::from_be_bytes(*newest);
-        let (filter, entry) = rest.split_at_checked(if newest == 0 { 0 } else { FILTER_BYTES })?;
-        let entry = bytes.slice_ref(entry);
-        let is_valid = entry.len() <= MAX_ENTRY_BYTES && range.entries().contains(&entry);
-        is_valid.then(|| Self { after: Some(entry), newest, filter: filter.to_vec() })
+        let encoded = bytes.strip_prefix(&[VERSION]).filter(|it| it.len() <= MAX_BYTES)?;
+        let IndexCursor { after, returned, sweep } = IndexCursor::decode(encoded).ok()?;
+        let range = range.entries();
+        let has_start = range.contains(&after) || after.is_empty() && sweep.is_some();
+        let candidates = sweep.iter().flat_map(|it| it.entries.iter().chain(&it.last));
+        let are_ahead = candidates.chain(&returned).all(|it| *it > after && range.contains(it));
+        let returned = returned.into_iter().map(|it| Some((IndexRange::key_of(&it)?, it)));
+        let returned = returned.collect::<Option<_>>()?;
+        (has_start && are_ahead).then_some(Self { after, sweep, returned })
     }
 
-    /// Whether a key was returned at this entry before the cursor, whose value has this timestamp.
-    pub(super) fn has_returned(&self, entry: &[u8], stamp: Hlc) -> bool {
-        stamp.0 <= self.newest
-            && bits(entry).all(|(at, bit)| self.filter.get(at).is_some_and(|it| it & bit != 0))
+    pub(super) fn has_returned(&self, key: &[u8]) -> bool {
+        self.returned.contains_key(key)
     }
 
-    /// The cursor after a page, from the positions of its keys that also have later entries.
+    /// The cursor of a page that ends at `after`, from the highest entry of each of its keys.
     pub(super) fn next<'a>(
-        &self,
-        last: &[u8],
-        recurring: impl Iterator<Item = (&'a Bytes, Hlc)>,
+        &'a self,
+        after: Bytes,
+        highest: impl Iterator<Item = &'a Bytes>,
+        mut sweep: Option<Sweep>,
     ) -> Bytes {
-        let (mut newest, mut filter) = (self.newest, self.filter.clone());
-        for (entry, stamp) in recurring {
-            newest = newest.max(stamp.0).max(1);
-            filter.resize(FILTER_BYTES, 0);
-            bits(entry).for_each(|(at, bit)| filter[at] |= bit);
+        let ahead = self.returned.values().chain(highest).filter(|it| **it > after);
+        let mut returned = Vec::from_iter(ahead.cloned());
+        // The nearest ones are the first to free their room.
+        returned.sort_unstable();
+        truncate(&mut returned);
+        if let Some(sweep) = &mut sweep
+            && truncate(&mut sweep.entries)
+        {
+            sweep.last = sweep.entries.last().cloned();
         }
-        [&[VERSION][..], &newest.to_be_bytes(), &filter, last].concat().into()
+        [vec![VERSION], IndexCursor { after, returned, sweep }.encode_to_vec()].concat().into()
     }
 }
 
-/// The offsets and masks of an entry's four bits in the filter.
-fn bits(entry: &[u8]) -> impl Iterator<Item = (usize, u8)> {
-    let hash = xxh3_64(entry).to_be_bytes();
-    (0..4).map(move |n| {
-        let bit = usize::from(u16::from_be_bytes([hash[2 * n], hash[2 * n + 1]]));
-        (bit / 8 % FILTER_BYTES, 1 << (bit % 8))
-    })
+/// Keeps the entries that fit into a list, but at least one. Returns whether it dropped any.
+fn truncate(entries: &mut Vec<Bytes>) -> bool {
+    let (count, mut bytes) = (entries.len(), 0);
+    entries.retain(|entry| {
+        let is_first = bytes == 0;
+        bytes += 1 + prost::length_delimiter_len(entry.len()) + entry.len();
+        is_first || bytes <= LIST_BYTES
+    });
+    entries.len() < count
 }

@@ -17,7 +17,7 @@ use meridian_wire::v1::{self, ReadIndexRequest, ReadIndexResponse};
 use prost::Message;
 
 use super::ReadCoordinator;
-use super::divergence::Divergence;
+use super::divergence::{DivergedKeys, Divergence};
 use crate::cluster::TableRef;
 use crate::coordinate::{MaybeSession, raised_read_error};
 use crate::load::Budget;
@@ -30,7 +30,7 @@ pub(crate) struct IndexCandidates {
     /// They are complete up to this entry; `None` if up to the end of the range.
     pub(crate) last: Option<Bytes>,
     /// Keys whose merged values may have no entry on any replica.
-    pub(crate) diverged: BTreeSet<Bytes>,
+    pub(crate) diverged: DivergedKeys,
 }
 
 impl IndexCandidates {
@@ -47,12 +47,13 @@ impl IndexCandidates {
 }
 
 impl ReadCoordinator {
-    /// Up to `limit` entries, which must be at least one, of the index on a field.
+    /// Up to `limit` entries, which must be at least one, of the index on a field, and a page of
+    /// the diverged keys from a ring position on.
     pub(crate) async fn index_candidates(
         self: &Arc<Self>,
         budget: &Budget,
         (table, field): (&TableRef, &str),
-        (Range { start, end }, limit): (Range<Bytes>, usize),
+        (Range { start, end }, limit, changed_from): (Range<Bytes>, usize, Bytes),
         level: ConsistencyLevel,
         session: MaybeSession<'_>,
     ) -> Result<IndexCandidates, RequestError> {
@@ -67,6 +68,7 @@ impl ReadCoordinator {
             field: field.to_owned(),
             start,
             end,
+            changed_from,
             limit: u32::try_from(limit).unwrap_or(u32::MAX),
             class: v1::ReadClass::from(ReadClass::of(asked)).into(),
             merge: self.merger.function_of(&table.def).map(|it| it.version),

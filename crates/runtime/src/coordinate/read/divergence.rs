@@ -1,16 +1,51 @@
 //! Finds the keys whose merged value may be in no index, because no replica has all their siblings.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use meridian_coordinator::message::Refusal;
 use meridian_crdt::{DecodeError, VnodeClock};
 use meridian_types::{NodeId, VnodeId};
-use meridian_wire::v1::ReadIndexRequest;
+use meridian_wire::v1::{ReadIndexRequest, ReadIndexResponse};
 
 use super::ReadCoordinator;
 use crate::load::Budget;
+
+/// A page of the keys on which replicas differ.
+#[derive(Default)]
+pub(crate) struct DivergedKeys {
+    /// By the ring position after each.
+    keys: BTreeMap<Bytes, Bytes>,
+    /// They are complete up to this position; `None` if up to the end of the ring.
+    next: Option<Bytes>,
+}
+
+impl DivergedKeys {
+    /// In ring order.
+    pub(crate) fn keys(&self) -> Vec<Bytes> {
+        self.keys.values().cloned().collect()
+    }
+
+    /// Where the next page starts if only the first `count` keys, but at least one, were read.
+    pub(crate) fn next_after(self, count: usize) -> Option<Bytes> {
+        if count < self.keys.len() {
+            self.keys.into_keys().take(count).next_back()
+        } else {
+            self.next
+        }
+    }
+
+    fn add(&mut self, page: ReadIndexResponse) {
+        self.keys.extend(page.changed_keys.into_iter().map(|it| (it.after, it.key)));
+        self.next = self.next.take().into_iter().chain(page.changed_next).min();
+        if let Some(next) = &self.next {
+            // The first key that ends there or later may start before it.
+            let straddling = self.keys.split_off(next).pop_first();
+            self.keys.extend(straddling);
+        }
+    }
+}
 
 /// The vnode clocks of the nodes that have answered a query.
 #[derive(Default)]
@@ -70,9 +105,9 @@ impl ReadCoordinator {
         &self,
         budget: &Budget,
         divergence: Divergence,
-    ) -> Result<BTreeSet<Bytes>, String> {
+    ) -> Result<DivergedKeys, String> {
         let requests = divergence.into_requests().map_err(|why| format!("invalid clock: {why}"))?;
-        let (mut asks, mut keys) = (Vec::new(), BTreeSet::new());
+        let (mut asks, mut keys) = (Vec::new(), DivergedKeys::default());
         for (node, request) in &requests {
             asks.push(self.ask_index(budget, *node, request.clone()));
         }
@@ -80,7 +115,7 @@ impl ReadCoordinator {
             let is_asked = |vnode: &u32| request.changed_since.contains_key(vnode);
             let why = match answer {
                 Ok(it) if !it.unfinished && !it.refused_vnodes.keys().any(is_asked) => {
-                    keys.extend(it.changed_keys);
+                    keys.add(it);
                     continue;
                 }
                 Ok(_) => "its vnodes or its merge function have changed".to_owned(),
@@ -88,7 +123,7 @@ impl ReadCoordinator {
             };
             return Err(format!(
                 "{} cannot list the keys on which the replicas differ ({why}); \
-                 retry when repair has caught up, or use a lower level",
+                 retry, or use a lower level",
                 self.cluster.name_of(node)
             ));
         }

@@ -22,6 +22,7 @@ use crate::net::Rpc;
 use crate::paxos::LayoutChain;
 use crate::replica::Replica;
 
+pub(crate) use divergence::DivergedKeys;
 pub(crate) use snapshot::{KeyState, SnapshotAnswer, SnapshotReads};
 
 /// Reads rows and pages from the replicas that a level requires.

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_coordinator::message::Refusal;
 use meridian_crdt::{Context, VnodeClock};
-use meridian_store::{Changes, ChangesSince, IndexMerge, Listing};
+use meridian_store::{ChangePage, ChangesSince, IndexMerge, Listing};
 use meridian_topology::Gate;
 use meridian_types::{Epoch, KeyspaceId, Millis, ReadClass, TableId, VnodeId, VnodeKind};
+use meridian_wire::v1::read_index_response::ChangedKey;
 use meridian_wire::v1::{self, ReadIndexRequest, ReadIndexResponse};
 use prost::Message;
 
@@ -20,7 +21,10 @@ use crate::replica::Replica;
 /// A query merges up to this many rows just for itself. Of more it stores the results.
 const TOLERATED_BACKLOG: usize = 32;
 
-const MAX_CHANGED_BYTES: usize = 1 << 20;
+/// A page of changed keys ends after this many keys, bytes of keys or milliseconds.
+const CHANGED_KEYS: usize = 1_000;
+const CHANGED_BYTES: usize = 256 << 10;
+const CHANGED_MS: u64 = 100;
 
 impl ReplicaServer {
     /// The name of the internode operation.
@@ -101,7 +105,8 @@ impl Replica {
                 let merge = merge.as_ref().map(|it| -> &dyn IndexMerge { it });
                 response = this.read_entries(&request, class, merge, deadline)?;
             } else {
-                response.changed_keys = this.keys_changed_since(&request, deadline)?;
+                (response.changed_keys, response.changed_next) =
+                    this.keys_changed_since(&request, deadline)?;
             }
             this.check_runs(&request, class, &mut refused_vnodes);
             Ok(ReadIndexResponse { refused_vnodes, ..response })
@@ -146,48 +151,64 @@ impl Replica {
         Ok(response)
     }
 
+    /// A page of the changed keys, and where the next one starts.
     fn keys_changed_since(
         &self,
         request: &ReadIndexRequest,
         deadline: Millis,
-    ) -> Result<Vec<Bytes>, Refusal> {
-        let (table, mut keys, mut bytes) = (TableId(request.table), Vec::new(), 0);
+    ) -> Result<(Vec<ChangedKey>, Option<Bytes>), Refusal> {
+        let now = self.env.now();
+        let until = now.plus(CHANGED_MS.min(deadline.since(now) / 4));
+        let (mut keys, mut bytes, mut has_advanced) = (Vec::new(), 0, false);
         for (vnode, clock) in &request.changed_since {
-            let mut seen = Arc::new(VnodeClock::from_bytes(clock).map_err(malformed)?);
-            let (vnode, mut next, mut initial) = (VnodeId(*vnode), Some(Bytes::new()), false);
-            while let from @ Some(_) = next.as_ref() {
-                let wanted = ChangesSince {
-                    table,
-                    vnode,
-                    seen: &seen,
-                    prefix: b"",
-                    is_key: false,
-                    initial,
-                    from,
-                };
-                match self
-                    .store
-                    .list_changes(&wanted, Listing::Backup)
-                    .map_err(|it| self.refusal(&it))?
-                {
-                    Changes::Page(page) => {
-                        bytes += page.keys.iter().map(|(key, _)| key.len()).sum::<usize>();
-                        keys.extend(page.keys.into_iter().map(|(key, _)| key));
-                        next = page.next;
-                    }
-                    _ if initial => return Err(Refusal::Rebuilding),
-                    // The changes are no longer known, so any key may have one.
-                    _ => {
-                        (seen, initial) =
-                            (self.store.clock(KeyspaceId(request.keyspace), vnode), true)
+            let vnode = VnodeId(*vnode);
+            let tokens = self.store.vnode_count().token_range(vnode);
+            let tokens = tokens.ok_or_else(|| malformed("no such vnode"))?;
+            // A ring position starts with its token, so it outlasts a split.
+            let [first, last] = [tokens.start(), tokens.end()].map(|it| it.high().to_be_bytes());
+            if request.changed_from.first_chunk().is_some_and(|token| last < *token) {
+                continue;
+            }
+            let seen = VnodeClock::from_bytes(clock).map_err(malformed)?;
+            let mut next = Some(Bytes::copy_from_slice(&first).max(request.changed_from.clone()));
+            while let Some(from) = next {
+                if has_advanced && self.env.now() >= until {
+                    return Ok((keys, Some(from)));
+                }
+                let page = self.changed_page(request, vnode, &seen, &from)?;
+                for (key, after) in page.keys {
+                    bytes += key.len();
+                    keys.push(ChangedKey { key, after: after.clone() });
+                    if keys.len() >= CHANGED_KEYS || bytes >= CHANGED_BYTES {
+                        return Ok((keys, Some(after)));
                     }
                 }
-                if bytes > MAX_CHANGED_BYTES || self.env.now() >= deadline {
-                    return Err(Refusal::Overloaded);
-                }
+                (next, has_advanced) = (page.next, true);
             }
         }
-        Ok(keys)
+        Ok((keys, None))
+    }
+
+    fn changed_page(
+        &self,
+        request: &ReadIndexRequest,
+        vnode: VnodeId,
+        seen: &VnodeClock,
+        from: &Bytes,
+    ) -> Result<ChangePage, Refusal> {
+        let (table, from, failed) = (TableId(request.table), Some(from), |it| self.refusal(&it));
+        let mut wanted =
+            ChangesSince { table, vnode, seen, prefix: b"", is_key: false, initial: false, from };
+        let mut view = self.store.view_changes(&wanted, Listing::Backup).map_err(failed)?;
+        if view.is_err() {
+            // The changes are no longer known, so every key with a value or a new tombstone counts.
+            wanted.initial = true;
+            let own = self.store.clock(KeyspaceId(request.keyspace), vnode);
+            let current = ChangesSince { seen: &own, ..wanted };
+            view = self.store.view_changes(&current, Listing::Backup).map_err(failed)?;
+        }
+        let Ok(view) = view else { return Err(Refusal::Rebuilding) };
+        self.store.changed_keys(&view, &wanted).map_err(failed)
     }
 
     fn check_runs(
