@@ -14,6 +14,7 @@ mod index_upkeep;
 mod read;
 mod server;
 mod session;
+mod siblings;
 mod votes;
 mod wal_flusher;
 mod witness;
@@ -40,6 +41,7 @@ pub(crate) use evaluate::{
 };
 pub(crate) use read::Reading;
 pub(crate) use server::ReplicaServer;
+pub(crate) use siblings::Siblings;
 pub(crate) use votes::{EarlierParts, Place, Voter, Votes};
 pub(crate) use witness::Witness;
 

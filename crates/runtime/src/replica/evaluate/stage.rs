@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::Format;
-use meridian_crdt::{Delta, Entry, Row};
+use meridian_crdt::{Delta, Entry};
 use meridian_evaluator::{Stop, new_deadline};
 use meridian_service::{
     Outcome, Program, PutItem, PutOutcome, Request, RequestError, Results, Transaction,
@@ -13,10 +13,11 @@ use meridian_types::{ConflictPolicy, Epoch, Hlc, KeptAs, WriteId};
 
 use super::{Attempt, Evaluated, Evaluator, Uncommitted, retry, unstored};
 use crate::cluster::TableRef;
+use crate::replica::Siblings;
 
 /// A staged put adds a sibling only to a row below this count and size. Staging cannot fold or
 /// deduplicate, so it stays far from the sibling caps.
-const FEW_SIBLINGS: (usize, usize) = (32, 1 << 20);
+const FEW_SIBLINGS: Siblings = Siblings { count: 32, bytes: 1 << 20 };
 
 impl Evaluator {
     /// Runs a transaction and reserves the dots of its deltas. The caller holds its keys, so
@@ -67,20 +68,24 @@ impl Evaluator {
     ) -> Result<Evaluated, RequestError> {
         let (row, now) = (self.store.row_key(&table.def, key.clone()), self.env.wall());
         let refused = |it: StoreError| self.replica.request_error(&it, transaction.consistency);
-        let (item, stored) =
-            (put_of(transaction), self.store.read_with_commit(&row).map_err(refused)?);
+        let (item, is_watched) = (put_of(transaction), !transaction.watched.is_empty());
         let adds_sibling = item.is_some_and(|it| it.context.is_some());
         let is_new =
             transaction.write_id.is_none_or(|id| !self.store.knows_write(&table.def, key, id, now));
         if is_new && adds_sibling && table.def.options.policy == ConflictPolicy::Siblings {
-            check_few_siblings(&stored.version.row)?;
-        }
-        let is_missing = stored.version.row.renewed().live(now).next().is_none();
-        if is_new && is_missing && item.is_none() && transaction.watched.is_empty() {
-            let outcome =
-                Ok(outcome_of(PutOutcome { existed: Some(false), ..PutOutcome::default() }));
-            let (commit, clock) = (stored.commit, stored.version.clock);
-            return Ok(Evaluated { outcome, group: Vec::new(), commit, clock, retried: false });
+            let Siblings { count, bytes } =
+                Siblings::of(self.store.read(&row).map_err(refused)?.row.entries());
+            if count >= FEW_SIBLINGS.count || bytes >= FEW_SIBLINGS.bytes {
+                return Err(RequestError::Siblings { count });
+            }
+        } else if is_new && item.is_none() && !is_watched {
+            let stored = self.store.read_with_commit(&row).map_err(refused)?;
+            if stored.version.row.renewed().live(now).next().is_none() {
+                let outcome =
+                    Ok(outcome_of(PutOutcome { existed: Some(false), ..PutOutcome::default() }));
+                let (commit, clock) = (stored.commit, stored.version.clock);
+                return Ok(Evaluated { outcome, group: Vec::new(), commit, clock, retried: false });
+            }
         }
         let asked = Reserving {
             row: &row,
@@ -93,9 +98,8 @@ impl Evaluator {
         };
         // A move removes only the version that it has read, not a put that is on its way. Its
         // tombstone therefore follows that version, even below a closed timestamp.
-        let follows_version = table.def.options.policy == ConflictPolicy::Lww
-            && item.is_none()
-            && !transaction.watched.is_empty();
+        let follows_version =
+            table.def.options.policy == ConflictPolicy::Lww && item.is_none() && is_watched;
         let accepted = follows_version.then_some(Hlc::ZERO);
         let (delta, retried) =
             match self.store.reserve_as_of(asked, accepted, now).map_err(refused)? {
@@ -112,8 +116,10 @@ impl Evaluator {
                 }
             };
         // Checked after the reservation, whose context covers any plain put that came in between.
-        let version = self.replica.row_version(&row, now).map_err(refused)?;
-        let runs = retried || transaction.watched.iter().all(|(_, watched)| *watched == version);
+        let runs = retried || !is_watched || {
+            let version = self.replica.row_version(&row, now).map_err(refused)?;
+            transaction.watched.iter().all(|(_, watched)| *watched == version)
+        };
         let (stamp, existed) = (delta.entry.stamp, item.is_none().then_some(true));
         let mut outcome =
             outcome_of(PutOutcome { applied: true, existed, stamp, ..PutOutcome::default() });
@@ -134,11 +140,4 @@ fn put_of(transaction: &Transaction) -> Option<&PutItem> {
 fn outcome_of(put: PutOutcome) -> TransactionOutcome {
     let (stamp, results) = (put.stamp, Some(Results::Outcomes(vec![Outcome::Put(put)])));
     TransactionOutcome { results, stamp, ..TransactionOutcome::default() }
-}
-
-fn check_few_siblings(row: &Row) -> Result<(), RequestError> {
-    let values = row.entries().iter().filter_map(|entry| entry.value.as_ref());
-    let (count, bytes) = (values.clone().count(), values.map(Bytes::len).sum::<usize>());
-    let are_few = count < FEW_SIBLINGS.0 && bytes < FEW_SIBLINGS.1;
-    are_few.then_some(()).ok_or(RequestError::Siblings { count })
 }

@@ -21,8 +21,8 @@ use crate::cluster::TableRef;
 use crate::coordinate::ReadCoordinator;
 use crate::env::Env;
 use crate::hints::Hints;
-use crate::replica::Edit;
-use tracker::{SiblingTracker, Siblings};
+use crate::replica::{Edit, Siblings};
+use tracker::SiblingTracker;
 
 /// A value that a client is about to add to a row.
 struct NewValue {
@@ -43,11 +43,6 @@ impl NewValue {
         let outlives = self.expires.is_none_or(|new| entry.expires.is_some_and(|old| old <= new));
         outlives && entry.value.as_ref() == Some(&self.value)
     }
-}
-
-fn measure(siblings: &[&Entry]) -> Siblings {
-    let bytes = siblings.iter().filter_map(|entry| entry.value.as_ref()).map(Bytes::len).sum();
-    Siblings { count: siblings.len(), bytes }
 }
 
 fn key_hash(table: &TableRef, key: &[u8]) -> u128 {
@@ -176,7 +171,7 @@ impl SiblingCaps {
         if Renewal::from_write(Some(&new.value), new.expires).is_some() {
             return Ok(new.context);
         }
-        let fits = measure(&new.siblings(&row.renewed())).has_room_for(new.value.len());
+        let fits = Siblings::of(new.siblings(&row.renewed())).has_room_for(new.value.len());
         // Before the fold, so that the key's other writers wait for it too.
         self.tracker.looked(key_hash(table, key), !fits);
         let is_lattice = self.folder.lattice(table).is_some();
@@ -194,9 +189,10 @@ impl SiblingCaps {
         hidden.iter().for_each(|entry| new.context.insert(entry.dot));
         let has_room =
             if is_lattice { Siblings::lattice_has_room_for } else { Siblings::has_room_for };
-        if has_room(measure(&live), new.value.len()) || hidden.iter().any(|it| new.repeats(it)) {
+        let live = Siblings::of(live);
+        if has_room(live, new.value.len()) || hidden.iter().any(|it| new.repeats(it)) {
             return Ok(new.context);
         }
-        Err(RequestError::Siblings { count: live.len() })
+        Err(RequestError::Siblings { count: live.count })
     }
 }

@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use meridian_types::murmur3;
 use parking_lot::Mutex;
 
+use crate::replica::Siblings;
+
 /// The number of siblings above which a write is refused.
 const MAX_SIBLINGS: usize = 100;
 
@@ -32,13 +34,6 @@ const LOOK_EVERY: u128 = 16;
 /// The number of keys at a cap that are remembered. Beyond it, those with the lowest hashes are
 /// forgotten and found again later.
 const REMEMBERED: usize = 1_024;
-
-/// The number and total size of a key's concurrent values.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Siblings {
-    pub(crate) count: usize,
-    pub(crate) bytes: usize,
-}
 
 impl Siblings {
     pub(crate) fn has_room_for(self, value_bytes: usize) -> bool {
