@@ -187,6 +187,14 @@ impl<'c, 'a, S: Snapshot> Changing<'c, 'a, S> {
             }
         }
         let changed = before != after;
+        if !changed
+            && matches!(
+                operation,
+                Operation::Add(_) | Operation::AddFloat(_) | Operation::Absorb(..)
+            )
+        {
+            self.overlay.abort_watches(self.key)?;
+        }
         let element = match self.shows {
             Shows::Nothing => None,
             Shows::Before => before,

@@ -63,6 +63,8 @@ impl<S: Snapshot> Changing<'_, '_, S> {
             if let Some(kind) = self.kind.filter(|_| holds(&Only::Lower, before, at)) {
                 self.overlay.mark_counters(self.key, kind)?;
             }
+        } else if applied && at.is_some() {
+            self.overlay.abort_watches(self.key)?;
         }
         let changed = changed | std::mem::take(&mut self.has_changed_ttl);
         Ok(StepOutcome { applied, existed, changed, element: None })

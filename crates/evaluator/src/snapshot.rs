@@ -63,6 +63,11 @@ pub trait Snapshot {
         true
     }
 
+    /// Whether this replica has issued a version of the key for `WATCH`.
+    fn is_watched(&self, _key: &Self::Key) -> bool {
+        false
+    }
+
     /// This replica's datacenter as a writer of streams; `None` while some node knows no streams.
     fn stream_writer(&self) -> Option<StreamWriter> {
         Some(StreamWriter::default())

@@ -3,14 +3,16 @@
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use meridian_crdt::typed::stream::{self, END, Entry, HEADER, Header, Pending, Section, StreamRow};
+use meridian_crdt::typed::stream::{
+    self, END, Entry, HEADER, Header, Pending, Section, StreamRow, subkey_at,
+};
 use meridian_crdt::typed::{Element, Kind, Operation, Subkey};
 use meridian_service::{
     Expiry, Mistyped, Only, RequestError, StreamAccess, StreamRows, StreamWriter,
 };
 
 use crate::change::Changing;
-use crate::overlay::{KeyId, Overlay, Range, encode};
+use crate::overlay::{KeyId, Overlay, Range};
 use crate::{Snapshot, Stop};
 
 /// A scan ends with the row that brings it to this size.
@@ -222,10 +224,6 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             _ => Ok(()),
         }
     }
-}
-
-fn subkey_at(position: &Bytes) -> Bytes {
-    encode(&Subkey::of_list(position.clone()))
 }
 
 fn from(position: &Bytes) -> Range {

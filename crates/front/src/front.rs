@@ -124,11 +124,6 @@ impl Front {
         self.service.publish(said);
     }
 
-    /// See [`Service::survey`].
-    pub fn survey(&self, said: &Publication) -> meridian_service::Surveying<'_> {
-        self.service.survey(said)
-    }
-
     /// See [`Service::ask_all`].
     pub fn ask_all<'a>(&'a self, question: &'a Publication) -> meridian_service::Asking<'a> {
         self.service.ask_all(question)

@@ -250,7 +250,7 @@ impl<'a> Validation<'a> {
         let transactions =
             self.word("listen.resp_transactions", raw.resp_transactions.as_deref())?;
         self.word("listen.resp_pipelines", raw.resp_pipelines.as_deref())?;
-        let (events, letters) = (raw.resp_keyspace_events.unwrap_or_default(), "Ag$lshzxeKEtmdn");
+        let (events, letters) = (raw.resp_keyspace_events.unwrap_or_default(), "Ag$lshzxeKEtdn");
         if !events.chars().all(|letter| letters.contains(letter)) {
             let allowed = format!("letters of `{letters}`");
             return Err(self.invalid("listen.resp_keyspace_events", events, allowed));

@@ -10,13 +10,13 @@ use meridian_resp::Server;
 use meridian_service::Service;
 use meridian_telemetry::{Door, Metrics};
 use meridian_tls::{Mode, NodeTls};
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::front::Front;
 use crate::handshake::Handshake;
-use crate::listener::Hall;
+use crate::listener::{BACKLOG, Hall};
 use crate::{DevCluster, DoorAddresses, DoorsOptions, HealthSource, PipelineOrder, grpc, rest};
 
 /// A door that could not be opened. None is open then.
@@ -90,7 +90,7 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
-    socket.listen(4_096)
+    socket.listen(BACKLOG)
 }
 
 fn bind(
@@ -113,11 +113,11 @@ fn bind(
 fn open_resp(server: &Server, hall: &Hall, listener: TcpListener, in_cluster: bool) {
     let port =
         server.port(in_cluster, hall.stopping.clone(), hall.metrics.clone(), hall.memory.clone());
-    hall.open(
-        listener,
-        move |stream, peer| port.serve(stream, peer),
-        meridian_resp::TOO_MANY_CLIENTS,
-    );
+    let register = move |socket: &TcpStream, peer, closing: &CancellationToken| {
+        let client = port.register(peer, socket.local_addr().ok(), closing.clone());
+        move |stream| client.serve(stream)
+    };
+    server.add_listener(hall.open_registering(listener, register, meridian_resp::TOO_MANY_CLIENTS));
 }
 
 impl Doors {

@@ -1,17 +1,21 @@
 //! A bound socket that lets in so many and no more, and waits for those inside when it closes.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, select};
 use meridian_base::poll_set::when_woken;
 use meridian_front::memory::ClientMemory;
+use meridian_resp::Backlog;
 use meridian_telemetry::DoorMetrics;
+use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -26,6 +30,9 @@ pub(crate) type Stream = meridian_tls::Stream<TcpStream>;
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(10));
 
+/// The most connections that wait to be accepted.
+pub(crate) const BACKLOG: u32 = 4_096;
+
 /// Pause after a failed accept (the process is out of file descriptors, mostly), so that the door
 /// does not spin until one is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -36,6 +43,39 @@ const OVERFLOW_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves a connection that is over the limit.
 pub(crate) type Overflow = Arc<dyn Fn(Stream) -> BoxFuture<'static, ()> + Send + Sync>;
+
+/// A bound socket, from which any thread may accept.
+struct Acceptor<A> {
+    /// Locked until an accepted connection is registered, so that none is seen in between.
+    listener: Mutex<TcpListener>,
+    admit: A,
+    runtime: Handle,
+}
+
+impl<A: Fn(TcpStream, SocketAddr)> Acceptor<A> {
+    async fn accept(&self) -> io::Result<()> {
+        poll_fn(|cx| {
+            let listener = self.listener.lock();
+            listener.poll_accept(cx).map_ok(|(stream, peer)| (self.admit)(stream, peer))
+        })
+        .await
+    }
+}
+
+impl<A: Fn(TcpStream, SocketAddr) + Send + Sync> Backlog for Acceptor<A> {
+    fn accept_pending(&self) {
+        let (listener, _runtime) = (self.listener.lock(), self.runtime.enter());
+        for _ in 0..=BACKLOG {
+            // Tokio would not ask the kernel before it has seen the socket's event.
+            let Ok((socket, peer)) = SockRef::from(&*listener).accept() else { return };
+            let stream =
+                socket.set_nonblocking(true).and_then(|()| TcpStream::from_std(socket.into()));
+            if let (Ok(stream), Some(peer)) = (stream, peer.as_socket()) {
+                (self.admit)(stream, peer);
+            }
+        }
+    }
+}
 
 /// One door's connections.
 #[derive(Clone)]
@@ -107,28 +147,52 @@ impl Hall {
     ) where
         F: Future<Output = ()> + Send + 'static,
     {
-        let (hall, welcome) = (self.clone(), Arc::new(welcome));
+        let welcome = Arc::new(welcome);
+        let register = move |_: &TcpStream, peer, _: &CancellationToken| {
+            let welcome = Arc::clone(&welcome);
+            move |stream| welcome(stream, peer)
+        };
+        self.open_registering(listener, register, refuse);
+    }
+
+    /// As [`Self::open`]. `register` gets each connection before its handshake, with a token that
+    /// cancels the handshake, and returns the function that serves it.
+    pub(crate) fn open_registering<W, F>(
+        &self,
+        listener: TcpListener,
+        register: impl Fn(&TcpStream, SocketAddr, &CancellationToken) -> W + Send + Sync + 'static,
+        refuse: &'static [u8],
+    ) -> Weak<dyn Backlog>
+    where
+        W: FnOnce(Stream) -> F + Send + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let hall = self.clone();
+        let admit = move |stream, peer| hall.admit(stream, peer, &register, refuse);
+        let acceptor = Arc::new(Acceptor {
+            listener: Mutex::new(listener),
+            admit,
+            runtime: Handle::current(),
+        });
+        let (hall, backlog) = (self.clone(), Arc::downgrade(&acceptor));
         self.tasks.spawn(async move {
-            loop {
-                let accepted = tokio::select! {
-                    accepted = listener.accept() => accepted,
-                    () = hall.stopping.cancelled() => return,
-                };
-                match accepted {
-                    Ok((stream, peer)) => hall.admit(stream, peer, &welcome, refuse),
-                    Err(error) => hall.accept_failed(&error).await,
+            while let Some(accepted) = hall.stopping.run_until_cancelled(acceptor.accept()).await {
+                if let Err(error) = accepted {
+                    hall.accept_failed(&error).await;
                 }
             }
         });
+        backlog
     }
 
-    fn admit<F>(
+    fn admit<W, F>(
         &self,
         stream: TcpStream,
         peer: SocketAddr,
-        welcome: &Arc<impl Fn(Stream, SocketAddr) -> F + Send + Sync + 'static>,
+        register: &impl Fn(&TcpStream, SocketAddr, &CancellationToken) -> W,
         refuse: &'static [u8],
     ) where
+        W: FnOnce(Stream) -> F + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
         let Some(place) = self.place() else {
@@ -165,15 +229,16 @@ impl Hall {
             tracing::debug!(%peer, "the client disconnected during connection setup: {error}");
             return;
         }
-        let (hall, welcome) = (self.clone(), Arc::clone(welcome));
+        let (hall, closing) = (self.clone(), self.stopping.child_token());
+        let welcome = register(&stream, peer, &closing);
         self.tasks.spawn(async move {
             let _place = place;
             // Boxed, so that an established connection does not keep the handshake's memory.
             let handshake = Box::pin(hall.handshake.perform(stream, peer));
-            let Some(Some(stream)) = hall.stopping.run_until_cancelled(handshake).await else {
+            let Some(Some(stream)) = closing.run_until_cancelled_owned(handshake).await else {
                 return;
             };
-            select(pin!(welcome(stream, peer)), when_woken(hall.evicted.cancelled())).await;
+            select(pin!(welcome(stream)), when_woken(hall.evicted.cancelled())).await;
         });
     }
 

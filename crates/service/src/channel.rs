@@ -18,15 +18,12 @@ pub trait Audience: Send + Sync + 'static {
     /// Delivers a message to the channel's subscribers without blocking.
     fn hear(&self, said: &Publication);
 
-    /// Delivers a message of a [survey](crate::Service::survey), and returns the answer to it.
+    /// Delivers a [question](crate::Service::ask_all), and returns the answer to it.
     fn answer(&self, said: &Publication) -> Bytes {
         self.hear(said);
         Bytes::new()
     }
 }
-
-/// The answers of other nodes to a message.
-pub type Surveying<'a> = std::pin::Pin<Box<dyn Future<Output = Vec<Bytes>> + Send + 'a>>;
 
 /// What the other nodes of a datacenter made of a question.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -33,7 +33,7 @@ mod wait_line;
 mod watch;
 
 pub use admin::{AdminCall, AdminServing};
-pub use channel::{Answers, Asking, Audience, Publication, Surveying};
+pub use channel::{Answers, Asking, Audience, Publication};
 #[doc(hidden)]
 pub use data::{DataCall, DataReply};
 pub use diagnosis::{Aspect, Diagnose, Diagnosis, Finding, NodeFacts, Severity};
@@ -242,14 +242,10 @@ pub trait Service: Send + Sync + 'static {
     /// Unreachable nodes miss the message. The default does nothing.
     fn publish(&self, _said: &Publication) {}
 
-    /// Publishes a message before it returns, and collects the answers that arrive in time.
-    fn survey(&self, said: &Publication) -> Surveying<'_> {
-        self.publish(said);
-        Box::pin(std::future::ready(Vec::new()))
-    }
-
-    /// As [`Self::survey`], but waits for slow nodes and names those that do not answer.
-    fn ask_all<'a>(&'a self, _question: &'a Publication) -> Asking<'a> {
+    /// Publishes a message, collects the answers, and names the nodes that gave none. It may wait
+    /// for room first; [`Self::start_write`] tells whether the first poll has sent it.
+    fn ask_all<'a>(&'a self, question: &'a Publication) -> Asking<'a> {
+        self.publish(question);
         Box::pin(std::future::ready(Answers::default()))
     }
 

@@ -29,6 +29,7 @@ pub struct Watch {
     pub short_cursors: bool,
     /// Whether a change has events in place of a state, for keyspace notifications. Each plain value
     /// is a write: a word that identifies it, then a word of a class letter and a name for each event.
+    /// An expiry is identified by its deadline, after `@` if a write found it and `=` if the watch did.
     #[doc(hidden)]
     pub summaries: bool,
 }

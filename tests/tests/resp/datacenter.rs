@@ -1,20 +1,25 @@
 //! The nodes of a datacenter look like one server.
 
+use std::io::Read;
+use std::net::TcpStream;
+
 use anyhow::Result;
-use meridian_tests::{Cluster, eventually};
+use meridian_tests::{Cluster, PATIENCE, eventually};
 
 use crate::blocking::words;
 use crate::client::Client;
 
-/// `PUBLISH` does not count a slow node, so a busy machine may need several tries.
+/// A killed client keeps its subscriptions until its connection has closed.
 async fn expect(client: &mut Client, command: &str, wanted: &str) -> Result<()> {
     eventually(command, || std::future::ready(words(&client.tell(command)) == wanted)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_and_subscriptions_of_all_nodes_count() -> Result<()> {
-    let cluster = Cluster::start("three-node").await?;
+    let cluster = Cluster::start_with("three-node", &["--proxy-all"]).await?;
     let (mut subscribers, asker) = (Client::of_each(&cluster), &mut Client::of_each(&cluster)[0]);
+    kills_reach_new_connections(&cluster, asker)?;
+    slow_nodes_count(&cluster, asker).await?;
     let ids = Vec::from_iter(subscribers.iter_mut().map(|it| words(&it.tell("CLIENT ID"))));
     for (n, subscriber) in subscribers.iter_mut().enumerate() {
         subscriber.tell(&format!("SUBSCRIBE all;SUBSCRIBE own{n};PSUBSCRIBE a*;SSUBSCRIBE shard"));
@@ -55,6 +60,7 @@ async fn clients_and_subscriptions_of_all_nodes_count() -> Result<()> {
     let (slow, kill) = (&cluster.nodes()?[1].name, format!("CLIENT KILL ID {}", ids[1]));
     cluster.meridian(&["dev", "pause", slow])?;
     let reply = words(&asker.tell(&kill));
+    expect(asker, "PUBLISH own1 m", "0").await?;
     cluster.meridian(&["dev", "resume", slow])?;
     cluster.wait_until_whole().await?;
     // A node that is already known to be down is not asked.
@@ -64,4 +70,41 @@ async fn clients_and_subscriptions_of_all_nodes_count() -> Result<()> {
         assert!(reply.starts_with(&format!("TIMEOUT MER-2002 unknown: node {slow} ")), "{reply}");
     }
     Ok(())
+}
+
+fn kills_reach_new_connections(cluster: &Cluster, asker: &mut Client) -> Result<()> {
+    for node in cluster.nodes()?.iter().cycle().take(600) {
+        let mut silent = TcpStream::connect(&node.resp)?;
+        assert_eq!(words(&asker.tell(&format!("CLIENT KILL ADDR {}", silent.local_addr()?))), "1");
+        silent.set_read_timeout(Some(PATIENCE))?;
+        assert_eq!(silent.read(&mut [0])?, 0);
+    }
+    Ok(())
+}
+
+/// The publishers want more answers than a node awaits at a time.
+async fn slow_nodes_count(cluster: &Cluster, asker: &mut Client) -> Result<()> {
+    const MESSAGES: usize = 250;
+    let (nodes, mut received) = (cluster.nodes()?, [0; 12]);
+    let mut subscriber = Client::connect(&nodes[1].resp);
+    subscriber.tell("SUBSCRIBE slow");
+    expect(asker, "PUBSUB NUMSUB slow", "slow 1").await?;
+    cluster.meridian(&["dev", "slow", &nodes[0].name, &nodes[1].name, "--by", "600ms"])?;
+    let mut publishers = received.map(|_| Client::connect(&nodes[0].resp));
+    for (id, publisher) in publishers.iter_mut().enumerate() {
+        publisher.write(
+            &Vec::from_iter((0..MESSAGES).map(|n| format!("PUBLISH slow {}", id * MESSAGES + n)))
+                .join(";"),
+        );
+    }
+    for _ in 0..received.len() * MESSAGES {
+        let number = usize::try_from(subscriber.read().items()[2].number())?;
+        assert_eq!(number % MESSAGES, received[number / MESSAGES], "out of order");
+        received[number / MESSAGES] += 1;
+    }
+    for publisher in &mut publishers {
+        (0..MESSAGES).for_each(|_| assert_eq!(words(&publisher.read()), "1"));
+    }
+    assert_eq!(words(&asker.tell("EVAL return(redis.call('publish','slow','m')) 0")), "1");
+    cluster.meridian(&["dev", "heal"]).map(drop)
 }

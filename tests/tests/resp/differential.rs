@@ -215,9 +215,7 @@ fn differences(cluster: &Cluster, reference: &Reference, seed: u64) -> Vec<Strin
     }
     let start = redis.tell("TIME").items()[0].number();
     let delete = format!("DEL {} {} {{t}}lex", KEYS.join(" "), SKETCHES.join(" "));
-    // Meridian has no empty HyperLogLogs, which PFMERGE could otherwise create.
-    let sketches = SKETCHES.map(|key| format!("PFADD {key} a")).join(";");
-    let reset = format!("SELECT 1;{delete};SELECT 0;{delete};{sketches}");
+    let reset = format!("SELECT 1;{delete};SELECT 0;{delete}");
     let workload = if seed % 6 < 4 { Workload::new } else { Workload::of_streams };
     let (mut workload, mut found, mut history) = (workload(seed, start), vec![], vec![]);
     for step in 0..STEPS {

@@ -95,6 +95,85 @@ async fn commands_have_the_events_that_they_have_in_redis() -> Result<()> {
     Ok(())
 }
 
+/// Writes after which `@` expires. `@:other` is in another slot.
+const SHORT_LIVES: &[&str] = &[
+    "SET @ v NX PX 20",
+    "INCR @;PEXPIRE @ 20",
+    "SET @ v EX 900;PEXPIRE @ 20",
+    "HSET @ f v;EXPIRE @ 900;HINCRBY @ g 1;PEXPIRE @ 20",
+    "SADD @ m;SREM @ m;SADD @ n;PEXPIRE @ 20",
+    "ZINCRBY @ 1 m;PEXPIRE @ 20",
+    "LPOP @;RPUSH @ a b;PEXPIRE @ 20",
+    "XADD @ * f v;PEXPIRE @ 20",
+    "DEL @;PFADD @ a;PEXPIRE @ 20",
+    "MULTI;SET @ 1;DEL @;INCR @;PEXPIRE @ 20;EXEC",
+    "MULTI;SET @:other 1;SET @ 1;EXEC;PEXPIRE @ 20",
+    "EVAL redis.call('incr',KEYS[1])redis.call('pexpire',KEYS[1],20) 1 @",
+    "EVAL redis.call('del',KEYS[2])redis.call('sadd',KEYS[1],1) 2 @ @:other;PEXPIRE @ 20",
+    "SET @:other v;RENAME @:other @;PEXPIRE @ 20",
+    "MSET @ 1 @:other 2;PEXPIRE @ 20",
+    // This deadline passes without an event.
+    "MULTI;SADD @ m;PEXPIRE @ 1000;SREM @ m;EXEC",
+];
+
+type EventsByKey = BTreeMap<String, Vec<String>>;
+
+/// Gives each key three lives in a row, the last of another type, and one more after all their events.
+async fn events_of_short_lives(
+    writers: &mut [Client],
+    address: &str,
+    classes: &str,
+) -> Result<EventsByKey> {
+    assert!(writers[0].tell(&format!("CONFIG SET notify-keyspace-events {classes}")).is_ok());
+    let keys = Vec::from_iter((0..SHORT_LIVES.len()).map(|n| format!("{classes}{n}")));
+    let (mut subscriber, mut events, mut pending) = (subscribe(address), EventsByKey::new(), 0);
+    for rounds in [&[0, 0, 3][..], &[0]] {
+        for (n, key) in keys.iter().enumerate() {
+            for (round, shift) in rounds.iter().enumerate() {
+                let (writer, life) = (&mut writers[(n + round) % 3], (n + shift) % keys.len());
+                writer.tell(&SHORT_LIVES[life].replace('@', key));
+                pending += usize::from(life + 1 < keys.len());
+                eventually("the key expires", || {
+                    std::future::ready(writer.tell(&format!("EXISTS {key}")).number() == 0)
+                })
+                .await?;
+            }
+        }
+        while pending > 0 {
+            let (key, name) = next(&mut subscriber);
+            pending -= usize::from(name == "expired");
+            events.entry(key).or_default().push(name);
+        }
+    }
+    // A surplus event would come before this one.
+    writers[0].tell("SET end v PX 1000");
+    let events_to_end = std::iter::repeat_with(|| next(&mut subscriber));
+    for (key, name) in events_to_end.take_while(|(key, name)| key != "0__:end" || name != "expired")
+    {
+        events.entry(key).or_default().push(name);
+    }
+    Ok(events)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_is_written_again_expires_once_as_in_redis() -> Result<()> {
+    let Some(reference) = Reference::start_with(&[]).await? else {
+        return meridian_tests::skip("expiry events", "redis-server is not installed");
+    };
+    let cluster = Cluster::start_with("three-node", &[]).await?;
+    let (mut nodes, address) = (Client::of_each(&cluster), cluster.nodes()?[1].resp.clone());
+    let mut redis = [(); 3].map(|()| Client::connect(&reference.address));
+    assert!(
+        words(&nodes[0].tell("SET first v;CONFIG SET notify-keyspace-events Km"))
+            .contains("keymiss")
+    );
+    for classes in ["Kx", "KAn"] {
+        let ours = events_of_short_lives(&mut nodes, &address, classes).await?;
+        assert_eq!(ours, events_of_short_lives(&mut redis, &reference.address, classes).await?);
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn other_datacenters_keep_their_names_and_other_protocols_get_no_false_ones() -> Result<()> {
     let cluster = Cluster::start_with("two-dc-uneven", &["listen.resp_keyspace_events=KA"]).await?;

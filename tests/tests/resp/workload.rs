@@ -126,7 +126,7 @@ pub(crate) const TEMPLATES: [&[&str]; 8] = [
         "ZADD {t}lex 0 $member 0 $member",
         "ZLEXCOUNT|ZREMRANGEBYLEX {t}lex $lex $lex",
         "ZRANGEBYLEX|ZREVRANGEBYLEX {t}lex $lex $lex _|LIMIT+1+2",
-        "PFADD {t}h|{t}i|h $member _|$member",
+        "PFADD {t}h|{t}i|h _|$member _|$member",
         "PFCOUNT {t}h|{t}i|h _|{t}h|{t}i",
         "PFMERGE {t}h|h {t}i|h",
     ],

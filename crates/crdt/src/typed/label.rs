@@ -1,9 +1,10 @@
 //! Labels: tombstones whose row names tell watchers what a program's writes mean (ADR 0094).
 
 use bytes::Bytes;
-use meridian_types::Hlc;
 use meridian_types::varint::{DecodeError, Reader, put_u64};
+use meridian_types::{Hlc, Millis};
 
+pub use super::expiry::PassedDeadlines;
 use super::expiry::effect_of_head;
 use super::{Cell, Kind, Part, Subkey, is_tombstone};
 use crate::{CounterSet, Dot, DotSet, Entry};
@@ -11,7 +12,16 @@ use crate::{CounterSet, Dot, DotSet, Entry};
 /// Starts the subkey of every label, behind all other rows of a key. The last byte is the version.
 pub const PREFIX: &[u8] = &[Kind::HyperLogLog as u8, 0xff, 1];
 
+/// In place of a label's text, it asks only for the label of [`expiry_text`], if that is due.
+pub const ONLY_EXPIRY: &str = "@";
+
 const WHAT: &str = "label";
+
+/// The text of a label which says that its key had expired before the write.
+#[must_use]
+pub fn expiry_text(deadline: Millis) -> Bytes {
+    format!("@{}", deadline.0).into()
+}
 
 /// Describes writes to the key under which it is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,6 +96,13 @@ pub enum Effect {
 pub type Trace = (Hlc, Dot, Effect);
 
 impl Effect {
+    /// The deadline in an [`expiry_text`].
+    #[must_use]
+    pub fn expired_at(&self) -> Option<Millis> {
+        let Self::Labelled(text) = self else { return None };
+        str::from_utf8(text.strip_prefix(b"@")?).ok()?.parse().ok().map(Millis)
+    }
+
     /// The effect of an entry without a label, for a watcher that has `seen` earlier writes. `None`
     /// if it only frees space. A row of a table that is not typed has no subkey.
     ///
@@ -135,5 +152,7 @@ mod tests {
         assert_eq!(Subkey::from_bytes(&stored), Ok(label.subkey()));
         assert_eq!(Vec::from_iter(label.counters().ranges()), [(5, 7)]);
         assert_eq!(Label::decode(&stored), Some(label));
+        assert_eq!(expiry_text(Millis(12)), "@12");
+        assert_eq!(Effect::Labelled("@12".into()).expired_at(), Some(Millis(12)));
     }
 }

@@ -167,7 +167,8 @@ impl Operation {
             }
             Self::Absorb(_, others) => {
                 let mut registers = Registers::of(seen.entries())?;
-                registers.join(others).then(|| Some(registers.to_bytes()))
+                // Empty registers create an empty sketch.
+                (registers.join(others) || !seen.has_member()).then(|| Some(registers.to_bytes()))
             }
         })
     }

@@ -231,6 +231,9 @@ impl<'c, 'a, S: Snapshot> List<'c, 'a, S> {
             return self.delete();
         }
         let count = kept.start + (self.len - kept.end);
+        if count == 0 {
+            return self.overlay.abort_watches(self.key);
+        }
         if count > self.overlay.most_tombstones(self.key) as u64 {
             let mut indexes = 0..;
             self.overlay

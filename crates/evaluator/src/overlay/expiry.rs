@@ -1,12 +1,14 @@
 //! A key's deadline, and the writes that depend on it.
 
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use meridian_crdt::DotSet;
+use meridian_crdt::typed::label::{self, PassedDeadlines};
 use meridian_crdt::typed::{Format, Kind, Operation, Subkey};
 use meridian_types::Millis;
 
+use super::rows::RowId;
 use super::{KeyId, Overlay, Range, single_row};
 use crate::check::check_element;
 use crate::{Snapshot, Stop};
@@ -30,6 +32,24 @@ impl<S: Snapshot> Overlay<'_, S> {
             None => ControlFlow::Continue(()),
         })?;
         Ok(first.flatten())
+    }
+
+    /// When the key expired, if it is missing for that reason without the pending writes.
+    pub(super) fn stored_expiry(&mut self, key: KeyId) -> Result<Option<Millis>, Stop> {
+        let string = self.load(key, &single_row(None, Kind::Value))?;
+        let state = &self.keys[key];
+        let (head, string) = (&state.rows[RowId::HEAD].stored, &state.rows[string].stored);
+        let Some(passed) = PassedDeadlines::of(head, string, self.settings.now)? else {
+            return Ok(None);
+        };
+        let mut stored = Overlay::new(&mut *self.snapshot, self.settings);
+        if stored.key(&state.name).and_then(|key| stored.kind(key, None))?.is_some() {
+            return Ok(None);
+        }
+        let (snapshot, range) = (&*self.snapshot, (Bound::Unbounded, Some(label::PREFIX)));
+        passed.expired_at(|mask| {
+            snapshot.scan(&state.located, (b"", mask), range).map(|row| row.map_err(Stop::Aborted))
+        })
     }
 
     /// Whether a string may store its TTL in its own row.

@@ -93,6 +93,8 @@ pub(crate) struct KeyState<K> {
     pub(crate) is_cleared: bool,
     /// Whether the program has written to a field that may hold more than a value.
     pub(crate) has_nested_writes: bool,
+    /// Whether [`Overlay::label`] has checked if the stored key had expired.
+    is_expiry_checked: bool,
     /// The number of deltas when the program last wrote a head row of the key.
     barrier: usize,
     pub(crate) memo: Memo,
@@ -250,6 +252,7 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
             expiry: Expiry::without_head(self.settings.now),
             is_cleared: false,
             has_nested_writes: false,
+            is_expiry_checked: false,
             barrier: 0,
             memo: Memo::default(),
         });

@@ -1,7 +1,7 @@
 //! Pending writes: building a delta, adding it to the group, and rolling a request back.
 
 use bytes::Bytes;
-use meridian_crdt::typed::label::Label;
+use meridian_crdt::typed::label::{Label, ONLY_EXPIRY, expiry_text};
 use meridian_crdt::typed::{Element, Expiry, Kind, Mask, Operation, Part, Refused, Seen, Subkey};
 use meridian_crdt::{Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 use meridian_types::{Hlc, Millis, RowName};
@@ -114,18 +114,39 @@ impl<S: Snapshot> Overlay<'_, S> {
         self.group.len()
     }
 
-    /// Adds a label to the program that began with the delta `first`.
+    /// Adds a label to the program that began with the delta `first`. A write hides from watchers
+    /// that its key had expired, so that gets a label too.
     pub(crate) fn label(&mut self, key: KeyId, text: Bytes, first: usize) -> Result<(), Stop> {
-        let (state, earlier) = (&self.keys[key], self.group.len() - first);
-        let is_written =
-            state.lowest_written.is_some() || state.rows[RowId::HEAD].pending.is_some();
-        // A node that knows no streams cannot decode labels either.
-        if text.is_empty() && (earlier == 0 || !is_written)
-            || self.snapshot.stream_writer().is_none()
-        {
+        if !self.snapshot.is_upgraded() {
             return Ok(());
         }
-        let (label, kind) = (Label::new(self.next_dot()?, earlier as u64, text), state.memo.kind);
+        let state = &mut self.keys[key];
+        let is_written = self.group.len() > first
+            && (state.lowest_written.is_some() || state.rows[RowId::HEAD].pending.is_some());
+        if is_written
+            && !std::mem::replace(&mut state.is_expiry_checked, true)
+            && let Some(deadline) = self.stored_expiry(key)?
+        {
+            self.write_label(key, expiry_text(deadline), 0)?;
+        }
+        if text == ONLY_EXPIRY || text.is_empty() && !is_written {
+            return Ok(());
+        }
+        self.write_label(key, text, self.group.len() - first)
+    }
+
+    /// Makes a write that changes no row, such as `INCRBY 0`, abort a `WATCH` as in Redis. An empty
+    /// label does so only if the program commits, and cannot win over a concurrent write.
+    pub(crate) fn abort_watches(&mut self, key: KeyId) -> Result<(), Stop> {
+        let is_needed = self.snapshot.is_watched(&self.keys[key].located)
+            && self.request_stamp() == Hlc::ZERO
+            && self.snapshot.is_upgraded();
+        if is_needed { self.write_label(key, Bytes::new(), 0) } else { Ok(()) }
+    }
+
+    fn write_label(&mut self, key: KeyId, text: Bytes, earlier: usize) -> Result<(), Stop> {
+        let (label, kind) =
+            (Label::new(self.next_dot()?, earlier as u64, text), self.keys[key].memo.kind);
         self.write_with(key, &label.subkey(), &DotSet::default(), |seen, _| {
             let entry = Entry { dot: seen.dot, stamp: seen.stamp, expires: None, value: None };
             Ok(Some(Delta { entry, context: Context::default() }))

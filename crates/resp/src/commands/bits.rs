@@ -150,10 +150,15 @@ fn access_fields(
             let (guard, old) = (db.guard(&key).await?, db.get(&key).await?);
             let mut new = old.as_deref().unwrap_or_default().to_vec();
             new.resize(new.len().max(length), 0);
-            let results = fields.iter().map(|(field, access)| field.access(&mut new, *access));
+            let mut is_changed = old.as_ref().map(Bytes::len) != Some(new.len());
+            let results = fields.iter().map(|(field, access)| {
+                let (before, result) = (field.get(&new), field.access(&mut new, *access));
+                is_changed |= before != field.get(&new);
+                result
+            });
             let reply = reply(results.map(|it| it.map_or(Reply::Null, Reply::Integer)).collect());
             // A write that changes nothing could still replace one of another datacenter.
-            if old.as_deref() == Some(&new[..]) {
+            if !is_changed {
                 return Ok(reply);
             }
             let expiry = if old.is_some() { Expiry::Keep } else { Expiry::TableDefault };

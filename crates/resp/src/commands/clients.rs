@@ -27,6 +27,7 @@ pub(super) fn info(cx: &mut Ctx<'_>, _: Args<'_>) -> Parsed {
 
 /// One node's part of `LIST`, `UNBLOCK` or `KILL`.
 pub(super) fn part(clients: &Clients, asker: u64, args: Args<'_>) -> Result<Part> {
+    clients.accept_pending();
     Ok(vec![match () {
         () if args.is(1, "KILL") => word(kill_here(clients, asker, args)?),
         () if args.is(1, "UNBLOCK") => word(u8::from(unblock_here(clients, args)?)),
@@ -128,6 +129,7 @@ impl Filter {
 pub(super) fn kill(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     let is_address = args.len() == 3;
     if !is_address && !(2..args.len()).step_by(2).any(|n| args.is(n, "ID") || args.is(n, "ADDR")) {
+        cx.shared.clients.accept_pending();
         return Reply::count(kill_here(&cx.shared.clients, cx.session.id, args)?).into();
     }
     act_on_client(cx, args, move |count| match (is_address, count) {

@@ -32,15 +32,37 @@ pub(super) fn copy(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     }
     let keys = vec![args.bytes(1), args.bytes(2)];
     let flags = flags_for(cx, &keys, &into)?;
+    let words = args.from(0).collect();
     Plan::on_keys(keys, flags, async move |db, keys| {
+        let target = Db { table: &into, ..db.pinned() };
+        if target.support() == Support::Programs
+            && let Some(reply) = run_isolated(db, &keys, words).await?
+        {
+            return Ok(reply);
+        }
         let contents = db.pinned().contents(&keys[0]).await?;
         check_copyable(&contents)?;
-        let target = Db { table: &into, ..db.pinned() };
         Ok(Reply::flag(
             contents.kind.is_some() && target.restore(&keys[1], contents, only_new).await?,
         ))
     })
     .into()
+}
+
+/// Runs a command as a transaction across slots. `None` if it is in one already, or if the table,
+/// the level or an older node allows none.
+pub(super) async fn run_isolated(
+    db: Db<'_>,
+    keys: &[Bytes],
+    words: Vec<Bytes>,
+) -> Result<Option<Reply>> {
+    if db.support() != Support::Programs {
+        return Ok(None);
+    }
+    match run_alone(db, keys, words).await {
+        Err(error) if is_other_slot(&error) => Ok(None),
+        reply => Ok(Some(Reply::Encoded(reply?))),
+    }
 }
 
 pub(super) fn move_to(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {

@@ -39,11 +39,18 @@ fn question(words: &[Bytes]) -> Publication {
 }
 
 /// Counts the receivers of a message on the other nodes, without sending it.
-pub(super) async fn receivers_elsewhere(front: &Front, publication: &Publication) -> usize {
+pub(super) async fn receivers_elsewhere(
+    front: &Front,
+    publication: &Publication,
+) -> Result<usize, RequestError> {
     let command = if publication.sharded { "SPUBLISH" } else { "PUBLISH" };
-    let answers =
-        front.survey(&question(&[word(0), command.into(), publication.channel.clone()])).await;
-    sum_of(answers).try_into().unwrap_or(0)
+    let question = question(&[word(0), command.into(), publication.channel.clone()]);
+    let answers = front.ask_all(&question).await;
+    if !answers.silent.is_empty() {
+        let level = ConsistencyLevel::All;
+        return Err(RequestError::Timeout { level, acks: Vec::new(), write: false });
+    }
+    Ok(sum_of(answers.given).try_into().unwrap_or(0))
 }
 
 /// A client's command as a question.
@@ -123,10 +130,13 @@ pub(super) fn sum(parts: &[Part], n: usize) -> i64 {
     parts.iter().filter_map(|part| number(part.get(n)?)).sum()
 }
 
-/// Sends a message before the first wait, and counts its receivers on all nodes.
+/// Sends a message, and counts its receivers on all nodes.
 pub(super) async fn publish(db: Db<'_>, publication: Publication) -> Replied {
-    let answers = db.caller()?.front.survey(&publication);
+    let front = db.caller()?.front;
     let here = i64::try_from(db.shared.channels.deliver(&publication)).unwrap_or_default();
-    drop(publication);
-    Ok(Reply::Integer(here + answers.await.iter().filter_map(|it| number(it)).sum::<i64>()))
+    let mut answers = front.ask_all(&publication).await;
+    if let Some(node) = answers.silent.pop() {
+        return Err(CommandError::Unanswered { node, effect: Effect::Unknown });
+    }
+    Ok(Reply::Integer(here + answers.given.iter().filter_map(|it| number(it)).sum::<i64>()))
 }

@@ -114,6 +114,9 @@ pub(super) fn config_set(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
              character. Use 'Ag$lshzxeKEtmdn'."
         ))
     })?;
+    if classes.has(b'm') {
+        return Err(refused("keymiss events are not supported; leave out the class 'm'"));
+    }
     Plan::keyless(Flags::EXCLUSIVE | Flags::BARRIER | Flags::AFTER_BLOCK, async move |db, ()| {
         let (caller, notifier) = (db.caller()?, &db.shared.notifier);
         match caller.authorize(Permission::CLUSTER_ADMIN) {

@@ -2,6 +2,7 @@
 
 use meridian_types::Hlc;
 
+use super::copy::run_isolated;
 use super::db::Support;
 use super::db::contents::{STRING, string_of};
 use super::db::window::Window;
@@ -50,8 +51,12 @@ pub(super) fn sort(_: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     let flags = Flags::WRITE.when(destination.is_some())
         | if reads_others { Flags::OTHER_KEYS } else { Flags::ATOMIC };
     let keys = [args.bytes(1)].into_iter().chain(destination).collect();
+    let words = args.from(0).collect();
     Plan::on_keys(keys, flags, async move |db, keys| match &keys[..] {
-        [key, destination] => sort.store(db, key, destination).await,
+        [key, destination] => match run_isolated(db, &keys, words).await? {
+            Some(reply) => Ok(reply),
+            None => sort.store(db, key, destination).await,
+        },
         _ => Ok(Reply::Array(
             sort.run(db, &keys[0]).await?.into_iter().map(Reply::optional).collect(),
         )),

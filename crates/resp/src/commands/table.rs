@@ -198,7 +198,7 @@ pub(crate) static COMMANDS: &[Command] = &[
     row("pexpire", -3, WRITE, ONE, "generic", "Sets the milliseconds until a key expires.", expire::pexpire),
     row("pexpireat", -3, WRITE, ONE, "generic", "Sets a key's expiry in Unix milliseconds.", expire::pexpireat),
     row("pexpiretime", 2, READ, ONE, "generic", "Returns a key's expiry in Unix milliseconds.", expire::pexpiretime),
-    row("pfadd", -3, WRITE, ONE, "hyperloglog", "Adds items to a HyperLogLog.", hyperloglog::pfadd),
+    row("pfadd", -2, WRITE, ONE, "hyperloglog", "Adds items to a HyperLogLog.", hyperloglog::pfadd),
     row("pfcount", -2, READ, ALL, "hyperloglog", "Estimates the number of distinct items.", hyperloglog::pfcount),
     row("pfmerge", -2, WRITE, ALL, "hyperloglog", "Merges HyperLogLogs.", hyperloglog::pfmerge),
     row("ping", -1, OPEN, NONE, "connection", "Answers.", connection::ping).runs(Anywhere),

@@ -5,7 +5,7 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
@@ -27,7 +27,7 @@ use super::linger::linger;
 use super::pipeline::{Claim, Envelope, FLUSH_BYTES, KEYS_BESIDE_OTHERS, Pipeline};
 use super::read_ahead::ReadAhead;
 use super::series::{Series, are_writes};
-use super::server::{Port, Stream};
+use super::server::{Port, Registration, Stream};
 use crate::codec::args::{Args, RawCommand};
 use crate::codec::batch::FrameBatch;
 use crate::codec::frame::{Frame, FrameError, FrameLimits, Parser};
@@ -37,7 +37,7 @@ use crate::commands::connection::Login;
 use crate::commands::notifications::routing;
 use crate::commands::plan::{Flags, Plan};
 use crate::commands::session::{ReplyMode, Session};
-use crate::commands::shared::clients::{Client, Ending, Interrupt};
+use crate::commands::shared::clients::{Ending, Interrupt};
 use crate::commands::shared::subscriber::{Subscriber, messages};
 use crate::commands::spec::Spec;
 
@@ -54,15 +54,13 @@ const COMMANDS_PER_TURN: usize = 16;
 const BEFORE_LOGIN: FrameLimits =
     FrameLimits { args: 16, arg_bytes: 16 << 10, inline_bytes: 32 << 10, command_bytes: 64 << 10 };
 
-pub(crate) async fn serve_client(port: Port, mut stream: Stream, peer: SocketAddr) {
+pub(crate) async fn serve_client(client: Registration, mut stream: Stream) {
+    let Registration { port, id, peer, closing } = &client;
     let executor = &*port.executor;
-    let closing = port.stopping.child_token();
-    let client = Client::new(peer, stream.socket().local_addr().ok(), closing.clone());
-    let id = executor.shared.clients.enter(client);
-    match Session::new(id, port.in_cluster, &executor.shared) {
+    match Session::new(*id, port.in_cluster, &executor.shared) {
         Ok(session) => {
             let mut connection = Connection::new(executor, peer.ip(), session);
-            if let Err(error) = connection.run(&mut stream, &port, &closing).await {
+            if let Err(error) = connection.run(&mut stream, port, closing).await {
                 tracing::debug!(%peer, "client disconnected: {error}");
             }
             (connection.input, connection.output) = Default::default();
@@ -76,7 +74,6 @@ pub(crate) async fn serve_client(port: Port, mut stream: Stream, peer: SocketAdd
             tracing::error!("cannot set up the Redis databases for the connection: {error}")
         }
     }
-    executor.shared.clients.leave(id);
 }
 
 /// A write that wrote nothing will never write anything.
@@ -565,16 +562,20 @@ impl<'a> Connection<'a> {
             }
         });
         let (writes, is_one_write) = (plan.is_exclusive(), plan.has(Flags::ONE_WRITE));
-        let is_applied = plan.has(Flags::PUBLISHES);
+        let publishes = plan.has(Flags::PUBLISHES);
         let mut run = executor.start(task);
         let mut polled = Poll::Pending;
         let cx = &mut Context::from_waker(self.pipeline.next_waker());
         let is_sequenced = executor.front.start_write(&mut || polled = run.as_mut().poll(cx));
+        if publishes && !is_sequenced {
+            // A message that waits for room holds up all later commands.
+            self.keys.resize(KEYS_BESIDE_OTHERS + 1, 0);
+        }
         let claim = Claim {
             keys: &self.keys,
             writes,
             is_sequenced: is_sequenced && is_one_write,
-            is_applied,
+            is_applied: publishes && is_sequenced,
             commands,
         };
         match polled {

@@ -15,6 +15,7 @@ use super::client::serve_client;
 use super::executor::Executor;
 use crate::commands::interpreter::RedisInterpreter;
 use crate::commands::shared::Shared;
+use crate::commands::shared::clients::{Backlog, Client};
 use crate::commands::shared::event_classes::Classes;
 use crate::commands::shared::script_cache::SCRIPT_CHANNEL;
 use crate::commands::{datacenter, notifications};
@@ -47,6 +48,11 @@ impl Server {
         }
     }
 
+    /// Lets `CLIENT LIST` and `CLIENT KILL` see the connections that wait at a listener.
+    pub fn add_listener(&self, listener: Weak<dyn Backlog>) {
+        self.0.shared.clients.add_listener(listener);
+    }
+
     /// Opens a port until `stopping` is cancelled. `in_cluster` is for Redis Cluster clients.
     #[must_use]
     pub fn port(
@@ -58,8 +64,8 @@ impl Server {
     ) -> Port {
         tokio::spawn(stopping.clone().run_until_cancelled_owned(close_revoked(self.0.clone())));
         let notify = notifications::feed::run(self.0.front.clone(), self.0.shared.clone());
-        tokio::spawn(stopping.clone().run_until_cancelled_owned(notify));
-        Port { executor: self.0.clone(), in_cluster, stopping, metrics, memory }
+        tokio::spawn(stopping.run_until_cancelled_owned(notify));
+        Port { executor: self.0.clone(), in_cluster, metrics, memory }
     }
 }
 
@@ -68,16 +74,44 @@ impl Server {
 pub struct Port {
     pub(crate) executor: Arc<Executor>,
     pub(crate) in_cluster: bool,
-    pub(crate) stopping: CancellationToken,
     pub(crate) metrics: DoorMetrics,
     pub(crate) memory: Arc<ClientMemory>,
 }
 
 impl Port {
-    /// Serves one client until it disconnects, violates the protocol, or the port closes.
+    /// Registers a connection that was just accepted.
+    #[must_use]
+    pub fn register(
+        &self,
+        peer: SocketAddr,
+        local: Option<SocketAddr>,
+        closing: CancellationToken,
+    ) -> Registration {
+        let id = self.executor.shared.clients.enter(Client::new(peer, local, closing.clone()));
+        Registration { port: self.clone(), id, peer, closing }
+    }
+}
+
+/// A connection's entry in `CLIENT LIST`, until it is dropped.
+pub struct Registration {
+    pub(super) port: Port,
+    pub(super) id: u64,
+    pub(super) peer: SocketAddr,
+    /// Cancelled to close the connection.
+    pub(super) closing: CancellationToken,
+}
+
+impl Registration {
+    /// Serves the client until it disconnects, violates the protocol, or the port closes.
     // The box keeps the connection's code from being compiled again in the calling crate.
-    pub fn serve(&self, stream: Stream, peer: SocketAddr) -> BoxFuture<'static, ()> {
-        Box::pin(serve_client(self.clone(), stream, peer))
+    pub fn serve(self, stream: Stream) -> BoxFuture<'static, ()> {
+        Box::pin(serve_client(self, stream))
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.port.executor.shared.clients.leave(self.id);
     }
 }
 

@@ -35,7 +35,7 @@ use shares::Shares;
 
 pub(crate) use budget::{Budget, Forwarded};
 pub(crate) use rate_limit::Direction;
-pub(crate) use sequenced::sequences_write;
+pub(crate) use sequenced::{note_published, sequences_write};
 
 /// A sample of the storage engine's load, taken with the gauges.
 #[derive(Debug, Default)]

@@ -21,6 +21,11 @@ pub(crate) fn sequences_write(poll: &mut dyn FnMut()) -> bool {
     IS_SEQUENCED.get()
 }
 
+/// Reports that the current request's message is on its links, so that no later one can overtake it.
+pub(crate) fn note_published() {
+    IS_SEQUENCED.set(true);
+}
+
 impl Load {
     /// Reports that the current request has stored its only write, and that only replication is left.
     pub(crate) fn note_stored(&self, table: &TableRef) {

@@ -1,28 +1,31 @@
 //! Delivers published messages within a datacenter, at most once and without storing them.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use meridian_service::{Answers, Audience, Publication};
 use meridian_transport::Class;
-use meridian_types::NodeId;
+use meridian_types::{Millis, NodeId};
 use meridian_wire::replica::PeerBody;
 use parking_lot::RwLock;
 use tokio::sync::Semaphore;
 
 use super::rpc::{Caller, MAX_IN_FLIGHT, Rpc, RpcError, encode};
 use crate::cluster::ClusterView;
+use crate::env::Env;
 
 /// The gossip fact that a node accepts published messages. Older releases do not announce it.
 pub(super) const PUBSUB_FACT: &str = "channels";
 
-/// How long a survey waits for a node.
-const ANSWER_MS: u64 = 500;
-/// The same for a node that has been silent since it missed one. It must not stall publishers.
-const LATE_ANSWER_MS: u64 = 10;
 /// How long a question waits. By default, a node that hangs is declared down before that.
 const QUESTION_MS: u64 = 5_000;
+/// The pause before a question is offered again to a link that has refused it.
+const RETRY_MS: u64 = 10;
+/// The most answers that are awaited at a time, which leaves room for other requests.
+const MAX_AWAITED: usize = MAX_IN_FLIGHT / 4;
+/// The size that counts as one answer, so that questions fill at most half of a link's queue.
+const BYTES_PER_ANSWER: usize = 2 << 10;
 
 /// The local subscribers, once the client listeners have started.
 #[derive(Default)]
@@ -36,18 +39,17 @@ impl Subscribers {
 
 /// Forwards published messages within the datacenter.
 pub(crate) struct PubSub {
+    env: Arc<Env>,
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     subscribers: Subscribers,
-    late: RwLock<BTreeSet<NodeId>>,
-    /// Keeps surveys from taking the room of other requests.
     awaited: Semaphore,
 }
 
 impl PubSub {
-    pub(crate) fn new(cluster: Arc<ClusterView>, rpc: Arc<Rpc>) -> Self {
-        let (late, awaited) = (RwLock::default(), Semaphore::new(MAX_IN_FLIGHT / 4));
-        Self { subscribers: Subscribers::default(), late, awaited, cluster, rpc }
+    pub(crate) fn new(env: Arc<Env>, cluster: Arc<ClusterView>, rpc: Arc<Rpc>) -> Self {
+        let awaited = Semaphore::new(MAX_AWAITED);
+        Self { subscribers: Subscribers::default(), awaited, env, cluster, rpc }
     }
 
     pub(crate) fn subscribers(&self) -> &Subscribers {
@@ -68,63 +70,69 @@ impl PubSub {
         self.rpc.send_back(caller, PeerBody::PublishedReply(answer));
     }
 
-    pub(crate) fn answered(&self, caller: Caller, answer: PeerBody) {
-        if self.late.read().contains(&caller.node) {
-            self.late.write().remove(&caller.node);
+    /// Waits for room, asks every reachable node, calls `sent`, and accounts for each node.
+    pub(crate) async fn ask_all(&self, question: &Publication, sent: fn()) -> Answers {
+        let bytes = question.channel.len() + question.message.len();
+        let weight = self.peers().count().max(bytes.div_ceil(BYTES_PER_ANSWER)).min(MAX_AWAITED);
+        let room = self.awaited.acquire_many(u32::try_from(weight).unwrap_or(1));
+        // A needless yield would make a pipeline wait for the answers.
+        let _room = tokio::task::unconstrained(room).await;
+        let (peers, older): (Vec<_>, Vec<_>) =
+            self.peers().partition(|it| self.cluster.answers_questions(*it));
+        self.send(older.into_iter(), question);
+        let (deadline, mut asked) = (self.env.now().plus(QUESTION_MS), Vec::new());
+        for peer in peers {
+            asked.push((peer, self.ask(peer, question, deadline).await));
         }
-        self.rpc.ask_answered(caller.call, answer);
-    }
-
-    /// Sends a message at once. The future yields the answers that arrive in time.
-    pub(crate) fn survey(&self, said: &Publication) -> impl Future<Output = Vec<Bytes>> + use<'_> {
-        let count = u32::try_from(self.peers().count()).unwrap_or(u32::MAX);
-        let room = self.awaited.try_acquire_many(count).inspect_err(|_| self.publish(said));
-        let asked = Vec::from_iter(self.peers().filter(|_| room.is_ok()).map(|peer| {
-            let is_late = self.late.read().contains(&peer);
-            let timeout_ms = if is_late { LATE_ANSWER_MS } else { ANSWER_MS };
-            let body = PeerBody::Published(said.clone());
-            (peer, self.rpc.ask_now(peer, Class::Foreground, None, body, timeout_ms))
-        }));
-        async move {
-            let (_room, mut answers) = (room, Vec::new());
-            for (peer, answer) in asked {
-                match answer.await {
-                    Ok(PeerBody::PublishedReply(answer)) => answers.push(answer),
-                    Err(RpcError::Late) => _ = self.late.write().insert(peer),
-                    _ => {}
-                }
-            }
-            answers
-        }
-    }
-
-    /// Asks every reachable node, and accounts for each.
-    pub(crate) async fn ask_all(&self, question: &Publication) -> Answers {
-        let peers = Vec::from_iter(self.peers().filter(|it| self.cluster.answers_questions(*it)));
-        let _room = self.awaited.acquire_many(u32::try_from(peers.len()).unwrap_or(0)).await;
-        let asked = Vec::from_iter(peers.into_iter().map(|peer| {
-            let body = PeerBody::Published(question.clone());
-            (peer, self.rpc.ask_now(peer, Class::Foreground, None, body, QUESTION_MS))
-        }));
+        sent();
         let mut answers = Answers::default();
         for (peer, answer) in asked {
-            let (answer, name) = (answer.await, || self.cluster.name_of(peer).to_owned());
-            let is_up = self.cluster.is_alive(peer) && self.rpc.incarnation_of(peer).is_some();
-            match answer {
+            let name = || self.cluster.name_of(peer).to_owned();
+            let Some(answer) = answer else { continue };
+            match answer.await {
                 Ok(PeerBody::PublishedReply(answer)) => answers.given.push(answer),
-                _ if is_up => answers.silent.push(name()),
-                Err(RpcError::NotSent) => {}
+                _ if self.is_up(peer) => answers.silent.push(name()),
                 _ => answers.failed.push(name()),
             }
         }
         answers
     }
 
+    /// Sends a question once the link takes it, and returns the pending answer; `None` if the peer
+    /// is down.
+    async fn ask(
+        &self,
+        peer: NodeId,
+        question: &Publication,
+        deadline: Millis,
+    ) -> Option<BoxFuture<'static, Result<PeerBody, RpcError>>> {
+        loop {
+            let body = PeerBody::Published(question.clone());
+            let answer = self.rpc.ask_now(peer, Class::Foreground, None, body, QUESTION_MS);
+            let mut answer = tokio::task::unconstrained(answer).boxed();
+            match answer.as_mut().now_or_never() {
+                None => return Some(answer),
+                Some(Err(RpcError::NotSent)) if !self.is_up(peer) => return None,
+                Some(Err(RpcError::NotSent)) if self.env.now() < deadline => {}
+                Some(ended) => return Some(std::future::ready(ended).boxed()),
+            }
+            self.env.pause(RETRY_MS).await;
+        }
+    }
+
+    fn is_up(&self, peer: NodeId) -> bool {
+        self.cluster.is_alive(peer) && self.rpc.incarnation_of(peer).is_some()
+    }
+
     /// Sends a message to the other nodes of the datacenter. It shares the request queues; a link
     /// that refuses it drops and counts it.
     pub(crate) fn publish(&self, said: &Publication) {
+        self.send(self.peers(), said);
+    }
+
+    fn send(&self, peers: impl Iterator<Item = NodeId>, said: &Publication) {
         let mut message = None;
-        for peer in self.peers() {
+        for peer in peers {
             let body = || PeerBody::Published(said.clone());
             let message = message.get_or_insert_with(|| encode(0, None, body()));
             if let Err(why) = self.rpc.send(peer, Class::Foreground, message.clone()) {

@@ -218,8 +218,8 @@ impl PeerHandler {
             PeerBody::Register(request) => self.acceptor.register_asked(caller, request),
             PeerBody::Moves(request) => self.migration.migration_asked(caller, request),
             PeerBody::Published(said) => self.pubsub.receive(caller, &said),
-            body @ PeerBody::PublishedReply(_) => self.pubsub.answered(caller, body),
             body @ (PeerBody::RepairReply(_)
+            | PeerBody::PublishedReply(_)
             | PeerBody::MovesReply(_)
             | PeerBody::CatalogReply(_)
             | PeerBody::RegisterReply(_)) => {

@@ -19,7 +19,7 @@ use crate::api::adapter;
 use crate::api::data::Origin;
 use crate::api::query_index;
 use crate::env::with_merge_report;
-use crate::load::sequences_write;
+use crate::load::{note_published, sequences_write};
 
 /// Whether a request that fails halfway may have changed something.
 fn may_write(request: &Request) -> bool {
@@ -207,12 +207,8 @@ impl Service for Node {
         self.subsystems.pubsub.publish(said);
     }
 
-    fn survey(&self, said: &Publication) -> meridian_service::Surveying<'_> {
-        Box::pin(self.subsystems.pubsub.survey(said))
-    }
-
     fn ask_all<'a>(&'a self, question: &'a Publication) -> meridian_service::Asking<'a> {
-        Box::pin(self.subsystems.pubsub.ask_all(question))
+        Box::pin(self.subsystems.pubsub.ask_all(question, note_published))
     }
 
     fn attend(&self, audience: Arc<dyn Audience>) {

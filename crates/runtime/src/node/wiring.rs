@@ -140,7 +140,7 @@ impl Subsystems {
         let cluster = build!(ClusterView: env store; topology, layouts, peers);
 
         let rpc = build!(Rpc: env store cluster);
-        let pubsub = build!(PubSub: cluster rpc);
+        let pubsub = build!(PubSub: env cluster rpc);
         let gossiper = build!(Gossiper: env store cluster rpc);
         let discovery = build!(Discovery: env store cluster rpc; bootstrap);
         let clock_poller = build!(ClockPoller: env store health cluster rpc);

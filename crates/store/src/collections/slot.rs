@@ -267,7 +267,14 @@ impl SlotTransaction<'_> {
     /// Returns a number that stays the same until a row of the key changes on this replica. Other
     /// replicas, and this one after a restart, return different numbers.
     pub fn watch(&mut self, key: &SlotKey) -> u128 {
-        self.store.minter.key_version(&mut self.vnode, &self.table.def.name, key.token, self.now)
+        self.store.minter.key_version(&mut self.vnode, &self.table.def, key.token, self.now)
+    }
+
+    /// Whether the key has a version from [`Self::watch`].
+    #[must_use]
+    pub fn is_watched(&self, key: &SlotKey) -> bool {
+        let watches = &self.vnode.watches;
+        !watches.is_empty() && watches.renewed(&self.table.def.name, key.token).is_some()
     }
 
     /// What an earlier attempt with this write ID wrote, if `key` was its first key.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use meridian_crdt::{Actor, Delta, Dot, Renewal, VnodeClock};
 use meridian_lsm::{Db, WriteBatch};
 use meridian_types::{
-    ConflictPolicy, Hlc, KeyspaceId, Millis, Mutation, TableName, Token, VnodeId, WriteId, broken,
+    ConflictPolicy, Hlc, KeyspaceId, Millis, Mutation, TableDef, Token, VnodeId, WriteId, broken,
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -129,11 +129,11 @@ impl Minter {
     pub(crate) fn key_version(
         &self,
         vnode: &mut Vnode,
-        table: &TableName,
+        table: &TableDef,
         key: Token,
         now: Millis,
     ) -> u128 {
-        let version = vnode.watches.watch(table, key, self.hlc.tick(now).0);
+        let version = vnode.watches.watch((&table.name, table.id), key, self.hlc.tick(now).0);
         let issuer = xxh3_64_with_seed(&self.actor.node.0.to_be_bytes(), self.actor.incarnation.0);
         u128::from(issuer) << 64 | u128::from(version.0)
     }

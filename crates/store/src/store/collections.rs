@@ -11,7 +11,7 @@ use crate::collections::single_key::{self, Look, TypedError, TypedWrite};
 use crate::collections::slot::SlotTransaction;
 use crate::error::StoreError;
 use crate::rows::write::Minted;
-use crate::watch::changes::{Changes, ChangesSince};
+use crate::watch::changes::{ChangePage, ChangesSince};
 
 impl Store {
     /// The writes to each key of a page, and whether some may be missing. It can shorten the page.
@@ -19,12 +19,9 @@ impl Store {
     pub fn traces(
         &self,
         wanted: &ChangesSince<'_>,
-        changes: &mut Changes,
+        page: &mut ChangePage,
     ) -> Result<Vec<(Vec<Trace>, bool)>, StoreError> {
-        match changes {
-            Changes::Page(page) if !page.keys.is_empty() => self.changes().traces(wanted, page),
-            _ => Ok(Vec::new()),
-        }
+        if page.keys.is_empty() { Ok(Vec::new()) } else { self.changes().traces(wanted, page) }
     }
 
     /// The rows of a key to which any of `dots` was applied. Returns `None` if the index of recent

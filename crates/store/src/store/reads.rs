@@ -26,7 +26,7 @@ impl Store {
     pub fn key_version(&self, row: &RowKey, now: Millis) -> Result<u128, StoreError> {
         let place = self.owners.tables.locate(row)?;
         let mut vnode = self.owners.writer.lock_owned(&place.table.vnodes, place.vnode)?;
-        Ok(self.owners.minter.key_version(&mut vnode, &place.table.def.name, place.token, now))
+        Ok(self.owners.minter.key_version(&mut vnode, &place.table.def, place.token, now))
     }
 
     /// Waits until a vnode of the keyspace, or the `only` one, has changed after a position. Without

@@ -5,10 +5,12 @@
 //! garbage collection. A lost version only makes a transaction abort.
 //!
 //! A version belongs to the name of its table, so that a missing key keeps it through a truncation.
+//! A truncation also erases writes that this replica has not received. It then learns only their
+//! dots, so a version does not survive both a truncation and dots without rows.
 
 use std::collections::BTreeMap;
 
-use meridian_types::{Hlc, TableName, Token};
+use meridian_types::{Hlc, TableId, TableName, Token};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The maximum number of watched keys per vnode. The least recently watched half is then evicted.
@@ -18,12 +20,17 @@ const MAX_WATCHES: usize = 2_048;
 struct Watch {
     version: Hlc,
     renewed: Hlc,
+    /// The table and [`Watches::gaps`] when the version was issued.
+    table: TableId,
+    gaps: u64,
 }
 
 /// The watched keys of one vnode.
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
     keys: BTreeMap<(Token, u64), Watch>,
+    /// How often the clock has gained dots without their rows.
+    gaps: u64,
 }
 
 fn id_of(table: &TableName, key: Token) -> (Token, u64) {
@@ -32,15 +39,23 @@ fn id_of(table: &TableName, key: Token) -> (Token, u64) {
 
 impl Watches {
     /// Returns the key's version, which is `fresh` if the key had none.
-    pub(crate) fn watch(&mut self, table: &TableName, key: Token, fresh: Hlc) -> Hlc {
-        let id = id_of(table, key);
+    pub(crate) fn watch(
+        &mut self,
+        (name, table): (&TableName, TableId),
+        key: Token,
+        fresh: Hlc,
+    ) -> Hlc {
+        let id = id_of(name, key);
         if self.keys.len() >= MAX_WATCHES && !self.keys.contains_key(&id) {
             let mut times: Vec<Hlc> = self.keys.values().map(|watch| watch.renewed).collect();
             let (_, median, _) = times.select_nth_unstable(MAX_WATCHES / 2);
             self.keys.retain(|_, watch| watch.renewed > *median);
         }
-        let new = Watch { version: fresh, renewed: fresh };
+        let new = Watch { version: fresh, renewed: fresh, table, gaps: self.gaps };
         let watch = self.keys.entry(id).or_insert(new);
+        if watch.table != table && watch.gaps != self.gaps {
+            *watch = new;
+        }
         watch.renewed = fresh;
         watch.version
     }
@@ -59,6 +74,11 @@ impl Watches {
         self.keys.remove(&id_of(table, key));
     }
 
+    /// The clock has gained dots without their rows.
+    pub(crate) const fn note_gap(&mut self) {
+        self.gaps += 1;
+    }
+
     /// Any row of the vnode may have changed.
     pub(crate) fn clear(&mut self) {
         self.keys.clear();
@@ -71,7 +91,7 @@ mod tests {
 
     #[test]
     fn eviction_keeps_the_recently_watched_keys() {
-        let (mut watches, table) = (Watches::default(), &"a.b".parse().unwrap());
+        let (mut watches, table) = (Watches::default(), (&"a.b".parse().unwrap(), TableId(1)));
         for n in 1..=3 * MAX_WATCHES as u64 {
             assert_eq!(watches.watch(table, Token(0), Hlc(2 * n)), Hlc(2));
             watches.watch(table, Token(n.into()), Hlc(2 * n + 1));

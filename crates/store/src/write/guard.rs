@@ -248,6 +248,7 @@ impl<'a> VnodeGuard<'a> {
         }
         if !new.is_empty() {
             self.passing.interferences += 1;
+            self.watches.note_gap();
             self.replace(clock);
         }
         Ok(())

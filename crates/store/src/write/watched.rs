@@ -1,8 +1,11 @@
 //! Decides which writes abort a `WATCH`.
 //!
 //! Adding an existing member is stored, because it must win over a concurrent removal. As in Redis,
-//! it is no change, and neither is the bookkeeping of a stream's consumer groups.
+//! it is no change, and neither is the bookkeeping of a stream's consumer groups. A label is a
+//! change only if it describes nothing: it then stands for a write such as `INCRBY 0`.
 
+use bytes::Bytes;
+use meridian_crdt::typed::label::Label;
 use meridian_crdt::typed::stream::Section;
 use meridian_crdt::typed::{Element, Kind, Part, label};
 use meridian_crdt::{DecodeError, Delta, Row};
@@ -44,7 +47,9 @@ fn is_change(
         Some(Section::Group | Section::Consumer | Section::Pending) => return Ok(false),
         Some(Section::Header) => true,
         _ if matches!(subkey.part, Part::Row(Kind::Set | Kind::SortedSet, _)) => false,
-        _ if subkey.to_bytes().starts_with(label::PREFIX) => return Ok(false),
+        _ if subkey.to_bytes().starts_with(label::PREFIX) => {
+            return Ok(subkey == Label::new(delta.entry.dot, 0, Bytes::new()).subkey());
+        }
         _ => return Ok(true),
     };
     let head = &place.key[..place.key.len() - subkey.to_bytes().len()];

@@ -166,3 +166,28 @@ fn a_repair_that_brings_only_a_context_keeps_the_version() {
     assert!(!node.read(table, "k").context().is_empty());
     assert_eq!(node.store.key_version(&row, NOW).unwrap(), version);
 }
+
+#[test]
+fn a_write_that_was_truncated_before_it_arrived_changes_the_version() {
+    for (is_written, is_truncated) in [(true, true), (true, false), (false, true)] {
+        let (node, peer, table) = (Node::new(1), Node::new(2), "ks.lww");
+        let version = || node.store.key_version(&node.row(table, "k"), NOW).unwrap();
+        let (row, before) = (node.row(table, "k"), version());
+        if is_written {
+            peer.put(
+                if is_truncated { table } else { "ks.siblings" },
+                "k",
+                "v",
+                WriteContext::None,
+            );
+        }
+        let clock = peer.store.clock(row.keyspace, row.vnode);
+        node.store.join_clock(row.keyspace, row.vnode, &clock).unwrap();
+        if is_truncated {
+            let mut catalog = Catalog::clone(&node.store.catalog());
+            catalog.truncate_table(&table.parse().unwrap(), Version::default()).unwrap();
+            node.store.join_catalog(&catalog).unwrap();
+        }
+        assert_eq!(version() != before, is_written && is_truncated);
+    }
+}

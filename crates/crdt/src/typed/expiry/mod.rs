@@ -5,6 +5,7 @@
 //! that it is computed on every read, so a renewal that arrives late undoes it.
 
 mod lifetime;
+mod passed;
 mod rebuild;
 mod timeline;
 mod write;
@@ -19,6 +20,7 @@ use super::label::Effect;
 use super::{Cell, Head, Kind, Mask, Part, Subkey, TOMBSTONE_EXPIRY, head};
 use crate::{Dot, DotSet, Entry, Row};
 
+pub use self::passed::PassedDeadlines;
 pub use self::rebuild::Rebuild;
 pub use self::timeline::{Forecast, Stage, Timeline};
 

@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 pub use self::id::StreamId;
 pub use self::records::{Appended, Consumer, Entry, Group, Header, Pending};
+use super::Subkey;
 use super::list::COMPONENT_BYTES;
 
 /// No push reaches a position with this prefix before the year 6000.
@@ -79,6 +80,12 @@ impl Section {
 #[must_use]
 pub fn after(position: &[u8]) -> Bytes {
     [position, &[0]].concat().into()
+}
+
+/// The encoded subkey of the row at a position.
+#[must_use]
+pub fn subkey_at(position: &Bytes) -> Bytes {
+    Subkey::of_list(position.clone()).to_bytes().into()
 }
 
 fn hash(name: &[u8]) -> [u8; 16] {

@@ -76,7 +76,7 @@ impl Remote {
         if self.dry_runs.is_closed() {
             return Err(RequestError::Stopping);
         }
-        Ok(Handle::current().block_on(receivers_elsewhere(&self.front, publication)))
+        Handle::current().block_on(receivers_elsewhere(&self.front, publication))
     }
 
     /// Runs one step of a command on keys of several slots.

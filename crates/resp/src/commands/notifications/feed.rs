@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
+use super::expirations::Expirations;
 use crate::commands::prelude::*;
 use crate::commands::shared::{DATABASES, Shared};
 
@@ -74,6 +75,7 @@ struct Feed {
     batch: Vec<(Bytes, ReadValue)>,
     /// Digests of the latest writes, and of those before them.
     known: [BTreeSet<u128>; 2],
+    expirations: Expirations,
 }
 
 impl Feed {
@@ -93,6 +95,7 @@ impl Feed {
             watch,
             batch: Vec::new(),
             known: Default::default(),
+            expirations: Expirations::since(since),
         }
     }
 
@@ -166,10 +169,15 @@ impl Feed {
         // A watch groups the writes by key.
         self.batch.sort_by_key(|(_, write)| write.stamp);
         for (key, ReadValue { value, .. }) in std::mem::take(&mut self.batch) {
-            let events = value.split(|byte| *byte == b' ').skip(1).filter_map(<[u8]>::split_first);
-            events.for_each(|(class, name)| self.publish(&key, *class, &value.slice_ref(name)));
+            let mut words = value.split(|byte| *byte == b' ');
+            if words.next().is_some_and(|id| self.expirations.admit(&key, id)) {
+                for (class, name) in words.filter_map(<[u8]>::split_first) {
+                    self.publish(&key, *class, &value.slice_ref(name));
+                }
+            }
             tokio::task::coop::consume_budget().await;
         }
+        self.expirations.trim();
     }
 
     fn publish(&self, key: &Bytes, class: u8, event: &Bytes) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use meridian_crdt::typed::label::ONLY_EXPIRY;
 use meridian_crdt::typed::list::Side;
 use meridian_crdt::typed::stream::Section;
 use meridian_service::{
@@ -91,9 +92,9 @@ pub(crate) fn drive(
 ) -> Result<Replied, RequestError> {
     let args = Args::Words(words);
     let command = find_command(args.get(0)).map_or("", |it| it.name);
-    let needs_existence = cx.shared.notifier.classes().has(b'n')
-        || names::of_store(command).is_some()
-        || command == "getex";
+    let classes = cx.shared.notifier.classes();
+    let needs_existence =
+        classes.has(b'n') || names::of_store(command).is_some() || command == "getex";
     let mut recorder = Recorder { serve, command, needs_existence, keys: BTreeMap::new() };
     let replied = calls
         .drive(|table, access| recorder.observe(table, &access), plan.evaluate(cx.db(calls)))?;
@@ -114,6 +115,9 @@ pub(crate) fn drive(
         let mut events = names::of(command, args, &written, || recorder.exists(&table, &key));
         if command == "bitfield" && names::has_set_no_bits(args, &replied) {
             events.retain(|event| *event != "$setbit");
+        }
+        if !classes.covers_commands() && !events.contains(&"xexpired") {
+            events = vec![ONLY_EXPIRY];
         }
         drop((recorder.serve)(&table, Access::Label(key, events.join(" ").into())));
     }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use meridian_front::access::Principal;
 use parking_lot::Mutex;
@@ -14,12 +14,19 @@ use tokio_util::sync::CancellationToken;
 
 use crate::codec::reply::Reply;
 
+/// The connections that the kernel has established, but a listener has not accepted yet.
+pub trait Backlog: Send + Sync {
+    /// Accepts and registers them before it returns. It does not wait for more.
+    fn accept_pending(&self);
+}
+
 /// Updated when a connection opens, closes, blocks or changes a setting.
 #[derive(Debug)]
 pub(crate) struct Clients {
     first_id: u64,
     opened: AtomicU64,
     connected: Mutex<BTreeMap<u64, Client>>,
+    listeners: Mutex<Vec<Weak<dyn Backlog>>>,
 }
 
 #[derive(Clone, Debug)]
@@ -72,7 +79,21 @@ impl Clients {
     /// below 2^53, which JavaScript and Lua hold exactly.
     pub(crate) fn new() -> Self {
         let first_id = (xxhash_rust::xxh3::xxh3_64(uuid::Uuid::now_v7().as_bytes()) >> 12) + 1;
-        Self { first_id, opened: AtomicU64::new(0), connected: Mutex::default() }
+        Self {
+            first_id,
+            opened: AtomicU64::new(0),
+            connected: Mutex::default(),
+            listeners: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn add_listener(&self, listener: Weak<dyn Backlog>) {
+        self.listeners.lock().push(listener);
+    }
+
+    /// Registers every client whose `connect` has returned.
+    pub(crate) fn accept_pending(&self) {
+        self.listeners.lock().iter().filter_map(Weak::upgrade).for_each(|it| it.accept_pending());
     }
 
     pub(crate) fn enter(&self, client: Client) -> u64 {

@@ -26,6 +26,11 @@ impl Classes {
         (self.0 & ALL != 0 || self.has(b'n')) && (self.has(b'K') || self.has(b'E'))
     }
 
+    /// Whether writes must record their events, or that their key had expired.
+    pub(crate) fn needs_labels(self) -> bool {
+        self.covers_commands() || self.is_enabled() && self.has(b'x')
+    }
+
     /// Whether some commands have events.
     pub(crate) fn covers_commands(self) -> bool {
         self.is_enabled() && b"g$lshztn".iter().any(|letter| self.has(*letter))

@@ -87,7 +87,8 @@ impl Notifier {
         drop(timeout(REVIEW_EVERY, requested.wait_for(|count| *count > done)).await);
         let count = *requested.borrow();
         if count > 0 {
-            self.exchange(front).await;
+            // A slow node must not delay a new subscriber's watch.
+            drop(timeout(REVIEW_EVERY / 2, self.exchange(front)).await);
         }
         count
     }
@@ -114,7 +115,7 @@ impl Notifier {
         let mut setting = self.setting.lock();
         if offered > *setting {
             *setting = offered;
-            self.needs_labels.store(offered.1.covers_commands(), Ordering::Relaxed);
+            self.needs_labels.store(offered.1.needs_labels(), Ordering::Relaxed);
             self.requested.send_modify(|count| *count += 1);
         }
     }
@@ -126,7 +127,7 @@ impl Notifier {
             message: self.encode(OFFER),
             sharded: true,
         };
-        let answers = front.survey(&offer).await;
+        let answers = front.ask_all(&offer).await.given;
         answers.iter().for_each(|answer| self.receive(answer.get(1..).unwrap_or_default()));
         answers.iter().all(|answer| answer.first() != Some(&OPENING))
     }

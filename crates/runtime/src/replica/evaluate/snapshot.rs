@@ -124,6 +124,10 @@ impl Snapshot for SlotSnapshot<'_, '_> {
         !self.evaluator.replica.cluster.has_non_voter()
     }
 
+    fn is_watched(&self, key: &SlotKey) -> bool {
+        self.slot.is_watched(key)
+    }
+
     fn stream_writer(&self) -> Option<StreamWriter> {
         let (cluster, own) = (&self.evaluator.replica.cluster, self.evaluator.env.dc());
         let lane = cluster.topology().dcs().iter().map(|dc| u32::from(dc.id < own)).sum();

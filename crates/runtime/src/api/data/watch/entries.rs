@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use meridian_crdt::typed::stream::{self, Entry, HEADER, StreamId};
+use meridian_crdt::typed::stream::{self, Entry, HEADER, StreamId, subkey_at};
 use meridian_crdt::typed::{Element, Expiry, Head, Kind, Mask, Subkey};
 use meridian_service::{KeyElement, KeyOutcome};
 use meridian_store::{ViewedRow, VnodeView};
@@ -24,7 +24,7 @@ pub(super) struct Entries {
 impl Entries {
     pub(super) fn subkeys() -> Range<Bytes> {
         let positions = Entry::range(&(StreamId(0)..=StreamId::MAX));
-        subkey(positions.start)..subkey(positions.end)
+        subkey_at(&positions.start)..subkey_at(&positions.end)
     }
 
     /// `None` if the key is not a stream at `now`.
@@ -34,7 +34,7 @@ impl Entries {
         initial: bool,
         now: Millis,
     ) -> Result<Option<Box<Self>>, RowError> {
-        let header = subkey(HEADER);
+        let header = subkey_at(&HEADER);
         if view.row(key, &header)?.entries().is_empty() {
             return Ok(None);
         }
@@ -88,8 +88,4 @@ impl Entries {
         let field = subkey.label().cloned();
         Ok(Element::of(&subkey, &row)?.map(|element| KeyElement { field, element, stamp }))
     }
-}
-
-fn subkey(position: Bytes) -> Bytes {
-    Subkey::of_list(position).to_bytes().into()
 }

@@ -1,51 +1,124 @@
 //! Describes the writes to a key as events, in the form that `Watch::summaries` defines.
 
+use bytes::Bytes;
+use meridian_crdt::VnodeClock;
 use meridian_crdt::typed::Kind;
 use meridian_crdt::typed::label::{Effect, Trace};
-use meridian_service::{KeyOutcome, ReadValue, Watch, WatchedState};
-use meridian_store::{Changes, ChangesSince, Store, StoreError};
-use meridian_types::{Hlc, Millis};
-use meridian_wire::v1::watch_fetch::Vnode;
+use meridian_service::{ReadValue, WatchedState};
+use meridian_store::{ChangePage, ChangesSince, Store, StoreError};
+use meridian_types::{Hlc, KeyspaceId, Millis};
 
-/// The writes to the remaining keys of a page; `None` if the watch wants states.
-pub(super) struct Events(Option<std::vec::IntoIter<(Vec<Trace>, bool)>>);
+/// How long an expiry waits for writes that were made just before it, such as a renewal.
+const GRACE_MS: u64 = 250;
 
-impl Events {
-    /// It can shorten the page that was `found`, or replace it with an error.
-    pub(super) fn read(
-        store: &Store,
-        (watch, asked, wanted): (&Watch, &Vnode, &ChangesSince<'_>),
-        found: &mut Result<Changes, StoreError>,
+/// The writes to a key, and whether some may be missing.
+type Writes = (Vec<Trace>, bool);
+
+/// What events need of a key's state after its writes.
+pub(super) struct Summary {
+    /// The events for a write and a removal whose commands are unknown.
+    changed: &'static str,
+    removed: &'static str,
+    expired_at: Option<Millis>,
+    /// When the watch must examine the key again.
+    next_expiry: Option<Millis>,
+}
+
+impl Summary {
+    pub(super) fn new(
+        state: Option<&WatchedState>,
+        expired_at: Option<Millis>,
+        next_expiry: Option<Millis>,
     ) -> Self {
-        let traces = match found {
-            _ if !watch.summaries => return Self(None),
-            Ok(changes) if asked.expired_since_ms.is_none() => store.traces(wanted, changes),
-            _ => Ok(Vec::new()),
-        };
-        Self(Some(traces.map_err(|error| *found = Err(error)).unwrap_or_default().into_iter()))
-    }
-
-    /// What to deliver for the next key of the page.
-    pub(super) fn replace(
-        &mut self,
-        state: Option<WatchedState>,
-        now: Millis,
-    ) -> Option<WatchedState> {
-        let Some(traces) = &mut self.0 else { return state };
-        events_of(traces.next().unwrap_or_default(), &state?, now)
+        let (changed, is_deleted) =
+            (changed(state), state == Some(&WatchedState::Deleted) && expired_at.is_none());
+        Self {
+            changed,
+            removed: if is_deleted { "gdel" } else { changed },
+            expired_at,
+            next_expiry,
+        }
     }
 }
 
-/// The events of a key, if it has any. `state` is its summary after the writes.
+/// The events of a key if it has any, and when the watch must examine it again.
+type Described = (Option<WatchedState>, Option<Millis>);
+
+/// Reads the events of one page.
+pub(super) struct Events<'a> {
+    pub(super) store: &'a Store,
+    pub(super) keyspace: KeyspaceId,
+    pub(super) wanted: &'a ChangesSince<'a>,
+    /// Whether the page is a search for expired keys, which reports no writes.
+    pub(super) is_rescan: bool,
+    pub(super) now: Millis,
+}
+
+impl Events<'_> {
+    /// Takes a summary for each key. It can shorten the page.
+    pub(super) fn describe(
+        &self,
+        page: &mut ChangePage,
+        mut summaries: Vec<Summary>,
+    ) -> Result<Vec<Described>, StoreError> {
+        let delivered = if self.is_rescan { self.wanted.seen } else { &*page.clock };
+        self.postpone_expiries(&page.keys, &mut summaries, delivered)?;
+        let writes = match self.is_rescan {
+            true => vec![Writes::default(); summaries.len()],
+            false => self.store.traces(self.wanted, page)?,
+        };
+        let keys = writes.into_iter().zip(summaries);
+        Ok(keys.map(|(writes, key)| (events_of(writes, &key, self.now), key.next_expiry)).collect())
+    }
+
+    /// Leaves an expiry to a later rescan if it could overtake a write to its key.
+    fn postpone_expiries(
+        &self,
+        keys: &[(Bytes, Bytes)],
+        summaries: &mut [Summary],
+        delivered: &VnodeClock,
+    ) -> Result<(), StoreError> {
+        let (keys, expired): (Vec<_>, Vec<_>) =
+            keys.iter().cloned().zip(summaries).filter(|(_, it)| it.expired_at.is_some()).unzip();
+        let clock = self.store.clock(self.keyspace, self.wanted.vnode);
+        let wanted = ChangesSince { seen: delivered, initial: false, ..*self.wanted };
+        let later = self.store.traces(&wanted, &mut ChangePage { clock, keys, next: None })?;
+        for (at, key) in expired.into_iter().enumerate() {
+            let is_written = later.get(at).is_none_or(|(traces, _)| !traces.is_empty());
+            let postponed = key.expired_at.take_if(|at| is_written || self.now < at.plus(GRACE_MS));
+            key.next_expiry = postponed.or(key.next_expiry);
+        }
+        Ok(())
+    }
+}
+
+/// Puts the writes to a key in the order of their events.
+fn sort(traces: &mut [Trace]) {
+    traces.sort_by_key(|(stamp, dot, _)| (*stamp, *dot));
+    // The label of an expiry is stored after the write that found it, which may have no label.
+    for at in 1..traces.len() {
+        let Some(deadline) = traces[at].2.expired_at() else { continue };
+        let precedes = |(stamp, _, effect): &Trace| {
+            stamp.millis() < deadline || matches!(effect, Effect::Labelled(_))
+        };
+        let first = traces[..at].iter().rposition(precedes).map_or(0, |before| before + 1);
+        traces[at].0 = traces[first].0;
+        traces[first..=at].rotate_right(1);
+    }
+}
+
 fn events_of(
-    (mut traces, has_gap): (Vec<Trace>, bool),
-    state: &WatchedState,
+    (mut traces, has_gap): Writes,
+    &Summary { changed, removed, expired_at, .. }: &Summary,
     now: Millis,
 ) -> Option<WatchedState> {
-    traces.sort_by_key(|(stamp, dot, _)| (*stamp, *dot));
-    let (mut events, changed) = (Vec::new(), changed(state));
-    let removed = if *state == WatchedState::Deleted { "gdel" } else { changed };
+    sort(&mut traces);
+    let mut events = Vec::new();
     for (at, (stamp, dot, effect)) in traces.iter().enumerate() {
+        if let Some(deadline) = effect.expired_at() {
+            events.push(event(*stamp, format!("@{} xexpired", deadline.0)));
+            continue;
+        }
         let text = match (effect, traces.get(at + 1).map(|next| &next.2)) {
             (Effect::Labelled(text), _) => str::from_utf8(text).unwrap_or_default(),
             (Effect::Assigned(false), _) => "$set",
@@ -65,8 +138,8 @@ fn events_of(
         }
     }
     let last = traces.last().map_or(Hlc::ZERO, |(stamp, ..)| *stamp);
-    if let WatchedState::Typed(KeyOutcome { kind: None, expires: Some(at), .. }) = state {
-        events.push(event(last.max(Hlc::new(*at, 0)), format!("{} xexpired", at.0)));
+    if let Some(at) = expired_at {
+        events.push(event(last.max(Hlc::new(at.plus(GRACE_MS), 0)), format!("={} xexpired", at.0)));
     } else if has_gap {
         events.push(event(last.max(Hlc::new(now, 0)), format!("{} {removed}", now.0)));
     }
@@ -78,8 +151,8 @@ fn event(stamp: Hlc, text: String) -> ReadValue {
 }
 
 /// The event for a write whose command is unknown, in the class of the key's type.
-fn changed(state: &WatchedState) -> &'static str {
-    let WatchedState::Typed(key) = state else { return "gchanged" };
+fn changed(state: Option<&WatchedState>) -> &'static str {
+    let Some(WatchedState::Typed(key)) = state else { return "gchanged" };
     match key.kind {
         None => "gchanged",
         _ if key.is_list() => "lchanged",

@@ -6,22 +6,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_service::{KeyChange, RequestError, Watch, WatchedState};
-use meridian_store::{Store, StoreError, VnodeView};
-use meridian_types::{Epoch, KeyspaceId, ReadClass, RingPosition, VnodeId};
+use meridian_store::{Store, VnodeView};
+use meridian_types::{Epoch, KeyspaceId, ReadClass, VnodeId};
 use meridian_wire::v1;
 use meridian_wire::v1::watch_replica_request::Request;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Semaphore;
 
-use self::vnode::Unfinished;
+use self::vnode::VnodeReader;
 use super::items::ChangedItems;
 use super::key_rows::KeyRows;
 use super::leases::Leases;
 use super::merging::{active_module, merge_digest};
 use super::parked::Parked;
 use super::starts::Starts;
-use crate::api::data::backup::RowError;
 use crate::api::data::resolve::Resolver;
 use crate::api::data::rows::RowReader;
 use crate::cluster::{ClusterView, TableRef};
@@ -61,15 +60,13 @@ pub(crate) struct WatchSource {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     replica: Arc<Replica>,
-    evaluator: Arc<Evaluator>,
-    resolver: Arc<Resolver>,
+    reader: VnodeReader,
     row_reader: Arc<RowReader>,
     merger: Arc<Merger>,
-    starts: Starts,
+    starts: Arc<Starts>,
     peer_requests: Arc<Semaphore>,
     reading: Semaphore,
     parked: Mutex<Parked>,
-    deliveries: Leases<Unfinished>,
     /// The snapshots of the large keys that backups are reading.
     snapshots: Leases<Arc<VnodeView>>,
     /// Tells this start's feed positions from those of earlier ones. It is drawn on first use.
@@ -92,21 +89,28 @@ impl WatchSource {
         row_reader: Arc<RowReader>,
         merger: Arc<Merger>,
     ) -> Self {
+        let starts = Arc::new(Starts::record(&store, env.wall()));
         Self {
-            starts: Starts::record(&store, env.wall()),
+            reader: VnodeReader::new(
+                Arc::clone(&env),
+                store.clone(),
+                Arc::clone(&cluster),
+                Arc::clone(&replica),
+                evaluator,
+                resolver,
+                Arc::clone(&starts),
+            ),
+            starts,
             env,
             store,
             cluster,
             rpc,
             replica,
-            evaluator,
-            resolver,
             row_reader,
             merger,
             peer_requests: Arc::new(Semaphore::new(MAX_PEER_REQUESTS)),
             reading: Semaphore::new(MAX_READING),
             parked: Mutex::default(),
-            deliveries: Leases::new(),
             snapshots: Leases::new(),
             start: std::sync::OnceLock::new(),
         }
@@ -118,14 +122,14 @@ impl WatchSource {
         loop {
             self.env.pause(TRIM_EVERY_MS.max(TRIM_PAUSE_FACTOR * took)).await;
             let (start, mut from) = (self.env.now(), None);
-            self.deliveries.expire(start);
+            self.reader.expire_deliveries(start);
             self.snapshots.expire(start);
             while let Ok(page) = self
                 .off_thread(move |this| this.store.trim_collected_keys(from, this.env.wall()))
                 .await
             {
                 from = page.unwrap_or_else(|error| {
-                    tracing::warn!(error = %self.unreadable(&error), "cannot trim the collected keys");
+                    tracing::warn!(error = %self.reader.unreadable(&error), "cannot trim the collected keys");
                     None
                 });
                 if from.is_none() {
@@ -226,7 +230,7 @@ impl WatchSource {
         let check_merge = || if keys_only { Ok(()) } else { self.check_merge(&table, expected) };
         check_merge()?;
         let (permit, of) = (self.reading.acquire().await, Arc::clone(&table));
-        let read = self.off_thread(move |this| this.read_vnodes(&of, &watch, &fetch)).await;
+        let read = self.off_thread(move |this| this.reader.read_vnodes(&of, &watch, &fetch)).await;
         drop(permit);
         let read = read.map_err(|_aborted| RequestError::Stopping)?;
         // A crash of this process must not expire a cursor.
@@ -273,21 +277,15 @@ impl WatchSource {
         check()?;
         let permit = self.reading.acquire().await;
         let read = self.off_thread(move |this| {
-            let (store, key, snapshots) = (&this.store, this.locate(&request.key), &this.snapshots);
+            let (store, key, snapshots) =
+                (&this.store, this.reader.locate(&request.key), &this.snapshots);
             KeyRows { store, table: &table, key, snapshots }.read(&request, this.env.now())
         });
         let page = read.await.map_err(|_aborted| RequestError::Stopping)?;
         drop(permit);
         check()?;
         self.replica.committed(&self.store.latest()).await.map_err(failed)?;
-        page.map_err(|error| self.row_error(error))
-    }
-
-    fn locate(&self, key: &Bytes) -> RingPosition {
-        RingPosition {
-            token: self.cluster.topology().partitioner().token(key).high(),
-            key: key.clone(),
-        }
+        page.map_err(|error| self.reader.row_error(error))
     }
 
     /// Refuses to merge differently than the watcher expects, because no later event would correct
@@ -302,17 +300,6 @@ impl WatchSource {
             return Err(failed("the replica has not loaded the watch's merge function"));
         }
         Ok(())
-    }
-
-    fn row_error(&self, error: RowError) -> RequestError {
-        match error {
-            RowError::Store(error) => self.unreadable(&error),
-            other => failed(other),
-        }
-    }
-
-    fn unreadable(&self, error: &StoreError) -> RequestError {
-        failed(self.replica.refusal(error))
     }
 }
 

@@ -1,5 +1,7 @@
 //! Reads the changes of the vnodes of one fetch.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use meridian_crdt::VnodeClock;
 use meridian_crdt::typed::items::Position;
@@ -8,21 +10,24 @@ use meridian_service::{
     KeyChange, KeyElement, KeyOutcome, KeyPart, ReadKey, RequestError, Watch, WatchedKeys,
     WatchedState,
 };
-use meridian_store::{ChangePage, Changes, ChangesSince, Listing, VnodeView};
-use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, VnodeId};
+use meridian_store::{ChangePage, Changes, ChangesSince, Listing, Store, StoreError, VnodeView};
+use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RingPosition, VnodeId};
 use meridian_wire::v1;
 use meridian_wire::v1::watch_fetched::{Status, Vnode as Answer};
 
-use super::{CHANGE_BYTES, Changed, RESPONSE_BYTES, WatchSource, failed};
+use super::{CHANGE_BYTES, Changed, RESPONSE_BYTES, failed};
 use crate::api::data::backup::RowError;
+use crate::api::data::resolve::Resolver;
 use crate::api::data::watch::by_row::{Delivery, Rows, Within};
 use crate::api::data::watch::entries::Entries;
-use crate::api::data::watch::events::Events;
-use crate::api::data::watch::expiry::{ELEMENTS, PartialExpiry, earlier};
+use crate::api::data::watch::events::{Events, Summary};
+use crate::api::data::watch::expiry::{ELEMENTS, PartialExpiry, earlier, expired_at};
 use crate::api::data::watch::items::Items;
-use crate::cluster::TableRef;
-use crate::env::millis;
-use crate::replica::Attempt;
+use crate::api::data::watch::leases::Leases;
+use crate::api::data::watch::starts::Starts;
+use crate::cluster::{ClusterView, TableRef};
+use crate::env::{Env, millis};
+use crate::replica::{Attempt, Evaluator, Replica};
 
 /// A response ends with the vnode that brings its reading time to this.
 const RESPONSE_MS: u64 = 100;
@@ -40,7 +45,7 @@ struct Query<'a> {
 }
 
 /// A key that the next fetch continues.
-pub(super) struct Unfinished {
+struct Unfinished {
     delivery: Delivery,
     view: VnodeView,
     /// The position after the key.
@@ -67,6 +72,13 @@ impl Page<'_> {
         self.next_expiry = earlier(self.next_expiry, expiry);
     }
 
+    fn add_key(&mut self, key: Bytes, (state, expiry): (Option<WatchedState>, Option<Millis>)) {
+        self.add((
+            state.map(|state| Changed::Key(KeyChange { key, state, merge_fault: None })),
+            expiry,
+        ));
+    }
+
     fn finish(self, answer: Answer) -> Unmerged {
         (
             Answer { next: self.next, next_expiry_ms: self.next_expiry.map(|at| at.0), ..answer },
@@ -75,7 +87,62 @@ impl Page<'_> {
     }
 }
 
-impl WatchSource {
+/// Reads changed keys, and keeps those whose delivery spans several fetches.
+pub(super) struct VnodeReader {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    replica: Arc<Replica>,
+    evaluator: Arc<Evaluator>,
+    resolver: Arc<Resolver>,
+    starts: Arc<Starts>,
+    deliveries: Leases<Unfinished>,
+}
+
+impl VnodeReader {
+    pub(super) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        replica: Arc<Replica>,
+        evaluator: Arc<Evaluator>,
+        resolver: Arc<Resolver>,
+        starts: Arc<Starts>,
+    ) -> Self {
+        Self {
+            env,
+            store,
+            cluster,
+            replica,
+            evaluator,
+            resolver,
+            starts,
+            deliveries: Leases::new(),
+        }
+    }
+
+    pub(super) fn expire_deliveries(&self, now: Millis) {
+        self.deliveries.expire(now);
+    }
+
+    pub(super) fn locate(&self, key: &Bytes) -> RingPosition {
+        RingPosition {
+            token: self.cluster.topology().partitioner().token(key).high(),
+            key: key.clone(),
+        }
+    }
+
+    pub(super) fn row_error(&self, error: RowError) -> RequestError {
+        match error {
+            RowError::Store(error) => self.unreadable(&error),
+            other => failed(other),
+        }
+    }
+
+    pub(super) fn unreadable(&self, error: &StoreError) -> RequestError {
+        failed(self.replica.refusal(error))
+    }
+
     pub(super) fn read_vnodes(
         &self,
         table: &TableRef,
@@ -151,13 +218,7 @@ impl WatchSource {
             Err(Changes::Behind(clock)) => return without_keys(Status::Behind, &clock),
             Err(_) => return expired(),
         };
-        let mut found = self.store.changed_keys(&view, &wanted).map(Changes::Page);
-        let events = Events::read(&self.store, (watch, asked, &wanted), &mut found);
-        let Changes::Page(ChangePage { clock, keys, next }) =
-            found.map_err(|it| self.unreadable(&it))?
-        else {
-            return expired();
-        };
+        let found = self.store.changed_keys(&view, &wanted).map_err(|it| self.unreadable(&it))?;
         let query = Query {
             table,
             watch,
@@ -165,15 +226,58 @@ impl WatchSource {
             expired_since,
             keys_only: fetch.keys_only,
         };
-        let mut page = Page { changes: Vec::new(), next, next_expiry: None, bytes };
-        self.read_keys(&query, (view, events), keys, &mut page)?;
+        let clock = Arc::clone(&found.clock);
+        let mut page =
+            Page { changes: Vec::new(), next: found.next.clone(), next_expiry: None, bytes };
+        if watch.summaries && table.item_policy.is_none() {
+            let (keyspace, is_rescan) = (table.keyspace.def.id, asked.expired_since_ms.is_some());
+            let events = Events { store: &self.store, keyspace, wanted: &wanted, is_rescan, now };
+            self.read_events(&query, &events, found, &mut page)?;
+        } else {
+            self.read_keys(&query, view, found.keys, &mut page)?;
+        }
         Ok(page.finish(self.accepted(table, vnode, &clock)?))
+    }
+
+    fn read_events(
+        &self,
+        query: &Query<'_>,
+        events: &Events<'_>,
+        mut found: ChangePage,
+        page: &mut Page<'_>,
+    ) -> Result<(), RequestError> {
+        let summaries =
+            found.keys.iter().map(|(key, _)| self.summary(query, key)).collect::<Result<_, _>>()?;
+        let described =
+            events.describe(&mut found, summaries).map_err(|it| self.unreadable(&it))?;
+        let mut keys = found.keys.into_iter().zip(described).peekable();
+        page.next = found.next;
+        while let Some(((key, after), described)) = keys.next() {
+            page.add_key(key, described);
+            if *page.bytes >= RESPONSE_BYTES && keys.peek().is_some() {
+                page.next = Some(after);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn summary(&self, query: &Query<'_>, key: &Bytes) -> Result<Summary, RequestError> {
+        let (state, next_expiry) =
+            self.examine(query.table, key, query.expired_since, query.watch)?;
+        let now = self.env.wall();
+        let since = Millis(now.0.saturating_sub(self.expired_parts_kept_ms()));
+        let expired = match state {
+            Some(WatchedState::Deleted) => expired_at(&self.store, query.table, key, (since, now)),
+            _ => Ok(None),
+        };
+        Ok(Summary::new(state.as_ref(), expired.map_err(|it| self.row_error(it))?, next_expiry))
     }
 
     fn read_keys(
         &self,
         query: &Query<'_>,
-        (view, mut events): (VnodeView, Events),
+        view: VnodeView,
         keys: Vec<(Bytes, Bytes)>,
         page: &mut Page<'_>,
     ) -> Result<(), RequestError> {
@@ -192,15 +296,12 @@ impl WatchSource {
                     true => (Some(WatchedState::Deleted), None),
                     false => self.examine(query.table, &key, query.expired_since, query.watch)?,
                 };
-                let state = events.replace(state, self.env.wall()).map(|state| match state {
+                let state = state.map(|state| match state {
                     // It was created after the snapshot, so the next pass delivers its entries.
                     WatchedState::Typed(new) if new.is_stream() => WatchedState::Deleted,
                     state => state,
                 });
-                page.add((
-                    state.map(|state| Changed::Key(KeyChange { key, state, merge_fault: None })),
-                    expiry,
-                ));
+                page.add_key(key, (state, expiry));
             }
             if *page.bytes >= RESPONSE_BYTES && at + 1 < count {
                 page.next = Some(after);
@@ -218,14 +319,9 @@ impl WatchSource {
         key: &Bytes,
         page: &mut Page<'_>,
     ) -> Result<Option<Delivery>, RowError> {
-        let &Query {
-            table,
-            watch: &Watch { expiries, summaries, .. },
-            initial,
-            expired_since,
-            keys_only,
-        } = query;
-        if keys_only || !table.is_typed() || summaries && table.item_policy.is_none() {
+        let &Query { table, watch: &Watch { expiries, .. }, initial, expired_since, keys_only } =
+            query;
+        if keys_only || !table.is_typed() {
             return Ok(None);
         }
         let (key, now) = (self.locate(key), self.env.wall());
@@ -318,16 +414,6 @@ impl WatchSource {
         }
         let elements = if summaries { 1 } else { ELEMENTS };
         let (expiry, mut state) = (expiry_at(now)?, self.state_of(table, key, elements)?);
-        if summaries && state == WatchedState::Deleted {
-            // A deleted key shows nothing at earlier times either.
-            let earlier = Millis(now.0.saturating_sub(self.expired_parts_kept_ms()));
-            if let Some(ended) = expiry_at(earlier)?.filter(|it| it.next <= self.env.wall()) {
-                state = WatchedState::Typed(KeyOutcome {
-                    expires: Some(ended.next),
-                    ..KeyOutcome::default()
-                });
-            }
-        }
         // A key that is collected before the watcher returns is in no rescan.
         if let (WatchedState::Typed(page), Some(expiry)) = (&mut state, expiry) {
             page.expires = earlier(page.expires, expiry.end);
