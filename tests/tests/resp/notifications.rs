@@ -134,7 +134,7 @@ async fn events_of_short_lives(
                 writer.tell(&SHORT_LIVES[life].replace('@', key));
                 pending += usize::from(life + 1 < keys.len());
                 eventually("the key expires", || {
-                    std::future::ready(writer.tell(&format!("EXISTS {key}")).number() == 0)
+                    std::future::ready(words(&writer.tell(&format!("EXISTS {key}"))) == "0")
                 })
                 .await?;
             }

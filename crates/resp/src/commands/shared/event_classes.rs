@@ -22,6 +22,11 @@ impl Classes {
         bits(letter).is_some_and(|bits| self.0 & bits == bits)
     }
 
+    /// Every letter. As in Redis, the displayed form omits `n` beside `A`.
+    pub(crate) fn letters(self) -> Vec<u8> {
+        LETTERS.iter().copied().filter(|it| self.has(*it)).collect()
+    }
+
     pub(crate) fn is_enabled(self) -> bool {
         (self.0 & ALL != 0 || self.has(b'n')) && (self.has(b'K') || self.has(b'E'))
     }

@@ -100,7 +100,7 @@ impl Notifier {
 
     fn encode(&self, tag: u8) -> Bytes {
         let (time, classes) = *self.setting.lock();
-        [&[tag][..], &time.to_be_bytes(), classes.to_string().as_bytes()].concat().into()
+        [&[tag][..], &time.to_be_bytes(), &classes.letters()].concat().into()
     }
 
     fn receive(&self, encoded: &[u8]) {
