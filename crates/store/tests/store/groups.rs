@@ -171,7 +171,10 @@ fn a_repair_that_brings_only_a_context_keeps_the_version() {
 fn a_write_that_was_truncated_before_it_arrived_changes_the_version() {
     for (is_written, is_truncated) in [(true, true), (true, false), (false, true)] {
         let (node, peer, table) = (Node::new(1), Node::new(2), "ks.lww");
-        let version = || node.store.key_version(&node.row(table, "k"), NOW).unwrap();
+        let version = || {
+            let current = node.store.catalog().table(&table.parse().unwrap()).cloned().unwrap();
+            node.store.key_version(&node.store.row_key(&current, "k".into()), NOW).unwrap()
+        };
         let (row, before) = (node.row(table, "k"), version());
         if is_written {
             peer.put(

@@ -15,7 +15,7 @@ use super::partitions::{TOPOLOGY, run};
 
 /// Rows between the ends of a batch. Each delays the throttled repair by a second.
 fn fillers() -> impl Iterator<Item = (String, String)> {
-    (0..10).map(|n| (format!("n{n}"), "x".repeat(1_000_000)))
+    ('b'..='q').map(|name| (name.to_string(), "x".repeat(1_000_000)))
 }
 
 /// The values other than fillers, without eu's replica.
@@ -63,13 +63,16 @@ async fn a_half_repaired_key_is_refused_until_it_is_whole() -> Result<()> {
     write(eu, "app/chat/k?consistency=all", &first)?;
     cli(&cluster, "rates set cross_dc_mb=1 --node us-1")?;
     cli(&cluster, "dev cut us eu --wait")?;
-    run(eu, "SELECT app.hash,HSET k a new z new")?;
-    run(eu, "SELECT app.sums,MULTI,HINCRBY k a 5,HINCRBY k z 5,EXEC")?;
-    write(eu, "app/chat/k", &[put("a", "new"), put("z", "new")])?;
     for (name, value) in fillers() {
         run(eu, &format!("SELECT app.hash,HSET k {name} {value}"))?;
         write(eu, "app/chat/k", &[put(&name, &value)])?;
     }
+    run(eu, "SELECT app.hash,HSET k a new z new")?;
+    run(eu, "SELECT app.sums,MULTI,HINCRBY k a 5,HINCRBY k z 5,EXEC")?;
+    write(eu, "app/chat/k", &[put("a", "new"), put("z", "new")])?;
+    // Only repair may deliver the batches: the fillers fill the sockets, and this empties the link's queue.
+    cli(&cluster, "dev kill eu-1")?;
+    cli(&cluster, "dev start eu-1")?;
 
     cli(&cluster, "dev heal --wait")?;
     shows(us, "SELECT app.hash,HGET k a", "new").await?;
