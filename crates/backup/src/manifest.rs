@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use futures::TryStreamExt;
 use meridian_types::{Partitioner, Strength, TableDef, TableName, TableOptions};
 use meridian_wire::operations::ExportRowsRequest;
+use meridian_wire::records::SALVAGE;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
@@ -200,6 +201,11 @@ impl Table {
 }
 
 impl Manifest {
+    /// Whether a key may hold part of a batch.
+    pub(crate) fn is_salvaged(&self) -> bool {
+        self.source.replicas == SALVAGE
+    }
+
     pub(crate) fn table(&self, name: &TableName) -> Option<&Table> {
         self.tables.iter().find(|table| table.name == *name)
     }

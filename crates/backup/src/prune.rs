@@ -148,7 +148,9 @@ async fn mark(
         };
         let manifest = repository.read_manifest(folder, &id).await.map_err(advise)?;
         let scope = (manifest.source.cluster.clone(), manifest.source.keyspace.clone());
-        let is_whole = folder == Folder::Complete && manifest.unread_nodes.is_empty();
+        let is_whole = folder == Folder::Complete
+            && manifest.unread_nodes.is_empty()
+            && !manifest.is_salvaged();
         let is_newest_whole = is_whole && has_whole.insert(scope.clone());
         let newer: &mut usize = newer.entry(scope).or_default();
         let last_ms = repository

@@ -191,6 +191,9 @@ impl<C: Connection> Restore<'_, C> {
             let nodes = Vec::from_iter(unread.iter().map(String::as_str)).join(", ");
             self.job.note(format!("the backup lacks any writes that only {nodes} held"));
         }
+        if plan.manifest.is_salvaged() {
+            self.job.note("the backup was salvaged, so a key may hold part of a batch".to_owned());
+        }
         // Last, because the verification can take hours.
         self.check_tables(plan).await
     }

@@ -126,5 +126,10 @@ async fn a_backup_has_every_acknowledged_write_or_names_the_unread_nodes() -> Re
     location.run(&format!("restore --address {}", node.grpc))?;
     assert_eq!(values(&node, "GET /v1/kv/both/rows/far")?, "far");
     assert_eq!(values(&node, "GET /v1/kv/remote/rows/pending")?, "pending");
+
+    let whole = location.run(&create)?;
+    location.run(&format!("{create} --replicas salvage"))?;
+    let pruned = location.run("backup prune --keep 1")?;
+    assert!(pruned["kept"].as_array().unwrap().contains(&whole["id"]), "{pruned}");
     Ok(())
 }
