@@ -46,7 +46,6 @@ pub(crate) struct Peer {
     /// The read eligibility that the peer reported for its vnodes that are not intact.
     unsound: ArcSwapOption<Unsound>,
     half_round_trip_ms: AtomicU64,
-    takes_channels: AtomicBool,
     stopping: AtomicBool,
     status: Mutex<PeerStatus>,
 }
@@ -70,15 +69,6 @@ impl Peer {
     /// The peer's liveness.
     pub(crate) fn status(&self) -> PeerStatus {
         *self.status.lock()
-    }
-
-    pub(crate) fn set_takes_channels(&self, takes: bool) {
-        self.takes_channels.store(takes, Ordering::Relaxed);
-    }
-
-    /// Whether the peer accepts published messages.
-    pub(crate) fn takes_channels(&self) -> bool {
-        self.takes_channels.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_stopping(&self, stopping: bool) {
@@ -144,7 +134,6 @@ impl Peers {
                 differing_vnodes,
                 unsound,
                 half_round_trip_ms: AtomicU64::new(0),
-                takes_channels: AtomicBool::new(false),
                 stopping: AtomicBool::new(false),
                 status: Mutex::new(unknown),
             }

@@ -83,7 +83,6 @@ impl Gossiper {
         for member in node.gossip().members(self.env.now()) {
             if let Some(peer) = self.cluster.peers().get(member.node) {
                 peer.set_status(PeerStatus { phi: member.phi, ..peer.status() });
-                peer.set_takes_channels(node.gossip().fact(member.node, PUBSUB_FACT).is_some());
             }
         }
     }

@@ -15,7 +15,7 @@ use super::rpc::{Caller, MAX_IN_FLIGHT, Rpc, RpcError, encode};
 use crate::cluster::ClusterView;
 use crate::env::Env;
 
-/// The gossip fact that a node accepts published messages. Older releases do not announce it.
+/// The gossip fact that a node accepts published messages. Older releases wait for it.
 pub(super) const PUBSUB_FACT: &str = "channels";
 
 /// How long a question waits. By default, a node that hangs is declared down before that.
@@ -57,8 +57,7 @@ impl PubSub {
     }
 
     fn peers(&self) -> impl Iterator<Item = NodeId> {
-        let peers = self.cluster.others().filter(|peer| peer.takes_channels());
-        peers.map(|peer| peer.id).filter(|peer| self.cluster.is_near(*peer))
+        self.cluster.others().map(|peer| peer.id).filter(|peer| self.cluster.is_near(*peer))
     }
 
     pub(crate) fn receive(&self, caller: Caller, said: &Publication) {
