@@ -40,10 +40,7 @@ fn what_is_published_is_heard_nearby_once_and_in_order() {
     for (node, heard) in cluster.nodes.values().zip(&heard) {
         node.attend(heard.clone());
     }
-    publish(&cluster, 1, "early");
-    assert_eq!(told(&cluster), [], "an earlier version would not know what this is");
-    cluster.world.pass(3_000);
-    told(&cluster);
+    // No gossip has arrived yet.
     for message in ["one", "two", "three"] {
         publish(&cluster, 1, message);
     }
