@@ -35,16 +35,13 @@ fn copies_a_database_twice(cluster: &Cluster, source: &Reference) -> Result<()> 
     fill(&mut redis);
     let url = format!("redis://:s3%2Fcret@{}/2", source.address);
     let report = cluster.meridian(&["import", &url])?;
-    assert_eq!((&report["keys"], &report["table"]), (&12.into(), &"redis.db2".into()), "{report}");
-    assert_eq!(
-        report["skipped_keys"],
-        serde_json::json!([{ "key": "nothing", "type": "empty HyperLogLog" }])
-    );
+    assert_eq!((&report["keys"], &report["table"]), (&13.into(), &"redis.db2".into()), "{report}");
     assert!(report["notes"].to_string().contains("skipped database 0 with 1 key"), "{report}");
     let mut ours = Client::of_each(cluster).remove(0);
     ours.tell("SELECT 2");
     assert_eq!(ours.pipeline(READS), redis.pipeline(READS));
 
+    assert_eq!(ours.pipeline("EXISTS nothing;PFCOUNT nothing"), [Integer(1), Integer(0)]);
     assert!(matches!(ours.tell("XADD events 1099 a 1"), Value::Error(_)));
 
     ours.tell("INCR counter;EXPIRE counter 100;SADD set extra;RPUSH short z");

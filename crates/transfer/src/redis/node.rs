@@ -136,10 +136,6 @@ impl NodeScan {
                 key.rewind();
                 self.open = Some(key);
             }
-            Ok(page) if page.is_sketch && page.records.is_empty() => {
-                let kind = "empty HyperLogLog".to_owned();
-                out.push_back(RedisEvent::Skipped { key: key.name, kind });
-            }
             Ok(page) => {
                 out.extend(page.is_sketch.then_some(RedisEvent::ConvertedSketch));
                 out.extend(page.records.into_iter().map(RedisEvent::Record));

@@ -16,7 +16,9 @@ pub(super) fn rows(value: &[u8]) -> Option<Vec<(u8, Bytes)>> {
         _ => return None,
     };
     let rows = (0..=u8::MAX).zip(registers.chunks(REGISTERS / SKETCH_ROWS));
-    let used = rows.filter(|(_, ranks)| ranks.iter().any(|rank| *rank > 0));
+    let is_used = |ranks: &[u8]| ranks.iter().any(|rank| *rank > 0);
+    // An empty sketch exists through its first row.
+    let used = rows.filter(|(row, ranks)| is_used(ranks) || *row == 0 && !is_used(&registers));
     used.map(|(row, ranks)| Some((row, encode(ranks)?))).collect()
 }
 
@@ -64,7 +66,7 @@ mod tests {
         // 256 zeros, one register of rank 3, and 16,127 zeros.
         let converted = sketch(b"\x40\xff\x88\x7e\xfe").unwrap();
         assert_eq!(converted.iter().map(|(row, _)| *row).collect::<Vec<_>>(), [1]);
-        assert_eq!(sketch(b"\x7f\xff"), Some(Vec::new()));
+        assert_eq!(sketch(b"\x7f\xff"), Some(vec![(0, Registers::default().to_bytes())]));
         for body in [&b""[..], b"\x7f", b"\x7f\xfe", b"\x7f\xff\x00", b"\x7f\xff\x7f\xff\x00"] {
             assert_eq!(sketch(body), None, "{body:?}");
         }
