@@ -7,18 +7,18 @@
 //! INVARIANT: count and bytes in memory are those of the tree; they are counted anew at the start.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::{DecodeError, Delta};
+use meridian_crdt::{DecodeError, Delta, Dot};
 use meridian_types::varint::{Reader, put_bytes, put_u64};
 use meridian_types::{BatchId, Millis, NodeId, RowKey, WriteId};
 use parking_lot::Mutex;
 
+use super::batch_records::{BatchRecords, KEY_BYTES};
 use super::hints::codec::{put_row, read_row, read_write_id};
 use crate::logs::locator::Locator;
-use crate::metadata::{MemMetadata, MetadataError, MetadataTree, MetadataTrees, SledMetadata};
+use crate::metadata::{MemMetadata, MetadataError, MetadataTrees, SledMetadata};
 use crate::store::Store;
 
 /// Bytes of batches that a node keeps, its own and others'; beyond it they are refused. A batch is
@@ -28,12 +28,9 @@ pub const MAX_BATCH_BYTES: u64 = 1 << 30;
 /// Batches that are found by the names of their writes, at most. A retry of another one is kept beside it.
 const MAX_NAMED: usize = 65_536;
 
-const TREE: &str = "batches";
 const VERSION: u8 = 1;
 /// A write id follows the row.
 const HAS_WRITE_ID: u8 = 0x01;
-/// Bytes of a key, which count as stored with its value.
-const KEY_BYTES: u64 = 16;
 
 /// A batch that is kept until it is whole.
 #[derive(Clone, Debug, PartialEq)]
@@ -162,7 +159,7 @@ pub struct BatchCounters {
 #[derive(Debug)]
 pub struct Batches {
     trees: Arc<dyn MetadataTrees>,
-    tree: Arc<dyn MetadataTree>,
+    records: BatchRecords,
     limit: u64,
     counters: Mutex<BatchCounters>,
     named: Mutex<Named>,
@@ -213,19 +210,15 @@ impl Batches {
     }
 
     fn open(trees: Arc<dyn MetadataTrees>, limit: u64) -> Result<Self, BatchError> {
-        let tree = trees.tree(TREE)?;
         let (mut counters, mut named) = (BatchCounters::default(), Named::default());
-        tree.visit(Bound::Unbounded, &mut |key, value| {
+        let records = BatchRecords::open(&*trees, |record| {
             counters.batches += 1;
-            counters.bytes += KEY_BYTES + value.len() as u64;
-            // One that is damaged is told of when it is to be brought about.
-            if let Some(Ok(batch)) = read_batch(key, value) {
-                named.insert(&batch);
-            }
-            true
+            counters.bytes += record.bytes;
+            // A damaged one is reported when it is replayed.
+            record.head.iter().for_each(|head| named.insert(&head.batch));
         })?;
         let (counters, named) = (Mutex::new(counters), Mutex::new(named));
-        Ok(Self { trees, tree, limit, counters, named, locator: Locator::default() })
+        Ok(Self { trees, records, limit, counters, named, locator: Locator::default() })
     }
 
     /// Makes the log return writes with their vnodes in this store's ring, although they may have
@@ -234,10 +227,10 @@ impl Batches {
         self.locator.follow(store);
     }
 
-    fn encode(&self, batch: &KeptBatch) -> Vec<u8> {
+    fn tagged(&self, batch: &KeptBatch) -> KeptBatch {
         let mut batch = batch.clone();
         self.locator.tag(batch.writes.iter_mut().map(|write| &mut write.row));
-        batch.to_bytes()
+        batch
     }
 
     fn located(&self, mut batch: KeptBatch) -> KeptBatch {
@@ -251,22 +244,19 @@ impl Batches {
     /// # Errors
     /// See [`BatchError`].
     pub fn keep(&self, batch: &KeptBatch) -> Result<Option<KeptBatch>, BatchError> {
-        let key = batch.id.to_bytes();
         let mut counters = self.counters.lock();
-        if self.tree.get(&key)?.is_some() {
+        if self.records.get(batch.id)?.is_some() {
             return Ok(None);
         }
         let other = self.other_try(batch)?;
         if other.as_ref().is_some_and(|other| other.id < batch.id) {
             return Ok(other);
         }
-        let bytes = self.encode(batch);
-        let cost = KEY_BYTES + bytes.len() as u64;
-        if counters.bytes + cost > self.limit {
+        let room = self.limit.saturating_sub(counters.bytes);
+        let Some(cost) = self.records.put(&self.tagged(batch), None, room)? else {
             counters.refused += 1;
             return Err(BatchError::Full { bytes: counters.bytes, limit: self.limit });
-        }
-        self.tree.insert(&key, &bytes)?;
+        };
         counters.batches += 1;
         counters.bytes += cost;
         counters.kept += 1;
@@ -278,9 +268,9 @@ impl Batches {
     }
 
     fn remove(&self, counters: &mut BatchCounters, id: BatchId) -> Result<(), BatchError> {
-        if let Some(len) = self.tree.remove(&id.to_bytes())? {
+        if let Some(bytes) = self.records.remove(id)? {
             counters.batches = counters.batches.saturating_sub(1);
-            counters.bytes = counters.bytes.saturating_sub(KEY_BYTES + len as u64);
+            counters.bytes = counters.bytes.saturating_sub(bytes);
             self.named.lock().remove(id);
         }
         Ok(())
@@ -307,12 +297,11 @@ impl Batches {
     /// # Errors
     /// See [`BatchError`]; the batch stays as it was.
     pub fn replace(&self, batch: &KeptBatch) -> Result<(), BatchError> {
-        let key = batch.id.to_bytes();
         let mut counters = self.counters.lock();
-        if let Some(before) = self.tree.get(&key)? {
-            let bytes = self.encode(batch);
-            self.tree.insert(&key, &bytes)?;
-            counters.bytes = counters.bytes - before.len() as u64 + bytes.len() as u64;
+        if let Some(before) = self.records.get(batch.id)?
+            && let Some(bytes) = self.records.put(&self.tagged(batch), Some(&before), u64::MAX)?
+        {
+            counters.bytes = counters.bytes - before.bytes + bytes;
         }
         Ok(())
     }
@@ -322,14 +311,10 @@ impl Batches {
     /// # Errors
     /// See [`BatchError`].
     pub fn batch(&self, id: BatchId) -> Result<Option<KeptBatch>, BatchError> {
-        let Some(bytes) = self.tree.get(&id.to_bytes())? else { return Ok(None) };
-        let batch = KeptBatch::from_bytes(id, &bytes);
-        batch
-            .map(|batch| Some(self.located(batch)))
-            .map_err(|cause| BatchError::Damaged { id, cause })
+        Ok(self.records.read(id, &|_| true)?.map(|batch| self.located(batch)))
     }
 
-    /// Some writes of a logged batch. They are copied, so that they do not keep the rest in memory.
+    /// The writes of a logged batch that are wanted by their rows and dots.
     ///
     /// # Errors
     /// See [`BatchError`].
@@ -337,12 +322,14 @@ impl Batches {
     pub fn part(
         &self,
         id: BatchId,
-        is_wanted: &dyn Fn(&KeptWrite) -> bool,
+        is_wanted: &dyn Fn(&RowKey, Dot) -> bool,
     ) -> Result<Option<KeptBatch>, BatchError> {
-        let Some(mut batch) = self.batch(id)? else { return Ok(None) };
-        batch.writes.retain(is_wanted);
-        let copy = KeptBatch::from_bytes(id, &batch.to_bytes().into());
-        copy.map(Some).map_err(|cause| BatchError::Damaged { id, cause })
+        let is_wanted = |write: &KeptWrite| {
+            let mut row = write.row.clone();
+            self.locator.locate([&mut row]);
+            is_wanted(&row, write.delta.entry.dot)
+        };
+        Ok(self.records.read(id, &is_wanted)?.map(|batch| self.located(batch)))
     }
 
     /// Batches behind `after` in the order of their names: at most `max_batches`, and no more than
@@ -356,18 +343,15 @@ impl Batches {
         max_batches: usize,
         max_bytes: usize,
     ) -> Result<Vec<Result<KeptBatch, BatchError>>, BatchError> {
-        let start = after.map(BatchId::to_bytes);
-        let from = start.as_ref().map_or(Bound::Unbounded, |id| Bound::Excluded(&id[..]));
-        let (mut page, mut bytes) = (Vec::new(), 0usize);
-        self.tree.visit(from, &mut |key, value| {
-            bytes = bytes.saturating_add(value.len());
-            if page.len() == max_batches || (bytes > max_bytes && !page.is_empty()) {
-                return false;
-            }
-            page.extend(read_batch(key, value).map(|read| read.map(|it| self.located(it))));
-            true
+        // The page must not come out empty because its batches were forgotten meanwhile.
+        let (_unchanged, mut ids, mut bytes) = (self.counters.lock(), Vec::new(), 0);
+        self.records.visit(after, &mut |id, record| {
+            bytes += record.bytes - KEY_BYTES;
+            let fits = ids.len() < max_batches && (bytes <= max_bytes as u64 || ids.is_empty());
+            ids.extend(fits.then_some(id));
+            fits
         })?;
-        Ok(page)
+        Ok(ids.into_iter().filter_map(|id| self.batch(id).transpose()).collect())
     }
 
     /// Forgets batches: they are whole.
@@ -395,19 +379,13 @@ impl Batches {
     }
 }
 
-/// `None` where the key names no batch.
-fn read_batch(key: &[u8], value: &[u8]) -> Option<Result<KeptBatch, BatchError>> {
-    let id = BatchId::from_bytes(key.try_into().ok()?);
-    let batch = KeptBatch::from_bytes(id, &Bytes::copy_from_slice(value));
-    Some(batch.map_err(|cause| BatchError::Damaged { id, cause }))
-}
-
 #[cfg(test)]
 mod tests {
-    use meridian_crdt::{Actor, Context, Dot, Entry};
+    use meridian_crdt::{Actor, Context, Entry};
     use meridian_types::{Hlc, Incarnation, KeyspaceId, TableId, VnodeId};
     use proptest::prelude::*;
 
+    use super::super::batch_records::{HEADS, Head, PIECES};
     use super::*;
 
     fn batch(name: u8, writes: u64) -> KeptBatch {
@@ -458,6 +436,57 @@ mod tests {
         }
     }
 
+    fn large() -> KeptBatch {
+        let mut large = batch(1, 3);
+        large.writes[1].delta.entry.value = Some(vec![7; 128 << 10].into());
+        large
+    }
+
+    #[test]
+    fn a_part_of_a_large_batch_needs_only_its_piece() {
+        let (metadata, large) = (MemMetadata::new(), large());
+        let log = Batches::in_memory(&metadata, MAX_BATCH_BYTES).unwrap();
+        log.keep(&large).unwrap();
+        let key = large.id.to_bytes();
+        let head = metadata.tree(HEADS).unwrap().get(&key).unwrap().unwrap();
+        assert_eq!(hex(&head), include_str!("batch-version-2.hex").trim());
+        for bit in 0..head.len() * 8 {
+            let mut flipped = head.to_vec();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(Head::from_bytes(large.id, &head.slice(..bit / 8)).is_err());
+            assert!(
+                Head::from_bytes(large.id, &flipped.into())
+                    .iter()
+                    .all(|it| it.batch.writes.len() == 3)
+            );
+        }
+        metadata.tree(PIECES).unwrap().remove(&[&key[..], &[0; 4]].concat()).unwrap();
+        let last = log.part(large.id, &|_, dot| dot.counter == 3).unwrap().unwrap();
+        assert_eq!(last.writes, large.writes[2..]);
+        assert!(matches!(log.batch(large.id), Err(BatchError::Damaged { .. })));
+    }
+
+    #[test]
+    fn a_power_cut_leaves_a_large_batch_whole_or_gone() {
+        let (metadata, first, mut second) = (MemMetadata::new(), large(), large());
+        second.writes.swap(0, 1);
+        let log = Batches::in_memory(&metadata, MAX_BATCH_BYTES).unwrap();
+        log.keep(&first).unwrap();
+        log.replace(&second).unwrap();
+        log.forget(&[first.id]).unwrap();
+        assert_eq!(log.counters().bytes, 0);
+        let (id, states, mut seen) = (first.id, [None, Some(first), Some(second)], [false; 3]);
+        for seed in 0..100 {
+            let left = metadata.crash_clone_keeping(seed);
+            let log = Batches::in_memory(&left, MAX_BATCH_BYTES).unwrap();
+            let found = log.batch(id).unwrap();
+            seen[states.iter().position(|it| *it == found).unwrap()] = true;
+            log.forget(&[id]).unwrap();
+            assert_eq!(left.tree(PIECES).unwrap().last_key().unwrap(), None);
+        }
+        assert_eq!(seen, [true; 3]);
+    }
+
     proptest! {
         #[test]
         fn arbitrary_and_damaged_bytes_are_errors_or_the_only_spelling(
@@ -496,7 +525,7 @@ mod tests {
             let last = Some(batch(2, 0).id);
             assert_eq!(names(log.page(last, 9, 1).unwrap()), [3]);
             assert_eq!(log.batch(batch(1, 0).id).unwrap(), Some(batch(1, 2)));
-            let first = log.part(batch(1, 0).id, &|it| it.delta.entry.dot.counter == 1);
+            let first = log.part(batch(1, 0).id, &|_, dot| dot.counter == 1);
             assert_eq!(first.unwrap(), Some(batch(1, 1)));
             log.forget(&[batch(1, 0).id, batch(7, 0).id]).unwrap();
             assert_eq!(log.batch(batch(1, 0).id).unwrap(), None);

@@ -4,6 +4,7 @@
 //! - `batchlog`: atomic batches that are not yet fully applied.
 //! - `registers`: the promises and votes of Paxos acceptors.
 
+mod batch_records;
 pub(crate) mod batchlog;
 pub(crate) mod hints;
 mod locator;

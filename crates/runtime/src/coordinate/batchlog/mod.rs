@@ -10,7 +10,7 @@ use meridian_coordinator::BatchMachine;
 use meridian_coordinator::message::{LoggedBatch, NamedWrite, ReplicaReply, VnodeDot};
 use meridian_coordinator::stage::Inquiry;
 use meridian_store::{BatchError, Batches, KeptBatch, KeptWrite};
-use meridian_types::{BatchId, Millis, Mutation, broken};
+use meridian_types::{BatchId, Millis, Mutation, RowKey, broken};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -89,9 +89,8 @@ impl Batchlog {
         let Some((keyspace, vnode, dots)) = part.filter(|_| !is_running) else {
             return Ok(ReplicaReply::Needed(is_running));
         };
-        let is_asked = |it: &KeptWrite| {
-            (it.row.keyspace, it.row.vnode) == (keyspace, vnode)
-                && dots.contains(it.delta.entry.dot)
+        let is_asked = |row: &RowKey, dot| {
+            (row.keyspace, row.vnode) == (keyspace, vnode) && dots.contains(dot)
         };
         let mut given_up = self.given_up.lock();
         let Some(kept) = self.log.part(batch, &is_asked)?.map(logged) else {
@@ -135,8 +134,9 @@ impl Batchlog {
             return Ok(true);
         }
         let mut given_up = self.given_up.lock();
-        let kept = self.log.batch(id)?.map(logged);
-        if kept.is_some_and(|batch| batch.writes.iter().any(|write| write.dot() == dot)) {
+        let is_asked =
+            |row: &RowKey, it| (row.keyspace, row.vnode, it) == (dot.keyspace, dot.vnode, dot.dot);
+        if self.log.part(id, &is_asked)?.is_some_and(|batch| !batch.writes.is_empty()) {
             return Ok(true);
         }
         given_up.insert((id, dot));
