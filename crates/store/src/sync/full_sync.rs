@@ -1,12 +1,13 @@
 //! Applies the pages of a full sync, which also removes what the peer has seen deleted.
 
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
 use meridian_crdt::{Row, VnodeClock};
+use meridian_lsm::KeyRange;
 use meridian_types::{KeyspaceId, RowKey, TableId, VnodeId};
 
-use super::ingest::Ingest;
+use super::ingest::{Ingest, Vacant};
 use crate::error::StoreError;
 use crate::format::key::PagePosition;
 use crate::rows::join_batch::JoinBatch;
@@ -75,6 +76,19 @@ fn is_before(key: &Bytes, end: &Bound<Bytes>) -> bool {
     }
 }
 
+/// A range without its vacant part, which may hold the blocks of a whole dropped copy.
+fn around(range: KeyRange, vacant: Option<[Bytes; 2]>) -> Vec<KeyRange> {
+    let Some([first, last]) = vacant.filter(|ends| ends.iter().all(|key| range.contains(key)))
+    else {
+        return vec![range];
+    };
+    let before =
+        (range.0.as_ref() != Bound::Included(&first)).then_some((range.0, Bound::Excluded(first)));
+    let after =
+        (range.1.as_ref() != Bound::Included(&last)).then_some((Bound::Excluded(last), range.1));
+    before.into_iter().chain(after).collect()
+}
+
 /// Joins a page, and an empty row for each local row that it lacks. `pull` is the sync that
 /// guards the page's range.
 pub(crate) fn sweep_page(
@@ -95,13 +109,18 @@ pub(crate) fn sweep_page(
     }
     let mut shown = Vec::from_iter(page.iter().map(|(it, _)| (it.table.def.id, &it.key[..])));
     shown.sort_unstable();
+    let (pull, mut vacant) = (pull.filter(|pull| **pull.peer == *peer), Vacant::new());
+    let left = pull.map(|mut pull| pull.take(&page, &mut vacant)).transpose()?;
+    swept.changed += left.as_ref().map_or(0, |left| page.len() - left.len()) as u64;
     // The local rows come first, so that the scan does not read the page back.
     let (Bound::Included(first), end) = joiner.tables.stored_range(vnode) else { return Ok(swept) };
     let all = (first, end);
     let span = Span { after, until };
     for table in joiner.tables.of_keyspace(keyspace, None) {
         let Some(range) = span.of(table.def.id, all.clone()) else { continue };
-        for stored in table.tree.scan(range, &joiner.engine.snapshot().uncached()) {
+        let snapshot = joiner.engine.snapshot().uncached();
+        let ranges = around(range, vacant.remove(&table.def.id));
+        for stored in ranges.into_iter().flat_map(|range| table.tree.scan(range, &snapshot)) {
             let (stored_key, _) = stored.map_err(|cause| table.failed(b"", cause))?;
             if shown.binary_search(&(table.def.id, &stored_key)).is_ok() {
                 continue;
@@ -114,13 +133,8 @@ pub(crate) fn sweep_page(
             joining.store()?;
         }
     }
-    if let Some(mut pull) = pull.filter(|pull| **pull.peer == *peer) {
-        let left = pull.take(&page)?;
-        swept.changed += (page.len() - left.len()) as u64;
-        page = left;
-    }
     let mut joining = JoinBatch::begin(joiner, &vnodes, vnode, by)?;
-    for (place, row) in page {
+    for (place, row) in left.unwrap_or(page) {
         swept.add(sweep_row(&mut joining, place, row, peer)?);
     }
     joining.store()?;

@@ -6,7 +6,7 @@
 //! INVARIANT: the clock gets no dot of a waiting row unnoticed. The stream has passed the row, so a
 //! write with that dot is refused, and every other way counts as an interference.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +15,7 @@ use bytes::Bytes;
 use meridian_crdt::typed::may_lose_boundary;
 use meridian_crdt::{Row, VnodeClock};
 use meridian_lsm::{Backfill, Backfilled, Db, Looked, Seqno, Snapshot, WriteBatch};
-use meridian_types::{RowKey, VnodeId};
+use meridian_types::{RowKey, TableId, VnodeId};
 
 use super::full_sync::sweep_row;
 use crate::error::StoreError;
@@ -34,6 +34,9 @@ const MAX_WAITING: usize = 8;
 /// A row of a page, and where it belongs.
 pub(crate) type PageRow<'a> = (Place, &'a Row);
 
+/// The first and last stored key of a page in each table that has no local row between them.
+pub(crate) type Vacant = BTreeMap<TableId, [Bytes; 2]>;
+
 /// The rows of one table in a page.
 #[derive(Default)]
 struct Split<'p, 'r> {
@@ -42,6 +45,8 @@ struct Split<'p, 'r> {
     others: Vec<&'p PageRow<'r>>,
     /// When the last of `new` was deleted here, as by the drop of an earlier copy; 0 if none was.
     deleted_at: Seqno,
+    /// Whether this replica has only tombstones in their range.
+    is_vacant: bool,
 }
 
 /// An SSTable with rows of one table and one vnode.
@@ -84,6 +89,7 @@ impl<'a> Ingest<'a> {
     pub(crate) fn take<'r>(
         &mut self,
         page: &[PageRow<'r>],
+        vacant: &mut Vacant,
     ) -> Result<Vec<PageRow<'r>>, StoreError> {
         let (mut left, mut encoded) = (Vec::new(), Vec::new());
         for rows in page.chunk_by(|a, b| a.0.table.def.id == b.0.table.def.id) {
@@ -104,8 +110,12 @@ impl<'a> Ingest<'a> {
             let snapshot = self.joiner.engine.snapshot().uncached();
             drop(vnode);
             let indexes = table.indexes.all();
-            let Split { new, others, deleted_at } =
+            let Split { new, others, deleted_at, is_vacant } =
                 self.split(rows, &clock, &snapshot, !indexes.is_empty())?;
+            if is_vacant {
+                let ends = [0, rows.len() - 1].map(|at| Bytes::copy_from_slice(&rows[at].0.key));
+                vacant.insert(table.def.id, ends);
+            }
             if self.files.open.is_none() && new.iter().map(|it| size(it)).sum::<usize>() < MIN_BYTES
             {
                 left.extend_from_slice(rows);
@@ -157,8 +167,12 @@ impl<'a> Ingest<'a> {
         let table = &*rows[0].0.table;
         let bound = |at: usize| Bound::Included(Bytes::copy_from_slice(&rows[at].0.key));
         let mut stored = table.tree.changed((bound(0), bound(rows.len() - 1)), 0, snapshot);
+        let mut is_vacant = true;
         let mut look = || match stored.look(&mut { usize::MAX }) {
-            Ok(Looked::Changed(key)) => Ok(Some((key, stored.deleted_at()))),
+            Ok(Looked::Changed(key)) => {
+                is_vacant &= stored.deleted_at().is_some();
+                Ok(Some((key, stored.deleted_at())))
+            }
             Ok(Looked::Passed(_) | Looked::End) => Ok(None),
             Err(cause) => Err(table.failed(b"", cause)),
         };
@@ -186,7 +200,7 @@ impl<'a> Ingest<'a> {
                 split.deleted_at = split.deleted_at.max(deleted_at.unwrap_or(0));
             }
         }
-        Ok(split)
+        Ok(Split { is_vacant, ..split })
     }
 
     /// Ends the open SSTable, and returns whether any is waiting.
