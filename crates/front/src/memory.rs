@@ -5,7 +5,8 @@
 //! reply is known only once it exists, so far beyond the limit a connection is closed instead of waiting.
 //!
 //! A running write exists in several copies, so these get only a part of the limit. While they fill
-//! it, all uploads pause: the data then waits in the clients, and no timeout runs yet.
+//! it, all uploads pause: the data then waits in the clients, and no timeout runs yet. Copies
+//! outlive their request in the queues to other replicas, so a process above its budget extends the pause.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,6 +29,8 @@ const FREE_BYTES: usize = 4 << 10;
 const HARD_FACTOR: usize = 2;
 /// The limit of running requests is one part in so many of the limit.
 const RUNNING_SHARE: usize = 8;
+/// While the process is short of memory, large uploads get one part in so many of the limit.
+const SCARCE_SHARE: usize = 4;
 /// A holder makes progress whenever it has sent or received this much.
 const PROGRESS_BYTES: usize = 64 << 10;
 /// This many full HTTP/2 windows reach the limit.
@@ -37,6 +40,22 @@ const TICK: Duration = Duration::from_millis(250);
 const STALLED_TICKS: u32 = 8;
 /// The same for a holder that the node itself has paused.
 const PAUSED_TICKS: u32 = 40;
+
+/// A pause is extended by as many reports as it has lasted, up to this number.
+const MAX_EXTENSION: u32 = 20;
+
+/// How close the process is to its memory budget.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Pressure {
+    /// The caches can make room for a burst.
+    #[default]
+    Low,
+    /// They have little left to give.
+    Scarce,
+    /// The process is above its budget nevertheless.
+    Exceeded,
+}
 
 /// The memory that the connections of a node share.
 pub struct ClientMemory {
@@ -50,6 +69,9 @@ struct Holders {
     /// By size and identity.
     all: BTreeMap<(usize, usize), Holder>,
     total: usize,
+    pressure: Pressure,
+    /// For how many reports of the pressure the pause may outlast the running requests.
+    extension: u32,
     /// The bytes of running requests.
     running: usize,
     /// Whether they have reached their limit, and have not fallen to half of it since.
@@ -85,10 +107,33 @@ impl Holders {
     /// The size at which an upload pauses. Small ones pause last, but before they would be closed.
     fn pause_bytes(&self, limit: usize) -> usize {
         match self.counted().saturating_sub(limit) {
-            0 => usize::MAX,
+            _ if !self.is_full(limit) => usize::MAX,
             excess if excess <= limit / 4 => PROGRESS_BYTES,
             _ => 0,
         }
+    }
+
+    const fn has_drained(&self, limit: usize) -> bool {
+        self.running <= limit / RUNNING_SHARE / 2
+    }
+
+    fn is_extended(&self) -> bool {
+        self.pressure == Pressure::Exceeded && self.extension > 0
+    }
+
+    /// Lets the uploads go on if they no longer have to wait for running requests.
+    fn end_pause(&mut self, limit: usize) {
+        if self.is_busy && self.has_drained(limit) && !self.is_extended() {
+            (self.is_busy, self.extension) = (false, 0);
+            let waiting = self.all.values().filter(|it| !it.paused.is_empty());
+            self.favoured = waiting.filter_map(|it| it.ticket).min();
+            self.resume(usize::MAX);
+        }
+    }
+
+    fn is_full(&self, limit: usize) -> bool {
+        self.counted()
+            > if self.pressure >= Pressure::Scarce { limit / SCARCE_SHARE } else { limit }
     }
 
     fn counted(&self) -> usize {
@@ -104,12 +149,7 @@ impl Drop for Running<'_> {
         let (limit, mut holders) = (self.0.limit, self.0.state.lock());
         holders.running -= self.1;
         holders.has_served |= self.1 >= PROGRESS_BYTES;
-        if holders.is_busy && holders.running <= limit / RUNNING_SHARE / 2 {
-            holders.is_busy = false;
-            let waiting = holders.all.values().filter(|it| !it.paused.is_empty());
-            holders.favoured = waiting.filter_map(|it| it.ticket).min();
-            holders.resume(usize::MAX);
-        }
+        holders.end_pause(limit);
     }
 }
 
@@ -137,6 +177,22 @@ impl ClientMemory {
         self.limit
     }
 
+    /// Takes a report of the pressure. Unless that is low, the next one must follow within moments.
+    pub fn report(&self, pressure: Pressure) {
+        let mut holders = self.state.lock();
+        let was_full = holders.is_full(self.limit);
+        holders.pressure = pressure;
+        holders.extension = match holders.is_busy && !holders.has_drained(self.limit) {
+            true => MAX_EXTENSION.min(holders.extension + 1),
+            false => holders.extension.saturating_sub(1),
+        };
+        holders.end_pause(self.limit);
+        if holders.is_full(self.limit) != was_full {
+            holders.resume(usize::MAX);
+            self.filled.notify_one();
+        }
+    }
+
     /// How much an HTTP/2 client may send before the node reads it.
     #[must_use]
     pub fn window_bytes(&self) -> u32 {
@@ -162,7 +218,7 @@ impl ClientMemory {
 
     fn tick(&self) {
         let mut holders = self.state.lock();
-        if holders.counted() <= self.limit {
+        if !holders.is_full(self.limit) {
             return;
         }
         self.filled.notify_one();
@@ -213,7 +269,7 @@ impl ClientMemory {
             holders.resume(usize::MAX);
         } else if paused_at < usize::MAX {
             holders.resume(1);
-        } else if counted > self.limit {
+        } else if holders.is_full(self.limit) {
             self.filled.notify_one();
         }
     }
@@ -313,8 +369,9 @@ impl Held {
         let must_wait = holders.is_busy
             || self.bytes >= holders.pause_bytes(pool.limit)
                 && holders.all.keys().next_back() != Some(&own);
-        let favoured =
-            holders.favoured.filter(|_| holders.running / HARD_FACTOR < pool.limit / RUNNING_SHARE);
+        let favoured = holders.favoured.filter(|_| {
+            !holders.is_extended() && holders.running / HARD_FACTOR < pool.limit / RUNNING_SHARE
+        });
         let Holders { all, last_ticket, .. } = &mut *holders;
         let Some(Holder { paused, is_paused, ticket, .. }) = all.get_mut(&own) else {
             return Poll::Ready(Ok(()));
@@ -410,6 +467,30 @@ mod tests {
         let (_pool, held) = holders([7 * MIB, 6 * MIB, 2 * FREE_BYTES, 100]);
         assert_eq!(held.each_ref().map(may_read), [true, false, false, true]);
         assert!(held.iter().all(may_wait));
+    }
+
+    #[test]
+    fn large_uploads_pause_earlier_while_memory_is_scarce() {
+        let (pool, held) = holders([3 * MIB, 2 * MIB, 2 * FREE_BYTES]);
+        for (pressure, goes_on) in [(Pressure::Scarce, false), (Pressure::Low, true)] {
+            pool.report(pressure);
+            assert_eq!(held.each_ref().map(may_read), [true, goes_on, true]);
+        }
+    }
+
+    #[test]
+    fn above_the_budget_a_pause_lasts_at_most_twice_as_long() {
+        let (pool, [held]) = holders([MIB]);
+        for later in [&[Pressure::Exceeded; 3][..], &[Pressure::Scarce]] {
+            let running = pool.run(MIB);
+            (0..3).for_each(|_| pool.report(Pressure::Exceeded));
+            drop(running);
+            for pressure in later {
+                assert!(!may_read(&held));
+                pool.report(*pressure);
+            }
+            assert!(may_read(&held));
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Shrinks the caches while the process is close to its memory budget.
+//! Shrinks the caches, and then holds uploads back, while the process is close to its memory budget.
 //!
 //! Resident memory includes what no queue counts: connections, repair, merge functions, indexes and
 //! the allocator's overhead.
@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use meridian_options::StorageOptions;
+use meridian_server::{Doors, Pressure};
 use meridian_store::Store;
 use meridian_telemetry::resident_bytes;
 
@@ -15,6 +16,8 @@ const HIGH_PERCENT: u64 = 95;
 const LOW_PERCENT: u64 = 90;
 /// Without any cache, every read would go to the disk and the queues would grow.
 const MIN_CACHE_PERCENT: u64 = 10;
+/// With less of their size, the caches cannot make room for a burst.
+const SCARCE_PERCENT: u64 = 30;
 
 /// The caches' next percentage of their full size, `caches`.
 fn next_percent(percent: u64, resident: u64, budget: u64, caches: u64) -> u64 {
@@ -26,7 +29,7 @@ fn next_percent(percent: u64, resident: u64, budget: u64, caches: u64) -> u64 {
 }
 
 /// Never returns.
-pub(crate) async fn relieve(store: &Store, options: &StorageOptions) {
+pub(crate) async fn relieve(store: &Store, doors: &Doors, options: &StorageOptions) {
     let (budget, mut percent) = (options.resident_limit_bytes(), 100);
     let caches = options.row_cache_bytes + options.block_cache_bytes;
     loop {
@@ -41,6 +44,11 @@ pub(crate) async fn relieve(store: &Store, options: &StorageOptions) {
             tokio::task::block_in_place(|| store.scale_caches(next));
             percent = next;
         }
+        doors.report_memory(match percent {
+            SCARCE_PERCENT.. => Pressure::Low,
+            _ if resident > budget => Pressure::Exceeded,
+            _ => Pressure::Scarce,
+        });
     }
 }
 

@@ -89,10 +89,11 @@ pub(crate) async fn run(
         _ = terminate.recv() => None,
         _ = interrupt.recv() => None,
         () = reloader.run(replaceable) => None,
-        () = crate::memory_pressure::relieve(node.store(), &options.storage) => None,
+        () = crate::memory_pressure::relieve(node.store(), &doors, &options.storage) => None,
         why = broken(&node) => Some(why),
     };
     tracing::info!("shutting down");
+    doors.report_memory(meridian_server::Pressure::Low);
     node.announce_stop();
     doors.close().await;
     // The doors have let go of the node; a client that still waits holds it a moment longer.

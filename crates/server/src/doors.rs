@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use meridian_front::memory::DEFAULT_BYTES;
+use meridian_front::memory::{ClientMemory, DEFAULT_BYTES, Pressure};
 use meridian_resp::Server;
 use meridian_service::Service;
 use meridian_telemetry::{Door, Metrics};
@@ -72,6 +72,7 @@ pub struct ListenerSettings {
 /// The open doors of one node.
 pub struct Doors {
     halls: Vec<Hall>,
+    memory: Arc<ClientMemory>,
     addresses: DoorAddresses,
     grpc_health: Option<grpc::HealthReporter>,
     options: Arc<DoorsOptions>,
@@ -200,6 +201,7 @@ impl Doors {
         };
         let mut doors = Self {
             halls: Vec::new(),
+            memory: memory.clone(),
             addresses: DoorAddresses::default(),
             grpc_health: None,
             options: options.clone(),
@@ -239,6 +241,12 @@ impl Doors {
     #[must_use]
     pub fn addresses(&self) -> DoorAddresses {
         self.addresses
+    }
+
+    /// Holds uploads back while the process is short of memory. Call it at short intervals.
+    #[doc(hidden)]
+    pub fn report_memory(&self, pressure: Pressure) {
+        self.memory.report(pressure);
     }
 
     /// Lets nobody in any more, waits for the requests that run (at most

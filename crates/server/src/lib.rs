@@ -42,6 +42,8 @@ use meridian_front::{self as front, codes, token, validate};
 pub use dev::{DevAction, DevCluster, DevLink, DevNode, DevReply, DevStatus};
 pub use doors::{DoorError, Doors, ListenerSettings};
 pub use health::{Check, CheckStatus, Health, HealthSource, Readiness};
+#[doc(hidden)]
+pub use meridian_front::memory::Pressure;
 pub use meridian_front::{
     DoorAddresses, DoorLimits, DoorsOptions, Password, PipelineOrder, RespTransactions,
 };
