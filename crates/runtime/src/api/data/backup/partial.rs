@@ -8,8 +8,8 @@ use meridian_crdt::{DotSet, Row};
 /// Writes that the replicas must have between them, so that every batch in this row is whole.
 ///
 /// Repair copies rows rather than batches, but leaves its source's clock in each row's context
-/// (rule 6). That clock includes the entry, unlike a writer's context, and the rest of the entry's
-/// batch, which has the same actor.
+/// ([`Row::join_answer`]). That clock includes the entry, unlike a writer's context, and the rest of
+/// the entry's batch, which has the same actor.
 pub(super) fn required_writes(subkey: &Bytes, row: &Row) -> DotSet {
     let (context, mut required) = (row.context().dots(), DotSet::default());
     if !context.is_empty() && repeats_earlier_writes(subkey, row) {
