@@ -130,6 +130,7 @@ pub use sync::span_digests::HeldSpan;
 pub use sync::verify::{Digested, Inspected, VERIFIED_BYTES, VERIFIED_ROWS, Verifying};
 pub use vnode::feed::{ChangedVnodes, NextChanges};
 pub use vnode::heat::{COUNTED_KEYS, Heat, VnodeLoad};
+pub use vnode::overwritten::OverwrittenExpiry;
 pub use vnode::session_waiters::{Awaited, MAX_WAITING};
 pub use watch::changes::{
     ChangePage, Changes, ChangesSince, Listing, ViewedRow, ViewedRows, VnodeView,

@@ -15,18 +15,27 @@ thread_local! {
     static READING: Cell<Reading> = const { Cell::new(Reading::Patient) };
 }
 
+/// Restores the earlier mode, also after a panic.
+struct Restored(Reading);
+
+impl Drop for Restored {
+    fn drop(&mut self) {
+        READING.set(self.0);
+    }
+}
+
+/// Lets reads wait for the disk even inside [`at_once`], for work that follows a change.
+#[doc(hidden)]
+pub fn patiently<T>(act: impl FnOnce() -> T) -> T {
+    let _restored = Restored(READING.replace(Reading::Patient));
+    act()
+}
+
 /// Does something that reads files, unless it would have to wait for the disk.
 ///
 /// `None`: a read was declined, with [`std::io::ErrorKind::WouldBlock`], and what `act` made of that error is dropped.
 /// So it must not have changed anything by then. It may be done again where there is time.
 pub fn at_once<T>(act: impl FnOnce() -> T) -> Option<T> {
-    /// As it was before, also after a panic.
-    struct Restored(Reading);
-    impl Drop for Restored {
-        fn drop(&mut self) {
-            READING.set(self.0);
-        }
-    }
     let _restored = Restored(READING.replace(Reading::AtOnce));
     let done = act();
     (READING.get() == Reading::AtOnce).then_some(done)

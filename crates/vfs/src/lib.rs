@@ -29,7 +29,7 @@ mod residency;
 mod std_fs;
 mod volatile;
 
-pub use at_once::at_once;
+pub use at_once::{at_once, patiently};
 pub use error::{IoError, Op};
 pub use fault_fs::{Fault, FaultFs, FaultRule};
 pub use mem_fs::{CrashChoice, MemFs, SyncMoment, SyncPoint};

@@ -32,6 +32,16 @@ fn subscribe(address: &str) -> Client {
     subscriber
 }
 
+fn recreate(cluster: &Cluster, table: &str, policy: &str) -> Result<()> {
+    cluster.meridian(&["table", "drop", table, "--yes"])?;
+    cluster.meridian(&["table", "create", table, "--policy", policy]).map(drop)
+}
+
+async fn expiry(client: &mut Client, key: &str) -> Result<()> {
+    let exists = format!("EXISTS {key}");
+    eventually("the key expires", || std::future::ready(words(&client.tell(&exists)) == "0")).await
+}
+
 /// Runs seeded commands through all nodes, and compares the events of each key.
 fn differences(cluster: &Cluster, reference: &Reference, seed: u64) -> Result<Vec<String>> {
     let (mut nodes, mut redis) = (Client::of_each(cluster), Client::connect(&reference.address));
@@ -133,10 +143,7 @@ async fn events_of_short_lives(
                 let (writer, life) = (&mut writers[(n + round) % 3], (n + shift) % keys.len());
                 writer.tell(&SHORT_LIVES[life].replace('@', key));
                 pending += usize::from(life + 1 < keys.len());
-                eventually("the key expires", || {
-                    std::future::ready(words(&writer.tell(&format!("EXISTS {key}"))) == "0")
-                })
-                .await?;
+                expiry(writer, key).await?;
             }
         }
         while pending > 0 {
@@ -171,6 +178,62 @@ async fn a_key_that_is_written_again_expires_once_as_in_redis() -> Result<()> {
         let ours = events_of_short_lives(&mut nodes, &address, classes).await?;
         assert_eq!(ours, events_of_short_lives(&mut redis, &reference.address, classes).await?);
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_without_a_label_follows_the_expiry_of_its_key() -> Result<()> {
+    let cluster = Cluster::start_with("three-node", &["listen.resp_keyspace_events=K$x"]).await?;
+    recreate(&cluster, "redis.db1", "lww")?;
+    recreate(&cluster, "redis.db2", "siblings")?;
+    let nodes = cluster.nodes()?;
+    let writer = &mut Client::connect(&nodes[0].resp);
+    writer.tell("CONSISTENCY ALL;SET first v;HSET hash f v");
+    let subscriber = &mut subscribe(&nodes[1].resp);
+    writer.tell("PEXPIRE hash 20");
+    expiry(writer, "hash").await?;
+    cluster.meridian(&["put", "redis.db0", "hash", "v"])?;
+    expect(subscriber, "0__:hash expired set");
+    for (database, level) in [(0, "LOCAL_SERIAL"), (1, "ALL"), (2, "ALL"), (1, "LOCAL_SERIAL")] {
+        let key = format!("{database}__:{level}");
+        // Among siblings, the first value would stay.
+        for command in &["SET @ v EX 900", "SET @ v PX 100"][usize::from(database == 2)..] {
+            let command = command.replace('@', level);
+            assert!(
+                writer.tell(&format!("SELECT {database};CONSISTENCY {level};{command}")).is_ok()
+            );
+            expect(subscriber, &format!("{key} set"));
+        }
+        expiry(writer, level).await?;
+        writer.tell(&format!("SET {level} w PX 100"));
+        expect(subscriber, &format!("{key} expired set expired"));
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_missed_a_renewal_reports_no_expiry() -> Result<()> {
+    let settings = &["--proxy-all", "listen.resp_keyspace_events=Kx"];
+    let cluster = Cluster::start_with("three-node", settings).await?;
+    recreate(&cluster, "redis.db1", "lww")?;
+    let [one, other, isolated] = &cluster.nodes()?[..] else { panic!("three nodes") };
+    let writer = &mut Client::connect(&one.resp);
+    let in_both = |commands| format!("SELECT 1;{commands};SELECT 0;{commands}");
+    writer.tell("CONSISTENCY ALL;SET first v");
+    let subscriber = &mut subscribe(&isolated.resp);
+    writer.tell(&in_both("SET renewed v EX 12;SET replaced v EX 12;SET deleted v EX 12"));
+    writer.tell("SET due v EX 14;CONSISTENCY LOCAL_QUORUM");
+    for node in [one, other] {
+        cluster.meridian(&["dev", "partition", &isolated.name, &node.name])?;
+    }
+    let deleted = writer.tell(&in_both("EXPIRE renewed 900;SET replaced w;DEL deleted"));
+    assert_eq!(words(&deleted), "1");
+    expiry(writer, "due").await?;
+    writer.tell(&in_both("SET replaced x"));
+    cluster.meridian(&["dev", "heal"])?;
+    expect(subscriber, "0__:due expired");
+    writer.tell("SELECT 1;SET end v PX 1000");
+    expect(subscriber, "1__:end expired");
     Ok(())
 }
 

@@ -39,13 +39,10 @@ impl<S: Snapshot> Overlay<'_, S> {
         let string = self.load(key, &single_row(None, Kind::Value))?;
         let state = &self.keys[key];
         let (head, string) = (&state.rows[RowId::HEAD].stored, &state.rows[string].stored);
-        let Some(passed) = PassedDeadlines::of(head, string, self.settings.now)? else {
+        let Some(passed) = PassedDeadlines::of(head, string, (Millis(0), self.settings.now))?
+        else {
             return Ok(None);
         };
-        let mut stored = Overlay::new(&mut *self.snapshot, self.settings);
-        if stored.key(&state.name).and_then(|key| stored.kind(key, None))?.is_some() {
-            return Ok(None);
-        }
         let (snapshot, range) = (&*self.snapshot, (Bound::Unbounded, Some(label::PREFIX)));
         passed.expired_at(|mask| {
             snapshot.scan(&state.located, (b"", mask), range).map(|row| row.map_err(Stop::Aborted))

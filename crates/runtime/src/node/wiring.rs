@@ -250,7 +250,7 @@ impl Subsystems {
         let importer = build!(Importer: env store cluster rpc load replica modes write_coordinator
             path evaluator leadership);
         let watch_source = build!(WatchSource: env store cluster rpc replica evaluator resolver
-            row_reader merger);
+            row_reader merger prober);
         let watches = build!(Watches: env store cluster rpc modes resolver watch_source);
         let exporter = build!(Exporter: env store cluster rpc replica hints batchlog catalog_sync modes
             read_coordinator watches);

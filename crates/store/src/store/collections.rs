@@ -1,8 +1,8 @@
 //! Typed keys.
 
-use meridian_crdt::DotSet;
 use meridian_crdt::typed::label::Trace;
 use meridian_crdt::typed::{Kind, Selection, Subkey};
+use meridian_crdt::{DotSet, VnodeClock};
 use meridian_types::{Epoch, Millis, TableDef, TableId, VnodeId};
 
 use super::Store;
@@ -11,6 +11,7 @@ use crate::collections::single_key::{self, Look, TypedError, TypedWrite};
 use crate::collections::slot::SlotTransaction;
 use crate::error::StoreError;
 use crate::rows::write::Minted;
+use crate::vnode::overwritten::OverwrittenExpiry;
 use crate::watch::changes::{ChangePage, ChangesSince};
 
 impl Store {
@@ -22,6 +23,28 @@ impl Store {
         page: &mut ChangePage,
     ) -> Result<Vec<(Vec<Trace>, bool)>, StoreError> {
         if page.keys.is_empty() { Ok(Vec::new()) } else { self.changes().traces(wanted, page) }
+    }
+
+    /// When a missing key expired, if that was between two times.
+    #[doc(hidden)]
+    pub fn expired_at(
+        &self,
+        table: TableId,
+        key: &[u8],
+        between: (Millis, Millis),
+    ) -> Result<Option<Millis>, StoreError> {
+        self.changes().expired_at((table, self.vnode_of(key)), key, between)
+    }
+
+    /// The expiries that writes beyond `seen` have erased. They are recorded from the first call on.
+    #[doc(hidden)]
+    pub fn overwritten_expiries(
+        &self,
+        place: (TableId, VnodeId),
+        seen: &VnodeClock,
+        now: Millis,
+    ) -> Result<Vec<OverwrittenExpiry>, StoreError> {
+        self.changes().overwritten_expiries(place, seen, now)
     }
 
     /// The rows of a key to which any of `dots` was applied. Returns `None` if the index of recent

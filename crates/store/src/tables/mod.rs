@@ -3,6 +3,7 @@
 pub(crate) mod catalog;
 mod catalog_copy;
 pub(crate) mod dropped;
+pub(crate) mod expired;
 pub(crate) mod hot_keys;
 pub(crate) mod indexes;
 pub(crate) mod masks;

@@ -27,6 +27,7 @@ use super::feed::Feed;
 use super::full_sync_progress::Passing;
 use super::gc_state::GcState;
 use super::heat::VnodeLoad;
+use super::overwritten::OverwrittenExpiries;
 use super::retirement_fences::Closings;
 use super::session_waiters::Waiters;
 use super::watches::Watches;
@@ -82,6 +83,7 @@ pub(crate) struct Vnode {
     pub(crate) witness: Option<(TableId, StoredKey)>,
     /// The versions of watched keys.
     pub(crate) watches: Watches,
+    pub(crate) overwritten: OverwrittenExpiries,
     /// What was asked of it since somebody looked.
     pub(crate) load: VnodeLoad,
     /// The highest counter that this life's actor had used here when the vnode was dropped: its clock does
@@ -332,6 +334,7 @@ impl Vnodes {
             expired: BTreeMap::new(),
             witness: None,
             watches: Watches::default(),
+            overwritten: OverwrittenExpiries::default(),
             load: VnodeLoad::default(),
             minted: 0,
         };

@@ -7,6 +7,7 @@ pub(crate) mod full_sync_progress;
 pub(crate) mod gc_state;
 pub(crate) mod heat;
 pub(crate) mod locks;
+pub(crate) mod overwritten;
 pub(crate) mod recent_dots;
 pub(crate) mod retired;
 pub(crate) mod retirement_fences;

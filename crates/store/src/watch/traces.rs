@@ -4,13 +4,16 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use meridian_crdt::typed::label::{self, Effect, Label, Trace};
-use meridian_crdt::{Dot, DotSet, Row};
+use meridian_crdt::{Dot, DotSet, Row, VnodeClock};
 use meridian_lsm::Snapshot;
+use meridian_types::{Millis, TableId, VnodeId};
 
 use super::changes::{ChangeFinder, ChangePage, ChangesSince};
 use crate::error::StoreError;
 use crate::format::key::{self, end_behind, head_len};
+use crate::tables::expired::expired_at;
 use crate::tables::table::Table;
+use crate::vnode::overwritten::OverwrittenExpiry;
 use crate::vnode::retired::missing_dots;
 
 /// The most labels that are read of one key. A page ends with the key that brings it to as many.
@@ -23,6 +26,32 @@ pub(crate) fn is_label(stored: &[u8]) -> bool {
 }
 
 impl ChangeFinder<'_> {
+    pub(crate) fn expired_at(
+        &self,
+        (table, vnode): (TableId, VnodeId),
+        key: &[u8],
+        between: (Millis, Millis),
+    ) -> Result<Option<Millis>, StoreError> {
+        let table = &*self.tables.get(table)?;
+        let locked = table.vnodes.lock(vnode);
+        let (clock, snapshot) = (locked.clock().clone(), self.engine.snapshot());
+        drop(locked);
+        let head = key::encode(self.tables.token(key).high(), key);
+        expired_at((self.recent, table), (&clock, &snapshot), &head, between)
+    }
+
+    pub(crate) fn overwritten_expiries(
+        &self,
+        (table, vnode): (TableId, VnodeId),
+        seen: &VnodeClock,
+        now: Millis,
+    ) -> Result<Vec<OverwrittenExpiry>, StoreError> {
+        let vnodes = self.tables.vnodes_with(self.tables.get(table)?.def.keyspace, &[vnode])?;
+        let mut vnode = vnodes.lock(vnode);
+        let records = vnode.overwritten.read(table, now).iter().copied();
+        Ok(records.filter(|it| !seen.contains(it.write.1)).collect())
+    }
+
     pub(crate) fn traces(
         &self,
         wanted: &ChangesSince<'_>,

@@ -5,6 +5,7 @@ use meridian_lsm::{Commit, Tree, WriteBatch};
 use meridian_types::{Hlc, Mutation, broken};
 use parking_lot::MutexGuard;
 
+use super::overwritten::StoredGroup;
 use super::{ChangeSource, Derived, Writer};
 use crate::cache::ChangedRow;
 use crate::error::StoreError;
@@ -148,8 +149,13 @@ impl<'a> VnodeGuard<'a> {
             NewClock::With(dot) => self.put_clock(&mut batch, &self.clock_with(*dot)),
             NewClock::Whole(clock) => self.put_clock(&mut batch, clock),
         }
+        let before = self.overwritten.is_observing().then(|| self.writer.db.snapshot());
         let commit = self.write_batch(batch, bounds, None)?;
         let derived = &self.writer.derived;
+        if let Some(before) = before {
+            let stored = StoredGroup { recent: &derived.recent, before, top, source };
+            stored.note_expiries(self, rows.clone().collect());
+        }
         rows.clone().for_each(|row| self.index_row(row, source));
         derived.caches.update_caches(&mut self.vnode, rows);
         self.raise(top);
@@ -249,6 +255,7 @@ impl<'a> VnodeGuard<'a> {
         if !new.is_empty() {
             self.passing.interferences += 1;
             self.watches.note_gap();
+            self.overwritten.withdraw_all();
             self.replace(clock);
         }
         Ok(())

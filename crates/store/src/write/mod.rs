@@ -5,6 +5,7 @@ pub(crate) mod boundaries;
 pub(crate) mod counter_history;
 pub(crate) mod group;
 pub(crate) mod guard;
+mod overwritten;
 mod watched;
 
 use std::sync::{Arc, OnceLock};

@@ -18,12 +18,17 @@ pub struct PassedDeadlines<'a> {
 }
 
 impl<'a> PassedDeadlines<'a> {
-    /// Reads them from a key's head row and the row of its string; `None` if there are none.
+    /// Reads those after `since` from a key's head row and the row of its string; `None` if there
+    /// are none.
     ///
     /// # Errors
     /// A value that no head encodes to.
-    pub fn of(head: &'a Row, string: &Row, now: Millis) -> Result<Option<Self>, DecodeError> {
-        let (present, mut floor) = (Expiry::at(head.entries(), now)?, Millis(0));
+    pub fn of(
+        head: &'a Row,
+        string: &Row,
+        (since, now): (Millis, Millis),
+    ) -> Result<Option<Self>, DecodeError> {
+        let (present, mut floor) = (Expiry::at(head.entries(), now)?, since);
         let mut times = Vec::from_iter(
             string.entries().iter().filter_map(written_under).chain(present.whole_key),
         );
@@ -39,7 +44,7 @@ impl<'a> PassedDeadlines<'a> {
         Ok((!times.is_empty()).then_some(Self { head, present, times }))
     }
 
-    /// The one that ended a key which shows nothing; `None` if it was deleted or emptied in time.
+    /// The one that ended the key; `None` if it still exists, or was deleted or emptied in time.
     /// `scan` lists the rows after the head row, and may omit those that its mask hides.
     ///
     /// # Errors
@@ -50,25 +55,28 @@ impl<'a> PassedDeadlines<'a> {
         I: Iterator<Item = Result<(Bytes, Row), E>>,
     {
         let cleared = Head::of(self.head.entries())?.cleared;
-        for at in self.times.iter().rev() {
-            let before = Expiry::at(self.head.entries(), Millis(at.0 - 1))?;
+        let exists = |expiry: &Expiry| -> Result<bool, E> {
             let (mut hiding, mut skipped) = (Hiding::by(cleared.clone().into()), cleared.clone());
-            skipped.union_with(&before.expired.dots);
-            for found in scan(skipped.into()) {
+            skipped.union_with(&expiry.expired.dots);
+            for found in scan(skipped.into()).take_while(|_| !expiry.has_ended()) {
                 let (subkey, row) = found?;
                 let subkey = Subkey::from_bytes(&subkey)?;
                 hiding.go_to(&subkey, &row)?;
-                if subkey.part != Part::Head && shows(&before, hiding.mask(), &subkey, &row)? {
-                    return Ok(
-                        (!shows(&self.present, hiding.mask(), &subkey, &row)?).then_some(*at)
-                    );
+                if subkey.part != Part::Head
+                    && Element::of(&subkey, &expiry.shown(hiding.mask(), &subkey, &row)?)?.is_some()
+                {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        if !exists(&self.present)? {
+            for at in self.times.iter().rev() {
+                if exists(&Expiry::at(self.head.entries(), Millis(at.0 - 1))?)? {
+                    return Ok(Some(*at));
                 }
             }
         }
         Ok(None)
     }
-}
-
-fn shows(expiry: &Expiry, mask: &Mask, subkey: &Subkey, row: &Row) -> Result<bool, DecodeError> {
-    Ok(!expiry.has_ended() && Element::of(subkey, &expiry.shown(mask, subkey, row)?)?.is_some())
 }

@@ -13,7 +13,7 @@ use meridian_crdt::{Context, VnodeClock};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::Store;
 use meridian_transport::Class;
-use meridian_types::{ConsistencyLevel, NodeId, ReadClass, RowKey, VnodeId};
+use meridian_types::{ConsistencyLevel, Epoch, NodeId, ReadClass, RowKey, VnodeId};
 use meridian_wire::replica::PeerBody;
 
 use super::job::{LeaderPermit, Ordering, Turn, command_of, refused};
@@ -174,21 +174,44 @@ impl Prober {
             replies => replies?,
         };
         replies.retain(|(node, _)| *node != self.env.id());
-        for (node, ProbeReply { clock, .. }) in &replies {
-            let wanted = writes_of(clock);
-            let pull =
-                pin!(self.catch_up.reach(probe.keyspace, vnode, &wanted, *node, budget.deadline()));
-            if !matches!(
-                select(pull, pin!(self.rpc.fallen_silent(*node))).await,
-                Either::Left((true, _))
-            ) {
-                return self.replica.check_writable().map(|()| None);
-            }
+        if !self.pull(budget, &probe, &replies).await {
+            return self.replica.check_writable().map(|()| None);
         }
         if replies.iter().any(|(_, reply)| self.finds_loss(&probe, reply)) {
             return Err(self.refusal(level, "lacks a row that another replica has"));
         }
         Ok(Some(replies))
+    }
+
+    /// Returns whether this replica has got the writes of those that replied.
+    async fn pull(&self, budget: &Budget, probe: &Probe, replies: &[(NodeId, ProbeReply)]) -> bool {
+        for (node, ProbeReply { clock, .. }) in replies {
+            let (wanted, until) = (writes_of(clock), budget.deadline());
+            let pull =
+                pin!(self.catch_up.reach(probe.keyspace, probe.vnode, &wanted, *node, until));
+            let silence = pin!(self.rpc.fallen_silent(*node));
+            if !matches!(select(pull, silence).await, Either::Left((true, _))) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Returns whether this replica has got every write that a read at `LOCAL_QUORUM` would see.
+    pub(crate) async fn reach_local_quorum(
+        &self,
+        budget: &Budget,
+        table: &TableRef,
+        vnode: VnodeId,
+    ) -> bool {
+        let level = ConsistencyLevel::LocalQuorum;
+        let Ok(plan) = self.read_coordinator.plan_read(table, vnode, level) else { return false };
+        let mut round = ProbeRound::start(&plan, |_| false);
+        // The round has each replica's epoch.
+        let probe = Probe::new((table.keyspace.def.id, vnode), ReadClass::of(level), Epoch(0));
+        self.run(&budget.left(self.env.now()), &mut round, &probe).await;
+        let Ok(replies) = self.finish(table, vnode, round) else { return false };
+        self.pull(budget, &probe, &replies).await
     }
 
     /// Makes the replicas of the permit's level pull the writes in `seen`, unless they had them.

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use meridian_crdt::VnodeClock;
 use meridian_crdt::typed::Kind;
-use meridian_crdt::typed::label::{Effect, Trace};
+use meridian_crdt::typed::label::{Effect, Trace, expiry_text};
 use meridian_service::{ReadValue, WatchedState};
-use meridian_store::{ChangePage, ChangesSince, Store, StoreError};
-use meridian_types::{Hlc, KeyspaceId, Millis};
+use meridian_store::{ChangePage, ChangesSince, OverwrittenExpiry, Store, StoreError};
+use meridian_types::{Hlc, KeyspaceId, Millis, Token};
 
 /// How long an expiry waits for writes that were made just before it, such as a renewal.
 const GRACE_MS: u64 = 250;
@@ -16,6 +16,7 @@ type Writes = (Vec<Trace>, bool);
 
 /// What events need of a key's state after its writes.
 pub(super) struct Summary {
+    key: Token,
     /// The events for a write and a removal whose commands are unknown.
     changed: &'static str,
     removed: &'static str,
@@ -26,6 +27,7 @@ pub(super) struct Summary {
 
 impl Summary {
     pub(super) fn new(
+        key: Token,
         state: Option<&WatchedState>,
         expired_at: Option<Millis>,
         next_expiry: Option<Millis>,
@@ -33,6 +35,7 @@ impl Summary {
         let (changed, is_deleted) =
             (changed(state), state == Some(&WatchedState::Deleted) && expired_at.is_none());
         Self {
+            key,
             changed,
             removed: if is_deleted { "gdel" } else { changed },
             expired_at,
@@ -51,6 +54,9 @@ pub(super) struct Events<'a> {
     pub(super) wanted: &'a ChangesSince<'a>,
     /// Whether the page is a search for expired keys, which reports no writes.
     pub(super) is_rescan: bool,
+    /// The replica has what its local quorum had at this time. Without one, only labels prove expiries.
+    pub(super) confirmed: Option<Millis>,
+    pub(super) overwritten: Vec<OverwrittenExpiry>,
     pub(super) now: Millis,
 }
 
@@ -63,10 +69,19 @@ impl Events<'_> {
     ) -> Result<Vec<Described>, StoreError> {
         let delivered = if self.is_rescan { self.wanted.seen } else { &*page.clock };
         self.postpone_expiries(&page.keys, &mut summaries, delivered)?;
-        let writes = match self.is_rescan {
+        let mut writes = match self.is_rescan {
             true => vec![Writes::default(); summaries.len()],
             false => self.store.traces(self.wanted, page)?,
         };
+        for &OverwrittenExpiry { key, deadline, write: (stamp, dot), .. } in &self.overwritten {
+            if self.confirmed.is_some()
+                && page.clock.contains(dot)
+                && let Some(((traces, _), _)) =
+                    writes.iter_mut().zip(&summaries).find(|it| it.1.key == key)
+            {
+                traces.push((stamp, dot, Effect::Labelled(expiry_text(deadline))));
+            }
+        }
         let keys = writes.into_iter().zip(summaries);
         Ok(keys.map(|(writes, key)| (events_of(writes, &key, self.now), key.next_expiry)).collect())
     }
@@ -85,7 +100,8 @@ impl Events<'_> {
         let later = self.store.traces(&wanted, &mut ChangePage { clock, keys, next: None })?;
         for (at, key) in expired.into_iter().enumerate() {
             let is_written = later.get(at).is_none_or(|(traces, _)| !traces.is_empty());
-            let postponed = key.expired_at.take_if(|at| is_written || self.now < at.plus(GRACE_MS));
+            let postponed =
+                key.expired_at.take_if(|at| is_written || self.confirmed < Some(at.plus(GRACE_MS)));
             key.next_expiry = postponed.or(key.next_expiry);
         }
         Ok(())

@@ -1,11 +1,8 @@
 //! Finds when expiry changes a key in a way that its delivered state does not announce: a sibling
 //! leaves a merged value, or the elements of a typed key end at different times.
 
-use std::ops::Bound;
-
 use bytes::Bytes;
-use meridian_crdt::typed::label::{self, PassedDeadlines};
-use meridian_crdt::typed::{Kind, Timeline};
+use meridian_crdt::typed::Timeline;
 use meridian_evaluator::later_deadline;
 use meridian_store::Store;
 use meridian_types::Millis;
@@ -68,28 +65,6 @@ impl PartialExpiry {
         deadlines.push(timelines.first()?.key_deadline);
         first_event(&deadlines, expiries).map(|next| Self { next, end })
     }
-}
-
-/// When a missing key expired, if that was between two times.
-pub(super) fn expired_at(
-    store: &Store,
-    table: &TableRef,
-    key: &Bytes,
-    (since, now): (Millis, Millis),
-) -> Result<Option<Millis>, RowError> {
-    if !table.is_typed() {
-        let ended = PartialExpiry::of(store, table, key, (since, now), true)?;
-        return Ok(ended.map(|it| it.next).filter(|at| *at <= now));
-    }
-    store.with_slot((table.def.id, store.vnode_of(key)), None, now, |slot| {
-        let (slot, range) = (&*slot, (Bound::Unbounded, Some(label::PREFIX)));
-        let key = slot.locate(key)?;
-        let (head, string) = (slot.row(&key, b"")?, slot.row(&key, &[Kind::Value as u8])?);
-        let Some(passed) = PassedDeadlines::of(&head, &string, now)? else { return Ok(None) };
-        let scan =
-            |mask| slot.scan(&key, (b"", mask), range).map(|row| row.map_err(RowError::from));
-        Ok(passed.expired_at(scan)?.filter(|at| *at > since))
-    })?
 }
 
 pub(super) fn first_event(deadlines: &[Option<Millis>], expiries: bool) -> Option<Millis> {

@@ -1,5 +1,6 @@
 //! Answers the requests of watches from this replica's rows.
 
+mod confirm;
 mod vnode;
 
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Semaphore;
 
+use self::confirm::Confirmer;
 use self::vnode::VnodeReader;
 use super::items::ChangedItems;
 use super::key_rows::KeyRows;
@@ -24,7 +26,7 @@ use super::starts::Starts;
 use crate::api::data::resolve::Resolver;
 use crate::api::data::rows::RowReader;
 use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::Merger;
+use crate::coordinate::{Merger, Prober};
 use crate::env::{Env, Host, Spawner};
 use crate::net::{Caller, Rpc, operation_failed};
 use crate::replica::{Evaluator, Replica};
@@ -61,6 +63,7 @@ pub(crate) struct WatchSource {
     rpc: Arc<Rpc>,
     replica: Arc<Replica>,
     reader: VnodeReader,
+    confirmer: Confirmer,
     row_reader: Arc<RowReader>,
     merger: Arc<Merger>,
     starts: Arc<Starts>,
@@ -88,6 +91,7 @@ impl WatchSource {
         resolver: Arc<Resolver>,
         row_reader: Arc<RowReader>,
         merger: Arc<Merger>,
+        prober: Arc<Prober>,
     ) -> Self {
         let starts = Arc::new(Starts::record(&store, env.wall()));
         Self {
@@ -100,6 +104,7 @@ impl WatchSource {
                 resolver,
                 Arc::clone(&starts),
             ),
+            confirmer: Confirmer { env: Arc::clone(&env), store: store.clone(), prober },
             starts,
             env,
             store,
@@ -229,8 +234,11 @@ impl WatchSource {
         let (expected, keys_only) = (fetch.merge_digest, fetch.keys_only);
         let check_merge = || if keys_only { Ok(()) } else { self.check_merge(&table, expected) };
         check_merge()?;
+        let confirmed = self.confirmer.confirm(&table, &watch, &fetch.vnodes).await;
         let (permit, of) = (self.reading.acquire().await, Arc::clone(&table));
-        let read = self.off_thread(move |this| this.reader.read_vnodes(&of, &watch, &fetch)).await;
+        let read = self
+            .off_thread(move |this| this.reader.read_vnodes(&of, &watch, &fetch, &confirmed))
+            .await;
         drop(permit);
         let read = read.map_err(|_aborted| RequestError::Stopping)?;
         // A crash of this process must not expire a cursor.

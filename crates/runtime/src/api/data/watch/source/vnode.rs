@@ -15,13 +15,14 @@ use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RingPosition, V
 use meridian_wire::v1;
 use meridian_wire::v1::watch_fetched::{Status, Vnode as Answer};
 
+use super::confirm::Confirmed;
 use super::{CHANGE_BYTES, Changed, RESPONSE_BYTES, failed};
 use crate::api::data::backup::RowError;
 use crate::api::data::resolve::Resolver;
 use crate::api::data::watch::by_row::{Delivery, Rows, Within};
 use crate::api::data::watch::entries::Entries;
 use crate::api::data::watch::events::{Events, Summary};
-use crate::api::data::watch::expiry::{ELEMENTS, PartialExpiry, earlier, expired_at};
+use crate::api::data::watch::expiry::{ELEMENTS, PartialExpiry, earlier};
 use crate::api::data::watch::items::Items;
 use crate::api::data::watch::leases::Leases;
 use crate::api::data::watch::starts::Starts;
@@ -148,6 +149,7 @@ impl VnodeReader {
         table: &TableRef,
         watch: &Watch,
         fetch: &v1::WatchFetch,
+        confirmed: &Confirmed,
     ) -> Vec<Unmerged> {
         let (until, mut bytes, mut answers) = (self.env.now().plus(RESPONSE_MS), 0, Vec::new());
         for asked in &fetch.vnodes {
@@ -156,7 +158,7 @@ impl VnodeReader {
                 self.replica.check_read(keyspace, vnode, Epoch(0), ReadClass::One).map_err(failed)
             };
             let read = check()
-                .and_then(|()| self.read_vnode(table, watch, (asked, fetch), &mut bytes))
+                .and_then(|()| self.read_vnode(table, watch, (asked, fetch), confirmed, &mut bytes))
                 // Rows that a departing vnode has dropped meanwhile must not pass for deletes.
                 .and_then(|answer| check().map(|()| answer));
             answers.push(read.unwrap_or_else(|error| {
@@ -175,6 +177,7 @@ impl VnodeReader {
         table: &TableRef,
         watch: &Watch,
         (asked, fetch): (&v1::watch_fetch::Vnode, &v1::WatchFetch),
+        confirmed: &Confirmed,
         bytes: &mut usize,
     ) -> Result<Unmerged, RequestError> {
         let vnode = VnodeId(asked.vnode);
@@ -229,10 +232,11 @@ impl VnodeReader {
         let clock = Arc::clone(&found.clock);
         let mut page =
             Page { changes: Vec::new(), next: found.next.clone(), next_expiry: None, bytes };
-        if watch.summaries && table.item_policy.is_none() {
-            let (keyspace, is_rescan) = (table.keyspace.def.id, asked.expired_since_ms.is_some());
-            let events = Events { store: &self.store, keyspace, wanted: &wanted, is_rescan, now };
-            self.read_events(&query, &events, found, &mut page)?;
+        let (is_rescan, confirmed) = (asked.expired_since_ms.is_some(), confirmed.get(&vnode));
+        if is_rescan && confirmed == Some(&None) {
+            (page.next, page.next_expiry) = (None, asked.expired_since_ms.map(Millis));
+        } else if watch.summaries && table.item_policy.is_none() {
+            self.read_events(&query, (&wanted, is_rescan), confirmed.copied(), found, &mut page)?;
         } else {
             self.read_keys(&query, view, found.keys, &mut page)?;
         }
@@ -242,10 +246,24 @@ impl VnodeReader {
     fn read_events(
         &self,
         query: &Query<'_>,
-        events: &Events<'_>,
+        (wanted, is_rescan): (&ChangesSince<'_>, bool),
+        probed: Option<Option<Millis>>,
         mut found: ChangePage,
         page: &mut Page<'_>,
     ) -> Result<(), RequestError> {
+        let (store, keyspace, now) = (&self.store, query.table.keyspace.def.id, self.env.wall());
+        let overwritten = match is_rescan {
+            true => Ok(Vec::new()),
+            false => store.overwritten_expiries((wanted.table, wanted.vnode), wanted.seen, now),
+        };
+        let overwritten = overwritten.map_err(|it| self.unreadable(&it))?;
+        if probed.is_none() && !overwritten.is_empty() {
+            // They came during this fetch, so the next one confirms them.
+            page.next = wanted.from.cloned();
+            return Ok(());
+        }
+        let confirmed = probed.flatten();
+        let events = Events { store, keyspace, wanted, is_rescan, confirmed, overwritten, now };
         let summaries =
             found.keys.iter().map(|(key, _)| self.summary(query, key)).collect::<Result<_, _>>()?;
         let described =
@@ -268,10 +286,18 @@ impl VnodeReader {
         let now = self.env.wall();
         let since = Millis(now.0.saturating_sub(self.expired_parts_kept_ms()));
         let expired = match state {
-            Some(WatchedState::Deleted) => expired_at(&self.store, query.table, key, (since, now)),
+            Some(WatchedState::Deleted) => {
+                self.store.expired_at(query.table.def.id, key, (since, now))
+            }
             _ => Ok(None),
         };
-        Ok(Summary::new(state.as_ref(), expired.map_err(|it| self.row_error(it))?, next_expiry))
+        let token = self.cluster.topology().partitioner().token(key);
+        Ok(Summary::new(
+            token,
+            state.as_ref(),
+            expired.map_err(|it| self.unreadable(&it))?,
+            next_expiry,
+        ))
     }
 
     fn read_keys(

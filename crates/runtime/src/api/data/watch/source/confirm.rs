@@ -1,0 +1,64 @@
+//! Brings a replica up to date before it reports expiries, because it may have missed a renewal.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use meridian_crdt::VnodeClock;
+use meridian_service::{CallContext, Watch};
+use meridian_store::Store;
+use meridian_types::{Millis, VnodeId};
+use meridian_wire::v1::watch_fetch::Vnode;
+
+use crate::cluster::TableRef;
+use crate::coordinate::Prober;
+use crate::env::Env;
+use crate::load::Budget;
+
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The number of vnodes that one fetch probes at once.
+const MAX_PROBES: usize = 32;
+
+/// For each probed vnode, the time up to which the replica has the local quorum's writes, if any.
+pub(super) type Confirmed = BTreeMap<VnodeId, Option<Millis>>;
+
+pub(super) struct Confirmer {
+    pub(super) env: Arc<Env>,
+    pub(super) store: Store,
+    pub(super) prober: Arc<Prober>,
+}
+
+impl Confirmer {
+    /// Probes the vnodes of a fetch that have expiries to report.
+    pub(super) async fn confirm(
+        &self,
+        table: &TableRef,
+        watch: &Watch,
+        asked: &[Vnode],
+    ) -> Confirmed {
+        let is_due = |asked: &&Vnode| {
+            watch.summaries && self.has_overwritten(table, asked)
+                || watch.expiries && asked.expired_since_ms.is_some()
+        };
+        let due = Vec::from_iter(asked.iter().filter(is_due).map(|it| VnodeId(it.vnode)));
+        if due.is_empty() {
+            return Confirmed::new();
+        }
+        let call = CallContext { id: self.env.fresh_request_id(), timeout: TIMEOUT };
+        let (start, budget) = (self.env.wall(), &Budget::new(&call, self.env.now()));
+        let probe = |vnode| async move {
+            (vnode, self.prober.reach_local_quorum(budget, table, vnode).await.then_some(start))
+        };
+        futures::stream::iter(due).map(probe).buffered(MAX_PROBES).collect().await
+    }
+
+    fn has_overwritten(&self, table: &TableRef, asked: &Vnode) -> bool {
+        let seen = asked.clock.as_ref().and_then(|it| VnodeClock::from_bytes(it).ok());
+        let (place, now) = ((table.def.id, VnodeId(asked.vnode)), self.env.wall());
+        self.store
+            .overwritten_expiries(place, &seen.unwrap_or_default(), now)
+            .is_ok_and(|it| !it.is_empty())
+    }
+}
