@@ -117,6 +117,8 @@ struct Slot {
     pass: Option<(VnodeClock, Bytes)>,
     /// Precedes the next page of `pass`, unless that continues a key.
     rescan: Option<Rescan>,
+    /// When the last rescan began. Vnodes take turns, because one without a quorum stays due.
+    rescanned: Millis,
     /// Whether the last fetch was for `rescan`.
     is_rescanning: bool,
     refusals: Vec<(NodeId, Millis, Refusal)>,
@@ -207,14 +209,21 @@ impl Progress {
         for (vnode, slot) in &self.slots {
             may_rescan &= slot.rescan.is_none();
             overdue.extend(slot.is_overdue(wall).then_some(*vnode));
-            expired.extend(slot.seen.next_expiry.filter(|at| *at <= wall).map(|at| (at, *vnode)));
+            expired.extend(
+                slot.seen
+                    .next_expiry
+                    .filter(|at| *at <= wall)
+                    .map(|at| ((slot.rescanned, at), *vnode)),
+            );
         }
         overdue.into_iter().for_each(|vnode| self.enqueue(vnode));
         if may_rescan {
             self.rescans.0 = now;
             expired.sort_unstable();
             for (_, vnode) in expired.into_iter().take(RESCAN_VNODES) {
-                self.slots.entry(vnode).and_modify(|slot| slot.rescan = Some(Rescan::default()));
+                self.slots.entry(vnode).and_modify(|slot| {
+                    (slot.rescan, slot.rescanned) = (Some(Rescan::default()), now)
+                });
                 self.enqueue(vnode);
             }
         }

@@ -21,8 +21,15 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of vnodes that one fetch probes at once.
 const MAX_PROBES: usize = 32;
 
-/// For each probed vnode, the time up to which the replica has the local quorum's writes, if any.
-pub(super) type Confirmed = BTreeMap<VnodeId, Option<Millis>>;
+/// The replica has every write that its local quorum had at some moment.
+pub(super) struct Confirmation {
+    pub(super) time: Millis,
+    /// The replica's own clock at that moment.
+    pub(super) clock: Arc<VnodeClock>,
+}
+
+/// The probed vnodes; `None` if one has no quorum. Those that ran out of time are left out.
+pub(super) type Confirmed = BTreeMap<VnodeId, Option<Confirmation>>;
 
 pub(super) struct Confirmer {
     pub(super) env: Arc<Env>,
@@ -47,11 +54,17 @@ impl Confirmer {
             return Confirmed::new();
         }
         let call = CallContext { id: self.env.fresh_request_id(), timeout: TIMEOUT };
-        let (start, budget) = (self.env.wall(), &Budget::new(&call, self.env.now()));
+        let budget = &Budget::new(&call, self.env.now());
         let probe = |vnode| async move {
-            (vnode, self.prober.reach_local_quorum(budget, table, vnode).await.then_some(start))
+            let (time, clock) = (self.env.wall(), self.store.clock(table.keyspace.def.id, vnode));
+            match self.prober.reach_local_quorum(budget, table, vnode).await {
+                true => Some((vnode, Some(Confirmation { time, clock }))),
+                false => (self.env.now() < budget.deadline()).then_some((vnode, None)),
+            }
         };
-        futures::stream::iter(due).map(probe).buffered(MAX_PROBES).collect().await
+        let probed: Vec<_> =
+            futures::stream::iter(due).map(probe).buffered(MAX_PROBES).collect().await;
+        probed.into_iter().flatten().collect()
     }
 
     fn has_overwritten(&self, table: &TableRef, asked: &Vnode) -> bool {

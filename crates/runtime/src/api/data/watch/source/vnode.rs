@@ -15,7 +15,7 @@ use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RingPosition, V
 use meridian_wire::v1;
 use meridian_wire::v1::watch_fetched::{Status, Vnode as Answer};
 
-use super::confirm::Confirmed;
+use super::confirm::{Confirmation, Confirmed};
 use super::{CHANGE_BYTES, Changed, RESPONSE_BYTES, failed};
 use crate::api::data::backup::RowError;
 use crate::api::data::resolve::Resolver;
@@ -221,7 +221,8 @@ impl VnodeReader {
             Err(Changes::Behind(clock)) => return without_keys(Status::Behind, &clock),
             Err(_) => return expired(),
         };
-        let found = self.store.changed_keys(&view, &wanted).map_err(|it| self.unreadable(&it))?;
+        let mut found =
+            self.store.changed_keys(&view, &wanted).map_err(|it| self.unreadable(&it))?;
         let query = Query {
             table,
             watch,
@@ -229,26 +230,25 @@ impl VnodeReader {
             expired_since,
             keys_only: fetch.keys_only,
         };
-        let clock = Arc::clone(&found.clock);
         let mut page =
             Page { changes: Vec::new(), next: found.next.clone(), next_expiry: None, bytes };
         let (is_rescan, confirmed) = (asked.expired_since_ms.is_some(), confirmed.get(&vnode));
-        if is_rescan && confirmed == Some(&None) {
+        if is_rescan && watch.expiries && confirmed.is_none_or(Option::is_none) {
             (page.next, page.next_expiry) = (None, asked.expired_since_ms.map(Millis));
         } else if watch.summaries && table.item_policy.is_none() {
-            self.read_events(&query, (&wanted, is_rescan), confirmed.copied(), found, &mut page)?;
+            self.read_events(&query, (&wanted, is_rescan), confirmed, &mut found, &mut page)?;
         } else {
             self.read_keys(&query, view, found.keys, &mut page)?;
         }
-        Ok(page.finish(self.accepted(table, vnode, &clock)?))
+        Ok(page.finish(self.accepted(table, vnode, &found.clock)?))
     }
 
     fn read_events(
         &self,
         query: &Query<'_>,
         (wanted, is_rescan): (&ChangesSince<'_>, bool),
-        probed: Option<Option<Millis>>,
-        mut found: ChangePage,
+        probed: Option<&Option<Confirmation>>,
+        found: &mut ChangePage,
         page: &mut Page<'_>,
     ) -> Result<(), RequestError> {
         let (store, keyspace, now) = (&self.store, query.table.keyspace.def.id, self.env.wall());
@@ -257,19 +257,27 @@ impl VnodeReader {
             false => store.overwritten_expiries((wanted.table, wanted.vnode), wanted.seen, now),
         };
         let overwritten = overwritten.map_err(|it| self.unreadable(&it))?;
-        if probed.is_none() && !overwritten.is_empty() {
-            // They came during this fetch, so the next one confirms them.
-            page.next = wanted.from.cloned();
-            return Ok(());
+        match probed {
+            _ if overwritten.is_empty() => {}
+            // Later writes wait for the next pass, which confirms their expiries.
+            Some(Some(it)) if wanted.seen.is_covered_by(&it.clock) => {
+                found.clock = Arc::clone(&it.clock)
+            }
+            // The other events do not wait for a quorum.
+            Some(None) => {}
+            _ => {
+                // The next fetch repeats this page after a probe.
+                page.next = wanted.from.cloned();
+                return Ok(());
+            }
         }
-        let confirmed = probed.flatten();
+        let confirmed = probed.and_then(Option::as_ref).map(|it| it.time);
         let events = Events { store, keyspace, wanted, is_rescan, confirmed, overwritten, now };
         let summaries =
             found.keys.iter().map(|(key, _)| self.summary(query, key)).collect::<Result<_, _>>()?;
-        let described =
-            events.describe(&mut found, summaries).map_err(|it| self.unreadable(&it))?;
-        let mut keys = found.keys.into_iter().zip(described).peekable();
-        page.next = found.next;
+        let described = events.describe(found, summaries).map_err(|it| self.unreadable(&it))?;
+        let mut keys = found.keys.drain(..).zip(described).peekable();
+        page.next = found.next.take();
         while let Some(((key, after), described)) = keys.next() {
             page.add_key(key, described);
             if *page.bytes >= RESPONSE_BYTES && keys.peek().is_some() {
