@@ -9,6 +9,10 @@ use crate::net::MAX_FORWARDED;
 /// The maximum number of concurrent requests about pending writes. Peers retry refused ones.
 const MAX_PENDING_REQUESTS: usize = 1_024;
 
+/// How many of those may search a log at once. Each takes a thread, and a transaction across slots
+/// causes one for each part and replica.
+const MAX_INQUIRIES: usize = 8;
+
 /// The maximum number of concurrent page reads and Paxos votes. Peers retry refused ones.
 const MAX_BLOCKING: usize = 64;
 
@@ -37,6 +41,8 @@ pub(crate) struct PeerLimits {
     pub(crate) lagging: Arc<Semaphore>,
     /// Requests about pending writes.
     pub(crate) pending: Arc<Semaphore>,
+    /// Those that search a log. They wait for their turn.
+    pub(crate) inquiries: Arc<Semaphore>,
 }
 
 impl Default for PeerLimits {
@@ -49,6 +55,7 @@ impl Default for PeerLimits {
             forwarded: at_most(MAX_FORWARDED),
             lagging: at_most(MAX_LAGGING),
             pending: at_most(MAX_PENDING_REQUESTS),
+            inquiries: at_most(MAX_INQUIRIES),
         }
     }
 }

@@ -80,7 +80,7 @@ impl Batchlog {
         Running(self, id)
     }
 
-    /// Answers an inquiry. Waits for the disk.
+    /// Answers an inquiry. One about a part waits for the disk.
     pub(super) fn inquire(
         &self,
         Inquiry { batch, part }: Inquiry,

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use meridian_coordinator::message::{
     LoggedBatch, Refusal, ReplicaReply, ReplicaRequest, Reserve, VnodeDot, WriteDelta, Written,
 };
+use meridian_coordinator::stage::Inquiry;
 use meridian_crdt::Delta;
 use meridian_store::{BatchError, HintError, Reserved, Reserving};
 use meridian_types::{Hlc, KeptAs, NodeId, RowKey};
@@ -44,15 +45,7 @@ impl PendingWrites {
             ReplicaRequest::StillNeeded { kept_as, dot } => {
                 self.still_needs(kept_as, dot).await.map(ReplicaReply::Needed)
             }
-            ReplicaRequest::Inquire(inquiry) => {
-                let answer = self.off_thread(move |this| {
-                    this.batchlog.inquire(inquiry).map_err(|it| it.to_string())
-                });
-                answer
-                    .await
-                    .unwrap_or_else(|aborted| Err(aborted.to_string()))
-                    .map_err(Refusal::Storage)
-            }
+            ReplicaRequest::Inquire(inquiry) => self.inquire(inquiry).await,
             ReplicaRequest::Holds(dots) => self.held(dots).await,
             ReplicaRequest::KeepBatch(batch) => self.log_batch(batch).await,
             other => {
@@ -106,6 +99,17 @@ impl PendingWrites {
         Ok(ReplicaReply::Written(Written { known: !applied.new, credit: None }))
     }
 
+    async fn inquire(self: &Arc<Self>, inquiry: Inquiry) -> Result<ReplicaReply, Refusal> {
+        let answer = move |this: &Arc<Self>| {
+            this.batchlog.inquire(inquiry).map_err(|it| Refusal::Storage(it.to_string()))
+        };
+        if inquiry.part.is_none() {
+            return answer(self);
+        }
+        let _turn = self.load.peer_limits().inquiries.acquire().await;
+        self.off_thread(answer).await.map_err(|aborted| Refusal::Storage(aborted.to_string()))?
+    }
+
     async fn held(self: &Arc<Self>, dots: Vec<VnodeDot>) -> Result<ReplicaReply, Refusal> {
         let held = self.off_thread(move |this| {
             let dots: Vec<_> = dots.iter().map(|one| (one.keyspace, one.vnode, one.dot)).collect();
@@ -135,6 +139,7 @@ impl PendingWrites {
         dot: VnodeDot,
     ) -> Result<bool, Refusal> {
         let failed = |error: HintError| Refusal::Storage(error.to_string());
+        let _turn = self.load.peer_limits().inquiries.acquire().await;
         let needed = self.off_thread(move |this| match kept_as {
             KeptAs::Intent(number) => {
                 this.intent_calls.needs(&**this.hints.log(), number, dot).map_err(failed)
