@@ -401,7 +401,8 @@ impl Front {
             parts.first().map_or(Level::NONE, |it| Level::from_number(it.consistency as u8));
         let run = async {
             self.check_parts(caller, &parts)?;
-            let _running = self.memory.run(parts.iter().map(Transaction::bytes).sum());
+            let bytes = parts.iter().map(Transaction::bytes).sum();
+            let _running = (self.memory.run(bytes), self.memory.take_turn(bytes).await);
             match reviser {
                 None => self.service.transact_all(context, parts).await,
                 Some(reviser) => self.service.transact_revising(context, parts, reviser).await,

@@ -19,7 +19,7 @@ use std::time::Duration;
 use futures::task::AtomicWaker;
 use meridian_telemetry::DoorMetrics;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 /// The limit of an embedded node that sets none.
 pub const DEFAULT_BYTES: usize = 1 << 30;
@@ -62,6 +62,7 @@ pub struct ClientMemory {
     limit: usize,
     state: Mutex<Holders>,
     filled: Notify,
+    turn: Semaphore,
 }
 
 #[derive(Default)]
@@ -165,10 +166,21 @@ impl ClientMemory {
         })
     }
 
+    /// Lets one request at a time exceed the limit of running ones. Several uploads can end before
+    /// the first has paused the others.
+    pub(crate) async fn take_turn(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
+        if bytes < self.limit / RUNNING_SHARE { None } else { self.turn.acquire().await.ok() }
+    }
+
     /// `limit` is in bytes. [`Self::close_stalled`] must run too.
     #[must_use]
     pub fn new(limit: usize) -> Arc<Self> {
-        Arc::new(Self { limit, state: Mutex::default(), filled: Notify::new() })
+        Arc::new(Self {
+            limit,
+            state: Mutex::default(),
+            filled: Notify::new(),
+            turn: Semaphore::new(1),
+        })
     }
 
     /// The limit in bytes.

@@ -11,6 +11,11 @@ use libmimalloc_sys::{
     mi_free, mi_malloc, mi_malloc_aligned, mi_realloc_aligned, mi_zalloc_aligned,
 };
 
+// The crate declares this only with a feature that adds a dependency.
+unsafe extern "C" {
+    safe fn mi_collect(force: bool);
+}
+
 /// As in C, a block is aligned for every basic type that fits into it.
 const NATURAL_ALIGNMENT: usize = 2 * size_of::<usize>();
 
@@ -42,6 +47,7 @@ pub(crate) fn share_large_blocks() {
 
 /// Returns the pages of freed blocks to the system. Using them again costs page faults.
 pub(crate) fn release_free_pages() {
+    mi_collect(true);
     // SAFETY: the call touches no live block.
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     unsafe {

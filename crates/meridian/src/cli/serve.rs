@@ -75,6 +75,8 @@ pub(super) fn run(mut args: ServerArgs, output: Output) -> Result<(), Failure> {
     if let Some(threads) = options.node.worker_threads {
         builder.worker_threads(threads);
     }
+    // Each thread that a burst has started keeps about 250 KiB of stack and free blocks.
+    builder.thread_keep_alive(std::time::Duration::from_secs(1));
     let runtime = builder.enable_all().thread_name("serve").build()?;
     runtime.block_on(async {
         let reloader = Reloader::new(args.sources.clone(), loaded.clone(), log)?;
