@@ -3,17 +3,18 @@
 //!
 //! INVARIANT: pieces are written before their head and removed after it, through one WAL.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::{Context, DecodeError, Delta, Entry};
-use meridian_types::BatchId;
+use meridian_crdt::DecodeError;
 use meridian_types::varint::{Reader, put_u64};
+use meridian_types::{BatchId, KeyspaceId, VnodeId, WriteId};
 use parking_lot::RwLock;
 
 use super::batchlog::{BatchError, KeptBatch, KeptWrite};
+use super::hints::codec::read_write_id;
 use crate::metadata::{MetadataTree, MetadataTrees};
 
 pub(super) const HEADS: &str = "batches";
@@ -22,78 +23,120 @@ pub(super) const PIECES: &str = "batch-pieces";
 /// The version of a head that has pieces.
 const IN_PIECES: u8 = 2;
 
-/// A piece ends with the write that brings its values to this size.
-const PIECE_BYTES: usize = 128 << 10;
+/// A piece ends with the write that brings it to this size.
+const PIECE_BYTES: u64 = 128 << 10;
+
+/// About what a stored write takes besides its key and value.
+const WRITE_BYTES: usize = 40;
 
 /// The size of a batch's ID, which counts as stored.
 pub(super) const KEY_BYTES: u64 = 16;
 
 const WHAT: &str = "pieces of a batch";
 
+/// The dot counters that a piece may have in each vnode, by the address that is logged.
+pub(super) type Outline = BTreeMap<(KeyspaceId, VnodeId), Range<u64>>;
+
 /// The record under a batch's ID.
 pub(super) struct Head {
-    /// If there are pieces, its deltas have only their dots and timestamps.
+    /// It has no writes if there are pieces.
     pub(super) batch: KeptBatch,
+    /// The ID of the first write.
+    pub(super) name: Option<WriteId>,
     first_piece: u32,
-    /// The writes of each piece.
-    pieces: Vec<Range<usize>>,
-    /// The size of the values in the pieces.
-    value_bytes: u64,
+    pieces: Vec<Outline>,
+    /// The estimated size of all pieces.
+    piece_bytes: u64,
+}
+
+fn write_bytes(KeptWrite { row, delta, .. }: &KeptWrite) -> u64 {
+    (WRITE_BYTES + row.key.len() + delta.entry.value.as_ref().map_or(0, Bytes::len)) as u64
+}
+
+fn outline(writes: &[KeptWrite]) -> Outline {
+    let mut outline = Outline::new();
+    for KeptWrite { row, delta, .. } in writes {
+        let counter = delta.entry.dot.counter;
+        let all = outline.entry((row.keyspace, row.vnode)).or_insert(counter..counter);
+        *all = all.start.min(counter)..all.end.max(counter.saturating_add(1));
+    }
+    outline
+}
+
+fn cut(writes: &[KeptWrite]) -> impl Iterator<Item = &[KeptWrite]> {
+    let mut bytes = 0;
+    writes.split_inclusive(move |write| {
+        bytes = write_bytes(write) + if bytes < PIECE_BYTES { bytes } else { 0 };
+        bytes >= PIECE_BYTES
+    })
 }
 
 impl Head {
-    fn of(batch: &KeptBatch, first_piece: u32) -> Self {
-        let (mut pieces, mut start, mut bytes, mut value_bytes) = (Vec::new(), 0, 0, 0);
-        for (end, write) in (1..).zip(&batch.writes) {
-            bytes += write.delta.entry.value.as_ref().map_or(0, Bytes::len);
-            if bytes >= PIECE_BYTES || start > 0 && end == batch.writes.len() {
-                pieces.push(std::mem::replace(&mut start, end)..end);
-                value_bytes += std::mem::take(&mut bytes) as u64;
-            }
+    fn whole(batch: KeptBatch) -> Self {
+        Self { name: batch.name(), batch, first_piece: 0, pieces: Vec::new(), piece_bytes: 0 }
+    }
+
+    /// The head of a batch, and the writes that go into pieces.
+    fn of(batch: KeptBatch, first_piece: u32) -> (Self, Vec<KeptWrite>) {
+        let piece_bytes = batch.writes.iter().map(write_bytes).sum();
+        let mut head = Self::whole(batch);
+        if piece_bytes < PIECE_BYTES {
+            return (head, Vec::new());
         }
-        let mut batch = batch.clone();
-        for KeptWrite { delta, .. } in batch.writes.iter_mut().take(start) {
-            let entry = Entry { expires: None, value: None, ..delta.entry };
-            *delta = Delta { entry, context: Context::default() };
-        }
-        Self { batch, first_piece, pieces, value_bytes }
+        let writes = std::mem::take(&mut head.batch.writes);
+        let pieces = cut(&writes).map(outline).collect();
+        (Self { first_piece, pieces, piece_bytes, ..head }, writes)
     }
 
     fn to_bytes(&self) -> Vec<u8> {
         if self.pieces.is_empty() {
             return self.batch.to_bytes();
         }
-        let mut out = vec![IN_PIECES];
-        let numbers = [self.first_piece.into(), self.value_bytes, self.pieces.len() as u64];
-        let counts = self.pieces.iter().map(|writes| writes.len() as u64);
-        numbers.into_iter().chain(counts).for_each(|number| put_u64(&mut out, number));
+        let mut out = vec![IN_PIECES, self.name.is_some().into()];
+        out.extend(self.name.into_iter().flat_map(WriteId::to_bytes));
+        let mut put = |numbers: &[u64]| numbers.iter().for_each(|it| put_u64(&mut out, *it));
+        put(&[self.first_piece.into(), self.piece_bytes, self.pieces.len() as u64]);
+        for outline in &self.pieces {
+            put(&[outline.len() as u64]);
+            for ((keyspace, vnode), counters) in outline {
+                put(&[keyspace.0.into(), vnode.0.into(), counters.start, counters.end]);
+            }
+        }
         out.extend(self.batch.to_bytes());
         out
     }
 
     pub(super) fn from_bytes(id: BatchId, bytes: &Bytes) -> Result<Self, DecodeError> {
-        let (mut reader, mut pieces, mut end) = (Reader::new(bytes), Vec::new(), 0_usize);
+        let (mut reader, mut pieces) = (Reader::new(bytes), Vec::new());
         if reader.u8("batch")? != IN_PIECES {
-            let batch = KeptBatch::from_bytes(id, bytes)?;
-            return Ok(Self { batch, first_piece: 0, pieces, value_bytes: 0 });
+            return KeptBatch::from_bytes(id, bytes).map(Self::whole);
         }
-        let (first_piece, value_bytes) = (reader.u32(WHAT)?, reader.u32(WHAT)?.into());
+        let name = match reader.u8(WHAT)? {
+            0 => None,
+            1 => Some(read_write_id(&mut reader)?),
+            _ => return Err(reader.invalid(WHAT)),
+        };
+        let (first_piece, piece_bytes) = (reader.u32(WHAT)?, reader.u32(WHAT)?.into());
         for _ in 0..reader.u64(WHAT)? {
-            let next = end.saturating_add(reader.u32(WHAT)? as usize);
-            pieces.push(std::mem::replace(&mut end, next)..next);
+            let mut outline = Outline::new();
+            for _ in 0..reader.u64(WHAT)? {
+                let place = (KeyspaceId(reader.u32(WHAT)?), VnodeId(reader.u32(WHAT)?));
+                outline.insert(place, reader.u64(WHAT)?..reader.u64(WHAT)?);
+            }
+            pieces.push(outline);
         }
         let batch = KeptBatch::from_bytes(id, &bytes.slice(reader.position()..))?;
-        if end != batch.writes.len() {
+        if pieces.is_empty() || !batch.writes.is_empty() {
             return Err(reader.invalid(WHAT));
         }
-        Ok(Self { batch, first_piece, pieces, value_bytes })
+        Ok(Self { batch, name, first_piece, pieces, piece_bytes })
     }
 
-    /// The key and the writes of each piece.
-    fn pieces(&self) -> impl Iterator<Item = (Vec<u8>, Range<usize>)> {
+    /// The key and the outline of each piece.
+    fn pieces(&self) -> impl Iterator<Item = (Vec<u8>, &Outline)> {
         let number = |at| self.first_piece.wrapping_add(at).to_be_bytes();
         let key = move |at| [&self.batch.id.to_bytes()[..], &number(at)].concat();
-        (0..).map(key).zip(self.pieces.iter().cloned())
+        (0..).map(key).zip(&self.pieces)
     }
 }
 
@@ -107,7 +150,7 @@ pub(super) struct Record {
 impl Record {
     fn read(id: BatchId, stored: &Bytes) -> Self {
         let head = Head::from_bytes(id, stored).map_err(|cause| BatchError::Damaged { id, cause });
-        let bytes = KEY_BYTES + stored.len() as u64 + head.as_ref().map_or(0, |it| it.value_bytes);
+        let bytes = KEY_BYTES + stored.len() as u64 + head.as_ref().map_or(0, |it| it.piece_bytes);
         Self { head, bytes }
     }
 }
@@ -158,53 +201,49 @@ impl BatchRecords {
         Ok(self.heads.get(&id.to_bytes())?.map(|stored| Record::read(id, &stored)))
     }
 
-    /// Reads some writes of a batch. `is_wanted` must not depend on their values.
+    /// Reads a batch from the pieces that are wanted. `select` returns the writes to keep of each.
     pub(super) fn read(
         &self,
         id: BatchId,
-        is_wanted: &dyn Fn(&KeptWrite) -> bool,
+        is_wanted: &dyn Fn(&Outline) -> bool,
+        select: &dyn Fn(Vec<KeptWrite>) -> Vec<KeptWrite>,
     ) -> Result<Option<KeptBatch>, BatchError> {
         let pieces = self.pieces.read();
-        let Some(head) = self.get(id)?.map(|it| it.head).transpose()? else { return Ok(None) };
-        let (keys, mut batch) = (Vec::from_iter(head.pieces()), head.batch);
+        let Some(mut head) = self.get(id)?.map(|it| it.head).transpose()? else { return Ok(None) };
+        let mut writes = select(std::mem::take(&mut head.batch.writes));
         let damaged = |cause| BatchError::Damaged { id, cause };
-        for (key, writes) in keys {
-            let writes = &mut batch.writes[writes];
-            if writes.iter().any(is_wanted) {
-                let stored = pieces.get(&key)?.unwrap_or_default();
-                let mut piece = KeptBatch::from_bytes(id, &stored).map_err(damaged)?;
-                if piece.writes.len() != writes.len() {
-                    return Err(damaged(Reader::new(&stored).invalid(WHAT)));
-                }
-                writes.swap_with_slice(&mut piece.writes);
+        for (key, expected) in head.pieces().filter(|(_, outline)| is_wanted(outline)) {
+            let stored = pieces.get(&key)?.unwrap_or_default();
+            let piece = KeptBatch::from_bytes(id, &stored).map_err(damaged)?;
+            if outline(&piece.writes) != *expected {
+                return Err(damaged(Reader::new(&stored).invalid(WHAT)));
             }
+            writes.extend(select(piece.writes));
         }
-        batch.writes.retain(is_wanted);
-        Ok(Some(batch))
+        Ok(Some(KeptBatch { writes, ..head.batch }))
     }
 
     /// Stores a batch in place of `old`. Returns its size, or `None` if that exceeds `room`.
     pub(super) fn put(
         &self,
-        batch: &KeptBatch,
+        batch: KeptBatch,
         old: Option<&Record>,
         room: u64,
     ) -> Result<Option<u64>, BatchError> {
         // The old pieces must stay until the new head is written.
         let first =
             old.and_then(|it| it.head.as_ref().ok()).map_or(0, |it| it.first_piece ^ (1 << 31));
-        let (head, pieces) = (Head::of(batch, first), self.pieces.write());
+        let ((head, writes), pieces) = (Head::of(batch, first), self.pieces.write());
         let stored = head.to_bytes();
-        let bytes = KEY_BYTES + stored.len() as u64 + head.value_bytes;
+        let bytes = KEY_BYTES + stored.len() as u64 + head.piece_bytes;
         if bytes > room {
             return Ok(None);
         }
-        for (key, writes) in head.pieces() {
-            let piece =
-                KeptBatch { holders: Vec::new(), writes: batch.writes[writes].to_vec(), ..*batch };
+        for ((key, _), writes) in head.pieces().zip(cut(&writes)) {
+            let piece = KeptBatch { holders: Vec::new(), writes: writes.to_vec(), ..head.batch };
             pieces.insert(&key, &piece.to_bytes())?;
         }
-        self.heads.insert(&batch.id.to_bytes(), &stored)?;
+        self.heads.insert(&head.batch.id.to_bytes(), &stored)?;
         remove_pieces(&**pieces, old);
         Ok(Some(bytes))
     }

@@ -12,10 +12,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_crdt::{DecodeError, Delta, Dot};
 use meridian_types::varint::{Reader, put_bytes, put_u64};
-use meridian_types::{BatchId, Millis, NodeId, RowKey, WriteId};
+use meridian_types::{BatchId, KeyspaceId, Millis, NodeId, RowKey, SplitVnode, VnodeId, WriteId};
 use parking_lot::Mutex;
 
-use super::batch_records::{BatchRecords, KEY_BYTES};
+use super::batch_records::{BatchRecords, KEY_BYTES, Outline};
 use super::hints::codec::{put_row, read_row, read_write_id};
 use crate::logs::locator::Locator;
 use crate::metadata::{MemMetadata, MetadataError, MetadataTrees, SledMetadata};
@@ -57,6 +57,11 @@ pub struct KeptWrite {
 }
 
 impl KeptBatch {
+    /// The ID of the first write, which all attempts of a batch share.
+    pub(super) fn name(&self) -> Option<WriteId> {
+        self.writes.first()?.write_id
+    }
+
     /// The batch's bytes without its name, which is its key.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
@@ -174,12 +179,12 @@ struct Named {
 }
 
 impl Named {
-    fn insert(&mut self, batch: &KeptBatch) {
-        if let Some(first) = batch.writes.first().and_then(|write| write.write_id)
+    fn insert(&mut self, batch: BatchId, name: Option<WriteId>) {
+        if let Some(first) = name
             && self.batches.len() < MAX_NAMED
         {
-            self.batches.entry(first).or_insert(batch.id);
-            self.writes.insert(batch.id, first);
+            self.batches.entry(first).or_insert(batch);
+            self.writes.insert(batch, first);
         }
     }
 
@@ -215,7 +220,7 @@ impl Batches {
             counters.batches += 1;
             counters.bytes += record.bytes;
             // A damaged one is reported when it is replayed.
-            record.head.iter().for_each(|head| named.insert(&head.batch));
+            record.head.iter().for_each(|head| named.insert(head.batch.id, head.name));
         })?;
         let (counters, named) = (Mutex::new(counters), Mutex::new(named));
         Ok(Self { trees, records, limit, counters, named, locator: Locator::default() })
@@ -233,9 +238,9 @@ impl Batches {
         batch
     }
 
-    fn located(&self, mut batch: KeptBatch) -> KeptBatch {
-        self.locator.locate(batch.writes.iter_mut().map(|write| &mut write.row));
-        batch
+    fn located(&self, mut writes: Vec<KeptWrite>) -> Vec<KeptWrite> {
+        self.locator.locate(writes.iter_mut().map(|write| &mut write.row));
+        writes
     }
 
     /// Keeps a batch, durable after [`Self::flush`]. One that is there already stays as it is. Of several tries of the
@@ -253,7 +258,7 @@ impl Batches {
             return Ok(other);
         }
         let room = self.limit.saturating_sub(counters.bytes);
-        let Some(cost) = self.records.put(&self.tagged(batch), None, room)? else {
+        let Some(cost) = self.records.put(self.tagged(batch), None, room)? else {
             counters.refused += 1;
             return Err(BatchError::Full { bytes: counters.bytes, limit: self.limit });
         };
@@ -263,7 +268,7 @@ impl Batches {
         if let Some(other) = other {
             self.remove(&mut counters, other.id)?;
         }
-        self.named.lock().insert(batch);
+        self.named.lock().insert(batch.id, batch.name());
         Ok(None)
     }
 
@@ -277,8 +282,7 @@ impl Batches {
     }
 
     fn other_try(&self, batch: &KeptBatch) -> Result<Option<KeptBatch>, BatchError> {
-        let first = batch.writes.first().and_then(|write| write.write_id);
-        let other = first.and_then(|first| self.named.lock().batches.get(&first).copied());
+        let other = batch.name().and_then(|first| self.named.lock().batches.get(&first).copied());
         let Some(other) = other else { return Ok(None) };
         // One that cannot be read is no obstacle.
         let other = match self.batch(other) {
@@ -299,7 +303,7 @@ impl Batches {
     pub fn replace(&self, batch: &KeptBatch) -> Result<(), BatchError> {
         let mut counters = self.counters.lock();
         if let Some(before) = self.records.get(batch.id)?
-            && let Some(bytes) = self.records.put(&self.tagged(batch), Some(&before), u64::MAX)?
+            && let Some(bytes) = self.records.put(self.tagged(batch), Some(&before), u64::MAX)?
         {
             counters.bytes = counters.bytes - before.bytes + bytes;
         }
@@ -311,10 +315,10 @@ impl Batches {
     /// # Errors
     /// See [`BatchError`].
     pub fn batch(&self, id: BatchId) -> Result<Option<KeptBatch>, BatchError> {
-        Ok(self.records.read(id, &|_| true)?.map(|batch| self.located(batch)))
+        self.records.read(id, &|_| true, &|writes| self.located(writes))
     }
 
-    /// The writes of a logged batch that are wanted by their rows and dots.
+    /// The writes of a logged batch that have one of `count` consecutive dots of a vnode.
     ///
     /// # Errors
     /// See [`BatchError`].
@@ -322,14 +326,34 @@ impl Batches {
     pub fn part(
         &self,
         id: BatchId,
-        is_wanted: &dyn Fn(&RowKey, Dot) -> bool,
+        (keyspace, vnode): (KeyspaceId, VnodeId),
+        first: Dot,
+        count: u32,
     ) -> Result<Option<KeptBatch>, BatchError> {
-        let is_wanted = |write: &KeptWrite| {
-            let mut row = write.row.clone();
-            self.locator.locate([&mut row]);
-            is_wanted(&row, write.delta.entry.dot)
+        let wanted = first.counter..first.counter.saturating_add(count.into());
+        let present = self.locator.present(vnode);
+        let may_have = |outline: &Outline| {
+            outline.iter().any(|(logged, counters)| {
+                logged.0 == keyspace
+                    && SplitVnode::from_tagged(logged.1).overlaps(present)
+                    && counters.start < wanted.end
+                    && wanted.start < counters.end
+            })
         };
-        Ok(self.records.read(id, &is_wanted)?.map(|batch| self.located(batch)))
+        let is_wanted = |KeptWrite { row, delta, .. }: &KeptWrite| {
+            let Dot { actor, counter } = delta.entry.dot;
+            (row.keyspace, row.vnode, actor) == (keyspace, vnode, first.actor)
+                && wanted.contains(&counter)
+        };
+        // A view would keep its whole piece alive while the reply waits to be sent.
+        let detached = |mut write: KeptWrite| {
+            write.row.key = Bytes::copy_from_slice(&write.row.key);
+            write.delta.entry.value =
+                write.delta.entry.value.as_deref().map(Bytes::copy_from_slice);
+            write
+        };
+        let select = |all| self.located(all).into_iter().filter(is_wanted).map(detached).collect();
+        self.records.read(id, &may_have, &select)
     }
 
     /// Batches behind `after` in the order of their names: at most `max_batches`, and no more than
@@ -382,7 +406,7 @@ impl Batches {
 #[cfg(test)]
 mod tests {
     use meridian_crdt::{Actor, Context, Entry};
-    use meridian_types::{Hlc, Incarnation, KeyspaceId, TableId, VnodeId};
+    use meridian_types::{Hlc, Incarnation, TableId};
     use proptest::prelude::*;
 
     use super::super::batch_records::{HEADS, Head, PIECES};
@@ -442,6 +466,26 @@ mod tests {
         large
     }
 
+    fn part(log: &Batches, batch: &KeptBatch, first: usize, count: u32) -> KeptBatch {
+        let KeptWrite { row, delta, .. } = &batch.writes[first];
+        log.part(batch.id, (row.keyspace, row.vnode), delta.entry.dot, count).unwrap().unwrap()
+    }
+
+    #[test]
+    fn the_head_stays_small_with_long_keys_and_with_many_writes() {
+        for (writes, key_bytes) in [(200, 4_000), (20_000, 3)] {
+            let (metadata, mut large) = (MemMetadata::new(), batch(1, writes));
+            large.writes.iter_mut().for_each(|write| write.row.key = vec![7; key_bytes].into());
+            let open = || Batches::in_memory(&metadata, MAX_BATCH_BYTES).unwrap();
+            open().keep(&large).unwrap();
+            let head = metadata.tree(HEADS).unwrap().get(&large.id.to_bytes()).unwrap().unwrap();
+            assert!(head.len() < 200, "{}", head.len());
+            assert_eq!(part(&open(), &large, 20, 100).writes, large.writes[20..120]);
+            let retry = KeptBatch { id: batch(2, 0).id, ..large.clone() };
+            assert_eq!(open().keep(&retry).unwrap(), Some(large));
+        }
+    }
+
     #[test]
     fn a_part_of_a_large_batch_needs_only_its_piece() {
         let (metadata, large) = (MemMetadata::new(), large());
@@ -454,15 +498,12 @@ mod tests {
             let mut flipped = head.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
             assert!(Head::from_bytes(large.id, &head.slice(..bit / 8)).is_err());
-            assert!(
-                Head::from_bytes(large.id, &flipped.into())
-                    .iter()
-                    .all(|it| it.batch.writes.len() == 3)
-            );
+            metadata.tree(HEADS).unwrap().insert(&key, &flipped).unwrap();
+            assert!(log.batch(large.id).into_iter().all(|it| it.unwrap().writes == large.writes));
         }
+        metadata.tree(HEADS).unwrap().insert(&key, &head).unwrap();
         metadata.tree(PIECES).unwrap().remove(&[&key[..], &[0; 4]].concat()).unwrap();
-        let last = log.part(large.id, &|_, dot| dot.counter == 3).unwrap().unwrap();
-        assert_eq!(last.writes, large.writes[2..]);
+        assert_eq!(part(&log, &large, 2, 1).writes, large.writes[2..]);
         assert!(matches!(log.batch(large.id), Err(BatchError::Damaged { .. })));
     }
 
@@ -525,8 +566,7 @@ mod tests {
             let last = Some(batch(2, 0).id);
             assert_eq!(names(log.page(last, 9, 1).unwrap()), [3]);
             assert_eq!(log.batch(batch(1, 0).id).unwrap(), Some(batch(1, 2)));
-            let first = log.part(batch(1, 0).id, &|_, dot| dot.counter == 1);
-            assert_eq!(first.unwrap(), Some(batch(1, 1)));
+            assert_eq!(part(log, &batch(1, 2), 0, 1), batch(1, 1));
             log.forget(&[batch(1, 0).id, batch(7, 0).id]).unwrap();
             assert_eq!(log.batch(batch(1, 0).id).unwrap(), None);
             let counters = log.counters();

@@ -1,7 +1,7 @@
 //! The vnodes of logged writes. A split does not rewrite the logs; a record gets its current vnode
 //! when it is read.
 
-use meridian_types::{RowKey, SplitVnode};
+use meridian_types::{RowKey, SplitVnode, VnodeId};
 use parking_lot::RwLock;
 
 use super::hints::GroupHint;
@@ -16,9 +16,18 @@ impl Locator {
         *self.0.write() = WeakStore::of(store);
     }
 
+    /// A vnode of the present ring.
+    pub(crate) fn present(&self, vnode: VnodeId) -> SplitVnode {
+        SplitVnode { vnode, splits: self.splits() }
+    }
+
+    fn splits(&self) -> u8 {
+        self.store().map_or(0, |store| store.splits())
+    }
+
     /// Adds the present ring to addresses that are about to be logged.
     pub(crate) fn tag<'a>(&self, rows: impl IntoIterator<Item = &'a mut RowKey>) {
-        let splits = self.store().map_or(0, |store| store.splits());
+        let splits = self.splits();
         rows.into_iter()
             .for_each(|row| row.vnode = SplitVnode { vnode: row.vnode, splits }.tagged());
     }

@@ -10,7 +10,7 @@ use meridian_coordinator::BatchMachine;
 use meridian_coordinator::message::{LoggedBatch, NamedWrite, ReplicaReply, VnodeDot};
 use meridian_coordinator::stage::Inquiry;
 use meridian_store::{BatchError, Batches, KeptBatch, KeptWrite};
-use meridian_types::{BatchId, Millis, Mutation, RowKey, broken};
+use meridian_types::{BatchId, Millis, Mutation, broken};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -89,17 +89,14 @@ impl Batchlog {
         let Some((keyspace, vnode, dots)) = part.filter(|_| !is_running) else {
             return Ok(ReplicaReply::Needed(is_running));
         };
-        let is_asked = |row: &RowKey, dot| {
-            (row.keyspace, row.vnode) == (keyspace, vnode) && dots.contains(dot)
-        };
         let mut given_up = self.given_up.lock();
-        let Some(kept) = self.log.part(batch, &is_asked)?.map(logged) else {
+        let Some(kept) = self.log.part(batch, (keyspace, vnode), dots.first, dots.count)? else {
             given_up.insert((batch, VnodeDot { keyspace, vnode, dot: dots.first }));
             return Ok(ReplicaReply::Needed(false));
         };
         drop(given_up);
         self.log.flush()?;
-        Ok(ReplicaReply::KeptBefore(kept))
+        Ok(ReplicaReply::KeptBefore(logged(kept)))
     }
 
     /// Logs a batch durably, or returns the other attempt that is logged instead. Waits for the
@@ -134,9 +131,8 @@ impl Batchlog {
             return Ok(true);
         }
         let mut given_up = self.given_up.lock();
-        let is_asked =
-            |row: &RowKey, it| (row.keyspace, row.vnode, it) == (dot.keyspace, dot.vnode, dot.dot);
-        if self.log.part(id, &is_asked)?.is_some_and(|batch| !batch.writes.is_empty()) {
+        let part = self.log.part(id, (dot.keyspace, dot.vnode), dot.dot, 1)?;
+        if part.is_some_and(|batch| !batch.writes.is_empty()) {
             return Ok(true);
         }
         given_up.insert((id, dot));
