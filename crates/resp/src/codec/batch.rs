@@ -42,8 +42,12 @@ impl FrameBatch {
             }
         }
         self.at = 0;
-        self.block = input.split_to(parser.whole()).freeze();
-        parser.cut(&mut self.spans);
+        self.release();
+        // Even an empty view shares the buffer, which would then be copied whole for every read.
+        if parser.whole() > 0 {
+            self.block = input.split_to(parser.whole()).freeze();
+            parser.cut(&mut self.spans);
+        }
         fault
     }
 
@@ -78,5 +82,26 @@ impl FrameBatch {
     /// Lets go of the input, once all frames are taken.
     pub(crate) fn release(&mut self) {
         self.block = Bytes::new();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_incomplete_command_is_not_copied_for_every_read() {
+        let most = 16 << 20;
+        let limits = FrameLimits { args: 1, arg_bytes: most, inline_bytes: 0, command_bytes: most };
+        let (mut batch, mut parser) = (FrameBatch::default(), Parser::default());
+        let (mut input, mut moves) = (BytesMut::from("*1\r\n$1\r\na\r\n*1\r\n$9000000\r\n"), 0);
+        for _ in 0..500 {
+            assert_eq!(batch.fill(&mut parser, &mut input, &limits, 1), None);
+            batch.frames.clear();
+            let before = input.as_ptr();
+            input.extend_from_slice(&[0; 4096]);
+            moves += usize::from(input.as_ptr() != before);
+        }
+        assert!(moves < 20, "{moves}");
     }
 }
