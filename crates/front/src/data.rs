@@ -9,7 +9,7 @@ use meridian_wire::v1::{self, item_write::Action};
 
 use crate::access::{Principal, permissions};
 use crate::validate::{check_context, check_cursor, check_session, invalid};
-use crate::{DoorLimits, Front};
+use crate::{DoorLimits, Front, weight};
 
 /// A request message that [`Front::data`] serves.
 pub trait DataRequest: DataOperation {
@@ -21,6 +21,11 @@ pub trait DataRequest: DataOperation {
     /// # Errors
     /// An argument exceeds a limit.
     fn check(&self, limits: &DoorLimits) -> Result<(), RequestError>;
+
+    /// The number of elements that it writes, if that can be more than one.
+    fn elements(&self) -> usize {
+        1
+    }
 }
 
 /// The result of [`Front::data`].
@@ -56,8 +61,9 @@ impl Front {
         request: &O,
     ) -> Result<DataOutcome<O::Response>, RequestError> {
         let call = request.to_call(&self.defaults(), session)?;
-        let checked = request.check(self.limits());
-        let serving = self.clone().serve_data(caller.clone(), context, O::OPERATION, call, checked);
+        let elements = request.check(self.limits()).map(|()| request.elements());
+        let serving =
+            self.clone().serve_data(caller.clone(), context, O::OPERATION, call, elements);
         let (DataReply { response, session }, merge_failure) = self.to_the_end(serving).await?;
         Ok(DataOutcome { response: O::decode_response(response)?, session, merge_failure })
     }
@@ -68,15 +74,15 @@ impl Front {
         context: CallContext,
         operation: Operation,
         call: DataCall,
-        checked: Result<(), RequestError>,
+        elements: Result<usize, RequestError>,
     ) -> Result<(DataReply, Option<MergeFailure>), RequestError> {
         let (level, writes) = (Level::from_number(call.consistency as u8), call.writes);
         let run = async {
             let permission = if writes { permissions::write } else { permissions::read };
             self.authorize(&caller, permission(&call.table))?;
-            checked?;
+            let weight = weight::of(call.request.len(), elements?);
             check_session(call.session.as_deref().unwrap_or_default())?;
-            let (_running, mut context) = (self.memory().run(call.request.len()), context);
+            let (_running, mut context) = (self.memory().run(weight, writes).await, context);
             let is_large = !writes && self.reads.expected_bytes() > 0;
             let _room = if is_large { Some(self.reads.reserve(&mut context).await?) } else { None };
             let mut result = Ok(DataReply::default());
@@ -114,6 +120,10 @@ impl DataRequest for v1::ReadItemsRequest {
 
 impl DataRequest for v1::WriteItemsRequest {
     const OPERATION: Operation = Operation::Put;
+
+    fn elements(&self) -> usize {
+        self.writes.len()
+    }
 
     fn check(&self, limits: &DoorLimits) -> Result<(), RequestError> {
         limits.data.check_key(&self.partition)?;

@@ -23,6 +23,7 @@ use crate::read_room::{ReadRoom, read_bytes};
 use crate::trace::{RequestSpan, TRACEPARENT};
 use crate::validate::{check, check_count, check_transaction};
 use crate::watch::ClientWatch;
+use crate::weight::{self, CountElements};
 use crate::{DoorLimits, DoorsOptions};
 
 /// The service with its limits.
@@ -32,6 +33,7 @@ pub struct Front {
     authenticator: Arc<Authenticator>,
     pub(crate) reads: Arc<ReadRoom>,
     memory: Arc<ClientMemory>,
+    count_elements: CountElements,
     requests: Arc<Requests>,
     /// The settings of the listeners.
     pub options: Arc<DoorsOptions>,
@@ -54,13 +56,29 @@ impl Front {
         let (tasks, stopping) = (TaskTracker::new(), CancellationToken::new());
         let (reads, memory) =
             (Arc::new(ReadRoom::new(DEFAULT_BYTES)), ClientMemory::new(DEFAULT_BYTES));
-        Self { service, authenticator, reads, memory, requests, options, tasks, stopping }
+        Self {
+            service,
+            authenticator,
+            reads,
+            memory,
+            count_elements: |_| 0,
+            requests,
+            options,
+            tasks,
+            stopping,
+        }
     }
 
     /// Sets the memory for clients.
     #[must_use]
     pub fn with_memory(self, bytes: usize) -> Self {
         Self { reads: Arc::new(ReadRoom::new(bytes / 2)), memory: ClientMemory::new(bytes), ..self }
+    }
+
+    /// Sets what counts the elements in the commands of a transaction, whose format is the caller's.
+    #[must_use]
+    pub fn with_element_count(self, count_elements: CountElements) -> Self {
+        Self { count_elements, ..self }
     }
 
     /// The memory that all connections share.
@@ -276,7 +294,8 @@ impl Front {
         let mut admitted = caller.check(permission).and_then(|()| check(self.limits(), &request));
         let is_read = matches!(operation, Operation::Get | Operation::MultiGet | Operation::Scan);
         let (mut room, bytes) = (None, request.bytes());
-        let _running = self.memory.run(bytes);
+        let elements = if admitted.is_ok() { weight::elements(&request) } else { 0 };
+        let _running = self.memory.run(weight::of(bytes, elements), elements > 0).await;
         if !is_read {
             self.reads.note(if matches!(*request, Request::Put(_)) { bytes } else { 0 });
         } else if admitted.is_ok() && self.reads.expected_bytes() > 0 {
@@ -333,7 +352,8 @@ impl Front {
                 .map(|()| count += 1)
                 .is_ok()
         });
-        let _running = self.memory.run(requests.iter().map(Request::bytes).sum());
+        let weight = requests.iter().map(|it| weight::of(it.bytes(), weight::elements(it))).sum();
+        let _running = self.memory.run(weight, false).await;
         let served = self.service.call_all(context, requests, is_ordered).instrument(span).await;
         let mut results = served.unwrap_or_else(|error| vec![Err(error); count]);
         refused.into_iter().for_each(|(at, error)| results.insert(at, Err(error)));
@@ -366,7 +386,9 @@ impl Front {
         let run = async {
             permissions::check_transaction(&self.current(caller), &transaction)?;
             check_transaction(self.limits(), &transaction)?;
-            let _running = self.memory.run(transaction.bytes());
+            let weight = weight::of_transaction(&transaction, self.count_elements);
+            // A dry run is read-only, so it does not wait for the turn that its transaction holds.
+            let _running = self.memory.run(weight, !transaction.read_only).await;
             self.service.transact(context, transaction).await
         };
         self.measured(&context, labels, run).await
@@ -401,8 +423,9 @@ impl Front {
             parts.first().map_or(Level::NONE, |it| Level::from_number(it.consistency as u8));
         let run = async {
             self.check_parts(caller, &parts)?;
-            let bytes = parts.iter().map(Transaction::bytes).sum();
-            let _running = (self.memory.run(bytes), self.memory.take_turn(bytes).await);
+            let weight = weight::of_parts(&parts, self.count_elements);
+            // A part that only reads is staged too.
+            let _running = self.memory.run(weight, true).await;
             match reviser {
                 None => self.service.transact_all(context, parts).await,
                 Some(reviser) => self.service.transact_revising(context, parts, reviser).await,

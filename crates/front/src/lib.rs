@@ -17,6 +17,7 @@ pub mod token;
 mod trace;
 pub mod validate;
 mod watch;
+mod weight;
 
 pub use data::{DataOutcome, DataRequest};
 pub use front::{Front, apart, in_session};

@@ -17,6 +17,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures::task::AtomicWaker;
+use meridian_service::RequestError;
 use meridian_telemetry::DoorMetrics;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
@@ -29,6 +30,11 @@ const FREE_BYTES: usize = 4 << 10;
 const HARD_FACTOR: usize = 2;
 /// The limit of running requests is one part in so many of the limit.
 const RUNNING_SHARE: usize = 8;
+/// A write needs a turn for each part in so many of the limit that it weighs.
+const TURN_SHARE: usize = 32;
+/// The turns of a node, and the most that one write needs.
+const TURNS: usize = 8;
+const MAX_TURNS: u32 = 6;
 /// While the process is short of memory, large uploads get one part in so many of the limit.
 const SCARCE_SHARE: usize = 4;
 /// A holder makes progress whenever it has sent or received this much.
@@ -62,7 +68,7 @@ pub struct ClientMemory {
     limit: usize,
     state: Mutex<Holders>,
     filled: Notify,
-    turn: Semaphore,
+    turns: Semaphore,
 }
 
 #[derive(Default)]
@@ -143,33 +149,42 @@ impl Holders {
 }
 
 /// A request that counts as running until this is dropped.
-pub(crate) struct Running<'a>(&'a ClientMemory, usize);
+pub(crate) struct Running<'a> {
+    pool: &'a ClientMemory,
+    weight: usize,
+    turn: Option<SemaphorePermit<'a>>,
+}
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        let (limit, mut holders) = (self.0.limit, self.0.state.lock());
-        holders.running -= self.1;
-        holders.has_served |= self.1 >= PROGRESS_BYTES;
+        let (limit, mut holders) = (self.pool.limit, self.pool.state.lock());
+        holders.running -= self.weight;
+        holders.has_served |= self.weight >= PROGRESS_BYTES;
         holders.end_pause(limit);
     }
 }
 
 impl ClientMemory {
-    /// Counts a request of this size, unless it is small.
+    /// Counts a request of this [weight](crate::weight), unless it is small.
+    ///
+    /// Several uploads can end before the first has paused the others, so a heavy write continues its
+    /// pause here. It is never refused, because it may undo an earlier one.
     #[inline]
-    pub(crate) fn run(&self, bytes: usize) -> Option<Running<'_>> {
-        (bytes > FREE_BYTES).then(|| {
-            let mut holders = self.state.lock();
-            holders.running += bytes;
-            holders.is_busy |= holders.running >= self.limit / RUNNING_SHARE;
-            Running(self, bytes)
-        })
+    pub(crate) async fn run(&self, weight: usize, writes: bool) -> Option<Running<'_>> {
+        let mut running = (weight > FREE_BYTES).then(|| self.count(weight))?;
+        let turns = weight / (self.limit / TURN_SHARE).max(1);
+        if writes && turns > 0 {
+            let turns = u32::try_from(turns).unwrap_or(u32::MAX).min(MAX_TURNS);
+            running.turn = Box::pin(self.turns.acquire_many(turns)).await.ok();
+        }
+        Some(running)
     }
 
-    /// Lets one request at a time exceed the limit of running ones. Several uploads can end before
-    /// the first has paused the others.
-    pub(crate) async fn take_turn(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
-        if bytes < self.limit / RUNNING_SHARE { None } else { self.turn.acquire().await.ok() }
+    fn count(&self, weight: usize) -> Running<'_> {
+        let mut holders = self.state.lock();
+        holders.running += weight;
+        holders.is_busy |= holders.running >= self.limit / RUNNING_SHARE;
+        Running { pool: self, weight, turn: None }
     }
 
     /// `limit` is in bytes. [`Self::close_stalled`] must run too.
@@ -179,7 +194,7 @@ impl ClientMemory {
             limit,
             state: Mutex::default(),
             filled: Notify::new(),
-            turn: Semaphore::new(1),
+            turns: Semaphore::new(TURNS),
         })
     }
 
@@ -347,7 +362,10 @@ impl Account {
             self.close();
         }
         match self.is_closed.load(Relaxed) {
-            true => Err(io::Error::other("the memory for slow clients is used up")),
+            true => Err(io::Error::other(RequestError::Overloaded {
+                queue: "bytes of slow clients",
+                limit: self.pool.limit,
+            })),
             false => Ok(()),
         }
     }
@@ -409,6 +427,7 @@ impl Drop for Held {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
     use meridian_telemetry::{Door, Metrics};
 
     use super::*;
@@ -441,7 +460,7 @@ mod tests {
     #[test]
     fn uploads_wait_for_running_requests_without_being_closed() {
         let (pool, held) = holders([MIB, 6 * MIB, 3 * MIB, 2 * FREE_BYTES, 100]);
-        let running = pool.run(MIB);
+        let running = pool.count(MIB);
         assert_eq!(held.each_ref().map(may_read), [false, false, false, false, true]);
         (0..2 * PAUSED_TICKS).for_each(|_| pool.tick());
         assert!(held.iter().all(may_wait));
@@ -453,12 +472,12 @@ mod tests {
     #[test]
     fn the_oldest_upload_waits_only_for_a_large_request_and_keeps_its_turn() {
         let (pool, held) = holders([MIB, 6 * MIB, 4 * MIB]);
-        let first = pool.run(MIB);
+        let first = pool.count(MIB);
         assert!(!held.iter().any(may_read));
         drop(first);
-        let small = pool.run(MIB / 2);
+        let small = pool.count(MIB / 2);
         assert_eq!(held.each_ref().map(may_read), [true, false, false]);
-        let large = pool.run(MIB);
+        let large = pool.count(MIB);
         assert!(!held.iter().any(may_read));
         drop((small, large));
         assert_eq!(held.each_ref().map(may_read), [true, true, false]);
@@ -467,7 +486,7 @@ mod tests {
     #[test]
     fn an_upload_is_not_stalled_while_it_waits_for_the_scheduler() {
         let (pool, held) = holders([7 * MIB, 3 * MIB, 2 * MIB]);
-        let running = pool.run(MIB);
+        let running = pool.count(MIB);
         assert!(!held.iter().any(may_read));
         drop(running);
         (0..STALLED_TICKS).for_each(|_| pool.tick());
@@ -494,7 +513,7 @@ mod tests {
     fn above_the_budget_a_pause_lasts_at_most_twice_as_long() {
         let (pool, [held]) = holders([MIB]);
         for later in [&[Pressure::Exceeded; 3][..], &[Pressure::Scarce]] {
-            let running = pool.run(MIB);
+            let running = pool.count(MIB);
             (0..3).for_each(|_| pool.report(Pressure::Exceeded));
             drop(running);
             for pressure in later {
@@ -503,6 +522,20 @@ mod tests {
             }
             assert!(may_read(&held));
         }
+    }
+
+    #[test]
+    fn heavy_writes_take_turns_while_light_ones_and_reads_go_on() {
+        let pool = ClientMemory::new(32 * MIB);
+        let starts = |weight, writes| pool.run(weight, writes).now_or_never().is_some();
+        let first = pool.run(100 * MIB, true).now_or_never().unwrap();
+        assert!(starts(2 * MIB, true));
+        let mut second = Box::pin(pool.run(4 * MIB, true));
+        assert!(second.as_mut().now_or_never().is_none());
+        assert!(starts(MIB / 2, true) && starts(100 * MIB, false));
+        drop(first);
+        assert!(second.now_or_never().is_some());
+        assert_eq!(pool.state.lock().running, 0);
     }
 
     #[test]

@@ -13,6 +13,8 @@ use super::error::{CommandError, Result};
 use super::reply::Protocol;
 
 const VERSION: u8 = 1;
+/// The version, the tag and the seed.
+const HEADER_BYTES: usize = 10;
 
 /// What the word lists of a program mean.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +77,20 @@ pub(crate) fn decode(mut input: Bytes) -> Option<Decoded> {
         lists.push(take_words(&mut input)?);
     }
     Some(Decoded { job, seed, lists })
+}
+
+/// The words of a program besides each command's name and key, and at least one per command.
+pub(crate) fn count_elements(program: &[u8]) -> usize {
+    let mut rest = program.get(HEADER_BYTES..).unwrap_or_default();
+    let next_command = || {
+        let words = rest.try_get_u32().ok()? as usize;
+        for _ in 0..words {
+            let length = rest.try_get_u32().ok()? as usize;
+            rest = rest.get(length..)?;
+        }
+        Some(words.max(3) - 2)
+    };
+    std::iter::from_fn(next_command).sum()
 }
 
 pub(crate) fn malformed() -> RequestError {
@@ -143,6 +159,13 @@ mod tests {
         assert_eq!(writer.finish(), Program::Commands(Bytes::from_static(GET)));
         let lists = vec![vec!["GET".into(), "k".into()]];
         assert_eq!(decode(Bytes::from_static(GET)), Some(Decoded { job, seed: 7, lists }));
+    }
+
+    #[test]
+    fn elements_are_counted_over_all_commands() {
+        let mut program = BytesMut::from(GET);
+        put_words(&mut program, &["SADD", "k", "a", "b", "c"]);
+        assert_eq!(count_elements(&program), 4);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::client::serve_client;
 use super::executor::Executor;
+use crate::codec::program;
 use crate::commands::interpreter::RedisInterpreter;
 use crate::commands::shared::Shared;
 use crate::commands::shared::clients::{Backlog, Client};
@@ -35,6 +36,7 @@ impl Server {
         let shared = Arc::new(Shared::new(front.options.clone(), metrics.clone()));
         meridian_script::limit_memory(front.memory().limit().saturating_mul(2));
         front.set_interpreter(Arc::new(RedisInterpreter(shared.clone())));
+        let front = front.with_element_count(program::count_elements);
         let executor = Arc::new(Executor::new(front, shared, order));
         executor.front.attend(Arc::new(PeerMessages(Arc::downgrade(&executor))));
         Self(executor)
