@@ -1,5 +1,6 @@
 //! HTTP bodies that count towards the memory for slow clients.
 
+use std::error::Error;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -8,6 +9,7 @@ use axum::BoxError;
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use meridian_front::memory::{Account, Held};
+use meridian_service::RequestError;
 
 type Polled<E> = Poll<Option<Result<Frame<Bytes>, E>>>;
 
@@ -44,6 +46,12 @@ impl Body for Upload {
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
     }
+}
+
+/// Why an [`Upload`] failed, if the node itself gave it up. A client should retry such a request.
+pub(crate) fn refusal_in(error: &(dyn Error + 'static)) -> Option<RequestError> {
+    let mut causes = std::iter::successors(Some(error), |&error| error.source());
+    causes.find_map(|it| it.downcast_ref::<std::io::Error>()?.get_ref()?.downcast_ref().cloned())
 }
 
 /// A response's body. Each frame counts until it has been sent.

@@ -1,6 +1,6 @@
 //! Clients that stop in the middle of a request or reply cannot use up a node's memory.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ async fn stalled_clients_are_closed_and_others_are_served() {
         })
         .await
         .unwrap();
-        let _stalled = Vec::from_iter((0..CLIENTS).map(|_| {
+        let stalled = Vec::from_iter((0..CLIENTS).map(|_| {
             let mut client =
                 TcpStream::connect(if door == "resp" { &server.resp } else { &server.rest })
                     .unwrap();
@@ -41,6 +41,16 @@ async fn stalled_clients_are_closed_and_others_are_served() {
         let closed = || metric(&server, &format!("meridian_door_slow_total{{door=\"{door}\"}}"));
         eventually("stalled clients are closed", async || closed() > 0).await.unwrap();
         assert_eq!(resp(&server.resp, &["EXISTS", "k"]).unwrap(), ":1");
+        if request.starts_with("PUT") {
+            let may_retry = |mut client: &TcpStream| {
+                let mut status = [0; 12];
+                client.set_nonblocking(true).unwrap();
+                client.read(&mut status).is_ok() && &status == b"HTTP/1.1 429"
+            };
+            eventually("an upload is refused", async || stalled.iter().any(may_retry))
+                .await
+                .unwrap();
+        }
     }
 }
 

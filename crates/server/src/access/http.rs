@@ -27,6 +27,17 @@ pub(crate) enum Refusal {
     Request(RequestError),
 }
 
+impl Refusal {
+    /// For a body that could not be read. `code` and `why` apply if that was the client's fault.
+    pub(crate) fn unread_body(
+        error: &(dyn std::error::Error + 'static),
+        code: ErrorCode,
+        why: String,
+    ) -> Self {
+        crate::counted_body::refusal_in(error).map_or(Self::Door(code, why), Self::Request)
+    }
+}
+
 impl From<RequestError> for Refusal {
     fn from(error: RequestError) -> Self {
         Self::Request(error)

@@ -84,7 +84,8 @@ impl Schema {
         let (parts, body) = request.into_parts();
         let most = limits.request_bytes;
         let body = to_bytes(body, most.saturating_add(PREFIX_BYTES)).await.map_err(|why| {
-            Refusal::Door(
+            Refusal::unread_body(
+                &why,
                 codes::TOO_LARGE,
                 format!("cannot read a request of {most} bytes or less: {why}"),
             )

@@ -58,7 +58,7 @@ impl From<BytesRejection> for Refusal {
             413 => codes::TOO_LARGE,
             _ => codes::MALFORMED,
         };
-        Self::Door(code, rejection.body_text())
+        Self::unread_body(&rejection, code, rejection.body_text())
     }
 }
 
