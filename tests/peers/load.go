@@ -68,11 +68,11 @@ func eachClient(body func(client int, random *rand.Rand)) {
 }
 
 // fill writes every key once. A cold server may time out, so each write gets several attempts.
-func fill(parent context.Context, target store, keys int) error {
+func fill(parent context.Context, target store, keys, size int) error {
 	ctx, fail := context.WithCancelCause(parent)
 	defer fail(nil)
 	eachClient(func(client int, random *rand.Rand) {
-		value := make([]byte, valueBytes)
+		value := make([]byte, size)
 		for n := client; n < keys && ctx.Err() == nil; n += clients {
 			random.Read(value)
 			err := target.put(ctx, client, keyName(n), value)

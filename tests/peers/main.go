@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"regexp"
 	"strings"
 	"syscall"
 	"time"
@@ -23,6 +24,7 @@ type bench struct {
 	requests int
 	keys     int
 	warmup   time.Duration
+	loads    regexp.Regexp
 	// runs counts the runs of `meridian bench`.
 	runs int
 }
@@ -37,19 +39,21 @@ var suites = map[string]suite{
 	"lists":        measureLists,
 	"cluster":      compareCluster,
 	"growth":       measureGrowth,
+	"memory":       measureMemory,
 	"overload":     measureOverload,
 }
 
 func main() {
 	log.SetFlags(log.Ltime)
 	var b bench
-	names := flag.String("suites", "node,instructions,lists,merges,growth,overload,cluster", "the suites to run, separated by commas")
+	names := flag.String("suites", "node,instructions,lists,merges,growth,memory,overload,cluster", "the suites to run, separated by commas")
 	asJSON := flag.Bool("json", false, "print JSON instead of tables")
 	flag.IntVar(&b.rounds, "rounds", 3, "rounds per figure, of which the median is reported")
 	flag.DurationVar(&b.duration, "duration", 10*time.Second, "length of a timed round")
 	flag.IntVar(&b.requests, "requests", 100_000, "requests per round of redis-benchmark; three times as many with pipelining")
 	flag.IntVar(&b.keys, "keys", 100_000, "distinct keys; the growth suite uses 3 and 30 times as many")
 	flag.DurationVar(&b.warmup, "warmup", 20*time.Minute, "the longest time to warm Cassandra up")
+	flag.TextVar(&b.loads, "loads", regexp.MustCompile(""), "a regular expression that selects loads of the memory suite")
 	flag.Usage = func() {
 		fmt.Fprintln(os.Stderr, "usage: peers [options] MERIDIAN_BINARY")
 		flag.PrintDefaults()
@@ -71,7 +75,7 @@ func (b *bench) run(names []string, asJSON bool) error {
 	}
 	for _, name := range names {
 		if suites[name] == nil {
-			return fmt.Errorf("unknown suite %q; the suites are node, instructions, lists, merges, growth, overload and cluster", name)
+			return fmt.Errorf("unknown suite %q; the suites are node, instructions, lists, merges, growth, memory, overload and cluster", name)
 		}
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

@@ -100,6 +100,14 @@ func (s *sandbox) output(program string, args ...string) ([]byte, error) {
 	return text, err
 }
 
+// wait ends early if the run is interrupted.
+func (s *sandbox) wait(duration time.Duration) {
+	select {
+	case <-s.ctx.Done():
+	case <-time.After(duration):
+	}
+}
+
 func freePort(host string) (string, error) {
 	listener, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
 	if err != nil {

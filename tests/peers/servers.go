@@ -16,6 +16,8 @@ type meridian struct {
 	dir   string
 	Ready bool `json:"ready"`
 	Nodes []struct {
+		Name string `json:"name"`
+		Rest string `json:"rest"`
 		Resp string `json:"resp"`
 		Pid  int    `json:"pid"`
 	} `json:"nodes"`
@@ -27,12 +29,17 @@ func (b *bench) startMeridian(s *sandbox, topology string, options ...string) (*
 		return nil, err
 	}
 	m := &meridian{dir: dir}
-	isReady := func() bool {
-		status, err := s.output(b.binary, "dev", "status", "--data", dir, "--json")
-		return err == nil && json.Unmarshal(status, m) == nil && m.Ready
-	}
+	isReady := func() bool { return b.readStatus(s, m) == nil && m.Ready }
 	args := []string{"dev", "--topology", topology, "--ports", "auto", "--data", dir}
 	return m, s.start(isReady, b.binary, append(args, options...)...)
+}
+
+func (b *bench) readStatus(s *sandbox, m *meridian) error {
+	status, err := s.output(b.binary, "dev", "status", "--data", m.dir, "--json")
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(status, m)
 }
 
 func (m *meridian) addresses() []string {
@@ -43,16 +50,22 @@ func (m *meridian) addresses() []string {
 	return addresses
 }
 
-// peakMemoryMiB returns the highest resident memory of the first node so far.
+// peakMemoryMiB returns the highest resident memory of any node so far.
 func (m *meridian) peakMemoryMiB() (float64, error) {
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", m.Nodes[0].Pid))
-	if err != nil {
-		return 0, err
+	var peak float64
+	for _, node := range m.Nodes {
+		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", node.Pid))
+		if err != nil {
+			return 0, err
+		}
+		_, rest, _ := strings.Cut(string(status), "VmHWM:")
+		var kib float64
+		if _, err := fmt.Sscan(rest, &kib); err != nil {
+			return 0, err
+		}
+		peak = max(peak, kib/1024)
 	}
-	_, rest, _ := strings.Cut(string(status), "VmHWM:")
-	var kib float64
-	_, err = fmt.Sscan(rest, &kib)
-	return kib / 1024, err
+	return peak, nil
 }
 
 // startRedis starts Redis with an append-only file, and returns its address.

@@ -181,7 +181,7 @@ func compareCluster(b *bench, s *sandbox) ([]table, error) {
 	var tables []table
 	for _, subject := range []struct{ title, table string }{{"database 0", ""}, {"an lww table", "redis.lww"}} {
 		nodes := connectRESP(cluster.addresses(), subject.table)
-		if err := fill(s.ctx, nodes, b.keys); err != nil {
+		if err := fill(s.ctx, nodes, b.keys, valueBytes); err != nil {
 			return nil, err
 		}
 		t := table{Title: "Three nodes at LOCAL_QUORUM, " + subject.title, Columns: []string{"Meridian", "Cassandra"}}
@@ -213,7 +213,7 @@ func (b *bench) interleave(s *sandbox, t *table, stores ...store) error {
 
 // warmUp loads Cassandra until the JIT compiler has stopped raising its rate.
 func (b *bench) warmUp(s *sandbox, cassandra store) error {
-	if err := fill(s.ctx, cassandra, b.keys); err != nil {
+	if err := fill(s.ctx, cassandra, b.keys, valueBytes); err != nil {
 		return err
 	}
 	var rates []float64
