@@ -9,6 +9,7 @@ pub mod codes;
 mod conditional;
 mod data;
 mod front;
+mod labels;
 pub mod memory;
 mod options;
 mod password;
