@@ -98,13 +98,12 @@ pub use gc::peer_reports::{Asked, MAX_EVIDENCE_VNODES};
 pub use gc::tombstones::{Collected, Collecting};
 pub use gc::typed::{Reclaimed, Reclaiming};
 pub use index::{IndexMerge, IndexPage, IndexState};
-pub use logs::batchlog::{
-    BatchCounters, BatchError, Batches, KeptBatch, KeptWrite, MAX_BATCH_BYTES,
-};
+pub use logs::batchlog::{BatchCounters, BatchError, Batches, MAX_BATCH_BYTES};
 pub use logs::hints::{
     Fulfilment, GroupHint, HINT_WINDOW_MS, Hint, HintCounters, HintError, HintId, HintLimits,
     HintLog, Hints, Intent, Undelivered,
 };
+pub use logs::kept_batch::{KeptBatch, KeptWrite};
 pub use logs::registers::{KeptVotes, RegisterError, Registers, VnodeRegisters};
 pub use metadata::{HintMemory, MemMetadata, Metadata, MetadataError, SledMetadata};
 pub use mint::write_ids::{KnownGroup, KnownWrite, SavedReply};

@@ -13,8 +13,9 @@ use meridian_types::varint::{Reader, put_u64};
 use meridian_types::{BatchId, KeyspaceId, VnodeId, WriteId};
 use parking_lot::RwLock;
 
-use super::batchlog::{BatchError, KeptBatch, KeptWrite};
+use super::batchlog::BatchError;
 use super::hints::codec::read_write_id;
+use super::kept_batch::{KeptBatch, KeptWrite};
 use crate::metadata::{MetadataTree, MetadataTrees};
 
 pub(super) const HEADS: &str = "batches";

@@ -7,6 +7,7 @@
 mod batch_records;
 pub(crate) mod batchlog;
 pub(crate) mod hints;
+pub(crate) mod kept_batch;
 mod locator;
 pub(crate) mod registers;
 #[cfg(test)]
