@@ -1,7 +1,7 @@
 //! Every setting: its unit, default, and why. Worst-case memory of a database is
 //! `memtable_total_bytes` plus one batch for each writing thread, `block_cache_bytes` (or the
-//! filters and indexes, about 1.7 bytes a key, and an eighth of it, where that is more), and
-//! [`WAL_BUFFER_BYTES`] twice.
+//! filters and indexes, about 1.7 bytes a key, and an eighth of it, where that is more), and the WAL
+//! buffer twice. A compaction of large values takes about `memtable_total_bytes` more.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,8 @@ pub const MAX_BATCH_BYTES: usize = 256 << 20;
 /// Most trees of one database: each costs some kilobytes of memory and a file or more.
 pub const MAX_TREES: usize = 4096;
 /// Writers wait when this many bytes are on their way to the WAL file: about what a disk takes in
-/// a tenth of a second.
+/// a tenth of a second. Beside a WAL thread they wait from an eighth of
+/// [`DbOptions::memtable_total_bytes`], if that is less.
 pub const WAL_BUFFER_BYTES: usize = 32 << 20;
 /// A WAL segment of this size ends when a memtable is sealed: once that is flushed, the disk need
 /// not keep, and the next opening need not read, what is in tables.
@@ -50,6 +51,10 @@ pub const EXPIRED_SHARE_PERCENT: u64 = 50;
 pub const BLOB_FILE_TABLES: u64 = 4;
 /// Levels of a tree, level 0 included: with the default sizes the last one begins at 1 PB.
 pub const LEVELS: usize = 7;
+/// Small memtables must not make writers of small values wait for the WAL.
+const MIN_WAL_BUFFER_BYTES: usize = 4 << 20;
+/// Nor must they narrow the compactions of such values.
+const MIN_MERGE_BYTES: usize = 16 << 20;
 /// The size below which an SSTable is hardly worth its file.
 pub(crate) const SMALL_TABLE_BYTES: u64 = 4 << 20;
 
@@ -138,6 +143,18 @@ pub struct DbOptions {
     /// Whether [`crate::Db::close`] writes every memtable to a table: closing takes longer by what
     /// that takes, and the next opening has no log to read. Default: yes.
     pub flush_on_close: bool,
+}
+
+impl DbOptions {
+    /// The queued bytes from which writers wait for the WAL thread.
+    pub(crate) fn wal_buffer_bytes(&self) -> usize {
+        (self.memtable_total_bytes / 8).clamp(MIN_WAL_BUFFER_BYTES, WAL_BUFFER_BYTES)
+    }
+
+    /// The memory for the level-0 blocks of one compaction.
+    pub(crate) fn merge_bytes(&self) -> u64 {
+        self.memtable_total_bytes.max(MIN_MERGE_BYTES) as u64
+    }
 }
 
 impl Default for DbOptions {

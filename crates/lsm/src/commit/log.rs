@@ -10,7 +10,7 @@ use super::sync_timer::SyncTimer;
 use super::tail::{Length, Tail};
 use crate::error::Error;
 use crate::key::Seqno;
-use crate::options::{SyncPolicy, WAL_BUFFER_BYTES, WAL_SEGMENT_SEALED_BYTES};
+use crate::options::{DbOptions, SyncPolicy, WAL_BUFFER_BYTES, WAL_SEGMENT_SEALED_BYTES};
 use crate::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence};
 use crate::sync::{Condvar, Mutex, MutexGuard};
 use crate::wal::format::CHUNK_HEADER;
@@ -78,15 +78,15 @@ pub struct WalStats {
 }
 
 impl Log {
-    pub(crate) fn new(wal: WalWriter, policy: SyncPolicy, segment_bytes: u64) -> Self {
+    pub(crate) fn new(wal: WalWriter, options: &DbOptions) -> Self {
         let last = wal.synced();
         let length = Length::default();
         length.show(&wal);
         Self {
-            policy,
+            policy: options.sync,
             length,
-            segment_bytes,
-            queue: Mutex::new(CommitQueue::new(last)),
+            segment_bytes: options.wal_segment_bytes,
+            queue: Mutex::new(CommitQueue::new(last, options.wal_buffer_bytes())),
             pending: AtomicU32::new(0),
             work: Condvar::new(),
             space: Condvar::new(),
@@ -163,10 +163,11 @@ impl Log {
         }
         let mut queue = self.queue.lock();
         self.check()?;
-        while queue.bytes() > WAL_BUFFER_BYTES {
+        while queue.bytes() > queue.limit {
             match self.keeper() {
                 Keeper::Writers => break,
                 Keeper::Thread => around(&mut || self.space.wait(&mut queue)),
+                Keeper::Driver if queue.bytes() <= WAL_BUFFER_BYTES => break,
                 Keeper::Driver => return Err(Error::WouldWait),
             }
             self.check()?;

@@ -19,6 +19,8 @@ pub(crate) struct CommitQueue {
     group: Group,
     /// The last seqno of the groups before.
     taken: Seqno,
+    /// Writers wait for the WAL thread while more bytes than this are queued.
+    pub(super) limit: usize,
     /// The WAL thread sleeps until it is notified.
     pub(super) idle: bool,
     /// As many batches as somebody who wants to write them waits for; 0 if nobody does.
@@ -39,13 +41,14 @@ pub(super) struct Taken {
 }
 
 impl CommitQueue {
-    pub(super) fn new(last: Seqno) -> Self {
+    pub(super) fn new(last: Seqno, limit: usize) -> Self {
         Self {
             next: last + 1,
             buffer: vec![0; CHUNK_HEADER],
             batches: 0,
             group: 1,
             taken: last,
+            limit,
             idle: false,
             wanted: 0,
             stopping: false,

@@ -9,6 +9,9 @@ use super::view::{LevelsView, Run};
 use super::{collected, deleted, expired, leveled, tiered, window};
 use crate::options::{Compaction, LEVELS};
 
+/// A merge takes this many level-0 tables whatever their memory, or it would rewrite too much.
+const MIN_MERGED_TABLES: usize = 4;
+
 /// What is done with the tables of a choice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
@@ -59,10 +62,28 @@ pub(crate) fn choose(strategy: Compaction, view: &LevelsView) -> Option<Choice> 
         }
     };
     choice
+        .map(|choice| fit_in_memory(view, choice))
         .filter(|choice| view.allows(choice))
         .or_else(|| expired::mostly(view))
         .or_else(|| deleted::choose(strategy, view))
         .or_else(|| collected::choose(view))
+}
+
+/// A merge holds one block of each level-0 table, and a block is at least one value. If those exceed
+/// the memory for a merge, the newest tables wait for the next one.
+fn fit_in_memory(view: &LevelsView, mut choice: Choice) -> Choice {
+    if choice.action == Action::Merge {
+        let oldest_first = view.levels[0].iter().rev().filter(|it| choice.inputs.contains(&it.id));
+        let (mut bytes, mut excess) = (0, Vec::new());
+        for (before, table) in oldest_first.enumerate() {
+            bytes += table.block_bytes;
+            if bytes > view.merge_bytes && before >= MIN_MERGED_TABLES {
+                excess.push(table.id);
+            }
+        }
+        choice.inputs.retain(|id| !excess.contains(id));
+    }
+    choice
 }
 
 /// Everything into the last level.

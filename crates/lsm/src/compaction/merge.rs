@@ -72,8 +72,16 @@ impl Merge {
         let table_bytes = if whole { u64::MAX } else { core.options.table_bytes };
         let partition_bits = if whole { 0 } else { tree.partition_bits() };
         let bytes: u64 = inputs.iter().map(|table| table.record.bytes).sum();
-        let tables = usize::try_from(bytes / table_bytes).unwrap_or(usize::MAX);
-        let bounds = bounds(inputs, tables.min(core.options.subcompactions));
+        // Each part reads blocks of its own.
+        let blocks: u64 = version
+            .level(0)
+            .iter()
+            .filter(|it| choice.inputs.contains(&it.record.id))
+            .map(|it| it.block_bytes)
+            .sum();
+        let parts = (bytes / table_bytes).min(core.options.merge_bytes() / blocks.max(1));
+        let parts = usize::try_from(parts).unwrap_or(usize::MAX);
+        let bounds = bounds(inputs, parts.min(core.options.subcompactions));
         let config = tree.config();
         let compression = compression(&config, &version, choice);
         let outputs = vec![Vec::new(); bounds.len() + 1];

@@ -93,6 +93,8 @@ impl Model {
         let table = |table: &Table| TableView {
             id: table.id,
             bytes: table.content.len() as u64,
+            // Some tables exceed the memory for a merge.
+            block_bytes: u64::from(table.id.is_multiple_of(7)),
             smallest: Bytes::copy_from_slice(&[table.content[0].0]),
             largest: Bytes::copy_from_slice(&[table.content[table.content.len() - 1].0]),
             entries: table.content.len() as u64,

@@ -87,6 +87,18 @@ fn level_0_goes_down_whole_with_what_it_overlaps() {
 }
 
 #[test]
+fn the_newest_tables_wait_if_their_blocks_do_not_fit_in_memory() {
+    let mut levels = view(&["1:a-z:5 2:a-z:5 3:a-z:5 4:a-z:5 5:a-z:5 6:a-z:5"]);
+    levels.levels[0].iter_mut().for_each(|table| table.block_bytes = 10);
+    for (merge_bytes, inputs) in [(60, "1 2 3 4 5 6"), (59, "2 3 4 5 6"), (1, "3 4 5 6")] {
+        levels.merge_bytes = merge_bytes;
+        for (strategy, output) in [(LEVELED, 6), (TIERED, 6), (WINDOW, 0), (HYBRID, 0)] {
+            assert_eq!(chosen(strategy, &levels), format!("Merge {inputs} -> {output}"));
+        }
+    }
+}
+
+#[test]
 fn the_targets_follow_from_the_last_level() {
     // 6 has 5000: 500 at 5 and 50 at 4.
     assert_eq!(chosen(LEVELED, &deep(&["1:a-c:51", "2:a-b:499", "3:a-z:5000"])), "Merge 1 2 -> 5");

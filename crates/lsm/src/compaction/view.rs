@@ -14,6 +14,8 @@ use crate::version::levels::Version;
 pub(crate) struct TableView {
     pub(crate) id: u64,
     pub(crate) bytes: u64,
+    /// The mean uncompressed size of its blocks.
+    pub(crate) block_bytes: u64,
     pub(crate) smallest: Bytes,
     pub(crate) largest: Bytes,
     pub(crate) entries: u64,
@@ -77,6 +79,8 @@ pub(crate) struct LevelsView {
     pub(crate) now_ms: u64,
     /// Bytes that a flush writes, on average; 0: unknown.
     pub(crate) flush_bytes: u64,
+    /// The memory for the blocks that one merge reads side by side.
+    pub(crate) merge_bytes: u64,
     pub(crate) oldest_snapshot: Option<Seqno>,
     pub(crate) newest_snapshot: Option<Seqno>,
 }
@@ -90,6 +94,7 @@ impl LevelsView {
                 TableView {
                     id: record.id,
                     bytes: record.bytes,
+                    block_bytes: table.block_bytes,
                     smallest: record.smallest.clone(),
                     largest: record.largest.clone(),
                     entries: record.entries,

@@ -308,6 +308,7 @@ impl Core {
         LevelsView {
             now_ms: self.now_ms(),
             flush_bytes: counters.flushed_bytes.load(Ordering::Relaxed) / flushes,
+            merge_bytes: self.options.merge_bytes(),
             oldest_snapshot: snapshots.first().copied(),
             newest_snapshot: snapshots.last().copied(),
             ..LevelsView::of(version, claims, &blobs)

@@ -122,7 +122,7 @@ pub(crate) fn open(
     let db = Db {
         core: Arc::new(Core {
             limiter: Limiter::new(options.rate_limit),
-            log: Log::new(wal, options.sync, options.wal_segment_bytes),
+            log: Log::new(wal, &options),
             fs,
             dir: dir.to_path_buf(),
             options,

@@ -50,6 +50,8 @@ pub(crate) struct Table {
     flushed: Seqno,
     /// Whether it hides no older version (`care/backfill.rs`).
     pub(crate) is_backfill: bool,
+    /// The mean uncompressed size of its blocks, which is what a cursor keeps in memory.
+    pub(crate) block_bytes: u64,
 }
 
 impl std::fmt::Debug for Table {
@@ -134,6 +136,7 @@ impl Table {
             obsolete,
             garbage,
             is_backfill: meta.origin.as_ref().is_some_and(|it| it.ingested && it.level > 0),
+            block_bytes: meta.raw_bytes / meta.blocks.max(1),
             flushed: meta.origin.as_ref().map_or(0, |origin| origin.flushed),
         })
     }

@@ -36,3 +36,4 @@ mod row_cache;
 mod scans;
 mod strategies;
 mod upgrade;
+mod wal_buffer;

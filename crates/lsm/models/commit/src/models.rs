@@ -17,7 +17,7 @@ use crate::commit::log::Log;
 use crate::commit::visible::Visible;
 use crate::error::Error;
 use crate::key::Seqno;
-use crate::options::SyncPolicy;
+use crate::options::{DbOptions, SyncPolicy};
 use crate::sync::{Condvar, Mutex, atomic_wait};
 use crate::wal::format::BatchRecord;
 use crate::wal::reader::{Damage, SegmentReader, Sink};
@@ -74,7 +74,8 @@ impl World {
         let faults = FaultFs::new(Arc::new(disk.clone()));
         let below: Arc<dyn Fs> = Arc::new(faults.clone());
         let wal = WalWriter::begin(below, Path::new(DIR), 1, 0, 0).unwrap();
-        Arc::new(Self { log: Log::new(wal, policy, 1 << 30), disk, faults })
+        let options = DbOptions { sync: policy, ..DbOptions::default() };
+        Arc::new(Self { log: Log::new(wal, &options), disk, faults })
     }
 
     fn fails(&self, op: Op, nth: u64, sticky: bool, fault: Fault) {
