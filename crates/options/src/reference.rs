@@ -58,7 +58,7 @@ unless it is one that the node advertised earlier. A node ignores its own entry,
 
 - About 6 KiB per idle Redis connection, and 25 KiB per HTTP connection
 - About 1.7 bytes per stored key for filters and indexes
-- 64 MiB of WAL buffers, and internode messages in flight
+- Two WAL buffers, each an eighth of the memtables (4 to 32 MiB) plus one write, and internode messages in flight
 - 128 MiB if `SPOP`, `ZPOPMIN` or similar commands are used on large sets
 - 68 MiB for cached merge results above 64 KiB
 - Running merge functions
