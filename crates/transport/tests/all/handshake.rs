@@ -108,6 +108,8 @@ async fn answers(node: &Node, items: Vec<Item>) -> Vec<Answer> {
         }
     };
     tokio::time::timeout(FAILSAFE, read).await.expect("the node ends the stream");
+    // Any late byte of the HTTP/2 connection counts as progress, which gets an empty pong.
+    seen.retain(|answer| !matches!(answer, Answer::Pong(v1::Pong { ping: 0, messages: 0 })));
     seen
 }
 
