@@ -35,6 +35,8 @@ pub enum Mutation {
     CollectAtOnce,
     /// On LWW tables a marker is forgotten when all that is older is known, too (rule 12).
     CollectByDot,
+    /// A transaction across slots is in the batchlog before any part of it commits.
+    CommitPartsUnlogged,
     /// What a crash can take back is no evidence (rules 8 and 12).
     CountUnsyncedClocks,
     /// The deletion of a number says how much of it it has seen.
@@ -69,6 +71,8 @@ pub enum Mutation {
     HintCountsAsAck,
     /// A replica that lacks what a session has seen does not answer it.
     IgnoreSession,
+    /// A command waits while a transaction across slots holds one of its slots.
+    IgnoreSlotHolds,
     /// A write that was accepted long ago gets no stamp that was promised away (rule 14).
     IntentBelowPromise,
     /// A write at ANY that waits for a replica keeps what its writer had seen (rule 14).
@@ -87,6 +91,8 @@ pub enum Mutation {
     KillDropsCache,
     /// The clock that a pull joins is that of its first page (rule 7).
     JoinClockOfTheEnd,
+    /// A leader pulls the writes of a read quorum before it evaluates a command.
+    LeadWithoutCatchUp,
     /// At a local level the replicas of other datacenters do not count.
     LocalCountsRemote,
     /// What differs is pulled.

@@ -9,7 +9,7 @@ use meridian_crdt::Delta;
 use meridian_evaluator::results_bytes;
 use meridian_service::{RequestError, Results, Transaction, TransactionOutcome};
 use meridian_store::{StagedFor, Store};
-use meridian_types::{ConflictPolicy, Partitioner, RowKey, RowName, WriteId};
+use meridian_types::{ConflictPolicy, Mutation, Partitioner, RowKey, RowName, WriteId, broken};
 
 use super::job::{Job, Work, command_of, refused};
 use crate::replica::{Attempt, Evaluated, Evaluator, Voter, keys_of, reply_lost};
@@ -178,7 +178,9 @@ impl Draft<'_, '_> {
     }
 
     fn blocker(&mut self, job: &Job, transaction: &Transaction) -> Option<Attempt<Vec<Evaluated>>> {
-        if self.ledger.holds.iter().any(|hold| self.covers(hold, job, transaction)) {
+        if self.ledger.holds.iter().any(|hold| self.covers(hold, job, transaction))
+            && !broken(Mutation::IgnoreSlotHolds)
+        {
             return Some(Attempt::Held(self.voter.release()));
         }
         self.evaluator.holds().blocker(&job.table, transaction).map(Attempt::Held)

@@ -13,7 +13,9 @@ use meridian_crdt::{Context, VnodeClock};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::Store;
 use meridian_transport::Class;
-use meridian_types::{ConsistencyLevel, Epoch, NodeId, ReadClass, RowKey, VnodeId};
+use meridian_types::{
+    ConsistencyLevel, Epoch, Mutation, NodeId, ReadClass, RowKey, VnodeId, broken,
+};
 use meridian_wire::replica::PeerBody;
 
 use super::job::{LeaderPermit, Ordering, Turn, command_of, refused};
@@ -174,7 +176,7 @@ impl Prober {
             replies => replies?,
         };
         replies.retain(|(node, _)| *node != self.env.id());
-        if !self.pull(budget, &probe, &replies).await {
+        if !broken(Mutation::LeadWithoutCatchUp) && !self.pull(budget, &probe, &replies).await {
             return self.replica.check_writable().map(|()| None);
         }
         if replies.iter().any(|(_, reply)| self.finds_loss(&probe, reply)) {

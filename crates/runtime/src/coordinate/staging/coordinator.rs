@@ -15,7 +15,7 @@ use meridian_coordinator::stage::{FinishRequest, StageRequest, StagedPart, Ticke
 use meridian_service::{CallContext, Effect, RequestError};
 use meridian_store::Store;
 use meridian_transport::{Class, together};
-use meridian_types::{ConsistencyLevel, NodeId};
+use meridian_types::{ConsistencyLevel, Mutation, NodeId, broken};
 use meridian_wire::replica::PeerBody;
 use tokio::sync::{mpsc, oneshot};
 
@@ -98,8 +98,9 @@ impl StagedBatches {
             held.iter().partition(|held| !held.part.group.is_empty());
         let mut done = BatchDone { writes: Vec::new() };
         // One group is atomic without a log, but a precondition may have others ask the log about it.
-        let is_logged =
-            writers.len() > 1 || !batch.plan.writes.is_empty() || precondition.is_some();
+        let is_logged = (writers.len() > 1 && !broken(Mutation::CommitPartsUnlogged))
+            || !batch.plan.writes.is_empty()
+            || precondition.is_some();
         if let Some(check) = precondition {
             let holds = check(held.iter().map(|it| DotRange::of(&it.part.group)).collect()).await;
             if holds != Ok(true) {
