@@ -18,21 +18,20 @@ use crate::stage::{FinishRequest, Inquiry, StageRequest, StagedPart, Ticket};
 pub enum ReplicaRequest {
     /// Apply a delta.
     Write(WriteDelta),
-    /// Apply the deltas of a transaction atomically. Needs protocol 3, like the next two.
+    /// Apply the deltas of a transaction atomically.
     WriteGroup(Box<GroupWrite>),
     /// Report the vnode's clock to a replica that is about to run a transaction.
     Probe(Probe),
     /// Run a transaction as its leading replica.
     Transact(Box<ForwardedTransaction>),
-    /// Vote for the next groups of a vnode. Needs protocol 4, like the next two.
+    /// Vote for the next groups of a vnode.
     Propose(Box<Proposal>),
     /// End a replicated hold, as the leading replica. The reply is [`ReplicaReply::Transacted`],
     /// with results if the hold still stood or its part is applied.
     Finish(Box<FinishRequest>),
     /// Say what became of a transaction across slots.
     Inquire(Inquiry),
-    /// As [`Self::Coordinate`], for a plain write that is offered first. Needs protocol 4, like the
-    /// next two.
+    /// As [`Self::Coordinate`], for a plain write that is offered first.
     Attempt(Box<(Request, WriteAttempt)>),
     /// As [`Self::Write`], unless the attempt has been withdrawn.
     Offer(Box<(WriteDelta, WriteAttempt)>),
@@ -70,9 +69,9 @@ pub enum ReplicaRequest {
     },
     /// Read a page of a table.
     Page(PageRequest),
-    /// Reads a typed key from one snapshot. Needs internode protocol 3.
+    /// Reads a typed key from one snapshot.
     Snapshot(Box<SnapshotRequest>),
-    /// Stages a part of a transaction across slots. Needs protocol 3, like the next two.
+    /// Stages a part of a transaction across slots.
     Stage(Box<StageRequest>),
     /// Stores and replicates a staged part. The reply is [`ReplicaReply::Transacted`].
     CommitStaged(Ticket),
@@ -82,8 +81,7 @@ pub enum ReplicaRequest {
     Coordinate(Request),
     /// Give out a dot for a write that the sender keeps (rule 14).
     Reserve(Reserve),
-    /// As [`Self::Reserve`], for a write that was accepted at this timestamp and keeps it. Only for
-    /// clusters in which every node is upgraded.
+    /// As [`Self::Reserve`], for a write that was accepted at this timestamp and keeps it.
     ReserveLate(Reserve, Hlc),
     /// Does the receiver still need a dot that it was given for a write that it keeps? Whoever says
     /// no has given it up, together with whatever of it is still under way.
@@ -99,7 +97,7 @@ pub enum ReplicaRequest {
     KeepBatch(LoggedBatch),
     /// These batches are whole. Not answered.
     ForgetBatches(Vec<BatchId>),
-    /// Asks for the node's clock. Older releases answer [`Refusal::Malformed`].
+    /// Asks for the node's clock.
     ReadClock,
 }
 
@@ -355,10 +353,7 @@ pub enum Refusal {
     /// The write's dots were given up, or its offer was withdrawn.
     #[error("the write or batch was aborted")]
     GivenUp,
-    /// Another replica holds the vnode's lease. Nothing was changed.
-    #[error("another replica is leading the vnode")]
-    Leased,
-    /// The group is applied, but its leader had missed a transaction of another leader.
+    /// The leader has missed a transaction that was stored without a vote. Only release 0.1.1 sends this.
     #[error("another replica led a concurrent transaction")]
     Superseded,
     /// The replica has promised this term. Nothing was changed.

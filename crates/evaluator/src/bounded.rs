@@ -4,7 +4,7 @@ use bytes::Bytes;
 use meridian_crdt::typed::bounded::{Counter, Refusal};
 use meridian_crdt::typed::{Kind, Operation};
 use meridian_service::bounded::{BoundedOperation, BoundedOutcome};
-use meridian_service::{Expiry, Mistyped, Only, RequestError};
+use meridian_service::{Expiry, Mistyped, Only};
 use meridian_types::DcId;
 
 use crate::change::Changing;
@@ -43,12 +43,6 @@ pub(crate) struct Bounded<'c, 'a, S: Snapshot> {
     counter: Counter,
 }
 
-fn datacenters<S: Snapshot>(snapshot: &S) -> Result<&dyn Datacenters, Stop> {
-    snapshot
-        .datacenters()
-        .ok_or_else(|| Stop::Failed(RequestError::needs_upgrade("bounded counters")))
-}
-
 impl<'c, 'a, S: Snapshot> Bounded<'c, 'a, S> {
     pub(crate) fn open(overlay: &'c mut Overlay<'a, S>, name: &Bytes) -> Result<Self, Stop> {
         let key = overlay.key(name)?;
@@ -68,7 +62,7 @@ impl<'c, 'a, S: Snapshot> Bounded<'c, 'a, S> {
         if operation.writes() {
             self.check_ordered()?;
         }
-        let (dcs, mut outcome) = (datacenters(self.overlay.snapshot)?, BoundedOutcome::default());
+        let (dcs, mut outcome) = (self.overlay.snapshot.datacenters(), BoundedOutcome::default());
         let (own, counter) = (dcs.own(), &mut self.counter);
         match operation {
             BoundedOperation::Get => {
@@ -137,7 +131,7 @@ impl<'c, 'a, S: Snapshot> Bounded<'c, 'a, S> {
         if !self.overlay.settings.is_trial {
             let name = &self.overlay.keys[self.key].name;
             for donor in self.counter.donors(own, needed) {
-                datacenters(self.overlay.snapshot)?.ask(donor, name, needed);
+                self.overlay.snapshot.datacenters().ask(donor, name, needed);
             }
         }
         Ok(refusal)
@@ -182,7 +176,7 @@ impl<'c, 'a, S: Snapshot> Bounded<'c, 'a, S> {
         if self.counter.exists() {
             return Ok(false);
         }
-        let dcs = datacenters(self.overlay.snapshot)?;
+        let dcs = self.overlay.snapshot.datacenters();
         let mut holders = dcs.holders();
         if holders.is_empty() {
             holders.push(dcs.own());

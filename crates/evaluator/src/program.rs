@@ -32,8 +32,6 @@ pub struct Settings<'a> {
     pub default_expiry: Option<Millis>,
     /// The limits for each request.
     pub limits: Limits,
-    /// The limits for an encoded row that every node can store.
-    pub row_limits: Limits,
     /// Whether writes are refused.
     pub read_only: bool,
     /// See [`Slot::is_trial`].
@@ -58,7 +56,6 @@ impl<'a> Settings<'a> {
             now,
             default_expiry: None,
             limits: Limits::DEFAULT,
-            row_limits: Limits::TYPED_ROW,
             read_only: false,
             is_trial: false,
             is_unconfirmed: false,
@@ -394,10 +391,6 @@ impl<S: Snapshot> Slot for Evaluation<'_, S> {
 
     fn time(&self) -> Millis {
         self.overlay.settings.now
-    }
-
-    fn can_span_slots(&self) -> bool {
-        self.overlay.snapshot.is_upgraded()
     }
 
     fn is_trial(&self) -> bool {

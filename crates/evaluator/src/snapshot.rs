@@ -57,27 +57,19 @@ pub trait Snapshot {
     /// A timestamp above all earlier ones.
     fn next_stamp(&mut self) -> Hlc;
 
-    /// Whether every node of the cluster runs this release.
-    #[doc(hidden)]
-    fn is_upgraded(&self) -> bool {
-        true
-    }
-
     /// Whether this replica has issued a version of the key for `WATCH`.
     fn is_watched(&self, _key: &Self::Key) -> bool {
         false
     }
 
-    /// This replica's datacenter as a writer of streams; `None` while some node knows no streams.
-    fn stream_writer(&self) -> Option<StreamWriter> {
-        Some(StreamWriter::default())
+    /// This replica's datacenter as a writer of streams.
+    fn stream_writer(&self) -> StreamWriter {
+        StreamWriter::default()
     }
 
-    /// The table's datacenters; `None` while some node knows no bounded counters.
+    /// The table's datacenters.
     #[doc(hidden)]
-    fn datacenters(&self) -> Option<&dyn Datacenters> {
-        None
-    }
+    fn datacenters(&self) -> &dyn Datacenters;
 
     /// Runs work that can take seconds, during which the replica must keep answering its peers.
     #[doc(hidden)]

@@ -7,9 +7,7 @@ use meridian_crdt::typed::stream::{
     self, END, Entry, HEADER, Header, Pending, Section, StreamRow, subkey_at,
 };
 use meridian_crdt::typed::{Element, Kind, Operation, Subkey};
-use meridian_service::{
-    Expiry, Mistyped, Only, RequestError, StreamAccess, StreamRows, StreamWriter,
-};
+use meridian_service::{Expiry, Mistyped, Only, StreamAccess, StreamRows, StreamWriter};
 
 use crate::change::Changing;
 use crate::overlay::{KeyId, Overlay, Range};
@@ -76,9 +74,7 @@ impl<S: Snapshot> Stream<'_, '_, S> {
     }
 
     fn writer(&self) -> Result<StreamWriter, Stop> {
-        let Some(mut writer) = self.overlay.snapshot.stream_writer() else {
-            return Err(Stop::Failed(RequestError::needs_upgrade("streams")));
-        };
+        let mut writer = self.overlay.snapshot.stream_writer();
         // Below the quorum levels, a datacenter has no single order.
         if !self.overlay.settings.is_ordered && !self.overlay.settings.read_only {
             let dot = self.overlay.snapshot.first_dot().map_err(Stop::Aborted)?;

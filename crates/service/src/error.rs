@@ -292,14 +292,6 @@ impl RequestError {
     #[doc(hidden)]
     pub const BEFORE_UPGRADE: &str = "unfinished upgrade";
 
-    /// The refusal of a feature, named in the plural, while a node runs an older release.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn needs_upgrade(feature: &str) -> Self {
-        let why = format!("{feature} need every node to be upgraded first");
-        Self::InvalidArgument { what: Self::BEFORE_UPGRADE, why }
-    }
-
     /// The refusal of a request that the client may not make. Its code is [`ErrorCode::FORBIDDEN`].
     #[must_use]
     pub fn forbidden(why: String) -> Self {

@@ -180,13 +180,6 @@ pub trait Slot {
     #[doc(hidden)]
     fn make_repeatable(&mut self, _seed: u64, _began: Millis) {}
 
-    /// Whether a program that this replica aborts can run again across slots. It cannot until every
-    /// node is upgraded.
-    #[doc(hidden)]
-    fn can_span_slots(&self) -> bool {
-        true
-    }
-
     /// The time by which values expire. It is constant during a transaction.
     fn time(&self) -> Millis;
 

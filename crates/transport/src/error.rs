@@ -94,7 +94,10 @@ impl LinkProblem {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeRefusal {
     /// The peer speaks no version of the protocol that this node speaks.
-    #[error("the peer uses internode protocol {theirs}, but this node uses protocol {ours}")]
+    #[error(
+        "the peer uses internode protocol {theirs}, but this node uses protocol {ours}; \
+         upgrade the older node"
+    )]
     OtherProtocol {
         /// This node's newest version.
         ours: u32,

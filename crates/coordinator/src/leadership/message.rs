@@ -35,8 +35,6 @@ pub struct Probe {
     pub class: ReadClass,
     /// The layout that the request was planned with.
     pub epoch: Epoch,
-    /// Whether the sender leads as in internode protocol 3, where replicas grant leases.
-    pub leads: bool,
     /// The term that the replica is asked to promise.
     pub term: Option<Term>,
     /// The table, first key and write ID of a command whose earlier attempts are looked up.
@@ -56,17 +54,7 @@ impl Probe {
         class: ReadClass,
         epoch: Epoch,
     ) -> Self {
-        Self {
-            keyspace,
-            vnode,
-            class,
-            epoch,
-            leads: false,
-            term: None,
-            command: None,
-            needs: None,
-            trial: None,
-        }
+        Self { keyspace, vnode, class, epoch, term: None, command: None, needs: None, trial: None }
     }
 }
 
@@ -160,15 +148,4 @@ pub struct GroupWrite {
     pub last: WriteDelta,
     /// The other deltas in dot order, by row name. They belong to the same table and vnode.
     pub earlier: Vec<(Bytes, Delta)>,
-    /// What the receiver checks before it acknowledges; `None` for no check.
-    pub basis: Option<Basis>,
-}
-
-/// The state from which a group was computed, beside replicas of internode protocol 3.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Basis {
-    /// The leading replica's clock at that moment.
-    Clock(Arc<VnodeClock>),
-    /// An earlier attempt computed the group, and its clock is no longer known.
-    Retry,
 }

@@ -4,7 +4,6 @@
 //! deltas. No replica applies them before a majority of [`Acceptor`]s has voted for them.
 
 mod acceptor;
-mod history;
 mod ledger;
 mod message;
 #[cfg(test)]
@@ -14,10 +13,9 @@ mod probe;
 mod tests;
 
 pub use acceptor::{Acceptor, Ballot, Electorate, Term, Vote};
-pub use history::{History, dots_of_nodes};
 pub use ledger::{DotRange, Ledger, Retry, SlotHold, Submission};
 pub use message::{
-    Basis, Earlier, ForwardedTransaction, GroupWrite, Groups, PendingGroup, Probe, ProbeReply,
-    Promise, Proposal, Standing, VnodeAcceptor, VnodeVote,
+    Earlier, ForwardedTransaction, GroupWrite, Groups, PendingGroup, Probe, ProbeReply, Promise,
+    Proposal, Standing, VnodeAcceptor, VnodeVote,
 };
 pub use probe::ProbeRound;

@@ -18,7 +18,6 @@ pub struct ProbeRound {
     asks: Asks,
     replies: Vec<(NodeId, ProbeReply)>,
     refusals: Refusals,
-    is_contested: bool,
     later_term: Option<Term>,
     /// Replicas whose answers are awaited even if the others are enough for the level.
     wanted: Vec<NodeId>,
@@ -43,7 +42,6 @@ impl ProbeRound {
             asks,
             replies,
             refusals,
-            is_contested: false,
             later_term: None,
             wanted: Vec::new(),
         }
@@ -73,7 +71,6 @@ impl ProbeRound {
             return;
         }
         if let Some(refusal) = refusal {
-            self.is_contested |= refusal == Refusal::Leased;
             if let Refusal::LaterTerm(term) = refusal {
                 self.later_term = self.later_term.max(Some(term));
             }
@@ -107,12 +104,6 @@ impl ProbeRound {
     #[must_use]
     pub const fn later_term(&self) -> Option<Term> {
         self.later_term
-    }
-
-    /// Whether an older replica refused because another node holds its lease.
-    #[must_use]
-    pub const fn is_contested(&self) -> bool {
-        self.is_contested
     }
 
     /// The answers, by replica.

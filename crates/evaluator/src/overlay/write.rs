@@ -4,7 +4,7 @@ use bytes::Bytes;
 use meridian_crdt::typed::label::{Label, ONLY_EXPIRY, expiry_text};
 use meridian_crdt::typed::{Element, Expiry, Kind, Mask, Operation, Part, Refused, Seen, Subkey};
 use meridian_crdt::{Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
-use meridian_types::{Hlc, Millis, RowName};
+use meridian_types::{Hlc, Limits, Millis, RowName};
 
 use super::rows::{PendingRow, RowId};
 use super::{KeyId, Memo, Overlay};
@@ -117,9 +117,6 @@ impl<S: Snapshot> Overlay<'_, S> {
     /// Adds a label to the program that began with the delta `first`. A write hides from watchers
     /// that its key had expired, so that gets a label too.
     pub(crate) fn label(&mut self, key: KeyId, text: Bytes, first: usize) -> Result<(), Stop> {
-        if !self.snapshot.is_upgraded() {
-            return Ok(());
-        }
         let state = &mut self.keys[key];
         let is_written = self.group.len() > first
             && (state.lowest_written.is_some() || state.rows[RowId::HEAD].pending.is_some());
@@ -138,9 +135,8 @@ impl<S: Snapshot> Overlay<'_, S> {
     /// Makes a write that changes no row, such as `INCRBY 0`, abort a `WATCH` as in Redis. An empty
     /// label does so only if the program commits, and cannot win over a concurrent write.
     pub(crate) fn abort_watches(&mut self, key: KeyId) -> Result<(), Stop> {
-        let is_needed = self.snapshot.is_watched(&self.keys[key].located)
-            && self.request_stamp() == Hlc::ZERO
-            && self.snapshot.is_upgraded();
+        let is_needed =
+            self.snapshot.is_watched(&self.keys[key].located) && self.request_stamp() == Hlc::ZERO;
         if is_needed { self.write_label(key, Bytes::new(), 0) } else { Ok(()) }
     }
 
@@ -236,7 +232,7 @@ impl<S: Snapshot> Overlay<'_, S> {
         let (state, group) = (&mut self.keys[key], &mut self.group);
         let name = RowName::join(&state.name, &state.rows[id].encoded);
         let value_bytes = delta.entry.value.as_ref().map_or(0, Bytes::len);
-        let limits = &self.settings.row_limits;
+        let limits = Limits::TYPED_ROW;
         let fits = limits.check_key(&name).and(limits.check_value(value_bytes));
         fits.map_err(|error| Stop::Failed(error.into()))?;
         let freed = reused.map_or(0, |at| size_of_delta(&name, &group.deltas[at].delta));

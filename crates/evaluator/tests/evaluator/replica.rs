@@ -206,8 +206,8 @@ impl Snapshot for Source<'_, '_> {
         self.stamp.unwrap_or_else(|| self.slot.next_stamp())
     }
 
-    fn datacenters(&self) -> Option<&dyn Datacenters> {
-        Some(self)
+    fn datacenters(&self) -> &dyn Datacenters {
+        self
     }
 
     /// Constant, so that replicas with the same members pop the same ones.

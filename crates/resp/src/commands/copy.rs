@@ -49,8 +49,8 @@ pub(super) fn copy(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     .into()
 }
 
-/// Runs a command as a transaction across slots. `None` if it is in one already, or if the table,
-/// the level or an older node allows none.
+/// Runs a command as a transaction across slots. `None` if it is in one already, or if the table
+/// or the level allows none.
 pub(super) async fn run_isolated(
     db: Db<'_>,
     keys: &[Bytes],
@@ -59,10 +59,7 @@ pub(super) async fn run_isolated(
     if db.support() != Support::Programs {
         return Ok(None);
     }
-    match run_alone(db, keys, words).await {
-        Err(error) if is_other_slot(&error) => Ok(None),
-        reply => Ok(Some(Reply::Encoded(reply?))),
-    }
+    Ok(Some(Reply::Encoded(run_alone(db, keys, words).await?)))
 }
 
 pub(super) fn move_to(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
@@ -169,6 +166,7 @@ impl<'a> KeyMove<'a> {
             }
             let delete = source.guarded(from, guard, vec![source.target().delete(from.clone())]);
             match source.caller()?.transact_all(vec![delete, write]).await {
+                // The table keeps its serial values outside its rows.
                 Err(RequestError::InvalidArgument {
                     what: RequestError::BEFORE_UPGRADE, ..
                 }) => {}

@@ -12,7 +12,7 @@ use meridian_service::{
 };
 use meridian_types::Limits;
 
-use super::across::{is_other_slot, run_command};
+use super::across::run_command;
 use super::db::request::TypedRequest;
 use super::db::{Db, Support};
 use super::notifications::routing;
@@ -236,11 +236,7 @@ impl Plan {
         {
             let keys = self.keys();
             if self.has(Flags::WRITE | Flags::READS_STREAMS) || db.is_one_slot(&keys) {
-                match run_command(db, &keys, raw, self.writes()).await {
-                    // During an upgrade, the command guards its keys as on other tables.
-                    Err(CommandError::Request(error)) if is_other_slot(&error) => {}
-                    replied => return replied,
-                }
+                return run_command(db, &keys, raw, self.writes()).await;
             }
         }
         self.evaluate(db).await

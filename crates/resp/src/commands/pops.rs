@@ -8,7 +8,7 @@ use meridian_crdt::typed::list::Side;
 use meridian_service::{End, ListOperation, Pop};
 use meridian_types::Hlc;
 
-use super::across::{is_other_slot, run_command};
+use super::across::run_command;
 use super::db::contents::string_of;
 use super::db::{Backend, Support};
 use super::elements::{name_of, pairs_of};
@@ -152,13 +152,7 @@ impl MultiPop {
             (Take::Members(End::Lowest), Support::Programs) => "ZPOPMIN",
             (Take::Members(End::Highest), Support::Programs) => "ZPOPMAX",
             (Take::Move { from, destination, to }, _) if routing::applies(db) => {
-                return match Box::pin(move_by_name(db, [key, destination], [*from, *to])).await {
-                    // Some nodes are not upgraded yet.
-                    Err(CommandError::Request(error)) if is_other_slot(&error) => {
-                        self.take(db, key).await
-                    }
-                    taken => taken,
-                };
+                return Box::pin(move_by_name(db, [key, destination], [*from, *to])).await;
             }
             // A move is never undone, and the service refuses the other pops.
             _ => return self.take(db, key).await,

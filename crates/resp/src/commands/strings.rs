@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use bytes::BytesMut;
 use meridian_service::{Batch, GetOutcome};
 
-use super::db::Support;
 use super::db::contents::STRING;
 use super::db::multi_key::all_succeeded;
 use super::db::request::TypedRequest;
@@ -179,12 +178,7 @@ pub(super) fn msetnx(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
         if !db.in_transaction() {
             let why =
                 "MSETNX of several keys needs a typed table and a level below the serial ones";
-            let is_upgrading = db.support() == Support::Programs;
-            return Err(if is_upgrading {
-                super::across::other_slot().into()
-            } else {
-                refused(why)
-            });
+            return Err(refused(why));
         }
         if db.count_existing(&keys).await? > 0 {
             return Ok(Reply::Integer(0));

@@ -14,9 +14,9 @@ mod members;
 mod ownership;
 mod peers;
 mod planned;
+mod protocol;
 mod shards;
 mod topology;
-mod upgrade;
 mod write_plans;
 
 use std::collections::BTreeSet;
@@ -33,13 +33,13 @@ use layouts::AllLayouts;
 use ownership::Sealed;
 use planned::Planned;
 use shards::RespListeners;
-use upgrade::Upgrade;
 
 pub(crate) use addresses::{AddressBook, is_well_formed};
 pub(crate) use catalog::{CatalogView, KeyspaceView, TableRef};
 pub use layouts::KnownLayouts;
 pub(crate) use layouts::{chain_of, dc_of, stored_decree};
 pub(crate) use peers::{Peer, PeerStatus, Peers};
+pub(crate) use protocol::ClusterProtocol;
 pub(crate) use topology::{KnownTopology, initial_topology};
 
 /// This node's view of the cluster: topology, layouts, catalog and peers.
@@ -58,7 +58,7 @@ pub(crate) struct ClusterView {
     sealed: Sealed,
     has_fenced_each: AtomicBool,
     resp_listeners: RespListeners,
-    upgrade: Upgrade,
+    protocol: ClusterProtocol,
 }
 
 impl ClusterView {
@@ -68,6 +68,7 @@ impl ClusterView {
         topology: KnownTopology,
         layouts: AllLayouts,
         peers: Peers,
+        protocol: ClusterProtocol,
     ) -> Self {
         Self {
             topology,
@@ -79,7 +80,7 @@ impl ClusterView {
             sealed: Sealed::default(),
             has_fenced_each: AtomicBool::new(false),
             resp_listeners: RespListeners::default(),
-            upgrade: Upgrade::default(),
+            protocol,
             env,
             store,
         }

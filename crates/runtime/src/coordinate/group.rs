@@ -1,7 +1,7 @@
 //! The deltas of one transaction, on their way to the other replicas.
 
 use bytes::Bytes;
-use meridian_coordinator::leadership::{Basis, GroupWrite};
+use meridian_coordinator::leadership::GroupWrite;
 use meridian_coordinator::message::WriteDelta;
 use meridian_crdt::Delta;
 use meridian_types::{RowKey, WriteId};
@@ -12,8 +12,6 @@ pub(crate) struct Group {
     /// The deltas in dot order.
     pub(crate) writes: Vec<(RowKey, Delta)>,
     pub(crate) write_id: Option<WriteId>,
-    /// What the replicas of this datacenter check before they acknowledge.
-    pub(crate) basis: Option<Basis>,
 }
 
 /// The part of a group that the put machine does not see. The machine replicates the last delta,
@@ -21,15 +19,11 @@ pub(crate) struct Group {
 #[derive(Debug)]
 pub(super) struct Attachment {
     pub(super) earlier: Vec<(Bytes, Delta)>,
-    pub(super) basis: Option<Basis>,
 }
 
 impl Attachment {
-    /// The message for a replica. Other datacenters order their transactions independently, so
-    /// they get no basis.
-    pub(super) fn message(&self, last: WriteDelta, is_local: bool) -> GroupWrite {
-        let basis = self.basis.as_ref().filter(|_| is_local).cloned();
-        GroupWrite { last, earlier: self.earlier.clone(), basis }
+    pub(super) fn message(&self, last: WriteDelta) -> GroupWrite {
+        GroupWrite { last, earlier: self.earlier.clone() }
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -251,7 +251,7 @@ impl Offers {
         let NamedWrite { row, delta, write_id } = offer.write.clone();
         let (place @ (keyspace, vnode), dot) = ((row.keyspace, row.vnode), delta.entry.dot);
         let call = CallContext { timeout: self.env.options().request_timeout, ..offer.call };
-        let group = Group { writes: vec![(row, delta)], write_id, basis: None };
+        let group = Group { writes: vec![(row, delta)], write_id };
         let is_owner = || {
             self.cluster
                 .catalog()

@@ -254,7 +254,7 @@ impl WriteCoordinator {
         let ((row, last), earlier) = group.writes.split_last()?;
         let what = PutWrite { row: row.clone(), write_id: group.write_id };
         let earlier = earlier.iter().map(|(row, delta)| (row.key.clone(), delta.clone())).collect();
-        let attachment = Some(Attachment { earlier, basis: group.basis.clone() });
+        let attachment = Some(Attachment { earlier });
         let stored = Ok((last.clone(), commit));
         Some(self.replicate(call, plan, what, stored, attachment, voters))
     }
@@ -387,12 +387,11 @@ impl WriteCoordinator {
                     PutAction::Mint | PutAction::Done => {}
                     PutAction::Send { to, .. } if put.asked.contains(&to) => {}
                     PutAction::Send { to, write } => {
-                        let is_local = put.group.is_some() && self.cluster.is_near(to);
                         // The replicas behind a forwarder reply directly.
                         for node in write.forward_to.iter().copied().chain([to]) {
                             put.run.awaited.asked(&self.rpc, node);
                         }
-                        let copy = copies.of(write, put.group.as_ref(), is_local);
+                        let copy = copies.of(write, put.group.as_ref());
                         if self.rpc.send(to, Class::Foreground, copy).is_err() {
                             put.run.awaited.forget(to);
                             put.run.machine.step(PutEvent::SendRefused { to }, now, &mut next);
@@ -438,28 +437,28 @@ pub(super) fn event_of(from: NodeId, reply: Option<ReplicaReply>) -> PutEvent {
     }
 }
 
-/// The replica writes of one put differ only in their forwarding lists, epochs and whether they stay
-/// in this datacenter. Those without a forwarding list are encoded once for each of the latter two.
+/// The replica writes of one put differ only in their forwarding lists and epochs. Those without a
+/// forwarding list are encoded once for each epoch.
 struct EncodedCopies {
     call: Call,
     trace: RequestId,
-    /// The last such encoding, with its epoch and locality.
-    plain: Option<((Epoch, bool), Bytes)>,
+    /// The last such encoding, with its epoch.
+    plain: Option<(Epoch, Bytes)>,
 }
 
 impl EncodedCopies {
-    fn of(&mut self, write: WriteDelta, group: Option<&Attachment>, is_local: bool) -> Bytes {
-        let (forwarded, variant) = (!write.forward_to.is_empty(), (write.epoch, is_local));
-        if let Some((_, plain)) = self.plain.as_ref().filter(|it| !forwarded && it.0 == variant) {
+    fn of(&mut self, write: WriteDelta, group: Option<&Attachment>) -> Bytes {
+        let (forwarded, epoch) = (!write.forward_to.is_empty(), write.epoch);
+        if let Some((_, plain)) = self.plain.as_ref().filter(|it| !forwarded && it.0 == epoch) {
             return plain.clone();
         }
         let request = match group {
             None => ReplicaRequest::Write(write),
-            Some(group) => ReplicaRequest::WriteGroup(Box::new(group.message(write, is_local))),
+            Some(group) => ReplicaRequest::WriteGroup(Box::new(group.message(write))),
         };
         let encoded = encode(self.call, Some(self.trace), PeerBody::Request(request));
         if !forwarded {
-            self.plain = Some((variant, encoded.clone()));
+            self.plain = Some((epoch, encoded.clone()));
         }
         encoded
     }

@@ -179,7 +179,7 @@ impl Handoff {
         let body = PeerBody::Request(match earlier {
             None => ReplicaRequest::Write(write),
             Some(earlier) => {
-                let group = GroupWrite { last: write, earlier, basis: None };
+                let group = GroupWrite { last: write, earlier };
                 ReplicaRequest::WriteGroup(Box::new(group))
             }
         });

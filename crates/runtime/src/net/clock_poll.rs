@@ -1,19 +1,16 @@
 //! Reads the peers' clocks: one every few seconds, and all of them while something disagrees.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::select_ok;
 use futures::stream::{FuturesUnordered, StreamExt};
-use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
+use meridian_coordinator::message::{ReplicaReply, ReplicaRequest};
 use meridian_node::clock::{ClockCheck, Offset, Reading, TOLERANCE_MS, Trust, agree};
-use meridian_service::{Diagnose, Outcome, Request};
 use meridian_store::Store;
 use meridian_transport::Class;
 use meridian_types::{Millis, NodeId};
 use meridian_wire::replica::PeerBody;
-use parking_lot::Mutex;
 
 use super::rpc::Rpc;
 use crate::cluster::ClusterView;
@@ -72,12 +69,7 @@ impl ClockPoller {
     /// Runs until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         let clock = self.env.clock();
-        let mut poller = Poller {
-            clock_poller: &self,
-            last: self.env.id(),
-            next_spot_check: None,
-            legacy: Mutex::default(),
-        };
+        let mut poller = Poller { clock_poller: &self, last: self.env.id(), next_spot_check: None };
         loop {
             let links = clock.links_seen();
             poller.poll().await;
@@ -97,8 +89,6 @@ struct Poller<'a> {
     last: NodeId,
     /// `None` until all peers have been polled: the first verdict may rest on one of them.
     next_spot_check: Option<Millis>,
-    /// Linked peers whose release does not know [`ReplicaRequest::ReadClock`].
-    legacy: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Poller<'_> {
@@ -110,7 +100,6 @@ impl Poller<'_> {
             return;
         }
         peers.retain(|peer| clock_poller.rpc.incarnation_of(*peer).is_some());
-        self.legacy.lock().retain(|peer| peers.contains(peer));
         let mut check = clock.update(|_| {});
         let is_calm = check.trust() == Trust::Confirmed && check.follows_system();
         if !is_calm || self.needs_full_poll(&peers, &check).await {
@@ -166,37 +155,17 @@ impl Poller<'_> {
     }
 
     async fn read(&self, peer: NodeId) -> Option<Reading> {
-        if !self.legacy.lock().contains(&peer) {
-            match self.ask(peer, ReplicaRequest::ReadClock).await? {
-                (ReplicaReply::Clock { vote, confirmed }, at) => {
-                    let confirmed = confirmed.map(|time| offset_of(time, at));
-                    return Some(Reading { vote: offset_of(vote, at), confirmed });
-                }
-                (ReplicaReply::Refused(Refusal::Malformed(_)), _) => {
-                    self.legacy.lock().insert(peer)
-                }
-                _ => return None,
-            };
-        }
-        let diagnose = ReplicaRequest::Coordinate(Request::Diagnose(Diagnose { here: true }));
-        let (ReplicaReply::Coordinated(outcome), at) = self.ask(peer, diagnose).await? else {
-            return None;
-        };
-        let Ok(Outcome::Diagnosis(diagnosis)) = *outcome else { return None };
-        Some(Reading {
-            vote: offset_of(diagnosis.nodes.values().next()?.wall, at),
-            confirmed: None,
-        })
-    }
-
-    /// The reply, and the middle of its round trip on the monotonic clock.
-    async fn ask(&self, peer: NodeId, request: ReplicaRequest) -> Option<(ReplicaReply, Millis)> {
-        let (sent, body) = (self.clock_poller.env.now(), PeerBody::Request(request));
+        let (sent, body) =
+            (self.clock_poller.env.now(), PeerBody::Request(ReplicaRequest::ReadClock));
         let answer =
             self.clock_poller.rpc.ask(peer, Class::Control, None, body, MAX_ROUND_TRIP_MS).await;
-        let Ok(PeerBody::Reply(reply)) = answer else { return None };
+        let Ok(PeerBody::Reply(ReplicaReply::Clock { vote, confirmed })) = answer else {
+            return None;
+        };
         let took = self.clock_poller.env.now().since(sent);
-        (took <= MAX_ROUND_TRIP_MS).then(|| (reply, sent.plus(took / 2)))
+        let offset = |time| offset_of(time, sent.plus(took / 2));
+        (took <= MAX_ROUND_TRIP_MS)
+            .then(|| Reading { vote: offset(vote), confirmed: confirmed.map(offset) })
     }
 
     /// The store opens before any peer can be asked, so a new incarnation is named by `unchecked`.

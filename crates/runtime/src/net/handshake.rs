@@ -89,7 +89,9 @@ fn remedy(refusal: &HandshakeRefusal) -> Option<&'static str> {
         HandshakeRefusal::OtherNode { .. } | HandshakeRefusal::Malformed => {
             "check the addresses in [peers] and in `meridian nodes`"
         }
-        HandshakeRefusal::OtherProtocol { .. } => "upgrade the older node",
+        HandshakeRefusal::OtherProtocol { .. } => {
+            "follow the route for its release in docs/upgrading.md"
+        }
         // Normal just before a node joins and just after it is removed.
         HandshakeRefusal::UnknownPeer => return None,
     })

@@ -76,11 +76,8 @@ impl PubSub {
         let room = self.awaited.acquire_many(u32::try_from(weight).unwrap_or(1));
         // A needless yield would make a pipeline wait for the answers.
         let _room = tokio::task::unconstrained(room).await;
-        let (peers, older): (Vec<_>, Vec<_>) =
-            self.peers().partition(|it| self.cluster.answers_questions(*it));
-        self.send(older.into_iter(), question);
         let (deadline, mut asked) = (self.env.now().plus(QUESTION_MS), Vec::new());
-        for peer in peers {
+        for peer in Vec::from_iter(self.peers()) {
             asked.push((peer, self.ask(peer, question, deadline).await));
         }
         sent();
@@ -126,12 +123,8 @@ impl PubSub {
     /// Sends a message to the other nodes of the datacenter. It shares the request queues; a link
     /// that refuses it drops and counts it.
     pub(crate) fn publish(&self, said: &Publication) {
-        self.send(self.peers(), said);
-    }
-
-    fn send(&self, peers: impl Iterator<Item = NodeId>, said: &Publication) {
         let mut message = None;
-        for peer in peers {
+        for peer in self.peers() {
             let body = || PeerBody::Published(said.clone());
             let message = message.get_or_insert_with(|| encode(0, None, body()));
             if let Err(why) = self.rpc.send(peer, Class::Foreground, message.clone()) {

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use meridian_node::layouts::{Own, Report, StewardAction, StewardEvent};
 use meridian_node::{
-    AntiEntropyEvent, AntiEntropyOptions, HandoffAction, HandoffEvent, LinkEvent, LivenessChange,
-    Node, NodeAction, NodeEvent, RebuildEvent,
+    AntiEntropyEvent, AntiEntropyOptions, HandoffAction, HandoffEvent, LivenessChange, Node,
+    NodeAction, NodeEvent, RebuildEvent,
 };
 use meridian_store::{GroupHint, HintId, Store};
 use meridian_types::{KeyspaceId, Millis, NodeId, ReadClass};
+use meridian_wire::replica::PROTOCOL;
 
 use crate::cluster::ClusterView;
 use crate::env::{Alarm, ControlEvent, ControlReceiver, Env, Host, Spawner, millis};
@@ -59,12 +60,17 @@ pub(crate) struct ControlPlane {
 }
 
 impl ControlPlane {
-    /// Records the protocol of a peer, before the peer is published as reachable.
-    fn note_protocol(&self, node: NodeId) {
-        let states = self.rpc.links().map(|links| links.states()).unwrap_or_default();
-        if let Some(protocol) = states.iter().find(|it| it.id == node).and_then(|it| it.protocol) {
-            self.cluster.note_protocol(node, protocol);
+    /// Checks whether a rolling upgrade has ended.
+    fn advance_protocol(self: &Arc<Self>) {
+        if self.cluster.all_speak(PROTOCOL) {
+            return;
         }
+        self.block(|this| {
+            let links = this.rpc.links().map(|links| links.states()).unwrap_or_default();
+            if let Err(error) = this.cluster.advance_protocol(&links) {
+                tracing::warn!(%error, "cannot store the cluster protocol; retrying");
+            }
+        });
     }
 
     #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
@@ -230,9 +236,6 @@ impl ControlLoop {
             _ => None,
         };
         self.rebuild_changed |= matches!(event, NodeEvent::Rebuild(RebuildEvent::Judged { .. }));
-        if let NodeEvent::Link(LinkEvent::Up { peer, .. }) = &event {
-            self.plane.note_protocol(*peer);
-        }
         let is_gossip = matches!(event, NodeEvent::Gossiped { .. });
         let mut regrouped = matches!(event, NodeEvent::Link(_));
         let (mut actions, mut moves, mut rebuilds) = (Vec::new(), Vec::new(), Vec::new());
@@ -297,6 +300,7 @@ impl ControlLoop {
         let round = self.node.gossip().next_wakeup();
         if regrouped || round != self.round {
             self.round = round;
+            self.plane.advance_protocol();
             self.plane.gossiper.publish_members(&self.node);
         }
     }

@@ -28,10 +28,11 @@ use meridian_telemetry::Metrics;
 use meridian_transport::Handshake;
 use meridian_types::Incarnation;
 use meridian_vfs::Fs;
-use meridian_wire::replica::{OLDEST_PROTOCOL, PROTOCOL};
+use meridian_wire::replica::PROTOCOL;
 use parking_lot::Mutex;
 
 use crate::api::admin::BackupWorker;
+use crate::cluster::ClusterProtocol;
 use crate::env::{Clock, DiskReserve, Host, NodeOptions, Spawner, StartError, StopError, Tasks};
 use crate::net::RingLinks;
 use crate::paxos::split_registers;
@@ -161,10 +162,10 @@ impl Node {
             accepted_secret: settings.accepted_secret,
             compaction_limit: settings.compaction_limit,
         };
+        let protocols = ClusterProtocol::open(&store)?.get()..=PROTOCOL;
         let storage = Storage { store, hints, batches, registers };
         let (first, control) = Generation::build(&blueprint, storage, &opened, settings.bootstrap)?;
         ring.begin(first.inbound());
-        let protocols = OLDEST_PROTOCOL..=PROTOCOL;
         let handshake = Handshake { cluster, node, incarnation, protocols };
         let transport = links.link(handshake, ring.clone()).await?;
         ring.set_transport(&transport);

@@ -104,9 +104,8 @@ impl Service for Node {
     fn batches_ordered_writes(&self, table: &TableName) -> bool {
         let cluster = &self.subsystems.cluster;
         let mut local = cluster.topology().nodes_in(self.subsystems.env.dc());
-        local.nth(1).is_some() && !cluster.has_non_voter()
-// A hit in an L2 cache waits for no staged write.
-&& cluster.table(table).is_ok_and(|it| it.l2.is_none())
+        // A hit in an L2 cache waits for no staged write.
+        local.nth(1).is_some() && cluster.table(table).is_ok_and(|it| it.l2.is_none())
     }
 
     fn report_merges<'a>(&'a self, calls: Reporting<'a, ()>) -> Reporting<'a> {

@@ -21,7 +21,7 @@ use crate::api::data::{
 };
 use crate::api::{BoundedCounters, Items, ListMoves, Router, Sharing};
 use crate::cache::L2;
-use crate::cluster::{ClusterView, KnownTopology, Peers};
+use crate::cluster::{ClusterProtocol, ClusterView, KnownTopology, Peers};
 use crate::coordinate::{
     BatchCoordinator, Batchlog, Follower, HoldResolver, IntentCalls, Intents, LeaderRouter,
     Leadership, Merger, Offers, PendingWrites, Prober, ReadCoordinator, ReplicatedParts, Sequencer,
@@ -131,13 +131,14 @@ impl Subsystems {
         let (topology, layouts) =
             KnownTopology::open(env.options(), &store, &registers, opened, addresses)?;
         let peers = Peers::new(env.id(), topology.now(), env.metrics(), env.now());
+        let protocol = ClusterProtocol::open(&store)?;
         let observer = Arc::new(ObserverSlot::default());
         let batchlog = Arc::new(Batchlog::new(batches));
         let intent_calls = Arc::new(IntentCalls::default());
 
         let health = build!(Health: env store);
 
-        let cluster = build!(ClusterView: env store; topology, layouts, peers);
+        let cluster = build!(ClusterView: env store; topology, layouts, peers, protocol);
 
         let rpc = build!(Rpc: env store cluster);
         let pubsub = build!(PubSub: env cluster rpc);

@@ -140,7 +140,7 @@ impl LocalWrites<'_> {
         &self,
         row: &RowKey,
         (fold, merged): (&Fold, Bytes),
-        (epoch, with_record): (Epoch, bool),
+        epoch: Epoch,
         now: Millis,
     ) -> Result<(Vec<Delta>, Commit), StoreError> {
         let place = self.tables.locate(row)?;
@@ -150,11 +150,9 @@ impl LocalWrites<'_> {
         if !fold.applies_to(&proven(stored.clone(), vnode.clock()), now) {
             return Ok((Vec::new(), vnode.commit()));
         }
-        let (mut dots, mut deltas) = (self.minter.dots(&vnode), Vec::new());
-        if with_record {
-            deltas.push(fold.record_delta(dots.mint(fold.context())?, dots.peek()?));
-        }
-        deltas.push(fold.value_delta(dots.mint(fold.context())?, merged));
+        let mut dots = self.minter.dots(&vnode);
+        let record = fold.record_delta(dots.mint(fold.context())?, dots.peek()?);
+        let deltas = vec![record, fold.value_delta(dots.mint(fold.context())?, merged)];
         let (mut staged, mut stored) = (StagedGroup::default(), Some(stored));
         for delta in &deltas {
             staged.add(&vnode, place.clone(), delta.clone(), stored.take())?;

@@ -8,9 +8,6 @@ use super::Store;
 use crate::error::StoreError;
 
 impl Store {
-    /// Has no effect: the store always writes the current row formats.
-    pub fn allow_current_formats(&self) {}
-
     /// The record of the rates that an operator has set; empty if there is none.
     ///
     /// # Errors
@@ -47,22 +44,6 @@ impl Store {
     /// The metadata store cannot be read.
     pub fn has_cluster_protocol(&self, protocol: u32) -> Result<bool, StoreError> {
         Ok(self.owners.node.metadata().get(protocol_key(protocol).as_bytes())?.is_some())
-    }
-
-    /// Records durably whether this node has only ever been in a cluster of the current version.
-    ///
-    /// # Errors
-    /// The metadata store failed; the record may or may not have changed.
-    pub fn record_new_member(&self, is_new: bool) -> Result<(), StoreError> {
-        self.owners.node.save(NEW_MEMBER_KEY, &[u8::from(is_new)])
-    }
-
-    /// What [`Self::record_new_member`] recorded last; `false` for a store of the first release.
-    ///
-    /// # Errors
-    /// The metadata store cannot be read.
-    pub fn is_new_member(&self) -> Result<bool, StoreError> {
-        Ok(self.owners.node.metadata().get(NEW_MEMBER_KEY)?.is_some_and(|value| value[..] == [1]))
     }
 
     /// Records durably when the last pause of hinted handoff ended; `u64::MAX` while it lasts.
@@ -150,9 +131,6 @@ impl Store {
         Ok(())
     }
 }
-
-/// Holds 1 while a store that this version created has met no node of an older one.
-const NEW_MEMBER_KEY: &[u8] = b"cluster/new-member";
 
 const HANDOFF_PAUSE_KEY: &[u8] = b"hints/paused-until";
 

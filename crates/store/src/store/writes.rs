@@ -154,10 +154,10 @@ impl Store {
         &self,
         row: &RowKey,
         (fold, merged): (&Fold, Bytes),
-        (epoch, with_record): (Epoch, bool),
+        epoch: Epoch,
         now: Millis,
     ) -> Result<(Vec<Delta>, Commit), StoreError> {
-        self.local_writes().mint_fold(row, (fold, merged), (epoch, with_record), now)
+        self.local_writes().mint_fold(row, (fold, merged), epoch, now)
     }
 
     /// As [`Self::reserve_as_of`], for a write without an earlier timestamp.

@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use meridian_coordinator::leadership::{
-    Basis, ForwardedTransaction, GroupWrite, Probe, ProbeReply,
-};
+use meridian_coordinator::leadership::{ForwardedTransaction, GroupWrite, Probe, ProbeReply};
 use meridian_crdt::LiveEntry;
 use meridian_service::{
     KeyVersion, Outcome, Program, Request, RequestError, Results, Transaction, TransactionOutcome,
@@ -15,9 +13,15 @@ use super::WireFault;
 use super::parts::{clock, context, delta, required};
 use crate::client::{consistency, level_of};
 use crate::v1;
-use crate::v1::group_write::Basis as WireBasis;
 use crate::v1::transaction::Program as WireProgram;
 use crate::v1::transaction_result::Result as WireResult;
+
+/// A node of release 0.1.1 leads without votes while it remembers a protocol 3 peer. It would take an
+/// answer as proof that no other replica leads, so its probes and groups are refused.
+fn unvoted(field: &'static str) -> WireFault {
+    let why = "the sender has a peer of internode protocol 3; upgrade or remove that peer";
+    WireFault::Invalid { field, why: why.to_owned() }
+}
 
 impl From<&Probe> for v1::Probe {
     fn from(probe: &Probe) -> Self {
@@ -26,7 +30,7 @@ impl From<&Probe> for v1::Probe {
             vnode: probe.vnode.0,
             class: v1::ReadClass::from(probe.class).into(),
             epoch: probe.epoch.0,
-            leads: probe.leads,
+            leads: false,
             term: probe.term.map(Into::into),
             command: probe.command.clone().map(|(table, key, id)| v1::probe::Command {
                 table: table.0,
@@ -44,12 +48,14 @@ impl TryFrom<v1::Probe> for Probe {
     type Error = WireFault;
 
     fn try_from(probe: v1::Probe) -> Result<Self, WireFault> {
+        if probe.leads {
+            return Err(unvoted("probe"));
+        }
         Ok(Self {
             keyspace: KeyspaceId(probe.keyspace),
             vnode: VnodeId(probe.vnode),
             class: probe.class().try_into()?,
             epoch: Epoch(probe.epoch),
-            leads: probe.leads,
             term: probe.term.map(Into::into),
             command: probe
                 .command
@@ -95,11 +101,7 @@ impl From<&GroupWrite> for v1::GroupWrite {
             name: name.clone(),
             delta: delta.to_bytes().into(),
         });
-        let basis = group.basis.as_ref().map(|basis| match basis {
-            Basis::Clock(clock) => WireBasis::Clock(clock.to_bytes().into()),
-            Basis::Retry => WireBasis::Retry(v1::Nothing {}),
-        });
-        Self { last: Some((&group.last).into()), earlier: earlier.collect(), basis }
+        Self { last: Some((&group.last).into()), earlier: earlier.collect(), basis: None }
     }
 }
 
@@ -107,15 +109,13 @@ impl TryFrom<v1::GroupWrite> for GroupWrite {
     type Error = WireFault;
 
     fn try_from(group: v1::GroupWrite) -> Result<Self, WireFault> {
+        if group.basis.is_some() {
+            return Err(unvoted("group"));
+        }
         let earlier = group.earlier.into_iter().map(|part| Ok((part.name, delta(&part.delta)?)));
         Ok(Self {
             last: group.last.ok_or(WireFault::Missing("last delta of a group"))?.try_into()?,
             earlier: earlier.collect::<Result<_, WireFault>>()?,
-            basis: match group.basis {
-                None => None,
-                Some(WireBasis::Clock(bytes)) => Some(Basis::Clock(Arc::new(clock(&bytes)?))),
-                Some(WireBasis::Retry(v1::Nothing {})) => Some(Basis::Retry),
-            },
         })
     }
 }
@@ -270,6 +270,7 @@ mod tests {
 
     use super::*;
     use crate::replica::{PeerBody, PeerMessage};
+    use crate::v1::group_write::Basis;
 
     const KEY: Bytes = Bytes::from_static(b"key");
     const DOT: Dot =
@@ -318,23 +319,16 @@ mod tests {
         let (class, trial) = (ReadClass::One, Some((TableId(4), Arc::new(transaction))));
         let term = Term { number: 5, leader: NodeId(6) };
         let command = Some((TableId(4), KEY, WriteId::from_bytes([7; 16])));
-        let probe = Probe {
-            keyspace,
-            vnode,
-            class,
-            epoch,
-            leads: true,
-            term: Some(term),
-            command,
-            needs,
-            trial,
-        };
+        let probe =
+            Probe { keyspace, vnode, class, epoch, term: Some(term), command, needs, trial };
+        let leading = v1::Probe { leads: true, ..(&probe).into() };
+        assert!(Probe::try_from(leading).is_err());
         round_trip(PeerBody::Request(ReplicaRequest::Probe(probe)));
         let entries = vec![LiveEntry { row: KEY, dot: DOT, stamp: Hlc(4) }];
         let promise = Promise { vote: None, earlier: Some(Earlier::Pending(DOT)), memory_ms: 8 };
         let reply = ProbeReply { clock: a_clock(), entries, promise: Some(Box::new(promise)) };
         round_trip(PeerBody::Reply(ReplicaReply::Probed(reply)));
-        for refusal in [Refusal::Leased, Refusal::Superseded, Refusal::LaterTerm(term)] {
+        for refusal in [Refusal::Superseded, Refusal::LaterTerm(term)] {
             round_trip(PeerBody::Reply(ReplicaReply::Refused(refusal)));
         }
         let entry = Entry { dot: DOT, stamp: Hlc(4), expires: None, value: Some(KEY) };
@@ -348,10 +342,11 @@ mod tests {
             hinted: false,
             epoch,
         };
-        for basis in [None, Some(Basis::Retry), Some(Basis::Clock(a_clock()))] {
-            let group =
-                GroupWrite { last: last.clone(), earlier: vec![(KEY, delta.clone())], basis };
-            round_trip(PeerBody::Request(ReplicaRequest::WriteGroup(Box::new(group))));
+        let group = GroupWrite { last, earlier: vec![(KEY, delta)] };
+        for basis in [Basis::Retry(v1::Nothing {}), Basis::Clock(a_clock().to_bytes().into())] {
+            let checked = v1::GroupWrite { basis: Some(basis), ..(&group).into() };
+            assert!(GroupWrite::try_from(checked).is_err());
         }
+        round_trip(PeerBody::Request(ReplicaRequest::WriteGroup(Box::new(group))));
     }
 }

@@ -57,7 +57,7 @@ use crate::v1::peer_message::Body;
 pub const PROTOCOL: u32 = 4;
 
 /// The oldest version that this one speaks too, so that a cluster is upgraded node by node.
-pub const OLDEST_PROTOCOL: u32 = 3;
+pub const OLDEST_PROTOCOL: u32 = 4;
 
 /// One message between two nodes.
 #[derive(Clone, Debug, PartialEq)]

@@ -80,7 +80,6 @@ impl TryFrom<v1::ReplicaReply> for ReplicaReply {
             Kind::Snapshot(read) => Self::Snapshot(Box::new(read.try_into()?)),
             Kind::Staged(part) => Self::Staged(Box::new(part.into_result()?)),
             Kind::Page(page) => Self::Page(page.try_into()?),
-            Kind::Counted(_) => return Err(WireFault::Missing("supported reply")),
             Kind::Coordinated(outcome) => Self::Coordinated(Box::new(outcome.into_result()?)),
             Kind::Refused(refusal) => Self::Refused(refusal.try_into()?),
             Kind::Reserved(reserved) => Self::Reserved {
@@ -146,7 +145,6 @@ impl From<&Refusal> for v1::Refusal {
             Refusal::Malformed(why) => Why::Malformed(why.clone()),
             Refusal::GivenUp => Why::GivenUp(v1::Nothing {}),
             Refusal::LaterTerm(term) => Why::LaterTerm((*term).into()),
-            Refusal::Leased => Why::Leased(v1::Nothing {}),
             Refusal::Superseded => Why::Superseded(v1::Nothing {}),
         };
         Self { why: Some(why) }
@@ -173,7 +171,6 @@ impl TryFrom<v1::Refusal> for Refusal {
             Why::Malformed(why) => Self::Malformed(why),
             Why::GivenUp(v1::Nothing {}) => Self::GivenUp,
             Why::LaterTerm(term) => Self::LaterTerm(term.into()),
-            Why::Leased(v1::Nothing {}) => Self::Leased,
             Why::Superseded(v1::Nothing {}) => Self::Superseded,
         })
     }

@@ -120,8 +120,6 @@ impl TryFrom<v1::ReplicaRequest> for ReplicaRequest {
                 Self::AbortStaged(list.tickets.into_iter().map(|it| Ticket(it.into())).collect())
             }
             Kind::Page(page) => Self::Page(page.try_into()?),
-            // Only reads beside a node of protocol 2 sent this. Their sender counts the rows instead.
-            Kind::Count(_) => return Err(WireFault::Missing("supported request")),
             Kind::Coordinate(request) => Self::Coordinate(request.try_into()?),
             Kind::Reserve(reserve) => match reserve.accepted {
                 Some(accepted) => {

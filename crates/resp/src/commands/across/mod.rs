@@ -30,12 +30,9 @@ use crate::codec::program;
 /// How long a transaction may wait for its turn, and then run.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Aborts a program that needs more than its replica's slot. A client gets it only during an upgrade.
+/// Aborts a program that needs more than its replica's slot, so that it runs again across slots.
 pub(crate) fn other_slot() -> RequestError {
-    abort(
-        "CROSSSLOT Keys in request don't hash to the same slot. They must until every node is \
-         upgraded; nothing was written",
-    )
+    abort("CROSSSLOT Keys in request don't hash to the same slot; nothing was written")
 }
 
 pub(crate) fn is_other_slot(error: &RequestError) -> bool {
@@ -89,16 +86,7 @@ pub(crate) async fn run(
     }
     let (commands, began, deadline) = (commands.into(), db.now(), Instant::now() + TIMEOUT);
     let across = Across { db, caller, commands, began, deadline, state: Mutex::new(state) };
-    match across.commit().await {
-        Ok(true) => across.state.into_inner().output.map(Some),
-        Ok(false) => Ok(None),
-        // An older replica knows no dry runs.
-        Err(error) if error == program::malformed() => Err(other_slot()),
-        Err(RequestError::InvalidArgument { what: RequestError::BEFORE_UPGRADE, .. }) => {
-            Err(other_slot())
-        }
-        Err(error) => Err(error),
-    }
+    if across.commit().await? { across.state.into_inner().output.map(Some) } else { Ok(None) }
 }
 
 struct State {

@@ -8,7 +8,7 @@ use crate::codec::args::RawCommand;
 use crate::codec::error::with_unknown_effect;
 use crate::codec::frame::number;
 use crate::codec::program;
-use crate::commands::across::{is_other_slot, run_alone};
+use crate::commands::across::run_alone;
 use crate::commands::db::multi_key::all_succeeded;
 use crate::commands::db::window::Window;
 use crate::commands::db::{SlotId, Support};
@@ -36,11 +36,7 @@ pub(crate) async fn run(db: Db<'_>, plan: Plan, raw: &RawCommand) -> Replied {
         _ if plan.has(Flags::PER_KEY) => return by_slot(db, &keys, &words, 1).await,
         _ => run_alone(db, &keys, words).await,
     };
-    match replied {
-        // Some nodes are not upgraded yet.
-        Err(error) if is_other_slot(&error) => plan.evaluate(db).await,
-        replied => Ok(Reply::Encoded(replied?)),
-    }
+    Ok(Reply::Encoded(replied?))
 }
 
 async fn in_slot(db: Db<'_>, keys: Vec<Bytes>, words: Vec<Bytes>) -> Result<Bytes, RequestError> {

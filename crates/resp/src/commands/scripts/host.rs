@@ -174,7 +174,7 @@ impl<'a, 'd, 'k> ScriptHost<'a, 'd, 'k> {
         match &self.keys {
             Keys::Remote(remote) if needs_count => receivers += remote.receivers(&publication)?,
             // A replica cannot wait for other nodes, so the script runs again on the client's node.
-            Keys::Slot(slot) if needs_count && slot.can_span_slots() => return Err(other_slot()),
+            Keys::Slot(_) if needs_count => return Err(other_slot()),
             _ => {}
         }
         self.publications.push(publication);

@@ -10,7 +10,6 @@ use meridian_front::{Front, RespTransactions};
 
 use crate::codec::args::RawCommand;
 use crate::codec::budget::ReplyBudget;
-use crate::commands::across::is_other_slot;
 use crate::commands::db::window::Window;
 use crate::commands::db::{Backend, Support};
 use crate::commands::prelude::*;
@@ -137,27 +136,18 @@ async fn atomically(
     commands: &[Queued],
     watched: &Watches,
 ) -> Result<(Attempt, BTreeSet<usize>)> {
-    let mut can_span = db.support() == Support::Programs;
-    loop {
-        let later = deferred(db, commands, can_span);
-        let atomic: Vec<_> = commands.iter().filter(|it| !later.contains(&it.at)).collect();
-        let attempt = match db.support() {
-            Support::Programs => Box::pin(slots::run(db, &atomic, watched)).await?,
-            _ => Box::pin(plain::run(db, &atomic, watched)).await?,
-        };
-        match attempt {
-            // Some nodes are not upgraded yet.
-            Attempt::Refused(CommandError::Request(error)) if can_span && is_other_slot(&error) => {
-                can_span = false
-            }
-            attempt => return Ok((attempt, later)),
-        }
-    }
+    let later = deferred(db, commands);
+    let atomic: Vec<_> = commands.iter().filter(|it| !later.contains(&it.at)).collect();
+    let attempt = match db.support() {
+        Support::Programs => Box::pin(slots::run(db, &atomic, watched)).await?,
+        _ => Box::pin(plain::run(db, &atomic, watched)).await?,
+    };
+    Ok((attempt, later))
 }
 
 /// The positions of the commands that no transaction can run, but that give the same reply after
 /// the block's writes as at their own position.
-fn deferred(db: Db<'_>, commands: &[Queued], can_span: bool) -> BTreeSet<usize> {
+fn deferred(db: Db<'_>, commands: &[Queued]) -> BTreeSet<usize> {
     let writers = || commands.iter().filter(|command| command.plan.writes());
     let written: BTreeSet<_> = writers().flat_map(|command| command.plan.keys()).collect();
     let last_write = writers().map(|command| command.at).max();
@@ -167,7 +157,7 @@ fn deferred(db: Db<'_>, commands: &[Queued], can_span: bool) -> BTreeSet<usize> 
         (plan, _) if plan.writes() => false,
         (_, keys) if keys.is_empty() => last_write < Some(command.at),
         (_, keys) => {
-            !can_span
+            db.support() != Support::Programs
                 && !slots::can_run(db, command)
                 && keys.iter().all(|key| !written.contains(key))
         }

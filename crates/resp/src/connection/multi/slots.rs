@@ -181,9 +181,6 @@ pub(crate) async fn run(db: Db<'_>, commands: &[&Queued], watched: &Watches) -> 
         attempt => attempt,
     };
     match attempt {
-        Err(CommandError::Request(error)) if is_other_slot(&error) => {
-            Ok(Attempt::Refused(error.into()))
-        }
         Err(CommandError::Request(RequestError::InvalidArgument { why, .. })) => {
             Ok(Attempt::Refused(CommandError::Discarded(why)))
         }

@@ -124,9 +124,7 @@ impl FunctionAdmin {
         self.ask_all(message, timeout, |reply| match reply {
             CatalogReply::Proven => None,
             CatalogReply::Refused(why) => Some(why),
-            _ => Some(
-                "unexpected reply; the node may run a version without merge modules".to_owned(),
-            ),
+            _ => Some("unexpected reply".to_owned()),
         })
         .await?;
         let kept = self.off_thread(move |this| this.merger.store_package(&package)).await;
@@ -170,7 +168,7 @@ impl FunctionAdmin {
         self.ask_all(message, millis(context.timeout), |reply| match reply {
             CatalogReply::Unusable(why) => why.into_iter().next().map(|(_, why)| why),
             _ => Some(
-                "unexpected reply; the node may run a version without merge modules".to_owned(),
+                "unexpected reply".to_owned(),
             ),
         })
         .await?;
@@ -212,7 +210,6 @@ impl FunctionAdmin {
                 _ => Some("the node did not respond".to_owned()),
             };
             if let Some(why) = objection {
-                let why = explained(why);
                 let why = format!("{}: {why}; nothing was changed", self.cluster.name_of(node));
                 return Err(refused("module", why));
             }
@@ -238,7 +235,7 @@ impl FunctionAdmin {
                     missing
                         .entry(id)
                         .or_default()
-                        .insert(self.cluster.name_of(node).to_owned(), explained(why));
+                        .insert(self.cluster.name_of(node).to_owned(), why);
                 }
             }
         }
@@ -276,14 +273,6 @@ impl Spawner for FunctionAdmin {
 
 fn refused(what: &'static str, why: String) -> RequestError {
     RequestError::InvalidArgument { what, why }
-}
-
-/// A node that predates rules takes them for WebAssembly, and reports its parser's error.
-fn explained(why: String) -> String {
-    if why.contains("magic header not detected") {
-        return "the node is too old for merge rules; upgrade it".to_owned();
-    }
-    why
 }
 
 fn stopping(_: Aborted) -> RequestError {

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use meridian_coordinator::majority::{
     CATALOG_LEVEL, Datacenters, check_catalog_available, check_catalog_published,
 };
-use meridian_merge::{builtin, builtins};
+use meridian_merge::builtins;
 use meridian_service::{
     CallContext, ChangeTable, CreateKeyspace, CreateTable, Effect, Outcome, RequestError,
     TableChange, TableView,
@@ -361,17 +361,6 @@ impl Schema {
                 "unknown function `{}`; use one of {}",
                 merge.function,
                 names.join(", ")
-            ));
-        }
-        // The built-ins with unreserved names came with the same protocol version as fold records.
-        let name = &merge.function;
-        if builtin(name).is_some_and(|it| !it.is_reserved())
-            && catalog.function(name).is_none()
-            && self.env.options().merge_functions.get(name).is_none()
-            && !self.cluster.supports_fold_records()
-        {
-            return refused(format!(
-                "some nodes do not have `{name}` yet; upgrade every node first"
             ));
         }
         Ok(())

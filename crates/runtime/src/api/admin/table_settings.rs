@@ -92,7 +92,6 @@ impl SettingsAdmin {
             let why = "use at least 1, or leave it out".to_owned();
             return Err(RequestError::InvalidArgument { what: "default_ttl_ms", why });
         }
-        self.cluster.check_upgraded("sort keys")?;
         let policy = std::mem::replace(&mut options.policy, ConflictPolicy::Typed);
         options.merge.iter().try_for_each(|merge| self.schema.check_merge(merge, policy))?;
         let set = [(TableSettings::SORT_KEY.to_owned(), policy.name().to_owned())].into();
@@ -156,7 +155,7 @@ pub(super) fn check_indexes(
     } else if settings.indexes().count() > MAX_TABLE_INDEXES || in_cluster > MAX_INDEXES {
         format!("a table can have {MAX_TABLE_INDEXES} indexes, and a cluster {MAX_INDEXES}")
     } else {
-        return cluster.check_upgraded("indexes");
+        return Ok(());
     };
     Err(RequestError::InvalidArgument { what: "index", why })
 }

@@ -49,12 +49,12 @@ impl BoundedCounters {
         Self { env, cluster, path, scans }
     }
 
-    fn check(&self, table: &TableRef) -> Result<(), RequestError> {
+    fn check(table: &TableRef) -> Result<(), RequestError> {
         if !table.is_typed() || table.item_policy.is_some() {
             let why = "cannot hold bounded counters; use a table with the policy `typed`";
             return Err(invalid("table", format!("{} {why}", table.def.name)));
         }
-        self.cluster.check_upgraded("bounded counters")
+        Ok(())
     }
 
     /// Serves `Get` and `Add`.
@@ -63,7 +63,7 @@ impl BoundedCounters {
         context: CallContext,
         call: DataCall,
     ) -> Result<DataReply, RequestError> {
-        self.check(&*self.cluster.known_table(&call.table)?)?;
+        Self::check(&*self.cluster.known_table(&call.table)?)?;
         let key = match call.operation {
             AddBoundedRequest::NAME => AddBoundedRequest::decode_request(call.request.clone())?.key,
             _ => GetBoundedRequest::decode_request(call.request.clone())?.key,
@@ -78,7 +78,7 @@ impl BoundedCounters {
     ) -> Result<ReclaimBoundedResponse, RequestError> {
         let name: TableName = request.table.parse().map_err(|why| invalid("table", why))?;
         let (table, budget) = (self.cluster.table(&name)?, Budget::new(&context, self.env.now()));
-        self.check(&table)?;
+        Self::check(&table)?;
         if !has_settled_datacenters(&self.cluster, &table) {
             let why = "a datacenter is getting its first replicas of it or giving up its last; \
                        try again when that has finished";

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use meridian_coordinator::leadership::{
-    Basis, GroupWrite, Probe, ProbeReply, Promise, Proposal, Standing,
+    GroupWrite, Probe, ProbeReply, Promise, Proposal, Standing,
 };
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest, Written};
-use meridian_crdt::{Context, Delta, Dot, DotSet, VnodeClock};
-use meridian_store::{Applied, Commit, Store, StoreError};
-use meridian_types::{KeyspaceId, NodeId, ReadClass, RowKey, VnodeId};
+use meridian_crdt::{Context, Delta, DotSet, VnodeClock};
+use meridian_store::{Commit, Store};
+use meridian_types::{KeyspaceId, ReadClass, RowKey, VnodeId};
 
 use crate::cluster::ClusterView;
 use crate::env::{Env, Host, Spawner, millis};
@@ -16,14 +16,6 @@ use crate::load::Load;
 use crate::net::{Caller, Rpc};
 use crate::repair::CatchUp;
 use crate::replica::{EarlierParts, Evaluator, Replica, ReplicaServer, Voter, Votes};
-
-/// Whether this replica's acknowledgement of an applied group counts.
-enum Verdict {
-    Accepted,
-    /// It counts once this replica has these writes, on which the group depends.
-    Lacks(Context),
-    Superseded,
-}
 
 /// This node as one of the replicas that a leader asks.
 pub(crate) struct Follower {
@@ -60,8 +52,7 @@ impl Follower {
     pub(crate) fn serve_probe(self: &Arc<Self>, caller: Caller, mut probe: Probe) {
         let Probe { keyspace, vnode, class, epoch, .. } = probe;
         let (needs, trial) = (probe.needs.take(), probe.trial.take());
-        let read =
-            trial.as_ref().filter(|(_, it)| it.read_only && probe.term.is_none() && !probe.leads);
+        let read = trial.as_ref().filter(|(_, it)| it.read_only && probe.term.is_none());
         let earlier = read.and_then(|(table, read)| {
             self.replica.unapplied.before_read(
                 (keyspace, vnode),
@@ -74,7 +65,7 @@ impl Follower {
                 // An unknown keyspace or vnode must not get an entry.
                 this.store.clock_with_commit(keyspace, vnode).ok_or(Refusal::Rebuilding)?;
                 this.votes.with((keyspace, vnode), |voter| {
-                    let promise = this.promise(voter, caller.node, &probe)?.map(Box::new);
+                    let promise = this.promise(voter, &probe)?.map(Box::new);
                     let tried = trial.and_then(|(id, trial)| {
                         let table = this.cluster.table(&trial.table).ok()?;
                         let is_here =
@@ -123,20 +114,8 @@ impl Follower {
     }
 
     /// A replica that cannot promise still counts for the probe as a read.
-    fn promise(
-        &self,
-        voter: &mut Voter<'_>,
-        leader: NodeId,
-        probe: &Probe,
-    ) -> Result<Option<Promise>, Refusal> {
-        let mut term = probe.term;
-        if probe.leads {
-            voter.history();
-            // An older leader knows no terms, but must end this replica's.
-            term = term
-                .or((voter.acceptor().promised.leader != leader).then(|| voter.next_term(leader)));
-        }
-        match term.map(|term| voter.promise(term)) {
+    fn promise(&self, voter: &mut Voter<'_>, probe: &Probe) -> Result<Option<Promise>, Refusal> {
+        match probe.term.map(|term| voter.promise(term)) {
             Some(Err(refusal @ Refusal::LaterTerm(_))) => Err(refusal),
             Some(Ok(()))
                 if self
@@ -182,12 +161,12 @@ impl Follower {
         local: &DotSet,
     ) -> Result<Option<(ReplicaReply, Commit)>, Refusal> {
         let Proposal { keyspace, vnode, epoch, ref vote, ref basis, standing } = *proposal;
-        let writes = || vote.pending.iter().flat_map(|it| it.iter()).flat_map(|it| &it.writes);
+        let mut writes = vote.pending.iter().flat_map(|it| it.iter()).flat_map(|it| &it.writes);
         voter.commit_before(vote, basis)?;
         let own = self.store.clock(keyspace, vnode);
         let has_basis = local.is_subset(own.dots());
         // The leader does not know that the table was dropped, and must not report success.
-        let dropped = writes().next().map(|it| it.0.table).filter(|it| self.store.is_dropped(*it));
+        let dropped = writes.next().map(|it| it.0.table).filter(|it| self.store.is_dropped(*it));
         let written = ReplicaReply::Written(Written::default());
         if standing == Standing::Committed {
             let commit = if has_basis { voter.commit(vote)? } else { voter.apply(vote)? };
@@ -200,101 +179,35 @@ impl Follower {
         if !has_basis {
             return Ok(None);
         }
-        let dots = || Vec::from_iter(writes().map(|(_, delta)| delta.entry.dot));
-        if voter.has_history() && !voter.history().accept(&dots(), (basis, local), &own) {
-            return Err(Refusal::Superseded);
-        }
         Ok(Some(match standing {
             Standing::Decisive if dropped.is_none() => (written, voter.decide(vote, epoch)?),
             _ => (ReplicaReply::Voted, voter.vote(vote, epoch)?),
         }))
     }
 
-    /// Applies a group and forwards it within this datacenter. One with a basis is acknowledged only
-    /// if its leader was up to date.
-    pub(crate) fn serve_group(self: &Arc<Self>, caller: Caller, mut group: GroupWrite) {
+    /// Applies a group and forwards it within this datacenter.
+    pub(crate) fn serve_group(&self, caller: Caller, mut group: GroupWrite) {
         let forward_to = std::mem::take(&mut group.last.forward_to);
         if !forward_to.is_empty() {
             let copy = ReplicaRequest::WriteGroup(Box::new(group.clone()));
             self.replica_server.forward(caller, forward_to, copy);
         }
-        let GroupWrite { last, earlier, basis } = group;
+        let GroupWrite { last, earlier } = group;
         let caller = Caller { node: last.reply_to, ..caller };
         let RowKey { keyspace, vnode, .. } = last.row;
         let named = |(key, delta)| (RowKey { key, ..last.row.clone() }, delta);
         let mut writes: Vec<(RowKey, Delta)> = earlier.into_iter().map(named).collect();
         writes.push((last.row.clone(), last.delta.clone()));
-        let apply = || {
+        let applied = if self.replica.has_left(keyspace, vnode, last.epoch) {
+            Err(None)
+        } else {
             let now = self.env.wall();
-            self.replica.timed(&last.row, |store| store.apply_group(&writes, last.write_id, now))
-        };
-        let dots: Vec<Dot> = writes.iter().map(|(_, delta)| delta.entry.dot).collect();
-        let (applied, verdict) = match basis {
-            _ if self.replica.has_left(keyspace, vnode, last.epoch) => {
-                (Err(None), Verdict::Accepted)
-            }
-            None => (apply().map_err(Some), Verdict::Accepted),
-            Some(basis) => match self.check((keyspace, vnode), &dots, &basis, apply) {
-                Ok((applied, verdict)) => (Ok(applied), verdict),
-                Err(error) => (Err(Some(error)), Verdict::Accepted),
-            },
+            self.replica
+                .timed(&last.row, |store| store.apply_group(&writes, last.write_id, now))
+                .map_err(Some)
         };
         let bytes = writes.iter().map(|(row, delta)| ReplicaServer::bytes_of(row, delta)).sum();
-        let acknowledge = move |this: &Arc<Self>| {
-            this.replica_server.acknowledge(caller, &last, applied, bytes);
-        };
-        match verdict {
-            Verdict::Accepted => acknowledge(self),
-            Verdict::Superseded => {
-                self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Superseded))
-            }
-            Verdict::Lacks(dots) => {
-                self.after_catching_up(caller, (keyspace, vnode), dots, move |this| {
-                    // The pulled writes must be as durable as the group.
-                    let pulled = this.store.latest();
-                    this.replica.when_committed(
-                        &pulled,
-                        this,
-                        move |this, settled| match settled {
-                            Ok(()) => acknowledge(this),
-                            Err(refusal) => this.rpc.answer(caller, ReplicaReply::Refused(refusal)),
-                        },
-                    );
-                })
-            }
-        }
-    }
-
-    /// Applies a group and compares its basis with the vnode's history, in one step.
-    fn check(
-        &self,
-        (keyspace, vnode): (KeyspaceId, VnodeId),
-        dots: &[Dot],
-        basis: &Basis,
-        apply: impl FnOnce() -> Result<Applied, StoreError>,
-    ) -> Result<(Applied, Verdict), StoreError> {
-        self.votes.with((keyspace, vnode), |voter| {
-            voter.history();
-            let applied = apply()?;
-            let Basis::Clock(basis) = basis else {
-                let is_valid =
-                    dots.first().is_none_or(|first| voter.history().accepts_retry(*first));
-                return Ok((
-                    applied,
-                    if is_valid { Verdict::Accepted } else { Verdict::Superseded },
-                ));
-            };
-            let (own, local) = (self.store.clock(keyspace, vnode), self.votes.local_dots(basis));
-            if !voter.is_settled() || !voter.history().accept(dots, (basis, &local), &own) {
-                return Ok((applied, Verdict::Superseded));
-            }
-            // The next leader may catch up with this replica alone, and must find everything that
-            // the group's replies depended on.
-            if local.is_subset(own.dots()) {
-                return Ok((applied, Verdict::Accepted));
-            }
-            Ok((applied, Verdict::Lacks(VnodeClock::from(local).to_context())))
-        })
+        self.replica_server.acknowledge(caller, &last, applied, bytes);
     }
 
     /// Calls `then` once this replica has `wanted`, which the caller has. Refuses the request if

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use meridian_coordinator::WritePlan;
-use meridian_coordinator::leadership::{Basis, Earlier, SlotHold, Submission, Term};
+use meridian_coordinator::leadership::{Earlier, SlotHold, Submission, Term};
 use meridian_coordinator::stage::FinishRequest;
 use meridian_crdt::{Context, VnodeClock};
 use meridian_service::{KeyVersion, RequestError, Transaction};
@@ -25,8 +25,6 @@ pub(crate) enum Ordering {
     Unordered,
     /// This is the datacenter's only replica, so its own vote is a majority.
     Alone,
-    /// As in internode protocol 3: it is stored first, and the other replicas check it afterwards.
-    Checked,
     /// A majority votes for it before it is stored.
     Voted,
 }
@@ -96,16 +94,6 @@ impl LeaderPermit {
     /// The epoch under which the store must admit the transaction's writes.
     pub(crate) const fn epoch(&self) -> Epoch {
         self.epoch
-    }
-
-    /// What the other replicas check for a stored group that was computed at `clock`.
-    pub(crate) fn basis(&self, clock: &Arc<VnodeClock>) -> Option<Basis> {
-        (self.ordering == Ordering::Checked).then(|| Basis::Clock(Arc::clone(clock)))
-    }
-
-    /// What they check for a group that an earlier attempt computed.
-    pub(crate) fn basis_of_retry(&self) -> Option<Basis> {
-        (self.ordering == Ordering::Checked).then_some(Basis::Retry)
     }
 }
 

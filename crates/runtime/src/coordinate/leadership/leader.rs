@@ -6,7 +6,7 @@ use futures::future::{Either, select};
 use meridian_base::boxed::pin_with;
 use meridian_coordinator::leadership::Electorate;
 use meridian_coordinator::{Cause, Failure, WritePlan};
-use meridian_crdt::{Dot, VnodeClock};
+use meridian_crdt::VnodeClock;
 use meridian_service::{Effect, RequestError};
 use meridian_store::Commit;
 use meridian_types::{Epoch, ReadClass};
@@ -87,22 +87,17 @@ impl Leadership {
         }
     }
 
-    /// How a transaction is ordered at present. A part whose hold is not replicated gets no vote.
-    pub(crate) fn ordering(&self, turn: &Turn<'_>) -> Ordering {
-        let is_staged = turn.stages_by.is_some();
-        if !is_ordered(turn.level) || !is_staged && turn.transaction.is_some_and(|it| it.read_only)
-        {
+    /// How a transaction is ordered at present.
+    fn ordering(&self, turn: &Turn<'_>) -> Ordering {
+        if !is_ordered(turn.level) || turn.transaction.is_some_and(|it| it.read_only) {
             return Ordering::Unordered;
         }
         let replicas = turn.table.keyspace.placement.replicas(turn.vnode);
         let is_alone = Electorate::is_only(replicas, self.env.dc(), self.env.id());
-        let wants_vote = turn.submission.is_some() || !is_alone && self.cluster.all_vote(replicas);
-        match is_alone {
-            _ if !is_staged && (wants_vote || !self.votes.is_settled(turn.place())) => {
-                Ordering::Voted
-            }
-            true => Ordering::Alone,
-            false => Ordering::Checked,
+        if is_alone && turn.submission.is_none() && self.votes.is_settled(turn.place()) {
+            Ordering::Alone
+        } else {
+            Ordering::Voted
         }
     }
 
@@ -126,10 +121,7 @@ impl Leadership {
             loop {
                 self.load.check_time(&budget.left(self.env.now()), turn.level)?;
                 let run = |overtakes| store(permit.epoch, overtakes);
-                let attempt = self.exclusively(&permit, run, |it| {
-                    new_group(it).filter(|_| turn.stages_by.is_none())
-                });
-                match attempt.transpose()? {
+                match self.exclusively(&permit, run).transpose()? {
                     Some(Attempt::Done(evaluated)) => {
                         return Ok(Led { permit, evaluated, replication: None });
                     }
@@ -277,7 +269,7 @@ impl Leadership {
         let (mut is_ready, mut asks_all) = (is_alone && ordering != Ordering::Voted, false);
         while !is_ready {
             self.load.check_time(&budget.left(self.env.now()), level)?;
-            if matches!(ordering, Ordering::Voted | Ordering::Checked) {
+            if ordering == Ordering::Voted {
                 let now = self.env.now();
                 let term = self.votes.with(permit.place, |voter| {
                     (now >= voter.yields_until()).then(|| voter.campaign())
@@ -309,27 +301,21 @@ impl Leadership {
     }
 
     /// Runs `evaluate` while no other transaction or proposal changes the vnode, and tells it whether
-    /// any is undecided. `group_of` returns the dots that it wrote and the clock that it saw. `None`
-    /// means that the permit has ended.
-    pub(crate) fn exclusively<T>(
+    /// any is undecided. `None` means that the transaction now needs a vote.
+    fn exclusively<T>(&self, permit: &LeaderPermit, evaluate: impl FnOnce(bool) -> T) -> Option<T> {
+        self.votes.with(permit.place, |voter| {
+            let overtakes = !voter.is_settled();
+            (!overtakes || permit.ordering == Ordering::Unordered).then(|| evaluate(overtakes))
+        })
+    }
+
+    /// Runs `store` while no transaction or proposal changes the permit's vnode.
+    pub(crate) fn between_transactions<T>(
         &self,
         permit: &LeaderPermit,
-        evaluate: impl FnOnce(bool) -> T,
-        group_of: impl FnOnce(&T) -> Option<(Vec<Dot>, &VnodeClock)>,
-    ) -> Option<T> {
-        self.votes.with(permit.place, |voter| {
-            let is_deposed = permit.term.is_some_and(|term| term != voter.acceptor().promised);
-            if is_deposed || !voter.is_settled() && permit.ordering != Ordering::Unordered {
-                return None;
-            }
-            let result = evaluate(!voter.is_settled());
-            if permit.ordering == Ordering::Checked
-                && let Some((dots, clock)) = group_of(&result)
-            {
-                voter.history().record(&dots, &self.votes.local_dots(clock));
-            }
-            Some(result)
-        })
+        store: impl FnOnce() -> T,
+    ) -> T {
+        self.votes.with(permit.place, |_| store())
     }
 
     /// Replicates a group that this replica has stored, and waits for the level.
@@ -403,12 +389,4 @@ impl Leadership {
         }
         pin_with(|| self.prober.spread(budget, table, permit, seen)).await
     }
-}
-
-/// The dots that an attempt has minted, and the clock that it saw.
-fn new_group(attempt: &Result<Attempt, RequestError>) -> Option<(Vec<Dot>, &VnodeClock)> {
-    let Ok(Attempt::Done(Evaluated { group, clock, retried: false, .. })) = attempt else {
-        return None;
-    };
-    Some((group.iter().map(|(_, delta)| delta.entry.dot).collect(), clock))
 }

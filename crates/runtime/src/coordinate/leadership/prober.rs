@@ -81,7 +81,7 @@ impl Prober {
             replies.iter_mut().filter_map(|(node, it)| Some((*node, *it.promise.take()?))),
         );
         permit.clocks = replies.into_iter().map(|(_, reply)| reply.clock).collect();
-        let Some(term) = permit.term.filter(|_| permit.ordering == Ordering::Voted) else {
+        let Some(term) = permit.term else {
             return Ok(true);
         };
         let electorate =
@@ -143,15 +143,12 @@ impl Prober {
     ) -> Result<Option<Vec<(NodeId, ProbeReply)>>, RequestError> {
         let command = transaction.filter(|_| permit.ordering == Ordering::Voted);
         let probe = Probe {
-            leads: permit.ordering == Ordering::Checked,
             term: permit.term,
             command: command
                 .and_then(|it| Some((table.def.id, it.keys.first()?.clone(), it.write_id?))),
             trial: transaction.and_then(|it| trial_of(table, it)),
             ..Probe::new(permit.place, ReadClass::of(read_at), permit.epoch)
         };
-        // Without a vote, the previous leader must have stopped before this one evaluates.
-        let asks_all = asks_all || probe.leads;
         let takes_over =
             permit.term.is_some() && self.votes.with(permit.place, |it| it.leads().is_none());
         let plan = self.read_coordinator.plan_read(table, vnode, read_at)?;
@@ -170,11 +167,7 @@ impl Prober {
             drop(self.votes.with(permit.place, |voter| voter.promise(term)));
             return self.replica.check_writable().map(|()| None);
         }
-        let is_contested = round.is_contested();
-        let mut replies = match self.finish(table, vnode, round) {
-            Err(_) if is_contested => return Ok(None),
-            replies => replies?,
-        };
+        let mut replies = self.finish(table, vnode, round)?;
         replies.retain(|(node, _)| *node != self.env.id());
         if !broken(Mutation::LeadWithoutCatchUp) && !self.pull(budget, &probe, &replies).await {
             return self.replica.check_writable().map(|()| None);
@@ -282,8 +275,7 @@ impl Prober {
         loop {
             while let Some((node, epoch)) = round.next_request() {
                 let term = probe.term.filter(|_| self.cluster.is_near(node));
-                let probe =
-                    Probe { epoch, term, leads: probe.leads && term.is_some(), ..probe.clone() };
+                let probe = Probe { epoch, term, ..probe.clone() };
                 match node == self.env.id() {
                     true => record(round, node, self.answer_here(&probe)),
                     false => asked.push(async move { (node, self.ask(call, node, probe).await) }),

@@ -140,23 +140,13 @@ impl LeaderRouter {
         self.cluster.topology().dc_of(node).unwrap_or(self.env.dc())
     }
 
-    /// Whether a majority orders the commands at this level.
-    pub(crate) fn is_voted(
-        &self,
-        table: &TableRef,
-        vnode: VnodeId,
-        level: ConsistencyLevel,
-    ) -> bool {
-        is_ordered(level) && self.cluster.all_vote(table.keyspace.placement.replicas(vnode))
-    }
-
     /// An attempt at a plain write, if the other replicas could do without its minter.
     pub(crate) fn write_attempt(
         &self,
         (table, vnode, level): (&TableRef, VnodeId, ConsistencyLevel),
         minter: NodeId,
     ) -> Option<WriteAttempt> {
-        if level == ConsistencyLevel::All || !self.is_voted(table, vnode, level) {
+        if level == ConsistencyLevel::All || !is_ordered(level) {
             return None;
         }
         let (coordinator, electorate) = (self.env.id(), self.electorate(table, vnode, minter));

@@ -296,8 +296,7 @@ impl Sequencer {
             let job = owner.map(|at| &round.jobs[at].0);
             let plan = WritePlan::clone(job.map_or(&round.plan, |job| &job.permit.plan));
             let call = job.map_or(round.call, |job| job.budget.left(self.env.now()));
-            let group =
-                Group { writes: group.writes.clone(), write_id: group.write_id, basis: None };
+            let group = Group { writes: group.writes.clone(), write_id: group.write_id };
             let started =
                 self.writes.start_group(&call, plan, (&group, Some(commit)), &round.asked);
             puts.extend(started.as_ref().map(|it| it.0));

@@ -251,7 +251,7 @@ impl PendingWrites {
             return Some(ReplicaRequest::Write(last));
         }
         let earlier = earlier.iter().map(|it| (it.row.key.clone(), it.delta.clone())).collect();
-        Some(ReplicaRequest::WriteGroup(Box::new(GroupWrite { last, earlier, basis: None })))
+        Some(ReplicaRequest::WriteGroup(Box::new(GroupWrite { last, earlier })))
     }
 
     /// Whether one of the `holders` has logged the batch with this dot. A node that denies it will

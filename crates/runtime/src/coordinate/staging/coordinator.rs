@@ -28,7 +28,7 @@ use crate::coordinate::{BatchCoordinator, BatchRequest, Failover, LeaderRouter, 
 use crate::env::{Env, Host, Spawner, millis};
 use crate::load::{Budget, Load};
 use crate::net::{MAX_FORWARDED, Rpc, encode};
-use crate::replica::reply_lost;
+use crate::replica::{is_ordered, reply_lost};
 
 /// The number of parts that are staged or committed at once.
 const PARTS_AT_ONCE: usize = 256;
@@ -153,7 +153,7 @@ impl StagedBatches {
                     Err(error) => ready = Err(error),
                 }
             }
-            let fits = check_size(&held, self.cluster.has_non_voter());
+            let fits = check_size(&held);
             let ready = ready.and_then(|is_unchanged| fits.map(|()| is_unchanged));
             if ready == Ok(true) {
                 let readers = held.iter().filter(|it| it.is_replicated && it.part.group.is_empty());
@@ -279,9 +279,7 @@ impl StagedBatches {
     ) -> Result<Option<Held>, RequestError> {
         let (transaction, level) = (&plan.transaction, batch.level);
         let vnode = self.store.vnode_of(transaction.keys.first().map_or(&[][..], |key| key));
-        let table = self.cluster.table(&transaction.table)?;
-        let is_replicated =
-            self.leaders.is_voted(&table, vnode, level) && !self.cluster.has_non_voter();
+        let is_replicated = is_ordered(level);
         let attempt = |table, leader, share: Budget| async move {
             let left = budget.left(self.env.now());
             self.load.check_time(&left, level)?;

@@ -21,9 +21,6 @@ use crate::cluster::TableRef;
 const MAX_DELTAS: usize = 200_000;
 const MAX_DELTA_BYTES: usize = 16 << 20;
 
-/// A node of internode protocol 3 reserves and decodes fewer.
-const MAX_DELTAS_BESIDE_OLDER: usize = 50_000;
-
 /// A part before it is staged.
 pub(crate) struct PartPlan {
     pub(crate) transaction: Transaction,
@@ -120,19 +117,17 @@ pub(super) fn check_replies(total: &AtomicUsize, bytes: usize) -> Result<(), Req
     Ok(())
 }
 
-pub(super) fn check_size(held: &[Held], has_older_nodes: bool) -> Result<(), RequestError> {
-    let most = if has_older_nodes { MAX_DELTAS_BESIDE_OLDER } else { MAX_DELTAS };
+pub(super) fn check_size(held: &[Held]) -> Result<(), RequestError> {
     let deltas = || held.iter().flat_map(|held| &held.part.group);
     let bytes = deltas().map(|(row, delta)| {
         row.key.len() + delta.entry.value.as_ref().map_or(0, bytes::Bytes::len)
     });
-    if deltas().count() <= most && bytes.sum::<usize>() <= MAX_DELTA_BYTES {
+    if deltas().count() <= MAX_DELTAS && bytes.sum::<usize>() <= MAX_DELTA_BYTES {
         return Ok(());
     }
     let why = format!(
-        "a transaction across slots can write at most {most} elements and {MAX_DELTA_BYTES} \
+        "a transaction across slots can write at most {MAX_DELTAS} elements and {MAX_DELTA_BYTES} \
          bytes; nothing was written"
     );
-    let what = if has_older_nodes { RequestError::BEFORE_UPGRADE } else { "transaction" };
-    Err(RequestError::InvalidArgument { what, why })
+    Err(RequestError::InvalidArgument { what: "transaction", why })
 }

@@ -102,8 +102,7 @@ impl ReplicatedParts {
         let turn = Turn::new(&table, vnode, level);
         let Led { permit, evaluated, replication } =
             self.leadership.agree(budget, &turn, Work::Finish(request), catches_up).await?;
-        let (outcome, group) =
-            (evaluated.outcome?, Group { writes: evaluated.group, write_id, basis: None });
+        let (outcome, group) = (evaluated.outcome?, Group { writes: evaluated.group, write_id });
         self.leadership.replicate(budget, &permit, &group, (evaluated.commit, replication)).await?;
         if let Some(dots) =
             unused.filter(|it| outcome.results.is_some() && it.first.actor == self.store.actor())

@@ -1,6 +1,6 @@
 //! The leading replica's side of a transaction across slots: stages parts and aborts them.
 //!
-//! Below the quorum levels, and beside nodes of internode protocol 3, only this node knows of a hold.
+//! Below the quorum levels, only this node knows of a hold.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures::future::{Either, select};
 use meridian_coordinator::stage::{StageRequest, StagedPart, Ticket};
-use meridian_crdt::{Dot, VnodeClock};
+use meridian_crdt::Dot;
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{StagedFor, Store};
 use meridian_types::{BatchId, ConsistencyLevel, Millis, NodeId, VnodeId};
@@ -22,7 +22,7 @@ use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{Group, LeaderPermit, Leadership, Led, PendingWrites, WriteCoordinator};
 use crate::env::{Env, Health, Host, Spawner};
 use crate::load::{Budget, Forwarded, Load};
-use crate::replica::{Evaluated, Evaluator, Hold, Replica};
+use crate::replica::{Evaluated, Evaluator, Hold, Replica, is_ordered};
 
 /// The memory for staged parts, in KiB. Each part counts as at least one.
 const MAX_STAGED_KIB: usize = 256 << 10;
@@ -39,10 +39,9 @@ pub(super) struct Part {
     pub(super) level: ConsistencyLevel,
     /// The permit in which the program ran.
     pub(super) permit: Option<LeaderPermit>,
-    pub(super) clock: Arc<VnodeClock>,
     pub(super) group: Group,
     /// Whether an earlier attempt has already stored the group.
-    pub(super) retried: bool,
+    retried: bool,
     pub(super) coordinator: NodeId,
     pub(super) batch: BatchId,
     pub(super) holders: Vec<NodeId>,
@@ -52,7 +51,7 @@ pub(super) struct Part {
 }
 
 impl Part {
-    pub(super) fn dots(&self) -> Vec<Dot> {
+    fn dots(&self) -> Vec<Dot> {
         self.group.writes.iter().map(|(_, delta)| delta.entry.dot).collect()
     }
 }
@@ -160,16 +159,20 @@ impl Stager {
         if request.is_replicated {
             return self.replicated.stage(&budget, (&table, vnode), coordinator, &request).await;
         }
+        // Release 0.1.1 can ask for this, but a hold on one node cannot keep the level's order.
+        if is_ordered(level) {
+            let why =
+                "the coordinator has a peer of internode protocol 3; upgrade or remove that peer";
+            return Err(not_applied(level, why));
+        }
         let Some(hold) = self.hold(&table, &request).await else { return Ok(None) };
-        let group =
-            Group { writes: Vec::new(), write_id: request.transaction.write_id, basis: None };
+        let group = Group { writes: Vec::new(), write_id: request.transaction.write_id };
         let mut part = Box::new(Part {
             hold,
             table,
             vnode,
             level,
             permit: None,
-            clock: Arc::default(),
             group,
             retried: false,
             coordinator,
@@ -228,7 +231,7 @@ impl Stager {
             self.leadership.lead(budget, &turn, work, stage).await?;
         let Evaluated { outcome, group, commit, clock, retried } = evaluated;
         hold.is_in_doubt = !group.is_empty() && !retried;
-        (part.group.writes, part.clock, part.retried) = (group.clone(), clock.clone(), retried);
+        (part.group.writes, part.retried) = (group.clone(), retried);
         let staged = StagedPart { outcome: outcome?, group, clock };
         if staged.group.is_empty() {
             self.leadership.confirm(budget, &part.table, &permit, (&commit, &staged.clock)).await?;

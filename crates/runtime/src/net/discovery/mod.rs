@@ -261,11 +261,6 @@ impl Discovery {
             Ok(DiscoveryResponse { refusal: why, .. }) | Err(DiscoveryError::Refused(why)) => {
                 return Some(why);
             }
-            // An older node introduces itself once it is upgraded.
-            Err(DiscoveryError::Unsupported) => {
-                let there = self.links().into_values().filter(|link| link.address == asked);
-                self.confirmed.lock().extend(there.map(|link| link.id));
-            }
             Err(error) => tracing::debug!(address = asked, "cannot exchange addresses: {error}"),
         }
         None

@@ -104,7 +104,7 @@ impl Rpc {
         let refusal = match why {
             SendRefused::Full => Refusal::Overloaded,
             SendRefused::TooLarge { bytes, limit } => Refusal::Storage(format!(
-                "the reply has {bytes} bytes, but {} accepts at most {limit}; upgrade that node, or \
+                "the reply has {bytes} bytes, but {} accepts at most {limit}; \
                  resolve the siblings of the oversized key",
                 self.cluster.name_of(node)
             )),
@@ -114,7 +114,6 @@ impl Rpc {
             PeerBody::Reply(_) => PeerBody::Reply(ReplicaReply::Refused(refusal)),
             PeerBody::RepairReply(_) => {
                 if matches!(why, SendRefused::TooLarge { .. }) {
-                    // An older peer logs the refusal only at debug level.
                     self.cluster.log_repair_failure(node, &refusal);
                 }
                 PeerBody::RepairReply(RepairReply::Refused(refusal.to_string()))

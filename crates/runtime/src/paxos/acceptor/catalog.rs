@@ -8,8 +8,7 @@ use meridian_wire::replica::decode_catalog;
 
 use super::Acceptor;
 
-/// The register's address. No client can write the empty key, and a release without this register
-/// answers `NotReady` for it.
+/// The register's address. No client can write the empty key.
 pub(crate) const CATALOG_ROW: RowKey =
     RowKey { keyspace: KeyspaceId(0), table: TableId(0), vnode: VnodeId(0), key: Bytes::new() };
 

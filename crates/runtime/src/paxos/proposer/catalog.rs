@@ -55,24 +55,16 @@ impl<'a> CatalogProposer<'a> {
     ) -> Self {
         let (now, timeout) = (proposer.env.now(), millis(call.timeout));
         let until = now.plus(SURVEY_MS.min(timeout / 2));
-        let mut acceptors = proposer.catalog_acceptors(removed);
+        let acceptors = proposer.catalog_acceptors(removed);
         let majority = acceptors.len() / 2 + 1;
         let mut answers = FuturesUnordered::new();
         answers.extend(acceptors.iter().map(|&peer| proposer.survey(peer, until)));
-        let (mut voters, mut fetched, mut mixed) = (Vec::new(), 0, false);
-        while voters.len() < majority
-            && let Some((peer, reply, has_catalog)) = answers.next().await
+        let (mut voters, mut fetched) = (0, 0);
+        while voters < majority
+            && let Some((reply, has_catalog)) = answers.next().await
         {
             fetched += usize::from(has_catalog);
-            match reply {
-                Some(RegisterReply::Key(KeyReply::Seen { .. })) => voters.push(peer),
-                Some(RegisterReply::Key(KeyReply::NotReady)) => mixed = true,
-                _ => {}
-            }
-        }
-        // Until a majority is upgraded, the upgraded nodes decide among themselves.
-        if mixed && voters.len() < majority {
-            acceptors = if voters.is_empty() { vec![proposer.env.id()] } else { voters };
+            voters += usize::from(matches!(reply, Some(RegisterReply::Key(KeyReply::Seen { .. }))));
         }
         let key =
             SerialKey { row: CATALOG_ROW, scope: Scope::Cluster, epoch: CATALOG_EPOCH, acceptors };
@@ -149,7 +141,7 @@ impl Proposer {
         self: &Arc<Self>,
         peer: NodeId,
         until: Millis,
-    ) -> (NodeId, Option<RegisterReply>, bool) {
+    ) -> (Option<RegisterReply>, bool) {
         let request = KeyRequest::Read { epoch: CATALOG_EPOCH };
         let read = RegisterRequest::Key {
             row: CATALOG_ROW,
@@ -165,7 +157,7 @@ impl Proposer {
         };
         let ((_, reply), ()) =
             join(self.acceptor.ask_acceptor(None, peer, read, until), fetch).await;
-        (peer, reply, joined)
+        (reply, joined)
     }
 }
 

@@ -62,8 +62,7 @@ impl AntiEntropy {
             let received = match begun {
                 Some(Ok(session)) => self.receive(session).await,
                 Some(Err(error)) => Err(error),
-                // The vnode did not fit into the reply, or the peer is older and serves one vnode
-                // at a time.
+                // The vnode did not fit into the reply.
                 None => self.receive(self.start_alone(peer, keyspace, vnode, kind)).await,
             };
             (vnode, received)

@@ -148,8 +148,7 @@ impl Round {
         ForgettingEvent::Found { vnodes, next }
     }
 
-    /// Learns since when any node holds undelivered writes, if the round includes an LWW table. Older
-    /// releases cannot tell, so LWW tombstones stay during an upgrade.
+    /// Learns since when any node holds undelivered writes, if the round includes an LWW table.
     async fn ask_floors(&mut self) {
         let gc = Arc::clone(&self.gc);
         let is_due = |keyspace| self.others.keys().any(|(due, _)| *due == keyspace);

@@ -103,6 +103,6 @@ impl TombstoneGc {
             hinted: true,
         };
         let earlier = small.map(|(row, delta)| (row.key.clone(), delta.clone())).collect();
-        Some(ReplicaRequest::WriteGroup(Box::new(GroupWrite { last, earlier, basis: None })))
+        Some(ReplicaRequest::WriteGroup(Box::new(GroupWrite { last, earlier })))
     }
 }

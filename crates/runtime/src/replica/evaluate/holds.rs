@@ -1,5 +1,4 @@
-//! The keys that staged parts hold on this node alone: below the quorum levels, and during an
-//! upgrade from internode protocol 3.
+//! The keys that staged parts hold on this node alone, below the quorum levels.
 //!
 //! A hold covers whole slots, because a script can use keys of its slot that it has not declared.
 
@@ -53,7 +52,6 @@ impl Release {
 pub(crate) struct Hold {
     holds: Arc<KeyHolds>,
     slots: Vec<HeldSlot>,
-    keys: Vec<Bytes>,
     release: Release,
     /// Whether the part's deltas may still be applied after the hold has ended.
     pub(crate) is_in_doubt: bool,
@@ -96,16 +94,15 @@ impl KeyHolds {
         table: &TableRef,
         transaction: &Transaction,
     ) -> Result<Hold, Release> {
-        let (keys, mut held): (Vec<Bytes>, _) =
-            (keys_of(transaction).cloned().collect(), self.slots.lock());
-        if let Some(other) = keys.iter().find_map(|key| held.get(&self.slot_of(table, key))) {
+        let slots = Vec::from_iter(keys_of(transaction).map(|key| self.slot_of(table, key)));
+        let mut held = self.slots.lock();
+        if let Some(other) = slots.iter().find_map(|slot| held.get(slot)) {
             return Err(other.clone());
         }
         let release = Release::new();
-        let slots = Vec::from_iter(keys.iter().map(|key| self.slot_of(table, key)));
         held.extend(slots.iter().map(|slot| (*slot, release.clone())));
         self.count.fetch_add(1, Ordering::Release);
-        Ok(Hold { holds: Arc::clone(self), slots, keys, release, is_in_doubt: false })
+        Ok(Hold { holds: Arc::clone(self), slots, release, is_in_doubt: false })
     }
 
     /// The counter lane of staged increments; other increments use lane 0 or 1.
@@ -114,12 +111,6 @@ impl KeyHolds {
     /// doubt may be replayed after later increments, so these use a new lane.
     pub(crate) fn lane(&self) -> u64 {
         2 + self.abandoned.load(Ordering::Acquire)
-    }
-}
-
-impl Hold {
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.keys.iter()
     }
 }
 

@@ -261,7 +261,6 @@ impl Evaluator {
         settings.is_unconfirmed = ReadClass::of(level) == ReadClass::One;
         settings.is_ordered = is_ordered(level);
         settings.limits = self.env.options().limits;
-        settings.row_limits = self.replica.cluster.typed_row_limits();
         let uncached_rows = self.env.options().store.counted_anew;
         settings.uncached_rows = usize::try_from(uncached_rows).unwrap_or(usize::MAX);
         settings.default_expiry = table.def.options.default_end(now);

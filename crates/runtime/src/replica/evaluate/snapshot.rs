@@ -120,22 +120,18 @@ impl Snapshot for SlotSnapshot<'_, '_> {
         block_in_place(work);
     }
 
-    fn is_upgraded(&self) -> bool {
-        !self.evaluator.replica.cluster.has_non_voter()
-    }
-
     fn is_watched(&self, key: &SlotKey) -> bool {
         self.slot.is_watched(key)
     }
 
-    fn stream_writer(&self) -> Option<StreamWriter> {
+    fn stream_writer(&self) -> StreamWriter {
         let (cluster, own) = (&self.evaluator.replica.cluster, self.evaluator.env.dc());
         let lane = cluster.topology().dcs().iter().map(|dc| u32::from(dc.id < own)).sum();
-        self.is_upgraded().then_some(StreamWriter { origin: own.0.into(), lane })
+        StreamWriter { origin: own.0.into(), lane }
     }
 
-    fn datacenters(&self) -> Option<&dyn Datacenters> {
-        if self.is_upgraded() { Some(self) } else { None }
+    fn datacenters(&self) -> &dyn Datacenters {
+        self
     }
 
     fn random(&mut self) -> u64 {

@@ -8,9 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use meridian_coordinator::leadership::{
-    DotRange, PendingGroup, Term, VnodeAcceptor, dots_of_nodes,
-};
+use meridian_coordinator::leadership::{DotRange, PendingGroup, Term, VnodeAcceptor};
 use meridian_crdt::{DotSet, VnodeClock};
 use meridian_store::{Store, StoreError};
 use meridian_types::{KeyspaceId, VnodeId};
@@ -113,9 +111,15 @@ impl Votes {
         self.with(place, |voter| voter.inherit(&other))
     }
 
-    /// The dots of a clock that nodes of this datacenter minted.
+    /// The dots of a clock that nodes of this datacenter minted, without retired incarnations.
     pub(crate) fn local_dots(&self, clock: &VnodeClock) -> DotSet {
-        dots_of_nodes(clock, |node| self.cluster.is_near(node))
+        let mut local = DotSet::default();
+        for (actor, counters) in clock.dots().actors() {
+            if self.cluster.is_near(actor.node) && !counters.is_empty() {
+                local.insert_counters(actor, counters);
+            }
+        }
+        local
     }
 
     /// Has [`Self::unsettled`] list the vnode until it is settled.

@@ -2,13 +2,13 @@
 //! the rows.
 
 use meridian_coordinator::leadership::{
-    DotRange, Earlier, History, Ledger, PendingGroup, Promise, Term, VnodeAcceptor, VnodeVote,
+    DotRange, Earlier, Ledger, PendingGroup, Promise, Term, VnodeAcceptor, VnodeVote,
 };
 use meridian_coordinator::message::Refusal;
 use meridian_crdt::VnodeClock;
 use meridian_service::TransactionOutcome;
 use meridian_store::{Commit, StoreError};
-use meridian_types::{ConflictPolicy, Epoch, Millis, NodeId, TableId, WriteId};
+use meridian_types::{ConflictPolicy, Epoch, Millis, TableId, WriteId};
 use meridian_wire::replica::encode_vote_record;
 
 use super::{Place, Votes};
@@ -33,8 +33,6 @@ pub(super) struct State {
     remembers_since: Millis,
     /// Ends when a hold does.
     release: Option<Release>,
-    /// Only while leaders of internode protocol 3 are around.
-    history: Option<Box<History>>,
 }
 
 impl State {
@@ -48,7 +46,6 @@ impl State {
             proposed: Vec::new(),
             remembers_since: started,
             release: None,
-            history: None,
         }
     }
 }
@@ -98,15 +95,11 @@ impl<'a> Voter<'a> {
     /// This replica's term, which is new if another has been promised since its last.
     pub(crate) fn campaign(&mut self) -> Result<Term, Refusal> {
         if self.state.candidacy != Some(self.acceptor().promised) {
-            let term = self.next_term(self.votes.env.id());
+            let term = self.acceptor().next_term(self.votes.env.id(), self.votes.env.wall().0);
             self.promise(term)?;
             self.state.candidacy = Some(term);
         }
         Ok(self.acceptor().promised)
-    }
-
-    pub(crate) fn next_term(&self, leader: NodeId) -> Term {
-        self.acceptor().next_term(leader, self.votes.env.wall().0)
     }
 
     pub(crate) fn promise(&mut self, term: Term) -> Result<(), Refusal> {
@@ -225,7 +218,6 @@ impl<'a> Voter<'a> {
         next.applied(vote);
         let commit = self.replace(next, None).map_err(|error| self.refusal(&error))?;
         if self.acceptor().vote.ballot == vote.ballot {
-            self.state.history = None;
             // Every earlier proposal is now applied here or void.
             let (keyspace, vnode) = self.place;
             for dot in self.state.proposed.iter().flat_map(|range| range.dots()) {
@@ -317,18 +309,6 @@ impl<'a> Voter<'a> {
     /// Signals the end of the next hold.
     pub(crate) fn release(&mut self) -> Release {
         self.state.release.get_or_insert_with(Release::new).clone()
-    }
-
-    /// The history of older leaders. A new one counts everything in the clock as accepted.
-    pub(crate) fn history(&mut self) -> &mut History {
-        self.state.history.get_or_insert_with(|| {
-            let clock = self.votes.store.clock(self.place.0, self.place.1);
-            Box::new(History::new(self.votes.local_dots(&clock)))
-        })
-    }
-
-    pub(crate) const fn has_history(&self) -> bool {
-        self.state.history.is_some()
     }
 
     fn refusal(&self, error: &StoreError) -> Refusal {

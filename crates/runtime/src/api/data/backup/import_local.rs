@@ -148,7 +148,7 @@ impl Import<'_> {
         plan: WritePlan,
         (writes, commit): Minted,
     ) -> Result<(), RequestError> {
-        let (group, left) = (Group { writes, write_id: None, basis: None }, self.left());
+        let (group, left) = (Group { writes, write_id: None }, self.left());
         self.importer.write_coordinator.replicate_group(&left, plan, &group, Some(commit)).await
     }
 

@@ -39,9 +39,6 @@ impl Import<'_> {
         records: &[Record],
     ) -> Result<(), RequestError> {
         let (Self { importer, table, budget, .. }, level) = (self, self.level);
-        if records.iter().filter_map(timeline_of).any(|it| it.0.is_bounded()) {
-            importer.cluster.check_upgraded("bounded counters")?;
-        }
         let keys = records.chunk_by(|a, b| a.key == b.key).map(|it| it[0].key.clone()).collect();
         // It only names the keys, which transactions across slots may hold.
         let transaction =
@@ -66,11 +63,11 @@ impl Import<'_> {
         let Led { permit, evaluated, replication } =
             importer.leadership.lead(budget, &turn, work, store).await?;
         self.receipt.note_stored(records);
-        let Evaluated { group: writes, commit, clock, .. } = evaluated;
+        let Evaluated { group: writes, commit, .. } = evaluated;
         if writes.is_empty() {
             return Ok(());
         }
-        let group = Group { writes, write_id: None, basis: permit.basis(&clock) };
+        let group = Group { writes, write_id: None };
         importer.leadership.replicate(budget, &permit, &group, (commit, replication)).await
     }
 

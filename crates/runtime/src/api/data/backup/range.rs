@@ -175,7 +175,7 @@ impl RangeReader<'_> {
                 snapshots
             }
             None => {
-                let why = "an older node began this key; repeat the command with upgraded nodes";
+                let why = "it is within a key but names no snapshot; repeat the command";
                 return Err(invalid("cursor", why));
             }
         };

@@ -12,16 +12,13 @@ use futures::future::{join_all, try_join_all};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_coordinator::ReadPlan;
 use meridian_coordinator::get::reconcile;
-use meridian_coordinator::message::{ReadKind, ReplicaReply, ReplicaRequest};
 use meridian_crdt::typed::TOMBSTONE_EXPIRY;
 use meridian_crdt::{
     ConflictPolicy, Coverage, DecodeError, Dot, DotSet, Row, RowVersion, VnodeClock,
 };
 use meridian_service::RequestError;
 use meridian_store::VnodeView;
-use meridian_transport::Class;
 use meridian_types::{Epoch, NodeId, ReadClass, RowName};
-use meridian_wire::replica::PeerBody;
 use meridian_wire::v1::watch_replica_request::Request;
 use meridian_wire::v1::{KeyRowsRequest, KeyRowsResponse};
 
@@ -93,7 +90,7 @@ impl<'a> KeyReader<'a> {
     pub(super) async fn at_once(&self, since: Option<Bytes>) -> Result<Option<Rows>, RequestError> {
         let changes_only = since.is_some();
         let request = KeyRowsRequest { open: true, since, changes_only, ..self.all.clone() };
-        let nodes = self.sources().await?;
+        let nodes = self.sources();
         let pages = self.ask(&nodes, &request).await?;
         if pages.iter().any(|page| page.next.is_some() || changes_only && !page.has_changes) {
             return Ok(None);
@@ -107,8 +104,7 @@ impl<'a> KeyReader<'a> {
 
     /// Has the replicas take snapshots and keep them.
     pub(super) async fn open(&self, since: Option<Bytes>) -> Result<Snapshots, RequestError> {
-        let (id, nodes) =
-            (self.range.exporter.env.fresh_uuid().as_u64_pair().1, self.sources().await?);
+        let (id, nodes) = (self.range.exporter.env.fresh_uuid().as_u64_pair().1, self.sources());
         let request = KeyRowsRequest {
             snapshot: Some(id),
             open: true,
@@ -170,56 +166,13 @@ impl<'a> KeyReader<'a> {
             .await;
     }
 
-    /// The replicas that take snapshots. Those of the previous release cannot, so the others must
-    /// first have their writes.
-    async fn sources(&self) -> Result<Vec<NodeId>, RequestError> {
-        let is_upgraded = |node: &NodeId| self.range.exporter.cluster.keeps_snapshots(*node);
-        let (mut nodes, older): (Vec<_>, Vec<_>) =
-            self.plan.contacts().iter().map(|replica| replica.node).partition(is_upgraded);
-        if older.is_empty() {
-            return Ok(nodes);
-        }
-        if nodes.is_empty() {
-            nodes.extend(self.plan.replicas.iter().map(|replica| replica.node).find(is_upgraded));
-        }
-        let mut wanted = DotSet::default();
-        for clock in
-            try_join_all(Vec::from_iter(older.iter().map(|it| self.older_clock(*it)))).await?
-        {
-            wanted.union_with(&clock.dots().counted());
-        }
-        if !nodes.is_empty() && self.await_writes(&nodes, &wanted).await? {
-            return Ok(nodes);
-        }
-        let why = format!(
-            "cannot read {} in one state: no upgraded replica is up to date; upgrade one of {}",
-            self.name(),
-            self.range.exporter.names(older).join(", ")
-        );
-        Err(operation_failed(why, false))
+    /// The replicas that take snapshots.
+    fn sources(&self) -> Vec<NodeId> {
+        self.plan.contacts().iter().map(|replica| replica.node).collect()
     }
 
-    async fn older_clock(&self, node: NodeId) -> Result<Arc<VnodeClock>, RequestError> {
-        let RangeReader { exporter, table, budget, .. } = self.range;
-        let read = PeerBody::Request(ReplicaRequest::Read {
-            row: exporter.store.row_key(&table.def, RowName::join(&self.all.key, b"")),
-            kind: ReadKind::Data,
-            class: ReadClass::of(self.plan.level),
-            epoch: self.epoch_of(node)?,
-            seen: None,
-            is_isolated: false,
-        });
-        let timeout = millis(budget.left(exporter.env.now()).timeout);
-        let reply = exporter.rpc.ask(node, Class::Foreground, None, read, timeout).await;
-        let Ok(PeerBody::Reply(ReplicaReply::Row(version))) = reply else {
-            let why = format!("cannot read {} on {}", self.name(), exporter.cluster.name_of(node));
-            return Err(operation_failed(why, false));
-        };
-        Ok(version.clock)
-    }
-
-    /// Whether the replicas get these writes between them within a quarter of the time left.
-    async fn await_writes(&self, nodes: &[NodeId], wanted: &DotSet) -> Result<bool, RequestError> {
+    /// Waits until the replicas have these writes between them, for at most a quarter of the time left.
+    async fn await_writes(&self, nodes: &[NodeId], wanted: &DotSet) -> Result<(), RequestError> {
         let (env, mut pause) = (&self.range.exporter.env, 5);
         let until = env.now().plus(millis(self.range.budget.left(env.now()).timeout) / 4);
         let request = KeyRowsRequest { open: true, end: Bytes::new(), ..self.all.clone() };
@@ -227,7 +180,7 @@ impl<'a> KeyReader<'a> {
             let has_all =
                 self.lacking(wanted.clone(), &self.ask(nodes, &request).await?)?.is_empty();
             if has_all || env.now() >= until {
-                return Ok(has_all);
+                return Ok(());
             }
             env.pause(pause).await;
             pause = MAX_POLL_MS.min(2 * pause);

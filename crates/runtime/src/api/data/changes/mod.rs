@@ -50,9 +50,6 @@ impl ChangeLister {
     ) -> Result<ListChangesResponse, RequestError> {
         let range = range.unwrap_or_default();
         let (table, sources) = self.exporter.resolve(&range)?;
-        if !self.cluster.supports_listings() {
-            return Err(invalid("operation", "every node must be upgraded first"));
-        }
         let from = from_base64(&range.cursor).filter(|_| range.first_token <= range.last_token);
         let mut from = from.ok_or_else(|| {
             invalid("cursor", "use a valid range and the previous response's cursor")

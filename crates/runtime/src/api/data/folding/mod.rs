@@ -170,7 +170,7 @@ impl Folder {
 
     /// Folds the values that the previous pass saw. Returns those for the next pass, if one is needed.
     async fn fold_settled(self: &Arc<Self>, name: &RowKey, settled: &Context) -> Option<Context> {
-        let table = self.table_of(name).filter(|_| self.cluster.supports_fold_records())?;
+        let table = self.table_of(name)?;
         let mut settled = settled.clone();
         if !settled.is_empty() {
             // Another replica may hold a write that removes only some of these values.
@@ -276,11 +276,11 @@ impl Folder {
         let alive = |node| self.cluster.is_alive(node);
         let plan =
             WritePlan::new(LEVEL, dc, self.env.id(), replicas, alive, self.cluster.topology())?;
-        let options = (plan.epochs.of(dc), self.cluster.supports_fold_records());
-        let minted = self.store.mint_fold(name, (&fold, merged), options, self.env.wall());
+        let minted =
+            self.store.mint_fold(name, (&fold, merged), plan.epochs.of(dc), self.env.wall());
         let (deltas, commit) = minted.map_err(|error| self.replica.request_error(&error, LEVEL))?;
         let writes = deltas.iter().map(|delta| (name.clone(), delta.clone())).collect();
-        let group = Group { writes, write_id: None, basis: None };
+        let group = Group { writes, write_id: None };
         let call = self.new_call();
         self.spawn(|this| async move {
             // Hints and repair deliver the fold where this fails.

@@ -204,7 +204,6 @@ impl AtomicBatches {
         parts: &mut BTreeMap<Rank, Part>,
         reviser: &dyn Reviser,
     ) -> Result<Committed, RequestError> {
-        self.planner.check_upgraded()?;
         let ((sender, mut revisions), level, mut was_asked) =
             (mpsc::channel(1), batch.level, false);
         let run =

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use meridian_base::boxed::pin_with;
 use meridian_service::{
-    KeyVersion, Only, Outcome, Program, Request, RequestError, Results, Shows, Transaction,
-    TransactionOutcome,
+    KeyVersion, Outcome, Program, RequestError, Results, Transaction, TransactionOutcome,
 };
 use meridian_types::{Epoch, RowKey, VnodeId};
 
@@ -219,17 +218,13 @@ impl Committer {
         let Led { permit, evaluated, replication } =
             self.leadership.lead(&budget, &turn, work, evaluate).await?;
         let Evaluated { mut outcome, group, commit, clock, retried } = evaluated;
-        let mut group = Group { writes: group, write_id: transaction.write_id, basis: None };
+        let group = Group { writes: group, write_id: transaction.write_id };
         let session = session.map(|session| (session, Arc::clone(&clock)));
         if group.writes.is_empty() {
             let confirmed =
                 self.leadership.confirm(&budget, table, &permit, (&commit, &clock)).await;
             confirmed.map_err(|error| if retried { unreplicated(level, &error) } else { error })?;
         } else {
-            group.basis = match retried {
-                false => permit.basis(&clock),
-                true => permit.basis_of_retry().filter(|_| depends_on_state(transaction)),
-            };
             // The vnode's next write would have to copy a shared clock.
             drop(clock);
             self.load.note_stored(table);
@@ -292,23 +287,4 @@ impl Committer {
 
 pub(super) fn row_of(table: &TableRef, vnode: VnodeId, command: &ValueCommand) -> RowKey {
     RowKey { keyspace: table.def.keyspace, table: table.def.id, vnode, key: command.key.clone() }
-}
-
-/// Whether a client may rely on the reply being computed from current data: it returns a value or
-/// reports a condition. A retry gets such a reply only if no other replica has led since.
-fn depends_on_state(transaction: &Transaction) -> bool {
-    let is_blind = |request: &Request| match request {
-        Request::Change(change) => {
-            let is_unconditional = change.steps.iter().all(|step| step.only == Only::Always);
-            is_unconditional
-                && change.condition.is_none()
-                && change.pop.is_none()
-                && change.shows == Shows::Nothing
-        }
-        Request::Put(put) => put.condition.is_none(),
-        Request::Delete(_) | Request::Touch(_) | Request::Batch(_) => true,
-        _ => false,
-    };
-    let Program::Requests(requests) = &transaction.program else { return true };
-    !transaction.watched.is_empty() || !requests.iter().all(is_blind)
 }

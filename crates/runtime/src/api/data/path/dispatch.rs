@@ -30,6 +30,7 @@ use crate::coordinate::{
 use crate::env::Env;
 use crate::load::Budget;
 use crate::net::Rpc;
+use crate::replica::is_ordered;
 
 type Replied = Result<Reply, RequestError>;
 
@@ -180,10 +181,9 @@ impl Dispatcher {
         let is_retried = match strategy {
             _ if scope.is_forwarded() || !strategy.writes() => false,
             Strategy::Leader { .. } => {
-                replicas.in_dc(self.env.dc()).len() != 1
-                    && self.leaders.is_voted(table, vnode, strategy.level())
+                replicas.in_dc(self.env.dc()).len() != 1 && is_ordered(strategy.level())
             }
-            Strategy::Paxos(_) => !self.cluster.has_non_voter() && self.cluster.all_vote(replicas),
+            Strategy::Paxos(_) => true,
             Strategy::Quorum(_) | Strategy::Log(_) => false,
         };
         if is_retried {

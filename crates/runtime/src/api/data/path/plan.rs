@@ -215,7 +215,6 @@ impl Planner {
                 self.store.vnode_of(&command.key)
             }
             Command::Program(part) if Self::can_stage_row(&table, part) => {
-                self.check_upgraded()?;
                 only_command(part)?.iter().try_for_each(|it| self.check_value(&table, it))?;
                 self.locate(part)?
             }
@@ -245,7 +244,6 @@ impl Planner {
             && let [Request::Change(change)] = &requests[..]
             && is_serial_assignment(change)
         {
-            self.check_upgraded()?;
             let (name, key) = (part.table.clone(), change.key.clone());
             return Ok((table, ValueCommand::new(name, key, part.consistency, Action::Get)));
         }
@@ -255,17 +253,11 @@ impl Planner {
             && let Some(write) = only_command(part)?.filter(replaces_value)
             && write.context.is_some()
         {
-            self.check_upgraded()?;
             check_support(Feature::Write { is_blind: false }, &table, write.level)?;
             return self.check_value(&table, &write).map(|()| (table, write));
         }
         let why = "at a serial level each part must be one put or delete with a context";
         Err(invalid("transaction", why))
-    }
-
-    /// A node of internode protocol 3 stages no plain key, and knows no claims.
-    pub(super) fn check_upgraded(&self) -> Result<(), RequestError> {
-        self.cluster.check_upgraded("transactions of this kind")
     }
 
     /// Whether a part is one write of a plain key: without a context it replaces all siblings, as

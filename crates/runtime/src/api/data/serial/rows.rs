@@ -134,7 +134,7 @@ impl SerialOps {
         deltas: &Deltas,
     ) -> Result<(), RequestError> {
         let (left, level) = (budget.left(self.env.now()), target.quorum());
-        let group = Group { writes: rows_of(target, deltas), write_id: None, basis: None };
+        let group = Group { writes: rows_of(target, deltas), write_id: None };
         // The first poll applies the group here, before the sync begins.
         let written = self.write_coordinator.put_group(&left, &group, level);
         let (written, durable) = join(written, self.make_durable(target, deltas)).await;

@@ -115,10 +115,6 @@ impl Watches {
     ) -> Result<Box<dyn WatchStream>, RequestError> {
         let table = self.cluster.table(&watch.table)?;
         check_converted(&self.modes, &table)?;
-        if watch.expiries && !self.cluster.supports_listings() {
-            let why = "every node must be upgraded first".to_owned();
-            return Err(RequestError::InvalidArgument { what: "expiries", why });
-        }
         let vnodes = self.vnodes_of(&watch.keys)?;
         let weight = (vnodes.end - vnodes.start).div_ceil(VNODES_PER_WATCH);
         let Ok(permit) = Arc::clone(&self.open).try_acquire_many_owned(weight) else {
