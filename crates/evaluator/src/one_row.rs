@@ -95,7 +95,7 @@ impl<S: Snapshot> RowWriter<'_, S> {
         operation: &Operation,
         deadline: Option<Option<Millis>>,
     ) -> Option<Vec<Write<S::Key>>> {
-        let (limits, row_limits) = (self.settings.limits, Limits::TYPED_ROW);
+        let (limits, row_limits) = (&self.settings.limits, Limits::TYPED_ROW);
         limits.check_key(name).and(check_element(name, subkey, operation, limits)).ok()?;
         let (key, encoded) = (self.snapshot.locate(name).ok()?, encode(subkey));
         let is_absent = |head: &[u8]| matches!(&self.snapshot.row(&key, head), Ok(it) if it.entries().is_empty());
