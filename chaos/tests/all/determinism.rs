@@ -1,12 +1,16 @@
 //! The same scenario and seed are the same history: shipped scenarios, with the faults that are
 //! drawn for them, run twice.
 
-use std::thread;
+use std::collections::BTreeSet;
 
+use meridian_chaos::run::Case;
 use meridian_chaos::scenario::{self, Scenario};
 use meridian_chaos::schedule::Schedule;
 use meridian_chaos::sim::{Micros, Order, Trace};
 use meridian_chaos::world::World;
+
+use crate::sample::one_in;
+use crate::scenarios::{case, run};
 
 /// Runs a scenario up to some time; returns the hash of its trace.
 fn hash(
@@ -30,36 +34,33 @@ fn hash(
     }))
 }
 
-/// Two runs beside each other, which must be the same.
-fn twice(run: impl Fn() -> u64 + Sync) -> u64 {
-    let [first, again] = thread::scope(|scope| {
-        let runs = [scope.spawn(&run), scope.spawn(&run)];
-        runs.map(|run| run.join().expect("the run ends"))
-    });
-    assert_eq!(first, again);
-    first
-}
-
 #[test]
-fn the_mixed_scenario_is_the_same_twice() {
+fn a_replay_does_the_same_also_of_a_part() {
     let mixed = scenario::named("mixed").unwrap();
-    let mut hashes = Vec::new();
-    for seed in 1..=6 {
-        let until = mixed.sim + Micros::from_secs(5);
-        hashes.push(twice(|| hash(&mixed, seed, Order::Seeded, until).unwrap()));
+    let mut cases = one_in(3, (1..=6).map(|seed| case(&mixed, seed)));
+    cases.push(Case {
+        kept: Some("1,3,5:200ms".parse().unwrap()),
+        clients: Some(2),
+        until: Some(Micros::from_secs(6)),
+        ..cases[0].clone()
+    });
+    let mut hashes = BTreeSet::new();
+    for case in cases {
+        let (first, again) = (run(&case), run(&case));
+        assert_eq!(first.trace_hash, again.trace_hash, "{}", case.replay());
+        assert_eq!(first.verdict, again.verdict, "{}", case.replay());
+        assert!(hashes.insert(first.trace_hash), "{} repeats another history", case.replay());
     }
-    hashes.sort_unstable();
-    hashes.dedup();
-    assert_eq!(hashes.len(), 6, "seeds differ");
 }
 
 #[test]
 fn every_scenario_runs_and_is_the_same_twice() {
-    for scenario in scenario::shipped() {
-        let scenario = scenario.unwrap();
+    for name in one_in(8, scenario::names()) {
+        let scenario = scenario::named(name).unwrap();
         // Longer ones are the same longer.
         let until = scenario.sim.min(Micros::from_secs(6));
-        twice(|| hash(&scenario, 1, Order::Seeded, until).expect(&scenario.name));
+        let run = || hash(&scenario, 1, Order::Seeded, until).expect(name);
+        assert_eq!(run(), run(), "{name}");
     }
 }
 

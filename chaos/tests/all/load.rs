@@ -1,4 +1,4 @@
-//! Measures goodput in the `overload` scenario. Shared with the mutation tests.
+//! Measures goodput in the `overload` scenario.
 
 use std::collections::BTreeMap;
 

@@ -5,10 +5,13 @@
 mod determinism;
 mod figures;
 mod hurt;
-mod invariants;
 mod load;
+// Other builds have no mutation switch.
+#[cfg(debug_assertions)]
+mod mutations;
 mod overload;
 mod restore;
+mod sample;
 mod scenarios;
 mod transport;
 

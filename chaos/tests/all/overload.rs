@@ -33,4 +33,14 @@ fn goodput_stays_near_its_peak_at_twice_the_sustainable_rate() {
     assert!(four.good * 100 >= peak * 40, "at four times the rate: {} of {peak}", four.good);
     let deadline = overload(1).workload.deadline.0;
     assert!(two.refused > 0 && two.refused_after / two.refused <= deadline / 4, "{two:?}");
+
+    // Without admission control, few requests meet their deadline.
+    #[cfg(debug_assertions)]
+    {
+        use meridian_types::{Mutation, leave_out};
+        leave_out(Some(Mutation::AdmitAll));
+        let broken = at(4);
+        leave_out(None);
+        assert!(broken.good * 2 < two.good, "{} of {} in time", broken.good, two.good);
+    }
 }

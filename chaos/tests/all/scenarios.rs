@@ -1,71 +1,197 @@
-//! A handful of seeds of shipped scenarios, whole: they end, and a replay does the same.
+//! Runs every shipped scenario whole on fixed seeds, and requires the verdict that it expects.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
 
-use meridian_chaos::run::{Case, Outcome, Verdict};
-use meridian_chaos::scenario;
-use meridian_chaos::sim::{Micros, Order, Trace};
+use meridian_chaos::run::{Case, Checked, Meetings, Outcome, Verdict};
+use meridian_chaos::scenario::{self, InvariantName, Mode, Scenario};
+use meridian_chaos::sim::{Order, Trace};
 use meridian_chaos::simulate::simulate;
 
 use crate::hurt::most_hurt;
+use crate::sample::one_in;
 
-fn case(name: &str, seed: u64) -> Case {
-    Case::whole(Arc::new(scenario::named(name).expect("it is shipped")), name, seed)
+pub(crate) fn case(scenario: &Scenario, seed: u64) -> Case {
+    Case::whole(Arc::new(scenario.clone()), &scenario.name, seed)
 }
 
-fn run(case: &Case) -> Outcome {
+pub(crate) fn run(case: &Case) -> Outcome {
     simulate(case, Order::Seeded, Trace::default())
 }
 
-#[test]
-fn calm_seeds_pass_without_an_excuse() {
-    for seed in 1..=2 {
-        let outcome = run(&case("calm", seed));
-        assert_eq!(outcome.verdict, Verdict::Pass, "seed {seed}: {:#?}", outcome.last_lines);
-        let excused = outcome.checked.iter().find(|(_, checked)| checked.excused() > 0);
-        assert_eq!(excused, None, "seed {seed}: nothing went wrong");
+/// Judges cases of one scenario like `meridian chaos sim`, except that none may be unknown.
+fn judge(cases: &[Case]) -> BTreeMap<InvariantName, Checked> {
+    let Scenario { name, expect, .. } = &*cases[0].scenario;
+    let (mut total, mut met) = (BTreeMap::<_, Checked>::new(), Meetings::default());
+    for case in cases {
+        let outcome = run(case);
+        match (outcome.verdict, expect.violation) {
+            (Verdict::Pass, None) => {}
+            (Verdict::Fail(violation), Some(expected)) if violation.invariant == expected => {}
+            (verdict, _) => panic!("{}: {verdict:?}\n{:#?}", case.replay(), outcome.last_lines),
+        }
+        met.join(&outcome.met);
+        for (invariant, checked) in outcome.checked {
+            total.entry(invariant).or_default().join(&checked);
+        }
+    }
+    for (invariant, checked) in &total {
+        let allowed = checked.times * u64::from(expect.excused_max_permille) / 1_000;
+        assert!(checked.excused() <= allowed, "{name}: {invariant} excuses too much: {checked:?}");
+    }
+    assert_eq!(met.never(), None, "{name}: an operation never succeeded during a fault");
+    total
+}
+
+/// The test of one scenario.
+pub(crate) struct Row {
+    /// The scenario's name, with underscores.
+    test: &'static str,
+    /// Seeds to run besides the pinned ones.
+    seeds: &'static [u64],
+    /// Invariants that must have something to check.
+    exercises: &'static [InvariantName],
+}
+
+impl Row {
+    pub(crate) fn of(test: &str) -> &'static Self {
+        let row = ROWS.iter().find(|row| row.test == test);
+        row.unwrap_or_else(|| panic!("add `{test};` to the table in {}", file!()))
+    }
+
+    pub(crate) fn scenario(&self) -> Scenario {
+        scenario::named(&self.test.replace('_', "-")).unwrap()
+    }
+
+    pub(crate) fn seeds(&self) -> BTreeSet<u64> {
+        let seeds = BTreeSet::from_iter(self.seeds.iter().copied().chain(self.scenario().pinned));
+        if seeds.is_empty() { BTreeSet::from([1]) } else { seeds }
+    }
+
+    fn check(&self) {
+        let scenario = self.scenario();
+        let cases = Vec::from_iter(self.seeds().into_iter().map(|seed| case(&scenario, seed)));
+        let checked = judge(&cases);
+        for invariant in self.exercises {
+            assert!(checked[invariant].times > 0, "{invariant} checked nothing");
+        }
     }
 }
 
-#[test]
-fn sessions_hold_over_hops() {
-    for seed in 1..=2 {
-        let outcome = run(&case("sessions", seed));
-        assert_eq!(outcome.verdict, Verdict::Pass, "seed {seed}: {:#?}", outcome.last_lines);
-    }
-}
+macro_rules! judged {
+    ($($test:ident $(seeds [$($seed:literal),+])? $(exercises [$($invariant:ident),+])?;)*) => {
+        const ROWS: &[Row] = &[$(Row {
+            test: stringify!($test),
+            seeds: &[$($($seed),+)?],
+            exercises: &[$($(InvariantName::$invariant),+)?],
+        }),*];
 
-#[test]
-fn sort_keys_indexes_and_bounded_counters_pass_a_partition_and_a_kill() {
-    // The collector takes several rounds to remove a range tombstone.
-    for (name, heal) in [("sort-keys", 50), ("indexes", 12), ("bounded-counters", 12)] {
-        let mut scenario = scenario::named(name).unwrap();
-        scenario.heal = Micros::from_secs(heal);
-        let until = Some(Micros::from_secs(8));
-        let case = Case { until, ..Case::whole(Arc::new(scenario), name, 1) };
-        assert_eq!(run(&case).verdict, Verdict::Pass, "{name}");
-    }
-}
-
-#[test]
-fn a_replay_does_the_same_also_of_a_part() {
-    let whole = case("mixed", 1);
-    let part = Case {
-        kept: Some("1,3,5:200ms".parse().unwrap()),
-        clients: Some(2),
-        until: Some(Micros::from_secs(6)),
-        ..case("mixed", 1)
+        $(#[test]
+        fn $test() {
+            Row::of(stringify!($test)).check();
+        })*
     };
-    let hashes = [&whole, &part].map(|case| {
-        let (first, again) = (run(case), run(case));
-        assert_eq!(first.trace_hash, again.trace_hash, "{}", case.replay());
-        assert_eq!(first.verdict, again.verdict);
-        first.trace_hash
+}
+
+judged! {
+    anti_entropy_alone;
+    any_intents;
+    bank;
+    bank_cross_slot;
+    bounded_counters;
+    calm seeds [1, 2] exercises [Convergence, Siblings, Deletes, Regular, Monotonic, Local];
+    commands_clients;
+    commands_crash exercises [Visibility, Order, Atomicity];
+    commands_expiry;
+    commands_failover;
+    commands_lists;
+    commands_mixed;
+    commands_quorum;
+    commands_serial;
+    commands_topology;
+    crash_always seeds [1, 2] exercises [Acknowledged, Counters, Hints, Answers, Liveness];
+    crash_loop;
+    crash_unsynced_tail;
+    dc_partition;
+    dead_node_removed;
+    disk_wiped exercises [Vacuous, Availability];
+    expiring_rows;
+    flapping_link;
+    full_disk;
+    indexes;
+    jepsen_forgotten_counter;
+    jepsen_half_batch seeds [1] exercises [Batches];
+    jepsen_hints_lost_on_leave;
+    jepsen_late_hint;
+    jepsen_lww_ties;
+    jepsen_retried_write;
+    jepsen_skewed_clocks;
+    jepsen_wrong_answer;
+    kill_all;
+    kill_one_down;
+    kill_random;
+    kill_then_power_cut;
+    long_absence;
+    lossy_datagrams;
+    lost_rows;
+    mixed;
+    mixed_forgetting;
+    mixed_uneven;
+    newcomers;
+    old_checkpoint_restored;
+    one_way_partition;
+    overload;
+    owners_change;
+    paused_node;
+    power_cut_pending;
+    power_cut_serial;
+    power_cut_synced;
+    power_cut_whole_dc;
+    read_after_crash;
+    read_after_crash_global;
+    read_after_wipe;
+    read_before_sync;
+    restored_joiner;
+    rolling_restart;
+    rotten_block;
+    serial exercises [Registers];
+    sessions seeds [1, 2] exercises [Sessions];
+    several_damaged;
+    slow_disk;
+    slow_link_jitter;
+    sort_keys;
+    split;
+    split_commands;
+    streams;
+    typed seeds [3, 6] exercises [Numbers, Members, Counts, Merges, Ends, Lives];
+    whole_cluster_restored;
+    write_skew;
+    year_of_restarts;
+}
+
+#[test]
+fn every_shipped_scenario_has_a_test() {
+    for name in scenario::names() {
+        assert_eq!(Row::of(&name.replace('-', "_")).scenario().name, name);
+    }
+}
+
+#[test]
+fn every_invariant_is_exercised() {
+    let exercised = BTreeSet::from_iter(ROWS.iter().flat_map(|row| row.exercises).copied());
+    assert_eq!(exercised, BTreeSet::from(InvariantName::EVERY));
+}
+
+#[test]
+fn experiments_end_as_they_expect_in_the_simulator() {
+    let (simulated, others): (Vec<_>, Vec<_>) = scenario::experiments().partition(|name| {
+        Scenario::parse_for(scenario::source(name).unwrap(), &Mode::Simulated, None).is_ok()
     });
-    assert_ne!(hashes[0], hashes[1]);
-    assert_ne!(hashes[0], run(&case("mixed", 2)).trace_hash);
+    // `tests/tests/all/chaos_run.rs` runs the first two. The others take half an hour each.
+    assert_eq!(others, ["network", "redis-streams", "soak", "upgrade"]);
+    for name in one_in(simulated.len() as u64, simulated.into_iter()) {
+        judge(&[case(&scenario::named(name).unwrap(), 1)]);
+    }
 }
 
 #[test]
@@ -74,30 +200,4 @@ fn the_nemesis_impairs_only_a_minority_unless_its_budget_allows_more() {
     assert_eq!(most_hurt(&mixed), 1);
     mixed.nemesis.as_mut().unwrap().hurt_per_dc = Some(3);
     assert!(most_hurt(&mixed) > 1);
-}
-
-/// What seeds found once stays mended.
-#[test]
-fn pinned_seeds_end_as_their_scenario_expects() {
-    let check = |case: &Case| match (run(case).verdict, case.scenario.expect.violation) {
-        (Verdict::Pass, None) => {}
-        (Verdict::Fail(violation), Some(expected)) if violation.invariant == expected => {}
-        (verdict, _) => panic!("{}: {verdict:?}", case.replay()),
-    };
-    let pinned = scenario::shipped().flat_map(|scenario| {
-        let scenario = Arc::new(scenario.unwrap());
-        let seeds = scenario.pinned.clone().into_iter();
-        seeds.map(move |seed| Case::whole(Arc::clone(&scenario), &scenario.name, seed))
-    });
-    let cases = Vec::from_iter(pinned);
-    let next = AtomicUsize::new(0);
-    thread::scope(|scope| {
-        for _ in 0..2 {
-            scope.spawn(|| {
-                while let Some(case) = cases.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    check(case);
-                }
-            });
-        }
-    });
 }

@@ -95,6 +95,19 @@ fn three_nodes_pass_a_partition_a_kill_and_a_pause() {
     assert_eq!((again.code, again.check("order", "typed")), (0, ended.check("order", "typed")));
 }
 
+/// Each takes over a minute on nine nodes, so it is in one sample of eight.
+#[test]
+fn sampled_experiments_that_cannot_be_simulated_pass() {
+    let sample = std::env::var_os("MERIDIAN_SAMPLE").unwrap_or_else(|| "0".into());
+    let sample = sample.to_string_lossy();
+    for (name, turn) in [("network", 3), ("redis-streams", 7)] {
+        if sample == "all" || sample.parse::<u64>().unwrap() % 8 == turn {
+            let ended = Workspace::with_scenario("").chaos(&["run", name]);
+            assert_eq!(ended.code, 0, "{name}, MERIDIAN_SAMPLE={sample}: {}", ended.text);
+        }
+    }
+}
+
 #[test]
 fn a_stream_and_its_group_lose_nothing_in_a_partition() {
     let cut = "[[fault]]\nat = '500ms'\nfor = '2s'\nfrom = 'us'\nto = '*'\nkind = 'cut'\n";

@@ -1,0 +1,222 @@
+//! With one safeguard disabled, a history that otherwise passes must violate the invariant that
+//! depends on it (`docs/chaos.md`, *Mutations*).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
+
+use meridian_chaos::run::Verdict;
+use meridian_chaos::scenario::{InvariantName, Scenario, named};
+use meridian_types::{Mutation, leave_out};
+
+use crate::hurt;
+use crate::scenarios::{Row, case, run};
+
+/// Whether this verdict is what the invariant says of a broken rule.
+fn is_by(verdict: &Verdict, by: InvariantName) -> bool {
+    match verdict {
+        // It never fails a run: it says that nothing is known.
+        Verdict::Unknown(_) => by == InvariantName::Vacuous,
+        Verdict::Fail(violation) => violation.invariant == by,
+        Verdict::Pass => false,
+    }
+}
+
+/// Finds the seeds of one scenario that catch its mutations.
+struct Search {
+    scenario: Scenario,
+    /// The known verdicts without a mutation, by seed.
+    intact: BTreeMap<u64, Verdict>,
+}
+
+impl Search {
+    /// For a small scenario that is written for its mutations.
+    fn aimed(name: &str) -> Self {
+        let path = format!("{}/tests/mutations/{name}.toml", env!("CARGO_MANIFEST_DIR"));
+        let scenario = Scenario::parse(&std::fs::read_to_string(path).unwrap()).unwrap();
+        Self { scenario, intact: BTreeMap::new() }
+    }
+
+    /// For a shipped scenario, whose own test requires some seeds to pass.
+    fn shipped(name: &str) -> Self {
+        let row = Row::of(name);
+        let scenario = row.scenario();
+        assert_eq!(scenario.expect.violation, None);
+        let intact = row.seeds().into_iter().map(|seed| (seed, Verdict::Pass)).collect();
+        Self { scenario, intact }
+    }
+
+    /// Requires a seed that violates `by` without the rule, and passes every check with it.
+    #[allow(clippy::print_stdout, reason = "prints the row to record")]
+    fn catch(&mut self, rule: Mutation, by: InvariantName, within: u64, first: u64) {
+        let Self { scenario, intact } = self;
+        let one = Scenario { invariants: BTreeSet::from([by]), ..scenario.clone() };
+        for seed in once(first).chain((1..=within).filter(|seed| *seed != first)) {
+            leave_out(Some(rule));
+            let broken = run(&case(&one, seed)).verdict;
+            leave_out(None);
+            if !is_by(&broken, by) {
+                continue;
+            }
+            let verdict = intact.entry(seed).or_insert_with(|| run(&case(scenario, seed)).verdict);
+            if !matches!(verdict, Verdict::Unknown(_)) {
+                assert_eq!(*verdict, Verdict::Pass, "{} {seed} without a mutation", scenario.name);
+                println!("{rule:?} by {by:?} within {within}, first {seed};");
+                return;
+            }
+        }
+        panic!("{within} seeds without {rule:?}, and {by} holds");
+    }
+}
+
+/// A test for each scenario, so that its mutations share their intact runs.
+macro_rules! caught {
+    ($($source:ident $name:ident {
+        $($rule:ident by $by:ident within $within:literal, first $first:literal;)+
+    })*) => {
+        $(#[test]
+        fn $name() {
+            let mut search = Search::$source(stringify!($name));
+            $(search.catch(Mutation::$rule, InvariantName::$by, $within, $first);)+
+        })*
+    };
+}
+
+// `within` is a few times the number of seeds that a search takes. `first` is the seed that caught
+// the mutation last time. A change of timing outdates it, which only makes the test slower.
+caught! {
+    aimed additions {
+        ForgetWriteIds by Numbers within 30, first 1;
+    }
+    aimed clears {
+        ClearBase by Members within 30, first 1;
+    }
+    aimed ends {
+        SkipNewLife by Ends within 10, first 1;
+    }
+    aimed expired {
+        ExpireSilently by Hints within 5, first 1;
+    }
+    aimed folds {
+        FoldForgets by Sessions within 10, first 1;
+    }
+    aimed full {
+        HandoffNeverResumes by Liveness within 20, first 1;
+    }
+    aimed halves {
+        AckBatchBeforeLog by Batches within 5, first 1;
+        ForgetBatchLog by Liveness within 5, first 1;
+    }
+    aimed hops {
+        IgnoreSession by Sessions within 5, first 1;
+        SessionWithoutWrites by Sessions within 5, first 1;
+    }
+    aimed intents {
+        ReplayMintsAnew by Counters within 100, first 1;
+    }
+    aimed lives {
+        KeepEndedLives by Lives within 2, first 1;
+    }
+    aimed local {
+        LocalCountsRemote by Local within 20, first 1;
+        QuorumOfOne by Local within 5, first 1;
+        UnknownAsNotApplied by Answers within 10, first 1;
+    }
+    aimed lost {
+        RemoveBeforeDelivered by Hints within 5, first 1;
+        ReplyBeforeRepair by Monotonic within 40, first 1;
+    }
+    aimed older {
+        PullOverForgotten by Convergence within 10, first 1;
+    }
+    aimed order {
+        ApplyDespiteRowContext by Convergence within 10, first 1;
+        ApplyDespiteRowContext by Deletes within 15, first 1;
+        ForgetRowContext by Convergence within 10, first 1;
+        RepairWithoutContext by Convergence within 10, first 1;
+        RepairWithoutContext by Deletes within 15, first 1;
+        StripToHighest by Convergence within 15, first 1;
+        TokenWithoutRowContext by Regular within 30, first 1;
+    }
+    aimed owners {
+        AcceptStaleEpoch by Regular within 20, first 1;
+    }
+    aimed pages {
+        JoinClockOfHalfPull by Convergence within 10, first 1;
+        JoinClockOfHalfPull by Siblings within 10, first 1;
+    }
+    aimed pulls {
+        NoPull by Liveness within 10, first 1;
+        NoPull by Siblings within 20, first 1;
+    }
+    aimed rebuilding {
+        ReadWhileRebuilding by Local within 20, first 1;
+        RebuildWithoutFullPull by Liveness within 5, first 1;
+    }
+    aimed registers {
+        QuorumsApart by Registers within 10, first 1;
+    }
+    aimed retries {
+        ForgetWriteIds by Counters within 15, first 1;
+        HintCountsAsAck by Answers within 5, first 1;
+        SuccessWithoutQuorum by Answers within 5, first 1;
+    }
+    aimed synced {
+        AckBeforeSettled by Acknowledged within 5, first 1;
+        DropTailOnReplay by Acknowledged within 5, first 1;
+    }
+    aimed tail {
+        QuorumOfOne by Regular within 5, first 1;
+        QuorumOfOne by Acknowledged within 5, first 1;
+        ReuseIncarnation by Counters within 15, first 1;
+        SkipFaults by Vacuous within 1, first 1;
+    }
+    aimed transfers {
+        CommitPartsUnlogged by Atomicity within 20, first 2;
+        IgnoreSlotHolds by Order within 5, first 2;
+    }
+    aimed types {
+        DeleteWithoutCounts by Numbers within 10, first 1;
+        EmptyAfterClear by Counts within 10, first 1;
+        ShowSiblings by Merges within 5, first 1;
+        SkipKnownMember by Members within 50, first 1;
+    }
+    aimed votes {
+        SledOnly by Registers within 15, first 1;
+    }
+    shipped commands_quorum {
+        LeadWithoutCatchUp by Visibility within 5, first 1;
+    }
+    shipped kill_all {
+        AckBeforeSettled by Acknowledged within 20, first 1;
+    }
+    shipped kill_one_down {
+        KillDropsCache by Availability within 3, first 1;
+    }
+    shipped lost_rows {
+        SkipVerification by Convergence within 5, first 1;
+    }
+    shipped power_cut_pending {
+        SledOnly by Acknowledged within 5, first 2;
+    }
+    shipped read_after_crash {
+        ServeAfterUnclean by Local within 10, first 1;
+    }
+    shipped read_after_crash_global {
+        ServeAfterUnclean by Regular within 40, first 1;
+    }
+    shipped read_after_wipe {
+        FreshAfterWipe by Local within 10, first 1;
+    }
+    shipped read_before_sync {
+        AnswerUnsynced by Monotonic within 60, first 1;
+    }
+}
+
+#[test]
+fn without_its_budget_the_nemesis_impairs_more_than_a_minority() {
+    let mixed = named("mixed").expect("it is shipped");
+    leave_out(Some(Mutation::BudgetIgnored));
+    let most = hurt::most_hurt(&mixed);
+    leave_out(None);
+    assert!(most > 1, "{most}");
+}
