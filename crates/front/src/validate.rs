@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use meridian_service::{
-    Expiry, InSession, KeyPart, LayoutStep, Only, Program, PutItem, Request, RequestError, Scan,
-    Step, Transaction,
+    InSession, KeyPart, Only, Program, PutItem, Request, RequestError, Scan, Step, Transaction,
 };
 use meridian_types::{KeyError, Limits};
 
@@ -67,11 +66,6 @@ pub fn check(limits: &DoorLimits, request: &Request) -> Result<(), RequestError>
             }
         }
         Request::Verify(verify) => check_cursor(verify.cursor.as_ref())?,
-        Request::ChangeLayout(change)
-            if change.step == LayoutStep::Stop && !change.edits.is_empty() =>
-        {
-            return Err(invalid("edits", "the step `stop` takes no edits".to_owned()));
-        }
         Request::Hot(hot) => check_shown(hot.limit)?,
         Request::CreateKeyspace(_)
         | Request::CreateTable(_)
@@ -117,9 +111,6 @@ pub fn check_list(
     limits: &DoorLimits,
     command: &meridian_service::ListCommand,
 ) -> Result<(), RequestError> {
-    if !command.operation.writes() && matches!(command.expiry, Expiry::At(_) | Expiry::Never) {
-        return Err(invalid("expiry", "a read cannot change the expiry of a list".to_owned()));
-    }
     let values = || command.operation.values();
     check_count(limits.data.batch_keys, values().count().max(1))?;
     Ok(limits.data.check_value(values().map(Bytes::len).max().unwrap_or(0))?)

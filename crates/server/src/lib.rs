@@ -32,6 +32,7 @@ mod grpc;
 mod handshake;
 mod health;
 mod http;
+mod idempotency;
 mod listener;
 mod option_headers;
 mod rest;

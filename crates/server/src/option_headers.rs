@@ -1,11 +1,11 @@
 //! The request headers, and gRPC metadata, that change what a request does.
 //!
-//! HTTP lets a server ignore unknown headers. A client that sends one of these relies on it, so a
-//! route or method that does not obey it refuses the request.
+//! Middleware adds the same headers to every request, so a route or method ignores those that it
+//! has no use for. It refuses one only if ignoring it would give a wrong result.
 
 use axum::http::HeaderMap;
 use meridian_service::RequestError;
-use meridian_wire::client::{REQUEST_ID, SESSION};
+use meridian_wire::operations::NODE;
 
 /// The options besides `meridian-*`.
 const STANDARD: [&str; 6] = [
@@ -17,25 +17,39 @@ const STANDARD: [&str; 6] = [
     "last-event-id",
 ];
 
-/// The options whose lines form a list.
-const REPEATABLE: [&str; 4] = ["if-match", "if-none-match", "meridian-session", SESSION];
+/// A write must check these or fail.
+pub(crate) const PRECONDITIONS: [&str; 3] = ["if-match", "if-none-match", "if-unmodified-since"];
+
+/// The options whose first value cannot stand for the others.
+const SINGLE: [&str; 3] = ["last-event-id", "meridian-context", NODE];
 
 /// Whether a header is an option. The name must be in lower case.
 pub(crate) fn is_option(name: &str) -> bool {
     name.starts_with("meridian-") || STANDARD.contains(&name)
 }
 
-/// Refuses options that are not `supported`, and conflicting values. Any request may have an ID.
-pub(crate) fn check(headers: &HeaderMap, supported: &[&str]) -> Result<(), RequestError> {
+/// Fails on a refused option or on conflicting values. Removes the other options that are not
+/// `supported`, so that shared code does not act on them.
+pub(crate) fn filter(
+    headers: &mut HeaderMap,
+    supported: &[&str],
+    is_refused: impl Fn(&str) -> bool,
+) -> Result<(), RequestError> {
+    let invalid = |why| Err(RequestError::InvalidArgument { what: "headers", why });
+    let mut ignored = Vec::new();
     for (name, value) in headers.iter().filter(|(name, _)| is_option(name.as_str())) {
-        let why = if name != REQUEST_ID && !supported.iter().any(|it| name == it) {
-            unsupported(name.as_str(), supported)
-        } else if !REPEATABLE.contains(&name.as_str()) && headers.get(name) != Some(value) {
-            format!("`{name}` is given more than once")
+        if supported.iter().any(|it| name == it) {
+            if SINGLE.contains(&name.as_str()) && headers.get(name) != Some(value) {
+                return invalid(format!("`{name}` is given more than once"));
+            }
+        } else if is_refused(name.as_str()) {
+            return invalid(unsupported(name.as_str(), supported));
         } else {
-            continue;
-        };
-        return Err(RequestError::InvalidArgument { what: "headers", why });
+            ignored.push(name.clone());
+        }
+    }
+    for name in ignored {
+        headers.remove(name);
     }
     Ok(())
 }

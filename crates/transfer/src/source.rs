@@ -84,9 +84,6 @@ impl Source {
         let is_empty = text.is_short && text.head.trim_ascii().is_empty();
         let invalid = |why: &str| Err(ReadError::Invalid(why.to_owned()));
         let implied = (options.table != TableSyntax::default()).then_some(Format::Csv);
-        if implied.is_some() && (options.key.is_none() || options.format == Some(Format::Json)) {
-            return invalid("the CSV options need a CSV file and --key");
-        }
         let content = match (Header::detect(&text.head)?, &options.key) {
             (Some(header), None) => Content::Export(header),
             (Some(_), Some(_)) => return invalid("the file is an export, which needs no --key"),

@@ -30,8 +30,7 @@ impl v1::PutIfRequest {
     /// A field is missing or invalid.
     pub fn into_parts(self, defaults: &Defaults) -> Result<(Put, Precondition), RequestError> {
         let versions = |list: v1::VersionList| match list.any {
-            true if list.versions.is_empty() => Ok(Versions::Any),
-            true => Err(invalid("versions", "cannot be combined with `any`")),
+            true => Ok(Versions::Any),
             false => {
                 let listed = list.versions.iter().map(|text| text.parse());
                 listed.collect::<Result<_, RequestError>>().map(Versions::Listed)

@@ -48,10 +48,12 @@ impl Defaults {
     }
 
     fn item(&self, item: v1::Write) -> Result<PutItem, RequestError> {
+        // A delete has no use for an expiry, so an incomplete one does no harm.
+        let expiry = item.expiry.filter(|it| item.value.is_some() || it.kind != 0);
         Ok(PutItem {
             key: item.key,
             value: item.value,
-            expiry: self.expiry(item.expiry)?,
+            expiry: self.expiry(expiry)?,
             context: item.context,
             write_id: write_id(item.write_id.as_deref())?,
         })
@@ -65,7 +67,8 @@ pub(super) fn expiry_at(expiry: Option<v1::Expiry>, now: Millis) -> Result<Expir
         return Ok(Expiry::TableDefault);
     };
     match Kind::try_from(kind) {
-        Ok(Kind::TableDefault | Kind::Never | Kind::Keep) if millis != 0 => {
+        // The client has left `kind` unset, and the value would outlive its TTL.
+        Ok(Kind::TableDefault) if millis != 0 => {
             Err(invalid("expiry", "`millis` needs KIND_AT or KIND_AFTER"))
         }
         Ok(Kind::TableDefault) => Ok(Expiry::TableDefault),

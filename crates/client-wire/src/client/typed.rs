@@ -69,16 +69,13 @@ impl From<Operation> for v1::Operation {
 fn operation(operation: Option<v1::Operation>) -> Result<Operation, RequestError> {
     let missing = || invalid("steps.operation", "the field is required");
     Ok(match operation.and_then(|it| it.operation).ok_or_else(missing)? {
-        Does::Clear(false) | Does::Persist(false) | Does::Delete(false) => {
-            return Err(invalid("steps.operation", "`clear`, `persist` and `delete` must be true"));
-        }
-        Does::Clear(true) => Operation::Clear,
+        Does::Clear(_) => Operation::Clear,
         Does::ExpireAtMs(at) => Operation::Expire(Some(Millis(at))),
-        Does::Persist(true) => Operation::Expire(None),
+        Does::Persist(_) => Operation::Expire(None),
         Does::Set(bytes) => Operation::Set(bytes),
         Does::Add(n) => Operation::Add(n),
         Does::AddFloat(by) => Operation::AddFloat(by),
-        Does::Delete(true) => Operation::Delete,
+        Does::Delete(_) => Operation::Delete,
         Does::Assign(bytes) => Operation::Assign(bytes),
         Does::Switch(on) => Operation::Switch(on),
         Does::Grow(n) => Operation::Grow(n),

@@ -46,8 +46,6 @@ pub(crate) enum Distribution {
     Zipf,
 }
 
-const DEFAULT_THETA: f64 = 0.99;
-
 /// See `meridian bench --help`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BenchArgs {
@@ -79,7 +77,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_enum, default_value_t = Distribution::Uniform)]
     pub(super) distribution: Distribution,
     /// Skew of the Zipf distribution, between 0 and 1 (exclusive).
-    #[arg(long, default_value_t = DEFAULT_THETA)]
+    #[arg(long, default_value_t = 0.99)]
     pub(super) theta: f64,
     /// Value size in bytes.
     #[arg(long, default_value_t = 100)]
@@ -127,9 +125,6 @@ impl BenchArgs {
         }
         if !(self.theta > 0.0 && self.theta < 1.0) {
             return refuse("--theta must be above 0 and below 1");
-        }
-        if self.theta != DEFAULT_THETA && !matches!(self.distribution, Distribution::Zipf) {
-            return refuse("--theta requires --distribution zipf");
         }
         if self.value_bytes > Limits::DEFAULT.value_bytes {
             return refuse("--value-bytes exceeds the maximum value size");

@@ -14,7 +14,7 @@ pub(super) struct EncodingArgs {
     /// Text encoding of the file, such as windows-1252 or shift-jis. Default: UTF-8 or UTF-16,
     /// detected.
     #[arg(long, value_name = "NAME", value_parser = encoding)]
-    pub(super) encoding: Option<&'static Encoding>,
+    encoding: Option<&'static Encoding>,
 }
 
 fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {

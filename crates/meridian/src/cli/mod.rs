@@ -238,7 +238,8 @@ pub(crate) fn run() -> ExitCode {
     let matches = root.get_matches_mut();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let output = Output { json: cli.json };
-    match ineffective::check(&root, &matches, output).and_then(|()| dispatch(cli.command, output)) {
+    ineffective::warn(&root, &matches, output);
+    match dispatch(cli.command, output) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => output.failed(&failure),
     }

@@ -124,9 +124,6 @@ pub(super) async fn tables(args: TableArgs, output: Output) -> Result<(), Failur
             if_not_exists,
             connect,
         } => {
-            if policy.merge.is_none() && on_merge_fault != OnMergeFault::default() {
-                return Err(Failure::Usage("--on-merge-error requires --policy merge:NAME".into()));
-            }
             if sort_key && policy.conflict == ConflictPolicy::Typed {
                 return Err(Failure::Usage(
                     "--sort-key requires --policy siblings, lww or merge:NAME".into(),

@@ -13,7 +13,7 @@ use tonic::server::{Grpc, UnaryService};
 use tonic::{Request, Response, Status};
 
 use super::services::{with_id, with_merge_fault, with_metadata};
-use super::{caller, request_id, session, timeout};
+use super::{caller, idempotency_key, request_id, session, timeout};
 use crate::front::{DataRequest, Front};
 
 /// Adds one route for each RPC.
@@ -35,6 +35,30 @@ pub(super) fn add_routes(router: Router, front: &Front) -> Router {
     })
 }
 
+/// The request of one of these RPCs.
+trait Rpc: DataRequest {
+    /// The field for the write ID, if it is a write.
+    fn write_id_mut(&mut self) -> Option<&mut Option<Bytes>> {
+        None
+    }
+}
+
+impl Rpc for v1::ReadItemsRequest {}
+impl Rpc for v1::QueryIndexRequest {}
+impl Rpc for v1::GetBoundedRequest {}
+
+impl Rpc for v1::WriteItemsRequest {
+    fn write_id_mut(&mut self) -> Option<&mut Option<Bytes>> {
+        Some(&mut self.write_id)
+    }
+}
+
+impl Rpc for v1::AddBoundedRequest {
+    fn write_id_mut(&mut self) -> Option<&mut Option<Bytes>> {
+        Some(&mut self.write_id)
+    }
+}
+
 type Serving = BoxFuture<Response<Bytes>, Status>;
 
 #[derive(Clone)]
@@ -45,7 +69,7 @@ struct Method {
 }
 
 impl Method {
-    fn of<O: DataRequest>(front: &Front) -> Self {
+    fn of<O: Rpc>(front: &Front) -> Self {
         Self {
             front: front.clone(),
             name: O::NAME,
@@ -63,15 +87,16 @@ impl UnaryService<Bytes> for Method {
     }
 }
 
-async fn serve<O: DataRequest>(
-    front: Front,
-    request: Request<Bytes>,
-) -> Result<Response<Bytes>, Status> {
+async fn serve<O: Rpc>(front: Front, request: Request<Bytes>) -> Result<Response<Bytes>, Status> {
     let (caller, metadata) = (caller(&front, &request)?, request.metadata());
     let context = front.context(request_id(metadata)?, timeout(metadata)?);
     front.continue_trace(&context, |name| Some(metadata.get(name)?.as_bytes()));
     let (session, failed) = (session(metadata)?, |error| with_id(status_of(&error), context.id));
-    let request = O::decode_request(request.into_inner()).map_err(failed)?;
+    let key = idempotency_key(metadata);
+    let mut request = O::decode_request(request.into_inner()).map_err(failed)?;
+    if let Some((key, field)) = key.zip(request.write_id_mut()) {
+        field.get_or_insert_with(|| Bytes::copy_from_slice(&key.write_id().to_bytes()));
+    }
     let done = front.data(&caller, context, session, &request).await.map_err(failed)?;
     let response = with_metadata(done.response.encode_to_vec().into(), context.id, done.session);
     Ok(with_merge_fault(response, done.merge_failure))

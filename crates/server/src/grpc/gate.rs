@@ -8,15 +8,20 @@ use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use meridian_auth::Permission;
-use meridian_wire::client::{SESSION, status_of};
+use meridian_service::RequestError;
+use meridian_wire::client::{REQUEST_ID, SESSION, status_of};
 use meridian_wire::operations::NODE;
 use tonic::{Code, Status};
 
 use super::elements::Schema;
-use super::{BOUNDED, CONDITIONAL, INDEXES, ITEMS, KEY_TYPES, KV, LISTS, OPERATIONS, STREAMS};
+use super::{
+    BOUNDED, CONDITIONAL, INDEXES, ITEMS, KEY_TYPES, KV, LISTS, OPERATIONS, STREAMS, WATCHER,
+};
 use crate::access::http::{Gate, Refusal};
+use crate::codes;
 use crate::front::Front;
-use crate::{codes, option_headers};
+use crate::idempotency::IDEMPOTENCY_KEY;
+use crate::option_headers::{self, PRECONDITIONS};
 
 /// A load balancer has no credentials.
 const PUBLIC: &str = "/grpc.health.v1.Health/";
@@ -33,15 +38,30 @@ pub(super) fn protect(router: Router, front: Front) -> Router {
     router.layer(from_fn_with_state(Arc::new(checks), check))
 }
 
-/// The metadata that a method obeys. All other options are fields of its request.
-fn metadata_of(path: &str) -> &'static [&'static str] {
-    match path.split('/').nth(1) {
-        Some(KV | CONDITIONAL | LISTS | STREAMS | ITEMS | INDEXES | BOUNDED | KEY_TYPES) => {
-            &[SESSION]
-        }
-        Some(OPERATIONS) => &[NODE],
-        _ => &[],
-    }
+/// Keeps the metadata that a method obeys. REST's other options are fields of the request here, and
+/// are refused where ignoring them would give a wrong result.
+fn filter_metadata(request: &mut Request) -> Result<(), RequestError> {
+    let uri = request.uri().clone();
+    let (service, method) = uri.path().trim_start_matches('/').split_once('/').unwrap_or_default();
+    let is_data = matches!(
+        service,
+        KV | CONDITIONAL | LISTS | STREAMS | ITEMS | INDEXES | BOUNDED | KEY_TYPES
+    );
+    let supported: &[&str] = match service {
+        _ if is_data => &[REQUEST_ID, SESSION, IDEMPOTENCY_KEY],
+        OPERATIONS => &[REQUEST_ID, NODE],
+        _ => &[REQUEST_ID],
+    };
+    let stores = matches!(method, "Put" | "PutIf" | "Batch" | "AtomicBatch" | "Write");
+    let writes = stores || matches!(method, "Delete" | "Touch" | "Change" | "Run" | "Add");
+    option_headers::filter(request.headers_mut(), supported, |name| match name {
+        "content-range" | "meridian-expires" => stores,
+        "meridian-context" => stores || method == "Delete",
+        "meridian-session" => is_data,
+        "last-event-id" => service == WATCHER,
+        NODE => method == "ChangeLayout",
+        _ => writes && PRECONDITIONS.contains(&name),
+    })
 }
 
 /// Whether tonic refused to decode the request because of its size, so that no handler has run.
@@ -59,7 +79,7 @@ async fn check(State(checks): State<Arc<Checks>>, mut request: Request, next: Ne
     let serve = async {
         if !request.uri().path().starts_with(PUBLIC) {
             request = checks.gate.admit(request, Permission::Login).await?;
-            option_headers::check(request.headers(), metadata_of(request.uri().path()))?;
+            filter_metadata(&mut request)?;
             request = checks.schema.limit_elements(request, limits).await?;
         }
         let response = next.run(request).await;

@@ -31,6 +31,7 @@ use crate::access::Principal;
 use crate::doors::DoorError;
 use crate::front::Front;
 use crate::http;
+use crate::idempotency::{IDEMPOTENCY_KEY, IdempotencyKey};
 use crate::listener::Hall;
 
 /// The deadline's own metadata, as gRPC names it.
@@ -101,6 +102,10 @@ fn request_id(metadata: &MetadataMap) -> Result<Option<RequestId>, tonic::Status
     parsed.map(Some).ok_or_else(|| {
         tonic::Status::invalid_argument(format!("{REQUEST_ID}: not a valid UUID; not_applied"))
     })
+}
+
+fn idempotency_key(metadata: &MetadataMap) -> Option<IdempotencyKey> {
+    IdempotencyKey::new(metadata.get(IDEMPOTENCY_KEY)?.as_bytes())
 }
 
 /// The session that a request is part of.

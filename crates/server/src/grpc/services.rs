@@ -14,9 +14,10 @@ use meridian_wire::v1::lists_server::Lists;
 use tonic::metadata::BinaryMetadataValue;
 use tonic::{Request, Response, Status};
 
-use super::{Desk, caller, request_id, session, timeout};
+use super::{Desk, caller, idempotency_key, request_id, session, timeout};
 use crate::codes;
 use crate::front::{apart, in_session};
+use crate::idempotency::IdempotencyKey;
 
 impl Desk {
     async fn serve<M, A>(
@@ -32,9 +33,13 @@ impl Desk {
         let context = self.front.context(id, timeout);
         self.front.continue_trace(&context, |name| Some(request.metadata().get(name)?.as_bytes()));
         let caller = caller(&self.front, &request)?;
+        let key = idempotency_key(request.metadata());
         let understood = understand(request.into_inner());
         let (result, report) = match understood {
-            Ok(request) => {
+            Ok(mut request) => {
+                if let Some(key) = key {
+                    key.apply(&mut request);
+                }
                 self.front.call_reporting(caller, context, in_session(session, request)).await
             }
             Err(refused) => (Err(refused), None),
@@ -165,9 +170,11 @@ impl Conditional for Desk {
         let (context, session) = (self.front.context(id, timeout), session(request.metadata())?);
         self.front.continue_trace(&context, |name| Some(request.metadata().get(name)?.as_bytes()));
         let caller = caller(&self.front, &request)?;
+        let key = idempotency_key(request.metadata());
         let parts = request.into_inner().into_parts(&self.defaults());
         let result = match parts {
-            Ok((put, precondition)) => {
+            Ok((mut put, precondition)) => {
+                put.item.write_id = put.item.write_id.or(key.map(IdempotencyKey::write_id));
                 self.front.put_if(caller, context, session, put, precondition).await
             }
             Err(refused) => Err(refused),
@@ -184,8 +191,16 @@ impl Lists for Desk {
         self.front.continue_trace(&context, |name| Some(request.metadata().get(name)?.as_bytes()));
         let caller = caller(&self.front, &request)?;
         let failed = |error: RequestError| with_id(status_of(&error), context.id);
+        let key = idempotency_key(request.metadata());
         let mut list = request.into_inner().into_transaction(&self.defaults()).map_err(failed)?;
         list.session = session;
+        // A move between slots refuses a write ID.
+        let slot = |key: &bytes::Bytes| self.front.slot_of(key).ok_or_else(|| key.clone());
+        if let Some(key) = key
+            && list.keys.first().map(slot) == list.keys.last().map(slot)
+        {
+            list.write_id.get_or_insert(key.write_id());
+        }
         let done = self.front.transact_to_the_end(caller, context, list).await;
         let mut done = done.map_err(failed)?;
         let token = done.session.take();

@@ -1,27 +1,47 @@
-//! Refuses the query parameters, headers and bodies that a route does not declare.
+//! Decides what happens to the query parameters, headers and bodies that a route does not declare.
+
+use std::collections::BTreeMap;
 
 use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::Request;
+use axum::http::Method;
 use meridian_service::RequestError;
+use meridian_wire::client::SESSION as GRPC_SESSION;
+use meridian_wire::operations::NODE;
+use serde::de::IgnoredAny;
 
-use super::parameters::{Place, TIMEOUT, pairs};
+use super::parameters::{Place, SESSION, WRITE_ID, pairs};
 use super::problem::invalid;
 use super::route::Route;
-use crate::option_headers::{self, unsupported};
+use crate::option_headers::{self, PRECONDITIONS, unsupported};
 
-/// The size limit of a body that the route has no use for.
+/// The largest unused body that is searched for options.
 const UNUSED_BODY_BYTES: usize = 64 << 10;
 
-/// What one route declares.
+/// The parameters that a client may add to all its requests. Any other name may be a misspelling.
+const COMMON: [&str; 10] = [
+    "timeout",
+    "consistency",
+    "ttl",
+    "expires",
+    "cursor",
+    "limit",
+    "prefix",
+    "values",
+    "if_exists",
+    "as",
+];
+
+/// What one route accepts.
 pub(super) struct Accepted {
     /// The end of the path that selects the route, such as `:batch`, or nothing.
     pub(super) action: &'static str,
     query: Vec<&'static str>,
     headers: Vec<&'static str>,
+    /// The undeclared parameters that it ignores; `None` for all.
+    ignored: Option<&'static [&'static str]>,
+    refused: Vec<&'static str>,
     has_body: bool,
-    /// For a page or probe, the parameters of the API. It refuses only these, because browsers and
-    /// monitors add parameters of their own.
-    reserved: Option<Vec<&'static str>>,
 }
 
 fn names(route: &Route, of_headers: bool) -> impl Iterator<Item = &'static str> {
@@ -29,40 +49,94 @@ fn names(route: &Route, of_headers: bool) -> impl Iterator<Item = &'static str> 
     parameters.filter(move |it| (it.place == Place::Header) == of_headers).map(|it| it.name)
 }
 
-/// Whether a body looks like options in JSON or in a form. Some clients send a placeholder with
-/// every method, which asks for nothing.
-fn has_fields(body: &[u8]) -> bool {
-    body.contains(if body.trim_ascii().starts_with(b"{") { &b':' } else { &b'=' })
+fn ignored(route: &Route) -> Option<&'static [&'static str]> {
+    // Browsers and monitors add parameters of their own to pages and probes.
+    if route.parameters.is_empty() {
+        return None;
+    }
+    // Beside a route's own selectors, a `prefix` or `limit` would be expected to select too.
+    let selects = route.parameters.iter().any(|it| it.place == Place::OwnQuery);
+    Some(if selects && route.name != "Scan" { &[] } else { &COMMON })
+}
+
+/// The options that would give a wrong result if the route ignored them. It refuses those that it
+/// does not declare. `docs/upgrading.md` lists them.
+fn refused(route: &Route) -> Vec<&'static str> {
+    let mut refused = match route.name {
+        "Put" | "Batch" => vec!["if_exists", "meridian-context", "meridian-expires"],
+        "UpdateMap" | "UpdateList" => vec!["if_exists"],
+        "DropTable" | "TruncateTable" => vec!["prefix"],
+        "CreateTable" | "AlterTable" => vec!["ttl", "expires"],
+        "ChangeMergeFunction" => vec!["as"],
+        "GetMetrics" | "GetHealth" | "GetLiveness" | "GetReadiness" | "GetLayout"
+        | "ChangeLayout" => vec![NODE],
+        _ => Vec::new(),
+    };
+    if route.method == Method::PUT {
+        refused.push("content-range");
+    }
+    if route.method != Method::GET && !route.is_rpc && !matches!(route.name, "MultiGet" | "Verify")
+    {
+        refused.extend(PRECONDITIONS);
+    }
+    if names(route, true).any(|it| it == SESSION.name) {
+        refused.push(GRPC_SESSION);
+    }
+    refused
+}
+
+/// The names of the fields of a JSON object or a form. A null asks for nothing.
+fn field_names(body: &[u8]) -> Vec<String> {
+    if let Ok(object) = serde_json::from_slice::<BTreeMap<String, Option<IgnoredAny>>>(body) {
+        return object.into_iter().filter_map(|(name, value)| value.map(|_| name)).collect();
+    }
+    let form = String::from_utf8_lossy(body);
+    form.split('&').filter_map(|pair| Some(pair.split_once('=')?.0.to_owned())).collect()
 }
 
 impl Accepted {
-    pub(super) fn new(route: &Route, all: &[Route]) -> Self {
-        let reserved = all.iter().flat_map(|it| names(it, false));
+    pub(super) fn new(route: &Route) -> Self {
         Self {
             action: &route.path[route.pattern().len()..],
             query: names(route, false).collect(),
             headers: names(route, true).collect(),
+            ignored: ignored(route),
+            refused: refused(route),
             has_body: route.body.is_some() || route.is_rpc,
-            reserved: (!route.path.starts_with("/v1/")).then(|| reserved.collect()),
         }
     }
 
     pub(super) async fn check(&self, mut request: Request) -> Result<Request, RequestError> {
-        option_headers::check(request.headers(), &self.headers)?;
+        let is_refused = |name: &str| self.refused.contains(&name);
+        option_headers::filter(request.headers_mut(), &self.headers, is_refused)?;
+        let Some(ignored) = self.ignored else { return Ok(request) };
         for (name, _) in pairs(request.uri()) {
-            // A route without a timeout waits for no other node.
-            let is_declared = self.query.contains(&name) || name == TIMEOUT.name;
-            if !is_declared && self.reserved.as_ref().is_none_or(|it| it.contains(&name)) {
+            let name = &*name;
+            if !self.query.contains(&name) && (is_refused(name) || !ignored.contains(&name)) {
                 return Err(invalid("query", unsupported(name, &self.query)));
             }
         }
-        if !self.has_body && self.reserved.is_none() && !request.body().is_end_stream() {
+        if !self.has_body && !request.body().is_end_stream() {
             let body: Body = std::mem::take(request.body_mut());
-            let body = to_bytes(body, UNUSED_BODY_BYTES).await;
-            if body.ok().is_none_or(|it| has_fields(&it)) {
-                return Err(invalid("body", "this request takes no body".to_owned()));
+            let body = to_bytes(body, UNUSED_BODY_BYTES).await.unwrap_or_default();
+            if let Some(name) = field_names(&body).iter().find(|it| self.is_misplaced(it)) {
+                let why = format!("this request takes no body, so `{name}` would be ignored");
+                return Err(invalid("body", why));
             }
         }
         Ok(request)
+    }
+
+    /// Whether a field of an unused body names an option that affects the result.
+    fn is_misplaced(&self, field: &str) -> bool {
+        let header = match field {
+            "timeout" | "request_id" => return false,
+            "write_id" => WRITE_ID.name.to_owned(),
+            _ => field.replace('_', "-"),
+        };
+        let mut headers = self.headers.iter().map(|it| it.trim_start_matches("Meridian-"));
+        self.query.contains(&field)
+            || self.refused.contains(&field)
+            || headers.any(|it| it.eq_ignore_ascii_case(&header))
     }
 }

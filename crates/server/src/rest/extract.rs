@@ -19,7 +19,7 @@ use super::text::percent_decode;
 use crate::access::Principal;
 pub(super) use crate::access::http::Refusal;
 use crate::token::{parse_session, parse_token};
-use crate::{access, codes, elements};
+use crate::{access, codes, elements, idempotency};
 
 /// The causal context, both ways.
 pub(super) const CONTEXT: HeaderName = HeaderName::from_static("meridian-context");
@@ -28,11 +28,11 @@ pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("meridian-requ
 /// The session, both ways.
 pub(super) const SESSION: HeaderName = HeaderName::from_static("meridian-session");
 /// The write's id.
-const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static(idempotency::IDEMPOTENCY_KEY);
 
-/// What follows `?`. A word that is not known is refused: a misspelt level must not be ignored.
+/// What follows `?`. [`super::accepted`] has refused unknown names.
 #[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default)]
 pub(super) struct Query {
     pub(super) consistency: Option<String>,
     pub(super) timeout: Option<String>,

@@ -19,16 +19,20 @@ use serde::{Deserialize, Serialize};
 use super::Desk;
 use super::extract::{Call, Refusal, after};
 use super::kv::{Envelope, answer};
+use super::parameters::{EXPIRES, Parameter, TTL, WRITE_ID};
 use super::problem::{Problem, invalid};
 use super::route::Route;
 use super::text::JsonBytes;
 use crate::codes;
+use crate::idempotency::{IDEMPOTENCY_KEY, IdempotencyKey};
 use crate::token::{parse_token, token};
 
 pub(super) fn routes() -> Vec<Route> {
     const MGET: &str = "/v1/kv/{keyspace}/{table}:mget";
     const BATCH: &str = "/v1/kv/{keyspace}/{table}:batch";
     const TOUCH: &str = "/v1/kv/{keyspace}/{table}:touch";
+    let key =
+        Parameter::header(WRITE_ID.name, "Repeat it in a retry, so that the batch applies once.");
     vec![
         Route::new(Method::POST, MGET, post, "MultiGet", "Reads several keys.")
             .of_data()
@@ -37,10 +41,12 @@ pub(super) fn routes() -> Vec<Route> {
             .returns_headers(&[super::parameters::MERGE_FAULT]),
         Route::new(Method::POST, BATCH, post, "Batch", "Writes or deletes several keys.")
             .of_data()
+            .with(&[TTL, EXPIRES, key])
             .takes::<Items>()
             .returns::<Results<Written>>(),
         Route::new(Method::POST, TOUCH, post, "Touch", "Sets or removes a key's expiry.")
             .of_data()
+            .with(&[TTL, EXPIRES])
             .takes::<Touched>()
             .returns::<TouchResult>(),
     ]
@@ -110,36 +116,27 @@ struct Touched {
     expires: Option<u64>,
 }
 
-/// Neither is `or`; both are refused.
-fn expiry(
-    now: Millis,
-    ttl_ms: Option<u64>,
-    expires: Option<u64>,
-    or: Expiry,
-) -> Result<Expiry, RequestError> {
+/// The expiry in the body, or else that in the query.
+fn expiry(call: &Call, ttl_ms: Option<u64>, expires: Option<u64>) -> Result<Expiry, RequestError> {
     match (ttl_ms, expires) {
-        (None, None) => Ok(or),
-        (Some(ttl), None) => Ok(Expiry::At(after(now, Duration::from_millis(ttl)))),
+        (None, None) => call.expiry(),
+        (Some(ttl), None) => Ok(Expiry::At(after(call.now, Duration::from_millis(ttl)))),
         (None, Some(at)) => Ok(Expiry::At(Millis(at))),
         (Some(_), Some(_)) => Err(invalid("ttl_ms", "cannot be combined with expires".to_owned())),
     }
 }
 
 impl Item {
-    fn into_write(mut self, table: &TableName, now: Millis) -> Result<TableWrite, RequestError> {
+    fn into_write(mut self, table: &TableName, call: &Call) -> Result<TableWrite, RequestError> {
         let table = match self.table.take() {
             Some(name) => TableName::new(table.keyspace(), &name)
                 .map_err(|why| invalid("table", why.to_string()))?,
             None => table.clone(),
         };
-        Ok(TableWrite { table, item: self.into_item(now)? })
+        Ok(TableWrite { table, item: self.into_item(call)? })
     }
 
-    fn into_item(self, now: Millis) -> Result<PutItem, RequestError> {
-        if self.value.is_none() && self.ttl_ms.or(self.expires).is_some() {
-            let why = "an item without a value deletes its key; to set an expiry, use :touch";
-            return Err(invalid("items", why.to_owned()));
-        }
+    fn into_item(self, call: &Call) -> Result<PutItem, RequestError> {
         let parse = |text: String| {
             text.parse().map_err(|why| invalid("write_id", format!("not a valid UUID: {why}")))
         };
@@ -147,7 +144,7 @@ impl Item {
         Ok(PutItem {
             key: self.key.into_bytes("key")?,
             value: self.value.map(|value| value.into_bytes("value")).transpose()?,
-            expiry: expiry(now, self.ttl_ms, self.expires, Expiry::TableDefault)?,
+            expiry: expiry(call, self.ttl_ms, self.expires)?,
             context: context.transpose()?,
             write_id: self.write_id.map(parse).transpose()?,
         })
@@ -166,20 +163,27 @@ fn understand(call: &Call, table: TableName, verb: &str, body: &Body) -> Result<
         "batch" => {
             let Items { items, atomic } = call.json(body)?;
             if atomic {
-                let writes = items.into_iter().map(|item| item.into_write(&table, call.now));
+                let writes = items.into_iter().map(|item| item.into_write(&table, call));
                 let writes = writes.collect::<Result<_, _>>()?;
                 return Ok(Request::AtomicBatch(AtomicBatch { writes, consistency }));
             }
             let items = items.into_iter().map(|item| match &item.table {
                 Some(_) => Err(invalid("table", "only allowed in an atomic batch".to_owned())),
-                None => item.into_item(call.now),
+                None => item.into_item(call),
             });
             let items = items.collect::<Result<_, _>>()?;
             Ok(Request::Batch(Batch { table, items, consistency }))
         }
         "touch" => {
             let Touched { key, ttl_ms, expires } = call.json(body)?;
-            let expiry = expiry(call.now, ttl_ms, expires, Expiry::Never)?;
+            let expiry = match expiry(call, ttl_ms, expires)? {
+                Expiry::TableDefault => Expiry::Never,
+                Expiry::Keep => {
+                    let why = ":touch sets or removes the expiry, and cannot keep it";
+                    return Err(invalid("ttl", why.to_owned()).into());
+                }
+                expiry => expiry,
+            };
             let key = key.into_bytes("key")?;
             Ok(Request::Touch(Touch { table, key, expiry, consistency }))
         }
@@ -260,7 +264,12 @@ async fn post(
 ) -> Response {
     let request = body.map_err(Refusal::from).and_then(|body| {
         let (table, verb) = call.table_and_verb()?;
-        understand(&call, table, verb.unwrap_or_default(), &body)
+        let mut request = understand(&call, table, verb.unwrap_or_default(), &body)?;
+        let header = call.headers.get(IDEMPOTENCY_KEY);
+        if let Some(key) = header.and_then(|it| IdempotencyKey::new(it.as_bytes())) {
+            key.apply(&mut request);
+        }
+        Ok(request)
     });
     answer(&desk, &call, request, respond).await
 }

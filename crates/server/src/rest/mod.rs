@@ -91,8 +91,7 @@ fn router(desk: Desk) -> Router {
         served.push((pattern, route.method.clone()));
         let actions =
             routes.iter().filter(|it| it.pattern() == pattern && it.method == route.method);
-        let accepted =
-            actions.filter(|it| !it.is_relay).map(|it| Accepted::new(it, &routes)).collect();
+        let accepted = actions.filter(|it| !it.is_relay).map(Accepted::new).collect();
         let handler = match Declared::of(&route.parameters) {
             Some(declared) => route.handler.clone().route_layer(Extension(declared)),
             None => route.handler.clone(),

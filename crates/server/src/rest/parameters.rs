@@ -1,11 +1,13 @@
 //! Descriptions of query parameters and headers, and the parameters that several routes share.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use axum::http::Uri;
 use bytes::Bytes;
 use meridian_service::RequestError;
 use meridian_types::ConsistencyLevel;
+use percent_encoding::percent_decode_str;
 use schemars::schema::{InstanceType, Schema, SchemaObject};
 use schemars::{JsonSchema, SchemaGenerator};
 
@@ -76,9 +78,10 @@ impl Declared {
 }
 
 /// The names and encoded values of a query.
-pub(super) fn pairs(uri: &Uri) -> impl Iterator<Item = (&str, &str)> {
+pub(super) fn pairs(uri: &Uri) -> impl Iterator<Item = (Cow<'_, str>, &str)> {
     let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
-    pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+    let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.map(|(name, value)| (percent_decode_str(name).decode_utf8_lossy(), value))
 }
 
 fn level(_: &mut SchemaGenerator) -> Schema {

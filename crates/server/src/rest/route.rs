@@ -67,7 +67,7 @@ pub(super) struct Route {
     pub(super) is_rpc: bool,
     /// Whether another node checks the options and serves the request.
     pub(super) is_relay: bool,
-    /// The options that the handler obeys. The router refuses all others.
+    /// The options that the handler obeys. [`super::accepted`] ignores or refuses the others.
     pub(super) parameters: Vec<Parameter>,
     pub(super) body: Option<Content>,
     pub(super) replies: Vec<Reply>,

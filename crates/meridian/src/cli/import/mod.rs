@@ -182,8 +182,8 @@ pub(super) async fn import(args: &ImportArgs, output: Output) -> Result<(), Fail
     if RedisServer::is_url(&source) && !args.file.exists() {
         return Box::pin(redis::import(args, &source, output)).await;
     }
-    if let Some(flag) = args.redis.first_given() {
-        return Err(Failure::Usage(format!("{flag} applies only to a Redis URL")));
+    if args.redis.delete_stale {
+        return Err(Failure::Usage("--delete-stale applies only to a Redis URL".to_owned()));
     }
     let missing = || Failure::Usage("importing a file needs --table <TABLE>".to_owned());
     import_file(args, args.table.as_ref().ok_or_else(missing)?, output).await

@@ -41,16 +41,6 @@ pub(super) struct RedisArgs {
 }
 
 impl RedisArgs {
-    /// Leaves out the password, which may come from the environment.
-    pub(super) fn first_given(&self) -> Option<&'static str> {
-        let flags = [
-            ("--delete-stale", self.delete_stale),
-            ("--redis-ca", self.redis_ca.is_some()),
-            ("--redis-cert", self.redis_cert.is_some()),
-        ];
-        flags.into_iter().find_map(|(flag, is_given)| is_given.then_some(flag))
-    }
-
     fn tls(&self) -> anyhow::Result<RedisTls> {
         let read = |path: &PathBuf| {
             std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
@@ -122,8 +112,7 @@ impl Omissions {
 /// Checks the arguments, and returns the source and the target table.
 fn plan(args: &ImportArgs, url: &str) -> Result<(RedisServer, TableName), Failure> {
     let usage = |why: &str| Failure::Usage(why.to_owned());
-    let has_syntax =
-        args.read_options().table != TableSyntax::default() || args.encoding.encoding.is_some();
+    let has_syntax = args.read_options().table != TableSyntax::default();
     if args.key.is_some() || args.format.is_some() || has_syntax {
         return Err(usage("--key and the format options apply only to files"));
     }

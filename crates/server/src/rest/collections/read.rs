@@ -162,13 +162,10 @@ fn plan(desk: &Desk, call: &Call, kind: Kind) -> Result<(ReadKey, bool), Refusal
         _ => (call.own(&IN_FIELD)?, call.own_all(&MEMBERS)),
     };
     let counts = call.own_parsed(&COUNT)?.unwrap_or(false);
-    let after = call.cursor()?;
+    let after = call.cursor()?.filter(|_| !counts);
     let limit = call.query.limit.unwrap_or(desk.front.limits().default_page_rows);
     let has_range = [MIN, MAX, REVERSE, OFFSET].iter().any(|it| !call.own_all(it).is_empty());
     let is_paged = after.is_some() || call.query.limit.is_some();
-    if counts && (is_paged || call.own(&OFFSET)?.is_some()) {
-        return Err(invalid("query", "a count takes no limit, cursor or offset".to_owned()).into());
-    }
     let part = if !names.is_empty() {
         if counts || has_range || is_paged {
             let why = "a read by name takes no count, limit, cursor or range";

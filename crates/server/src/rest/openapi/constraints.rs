@@ -47,8 +47,6 @@ fn has_any(properties: &[&str]) -> Value {
 }
 
 fn data_rules(limits: &Limits) -> Vec<Rule> {
-    let bytes = json!({ "type": ["string", "object"] });
-    let has_value = json!({ "required": ["value"], "properties": { "value": bytes } });
     let without_tables = json!({ "properties": { "items": { "items": { "not": has("table") } } } });
     let or_pop = |parts: &[&str]| json!({ "oneOf": [has("pop"), has_any(parts)] });
     vec![
@@ -70,7 +68,6 @@ fn data_rules(limits: &Limits) -> Vec<Rule> {
         (json!({ "minimum": 1 }), "ListUpdate/remove/count"),
         (json!({ "maximum": Pop::MAX_COUNT }), "SetUpdate/pop ScoredPop/lowest ScoredPop/highest"),
         (json!({ "not": { "allOf": [has("ttl_ms"), has("expires")] } }), "BatchItem Touch"),
-        (json!({ "if": has_any(&["ttl_ms", "expires"]), "then": has_value }), "BatchItem"),
         (json!({ "if": { "not": has("atomic") }, "then": without_tables }), "Batch"),
         (satisfying(&or_pop(&["add", "remove"])), "SetUpdate"),
         (satisfying(&or_pop(&["add", "remove", "increment"])), "SortedSetUpdate"),
@@ -107,7 +104,6 @@ fn satisfying(condition: &Value) -> Value {
 }
 
 fn admin_rules() -> Vec<Rule> {
-    let stops = json!({ "required": ["step"], "properties": { "step": { "enum": ["stop"] } } });
     vec![
         (
             matching(&name()),
@@ -158,7 +154,6 @@ fn admin_rules() -> Vec<Rule> {
         (json!({ "minimum": 1 }), "v1.SplitVnodesRequest/vnodes!"),
         (json!({ "maximum": 16 }), "NewKeyspace/replication/* LayoutEdit/replicas/replicas"),
         (json!({ "minimum": 1, "maximum": 1_000_000 }), "LayoutEdit/weigh/thousandths"),
-        (json!({ "not": { "allOf": [stops, has("edits")] } }), "LayoutChange"),
         (
             satisfying(&has_any(&["password", "remove_password", "grant", "revoke"])),
             "v1.AlterUserRequest",

@@ -79,8 +79,12 @@ impl LayoutAdmin {
     pub(crate) async fn change_layout(
         self: &Arc<Self>,
         context: &CallContext,
-        change: ChangeLayout,
+        mut change: ChangeLayout,
     ) -> Result<Outcome, RequestError> {
+        // A client may repeat the edits that it committed. They must not be planned again.
+        if change.step == LayoutStep::Stop {
+            change.edits.clear();
+        }
         let edits = change.edits.as_slice();
         if let [LayoutEdit::Found { .. } | LayoutEdit::Remove] = edits
             && let Some(changed) = self.change_datacenter(context, &change).await
