@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use meridian_tests::release::items::{
-    Item, Target, create_schema, enable_blob_files, register_function,
+    Item, Target, create_schema, extend_schema, register_function,
 };
 use meridian_tests::release::{
-    FIXTURE_TIME, FakeClock, PENDING_KEYS, Release, Servers, metric, rest,
+    FIXTURE_TIME, FakeClock, PENDING_KEYS, PIECE_VALUE_BYTES, Release, Servers, metric, rest,
+    tokens,
 };
 use meridian_tests::sockets::{Resp, resp};
 use meridian_tests::{Node, eventually};
@@ -23,29 +24,38 @@ const ITEMS: &[Item] = Release::LATEST.items();
 async fn main() -> Result<()> {
     let arguments: Vec<PathBuf> = std::env::args_os().skip(1).map(Into::into).collect();
     let [binary, output] = &arguments[..] else { bail!("usage: release_fixture BINARY DIRECTORY") };
-    for (name, splits) in [("data.tar.gz", false), ("split.tar.gz", true)] {
-        let mut servers = start(binary).await?;
-        let saved = populate(&mut servers, binary, splits).await.with_context(|| servers.logs())?;
-        pack(&servers, &saved, &["data", "before-hints"], &output.join(name))?;
-    }
+    // `interrupt_batches` pauses a node that must not be marked down.
+    let mut servers = start(binary, "links.down_after_ms = 30000").await?;
+    let saved = populate(&mut servers, binary).await.with_context(|| servers.logs())?;
+    pack(&servers, &saved, &["data", "before-hints"], &output.join("data.tar.gz"))?;
+
+    let mut servers = start(binary, "gc = { interval_s = 1, max_skew_s = 1 }").await?;
+    let saved = split_and_stop(&mut servers, binary).await.with_context(|| servers.logs())?;
+    pack(&servers, &saved, &["data"], &output.join("stopped.tar.gz"))?;
 
     // Users have their own cluster, because they make every request need a login.
-    let mut servers = start(binary).await?;
+    let mut servers = start(binary, "").await?;
     let saved = create_users(&mut servers, binary)?;
     servers.kill();
     pack(&servers, &saved, &["data"], &output.join("users.tar.gz"))?;
 
-    let mut servers = start(binary).await?;
+    let mut servers = start(binary, "").await?;
     let saved = back_up_and_export(&mut servers, binary).await.with_context(|| servers.logs())?;
-    pack(&servers, &saved, &["backup", "export"], &output.join("backup.tar.gz"))
+    let files = ["backup", "export", "followed", "encrypted", "backup.key"];
+    pack(&servers, &saved, &files, &output.join("backup.tar.gz"))
 }
 
-async fn start(binary: &Path) -> Result<Servers> {
+async fn start(binary: &Path, settings: &str) -> Result<Servers> {
     let clock = FakeClock::starting_at(FIXTURE_TIME).context("faketime is not installed")?;
-    // `interrupt_batch` pauses a node that must not be marked down.
-    let mut servers = Servers::configure("links.down_after_ms = 30000", Some(clock))?;
+    let mut servers = Servers::configure(settings, Some(clock))?;
     servers.start(binary).await?;
     Ok(servers)
+}
+
+async fn create_rf3(servers: &Servers, binary: &Path) -> Result<()> {
+    register_function(binary, &servers.nodes[0])?;
+    create_schema(&servers.nodes, "rf3", 3).await?;
+    extend_schema(&servers.nodes, "rf3").await
 }
 
 fn pack(servers: &Servers, saved: &Value, folders: &[&str], output: &Path) -> Result<()> {
@@ -85,18 +95,26 @@ fn create_users(servers: &mut Servers, binary: &Path) -> Result<Value> {
 
 async fn back_up_and_export(servers: &mut Servers, binary: &Path) -> Result<Value> {
     let node = &servers.nodes[0].clone();
-    register_function(binary, node)?;
-    create_schema(&servers.nodes, "rf3", 3).await?;
-    enable_blob_files(node, "rf3")?;
+    create_rf3(servers, binary).await?;
     let target = Target { node, keyspace: "rf3", prefix: "saved" };
     for item in ITEMS {
         item.prepare(target).await?;
     }
     // The second backup is incremental.
     servers.run(binary, "backup create backup")?;
-    for item in ITEMS {
-        item.write(target).await?;
+    servers.run(binary, "backup keygen backup.key")?;
+    let mut followers = Vec::new();
+    for location in ["followed", "encrypted --key-file backup.key"] {
+        let words = format!("backup follow {location} --keyspace rf3");
+        followers.push(servers.command(binary, &words)?.spawn()?);
     }
+    let before_delete = write_recovery_points(servers, target).await;
+    for mut follower in followers {
+        // A killed follower would leave its lock.
+        Command::new("sh").args(["-c", &format!("kill -INT {}", follower.id())]).status()?;
+        follower.wait()?;
+    }
+    let before_delete = before_delete?;
     std::fs::create_dir(servers.folder().join("export"))?;
     let mut options = json!({});
     let listed = rest(node, "GET /v1/tables", "")?;
@@ -112,7 +130,59 @@ async fn back_up_and_export(servers: &mut Servers, binary: &Path) -> Result<Valu
     let mut saved = create_users(servers, binary)?;
     servers.run(binary, "backup create backup")?;
     saved["options"] = options;
+    saved["before_delete"] = before_delete.into();
     Ok(saved)
+}
+
+/// Writes the items and the key `mistake`, and then deletes that key. Returns a time in between.
+async fn write_recovery_points(servers: &Servers, target: Target<'_>) -> Result<String> {
+    wait_for_points(servers).await?;
+    for item in ITEMS {
+        item.write(target).await?;
+    }
+    rest(target.node, "PUT /v1/kv/rf3/lww/mistake", "present")?;
+    wait_for_points(servers).await?;
+    let time = servers.command(Path::new("/bin/date"), "-u +%FT%T.%3NZ")?.output()?.stdout;
+    rest(target.node, "DELETE /v1/kv/rf3/lww/mistake", "")?;
+    wait_for_points(servers).await?;
+    Ok(String::from_utf8(time)?.trim().to_owned())
+}
+
+/// Waits for two more recovery points in each location, because the next may have begun already.
+async fn wait_for_points(servers: &Servers) -> Result<()> {
+    let files = |folder: PathBuf| std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let counts = || {
+        ["followed/points", "encrypted/points"]
+            .map(|name| files(servers.folder().join(name)).flat_map(|it| files(it.path())).count())
+    };
+    let before = counts();
+    let are_saved = async || counts().into_iter().zip(before).all(|(now, then)| now >= then + 2);
+    eventually("recovery points are saved", are_saved).await
+}
+
+/// Writes what needs garbage collection or a clean shutdown. To a watch, a copy of a killed node's
+/// directory is a power cut.
+async fn split_and_stop(servers: &mut Servers, binary: &Path) -> Result<Value> {
+    let node = &servers.nodes[0].clone();
+    create_rf3(servers, binary).await?;
+    let target = Target { node, keyspace: "rf3", prefix: "flushed" };
+    for item in ITEMS {
+        item.prepare(target).await?;
+        item.write(target).await?;
+    }
+    servers.split(2).await?;
+    servers.run(binary, "rates set streaming_mb=50 --all")?;
+    let cursors = watch_cursors(servers, binary).await?;
+    let tokens = tokens::issue(node).await?;
+    eventually("the tombstone of `key-deleted` is collected", async || {
+        let key = r#"{"table": "rf3.watched", "key_base64": "a2V5LWRlbGV0ZWQ="}"#;
+        let stored = rest(node, "POST /v1/inspect-key", key).unwrap_or_default();
+        (0..3).all(|index| stored["replicas"][index]["entries"] == json!([]))
+    })
+    .await?;
+    let rates = rest(node, "GET /v1/rates", "")?;
+    servers.stop_all().await?;
+    Ok(json!({"watch_cursors": cursors, "tokens": tokens, "rates": rates}))
 }
 
 /// Saves the cursors of a table, a prefix and a key, and then changes keys in their ranges.
@@ -136,13 +206,12 @@ async fn watch_cursors(servers: &Servers, binary: &Path) -> Result<Value> {
 }
 
 /// Writes the data and returns what a client would have saved.
-async fn populate(servers: &mut Servers, binary: &Path, splits: bool) -> Result<Value> {
+async fn populate(servers: &mut Servers, binary: &Path) -> Result<Value> {
     let nodes = servers.nodes.clone();
     let node = &nodes[0];
-    register_function(binary, node)?;
-    create_schema(&nodes, "rf3", 3).await?;
+    create_rf3(servers, binary).await?;
     create_schema(&nodes, "rf1", 1).await?;
-    enable_blob_files(node, "rf3")?;
+    extend_schema(&nodes, "rf1").await?;
     let flushed = Target { node, keyspace: "rf3", prefix: "flushed" };
     let wal = Target { node, keyspace: "rf1", prefix: "wal" };
     let hinted = Target { node, keyspace: "rf3", prefix: "hinted" };
@@ -153,23 +222,19 @@ async fn populate(servers: &mut Servers, binary: &Path, splits: bool) -> Result<
         item.write(flushed).await?;
     }
     remove_tables(node)?;
+    // With notifications, a write stores a label beside its value.
+    ensure!(resp(&node.resp, &["CONFIG", "SET", "notify-keyspace-events", "KEA"])? == "+OK");
+    wait_for_timers().await;
     ensure!(resp(&node.resp, &["SET", "greeting", "hello"])? == "+OK");
-    if splits {
-        servers.split(2).await?;
-    }
     // A clean shutdown flushes the memtables.
-    for index in 0..nodes.len() {
-        servers.stop(index).await?;
-    }
+    servers.stop_all().await?;
     servers.start(binary).await?;
 
     for item in ITEMS {
         item.write(wal).await?;
     }
-    let cursors = watch_cursors(servers, binary).await?;
     let mut saved = client_state(node)?;
-    saved["watch_cursors"] = cursors;
-    interrupt_batch(servers).await?;
+    interrupt_batches(servers).await?;
     wait_for_timers().await;
     let copy = "cd data && mkdir ../before-hints && cp --parents */data/wal-* ../before-hints";
     ensure!(
@@ -228,27 +293,33 @@ fn client_state(node: &Node) -> Result<Value> {
     }))
 }
 
-/// Stops the third node after it has reserved dots for an atomic batch and before it receives the
+/// Stops the third node after it has reserved dots for two atomic batches and before it receives the
 /// writes. It is the only replica of those keys, so they exist only in the batchlog.
-async fn interrupt_batch(servers: &mut Servers) -> Result<()> {
-    let item = |n| json!({"key": format!("batch-{n}"), "value": "pending"});
-    let body = json!({"atomic": true, "items": (0..PENDING_KEYS).map(item).collect::<Vec<_>>()});
-    let node = servers.nodes[0].clone();
-    // The batch cannot be logged until the second node has reserved its dots too.
+async fn interrupt_batches(servers: &mut Servers) -> Result<()> {
+    let batches = [("batch", "pending".to_owned()), ("pieces", "x".repeat(PIECE_VALUE_BYTES))];
+    // A batch cannot be logged until the second node has reserved its dots too.
     servers.signal(1, "STOP")?;
-    let batch = tokio::task::spawn_blocking(move || {
-        rest(&node, "POST /v1/kv/rf1/siblings:batch", &body.to_string())
+    let requests = batches.each_ref().map(|(prefix, value)| {
+        let item = |n| json!({"key": format!("{prefix}-{n}"), "value": value});
+        let body = json!({"atomic": true, "items": Vec::from_iter((0..PENDING_KEYS).map(item))});
+        let node = servers.nodes[0].clone();
+        tokio::task::spawn_blocking(move || {
+            rest(&node, "POST /v1/kv/rf1/siblings:batch", &body.to_string())
+        })
     });
     sleep_until(Instant::now() + Duration::from_millis(500)).await;
     servers.stop(2).await?;
     servers.signal(1, "CONT")?;
-    let error = batch.await?.err().context("the batch was not interrupted")?;
-    eventually("the running nodes have applied their part of the batch", async || {
-        (0..PENDING_KEYS).any(|n| {
-            let reply = rest(&servers.nodes[0], &format!("GET /v1/kv/rf1/siblings/batch-{n}"), "");
-            reply.is_ok_and(|reply| reply["values"][0]["value"] == "pending")
+    for (request, (prefix, value)) in requests.into_iter().zip(batches) {
+        let error = request.await?.err().context("the batch was not interrupted")?;
+        eventually("the running nodes have applied their part of the batch", async || {
+            (0..PENDING_KEYS).any(|n| {
+                let get = format!("GET /v1/kv/rf1/siblings/{prefix}-{n}");
+                rest(&servers.nodes[0], &get, "").is_ok_and(|it| it["values"][0]["value"] == value)
+            })
         })
-    })
-    .await
-    .context(error)
+        .await
+        .context(error)?;
+    }
+    Ok(())
 }

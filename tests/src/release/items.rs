@@ -4,9 +4,13 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use meridian_client::{self as sdk, Client, ClientOptions, Element, Operation};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use self::Request::{AtomicBatch, Change, Delete, Elements, Get, GetBatch, Put, PutLarge, Redis};
+use self::Request::{
+    AtomicBatch, Change, Delete, Elements, Get, GetBatch, Partition, Put, PutLarge, PutOwned,
+    QueryOwned, Redis, Stream, WriteItems,
+};
+use super::rest::sorted_values;
 use super::{Release, rest, values};
 use crate::sockets::Resp;
 use crate::{Node, PATIENCE, eventually};
@@ -25,12 +29,23 @@ enum Request {
     Get,
     AtomicBatch,
     GetBatch,
-    /// A Redis command in which `K` stands for the key.
+    /// Redis commands, separated by `; `. `K` stands for the key, and `K2` for a second one.
     Redis(&'static str),
     /// An operation on a data type that only gRPC offers.
     Change(fn() -> Operation),
     Elements,
+    /// A JSON array of writes to a partition.
+    WriteItems(&'static str),
+    Partition,
+    /// Writes a value whose indexed field is the key.
+    PutOwned,
+    /// Counts the index's matches for that field.
+    QueryOwned,
+    Stream,
 }
+
+const TWO_ITEMS: Request = WriteItems(r#"[{"sort_key":"2","put":"b"},{"sort_key":"1","put":"a"}]"#);
+const STREAM_WITH_GROUP: Request = Redis("XADD K 1-1 f a; XADD K 2-1 f b; XGROUP CREATE K g 0");
 
 /// A single write request and the result that it must have.
 pub struct Item {
@@ -99,6 +114,22 @@ pub(super) const ALL_ITEMS: &[Item] = &[
     item("bitmap", "typed", Some(Redis("SET K a")), Redis("SETBIT K 6 1"), Redis("GET K"), "c"),
     item("persist", "typed", Some(Redis("SET K a EXAT 4102444800")), Redis("PERSIST K"), Redis("TTL K"), ":-1"),
     item("script", "typed", Some(Redis("INCR K")), Redis("EVAL return(redis.call('INCRBYFLOAT',KEYS[1],'0.5')) 1 K"), Redis("GET K"), "1.5"),
+    // Since 8f4189db.
+    item("items", "sorted", None, TWO_ITEMS, Partition, "1=a 2=b"),
+    item("item-delete", "sorted", Some(TWO_ITEMS), WriteItems(r#"[{"sort_key":"2","delete":true},{"sort_key":"1","put":"c","condition":"present","expires":4102444800000}]"#), Partition, "1=c@4102444800000"),
+    item("range-delete", "sorted", Some(TWO_ITEMS), WriteItems(r#"[{"delete_range":{"end":"2"}}]"#), Partition, "2=b"),
+    item("item-siblings", "sorted_siblings", Some(TWO_ITEMS), WriteItems(r#"[{"sort_key":"1","put":"c"}]"#), Partition, "1=a,c 2=b"),
+    item("index", "indexed", Some(Put("not JSON")), PutOwned, QueryOwned, "1"),
+    item("index-delete", "indexed", Some(PutOwned), Delete, QueryOwned, "0"),
+    item("merged-index", "indexed_merged", Some(Put(r#"{"other":1}"#)), PutOwned, QueryOwned, "1"),
+    item("stream", "typed", Some(STREAM_WITH_GROUP), Redis("XADD K MAXLEN 2 3-1 g c"), Stream, "2-1 f b 3-1 g c"),
+    item("stream-group", "typed", Some(STREAM_WITH_GROUP), Redis("XREADGROUP GROUP g c COUNT 1 STREAMS K >"), Redis("XPENDING K g"), ":1 1-1 1-1 *1"),
+    item("bounded", "typed", Some(Redis("MERIDIAN.BINCRBY K 30 BOUND -20")), Redis("MERIDIAN.BDECRBY K 3"), Redis("MERIDIAN.BINFO K"), "value :7 bound :-20 available :27 shares *2"),
+    item("rename", "typed", Some(Redis("SADD K2 a b")), Redis("RENAME K2 K"), Redis("SMEMBERS K; EXISTS K2"), "a b :0"),
+    item("serial-rename", "local_serial", Some(Redis("SET K2 a")), Redis("RENAME K2 K"), Redis("GET K; EXISTS K2"), "a :0"),
+    item("cross-slot-msetnx", "typed", None, Redis("MSETNX K a K2 b"), Redis("MGET K K2"), "a b"),
+    item("cross-slot-script", "typed", Some(Redis("SET K2 a")), Redis("EVAL return(redis.call('SET',KEYS[1],redis.call('GETDEL',KEYS[2]))) 2 K K2"), Redis("GET K; EXISTS K2"), "a :0"),
+    item("counter-ttl", "typed", Some(Redis("SET K 1 EXAT 4102444800")), Redis("INCR K"), Redis("GET K; EXPIRETIME K"), "2 :4102444800"),
 ];
 
 /// Where an item is written or read.
@@ -157,6 +188,9 @@ impl Item {
         let write = |method: &str, body: &str| {
             rest(node, &format!("{method} {}", path(self.table)), body).map(|it| it.to_string())
         };
+        let route = |kind: &str, name: &str| {
+            format!("/v1/{kind}/{keyspace}/{}/{name}?consistency={level}", self.table)
+        };
         match request {
             Put(value) => write("PUT", value),
             PutLarge => write("PUT", &"x".repeat(LARGE_BYTES)),
@@ -175,21 +209,74 @@ impl Item {
             Redis(command) => redis(node, &table, &key, level, command),
             Change(operation) => change(node, &table, &key, level, operation()).await,
             Elements => elements(node, &table, &key, level).await,
+            WriteItems(writes) => {
+                let post = format!("POST {}", route("items", &key));
+                Ok(rest(node, &post, &format!(r#"{{"writes":{writes}}}"#))?.to_string())
+            }
+            Partition => partition(node, &route("items", &key)),
+            PutOwned => write("PUT", &json!({"owner": key}).to_string()),
+            QueryOwned => {
+                let query = format!("{}&eq=%22{key}%22", route("indexes", "by_owner"));
+                Ok(all_pages(node, &query, "matches")?.len().to_string())
+            }
+            Stream => stream(node, &route("streams", &key)),
         }
     }
 }
 
-fn redis(node: &Node, table: &str, key: &str, level: &str, command: &str) -> Result<String> {
+fn all_pages(node: &Node, path: &str, array: &str) -> Result<Vec<Value>> {
+    let (mut found, mut cursor) = (Vec::new(), String::new());
+    loop {
+        let page = rest(node, &format!("GET {path}{cursor}"), "")?;
+        found.extend_from_slice(page[array].as_array().with_context(|| page.to_string())?);
+        let Some(next) = page["next"].as_str() else { return Ok(found) };
+        cursor = format!("&cursor={next}");
+    }
+}
+
+/// Reads items as `SORT_KEY=VALUE[,VALUE...][@EXPIRY]`.
+pub(super) fn partition(node: &Node, path: &str) -> Result<String> {
+    let mut words = Vec::new();
+    for item in all_pages(node, path, "items")? {
+        let sort_key = item["sort_key"].as_str().context("no sort key")?;
+        let expiry = item["values"][0]["expires"].as_u64().map(|at| format!("@{at}"));
+        let values = sorted_values(&item)?.join(",");
+        words.push(format!("{sort_key}={values}{}", expiry.unwrap_or_default()));
+    }
+    Ok(words.join(" "))
+}
+
+fn stream(node: &Node, path: &str) -> Result<String> {
+    let entries = all_pages(node, path, "entries")?;
+    let words = entries
+        .iter()
+        .flat_map(|it| [&it["id"], &it["fields"][0]["name"], &it["fields"][0]["value"]]);
+    Ok(Vec::from_iter(words.filter_map(Value::as_str)).join(" "))
+}
+
+/// Runs commands that are separated by `; `, with `key` in place of `K`, and joins their replies.
+///
+/// # Errors
+/// A command fails.
+pub fn redis(node: &Node, table: &str, key: &str, level: &str, commands: &str) -> Result<String> {
     let mut connection = Resp::connect(&node.resp)?;
     for setup in [["SELECT", table], ["CONSISTENCY", level]] {
         let reply = connection.tell(&setup)?;
         ensure!(reply == "+OK", "{setup:?}: {reply}");
     }
-    let words: Vec<_> = command.split(' ').map(|it| if it == "K" { key } else { it }).collect();
-    let reply = connection.list(&words)?.join(" ");
-    // A closed connection gives an empty reply.
-    ensure!(!reply.is_empty() && !reply.starts_with('-'), "{words:?}: {reply:?}");
-    Ok(reply)
+    let (second_key, mut replies) = (format!("{key}-2"), Vec::new());
+    for command in commands.split("; ") {
+        let words = Vec::from_iter(command.split(' ').map(|word| match word {
+            "K" => key,
+            "K2" => &second_key,
+            _ => word,
+        }));
+        let reply = connection.list(&words)?.join(" ");
+        // A closed connection gives an empty reply.
+        ensure!(!reply.is_empty() && !reply.starts_with('-'), "{words:?}: {reply:?}");
+        replies.push(reply);
+    }
+    Ok(replies.join(" "))
 }
 
 async fn connect(node: &Node) -> Result<Client> {
@@ -248,21 +335,59 @@ pub fn register_function(binary: &std::path::Path, node: &Node) -> Result<()> {
     let output = std::process::Command::new(binary)
         .args(["merge", "register", "--timeout", "1m", "--address", &node.grpc, "ledger"])
         .arg(module.path())
+        .args(["--min-fuel-millions", "200"])
         .output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }
 
-/// Makes the table of the `blob` item use blob files. The first release has no table settings.
+/// Adds to [`create_schema`] what the items of later releases need: blob files, sort keys and indexes.
 ///
 /// # Errors
-/// The cluster refuses the setting.
-pub fn enable_blob_files(node: &Node, keyspace: &str) -> Result<()> {
-    let body = json!({"table": format!("{keyspace}.siblings"), "set": {"blob_threshold": "4KiB"}});
-    rest(node, "POST /v1/table-settings/alter", &body.to_string()).map(drop)
+/// The cluster refuses a change.
+pub async fn extend_schema(nodes: &[Node], keyspace: &str) -> Result<()> {
+    let post =
+        |route: &str, body: Value| rest(&nodes[0], &format!("POST /v1/{route}"), &body.to_string());
+    let name = |table: &str| format!("{keyspace}.{table}");
+    post(
+        "table-settings/alter",
+        json!({"table": name("siblings"), "set": {"blob_threshold": "4KiB"}}),
+    )?;
+    let mut probes = Vec::new();
+    for (table, policy) in [("sorted", "lww"), ("sorted_siblings", "siblings")] {
+        post("sorted-tables", json!({"table": name(table), "policy": policy}))?;
+        probes.push(format!("items/{keyspace}/{table}/key"));
+    }
+    for (table, options) in [
+        ("indexed", json!({"policy": "siblings"})),
+        ("indexed_merged", json!({"merge": {"function": "deep-merge-json", "on_fault": "error"}})),
+    ] {
+        post("tables", json!({"name": name(table), "options": options}))?;
+    }
+    for (table, field) in [("indexed", "owner"), ("indexed", "rank"), ("indexed_merged", "owner")] {
+        post(
+            "indexes",
+            json!({"table": name(table), "name": format!("by_{field}"), "field": field}),
+        )?;
+        probes.push(format!("indexes/{keyspace}/{table}/by_{field}"));
+    }
+    for path in probes {
+        wait_until_served(nodes, &path).await?;
+    }
+    Ok(())
 }
 
-/// Creates a keyspace with the items' tables, which cover every compression and compaction setting,
+/// Waits until every node can read a path below `/v1` from all replicas.
+///
+/// # Errors
+/// A node keeps failing.
+pub async fn wait_until_served(nodes: &[Node], path: &str) -> Result<()> {
+    let probe = format!("GET /v1/{path}?consistency=ALL");
+    let readable = async || nodes.iter().all(|node| rest(node, &probe, "").is_ok());
+    eventually(&format!("all nodes serve {path}"), readable).await
+}
+
+/// Creates a keyspace with the tables of [`ITEMS`], which cover every compression and compaction setting,
 /// and waits until all nodes have them.
 ///
 /// # Errors
@@ -285,9 +410,7 @@ pub async fn create_schema(nodes: &[Node], keyspace: &str, replicas: u8) -> Resu
         let name = format!("{keyspace}.{table}");
         let definition = json!({"name": name, "options": options});
         rest(&nodes[0], "POST /v1/tables", &definition.to_string())?;
-        let probe = format!("GET /v1/kv/{keyspace}/{table}?consistency=ALL");
-        let readable = async || nodes.iter().all(|node| rest(node, &probe, "").is_ok());
-        eventually(&format!("all nodes serve {name}"), readable).await?;
+        wait_until_served(nodes, &format!("kv/{keyspace}/{table}")).await?;
     }
     Ok(())
 }

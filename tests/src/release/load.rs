@@ -8,8 +8,10 @@ use anyhow::{Context, Result};
 use tokio::task::JoinHandle;
 
 use super::Release;
-use super::items::{Item, Target, create_schema, enable_blob_files};
+use super::items::{Item, Target, create_schema, extend_schema};
 use crate::{Node, eventually};
+
+const ITEMS: &[Item] = Release::LATEST.items();
 
 /// The minimum time between two writes of a client, which limits how much must be read back.
 const WRITE_INTERVAL: Duration = Duration::from_millis(40);
@@ -37,7 +39,6 @@ struct History {
 struct Shared {
     nodes: Vec<Node>,
     keyspace: &'static str,
-    items: &'static [Item],
     history: Mutex<History>,
 }
 
@@ -49,19 +50,15 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts writing to a new keyspace all the items that the nodes' version supports.
+    /// Starts writing the latest release's items to a new keyspace.
     ///
     /// # Errors
     /// The cluster refuses the schema.
     pub async fn start(nodes: &[Node], keyspace: &'static str) -> Result<Self> {
         create_schema(nodes, keyspace, 3).await?;
-        let release = Release::supported_by(&nodes[0])?;
-        if release != Release::FIRST {
-            enable_blob_files(&nodes[0], keyspace)?;
-        }
-        let items = release.items();
+        extend_schema(nodes, keyspace).await?;
         let shared =
-            Arc::new(Shared { nodes: nodes.to_vec(), keyspace, items, history: Mutex::default() });
+            Arc::new(Shared { nodes: nodes.to_vec(), keyspace, history: Mutex::default() });
         let client = |node| {
             let (shared, runtime) = (Arc::clone(&shared), tokio::runtime::Handle::current());
             // The REST and Redis clients block.
@@ -78,7 +75,7 @@ impl Load {
     pub async fn wait_for_every_item(&self) -> Result<()> {
         self.wait_for("every node acknowledges every item", |writes| {
             let pairs: BTreeSet<_> = writes.iter().map(|write| (write.node, write.item)).collect();
-            pairs.len() == self.shared.nodes.len() * self.shared.items.len()
+            self.shared.nodes.len() * ITEMS.len() - pairs.len()
         })
         .await
     }
@@ -90,16 +87,22 @@ impl Load {
     pub async fn wait_for_writes_without(&self, stopped: usize) -> Result<()> {
         self.wait_for("the running nodes acknowledge writes", |writes| {
             let count = |node| writes.iter().filter(|write| write.node == node).count();
-            (0..self.shared.nodes.len())
-                .all(|node| node == stopped || count(node) >= self.shared.items.len())
+            let running = (0..self.shared.nodes.len()).filter(|node| *node != stopped);
+            running.map(|node| ITEMS.len().saturating_sub(count(node))).sum()
         })
         .await
     }
 
-    async fn wait_for(&self, what: &str, done: impl Fn(&[Acknowledged]) -> bool) -> Result<()> {
+    /// Waits until no write is missing. Progress renews the timeout, since a round of all items can
+    /// outlast it on a busy machine.
+    async fn wait_for(&self, what: &str, missing: impl Fn(&[Acknowledged]) -> usize) -> Result<()> {
         let from = self.shared.history().acknowledged.len();
-        let waited = eventually(what, async || done(&self.shared.history().acknowledged[from..]));
-        waited.await.with_context(|| format!("{:#?}", self.shared.history().errors))
+        let missing = || missing(&self.shared.history().acknowledged[from..]);
+        while let before @ 1.. = missing() {
+            let waited = eventually(what, async || missing() < before).await;
+            waited.with_context(|| format!("{:#?}", self.shared.history().errors))?;
+        }
+        Ok(())
     }
 
     /// Reads back the writes since the previous call and returns their number.
@@ -144,10 +147,10 @@ impl Shared {
     }
 
     async fn write_through(&self, node: usize) {
-        let mut prepared = vec![VecDeque::new(); self.items.len()];
+        let mut prepared = vec![VecDeque::new(); ITEMS.len()];
         let mut pace = tokio::time::interval(WRITE_INTERVAL);
         pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        for (step, item) in (0..self.items.len()).cycle().enumerate() {
+        for (step, item) in (0..ITEMS.len()).cycle().enumerate() {
             pace.tick().await;
             match *self.history() {
                 History { stopping: true, .. } => return,
@@ -156,7 +159,7 @@ impl Shared {
             }
             let written = self.write(node, item, step, &mut prepared[item]).await;
             let mut history = self.history();
-            let source = (self.nodes[node].name.clone(), self.items[item].name);
+            let source = (self.nodes[node].name.clone(), ITEMS[item].name);
             match written {
                 Ok(prefix) => {
                     history.errors.remove(&source);
@@ -177,14 +180,14 @@ impl Shared {
     ) -> Result<String> {
         while prepared.len() < PREPARED_KEYS {
             let prefix = format!("{node}-{step}-{}", prepared.len());
-            match self.items[item].prepare(self.target(node, &prefix)).await {
+            match ITEMS[item].prepare(self.target(node, &prefix)).await {
                 Ok(()) => prepared.push_back(prefix),
                 Err(error) if prepared.is_empty() => return Err(error),
                 Err(_) => break,
             }
         }
         let prefix = prepared.pop_front().context("no key is prepared")?;
-        self.items[item].write(self.target(node, &prefix)).await?;
+        ITEMS[item].write(self.target(node, &prefix)).await?;
         Ok(prefix)
     }
 
@@ -192,7 +195,7 @@ impl Shared {
     async fn check(&self, from: usize, offset: usize) -> Result<usize> {
         let writes = self.history().acknowledged[from..].to_vec();
         for Acknowledged { node, item, prefix } in &writes {
-            let item = &self.items[*item];
+            let item = &ITEMS[*item];
             // Only the coordinator, which is a replica here, is certain to have an ANY write.
             let level = if item.name == "any" { "ALL" } else { "LOCAL_QUORUM" };
             item.check(self.target(node + offset, prefix), level).await?;

@@ -4,13 +4,9 @@ pub mod items;
 mod load;
 mod rest;
 mod servers;
+pub mod tokens;
 
 use std::path::{Path, PathBuf};
-
-use anyhow::Result;
-
-use crate::Node;
-use crate::sockets::http;
 
 pub use load::Load;
 pub use rest::{metric, rest, values};
@@ -24,6 +20,9 @@ pub const FIXTURE_TIME: u64 = 1_735_689_600;
 /// each of the three nodes to own some.
 pub const PENDING_KEYS: usize = 16;
 
+/// The size of each value in the half-applied batch that the batchlog stores in pieces.
+pub const PIECE_VALUE_BYTES: usize = 20_000;
+
 /// A released commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Release {
@@ -34,19 +33,12 @@ pub struct Release {
 impl Release {
     /// The release without lists, users, watches, backups and splits.
     pub const FIRST: Self = Self { commit: "1497e2f", items: 29 };
-    /// The newest release.
-    pub const LATEST: Self = Self { commit: "0bb8e917", items: 37 };
+    /// The release without sort keys, indexes, streams, bounded counters and recovery points.
+    pub const SECOND: Self = Self { commit: "0bb8e917", items: 37 };
+    /// The newest release, from which a cluster upgrades node by node.
+    pub const LATEST: Self = Self { commit: "8f4189db", items: 52 };
     /// Every release, oldest first.
-    pub const ALL: [Self; 2] = [Self::FIRST, Self::LATEST];
-
-    /// The newest release whose features a node has.
-    ///
-    /// # Errors
-    /// The node does not answer.
-    pub fn supported_by(node: &Node) -> Result<Self> {
-        let (status, ..) = http(&node.rest, "GET /v1/vnodes", "")?;
-        Ok(if status == 404 { Self::FIRST } else { Self::LATEST })
-    }
+    pub const ALL: [Self; 3] = [Self::FIRST, Self::SECOND, Self::LATEST];
 
     /// The items that it supports, which its fixtures contain.
     #[must_use]

@@ -22,12 +22,15 @@ pub fn rest(node: &Node, request: &str, body: &str) -> Result<Value> {
 /// # Errors
 /// The request fails.
 pub fn values(node: &Node, request: &str) -> Result<String> {
-    let reply = rest(node, request, "")?;
+    Ok(sorted_values(&rest(node, request, "")?)?.join(" "))
+}
+
+pub(super) fn sorted_values(reply: &Value) -> Result<Vec<&str>> {
     let values = reply["values"].as_array().context("the reply has no values")?.iter();
     let values = values.map(|value| value["value"].as_str().context("a value is not text"));
     let mut values = values.collect::<Result<Vec<_>>>()?;
     values.sort_unstable();
-    Ok(values.join(" "))
+    Ok(values)
 }
 
 /// The value of an integer series in `/metrics`, such as `meridian_hints{fate="found"}`.

@@ -40,8 +40,9 @@ pub struct Servers {
     pub nodes: Vec<Node>,
     /// The login for commands and readiness checks, if the cluster has users.
     pub token: Option<String>,
+    /// The clock of the processes that start from now on, unless it is the real one.
+    pub clock: Option<FakeClock>,
     processes: [Option<Child>; 3],
-    clock: Option<FakeClock>,
     folder: TempDir,
 }
 
@@ -163,6 +164,17 @@ impl Servers {
         let status = process.wait()?;
         self.processes[index] = None;
         ensure!(status.success(), "the node ended with {status}:\n{}", self.logs());
+        Ok(())
+    }
+
+    /// Shuts every node down cleanly.
+    ///
+    /// # Errors
+    /// As [`Self::stop`].
+    pub async fn stop_all(&mut self) -> Result<()> {
+        for index in 0..self.nodes.len() {
+            self.stop(index).await?;
+        }
         Ok(())
     }
 

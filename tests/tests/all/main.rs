@@ -42,6 +42,7 @@ mod process_kills;
 mod redis;
 mod release_backup;
 mod release_data;
+mod release_protocol;
 mod release_surface;
 mod replica_metrics;
 mod running;

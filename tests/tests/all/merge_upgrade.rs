@@ -1,10 +1,10 @@
-//! Folding and new built-in functions during an upgrade from the previous release.
+//! Folding and built-in functions during an upgrade from the previous release.
 
 use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
 use meridian_tests::release::{Servers, rest, values};
-use meridian_tests::{Node, binary, eventually, older_binary};
+use meridian_tests::{Node, binary, older_binary};
 use serde_json::json;
 
 const KEY: &str = "/v1/kv/app/tags/key";
@@ -40,12 +40,14 @@ fn replace(reader: &Node, writer: &Node, number: u32) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn both_versions_read_and_replace_each_others_folds() -> Result<()> {
+async fn both_versions_use_each_others_folds_and_functions() -> Result<()> {
     let (older, newer) = (older_binary()?, binary()?);
     let mut servers = Servers::configure("", None)?;
     let nodes = servers.nodes.clone();
     servers.start(&older).await?;
     servers.run(&older, "table create app.tags --policy merge:union-json")?;
+    std::fs::write(servers.folder().join("rules.json"), r#"{"*": "max"}"#)?;
+    servers.run(&older, "merge register automerge rules.json")?;
     servers.stop(0).await?;
     servers.start(&newer).await?;
 
@@ -58,29 +60,20 @@ async fn both_versions_read_and_replace_each_others_folds() -> Result<()> {
     add(&nodes, 601..900)?;
     expect(&nodes, 600..900)?;
 
-    let create = "table create app.notes --policy merge:yjs";
-    if !servers.run(&older, "merge builtins")?.to_string().contains("yjs") {
-        let error = servers.run(&newer, create).unwrap_err().to_string();
-        assert!(error.contains("upgrade every node first"), "{error}");
-    }
+    servers.run(&newer, "table create app.notes --policy merge:yjs")?;
+    rest(&nodes[0], "DELETE /v1/tables/app.notes", "")?;
+    registered_functions_hide_builtins(&servers)?;
     for index in 1..nodes.len() {
         servers.stop(index).await?;
         servers.start(&newer).await?;
     }
     add(&nodes, 900..1200)?;
-    expect(&nodes, 600..1200)?;
-    eventually("the new function is accepted", async || servers.run(&newer, create).is_ok()).await
+    expect(&nodes, 600..1200)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_function_with_the_name_of_a_new_builtin_keeps_working() -> Result<()> {
-    let (older, newer) = (older_binary()?, binary()?);
-    let mut servers = Servers::configure("", None)?;
-    std::fs::write(servers.folder().join("rules.json"), r#"{"*": "max"}"#)?;
-    servers.start(&older).await?;
-    servers.run(&older, "merge register automerge rules.json")?;
-    servers.stop(0).await?;
-    servers.start(&newer).await?;
+/// `0bb8e917` had no built-ins with these names, so its users may have registered them.
+fn registered_functions_hide_builtins(servers: &Servers) -> Result<()> {
+    let newer = binary()?;
     servers.run(&newer, "merge register yjs rules.json")?;
     for name in ["automerge", "yjs"] {
         servers.run(&newer, &format!("table create app.{name} --policy merge:{name}"))?;

@@ -1,28 +1,36 @@
-//! This build reads the backups, exports and users of a release (`tests/release/README.md`).
+//! This build reads the backups, recovery points, exports and users of the releases
+//! (`tests/release/README.md`).
 
 use anyhow::{Context, Result, ensure};
-use meridian_tests::release::items::{Target, register_function};
-use meridian_tests::release::{Release, rest};
+use meridian_tests::release::items::{Target, wait_until_served};
+use meridian_tests::release::{Release, Servers, rest, values};
 use meridian_tests::sockets::{Resp, resp};
 use meridian_tests::{Cluster, Node, binary};
 use serde_json::Value;
 
 use crate::release_data::{extends, unpack_from};
 
-const RELEASE: Release = Release::LATEST;
-
-async fn check_tables(node: &Node, saved: &Value) -> Result<()> {
+/// Checks the copy of the keyspace `rf3` in `keyspace`.
+async fn check_tables(release: Release, node: &Node, keyspace: &str, saved: &Value) -> Result<()> {
     for (table, options) in saved["options"].as_object().unwrap() {
+        let table = table.replace("rf3", keyspace);
         let found = rest(node, &format!("GET /v1/tables/{table}"), "")?;
         ensure!(
             options.is_object() && extends(&found["options"], options),
             "{found}, but had {options}"
         );
     }
-    let settings = rest(node, "POST /v1/table-settings", r#"{"table":"rf3.siblings"}"#)?;
+    let table = format!(r#"{{"table":"{keyspace}.siblings"}}"#);
+    let settings = rest(node, "POST /v1/table-settings", &table)?;
     assert_eq!(settings["settings"]["blob_threshold"], "4KiB");
-    for item in RELEASE.items() {
-        item.check(Target { node, keyspace: "rf3", prefix: "saved" }, "ALL").await?;
+    if release == Release::LATEST {
+        for table in ["indexed", "indexed_merged"] {
+            let index = format!("indexes/{keyspace}/{table}/by_owner");
+            wait_until_served(std::slice::from_ref(node), &index).await?;
+        }
+    }
+    for item in release.items() {
+        item.check(Target { node, keyspace, prefix: "saved" }, "ALL").await?;
     }
     Ok(())
 }
@@ -46,36 +54,71 @@ fn check_users(node: &Node, saved: &Value) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_users_keep_their_credentials_and_roles() -> Result<()> {
-    let (mut servers, saved) = unpack_from(&RELEASE.file("users.tar.gz"), "", None)?;
-    servers.token = saved["token"].as_str().map(Into::into);
-    servers.start(&binary()?).await?;
-    servers.nodes.iter().try_for_each(|node| check_users(node, &saved))
+    for release in [Release::SECOND, Release::LATEST] {
+        let (mut servers, saved) = unpack_from(&release.file("users.tar.gz"), "", None)?;
+        servers.token = saved["token"].as_str().map(Into::into);
+        servers.start(&binary()?).await?;
+        for node in &servers.nodes {
+            check_users(node, &saved).with_context(|| format!("{release:?}"))?;
+        }
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_is_verified_and_restored() -> Result<()> {
-    let (files, saved) = unpack_from(&RELEASE.file("backup.tar.gz"), "", None)?;
+async fn backups_and_exports_of_0bb8e917_are_restored() -> Result<()> {
+    restore_everything(Release::SECOND).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_recovery_points_and_exports_of_8f4189db_are_restored() -> Result<()> {
+    restore_everything(Release::LATEST).await
+}
+
+/// Each source gets its own keyspace on one node.
+async fn restore_everything(release: Release) -> Result<()> {
+    let (files, saved) = unpack_from(&release.file("backup.tar.gz"), "", None)?;
     files.run(&binary()?, "backup verify backup")?;
     let cluster = Cluster::start("one-node").await?;
-    let (node, backup) = (&cluster.nodes()?[0], files.folder().join("backup"));
-    let restore = |flag| cluster.meridian(&["restore", backup.to_str().unwrap(), flag]);
-    restore("--skip-users")?;
-    check_tables(node, &saved).await?;
-    restore("--allow-non-empty")?;
+    let node = &cluster.nodes()?[0];
+    run(&files, node, "restore backup --skip-users")?;
+    check_tables(release, node, "rf3", &saved).await?;
+
+    for entry in std::fs::read_dir(files.folder().join("export"))? {
+        let name = entry?.file_name().into_string().unwrap();
+        let table =
+            name.split_once(".jsonl").context("not an export")?.0.replace("rf3", "imported");
+        run(&files, node, &format!("import export/{name} --table {table}"))?;
+    }
+    check_tables(release, node, "imported", &saved).await?;
+    if release == Release::LATEST {
+        restore_points(&files, node, &saved).await?;
+    }
+
+    // The users come last, because they make every request need a login.
+    run(&files, node, "restore backup --allow-non-empty")?;
     check_users(node, &saved)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn exports_are_imported() -> Result<()> {
-    let (files, saved) = unpack_from(&RELEASE.file("backup.tar.gz"), "", None)?;
-    let cluster = Cluster::start("one-node").await?;
-    let node = &cluster.nodes()?[0];
-    register_function(&binary()?, node)?;
-    for entry in std::fs::read_dir(files.folder().join("export"))? {
-        let path = entry?.path();
-        let name = path.file_name().unwrap().to_string_lossy();
-        let (table, _) = name.split_once(".jsonl").context("not an export")?;
-        cluster.meridian(&["import", path.to_str().unwrap(), "--table", table])?;
+/// The items' writes are only in the recovery points.
+async fn restore_points(files: &Servers, node: &Node, saved: &Value) -> Result<()> {
+    for (name, key, at, mistake) in [
+        ("followed", "", "now", ""),
+        (
+            "encrypted",
+            " --key-file backup.key",
+            saved["before_delete"].as_str().unwrap(),
+            "present",
+        ),
+    ] {
+        files.run(&binary()?, &format!("backup verify {name}{key}"))?;
+        run(files, node, &format!("restore {name}{key} --at {at} --keyspace rf3 --as {name}"))?;
+        check_tables(Release::LATEST, node, name, saved).await?;
+        assert_eq!(values(node, &format!("GET /v1/kv/{name}/lww/mistake"))?, mistake, "at {at}");
     }
-    check_tables(node, &saved).await
+    Ok(())
+}
+
+fn run(files: &Servers, node: &Node, words: &str) -> Result<Value> {
+    files.run(&binary()?, &format!("{words} --address {}", node.grpc))
 }

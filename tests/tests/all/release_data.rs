@@ -7,9 +7,10 @@ use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use meridian_client::{Watch, WatchEvent, WatchedKeys, WatchedState, Watcher};
-use meridian_tests::release::items::Target;
+use meridian_tests::release::items::{Target, redis};
 use meridian_tests::release::{
-    FIXTURE_TIME, FakeClock, PENDING_KEYS, Release, Servers, frozen, metric, rest, values,
+    FIXTURE_TIME, FakeClock, PENDING_KEYS, PIECE_VALUE_BYTES, Release, Servers, frozen, metric,
+    rest, tokens, values,
 };
 use meridian_tests::sockets::http;
 use meridian_tests::{Node, PATIENCE, binary, eventually};
@@ -46,8 +47,9 @@ macro_rules! fixtures {
 
 fixtures! {
     of_1497e2f: (Release::FIRST, "data.tar.gz"),
-    of_0bb8e917: (Release::LATEST, "data.tar.gz"),
-    of_0bb8e917_after_a_split: (Release::LATEST, "split.tar.gz"),
+    of_0bb8e917: (Release::SECOND, "data.tar.gz"),
+    of_0bb8e917_after_a_split: (Release::SECOND, "split.tar.gz"),
+    of_8f4189db: (Release::LATEST, "data.tar.gz"),
 }
 
 /// Unpacks the data of the first release.
@@ -97,10 +99,14 @@ async fn check_data(release: Release, nodes: &[Node], saved: &Value) -> Result<(
             }
         }
     }
-    for key in (0..PENDING_KEYS).flat_map(|n| [format!("any-{n}"), format!("batch-{n}")]) {
-        let get = format!("GET /v1/kv/rf1/siblings/{key}");
-        let applied = async || values(&nodes[0], &get).is_ok_and(|found| found == "pending");
-        eventually(&format!("the pending write {key} is applied once"), applied).await?;
+    let large = "x".repeat(PIECE_VALUE_BYTES);
+    let pieces = (release == Release::LATEST).then_some(("pieces", large.as_str()));
+    for (prefix, value) in [("any", "pending"), ("batch", "pending")].into_iter().chain(pieces) {
+        for key in (0..PENDING_KEYS).map(|n| format!("{prefix}-{n}")) {
+            let get = format!("GET /v1/kv/rf1/siblings/{key}");
+            let applied = async || values(&nodes[0], &get).is_ok_and(|found| found == value);
+            eventually(&format!("the pending write {key} is applied once"), applied).await?;
+        }
     }
     Ok(())
 }
@@ -129,10 +135,7 @@ fn use_saved_tokens(node: &Node, saved: &Value) -> Result<()> {
 }
 
 /// Each saved cursor yields the changes that the release made after it.
-async fn resume_watches(release: Release, node: &Node, saved: &Value) -> Result<()> {
-    if release == Release::FIRST {
-        return Ok(());
-    }
+async fn resume_watches(node: &Node, saved: &Value) -> Result<()> {
     let changes = [("key-written", Some("new")), ("key-deleted", None)];
     for (name, keys, changes) in [
         ("table", WatchedKeys::ALL, &changes[..]),
@@ -183,14 +186,14 @@ async fn survives_a_restart((release, archive): Fixture) -> Result<()> {
     let (mut servers, saved) = unpack_from(&release.file(archive), "", None)?;
     servers.start(&binary()?).await?;
     let nodes = servers.nodes.clone();
-    resume_watches(release, &nodes[1], &saved).await?;
+    if release == Release::SECOND {
+        resume_watches(&nodes[1], &saved).await?;
+    }
     check_data(release, &nodes, &saved).await.with_context(|| servers.logs())?;
     use_saved_tokens(&nodes[2], &saved)?;
 
     // A migration must be durable, and must not run again over newer writes.
-    for index in 0..nodes.len() {
-        servers.stop(index).await?;
-    }
+    servers.stop_all().await?;
     servers.start(&binary()?).await?;
     check_data(release, &nodes, &saved).await.with_context(|| servers.logs())?;
     assert_eq!(values(&nodes[0], &format!("GET {SIBLINGS_KEY}"))?, "new unseen");
@@ -208,9 +211,7 @@ async fn delivers_hints((release, archive): Fixture) -> Result<()> {
         unpack_from(&release.file(archive), "forgetting.enabled = false", Some(clock))?;
     // Roll the WALs back, as a power cut could. The hints are then the only copy of their writes, so
     // anti-entropy cannot hide a failed delivery.
-    let mut copy = Command::new("cp");
-    copy.args(["-R", "before-hints/.", "data"]).current_dir(servers.folder());
-    ensure!(copy.status()?.success(), "cannot roll the WALs back");
+    roll_back_wals(&servers)?;
     servers.start(&binary()?).await?;
     for (node, stored) in servers.nodes.iter().zip(saved["hints"].as_array().unwrap()) {
         let hints = |fate: &str| metric(node, &format!("meridian_hints{{fate=\"{fate}\"}}"));
@@ -227,4 +228,86 @@ async fn delivers_hints((release, archive): Fixture) -> Result<()> {
         item.check(target, "ONE").await?;
     }
     Ok(())
+}
+
+fn roll_back_wals(servers: &Servers) -> Result<()> {
+    let mut copy = Command::new("cp");
+    copy.args(["-R", "before-hints/.", "data"]).current_dir(servers.folder());
+    ensure!(copy.status()?.success(), "cannot roll the WALs back");
+    Ok(())
+}
+
+/// Runs commands on keys of `rf3.typed`, and compares their joined replies.
+fn expect_replies(node: &Node, steps: &[(&str, &str, &str)]) -> Result<()> {
+    for (key, commands, expected) in steps {
+        let replies = redis(node, "rf3.typed", key, "QUORUM", commands)?;
+        ensure!(replies == *expected, "{commands} on {key}: {replies}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_continue_after_a_clean_shutdown_of_8f4189db() -> Result<()> {
+    // By the real clock, the names of the collected keys are past their retention.
+    let Some(clock) = FakeClock::starting_at(FIXTURE_TIME + 600) else {
+        return meridian_tests::skip("the cursors of a release", "faketime is not installed");
+    };
+    let (mut servers, saved) =
+        unpack_from(&Release::LATEST.file("stopped.tar.gz"), "", Some(clock))?;
+    servers.start(&binary()?).await?;
+    let node = &servers.nodes[0];
+    resume_watches(&servers.nodes[1], &saved).await?;
+    for item in Release::LATEST.items() {
+        item.check(Target { node, keyspace: "rf3", prefix: "flushed" }, "ALL").await?;
+    }
+    tokens::redeem(&servers.nodes[2], &saved["tokens"])?;
+    let rates = rest(node, "GET /v1/rates", "")?;
+    assert_eq!(rates["rates"]["streaming_mb"], saved["rates"]["rates"]["streaming_mb"]);
+
+    // These writes build on stored votes, shares, group positions and Paxos decisions.
+    expect_replies(
+        node,
+        &[
+            ("flushed-bounded", "MERIDIAN.BDECRBY K 27", ":-20"),
+            ("flushed-stream", "XADD K 3-* f d; XLEN K", "3-2 :3"),
+            ("flushed-stream-group", "XACK K g 1-1; XREADGROUP GROUP g c STREAMS K >", ":1 *2"),
+            ("flushed-stream-group", "XPENDING K g", ":1 2-1 2-1 *1"),
+        ],
+    )?;
+    let (key, commands) = ("flushed-serial-rename", "RENAME K K2; GET K2; EXISTS K");
+    assert_eq!(redis(node, "rf3.local_serial", key, "LOCAL_SERIAL", commands)?, "+OK a :0");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ttls_of_0bb8e917_expire_and_can_be_changed() -> Result<()> {
+    let (mut servers, _) = unpack_from(&Release::SECOND.file("data.tar.gz"), "", None)?;
+    // The hints have expired, so `hinted-persist` is left as a string with a TTL.
+    roll_back_wals(&servers)?;
+    servers.start(&binary()?).await?;
+    let node = &servers.nodes[0].clone();
+    expect_replies(
+        node,
+        &[
+            (
+                "hinted-persist",
+                "APPEND K b; EXPIRETIME K; PERSIST K; TTL K",
+                ":2 :4102444800 :1 :-1",
+            ),
+            ("flushed-set-ttl", "SADD K b; EXPIRETIME K; PEXPIRE K 200", ":1 :4102444800 :1"),
+        ],
+    )?;
+    assert_eq!(redis(node, "rf3.lww", "flushed-ttl", "QUORUM", "SET K b; TTL K")?, "+OK :-1");
+    let is_gone = async || expect_replies(node, &[("flushed-set-ttl", "EXISTS K", ":0")]).is_ok();
+    eventually("the shortened TTL ends", is_gone).await?;
+
+    servers.stop_all().await?;
+    servers.clock = FakeClock::starting_at(4_102_444_801);
+    if servers.clock.is_none() {
+        return meridian_tests::skip("the end of a release's TTLs", "faketime is not installed");
+    }
+    servers.start(&binary()?).await?;
+    let commands = "EXISTS K; SADD K c; SCARD K; TTL K";
+    assert_eq!(redis(node, "rf1.typed", "wal-set-ttl", "QUORUM", commands)?, ":0 :1 :1 :-1");
+    expect_replies(node, &[("hinted-persist", "GET K", "ab")])
 }

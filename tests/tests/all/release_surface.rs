@@ -5,15 +5,15 @@ use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use meridian_service::ErrorCode;
-use meridian_tests::release::{Release, Servers};
-use meridian_tests::sockets::{Resp, http};
+use meridian_tests::release::{Release, Servers, rest};
+use meridian_tests::sockets::{Resp, http, resp};
 use meridian_tests::{Node, binary, eventually};
 use prost::Message;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 use serde_json::Value;
 
 /// The entries of a recorded list, without its comments.
-fn entries(release: Release, file: &str) -> Vec<String> {
+pub(crate) fn entries(release: Release, file: &str) -> Vec<String> {
     let text = std::fs::read_to_string(release.file(file)).unwrap();
     let lines: Vec<_> = text.lines().filter(|it| !it.starts_with('#')).map(Into::into).collect();
     assert!(!lines.is_empty(), "{file} is empty");
@@ -79,6 +79,7 @@ fn configuration_keys_take_effect_from_every_source() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let dir = folder.path().to_str().unwrap();
     std::fs::write(folder.path().join("secret"), "0123456789abcdef")?;
+    stdout(meridian().args(["backup", "keygen"]).arg(folder.path().join("backup.key")))?;
     for words in ["cert ca --dir", "cert node local-4 --host localhost --dir"] {
         stdout(meridian().args(words.split(' ')).arg(dir))?;
     }
@@ -162,6 +163,7 @@ fn rpcs_and_messages_keep_their_names_numbers_and_types() -> Result<()> {
         }
     }
     let mut missing = all_entries("grpc.txt");
+    missing.extend(entries(Release::LATEST, "internode.txt"));
     missing.retain(|line| !current.contains(line));
     ensure!(missing.is_empty(), "changed or removed: {missing:#?}");
     Ok(())
@@ -169,16 +171,24 @@ fn rpcs_and_messages_keep_their_names_numbers_and_types() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_serves_the_routes_rpcs_redis_commands_and_metrics() -> Result<()> {
+    let mut servers = Servers::configure("", None)?;
+    servers.start(&binary()?).await?;
+    let node = &servers.nodes[0];
     for release in Release::ALL {
-        check_node(release).await.with_context(|| format!("{release:?}"))?;
+        check_node(release, node).await.with_context(|| format!("{release:?}"))?;
+        // Each release's lists expect an empty cluster.
+        assert_eq!(resp(&node.resp, &["FLUSHALL"])?, "+OK");
+        for table in rest(node, "GET /v1/tables", "")?["tables"].as_array().unwrap() {
+            if let Some(name) = table["name"].as_str().filter(|it| it.starts_with("app.")) {
+                rest(node, &format!("DELETE /v1/tables/{name}"), "")?;
+            }
+        }
+        rest(node, "POST /v1/keyspaces/drop", r#"{"name":"app"}"#)?;
     }
     Ok(())
 }
 
-async fn check_node(release: Release) -> Result<()> {
-    let mut servers = Servers::configure("", None)?;
-    servers.start(&binary()?).await?;
-    let node = &servers.nodes[0];
+async fn check_node(release: Release, node: &Node) -> Result<()> {
     check_redis_commands(release, node)?;
     check_routes(release, node)?;
     check_rpcs(release, node).await?;
@@ -211,6 +221,7 @@ fn check_redis_commands(release: Release, node: &Node) -> Result<()> {
             // The release refused it, and it has been implemented since.
             "refused" if commands == "FLUSHALL" => reply == "+OK",
             "refused" => reply.starts_with('-') && !reply.contains("unknown command"),
+            prefix if prefix.starts_with('-') => reply.split(' ').next() == Some(prefix),
             exact => reply == exact,
         };
         ensure!(matches, "{line}: got {reply}");

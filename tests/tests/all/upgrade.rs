@@ -6,9 +6,9 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use meridian_client::operations::FlushRequest;
-use meridian_client::{Client, ClientOptions, Effect, Table, Watch, WatchedKeys};
-use meridian_tests::release::items::{create_schema, register_function};
-use meridian_tests::release::{Load, Servers, rest, values};
+use meridian_client::{Client, ClientOptions, Table, Watch, WatchedKeys};
+use meridian_tests::release::items::{create_schema, extend_schema, register_function};
+use meridian_tests::release::{Load, Servers, rest, tokens, values};
 use meridian_tests::sockets::{Resp, resp};
 use meridian_tests::{Cluster, Node, PATIENCE, binary, eventually, older_binary};
 use meridian_types::ConsistencyLevel::Quorum;
@@ -130,29 +130,6 @@ async fn upgrade_under_load(servers: &mut Servers) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_node_runs_an_admin_operation_or_refuses_it() -> Result<()> {
-    let mut servers = Servers::configure("", None)?;
-    servers.start(&older_binary()?).await?;
-    servers.stop(0).await?;
-    servers.start(&binary()?).await?;
-    let (newer, older) = (&servers.nodes[0], &servers.nodes[1]);
-    let direct = connect(older).await?.admin(&FlushRequest {}).await;
-    let forwarded = connect(newer).await?.admin_on(&older.name, &FlushRequest {}).await;
-    match direct {
-        Ok(_) => assert_eq!(forwarded?.node, older.name),
-        Err(error) => {
-            assert!(error.to_string().contains("too old"), "{error}");
-            let error = forwarded.unwrap_err();
-            assert!(error.to_string().contains("does not support Flush"), "{error}");
-            assert_eq!(error.effect(), Effect::NotApplied);
-        }
-    }
-    // An export takes its snapshot on the only upgraded replica.
-    reads_a_hash(&connect(newer).await?, older).await?;
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn features_work_between_versions() -> Result<()> {
     let mut servers = Servers::configure("", None)?;
     servers.start(&older_binary()?).await?;
@@ -171,10 +148,16 @@ async fn features_span_versions(servers: &mut Servers) -> Result<()> {
         watcher.next().await?;
         watchers.push(watcher);
     }
+    register_function(&older, &nodes[0])?;
+    create_schema(&nodes, "rf3", 3).await?;
     // The last node keeps the older version.
     for index in 0..2 {
         servers.stop(index).await?;
         servers.start(&newer).await?;
+        if index == 0 {
+            // An export reads one state of a large key from replicas of both versions.
+            reads_a_hash(&connect(&nodes[0]).await?, &nodes[1]).await?;
+        }
         for (from, to) in [(&nodes[0], &nodes[2]), (&nodes[2], &nodes[0])] {
             let key = format!("{}-{index}", from.name);
             rest(from, &format!("PUT /v1/kv/app/watched/{key}"), "new")?;
@@ -185,12 +168,18 @@ async fn features_span_versions(servers: &mut Servers) -> Result<()> {
             for queue in 0..4 {
                 transaction_wakes_a_consumer(from, to, &format!("{key}-{queue}")).await?;
             }
+            an_entry_wakes_a_reader_and_a_subscriber(from, to, &key).await?;
+            let flushed = connect(from).await?.admin_on(&to.name, &FlushRequest {}).await?;
+            assert_eq!(flushed.node, to.name);
         }
     }
-    new_features_are_refused(servers)?;
+    // The fixtures cover the tokens of the older version.
+    extend_schema(&nodes, "rf3").await?;
+    tokens::redeem(&nodes[2], &tokens::issue(&nodes[0]).await?)?;
     servers.split(2).await?;
     // Each version's CLI works with the other's node, and continues its backups.
     servers.run(&older, "backup create backup --keyspace app")?;
+    rest(&nodes[0], "PUT /v1/kv/app/watched/between-backups", "new")?;
     let through_older = format!("--address {}", nodes[2].grpc);
     servers.run(&newer, &format!("backup create backup --keyspace app {through_older}"))?;
     servers.run(
@@ -198,6 +187,7 @@ async fn features_span_versions(servers: &mut Servers) -> Result<()> {
         &format!("restore backup --table app.watched --as app.copy {through_older}"),
     )?;
     assert_eq!(values(&nodes[0], "GET /v1/kv/app/copy/local-3-0")?, "new");
+    assert_eq!(values(&nodes[0], "GET /v1/kv/app/copy/between-backups")?, "new");
 
     let user = servers.run(&newer, &format!("user create admin --role admin:* {through_older}"))?;
     let password = user["password"].as_str().unwrap();
@@ -207,39 +197,36 @@ async fn features_span_versions(servers: &mut Servers) -> Result<()> {
     Ok(())
 }
 
-fn new_features_are_refused(servers: &Servers) -> Result<()> {
-    let (older, newer) = (older_binary()?, binary()?);
-    if older == newer {
-        return Ok(());
-    }
-    let refusal = |feature| format!("{feature} need every node to be upgraded first");
-    servers.run(&newer, "table create app.stock --policy typed")?;
-    for (feature, command) in [
-        ("sort keys", "table create app.sorted --sort-key --policy lww"),
-        ("indexes", "index create app.watched by_age --field age"),
-        ("indexes", "table alter app.watched --set index.by_age=age"),
-        ("bounded counters", "bounded add app.stock tea 10"),
-    ] {
-        let error = servers.run(&newer, command).unwrap_err().to_string();
-        assert!(error.contains(&refusal(feature)), "{error}");
-    }
-    // The older node leads some of these keys, and refuses in its own words.
-    for key in (0..12).map(|n| format!("stream-{n}")) {
-        let reply = resp(&servers.nodes[0].resp, &["XADD", &key, "*", "field", "value"])?;
-        let is_unsupported = reply.starts_with("-ERR XADD is not supported");
-        assert!(is_unsupported || reply.contains(&refusal("streams")), "{key}: {reply}");
-        assert_eq!(resp(&servers.nodes[2].resp, &["EXISTS", &key])?, ":0");
-    }
+async fn an_entry_wakes_a_reader_and_a_subscriber(from: &Node, to: &Node, key: &str) -> Result<()> {
+    assert_eq!(resp(&to.resp, &["CONFIG", "SET", "notify-keyspace-events", "KA"])?, "+OK");
+    let mut connection = redis::Client::open(format!("redis://{}", to.resp))?.get_connection()?;
+    connection.set_read_timeout(Some(PATIENCE))?;
+    let mut subscriber = connection.as_pubsub();
+    subscriber.subscribe(&[key, &format!("__keyspace@0__:{key}")])?;
+    assert_eq!(Resp::connect(&from.resp)?.list(&["PUBSUB", "NUMSUB", key])?, [key, ":1"]);
+
+    let (mut reader, stream) = (Resp::connect(&to.resp)?, key.to_owned());
+    let read = tokio::task::spawn_blocking(move || {
+        reader.tell(&["XREAD", "BLOCK", "120000", "STREAMS", &stream, "0"])
+    });
+    wait_for_a_blocked_client(to).await?;
+    assert_eq!(resp(&from.resp, &["XADD", key, "1-1", "field", "value"])?, "1-1");
+    assert_eq!(read.await??, "*1");
+    assert_eq!(subscriber.get_message()?.get_payload::<String>()?, "xadd");
     Ok(())
+}
+
+async fn wait_for_a_blocked_client(node: &Node) -> Result<()> {
+    let waits = async || {
+        resp(&node.resp, &["INFO", "clients"]).is_ok_and(|it| it.contains("blocked_clients:1"))
+    };
+    eventually("the consumer waits", waits).await
 }
 
 async fn transaction_wakes_a_consumer(from: &Node, to: &Node, queue: &str) -> Result<()> {
     let (mut consumer, key) = (Resp::connect(&to.resp)?, queue.to_owned());
     let popped = tokio::task::spawn_blocking(move || consumer.list(&["BLPOP", &key, "120"]));
-    let waits = async || {
-        resp(&to.resp, &["INFO", "clients"]).is_ok_and(|it| it.contains("blocked_clients:1"))
-    };
-    eventually("the consumer waits", waits).await?;
+    wait_for_a_blocked_client(to).await?;
     let mut producer = Resp::connect(&from.resp)?;
     for command in [&["MULTI"][..], &["RPUSH", queue, "second"], &["LPUSH", queue, "first"]] {
         producer.tell(command)?;
