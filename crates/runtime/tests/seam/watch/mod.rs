@@ -1,5 +1,6 @@
 //! Watches: a client that mirrors a table from the events must end with what the table holds.
 
+mod events;
 mod seeded;
 mod without_writes;
 

@@ -1,5 +1,7 @@
 //! Describes the writes to a key as events, in the form that `Watch::summaries` defines.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use meridian_crdt::VnodeClock;
 use meridian_crdt::typed::Kind;
@@ -56,6 +58,8 @@ pub(super) struct Events<'a> {
     pub(super) is_rescan: bool,
     /// The replica has what its local quorum had at this time. Without one, only labels prove expiries.
     pub(super) confirmed: Option<Millis>,
+    /// The replica's clock after it has caught up. The page has the clock from before.
+    pub(super) applied: Arc<VnodeClock>,
     pub(super) overwritten: Vec<OverwrittenExpiry>,
     pub(super) now: Millis,
 }
@@ -71,7 +75,7 @@ impl Events<'_> {
         self.postpone_expiries(&page.keys, &mut summaries, delivered)?;
         let mut writes = match self.is_rescan {
             true => vec![Writes::default(); summaries.len()],
-            false => self.store.traces(self.wanted, page)?,
+            false => self.writes(page)?,
         };
         for &OverwrittenExpiry { key, deadline, write: (stamp, dot), .. } in &self.overwritten {
             if self.confirmed.is_some()
@@ -84,6 +88,24 @@ impl Events<'_> {
         }
         let keys = writes.into_iter().zip(summaries);
         Ok(keys.map(|(writes, key)| (events_of(writes, &key, self.now), key.next_expiry)).collect())
+    }
+
+    /// The writes in the page's clock, and the earlier ones to their keys that arrived after them.
+    fn writes(&self, page: &mut ChangePage) -> Result<Vec<Writes>, StoreError> {
+        let mut clock = std::mem::replace(&mut page.clock, Arc::clone(&self.applied));
+        let mut writes = self.store.traces(self.wanted, page)?;
+        for (traces, _) in &mut writes {
+            let confirmed = traces.iter().filter(|(_, dot, _)| clock.contains(*dot));
+            let last = confirmed.map(|(stamp, dot, _)| (*stamp, *dot)).max();
+            traces.retain(|(stamp, dot, _)| Some((*stamp, *dot)) <= last);
+            // The next pass needs a late label to account for its rows, and the subscriber's node
+            // drops the repetition. Any other write could get another name there.
+            for (_, dot, _) in traces.iter().filter(|it| !matches!(it.2, Effect::Labelled(_))) {
+                Arc::make_mut(&mut clock).insert(*dot);
+            }
+        }
+        page.clock = clock;
+        Ok(writes)
     }
 
     /// Leaves an expiry to a later rescan if it could overtake a write to its key.

@@ -477,6 +477,8 @@ impl Slot {
         match next {
             // The source has restarted and lost writes.
             _ if !first.is_covered_by(&clock) => return true,
+            // The source has put off the first page, so its clock must not become that of the pass.
+            Some(next) if next.is_empty() => return true,
             Some(next) => self.pass = Some((first, next)),
             None => (self.seen.clock, self.seen.initial) = (first, false),
         }

@@ -1,4 +1,5 @@
-//! Brings a replica up to date before it reports expiries, because it may have missed a renewal.
+//! Brings a replica up to date before it reports expiries or keyspace events. It may have missed a
+//! renewal or an earlier write, or have a command's rows from read repair without their label.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +17,10 @@ use crate::coordinate::Prober;
 use crate::env::Env;
 use crate::load::Budget;
 
-const TIMEOUT: Duration = Duration::from_secs(1);
+/// The probes get half the request timeout, because a node that is slower also sheds its writes.
+/// They must end well before the fetch times out.
+const MIN_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The number of vnodes that one fetch probes at once.
 const MAX_PROBES: usize = 32;
@@ -38,7 +42,7 @@ pub(super) struct Confirmer {
 }
 
 impl Confirmer {
-    /// Probes the vnodes of a fetch that have expiries to report.
+    /// Probes the vnodes of a fetch that have expiries or events to report.
     pub(super) async fn confirm(
         &self,
         table: &TableRef,
@@ -46,14 +50,15 @@ impl Confirmer {
         asked: &[Vnode],
     ) -> Confirmed {
         let is_due = |asked: &&Vnode| {
-            watch.summaries && self.has_overwritten(table, asked)
+            watch.summaries && self.has_news(table, asked)
                 || watch.expiries && asked.expired_since_ms.is_some()
         };
         let due = Vec::from_iter(asked.iter().filter(is_due).map(|it| VnodeId(it.vnode)));
         if due.is_empty() {
             return Confirmed::new();
         }
-        let call = CallContext { id: self.env.fresh_request_id(), timeout: TIMEOUT };
+        let timeout = (self.env.options().request_timeout / 2).clamp(MIN_TIMEOUT, MAX_TIMEOUT);
+        let call = CallContext { id: self.env.fresh_request_id(), timeout };
         let budget = &Budget::new(&call, self.env.now());
         let probe = |vnode| async move {
             let (time, clock) = (self.env.wall(), self.store.clock(table.keyspace.def.id, vnode));
@@ -67,11 +72,9 @@ impl Confirmer {
         probed.into_iter().flatten().collect()
     }
 
-    fn has_overwritten(&self, table: &TableRef, asked: &Vnode) -> bool {
+    fn has_news(&self, table: &TableRef, asked: &Vnode) -> bool {
+        let clock = self.store.clock(table.keyspace.def.id, VnodeId(asked.vnode));
         let seen = asked.clock.as_ref().and_then(|it| VnodeClock::from_bytes(it).ok());
-        let (place, now) = ((table.def.id, VnodeId(asked.vnode)), self.env.wall());
-        self.store
-            .overwritten_expiries(place, &seen.unwrap_or_default(), now)
-            .is_ok_and(|it| !it.is_empty())
+        seen.is_some_and(|seen| asked.initial && !clock.is_empty() || !clock.is_covered_by(&seen))
     }
 }

@@ -184,6 +184,12 @@ impl VnodeReader {
         let without_keys = |status, clock: &VnodeClock| Ok((answer(status, clock), Vec::new()));
         let Some(seen) = &asked.clock else {
             let clock = self.store.clock(table.keyspace.def.id, vnode);
+            if watch.summaries {
+                // The store records overwritten expiries only after this call.
+                self.store
+                    .overwritten_expiries((table.def.id, vnode), &clock, self.env.wall())
+                    .map_err(|it| self.unreadable(&it))?;
+            }
             return Ok((self.accepted(table, vnode, &clock)?, Vec::new()));
         };
         let expired =
@@ -257,14 +263,16 @@ impl VnodeReader {
             false => store.overwritten_expiries((wanted.table, wanted.vnode), wanted.seen, now),
         };
         let overwritten = overwritten.map_err(|it| self.unreadable(&it))?;
+        let applied = Arc::clone(&found.clock);
         match probed {
-            _ if overwritten.is_empty() => {}
-            // Later writes wait for the next pass, which confirms their expiries.
+            _ if is_rescan || found.keys.is_empty() => {}
+            // Later writes wait for the next pass, which confirms them.
             Some(Some(it)) if wanted.seen.is_covered_by(&it.clock) => {
                 found.clock = Arc::clone(&it.clock)
             }
-            // The other events do not wait for a quorum.
+            // Without a quorum, only expiries wait.
             Some(None) => {}
+            None if !wanted.initial && applied.is_covered_by(wanted.seen) => {}
             _ => {
                 // The next fetch repeats this page after a probe.
                 page.next = wanted.from.cloned();
@@ -272,7 +280,8 @@ impl VnodeReader {
             }
         }
         let confirmed = probed.and_then(Option::as_ref).map(|it| it.time);
-        let events = Events { store, keyspace, wanted, is_rescan, confirmed, overwritten, now };
+        let events =
+            Events { store, keyspace, wanted, is_rescan, confirmed, applied, overwritten, now };
         let summaries =
             found.keys.iter().map(|(key, _)| self.summary(query, key)).collect::<Result<_, _>>()?;
         let described = events.describe(found, summaries).map_err(|it| self.unreadable(&it))?;
