@@ -8,6 +8,7 @@ use meridian_crdt::typed::{Element, Kind, Subkey};
 use meridian_service::{
     CallContext, KeyElement, KeyOutcome, KeyPart, Mistyped, Outcome, ReadKey, Request, RequestError,
 };
+use meridian_types::ConsistencyLevel;
 
 use crate::access::Principal;
 use crate::front::{Front, apart, in_session};
@@ -109,6 +110,10 @@ impl PageReader<'_> {
     ) -> Result<(Vec<Entry>, Option<Bytes>), RequestError> {
         if !cursor.as_ref().is_none_or(is_among_entries) {
             return Err(invalid("cursor", "not from a page of a stream"));
+        }
+        // `XRANGE` is a command, and a command at `ANY` reads one replica.
+        if self.key.consistency == ConsistencyLevel::Any {
+            self.key.consistency = ConsistencyLevel::One;
         }
         // A read from a cursor takes the key's type on trust.
         let first = self.page(None, 1).await?;

@@ -31,7 +31,7 @@ use self::request::{Target, TypedRequest, single_value};
 use self::slot::{Access, Accessed, SlotCalls};
 use super::shared::Shared;
 use crate::codec::args::RawCommand;
-use crate::codec::error::{CommandError, Result, refused};
+use crate::codec::error::{CommandError, Result};
 use crate::codec::program;
 use crate::codec::program::{Job, Writer};
 use crate::codec::reply::{Protocol, Reply};
@@ -255,9 +255,22 @@ impl<'a> Db<'a> {
         self.transact(command.into_transaction(self.table.clone(), self.level)).await?.try_into()
     }
 
+    /// Refuses a data type that needs a transaction, with the error code of the other protocols.
+    fn unsupported(self, why: &'static str) -> CommandError {
+        let is_typed = matches!(self.backend, Backend::Service(caller)
+            if caller.front.policy_of(self.table) == Some(ConflictPolicy::Typed));
+        let error = match is_typed {
+            true => RequestError::Level { level: self.level, why },
+            false => RequestError::InvalidArgument { what: "table", why: why.to_owned() },
+        };
+        CommandError::Worded(error, why)
+    }
+
     pub(crate) async fn stream(self, key: &Bytes, access: StreamAccess) -> Result<StreamRows> {
         let Backend::Slot(calls) = self.backend else {
-            return Err(refused("streams need a typed table and a level below the serial ones"));
+            return Err(
+                self.unsupported("streams need a typed table and a level below the serial ones")
+            );
         };
         match calls.call(self.table, Access::Stream(key.clone(), access)).await? {
             Accessed::Stream(rows) => Ok(rows),
@@ -271,7 +284,7 @@ impl<'a> Db<'a> {
         operation: BoundedOperation,
     ) -> Result<BoundedOutcome> {
         let Backend::Slot(calls) = self.backend else {
-            return Err(refused(
+            return Err(self.unsupported(
                 "bounded counters need a typed table and a level below the serial ones",
             ));
         };
