@@ -2,7 +2,7 @@
 //! `MERIDIAN_SEEDS=n` runs more seeds.
 
 use std::collections::BTreeSet;
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Result, bail};
@@ -15,6 +15,11 @@ use crate::workload::{ALONE, KEYS, SKETCHES, TEMPLATES, TTL_UNIT, Workload};
 const STEPS: usize = 600;
 /// A run ends after this many differences.
 const MAX_DIFFERENCES: usize = 12;
+
+/// On a busy machine a node would shed commands that Redis runs.
+pub(crate) const NO_TIMEOUT: &str = "replication.request_timeout_ms=60000";
+/// It would also replace a slow leader, which aborts a `WATCH`.
+pub(crate) const NO_FAILOVER: &str = "internode.down_after_ms=600000";
 
 /// A `redis-server` that stops when it is dropped.
 pub(crate) struct Reference {
@@ -31,31 +36,32 @@ impl Reference {
     }
 
     pub(crate) async fn start_with(options: &[&str]) -> Result<Option<Self>> {
-        // Another process may take the port before the server binds it.
-        for _ in 0..5 {
-            let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-            let folder = tempfile::tempdir()?;
-            let spawned = Command::new("redis-server")
-                .args(["--bind", "127.0.0.1", "--save", "", "--port", &address.port().to_string()])
-                .args(options)
-                .current_dir(folder.path())
-                .stdout(Stdio::null())
-                .spawn();
-            let process = match spawned {
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-                spawned => spawned?,
-            };
-            let mut server = Self { process, address: address.to_string(), _folder: folder };
-            eventually("redis-server listens or has exited", || {
-                let is_over = !matches!(server.process.try_wait(), Ok(None));
-                std::future::ready(is_over || TcpStream::connect(address).is_ok())
-            })
-            .await?;
-            if server.process.try_wait()?.is_none() {
-                return Ok(Some(server));
-            }
+        // Holds the port until the server listens. Linux lets both bind it with `SO_REUSEADDR`, and
+        // does not hand it out as a free one.
+        let reservation = tokio::net::TcpSocket::new_v4()?;
+        reservation.set_reuseaddr(true)?;
+        reservation.bind(([127, 0, 0, 1], 0).into())?;
+        let (address, folder) = (reservation.local_addr()?, tempfile::tempdir()?);
+        let spawned = Command::new("redis-server")
+            .args(["--bind", "127.0.0.1", "--save", "", "--port", &address.port().to_string()])
+            .args(options)
+            .current_dir(folder.path())
+            .stdout(Stdio::null())
+            .spawn();
+        let process = match spawned {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            spawned => spawned?,
+        };
+        let mut server = Self { process, address: address.to_string(), _folder: folder };
+        eventually("redis-server listens or has exited", || {
+            let is_over = !matches!(server.process.try_wait(), Ok(None));
+            std::future::ready(is_over || TcpStream::connect(address).is_ok())
+        })
+        .await?;
+        if let Some(status) = server.process.try_wait()? {
+            bail!("redis-server did not start: {status}");
         }
-        bail!("redis-server does not start")
+        Ok(Some(server))
     }
 }
 
@@ -201,7 +207,13 @@ fn full_inspection(redis: &mut Client, pipeline: &str) -> String {
     format!("{first};SELECT 1;{second};SELECT 0")
 }
 
-fn difference(ours: &mut Client, redis: &mut Client, pipeline: &str, start: i64) -> Option<String> {
+/// Runs a pipeline on both servers, and describes the first replies that differ.
+pub(crate) fn difference(
+    ours: &mut Client,
+    redis: &mut Client,
+    pipeline: &str,
+    start: i64,
+) -> Option<String> {
     let (got, wanted) = (replies(ours, pipeline, start), replies(redis, pipeline, start));
     let (got, wanted) = got.into_iter().zip(wanted).find(|(got, wanted)| got != wanted)?;
     Some(format!("`{}` gave {:?} instead of {:?}", got.0, got.1, wanted.1))
@@ -248,7 +260,7 @@ async fn compare(shape: &'static str, first_seed: u64) -> Result<()> {
             "redis-server is not installed",
         );
     };
-    let cluster = Cluster::start(shape).await?;
+    let cluster = Cluster::start_with(shape, &[NO_TIMEOUT, NO_FAILOVER]).await?;
     let seeds = std::env::var_os("MERIDIAN_SEEDS").and_then(|it| it.to_str()?.parse().ok());
     let seeds = first_seed..first_seed + seeds.unwrap_or(6);
     let found = seeds.flat_map(|seed| differences(&cluster, &reference, seed));

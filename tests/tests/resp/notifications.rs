@@ -7,7 +7,7 @@ use meridian_tests::{Cluster, eventually};
 
 use crate::blocking::words;
 use crate::client::Client;
-use crate::differential::Reference;
+use crate::differential::{NO_FAILOVER, NO_TIMEOUT, Reference, difference};
 use crate::workload::{KEYS, SKETCHES, Workload};
 
 const ROOT: &str = "the-bootstrap-password";
@@ -48,13 +48,16 @@ fn differences(cluster: &Cluster, reference: &Reference, seed: u64) -> Result<Ve
     let (mut ours, mut theirs) =
         (subscribe(&cluster.nodes()?[1].resp), subscribe(&reference.address));
     let workload = if seed % 3 < 2 { Workload::new } else { Workload::of_streams };
-    let mut workload = workload(seed, redis.tell("TIME").items()[0].number());
+    let start = redis.tell("TIME").items()[0].number();
+    let mut workload = workload(seed, start);
     let mut pipelines = Vec::from(SKETCHES.map(|key| format!("PFADD {key} a")));
     pipelines.extend((0..400).map(|_| workload.next()));
     let mut wanted = BTreeMap::<String, Vec<(String, &str)>>::new();
     for (step, pipeline) in pipelines.iter().enumerate() {
-        nodes[step % 3].tell(pipeline);
-        redis.tell(&format!("{pipeline};PUBLISH __keyspace@end 1"));
+        // A command that failed must not pass for a lost event.
+        let differs = difference(&mut nodes[step % 3], &mut redis, pipeline, start);
+        assert_eq!(differs, None, "seed {seed}, step {step}: {pipeline}");
+        redis.tell("PUBLISH __keyspace@end 1");
         for (key, name) in
             std::iter::repeat_with(|| next(&mut theirs)).take_while(|it| it.0 != "end")
         {
@@ -97,7 +100,8 @@ async fn commands_have_the_events_that_they_have_in_redis() -> Result<()> {
     let Some(reference) = Reference::start_with(&options).await? else {
         return meridian_tests::skip("the names of events", "redis-server is not installed");
     };
-    let cluster = Cluster::start_with("three-node", &["listen.resp_keyspace_events=KAn"]).await?;
+    let settings = &["listen.resp_keyspace_events=KAn", NO_TIMEOUT, NO_FAILOVER];
+    let cluster = Cluster::start_with("three-node", settings).await?;
     let seeds = std::env::var_os("MERIDIAN_SEEDS").and_then(|it| it.to_str()?.parse().ok());
     let found = (0..seeds.unwrap_or(3)).map(|seed| differences(&cluster, &reference, seed));
     let found = found.collect::<Result<Vec<_>>>()?.concat();
@@ -167,7 +171,7 @@ async fn a_key_that_is_written_again_expires_once_as_in_redis() -> Result<()> {
     let Some(reference) = Reference::start_with(&[]).await? else {
         return meridian_tests::skip("expiry events", "redis-server is not installed");
     };
-    let cluster = Cluster::start_with("three-node", &[]).await?;
+    let cluster = Cluster::start_with("three-node", &[NO_TIMEOUT]).await?;
     let (mut nodes, address) = (Client::of_each(&cluster), cluster.nodes()?[1].resp.clone());
     let mut redis = [(); 3].map(|()| Client::connect(&reference.address));
     assert!(
@@ -183,7 +187,8 @@ async fn a_key_that_is_written_again_expires_once_as_in_redis() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_without_a_label_follows_the_expiry_of_its_key() -> Result<()> {
-    let cluster = Cluster::start_with("three-node", &["listen.resp_keyspace_events=K$x"]).await?;
+    let cluster =
+        Cluster::start_with("three-node", &["listen.resp_keyspace_events=K$x", NO_TIMEOUT]).await?;
     recreate(&cluster, "redis.db1", "lww")?;
     recreate(&cluster, "redis.db2", "siblings")?;
     let nodes = cluster.nodes()?;
@@ -213,7 +218,7 @@ async fn a_write_without_a_label_follows_the_expiry_of_its_key() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_missed_a_renewal_reports_no_expiry() -> Result<()> {
-    let settings = &["--proxy-all", "listen.resp_keyspace_events=Kx"];
+    let settings = &["--proxy-all", "listen.resp_keyspace_events=Kx", NO_TIMEOUT];
     let cluster = Cluster::start_with("three-node", settings).await?;
     recreate(&cluster, "redis.db1", "lww")?;
     let [one, other, isolated] = &cluster.nodes()?[..] else { panic!("three nodes") };
@@ -239,7 +244,9 @@ async fn a_replica_that_missed_a_renewal_reports_no_expiry() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn other_datacenters_keep_their_names_and_other_protocols_get_no_false_ones() -> Result<()> {
-    let cluster = Cluster::start_with("two-dc-uneven", &["listen.resp_keyspace_events=KA"]).await?;
+    let cluster =
+        Cluster::start_with("two-dc-uneven", &["listen.resp_keyspace_events=KA", NO_TIMEOUT])
+            .await?;
     let [first, .., last] = &cluster.nodes()?[..] else { panic!("several nodes") };
     let subscriber = &mut subscribe(&last.resp);
     Client::connect(&first.resp).tell("HSET h f 1;HINCRBY h f 1;HDEL h f");
@@ -262,7 +269,8 @@ async fn other_datacenters_keep_their_names_and_other_protocols_get_no_false_one
 #[tokio::test(flavor = "multi_thread")]
 async fn subscribers_get_the_events_of_the_databases_that_they_may_read() -> Result<()> {
     let cluster =
-        Cluster::start_with("three-node", &["listen.password=the-bootstrap-password"]).await?;
+        Cluster::start_with("three-node", &["listen.password=the-bootstrap-password", NO_TIMEOUT])
+            .await?;
     let cli =
         |line: &str| cluster.meridian(&Vec::from_iter(line.split(' ').chain(["--password", ROOT])));
     cli("user create ann --role read:redis.channels --role read:redis.db1 --no-password")?;

@@ -27,8 +27,12 @@ async fn the_nodes_save_only_the_changes_and_restore_all() -> Result<()> {
     key.run("backup keygen")?;
     other_key.run("backup keygen")?;
     key.refuses("backup keygen", "exists")?;
-    let settings =
-        [format!("backup.location={}", location.name), format!("backup.key_file={}", key.name)];
+    let settings = [
+        format!("backup.location={}", location.name),
+        format!("backup.key_file={}", key.name),
+        // A busy debug build needs more than the default for the large `MSET` and `HSET`.
+        "replication.request_timeout_ms=60000".to_owned(),
+    ];
     let cluster =
         Cluster::start_with("three-node", Vec::from(settings.map(|it| &*it.leak())).leak()).await?;
     location.environment.push(("MERIDIAN_BACKUP_KEY_FILE", key.name));
