@@ -6,7 +6,7 @@ use meridian_tests::{Cluster, Node, eventually};
 use meridian_types::{ConsistencyLevel as Level, WriteId};
 
 use super::model::SCANNED;
-use super::operation::{Call, Client, If, Op, Ttl};
+use super::operation::{Call, Client, INDEX, If, Op, Ttl};
 use super::rest::Rest;
 use super::scenarios::Table;
 use super::setting::Policy;
@@ -37,7 +37,7 @@ impl Fixture {
         let cluster = Cluster::start_with(TOPOLOGY, SETTINGS).await?;
         let node = cluster.nodes()?.into_iter().find(|it| it.name == "us-1").unwrap();
         for policy in Policy::ALL {
-            for table in [Table::Plain, Table::DefaultTtl, Table::Scanned] {
+            for table in Table::ALL {
                 create(&cluster, &node, policy, table).await?;
             }
         }
@@ -74,16 +74,28 @@ async fn create(
     table: Table,
 ) -> anyhow::Result<()> {
     let (name, ttl) = (table_name(policy, table), format!("--ttl={DEFAULT_TTL_HOURS}h"));
+    // A typed table can have neither sort keys nor an index, so it refuses their operations.
+    let is_typed = policy == Policy::Typed;
     let policy = if policy == Policy::Merge { "merge:max".to_owned() } else { policy.name() };
     let mut arguments = vec!["table", "create", &name, "--policy", &policy];
-    arguments.extend((table == Table::DefaultTtl).then_some(ttl.as_str()));
+    arguments.extend(table.has_default_ttl().then_some(ttl.as_str()));
+    arguments.extend((table.is_sorted() && !is_typed).then_some("--sort-key"));
     cluster.meridian(&arguments)?;
     let run = |op, key: u64| {
         let key = key.to_string();
-        let call = Call { table: &name, keys: [&key; 2], level: Level::All, write_ids: None };
+        let call = Call {
+            table: &name,
+            keys: [&key; 2],
+            level: Level::All,
+            write_ids: None,
+            is_indexed: false,
+        };
         Rest::new(&node.rest, false).run(op, call)
     };
     eventually("every replica serves the table", async || run(Op::Scan, 0).is_ok()).await?;
+    if table == Table::Indexed && !is_typed {
+        cluster.meridian(&["index", "create", &name, INDEX, "--field", INDEX])?;
+    }
     if table == Table::Scanned {
         let put = |ttl| Op::Put(1, ttl, If::Always);
         let dead = [(put(Ttl::Past), 8), (put(Ttl::Unset), 9), (Op::Delete(If::Always), 9)];

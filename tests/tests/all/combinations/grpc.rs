@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use meridian_service::RequestError;
 use meridian_wire::client::{SESSION, consistency, error_of};
+use meridian_wire::v1::item_write::Action;
 use meridian_wire::v1::operation::Operation as Update;
 use meridian_wire::v1::{self, list_command as list, read_key_request as read};
 use prost::Message;
@@ -20,18 +21,26 @@ pub(super) struct Grpc {
     versions: Vec<String>,
 }
 
+/// A message with these fields. A struct expression cannot build a non-exhaustive one.
+macro_rules! message {
+    ($message:ident { $($field:ident $(: $value:expr)?),* }) => {{
+        let mut message = v1::$message::default();
+        $(message.$field = message!(@value $field $($value)?);)*
+        message
+    }};
+    (@value $field:ident) => { $field };
+    (@value $field:ident $value:expr) => { $value };
+}
+
 /// A request for the table and level of a call.
 macro_rules! request {
-    ($call:ident, $message:ident { $($field:ident $(: $value:expr)?),* }) => {{
-        #[allow(clippy::needless_update, reason = "some messages have no other field")]
-        let request = v1::$message {
+    ($call:ident, $message:ident { $($fields:tt)* }) => {
+        message!($message {
             table: $call.table.to_owned(),
             consistency: consistency($call.level).into(),
-            $($field $(: $value)?,)*
-            ..Default::default()
-        };
-        request
-    }};
+            $($fields)*
+        })
+    };
 }
 
 impl Grpc {
@@ -71,11 +80,7 @@ impl Grpc {
         let context = self.context.clone().filter(|_| op.condition() == If::Context);
         let item = v1::Write { context, ..item(0, value, op.ttl(), call) };
         let mut put = request!(call, PutRequest { item: Some(item.clone()) });
-        put.set_condition(match op.condition() {
-            If::Absent => v1::Condition::Absent,
-            If::Present => v1::Condition::Present,
-            _ => v1::Condition::None,
-        });
+        put.set_condition(condition(op));
         let done: v1::WriteResponse = match op.condition() {
             If::Version => {
                 let if_match =
@@ -113,23 +118,108 @@ impl Grpc {
         let request = request!(call, MultiGetRequest { keys: call.keys.map(bytes).into() });
         let found: v1::MultiGetResponse = self.send("Kv/MultiGet", request)?;
         let rows = found.results.into_iter().map(|it| match it.result.unwrap() {
-            v1::get_result::Result::Ok(row) => Ok(values(row)?.iter().map(|it| it.0).collect()),
+            v1::get_result::Result::Ok(row) => {
+                Ok(values(row.values)?.iter().map(|it| it.0).collect())
+            }
             v1::get_result::Result::Error(error) => Err(failure(error.try_into().unwrap())),
         });
         rows.collect::<Reply<_>>().map(Answer::Rows)
     }
 
     fn scan(&mut self, call: Call<'_>) -> Reply<Vec<u64>> {
-        let (mut cursor, mut keys) = (None, Vec::new());
-        loop {
+        let rows = pages(|cursor| {
             let page: v1::ScanResponse =
                 self.send("Kv/Scan", request!(call, ScanRequest { cursor }))?;
-            keys.extend(page.rows.into_iter().map(|row| row.key));
-            cursor = page.next;
-            if cursor.is_none() {
-                return sorted(keys).into_iter().map(number).collect();
-            }
+            Ok((page.rows, page.next))
+        })?;
+        rows.into_iter().map(|row| number(row.key)).collect::<Reply<_>>().map(sorted)
+    }
+
+    fn query(&mut self, bounds: [u64; 2], call: Call<'_>) -> Reply {
+        let matches = pages(|cursor| {
+            let (index, [gte, lte]) = (INDEX.to_owned(), bounds.map(|it| Some(call.term(it))));
+            let query = request!(call, QueryIndexRequest { index, gte, lte, limit: 1, cursor });
+            let page: v1::QueryIndexResponse = self.send("Indexes/Query", query)?;
+            Ok((page.matches, page.next))
+        })?;
+        found(matches.into_iter().map(|it| (it.key, it.values)), call.keys)
+    }
+
+    fn read_items(&mut self, op: Op, call: Call<'_>) -> Reply {
+        let mut items = pages(|cursor| {
+            let equals = (op != Op::MultiGet).then(|| bytes(SORT_KEYS[0]));
+            let (partition, range) = (bytes(call.keys[0]), Some(message!(SortKeyRange { equals })));
+            let mut read = request!(call, ReadItemsRequest { partition, range, limit: 1, cursor });
+            read.with_context = op == Op::GetContext;
+            let page: v1::ReadItemsResponse = self.send("Items/Read", read)?;
+            Ok((page.items, page.next))
+        })?;
+        match op {
+            Op::Get => return values(items.pop().unwrap_or_default().values).map(Answer::Values),
+            Op::GetContext => self.context = items.pop().and_then(|it| it.context),
+            Op::GetVersion => self.versions = items.into_iter().map(|it| it.version).collect(),
+            _ => return found(items.into_iter().map(|it| (it.sort_key, it.values)), SORT_KEYS),
         }
+        Ok(DONE)
+    }
+
+    fn item_write(&self, index: usize, value: Option<u64>, op: Op) -> v1::ItemWrite {
+        message!(ItemWrite {
+            sort_key: bytes(SORT_KEYS[index]),
+            action: Some(value.map(bytes).map_or(Action::Delete(true), Action::Put)),
+            expiry: value.and(expiry(op.ttl())),
+            context: self.context.clone().filter(|_| op.condition() == If::Context),
+            condition: condition(op).into(),
+            if_version: self.versions.first().filter(|_| op.condition() == If::Version).cloned()
+        })
+    }
+
+    fn items(&mut self, op: Op, call: Call<'_>) -> Reply {
+        let writes = match op {
+            Op::Put(value, ..) => vec![self.item_write(0, Some(value), op)],
+            Op::Delete(_) => vec![self.item_write(0, None, op)],
+            Op::AtomicBatch(values, _) => {
+                [0, 1].map(|at| self.item_write(at, values[at], op)).into()
+            }
+            Op::DeleteRange(start) => {
+                let range = message!(SortKeyRange { start: bytes(SORT_KEYS[start]) });
+                vec![message!(ItemWrite { action: Some(Action::DeleteRange(range)) })]
+            }
+            _ => return self.read_items(op, call),
+        };
+        let v1::Write { key, write_id, .. } = item(0, None, Ttl::Unset, call);
+        let request = request!(call, WriteItemsRequest { partition: key, writes, write_id });
+        Ok(Answer::Applied(self.send::<v1::WriteItemsResponse>("Items/Write", request)?.applied))
+    }
+
+    fn bounded(&mut self, op: Op, call: Call<'_>) -> Reply {
+        let v1::Write { key, write_id, .. } = item(0, None, Ttl::Unset, call);
+        let counter: v1::BoundedResponse = if let Op::AddBounded(amount) = op {
+            let request = request!(call, AddBoundedRequest { key, amount, write_id });
+            self.send("BoundedCounters/Add", request)?
+        } else {
+            self.send("BoundedCounters/Get", request!(call, GetBoundedRequest { key }))?
+        };
+        let value = counter.exists.then_some(number(counter.value.to_string())?);
+        match counter.refusal() {
+            v1::BoundedRefusal::None => Ok(Answer::Numbers(Vec::from_iter(value))),
+            v1::BoundedRefusal::SoldOut => Ok(Answer::Applied(false)),
+            _ => Err(Failure::malformed(counter)),
+        }
+    }
+
+    fn stream(&mut self, call: Call<'_>) -> Reply<Vec<u64>> {
+        let entries = pages(|cursor| {
+            let key = bytes(call.keys[0]);
+            let range = request!(call, StreamRangeRequest { key, limit: 1, cursor });
+            let page: v1::StreamRangeResponse = self.send("Streams/Range", range)?;
+            Ok((page.entries, page.next))
+        })?;
+        let numbers = entries.into_iter().map(|it| {
+            let fields = it.fields.iter().map(|it| pair(number(&it.name)?, number(&it.value)?));
+            entry(&it.id, &fields.collect::<Reply<Vec<_>>>()?)
+        });
+        numbers.collect()
     }
 
     fn list(&mut self, op: Op, call: Call<'_>) -> Reply<Vec<u64>> {
@@ -186,6 +276,7 @@ impl Grpc {
 
     fn numbers(&mut self, op: Op, call: Call<'_>) -> Reply<Vec<u64>> {
         match op {
+            Op::Elements(Stream) => self.stream(call),
             Op::Scan => self.scan(call),
             Op::Add(List, ..) | Op::Remove(List, _) | Op::Pop(List) => self.list(op, call),
             Op::Elements(List) | Op::Count(List) | Op::Move => self.list(op, call),
@@ -204,7 +295,9 @@ impl Client for Grpc {
         let (key, with_context) = (bytes(call.keys[0]), op == Op::GetContext);
         let get = request!(call, GetRequest { key: key.clone(), with_context });
         match op {
-            Op::Get => values(self.send("Kv/Get", get)?).map(Answer::Values),
+            Op::Get => {
+                values(self.send::<v1::GetResponse>("Kv/Get", get)?.values).map(Answer::Values)
+            }
             Op::GetContext => {
                 self.context = self.send::<v1::GetResponse>("Kv/Get", get)?.context;
                 Ok(DONE)
@@ -224,6 +317,9 @@ impl Client for Grpc {
                 Ok(Answer::Applied(self.send::<v1::TouchResponse>("Kv/Touch", touch)?.changed))
             }
             Op::Batch(values, _) | Op::AtomicBatch(values, _) => self.batch(values, op, call),
+            Op::Item(_) | Op::DeleteRange(_) => self.items(op.inner(), call),
+            Op::Query(low, high) => self.query([low, high], call),
+            Op::AddBounded(_) | Op::Elements(Bounded) => self.bounded(op, call),
             _ => self.numbers(op, call).map(Answer::Numbers),
         }
     }
@@ -231,6 +327,27 @@ impl Client for Grpc {
 
 fn bytes(text: impl ToString) -> Bytes {
     text.to_string().into()
+}
+
+fn condition(op: Op) -> v1::Condition {
+    match op.condition() {
+        If::Absent => v1::Condition::Absent,
+        If::Present => v1::Condition::Present,
+        _ => v1::Condition::None,
+    }
+}
+
+/// Joins all pages. `read` returns the page at a cursor, and the next cursor.
+fn pages<T>(
+    mut read: impl FnMut(Option<Bytes>) -> Reply<(Vec<T>, Option<Bytes>)>,
+) -> Reply<Vec<T>> {
+    let (mut all, mut cursor) = read(None)?;
+    while cursor.is_some() {
+        let (page, next) = read(cursor)?;
+        all.extend(page);
+        cursor = next;
+    }
+    Ok(all)
 }
 
 fn expiry(ttl: Ttl) -> Option<v1::Expiry> {
@@ -246,7 +363,7 @@ fn expiry(ttl: Ttl) -> Option<v1::Expiry> {
 fn item(key: usize, value: Option<u64>, ttl: Ttl, call: Call<'_>) -> v1::Write {
     v1::Write {
         key: bytes(call.keys[key]),
-        value: value.map(bytes),
+        value: value.map(|it| call.value(it).into()),
         expiry: value.and(expiry(ttl)),
         context: None,
         write_id: call.write_ids.map(|ids| Bytes::copy_from_slice(&ids[key].to_bytes())),
@@ -278,9 +395,14 @@ fn failure(error: RequestError) -> Failure {
     Failure::new(error.code().id, error.effect().name(), &error.to_string())
 }
 
-fn values(found: v1::GetResponse) -> Reply<Vec<(u64, Option<u64>)>> {
+fn found(rows: impl Iterator<Item = (Bytes, Vec<v1::Value>)>, names: [&str; 2]) -> Reply {
+    let rows = rows.map(|(name, siblings)| Ok((position(names, name)?, values(siblings)?)));
+    rows.collect::<Reply<_>>().map(Answer::Found)
+}
+
+fn values(siblings: Vec<v1::Value>) -> Reply<Siblings> {
     let value = |it: v1::Value| Ok((number(it.value)?, it.expires_ms.map(hours_until)));
-    found.values.into_iter().map(value).collect::<Reply<_>>().map(sorted)
+    siblings.into_iter().map(value).collect::<Reply<_>>().map(sorted)
 }
 
 fn element(field: Option<Bytes>, element: Option<v1::Element>) -> Reply<u64> {

@@ -1,10 +1,11 @@
 //! Every operation on every policy, level and protocol gives the answer and leaves the state of one
 //! model, or is refused by a documented rule and changes nothing.
 //!
-//! The full product of scenarios and settings takes minutes, so each scenario runs on a fixed sample:
+//! The full product of scenarios and settings takes minutes, so each scenario runs on a sample:
 //! every policy at every level, and every policy on every protocol at `ANY`, at a serial level and
-//! at the others. `MERIDIAN_COMBINATIONS=all` runs the full product; any other value does so for
-//! the scenarios whose name contains it.
+//! at the others. `MERIDIAN_SAMPLE` is the sample's seed, or `all` for the full product.
+//! `MERIDIAN_COMBINATIONS=index,retry` runs the full product of the scenarios whose name contains
+//! one of these words.
 
 mod fixture;
 mod grpc;
@@ -22,6 +23,7 @@ mod support_page;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use fixture::Fixture;
+use meridian_base::random::mix;
 use runner::Runner;
 use setting::Setting;
 
@@ -29,15 +31,29 @@ use setting::Setting;
 const CLIENTS: usize = 24;
 
 #[tokio::test]
+#[allow(clippy::print_stdout, reason = "a client that panics must not hide the seed")]
 async fn every_combination_follows_the_model_or_is_refused() {
-    let filter = std::env::var_os("MERIDIAN_COMBINATIONS").map(|it| it.into_string().unwrap());
+    let variable = |name| std::env::var_os(name).map(|it| it.into_string().unwrap());
+    let filter = variable("MERIDIAN_COMBINATIONS");
+    let sample = variable("MERIDIAN_SAMPLE").unwrap_or_else(|| "0".to_owned());
+    let seed = (filter.is_none() && sample != "all")
+        .then(|| sample.parse::<u64>().expect("MERIDIAN_SAMPLE is a number or `all`"));
+    let selection = match &filter {
+        Some(words) => format!("MERIDIAN_COMBINATIONS={words}"),
+        None => format!("MERIDIAN_SAMPLE={sample}"),
+    };
+    println!("{selection}");
     let (settings, mut scenarios) = (Setting::all(), scenarios::all());
-    scenarios
-        .retain(|it| filter.as_ref().is_none_or(|name| name == "all" || it.name.contains(name)));
-    assert!(!scenarios.is_empty(), "no scenario matches {filter:?}");
-    let plan = Vec::from_iter(scenarios.iter().zip(0..).map(|(scenario, seed)| {
+    if let Some(words) = filter.filter(|it| it != "all") {
+        scenarios.retain(|it| words.split(',').any(|word| it.name.contains(word)));
+    }
+    assert!(!scenarios.is_empty(), "no scenario matches {selection}");
+    let plan = Vec::from_iter(scenarios.iter().zip(0..).map(|(scenario, index)| {
         let fitting = settings.iter().copied().filter(|it| (scenario.fits)(*it)).collect();
-        (scenario, if filter.is_some() { fitting } else { setting::sample(fitting, seed) })
+        match seed {
+            Some(seed) => (scenario, setting::sample(fitting, mix(seed).wrapping_add(index))),
+            None => (scenario, fitting),
+        }
     }));
     let (fixture, next) = (Fixture::start().await.unwrap(), AtomicUsize::new(0));
     let work = || {
@@ -56,5 +72,5 @@ async fn every_combination_follows_the_model_or_is_refused() {
         let clients = [(); CLIENTS].map(|()| scope.spawn(work));
         clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
     });
-    assert!(mismatches.is_empty(), "{}", report::report(&mismatches));
+    assert!(mismatches.is_empty(), "{selection}: {}", report::report(&mismatches));
 }

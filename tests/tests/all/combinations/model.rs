@@ -1,7 +1,7 @@
 //! Two keys in memory. The model knows nothing of sessions or replicas, and of a level only whether
 //! it is serial.
 
-use super::operation::{Answer, Collection, DONE, If, Op, Ttl, sorted};
+use super::operation::{Answer, Collection, DONE, If, Op, Siblings, Ttl, sorted};
 use super::refusals::{SIBLINGS, WRONG_TYPE};
 use super::setting::{Policy, Protocol};
 
@@ -26,6 +26,9 @@ struct Key {
     entries: Vec<Entry>,
     /// The last step that changed anything, even if only the TTL.
     changed: u32,
+    /// The last entry that a stream's group has delivered, and those that are not acknowledged.
+    delivered: u64,
+    pending: Vec<u64>,
 }
 
 #[derive(Clone)]
@@ -79,8 +82,11 @@ impl Model {
                 let row = |key| Ok(self.get(key)?.iter().map(|it| it.0).collect());
                 return (0..2).map(row).collect::<Expected<_>>().map(Answer::Rows);
             }
-            // Paxos can replace or delete a collection, but reads only strings.
-            Op::Watch | Op::Touch(_) if self.serial && self.keys[0].collection.is_some() => {
+            // Paxos can replace or delete a collection, but reads only strings. A touch with a past
+            // deadline is a delete.
+            Op::Watch | Op::Touch(Ttl::Unset | Ttl::Hours(_))
+                if self.serial && self.keys[0].collection.is_some() =>
+            {
                 return Err(WRONG_TYPE);
             }
             Op::GetContext | Op::GetVersion | Op::Watch => self.seen = self.keys[0].clone(),
@@ -93,6 +99,22 @@ impl Model {
                 self.only_ttl(0)?;
                 return Ok(Answer::Applied(self.keys[0].expire(hours(ttl))));
             }
+            // An item keeps the longest TTL of its siblings.
+            Op::Item(&Op::Put(value, Ttl::Keep, condition)) => {
+                let hours = longest(&self.visible(0));
+                self.write(0, Some(value), hours.map_or(Ttl::Unset, Ttl::Hours), condition)?;
+            }
+            Op::Item(Op::MultiGet) => {
+                return Ok(self.found(|key| self.keys[key].entries.first().map(|_| 0)));
+            }
+            Op::Item(op) => return self.evaluate(*op),
+            Op::DeleteRange(start) => self.keys[start..].fill(Key::default()),
+            Op::Query(low, high) => {
+                let values = |key| self.visible(key).into_iter().map(|it| it.0);
+                return Ok(self.found(|key| values(key).find(|it| (low..=high).contains(it))));
+            }
+            Op::AddBounded(amount) => return self.add_bounded(amount),
+            Op::CreateGroup => _ = self.typed(0, Some(Collection::Stream))?,
             Op::Rename => self.keys[1] = std::mem::take(&mut self.keys[0]),
             _ => {
                 let numbers = self.numbers(op)?;
@@ -120,6 +142,10 @@ impl Model {
             Op::Pop(kind) => Vec::from_iter(self.typed(0, Some(kind))?.pop()),
             Op::Elements(kind) => self.typed(0, Some(kind))?.elements(),
             Op::Count(kind) => vec![self.typed(0, Some(kind))?.entries.len() as u64],
+            Op::ReadGroup => Vec::from_iter(self.keys[0].deliver()),
+            Op::Acknowledge(id) => {
+                vec![self.keys[0].pending.extract_if(.., |it| *it == id).count() as u64]
+            }
             Op::Move => {
                 let moved = self.typed(0, Some(Collection::List))?.pop();
                 moved.map(|value| self.add(1, Collection::List, value)).transpose()?;
@@ -127,6 +153,19 @@ impl Model {
             }
             _ => unreachable!("{op:?} returns no numbers"),
         })
+    }
+
+    /// The keys that have a rank, in its order.
+    fn found(&self, rank: impl Fn(usize) -> Option<u64>) -> Answer {
+        let ranked = sorted((0..2).filter_map(|key| Some((rank(key)?, key))).collect());
+        Answer::Found(ranked.into_iter().map(|(_, key)| (key, self.visible(key))).collect())
+    }
+
+    fn add_bounded(&mut self, amount: i64) -> Expected {
+        let value = self.typed(0, Some(Collection::Bounded))?.elements().pop().unwrap_or(0);
+        let Some(sum) = value.checked_add_signed(amount) else { return Ok(Answer::Applied(false)) };
+        self.keys[0].entries = vec![self.entry(0, sum)];
+        Ok(Answer::Numbers(vec![sum]))
     }
 
     fn holds(&self, condition: If) -> bool {
@@ -144,18 +183,18 @@ impl Model {
         }
     }
 
-    fn visible(&self, key: usize) -> Vec<(u64, Option<u64>)> {
+    fn visible(&self, key: usize) -> Siblings {
         let mut values =
             sorted(self.keys[key].entries.iter().map(|it| (it.value, it.hours)).collect());
         if self.policy == Policy::Merge {
             // The function is `max`, and the result lives as long as any sibling.
-            let longest = values.iter().map(|it| it.1).max_by_key(|it| it.unwrap_or(u64::MAX));
-            return Vec::from_iter(values.pop().map(|it| it.0).zip(longest));
+            let longest = longest(&values);
+            return Vec::from_iter(values.pop().map(|it| (it.0, longest)));
         }
         values
     }
 
-    fn get(&self, key: usize) -> Expected<Vec<(u64, Option<u64>)>> {
+    fn get(&self, key: usize) -> Expected<Siblings> {
         match self.visible(key) {
             _ if self.keys[key].collection.is_some() => Err(WRONG_TYPE),
             values if values.len() > 1 && self.protocol == Protocol::Resp => Err(SIBLINGS),
@@ -210,7 +249,7 @@ impl Model {
         Ok(sum)
     }
 
-    /// Returns the length of a list, and otherwise the number of new elements.
+    /// Returns the length of a list, the ID of a stream's entry, or else the number of new elements.
     fn add(&mut self, key: usize, kind: Collection, value: u64) -> Expected<u64> {
         let entry = self.entry(key, value);
         let key = self.typed(key, Some(kind))?;
@@ -221,7 +260,7 @@ impl Model {
         let replaced = key.remove(value);
         key.entries.push(entry);
         key.entries.sort_by_key(|it| it.value);
-        Ok(1 - replaced)
+        Ok(if kind == Collection::Stream { value } else { 1 - replaced })
     }
 }
 
@@ -249,9 +288,19 @@ impl Key {
         self.entries.extract_if(.., |it| it.value == value).count() as u64
     }
 
+    fn deliver(&mut self) -> Option<u64> {
+        self.delivered = self.elements().into_iter().find(|it| *it > self.delivered)?;
+        self.pending.push(self.delivered);
+        Some(self.delivered)
+    }
+
     fn pop(&mut self) -> Option<u64> {
         (!self.entries.is_empty()).then(|| self.entries.remove(0).value)
     }
+}
+
+fn longest(values: &Siblings) -> Option<u64> {
+    values.iter().map(|it| it.1).max_by_key(|it| it.unwrap_or(u64::MAX))?
 }
 
 fn hours(ttl: Ttl) -> Option<u64> {

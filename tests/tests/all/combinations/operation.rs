@@ -1,6 +1,7 @@
 //! Operations and their answers, independent of any protocol.
 //!
-//! Values and elements are numbers. In a map or sorted set, the number is both name and value.
+//! Values and elements are numbers. In a map or sorted set, the number is both name and value. In a
+//! stream it is also the ID.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -9,6 +10,9 @@ use meridian_types::{ConsistencyLevel as Level, WriteId};
 use super::setting::Protocol;
 
 pub(super) const HOUR_MS: u64 = 3_600_000;
+
+/// The name of the index, and of its field.
+pub(super) const INDEX: &str = "n";
 
 /// An operation on the first of a scenario's two keys, unless it says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -46,6 +50,20 @@ pub(super) enum Op {
     Multi(usize, If),
     /// Increments the key in Lua.
     Script,
+    /// Runs the operation on the items `0` and `1` of one partition, in place of the two keys.
+    Item(&'static Self),
+    /// Deletes the items from this sort key on.
+    DeleteRange(usize),
+    /// Finds the keys with a value in this inclusive range, one on each page.
+    Query(u64, u64),
+    /// Adds to a bounded counter. It must not take more than the local share, unless that is more
+    /// than the whole value.
+    AddBounded(i64),
+    /// Creates a stream's only consumer group.
+    CreateGroup,
+    /// Delivers the group's next entry.
+    ReadGroup,
+    Acknowledge(u64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -54,6 +72,10 @@ pub(super) enum Collection {
     Map,
     SortedSet,
     List,
+    /// It must keep an entry.
+    Stream,
+    /// A bounded counter, whose only element is its value.
+    Bounded,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -76,19 +98,36 @@ pub(super) enum If {
 }
 
 impl Op {
+    /// The operation without [`Op::Item`].
+    pub(super) fn inner(self) -> Self {
+        if let Self::Item(op) = self { *op } else { self }
+    }
+
+    pub(super) fn is_on_items(self) -> bool {
+        matches!(self, Self::Item(_) | Self::DeleteRange(_))
+    }
+
+    pub(super) fn writes_stream(self) -> bool {
+        use Op::*;
+        matches!(self, Add(Collection::Stream, ..) | Remove(Collection::Stream, _))
+            || matches!(self, CreateGroup | ReadGroup | Acknowledge(_))
+    }
+
     pub(super) fn is_read(self) -> bool {
         use Op::*;
-        matches!(self, Get | GetContext | GetVersion | MultiGet | Scan | Elements(_) | Count(_))
+        matches!(self.inner(), Get | GetContext | GetVersion | MultiGet)
+            || matches!(self, Scan | Elements(_) | Count(_) | Query(..))
     }
 
     pub(super) fn uses_both_keys(self) -> bool {
         use Op::*;
         matches!(self, MultiGet | Batch(..) | AtomicBatch(..) | Move | Rename | Multi(1, _))
+            || matches!(self, Item(AtomicBatch(..)) | DeleteRange(_))
     }
 
     pub(super) fn ttl(self) -> Ttl {
         use Op::*;
-        match self {
+        match self.inner() {
             Put(_, ttl, _) | Touch(ttl) | Batch(_, ttl) | AtomicBatch(_, ttl) => ttl,
             Increment(ttl) | Add(_, _, ttl) => ttl,
             _ => Ttl::Unset,
@@ -96,7 +135,7 @@ impl Op {
     }
 
     pub(super) fn condition(self) -> If {
-        match self {
+        match self.inner() {
             Self::Put(_, _, condition) | Self::Delete(condition) | Self::Multi(_, condition) => {
                 condition
             }
@@ -110,7 +149,8 @@ impl Op {
         let is_resp = protocol == Protocol::Resp;
         match self {
             Watch | Rename | GetSet(_) | Multi(..) | Script => is_resp,
-            GetVersion => !is_resp,
+            _ if self.writes_stream() || self == Count(Collection::Stream) => is_resp,
+            GetVersion | Item(_) | DeleteRange(_) | Query(..) => !is_resp,
             Delete(If::Absent | If::Present) | Batch([Some(_), None] | [None, Some(_)], _) => {
                 !is_resp
             }
@@ -141,16 +181,20 @@ pub(super) fn hours_until(deadline: u64) -> u64 {
     (deadline + HOUR_MS / 2).saturating_sub(now_ms()) / HOUR_MS
 }
 
+/// The values of a key in ascending order, each with its TTL in hours.
+pub(super) type Siblings = Vec<(u64, Option<u64>)>;
+
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Answer {
     /// Whether the condition held or, for a touch, whether the TTL changed.
     Applied(bool),
     /// Elements, counts or sums.
     Numbers(Vec<u64>),
-    /// The siblings of a key in ascending order, each with its TTL in hours.
-    Values(Vec<(u64, Option<u64>)>),
+    Values(Siblings),
     /// The siblings of each key.
     Rows(Vec<Vec<u64>>),
+    /// Keys or items in the order of the reply, each with its index and its siblings.
+    Found(Vec<(usize, Siblings)>),
     /// A whole collection with its TTL.
     Collection(Collection, Vec<u64>, Option<u64>),
 }
@@ -179,14 +223,24 @@ impl Failure {
 
 pub(super) type Reply<T = Answer> = Result<T, Failure>;
 
+/// Parses digits, or a document of [`Call::value`].
 pub(super) fn number(text: impl AsRef<[u8]>) -> Reply<u64> {
     let text = String::from_utf8_lossy(text.as_ref());
-    text.parse().map_err(|_invalid| Failure::malformed(text))
+    let in_document = text.strip_suffix("\"}").and_then(|it| it.rsplit(':').next());
+    in_document.unwrap_or(&text).parse().map_err(|_invalid| Failure::malformed(&text))
 }
 
 /// An element of a map or sorted set.
 pub(super) fn pair(name: u64, value: u64) -> Reply<u64> {
     (name == value).then_some(name).ok_or_else(|| Failure::malformed((name, value)))
+}
+
+/// An entry of a stream, whose only field holds this number.
+pub(super) fn entry(id: &str, fields: &[u64]) -> Reply<u64> {
+    match *fields {
+        [number] if id == format!("{number}-0") => Ok(number),
+        _ => Err(Failure::malformed((id, fields))),
+    }
 }
 
 pub(super) fn sorted<T: Ord>(mut items: Vec<T>) -> Vec<T> {
@@ -202,6 +256,32 @@ pub(super) struct Call<'a> {
     pub(super) level: Level,
     /// One for each key.
     pub(super) write_ids: Option<[WriteId; 2]>,
+    /// Whether values are JSON documents.
+    pub(super) is_indexed: bool,
+}
+
+impl Call<'_> {
+    /// The text that a put stores.
+    pub(super) fn value(self, number: u64) -> String {
+        match self.is_indexed {
+            true => format!(r#"{{"{INDEX}":{}}}"#, self.term(number)),
+            false => number.to_string(),
+        }
+    }
+
+    /// The indexed field as JSON. Its prefix keeps other scenarios' keys out of a query.
+    pub(super) fn term(self, digit: u64) -> String {
+        format!(r#""{}:{digit}""#, self.keys[0])
+    }
+}
+
+/// The sort keys of a partition's items.
+pub(super) const SORT_KEYS: [&str; 2] = ["0", "1"];
+
+/// The index of a key or sort key that a reply names.
+pub(super) fn position(names: [&str; 2], name: impl AsRef<[u8]>) -> Reply<usize> {
+    let name = String::from_utf8_lossy(name.as_ref());
+    names.iter().position(|it| *it == name).ok_or_else(|| Failure::malformed(name))
 }
 
 /// A connection, with its session and the context and version that it read last.

@@ -3,9 +3,9 @@
 
 use meridian_types::ConsistencyLevel as Level;
 
-use super::operation::Collection::List;
+use super::operation::Collection::{Bounded, List, Stream};
 use super::operation::Op::{self, *};
-use super::setting::{Policy, is_serial};
+use super::setting::{Policy, is_quorum, is_serial};
 
 const INVALID_ARGUMENT: &str = "MER-1001";
 const LEVEL_REFUSED: &str = "MER-1006";
@@ -35,6 +35,15 @@ pub(super) const RULES: &[Rule] = &[
         reason: "Only a typed table interprets its values; the others store opaque bytes",
     },
     Rule {
+        applies: |op, policy, level| {
+            // A serial query is refused before its index is looked up.
+            (op.is_on_items() || matches!(op, Query(..)) && !is_serial(level))
+                && policy == Policy::Typed
+        },
+        code: INVALID_ARGUMENT,
+        reason: "A typed table has neither sort keys nor indexes",
+    },
+    Rule {
         applies: |op, policy, level| reads_replicas(op, policy) && level == Level::Any,
         code: LEVEL_REFUSED,
         reason: "`ANY` can be met without a replica, and a read needs one",
@@ -47,21 +56,37 @@ pub(super) const RULES: &[Rule] = &[
         reason: "Paxos decides a whole value, not a command on a typed key",
     },
     Rule {
-        applies: |op, _, level| matches!(op, Scan | AtomicBatch(..)) && is_serial(level),
+        applies: |op, _, level| {
+            matches!(op, Scan | Query(..) | AtomicBatch(..)) && is_serial(level)
+        },
         code: LEVEL_REFUSED,
         reason: "Paxos decides each key separately",
     },
+    Rule {
+        applies: |op, _, level| op.is_on_items() && is_serial(level),
+        code: LEVEL_REFUSED,
+        reason: "Paxos decides a whole value, not the items of a partition",
+    },
+    Rule {
+        applies: |op, _, level| matches!(op, AddBounded(_)) && !is_quorum(level),
+        code: INVALID_ARGUMENT,
+        reason: "Without a quorum, two replicas could spend the same share",
+    },
 ];
+
+/// The rule that the leading replica checks, after the key's type.
+pub(super) const AFTER_TYPE_CHECK: usize = RULES.len() - 1;
 
 fn needs_types(op: Op) -> bool {
     matches!(op, Add(..) | Remove(..) | Pop(_) | Elements(_) | Count(_) | Move)
-        || matches!(op, Increment(_) | GetSet(_))
+        || matches!(op, Increment(_) | GetSet(_) | AddBounded(_))
+        || op.writes_stream()
 }
 
 /// Whether the coordinator reads at the request's level. A command reads on its leading replica.
 fn reads_replicas(op: Op, policy: Policy) -> bool {
     match op {
-        Elements(List) | Count(List) => false,
+        Elements(List | Stream | Bounded) | Count(List | Stream) | Item(_) => false,
         Rename => policy != Policy::Typed,
         _ => op.is_read(),
     }

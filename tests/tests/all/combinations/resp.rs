@@ -48,9 +48,9 @@ impl Resp {
         }
     }
 
-    fn write(&mut self, key: &str, value: Option<u64>, op: Op) -> Reply {
+    fn write(&mut self, call: Call<'_>, value: Option<u64>, op: Op) -> Reply {
         let context = (op.condition() == If::Context).then_some(self.context.as_str());
-        let line = write(key, value, context, op.ttl());
+        let line = write(call.keys[0], value.map(|it| call.value(it)), context, op.ttl());
         let line = match op.condition() {
             If::Always | If::Context => line,
             If::Absent => format!("{line} NX"),
@@ -83,6 +83,12 @@ impl Resp {
         }
     }
 
+    fn read_group(&mut self, key: &str) -> Reply<Vec<u64>> {
+        let reply = self.send(&format!("XREADGROUP GROUP group ann COUNT 1 STREAMS {key} >"))?;
+        let Some(stream) = items(reply)?.pop() else { return Ok(Vec::new()) };
+        entries(&numbers(items(stream)?.remove(1))?)
+    }
+
     fn typed(&mut self, op: Op, [key, second]: [&str; 2]) -> Reply<Vec<u64>> {
         let found = self.numbers(&match op {
             Op::Increment(_) => format!("INCR {key}"),
@@ -107,6 +113,14 @@ impl Resp {
             Op::Count(Map) => format!("HLEN {key}"),
             Op::Count(SortedSet) => format!("ZCARD {key}"),
             Op::Count(List) => format!("LLEN {key}"),
+            Op::Add(Stream, n, _) => format!("XADD {key} {n} {n} {n}"),
+            Op::Remove(Stream, n) => format!("XDEL {key} {n}"),
+            Op::Elements(Stream) => format!("XRANGE {key} - +"),
+            Op::Count(Stream) => format!("XLEN {key}"),
+            Op::Acknowledge(n) => format!("XACK {key} group {n}"),
+            Op::Elements(Bounded) => format!("MERIDIAN.BGET {key}"),
+            Op::AddBounded(n @ 0..) => format!("MERIDIAN.BINCRBY {key} {n}"),
+            Op::AddBounded(n) => format!("MERIDIAN.BDECRBY {key} {}", -n),
             Op::Move => format!("LMOVE {key} {second} LEFT RIGHT"),
             _ => unreachable!("RESP has no {op:?}"),
         })?;
@@ -114,13 +128,15 @@ impl Resp {
             Op::Elements(Map | SortedSet) | Op::Pop(SortedSet) => {
                 found.chunks(2).map(|it| pair(it[0], it[1])).collect()
             }
+            Op::Elements(Stream) => entries(&found),
             _ => Ok(found),
         }
     }
 }
 
 impl Client for Resp {
-    fn run(&mut self, op: Op, Call { table, keys, level, .. }: Call<'_>) -> Reply {
+    fn run(&mut self, op: Op, call: Call<'_>) -> Reply {
+        let Call { table, keys, level, .. } = call;
         let wanted = [format!("SELECT {table}"), format!("CONSISTENCY {}", level.name())];
         if wanted != self.selected {
             wanted.iter().try_for_each(|line| self.send(line).map(drop))?;
@@ -136,7 +152,10 @@ impl Client for Resp {
         match op {
             Op::Watch => run(format!("WATCH {key}")),
             Op::Rename => run(format!("RENAME {key} {second}")),
-            Op::Batch([Some(a), Some(b)], _) => run(format!("MSET {key} {a} {second} {b}")),
+            Op::Batch([Some(a), Some(b)], _) => {
+                run(format!("MSET {key} {} {second} {}", call.value(a), call.value(b)))
+            }
+            Op::CreateGroup => run(format!("XGROUP CREATE {key} group 0")),
             Op::Batch([None, None], _) => run(format!("DEL {key} {second}")),
             Op::Get => self.get(key),
             Op::GetContext => {
@@ -151,15 +170,16 @@ impl Client for Resp {
                 rows.into_iter().map(numbers).collect::<Reply<_>>().map(Answer::Rows)
             }
             Op::Scan => self.scan(),
-            Op::Put(value, ..) => self.write(key, Some(value), op),
-            Op::Delete(_) => self.write(key, None, op),
+            Op::Put(value, ..) => self.write(call, Some(value), op),
+            Op::Delete(_) => self.write(call, None, op),
             Op::Touch(ttl) => {
                 let expire = ttl.deadline().map(|at| format!("PEXPIREAT {key} {at}"));
                 let line = expire.unwrap_or_else(|| format!("PERSIST {key}"));
                 Ok(Answer::Applied(self.numbers(&line)? == [1]))
             }
             Op::AtomicBatch(values, ttl) => {
-                let lines = [0, 1].map(|at| write(keys[at], values[at], None, ttl));
+                let lines = [0, 1]
+                    .map(|at| write(keys[at], values[at].map(|it| call.value(it)), None, ttl));
                 Ok(Answer::Applied(self.block(&lines)?.is_some()))
             }
             Op::Multi(other, _) => {
@@ -168,20 +188,30 @@ impl Client for Resp {
                     None => Ok(Answer::Applied(false)),
                 }
             }
-            _ => self.typed(op, keys).map(Answer::Numbers),
+            Op::ReadGroup => self.read_group(key).map(Answer::Numbers),
+            _ => match self.typed(op, keys) {
+                Err(failure) if failure.code == "SOLDOUT" => Ok(Answer::Applied(false)),
+                other => other.map(Answer::Numbers),
+            },
         }
     }
 }
 
-fn write(key: &str, value: Option<u64>, context: Option<&str>, ttl: Ttl) -> String {
+fn write(key: &str, value: Option<String>, context: Option<&str>, ttl: Ttl) -> String {
+    let ttl = if value.is_some() { ttl } else { Ttl::Unset };
     let line = value.map_or(format!("DEL {key}"), |value| format!("SET {key} {value}"));
     let line = context.map(|context| format!("MERIDIAN.{line} CTX {context}")).unwrap_or(line);
-    match value.map_or(Ttl::Unset, |_| ttl) {
+    match ttl {
         Ttl::Unset => line,
         Ttl::Hours(hours) => format!("{line} PX {}", hours * HOUR_MS),
         Ttl::Keep => format!("{line} KEEPTTL"),
         Ttl::Past => format!("{line} PXAT {}", ttl.deadline().unwrap()),
     }
+}
+
+/// A stream's entries, from the ID, field and value of each.
+fn entries(numbers: &[u64]) -> Reply<Vec<u64>> {
+    numbers.chunks(3).map(|it| pair(it[0], pair(it[1], it[2])?)).collect()
 }
 
 fn checked(reply: Value) -> Reply<Value> {
@@ -199,12 +229,12 @@ fn items(reply: Value) -> Reply<Vec<Value>> {
     reply.into_sequence().map_err(Failure::malformed)?.into_iter().map(checked).collect()
 }
 
-/// All numbers in a reply, at any depth.
+/// All numbers and stream IDs in a reply, at any depth.
 fn numbers(reply: Value) -> Reply<Vec<u64>> {
     match reply {
         Value::Nil => Ok(Vec::new()),
         Value::Int(value) => Ok(vec![number(value.to_string())?]),
-        Value::BulkString(text) => Ok(vec![number(text)?]),
+        Value::BulkString(text) => Ok(vec![number(text.strip_suffix(b"-0").unwrap_or(&text))?]),
         other => Ok(items(other)?.into_iter().map(numbers).collect::<Reply<Vec<_>>>()?.concat()),
     }
 }

@@ -49,6 +49,8 @@ impl Rest {
             Some("map") => Map,
             Some("sorted_set") => SortedSet,
             Some("list") => List,
+            Some("stream") => Stream,
+            Some("bounded") => Bounded,
             Some(_) => return Err(Failure::malformed(found)),
         };
         Ok(Answer::Collection(kind, elements(&found)?, found["expires"].as_u64().map(hours_until)))
@@ -108,7 +110,7 @@ impl Rest {
         let items = [0, 1].map(|at| {
             json!({
                 "key": call.keys[at],
-                "value": values[at].map(|value| value.to_string()),
+                "value": values[at].map(|value| call.value(value)),
                 "expires": values[at].and(op.ttl().deadline()),
                 "write_id": call.write_ids.map(|ids| ids[at].to_string()),
             })
@@ -119,15 +121,93 @@ impl Rest {
         Ok(Answer::Applied(applied == [true; 2]))
     }
 
-    fn scan(&mut self, call: Call<'_>) -> Reply {
-        let (mut cursor, mut keys) = (String::new(), Vec::new());
+    /// Joins the arrays with this name of all pages.
+    fn pages(&mut self, url: &str, name: &str) -> Reply<Value> {
+        let (mut cursor, mut all) = (String::new(), Vec::new());
         loop {
-            let page = self.get(&(url("kv", "", call) + &cursor))?;
-            keys.extend(each(&page["rows"], |row| scalar(&row["key"]))?);
-            let Some(next) = page["next"].as_str() else {
-                return Ok(Answer::Numbers(sorted(keys)));
-            };
+            let page = self.get(&format!("{url}{cursor}"))?;
+            all.extend(each(&page[name], |it| Ok(it.clone()))?);
+            let Some(next) = page["next"].as_str() else { return Ok(all.into()) };
             cursor = format!("&cursor={next}");
+        }
+    }
+
+    fn scan(&mut self, call: Call<'_>) -> Reply {
+        let rows = self.pages(&url("kv", "", call), "rows")?;
+        each(&rows, |row| scalar(&row["key"])).map(sorted).map(Answer::Numbers)
+    }
+
+    fn query(&mut self, bounds: [u64; 2], call: Call<'_>) -> Reply {
+        let [low, high] = bounds.map(|it| escaped(&call.term(it)));
+        let url = url("indexes", &format!("/{INDEX}"), call);
+        let matches = self.pages(&format!("{url}&gte={low}&lte={high}&limit=1"), "matches")?;
+        found(&matches, "key", call.keys)
+    }
+
+    /// Null if the item is absent.
+    fn item(&mut self, index: usize, call: Call<'_>) -> Reply<Value> {
+        let url = format!("{}&equals={}", key_url("items", call), SORT_KEYS[index]);
+        Ok(self.pages(&url, "items")?[0].clone())
+    }
+
+    pub(super) fn item_values(&mut self, index: usize, call: Call<'_>) -> Reply {
+        let item = self.item(index, call)?;
+        Ok(Answer::Values(if item.is_null() { Vec::new() } else { values(&item)? }))
+    }
+
+    fn read_items(&mut self, op: Op, call: Call<'_>) -> Reply {
+        match op {
+            Op::Get => return self.item_values(0, call),
+            Op::GetContext => self.context = text(&self.item(0, call)?["context"])?.to_owned(),
+            Op::GetVersion => self.etags = text(&self.item(0, call)?["version"])?.to_owned(),
+            _ => {
+                let items = self.pages(&(key_url("items", call) + "&limit=1"), "items")?;
+                return found(&items, "sort_key", SORT_KEYS);
+            }
+        }
+        Ok(DONE)
+    }
+
+    fn item_write(&self, index: usize, value: Option<u64>, op: Op) -> Value {
+        let mut write = match (value.map(|it| it.to_string()), op.ttl()) {
+            (None, _) => json!({"delete": true}),
+            (value, Ttl::Keep) => json!({"put": value, "ttl": "keep"}),
+            (value, Ttl::Hours(hours)) => json!({"put": value, "ttl_ms": hours * HOUR_MS}),
+            (value, ttl) => json!({"put": value, "expires": ttl.deadline()}),
+        };
+        write["sort_key"] = json!(SORT_KEYS[index]);
+        match op.condition() {
+            If::Always => {}
+            If::Absent => write["condition"] = json!("absent"),
+            If::Present => write["condition"] = json!("present"),
+            If::Version => write["if_version"] = json!(self.etags),
+            If::Context => write["context"] = json!(self.context),
+        }
+        write
+    }
+
+    fn items(&mut self, op: Op, call: Call<'_>) -> Reply {
+        let writes = match op {
+            Op::Put(value, ..) => vec![self.item_write(0, Some(value), op)],
+            Op::Delete(_) => vec![self.item_write(0, None, op)],
+            Op::AtomicBatch(values, _) => {
+                [0, 1].map(|at| self.item_write(at, values[at], op)).into()
+            }
+            Op::DeleteRange(start) => vec![json!({"delete_range": {"start": SORT_KEYS[start]}})],
+            _ => return self.read_items(op, call),
+        };
+        let done =
+            self.post(&key_url("items", call), &write_id(call), &json!({"writes": writes}))?;
+        Ok(Answer::Applied(done["applied"] == true))
+    }
+
+    fn add_bounded(&mut self, amount: i64, call: Call<'_>) -> Reply {
+        let url = key_url(route(Bounded), call);
+        let done = self.post(&url, &write_id(call), &json!({"amount": amount}))?;
+        match (done["applied"] == true, done["refusal"].as_str()) {
+            (true, None) => Ok(Answer::Numbers(vec![scalar(&done["value"])?])),
+            (false, Some("sold_out")) => Ok(Answer::Applied(false)),
+            _ => Err(Failure::malformed(&done)),
         }
     }
 
@@ -140,6 +220,12 @@ impl Rest {
         };
         let url = key_url(route, call) + &ttl_query(op.ttl());
         let (body, result) = match op {
+            Op::Elements(Stream) => return entries(&self.pages(&(url + "&limit=1"), "entries")?),
+            Op::Elements(Bounded) => {
+                let counter = self.get(&url)?;
+                let value = scalar(&counter["value"])?;
+                return Ok(Vec::from_iter((counter["exists"] == true).then_some(value)));
+            }
             Op::Elements(_) => return elements(&self.get(&url)?),
             Op::Count(List) => return Ok(vec![scalar(&self.get(&url)?["length"])?]),
             Op::Count(_) => return Ok(vec![scalar(&self.get(&(url + "&count=true"))?["count"])?]),
@@ -195,7 +281,7 @@ impl Client for Rest {
                     .map(Answer::Rows)
             }
             Op::Scan => self.scan(call),
-            Op::Put(value, ..) => self.write("PUT", &value.to_string(), op, call),
+            Op::Put(value, ..) => self.write("PUT", &call.value(value), op, call),
             Op::Delete(_) => self.write("DELETE", "", op, call),
             Op::Touch(ttl) => {
                 let body = json!({"key": call.keys[0], "expires": ttl.deadline()});
@@ -203,6 +289,9 @@ impl Client for Rest {
                 Ok(Answer::Applied(done["changed"] == true))
             }
             Op::Batch(values, _) | Op::AtomicBatch(values, _) => self.batch(values, op, call),
+            Op::Item(_) | Op::DeleteRange(_) => self.items(op.inner(), call),
+            Op::Query(low, high) => self.query([low, high], call),
+            Op::AddBounded(amount) => self.add_bounded(amount, call),
             _ => self.typed(op, call).map(Answer::Numbers),
         }
     }
@@ -214,6 +303,8 @@ fn route(kind: Collection) -> &'static str {
         Map => "maps",
         SortedSet => "sorted-sets",
         List => "lists",
+        Stream => "streams",
+        Bounded => "bounded-counters",
     }
 }
 
@@ -222,7 +313,11 @@ fn url(route: &str, suffix: &str, Call { table, level, .. }: Call<'_>) -> String
 }
 
 fn key_url(route: &str, call: Call<'_>) -> String {
-    url(route, &format!("/{}", call.keys[0].replace('{', "%7B").replace('}', "%7D")), call)
+    url(route, &format!("/{}", escaped(call.keys[0])), call)
+}
+
+fn escaped(text: &str) -> String {
+    text.replace('{', "%7B").replace('}', "%7D").replace('"', "%22")
 }
 
 fn ttl_query(ttl: Ttl) -> String {
@@ -259,16 +354,29 @@ fn each<T>(array: &Value, read: impl Fn(&Value) -> Reply<T>) -> Reply<Vec<T>> {
     array.as_array().ok_or_else(|| Failure::malformed(array))?.iter().map(read).collect()
 }
 
+fn text(value: &Value) -> Reply<&str> {
+    value.as_str().ok_or_else(|| Failure::malformed(value))
+}
+
 fn scalar(value: &Value) -> Reply<u64> {
     match value.as_f64() {
         Some(float) => number(float.to_string()),
-        None => number(value.as_str().ok_or_else(|| Failure::malformed(value))?),
+        None => number(text(value)?),
     }
 }
 
-fn values(found: &Value) -> Reply<Vec<(u64, Option<u64>)>> {
+fn values(found: &Value) -> Reply<Siblings> {
     let value = |it: &Value| Ok((scalar(&it["value"])?, it["expires"].as_u64().map(hours_until)));
     each(&found["values"], value).map(sorted)
+}
+
+fn found(rows: &Value, field: &str, names: [&str; 2]) -> Reply {
+    each(rows, |it| Ok((position(names, text(&it[field])?)?, values(it)?))).map(Answer::Found)
+}
+
+fn entries(array: &Value) -> Reply<Vec<u64>> {
+    let field = |it: &Value| pair(scalar(&it["name"])?, scalar(&it["value"])?);
+    each(array, |it| entry(text(&it["id"])?, &each(&it["fields"], field)?))
 }
 
 fn elements(page: &Value) -> Reply<Vec<u64>> {
@@ -279,6 +387,8 @@ fn elements(page: &Value) -> Reply<Vec<u64>> {
         Some("set") => each(&page["members"], scalar),
         Some("map") => pairs("fields", "field", "value"),
         Some("sorted_set") => pairs("scores", "member", "score"),
+        Some("stream") => entries(&page["entries"]),
+        Some("bounded") => Ok(vec![scalar(&page["value"])?]),
         _ => each(page.get("elements").unwrap_or(&page["values"]), scalar),
     }
 }

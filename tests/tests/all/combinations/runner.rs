@@ -5,13 +5,13 @@ use meridian_types::ConsistencyLevel as Level;
 use super::fixture::{DEFAULT_TTL_HOURS, Fixture, table_name};
 use super::grpc::Grpc;
 use super::model::{Expected, Model};
-use super::operation::{Call, Client, Op, Reply};
-use super::refusals::{RULES, refusal};
+use super::operation::{Call, Client, If, Op, Reply};
+use super::refusals::{AFTER_TYPE_CHECK, RULES, refusal};
 use super::report::Mismatch;
 use super::resp::Resp;
 use super::rest::Rest;
 use super::scenarios::{Scenario, Step, Table};
-use super::setting::{Protocol, Setting, is_serial};
+use super::setting::{Policy, Protocol, Setting, is_serial};
 
 pub(super) struct Runner<'a> {
     fixture: &'a Fixture,
@@ -20,6 +20,8 @@ pub(super) struct Runner<'a> {
     /// Prepares and inspects keys at `ALL`.
     other: Rest,
     model: Model,
+    /// Whether the model's keys stand for the items of one partition.
+    has_items: bool,
     /// The current scenario and step.
     place: String,
     /// The number of keys that may have been written since they were last read.
@@ -42,6 +44,7 @@ impl<'a> Runner<'a> {
             client,
             other,
             model,
+            has_items: false,
             place: String::new(),
             unchecked: 0,
             mismatches: Vec::new(),
@@ -53,10 +56,13 @@ impl<'a> Runner<'a> {
         let Setting { policy, level, protocol, on_replica, .. } = self.setting;
         let table = table_name(policy, scenario.table);
         let [first, second] = [on_replica, !on_replica].map(|it| self.fixture.key(it, slot));
-        let call = Call { table: &table, keys: [&first, &second], level, write_ids: None };
+        let is_indexed = scenario.table == Table::Indexed;
+        let call =
+            Call { table: &table, keys: [&first, &second], level, write_ids: None, is_indexed };
         let write_ids = Some([self.fixture.write_id(), self.fixture.write_id()]);
-        let default_ttl = (scenario.table == Table::DefaultTtl).then_some(DEFAULT_TTL_HOURS);
+        let default_ttl = scenario.table.has_default_ttl().then_some(DEFAULT_TTL_HOURS);
         self.model = Model::new(policy, default_ttl);
+        self.has_items = scenario.table.is_sorted() && policy != Policy::Typed;
         let mut first_attempt = None;
         for (index, &step) in scenario.steps.iter().enumerate() {
             self.place = format!("{}, step {}: {step:?}", scenario.name, index + 1);
@@ -85,15 +91,22 @@ impl<'a> Runner<'a> {
         if !self.check(op, call, &expected) {
             return false;
         }
-        match op {
+        match op.inner() {
             _ if refusal(op, self.setting.policy, call.level).is_none() => true,
             Op::GetContext | Op::GetVersion => self.step(op, Call { level: Level::All, ..call }),
+            // Only this client has the version or context.
+            _ if op.is_on_items() && matches!(op.condition(), If::Version | If::Context) => {
+                self.step(op, Call { level: Level::All, ..call })
+            }
             _ => op.is_read() || self.prepare(op, call),
         }
     }
 
     fn expect(&mut self, op: Op, level: Level) -> Expected {
         match refusal(op, self.setting.policy, level) {
+            Some(rule @ AFTER_TYPE_CHECK) => {
+                self.model.clone().run(op, self.setting.protocol, false).and(Err(RULES[rule].code))
+            }
             Some(rule) => Err(RULES[rule].code),
             None => self.model.run(op, self.setting.protocol, is_serial(level)),
         }
@@ -116,22 +129,30 @@ impl<'a> Runner<'a> {
 
     fn check_keys(&mut self, call: Call<'_>) -> bool {
         (0..std::mem::take(&mut self.unchecked)).all(|key| {
-            let call = Call { keys: [call.keys[key]; 2], level: Level::All, ..call };
-            let seen = self.other.contents(call);
+            let call = Call { level: Level::All, ..call };
+            let seen = match self.has_items {
+                true => self.other.item_values(key, call),
+                false => self.other.contents(Call { keys: [call.keys[key]; 2], ..call }),
+            };
             self.compare(["first key", "second key"][key], &Ok(self.model.contents(key)), seen)
         })
     }
 
     /// Has the other client run an operation, if it can.
     fn prepare(&mut self, op: Op, call: Call<'_>) -> bool {
-        if !op.exists_in(Protocol::Rest) || refusal(op, self.setting.policy, Level::All).is_some() {
+        let protocol = if op.writes_stream() { Protocol::Resp } else { Protocol::Rest };
+        if !op.exists_in(protocol) || refusal(op, self.setting.policy, Level::All).is_some() {
             return true;
         }
         if !self.check_keys(call) {
             return false;
         }
-        let expected = self.model.run(op, Protocol::Rest, false);
-        let seen = self.other.run(op, Call { level: Level::All, ..call });
+        let expected = self.model.run(op, protocol, false);
+        let call = Call { level: Level::All, ..call };
+        let seen = match protocol {
+            Protocol::Resp => Resp::connect(&self.fixture.node.resp, false).run(op, call),
+            _ => self.other.run(op, call),
+        };
         self.compare("answer to the other client", &expected, seen)
     }
 

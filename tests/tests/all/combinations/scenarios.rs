@@ -30,6 +30,28 @@ pub(super) enum Table {
     Plain,
     DefaultTtl,
     Scanned,
+    Sorted,
+    SortedDefaultTtl,
+    Indexed,
+}
+
+impl Table {
+    pub(super) const ALL: [Self; 6] = [
+        Self::Plain,
+        Self::DefaultTtl,
+        Self::Scanned,
+        Self::Sorted,
+        Self::SortedDefaultTtl,
+        Self::Indexed,
+    ];
+
+    pub(super) fn has_default_ttl(self) -> bool {
+        matches!(self, Self::DefaultTtl | Self::SortedDefaultTtl)
+    }
+
+    pub(super) fn is_sorted(self) -> bool {
+        matches!(self, Self::Sorted | Self::SortedDefaultTtl)
+    }
 }
 
 pub(super) struct Scenario {
@@ -71,7 +93,20 @@ fn is_typed(setting: Setting) -> bool {
 }
 
 pub(super) fn all() -> Vec<Scenario> {
-    [values(), versions(), data_types(), default_ttls(), retries()].into_iter().flatten().collect()
+    [
+        values(),
+        versions(),
+        data_types(),
+        default_ttls(),
+        retries(),
+        items(),
+        indexes(),
+        bounded_counters(),
+        streams(),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 fn values() -> Vec<Scenario> {
@@ -231,5 +266,115 @@ fn retries() -> Vec<Scenario> {
         typed(&[], Add(List, 1, Unset), Add(List, 2, Unset)),
         typed(&list, Pop(List), Add(List, 2, Unset)),
         typed(&set, Pop(Set), Add(Set, 2, Unset)),
+    ]
+}
+
+fn items() -> Vec<Scenario> {
+    let on_items = |it: Scenario| it.on(Table::Sorted).only(|it| !is_resp(it) && !is_typed(it));
+    let (put, delete) = (Item(&Put(1, Unset, Always)), Item(&Delete(Always)));
+    let (both, range) = (Item(&AtomicBatch([Some(2), Some(3)], Hours(1))), Item(&MultiGet));
+    let (create, replace) = (Item(&Put(2, Hours(1), Absent)), Item(&Put(3, Unset, Version)));
+    let (version, context) = (Item(&GetVersion), Item(&GetContext));
+    let mut all = Vec::from(
+        [
+            ops(
+                "item TTLs",
+                &[
+                    Item(&Put(2, Hours(1), Always)),
+                    Item(&Put(1, Hours(2), Always)),
+                    Item(&Put(3, Keep, Always)),
+                    Item(&Get),
+                    Item(&Put(4, Past, Always)),
+                ],
+            ),
+            ops(
+                "item conditions",
+                &[
+                    Item(&Put(1, Unset, Present)),
+                    create,
+                    create,
+                    Item(&Delete(Absent)),
+                    Item(&Delete(Present)),
+                ],
+            ),
+            steps(
+                "item versions",
+                &[Other(both), Other(put), Run(version), Run(replace), Run(Item(&Delete(Version)))],
+            ),
+            steps(
+                "item contexts",
+                &[
+                    Other(put),
+                    Run(context),
+                    Other(both),
+                    Run(Item(&Put(0, Hours(2), Context))),
+                    Run(context),
+                    Run(Item(&Delete(Context))),
+                ],
+            ),
+            steps("item retry", &[WithId(create), Run(delete), WithId(create)]),
+            steps(
+                "item range retry",
+                &[Other(both), WithId(DeleteRange(0)), Run(put), WithId(DeleteRange(0))],
+            ),
+        ]
+        .map(on_items),
+    );
+    let mixed = Item(&AtomicBatch([None, Some(1)], Unset));
+    all.push(
+        ops("item ranges", &[both, range, DeleteRange(1), mixed, range])
+            .on(Table::SortedDefaultTtl)
+            .only(|it| !is_resp(it)),
+    );
+    all
+}
+
+/// RESP has no queries, but its writes must reach the index. The two keys never hold equal values.
+fn indexes() -> Vec<Scenario> {
+    let (both, all) = ([Some(4), Some(2)], Query(0, 9));
+    let scenarios = [
+        ops("index", &[Batch(both, Unset), all, Put(1, Hours(1), Always), Query(1, 3)]),
+        ops(
+            "index of removed values",
+            &[AtomicBatch(both, Hours(1)), Touch(Past), all, Batch([None, None], Unset), all],
+        )
+        .only(|it| !is_typed(it)),
+        steps("index retry", &[WithId(put(1)), Run(Delete(Always)), WithId(put(1)), Run(all)])
+            .only(|it| !is_resp(it) && !is_typed(it)),
+    ];
+    scenarios.map(|it| it.on(Table::Indexed)).into()
+}
+
+fn bounded_counters() -> Vec<Scenario> {
+    let (fill, take, get) = (AddBounded(20), AddBounded(-1), Elements(Bounded));
+    vec![
+        ops("bounded counter", &[get, take, fill, take, AddBounded(-20), get]),
+        ops("bounded counter TTL", &[fill, Touch(Hours(1)), take, Touch(Past), take, fill])
+            .on(Table::DefaultTtl)
+            .only(is_typed),
+        ops(
+            "bounded counter replaced",
+            &[fill, Get, Increment(Unset), put(1), take, get, Delete(Always), fill],
+        )
+        .only(is_typed),
+        steps("bounded counter retry", &[Other(fill), WithId(take), Run(take), WithId(take)])
+            .only(|it| !is_resp(it) && is_typed(it)),
+    ]
+}
+
+fn streams() -> Vec<Scenario> {
+    let (add, read) = (|id| Add(Stream, id, Unset), Elements(Stream));
+    vec![
+        ops("stream", &[read, add(1), add(2), add(3), Remove(Stream, 2), read, Count(Stream)]),
+        ops("stream TTL", &[add(1), Touch(Hours(1)), add(2), Touch(Past), read, add(3)])
+            .on(Table::DefaultTtl)
+            .only(is_typed),
+        ops("stream replaced", &[add(2), Get, put(1), add(3), read, Delete(Always), add(1)])
+            .only(is_typed),
+        ops(
+            "stream group",
+            &[add(1), CreateGroup, ReadGroup, ReadGroup, Acknowledge(1), Acknowledge(1)],
+        )
+        .only(is_resp),
     ]
 }

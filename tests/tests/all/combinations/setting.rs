@@ -94,6 +94,11 @@ pub(super) fn sample(candidates: Vec<Setting>, seed: u64) -> Vec<Setting> {
     picked
 }
 
+/// Whether a datacenter's commands have one order at this level.
+pub(super) fn is_quorum(level: Level) -> bool {
+    matches!(level, Level::LocalQuorum | Level::Quorum | Level::EachQuorum | Level::All)
+}
+
 pub(super) fn is_serial(level: Level) -> bool {
     matches!(level, Level::Serial | Level::LocalSerial)
 }

@@ -4,21 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::ConsistencyLevel as Level;
 
-use super::operation::Collection::List;
+use super::operation::Collection::{Bounded, List, Stream};
 use super::operation::{If, Op, Ttl};
 use super::refusals::{RULES, refusal};
 use super::scenarios;
-use super::setting::{Policy, Protocol, Setting, is_serial};
+use super::setting::{Policy, Protocol, Setting, is_quorum, is_serial};
 
 const UPDATE: &str = "UPDATE_DOCS=1 cargo test -p meridian-tests --test all support_page";
 
 const INTRODUCTION: &str = "\
-Every operation works on a `typed` table at the [levels](../consistency.md#choose-a-level) from `ONE` to `ALL`. The table shows
-what also works with the other [policies](../tables.md#choose-a-policy) and levels. Support is the same on every protocol that has the
+Every operation works at the [levels](../consistency.md#choose-a-level) `LOCAL_QUORUM`, `QUORUM`, `EACH_QUORUM` and `ALL`. The table shows
+on which [policies](../tables.md#choose-a-policy), and at which other levels. Support is the same on every protocol that has the
 operation, and with or without a [session](../consistency.md#sessions). Numbers refer to the [refusals](#refusals).
 
-| Operation | Protocols | Can set a TTL in | `siblings`, `merge`, `lww` | `ANY` | `SERIAL`, `LOCAL_SERIAL` |
-|---|---|---|:-:|:-:|:-:|
+| Operation | Protocols | Can set a TTL in | Policies | `ONE` to `THREE`, `LOCAL_ONE` | `ANY` | `SERIAL`, `LOCAL_SERIAL` |
+|---|---|---|:-:|:-:|:-:|:-:|
 ";
 
 const REFUSALS: &str = "
@@ -31,8 +31,9 @@ A refused request changes nothing. If several rules apply, the first gives the [
 ";
 
 const OTHER_LIMITS: &str = "
-A key's contents can also cause an error: `wrong_type`, or `siblings` if the operation needs a single value or TTL.
-At the serial levels a collection can be replaced or deleted, but a touch or `WATCH` of it gives `wrong_type`.
+A key's contents can also cause an error: `wrong_type`, which precedes the last rule, or `siblings` if the operation needs a single value or TTL.
+A put that keeps the TTL of an item with siblings takes the longest.
+At the serial levels a collection can be replaced or deleted, also by a past deadline, but another touch or a `WATCH` of it gives `wrong_type`.
 Tables with a write-behind [L2 cache](../l2-cache.md) have further rules.
 ";
 
@@ -51,6 +52,15 @@ fn row(op: Op) -> (u8, &'static str) {
         Batch(..) => (8, "Batch, `MSET`"),
         AtomicBatch(..) => (9, "Atomic batch, `MULTI` of `SET` and `DEL`"),
         Increment(_) => (10, "Increment a counter"),
+        Elements(Stream) | Count(Stream) => (17, "Read a [stream](../redis-streams.md)"),
+        Add(Stream, ..) | Remove(Stream, _) | CreateGroup | ReadGroup | Acknowledge(_) => {
+            (18, "Update a stream, use a consumer group")
+        }
+        Elements(Bounded) => (19, "Read a [bounded counter](../bounded-counters.md)"),
+        AddBounded(_) => (20, "Update a bounded counter"),
+        Item(_) if op.is_read() => (21, "Read items by [sort key](../sort-keys.md)"),
+        Item(_) | DeleteRange(_) => (22, "Write items, delete a range"),
+        Query(..) => (23, "Query an [index](../indexes.md)"),
         Elements(List) | Count(List) => (11, "Read a list"),
         Elements(_) | Count(_) => (11, "Read a set, map or sorted set"),
         Add(..) | Remove(..) | Pop(_) | Move => (12, "Update a set, map, sorted set or list"),
@@ -70,8 +80,8 @@ fn protocols<'a>(ops: impl Iterator<Item = &'a Op> + Clone) -> String {
     }
 }
 
-/// A row's last three columns.
-fn cells(ops: &[Op], used: &mut BTreeSet<usize>) -> [String; 3] {
+/// A row's last four columns.
+fn cells(ops: &[Op], used: &mut BTreeSet<usize>) -> [String; 4] {
     // The number of the rule that refuses these levels, on typed tables and on the others.
     let mut rules = |levels: fn(Level) -> bool| {
         [true, false].map(|typed| {
@@ -86,15 +96,25 @@ fn cells(ops: &[Op], used: &mut BTreeSet<usize>) -> [String; 3] {
             found.pop_first().flatten().map(|index| index + 1)
         })
     };
-    let [typed, untyped] = rules(|level| level != Level::Any && !is_serial(level));
-    assert_eq!(typed, None, "the introduction is wrong for {ops:?}");
-    let columns = [[untyped; 2], rules(|level| level == Level::Any), rules(is_serial)];
-    columns.map(|column| match column {
+    let by_policy = rules(is_quorum);
+    assert!(by_policy.contains(&None), "the introduction is wrong for {ops:?}");
+    let describe = |column: [Option<usize>; 2], unrefused: &str| match column {
         [Some(rule), Some(_)] => format!("no ({rule})"),
         [Some(rule), None] => format!("except `typed` ({rule})"),
-        [None, Some(rule)] if untyped.is_none() => format!("only `typed` ({rule})"),
-        [None, _] => "yes".to_owned(),
-    })
+        [None, Some(rule)] => format!("only `typed` ({rule})"),
+        [None, None] => unrefused.to_owned(),
+    };
+    // A level's cell ignores the policies that never have the operation.
+    let mut cell = |levels: fn(Level) -> bool| match (by_policy, rules(levels)) {
+        ([Some(_), _], [_, rule]) | ([_, Some(_)], [rule, _]) => describe([rule; 2], "yes"),
+        (_, column) => describe(column, "yes"),
+    };
+    [
+        describe(by_policy, "all"),
+        cell(|level| level != Level::Any && !is_quorum(level) && !is_serial(level)),
+        cell(|level| level == Level::Any),
+        cell(is_serial),
+    ]
 }
 
 fn page() -> String {
