@@ -167,8 +167,9 @@ impl HoldResolver {
         node == self.env.id() || self.cluster.is_alive(node)
     }
 
+    /// One late reply marks a peer as stalled, which is no reason to abort its transactions.
     fn responds(&self, node: NodeId) -> bool {
-        self.is_alive(node) && !self.cluster.is_stalled(node)
+        self.is_alive(node) && !self.rpc.is_silent(node)
     }
 
     async fn ask(&self, node: NodeId, inquiry: Inquiry) -> Option<ReplicaReply> {
