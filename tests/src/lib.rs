@@ -5,6 +5,7 @@
 
 mod newcomer;
 pub mod release;
+pub mod sample;
 mod server;
 mod skip;
 pub mod sockets;
@@ -29,6 +30,9 @@ pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// How often a condition is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// The longest pause after an expensive check of a condition.
+const LONGEST_PAUSE: Duration = Duration::from_millis(300);
 
 /// A cluster that `meridian dev` runs.
 pub struct Cluster {
@@ -277,14 +281,16 @@ pub async fn eventually<F: Future<Output = bool>>(
 ) -> Result<()> {
     let until = Instant::now() + PATIENCE;
     let mut look = tokio::time::interval(LOOK_EVERY);
-    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         look.tick().await;
+        let began = Instant::now();
         if condition().await {
             return Ok(());
         }
         if Instant::now() > until {
             bail!("gave up waiting until {what}");
         }
+        // Checks that start a process would otherwise take most of a core from the nodes.
+        look.reset_after((began.elapsed() * 5).clamp(LOOK_EVERY, LONGEST_PAUSE));
     }
 }

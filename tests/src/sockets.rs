@@ -5,6 +5,16 @@ use std::net::TcpStream;
 
 use anyhow::{Context, Result};
 
+use crate::PATIENCE;
+
+/// With timeouts, a silent node fails one test instead of hanging the run.
+fn connect(address: &str) -> Result<TcpStream> {
+    let stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_write_timeout(Some(PATIENCE))?;
+    Ok(stream)
+}
+
 /// A connection to a RESP door.
 pub struct Resp(BufReader<TcpStream>);
 
@@ -14,7 +24,7 @@ impl Resp {
     /// # Errors
     /// Nobody listens there.
     pub fn connect(address: &str) -> Result<Self> {
-        Ok(Self(BufReader::new(TcpStream::connect(address)?)))
+        Ok(Self(BufReader::new(connect(address)?)))
     }
 
     /// A command as Redis clients send it, and its answer: a value as it is, anything else as the
@@ -71,7 +81,7 @@ pub fn resp(address: &str, command: &[&str]) -> Result<String> {
 /// # Errors
 /// The connection ends, or what comes is no answer.
 pub fn http(address: &str, request: &str, body: &str) -> Result<(u16, String, String)> {
-    let mut stream = TcpStream::connect(address)?;
+    let mut stream = connect(address)?;
     let length = body.len();
     let (line, headers) = request.split_once("\r\n").unwrap_or((request, ""));
     let headers = if headers.is_empty() { String::new() } else { format!("{headers}\r\n") };

@@ -9,8 +9,8 @@ use meridian_chaos::schedule::Schedule;
 use meridian_chaos::sim::{Micros, Order, Trace};
 use meridian_chaos::world::World;
 
-use crate::sample::one_in;
 use crate::scenarios::{case, run};
+use meridian_tests::sample::one_in;
 
 /// Runs a scenario up to some time; returns the hash of its trace.
 fn hash(

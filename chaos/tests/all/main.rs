@@ -11,7 +11,6 @@ mod load;
 mod mutations;
 mod overload;
 mod restore;
-mod sample;
 mod scenarios;
 mod transport;
 

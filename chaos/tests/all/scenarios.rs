@@ -9,7 +9,7 @@ use meridian_chaos::sim::{Order, Trace};
 use meridian_chaos::simulate::simulate;
 
 use crate::hurt::most_hurt;
-use crate::sample::one_in;
+use meridian_tests::sample::one_in;
 
 pub(crate) fn case(scenario: &Scenario, seed: u64) -> Case {
     Case::whole(Arc::new(scenario.clone()), &scenario.name, seed)
@@ -189,7 +189,7 @@ fn experiments_end_as_they_expect_in_the_simulator() {
     });
     // `tests/tests/all/chaos_run.rs` runs the first two. The others take half an hour each.
     assert_eq!(others, ["network", "redis-streams", "soak", "upgrade"]);
-    for name in one_in(simulated.len() as u64, simulated.into_iter()) {
+    for name in one_in(simulated.len() as u64, simulated) {
         judge(&[case(&scenario::named(name).unwrap(), 1)]);
     }
 }

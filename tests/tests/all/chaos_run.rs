@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use meridian_client::{Client, ClientOptions};
-use meridian_tests::{Cluster, Node, Server, binary, eventually};
+use meridian_tests::{Cluster, Node, Server, binary, eventually, sample};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -98,13 +98,9 @@ fn three_nodes_pass_a_partition_a_kill_and_a_pause() {
 /// Each takes over a minute on nine nodes, so it is in one sample of eight.
 #[test]
 fn sampled_experiments_that_cannot_be_simulated_pass() {
-    let sample = std::env::var_os("MERIDIAN_SAMPLE").unwrap_or_else(|| "0".into());
-    let sample = sample.to_string_lossy();
-    for (name, turn) in [("network", 3), ("redis-streams", 7)] {
-        if sample == "all" || sample.parse::<u64>().unwrap() % 8 == turn {
-            let ended = Workspace::with_scenario("").chaos(&["run", name]);
-            assert_eq!(ended.code, 0, "{name}, MERIDIAN_SAMPLE={sample}: {}", ended.text);
-        }
+    for name in sample::one_in(8, ["network", "redis-streams"]) {
+        let ended = Workspace::with_scenario("").chaos(&["run", name]);
+        assert_eq!(ended.code, 0, "{name}: {}", ended.text);
     }
 }
 

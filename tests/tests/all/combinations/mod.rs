@@ -33,21 +33,13 @@ const CLIENTS: usize = 24;
 #[tokio::test]
 #[allow(clippy::print_stdout, reason = "a client that panics must not hide the seed")]
 async fn every_combination_follows_the_model_or_is_refused() {
-    let variable = |name| std::env::var_os(name).map(|it| it.into_string().unwrap());
-    let filter = variable("MERIDIAN_COMBINATIONS");
-    let sample = variable("MERIDIAN_SAMPLE").unwrap_or_else(|| "0".to_owned());
-    let seed = (filter.is_none() && sample != "all")
-        .then(|| sample.parse::<u64>().expect("MERIDIAN_SAMPLE is a number or `all`"));
-    let selection = match &filter {
-        Some(words) => format!("MERIDIAN_COMBINATIONS={words}"),
-        None => format!("MERIDIAN_SAMPLE={sample}"),
-    };
-    println!("{selection}");
+    let filter = std::env::var_os("MERIDIAN_COMBINATIONS").map(|it| it.into_string().unwrap());
+    let seed = meridian_tests::sample::seed().filter(|_| filter.is_none());
     let (settings, mut scenarios) = (Setting::all(), scenarios::all());
-    if let Some(words) = filter.filter(|it| it != "all") {
+    if let Some(words) = filter.as_ref().filter(|it| *it != "all") {
         scenarios.retain(|it| words.split(',').any(|word| it.name.contains(word)));
     }
-    assert!(!scenarios.is_empty(), "no scenario matches {selection}");
+    assert!(!scenarios.is_empty(), "no scenario matches {filter:?}");
     let plan = Vec::from_iter(scenarios.iter().zip(0..).map(|(scenario, index)| {
         let fitting = settings.iter().copied().filter(|it| (scenario.fits)(*it)).collect();
         match seed {
@@ -72,5 +64,5 @@ async fn every_combination_follows_the_model_or_is_refused() {
         let clients = [(); CLIENTS].map(|()| scope.spawn(work));
         clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
     });
-    assert!(mismatches.is_empty(), "{selection}: {}", report::report(&mismatches));
+    assert!(mismatches.is_empty(), "{}", report::report(&mismatches));
 }
