@@ -167,9 +167,7 @@ impl FunctionAdmin {
         let message = CatalogMessage::Check(vec![id]);
         self.ask_all(message, millis(context.timeout), |reply| match reply {
             CatalogReply::Unusable(why) => why.into_iter().next().map(|(_, why)| why),
-            _ => Some(
-                "unexpected reply".to_owned(),
-            ),
+            _ => Some("unexpected reply".to_owned()),
         })
         .await?;
         // Changes are serialised, because the active module would be ambiguous between two
