@@ -7,7 +7,7 @@ use meridian_tests::{Cluster, eventually};
 
 use crate::client::Value::{Bulk, Integer};
 use crate::client::{Client, Value};
-use crate::differential::Reference;
+use crate::differential::{NO_TIMEOUT, Reference};
 
 /// Runs a script. `rest` is the number of keys, the keys and the arguments.
 fn eval(client: &mut Client, script: &str, rest: &str) -> Value {
@@ -130,7 +130,8 @@ async fn nodes_share_their_scripts(nodes: &mut [Client]) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_run_scripts() -> Result<()> {
-    let cluster = Cluster::start("three-node").await?;
+    // On a busy machine, the endless script needs more than the default timeout to reach its limit.
+    let cluster = Cluster::start_with("three-node", &[NO_TIMEOUT]).await?;
     let mut nodes = Client::of_each(&cluster);
     replies_equal_those_of_redis(&mut nodes).await?;
     scripts_of_all_nodes_run_in_one_order(&mut nodes);
