@@ -100,7 +100,7 @@ caught! {
         FoldForgets by Sessions within 10, first 1;
     }
     aimed full {
-        HandoffNeverResumes by Liveness within 20, first 1;
+        HandoffNeverResumes by Liveness within 20, first 2;
     }
     aimed halves {
         AckBatchBeforeLog by Batches within 5, first 1;
@@ -111,19 +111,19 @@ caught! {
         SessionWithoutWrites by Sessions within 5, first 1;
     }
     aimed intents {
-        ReplayMintsAnew by Counters within 100, first 1;
+        ReplayMintsAnew by Counters within 100, first 7;
     }
     aimed lives {
         KeepEndedLives by Lives within 2, first 1;
     }
     aimed local {
-        LocalCountsRemote by Local within 20, first 1;
+        LocalCountsRemote by Local within 20, first 2;
         QuorumOfOne by Local within 5, first 1;
         UnknownAsNotApplied by Answers within 10, first 1;
     }
     aimed lost {
         RemoveBeforeDelivered by Hints within 5, first 1;
-        ReplyBeforeRepair by Monotonic within 40, first 1;
+        ReplyBeforeRepair by Monotonic within 40, first 4;
     }
     aimed older {
         PullOverForgotten by Convergence within 10, first 1;
@@ -135,10 +135,10 @@ caught! {
         RepairWithoutContext by Convergence within 10, first 1;
         RepairWithoutContext by Deletes within 15, first 1;
         StripToHighest by Convergence within 15, first 1;
-        TokenWithoutRowContext by Regular within 30, first 1;
+        TokenWithoutRowContext by Regular within 30, first 5;
     }
     aimed owners {
-        AcceptStaleEpoch by Regular within 20, first 1;
+        AcceptStaleEpoch by Regular within 20, first 3;
     }
     aimed pages {
         JoinClockOfHalfPull by Convergence within 10, first 1;
@@ -178,7 +178,7 @@ caught! {
         DeleteWithoutCounts by Numbers within 10, first 1;
         EmptyAfterClear by Counts within 10, first 1;
         ShowSiblings by Merges within 5, first 1;
-        SkipKnownMember by Members within 50, first 1;
+        SkipKnownMember by Members within 50, first 6;
     }
     aimed votes {
         SledOnly by Registers within 15, first 1;
@@ -187,7 +187,7 @@ caught! {
         LeadWithoutCatchUp by Visibility within 5, first 1;
     }
     shipped kill_all {
-        AckBeforeSettled by Acknowledged within 20, first 1;
+        AckBeforeSettled by Acknowledged within 20, first 2;
     }
     shipped kill_one_down {
         KillDropsCache by Availability within 3, first 1;
@@ -202,13 +202,13 @@ caught! {
         ServeAfterUnclean by Local within 10, first 1;
     }
     shipped read_after_crash_global {
-        ServeAfterUnclean by Regular within 40, first 1;
+        ServeAfterUnclean by Regular within 40, first 33;
     }
     shipped read_after_wipe {
         FreshAfterWipe by Local within 10, first 1;
     }
     shipped read_before_sync {
-        AnswerUnsynced by Monotonic within 60, first 1;
+        AnswerUnsynced by Monotonic within 60, first 11;
     }
 }
 
