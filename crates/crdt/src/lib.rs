@@ -62,7 +62,6 @@ mod dot;
 mod dotset;
 mod evidence;
 mod fold;
-#[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
 mod quorums;

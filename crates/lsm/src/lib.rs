@@ -36,7 +36,6 @@ mod digest;
 mod dir;
 mod error;
 mod flush;
-#[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
 mod jobs;

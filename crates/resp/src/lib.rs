@@ -11,7 +11,6 @@ mod commands;
 mod connection;
 
 pub use commands::shared::clients::Backlog;
-#[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub use connection::fuzzing::fuzz;
 pub use connection::server::{Port, Registration, Server, TOO_MANY_CLIENTS};

@@ -7,7 +7,6 @@ use meridian_auth::{Directory, Token};
 use crate::token::{parse_session, parse_token, session_text, token};
 
 /// A RESP stream, whose first byte chooses how it is split into reads.
-#[cfg(fuzzing)]
 pub fn resp(bytes: &[u8]) {
     meridian_resp::fuzz(bytes);
 }

@@ -25,7 +25,6 @@ mod counted_body;
 mod dev;
 mod doors;
 mod elements;
-#[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
 mod grpc;

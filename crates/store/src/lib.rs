@@ -66,7 +66,6 @@ mod collections;
 mod engine;
 mod error;
 mod format;
-#[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
 mod gc;

@@ -16,7 +16,6 @@
 //!   panic.
 #![deny(missing_docs)]
 
-#[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod link;

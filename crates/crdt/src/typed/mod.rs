@@ -45,7 +45,6 @@ pub use boundary::{Boundary, may_lose_boundary};
 pub use cell::{Cell, Refused};
 pub use checkpoint::{Checkpoint, observed_by};
 pub use element::{Element, Reading};
-#[cfg(any(test, fuzzing))]
 pub(crate) use expiry::fuzz_lifetime;
 pub use expiry::{Expired, Expiry, Forecast, Rebuild, Stage, Timeline};
 pub use head::Head;

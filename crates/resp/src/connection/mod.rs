@@ -5,7 +5,6 @@ mod buffers;
 pub(crate) mod bundle;
 mod client;
 pub(crate) mod executor;
-#[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
 pub(crate) mod linger;
 pub(crate) mod merge_faults;

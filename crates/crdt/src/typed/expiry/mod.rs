@@ -404,7 +404,6 @@ fn longest(deadlines: impl Iterator<Item = Option<Millis>>) -> Option<Option<Mil
 }
 
 /// Checks that a head's expiry section decodes to what encodes to it.
-#[cfg(any(test, fuzzing))]
 pub(crate) fn fuzz_lifetime(bytes: &[u8]) {
     if let Ok(lifetime) = Lifetime::from_bytes(bytes) {
         assert_eq!(lifetime.to_bytes(), bytes);
