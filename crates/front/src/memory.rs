@@ -92,8 +92,9 @@ struct Holders {
 
 struct Holder {
     account: Arc<Account>,
-    /// The ticks since its last progress, and those of them at which it was not paused.
+    /// The ticks since its last progress or the end of any large request.
     idle_ticks: u32,
+    /// The ticks since its last progress at which it was not paused.
     stalled_ticks: u32,
     /// The tasks that wait for room: one for each request.
     paused: Vec<Waker>,
@@ -250,11 +251,11 @@ impl ClientMemory {
         }
         self.filled.notify_one();
         // While uploads complete, a paused one only waits for its turn.
-        let is_stuck = !std::mem::take(&mut holders.has_served) && !holders.is_busy;
+        let (has_served, is_idle) = (std::mem::take(&mut holders.has_served), !holders.is_busy);
         // All stalled holders go: paused ones would fill a smaller gap at once.
         for holder in holders.all.values_mut() {
             let Holder { account, idle_ticks, stalled_ticks, paused, is_paused, .. } = holder;
-            *idle_ticks = idle_ticks.saturating_add(is_stuck.into());
+            *idle_ticks = if has_served { 0 } else { idle_ticks.saturating_add(is_idle.into()) };
             *stalled_ticks =
                 stalled_ticks.saturating_add((paused.is_empty() && !*is_paused).into());
             if account.moved.load(Relaxed) >= PROGRESS_BYTES {
@@ -491,6 +492,19 @@ mod tests {
         drop(running);
         (0..STALLED_TICKS).for_each(|_| pool.tick());
         assert!(held.iter().all(may_wait));
+    }
+
+    #[test]
+    fn a_paused_upload_waits_as_long_as_others_complete_however_slowly() {
+        let (pool, held) = holders([7 * MIB, 3 * MIB, 2 * MIB]);
+        assert!(!may_read(&held[2]));
+        for _ in 0..3 {
+            drop(pool.count(PROGRESS_BYTES));
+            (0..PAUSED_TICKS).for_each(|_| pool.tick());
+            assert!(may_wait(&held[2]));
+        }
+        pool.tick();
+        assert!(!may_wait(&held[2]));
     }
 
     #[test]
