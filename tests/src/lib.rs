@@ -5,7 +5,6 @@
 
 mod newcomer;
 pub mod release;
-pub mod sample;
 mod server;
 mod skip;
 pub mod sockets;

@@ -10,7 +10,7 @@ use meridian_chaos::sim::{Micros, Order, Trace};
 use meridian_chaos::world::World;
 
 use crate::scenarios::{case, run};
-use meridian_tests::sample::one_in;
+use meridian_sample::one_in;
 
 /// Runs a scenario up to some time; returns the hash of its trace.
 fn hash(

@@ -9,7 +9,7 @@ use meridian_chaos::sim::{Order, Trace};
 use meridian_chaos::simulate::simulate;
 
 use crate::hurt::most_hurt;
-use meridian_tests::sample::one_in;
+use meridian_sample::one_in;
 
 pub(crate) fn case(scenario: &Scenario, seed: u64) -> Case {
     Case::whole(Arc::new(scenario.clone()), &scenario.name, seed)

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use meridian_tests::sample;
+use meridian_sample::one_in;
 
 use crate::house::{cargo, rooms};
 
@@ -30,7 +30,7 @@ fn every_package_builds_with_the_same_features() {
     let tests = packages.keys().filter(|name| *name != STANDALONE).map(|name| vec!["-p", name]);
     let programs = ["meridian", "meridian-examples"].map(|name| vec!["-p", name, "-e", "no-dev"]);
     let mut needed = BTreeSet::new();
-    for selection in sample::one_in(6, tests).into_iter().chain(programs) {
+    for selection in one_in(6, tests).into_iter().chain(programs) {
         let own = compiled(&selection);
         // A crate that only macros and build scripts use is compiled with other flags.
         let other_flags = &(&own - &linked(&selection)) & &linked_somewhere;

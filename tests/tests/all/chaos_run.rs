@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use meridian_client::{Client, ClientOptions};
-use meridian_tests::{Cluster, Node, Server, binary, eventually, sample};
+use meridian_tests::{Cluster, Node, Server, binary, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -98,7 +98,7 @@ fn three_nodes_pass_a_partition_a_kill_and_a_pause() {
 /// Each takes over a minute on nine nodes, so it is in one sample of eight.
 #[test]
 fn sampled_experiments_that_cannot_be_simulated_pass() {
-    for name in sample::one_in(8, ["network", "redis-streams"]) {
+    for name in meridian_sample::one_in(8, ["network", "redis-streams"]) {
         let ended = Workspace::with_scenario("").chaos(&["run", name]);
         assert_eq!(ended.code, 0, "{name}: {}", ended.text);
     }

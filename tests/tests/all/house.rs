@@ -92,15 +92,15 @@ fn uses_point_down() {
 #[test]
 fn pure_crates_pull_in_no_driver() {
     let mut wrong = Vec::new();
-    for room in rooms().values().filter(|r| r.pure) {
-        let args =
-            ["tree", "--locked", "--offline", "-p", &room.name, "-e", "normal", "--prefix", "none"];
-        for line in cargo(&args).lines() {
-            let dependency = line.split(' ').next().unwrap_or_default();
-            if IMPURE.contains(&dependency) {
-                wrong.push(format!("{} pulls in {dependency}", room.name));
-            }
-        }
+    let pure = Vec::from_iter(rooms().into_values().filter(|r| r.pure));
+    let mut args = vec!["tree", "--locked", "--offline", "-e", "normal", "--prefix", "none"];
+    args.extend(pure.iter().flat_map(|room| ["-p", &room.name]));
+    for tree in cargo(&args).split("\n\n") {
+        let names = Vec::from_iter(tree.lines().filter_map(|line| line.split(' ').next()));
+        let drivers = names.iter().filter(|name| IMPURE.contains(name));
+        wrong.extend(drivers.map(|driver| format!("{} pulls in {driver}", names[0])));
+    }
+    for room in &pure {
         let relaxed = sources(&room.folder.join("src"))
             .into_iter()
             .filter(|(_, text)| text.contains("clippy::disallowed_"))

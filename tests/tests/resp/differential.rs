@@ -262,8 +262,12 @@ async fn compare(shape: &'static str, first_seed: u64) -> Result<()> {
     };
     let cluster = Cluster::start_with(shape, &[NO_TIMEOUT, NO_FAILOVER]).await?;
     let seeds = std::env::var_os("MERIDIAN_SEEDS").and_then(|it| it.to_str()?.parse().ok());
-    let seeds = first_seed..first_seed + seeds.unwrap_or(6);
-    let found = seeds.flat_map(|seed| differences(&cluster, &reference, seed));
+    // The two shapes start at different offsets, so every sample has both dialects and both workloads.
+    let seeds = match seeds {
+        Some(count) => Vec::from_iter((first_seed..).take(count)),
+        None => meridian_sample::one_in(3, first_seed..first_seed + 6),
+    };
+    let found = seeds.into_iter().flat_map(|seed| differences(&cluster, &reference, seed));
     let found: Vec<_> = found.take(MAX_DIFFERENCES).collect();
     assert!(found.is_empty(), "{}", found.join("\n"));
     the_workload_has_every_data_command(&mut Client::of_each(&cluster)[0]);

@@ -153,7 +153,7 @@ fn one_wins(a: &Value, b: &Value) -> bool {
 impl Race {
     /// Describes the first wrong outcome. Odd rounds put all keys into one slot.
     fn run(&self, clients: &mut [Client], table: &str, number: usize) -> Option<String> {
-        (0..ROUNDS).find_map(|round| {
+        meridian_sample::one_in(3, 0..ROUNDS).into_iter().find_map(|round| {
             let key = format!("race:{number}:{round}");
             let key = if round % 2 == 1 { format!("{{{key}}}") } else { key };
             let on_key = |commands: &str| format!("SELECT {table};{}", commands.replace('@', &key));

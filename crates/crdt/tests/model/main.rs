@@ -11,7 +11,7 @@
 //! everything that happened. `Mutation` in each leaves one rule out and expects the check to fail.
 //!
 //! Environment, for long runs and for replays:
-//! - `MERIDIAN_MODEL_HISTORIES`: how many histories to run (default [`support::HISTORIES`]);
+//! - `MERIDIAN_MODEL_HISTORIES`: how many histories to run (by default a sample of [`support::HISTORIES`]);
 //! - `MERIDIAN_MODEL_SEED`: the first seed; with `MERIDIAN_MODEL_HISTORIES=1` it replays one;
 //! - `MERIDIAN_MODEL_BREAK`: a rule to leave out, by its variant's name in `mutations`, to search
 //!   for a history in which that rule matters. The check fails and prints the history, shrunk.

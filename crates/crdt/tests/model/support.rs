@@ -93,10 +93,14 @@ pub(crate) fn ordered<T>(mut items: Vec<T>, mut order: usize) -> Vec<T> {
     items
 }
 
-/// The seeds of a run, as the environment asks.
+/// The seeds of a run: a quarter of all, unless the environment asks for others.
 pub(crate) fn seeds() -> std::ops::Range<u64> {
-    let first = number("MERIDIAN_MODEL_SEED").unwrap_or(0);
-    first..first + number("MERIDIAN_MODEL_HISTORIES").unwrap_or(HISTORIES)
+    let (first, count) = match meridian_sample::seed() {
+        Some(sample) => (sample % 4 * (HISTORIES / 4), HISTORIES / 4),
+        None => (0, HISTORIES),
+    };
+    let first = number("MERIDIAN_MODEL_SEED").unwrap_or(first);
+    first..first + number("MERIDIAN_MODEL_HISTORIES").unwrap_or(count)
 }
 
 /// The rule that the environment asks to leave out, if one of `rules` has that name.

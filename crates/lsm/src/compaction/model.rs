@@ -254,7 +254,7 @@ impl Model {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(meridian_sample::cases(400)))]
     #[test]
     fn every_read_finds_the_newest_version(
         first in 0..4usize,

@@ -189,8 +189,7 @@ fn check_cut(states: &[State], cut: &Cut) {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        // 64 unless PROPTEST_CASES says otherwise.
-        cases: ProptestConfig::default().cases.div_ceil(4),
+        cases: meridian_sample::cases(64),
         ..ProptestConfig::default()
     })]
     #[test]

@@ -145,8 +145,7 @@ fn run(steps: &[Step]) {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        // 256 unless PROPTEST_CASES says otherwise.
-        cases: ProptestConfig::default().cases.saturating_mul(4),
+        cases: meridian_sample::cases(1_024),
         ..ProptestConfig::default()
     })]
     #[test]

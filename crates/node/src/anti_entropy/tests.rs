@@ -158,7 +158,7 @@ fn some_step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(meridian_sample::cases(2_000)))]
 
     #[test]
     fn bounds_hold_whatever_happens_and_every_pull_gets_its_turn(

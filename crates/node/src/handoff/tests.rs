@@ -191,7 +191,7 @@ fn some_step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(meridian_sample::cases(2_000)))]
 
     #[test]
     fn hints_are_removed_only_when_delivered_and_all_are_delivered_in_the_end(

@@ -331,7 +331,7 @@ fn history(seed: u64) -> (usize, u32) {
 
 #[test]
 fn nothing_acknowledged_is_lost_or_unseen_while_owners_change_all_the_time() {
-    for seed in 1..=20 {
+    for seed in meridian_sample::one_in(4, 1..=20) {
         let (written, failed) = history(seed);
         assert!(written > 50 && failed < 200, "{written} {failed}");
     }

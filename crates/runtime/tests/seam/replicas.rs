@@ -430,7 +430,7 @@ fn history(seed: u64) -> u32 {
 
 #[test]
 fn nothing_acknowledged_is_lost_or_unseen_while_replicas_come_and_go() {
-    for seed in 1..=10 {
+    for seed in meridian_sample::one_in(4, 1..=10) {
         let written = history(seed);
         assert!(written > 20, "seed {seed}: {written} writes say little");
     }

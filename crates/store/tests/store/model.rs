@@ -454,7 +454,7 @@ fn run(steps: &[Step], clock_of_broken_pulls: bool) -> Result<(), String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(meridian_sample::cases(150)))]
     #[test]
     fn stores_behave_as_their_models(steps in proptest::collection::vec(step(), 1..80)) {
         run(&steps, false).map_err(TestCaseError::fail)?;

@@ -17,7 +17,10 @@ fn busiest(layout: &Layout, members: &[Member], load: &BTreeMap<VnodeId, u64>) -
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(meridian_sample::cases(64))
+    })]
 
     #[test]
     fn loads_get_evener_and_nothing_else_changes(

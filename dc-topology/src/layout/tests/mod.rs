@@ -38,7 +38,10 @@ fn next(members: &[Member], replicas: u8, previous: &Layout) -> Layout {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(meridian_sample::cases(64))
+    })]
 
     #[test]
     fn a_first_layout_is_spread_and_balanced(members in members(), replicas in 1u8..=5) {

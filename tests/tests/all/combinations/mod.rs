@@ -34,7 +34,7 @@ const CLIENTS: usize = 24;
 #[allow(clippy::print_stdout, reason = "a client that panics must not hide the seed")]
 async fn every_combination_follows_the_model_or_is_refused() {
     let filter = std::env::var_os("MERIDIAN_COMBINATIONS").map(|it| it.into_string().unwrap());
-    let seed = meridian_tests::sample::seed().filter(|_| filter.is_none());
+    let seed = meridian_sample::seed().filter(|_| filter.is_none());
     let (settings, mut scenarios) = (Setting::all(), scenarios::all());
     if let Some(words) = filter.as_ref().filter(|it| *it != "all") {
         scenarios.retain(|it| words.split(',').any(|word| it.name.contains(word)));
