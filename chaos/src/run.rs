@@ -20,7 +20,7 @@ use crate::sim::Micros;
 pub struct Case {
     /// The scenario, whole.
     pub scenario: Arc<Scenario>,
-    /// How the command line names it: a shipped scenario's name or the path of a file.
+    /// How the command line names it: a shipped scenario's name or the path of a file, quoted.
     pub named: Arc<str>,
     /// The seed.
     pub seed: u64,

@@ -5,8 +5,21 @@ use std::io::IsTerminal;
 use anyhow::{Context, Result};
 use meridian_options::LogFormat;
 use tracing::subscriber::set_global_default;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
+
+use crate::escape::Escaping;
+
+/// Escapes the message and the fields of every event and span, so that no call has to.
+struct EscapedFields;
+
+impl<'w> FormatFields<'w> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, writer: Writer<'w>, fields: R) -> std::fmt::Result {
+        DefaultFields::new().format_fields(Writer::new(&mut Escaping(writer)), fields)
+    }
+}
 
 /// Changes the level of the running log.
 pub(crate) struct LogLevel(reload::Handle<EnvFilter, Registry>);
@@ -30,7 +43,7 @@ pub(crate) fn start(level: &str, format: LogFormat) -> Result<LogLevel> {
     let lines =
         fmt::layer().with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal());
     let started = match format {
-        LogFormat::Text => set_global_default(filtered.with(lines)),
+        LogFormat::Text => set_global_default(filtered.with(lines.fmt_fields(EscapedFields))),
         LogFormat::Json => set_global_default(filtered.with(lines.json())),
     };
     started.context("cannot initialize logging")?;

@@ -15,6 +15,7 @@ mod cli;
 #[cfg(test)]
 mod config_keys;
 mod dev;
+mod escape;
 mod logging;
 mod memory_pressure;
 mod otlp;
@@ -25,6 +26,7 @@ mod resident;
 mod secret;
 mod seeds;
 mod server;
+mod shell;
 
 use std::process::ExitCode;
 

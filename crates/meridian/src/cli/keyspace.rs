@@ -12,6 +12,7 @@ use super::confirm::confirm;
 use super::connect::{ConnectArgs, Session};
 use super::output::{Failure, Output, say, table};
 use super::schema::{created, definitions, is_new, replicas, replication_text};
+use crate::shell;
 
 #[derive(Debug, Args)]
 pub(super) struct KeyspaceArgs {
@@ -99,17 +100,17 @@ pub(super) async fn create(
 async fn single_replicas(session: &Session, name: &str) -> Result<Vec<String>, Failure> {
     let (nodes, (keyspaces, _)) = (view(session).await?.nodes, definitions(session).await?);
     let factors = keyspaces.iter().filter(|it| it.name == name).flat_map(|it| &it.replication);
-    let warnings = factors.filter_map(|(dc, factor)| {
-        let size = nodes.iter().filter(|node| node.datacenter == *dc).count();
-        (*factor == 1 && size > 1).then(|| {
+    let warnings =
+        factors.filter_map(|(dc, factor)| {
+            let size = nodes.iter().filter(|node| node.datacenter == *dc).count();
+            (*factor == 1 && size > 1).then(|| {
             format!(
                 "keyspace {name} has one replica in datacenter {dc}, which has {size} nodes, so it \
-                 tolerates no node failure there; raise the factor with `meridian layout \
-                 set-replication {name} {} --datacenter {dc}`",
-                size.min(3)
+                 tolerates no node failure there; raise the factor with `{}`",
+shell::command("layout set-replication", &[name, &size.min(3).to_string()], &[("--datacenter", dc)])
             )
         })
-    });
+        });
     Ok(warnings.collect())
 }
 

@@ -19,6 +19,7 @@ use super::connect::{ConnectArgs, LevelArgs, duration};
 use super::output::{Failure, Output};
 use super::session::SessionArgs;
 use super::{collections, show};
+use crate::shell;
 
 #[derive(Debug, Args)]
 pub(super) struct GetArgs {
@@ -192,10 +193,9 @@ pub(super) fn print_values(values: &[ReadValue], output: Output) -> Result<(), F
 fn for_people(args: &GetArgs, got: &GetOutcome, output: Output) -> Result<(), Failure> {
     print_values(&got.values, output)?;
     if got.values.len() > 1 {
-        output.note(format_args!(
-            "to resolve these siblings, run: meridian put {} {} VALUE --context ...",
-            args.table, args.key
-        ));
+        let arguments = [args.table.as_str(), &args.key, "VALUE"];
+        let put = shell::command("put", &arguments, &[("--context", "...")]);
+        output.note(format_args!("to resolve these siblings, run: {put}"));
     }
     if let Some(context) = got.context.as_ref().map(show::context) {
         output.note(format_args!("context: {context}"));

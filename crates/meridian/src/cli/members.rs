@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::connect::{ConnectArgs, Session};
 use super::output::{Failure, Output, table};
+use crate::shell;
 
 /// A node that was just started gets this many looks to report to the contacted member.
 const LOOKS: u32 = 15;
@@ -72,7 +73,8 @@ pub(super) async fn describe_new_node(
     if !exists && !is_new_datacenter {
         return Err(Failure::No(format!(
             "`{name}` is configured for datacenter `{datacenter}`, which does not exist; to create \
-             it, run `meridian layout join {name} --new-datacenter`"
+             it, run `{}`",
+            shell::command("layout join --new-datacenter", &[name], &[])
         )));
     }
     if node.internode.is_empty() {

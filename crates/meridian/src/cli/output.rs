@@ -54,6 +54,7 @@ impl Output {
 
 /// A line on standard error. Nobody can be told when that fails.
 pub(crate) fn say(text: impl Display) {
+    let text = crate::escape::message(&text.to_string()).to_string();
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
 

@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use super::control::{Contact, NodeStatus};
 use super::ports::{self, DEFAULT_BASE_PORT, PortChoice, Ports, local};
+use crate::shell;
 
 /// Where a cluster is kept unless something else is said.
 pub(crate) const DEFAULT_FOLDER: &str = ".meridian-dev";
@@ -59,9 +60,10 @@ impl Folder {
         let lock = File::create(path.join("lock"))?;
         if lock.try_lock().is_err() {
             bail!(
-                "a cluster is already running in {}; stop it with `meridian dev stop`, or use \
-                 --data DIR to start another one",
-                path.display()
+                "a cluster is already running in {}; stop it with `{}`, or use --data DIR to \
+                 start another one",
+                path.display(),
+                suggest(&path, "dev stop", &[])
             );
         }
         if fresh {
@@ -189,14 +191,22 @@ impl Drop for Folder {
     }
 }
 
+/// A command for the cluster in a folder, to be run in the current directory.
+pub(super) fn suggest(folder: &Path, subcommand: &'static str, arguments: &[&str]) -> String {
+    let default = Path::new(DEFAULT_FOLDER);
+    let is_default = folder == default || default.canonicalize().is_ok_and(|it| it == folder);
+    let folder = folder.to_string_lossy();
+    shell::command(subcommand, arguments, (!is_default).then_some(("--data", &*folder)).as_slice())
+}
+
 /// How to reach the cluster that runs in a folder.
 pub(super) fn read_contact(folder: &Path) -> Result<Contact> {
     let path = folder.join(CONTROL);
     let text = fs::read_to_string(&path).with_context(|| {
         format!(
-            "no cluster is running in {}; start one with `meridian dev`, or pass its directory \
-             with --data",
-            folder.display()
+            "no cluster is running in {}; start one with `{}`, or pass its directory with --data",
+            folder.display(),
+            suggest(folder, "dev", &[])
         )
     })?;
     serde_json::from_str(&text).with_context(|| format!("{} is corrupt", path.display()))

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use meridian_chaos::WayStatus;
 
 use super::control::{NodeStatus, Status};
+use super::folder::suggest;
 use super::tls::ClientFiles;
 use crate::cli::output::{Failure, Output, table};
 
@@ -105,15 +106,12 @@ fn try_next(status: &Status) -> String {
         // Writing to a String does not fail.
         let _ = writeln!(text, "  {command:<74} {about}");
     };
-    let data = match status.folder.ends_with(super::DEFAULT_FOLDER) {
-        true => String::new(),
-        false => format!(" --data {}", status.folder.display()),
-    };
+    let command = |subcommand, arguments: &[&str]| suggest(&status.folder, subcommand, arguments);
     line(
-        "meridian import examples/data/cities.jsonl --table geo.cities --key id".into(),
+        command("import examples/data/cities.jsonl --table geo.cities --key id", &[]),
         "load 34,006 cities",
     );
-    line("meridian get geo.cities 2643743".into(), "read one of them");
+    line(command("get geo.cities 2643743", &[]), "read one of them");
     if let Some(node) = status.nodes.first() {
         let (scheme, files) = (scheme(status), status.tls.as_ref().map(ClientFiles::flags));
         let tls = files.as_ref().map(|files| format!(" --tls{files}")).unwrap_or_default();
@@ -128,16 +126,13 @@ fn try_next(status: &Status) -> String {
         );
     }
     if let Some(way) = status.links.first() {
-        line(
-            format!("meridian dev partition {} {}{data}", way.from, way.to),
-            "partition two datacenters",
-        );
-        line(format!("meridian dev heal{data}"), "heal the partition");
+        line(command("dev partition", &[&way.from, &way.to]), "partition two datacenters");
+        line(command("dev heal", &[]), "heal the partition");
     }
     if let (Some(node), true) = (status.nodes.first(), status.nodes.len() > 1) {
-        line(format!("meridian dev kill {}{data}", node.name), "then: meridian dev start ...");
+        line(command("dev kill", &[&node.name]), "then: meridian dev start ...");
     }
-    line(format!("meridian dev status{data}"), "nodes, memory, links");
+    line(command("dev status", &[]), "nodes, memory, links");
     text.push_str(&format!(
         "\nData, configuration and logs are in {}. Ctrl-C stops the cluster and keeps the data.",
         status.folder.display()

@@ -6,6 +6,8 @@ use anyhow::Result;
 use meridian_tls::{Authority, CERTIFICATE_VALIDITY, Mode, NodeTlsOptions, TlsOptions};
 use serde::{Deserialize, Serialize};
 
+use crate::shell;
+
 /// Issues a node's certificate, and returns the settings that make the node use it. The CA is kept
 /// over restarts, so that clients can go on trusting it.
 pub(super) fn secure_node(folder: &Path, node: &str) -> Result<Vec<(String, String)>> {
@@ -50,11 +52,11 @@ impl ClientFiles {
 
     /// The flags of `curl` and `redis-cli`, each with a leading space.
     pub(super) fn flags(&self) -> String {
-        let ca = self.ca_file.iter().map(|ca| format!(" --cacert {}", ca.display()));
-        let own = self.certificate.iter();
-        ca.chain(
-            own.map(|(cert, key)| format!(" --cert {} --key {}", cert.display(), key.display())),
-        )
-        .collect()
+        let ca = self.ca_file.iter().map(|ca| ("--cacert", ca));
+        let own =
+            self.certificate.iter().flat_map(|(cert, key)| [("--cert", cert), ("--key", key)]);
+        ca.chain(own)
+            .map(|(flag, path)| format!(" {flag} {}", shell::quote(path.display())))
+            .collect()
     }
 }

@@ -27,6 +27,7 @@ use serde_json::json;
 
 use super::figures::{self, FiguresArgs};
 use super::output::{Failure, Output, table};
+use crate::shell;
 use tally::Tally;
 use watch::{Interruption, Watch};
 
@@ -124,7 +125,7 @@ fn sim(args: &SimArgs, output: Output) -> Result<(), Failure> {
         kept: args.faults.clone(),
         clients: args.clients,
         until: args.until,
-        ..Case::whole(Arc::clone(&scenario), &args.scenario, seeds.first)
+        ..Case::whole(Arc::clone(&scenario), &shell::quote(&args.scenario), seeds.first)
     };
     if args.schedule {
         return show_schedules(&whole, seeds, output);

@@ -12,6 +12,7 @@ use crate::cli::meter::Meter;
 use crate::cli::output::{Failure, Output};
 use crate::cli::retry::retried;
 use crate::cli::show;
+use crate::shell;
 
 /// The keys that only the table had.
 #[derive(Default)]
@@ -43,8 +44,8 @@ impl StaleKeys {
             if args.redis.delete_stale && is_empty && !missing.is_empty() {
                 return Err(anyhow!(
                     "the source is empty, so --delete-stale would delete every key; nothing was \
-                     deleted. Check the URL, or run `meridian table truncate {}`",
-                    loader.table.name
+                     deleted. Check the URL, or run `{}`",
+                    shell::command("table truncate", &[loader.table.name.as_str()], &[])
                 )
                 .into());
             }

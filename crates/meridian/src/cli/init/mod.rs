@@ -15,6 +15,7 @@ use meridian_topology::Shape;
 use serde_json::json;
 
 use super::output::{Failure, Output, table};
+use crate::shell;
 use config::{
     CERTIFICATE, CONFIG, ClusterPlan, Endpoint, KEY, NodePlan, PASSWORD, PLAN, SECRET, TOPOLOGY,
 };
@@ -245,9 +246,11 @@ fn report(
         "Copy each node's directory to its host, and run `meridian server --config {CONFIG}` in it."
     ))?;
     if let Some(name) = &args.add {
-        return output.line(format_args!("Then run `meridian layout join {name}`."));
+        let join = shell::command("layout join", &[name], &[]);
+        return output.line(format_args!("Then run `{join}`."));
     }
-    let ca = ca.map(|ca| format!(" --tls-ca {ca}")).unwrap_or_default();
-    output.line(format_args!("Connect with --password-file {}{ca}.", path(PASSWORD)))?;
+    let ca = ca.map(|ca| format!(" {}", shell::option("--tls-ca", ca))).unwrap_or_default();
+    let password = shell::option("--password-file", path(PASSWORD));
+    output.line(format_args!("Connect with {password}{ca}."))?;
     output.line(format_args!("Keep {} private; `init --add` needs it.", args.directory.display()))
 }

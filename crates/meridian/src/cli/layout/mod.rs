@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use super::connect::{ConnectArgs, Session, duration};
 use super::members::describe_new_node;
 use super::output::{Failure, Output, table};
+use crate::shell;
 
 /// How often it is asked how far a change is.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -467,10 +468,10 @@ fn show_nodes(view: &LayoutView, output: Output) -> Result<(), Failure> {
         }
         if keyspace.lost > 0 {
             let lost = keyspace.lost;
+            let accept = shell::command("repair accept-loss", &[], &[("--keyspace", name)]);
             output.line(format!(
                 "{name}: {lost} vnodes have too few surviving replicas; to continue with possible \
-                 data loss, run `meridian repair accept-loss --keyspace {name}` against their new \
-                 owners"
+                 data loss, run `{accept}` against their new owners"
             ))?;
         }
     }

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::{LOOK_EVERY, ask, show_nodes, view_json, wait_for_end};
 use crate::cli::connect::{ConnectArgs, Session};
 use crate::cli::output::{Failure, Output};
+use crate::shell;
 
 /// How long the reachable nodes may take to split.
 const SPLIT_PATIENCE: Duration = Duration::from_secs(60);
@@ -68,10 +69,9 @@ pub(super) async fn run(args: SplitArgs, output: Output) -> Result<(), Failure> 
     for datacenter in crate::cli::cluster::view(&session).await?.datacenters {
         let view = rebalance(&session, &datacenter.name, (before.hot, args.wait), output).await;
         let view = view.inspect_err(|_| {
-            let name = &datacenter.name;
-            output.note(format_args!(
-                "the vnodes are split; finish with `meridian layout rebalance --datacenter {name}`"
-            ));
+            let finish =
+                shell::command("layout rebalance", &[], &[("--datacenter", &datacenter.name)]);
+            output.note(format_args!("the vnodes are split; finish with `{finish}`"));
         })?;
         say(format!("datacenter {}", datacenter.name))?;
         if !output.json {

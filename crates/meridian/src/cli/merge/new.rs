@@ -10,6 +10,7 @@ use meridian_types::key::check_function_name;
 use serde_json::json;
 
 use crate::cli::output::{Failure, Output};
+use crate::shell;
 
 #[derive(Debug, Args)]
 pub(super) struct NewArgs {
@@ -92,7 +93,7 @@ pub(super) fn create(args: &NewArgs, output: Output) -> Result<(), Failure> {
         return Err(Failure::No(why));
     }
     let module = template.module.replace("{{crate}}", &name.replace('-', "_"));
-    let test = format!("meridian merge test {module}");
+    let test = shell::command("merge test", &[&module], &[]);
     let commands = [template.build[0], template.build[1], &test];
     for (path, text) in template.files {
         let text = text

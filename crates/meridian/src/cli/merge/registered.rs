@@ -13,6 +13,7 @@ use super::function::Function;
 use super::{RegisterArgs, refusal_json, verdict};
 use crate::cli::connect::{ConnectArgs, Session};
 use crate::cli::output::{Failure, Output, table};
+use crate::shell;
 
 /// How many digits of a module's identity are shown to people: enough to tell some dozen apart.
 const DIGITS: usize = 12;
@@ -56,7 +57,10 @@ pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), F
     };
     let told = match function.filter(this) {
         Some(_) => format!("{name} is active for tables with --policy merge:{name}"),
-        None => format!("registered; activate it with `meridian merge promote {name}`"),
+        None => format!(
+            "registered; activate it with `{}`",
+            shell::command("merge promote", &[&name], &[])
+        ),
     };
     output.answer(&functions_json(&functions), told)
 }

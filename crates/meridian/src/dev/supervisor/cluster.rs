@@ -12,7 +12,7 @@ use super::notice;
 use super::start::wait_for_answer;
 use crate::cli::credentials::Credentials;
 use crate::dev::control::{Command, NodeStatus, Reply, Status};
-use crate::dev::folder::Folder;
+use crate::dev::folder::{Folder, suggest};
 use crate::dev::network::{Network, Pair};
 use crate::dev::ports::{Ports, local};
 use crate::dev::process::{Ended, Order, Plan, Process};
@@ -113,7 +113,8 @@ impl Cluster {
         }
         let arrow = if one_way { "→" } else { "↔" };
         let state = if flap.is_some() { "flapping" } else { "partitioned" };
-        Ok((ways, format!("{from} {arrow} {to} is {state}; undo with `meridian dev heal`")))
+        let heal = suggest(self.folder.path(), "dev heal", &[]);
+        Ok((ways, format!("{from} {arrow} {to} is {state}; undo with `{heal}`")))
     }
 
     fn impair(
@@ -125,9 +126,10 @@ impl Cluster {
     ) -> Result<Reply, String> {
         self.network.impair(&self.network.between(from, to, !one_way)?, what)?;
         let arrow = if one_way { "→" } else { "↔" };
+        let heal = suggest(self.folder.path(), "dev heal", &[]);
         Ok(Reply::Done(match what {
             WayFault::Reset {} => format!("closed the connections between {from} and {to}"),
-            _ => format!("{from} {arrow} {to} is {what}; undo with `meridian dev heal`"),
+            _ => format!("{from} {arrow} {to} is {what}; undo with `{heal}`"),
         }))
     }
 
@@ -231,7 +233,8 @@ impl Cluster {
         let before = std::mem::replace(&mut node.state, State::Ended(ended.how.clone()));
         if let State::Running { killers, .. } = before {
             let name = &ended.name;
-            let text = format!("{name} killed; restart it with `meridian dev start {name}`");
+            let start = suggest(self.folder.path(), "dev start", &[name]);
+            let text = format!("{name} killed; restart it with `{start}`");
             for killer in killers {
                 // A caller that left does not read the answer.
                 let _ = killer.send(Reply::Done(text.clone()));

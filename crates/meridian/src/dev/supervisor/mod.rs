@@ -5,6 +5,7 @@ mod cluster;
 mod notice;
 mod start;
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -15,6 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::args::DevArgs;
 use super::control::{Asked, Command, Reply};
+use super::folder::suggest;
 use super::process::Ended;
 use super::report;
 use crate::cli::output::{Failure, Output, say};
@@ -82,7 +84,7 @@ async fn serve(
             Some(ended) = inbox.ended.recv() => {
                 let expected = cluster.ended(&ended);
                 if !expected {
-                    report_death(&ended);
+                    report_death(&ended, cluster.folder.path());
                     if !cluster.ready {
                         let context = format!("{} failed to start: {}", ended.name, ended.how);
                         return Err(anyhow::anyhow!(context).into());
@@ -116,12 +118,12 @@ async fn serve(
     }
 }
 
-fn report_death(ended: &Ended) {
+fn report_death(ended: &Ended, folder: &Path) {
     say(format_args!("{} exited: {}; last log lines:", ended.name, ended.how));
     for line in &ended.tail {
         say(format_args!("  [{}] {line}", ended.name));
     }
-    say(format_args!("restart it with: meridian dev start {}", ended.name));
+    say(format_args!("restart it with: {}", suggest(folder, "dev start", &[&ended.name])));
 }
 
 /// Terminates every node, and kills those that do not end; their names.

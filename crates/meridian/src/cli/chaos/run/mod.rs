@@ -30,6 +30,7 @@ use crate::cli::ineffective::CLUSTER_ACCESS_HEADING;
 use crate::cli::output::{Failure, Output, say, table};
 use crate::cli::{key_and_value, raise_limits, runtime};
 use crate::dev::{Addresses, Settings, Testbed};
+use crate::shell;
 use application::Application;
 use external::External;
 use progress::Progress;
@@ -102,7 +103,10 @@ pub(super) fn run(args: &RunArgs, output: Output) -> Result<(), Failure> {
     let mode = external.as_ref().map_or(Mode::Local, External::mode);
     let shape = external.as_ref().map(|cluster| cluster.shape.clone());
     let scenario = Arc::new(scenario::read(&args.scenario, &mode, shape)?);
-    let case = Case { until: args.until, ..Case::whole(scenario, &args.scenario, args.seed) };
+    let case = Case {
+        until: args.until,
+        ..Case::whole(scenario, &shell::quote(&args.scenario), args.seed)
+    };
     let (scenario, schedule) =
         (Arc::new(case.reduced()), case.schedule().map_err(anyhow::Error::new)?);
     if args.upgrade_from.is_some() && schedule.planned().iter().all(|it| it.fault.kind() != "stop")
@@ -124,7 +128,8 @@ pub(super) fn run(args: &RunArgs, output: Output) -> Result<(), Failure> {
         Some(cluster) => runtime.block_on(runner.on_external(cluster))?,
         None => runtime.block_on(runner.on_local())?,
     };
-    history.source = format!("meridian chaos run {} --seed {}", args.scenario, args.seed);
+    history.source =
+        shell::command("chaos run", &[&args.scenario], &[("--seed", &args.seed.to_string())]);
     history.source.extend(args.until.map(|until| format!(" --until {until}")));
     for (table, updates) in updates(&history) {
         let name = history.tables.get(&table).map_or("", |(name, _)| name);
