@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -25,6 +26,9 @@ use way::Way;
 /// Most connections through one proxy at a time: three classes of messages from each of a dozen
 /// nodes, and what redials leave behind during a cut. A further one is closed at once.
 const MAX_CONNECTIONS: usize = 256;
+
+/// A failed accept fails again until a file is closed, so retrying at once would flood the log.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(250);
 
 /// One proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -232,7 +236,7 @@ async fn serve(
             Err(error) => {
                 // Mostly a lack of file descriptors. The caller's redial comes back.
                 tracing::warn!(%error, %target, "link proxy: cannot accept a connection");
-                tokio::task::yield_now().await;
+                tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
         };

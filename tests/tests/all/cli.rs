@@ -1,8 +1,9 @@
 //! Common command-line mistakes get an error that names the real cause.
 
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
+use meridian_client::operations::CreateIndexRequest;
 use meridian_tests::sockets::http;
 use meridian_tests::{Cluster, Newcomer, binary, eventually};
 use meridian_types::ConsistencyLevel;
@@ -178,4 +179,72 @@ async fn doctor_on_a_node_that_has_not_joined_gives_the_join_command() {
     eventually("the node answers", || async { doctor().contains("local-1") }).await.unwrap();
     let report = doctor();
     assert!(report.contains("`meridian layout join local-4`"), "{report}");
+}
+
+#[tokio::test]
+async fn users_text_is_escaped_in_logs_errors_and_suggested_commands() {
+    let cluster = Cluster::start("one-node").await.unwrap();
+    let node = cluster.nodes().unwrap().remove(0);
+    let client = cluster.client("local").await.unwrap();
+    let (table, name, field) = ("a\nSECOND \x1b[31m".into(), "i".into(), "f".into());
+    let request = CreateIndexRequest { table, name, field, if_not_exists: false };
+    client.admin(&request).await.unwrap_err();
+    let log = || fs::read_to_string(cluster.folder().join(&node.name).join("log")).unwrap();
+    let is_logged = async || log().matches("[31m").count() >= 2;
+    eventually("the refusal and its audit event", is_logged).await.unwrap();
+    assert!(!log().contains("\nSECOND") && !log().contains('\x1b'), "{}", log());
+
+    cluster.meridian(&["table", "create", "a.b"]).unwrap();
+    for value in ["1", "2"] {
+        cluster.meridian(&["put", "a.b", "ann's $cart", value]).unwrap();
+    }
+    for (key, expected) in
+        [("ann's $cart", r"put a.b 'ann'\''s $cart' VALUE"), ("\x1b[31m", r"\u001b[31m")]
+    {
+        let (_, text) = run(&["get", "a.b", key, "--address", &node.grpc, "--timeout", "1m"]);
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn dev_comes_up_without_proxies_if_they_exceed_the_limit_of_open_files() {
+    struct KillOnDrop(Child);
+    impl Drop for KillOnDrop {
+        fn drop(&mut self) {
+            drop(self.0.kill());
+            drop(self.0.wait());
+        }
+    }
+
+    let folder = tempfile::tempdir().unwrap();
+    let (log, data) = (folder.path().join("log"), folder.path().join("my cluster"));
+    let data = data.to_str().unwrap();
+    let dev = async |flags: &[&str]| {
+        let (mut shell, file) = (Command::new("sh"), fs::File::create(&log).unwrap());
+        shell.args(["-c", r#"ulimit -n 80 && exec "$0" "$@""#]).arg(binary().unwrap());
+        let topology = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/traces.toml");
+        shell.args(["dev", "--topology", topology, "--ports", "auto", "--data", data]).args(flags);
+        shell.stdout(file.try_clone().unwrap()).stderr(file);
+        let mut process = KillOnDrop(shell.spawn().unwrap());
+        let text = || fs::read_to_string(&log).unwrap();
+        let is_settled = || {
+            let has_ended = process.0.try_wait().unwrap().is_some();
+            let has_said = ["\nup in", "Too many open files"].iter().any(|it| text().contains(it));
+            std::future::ready(has_ended || has_said)
+        };
+        eventually("the start", is_settled).await.unwrap();
+        (process, text())
+    };
+    let (_running, text) = dev(&[]).await;
+    assert!(text.contains("the nodes connect directly"), "{text:.2000}");
+    assert!(text.contains("/my cluster' "), "{text}");
+    let (code, text) = run(&["dev", "partition", "us", "eu", "--data", data]);
+    assert!(code == 1 && text.contains("the limit is 80"), "{text}");
+    assert_eq!(run(&["table", "create", "a.b", "--timeout", "1m", "--data", data]).0, 0);
+    let put = ["put", "a.b", "k", "v", "--consistency", "all", "--data", data];
+    eventually("a write to all datacenters", async || run(&put).0 == 0).await.unwrap();
+    assert_eq!(run(&["dev", "stop", "--data", data]).0, 0);
+
+    let (_, text) = dev(&["--wan"]).await;
+    assert!(text.contains("error: the link proxies need"), "{text}");
 }

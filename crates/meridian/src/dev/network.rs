@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use meridian_chaos::fault::{Fault, WayFault, Ways};
 use meridian_chaos::scenario::Place;
 use meridian_chaos::sim::Way;
@@ -12,6 +12,7 @@ use meridian_chaos::{Conditions, LinkProxies, ProxySpec, WayStatus};
 use meridian_topology::Topology;
 use meridian_types::NodeId;
 use parking_lot::Mutex;
+use rustix::process::{Resource, getrlimit};
 
 use super::ports::{Ports, local};
 
@@ -34,6 +35,22 @@ pub(super) struct Proxied {
     pub(super) all: bool,
     /// Links between datacenters have the topology's latency, jitter and loss.
     pub(super) wan: bool,
+}
+
+/// Says why this process cannot have that many proxies. Its soft limit has been raised already.
+fn file_shortage(nodes: usize, proxies: usize) -> Option<String> {
+    /// A listener, and two sockets for each of the three classes of messages.
+    const PER_PROXY: usize = 7;
+    /// Two pipes, the log, the process handle and a health check.
+    const PER_NODE: usize = 5;
+    const OWN: usize = 16;
+    let needed = (proxies * PER_PROXY + nodes * PER_NODE + OWN) as u64;
+    let limit =
+        getrlimit(Resource::Nofile).current.filter(|limit| proxies > 0 && *limit < needed)?;
+    Some(format!(
+        "the link proxies need {needed} open files, but the limit is {limit}; raise the hard limit \
+         (`ulimit -Hn`) or choose a smaller topology"
+    ))
 }
 
 /// Identifies an active fault.
@@ -61,6 +78,8 @@ pub(super) struct Network {
     /// The proxied links and their conditions without faults.
     base: BTreeMap<Pair, Conditions>,
     faults: Mutex<Faults>,
+    /// Why no link has a proxy, although some should.
+    shortage: Option<String>,
 }
 
 impl Network {
@@ -84,8 +103,16 @@ impl Network {
                 base.insert((from.id, to.id), link.map(Conditions::from).unwrap_or_default());
             }
         }
+        let shortage = file_shortage(topology.nodes().len(), specs.len());
+        if let Some(why) = &shortage {
+            ensure!(!proxied.all && !proxied.wan, "{why}");
+            tracing::warn!("the nodes connect directly, so links cannot have faults: {why}");
+            specs.clear();
+            base.clear();
+        }
         let proxies = LinkProxies::start(specs, |_, _| Conditions::default(), LINK_SEED).await?;
-        let network = Self { topology: topology.clone(), proxies, base, faults: Mutex::default() };
+        let network =
+            Self { topology: topology.clone(), proxies, base, faults: Mutex::default(), shortage };
         network.apply(&Faults::default());
         Ok(Arc::new(network))
     }
@@ -105,6 +132,9 @@ impl Network {
 
     /// The links between two targets, as a scenario names them. They must all have proxies.
     pub(super) fn between(&self, from: &str, to: &str, both: bool) -> Result<Ways, String> {
+        if let Some(why) = &self.shortage {
+            return Err(format!("this cluster's links cannot have faults: {why}"));
+        }
         let select = |text: &str| {
             let nodes = text.parse::<Place>().and_then(|place| place.select(&self.topology));
             nodes.map_err(|_unknown| {
