@@ -4,7 +4,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::error::{Result, quote};
-use crate::json::{Documents, fields_of};
+use crate::json::{Documents, fields_of, key_of};
 
 /// DynamoDB nests attributes at most 32 deep.
 const MAX_DEPTH: usize = 32;
@@ -14,15 +14,36 @@ const SAMPLE_ITEMS: usize = 20;
 
 type Converted = std::result::Result<String, String>;
 
-pub(crate) fn is_export(mut documents: Documents) -> Result<bool> {
+/// The type that a file gives to a field whose value is a string.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeclaredType {
+    /// Text.
+    Text,
+    /// Bytes, written in base64.
+    Binary,
+}
+
+/// The first valid item with its type tags, if the file is an export.
+pub(crate) fn first_item(mut documents: Documents) -> Result<Option<String>> {
     for _ in 0..SAMPLE_ITEMS {
         let Some(document) = documents.next()? else { break };
-        let text = document.text.unwrap_or_default();
-        if str::from_utf8(&text).is_ok_and(|text| plain_item(text).is_ok()) {
-            return Ok(true);
+        let text = String::from_utf8(document.text.unwrap_or_default()).unwrap_or_default();
+        if plain_item(&text).is_ok() {
+            return Ok(Some(text));
         }
     }
-    Ok(false)
+    Ok(None)
+}
+
+/// `field` is an attribute, or a path with the tags such as `Item.id.B`.
+pub(crate) fn declared_type(item: &str, field: &str) -> Option<DeclaredType> {
+    let has = |tag| {
+        let nested = field.replace('.', ".M.");
+        let paths = [format!("Item.{field}{tag}"), format!("Item.{nested}{tag}"), field.to_owned()];
+        paths.iter().any(|path| path.ends_with(tag) && key_of(item, path).is_ok())
+    };
+    let types = [(".S", DeclaredType::Text), (".B", DeclaredType::Binary)];
+    types.into_iter().find_map(|(tag, declared)| has(tag).then_some(declared))
 }
 
 pub(crate) fn plain_item(text: &str) -> Converted {

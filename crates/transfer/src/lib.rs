@@ -13,6 +13,7 @@ mod export;
 mod input;
 mod items;
 mod json;
+mod key_fields;
 mod redis;
 mod size;
 mod sort;
@@ -22,6 +23,7 @@ mod transcode;
 
 pub use self::redis::{RedisEvent, RedisLookup, RedisServer, RedisSource, RedisTls, is_string};
 pub use batch::{BatchWrite, Lifetime, read_batch};
+pub use dynamodb::DeclaredType;
 pub use encoding_rs::Encoding;
 pub use error::ReadError;
 pub use export::{Compression, ExportWriter, Header};

@@ -7,11 +7,12 @@ use meridian_wire::records::Record;
 use crate::duplicates::{Names, Replaced};
 use crate::error::{NOT_UTF8, Result, at_line, quote};
 use crate::export::{self, ExportReader};
-use crate::items::{EncodeSortKey, SortFields};
+use crate::items::EncodeSortKey;
 use crate::json::{Document, Documents, Framing, key_of};
+use crate::key_fields::KeyFields;
 use crate::size::check_size;
 use crate::table::{Layout, TableReader, is_total};
-use crate::{Header, Input, ReadError, TableSyntax, dynamodb};
+use crate::{DeclaredType, Header, Input, ReadError, TableSyntax, dynamodb};
 
 /// The number of records between two reports of progress.
 pub(crate) const REPORT_EVERY: u64 = 4_096;
@@ -58,7 +59,7 @@ enum Content {
 pub struct Source {
     input: Input,
     content: Content,
-    sort_fields: Option<SortFields>,
+    key_fields: KeyFields,
 }
 
 /// A file that was read to its end.
@@ -105,32 +106,54 @@ impl Source {
                         let documents = Documents::new(text, framing, Limits::DEFAULT.value_bytes);
                         // A path through the wrapper asks for the lines as they are.
                         let is_dynamodb =
-                            !key.starts_with("Item.") && dynamodb::is_export(documents)?;
+                            !key.starts_with("Item.") && dynamodb::first_item(documents)?.is_some();
                         Content::Json { framing, key: key.clone(), is_dynamodb }
                     }
                     None => Content::Table(Layout::detect(&text, key, &options.table)?),
                 }
             }
         };
-        Ok(Self { input, content, sort_fields: None })
+        Ok(Self { input, content, key_fields: KeyFields::default() })
     }
 
     /// Makes each row an item, whose sort key `encode` makes of these fields or columns.
     ///
     /// # Errors
     /// The file is an export, or lacks one of the columns.
-    pub fn with_sort_key(self, names: Vec<String>, encode: EncodeSortKey) -> Result<Self> {
-        let names = match &self.content {
-            Content::Json { .. } => names,
-            Content::Table(layout) => {
-                names.iter().map(|it| layout.column(it)).collect::<Result<_>>()?
+    pub fn with_sort_key(mut self, names: Vec<String>, encode: EncodeSortKey) -> Result<Self> {
+        self.key_fields.sort = Some((self.field_names(names)?, encode));
+        Ok(self)
+    }
+
+    /// Appends these fields or columns to each key, with colons between them.
+    ///
+    /// # Errors
+    /// As [`Self::with_sort_key`].
+    pub fn with_more_key_fields(mut self, names: Vec<String>) -> Result<Self> {
+        self.key_fields.more = self.field_names(names)?;
+        Ok(self)
+    }
+
+    /// The file's spelling of these names.
+    fn field_names(&self, names: Vec<String>) -> Result<Vec<String>> {
+        match &self.content {
+            Content::Table(layout) => names.iter().map(|it| layout.column(it)).collect(),
+            Content::Export(_) if !names.is_empty() => {
+                let why = "the file is an export, which needs no --key or --sort-key";
+                Err(ReadError::Invalid(why.to_owned()))
             }
-            Content::Export(_) => {
-                let why = "the file is an export, which needs no --sort-key";
-                return Err(ReadError::Invalid(why.to_owned()));
-            }
-        };
-        Ok(Self { sort_fields: Some(SortFields { names, encode }), ..self })
+            Content::Json { .. } | Content::Export(_) => Ok(names),
+        }
+    }
+
+    /// The type of a key field in a DynamoDB export, where it is the same in every item.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn declared_type(&self, field: &str) -> Result<Option<DeclaredType>> {
+        let Content::Json { framing, .. } = self.content else { return Ok(None) };
+        let documents = Documents::new(self.input.text()?, framing, Limits::DEFAULT.value_bytes);
+        Ok(dynamodb::first_item(documents)?.and_then(|item| dynamodb::declared_type(&item, field)))
     }
 
     /// The header, if the file is an export.
@@ -157,7 +180,7 @@ impl Source {
         }
         let (mut reader, mut names) = (self.reader(policy)?, Names::default());
         let (mut count, mut valid, mut first_error, mut odd_key) = (0, 0, None, None);
-        while let Some(Item { line, record }) = reader.next(self.sort_fields.as_ref())? {
+        while let Some(Item { line, record }) = reader.next(&self.key_fields)? {
             match record {
                 Ok(record) => {
                     valid += 1;
@@ -203,13 +226,8 @@ impl Source {
         }
         notes.extend(odd_key);
         let (duplicates, reader) = (replaced.count, Some(self.reader(policy)?));
-        let items = Items {
-            reader,
-            replaced,
-            position: 0,
-            input: self.input,
-            sort_fields: self.sort_fields,
-        };
+        let items =
+            Items { reader, replaced, position: 0, input: self.input, key_fields: self.key_fields };
         Ok(Checked { count: count - duplicates, duplicates, notes, items })
     }
 
@@ -258,7 +276,7 @@ enum Reader {
 }
 
 impl Reader {
-    fn next(&mut self, sort_fields: Option<&SortFields>) -> Result<Option<Item>> {
+    fn next(&mut self, key_fields: &KeyFields) -> Result<Option<Item>> {
         let limits = Limits::DEFAULT;
         let next = match self {
             Self::Json { documents, key, is_dynamodb } => {
@@ -273,10 +291,7 @@ impl Reader {
             Self::Table(reader) => reader.next()?,
             Self::Export(reader) => reader.next()?,
         };
-        let finish = |record| match sort_fields {
-            Some(fields) => check_size(fields.item_of(record)?),
-            None => check_size(record),
-        };
+        let finish = |record| check_size(key_fields.apply(record)?);
         Ok(next.map(|(line, record)| Item { line, record: record.and_then(finish) }))
     }
 }
@@ -286,14 +301,14 @@ pub struct Items {
     reader: Option<Reader>,
     replaced: Replaced,
     position: u64,
-    sort_fields: Option<SortFields>,
+    key_fields: KeyFields,
     input: Input,
 }
 
 impl Items {
     fn read(&mut self) -> Result<Option<Item>> {
         let Some(reader) = &mut self.reader else { return Ok(None) };
-        while let Some(item) = reader.next(self.sort_fields.as_ref())? {
+        while let Some(item) = reader.next(&self.key_fields)? {
             self.position += 1;
             if !self.replaced.contains(self.position - 1).map_err(ReadError::Temporary)? {
                 return Ok(Some(item));

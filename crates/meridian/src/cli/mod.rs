@@ -25,6 +25,7 @@ mod import;
 mod ineffective;
 mod init;
 mod input;
+mod key_parts;
 mod keyspace;
 mod kv;
 mod layout;

@@ -14,7 +14,8 @@ use anyhow::{Context, anyhow};
 use clap::{Args, ValueEnum};
 use meridian_backup::sorted;
 use meridian_transfer::{
-    Backslashes, Checked, Format, Header, ReadOptions, RedisServer, Source, TableSyntax,
+    Backslashes, Checked, Format, Header, Input, ReadError, ReadOptions, RedisServer, Source,
+    TableSyntax,
 };
 use meridian_types::{
     ConflictPolicy, ConsistencyLevel, TableDef, TableName, TableOptions, TableSettings,
@@ -28,6 +29,7 @@ use super::output::{Failure, Output, say};
 use super::retry::BULK_TIMEOUT;
 use super::{schema, show, table_settings};
 use load::{Loader, Method, Summary};
+use sort_key::SortColumns;
 
 /// The number of failed rows that are printed; the rest is counted.
 const LISTED: usize = 20;
@@ -50,11 +52,12 @@ pub(super) struct ImportArgs {
     #[arg(long)]
     table: Option<TableName>,
     /// Field or column to use as the key, or a path such as user.id in JSON. The whole row becomes
-    /// the value. Omit it for a file from `meridian export`.
+    /// the value. Repeat it for a composite key, whose fields are joined by colons. Omit it for a
+    /// file from `meridian export`.
     #[arg(long, value_name = "FIELD")]
-    key: Option<String>,
+    key: Vec<String>,
     /// Field or column to use as the sort key; --key is then the partition. TYPE is text, integer,
-    /// float or time. Repeat it for a tuple.
+    /// float, time (or date), timeuuid, base64, hex or inet. Repeat it for a tuple.
     #[arg(long, value_name = "FIELD[:TYPE]", requires = "key")]
     sort_key: Vec<sort_key::SortField>,
     /// Conflict policy if the table is created: lww, siblings or typed. Default: lww, or the
@@ -130,7 +133,14 @@ impl ImportArgs {
             BackslashMode::EscapedTwice => Backslashes::EscapedTwice,
         });
         let table = TableSyntax { separator, header_line, no_quotes, backslashes };
-        ReadOptions { key: self.key.clone(), format, table }
+        ReadOptions { key: self.key.first().cloned(), format, table }
+    }
+
+    fn source(&self, input: Input) -> Result<(Source, SortColumns), ReadError> {
+        let source = Source::open(input, &self.read_options())?;
+        let source = source.with_more_key_fields(self.key.iter().skip(1).cloned().collect())?;
+        let columns = SortColumns::of(&self.sort_key, &source)?;
+        Ok((columns.apply(source)?, columns))
     }
 
     /// The options with which a missing table is created. With sort keys, the policy is the items'.
@@ -226,8 +236,7 @@ async fn import_file(args: &ImportArgs, name: &TableName, output: Output) -> Res
     let refuse = |error| unreadable(&args.file, &error);
     let input = args.encoding.open(&args.file, output)?;
     let bytes = input.size();
-    let source = Source::open(input, &args.read_options()).map_err(refuse)?;
-    let source = sort_key::apply(&args.sort_key, source).map_err(refuse)?;
+    let (source, columns) = args.source(input).map_err(refuse)?;
     let (export, mut connect) = (source.header().cloned(), args.connect.clone());
     if export.is_some() {
         connect.default_timeout(BULK_TIMEOUT);
@@ -259,7 +268,7 @@ async fn import_file(args: &ImportArgs, name: &TableName, output: Output) -> Res
     let checked = source.check(policy, move |done| meter.show(done, "checking".to_owned()));
     let Checked { count, duplicates, notes, items, .. } = checked.map_err(refuse)?;
     if count > 0 {
-        sort_key::check_types(&args.sort_key).map_err(refuse)?;
+        columns.check_types(output).map_err(refuse)?;
     }
     notes.iter().for_each(|note| output.note(note));
 

@@ -113,7 +113,7 @@ impl Omissions {
 fn plan(args: &ImportArgs, url: &str) -> Result<(RedisServer, TableName), Failure> {
     let usage = |why: &str| Failure::Usage(why.to_owned());
     let has_syntax = args.read_options().table != TableSyntax::default();
-    if args.key.is_some() || args.format.is_some() || has_syntax {
+    if !args.key.is_empty() || args.format.is_some() || has_syntax {
         return Err(usage("--key and the format options apply only to files"));
     }
     if args.create_table.is_some_and(|policy| policy != ConflictPolicy::Typed) {

@@ -2,28 +2,70 @@
 
 use std::str::FromStr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use clap::ValueEnum;
 use meridian_client::{SortKey, SortKeyPart};
-use meridian_transfer::{ReadError, Source};
+use meridian_transfer::{DeclaredType, ReadError, Source};
+use parking_lot::Mutex;
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
+use crate::cli::key_parts;
+use crate::cli::output::Output;
+use crate::shell;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum FieldType {
     Text,
     Integer,
     Float,
+    #[value(alias = "date")]
     Time,
+    Timeuuid,
+    Base64,
+    Hex,
+    Inet,
 }
 
-/// `FIELD` or `FIELD:TYPE`. Its clones share what they have seen of the file.
+impl FieldType {
+    /// The types that can be recognised, and whose values sort differently as text.
+    const MISORDERED_AS_TEXT: [Self; 3] = [Self::Float, Self::Timeuuid, Self::Inet];
+
+    fn parse(self, text: &str) -> Option<Vec<SortKeyPart>> {
+        Some(vec![match self {
+            _ if text.is_empty() => return None,
+            Self::Text => text.into(),
+            // Data frames write whole numbers this way.
+            Self::Integer => key_parts::integer(text.strip_suffix(".0").unwrap_or(text))?,
+            Self::Float => text.parse::<f64>().ok().filter(|it| it.is_finite())?.into(),
+            Self::Time => key_parts::time(text)?.into(),
+            Self::Timeuuid => return key_parts::timeuuid(text).map(Vec::from),
+            Self::Base64 => key_parts::base64(text)?.into(),
+            Self::Hex => key_parts::hex(text)?.into(),
+            Self::Inet => key_parts::inet(text)?.into(),
+        }])
+    }
+
+    const fn expected(self) -> &'static str {
+        match self {
+            Self::Text => "text that is not empty",
+            Self::Integer => "an integer",
+            Self::Float => "a number such as 1234.5",
+            Self::Time => {
+                "a date or a time with its zone, such as 2026-12-26 or 2026-12-26T14:30:00Z"
+            }
+            Self::Timeuuid => "a version 1 UUID",
+            Self::Base64 => "base64",
+            Self::Hex => "hexadecimal bytes such as 0x00ff",
+            Self::Inet => "an IP address",
+        }
+    }
+}
+
+/// `FIELD` or `FIELD:TYPE`.
 #[derive(Clone, Debug)]
 pub(super) struct SortField {
     name: String,
     kind: Option<FieldType>,
-    /// Whether a value without a type was not a number.
-    has_text: Arc<AtomicBool>,
 }
 
 impl FromStr for SortField {
@@ -31,66 +73,94 @@ impl FromStr for SortField {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (name, kind) = text.rsplit_once(':').map_or((text, None), |it| (it.0, Some(it.1)));
-        let kind = kind.map(|kind| FieldType::from_str(kind, true)).transpose();
-        let kind = kind.or(Err("the type after the colon must be text, integer, float or time"))?;
-        Ok(Self { name: name.to_owned(), kind, has_text: Arc::default() })
+        let kind = kind.map(|kind| FieldType::from_str(kind, true)).transpose().or(Err(
+            "the type after the colon must be text, integer, float, time, timeuuid, base64, hex or inet",
+        ))?;
+        Ok(Self { name: name.to_owned(), kind })
     }
 }
 
-impl SortField {
-    fn part(&self, text: &str) -> Result<SortKeyPart, String> {
-        let float = || text.parse::<f64>().ok().filter(|it| it.is_finite());
-        let (part, expected) = match self.kind {
-            None | Some(FieldType::Text) => {
-                self.has_text.fetch_or(!text.is_empty() && float().is_none(), Ordering::Relaxed);
-                ((!text.is_empty()).then(|| text.into()), "text that is not empty")
-            }
-            Some(FieldType::Integer) => {
-                // Data frames write whole numbers this way.
-                let text = text.strip_suffix(".0").unwrap_or(text);
-                let signed = text.parse::<i64>().map(SortKeyPart::from);
-                (signed.or_else(|_| text.parse::<u64>().map(Into::into)).ok(), "an integer")
-            }
-            Some(FieldType::Float) => (float().map(Into::into), "a number such as 1234.5"),
-            Some(FieldType::Time) => {
-                // Unlike RFC 3339, this also takes the `+0000` of cqlsh.
-                let time = text.parse::<chrono::DateTime<chrono::FixedOffset>>().ok();
-                let expected = "a time with its zone, such as 2026-12-26T14:30:00Z";
-                (time.map(|it| it.timestamp_millis().into()), expected)
-            }
-        };
-        let shown = || super::shown_key(text.as_bytes());
-        part.ok_or_else(|| format!("`{}` must be {expected}, but is `{}`", self.name, shown()))
+struct Column {
+    name: String,
+    kind: FieldType,
+    /// If neither the user nor the file names a type: the types that fit every value so far.
+    candidates: Mutex<Vec<FieldType>>,
+}
+
+impl Column {
+    fn of(SortField { name, kind }: SortField, source: &Source) -> Result<Self, ReadError> {
+        let kind = kind.or(source.declared_type(&name)?.map(|declared| match declared {
+            DeclaredType::Text => FieldType::Text,
+            DeclaredType::Binary => FieldType::Base64,
+        }));
+        let candidates = if kind.is_none() { FieldType::MISORDERED_AS_TEXT.into() } else { vec![] };
+        Ok(Self { name, kind: kind.unwrap_or(FieldType::Text), candidates: Mutex::new(candidates) })
+    }
+
+    fn parse(&self, text: &str) -> Result<Vec<SortKeyPart>, String> {
+        let parts = self.kind.parse(text).ok_or_else(|| {
+            let (expected, shown) = (self.kind.expected(), super::shown_key(text.as_bytes()));
+            format!("`{}` must be {expected}, but is `{shown}`", self.name)
+        })?;
+        self.candidates.lock().retain(|kind| kind.parse(text).is_some());
+        Ok(parts)
     }
 }
 
-fn encode(fields: &[SortField], texts: &[String]) -> Result<Bytes, String> {
-    let mut tuple = SortKey::new();
-    for (field, text) in fields.iter().zip(texts) {
-        match field.part(text)? {
-            SortKeyPart::Text(text) if fields.len() == 1 => return Ok(text.into()),
-            part => tuple = tuple.with(part),
+/// Encodes the sort keys of one file. Its clones share what they have seen of it.
+#[derive(Clone)]
+pub(super) struct SortColumns(Arc<[Column]>);
+
+impl SortColumns {
+    pub(super) fn of(fields: &[SortField], source: &Source) -> Result<Self, ReadError> {
+        fields.iter().map(|it| Column::of(it.clone(), source)).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Makes the rows of a source items, unless there are no columns.
+    pub(super) fn apply(&self, source: Source) -> Result<Source, ReadError> {
+        if self.0.is_empty() {
+            return Ok(source);
         }
+        let (names, columns) = (self.0.iter().map(|it| it.name.clone()).collect(), self.clone());
+        source.with_sort_key(names, Arc::new(move |texts| columns.encode(texts)))
     }
-    Ok(tuple.into())
-}
 
-/// Makes the rows of a source items, unless there are no fields.
-pub(super) fn apply(fields: &[SortField], source: Source) -> Result<Source, ReadError> {
-    if fields.is_empty() {
-        return Ok(source);
+    fn encode(&self, texts: &[String]) -> Result<Bytes, String> {
+        let mut parts = Vec::new();
+        for (column, text) in self.0.iter().zip(texts) {
+            parts.extend(column.parse(text)?);
+        }
+        Ok(match &parts[..] {
+            [SortKeyPart::Text(text)] => text.clone().into(),
+            [SortKeyPart::Bytes(bytes)] => bytes.clone(),
+            _ => parts.into_iter().fold(SortKey::new(), SortKey::with).into(),
+        })
     }
-    let (names, fields) = (fields.iter().map(|it| it.name.clone()).collect(), fields.to_vec());
-    source.with_sort_key(names, Arc::new(move |texts| encode(&fields, texts)))
-}
 
-/// Refuses to guess the order of a field that has held only numbers.
-pub(super) fn check_types(fields: &[SortField]) -> Result<(), ReadError> {
-    match fields.iter().find(|it| it.kind.is_none() && !it.has_text.load(Ordering::Relaxed)) {
-        Some(SortField { name, .. }) => Err(ReadError::Invalid(format!(
-            "`{name}` holds only numbers, and as text 10 sorts before 9; pass --sort-key \
-             {name}:integer, {name}:float or {name}:text"
-        ))),
-        None => Ok(()),
+    /// Reports the columns without a type that text would put out of order. The type is not
+    /// guessed, because the application may look the items up by their text.
+    pub(super) fn check_types(&self, output: Output) -> Result<(), ReadError> {
+        for Column { name, candidates, .. } in self.0.iter() {
+            let option = |kind| shell::option("--sort-key", format!("{name}:{kind}"));
+            let (values, order, kind) = match candidates.lock().first() {
+                None => continue,
+                Some(FieldType::Timeuuid) => ("version 1 UUIDs", "time", "timeuuid"),
+                Some(FieldType::Inet) => ("IP addresses", "number", "inet"),
+                Some(_) => {
+                    let [integer, float, text] = ["integer", "float", "text"].map(option);
+                    return Err(ReadError::Invalid(format!(
+                        "`{name}` holds only numbers, and as text 10 sorts before 9; pass \
+                         {integer}, {float} or {text}"
+                    )));
+                }
+            };
+            let [ordered, text] = [kind, "text"].map(option);
+            output.warn(format_args!(
+                "`{name}` holds only {values}, which are imported as text and so do not sort by \
+                 {order}; for that order, import into an empty table with {ordered}, or pass \
+                 {text} to silence this warning"
+            ));
+        }
+        Ok(())
     }
 }
