@@ -129,3 +129,72 @@ async fn options_that_an_existing_table_or_the_file_overrules_are_reported() -> 
     }
     Ok(())
 }
+
+/// In Cassandra's order: by time, to the tick, and then by signed bytes.
+const TIMEUUIDS: &str = "ffffffff-0000-11f0-8000-000000000001 00000000-0001-11f0-8080-000000000001 \
+    00000000-0001-11f0-807f-000000000001 00000001-0001-11f0-8000-000000000001 \
+    00000000-0000-11f1-8000-000000000001";
+
+#[tokio::test]
+async fn imported_keys_keep_their_identity_and_order() -> Result<()> {
+    let cluster = Cluster::start("one-node").await?;
+    let import = |rows: &str, options: &str, code, printed: &str| {
+        fs::write(cluster.folder().join("rows"), rows).unwrap();
+        let line = format!("import rows --table t.a --data . --timeout 1m --key k {options}");
+        crate::tls::expect(cluster.folder(), &line, code, printed);
+    };
+    let ids = |selection: &str| -> Result<String> {
+        let mut ids = Vec::new();
+        for item in
+            run(&cluster, &format!("item list t.a {selection}"))?["items"].as_array().unwrap()
+        {
+            let row: Value = serde_json::from_str(item["values"][0]["value"].as_str().unwrap())?;
+            ids.push(row["id"].as_str().unwrap().to_owned());
+        }
+        Ok(ids.join(" "))
+    };
+    for (tag, sorted) in [("B", "AA== AAA= Mw== zA== /w=="), ("S", "10 9")] {
+        let item = |id| format!(r#"{{"Item":{{"k":{{"S":"{tag}"}},"id":{{"{tag}":"{id}"}}}}}}"#);
+        import(
+            &Vec::from_iter(sorted.split(' ').map(item)).join("\n"),
+            "--sort-key id",
+            0,
+            "0 errors",
+        );
+        assert_eq!(ids(tag)?, sorted);
+    }
+    assert_eq!(ids("B --start zA== --as base64")?, "zA== /w==");
+
+    let csv = |key: &str, ids: &str| {
+        ids.rsplit(' ').fold("k,id\n".to_owned(), |rows, id| format!("{rows}{key},{id}\n"))
+    };
+    for (kind, sorted, invalid) in [
+        ("timeuuid", TIMEUUIDS, "00000000-0000-41f1-8000-000000000001"),
+        ("date", "1969-12-31 2026-01-02T01:00:00+0200 2026-01-02", "01-02-03"),
+        ("hex", "0x 0x0a 0x0B ff", "0xabc"),
+        ("inet", "9.0.0.1 10.0.0.1 fe80::1", "10.1"),
+    ] {
+        let rows = csv(kind, &format!("{sorted} {invalid}"));
+        import(&rows, &format!("--sort-key id:{kind}"), 1, "line 2: `id` must be");
+        assert_eq!(ids(kind)?, sorted);
+    }
+    for id in TIMEUUIDS.split(' ') {
+        assert_eq!(
+            run(&cluster, &format!("item get t.a timeuuid {id} --as timeuuid"))?["decoded"],
+            id
+        );
+    }
+    let last = TIMEUUIDS.rsplit(' ').next().unwrap();
+    assert_eq!(ids("timeuuid --start 2026-01-01 --end 2026-03-01 --as time")?, last);
+    assert_eq!(ids(&format!(r#"timeuuid --start [{{"timeuuid":"{last}"}}] --as tuple"#))?, last);
+    import(&csv("text", TIMEUUIDS), "--sort-key id", 0, "--sort-key id:timeuuid");
+    assert_eq!(ids(&format!("text --prefix {last}"))?, last);
+
+    let rows = "k,Day,id\na:b,c,w\na,b:c,x\na\\,b:c,y\na,b,z\n";
+    import(rows, "--key day --sort-key id", 0, "4 rows");
+    for (key, id) in [(r"a\:b:c", "w"), (r"a:b\:c", "x"), (r"a\\:b\:c", "y"), ("a:b", "z")] {
+        assert_eq!(ids(key)?, id);
+    }
+    import(rows, "--key month --sort-key id", 1, "no column is named `month`");
+    Ok(())
+}

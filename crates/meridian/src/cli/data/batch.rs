@@ -11,13 +11,17 @@ use meridian_transfer::ReadError;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use super::sort_key::{Given, range};
+use super::bounds::Bounds;
+use super::sort_key::Given;
 use crate::cli::connect::duration;
 use crate::cli::input::unreadable;
 use crate::cli::output::Failure;
 use crate::cli::show;
 
 type Json = Option<Box<RawValue>>;
+
+/// A write, with its bounds if it deletes a range.
+type Parsed = (ItemWrite, Bounds);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a JSON object")]
@@ -50,11 +54,11 @@ fn with_null<'de, D: Deserializer<'de>>(input: D) -> Result<Json, D::Error> {
     Box::deserialize(input).map(Some)
 }
 
-pub(super) fn read(path: &Path) -> Result<Vec<ItemWrite>, Failure> {
+pub(super) fn read(path: &Path) -> Result<Vec<Parsed>, Failure> {
     parse(path).map_err(|why| unreadable(path, &ReadError::Invalid(format!("{why:#}"))))
 }
 
-fn parse(path: &Path) -> Result<Vec<ItemWrite>> {
+fn parse(path: &Path) -> Result<Vec<Parsed>> {
     let input: Box<dyn Read> = if path == Path::new("-") {
         Box::new(std::io::stdin())
     } else {
@@ -75,10 +79,11 @@ fn parse(path: &Path) -> Result<Vec<ItemWrite>> {
 }
 
 impl Write {
-    fn convert(self) -> Result<ItemWrite> {
+    fn convert(self) -> Result<Parsed> {
         let key = |json: Json| {
             json.map(|it| Given::from_json(it.get())).transpose().context("invalid sort key")
         };
+        let mut bounds = Bounds::default();
         let write = match (key(self.sort_key)?, self.put, self.delete, self.delete_range) {
             (Some(key), Some(value), false, None) => match value.get() {
                 "null" => bail!("`put` is null; to delete, use `\"delete\": true`"),
@@ -90,7 +95,8 @@ impl Write {
             (Some(key), None, true, None) => ItemWrite::delete(key),
             (Some(key), None, false, None) => ItemWrite::check(key),
             (None, None, false, Some(Range { start, end, prefix })) => {
-                ItemWrite::delete_range(range(key(start)?, key(end)?, key(prefix)?))
+                bounds = Bounds { start: key(start)?, end: key(end)?, prefix: key(prefix)? };
+                ItemWrite::delete_range(bounds.range())
             }
             _ => bail!("expected `sort_key` with `put` or `delete`, or only `delete_range`"),
         };
@@ -108,6 +114,6 @@ impl Write {
         };
         let context = show::parse_context(&self.context.unwrap_or_default());
         let write = write.context(context.map_err(|why| anyhow!("{why}"))?);
-        Ok(self.if_version.into_iter().fold(write, ItemWrite::if_version))
+        Ok((self.if_version.into_iter().fold(write, ItemWrite::if_version), bounds))
     }
 }

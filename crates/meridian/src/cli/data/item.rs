@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use meridian_client::{Condition, Item, ItemQuery, ItemWrite, Partition, SortKeyRange};
+use meridian_client::{Condition, Item, ItemQuery, ItemWrite, Partition};
 use serde_json::{Map, Value, json};
 
-use super::sort_key::{Format, range};
+use super::bounds::{Bounds, foreign_type};
+use super::sort_key::{Format, Given};
 use super::{OnTable, PageArgs, batch, print_page};
 use crate::cli::connect::{Session, duration};
 use crate::cli::output::{Failure, Output};
@@ -110,9 +111,9 @@ struct RangeArgs {
 }
 
 impl RangeArgs {
-    fn parse(&self, format: Format) -> Result<SortKeyRange, Failure> {
+    fn parse(&self, format: Format) -> Result<Bounds, Failure> {
         let key = |text: &Option<String>| text.as_deref().map(|it| format.parse(it)).transpose();
-        Ok(range(key(&self.start)?, key(&self.end)?, key(&self.prefix)?))
+        Ok(Bounds { start: key(&self.start)?, end: key(&self.end)?, prefix: key(&self.prefix)? })
     }
 
     /// An empty start or prefix, as from an unset shell variable, is no bound.
@@ -137,6 +138,47 @@ pub(in crate::cli) struct List {
 }
 
 #[derive(Debug, Args)]
+struct TypeCheck {
+    /// Delete a range even if it holds sort keys of another type than its bounds.
+    #[arg(long)]
+    any_type: bool,
+}
+
+impl TypeCheck {
+    async fn run(
+        &self,
+        (session, partition): &(Session, Partition),
+        bounds: &Bounds,
+        which: &str,
+    ) -> Result<(), Failure> {
+        if self.any_type || bounds.keys().next().is_none() {
+            return Ok(());
+        }
+        match session.finish(bounds.misplaced_item(partition).await).await? {
+            None => Ok(()),
+            Some(why) => Err(Failure::Refused(format!(
+                "nothing was changed: {which} would delete items of another type than its bounds, \
+                 whatever their values: {why}, or pass --any-type to delete them"
+            ))),
+        }
+    }
+}
+
+/// Explains a result that is empty or too large because of a missing or wrong `--as`.
+async fn warn_of_type(
+    keys: impl IntoIterator<Item = &Given>,
+    partition: &Partition,
+    output: Output,
+) {
+    for key in keys {
+        // Advice must not fail the command.
+        if let Ok(Some(why)) = foreign_type(key, partition).await {
+            return output.warn(why);
+        }
+    }
+}
+
+#[derive(Debug, Args)]
 pub(in crate::cli) struct Delete {
     /// Sort key of one item.
     #[arg(conflicts_with_all = ["start", "end", "prefix", "all"])]
@@ -149,6 +191,8 @@ pub(in crate::cli) struct Delete {
     #[arg(long, conflicts_with_all = ["start", "end", "prefix"])]
     all: bool,
     #[command(flatten)]
+    check: TypeCheck,
+    #[command(flatten)]
     keys: KeyArgs,
 }
 
@@ -159,6 +203,8 @@ pub(in crate::cli) struct Batch {
     /// "prefix": K}}`. K is a tuple as for --as, or one of its parts. Optional: `ttl`, `context`,
     /// `if_version` and `condition` (`absent` or `present`).
     file: PathBuf,
+    #[command(flatten)]
+    check: TypeCheck,
 }
 
 impl<A: Args> OnPartition<A> {
@@ -175,9 +221,14 @@ pub(in crate::cli) async fn item(command: ItemCommand, output: Output) -> Result
         ItemCommand::List(on) => list(&on, output).await,
         ItemCommand::Delete(on) => delete(&on, output).await,
         ItemCommand::Batch(on) => {
-            let writes = batch::read(&on.args.own.file)?;
+            let Batch { file, check } = &on.args.own;
+            let (writes, ranges): (Vec<_>, Vec<_>) = batch::read(file)?.into_iter().unzip();
+            let target = on.partition().await?;
+            for (bounds, number) in ranges.iter().zip(1..) {
+                check.run(&target, bounds, &format!("write {number}")).await?;
+            }
             let done = format!("applied {}", show::count(writes.len(), "write"));
-            apply(on.partition().await?, writes, &done, output).await
+            apply(target, writes, &done, output).await
         }
     }
 }
@@ -200,16 +251,23 @@ async fn put(on: &OnPartition<Put>, output: Output) -> Result<(), Failure> {
 }
 
 async fn delete(on: &OnPartition<Delete>, output: Output) -> Result<(), Failure> {
-    let Delete { sort_key, replacing, range, all, keys } = &on.args.own;
-    let write = replacing.add_to(match sort_key {
-        Some(text) => ItemWrite::delete(keys.format.parse(text)?),
+    let Delete { sort_key, replacing, range, all, check, keys } = &on.args.own;
+    let sort_key = sort_key.as_deref().map(|text| keys.format.parse(text)).transpose()?;
+    let bounds = range.parse(keys.format)?;
+    let write = replacing.add_to(match &sort_key {
+        Some(key) => ItemWrite::delete(key.clone()),
         None if range.is_unbounded(keys.format) && !all => {
             let why = "name a sort key or a range, or delete the whole partition with --all";
             return Err(Failure::Usage(why.to_owned()));
         }
-        None => ItemWrite::delete_range(range.parse(keys.format)?),
+        None => ItemWrite::delete_range(bounds.range()),
     })?;
-    apply(on.partition().await?, vec![write], "deleted", output).await
+    let target = on.partition().await?;
+    check.run(&target, &bounds, "the range").await?;
+    if !check.any_type {
+        warn_of_type(sort_key.iter().chain(bounds.keys()), &target.1, output).await;
+    }
+    apply(target, vec![write], "deleted", output).await
 }
 
 async fn apply(
@@ -234,10 +292,14 @@ async fn apply(
 async fn get(on: &OnPartition<One>, output: Output) -> Result<(), Failure> {
     let InPartition { partition: name, own: One { sort_key, keys } } = &on.args;
     let (given, (session, partition)) = (keys.format.parse(sort_key)?, on.partition().await?);
-    let missing = || {
-        Failure::No(format!("item `{sort_key}` not found in partition `{name}` of {}", on.table))
+    let Some(item) = session.finish(partition.get(given.clone()).await).await? else {
+        // With --json, standard error holds only the error.
+        if !output.json {
+            warn_of_type([&given], &partition, output).await;
+        }
+        let why = format!("item `{sort_key}` not found in partition `{name}` of {}", on.table);
+        return Err(Failure::No(why));
     };
-    let item = session.finish(partition.get(given).await).await?.ok_or_else(missing)?;
     session.merge_warning.print(output);
     if output.json {
         return output.line(item_json(&item, keys.format));
@@ -252,12 +314,15 @@ async fn get(on: &OnPartition<One>, output: Output) -> Result<(), Failure> {
 
 async fn list(on: &OnPartition<List>, output: Output) -> Result<(), Failure> {
     let List { range, reverse, page, keys: KeyArgs { format } } = &on.args.own;
-    let (range, (session, partition)) = (range.parse(*format)?, on.partition().await?);
-    let query = partition.range(range).limit(page.limit.get());
+    let (bounds, (session, partition)) = (range.parse(*format)?, on.partition().await?);
+    let query = partition.range(bounds.range()).limit(page.limit.get());
     let query = if *reverse { query.reverse() } else { query };
     let query = page.cursor.clone().into_iter().fold(query, ItemQuery::after);
     let found = session.finish(query.fetch().await).await?;
     session.merge_warning.print(output);
+    if page.cursor.is_none() {
+        warn_of_type(bounds.keys(), &partition, output).await;
+    }
     let as_json = ("items", |item: &Item| item_json(item, *format));
     print_page(&found, as_json, "sort key", |it| (format.show(&it.sort_key), &it.values), output)
 }

@@ -2,6 +2,7 @@
 
 mod batch;
 mod bounded;
+mod bounds;
 mod index;
 mod item;
 mod sort_key;
@@ -18,6 +19,7 @@ use super::connect::{ConnectArgs, LevelArgs, Session};
 use super::output::{Failure, Output, table};
 use super::session::SessionArgs;
 use super::show;
+use crate::shell;
 pub(super) use bounded::{BoundedCommand, bounded};
 pub(super) use index::{IndexCommand, index};
 pub(super) use item::{ItemCommand, describe_changes, item};
@@ -87,7 +89,8 @@ fn print_page<T>(
     if !page.items.is_empty() {
         output.line(rows)?;
     }
-    let more = next.map(|next| format!("; for more, add --cursor {next}")).unwrap_or_default();
+    let more = next.map(|next| format!("; for more, add --cursor {}", shell::quote(next)));
+    let more = more.unwrap_or_default();
     output.note(format_args!("{}{more}", show::count(page.items.len(), "result")));
     Ok(())
 }

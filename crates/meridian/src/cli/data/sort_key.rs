@@ -7,13 +7,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::ValueEnum;
-use meridian_client::{Millis, SortKey, SortKeyPart, SortKeyRange};
+use meridian_client::{Millis, SortKey, SortKeyPart};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::cli::output::Failure;
-use crate::cli::show;
+use crate::cli::{key_parts, show};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
@@ -22,21 +22,27 @@ pub(super) enum Format {
     Float,
     /// RFC 3339, a date in UTC, or `now`.
     Time,
-    /// A JSON array of strings, numbers, booleans, `{"time": ..}` and `{"base64": ..}`.
+    /// A JSON array of strings, numbers, booleans, `{"time": ..}`, `{"timeuuid": ..}` and
+    /// `{"base64": ..}`.
     Tuple,
     Base64,
+    /// A version 1 UUID, in the order of its time.
+    Timeuuid,
 }
 
 /// A sort key that a user wrote.
+#[derive(Clone)]
 pub(super) enum Given {
-    Plain(Bytes),
+    Text(String),
+    Bytes(Bytes),
     Tuple(SortKey),
 }
 
 impl From<Given> for Bytes {
     fn from(given: Given) -> Self {
         match given {
-            Given::Plain(bytes) => bytes,
+            Given::Text(text) => text.into(),
+            Given::Bytes(bytes) => bytes,
             Given::Tuple(tuple) => tuple.into(),
         }
     }
@@ -46,27 +52,17 @@ impl Given {
     /// Text and bytes stay as they are. Anything else is a tuple.
     pub(super) fn from_json(json: &str) -> Result<Self> {
         if json.starts_with('[') {
-            return tuple(json).map(Self::Tuple);
+            return tuple(json);
         }
-        Ok(match part(json)? {
-            SortKeyPart::Text(text) => Self::Plain(text.into()),
-            SortKeyPart::Bytes(bytes) => Self::Plain(bytes),
-            part => Self::Tuple(SortKey::of(part)),
+        Ok(match &parts(json)?[..] {
+            [SortKeyPart::Text(text)] => Self::Text(text.clone()),
+            [SortKeyPart::Bytes(bytes)] => Self::Bytes(bytes.clone()),
+            parts => Self::of(parts),
         })
     }
-}
 
-pub(super) fn range(
-    start: Option<Given>,
-    end: Option<Given>,
-    prefix: Option<Given>,
-) -> SortKeyRange {
-    let range = start.into_iter().fold(SortKeyRange::all(), SortKeyRange::start);
-    let range = end.into_iter().fold(range, SortKeyRange::end);
-    match prefix {
-        None => range,
-        Some(Given::Plain(bytes)) => range.prefix(bytes),
-        Some(Given::Tuple(tuple)) => range.prefix(tuple),
+    fn of(parts: &[SortKeyPart]) -> Self {
+        Self::Tuple(parts.iter().cloned().fold(SortKey::new(), SortKey::with))
     }
 }
 
@@ -74,12 +70,13 @@ impl Format {
     pub(super) fn parse(self, text: &str) -> Result<Given, Failure> {
         let lone = |part| Given::Tuple(SortKey::of(part));
         let given = match self {
-            Self::Text => Ok(Given::Plain(text.to_owned().into())),
-            Self::Base64 => base64(text).map(Given::Plain),
+            Self::Text => Ok(Given::Text(text.to_owned())),
+            Self::Base64 => base64(text).map(Given::Bytes),
             Self::Integer => integer(text).map(lone),
             Self::Float => float(text).map(lone),
             Self::Time => time(text).map(lone),
-            Self::Tuple => tuple(text).map(Given::Tuple),
+            Self::Tuple => tuple(text),
+            Self::Timeuuid => timeuuid(text).map(|parts| Given::of(&parts)),
         };
         given.map_err(|why| Failure::Usage(format!("invalid sort key `{text}`: {why}")))
     }
@@ -89,7 +86,13 @@ impl Format {
         if self == Self::Base64 || (self == Self::Text && show::text(bytes).as_bytes() == bytes) {
             return None;
         }
-        Some(match (self, &SortKey::decode(bytes)?[..]) {
+        let parts = SortKey::decode(bytes)?;
+        if self == Self::Timeuuid
+            && let Some(uuid) = key_parts::uuid_of(&parts)
+        {
+            return Some(uuid.to_string().into());
+        }
+        Some(match (self, &parts[..]) {
             (Self::Time, [SortKeyPart::Integer(at @ 0..)]) => {
                 show::time(Millis(at.unsigned_abs())).into()
             }
@@ -121,54 +124,60 @@ fn part_json(part: &SortKeyPart) -> Option<Value> {
     })
 }
 
-fn tuple(json: &str) -> Result<SortKey> {
-    let parts: Vec<&RawValue> = serde_json::from_str(json).context("expected a JSON array")?;
-    parts.iter().try_fold(SortKey::new(), |key, json| Ok(key.with(part(json.get())?)))
+fn tuple(json: &str) -> Result<Given> {
+    let values: Vec<&RawValue> = serde_json::from_str(json).context("expected a JSON array")?;
+    let parts = values.iter().map(|json| parts(json.get())).collect::<Result<Vec<_>>>()?;
+    Ok(Given::of(&parts.concat()))
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Tagged {
     Time(String),
+    Timeuuid(String),
     Base64(String),
 }
 
 /// Numbers are parsed from their text, because `serde_json` can miss the nearest float.
-fn part(json: &str) -> Result<SortKeyPart> {
-    match serde_json::from_str(json)? {
-        Value::String(text) => Ok(text.into()),
-        Value::Bool(value) => Ok(value.into()),
-        Value::Number(_) if json.contains(['.', 'e', 'E']) => float(json),
-        Value::Number(_) => integer(json),
+fn parts(json: &str) -> Result<Vec<SortKeyPart>> {
+    let part = match serde_json::from_str(json)? {
+        Value::String(text) => text.into(),
+        Value::Bool(value) => value.into(),
+        Value::Number(_) if json.contains(['.', 'e', 'E']) => float(json)?,
+        Value::Number(_) => integer(json)?,
         other => match serde_json::from_value(other) {
-            Ok(Tagged::Time(text)) => time(&text),
-            Ok(Tagged::Base64(text)) => base64(&text).map(Into::into),
-            Err(_) => {
-                bail!(r#"expected a string, number, boolean, {{"time": ..}} or {{"base64": ..}}"#)
-            }
+            Ok(Tagged::Time(text)) => time(&text)?,
+            Ok(Tagged::Timeuuid(text)) => return timeuuid(&text).map(Vec::from),
+            Ok(Tagged::Base64(text)) => base64(&text)?.into(),
+            Err(_) => bail!(
+                "expected a string, number, boolean, or an object with `time`, `timeuuid` or \
+                 `base64`"
+            ),
         },
-    }
+    };
+    Ok(vec![part])
 }
 
 fn base64(text: &str) -> Result<Bytes> {
-    Ok(STANDARD.decode(text).context("expected base64")?.into())
+    key_parts::base64(text).context("expected base64")
+}
+
+fn timeuuid(text: &str) -> Result<[SortKeyPart; 2]> {
+    key_parts::timeuuid(text).context("expected a version 1 UUID")
 }
 
 fn integer(text: &str) -> Result<SortKeyPart> {
-    let signed = text.parse().map(SortKeyPart::Integer);
-    signed.or_else(|_| text.parse().map(SortKeyPart::Unsigned)).context("expected a 64-bit integer")
+    key_parts::integer(text).context("expected a 64-bit integer")
 }
 
 fn float(text: &str) -> Result<SortKeyPart> {
     Ok(text.parse::<f64>().ok().filter(|it| !it.is_nan()).context("expected a number")?.into())
 }
 
-fn time(text: &str) -> Result<SortKeyPart> {
+pub(super) fn time(text: &str) -> Result<SortKeyPart> {
     if text == "now" {
         return Ok(SystemTime::now().into());
     }
-    let parse = chrono::DateTime::parse_from_rfc3339;
-    let time = parse(text).or_else(|_| parse(&format!("{text}T00:00:00Z"))).ok();
-    let time = time.context("expected a time such as 2026-01-31T12:00:00Z, a date or `now`")?;
-    Ok(time.timestamp_millis().into())
+    let time = key_parts::time(text).map(Into::into);
+    time.context("expected a time such as 2026-01-31T12:00:00Z, a date or `now`")
 }
