@@ -27,6 +27,7 @@ mod secret;
 mod seeds;
 mod server;
 mod shell;
+mod wildcard;
 
 use std::process::ExitCode;
 

@@ -115,7 +115,10 @@ fn open_resp(server: &Server, hall: &Hall, listener: TcpListener, in_cluster: bo
     let port =
         server.port(in_cluster, hall.stopping.clone(), hall.metrics.clone(), hall.memory.clone());
     let register = move |socket: &TcpStream, peer, closing: &CancellationToken| {
-        let client = port.register(peer, socket.local_addr().ok(), closing.clone());
+        // A listener on `[::]` reports IPv4 addresses as `::ffff:10.0.0.7`.
+        let plain = |it: SocketAddr| SocketAddr::new(it.ip().to_canonical(), it.port());
+        let client =
+            port.register(plain(peer), socket.local_addr().ok().map(plain), closing.clone());
         move |stream| client.serve(stream)
     };
     server.add_listener(hall.open_registering(listener, register, meridian_resp::TOO_MANY_CLIENTS));

@@ -57,7 +57,8 @@ pub(super) fn run(mut args: ServerArgs, output: Output) -> Result<(), Failure> {
     if output.json {
         args.sources.set.insert(0, ("telemetry.format".to_owned(), "json".to_owned()));
     }
-    let loaded = args.sources.load()?;
+    let mut loaded = args.sources.load()?;
+    crate::wildcard::fit_to_kernel(&mut loaded.options);
     let options = &loaded.options;
     let log = crate::logging::start(&options.telemetry.level, options.telemetry.format)?;
     loaded.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));

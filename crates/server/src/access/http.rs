@@ -140,7 +140,7 @@ pub(crate) fn caller(front: &Front, extensions: &Extensions) -> Result<Principal
 
 fn peer(extensions: &Extensions) -> IpAddr {
     let address = extensions.get::<ConnectInfo<SocketAddr>>();
-    address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.0.ip())
+    address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.0.ip().to_canonical())
 }
 
 fn split(bytes: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {

@@ -1,4 +1,6 @@
 {{- range .Values.datacenters }}
+{{- /* The budget of a single pod would allow its eviction while it works, and refuse it while it does not. */}}
+{{- if gt (int (ternary .replicas .initialNodes (hasKey . "replicas"))) 1 }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -10,4 +12,5 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels: {{- include "meridian.datacenterSelector" (list $ .) | nindent 6 }}
+{{- end }}
 {{- end }}

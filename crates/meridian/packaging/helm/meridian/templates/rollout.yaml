@@ -14,14 +14,16 @@ rules:
   - {apiGroups: [apps], resources: [statefulsets], verbs: [list]}
   - {apiGroups: [""], resources: [pods], verbs: [list]}
   {{- range $dc := .Values.datacenters }}
-  {{- with until (int (ternary .replicas .initialNodes (hasKey . "replicas"))) }}
+  {{- with $numbers := until (int (ternary .replicas .initialNodes (hasKey . "replicas"))) }}
+  {{- range $resource, $verb := dict "pods/eviction" "create" "pods" "delete" }}
   - apiGroups: [""]
-    resources: [pods/eviction]
-    verbs: [create]
+    resources: [{{ $resource }}]
+    verbs: [{{ $verb }}]
     resourceNames:
-      {{- range . }}
+      {{- range $numbers }}
       - {{ $.Release.Name }}-{{ $dc.name }}-{{ . }}
       {{- end }}
+  {{- end }}
   {{- end }}
   {{- end }}
 ---
