@@ -169,7 +169,12 @@ impl Expiry {
             let dots = seen.clock.dots().difference(seen.spared);
             lifetime.generations.push(Generation { ended, dots });
         }
-        Ok(Some(head_delta(seen, key_mask(seen).dots().clone(), lifetime)))
+        // The key may only look empty, because a rule has overtaken the elements that it observed.
+        let (arrived, early): (Vec<_>, Vec<_>) =
+            self.pending.iter().partition(|it| it.observed.counted().is_subset(seen.clock.dots()));
+        let delta = head_delta(seen, key_mask(seen).dots().clone(), lifetime);
+        let changes = self.whole_key.is_some() || !arrived.is_empty();
+        Ok(changes.then(|| sparing(delta, seen.row, &early.iter().map(|it| it.dot).collect())))
     }
 
     /// For the collector, on [`Self::settled`]: the head write that clears what has expired, so that
@@ -228,7 +233,7 @@ impl Expiry {
 }
 
 /// The delta, replacing every entry of `row` except those in `kept`.
-fn sparing(delta: Delta, row: &Row, kept: &DotSet) -> Delta {
+pub(crate) fn sparing(delta: Delta, row: &Row, kept: &DotSet) -> Delta {
     if kept.is_empty() {
         return delta;
     }
