@@ -1,12 +1,13 @@
 //! Reads and writes the rows of a Redis stream. The commands on it know what they mean.
 
+use std::borrow::Cow;
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use meridian_crdt::typed::stream::{
-    self, END, Entry, HEADER, Header, Pending, Section, StreamRow, subkey_at,
+    self, END, Entry, HEADER, Header, Pending, Section, StreamId, StreamRow, subkey_at,
 };
-use meridian_crdt::typed::{Element, Kind, Operation, Subkey};
+use meridian_crdt::typed::{Element, Kind, Subkey};
 use meridian_service::{Expiry, Mistyped, Only, StreamAccess, StreamRows, StreamWriter};
 
 use crate::change::Changing;
@@ -37,7 +38,12 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             StreamAccess::Open => return self.open(),
             StreamAccess::Scan(positions, limit) => return self.scan(positions, *limit),
             StreamAccess::Length => found.length = self.length()?,
-            StreamAccess::Get(at) => found.rows.extend(self.get(at)?.map(|it| (at.clone(), it))),
+            StreamAccess::Get(at) => {
+                found.rows.extend(self.get(at)?.map(|it| (at.clone(), it)));
+                if let Some(Section::Entry | Section::Group | Section::Pending) = Section::of(at) {
+                    found.length = self.overlay.is_early(self.key, at)?.into();
+                }
+            }
             StreamAccess::Write(rows) => self.write(rows)?,
             StreamAccess::Remove(positions, limit, consumer) => {
                 found.length = self.remove(positions, *limit, consumer.as_ref())? as u64;
@@ -57,20 +63,38 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             _ if self.overlay.live_counter(self.key)?.exists() => {
                 return Err(Mistyped::OtherKind.into());
             }
-            (Some(Kind::LIST), Some(header)) => Some((HEADER, header)),
-            // A delete has seen the header, but not yet an older row from another datacenter.
+            (Some(Kind::LIST), Some(header)) => Some(header),
+            // The header is in flight, or a delete has seen it but not an older row.
             (Some(Kind::LIST), None) if !self.scan(&(HEADER..END), 1)?.rows.is_empty() => {
-                Some(Header::default().to_row())
+                Some(self.overlay.rebuilt_header(self.key)?.to_row().1)
             }
             _ => return Err(Mistyped::OtherKind.into()),
         };
-        let is_complete = self.overlay.has_causes_of(self.key, &row)?;
+        let header = header.map(|it| self.with_survivors(it)).transpose()?;
+        let is_complete = !self.overlay.is_early(self.key, &HEADER)?;
         Ok(StreamRows {
             rows: Vec::from_iter(header),
             length: 0,
             is_complete,
             writer: self.writer()?,
         })
+    }
+
+    /// Extends a header to the entries that a delete or expiry has missed, though it saw their header.
+    fn with_survivors(&mut self, value: Bytes) -> Result<StreamRow, Stop> {
+        let hidden = self.overlay.hidden_headers(self.key)?;
+        let Some(highest) = hidden.iter().map(Header::highest).max() else {
+            return Ok((HEADER, value));
+        };
+        let are_here = !self.scan(&Entry::range(&(StreamId::MIN..=highest)), 1)?.rows.is_empty();
+        let may_come = self.overlay.is_early(self.key, &HEADER)?;
+        let (mut header, own) = (Header::decode(&value)?, self.writer()?.origin);
+        for (&origin, appended) in hidden.iter().flat_map(|it| &it.appended) {
+            if are_here || may_come && origin != own {
+                header.cover(origin, appended.last);
+            }
+        }
+        Ok(header.to_row())
     }
 
     fn writer(&self) -> Result<StreamWriter, Stop> {
@@ -84,6 +108,12 @@ impl<S: Snapshot> Stream<'_, '_, S> {
     }
 
     fn get(&mut self, position: &Bytes) -> Result<Option<Bytes>, Stop> {
+        if Section::of(position) == Some(Section::Group) {
+            return Ok(self
+                .overlay
+                .stream_group(self.key, position)?
+                .map(|it| it.group.to_row().1));
+        }
         Ok(match self.overlay.element(self.key, &Subkey::of_list(position.clone()))? {
             Some(Element::Value(value)) => Some(value),
             _ => None,
@@ -95,10 +125,14 @@ impl<S: Snapshot> Stream<'_, '_, S> {
         positions: &std::ops::Range<Bytes>,
         limit: usize,
     ) -> Result<StreamRows, Stop> {
-        let (mut rows, mut bytes, mut stopped) = (Vec::new(), 0, None);
+        let (mut rows, mut bytes, mut stopped) = (Vec::<StreamRow>::new(), 0, None);
+        let mut groups = Vec::new();
         if !positions.is_empty() {
             let range = Range { end: Some(subkey_at(&positions.end)), ..from(&positions.start) };
             stopped = self.overlay.scan(self.key, &range, |row| {
+                let position = row.subkey.list_position();
+                groups
+                    .extend(position.filter(|it| Section::of(it) == Some(Section::Group)).cloned());
                 if let Some(Element::Value(value)) = row.visible.map(|it| it.element) {
                     bytes += value.len();
                     rows.extend(row.subkey.label().map(|position| (position.clone(), value)));
@@ -106,6 +140,14 @@ impl<S: Snapshot> Stream<'_, '_, S> {
                 let is_full = rows.len() >= limit || bytes >= SCAN_BYTES;
                 if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
+        }
+        // The scan has ignored the anchors that are in flight.
+        for position in groups {
+            match (self.get(&position)?, rows.binary_search_by(|row| row.0.cmp(&position))) {
+                (Some(value), Ok(at)) => rows[at].1 = value,
+                (Some(value), Err(at)) => rows.insert(at, (position, value)),
+                (None, _) => {}
+            }
         }
         self.overlay.budget.charge(0, bytes);
         Ok(StreamRows { rows, is_complete: stopped.is_none(), ..StreamRows::default() })
@@ -129,19 +171,11 @@ impl<S: Snapshot> Stream<'_, '_, S> {
         let exists = self.exists()?;
         self.overlay.prepare_head(self.key, exists)?;
         let deadline = if exists { self.overlay.deadline(self.key, Kind::LIST)? } else { None };
-        for (position, value) in rows {
-            let (operation, until) = match value.is_empty() {
-                true => (Operation::Remove(position.clone()), None),
-                false => (Operation::Assign(value.clone()), deadline),
-            };
-            self.overlay.write_row(
-                self.key,
-                &Subkey::of_list(position.clone()),
-                &operation,
-                until,
-            )?;
+        let mut rows = Cow::Borrowed(rows);
+        if !exists && let Some((_, header)) = rows.first().filter(|row| row.0 == HEADER) {
+            rows.to_mut()[0] = self.with_survivors(header.clone())?;
         }
-        Ok(())
+        self.overlay.write_stream_rows(self.key, &rows, deadline)
     }
 
     fn remove(
@@ -189,10 +223,10 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             return Err(Stop::invalid("elements", "a row of a stream is malformed"));
         }
         // Restored rows must not make those of an existing stream expire earlier.
-        let only = if self.open()?.rows.is_empty() { Only::Always } else { Only::Higher };
+        let opened = self.open()?.rows;
+        let only = if opened.is_empty() { Only::Always } else { Only::Higher };
         let stored = self.get(&HEADER)?;
-        let headers =
-            stored.iter().chain(rows.iter().filter(|row| row.0 == HEADER).map(|row| &row.1));
+        let headers = opened.iter().chain(rows).filter(|row| row.0 == HEADER).map(|row| &row.1);
         let mut header = stream::join(&HEADER, headers)
             .as_ref()
             .map(Header::decode)

@@ -45,7 +45,8 @@ pub struct StreamWriter {
 pub struct StreamRows {
     /// The rows that were read.
     pub rows: Vec<StreamRow>,
-    /// The number of entries, if they were counted, or of removed rows.
+    /// The number of entries, if they were counted, or of removed rows. After reading one entry,
+    /// delivery or group, 1 if it has overtaken a write that its writer had.
     pub length: u64,
     /// After a scan, whether the range has no more rows. After opening, whether the replica has
     /// every write that the header's writers had.

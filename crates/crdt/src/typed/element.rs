@@ -46,6 +46,9 @@ impl Element {
             Kind::LIST if subkey.is_bounded() => {
                 Some(Self::Value(Counter::of(live, |_| false)?.to_bytes()))
             }
+            Kind::LIST if stream::Section::of(member) == Some(stream::Section::Group) => {
+                stream::Anchored::of(row, |_| false)?.map(|it| Self::Value(it.group.to_row().1))
+            }
             Kind::LIST if !member.is_empty() => {
                 let last = live.max_by_key(|entry| (entry.stamp, entry.dot));
                 let values = row.live(Millis(0)).filter_map(|entry| entry.value.as_ref());

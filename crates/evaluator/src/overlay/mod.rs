@@ -8,6 +8,7 @@ mod remove;
 mod reset;
 mod rows;
 mod scan;
+mod stream;
 mod write;
 
 use std::borrow::Cow;
@@ -324,13 +325,6 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
         let state = &self.keys[key];
         state.lowest_written.is_none_or(|written| below.is_some_and(|below| written >= below))
             && self.snapshot.is_known_empty(&state.located, below)
-    }
-
-    /// Whether this replica has every write that the writers of a stored row had.
-    pub(crate) fn has_causes_of(&mut self, key: KeyId, subkey: &Subkey) -> Result<bool, Stop> {
-        let (id, clock) = (self.load(key, subkey)?, self.snapshot.clock());
-        let row = &self.keys[key].rows[id].stored;
-        Ok(clock.has_all(row.context()) && row.entries().iter().all(|it| clock.contains(it.dot)))
     }
 
     /// Precedes a write to a member. A program that changes a member and then restores it must abort

@@ -211,6 +211,24 @@ impl<S: Snapshot> Overlay<'_, S> {
         self.update_memo(key, subkey, is_tracked.then_some(before))
     }
 
+    /// The dot of the program's last write to a row.
+    pub(super) fn pending_dot(&self, key: KeyId, id: RowId) -> Option<Dot> {
+        Some(self.group.deltas[self.keys[key].rows[id].pending.as_ref()?.delta].delta.entry.dot)
+    }
+
+    /// Adds dots to the context of a write that the current request has made.
+    pub(super) fn add_causes(&mut self, key: KeyId, id: RowId, causes: &Context) {
+        let Some(pending) = &mut self.keys[key].rows[id].pending else { return };
+        let PendingDelta { name, delta, .. } = &mut self.group.deltas[pending.delta];
+        debug_assert!(!causes.contains(delta.entry.dot), "a write cannot replace itself");
+        if !causes.dots().is_subset(delta.context.dots()) {
+            self.group.bytes -= size_of_delta(name, delta);
+            delta.context.union_with(causes);
+            pending.row.remember(causes);
+            self.group.bytes += size_of_delta(name, delta);
+        }
+    }
+
     fn next_dot(&self) -> Result<Dot, Stop> {
         match self.group.deltas.last().map(|last| last.delta.entry.dot) {
             Some(last) => match last.counter.checked_add(1) {

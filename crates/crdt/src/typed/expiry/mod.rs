@@ -23,6 +23,7 @@ use crate::{Dot, DotSet, Entry, Row};
 pub use self::passed::PassedDeadlines;
 pub use self::rebuild::Rebuild;
 pub use self::timeline::{Forecast, Stage, Timeline};
+pub(super) use self::write::sparing;
 
 /// The lifetimes of a key's entries at one time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -14,6 +14,7 @@ use super::{Expiry, is_string};
 use crate::typed::bounded::{self, Counter};
 use crate::typed::decimal::Decimal;
 use crate::typed::number::CellWrite;
+use crate::typed::stream::Section;
 use crate::typed::{Cell, Format, Head, Kind, Mask, Part, Refused, Registers, Seen, Subkey};
 use crate::{ConflictPolicy, Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 
@@ -83,8 +84,11 @@ impl<'a> Rebuild<'a> {
         let field_mask = Mask::from(Head::of(field_head.entries())?.cleared);
         self.add_field_head(subkey, field_head, &field_mask);
         if !subkey.is_cell() {
+            // Replacing the anchor of a stream's group would discard the group's progress.
+            let section = subkey.list_position().and_then(|it| Section::of(it));
+            let replaced = if section == Some(Section::Group) { &[] } else { row.entries() };
             for Stage { value, until } in stages {
-                let equal = row.entries().iter().filter(|it| it.value.as_ref() == Some(value));
+                let equal = replaced.iter().filter(|it| it.value.as_ref() == Some(value));
                 let context = Context { seen: equal.map(|entry| entry.dot).collect() };
                 let own = (self.mint)();
                 self.push(subkey, (own, value.clone(), context), *until, *key_deadline);

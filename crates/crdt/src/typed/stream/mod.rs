@@ -2,6 +2,7 @@
 //!
 //! They are list rows at reserved positions, so replication, expiry and backups treat them as a list.
 
+mod anchors;
 mod id;
 mod records;
 
@@ -11,6 +12,7 @@ use bytes::Bytes;
 use meridian_types::varint::DecodeError;
 use xxhash_rust::xxh3::xxh3_128;
 
+pub use self::anchors::{Anchor, Anchored};
 pub use self::id::StreamId;
 pub use self::records::{Appended, Consumer, Entry, Group, Header, Pending};
 use super::Subkey;

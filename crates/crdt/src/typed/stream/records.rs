@@ -10,7 +10,7 @@ use meridian_types::Millis;
 use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{GROUP_BYTES, HEADER, PREFIX, Section, StreamId, StreamRow, hash};
+use super::{Anchor, GROUP_BYTES, HEADER, PREFIX, Section, StreamId, StreamRow, hash};
 
 const VERSION: u8 = 1;
 const WHAT: &str = "stream row";
@@ -76,6 +76,24 @@ impl Header {
     #[must_use]
     pub fn added(&self) -> u64 {
         self.appended.values().fold(0, |sum, it| sum.saturating_add(it.count))
+    }
+
+    /// No entry has a higher ID.
+    #[must_use]
+    pub fn highest(&self) -> StreamId {
+        self.appended.values().fold(self.last, |highest, it| highest.max(it.last))
+    }
+
+    /// The ID that an origin's next entry must exceed.
+    #[must_use]
+    pub fn last_for(&self, origin: u32) -> StreamId {
+        self.appended.get(&origin).map_or(self.last, |it| self.last.max(it.last))
+    }
+
+    /// Makes groups look for an origin's entries up to an ID.
+    pub fn cover(&mut self, origin: u32, id: StreamId) {
+        let own = self.appended.entry(origin).or_default();
+        own.last = own.last.max(id);
     }
 
     /// Records a new entry, and returns it.
@@ -226,12 +244,14 @@ impl Group {
         let is_same = self.epoch == other.epoch;
         let pick = if is_same { StreamId::max } else { StreamId::min };
         let origins = self.cursors.keys().chain(other.cursors.keys());
+        let progress = |it: &Self| (it.last_delivered, it.entries_read);
+        let (_, entries_read) = progress(&self).max(progress(&other));
         Self {
             cursors: origins.map(|&it| (it, pick(self.cursor(it), other.cursor(it)))).collect(),
             epoch: self.epoch.max(other.epoch),
             floor: pick(self.floor, other.floor),
             last_delivered: pick(self.last_delivered, other.last_delivered),
-            entries_read: self.entries_read.max(other.entries_read).filter(|_| is_same),
+            entries_read: entries_read.filter(|_| is_same),
             name: self.name,
         }
     }
@@ -239,30 +259,47 @@ impl Group {
     /// Encodes it.
     #[must_use]
     pub fn to_row(&self) -> StreamRow {
-        let value = encode(|out| {
+        (Self::position(&self.name), self.encode_with_anchors(&[]))
+    }
+
+    /// Encodes it as the progress from some anchors. They are stored as cursors of the origin 0
+    /// before its real one, which overrides them for release 0.1.1.
+    #[must_use]
+    pub fn encode_with_anchors(&self, anchors: &[Anchor]) -> Bytes {
+        let named = anchors.iter().flat_map(|anchor| anchor.to_ids());
+        let real = (!anchors.is_empty() && !self.cursors.contains_key(&0)).then_some(StreamId::MIN);
+        let cursors = self.cursors.iter().map(|(origin, cursor)| (*origin, *cursor));
+        encode(|out| {
             put_bytes(out, &self.name);
             put_u64(out, self.epoch);
             put_id(out, self.floor);
             put_id(out, self.last_delivered);
             put_u64(out, self.entries_read.map_or(0, |read| read.saturating_add(1)));
-            for (origin, cursor) in &self.cursors {
-                put_u64(out, (*origin).into());
-                put_id(out, *cursor);
+            for (origin, cursor) in named.chain(real).map(|id| (0, id)).chain(cursors) {
+                put_u64(out, origin.into());
+                put_id(out, cursor);
             }
-        });
-        (Self::position(&self.name), value)
+        })
     }
 
     /// Decodes a row's value.
     pub fn decode(value: &Bytes) -> Result<Self, DecodeError> {
+        Ok(Self::decode_with_anchors(value)?.0)
+    }
+
+    pub(super) fn decode_with_anchors(value: &Bytes) -> Result<(Self, Vec<Anchor>), DecodeError> {
         decode(value, |reader| {
             let (name, epoch) = (reader.shared_bytes(value, WHAT)?, reader.u64(WHAT)?);
             let (floor, last_delivered) = (read_id(reader)?, read_id(reader)?);
             let (entries_read, mut cursors) = (reader.u64(WHAT)?.checked_sub(1), BTreeMap::new());
+            let mut overridden = Vec::new();
             while reader.remaining() > 0 {
-                cursors.insert(reader.u32(WHAT)?, read_id(reader)?);
+                overridden.extend(cursors.insert(reader.u32(WHAT)?, read_id(reader)?));
             }
-            Ok(Self { name, epoch, floor, last_delivered, entries_read, cursors })
+            cursors.retain(|_, cursor| *cursor > StreamId::MIN);
+            let anchors: Option<_> = overridden.chunks(3).map(Anchor::from_ids).collect();
+            let group = Self { name, epoch, floor, last_delivered, entries_read, cursors };
+            Ok((group, anchors.ok_or_else(|| reader.invalid(WHAT))?))
         })
     }
 }
@@ -283,6 +320,11 @@ impl Consumer {
     #[must_use]
     pub fn position(group: &[u8], name: &[u8]) -> Bytes {
         Section::Consumer.position(&[&hash(group)[..GROUP_BYTES], &hash(name)], 0)
+    }
+
+    /// The position of the group of the consumer at a position.
+    pub fn group_position(position: &[u8]) -> Result<Bytes, DecodeError> {
+        Ok(Section::Group.position(&[&part_of::<GROUP_BYTES>(position, 0)?], 0))
     }
 
     /// The positions of a group's consumers.

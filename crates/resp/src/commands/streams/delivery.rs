@@ -7,8 +7,57 @@ use std::collections::BTreeMap;
 
 use meridian_crdt::typed::stream::{Entry, Group, Header, StreamId};
 
+use super::ALL;
+use super::store::Stream;
+use crate::commands::prelude::*;
+
+/// What one scan may take.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    /// The number of entries that it will probably read.
+    pub(super) expected: usize,
+    /// The entries to deliver, and their size.
+    pub(super) count: usize,
+    pub(super) bytes: usize,
+    /// The entries to read, including those that were delivered before, and their size.
+    pub(super) rows: usize,
+    pub(super) read_bytes: usize,
+}
+
+/// A group's next entries, past which it moves its cursors, and whether no others are left.
+pub(super) async fn undelivered(
+    stream: &Stream<'_>,
+    group: &mut Group,
+    most: Limits,
+) -> Result<(Vec<Entry>, bool)> {
+    // A copy or restore in another datacenter writes this origin's entries too, before the groups.
+    let has_own = stream.is_complete || !stream.is_early(Group::position(&group.name)).await?;
+    let has_arrived = |origin| stream.is_complete || has_own && origin == stream.writer.origin;
+    let mut delivery = Delivery::new(group, &stream.header, has_arrived);
+    let mut rows = stream.rows(Entry::range(&ALL), most.expected);
+    let (mut entries, mut bytes, mut read, mut read_bytes) = (Vec::new(), 0, 0, 0);
+    while let Some(lowest) = delivery.lowest() {
+        let is_full = entries.len() >= most.count || bytes >= most.bytes;
+        if is_full || read >= most.rows || read_bytes >= most.read_bytes {
+            return Ok((entries, false));
+        }
+        rows.skip_to(Entry::range(&(lowest..=lowest)).start);
+        // No cursor moves past the last stored entry, because a restore writes the header first.
+        let Some(row) = rows.next().await? else { break };
+        let entry = Entry::decode(&row)?;
+        (read, read_bytes) = (read + 1, read_bytes + row.1.len());
+        if delivery.offer(&entry) {
+            bytes += row.1.len();
+            entries.push(entry);
+        }
+    }
+    let is_all =
+        stream.is_complete || Delivery::new(group, &stream.header, |_| true).open.is_empty();
+    Ok((entries, is_all))
+}
+
 /// One scan of a stream on behalf of a group.
-pub(super) struct Delivery<'g> {
+struct Delivery<'g> {
     group: &'g mut Group,
     /// The origins that may have more to deliver: the ID of their last entry, and whether all of their
     /// entries have arrived.
@@ -16,11 +65,7 @@ pub(super) struct Delivery<'g> {
 }
 
 impl<'g> Delivery<'g> {
-    pub(super) fn new(
-        group: &'g mut Group,
-        header: &Header,
-        has_arrived: impl Fn(u32) -> bool,
-    ) -> Self {
+    fn new(group: &'g mut Group, header: &Header, has_arrived: impl Fn(u32) -> bool) -> Self {
         let origins =
             header.appended.iter().filter(|(origin, it)| group.cursor(**origin) < it.last);
         let open = origins.map(|(&origin, it)| (origin, (it.last, has_arrived(origin)))).collect();
@@ -28,12 +73,12 @@ impl<'g> Delivery<'g> {
     }
 
     /// The lowest ID that may still be delivered.
-    pub(super) fn lowest(&self) -> Option<StreamId> {
+    fn lowest(&self) -> Option<StreamId> {
         self.open.keys().map(|origin| self.group.cursor(*origin)).min()?.next()
     }
 
     /// Notes that the scan has seen every entry up to an ID.
-    pub(super) fn pass(&mut self, id: StreamId) {
+    fn pass(&mut self, id: StreamId) {
         self.open.retain(|&origin, &mut (last, has_arrived)| {
             if has_arrived && self.group.cursor(origin) < id {
                 self.group.cursors.insert(origin, id.min(last));
@@ -43,7 +88,7 @@ impl<'g> Delivery<'g> {
     }
 
     /// Takes the scan's next entry, and returns whether it is delivered.
-    pub(super) fn offer(&mut self, entry: &Entry) -> bool {
+    fn offer(&mut self, entry: &Entry) -> bool {
         self.pass(entry.id.previous().unwrap_or_default());
         let cursor = self.group.cursor(entry.origin);
         let Some(&(last, has_arrived)) = self.open.get(&entry.origin).filter(|_| entry.id > cursor)

@@ -107,7 +107,8 @@ impl NewId {
 
     fn resolve(self, stream: &Stream<'_>) -> Result<StreamId> {
         let exhausted = "The stream has exhausted the last possible ID, unable to add more items";
-        let lowest = stream.header.last.next().ok_or_else(|| refused(exhausted))?;
+        let last = stream.header.last_for(stream.writer.origin);
+        let lowest = last.next().ok_or_else(|| refused(exhausted))?;
         let from = |millis| lowest.max(StreamId::new(millis, 0)).in_lane(stream.writer.lane);
         match self {
             Self::Generated => Ok(from(stream.db.now().0)),
@@ -245,7 +246,9 @@ async fn set_id(
     if id < stream.header.max_deleted {
         return Err(smaller("ID", "current max_deleted_entry_id"));
     }
-    if !stream.entries(super::above(id), 1).await?.is_empty() {
+    let mut others = stream.header.appended.iter().filter(|it| *it.0 != stream.writer.origin);
+    let may_come = !stream.is_complete && others.any(|(_, it)| it.last > id);
+    if may_come || !stream.entries(super::above(id), 1).await?.is_empty() {
         return Err(smaller("ID", "the target stream top item"));
     }
     if let Some(added) = added {

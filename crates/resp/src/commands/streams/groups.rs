@@ -86,8 +86,9 @@ pub(crate) fn position(_: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
             if stream.group(&group.name).await?.is_some() {
                 return Ok(Reply::Error("BUSYGROUP Consumer Group name already exists".to_owned()));
             }
-            // Another datacenter may have written them while an earlier group was destroyed.
-            remove_members(&stream, &group.name).await?;
+            if has_only_leftovers(&stream, &group.name).await? {
+                remove_members(&stream, &group.name).await?;
+            }
         }
         group.begin_epoch();
         stream.header.revision = stream.header.revision.wrapping_add(1);
@@ -100,13 +101,25 @@ pub(crate) fn position(_: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
 fn start_at(stream: &Stream<'_>, id: Option<StreamId>) -> Group {
     let header = &stream.header;
     let known = header.appended.iter().map(|(origin, it)| (*origin, it.last));
-    let cursors = known.chain([(stream.writer.origin, header.last)]);
+    let cursors = known.chain([(stream.writer.origin, header.last_for(stream.writer.origin))]);
     Group {
         floor: id.unwrap_or_default(),
         last_delivered: id.unwrap_or(header.last),
         cursors: cursors.filter(|(_, last)| id.is_none() && *last > StreamId::MIN).collect(),
         ..Group::default()
     }
+}
+
+/// Whether the members of a missing group were written while another datacenter destroyed it.
+/// Otherwise they may have overtaken its creation.
+async fn has_only_leftovers(stream: &Stream<'_>, group: &[u8]) -> Result<bool> {
+    let mut rows = stream.rows(Pending::range(group, &ALL), 1);
+    while let Some((position, _)) = rows.next().await? {
+        if !stream.has_causes_of(position).await? {
+            return Ok(false);
+        }
+    }
+    Ok(stream.is_complete)
 }
 
 /// Removes a group's consumers and pending deliveries.

@@ -2,7 +2,7 @@
 
 use meridian_crdt::typed::stream::{Group, Header, Pending, StreamId};
 
-use super::delivery::Delivery;
+use super::delivery::{Limits, undelivered};
 use super::groups::named_group;
 use super::pending::by_consumer;
 use super::store::Stream;
@@ -11,6 +11,10 @@ use crate::commands::prelude::*;
 
 /// The number of entries and deliveries that `XINFO STREAM FULL` shows by default.
 const SHOWN: usize = 10;
+
+/// The entries that one command reads to count the lags of all groups, and their size.
+const COUNTED_ROWS: usize = 10_000;
+const COUNTED_BYTES: usize = 4 << 20;
 
 /// What tells how many entries precede an ID.
 pub(super) struct Extent<'s> {
@@ -72,21 +76,32 @@ impl<'s> Extent<'s> {
         if self.length == 0 {
             return Reply::Integer(0);
         }
-        // Datacenters count their deliveries separately, and the counts do not add up.
-        if self.header.appended.len() > 1 {
-            let next = Delivery::new(&mut group.clone(), self.header, |_| true).lowest();
-            return next.map_or(Reply::Integer(0), |_| Reply::Null);
-        }
         let read = self.counted(group).or_else(|| self.estimate(group.last_delivered));
         read.map_or(Reply::Null, |read| Reply::count(i128::from(added) - i128::from(read)))
     }
 
-    fn progress(&self, group: &Group) -> [(&'static str, Reply); 3] {
-        [
+    /// `groups` is the number of groups that the command describes.
+    async fn progress(
+        &self,
+        stream: &Stream<'_>,
+        group: &Group,
+        groups: usize,
+    ) -> Result<[(&'static str, Reply); 3]> {
+        let (mut read, mut lag) = (group.entries_read, self.lag(group));
+        // The counts of several datacenters do not add up, so this counts what is left.
+        if self.header.appended.len() > 1 && self.length > 0 {
+            let (rows, bytes) = (COUNTED_ROWS / groups, COUNTED_BYTES / groups);
+            let most = Limits { expected: 1, count: rows, bytes, rows, read_bytes: bytes };
+            let (left, is_all) = undelivered(stream, &mut group.clone(), most).await?;
+            let left = is_all.then_some(left.len() as u64);
+            read = left.map(|left| self.header.added().saturating_sub(left));
+            lag = left.map_or(Reply::Null, Reply::count);
+        }
+        Ok([
             ("last-delivered-id", id_reply(group.last_delivered)),
-            ("entries-read", group.entries_read.map_or(Reply::Null, Reply::count)),
-            ("lag", self.lag(group)),
-        ]
+            ("entries-read", read.map_or(Reply::Null, Reply::count)),
+            ("lag", lag),
+        ])
     }
 }
 
@@ -133,7 +148,8 @@ async fn describe_stream(stream: Stream<'_>, args: Args<'_>) -> Replied {
     };
     let mut described = Vec::new();
     for group in &groups {
-        described.push(describe_fully(&stream, &extent, group, shown).await?);
+        let progress = extent.progress(&stream, group, groups.len()).await?;
+        described.push(describe_fully(&stream, progress, group, shown).await?);
     }
     let entries = entries_reply(stream.entries(ALL, shown).await?);
     Ok(record(
@@ -143,7 +159,7 @@ async fn describe_stream(stream: Stream<'_>, args: Args<'_>) -> Replied {
 
 async fn describe_fully(
     stream: &Stream<'_>,
-    extent: &Extent<'_>,
+    progress: [(&'static str, Reply); 3],
     group: &Group,
     shown: usize,
 ) -> Replied {
@@ -171,7 +187,7 @@ async fn describe_fully(
         )
     });
     let mut fields = vec![("name", Reply::Bulk(group.name.clone()))];
-    fields.extend(extent.progress(group));
+    fields.extend(progress);
     fields.extend(deliveries(pending.iter().collect(), true));
     fields.push(("consumers", Reply::Array(consumers.collect())));
     Ok(record(fields))
@@ -182,13 +198,15 @@ on_stream!(groups, 2, Flags::ATOMIC, describe_groups);
 async fn describe_groups(stream: Stream<'_>, _: Args<'_>) -> Replied {
     stream.require()?;
     let (extent, mut described) = (Extent::of(&stream).await?, Vec::new());
-    for group in stream.groups().await? {
+    let groups = stream.groups().await?;
+    for group in &groups {
+        let progress = extent.progress(&stream, group, groups.len()).await?;
         let fields = [
             ("name", Reply::Bulk(group.name.clone())),
             ("consumers", Reply::count(stream.consumers(&group.name).await?.len())),
-            ("pending", Reply::count(all_pending(&stream, &group).await?.len())),
+            ("pending", Reply::count(all_pending(&stream, group).await?.len())),
         ];
-        described.push(record(fields.into_iter().chain(extent.progress(&group))));
+        described.push(record(fields.into_iter().chain(progress)));
     }
     Ok(Reply::Array(described))
 }

@@ -20,6 +20,8 @@ pub(super) mod info;
 pub(super) mod pending;
 pub(crate) mod read;
 mod store;
+#[cfg(test)]
+mod tests;
 
 use std::ops::RangeInclusive;
 

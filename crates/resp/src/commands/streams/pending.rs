@@ -116,8 +116,12 @@ impl Claim {
     ) -> Result<()> {
         let (entries, now) = (stream.entries_at(id).await?, stream.db.now());
         if entries.is_empty() {
-            self.dropped.push(id_reply(id));
-            return stream.remove(vec![Pending::position(&self.group, id)]).await.map(drop);
+            let position = Pending::position(&self.group, id);
+            if stream.has_causes_of(position.clone()).await? {
+                self.dropped.push(id_reply(id));
+                stream.remove(vec![position]).await?;
+            }
+            return Ok(());
         }
         if before.as_ref().is_some_and(|it| now.since(it.delivered) < self.least_idle) {
             return Ok(());

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use meridian_crdt::typed::stream::{Entry, Group, Header, Pending, StreamId};
 
-use super::delivery::Delivery;
+use super::delivery::{Limits, undelivered};
 use super::groups::{missing_key_or_group, write_as};
 use super::info::Extent;
 use super::store::Stream;
-use super::{ALL, above, entry_reply, id_reply, or_all, parse_count, parse_id};
+use super::{above, entry_reply, id_reply, or_all, parse_count, parse_id};
 use crate::codec::args::RawCommand;
 use crate::codec::budget::MAX_REPLY_BYTES;
 use crate::commands::db::Support;
@@ -131,15 +131,7 @@ impl StreamRead {
                 (Some((group, consumer)), Some(start)) => {
                     self.history(&stream, (&group.name, consumer), start).await?
                 }
-                (None, _) => {
-                    let ids = above(start.unwrap_or(stream.header.last));
-                    stream
-                        .page(ids, self.count, false)
-                        .await?
-                        .into_iter()
-                        .map(entry_reply)
-                        .collect()
-                }
+                (None, _) => self.follow(&stream, start.unwrap_or(stream.header.last)).await?,
             };
             if !entries.is_empty() || self.writes() && start.is_some() {
                 found.push((Reply::Bulk(stream.key), Reply::Array(entries)));
@@ -182,18 +174,26 @@ impl StreamRead {
         start: StreamId,
     ) -> Result<Vec<Reply>> {
         let ((group, consumer), mut replies, mut rows) = (member, Vec::new(), Vec::new());
-        let count = self.count.min(MAX_DELIVERED);
-        for pending in
-            stream.pending((group, above(start)), count, |it| it.consumer == consumer).await?
+        let mut left = self.count.min(MAX_DELIVERED);
+        let mut all = stream.rows(Pending::range(group, &above(start)), left);
+        while left > 0
+            && let Some(row) = all.next().await?
         {
+            let pending = Pending::decode(&row)?;
+            if pending.consumer != consumer {
+                continue;
+            }
             let (entries, count) =
                 (stream.entries_at(pending.id).await?, pending.count.saturating_add(1));
             match entries.is_empty() {
+                // A client would acknowledge an entry that is reported as deleted.
+                true if !stream.has_causes_of(row.0).await? => continue,
                 true => replies.push(Reply::Array(vec![id_reply(pending.id), Reply::NullArray])),
                 false => rows
                     .push(Pending { delivered: stream.db.now(), count, ..pending }.to_row(group)),
             }
             replies.extend(entries.into_iter().map(entry_reply));
+            left -= 1;
         }
         write_as(stream, member, false, rows).await.map(|()| replies)
     }
@@ -205,7 +205,10 @@ impl StreamRead {
         consumer: &Bytes,
     ) -> Result<Vec<Reply>> {
         let (mut group, mut rows) = (before.clone(), Vec::new());
-        let entries = self.undelivered(stream, &mut group).await?;
+        let (count, bytes) = (self.count.min(MAX_DELIVERED), MAX_REPLY_BYTES / 2 / self.streams);
+        let most =
+            Limits { expected: count, count, bytes, rows: MAX_PASSED, read_bytes: usize::MAX };
+        let (entries, _) = undelivered(stream, &mut group, most).await?;
         if !entries.is_empty() {
             let extent = Extent::for_group(stream, &group).await?;
             entries.iter().for_each(|entry| extent.advance(&mut group, entry.id));
@@ -221,29 +224,22 @@ impl StreamRead {
         Ok(entries.into_iter().map(entry_reply).collect())
     }
 
-    /// The group's next entries, past which it moves its cursors.
-    async fn undelivered(&self, stream: &Stream<'_>, group: &mut Group) -> Result<Vec<Entry>> {
-        let has_arrived = |origin| stream.is_complete || origin == stream.writer.origin;
-        let mut delivery = Delivery::new(group, &stream.header, has_arrived);
-        let (count, room) = (self.count.min(MAX_DELIVERED), MAX_REPLY_BYTES / 2 / self.streams);
-        let (mut rows, mut entries, mut bytes) =
-            (stream.rows(Entry::range(&ALL), count), Vec::new(), 0);
-        for _ in 0..MAX_PASSED {
-            let Some(lowest) = delivery.lowest().filter(|_| entries.len() < count && bytes < room)
-            else {
+    /// The entries after an ID. The client continues after the last, so the reply ends before an entry
+    /// that has overtaken its predecessor, unless that would hold up the entries of another origin.
+    async fn follow(&self, stream: &Stream<'_>, start: StreamId) -> Result<Vec<Reply>> {
+        let (mut replies, mut reached) = (Vec::new(), start);
+        for entry in stream.page(above(start), self.count, false).await? {
+            let mut others = stream.header.appended.iter().filter(|it| *it.0 != entry.origin);
+            if entry.previous > reached
+                && entry.origin != stream.writer.origin
+                && others.all(|(_, it)| it.last < entry.id)
+                && stream.is_early(entry.position()).await?
+            {
                 break;
-            };
-            rows.skip_to(Entry::range(&(lowest..=lowest)).start);
-            let Some(row) = rows.next().await? else {
-                delivery.pass(StreamId::MAX);
-                break;
-            };
-            let entry = Entry::decode(&row)?;
-            if delivery.offer(&entry) {
-                bytes += row.1.len();
-                entries.push(entry);
             }
+            reached = entry.id;
+            replies.push(entry_reply(entry));
         }
-        Ok(entries)
+        Ok(replies)
     }
 }

@@ -115,6 +115,16 @@ impl<'a> Stream<'a> {
         Ok(self.access(StreamAccess::Get(position)).await?.rows.pop())
     }
 
+    /// Whether an entry, delivery or group has overtaken a write that its writer had.
+    pub(super) async fn is_early(&self, position: Bytes) -> Result<bool> {
+        Ok(self.access(StreamAccess::Get(position)).await?.length > 0)
+    }
+
+    /// Whether a delivery's entry and group have arrived. Only then does their absence prove a delete.
+    pub(super) async fn has_causes_of(&self, delivery: Bytes) -> Result<bool> {
+        Ok(self.is_complete && !self.is_early(delivery).await?)
+    }
+
     /// `expected` is the number of rows that the caller will probably read.
     pub(super) fn rows(&self, unread: Range<Bytes>, expected: usize) -> Rows<'_> {
         Rows { stream: self, unread, page: expected.clamp(1, MAX_PAGE), rows: VecDeque::new() }
@@ -193,7 +203,7 @@ impl<'a> Stream<'a> {
     /// Rows are scanned only forwards, so this reads windows of IDs from the end. A window grows until
     /// it finds entries, and shrinks if it has too many. Their number depends only on the size of an ID.
     async fn backwards(&self, ids: Ids, count: usize) -> Result<Vec<Entry>> {
-        let (lowest, mut end) = (ids.start().0, Some(self.header.last.min(*ids.end()).0));
+        let (lowest, mut end) = (ids.start().0, Some(self.header.highest().min(*ids.end()).0));
         let (mut found, mut width) = (Vec::new(), count.saturating_sub(1) as u128);
         while let Some(highest) = end.filter(|end| *end >= lowest && found.len() < count) {
             let start = highest.saturating_sub(width).max(lowest);

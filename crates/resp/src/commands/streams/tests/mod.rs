@@ -1,0 +1,5 @@
+//! The real commands and evaluator, in datacenters that receive each other's deltas in any order.
+
+mod cases;
+mod model;
+mod world;
