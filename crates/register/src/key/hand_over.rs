@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use meridian_types::{Epoch, Incarnation, NodeId};
 
-use super::Seat;
+use super::{Founding, Membership, Seat};
 use crate::group::Group;
 use crate::mutation::{Rule, broken};
 
@@ -103,6 +103,42 @@ impl HandOver {
     ) -> Result<Self, HandOverError> {
         let before = Epoch(epoch.0.saturating_sub(1));
         Self::new((before, group.clone()), (epoch, group), node, life)
+    }
+
+    /// Begins an ordinary, a late or a forced hand-over, whichever `from` calls for.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::new`].
+    pub fn between(
+        from: Option<&Founding>,
+        to: &Founding,
+        node: NodeId,
+        life: Incarnation,
+    ) -> Result<Self, HandOverError> {
+        let next = (to.epoch, &to.acceptors);
+        match from {
+            None => Self::late(next, node, life),
+            Some(from) if from.forces(to) => Ok(Self {
+                sources: from.acceptors.clone(),
+                from: from.epoch,
+                ..Self::late(next, node, life)?
+            }),
+            Some(from) => Self::new((from.epoch, from.acceptors.clone()), next, node, life),
+        }
+    }
+
+    /// As [`Self::pulled`], but a forced hand-over needs all sources to be bound to its group.
+    pub fn pulled_from(&mut self, from: NodeId, source: &Membership) -> Option<Seat> {
+        if self.from < self.to {
+            return self.pulled(from, source.seat);
+        }
+        let is_ours = |it: &Founding| it.epoch == self.to && it.acceptors == self.next;
+        if source.founding.as_ref().is_some_and(is_ours) {
+            self.pulled.insert(from);
+        }
+        let is_seated = self.pulled.contains(&from) && source.seat.epoch() == Some(self.to);
+        (is_seated || self.open().next().is_none()).then_some(Seat::stored(self.to, false))
     }
 
     /// The old acceptors that it has not pulled from yet.

@@ -26,6 +26,7 @@
 //! register orders the writes of its own level only.
 
 mod acceptor;
+mod forced;
 mod founding;
 mod hand_over;
 mod proposer;

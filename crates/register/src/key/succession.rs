@@ -129,6 +129,9 @@ impl Membership {
     /// Leaves the epoch before for those who follow, as was decided. Whether that is new: see
     /// [`Seat::leave_for`].
     pub fn leave(&mut self, from: &Founding, to: &Founding) -> bool {
+        if from.forces(to) {
+            return self.bind(from, to);
+        }
         let is_member = self.founding.as_ref().is_some_and(|own| own.votes_with(from));
         let leaves = is_member && self.seat.leave_for(to.epoch);
         if leaves {
@@ -139,7 +142,8 @@ impl Membership {
 
     /// Takes its seat among those who follow, having what those before remembered. Whether that is new.
     pub fn sit(&mut self, to: &Founding, seat: Seat) -> bool {
-        let sits = self.seat.epoch() < seat.epoch();
+        let is_bound_to_later = self.before.as_ref().is_some_and(|it| it.epoch > to.epoch);
+        let sits = self.seat.epoch() < seat.epoch() && !is_bound_to_later;
         if sits {
             *self = Self { founding: Some(to.clone()), before: None, seat };
         }
