@@ -27,17 +27,15 @@ impl Drop for Newcomer {
 }
 
 impl Newcomer {
-    /// Waits until it has stopped by itself; what it said.
+    /// Waits until its log contains `text`.
     ///
     /// # Errors
-    /// It goes on, or its log cannot be read.
-    pub async fn last_words(mut self) -> Result<String> {
-        let has_ended = || {
-            let ended = self.process.try_wait().is_ok_and(|status| status.is_some());
-            async move { ended }
-        };
-        eventually("the node stops", has_ended).await?;
-        Ok(std::fs::read_to_string(&self.log)?)
+    /// It never does.
+    pub async fn logs(&self, text: &str) -> Result<()> {
+        eventually(text, async || {
+            std::fs::read_to_string(&self.log).is_ok_and(|it| it.contains(text))
+        })
+        .await
     }
 
     /// Starts one with the configuration of a node that is there, but for what is its own. `joins` is

@@ -189,8 +189,7 @@ async fn a_cluster_grows_loses_and_replaces_nodes_and_forgets_nothing() {
         wait_until_unlisted(&node.grpc, "local-3").await;
     }
     let back = Newcomer::start(&cluster, "local-3", "local/c/13").unwrap();
-    let why = back.last_words().await.unwrap();
-    assert!(why.contains("local-3 was removed from the cluster"), "{why}");
+    back.logs("local-3 was removed from the cluster").await.unwrap();
 
     stop.store(true, Ordering::Relaxed);
     for (name, checks) in [("early", early), ("late", lately)] {

@@ -12,20 +12,20 @@ pub const CATALOG_LEVEL: ConsistencyLevel = ConsistencyLevel::EachQuorum;
 /// The datacenters in which a catalog change needs a majority of the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Datacenters {
+pub enum Datacenters<'a> {
     /// Every one, because one that missed the change could acknowledge writes that it discards.
     All,
-    /// All but one that the change removes, and that does not vote.
-    Except(DcId),
+    /// All but those that the change removes, which do not vote.
+    Except(&'a [DcId]),
     /// More than half of them, and more than half of all nodes.
     Most,
 }
 
-impl Datacenters {
-    /// The datacenter that does not vote.
+impl<'a> Datacenters<'a> {
+    /// The datacenters that do not vote.
     #[must_use]
-    pub const fn removed(self) -> Option<DcId> {
-        if let Self::Except(dc) = self { Some(dc) } else { None }
+    pub const fn removed(self) -> &'a [DcId] {
+        if let Self::Except(dcs) = self { dcs } else { &[] }
     }
 
     fn are_met(self, tallies: &[DcTally]) -> bool {
@@ -42,10 +42,10 @@ impl Datacenters {
 /// [`RequestError::Unavailable`], with each datacenter that lacks a live majority.
 pub fn check_catalog_available(
     topology: &Topology,
-    needs: Datacenters,
+    needs: Datacenters<'_>,
     is_alive: impl Fn(NodeId) -> bool,
 ) -> Result<(), RequestError> {
-    let counted = topology.dcs().iter().filter(|dc| needs.removed() != Some(dc.id));
+    let counted = topology.dcs().iter().filter(|dc| !needs.removed().contains(&dc.id));
     let alive: Vec<_> = counted.map(|dc| tally_dc(topology, dc, &is_alive)).collect();
     if needs.are_met(&alive) {
         return Ok(());
@@ -60,7 +60,7 @@ pub fn check_catalog_available(
 /// [`RequestError::Timeout`], if too few of those datacenters have a majority of acknowledgements.
 pub fn check_catalog_published(
     topology: &Topology,
-    needs: Datacenters,
+    needs: Datacenters<'_>,
     dcs: &BTreeSet<String>,
     acked: &BTreeSet<NodeId>,
 ) -> Result<(), RequestError> {
@@ -168,7 +168,8 @@ mod tests {
                     missing,
                     rebuilding: vec![],
                 });
-                let needs = removed.map_or(Datacenters::All, Datacenters::Except);
+                let needs =
+                    removed.map_or(Datacenters::All, |_| Datacenters::Except(removed.as_slice()));
                 let result = check_catalog_available(topology, needs, |n| alive.contains(&n));
                 assert_eq!(result.err(), expected, "{alive:?} without {removed:?}");
             }

@@ -10,7 +10,8 @@ use futures::future::BoxFuture;
 use meridian_health::Assessment;
 use meridian_options::{Loaded, Options, SyncPolicy};
 use meridian_runtime::{
-    ForgettingSettings, Node, NodeOptions, OwnFunctions, StartSettings, VerificationSettings,
+    ForgettingSettings, Misplaced, Node, NodeOptions, OwnFunctions, StartSettings,
+    VerificationSettings,
 };
 use meridian_server::{
     DevCluster, DoorLimits, Doors, DoorsOptions, Health, HealthSource, ListenerSettings, Password,
@@ -150,8 +151,15 @@ fn ensure_not_in_use(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
+/// A removed node keeps running, so that its data can be exported.
+const fn is_fatal(why: &Misplaced) -> bool {
+    !matches!(why, Misplaced::Removed { .. })
+}
+
 async fn check_against_peers(node: &Node) -> Result<()> {
-    node.first_contact().await?;
+    if let Some(why) = node.first_contact().await.err().filter(is_fatal) {
+        return Err(why.into());
+    }
     Ok(node.check_clock().await?)
 }
 
@@ -167,7 +175,7 @@ async fn broken(node: &Node) -> Error {
         if let Some(why) = node.clock_fault() {
             return why.into();
         }
-        if let Some(why) = node.misplaced() {
+        if let Some(why) = node.misplaced().filter(is_fatal) {
             return why.into();
         }
     }

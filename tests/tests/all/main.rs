@@ -44,6 +44,7 @@ mod release_backup;
 mod release_data;
 mod release_protocol;
 mod release_surface;
+mod removed;
 mod replica_metrics;
 mod running;
 mod sdk;

@@ -13,7 +13,12 @@ use prost::Message;
 use crate::release_surface::entries;
 
 /// Replacements in the release's text, for Rust names that have changed or gone since.
-const RENAMED: &[(&str, &str)] = &[("leads: false", ""), ("basis: None", "")];
+const RENAMED: &[(&str, &str)] = &[
+    ("leads: false", ""),
+    ("basis: None", ""),
+    ("without: None", "without: []"),
+    ("without: Some", "without: "),
+];
 
 /// Decodes a message; returns its `Debug` text and its new encoding.
 fn recode(kind: &str, bytes: Bytes) -> Result<(String, Bytes)> {

@@ -43,8 +43,8 @@ pub(super) struct ExportArgs {
     #[arg(default_value = "-")]
     file: PathBuf,
     /// Replicas that must answer: a majority in this datacenter, all of those, or all in the
-    /// cluster.
-    #[arg(long, default_value = "local-quorum", value_parser = OneOf(&["local-quorum", "local", "all"]))]
+    /// cluster. On a removed node, `remaining` exports what the nodes that it reaches hold.
+    #[arg(long, default_value = "local-quorum", value_parser = OneOf(&["local-quorum", "local", "all", "remaining"]))]
     replicas: String,
     #[command(flatten)]
     connect: ConnectArgs,
@@ -128,6 +128,7 @@ impl<'a> Export<'a> {
             table_id: table.id.0,
             datacenter: prepared.datacenter,
             replicas: prepare.replicas,
+            skipped: prepared.down,
             ..ExportRowsRequest::default()
         };
         let settings = GetTableSettingsRequest { table: request.table.clone() };

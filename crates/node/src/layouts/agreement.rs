@@ -21,6 +21,9 @@ pub struct Agreement {
     request: MovesRequest,
     nodes: Vec<NodeId>,
     pending: Vec<NodeId>,
+    /// The nodes that did not confirm the first condition, and how many of their fences have begun.
+    absent: Vec<NodeId>,
+    fences: usize,
 }
 
 impl Agreement {
@@ -28,7 +31,7 @@ impl Agreement {
     #[must_use]
     pub fn new(keyspace: KeyspaceId, layouts: Vec<(DcId, Epoch)>, nodes: Vec<NodeId>) -> Self {
         let request = MovesRequest::Knows { keyspace, layouts };
-        Self { keyspace, request, pending: nodes.clone(), nodes }
+        Self { keyspace, request, pending: nodes.clone(), nodes, absent: Vec::new(), fences: 0 }
     }
 
     /// Whether a step of `own` could leave two majorities that do not meet. Seals order the steps
@@ -61,28 +64,31 @@ impl Agreement {
         }
     }
 
-    /// Asks the others to fence the only node that has not confirmed the first condition, and
-    /// returns whether there is one. Each of its vnodes must have two other replicas.
+    /// Asks the others to fence the next node that has not confirmed the first condition, and returns
+    /// whether it did. Those nodes must hold fewer than half of each vnode's replicas.
     pub fn begin_fence(&mut self) -> bool {
-        let (MovesRequest::Knows { .. }, &[node]) = (&self.request, &self.pending[..]) else {
+        if matches!(self.request, MovesRequest::Knows { .. }) {
+            self.absent = std::mem::take(&mut self.pending);
+        }
+        let Some(&node) = self.absent.get(self.fences).filter(|_| self.pending.is_empty()) else {
             return false;
         };
+        self.fences += 1;
         self.request = MovesRequest::Fence { keyspace: self.keyspace, node };
-        self.pending = self.nodes.iter().copied().filter(|other| *other != node).collect();
+        self.pending = self.nodes.iter().copied().filter(|it| !self.absent.contains(it)).collect();
         true
     }
 
     /// Moves on to the second condition if the first holds, and returns whether it did. The caller
     /// must read `replicas` after the first condition holds, when its own layouts are current.
     pub fn begin_sync(&mut self, replicas: Vec<NodeId>) -> bool {
-        let begins = self.pending.is_empty() && !self.is_syncing();
+        let begins =
+            self.pending.is_empty() && self.fences == self.absent.len() && !self.is_syncing();
         if begins {
-            let without = match self.request {
-                MovesRequest::Fence { node, .. } => Some(node),
-                _ => None,
-            };
+            let without = self.absent.clone();
             self.request = MovesRequest::Compare { keyspace: self.keyspace, without };
-            self.pending = replicas.into_iter().filter(|node| Some(*node) != without).collect();
+            self.pending =
+                replicas.into_iter().filter(|node| !self.absent.contains(node)).collect();
         }
         begins
     }
@@ -138,7 +144,7 @@ mod tests {
         assert_eq!(agreement.is_reached(), synced.is_some_and(|nodes| nodes & 0b011 == 0b011));
         let Some(depth) = depth.checked_sub(1) else { return agreement.is_reached().into() };
         let knows = MovesRequest::Knows { keyspace: KEYSPACE, layouts: Vec::new() };
-        let compare = MovesRequest::Compare { keyspace: KEYSPACE, without: None };
+        let compare = MovesRequest::Compare { keyspace: KEYSPACE, without: Vec::new() };
         assert_eq!(agreement.request(), if synced.is_some() { &compare } else { &knows });
 
         let mut next = agreement.clone();

@@ -47,8 +47,8 @@ pub enum MovesRequest {
     Compare {
         /// Which keyspace.
         keyspace: KeyspaceId,
-        /// The fenced replica, which is not asked.
-        without: Option<NodeId>,
+        /// The fenced or dead replicas, which are not asked.
+        without: Vec<NodeId>,
     },
     /// Acknowledge nothing to a node until it knows the current replication factors.
     Fence {

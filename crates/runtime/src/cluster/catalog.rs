@@ -305,6 +305,7 @@ impl ClusterView {
 
     /// Rebuilds the catalog view from the current catalog and layouts.
     pub(crate) fn refresh_catalog(&self) {
+        self.note_dead();
         let placements = &self.env.options().placements;
         self.catalog.rcu(|before| {
             let (me, dc, layouts) = (self.env.id(), self.env.dc(), self.layouts());

@@ -112,6 +112,9 @@ impl ClusterView {
 
     /// Replaces the layouts of one datacenter. The caller must serialise its calls.
     pub(crate) fn set_layouts(&self, dc: DcId, known: KnownLayouts) {
+        if dc == self.env.dc() && !known.layouts.nodes().contains_key(&self.env.id()) {
+            self.note_version_without_me(known.version);
+        }
         self.layouts.store(Arc::new(self.layouts.load().with(dc, known)));
     }
 

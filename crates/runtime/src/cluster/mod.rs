@@ -15,6 +15,7 @@ mod ownership;
 mod peers;
 mod planned;
 mod protocol;
+mod removal;
 mod shards;
 mod topology;
 mod write_plans;
@@ -26,7 +27,7 @@ use std::sync::atomic::AtomicBool;
 use arc_swap::ArcSwap;
 use meridian_node::AliveView;
 use meridian_store::Store;
-use meridian_types::NodeId;
+use meridian_types::{DcId, NodeId};
 
 use crate::env::Env;
 use layouts::AllLayouts;
@@ -40,6 +41,7 @@ pub use layouts::KnownLayouts;
 pub(crate) use layouts::{chain_of, dc_of, stored_decree};
 pub(crate) use peers::{Peer, PeerStatus, Peers};
 pub(crate) use protocol::ClusterProtocol;
+pub(crate) use removal::Removals;
 pub(crate) use topology::{KnownTopology, initial_topology};
 
 /// This node's view of the cluster: topology, layouts, catalog and peers.
@@ -59,6 +61,7 @@ pub(crate) struct ClusterView {
     has_fenced_each: AtomicBool,
     resp_listeners: RespListeners,
     protocol: ClusterProtocol,
+    removals: Removals,
 }
 
 impl ClusterView {
@@ -69,6 +72,7 @@ impl ClusterView {
         layouts: AllLayouts,
         peers: Peers,
         protocol: ClusterProtocol,
+        removals: Removals,
     ) -> Self {
         Self {
             topology,
@@ -81,6 +85,7 @@ impl ClusterView {
             has_fenced_each: AtomicBool::new(false),
             resp_listeners: RespListeners::default(),
             protocol,
+            removals,
             env,
             store,
         }
@@ -113,6 +118,16 @@ impl ClusterView {
     /// Whether messages to a node can be expected to arrive.
     pub(crate) fn is_alive(&self, node: NodeId) -> bool {
         node == self.env.id() || self.alive.load().is_alive(node)
+    }
+
+    /// Whether no node of a datacenter can be reached.
+    pub(crate) fn is_dc_down(&self, dc: DcId) -> bool {
+        !self.topology().nodes_in(dc).any(|node| self.is_alive(node.id))
+    }
+
+    pub(crate) fn nodes_of_down_dcs(&self) -> BTreeSet<NodeId> {
+        let down = self.topology().dcs().iter().filter(|dc| self.is_dc_down(dc.id));
+        down.flat_map(|dc| self.topology().nodes_in(dc.id)).map(|node| node.id).collect()
     }
 
     /// The nodes that cannot be reached.

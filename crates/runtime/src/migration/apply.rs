@@ -45,6 +45,7 @@ impl ChangeApplier {
 
     /// Rebuilds the catalog view, and wakes hint expiry if a node no longer owns any vnode.
     pub(crate) fn publish_catalog(&self) {
+        self.cluster.note_removed_dcs();
         self.cluster.refresh_catalog();
         self.hints.check_for_obsolete();
     }

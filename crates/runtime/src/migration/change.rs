@@ -182,6 +182,21 @@ impl TopologyChanges {
         Ok(layouts.remove_node(node).map_err(SetOffError::from)?)
     }
 
+    /// Gives a keyspace a replica in this datacenter out of turn, because all its others are dead.
+    pub(crate) async fn add_first_replica(
+        self: &Arc<Self>,
+        keyspace: &KeyspaceView,
+    ) -> Result<KnownLayouts, DecideError<ChangeError>> {
+        let add = |latest: &DcLayouts| {
+            let now = self.cluster.layout_by(latest, keyspace, self.env.dc())?;
+            if !now.is_nowhere() {
+                return Ok(latest.clone());
+            }
+            Ok(latest.resized(keyspace.def.id, &now, 1, &self.cluster.down())?)
+        };
+        self.layout_chain.decide_layouts(WriteId(self.env.fresh_uuid()), add).await
+    }
+
     /// Stops all migrations in this datacenter. Vnodes that have already moved stay.
     pub(crate) async fn stop_changes(
         self: &Arc<Self>,

@@ -57,7 +57,8 @@ pub enum Misplaced {
         /// This node.
         me: String,
     },
-    /// This node was removed from the cluster while it was down.
+    /// This node was removed from the cluster while it was down. It refuses writes, so it may keep
+    /// running for an export.
     #[error(
         "{me} was removed from the cluster while it was down: {peer} no longer lists it as a member. \
          Its data is no longer needed. To add it again, run `meridian layout join {me} --commit` \
@@ -155,6 +156,7 @@ impl IdentityCheck {
                 .or_else(|| self.duplicate(peers))
                 .or_else(|| self.removed(peers, &linked))
         };
+        self.cluster.set_refused(matches!(verdict, Some(Misplaced::Removed { .. })));
         if matches!(verdict, Some(Misplaced::Removed { .. } | Misplaced::Duplicate { .. })) {
             // The cluster has moved on without this data directory: its incarnation must not resume.
             self.store.end_life();

@@ -18,7 +18,8 @@ impl Node {
     /// # Errors
     /// See [`Misplaced`].
     pub async fn first_contact(&self) -> Result<(), Misplaced> {
-        self.subsystems.identity_check.first_contact().await?;
+        let (identity, discovery) = (&self.subsystems.identity_check, &self.subsystems.discovery);
+        futures::future::join(identity.first_contact(), discovery.check_membership()).await.0?;
         let splits = self.store().splits();
         self.subsystems.users.synchronize().await;
         // Peers do not answer a node that has missed a split until it has followed.

@@ -21,7 +21,7 @@ use crate::api::data::{
 };
 use crate::api::{BoundedCounters, Items, ListMoves, Router, Sharing};
 use crate::cache::L2;
-use crate::cluster::{ClusterProtocol, ClusterView, KnownTopology, Peers};
+use crate::cluster::{ClusterProtocol, ClusterView, KnownTopology, Peers, Removals};
 use crate::coordinate::{
     BatchCoordinator, Batchlog, Follower, HoldResolver, IntentCalls, Intents, LeaderRouter,
     Leadership, Merger, Offers, PendingWrites, Prober, ReadCoordinator, ReplicatedParts, Sequencer,
@@ -138,12 +138,13 @@ impl Subsystems {
 
         let health = build!(Health: env store);
 
-        let cluster = build!(ClusterView: env store; topology, layouts, peers, protocol);
+        let removals = Removals::open(registers.clone())?;
+        let cluster = build!(ClusterView: env store; topology, layouts, peers, protocol, removals);
 
         let rpc = build!(Rpc: env store cluster);
         let pubsub = build!(PubSub: env cluster rpc);
         let gossiper = build!(Gossiper: env store cluster rpc);
-        let discovery = build!(Discovery: env store cluster rpc; bootstrap);
+        let discovery = build!(Discovery: env cluster rpc; bootstrap);
         let clock_poller = build!(ClockPoller: env store health cluster rpc);
         let identity_check = build!(IdentityCheck: env store cluster rpc; opened.first);
 
@@ -176,10 +177,11 @@ impl Subsystems {
         let catalog_sync = build!(CatalogSync: env store observer cluster rpc);
         let learner = build!(LayoutLearner: env registers observer health cluster);
         let modes = build!(TableModes: env registers health cluster);
-        let acceptor = build!(Acceptor: env store registers health cluster rpc load learner modes);
+        let acceptor = build!(Acceptor: env store registers health cluster rpc load anti_entropy
+            learner modes);
         let proposer = build!(Proposer: env store cluster catalog_sync acceptor);
-        let reconfiguration = build!(Reconfiguration: env registers health cluster replica acceptor
-            proposer);
+        let reconfiguration = build!(Reconfiguration: env registers health cluster rpc replica
+            acceptor proposer);
         let layout_chain = build!(LayoutChain: env registers cluster catalog_sync learner acceptor
             proposer);
 

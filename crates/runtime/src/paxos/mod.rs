@@ -5,7 +5,7 @@
 //! key's register holds its last decided write, which `api/data` applies to the rows. A new catalog or layout
 //! reaches the higher subsystems through the [`ChangeObserver`] that the node installs.
 //!
-//! Calls `env`, `cluster`, `net`, `load` and `replica`.
+//! Calls `env`, `cluster`, `net`, `load`, `replica` and `repair`.
 
 mod acceptor;
 mod catalog_sync;

@@ -21,10 +21,14 @@ use super::key::RegisterGroup;
 use super::proposer::{Needs, Proposer};
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner, millis};
+use crate::net::Rpc;
 use crate::replica::Replica;
 
 /// The pause after a failed attempt, in milliseconds.
 const AGAIN_MS: u64 = 1_000;
+
+/// The first epoch and the replies that an existing group normally needs to change.
+const WITH_ALL: (Epoch, Needs) = (Epoch(0), Needs::All);
 
 /// Moves the Paxos groups of migrating vnodes to their new replicas.
 pub(crate) struct Reconfiguration {
@@ -32,6 +36,7 @@ pub(crate) struct Reconfiguration {
     registers: Arc<Registers>,
     health: Arc<Health>,
     cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
     replica: Arc<Replica>,
     acceptor: Arc<Acceptor>,
     proposer: Arc<Proposer>,
@@ -40,11 +45,13 @@ pub(crate) struct Reconfiguration {
 }
 
 impl Reconfiguration {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
     pub(crate) fn new(
         env: Arc<Env>,
         registers: Arc<Registers>,
         health: Arc<Health>,
         cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
         replica: Arc<Replica>,
         acceptor: Arc<Acceptor>,
         proposer: Arc<Proposer>,
@@ -55,6 +62,7 @@ impl Reconfiguration {
             registers,
             health,
             cluster,
+            rpc,
             replica,
             acceptor,
             proposer,
@@ -172,7 +180,14 @@ impl Reconfiguration {
                 if owners.contains(&self.env.id()) {
                     return true;
                 }
-                if self.reconfigure(of).await {
+                // The replicas of a datacenter that is down get their seats from the others later.
+                let (absent, down) = (self.cluster.nodes_of_down_dcs(), self.cluster.down());
+                let missing = &down & &BTreeSet::from_iter(owners);
+                let start = match !missing.is_empty() && missing.is_subset(&absent) {
+                    true => (part.seat.epoch().unwrap_or(Epoch(0)), Needs::Majority),
+                    false => WITH_ALL,
+                };
+                if self.reconfigure(of, start).await {
                     break;
                 }
                 if self.env.is_stopping() {
@@ -189,11 +204,11 @@ impl Reconfiguration {
     }
 
     /// Moves an existing group to the vnode's replicas. Returns whether they now form it.
-    async fn reconfigure(self: &Arc<Self>, of: RegisterGroup) -> bool {
+    async fn reconfigure(self: &Arc<Self>, of: RegisterGroup, start: (Epoch, Needs)) -> bool {
         let timeout = Duration::from_millis(SEAT_MS);
         let context = CallContext { id: RequestId(self.env.fresh_uuid()), timeout };
         let deadline = self.env.now().plus(millis(timeout));
-        match self.proposer.settle_registers(&context, of, (Epoch(0), Needs::All), deadline).await {
+        match self.proposer.settle_registers(&context, of, start, deadline).await {
             Ok(_epoch) => true,
             Err(error) => {
                 tracing::debug!(
@@ -206,7 +221,7 @@ impl Reconfiguration {
     }
 
     /// Reconfigures the groups that this node belongs to after ownership may have changed. The
-    /// first running replica of each vnode does so.
+    /// first replica of each vnode that has kept its disk does so.
     pub(crate) fn reconfigure_groups(self: &Arc<Self>) {
         if self.is_running.swap(true, Ordering::AcqRel) {
             return;
@@ -225,11 +240,18 @@ impl Reconfiguration {
     }
 
     /// Replaces each group that lacks incarnations once all its replicas are reachable, for the
-    /// node's lifetime.
+    /// node's lifetime. Also checks the groups when a peer is removed or may have lost its disk.
     pub(crate) async fn name_groups(self: Arc<Self>) {
         let (mut unnamed, mut look) = (Vec::new(), true);
+        let mut checked = Vec::new();
         loop {
             self.env.pause(AGAIN_MS).await;
+            let live = |node| self.rpc.incarnation_of(node).filter(|_| self.cluster.is_alive(node));
+            let peers = Vec::from_iter(self.cluster.others().map(|peer| live(peer.id)));
+            if peers != checked && !self.is_running.load(Ordering::Acquire) {
+                checked = peers;
+                self.reconfigure_groups();
+            }
             if std::mem::take(&mut look) | self.acceptor.has_joined_unnamed() {
                 let groups = self.groups().await;
                 look = groups.is_none();
@@ -243,7 +265,9 @@ impl Reconfiguration {
             for of in std::mem::take(&mut unnamed) {
                 let owners = self.proposer.acceptors_of(of);
                 let all_alive = owners.iter().all(|node| self.cluster.is_alive(*node));
-                if owners.contains(&self.env.id()) && !(all_alive && self.reconfigure(of).await) {
+                if owners.contains(&self.env.id())
+                    && !(all_alive && self.reconfigure(of, WITH_ALL).await)
+                {
                     unnamed.push(of);
                 }
             }
@@ -264,12 +288,24 @@ impl Reconfiguration {
 
     async fn reconfigure_all(self: &Arc<Self>) -> bool {
         let Some(groups) = self.groups().await else { return false };
-        let mut all_settled = true;
+        let members = BTreeSet::from_iter(groups.iter().flat_map(|it| it.1.acceptors.nodes()));
+        let deadline = self.env.now().plus(AGAIN_MS);
+        let ask = |node| async move { (node, self.acceptor.life_of(node, deadline).await) };
+        let asked =
+            Vec::from_iter(members.into_iter().filter(|it| self.cluster.is_alive(*it)).map(ask));
+        let lives = BTreeMap::from_iter(join_all(asked).await);
+        let mut all_settled = lives.values().all(Option::is_some);
         for (of, founding) in groups {
-            let owners = self.proposer.acceptors_of(of);
-            let first = owners.iter().find(|node| self.cluster.is_alive(**node));
-            if !founding.acceptors.is_of(&owners) && first == Some(&self.env.id()) {
-                all_settled &= self.reconfigure(of).await;
+            let (owners, group) = (self.proposer.acceptors_of(of), &founding.acceptors);
+            let is_wiped = |node: &NodeId| {
+                let life = lives.get(node).copied().flatten().filter(|_| group.contains(*node));
+                founding.is_fully_named() && life.is_some_and(|life| !group.names(*node, life))
+            };
+            let is_outdated = !group.is_of(&owners) || owners.iter().any(is_wiped);
+            let is_first = owners.iter().find(|node| !is_wiped(node)) == Some(&self.env.id());
+            // The return of a replica starts another pass.
+            if is_outdated && is_first && owners.iter().all(|node| self.cluster.is_alive(*node)) {
+                all_settled &= self.reconfigure(of, WITH_ALL).await;
             }
         }
         all_settled

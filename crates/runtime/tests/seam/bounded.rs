@@ -16,7 +16,7 @@ use super::*;
 /// The only node of the second datacenter.
 const FAR: u32 = 4;
 
-struct Stock(Cluster);
+pub(super) struct Stock(pub(super) Cluster);
 
 impl Stock {
     fn new(replication: &[(&str, u8)]) -> Self {
@@ -42,7 +42,7 @@ impl Stock {
         AddBoundedRequest::decode_response(reply.response)
     }
 
-    fn add(&self, node: u32, amount: i64) -> (BoundedRefusal, i64) {
+    pub(super) fn add(&self, node: u32, amount: i64) -> (BoundedRefusal, i64) {
         let response = self.add_at(node, amount, LocalQuorum).unwrap();
         self.0.world.pass(100);
         (response.refusal(), response.value)
@@ -55,7 +55,7 @@ impl Stock {
         self.0.world.run(self.0.call(1, Request::ChangeLayout(change))).unwrap();
     }
 
-    fn reclaim(&self, node: u32) -> Result<u64, RequestError> {
+    pub(super) fn reclaim(&self, node: u32) -> Result<u64, RequestError> {
         let request = ReclaimBoundedRequest { table: sets().to_string(), cursor: None };
         let (node, call) =
             (Arc::clone(&self.0.nodes[&NodeId(node)]), Admin::to_call(&request, None));

@@ -13,7 +13,7 @@ fn write(key: &str, value: &str) -> TableWrite {
     TableWrite { table, item }
 }
 
-fn batch(keys: &[&str], value: &str) -> Request {
+pub(super) fn batch(keys: &[&str], value: &str) -> Request {
     let writes = keys.iter().map(|key| write(key, value)).collect();
     Request::AtomicBatch(AtomicBatch { writes, consistency: ConsistencyLevel::Quorum })
 }

@@ -20,6 +20,7 @@ mod late;
 mod layouts;
 mod leadership;
 mod long_sessions;
+mod lost_majority;
 mod lost_rows;
 mod many;
 mod merging;

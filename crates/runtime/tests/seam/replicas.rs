@@ -12,7 +12,7 @@ const DCS: [(DcId, &str, u32); 2] = [(DcId(1), "dc", 3), (DcId(2), "far", 3)];
 const DONE_MS: u64 = 120_000;
 
 impl Cluster {
-    fn layout(&self, node: u32, dc: &str, edit: Option<LayoutEdit>) -> LayoutView {
+    pub(super) fn layout(&self, node: u32, dc: &str, edit: Option<LayoutEdit>) -> LayoutView {
         let step = if edit.is_some() { LayoutStep::Commit } else { LayoutStep::Plan };
         let (datacenter, edits) = (Some(dc.to_owned()), edit.into_iter().collect());
         let change = ChangeLayout { datacenter, edits, step, ..ChangeLayout::default() };
@@ -22,13 +22,13 @@ impl Cluster {
         }
     }
 
-    fn replicate(&self, node: u32, dc: &str, replicas: u8) {
+    pub(super) fn replicate(&self, node: u32, dc: &str, replicas: u8) {
         let edit = LayoutEdit::Replicas { keyspace: "geo".to_owned(), replicas };
         self.layout(node, dc, Some(edit));
     }
 
     /// Waits until a datacenter has as many replicas as it is to have, and nothing moves.
-    fn arrive(&self, node: u32, dc: &str) {
+    pub(super) fn arrive(&self, node: u32, dc: &str) {
         for _ in 0..DONE_MS / 500 {
             self.world.pass(500);
             if self.layout(node, dc, None).moving.is_empty() {
@@ -52,7 +52,7 @@ impl Cluster {
     }
 
     /// How many nodes have a key.
-    fn copies(&self, key: &str) -> usize {
+    pub(super) fn copies(&self, key: &str) -> usize {
         self.stored(key).len()
     }
 }
@@ -340,6 +340,37 @@ fn the_factor_changes_while_a_node_is_down() {
         let copies = usize::from(far + factors[factors.len() - 1]);
         assert!(keys().all(|key| cluster.copies(&key) == copies), "{factors:?}");
     }
+}
+
+#[test]
+fn the_factor_changes_while_a_datacenter_is_down() {
+    let dcs = [(DcId(1), "dc", 3), (DcId(2), "far", 2), (DcId(3), "out", 2)];
+    let replication = [("dc", 2), ("far", 1), ("out", 2)];
+    let mut cluster = Cluster::replicated(&dcs, &replication, SyncPolicy::default());
+    let (serial, keys) = (ConsistencyLevel::Serial, || keys().take(12));
+    cluster.world.pass(5_000);
+    keys().for_each(|key| cluster.put(1, &key, "old", serial));
+    [6, 7].into_iter().for_each(|id| cluster.stop(NodeId(id)));
+    cluster.world.pass(1_000);
+    cluster.replicate(1, "dc", 3);
+    cluster.replicate(1, "far", 2);
+    ["dc", "far"].into_iter().for_each(|dc| cluster.arrive(1, dc));
+    cluster.replicate(1, "dc", 1);
+    cluster.arrive(1, "dc");
+    keys().for_each(|key| cluster.put(1, &key, "new", serial));
+    assert!(keys().all(|key| cluster.copies(&key) == 3));
+    [6, 7].into_iter().for_each(|id| cluster.start(NodeId(id), 1));
+    cluster.world.pass(10_000);
+    assert!(keys().all(|key| cluster.get(6, &key, serial) == ["new"] && cluster.copies(&key) == 5));
+
+    // A datacenter with an unfinished change of its own may be taking a step.
+    cluster.replicate(6, "out", 1);
+    cluster.replicate(6, "out", 2);
+    [6, 7].into_iter().for_each(|id| cluster.stop(NodeId(id)));
+    cluster.world.pass(1_000);
+    cluster.replicate(1, "dc", 2);
+    cluster.world.pass(5_000);
+    assert_eq!(cluster.layout(1, "dc", None).moving[0].waits_for, ["out"]);
 }
 
 /// Two replicas in `far` are a majority of the three that node 4 knows, but not of five.

@@ -44,10 +44,14 @@ impl From<&MovesRequest> for v1::MovesRequest {
                     layouts.iter().map(|(dc, epoch)| (u32::from(dc.0), epoch.0)).unzip();
                 (keyspace, Request::Knows(v1::KnownEpochs { datacenters, epochs }))
             }
-            MovesRequest::Compare { keyspace, without: None } => (keyspace, Request::Compare(true)),
-            MovesRequest::Compare { keyspace, without: Some(node) } => {
-                (keyspace, Request::CompareWithout(node.0))
-            }
+            MovesRequest::Compare { keyspace, without } => match without[..] {
+                [] => (keyspace, Request::Compare(true)),
+                [node] => (keyspace, Request::CompareWithout(node.0)),
+                _ => {
+                    let nodes = without.iter().map(|node| node.0).collect();
+                    (keyspace, Request::CompareWithoutAll(v1::SkippedNodes { nodes }))
+                }
+            },
             MovesRequest::Fence { keyspace, node } => (keyspace, Request::Fence(node.0)),
             MovesRequest::Take { keyspace, vnodes } => {
                 let vnodes = vnodes.iter().map(|vnode| vnode.0).collect();
@@ -73,9 +77,12 @@ impl TryFrom<v1::MovesRequest> for MovesRequest {
                 Self::Begin { keyspace, replicas }
             }
             Request::Knows(known) => Self::Knows { keyspace, layouts: known.try_into()? },
-            Request::Compare(_) => Self::Compare { keyspace, without: None },
+            Request::Compare(_) => Self::Compare { keyspace, without: Vec::new() },
             Request::CompareWithout(node) => {
-                Self::Compare { keyspace, without: Some(NodeId(node)) }
+                Self::Compare { keyspace, without: vec![NodeId(node)] }
+            }
+            Request::CompareWithoutAll(v1::SkippedNodes { nodes }) => {
+                Self::Compare { keyspace, without: nodes.into_iter().map(NodeId).collect() }
             }
             Request::Fence(node) => Self::Fence { keyspace, node: NodeId(node) },
             Request::Take(v1::VnodeList { vnodes }) => {

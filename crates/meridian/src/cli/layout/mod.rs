@@ -124,6 +124,9 @@ enum LayoutCommand {
     RemoveDatacenter {
         /// Datacenter name.
         name: String,
+        /// Other dead datacenters, which must be removed together with it.
+        #[arg(requires = "gone")]
+        others: Vec<String>,
         /// Declare all its nodes permanently dead, and remove it even if it holds replicas.
         #[arg(long = "dead", visible_alias = "gone")]
         gone: bool,
@@ -213,8 +216,8 @@ pub(super) async fn layout(args: LayoutArgs, output: Output) -> Result<(), Failu
         LayoutCommand::Replicas { keyspace, replicas, how } => {
             (LayoutEdit::Replicas { keyspace, replicas }, how)
         }
-        LayoutCommand::RemoveDatacenter { name, gone, commit, connect } => {
-            let gone = gone.then(|| name.clone()).into_iter().collect();
+        LayoutCommand::RemoveDatacenter { name, others, gone, commit, connect } => {
+            let gone = gone.then(|| name.clone()).into_iter().chain(others).collect();
             let status = StatusArgs { datacenter: Some(name), connect };
             (
                 LayoutEdit::Remove,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_service::{AdminCall, AdminServing, CallContext, RequestError};
-use meridian_wire::operations::{AdminOperation, NAMES};
+use meridian_wire::operations::{self, AdminOperation, NAMES};
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::cluster::ClusterView;
@@ -17,6 +17,17 @@ const MAX_RUNNING: u16 = 16;
 
 /// The maximum request size of a bulk operation: the largest value in base64, with its key.
 const MAX_BULK_BYTES: usize = 12 << 20;
+
+/// The operations that change replicated state outside the request path and the catalog.
+const REPLICATED_WRITES: [&str; 7] = [
+    operations::ImportRowsRequest::NAME,
+    operations::ImportUsersRequest::NAME,
+    operations::CreateUserRequest::NAME,
+    operations::AlterUserRequest::NAME,
+    operations::DropUserRequest::NAME,
+    operations::CreateTokenRequest::NAME,
+    operations::RevokeTokenRequest::NAME,
+];
 
 struct Handler {
     read_only: bool,
@@ -132,6 +143,9 @@ impl Operations {
         handler: &Handler,
         call: AdminCall,
     ) -> Result<Bytes, RequestError> {
+        if REPLICATED_WRITES.contains(&call.operation.as_str()) {
+            self.cluster.check_member()?;
+        }
         let Ok(permit) = Arc::clone(&self.running).try_acquire_owned() else {
             let (queue, limit) = ("admin operations", MAX_RUNNING.into());
             return Err(RequestError::Overloaded { queue, limit });

@@ -175,7 +175,7 @@ impl Schema {
         self: &Arc<Self>,
         context: &CallContext,
         if_not_exists: bool,
-        needs: Datacenters,
+        needs: Datacenters<'_>,
         define: impl Fn(&mut Catalog, Version) -> Result<Option<KeyspaceId>, CatalogError> + Send + Sync,
     ) -> Result<Outcome, RequestError> {
         let budget = Budget::new(context, self.env.now());
@@ -212,7 +212,7 @@ impl Schema {
     async fn commit_catalog(
         self: &Arc<Self>,
         budget: &Budget,
-        needs: Datacenters,
+        needs: Datacenters<'_>,
         change: impl Fn(&mut Catalog) -> bool + Send + Sync,
     ) -> Result<bool, RequestError> {
         let proposer =
@@ -221,7 +221,8 @@ impl Schema {
         let Decision { catalog, applied } = proposer.propose(change).await?;
         let mut created = None;
         if let Some(mut def) = self.unknown_keyspace(&catalog).cloned() {
-            def.replication.retain(|dc, _| self.cluster.topology().dc_id(dc) != needs.removed());
+            let stays = |dc| !needs.removed().contains(&dc);
+            def.replication.retain(|dc, _| self.cluster.topology().dc_id(dc).is_some_and(stays));
             self.topology_changes.begin_layouts_of(&def).await.map_err(|mut error| {
                 if let RequestError::Failed { write, .. } = &mut error {
                     *write = applied;
@@ -282,10 +283,10 @@ impl Schema {
     }
 
     /// Waits briefly for majorities, so that nodes that have just started can connect.
-    async fn await_majorities(
+    pub(super) async fn await_majorities(
         &self,
         context: &CallContext,
-        needs: Datacenters,
+        needs: Datacenters<'_>,
     ) -> Result<(), RequestError> {
         let patience = MAJORITIES_WITHIN_MS.min(millis(context.timeout) / 2);
         let until = self.env.now().plus(patience);
@@ -296,14 +297,18 @@ impl Schema {
     }
 
     /// Refuses a catalog change, before anything is written, if too few datacenters are alive.
-    pub(super) fn refuse_without_majorities(&self, needs: Datacenters) -> Result<(), RequestError> {
+    pub(super) fn refuse_without_majorities(
+        &self,
+        needs: Datacenters<'_>,
+    ) -> Result<(), RequestError> {
+        self.cluster.check_member()?;
         check_catalog_available(self.cluster.topology(), needs, |node| self.cluster.is_alive(node))
     }
 
     async fn publish(
         self: &Arc<Self>,
         context: &CallContext,
-        needs: Datacenters,
+        needs: Datacenters<'_>,
         catalog: Catalog,
         created: Option<KeyspaceId>,
     ) -> Result<(), RequestError> {

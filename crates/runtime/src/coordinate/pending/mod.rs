@@ -337,6 +337,21 @@ impl PendingWrites {
         }
     }
 
+    async fn is_on_no_replica(self: &Arc<Self>, dot: VnodeDot) -> bool {
+        let Some(others) = self.cluster.reachable_others((dot.keyspace, dot.vnode)) else {
+            return false;
+        };
+        for node in others {
+            let answer = self
+                .ask_about_pending(node, Class::Background, ReplicaRequest::Holds(vec![dot]))
+                .await;
+            if !matches!(answer, Ok(ReplicaReply::Held(held)) if held == [false]) {
+                return false;
+            }
+        }
+        true
+    }
+
     /// Counts an unneeded dot as seen. The node that requested it is asked first: once it has
     /// released the dot, no other node can get it.
     async fn settle_reservation(self: &Arc<Self>, reserved: ReservedDot) {
@@ -346,12 +361,18 @@ impl PendingWrites {
             return;
         }
         let dot = VnodeDot { keyspace, vnode, dot };
-        for node in [keeper].into_iter().chain(reserved.holders.iter().copied()) {
+        let nodes = [keeper].into_iter().chain(reserved.holders.iter().copied());
+        let (dead, living): (Vec<_>, Vec<_>) = nodes.partition(|it| self.cluster.is_dead(*it));
+        for node in living {
             let question = ReplicaRequest::StillNeeded { kept_as, dot };
             let answer = self.ask_about_pending(node, Class::Background, question).await;
             if !matches!(answer, Ok(ReplicaReply::Needed(false))) {
                 return;
             }
+        }
+        // A dead node may have delivered the write to another replica.
+        if !dead.is_empty() && !self.is_on_no_replica(dot).await {
+            return;
         }
         let given_up = self.off_thread(move |this| this.store.give_up_reserved(&reserved)).await;
         if let Ok(Err(error)) = given_up {

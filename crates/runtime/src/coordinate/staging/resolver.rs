@@ -148,7 +148,7 @@ impl HoldResolver {
         let inquiry = Inquiry { part: Some((keyspace, vnode, dots)), ..inquiry };
         // The coordinator logs a batch only after another node has, if there is one.
         let matters = |node: &&NodeId| {
-            self.cluster.topology().node(**node).is_some()
+            !self.cluster.is_dead(**node)
                 && (**node != coordinator || holders.len() == 1 || self.responds(**node))
         };
         let mut answers: FuturesUnordered<_> =

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use futures::future::join_all;
+use futures::future::{Either, join_all, select};
 use meridian_node::layouts::{Agreement, LayoutKnowledge, MovesReply, MovesRequest};
 use meridian_node::limits::{COMPARE_TIMEOUT_MS, PULL_BATCH};
 use meridian_topology::DcInfo;
@@ -28,7 +28,8 @@ impl ReplicationFactors {
         if self.may_do_without(keyspace, agreement.pending()) {
             return true;
         }
-        if self.may_fence(keyspace, agreement.pending()) && agreement.begin_fence() {
+        let may_fence = self.may_fence(keyspace, agreement.pending());
+        while may_fence && agreement.begin_fence() {
             self.ask_pending(&mut agreement, KNOWS_TIMEOUT_MS).await;
         }
         if !agreement.pending().is_empty() {
@@ -59,11 +60,36 @@ impl ReplicationFactors {
         if goes_on { Vec::new() } else { pending }
     }
 
-    /// Whether these nodes are one that is down, and each of its vnodes has a majority without it.
+    /// Whether these nodes are down, all but one with their whole datacenter, and each vnode has a
+    /// majority without them.
     fn may_fence(&self, keyspace: &KeyspaceView, nodes: &[NodeId]) -> bool {
-        let &[only] = nodes else { return false };
-        let has_majority = |vnode| keyspace.placement.replicas(vnode).len() > 2;
-        !self.cluster.is_alive(only) && keyspace.vnodes_of_owner(only).all(has_majority)
+        let (placement, with_dc) = (&keyspace.placement, self.cluster.nodes_of_down_dcs());
+        let has_majority = |vnode| {
+            let absent = nodes.iter().filter(|node| keyspace.is_owner(vnode, **node)).count();
+            2 * absent < placement.replicas(vnode).len()
+        };
+        nodes.iter().all(|node| !self.cluster.is_alive(*node))
+            && nodes.iter().filter(|node| !with_dc.contains(node)).count() <= 1
+            && placement.vnode_count().vnodes().all(has_majority)
+    }
+
+    /// Has the replicas outside the `dead` datacenters pull from each other. Returns whether all did in time.
+    pub(crate) async fn sync_survivors(
+        self: &Arc<Self>,
+        keyspace: &KeyspaceView,
+        dead: &[DcId],
+        timeout_ms: u64,
+    ) -> bool {
+        if !keyspace.placement.dcs().any(|dc| dead.contains(&dc)) {
+            return true;
+        }
+        let without = Vec::from_iter(self.cluster.down());
+        let request = MovesRequest::Compare { keyspace: keyspace.def.id, without };
+        let survivors = self.cluster.topology().nodes().iter().filter(|it| !dead.contains(&it.dc));
+        let syncs =
+            Vec::from_iter(survivors.map(|node| self.is_so(node.id, request.clone(), timeout_ms)));
+        let ended = select(join_all(syncs), self.env.sleep(self.env.now().plus(timeout_ms))).await;
+        matches!(ended, Either::Left((synced, _)) if !synced.contains(&false))
     }
 
     /// Whether these nodes are one that is down, and the next step is safe without it.
@@ -145,13 +171,13 @@ impl ReplicationFactors {
     async fn has_what_others_have(
         self: &Arc<Self>,
         keyspace: KeyspaceId,
-        without: Option<NodeId>,
+        without: Vec<NodeId>,
     ) -> bool {
         let view = self.cluster.catalog_snapshot();
         let Some(shared) = view.keyspace(keyspace).map(|it| Arc::clone(&it.shared)) else {
             return false;
         };
-        for peer in shared.peers().filter(|peer| Some(*peer) != without) {
+        for peer in shared.peers().filter(|peer| !without.contains(peer)) {
             let compared =
                 self.anti_entropy.compare(peer, keyspace, (false, false), COMPARE_TIMEOUT_MS).await;
             let Some(compared) = compared else { return false };

@@ -4,6 +4,7 @@
 //! The first reachable node of a datacenter proposes the next step. If two nodes both consider
 //! themselves first, the layout chain accepts one step and refuses the other.
 
+mod absent;
 mod agreed;
 mod fence;
 
@@ -61,8 +62,8 @@ impl ReplicationFactors {
 
     /// Runs until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
-        // Keyspaces that need nothing until the catalog or the layouts change.
-        let mut resting: BTreeMap<KeyspaceId, (Replication, u64, usize)> = BTreeMap::new();
+        // Keyspaces that need nothing until the catalog, the layouts or the live datacenters change.
+        let mut resting: BTreeMap<KeyspaceId, (Replication, u64, Vec<bool>)> = BTreeMap::new();
         loop {
             self.restore_fences();
             if self.cluster.fences_all() {
@@ -72,13 +73,16 @@ impl ReplicationFactors {
             self.env.pause(LOOK_EVERY_MS).await;
             self.restore_fences();
             let mut own = self.cluster.topology().nodes_in(self.env.dc()).map(|node| node.id);
-            if own.find(|node| self.cluster.is_alive(*node)) != Some(self.env.id()) {
+            if own.find(|node| self.cluster.is_alive(*node)) != Some(self.env.id())
+                || self.cluster.is_removed()
+            {
                 continue;
             }
             let view = self.cluster.catalog_snapshot();
             for keyspace in view.keyspaces() {
                 let Some(wanted) = &keyspace.def.wanted else { continue };
-                let dcs = self.cluster.topology().dcs().len();
+                let dcs = self.cluster.topology().dcs().iter();
+                let dcs = Vec::from_iter(dcs.map(|dc| self.cluster.is_dc_down(dc.id)));
                 let seen = (wanted.clone(), self.cluster.layouts().versions(), dcs);
                 if resting.get(&keyspace.def.id) == Some(&seen) {
                     continue;
@@ -120,7 +124,9 @@ impl ReplicationFactors {
         };
         let dcs = self.cluster.topology().dcs().iter().map(|dc| dc.id);
         let stands: Result<BTreeMap<_, _>, PlacementError> = dcs.map(stand).collect();
-        Ok(turn(self.env.dc(), (wanted.version, &map), &stands?))
+        let mut stands = stands?;
+        stands.retain(|dc, stand| !self.may_skip(*dc, *stand, (wanted.version, &map)));
+        Ok(turn(self.env.dc(), (wanted.version, &map), &stands))
     }
 
     /// Whether this datacenter can take that replication factor now: nothing is migrating, and it
@@ -147,6 +153,9 @@ impl ReplicationFactors {
             && !(self.may_step(keyspace, replicas) && self.is_agreed(keyspace).await)
         {
             return;
+        }
+        if matches!(next, Turn::Step(_)) {
+            self.learn_of_down_dcs().await;
         }
         let decide = |latest: &DcLayouts| {
             let now = self.cluster.layout_by(latest, keyspace, self.env.dc())?;

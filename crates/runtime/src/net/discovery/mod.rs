@@ -11,8 +11,8 @@ mod file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::future::{join_all, select};
 use futures::stream::{FuturesUnordered, StreamExt};
-use meridian_store::Store;
 use meridian_topology::NodeInfo;
 use meridian_transport::{DiscoveryError, LinkState, PeerState};
 use meridian_types::NodeId;
@@ -38,7 +38,6 @@ const WARN_EVERY_MS: u64 = 60_000;
 /// Advertises this node's addresses, learns those of its peers, and answers as a seed.
 pub(crate) struct Discovery {
     env: Arc<Env>,
-    store: Store,
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     /// `None` on a host without discovery, such as the simulator.
@@ -52,13 +51,12 @@ pub(crate) struct Discovery {
 impl Discovery {
     pub(crate) fn new(
         env: Arc<Env>,
-        store: Store,
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
         bootstrap: Option<Bootstrap>,
     ) -> Self {
         let (waiting, confirmed, changed) = Default::default();
-        Self { env, store, cluster, rpc, bootstrap, waiting, confirmed, changed }
+        Self { env, cluster, rpc, bootstrap, waiting, confirmed, changed }
     }
 
     /// Runs until the node stops.
@@ -66,6 +64,14 @@ impl Discovery {
         if let Some(bootstrap) = &self.bootstrap {
             tokio::join!(self.keep_stored(bootstrap), self.keep_asking(bootstrap));
         }
+    }
+
+    /// Asks the peers without a link whether this node was removed while it was down.
+    pub(crate) async fn check_membership(self: &Arc<Self>) {
+        let Some(bootstrap) = &self.bootstrap else { return };
+        let unlinked = self.links().into_values().filter(|it| !is_up(it) && !it.address.is_empty());
+        let asked = Vec::from_iter(unlinked.map(|link| self.ask(bootstrap, link.address)));
+        select(join_all(asked), self.env.sleep(self.env.now().plus(ROUND_MS))).await;
     }
 
     /// The members and their addresses. A node that has not joined leaves itself out.
@@ -117,7 +123,10 @@ impl Discovery {
             Some(sender) if request.enroll => self.enroll(&sender).map(|id| {
                 (response.id, response.topology) = (id.0, bootstrap.topology.clone());
             }),
-            Some(sender) => self.hear_caller(sender),
+            Some(sender) => {
+                response.version_without_caller = self.cluster.version_without(&sender);
+                self.hear_caller(sender)
+            }
         };
         match accepted {
             Ok(()) => response.members = self.members(),
@@ -130,7 +139,7 @@ impl Discovery {
         if !self.cluster.is_informed() {
             return Err(Refusal::for_now("the seed is starting, or has not joined yet".to_owned()));
         }
-        if self.store.catalog().datacenters().any(|it| it.removed && it.name == node.datacenter) {
+        if self.cluster.is_removed_dc(&node.datacenter) {
             let why = format!("datacenter `{}` was removed from the cluster", node.datacenter);
             return Err(Refusal::for_good(why));
         }
@@ -141,6 +150,9 @@ impl Discovery {
 
     fn hear_caller(&self, caller: Member) -> Result<(), Refusal> {
         if !self.is_known(&caller) {
+            if self.cluster.is_removed_dc(&caller.datacenter) {
+                return Ok(());
+            }
             return self.waiting.lock().note(caller, self.known(), self.env.now());
         }
         let links = self.links();
@@ -212,7 +224,7 @@ impl Discovery {
         self.changed.notify_one();
     }
 
-    async fn keep_asking(&self, bootstrap: &Bootstrap) {
+    async fn keep_asking(self: &Arc<Self>, bootstrap: &Bootstrap) {
         let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
         let (mut round, mut next_warning) = (self.env.now(), self.env.now());
         loop {
@@ -240,13 +252,18 @@ impl Discovery {
     }
 
     async fn ask(
-        &self,
+        self: &Arc<Self>,
         bootstrap: &Bootstrap,
         address: String,
     ) -> (String, Vec<Result<DiscoveryResponse, DiscoveryError>>) {
         let cluster = self.env.options().cluster.clone();
         let request = DiscoveryRequest { cluster, sender: self.own(), enroll: false };
         let answers = bootstrap.client.ask(&address, &request).await;
+        let version = answers.iter().flatten().map(|it| it.version_without_caller).max();
+        if let Some(version) = version.filter(|it| self.cluster.is_removed_by(*it)) {
+            let _stopping =
+                self.off_thread(move |this| this.cluster.note_version_without_me(version)).await;
+        }
         (address, answers)
     }
 

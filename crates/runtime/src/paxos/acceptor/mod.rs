@@ -13,17 +13,18 @@ use meridian_register::{
 };
 use meridian_store::{RegisterError, Registers, Store};
 use meridian_transport::Class;
-use meridian_types::{Millis, NodeId, RequestId, RowKey};
+use meridian_types::{Incarnation, Millis, NodeId, RequestId, RowKey};
 use meridian_wire::replica::PeerBody;
 
 use super::decision::DecidedWrite;
 use super::key::RegisterGroup;
 use super::learner::LayoutLearner;
 use super::modes::TableModes;
-use crate::cluster::ClusterView;
+use crate::cluster::{ClusterView, chain_of};
 use crate::env::{Env, Health, Host, Spawner};
 use crate::load::Load;
 use crate::net::{Caller, Rpc};
+use crate::repair::AntiEntropy;
 use catalog::vote_on_catalog;
 
 pub(crate) use catalog::{CATALOG_EPOCH, CATALOG_ROW};
@@ -38,6 +39,7 @@ pub(crate) struct Acceptor {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     load: Arc<Load>,
+    anti_entropy: Arc<AntiEntropy>,
     learner: Arc<LayoutLearner>,
     modes: Arc<TableModes>,
     /// Whether this node has joined a group that lacks incarnations since the last check.
@@ -54,11 +56,24 @@ impl Acceptor {
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
         load: Arc<Load>,
+        anti_entropy: Arc<AntiEntropy>,
         learner: Arc<LayoutLearner>,
         modes: Arc<TableModes>,
     ) -> Self {
         let joined_unnamed = AtomicBool::new(false);
-        Self { env, store, registers, health, cluster, rpc, load, learner, modes, joined_unnamed }
+        Self {
+            env,
+            store,
+            registers,
+            health,
+            cluster,
+            rpc,
+            load,
+            anti_entropy,
+            learner,
+            modes,
+            joined_unnamed,
+        }
     }
 
     /// Whether this node has joined a group that lacks incarnations since the last call.
@@ -170,6 +185,20 @@ impl Acceptor {
         };
         let dots: Vec<_> = write.dots().map(|dot| (row.keyspace, row.vnode, dot)).collect();
         self.store.holds(&dots).is_ok_and(|held| held.into_iter().all(|it| it))
+    }
+
+    /// The incarnation of a node's Paxos state; `None` if it does not answer.
+    pub(super) async fn life_of(
+        self: &Arc<Self>,
+        node: NodeId,
+        deadline: Millis,
+    ) -> Option<Incarnation> {
+        let (chain, request) = (chain_of(self.env.dc()), FoundingRequest::Look);
+        let request = RegisterRequest::Beginning { chain, request };
+        match self.ask_acceptor(None, node, request, deadline).await {
+            (_, Some(RegisterReply::Founding(reply))) => Some(reply.life),
+            _ => None,
+        }
     }
 
     /// Asks an acceptor, which may be this node. `None` means that it will not answer.

@@ -34,24 +34,19 @@ impl Acceptor {
         to: Founding,
     ) -> RegisterReply {
         let (me, life) = (self.env.id(), self.registers.life());
-        let acceptors = &to.acceptors;
-        let begun = match &from {
-            Some(from) => {
-                let before = (from.epoch, from.acceptors.clone());
-                HandOver::new(before, (to.epoch, acceptors), me, life)
-            }
-            None => HandOver::late((to.epoch, acceptors), me, life),
-        };
+        let is_forced = from.as_ref().is_some_and(|from| from.forces(&to));
         let mut mine = None;
-        if let Ok(mut hand_over) = begun {
+        if let Ok(mut hand_over) = HandOver::between(from.as_ref(), &to, me, life)
+            && (!is_forced || self.pull_rows(of, &to).await)
+        {
             let deadline = self.env.now().plus(SEAT_MS);
             let sources: Vec<_> = hand_over.open().collect();
             let pulls = sources.into_iter().map(|source| {
                 let (from, to) = (from.clone(), to.clone());
                 async move { (source, self.pull_registers(source, of, (from, to), deadline).await) }
             });
-            for (source, seat) in join_all(pulls).await {
-                mine = mine.or(seat.and_then(|seat| hand_over.pulled(source, seat)));
+            for (source, status) in join_all(pulls).await {
+                mine = mine.or(status.and_then(|it| hand_over.pulled_from(source, &it)));
             }
         }
         let is_unnamed = !to.is_fully_named();
@@ -65,6 +60,20 @@ impl Acceptor {
             }
             Err(aborted) => RegisterReply::Failed(aborted.to_string()),
         }
+    }
+
+    /// After the loss of a majority, an acknowledged decision may survive only in one replica's rows.
+    async fn pull_rows(&self, of: RegisterGroup, group: &Founding) -> bool {
+        // A rebuild pulls them before the replica counts in reads.
+        if self.store.standing(of.keyspace, of.vnode).kind().is_unproven() {
+            return true;
+        }
+        let (peers, vnodes) =
+            (group.acceptors.nodes().filter(|it| *it != self.env.id()), [of.vnode]);
+        let pulls = Vec::from_iter(
+            peers.map(|peer| self.anti_entropy.pull_many(peer, of.keyspace, &vnodes)),
+        );
+        join_all(pulls).await.iter().all(Result::is_ok)
     }
 
     fn sit(
@@ -88,16 +97,16 @@ impl Acceptor {
         of: RegisterGroup,
         (from, to): (Option<Founding>, Founding),
         deadline: Millis,
-    ) -> Option<Seat> {
+    ) -> Option<Membership> {
         let RegisterGroup { keyspace, vnode, scope } = of;
-        let (mut seat, mut after) = (None, None);
+        let (mut status, mut after) = (None, None);
         loop {
             let (from, to) = (from.clone(), to.clone());
             let request = RegisterRequest::Pull { keyspace, vnode, scope, from, to, after };
             let (_, reply) = self.ask_acceptor(None, source, request, deadline).await;
             let Some(RegisterReply::Pulled { membership, registers }) = reply else { return None };
-            seat.get_or_insert(membership.seat);
-            let Some(KeptRegister { table, key, .. }) = registers.last() else { return seat };
+            status.get_or_insert(membership);
+            let Some(KeptRegister { table, key, .. }) = registers.last() else { return status };
             after = Some((*table, key.clone()));
             if source == self.env.id() {
                 continue;

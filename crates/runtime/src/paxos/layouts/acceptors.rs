@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use meridian_register::{FoundingRequest, Group, GroupError, RegisterReply, RegisterRequest};
+use meridian_register::{Group, GroupError};
 use meridian_topology::DcLayouts;
-use meridian_types::{Incarnation, Millis, NodeId};
+use meridian_types::{Incarnation, NodeId};
 
 use super::LayoutChain;
-use crate::cluster::{KnownLayouts, chain_of};
+use crate::cluster::KnownLayouts;
 
 /// The maximum number of acceptors, which tolerates two failures. An even number tolerates no more
 /// than the odd number below it.
@@ -118,7 +118,7 @@ impl LayoutChain {
         });
         let deadline = self.env.now().plus(ANSWER_MS);
         let asked = spread(candidates.collect(), ASKED).into_iter().map(|candidate| async move {
-            match self.life_of(candidate.node, deadline).await {
+            match self.acceptor.life_of(candidate.node, deadline).await {
                 Some(life) => {
                     let stays = candidate.stays && candidate.life == life;
                     Candidate { life, presence: Presence::Answered, stays, ..candidate }
@@ -137,20 +137,6 @@ impl LayoutChain {
     /// The known acceptors of this datacenter's layouts; `None` before the chain is bootstrapped.
     pub(crate) fn acceptors(&self) -> Option<Group> {
         self.cluster.layouts().of(self.env.dc()).map(|known| known.acceptors.clone())
-    }
-
-    /// The incarnation of a node's Paxos state; `None` if it does not answer.
-    pub(super) async fn life_of(
-        self: &Arc<Self>,
-        node: NodeId,
-        deadline: Millis,
-    ) -> Option<Incarnation> {
-        let (chain, request) = (chain_of(self.env.dc()), FoundingRequest::Look);
-        let request = RegisterRequest::Beginning { chain, request };
-        match self.acceptor.ask_acceptor(None, node, request, deadline).await {
-            (_, Some(RegisterReply::Founding(reply))) => Some(reply.life),
-            _ => None,
-        }
     }
 }
 

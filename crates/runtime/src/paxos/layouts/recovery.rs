@@ -127,7 +127,8 @@ impl LayoutChain {
     ) -> Incarnations {
         let deadline = self.env.now().plus(ANSWER_MS);
         let live = nodes.into_iter().filter(|node| !dead.contains(node));
-        let asked = live.map(|node| async move { (node, self.life_of(node, deadline).await) });
+        let asked =
+            live.map(|node| async move { (node, self.acceptor.life_of(node, deadline).await) });
         join_all(asked).await.into_iter().collect()
     }
 

@@ -39,6 +39,8 @@ impl LayoutChain {
             let known = self.cluster.layouts().of(self.env.dc()).cloned();
             let (me, life) = (self.env.id(), self.registers.life());
             match known {
+                // Removed nodes must not continue the chain among themselves.
+                _ if self.cluster.is_removed() => {}
                 None => self.begin_early().await,
                 Some(_) if look % LOOKS_A_QUESTION == 0 => self.check_acceptor_quorum().await,
                 Some(known) if known.acceptors.contains(me) && !known.acceptors.names(me, life) => {

@@ -51,7 +51,7 @@ impl<'a> CatalogProposer<'a> {
     pub(crate) async fn new(
         proposer: &'a Arc<Proposer>,
         call: CallContext,
-        removed: Option<DcId>,
+        removed: &[DcId],
     ) -> Self {
         let (now, timeout) = (proposer.env.now(), millis(call.timeout));
         let until = now.plus(SURVEY_MS.min(timeout / 2));
@@ -129,9 +129,9 @@ impl<'a> CatalogProposer<'a> {
 
 impl Proposer {
     /// All nodes or, in a large cluster, the first ones of each datacenter.
-    fn catalog_acceptors(&self, removed: Option<DcId>) -> Vec<NodeId> {
+    fn catalog_acceptors(&self, removed: &[DcId]) -> Vec<NodeId> {
         let topology = self.cluster.topology();
-        let dcs = topology.dcs().iter().filter(|dc| Some(dc.id) != removed);
+        let dcs = topology.dcs().iter().filter(|dc| !removed.contains(&dc.id));
         let ranked = dcs.flat_map(|dc| topology.nodes_in(dc.id).map(|node| node.id).enumerate());
         BTreeSet::from_iter(ranked).into_iter().take(Group::MAX).map(|(_, id)| id).collect()
     }

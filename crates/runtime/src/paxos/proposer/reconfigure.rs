@@ -11,13 +11,15 @@ use bytes::Bytes;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use meridian_register::{
-    Course, Encoded, Founding, FoundingError, FoundingReply, FoundingRequest, Group, KeyError,
-    Membership, Operation, Outcome, RegisterReply, RegisterRequest, Scope, Succession,
+    ChainReply, ChainRequest, Course, Encoded, Founding, FoundingError, FoundingReply,
+    FoundingRequest, Group, KeyError, Membership, Operation, Outcome, RegisterReply,
+    RegisterRequest, Scope, Succession,
 };
 use meridian_service::CallContext;
 use meridian_types::{Epoch, Millis, NodeId, RowKey, WriteId};
 
 use super::{Ended, FOUND_AGAIN_MS, Needs, Proposer, SerialError, next_answer, resend_ms};
+use crate::cluster::chain_of;
 use crate::paxos::key::{OF_THE_VNODE, RegisterGroup, SerialKey};
 
 /// How long to wait for the new acceptors before checking them again, in milliseconds.
@@ -51,6 +53,22 @@ impl Proposer {
         while self.env.now() < deadline {
             let replicas = self.acceptors_of(of);
             let heard = self.hear_of_acceptors(context, of, &replicas, needs, deadline).await?;
+            let recovery = || {
+                Course::after_loss(&self.acceptors_of(of), &heard, &|it| self.cluster.is_dead(it))
+            };
+            if let Some(course) = recovery() {
+                // Replies from different stages of a running hand-over can look like a loss.
+                if before.replace(heard.clone()).as_ref() != Some(&heard) {
+                    continue;
+                }
+                if !self.is_up_to_date_with(&heard, deadline).await {
+                    self.env.pause(LOOK_AGAIN_MS).await;
+                } else if recovery().as_ref() == Some(&course) {
+                    tracing::debug!(?of, ?course, "recovering a Paxos group that lost its quorum");
+                    self.follow(context, of, (course, (first, replicas)), deadline).await?;
+                }
+                continue;
+            }
             let is_partial = replicas.iter().any(|node| !heard.contains_key(node));
             if needs == Needs::Majority && (is_partial || bootstrap_failed) {
                 let group = Founding::provisional(first, &replicas, &heard);
@@ -75,6 +93,27 @@ impl Proposer {
             before = Some(heard);
         }
         Err(KeyError::Unavailable.into())
+    }
+
+    /// Whether these nodes know no later members. Otherwise an acceptor that has just joined would
+    /// look like a removed one.
+    async fn is_up_to_date_with(self: &Arc<Self>, heard: &Heard, deadline: Millis) -> bool {
+        let check = |peer: NodeId| async move {
+            let has_catalog = self.catalog_sync.compare_catalog(peer).await;
+            let asked = Vec::from_iter(self.cluster.topology().dcs().iter().map(|dc| {
+                let request = ChainRequest::Tell { above: self.cluster.layouts().version(dc.id) };
+                let request = RegisterRequest::Chain { chain: chain_of(dc.id), request };
+                self.acceptor.ask_acceptor(None, peer, request, deadline)
+            }));
+            let replies = join_all(asked).await;
+            has_catalog
+                && replies
+                    .iter()
+                    .all(|it| matches!(it.1, Some(RegisterReply::Chain(ChainReply::Knows { .. }))))
+        };
+        let checks =
+            Vec::from_iter(heard.keys().copied().filter(|it| *it != self.env.id()).map(check));
+        join_all(checks).await.into_iter().all(|is_current| is_current)
     }
 
     /// Has a quorum of a provisional group's nodes join it.

@@ -196,7 +196,7 @@ fn about_vnodes_that_move() {
         PeerBody::Moves(MovesRequest::Fence { keyspace, node: NodeId(3) }),
         "08ac02f2010408015803",
     );
-    let compare = MovesRequest::Compare { keyspace, without: Some(NodeId(3)) };
+    let compare = MovesRequest::Compare { keyspace, without: vec![NodeId(3)] };
     golden(PeerBody::Moves(compare), "08ac02f2010408016003");
 }
 

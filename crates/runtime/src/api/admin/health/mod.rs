@@ -82,6 +82,12 @@ impl HealthMonitor {
         };
         let (me, level) = (self.env.id(), self.env.options().default_consistency);
         let mut findings = condition.findings();
+        findings.extend(self.cluster.removal().map(|what| Finding {
+            severity: Severity::Failure,
+            aspect: Aspect::Cluster,
+            what,
+            help: "save what you need with `meridian export --replicas remaining`, then stop the node".to_owned(),
+        }));
         findings.extend(self.env.clock().finding(self.cluster.name_of(me)));
         findings.extend(judge(&measurements, &thresholds, self.cluster.dc_name_of(me), level));
         findings.extend(self.cache_findings());

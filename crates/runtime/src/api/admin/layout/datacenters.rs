@@ -1,5 +1,5 @@
 //! Changes that concern all datacenters: replication factors and the set of datacenters. They are
-//! in the catalog, so a majority of the nodes in every datacenter takes part.
+//! in the catalog, so they need majorities of the nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,17 +7,14 @@ use std::time::Duration;
 
 use meridian_coordinator::majority::Datacenters;
 use meridian_service::{
-    CallContext, ChangeLayout, LayoutEdit, LayoutStep, LayoutView, NewNode, Outcome, Request,
-    RequestError,
+    CallContext, ChangeLayout, LayoutEdit, LayoutStep, LayoutView, NewNode, Outcome, RequestError,
 };
 use meridian_topology::change::{SetOffError, Turn};
 use meridian_topology::plan::{Edit, Knowledge, Present};
 use meridian_topology::{DcLayouts, Plan, Shape, Transition};
 use meridian_transport::Class;
 use meridian_types::catalog::Version;
-use meridian_types::{
-    Catalog, ConsistencyLevel, DatacenterDef, DcId, FirstNode, KeyspaceDef, NodeId, VnodeId,
-};
+use meridian_types::{Catalog, DatacenterDef, DcId, FirstNode, NodeId, VnodeId};
 use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
 
 use super::{LayoutAdmin, refused};
@@ -66,10 +63,7 @@ impl LayoutAdmin {
             LayoutEdit::Found { node, new } => {
                 self.found_datacenter(context, dc, (node, new), commits).await
             }
-            _ => {
-                let is_lost = dc.is_some_and(|dc| change.gone.iter().any(|gone| gone == dc));
-                self.remove_datacenter(context, dc, is_lost, commits).await
-            }
+            _ => self.remove_datacenters(context, change).await,
         };
         Some(changed.map(Outcome::Layout))
     }
@@ -91,10 +85,11 @@ impl LayoutAdmin {
         let plan = self.plan_replicas(keyspace, replicas, &known).map_err(|it| self.unfit(&it))?;
         if commits {
             let dc = self.cluster.topology().dc_name(self.env.dc()).unwrap_or_default();
+            self.replication.await_notes(keyspace).await;
             let replicate = |catalog: &mut Catalog, version| {
-                catalog.replicate(name, dc, replicas, version).map(|()| None)
+                self.replication.set_target(catalog, (name, dc, replicas), version).map(|()| None)
             };
-            self.schema.define(context, false, Datacenters::All, replicate).await?;
+            self.schema.define(context, false, Datacenters::Most, replicate).await?;
         }
         Ok(self.layout_view(&[(keyspace.def.id, plan)]).await)
     }
@@ -122,11 +117,11 @@ impl LayoutAdmin {
         }
         let replicate = |catalog: &mut Catalog, version| {
             for (keyspace, replicas) in &stopped {
-                catalog.replicate(keyspace, dc, *replicas, version)?;
+                self.replication.set_target(catalog, (keyspace, dc, *replicas), version)?;
             }
             Ok(None)
         };
-        self.schema.define(context, false, Datacenters::All, replicate).await.map(drop)
+        self.schema.define(context, false, Datacenters::Most, replicate).await.map(drop)
     }
 
     fn plan_replicas(
@@ -222,101 +217,6 @@ impl LayoutAdmin {
             self.env.pause(LOOK_MS).await;
         }
         false
-    }
-
-    async fn remove_datacenter(
-        self: &Arc<Self>,
-        context: &CallContext,
-        name: Option<&str>,
-        is_lost: bool,
-        commits: bool,
-    ) -> Result<LayoutView, RequestError> {
-        let name = name.unwrap_or_default();
-        let dc = self.cluster.topology().dc_id(name);
-        let dc = dc.ok_or_else(|| refused("datacenter", format!("`{name}` does not exist")))?;
-        if dc == self.env.dc() {
-            let why = format!("to remove `{name}`, connect to a node in another datacenter");
-            return Err(refused("datacenter", why));
-        }
-        let risks = match is_lost {
-            true => self.lose(dc, name)?,
-            false => self.check_removable(context, dc, name).await?,
-        };
-        if commits {
-            let remove = |catalog: &mut Catalog, version| {
-                let has_replicas = |it: &&KeyspaceDef| it.replicas().contains_key(name);
-                let there = catalog.keyspaces().filter(has_replicas);
-                for keyspace in there.map(|it| it.name.clone()).collect::<Vec<_>>() {
-                    catalog.replicate(&keyspace, name, 0, version)?;
-                }
-                catalog.remove_datacenter(name, version);
-                Ok(None)
-            };
-            self.schema.define(context, false, Datacenters::Except(dc), remove).await?;
-        }
-        Ok(LayoutView { risks, ..self.layout_view(&[]).await })
-    }
-
-    /// The warnings before a datacenter is removed. Refused while anything needs it.
-    async fn check_removable(
-        self: &Arc<Self>,
-        context: &CallContext,
-        dc: DcId,
-        name: &str,
-    ) -> Result<Vec<String>, RequestError> {
-        let view = self.cluster.catalog_snapshot();
-        let holds = |keyspace: &&Arc<KeyspaceView>| {
-            let wants = keyspace.def.replicas().contains_key(name);
-            wants || keyspace.placement.dcs().any(|it| it == dc)
-        };
-        if let Some(keyspace) = view.keyspaces().find(holds) {
-            let why = format!("`{name}` still has replicas of keyspace `{}`", keyspace.def.name);
-            return Err(refused("datacenter", why));
-        }
-        match self.layout_of_datacenter(context, dc).await {
-            Some(there) if !there.moving.is_empty() => {
-                Err(refused("datacenter", format!("`{name}` is still handing off its data")))
-            }
-            Some(_) => Ok(Vec::new()),
-            None => Ok(vec![format!(
-                "no node of {name} is reachable: its latest writes may not have been replicated"
-            )]),
-        }
-    }
-
-    /// The warnings for a datacenter that is permanently lost. Refused while any of its nodes
-    /// answers.
-    fn lose(&self, dc: DcId, name: &str) -> Result<Vec<String>, RequestError> {
-        if let Some(node) =
-            self.cluster.topology().nodes_in(dc).find(|node| self.cluster.is_alive(node.id))
-        {
-            let why = format!("`{name}` is not lost: {} is reachable", node.name);
-            return Err(refused("datacenter", why));
-        }
-        Ok(vec![
-            format!(
-                "data stored only in {name} will be lost; its nodes must never serve requests \
-                 again"
-            ),
-            "QUORUM reads may miss the latest writes for a few seconds, until the remaining \
-             replicas have synced"
-                .to_owned(),
-        ])
-    }
-
-    /// The layout status of another datacenter, from one of its nodes.
-    async fn layout_of_datacenter(
-        self: &Arc<Self>,
-        context: &CallContext,
-        dc: DcId,
-    ) -> Option<LayoutView> {
-        let node =
-            self.cluster.topology().nodes_in(dc).find(|node| self.cluster.is_alive(node.id))?.id;
-        let request = Request::ChangeLayout(ChangeLayout::default());
-        match self.rpc.forward(context, node, ConsistencyLevel::One, request).await {
-            Ok(Outcome::Layout(view)) => Some(view),
-            _ => None,
-        }
     }
 
     /// What a replication factor change waits for in this datacenter; `None` if it is complete.

@@ -2,6 +2,7 @@
 
 mod datacenters;
 mod errors;
+mod removal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -81,6 +82,9 @@ impl LayoutAdmin {
         context: &CallContext,
         mut change: ChangeLayout,
     ) -> Result<Outcome, RequestError> {
+        if change.step != LayoutStep::Plan {
+            self.cluster.check_member()?;
+        }
         // A client may repeat the edits that it committed. They must not be planned again.
         if change.step == LayoutStep::Stop {
             change.edits.clear();

@@ -17,7 +17,7 @@ use meridian_wire::records::{IN_SNAPSHOT, SALVAGE, to_base64};
 use super::cursor::Cursor;
 use super::export_keys::export_keys;
 use super::range::RangeReader;
-use super::sources::Sources;
+use super::sources::{REMAINING, Sources};
 use super::{check_converted, invalid, same_table};
 use crate::api::data::watch::Watches;
 use crate::cluster::{ClusterView, TableRef};
@@ -110,7 +110,9 @@ impl Exporter {
                 if let Sources::Reachable(down) = &mut sources {
                     self.survey(&table, (down, &mut refusing));
                 }
-                self.check_replicas(&table, &sources)?;
+                if request.replicas != REMAINING {
+                    self.check_replicas(&table, &sources)?;
+                }
             }
             tables.insert(def.name.to_string(), table.def.id.0);
         }
@@ -154,7 +156,7 @@ impl Exporter {
         };
         let answers = join_all(nodes.iter().copied().map(compare)).await;
         let answered = answers.into_iter().filter(|has_answered| *has_answered).count();
-        if 2 * answered >= nodes.len() {
+        if 2 * answered >= nodes.len() || self.cluster.is_removed() {
             return Ok(());
         }
         let why = format!(
@@ -213,6 +215,14 @@ impl Exporter {
         }
         let mut records = Vec::new();
         while let Some(at) = cursor {
+            if request.replicas == REMAINING
+                && let Some(segment) = reader.table.keyspace.segments().at(at.after.token)
+                && self.plan(&reader.table, segment.vnode, &sources).is_err()
+            {
+                let next = segment.last.checked_add(1).filter(|token| range.contains(token));
+                cursor = next.map(|token| Cursor::at(RingPosition { token, key: Bytes::new() }));
+                continue;
+            }
             let had_snapshots = at.snapshots.is_some();
             cursor = Box::pin(reader.export_page(at, &mut records)).await?;
             // Once they are released, a later failure could not be retried with the request's cursor.

@@ -28,6 +28,9 @@ const POLL_MS: u64 = 100;
 /// not have caught up with distant datacenters.
 const ELIGIBLE_AT: ConsistencyLevel = ConsistencyLevel::EachQuorum;
 
+/// As `reachable`, but leaves out the vnodes without a reachable replica.
+pub(super) const REMAINING: &str = "remaining";
+
 /// The replicas that must answer an export.
 #[derive(Clone, PartialEq, Eq)]
 pub(in crate::api::data) enum Sources {
@@ -42,7 +45,10 @@ impl Exporter {
     /// `skipped` names the nodes that `reachable` leaves out.
     pub(super) fn sources(&self, name: &str, skipped: &[String]) -> Result<Sources, RequestError> {
         match name {
-            "reachable" | SALVAGE => {
+            REMAINING if !self.cluster.is_removed() => {
+                Err(invalid("replicas", "`remaining` is only for a node that was removed"))
+            }
+            "reachable" | SALVAGE | REMAINING => {
                 let nodes = self.cluster.others().map(|peer| peer.id).chain([self.env.id()]);
                 let is_skipped =
                     |node: &NodeId| skipped.iter().any(|it| it == self.cluster.name_of(*node));

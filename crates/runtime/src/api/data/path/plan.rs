@@ -165,6 +165,11 @@ impl Planner {
 
     /// The table of a command. Both must have sort keys, or neither.
     fn table_of(&self, command: &Command) -> Result<Arc<TableRef>, RequestError> {
+        match command {
+            Command::Value(it) if it.action.writes() => self.cluster.check_member()?,
+            Command::Program(it) if !it.read_only => self.cluster.check_member()?,
+            _ => {}
+        }
         let table = self.cluster.table(command.table())?;
         let on_items = matches!(command, Command::Program(it) if is_on_items(&it.program));
         if on_items == table.item_policy.is_some() || matches!(command, Command::Scan(_)) {
