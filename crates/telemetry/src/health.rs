@@ -23,6 +23,7 @@ pub struct HealthMetrics {
     status: ByName,
     nodes: ByName,
     expiry: ByName,
+    recovery_point: Family<[(&'static str, String); 2], Gauge>,
     factor: Family<KeyspaceLabels, Gauge>,
     live: Family<KeyspaceLabels, Gauge>,
     lag: Family<[(&'static str, String); 2], Gauge<f64, AtomicU64>>,
@@ -42,6 +43,17 @@ impl HealthMetrics {
     /// Sets the Unix time at which the first certificate of a TLS file expires.
     pub fn set_certificate_expiry(&self, file: &'static str, seconds: i64) {
         self.expiry.get_or_create(&[("file", file)]).set(seconds);
+    }
+
+    /// Sets the Unix time of the newest state that a backup command has saved.
+    pub fn set_recovery_point(&self, command: &str, location: &str, seconds: u64) {
+        let labels = backup_labels(command, location);
+        self.recovery_point.get_or_create(&labels).set(seconds.try_into().unwrap_or(i64::MAX));
+    }
+
+    /// Removes that series.
+    pub fn remove_recovery_point(&self, command: &str, location: &str) {
+        self.recovery_point.remove(&backup_labels(command, location));
     }
 
     /// Sets the live replicas and the replication factor of a keyspace in a datacenter.
@@ -67,10 +79,15 @@ impl HealthMetrics {
         registry.register(n::REPLICATION_LAG.0, n::REPLICATION_LAG.1, self.lag.clone());
         registry.register(n::HEALTH_STATUS.0, n::HEALTH_STATUS.1, self.status.clone());
         registry.register(n::CERTIFICATE_EXPIRY.0, n::CERTIFICATE_EXPIRY.1, self.expiry.clone());
+        registry.register(n::RECOVERY_POINT.0, n::RECOVERY_POINT.1, self.recovery_point.clone());
         registry.register(n::NODES.0, n::NODES.1, self.nodes.clone());
         registry.register(n::REPLICATION_FACTOR.0, n::REPLICATION_FACTOR.1, self.factor.clone());
         registry.register(n::LIVE_REPLICAS.0, n::LIVE_REPLICAS.1, self.live.clone());
     }
+}
+
+fn backup_labels(command: &str, location: &str) -> [(&'static str, String); 2] {
+    [("command", command.to_owned()), ("location", location.to_owned())]
 }
 
 fn gauge(count: usize) -> i64 {

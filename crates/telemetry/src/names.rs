@@ -24,6 +24,10 @@ pub(crate) const CERTIFICATE_EXPIRY: Named = (
     "certificate_expiry_timestamp_seconds",
     "Unix time of the first expiry among the certificates in use from a TLS file",
 );
+pub(crate) const RECOVERY_POINT: Named = (
+    "backup_recovery_point_timestamp_seconds",
+    "Unix time of the newest saved state that a backup command has reported to this node",
+);
 pub(crate) const LIVE_REPLICAS: Named =
     ("live_replicas", "Replicas that this node can reach, for the vnode with the fewest");
 

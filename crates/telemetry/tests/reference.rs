@@ -31,6 +31,7 @@ fn scrape() -> String {
     metrics.set_connection_limit(Door::Resp, 1);
     metrics.health().set_status("node", 0);
     metrics.health().set_certificate_expiry("ca_file", 1);
+    metrics.health().set_recovery_point("follow", "/mnt/backups", 1);
     metrics.health().set_nodes("up", 1);
     metrics.health().set_replicas("app", "eu", 1, 1);
     metrics.health().set_replication_lag("eu-1", "eu", 1.0);

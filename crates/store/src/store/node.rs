@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use meridian_crdt::Actor;
-use meridian_types::{Millis, ModuleId};
+use meridian_types::{Incarnation, Millis, ModuleId};
 
 use super::Store;
 use crate::error::StoreError;
@@ -28,6 +28,20 @@ impl Store {
     #[must_use]
     pub fn actor(&self) -> Actor {
         self.owners.node.actor()
+    }
+
+    /// The incarnation in which this was first called. It identifies the data directory to backups,
+    /// because it outlasts a crash but not the loss of the data.
+    ///
+    /// # Errors
+    /// The metadata store failed.
+    pub fn first_incarnation(&self) -> Result<Incarnation, StoreError> {
+        let stored = self.owners.node.metadata().get(FIRST_INCARNATION_KEY)?.unwrap_or_default();
+        if let Ok(stored) = <[u8; 8]>::try_from(&stored[..]) {
+            return Ok(Incarnation(u64::from_be_bytes(stored)));
+        }
+        let current = self.actor().incarnation;
+        self.owners.node.save(FIRST_INCARNATION_KEY, &current.0.to_be_bytes()).map(|()| current)
     }
 
     /// Records durably that every member supports this protocol version.
@@ -137,6 +151,8 @@ const HANDOFF_PAUSE_KEY: &[u8] = b"hints/paused-until";
 const RATES_KEY: &[u8] = b"node/rates";
 
 pub(super) const STARTS_KEY: &[u8] = b"node/starts";
+
+pub(super) const FIRST_INCARNATION_KEY: &[u8] = b"node/first-incarnation";
 
 const USERS_KEY: &[u8] = b"cluster/users";
 

@@ -162,6 +162,9 @@ impl Start<'_> {
         if !(opened.clean || has_all_acked) || opened.data_lost {
             self.metadata.remove(super::node::STARTS_KEY)?;
         }
+        if opened.data_lost && self.metadata.get(super::node::FIRST_INCARNATION_KEY)?.is_some() {
+            self.metadata.remove(super::node::FIRST_INCARNATION_KEY)?;
+        }
         let vnodes;
         (vnodes, found.mark, found.ahead) = self.vnodes(&room, &losses, &mut found, &mut opened)?;
         let ack_mark = previous_mark.renew(life.life);

@@ -1,6 +1,7 @@
 //! Tells watchers which keys changed since a vnode clock (ADR 0056).
 
 pub(crate) mod changes;
+mod elements;
 pub(crate) mod history;
 pub(crate) mod retention;
 mod rows;

@@ -69,10 +69,19 @@ impl BackupAdmin {
         {
             *text = text.chars().take(MAX_TEXT_CHARS).collect();
         }
-        let mut reports = self.reports.lock();
+        let (mut reports, metrics) = (self.reports.lock(), self.env.metrics().health());
+        // An age, because the command's clock may differ from this node's.
+        if let Some(age) = status.recovery_point_age_ms {
+            let seconds = self.env.wall().0.saturating_sub(age) / 1_000;
+            metrics.set_recovery_point(&status.command, &status.location, seconds);
+        }
         reports.retain(|(_, it)| it.command != status.command || it.location != status.location);
         reports.push_front((self.env.now(), status));
-        reports.truncate(MAX_REPORTS);
+        if reports.len() > MAX_REPORTS
+            && let Some((_, oldest)) = reports.pop_back()
+        {
+            metrics.remove_recovery_point(&oldest.command, &oldest.location);
+        }
         Ok(ReportBackupResponse::default())
     }
 

@@ -3,9 +3,8 @@
 use bytes::{Buf, BufMut, Bytes};
 use meridian_crdt::typed::Kind;
 use meridian_types::{Millis, RingPosition};
-use meridian_wire::records::{IN_SNAPSHOT, from_base64, to_base64};
+use meridian_wire::records::{IN_SNAPSHOT, OpenKey, from_base64, to_base64};
 
-use super::export_typed::OpenKey;
 use super::snapshots::Snapshots;
 
 /// The token, the two kinds, the deadline and a flag.

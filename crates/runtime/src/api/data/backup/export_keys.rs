@@ -3,7 +3,7 @@
 use futures::future::try_join_all;
 use meridian_service::RequestError;
 use meridian_wire::operations::{ExportRowsRequest, ExportRowsResponse};
-use meridian_wire::records::{MAX_EXPORTED_KEYS, from_base64, to_base64};
+use meridian_wire::records::{MAX_EXPORTED_KEYS, SINCE, from_base64, to_base64};
 
 use super::cursor::Cursor;
 use super::invalid;
@@ -26,8 +26,14 @@ pub(super) async fn export_keys(
     while done < keys.len() {
         let mut reads = Vec::new();
         for key in keys[done..].iter().take(at_once) {
-            let key = from_base64(key).ok_or_else(|| invalid("keys", "not base64"))?;
-            reads.push(reader.export_key(key, within.take()));
+            let (key, since) =
+                key.split_once(SINCE).map_or((&**key, None), |it| (it.0, Some(it.1)));
+            let bytes = |text| from_base64(text).ok_or_else(|| invalid("keys", "not base64"));
+            reads.push(reader.export_key(
+                bytes(key)?,
+                since.map(bytes).transpose()?,
+                within.take(),
+            ));
         }
         // The reads behind a large key are wasted, so their number grows only while keys are small.
         at_once = AT_ONCE.min(2 * at_once);

@@ -9,9 +9,8 @@ use meridian_crdt::typed::{Subkey, Timeline, items};
 use meridian_service::{Effect, Mistyped, Program, RequestError, Transaction};
 use meridian_store::{Commit, NewValue, StoreError};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, RowKey, RowName, VnodeId};
-use meridian_wire::records::Record;
+use meridian_wire::records::{Record, TIMELINE};
 
-use super::export_typed::TIMELINE;
 use super::import::{Import, Importer, run_all};
 use super::lifetimes::RowError;
 use crate::api::data::Origin;

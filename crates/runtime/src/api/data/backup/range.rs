@@ -31,8 +31,9 @@ use crate::load::Budget;
 /// The number of rows in a page.
 const PAGE_ROWS: usize = 2_048;
 
-/// A changed partition with fewer rows is read whole, which costs less than finding its changes.
-const SMALL_PARTITION: usize = 128;
+/// A changed key within both limits is read whole, which costs less than finding its changes.
+const SMALL_ROWS: usize = 128;
+const SMALL_BYTES: usize = 16 << 10;
 
 /// The number of differing rows, and of typed keys, that are read at once.
 pub(super) const AT_ONCE: usize = 16;
@@ -78,17 +79,22 @@ impl RangeReader<'_> {
     }
 
     /// The records of one page of a key, and the position of its next page. With sort keys, `key`
-    /// is a name from `ListChanges`, and the records include removals.
+    /// is a name from `ListChanges`, which contains `since`. With that clock, the records may be
+    /// only the changes, and include removals.
     pub(super) async fn export_key(
         &self,
         mut key: Bytes,
+        mut since: Option<Bytes>,
         cursor: Option<Cursor>,
     ) -> Result<(Vec<u8>, Option<Cursor>), RequestError> {
-        let (mut records, mut since) = (Vec::new(), None);
+        let mut records = Vec::new();
+        let unlisted = || invalid("keys", "use the names from ListChanges");
         if self.table.item_policy.is_some() {
-            let name = RowName::split(&key).filter(|it| VnodeClock::from_bytes(&it.1).is_ok());
-            let name = name.ok_or_else(|| invalid("keys", "use the names from ListChanges"))?;
+            let name = RowName::split(&key).ok_or_else(unlisted)?;
             (key, since) = (name.0, Some(name.1));
+        }
+        if since.as_ref().is_some_and(|clock| VnodeClock::from_bytes(clock).is_err()) {
+            return Err(unlisted());
         }
         meridian_types::Limits::DEFAULT.check_key(&key)?;
         if !self.table.is_typed() {
@@ -102,24 +108,33 @@ impl RangeReader<'_> {
             let next = Box::pin(self.export_large(&key, cursor, since, &mut records)).await?;
             return Ok((records, next));
         }
-        let limit = if since.is_some() { SMALL_PARTITION } else { PAGE_ROWS };
+        let limit = if since.is_some() { SMALL_ROWS } else { PAGE_ROWS };
         let page = Box::pin(self.page(before(&key), token, head(&key).key, limit)).await?;
-        let changes_only = page.next.is_some() && since.is_some();
+        let changes_only = since.is_some() && !is_small(&page);
         let rows = match page.next {
-            None => self.rows_of_key(&key, page.items).await?,
-            Some(_) if changes_only => {
+            _ if changes_only => {
                 Box::pin(KeyReader::new(self, &key.key)?.at_once(since.clone())).await?
             }
+            None => self.rows_of_key(&key, page.items).await?,
             Some(_) => None,
         };
         let Some(rows) = rows else { return Ok((records, Some(Cursor::at(head(&key))))) };
-        if since.is_some() && !changes_only {
-            encode_removal(&key.key, Bytes::new(), &mut records);
+        if since.is_some() {
+            self.begin_key(&key.key, changes_only, &mut records);
         }
         let mut export = KeyExport::new(key.key.clone(), self.exporter.env.wall());
         export.changes_only = changes_only;
         self.encode(&key.key, &mut export, rows, &mut records)?;
         Ok((records, None))
+    }
+
+    /// Unless a record says otherwise, items amend the older layers and elements replace their key.
+    fn begin_key(&self, key: &Bytes, changes_only: bool, out: &mut Vec<u8>) {
+        match (self.table.item_policy, changes_only) {
+            (Some(_), false) => encode_removal(key, Bytes::new(), out),
+            (None, true) => Record::amendment(key.clone()).encode(out),
+            _ => {}
+        }
     }
 
     /// Exports the keys of a page up to the first large one, and returns the next position.
@@ -169,8 +184,8 @@ impl RangeReader<'_> {
             Some(snapshots) => snapshots,
             None if cursor == Cursor::at(head(key)) => {
                 let snapshots = reader.open(since.clone()).await?;
-                if since.is_some() && !snapshots.changes_only {
-                    encode_removal(&key.key, Bytes::new(), out);
+                if since.is_some() {
+                    self.begin_key(&key.key, snapshots.changes_only, out);
                 }
                 snapshots
             }
@@ -311,6 +326,18 @@ impl RangeReader<'_> {
         let why = format!("cannot decode a row of {key:?} in {}: {cause}", self.table.def.name);
         RequestError::Storage { why, effect: Effect::NotApplied }
     }
+}
+
+/// Whether a page holds a whole key that is small, or no more than a value and its head row.
+fn is_small(PageDone { items, next }: &PageDone) -> bool {
+    let bytes = |item: &PageItem| match item {
+        PageItem::Agreed(position, row) => {
+            let values = row.entries().iter().filter_map(|entry| entry.value.as_ref());
+            position.key.len() + values.map(Bytes::len).sum::<usize>()
+        }
+        PageItem::Differs(position) => position.key.len(),
+    };
+    next.is_none() && (items.len() <= 2 || items.iter().map(bytes).sum::<usize>() <= SMALL_BYTES)
 }
 
 /// A row with its subkey, if the replicas agree on it and it needs no other writes.

@@ -86,10 +86,19 @@ impl<'a> KeyReader<'a> {
         Ok(Self { range, plan, all })
     }
 
+    /// A request that takes a snapshot.
+    fn opening(&self, since: Option<Bytes>) -> KeyRowsRequest {
+        let request = KeyRowsRequest { open: true, ..self.all.clone() };
+        match self.range.table.item_policy {
+            Some(_) => KeyRowsRequest { since, ..request },
+            None => KeyRowsRequest { elements_since: since, ..request },
+        }
+    }
+
     /// All rows, or those that changed since a clock. `None` if one page cannot tell them.
     pub(super) async fn at_once(&self, since: Option<Bytes>) -> Result<Option<Rows>, RequestError> {
         let changes_only = since.is_some();
-        let request = KeyRowsRequest { open: true, since, changes_only, ..self.all.clone() };
+        let request = KeyRowsRequest { changes_only, ..self.opening(since) };
         let nodes = self.sources();
         let pages = self.ask(&nodes, &request).await?;
         if pages.iter().any(|page| page.next.is_some() || changes_only && !page.has_changes) {
@@ -105,13 +114,8 @@ impl<'a> KeyReader<'a> {
     /// Has the replicas take snapshots and keep them.
     pub(super) async fn open(&self, since: Option<Bytes>) -> Result<Snapshots, RequestError> {
         let (id, nodes) = (self.range.exporter.env.fresh_uuid().as_u64_pair().1, self.sources());
-        let request = KeyRowsRequest {
-            snapshot: Some(id),
-            open: true,
-            since,
-            end: Bytes::new(),
-            ..self.all.clone()
-        };
+        let request =
+            KeyRowsRequest { snapshot: Some(id), end: Bytes::new(), ..self.opening(since) };
         let changes_only = self.ask(&nodes, &request).await?.iter().all(|it| it.has_changes);
         Ok(Snapshots { id, nodes, changes_only, start: Bytes::new() })
     }

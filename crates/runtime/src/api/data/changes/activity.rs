@@ -7,15 +7,16 @@ use std::time::Duration;
 use futures::future::join_all;
 use meridian_service::{CallContext, RequestError};
 use meridian_store::Store;
-use meridian_types::NodeId;
+use meridian_types::{Incarnation, NodeId};
 use meridian_wire::operations::{
     AdminOperation, GetTableActivityRequest, GetTableActivityResponse,
 };
+use meridian_wire::records::{FORMAT, incarnation_name};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::api::data::backup::Exporter;
 use crate::cluster::ClusterView;
-use crate::env::Env;
+use crate::env::{Env, Host, Spawner};
 use crate::net::Rpc;
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,6 +30,7 @@ pub(crate) struct TableActivity {
     exporter: Arc<Exporter>,
     /// Tells this store's write marks from those before a restart. It is drawn on first use.
     start: OnceLock<u64>,
+    first_incarnation: OnceLock<Incarnation>,
 }
 
 impl TableActivity {
@@ -39,7 +41,15 @@ impl TableActivity {
         rpc: Arc<Rpc>,
         exporter: Arc<Exporter>,
     ) -> Self {
-        Self { env, store, cluster, rpc, exporter, start: OnceLock::new() }
+        Self {
+            env,
+            store,
+            cluster,
+            rpc,
+            exporter,
+            start: OnceLock::new(),
+            first_incarnation: OnceLock::new(),
+        }
     }
 
     pub(crate) async fn get(
@@ -47,6 +57,7 @@ impl TableActivity {
         context: CallContext,
         request: GetTableActivityRequest,
     ) -> Result<GetTableActivityResponse, RequestError> {
+        let own = self.incarnations().await;
         let peers =
             Vec::from_iter(self.cluster.others().map(|it| it.id).filter(|_| !request.local));
         let answers =
@@ -61,17 +72,33 @@ impl TableActivity {
             let all =
                 format!("{start} {} {:?} {theirs:?}", def.id.0, self.store.write_mark(def.id));
             response.digests.insert(def.name.to_string(), format!("{:x}", xxh3_64(all.as_bytes())));
-            if !request.local && surveyed.replace(def.keyspace) != Some(def.keyspace) {
-                self.exporter.survey(
-                    &*self.cluster.table(&def.name)?,
-                    (&mut BTreeSet::new(), &mut refusing),
-                );
+            if !request.local
+                && let Ok(table) = self.cluster.table(&def.name)
+                && surveyed.replace(def.keyspace) != Some(def.keyspace)
+            {
+                self.exporter.survey(&table, (&mut BTreeSet::new(), &mut refusing));
             }
+        }
+        (response.incarnations, response.backup_format) = (own, FORMAT);
+        for answer in answers.iter().flatten() {
+            response.incarnations.extend_from_slice(&answer.incarnations);
+            response.backup_format = response.backup_format.min(answer.backup_format);
         }
         let silent = peers.into_iter().zip(answers).filter(|it| it.1.is_none()).map(|it| it.0);
         (response.silent, response.refusing) =
             (self.exporter.names(silent), self.exporter.names(refusing));
         Ok(response)
+    }
+
+    /// A full disk must not prevent a backup, so the first incarnation may be missing.
+    async fn incarnations(self: &Arc<Self>) -> Vec<String> {
+        if self.first_incarnation.get().is_none()
+            && let Ok(Ok(first)) = self.off_thread(|this| this.store.first_incarnation()).await
+        {
+            self.first_incarnation.get_or_init(|| first);
+        }
+        let (first, current) = (self.first_incarnation.get(), self.store.actor().incarnation);
+        first.into_iter().chain([&current]).map(|it| incarnation_name(self.env.id(), *it)).collect()
     }
 
     async fn ask(&self, context: &CallContext, node: NodeId) -> Option<GetTableActivityResponse> {
@@ -80,5 +107,11 @@ impl TableActivity {
         let call = GetTableActivityRequest { local: true }.to_call(None);
         let reply = self.rpc.forward_operation(&context, node, &call, true).await.ok()?;
         GetTableActivityRequest::decode_response(reply).ok()
+    }
+}
+
+impl Spawner for TableActivity {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
     }
 }

@@ -85,6 +85,9 @@ impl ChangeLister {
             now.mark = to_base64(&mark.encode_to_vec());
             changed.by_item = page.is_some() && table.item_policy.is_some();
             (changed.now, changed.whole) = (Some(now), page.is_none() || changed.by_item);
+            if !changed.whole && table.is_typed() {
+                changed.since = to_base64(&since);
+            }
             let (keys, next) = page.unwrap_or_default();
             // The changed items are found later, in the snapshot from which they are read.
             let names = keys

@@ -1,8 +1,11 @@
 //! Serves the pages of one typed key from a snapshot, for backups and exports.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_crdt::typed::Subkey;
 use meridian_crdt::typed::items::Position;
 use meridian_crdt::{Row, VnodeClock};
 use meridian_store::{ChangesSince, Listing, Store, VnodeView};
@@ -35,7 +38,10 @@ impl KeyRows<'_> {
         let view = match request.snapshot {
             Some(id) if !request.open => self.snapshots.renew(id, now),
             id => {
-                let changes = self.view_changes(request.since.as_ref())?;
+                let changes = match &request.elements_since {
+                    Some(since) => self.view_elements(since)?,
+                    None => self.view_items(request.since.as_ref())?,
+                };
                 response.has_changes = changes.is_some();
                 let view = if response.has_changes { changes } else { self.view(None)? };
                 view.map(|view| self.keep(view, id, now))
@@ -45,9 +51,11 @@ impl KeyRows<'_> {
         let subkeys = request.start.clone()..request.end.clone();
         let page = view.rows(&self.key, &subkeys, !request.changes_only, PAGE_BYTES)?;
         let mut rows = Vec::from_iter(page.rows.into_iter().map(|it| (it.subkey, it.row)));
-        let first = Position::Deleted.encoded();
-        if request.changes_only && subkeys.contains(&first) {
-            rows.push((first.clone(), view.row(&self.key, &first)?));
+        if request.changes_only {
+            for subkey in self.governing(&subkeys, &rows)? {
+                let row = view.row(&self.key, &subkey)?;
+                rows.push((subkey, row));
+            }
         }
         response.digest = digest(&rows, page.next.as_ref());
         if response.digest != request.known_digest {
@@ -60,9 +68,8 @@ impl KeyRows<'_> {
         Ok(KeyRowsResponse { clock: view.clock().to_bytes().into(), next: page.next, ..response })
     }
 
-    fn keep(&self, mut view: VnodeView, id: Option<u64>, now: Millis) -> Arc<VnodeView> {
+    fn keep(&self, view: VnodeView, id: Option<u64>, now: Millis) -> Arc<VnodeView> {
         let Some(id) = id else { return Arc::new(view) };
-        view.shrink();
         let view = Arc::new(view);
         self.snapshots.insert(id, Arc::clone(&view), now);
         view
@@ -70,11 +77,35 @@ impl KeyRows<'_> {
 
     /// A view whose changed rows can be joined without the other replicas' unchanged ones. For that
     /// this replica must have all writes up to the clock, and no newer range tombstone.
-    fn view_changes(&self, since: Option<&Bytes>) -> Result<Option<VnodeView>, RowError> {
+    fn view_items(&self, since: Option<&Bytes>) -> Result<Option<VnodeView>, RowError> {
         let Some(since) = since else { return Ok(None) };
-        let Some(view) = self.view(Some(&VnodeClock::from_bytes(since)?))? else { return Ok(None) };
+        let Some(mut view) = self.view(Some(&VnodeClock::from_bytes(since)?))? else {
+            return Ok(None);
+        };
+        view.shrink();
         let tombstones = view.row(&self.key, &Position::Deleted.encoded())?;
         Ok((!view.is_written(&tombstones)).then_some(view))
+    }
+
+    /// The same for a collection, which must have no newer clear or TTL.
+    fn view_elements(&self, since: &Bytes) -> Result<Option<VnodeView>, RowError> {
+        let Some(view) = self.view(Some(&VnodeClock::from_bytes(since)?))? else { return Ok(None) };
+        Ok(view.of_elements(&self.key)?)
+    }
+
+    /// The subkeys of the range tombstones or head rows that decide what the changed rows show.
+    fn governing(
+        &self,
+        page: &Range<Bytes>,
+        changed: &[(Bytes, Row)],
+    ) -> Result<BTreeSet<Bytes>, RowError> {
+        let first = self.table.item_policy.map(|_| Position::Deleted.encoded()).unwrap_or_default();
+        let mut subkeys = BTreeSet::from_iter(page.contains(&first).then_some(first));
+        for (subkey, _) in changed {
+            let field = Subkey::from_bytes(subkey)?.field;
+            subkeys.extend(field.map(|name| Bytes::from(Subkey::head(Some(name)).to_bytes())));
+        }
+        Ok(subkeys)
     }
 
     fn view(&self, since: Option<&VnodeClock>) -> Result<Option<VnodeView>, RowError> {

@@ -1,10 +1,20 @@
 //! The logical records of a table, which backups store (`docs/formats/backup.md`).
 
+mod elements;
+
 use base64::Engine;
 use base64::engine::general_purpose::PAD;
 use bytes::Bytes;
-use meridian_types::Millis;
 use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
+use meridian_types::{Incarnation, Millis, NodeId};
+
+pub use self::elements::{ElementEncoder, OpenKey, TIMELINE};
+
+/// The version of the backup format that this build writes.
+pub const FORMAT: u32 = 3;
+
+/// Separates a key in `ExportRows` from the clock since which its changed elements are wanted.
+pub const SINCE: char = '.';
 
 /// The maximum number of records in one `ImportRows` request.
 pub const MAX_IMPORTED: usize = 10_000;
@@ -21,6 +31,12 @@ pub const IN_SNAPSHOT: char = '.';
 /// As the `replicas` of an export: `reachable`, but keys that may hold part of a batch are read too.
 pub const SALVAGE: &str = "salvage";
 
+/// How a manifest names an incarnation of a node.
+#[must_use]
+pub fn incarnation_name(node: NodeId, incarnation: Incarnation) -> String {
+    format!("{}-{:016x}", node.0, incarnation.0)
+}
+
 /// One sibling of a key, or one element of a typed key. It holds no dot, clock or timestamp.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
@@ -35,6 +51,19 @@ pub struct Record {
 }
 
 impl Record {
+    /// Starts a key whose records amend those of the older layers instead of replacing them. It is
+    /// the removal of a subkey that no element has.
+    #[must_use]
+    pub const fn amendment(key: Bytes) -> Self {
+        Self { key, subkey: REMOVAL, expires: None, value: REMOVAL }
+    }
+
+    /// Whether this is an [amendment](Self::amendment).
+    #[must_use]
+    pub fn is_amendment(&self) -> bool {
+        self.subkey == REMOVAL && self.value == REMOVAL
+    }
+
     /// Appends the record to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_bytes(out, &self.key);
