@@ -89,6 +89,7 @@ impl<'a> LayerWriter<'a> {
             }
             self.buffer.extend_from_slice(encoded);
             self.layer.records += 1;
+            self.layer.amends |= record.is_amendment();
             let name = xxh3_64_with_seed(&record.subkey, xxh3_64(&record.key));
             let is_boundary = name % TYPICAL_BYTES < encoded.len() as u64;
             if self.buffer.len() >= if is_boundary { MIN_BYTES } else { MAX_BYTES } {

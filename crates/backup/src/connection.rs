@@ -1,6 +1,6 @@
 //! The calls that backup and restore make to a cluster.
 
-use meridian_service::{ClusterView, Outcome, Request};
+use meridian_service::{ClusterView, NodeView, Outcome, Request};
 use meridian_types::{KeyspaceDef, TableDef};
 use meridian_wire::operations::AdminOperation;
 
@@ -47,6 +47,15 @@ pub(crate) async fn describe_cluster(cluster: &impl Connection) -> Result<Cluste
         Outcome::Cluster(view) => Ok(view),
         _ => Err(CallError::unexpected()),
     }
+}
+
+/// The nodes of the contacted datacenter.
+pub(crate) async fn local_nodes(cluster: &impl Connection) -> Result<Vec<NodeView>, CallError> {
+    let ClusterView { mut nodes, answered_by, .. } = describe_cluster(cluster).await?;
+    let own = nodes.iter().find(|it| it.id == answered_by).ok_or_else(CallError::unexpected)?;
+    let datacenter = own.datacenter.clone();
+    nodes.retain(|node| node.datacenter == datacenter);
+    Ok(nodes)
 }
 
 pub(crate) async fn list_tables(

@@ -15,7 +15,7 @@ use meridian_wire::records::from_base64;
 use crate::chunk::undamaged;
 use crate::connection::{describe_cluster, list_tables};
 use crate::error::Result;
-use crate::identity::{Incarnations, identity_of, is_same_table};
+use crate::identity::{Incarnations, Survey, identity_of, is_same_table};
 use crate::job::retry;
 use crate::lease::{Holder, Lease};
 use crate::manifest::{
@@ -125,6 +125,13 @@ impl<C: Connection> Backup<'_, C> {
             let id = &manifest.id;
             return Err(error.leaving(format!("{id} is incomplete; continue it with --resume")));
         }
+        self.job.set_saved(manifest.started_ms);
+        if let Some(predecessor) = &manifest.predecessor {
+            self.job.note_once(format!(
+                "this cluster has replaced that of backup {predecessor}, and has not been restored \
+                 from it; `backup prune` keeps that backup, and `restore` needs --backup"
+            ));
+        }
         // Readers ignore it now, and a prune deletes it.
         drop(self.repository.delete(&Folder::Incomplete.file(&manifest.id)).await);
         Ok((manifest, tables))
@@ -157,7 +164,7 @@ impl<C: Connection> Backup<'_, C> {
     async fn read_schema(&self) -> Result<Option<Schema>> {
         let prepared = self.cluster.admin(&self.prepare_request()).await?;
         let is_wanted = |name: &str| self.options.keyspace.as_ref().is_none_or(|it| it == name);
-        let (mut keyspaces, mut tables) = list_tables(self.cluster).await?;
+        let (mut keyspaces, mut tables) = retry(|| list_tables(self.cluster)).await?;
         keyspaces.retain(|def| is_wanted(&def.name));
         tables.retain(|def| is_wanted(def.name.keyspace()));
         let ids: BTreeMap<_, _> = tables.iter().map(|it| (it.name.to_string(), it.id.0)).collect();
@@ -194,6 +201,8 @@ impl<C: Connection> Backup<'_, C> {
     async fn prepare(&self) -> Result<(Manifest, Vec<TableDef>)> {
         let (started, CreateOptions { keyspace, replicas, .. }) =
             (SystemTime::now(), self.options.clone());
+        let Survey { directories, is_upgraded } = Survey::take(self.cluster).await?;
+        self.job.allow_amendments(is_upgraded);
         let changing = || CallError {
             message: "tables keep being created, truncated or dropped; retry".to_owned(),
             is_retryable: true,
@@ -208,7 +217,7 @@ impl<C: Connection> Backup<'_, C> {
             identity: identity_of(def),
             parts: vec![None; PARTS],
         };
-        let view = describe_cluster(self.cluster).await?;
+        let view = retry(|| describe_cluster(self.cluster)).await?;
         let (incarnations, cluster) = (Incarnations::of(&view), view.name);
         let mut manifest = Manifest {
             id: new_id(started)?,
@@ -217,12 +226,15 @@ impl<C: Connection> Backup<'_, C> {
             followed: self.followed,
             source: Source { cluster, datacenter: prepared.datacenter, keyspace, replicas },
             incarnations,
+            directories,
+            predecessor: None,
             unread_nodes: prepared.down.into_iter().chain(prepared.pending).collect(),
             keyspaces: keyspaces.into_iter().map(|def| (def.name, def.replication)).collect(),
             functions: self.save_functions(&tables).await?,
             users: self.save_users().await?,
             tables: tables.iter().zip(settings).map(table).collect(),
         };
+        manifest.predecessor = self.repository.predecessor_of(&manifest).await?;
         if self.options.resume {
             self.resume(&mut manifest).await?;
         }
@@ -231,7 +243,8 @@ impl<C: Connection> Backup<'_, C> {
 
     async fn save_functions(&self, tables: &[TableDef]) -> Result<Vec<Function>> {
         let request = Request::MergeFunctions(MergeFunctions::List);
-        let Outcome::Functions(registered) = self.cluster.call(request).await? else {
+        let Outcome::Functions(registered) = retry(|| self.cluster.call(request.clone())).await?
+        else {
             return Err(CallError::unexpected().into());
         };
         let mut functions = Vec::new();
@@ -256,7 +269,8 @@ impl<C: Connection> Backup<'_, C> {
         if self.options.keyspace.is_some() {
             return Ok(None);
         }
-        let exported = self.cluster.admin(&ExportUsersRequest::default()).await?;
+        let request = ExportUsersRequest::default();
+        let exported = retry(|| self.cluster.admin(&request)).await?;
         if exported.users == 0 {
             return Ok(None);
         }
@@ -289,6 +303,7 @@ impl<C: Connection> Backup<'_, C> {
                 }
             }
             (manifest.id, manifest.started_ms) = (earlier.id, earlier.started_ms);
+            manifest.predecessor = manifest.predecessor.take().max(earlier.predecessor);
             manifest.unread_nodes.extend(earlier.unread_nodes);
             self.job.note(format!("continuing the backup {id}"));
             break;
@@ -358,6 +373,15 @@ impl<C: Connection> Backup<'_, C> {
         }
         for (name, removal) in removed {
             self.apply_removal(manifest, name, &removal);
+        }
+        self.check_same_cluster(manifest).await
+    }
+
+    /// The retries of a read can outlast a cluster, whose replacement has no rows.
+    async fn check_same_cluster(&self, manifest: &Manifest) -> Result<()> {
+        let now = Survey::take(self.cluster).await?;
+        if now.is_upgraded && now.directories.is_other_cluster(&manifest.directories) {
+            return Err(BackupError::Refused("the cluster lost its data during the backup".into()));
         }
         Ok(())
     }

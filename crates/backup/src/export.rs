@@ -9,7 +9,7 @@ use meridian_wire::operations::{
     AdminOperation, ChangedRange, ExportRowsRequest, ListChangesRequest, PrepareExportRequest,
     RangeMark,
 };
-use meridian_wire::records::{MAX_EXPORTED_KEYS, Records, from_base64, to_base64};
+use meridian_wire::records::{MAX_EXPORTED_KEYS, Records, SINCE, from_base64};
 
 use crate::error::Result;
 use crate::job::{RETRY_FOR, compute, retry_for};
@@ -31,9 +31,10 @@ pub(crate) type ReadResult<T> = std::result::Result<T, ReadError<BackupError>>;
 /// What is left to read of the listed vnodes.
 enum Read {
     Range(u64, u64),
-    Keys(Vec<Bytes>),
-    /// By their listed names. The node adds the removals.
-    Partitions(Vec<Bytes>),
+    /// Each key with its name in a request.
+    Keys(Vec<(Bytes, String)>),
+    /// The same, but the node adds the removals.
+    Partitions(Vec<(Bytes, String)>),
 }
 
 /// What an export has covered.
@@ -169,13 +170,16 @@ impl<'a, C: Connection> Export<'a, C> {
             return Ok(());
         }
         self.covered.is_partial = true;
+        let amends = self.job.may_amend() && !changed.since.is_empty();
+        let suffix = if amends { format!("{SINCE}{}", changed.since) } else { String::new() };
         let locate = |text: &String| {
             let name = from_base64(text)?;
-            let key = if changed.by_item { RowName::split(&name)?.0 } else { name.clone() };
-            Some(((partitioner.token(&key).high(), key), name))
+            let key = if changed.by_item { RowName::split(&name)?.0 } else { name };
+            Some(((partitioner.token(&key).high(), key), format!("{text}{suffix}")))
         };
         let names: Option<BTreeMap<_, _>> = changed.keys_base64.iter().map(locate).collect();
-        for ((token, _), name) in names.ok_or_else(CallError::unexpected)? {
+        for ((token, key), name) in names.ok_or_else(CallError::unexpected)? {
+            let name = (key, name);
             match self.reads.back_mut() {
                 _ if !(first..=last).contains(&token) => {}
                 Some(Read::Keys(names) | Read::Partitions(names))
@@ -200,7 +204,7 @@ impl<'a, C: Connection> Export<'a, C> {
                     (request.first_token, request.last_token) = (*first, *last)
                 }
                 Read::Keys(names) | Read::Partitions(names) => {
-                    request.keys_base64 = names.iter().map(|name| to_base64(name)).collect()
+                    request.keys_base64 = names.iter().map(|(_, name)| name.clone()).collect()
                 }
             }
             request
@@ -222,8 +226,8 @@ impl<'a, C: Connection> Export<'a, C> {
             Read::Keys(keys) => {
                 for record in Records::new(&records) {
                     let (record, encoded) = record.map_err(|_invalid| CallError::unexpected())?;
-                    while keys[..appeared].last() != Some(&record.key) {
-                        let key = keys.get(appeared).ok_or_else(CallError::unexpected)?;
+                    while keys[..appeared].last().map(|(key, _)| key) != Some(&record.key) {
+                        let (key, _) = keys.get(appeared).ok_or_else(CallError::unexpected)?;
                         if *key != record.key {
                             key_removal(key.clone()).encode(&mut out);
                         }
@@ -234,7 +238,7 @@ impl<'a, C: Connection> Export<'a, C> {
                 match self.cursor.0.is_empty() {
                     true => keys[appeared..]
                         .iter()
-                        .for_each(|key| key_removal(key.clone()).encode(&mut out)),
+                        .for_each(|(key, _)| key_removal(key.clone()).encode(&mut out)),
                     false => self.cursor.1 = appeared,
                 }
             }

@@ -4,16 +4,21 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
+use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use meridian_types::TableDef;
-use meridian_wire::operations::{GetTableActivityRequest, GetTableSettingsRequest, RangeMark};
-use meridian_wire::records::SALVAGE;
+use meridian_types::{TableDef, TableName};
+use meridian_wire::operations::{
+    GetTableActivityRequest, GetTableActivityResponse, GetTableSettingsRequest, RangeMark,
+};
+use meridian_wire::records::{Records, SALVAGE};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use crate::connection::list_tables;
+use crate::connection::{list_tables, local_nodes};
 use crate::create::take_backup;
 use crate::error::Result;
 use crate::export::Export;
+use crate::identity::{Directories, Survey};
+use crate::layers::is_removal;
 use crate::manifest::{Folder, Manifest, PARTS, unix_millis};
 use crate::points::{MAX_BYTES, Point, PointLayer, PointName};
 use crate::restart::ReadError;
@@ -32,10 +37,14 @@ const COMPARE_SETTINGS_EVERY: Duration = Duration::from_secs(10);
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
+/// A lasting failure is reported again at this interval.
+const REMIND_EVERY: Duration = Duration::from_secs(60);
+
 /// Takes a backup, and then saves the changes at an interval until the job is stopped.
 ///
 /// # Errors
-/// The first backup failed. Later failures are notes of the job, and are retried.
+/// The first backup failed, or the job was stopped while it could not save changes. Other failures
+/// are notes of the job, and are retried.
 pub async fn follow(
     cluster: &impl Connection,
     repository: &Repository,
@@ -48,6 +57,7 @@ pub async fn follow(
     let mut base = take_backup(cluster, repository, options, job, true).await?;
     while !job.is_stopped() {
         job.note(format!("created backup {}; following its changes", base.0.id));
+        job.set_failure(None);
         job.begin(FOLLOWING, 0);
         let mut follower = Follower::new((cluster, repository, job), base);
         let Ok(is_open) = job.unless_stopped(async { Ok(follower.run(every, true).await) }).await
@@ -67,7 +77,8 @@ pub async fn follow(
         let Some(next) = next else { break };
         base = next;
     }
-    Ok(())
+    let unsaved = |why| BackupError::Refused(format!("stopped while {FAILING}: {why}"));
+    job.failure().map(unsaved).map_or(Ok(()), Err)
 }
 
 /// `None` if the job is stopped.
@@ -82,7 +93,10 @@ async fn next_backup(
         match take_backup(cluster, repository, &options, job, true).await {
             Ok(backup) => return Some(backup),
             Err(_) if job.is_stopped() => break,
-            Err(error) => job.note(format!("cannot take the next backup, retrying: {error}")),
+            Err(error) => {
+                job.note(format!("cannot take the next backup, retrying: {error}"));
+                job.set_failure(Some(&error));
+            }
         }
         job.begin(FAILING, 0);
         options.resume = true;
@@ -114,7 +128,13 @@ struct Follower<'a, C> {
     /// Those that are newer than the backup's.
     marks: BTreeMap<Place, Vec<RangeMark>>,
     digests: BTreeMap<String, String>,
-    is_failing: bool,
+    directories: Directories,
+    /// The number of the last point that changed each table.
+    last_changed: BTreeMap<TableName, u64>,
+    /// A failed write may have succeeded, so it is repeated with the same name and content.
+    unsaved: Option<(Point, Bytes)>,
+    /// When the present failure was last reported.
+    failure_noted: Option<Instant>,
     points: u64,
     bytes: usize,
     written: Option<Instant>,
@@ -127,17 +147,20 @@ impl<'a, C: Connection> Follower<'a, C> {
         (base, tables): (Manifest, Vec<TableDef>),
     ) -> Self {
         let reads = Job::new(command.concurrency(), command.rate());
-        let (marks, digests, is_failing, points, bytes, written) = Default::default();
+        let (marks, digests, last_changed, points, bytes, written) = Default::default();
         Self {
             cluster,
             repository,
             command,
             reads,
+            directories: base.cluster(),
             base,
             tables,
             marks,
             digests,
-            is_failing,
+            last_changed,
+            unsaved: None,
+            failure_noted: None,
             points,
             bytes,
             written,
@@ -151,28 +174,86 @@ impl<'a, C: Connection> Follower<'a, C> {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !until_due || begun.elapsed() < BACKUP_EVERY && self.bytes < BACKUP_AFTER_BYTES {
             ticks.tick().await;
-            let result = Box::pin(self.write_point()).await;
-            match (std::mem::replace(&mut self.is_failing, result.is_err()), result) {
-                (_, Ok(false) | Err(BackupError::Damaged { .. })) => return false,
-                (false, Err(error)) => {
-                    self.command.note(format!("cannot read the changes, retrying: {error}"))
+            match Box::pin(self.write_point()).await {
+                Ok(false) => return false,
+                Err(error @ BackupError::Damaged { .. }) => {
+                    self.command.note(format!("{error}; taking a new backup"));
+                    return false;
                 }
-                (true, Ok(true)) => self.command.note("saving changes again".to_owned()),
-                _ => {}
+                result => self.report(result.as_ref().err()),
             }
             self.reads.take_notes().into_iter().for_each(|note| self.command.note(note));
             if until_due {
-                self.command.begin(if self.is_failing { FAILING } else { FOLLOWING }, 0);
+                self.command
+                    .begin(if self.failure_noted.is_some() { FAILING } else { FOLLOWING }, 0);
                 self.command.advance(0, self.bytes as u64);
             }
         }
         true
     }
 
+    fn report(&mut self, failure: Option<&BackupError>) {
+        self.command.set_failure(failure);
+        if let Some(error) = failure {
+            if self.failure_noted.is_none_or(|at| at.elapsed() >= REMIND_EVERY) {
+                self.failure_noted = Some(Instant::now());
+                self.command.note(format!("cannot save the changes, retrying: {error}"));
+            }
+        } else if self.failure_noted.take().is_some() {
+            self.command.note("saving changes again".to_owned());
+        }
+    }
+
     /// Returns false if only a new backup can hold the changes.
     async fn write_point(&mut self) -> Result<bool> {
-        let started_ms = unix_millis(SystemTime::now());
+        if self.unsaved.is_none() && !self.read_point().await? {
+            return Ok(false);
+        }
+        let Some((point, records)) = &self.unsaved else { return Ok(true) };
+        self.repository.write_point(point, records.clone()).await?;
+        // A prune may have removed the backup.
+        let has_base =
+            self.repository.size_of(&Folder::Complete.file(&self.base.id)).await?.is_some();
+        if has_base {
+            self.command.set_saved(point.started_ms);
+        }
+        self.unsaved = None;
+        Ok(has_base)
+    }
+
+    /// Asks all nodes. Returns `None` if the cluster has been replaced.
+    async fn activity(&mut self) -> Result<Option<GetTableActivityResponse>> {
         let activity = self.cluster.admin(&GetTableActivityRequest::default()).await?;
+        if !activity.silent.is_empty() {
+            self.check_not_isolated(&activity.silent).await?;
+        }
+        let Survey { directories, is_upgraded } = Survey::of(self.cluster, &activity).await?;
+        if directories.is_other_cluster(&self.directories) {
+            return Ok(None);
+        }
+        self.directories.extend(directories);
+        self.reads.allow_amendments(is_upgraded);
+        Ok(Some(activity))
+    }
+
+    /// A silent majority may be acknowledging writes, which a point would falsely claim to hold.
+    async fn check_not_isolated(&self, silent: &[String]) -> Result<()> {
+        let nodes = local_nodes(self.cluster).await?;
+        let answered = nodes.iter().filter(|node| !silent.contains(&node.name)).count();
+        if 2 * answered >= nodes.len() {
+            return Ok(());
+        }
+        Err(BackupError::Refused(format!(
+            "only {answered} of the datacenter's {} nodes answered; the contacted one cannot reach {}",
+            nodes.len(),
+            silent.join(", ")
+        )))
+    }
+
+    /// Reads the next point into `unsaved` if one is due. Returns as [`Self::write_point`].
+    async fn read_point(&mut self) -> Result<bool> {
+        let started_ms = unix_millis(SystemTime::now());
+        let Some(activity) = self.activity().await? else { return Ok(false) };
         let (_, mut tables) = list_tables(self.cluster).await?;
         tables.retain(|def| {
             self.base.source.keyspace.as_ref().is_none_or(|it| it == def.name.keyspace())
@@ -183,8 +264,10 @@ impl<'a, C: Connection> Follower<'a, C> {
         if matches!(&*self.base.source.replicas, "reachable" | SALVAGE) {
             // Most refusals last a moment, so a node is skipped only after a failure.
             let before = self.reads.skipped();
-            let refusing =
-                activity.refusing.into_iter().filter(|it| self.is_failing || before.contains(it));
+            let refusing = activity
+                .refusing
+                .into_iter()
+                .filter(|it| self.failure_noted.is_some() || before.contains(it));
             self.reads.skip_only(refusing.chain(activity.silent));
             if self.reads.skipped() != before {
                 self.digests.clear();
@@ -203,6 +286,10 @@ impl<'a, C: Connection> Follower<'a, C> {
         let Some(read) = Option::<Vec<_>>::from_iter(read) else { return Ok(false) };
         let name =
             PointName { number: self.points + 1, finished_ms: unix_millis(SystemTime::now()) };
+        // A replacement that took over during the reads would have reported every key as deleted.
+        if read.iter().any(|(_, layer, ..)| layer.bytes > 0) && self.activity().await?.is_none() {
+            return Ok(false);
+        }
         let (mut layers, mut records) = (Vec::new(), Vec::new());
         for (place, layer, content, marks) in read {
             layers.extend((!content.is_empty()).then_some(layer));
@@ -220,11 +307,11 @@ impl<'a, C: Connection> Follower<'a, C> {
             started_ms,
             unread_nodes: self.reads.skipped(),
             layers,
+            previous: Some(self.last_changed.clone()),
         };
-        let written = self.repository.write_point(&point, records).await;
-        // A failed write leaves a gap, and a prune may have removed the backup.
-        Ok(written.is_ok()
-            && self.repository.size_of(&Folder::Complete.file(&self.base.id)).await?.is_some())
+        self.last_changed.extend(point.layers.iter().map(|it| (it.table.clone(), name.number)));
+        self.unsaved = Some((point, records.into()));
+        Ok(true)
     }
 
     async fn has_new_settings(&mut self) -> Result<bool> {
@@ -258,10 +345,15 @@ impl<'a, C: Connection> Follower<'a, C> {
             &since,
             false,
         );
+        let was_empty = since.is_empty() && saved.is_some_and(|it| it.bytes() == 0);
         let mut content = Vec::new();
         while room.get() > 0
             && let Some(records) = export.next().await.map_err(ReadError::into_inner)?
         {
+            // Otherwise the restore of every table with an empty part would need the first point.
+            if was_empty && Records::new(&records).flatten().all(|(it, _)| is_removal(&it)) {
+                continue;
+            }
             room.set(room.get().saturating_sub(records.len()));
             content.extend_from_slice(&records);
         }

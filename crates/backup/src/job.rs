@@ -1,19 +1,21 @@
 //! The limits, progress and cancellation of one command.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::error::Result;
+use crate::manifest::unix_millis;
 use crate::{BackupError, CallError};
 
 /// How long a failing call is repeated: long enough for a node to restart.
 pub(crate) const RETRY_FOR: Duration = Duration::from_secs(60);
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
 /// The throttle saves up unused time for at most this long.
 const BURST: Duration = Duration::from_millis(500);
@@ -47,6 +49,11 @@ pub struct Job {
     remarks: Mutex<BTreeSet<String>>,
     /// The nodes whose replicas are no longer read.
     skipped: Mutex<BTreeSet<String>>,
+    /// Whether layers may hold only the changed elements of a key.
+    may_amend: AtomicBool,
+    /// The time of the newest saved state.
+    saved_ms: Mutex<Option<u64>>,
+    failure: Mutex<Option<String>>,
     stopped: watch::Sender<bool>,
 }
 
@@ -63,6 +70,9 @@ impl Job {
             notes: Mutex::default(),
             remarks: Mutex::default(),
             skipped: Mutex::default(),
+            may_amend: AtomicBool::new(false),
+            saved_ms: Mutex::default(),
+            failure: Mutex::default(),
             stopped: watch::Sender::new(false),
         }
     }
@@ -77,6 +87,35 @@ impl Job {
     #[must_use]
     pub fn take_notes(&self) -> Vec<String> {
         std::mem::take(&mut self.notes.lock())
+    }
+
+    /// The age in milliseconds of the newest state that this backup has saved.
+    #[must_use]
+    pub fn recovery_point_age_ms(&self) -> Option<u64> {
+        self.saved_ms.lock().map(|saved| unix_millis(SystemTime::now()).saturating_sub(saved))
+    }
+
+    /// Why a continuous backup cannot save changes at present.
+    #[must_use]
+    pub fn failure(&self) -> Option<String> {
+        self.failure.lock().clone()
+    }
+
+    pub(crate) fn set_failure(&self, failure: Option<&BackupError>) {
+        *self.failure.lock() = failure.map(ToString::to_string);
+    }
+
+    pub(crate) fn set_saved(&self, as_of_ms: u64) {
+        let mut saved = self.saved_ms.lock();
+        *saved = (*saved).max(Some(as_of_ms));
+    }
+
+    pub(crate) fn may_amend(&self) -> bool {
+        self.may_amend.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn allow_amendments(&self, is_allowed: bool) {
+        self.may_amend.store(is_allowed, Ordering::Relaxed);
     }
 
     /// Makes the command save its progress, release its lock and fail.

@@ -1,5 +1,5 @@
 //! Merges layers of records. A key's records come from the newest layer that names or removes it.
-//! In a table with sort keys, the same holds for each item.
+//! The same holds for each item of a partition, and for each element of a key that a layer amends.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -7,7 +7,7 @@ use std::collections::{BinaryHeap, VecDeque};
 use bytes::Bytes;
 use meridian_crdt::typed::items;
 use meridian_types::{Millis, Partitioner};
-use meridian_wire::records::{REMOVAL, Record, Records};
+use meridian_wire::records::{ElementEncoder, REMOVAL, Record, Records};
 
 use crate::chunk::{Chunk, LayerWriter};
 use crate::error::Result;
@@ -26,11 +26,14 @@ pub(crate) fn key_removal(key: Bytes) -> Record {
     Record { key, subkey: REMOVAL, ..Record::default() }
 }
 
-/// The subkey of the item that a record holds or removes; otherwise empty.
-fn item_of(record: &Record) -> Bytes {
-    let subkey =
-        if is_removal(record) && !record.key.is_empty() { &record.value } else { &record.subkey };
-    items::Position::of_encoded(subkey).map(|_| subkey.clone()).unwrap_or_default()
+/// The subkey of the element or item that a record holds or removes; otherwise empty.
+fn element_of(record: &Record) -> Bytes {
+    let removes_one = is_removal(record) && !record.key.is_empty() && !record.is_amendment();
+    if removes_one { record.value.clone() } else { record.element() }
+}
+
+fn invalid_record() -> BackupError {
+    BackupError::Refused("the backup holds an invalid record".to_owned())
 }
 
 /// Removes a range of tokens from the older layers. Its empty key precedes all others.
@@ -55,10 +58,60 @@ struct Input {
     chunks: VecDeque<Chunk>,
 }
 
-/// A key, and the subkey of an item.
-type Name = (Bytes, Bytes);
+/// The token, the key and the element. An input's first record of a key is queued without its
+/// element at first, so that every input has said whether it replaces the key before one is taken.
+type Position = (u64, Bytes, Bytes);
 
-type Position = (u64, Name);
+/// The merge of one key.
+#[derive(Default)]
+struct KeyMerge {
+    key: Bytes,
+    /// The newest input that removes or replaces all of it.
+    replaced_by: Option<usize>,
+    /// The last element, and the newest input that has it.
+    element: (Bytes, usize),
+    /// Set if the elements can come from several inputs.
+    amended: Option<ElementEncoder>,
+    has_records: bool,
+}
+
+impl KeyMerge {
+    /// Takes an input's first record. The newest input comes first.
+    fn begin(&mut self, input: usize, record: &Record, element: &Bytes) {
+        if self.replaced_by.is_none() && record.is_amendment() {
+            self.amended = Some(ElementEncoder::default());
+        } else if items::Position::of_encoded(element).is_none() {
+            self.replaced_by.get_or_insert(input);
+        }
+    }
+
+    fn is_newest(&mut self, input: usize, element: Bytes) -> bool {
+        if self.element.0 != element {
+            self.element = (element, input);
+        }
+        self.element.1 <= input && self.replaced_by <= Some(input)
+    }
+
+    fn append(
+        &mut self,
+        (record, encoded): &(Record, Bytes),
+        is_wanted: &dyn Fn(&Record) -> bool,
+        page: &mut Vec<u8>,
+    ) -> Result<()> {
+        let is_first = !std::mem::replace(&mut self.has_records, true);
+        if is_first && self.amended.is_some() && self.replaced_by.is_none() {
+            let amendment = Record::amendment(self.key.clone());
+            if is_wanted(&amendment) {
+                amendment.encode(page);
+            }
+        }
+        match self.amended.as_mut().filter(|_| !is_removal(record)) {
+            Some(elements) => elements.reencode(record, page).map_err(|_cause| invalid_record())?,
+            None => page.extend_from_slice(encoded),
+        }
+        Ok(())
+    }
+}
 
 /// Reads layers as one. It holds one chunk of each.
 pub(crate) struct Merge<'a> {
@@ -67,10 +120,7 @@ pub(crate) struct Merge<'a> {
     /// Oldest first.
     inputs: Vec<Input>,
     heads: BinaryHeap<(Reverse<Position>, usize)>,
-    /// The last name, and the newest input that has it.
-    current: (Name, usize),
-    /// The newest input that removes or replaces all of that key.
-    replaced_by: usize,
+    current: KeyMerge,
     /// The last token and the input of each removed range that has begun.
     removed: Vec<(u64, usize)>,
 }
@@ -78,7 +128,7 @@ pub(crate) struct Merge<'a> {
 impl<'a> Merge<'a> {
     pub(crate) fn new(repository: &'a Repository, partitioner: Partitioner) -> Self {
         let (inputs, heads, current, removed) = Default::default();
-        Self { repository, partitioner, inputs, heads, current, replaced_by: 0, removed }
+        Self { repository, partitioner, inputs, heads, current, removed }
     }
 
     /// Adds a stored layer above the others.
@@ -101,11 +151,12 @@ impl<'a> Merge<'a> {
             input.content = Box::pin(self.repository.read_chunk(&chunk)).await?;
         }
         let first = Records::new(&input.content).flatten().next().map(|it| (it.0, it.1.len()));
-        let (record, length) = first
-            .ok_or_else(|| BackupError::Refused("the backup holds an invalid record".to_owned()))?;
+        let (record, length) = first.ok_or_else(invalid_record)?;
         let token = removed_range(&record)
             .map_or_else(|| self.partitioner.token(&record.key).high(), |[first, _]| first);
-        self.heads.push((Reverse((token, (record.key.clone(), item_of(&record)))), number));
+        let element =
+            if record.key == input.head.0.key { element_of(&record) } else { Bytes::new() };
+        self.heads.push((Reverse((token, record.key.clone(), element)), number));
         input.head = (record, input.content.split_to(length));
         Ok(())
     }
@@ -113,23 +164,27 @@ impl<'a> Merge<'a> {
     async fn next_page(&mut self, is_wanted: &dyn Fn(&Record) -> bool) -> Result<Option<Bytes>> {
         let mut page = Vec::new();
         while page.len() < PAGE_BYTES
-            && let Some((Reverse((token, name)), number)) = self.heads.pop()
+            && let Some((Reverse((token, key, queued)), number)) = self.heads.pop()
         {
-            let (record, encoded) = &self.inputs[number].head;
+            let head @ (record, _) = &self.inputs[number].head;
             self.removed.retain(|(last, _)| token <= *last);
             let range = removed_range(record).map(|[_, last]| (last, number));
             self.removed.extend(range);
-            if self.current.0.0 != name.0 {
-                self.replaced_by = if name.1.is_empty() { number } else { 0 };
+            if self.current.key != key {
+                self.current = KeyMerge { key: key.clone(), ..KeyMerge::default() };
             }
-            if self.current.0 != name {
-                self.current = (name, number);
+            if queued.is_empty() {
+                let element = element_of(record);
+                self.current.begin(number, record, &element);
+                if !element.is_empty() {
+                    self.heads.push((Reverse((token, key, element)), number));
+                    continue;
+                }
             }
-            let is_newest = self.current.1 == number
-                && self.replaced_by <= number
+            let is_newest = self.current.is_newest(number, queued)
                 && self.removed.iter().all(|(_, by)| *by <= number);
-            if (is_newest || range.is_some()) && is_wanted(record) {
-                page.extend_from_slice(encoded);
+            if (is_newest || range.is_some()) && !record.is_amendment() && is_wanted(record) {
+                self.current.append(head, is_wanted, &mut page)?;
             }
             self.advance(number).await?;
         }

@@ -123,8 +123,9 @@ impl<'a> Lease<'a> {
             if let Err(lost) = self.check() {
                 return lost;
             }
-            if written.is_ok() {
-                *self.renewed.lock() = now;
+            match written {
+                Ok(()) => *self.renewed.lock() = now,
+                Err(error) => self.job.note(format!("{error}; retrying to renew the lock")),
             }
         }
     }

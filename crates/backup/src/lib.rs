@@ -20,10 +20,12 @@ mod manifest;
 mod object;
 mod points;
 mod prune;
+mod replacement;
 mod repository;
 #[doc(hidden)]
 pub mod restart;
 mod restore;
+mod s3;
 mod save;
 #[doc(hidden)]
 pub mod sorted;
@@ -43,6 +45,7 @@ pub use follow::{FAILING, follow};
 pub use job::{Job, Progress};
 pub use manifest::{Listed, Summary, list};
 pub use prune::{PruneOptions, Pruned, prune};
-pub use repository::{Repository, install_tls_provider};
+pub use repository::Repository;
 pub use restore::{RestoreOptions, Restored, Selection, restore};
+pub use s3::install_tls_provider;
 pub use verify::{Verified, verify};

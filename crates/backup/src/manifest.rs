@@ -10,8 +10,9 @@ use meridian_wire::records::SALVAGE;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
-use crate::identity::Incarnations;
+use crate::identity::{Directories, Incarnations};
 use crate::object::Object;
+use crate::points::show_time;
 use crate::{BackupError, Repository};
 
 const SUFFIX: &str = ".manifest";
@@ -53,6 +54,11 @@ pub(crate) struct Manifest {
     pub(crate) source: Source,
     #[serde(default)]
     pub(crate) incarnations: Incarnations,
+    #[serde(default)]
+    pub(crate) directories: Directories,
+    /// The backups up to this id are of a lost cluster, whose data this one lacks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) predecessor: Option<String>,
     /// The nodes that may hold acknowledged writes which the backup lacks.
     #[serde(default)]
     pub(crate) unread_nodes: BTreeSet<String>,
@@ -114,6 +120,9 @@ pub(crate) struct Layer {
     pub(crate) index: Option<Object>,
     pub(crate) records: u64,
     pub(crate) bytes: u64,
+    /// Whether it holds only the changed elements of some key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) amends: bool,
 }
 
 /// One range of a table.
@@ -162,6 +171,9 @@ pub struct Summary {
     pub replicas: String,
     /// The nodes that could not be read. The backup lacks the writes that only they held.
     pub unread_nodes: BTreeSet<String>,
+    /// The last backup of an earlier cluster in this location, unless that had been restored into
+    /// this backup's cluster.
+    pub predecessor: Option<String>,
     /// The tables.
     pub tables: Vec<TableName>,
     /// The number of values, siblings and elements, including those that stored changes replace.
@@ -201,6 +213,11 @@ impl Table {
 }
 
 impl Manifest {
+    /// Earlier formats have only the incarnations.
+    pub(crate) fn cluster(&self) -> Directories {
+        self.directories.clone().with(&self.incarnations)
+    }
+
     /// Whether a key may hold part of a batch.
     pub(crate) fn is_salvaged(&self) -> bool {
         self.source.replicas == SALVAGE
@@ -228,6 +245,7 @@ impl Manifest {
             keyspace,
             replicas,
             unread_nodes: self.unread_nodes.clone(),
+            predecessor: self.predecessor.clone(),
             tables: self.tables.iter().map(|table| table.name.clone()).collect(),
             records: self.parts().flat_map(Part::layers).map(|layer| layer.records).sum(),
             bytes: self.parts().map(Part::bytes).sum(),
@@ -253,8 +271,16 @@ pub(crate) fn unix_millis(time: SystemTime) -> u64 {
 /// A name that sorts by time, such as `20261226T063400.123Z-5f0c`.
 pub(crate) fn new_id(now: SystemTime) -> Result<String> {
     let random = getrandom::u32().map_err(|why| BackupError::Refused(why.to_string()))?;
-    let time = humantime::format_rfc3339_millis(now).to_string().replace(['-', ':'], "");
-    Ok(format!("{time}-{:04x}", random >> 16))
+    Ok(format!("{}-{:04x}", time_in_id(unix_millis(now)), random >> 16))
+}
+
+fn time_in_id(millis: u64) -> String {
+    show_time(millis).replace(['-', ':'], "")
+}
+
+/// Tells by the id alone, since the manifest may be damaged.
+pub(crate) fn began_after(id: &str, millis: u64) -> bool {
+    id.split_once('-').is_some_and(|(time, _)| *time > *time_in_id(millis))
 }
 
 impl Repository {

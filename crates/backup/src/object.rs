@@ -4,6 +4,7 @@ use std::fmt;
 use std::io::{self, Read};
 
 use bytes::Bytes;
+use meridian_wire::records::FORMAT;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -16,9 +17,8 @@ pub(crate) const OBJECTS: &str = "objects";
 
 const LEVEL: i32 = 3;
 
-/// The start of the first line of a file that carries its hash, and the version that is written.
+/// The start of the first line of a file that carries its hash.
 const MAGIC: &str = "meridian-backup";
-const VERSION: &str = "2";
 
 /// Far more than the manifest of the most tables that a cluster can have.
 const MAX_CHECKED_BYTES: u64 = 256 << 20;
@@ -113,7 +113,7 @@ pub(crate) fn split_line(bytes: &Bytes) -> (&str, Bytes) {
 impl Repository {
     /// Writes a file whose first line has the format version and the hash of the rest.
     pub(crate) async fn write_checked(&self, file: &str, body: &[u8]) -> Result<()> {
-        let header = format!("{MAGIC} {VERSION} {}\n", Digest::of(body));
+        let header = format!("{MAGIC} {FORMAT} {}\n", Digest::of(body));
         self.write(file, encrypt(self.key(), [header.as_bytes(), body].concat())?).await
     }
 
@@ -141,13 +141,18 @@ impl Repository {
         }
         let bytes = decrypted.map_err(|why| self.damaged(file, format!("is damaged: {why}")))?;
         let (header, body) = split_line(&bytes);
+        let is_known = |version: &str| version.parse().is_ok_and(|it| (1..=FORMAT).contains(&it));
         Err(self.damaged(
             file,
             match header.split(' ').collect::<Vec<_>>()[..] {
-                [MAGIC, "1" | VERSION, hash] if hash == Digest::of(&body).to_string() => {
+                [MAGIC, version, hash]
+                    if is_known(version) && hash == Digest::of(&body).to_string() =>
+                {
                     return Ok(Some(body));
                 }
-                [MAGIC, "1" | VERSION, ..] => "is damaged: its BLAKE3 hash does not match",
+                [MAGIC, version, ..] if is_known(version) => {
+                    "is damaged: its BLAKE3 hash does not match"
+                }
                 [MAGIC, ..] => "has a format version that this program cannot read",
                 _ => "is damaged: it lacks the header",
             },

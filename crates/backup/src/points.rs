@@ -8,12 +8,12 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use meridian_types::{Partitioner, TableName};
 use serde::{Deserialize, Serialize};
 
-use crate::Repository;
 use crate::error::Result;
 use crate::job::compute;
 use crate::layers::Merge;
 use crate::manifest::{Manifest, to_json};
 use crate::object::{compress, decompress, split_line};
+use crate::{BackupError, Repository};
 
 pub(crate) const POINTS: &str = "points";
 
@@ -52,6 +52,17 @@ pub(crate) struct Point {
     pub(crate) started_ms: u64,
     pub(crate) unread_nodes: Vec<String>,
     pub(crate) layers: Vec<PointLayer>,
+    /// The number of the last earlier point that changed each table. Format 2 lacks it.
+    #[serde(default)]
+    pub(crate) previous: Option<BTreeMap<TableName, u64>>,
+}
+
+impl Point {
+    /// Whether the points between that number and this one changed none of the wanted tables.
+    fn continues(&self, number: u64, is_wanted: &dyn Fn(&TableName) -> bool) -> bool {
+        let Some(previous) = &self.previous else { return false };
+        previous.iter().all(|(table, last)| *last <= number || !is_wanted(table))
+    }
 }
 
 /// The changes of one part.
@@ -83,27 +94,29 @@ impl Repository {
     }
 
     /// `records` are those of all its layers.
-    pub(crate) async fn write_point(&self, point: &Point, records: Vec<u8>) -> Result<()> {
+    pub(crate) async fn write_point(&self, point: &Point, records: Bytes) -> Result<()> {
         let frame = compute(move || compress(&records)).await??;
         self.write_checked(&point.file, &[to_json(point)?.as_bytes(), b"\n", &frame].concat()).await
     }
 
-    /// Reads and checks the first points of a backup.
+    /// Reads and checks the points of a backup. A gap is an error of its own.
     pub(crate) fn read_points(
         &self,
         backup: &str,
         names: &[PointName],
-    ) -> impl Stream<Item = Result<(Point, Bytes)>> {
-        let read = move |(number, name): (u64, &PointName)| {
-            self.read_point(name.file(backup), name.number == number)
+    ) -> impl Stream<Item = (PointName, Result<(Point, Bytes)>)> {
+        let before = std::iter::once(0).chain(names.iter().map(|name| name.number));
+        let read = move |(before, &name): (u64, &PointName)| async move {
+            let file = name.file(backup);
+            let gap = (name.number.checked_sub(1) != Some(before))
+                .then(|| Err(self.damaged(&file, "follows a recovery point that is missing")));
+            let results = gap.into_iter().chain([self.read_point(file).await]);
+            stream::iter(results.map(move |result| (name, result)))
         };
-        stream::iter((1..).zip(names)).map(read).buffered(AT_ONCE)
+        stream::iter(before.zip(names)).map(read).buffered(AT_ONCE).flatten()
     }
 
-    async fn read_point(&self, file: String, is_next: bool) -> Result<(Point, Bytes)> {
-        if !is_next {
-            return Err(self.damaged(&file, "follows a recovery point that is missing"));
-        }
+    async fn read_point(&self, file: String) -> Result<(Point, Bytes)> {
         let body =
             self.read_checked(&file).await?.ok_or_else(|| self.damaged(&file, "is missing"))?;
         let (line, frame) = split_line(&body);
@@ -117,16 +130,32 @@ impl Repository {
         Ok((point, records.map_err(|why| self.damaged(&file, format!("is damaged: {why}")))?))
     }
 
-    /// Advances the wanted tables of a backup to its last given point, with one new layer per part.
+    /// Advances the wanted tables of a backup to its last point by `at`, with one new layer per part.
+    /// It skips damaged points if the next intact one shows that they changed only other tables.
     pub(crate) async fn apply_points(
         &self,
         manifest: &mut Manifest,
-        names: &[PointName],
+        at: u64,
         is_wanted: &dyn Fn(&TableName) -> bool,
     ) -> Result<()> {
-        let (mut merges, mut points) =
-            (BTreeMap::new(), Box::pin(self.read_points(&manifest.id, names)));
-        while let Some((point, mut records)) = points.try_next().await? {
+        let (id, names) = (manifest.id.clone(), self.points(manifest).await?);
+        let (mut merges, mut points) = (BTreeMap::new(), Box::pin(self.read_points(&id, &names)));
+        let last = names.iter().take_while(|it| it.finished_ms <= at).last().map(|it| it.number);
+        let (mut applied, mut damage) = (0, None);
+        while Some(applied) < last
+            && let Some((name, read)) = points.next().await
+        {
+            if let Err(error @ BackupError::Damaged { .. }) = read {
+                damage.get_or_insert(error);
+                continue;
+            }
+            let (point, mut records) = read?;
+            damage.take_if(|_| point.continues(applied, is_wanted));
+            if damage.is_some() || Some(name.number) > last {
+                break;
+            }
+            applied = name.number;
+            manifest.finished_ms = manifest.finished_ms.max(Some(name.finished_ms));
             (manifest.started_ms, manifest.unread_nodes) =
                 (point.started_ms, point.unread_nodes.into_iter().collect());
             for PointLayer { table, part, partitioner, bytes } in point.layers {
@@ -136,6 +165,10 @@ impl Repository {
                     merges.entry((table, part)).or_insert_with(new).1.add_records(records).await?;
                 }
             }
+        }
+        if let Some(error) = damage {
+            let time = show_time(manifest.finished_ms.unwrap_or(at));
+            return Err(error.leaving(format!("--at {time} restores the last state before that")));
         }
         for table in &mut manifest.tables {
             for (number, part) in table.parts.iter_mut().flatten().enumerate() {

@@ -13,6 +13,7 @@ use crate::lease::{Holder, Lease};
 use crate::manifest::{Folder, Manifest, Part, unix_millis};
 use crate::object::{Digest, OBJECTS};
 use crate::points::POINTS;
+use crate::replacement::{RECEIPTS, supersedes};
 use crate::restore::CHECKPOINTS;
 use crate::temporary::Temporary;
 use crate::{BackupError, Job, Repository};
@@ -23,7 +24,8 @@ const AT_ONCE: usize = 16;
 /// Which backups to keep. A backup stays if either rule keeps it, or if neither rule is given.
 ///
 /// The rules apply separately to the backups of each cluster and of each keyspace, and always keep
-/// the newest complete one, and the newest that read every node.
+/// the newest complete one, and the newest that read every node. The backups of a replacement
+/// do not count against those of a lost cluster until it has been restored.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct PruneOptions {
@@ -87,7 +89,12 @@ async fn run(
     for id in &pruned.removed {
         delete(&Folder::Complete.file(id)).await?;
     }
-    for file in repository.list(CHECKPOINTS).try_collect::<Vec<_>>().await? {
+    for file in repository
+        .list(CHECKPOINTS)
+        .chain(repository.list(RECEIPTS))
+        .try_collect::<Vec<_>>()
+        .await?
+    {
         let name = file.location.filename().unwrap_or_default();
         if pruned.removed.iter().any(|id| name.starts_with(id)) {
             delete(file.location.as_ref()).await?;
@@ -135,7 +142,6 @@ async fn mark(
     }
     job.begin("reading manifests", backups.len() as u64);
     let (mut pruned, mut needed, mut newer) = (Pruned::default(), BTreeSet::new(), BTreeMap::new());
-    let mut has_whole = BTreeSet::new();
     for (id, folder) in backups {
         job.advance(1, 0);
         if options.remove.contains(&id) {
@@ -151,16 +157,20 @@ async fn mark(
         let is_whole = folder == Folder::Complete
             && manifest.unread_nodes.is_empty()
             && !manifest.is_salvaged();
-        let is_newest_whole = is_whole && has_whole.insert(scope.clone());
-        let newer: &mut usize = newer.entry(scope).or_default();
+        // The predecessor of each newer complete backup, and whether that backup is whole.
+        let newer: &mut Vec<(Option<String>, bool)> = newer.entry(scope).or_default();
+        let superseding = || newer.iter().filter(|it| supersedes(it.0.as_deref(), &id));
+        let (count, is_newest_whole) =
+            (superseding().count(), is_whole && !superseding().any(|it| it.1));
         let last_ms = repository
             .points(&manifest)
             .await?
             .pop()
             .map_or(manifest.started_ms, |it| it.finished_ms);
-        let is_kept = folder == Folder::Complete && options.keeps(last_ms, *newer);
-        let stays = *newer == 0 || is_newest_whole || is_kept;
-        *newer += usize::from(folder == Folder::Complete);
+        let is_kept = folder == Folder::Complete && options.keeps(last_ms, count);
+        let stays = count == 0 || is_newest_whole || is_kept;
+        newer
+            .extend((folder == Folder::Complete).then(|| (manifest.predecessor.clone(), is_whole)));
         if stays {
             collect_objects(repository, &manifest, &mut needed).await.map_err(advise)?;
             pruned.kept.push(id);

@@ -8,22 +8,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, TryFutureExt, TryStreamExt};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::client::{HttpError, HttpErrorKind};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::prefix::PrefixStore;
-use object_store::{BackoffConfig, Error, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use crate::error::Result;
 use crate::object::{Digest, OBJECTS};
+use crate::s3::open_s3;
 use crate::{BackupError, Key};
 
 /// How long the S3 client repeats a failing request. A lock must outlast it.
 const RETRY_FOR: Duration = Duration::from_secs(60);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// How long the first connection is retried. A wrong endpoint is likelier then than an outage.
 const CONNECT_FOR: Duration = Duration::from_secs(3);
@@ -88,6 +86,11 @@ impl Repository {
     #[must_use]
     pub fn with_key(self, key: Option<Key>) -> Self {
         Self { key, ..self }
+    }
+
+    /// Treats a failure of the first connection as an outage too.
+    pub(crate) fn known_to_exist(self) -> Self {
+        Self { probe: None, ..self }
     }
 
     pub(crate) const fn key(&self) -> Option<&Key> {
@@ -183,7 +186,7 @@ pub(crate) fn storage_error(action: &'static str, file: String, why: impl Displa
     BackupError::Storage { action, file, why: why.to_string() }
 }
 
-type Opened = std::result::Result<Arc<dyn ObjectStore>, String>;
+pub(crate) type Opened = std::result::Result<Arc<dyn ObjectStore>, String>;
 
 fn open_directory(path: &str) -> Opened {
     if !std::fs::metadata(path).map_err(|why| why.to_string())?.is_dir() {
@@ -191,43 +194,4 @@ fn open_directory(path: &str) -> Opened {
     }
     let directory = LocalFileSystem::new_with_prefix(path).map_err(|why| why.to_string())?;
     Ok(Arc::new(directory.with_fsync(true)))
-}
-
-/// Prepares the process for HTTP clients: reqwest is built without a TLS provider.
-#[expect(deprecated, reason = "ring lacks post-quantum key exchange, as in the rest of Meridian")]
-pub fn install_tls_provider() {
-    // This fails only if the program has installed another one.
-    drop(rustls::crypto::ring::default_provider().install_default());
-}
-
-fn open_s3(bucket_and_prefix: &str, endpoint: Option<&str>, retry_for: Duration) -> Opened {
-    let (bucket, prefix) = bucket_and_prefix.split_once('/').unwrap_or((bucket_and_prefix, ""));
-    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
-    if bucket.is_empty() || !bucket.chars().all(is_allowed) {
-        return Err("invalid bucket name; use s3://BUCKET/PREFIX".to_owned());
-    }
-    let prefix = Path::parse(prefix).map_err(|why| why.to_string())?;
-    install_tls_provider();
-    // The client stops at whichever limit it reaches first, so the count must outlast the time.
-    let backoff = BackoffConfig { max_backoff: LONGEST_PAUSE, ..BackoffConfig::default() };
-    let retry = RetryConfig { backoff, max_retries: 1_000, retry_timeout: retry_for };
-    // Files are deleted one by one anyway, and not every server offers `DeleteObjects`.
-    let mut builder = AmazonS3Builder::from_env()
-        .with_bucket_name(bucket)
-        .with_retry(retry)
-        .with_disable_bulk_delete(true);
-    if let Some(endpoint) = endpoint {
-        let url = reqwest::Url::parse(endpoint).ok();
-        let Some(url) = url.filter(|url| ["http", "https"].contains(&url.scheme())) else {
-            return Err(format!("the S3 endpoint `{endpoint}` is not an http or https URL"));
-        };
-        // Without keys the client would send the machine's AWS role credentials to this server.
-        if builder.get_config_value(&AmazonS3ConfigKey::AccessKeyId).is_none() {
-            return Err("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned());
-        }
-        builder = builder
-            .with_config(AmazonS3ConfigKey::S3Endpoint, url.as_str())
-            .with_allow_http(url.scheme() == "http");
-    }
-    Ok(Arc::new(PrefixStore::new(builder.build().map_err(|why| why.to_string())?, prefix)))
 }

@@ -1,6 +1,7 @@
 //! The work on one part of a table, which runs in the command's process or on a node.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use meridian_wire::operations::{ExportRowsRequest, RunBackupTaskRequest};
 use parking_lot::Mutex;
@@ -8,10 +9,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::connection::describe_cluster;
+use crate::connection::local_nodes;
 use crate::error::Result;
-use crate::job::retry;
-use crate::manifest::{Part, to_json};
+use crate::job::{LONGEST_PAUSE, RETRY_FOR, retry};
+use crate::manifest::Part;
 use crate::restore::{RestorePart, Written, random_id};
 use crate::verify::{Depth, check_part};
 use crate::{BackupError, CallError, Connection, Job, Key, Repository};
@@ -51,12 +52,32 @@ impl Task {
 /// A task as a node gets it.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Order {
+    #[serde(alias = "task_of_format_3")]
     pub(crate) task: Task,
     /// A file and the id of the key, by which the node checks that it has the command's location.
     pub(crate) manifest: String,
     pub(crate) key: Option<String>,
     pub(crate) bytes_per_second: Option<u64>,
     pub(crate) skipped: Vec<String>,
+    #[serde(default)]
+    pub(crate) may_amend: bool,
+}
+
+impl Order {
+    /// Release 0.1.1 would take an amendment for the whole key, so it must not find such a task.
+    fn encode(&self) -> String {
+        let part = match &self.task {
+            Task::Save(_, earlier) => earlier.as_ref(),
+            Task::Verify(part) | Task::Restore(RestorePart { part, .. }) => Some(part),
+        };
+        let mut order = json!(self);
+        if part.into_iter().flat_map(Part::layers).any(|layer| layer.amends)
+            && let Some(task) = order.as_object_mut().and_then(|it| it.remove("task"))
+        {
+            order["task_of_format_3"] = task;
+        }
+        order.to_string()
+    }
 }
 
 /// What a task has done on a node since its last status.
@@ -90,14 +111,7 @@ impl<'a, C: Connection> Runner<'a, C> {
     ) -> Result<Self> {
         let (mut nodes, mut concurrency) = (None, job.concurrency());
         if is_direct {
-            let view = retry(|| describe_cluster(cluster)).await?;
-            let own = view
-                .nodes
-                .iter()
-                .find(|it| it.id == view.answered_by)
-                .ok_or_else(CallError::unexpected)?;
-            let near = view.nodes.iter().filter(|it| it.alive && it.datacenter == own.datacenter);
-            let near = BTreeMap::from_iter(near.map(|it| (it.name.clone(), 0)));
+            let near = idle_nodes(cluster).await?;
             concurrency = concurrency.clamp(near.len(), PER_NODE * near.len()).max(1);
             nodes = Some(Mutex::new(near));
         }
@@ -122,15 +136,22 @@ impl<'a, C: Connection> Runner<'a, C> {
         mut task: Task,
         on_written: &dyn Fn(Written),
     ) -> Result<Value> {
+        let mut failing_since = None;
         loop {
             let idlest = nodes.lock().iter_mut().min_by_key(|it| *it.1).map(|(node, tasks)| {
                 *tasks += 1;
                 node.clone()
             });
-            let node =
-                idlest.ok_or_else(|| BackupError::Refused("every node has failed".to_owned()))?;
+            let Some(node) = idlest else {
+                // Every node has failed once, but may only have been busy or restarting.
+                tokio::time::sleep(LONGEST_PAUSE).await;
+                for (node, tasks) in idle_nodes(self.cluster).await? {
+                    nodes.lock().entry(node).or_insert(tasks);
+                }
+                continue;
+            };
             let result = self.run_on(&node, &mut task, on_written).await;
-            nodes.lock().entry(node.clone()).and_modify(|tasks| *tasks -= 1);
+            nodes.lock().entry(node.clone()).and_modify(|tasks| *tasks = tasks.saturating_sub(1));
             match result {
                 Err(BackupError::Cluster(error)) if error.is_retryable => {
                     if let Task::Restore(part) = &mut task
@@ -139,7 +160,11 @@ impl<'a, C: Connection> Runner<'a, C> {
                         return Err(error.into());
                     }
                     if nodes.lock().remove(&node).is_some() {
-                        self.job.note(format!("the other nodes take over from {node}: {error}"));
+                        self.job.note(format!("reassigning the ranges of {node}: {error}"));
+                    }
+                    let since = failing_since.get_or_insert_with(Instant::now);
+                    if nodes.lock().is_empty() && since.elapsed() >= RETRY_FOR {
+                        return Err(error.into());
                     }
                 }
                 result => return result,
@@ -159,8 +184,9 @@ impl<'a, C: Connection> Runner<'a, C> {
             key: self.repository.key().map(Key::id),
             bytes_per_second: self.job.rate().map(|rate| rate / self.concurrency as u64),
             skipped: self.job.skipped(),
+            may_amend: self.job.may_amend(),
         };
-        let mut request = RunBackupTaskRequest { id: random_id()?, task: to_json(&order)? };
+        let mut request = RunBackupTaskRequest { id: random_id()?, task: order.encode() };
         loop {
             let response = self.cluster.admin_on(node, &request).await?;
             let status: Status = serde_json::from_str(&response.status)
@@ -180,4 +206,11 @@ impl<'a, C: Connection> Runner<'a, C> {
             }
         }
     }
+}
+
+/// The live nodes of the contacted datacenter, without tasks.
+async fn idle_nodes(cluster: &impl Connection) -> Result<BTreeMap<String, usize>> {
+    let live = retry(|| local_nodes(cluster)).await?.into_iter().filter(|node| node.alive);
+    let live = BTreeMap::from_iter(live.map(|node| (node.name, 0)));
+    if live.is_empty() { Err(CallError::unexpected().into()) } else { Ok(live) }
 }

@@ -10,6 +10,7 @@ use crate::error::Result;
 use crate::lease::{LOCKS, VALID_FOR};
 use crate::manifest::Folder;
 use crate::object::OBJECTS;
+use crate::replacement::RECEIPTS;
 use crate::repository::storage_error;
 use crate::restore::CHECKPOINTS;
 
@@ -29,7 +30,8 @@ impl Temporary {
             find(&root.join(crate::points::POINTS), &mut found)?;
             // Commands write their locks and recovery points at any time.
             found.retain(Self::is_old);
-            for folder in [OBJECTS, CHECKPOINTS, Folder::Complete.name(), Folder::Incomplete.name()]
+            for folder in
+                [OBJECTS, CHECKPOINTS, RECEIPTS, Folder::Complete.name(), Folder::Incomplete.name()]
             {
                 find(&root.join(folder), &mut found)?;
             }

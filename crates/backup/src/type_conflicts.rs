@@ -13,13 +13,10 @@ use meridian_crdt::typed::stream::Section;
 use meridian_crdt::typed::{Element, Kind, Part, Subkey, bounded, items};
 use meridian_service::{KeyOutcome, KeyPart, MultiGet, Outcome, ReadKey, Request};
 use meridian_types::{ConsistencyLevel, TableName};
-use meridian_wire::records::Record;
+use meridian_wire::records::{Record, TIMELINE};
 
 use crate::CallError;
 use crate::manifest::unix_millis;
-
-/// Precedes the subkey of a record that holds a timeline.
-const TIMELINE: u8 = 0xff;
 
 /// The number of keys of one batch that are read at once.
 const AT_ONCE: usize = 32;

@@ -9,7 +9,8 @@ use serde::Serialize;
 use crate::chunk::Chunk;
 use crate::error::Result;
 use crate::job::compute;
-use crate::manifest::{Folder, Manifest, Part, Table};
+use crate::manifest::{Folder, Part, Table};
+use crate::object::Object;
 use crate::{BackupError, Job, Repository};
 
 /// The check ends after this many damaged files.
@@ -54,21 +55,33 @@ pub async fn verify(repository: &Repository, ids: &[String], job: &Job) -> Resul
             let tables: Vec<_> = manifest.tables.iter().collect();
             let check = async |part: &Part| check_part(repository, part, Depth::Records, job).await;
             let check = (check, job.concurrency());
-            damaged =
-                job.unless_stopped(find_damage(repository, &manifest, &tables, job, check)).await?;
+            damaged = job
+                .unless_stopped(find_damage(
+                    repository,
+                    manifest.schema_objects(),
+                    &tables,
+                    job,
+                    check,
+                ))
+                .await?;
             let names = repository.points(&manifest).await?;
-            let points = repository.read_points(&id, &names).try_for_each(async |_| Ok(()));
-            note_damage(job.unless_stopped(points).await, &mut damaged)?;
+            let mut points = Box::pin(repository.read_points(&id, &names));
+            while damaged.len() < MAX_DAMAGED
+                && let Some((_, read)) =
+                    job.unless_stopped(async { Ok(points.next().await) }).await?
+            {
+                note_damage(read, &mut damaged)?;
+            }
         }
         all.push(Verified { id, damaged });
     }
     Ok(all)
 }
 
-/// Checks the schema of a backup and some of its tables.
+/// Checks some schema objects and tables of a backup.
 pub(crate) async fn find_damage(
     repository: &Repository,
-    manifest: &Manifest,
+    schema: impl Iterator<Item = Object>,
     tables: &[&Table],
     job: &Job,
     (check, concurrency): (impl AsyncFn(&Part) -> Result<BTreeSet<String>>, usize),
@@ -76,7 +89,7 @@ pub(crate) async fn find_damage(
     let parts = || tables.iter().flat_map(|table| table.saved_parts());
     job.begin("verifying", parts().map(Part::bytes).sum());
     let mut damaged = BTreeSet::new();
-    for object in manifest.schema_objects() {
+    for object in schema {
         note_damage(repository.read_objects(&[object]).await, &mut damaged)?;
     }
     let checks = stream::iter(parts().filter(|part| part.bytes() > 0)).map(|part| check(part));

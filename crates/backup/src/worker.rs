@@ -91,6 +91,7 @@ impl<C: Connection + Send + Sync + 'static> Worker<C> {
     async fn run(&self, order: Order, mut polls: mpsc::Receiver<Poll>) {
         let (job, written) = (Job::new(1, order.bytes_per_second), Cell::new(None));
         job.skip(order.skipped.clone());
+        job.allow_amendments(order.may_amend);
         let mut work = Box::pin(async {
             let repository = self.open_checked(&order).await?;
             order.task.run(&self.cluster, &repository, &job, &|it| written.set(Some(it))).await
@@ -119,7 +120,8 @@ impl<C: Connection + Send + Sync + 'static> Worker<C> {
     }
 
     async fn open_checked(&self, order: &Order) -> Result<Repository> {
-        let repository = (self.open)()?;
+        // The command has just reached the location.
+        let repository = (self.open)()?.known_to_exist();
         Err(BackupError::Refused(if repository.size_of(&order.manifest).await?.is_none() {
             format!(
                 "`backup.location` is {}, which is not the command's location",

@@ -1,23 +1,62 @@
 //! The progress of a restore, which is kept in the repository so that any machine can continue it.
 
-use std::collections::BTreeMap;
-use std::time::SystemTime;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime};
 
 use futures::TryStreamExt;
 use meridian_types::TableDef;
+use object_store::ObjectMeta;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::select::Plan;
+use super::{RestoreOptions, Selection};
 use crate::Repository;
+use crate::chunk::undamaged;
 use crate::error::Result;
 use crate::identity::{Incarnations, identity_of};
 use crate::manifest::{new_id, to_json};
 use crate::object::Digest;
+use crate::points::show_time;
 
 pub(crate) const CHECKPOINTS: &str = "restores";
 
 const MAX_BYTES: u64 = 16 << 20;
+
+/// After this time without progress, the same command is taken for a new restore.
+const REPEATED_WITHIN: Duration = Duration::from_hours(24);
+
+/// The state that a command chose. Later, `10m ago` or "the newest" would choose another.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Choice {
+    command: Digest,
+    pub(super) backup: String,
+    pub(super) at_ms: Option<u64>,
+}
+
+impl Choice {
+    pub(super) fn new(options: &RestoreOptions, plan: &Plan<'_>) -> Self {
+        // The time of the last applied point, because a later one may still be on its way.
+        let at_ms = options.at_ms.and(plan.manifest.finished_ms);
+        Self { command: command_of(options), backup: plan.manifest.id.clone(), at_ms }
+    }
+
+    /// The flags that choose it again.
+    pub(super) fn flags(&self) -> String {
+        let at = self.at_ms.map(|at| format!(" --at {}", show_time(at))).unwrap_or_default();
+        format!("--backup {}{at}", self.backup)
+    }
+}
+
+fn command_of(RestoreOptions { selection, at_ms, ago_ms, .. }: &RestoreOptions) -> Digest {
+    let names = match selection {
+        Selection::Everything => String::new(),
+        Selection::Keyspace { name, target } => format!("{name} {target}"),
+        Selection::Table { name, target } => format!("{name} {target}"),
+    };
+    let time = ago_ms.map(|ago| format!("-{ago}")).or_else(|| at_ms.map(|at| at.to_string()));
+    Digest::of(format!("{names}\n{}", time.unwrap_or_default()).as_bytes())
+}
 
 /// The progress of one restore into one cluster.
 pub(super) struct Checkpoint {
@@ -30,6 +69,11 @@ struct State {
     incarnations: Incarnations,
     /// The number of written chunks, by the part's position among all parts of the plan.
     written: BTreeMap<usize, usize>,
+    #[serde(default)]
+    choice: Option<Choice>,
+    /// The identities of the target tables.
+    #[serde(default)]
+    tables: BTreeSet<String>,
 }
 
 impl State {
@@ -55,13 +99,15 @@ impl Checkpoint {
         plan: &Plan<'_>,
         tables: &[TableDef],
         incarnations: Incarnations,
+        choice: Choice,
     ) -> Result<Self> {
         let file = file_prefix(plan, tables) + &new_id(SystemTime::now())?;
-        Ok(Self { file, state: Mutex::new(State { incarnations, written: BTreeMap::new() }) })
+        let (choice, tables) = (Some(choice), tables.iter().map(identity_of).collect());
+        let state = State { incarnations, written: BTreeMap::new(), choice, tables };
+        Ok(Self { file, state: Mutex::new(state) })
     }
 
-    /// The checkpoint of an interrupted restore into these tables of this cluster. A damaged one
-    /// is ignored, because it may belong to another cluster.
+    /// The checkpoint of an interrupted restore into these tables of this cluster.
     pub(super) async fn find(
         repository: &Repository,
         plan: &Plan<'_>,
@@ -69,17 +115,31 @@ impl Checkpoint {
         incarnations: Incarnations,
     ) -> Result<Option<Self>> {
         let prefix = file_prefix(plan, tables);
-        for listed in repository.list(CHECKPOINTS).try_collect::<Vec<_>>().await? {
-            let file = String::from(listed.location);
-            if file.starts_with(&prefix)
-                && let Some(bytes) = repository.read(&file, MAX_BYTES).await?
-                && let Some(saved) = State::decode(&bytes)
-                && saved.incarnations.is_same_cluster(&incarnations)
-            {
-                return Ok(Some(Self { file, state: Mutex::new(State { incarnations, ..saved }) }));
-            }
-        }
-        Ok(None)
+        let mut all = saved_states(repository, &incarnations).await?.into_iter();
+        Ok(all.find(|(file, _)| file.location.as_ref().starts_with(&prefix)).map(
+            |(file, saved)| Self {
+                file: file.location.into(),
+                state: Mutex::new(State { incarnations, ..saved }),
+            },
+        ))
+    }
+
+    /// What the same command chose before it was interrupted, unless its tables are gone since.
+    pub(super) async fn earlier_choice(
+        repository: &Repository,
+        options: &RestoreOptions,
+        tables: &[TableDef],
+        incarnations: &Incarnations,
+    ) -> Result<Option<Choice>> {
+        let (command, tables) = (command_of(options), tables.iter().map(identity_of).collect());
+        let is_repeated = |(file, saved): (ObjectMeta, State)| {
+            let age = SystemTime::from(file.last_modified).elapsed().unwrap_or_default();
+            let choice = saved.choice.filter(|it| it.command == command)?;
+            let is_allowed = options.backup.as_ref().is_none_or(|id| *id == choice.backup);
+            (is_allowed && age < REPEATED_WITHIN && saved.tables.is_subset(&tables))
+                .then_some(choice)
+        };
+        Ok(saved_states(repository, incarnations).await?.into_iter().find_map(is_repeated))
     }
 
     pub(super) fn written(&self, part: usize) -> usize {
@@ -96,7 +156,35 @@ impl Checkpoint {
         repository.write(&self.file, text.into()).await
     }
 
-    pub(super) async fn delete(&self, repository: &Repository) -> Result<()> {
+    /// Also deletes the checkpoints of abandoned restores whose tables this one has overwritten.
+    pub(super) async fn delete(self, repository: &Repository) -> Result<()> {
+        let own = self.state.into_inner();
+        for (file, other) in saved_states(repository, &own.incarnations).await? {
+            if other.tables == own.tables
+                && other.choice.is_some()
+                && file.location.as_ref() != self.file
+            {
+                repository.delete(file.location.as_ref()).await?;
+            }
+        }
         repository.delete(&self.file).await
     }
+}
+
+/// The checkpoints of a cluster, the latest first. A damaged one is ignored, because it may belong
+/// to another cluster.
+async fn saved_states(
+    repository: &Repository,
+    cluster: &Incarnations,
+) -> Result<Vec<(ObjectMeta, State)>> {
+    let mut all = Vec::new();
+    for file in repository.list(CHECKPOINTS).try_collect::<Vec<_>>().await? {
+        let bytes = undamaged(repository.read(file.location.as_ref(), MAX_BYTES).await)?.flatten();
+        let state = bytes.and_then(|bytes| State::decode(&bytes));
+        all.extend(
+            state.filter(|it| it.incarnations.is_same_cluster(cluster)).map(|it| (file, it)),
+        );
+    }
+    all.sort_by_key(|(file, _)| std::cmp::Reverse(file.last_modified));
+    Ok(all)
 }

@@ -1,6 +1,7 @@
 //! Restores a backup into a running cluster.
 
 mod checkpoint;
+mod choose;
 mod rows;
 mod schema;
 mod select;
@@ -11,14 +12,19 @@ use std::time::SystemTime;
 use meridian_types::{ConsistencyLevel, TableName};
 use serde::Serialize;
 
+use crate::connection::list_tables;
 use crate::error::Result;
+use crate::identity::Survey;
+use crate::job::retry;
 use crate::lease::{Holder, Lease};
 use crate::manifest::{Folder, Manifest, Part, unix_millis};
 use crate::points::show_time;
+use crate::replacement::Receipt;
 use crate::task::{Runner, Task};
 use crate::verify::find_damage;
 use crate::{BackupError, Connection, Job, Repository};
-use checkpoint::Checkpoint;
+use checkpoint::{Checkpoint, Choice};
+use choose::Search;
 use select::Plan;
 
 pub(crate) use checkpoint::CHECKPOINTS;
@@ -43,6 +49,9 @@ pub struct RestoreOptions {
     pub skip_users: bool,
     /// Restores the last saved state before this time, in milliseconds since 1970.
     pub at_ms: Option<u64>,
+    /// The age from which `at_ms` was computed, if any. Repeating an interrupted restore with the
+    /// same age continues it at its original time.
+    pub ago_ms: Option<u64>,
     /// Whether the nodes read the location themselves.
     pub direct: bool,
 }
@@ -57,6 +66,7 @@ impl Default for RestoreOptions {
             allow_non_empty: false,
             skip_users: false,
             at_ms: None,
+            ago_ms: None,
             direct: false,
         }
     }
@@ -131,26 +141,30 @@ impl<C: Connection> Restore<'_, C> {
             self.job.unless_stopped(self.check(&plan, &runner)).await.map_err(unchanged)?;
         let flag = if self.is_writable { "" } else { " and --allow-non-empty" };
         let advice = format!(
-            "the restore is incomplete; repeat the command with --backup {}{flag} to finish it",
-            manifest.id
+            "the restore is incomplete; repeat the command with {}{flag} to finish it",
+            Choice::new(self.options, &plan).flags()
         );
         self.write(&plan, &runner, earlier).await.map_err(|error| error.leaving(advice))
     }
 
     async fn choose(&self) -> Result<Manifest> {
-        let RestoreOptions { backup, selection, at_ms, .. } = self.options;
-        let Some(at) = *at_ms else {
-            return selection.choose(self.repository, backup.as_deref(), None).await;
-        };
-        if at > unix_millis(SystemTime::now()) {
+        let RestoreOptions { mut backup, selection, mut at_ms, .. } = self.options.clone();
+        if let Some(at) = at_ms.filter(|at| *at > unix_millis(SystemTime::now())) {
             return Err(BackupError::Refused(format!("{} is in the future", show_time(at))));
         }
+        let (_, tables) = retry(|| list_tables(self.cluster)).await?;
+        let incarnations = self.incarnations().await?;
+        let earlier =
+            Checkpoint::earlier_choice(self.repository, self.options, &tables, &incarnations);
+        if let Some(choice) = earlier.await? {
+            self.job.note(format!("continuing the interrupted restore of {}", choice.flags()));
+            (backup, at_ms) = (Some(choice.backup), choice.at_ms);
+        }
+        let search = Search { repository: self.repository, selection: &selection, at: at_ms };
+        let mut manifest = search.choose(backup.as_deref()).await?;
+        let Some(at) = at_ms else { return Ok(manifest) };
         self.job.begin("reading recovery points", 0);
-        let (mut manifest, points) =
-            selection.choose_at(self.repository, backup.as_deref(), at).await?;
-        self.repository
-            .apply_points(&mut manifest, &points, &|table| selection.includes(table))
-            .await?;
+        self.repository.apply_points(&mut manifest, at, &|table| selection.includes(table)).await?;
         let gap = humantime::format_duration(std::time::Duration::from_millis(
             at.saturating_sub(manifest.started_ms),
         ));
@@ -172,9 +186,10 @@ impl<C: Connection> Restore<'_, C> {
         self.check_replication().await?;
         let tables: Vec<_> = plan.tables.iter().map(|target| target.source).collect();
         let check = async |part: &Part| runner.run(Task::Verify(part.clone()), &drop).await;
+        let users = plan.users.filter(|_| !self.options.skip_users);
         let damaged = find_damage(
             self.repository,
-            plan.manifest,
+            plan.functions.iter().map(|function| function.package).chain(users),
             &tables,
             self.job,
             (check, runner.concurrency),
@@ -208,7 +223,12 @@ impl<C: Connection> Restore<'_, C> {
         let tables = self.job.unless_stopped(self.create_schema(plan, resumed)).await?;
         let checkpoint = match earlier {
             Some(checkpoint) => checkpoint,
-            None => Checkpoint::new(plan, &tables, self.incarnations().await?)?,
+            None => Checkpoint::new(
+                plan,
+                &tables,
+                self.incarnations().await?,
+                Choice::new(self.options, plan),
+            )?,
         };
         // A full disk has room for the lock, which is empty, but not for the checkpoint.
         if let Err(error) = self.save(&checkpoint).await {
@@ -219,6 +239,11 @@ impl<C: Connection> Restore<'_, C> {
         let is_repeat = resumed || self.options.allow_non_empty;
         let copy = async {
             let counts = self.copy_rows(plan, runner, &tables, &checkpoint, is_repeat).await?;
+            if let Err(error) = self.write_receipt(plan.manifest).await {
+                self.job.note(format!(
+                    "{error}; this cluster's backups will not supersede the restored one"
+                ));
+            }
             // Users come last, because the cluster may then refuse this connection.
             self.import_users(plan).await.map(|()| counts)
         };
@@ -242,6 +267,21 @@ impl<C: Connection> Restore<'_, C> {
             conflicts: counts.conflicts,
             resumed,
         })
+    }
+
+    /// Records that another cluster now has the data, under the same names.
+    async fn write_receipt(&self, manifest: &Manifest) -> Result<()> {
+        let keyspace = match &self.options.selection {
+            Selection::Everything => manifest.source.keyspace.clone(),
+            Selection::Keyspace { name, target } if name == target => Some(name.clone()),
+            _ => return Ok(()),
+        };
+        let target = Survey::take(self.cluster).await?.directories;
+        if !self.is_writable || !target.is_other_cluster(&manifest.cluster()) {
+            return Ok(());
+        }
+        let receipt = Receipt { target, keyspace, predecessor: manifest.predecessor.clone() };
+        self.repository.write_receipt(&manifest.id, &receipt).await
     }
 
     async fn save(&self, checkpoint: &Checkpoint) -> Result<()> {

@@ -50,7 +50,7 @@ pub(crate) struct Written {
 /// The restore of one part.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct RestorePart {
-    part: Part,
+    pub(crate) part: Part,
     table: TableDef,
     consistency: ConsistencyLevel,
     is_repeat: bool,
@@ -137,10 +137,15 @@ impl<C: Connection> Restore<'_, C> {
         };
         let copy = copies.buffer_unordered(runner.concurrency).try_fold(Counts::default(), add);
         let keep_saving = async {
+            let mut has_failed = false;
             loop {
                 tokio::time::sleep(SAVE_EVERY).await;
                 // An outdated checkpoint only costs repeated writes.
-                drop(self.save(checkpoint).await);
+                if let Err(error) = self.save(checkpoint).await
+                    && !std::mem::replace(&mut has_failed, true)
+                {
+                    self.job.note(format!("{error}; continuing without recording the progress"));
+                }
             }
         };
         tokio::select! {

@@ -1,15 +1,13 @@
-//! Which backup is restored, which of its tables, and under which names.
+//! Which tables of a backup are restored, and under which names.
 
 use std::collections::BTreeMap;
 
 use meridian_types::{TableName, TableNameError};
 
-use crate::chunk::undamaged;
+use crate::BackupError;
 use crate::error::Result;
-use crate::manifest::{Folder, Function, Manifest, Table};
+use crate::manifest::{Function, Manifest, Table};
 use crate::object::Object;
-use crate::points::{PointName, show_time};
-use crate::{BackupError, Repository};
 
 /// A part of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +32,7 @@ pub enum Selection {
 }
 
 impl Selection {
-    fn is_in(&self, manifest: &Manifest) -> bool {
+    pub(super) fn is_in(&self, manifest: &Manifest) -> bool {
         match self {
             Self::Everything => true,
             Self::Keyspace { name, .. } => manifest.keyspaces.contains_key(name),
@@ -50,87 +48,12 @@ impl Selection {
         }
     }
 
-    fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         match self {
             Self::Everything => String::new(),
             Self::Keyspace { name, .. } => format!(" of keyspace {name}"),
             Self::Table { name, .. } => format!(" of table {name}"),
         }
-    }
-
-    /// Finds the backup and the recovery points that come closest to a time without passing it.
-    pub(super) async fn choose_at(
-        &self,
-        repository: &Repository,
-        id: Option<&str>,
-        at: u64,
-    ) -> Result<(Manifest, Vec<PointName>)> {
-        let points_of = async |manifest: Manifest| {
-            let mut points = repository.points(&manifest).await?;
-            points.retain(|point| point.finished_ms <= at);
-            Ok::<_, BackupError>((manifest, points))
-        };
-        let mut best = points_of(self.choose(repository, id, Some(at)).await?).await?;
-        // A continuous backup goes on with its own backup while later ones are taken.
-        for older in repository
-            .ids(Folder::Complete)
-            .await?
-            .iter()
-            .filter(|it| id.is_none() && **it < best.0.id)
-        {
-            let older = undamaged(repository.read_manifest(Folder::Complete, older).await)?;
-            let covers = |it: &Manifest| {
-                self.is_in(it)
-                    && (*self != Self::Everything || it.source.keyspace == best.0.source.keyspace)
-            };
-            if let Some(older) = older.filter(|it| it.followed && covers(it)) {
-                let older = points_of(older).await?;
-                let time = |(manifest, points): &(Manifest, Vec<PointName>)| {
-                    points.last().map_or(manifest.started_ms, |it| it.finished_ms)
-                };
-                best = std::cmp::max_by_key(older, best, time);
-                break;
-            }
-        }
-        Ok(best)
-    }
-
-    /// Finds the backup. A damaged manifest is an error rather than a reason to restore older data.
-    pub(super) async fn choose(
-        &self,
-        repository: &Repository,
-        id: Option<&str>,
-        at: Option<u64>,
-    ) -> Result<Manifest> {
-        let ids = match id {
-            Some(id) => vec![id.to_owned()],
-            None => repository.ids(Folder::Complete).await?,
-        };
-        let mut newest: Option<Manifest> = None;
-        for id in ids {
-            let manifest = repository.read_manifest(Folder::Complete, &id).await?;
-            if at.is_some_and(|at| manifest.finished_ms.is_none_or(|finished| finished > at)) {
-                continue;
-            }
-            let is_partial = manifest.source.keyspace.is_some() && *self == Self::Everything;
-            if let Some(newest) =
-                newest.as_ref().filter(|newest| newest.source.keyspace != manifest.source.keyspace)
-            {
-                return Err(BackupError::Refused(format!(
-                    "the newest backup, {}, holds only one keyspace, and older ones hold others; \
-                     choose with --backup or --keyspace",
-                    newest.id
-                )));
-            } else if is_partial {
-                newest.get_or_insert(manifest);
-            } else if self.is_in(&manifest) {
-                return Ok(manifest);
-            }
-        }
-        let with_id = id.map(|id| format!(" with the id {id}")).unwrap_or_default();
-        let by =
-            at.map(|at| format!(" that had finished by {}", show_time(at))).unwrap_or_default();
-        newest.ok_or_else(|| repository.no_backup(&(self.describe() + &with_id + &by)))
     }
 }
 

@@ -13,10 +13,11 @@ use meridian_types::{
 };
 use meridian_wire::operations::{
     AdminOperation, ChangedRange, ExportRowsRequest, ExportRowsResponse, ExportUsersRequest,
-    ImportRowsRequest, ImportRowsResponse, ListChangesRequest, ListChangesResponse,
-    PrepareExportRequest, PrepareExportResponse, RangeMark,
+    GetTableActivityRequest, GetTableActivityResponse, ImportRowsRequest, ImportRowsResponse,
+    ListChangesRequest, ListChangesResponse, PrepareExportRequest, PrepareExportResponse,
+    RangeMark,
 };
-use meridian_wire::records::{Record, Records, from_base64, to_base64};
+use meridian_wire::records::{FORMAT, Record, Records, from_base64, incarnation_name, to_base64};
 
 thread_local! {
     /// The keys by their tokens.
@@ -60,6 +61,8 @@ pub(crate) struct Fake {
     pub(crate) down: Vec<String>,
     /// The incarnation of each node.
     pub(crate) incarnations: [u64; 2],
+    /// Added to the incarnations when all disks are lost.
+    pub(crate) wipes: Cell<u64>,
     pub(crate) event: Cell<Option<Event>>,
 }
 
@@ -119,7 +122,7 @@ impl Fake {
         {
             let (mut changed, mut now) = (ChangedRange::default(), RangeMark::default());
             let is_here = |row: &u64| row & !VNODE_MASK == first;
-            let cluster = format!("{:?}", self.incarnations);
+            let cluster = format!("{:?}", (self.incarnations, self.wipes.get()));
             (now.first_token, now.last_token, now.mark) =
                 (first, first + VNODE_MASK, format!("{cluster}{}", writes.len()));
             let mark = since
@@ -140,6 +143,23 @@ impl Fake {
             }
         }
         response
+    }
+
+    fn nodes(&self) -> Vec<NodeView> {
+        (1..).zip(self.incarnations.map(|it| it + self.wipes.get())).map(node).collect()
+    }
+
+    fn activity(&self) -> GetTableActivityResponse {
+        let mut activity = GetTableActivityResponse::default();
+        let name = |node: &NodeView| incarnation_name(node.id, node.incarnation.unwrap());
+        activity.incarnations = self.nodes().iter().map(name).collect();
+        activity.backup_format = FORMAT;
+        activity
+    }
+
+    pub(crate) fn wipe(&self) {
+        self.wipes.set(self.wipes.get() + 1);
+        self.rows.borrow_mut().clear();
     }
 
     pub(crate) fn truncate(&self) {
@@ -210,7 +230,7 @@ impl Connection for Fake {
                 answered_by: NodeId(1),
                 default_consistency: ConsistencyLevel::LocalQuorum,
                 datacenters: Vec::new(),
-                nodes: (1..).zip(self.incarnations).map(node).collect(),
+                nodes: self.nodes(),
                 verified: None,
                 differing_rows: 0,
             }),
@@ -233,7 +253,9 @@ impl Connection for Fake {
     }
 
     async fn admin<O: AdminOperation>(&self, request: &O) -> Result<O::Response, CallError> {
-        self.run_due_event();
+        if O::NAME != GetTableActivityRequest::NAME {
+            self.run_due_event();
+        }
         let bytes = request.to_call(None).request;
         let response = match O::NAME {
             PrepareExportRequest::NAME => {
@@ -242,6 +264,9 @@ impl Connection for Fake {
                 let (datacenter, down) = ("dc".to_owned(), self.down.clone());
                 let prepared = PrepareExportResponse { datacenter, tables, down, ..<_>::default() };
                 PrepareExportRequest::encode_response(&prepared)
+            }
+            GetTableActivityRequest::NAME => {
+                GetTableActivityRequest::encode_response(&self.activity())
             }
             "GetTableSettings" => self.check_table(None).map(|()| Bytes::new())?,
             ExportUsersRequest::NAME => Bytes::new(),

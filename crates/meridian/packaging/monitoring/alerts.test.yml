@@ -147,6 +147,18 @@ tests:
         eval_time: 45m
         exp_samples: [{labels: '{alertname="MeridianCertificateExpiring", alertstate="firing"}', value: 1}]
       - {expr: 'ALERTS', eval_time: 75m, exp_samples: []}
+  - name: BackupStale
+    interval: 1m
+    input_series:
+      - {series: 'meridian_backup_recovery_point_timestamp_seconds{command="follow", location="/b", instance="a"}', values: 0+60x9 stale}
+      - {series: 'meridian_backup_recovery_point_timestamp_seconds{command="follow", location="/b", instance="b"}', values: _x50 3000+60x30}
+      - {series: 'meridian_backup_recovery_point_timestamp_seconds{command="create", location="/c"}', values: 0x80}
+    promql_expr_test:
+      - {expr: 'ALERTS', eval_time: 9m, exp_samples: []}
+      - expr: count by (alertname, alertstate) (ALERTS)
+        eval_time: 45m
+        exp_samples: [{labels: '{alertname="MeridianBackupStale", alertstate="firing"}', value: 1}]
+      - {expr: 'ALERTS', eval_time: 75m, exp_samples: []}
   - name: WritesStalled
     interval: 1m
     input_series:

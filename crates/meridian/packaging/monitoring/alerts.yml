@@ -92,6 +92,13 @@ groups:
         annotations:
           summary: "A certificate in tls.{{ $labels.file }} of {{ $labels.instance }} has {{ $value | humanizeDuration }} left"
           description: "Replace it. The node reloads the file without a restart."
+      # A node forgets the reports when it restarts, so the rule looks back a day.
+      - alert: MeridianBackupStale
+        expr: time() - max by (job, location) (max_over_time(meridian_backup_recovery_point_timestamp_seconds{command="follow"}[1d])) > 900
+        labels: {severity: critical}
+        annotations:
+          summary: "The last recovery point in {{ $labels.location }} is {{ $value | humanizeDuration }} old"
+          description: "Check that `meridian backup follow` is running, and read its output."
       - alert: MeridianWritesStalled
         expr: rate(meridian_write_stall_seconds_total[5m]) > 0.1
         for: 10m

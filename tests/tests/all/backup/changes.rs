@@ -1,5 +1,6 @@
 //! Incremental, continuous, direct and encrypted backups.
 
+use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -145,9 +146,15 @@ async fn a_table_is_restored_to_the_time_before_a_delete_or_truncate() -> Result
     location.refuses(&format!("{restore} 2001-01-01T00:00:00Z"), "that had finished by")?;
     location.refuses(&format!("{restore} 2999-01-01T00:00:00+01:00"), "is in the future")?;
 
-    std::fs::remove_file(files(&folder.path().join("points")).iter().min().unwrap())?;
+    // The first point that changed this table, which the other tables do not need.
+    let changes_table = |file: &PathBuf| {
+        String::from_utf8_lossy(&std::fs::read(file).unwrap()).contains(r#""table":"redis.db0""#)
+    };
+    let points = files(&folder.path().join("points"));
+    std::fs::remove_file(points.into_iter().filter(changes_table).min().unwrap())?;
+    location.run(&format!("{} {}", restore.replace("db0", "db15"), states[2].0))?;
     location.refuses("backup verify", "recovery point that is missing")?;
-    location.refuses(&format!("{restore} {}", states[2].0), "is missing; nothing was changed")?;
+    location.refuses(&format!("{restore} {}", states[2].0), "before that; nothing was changed")?;
     location.run("backup prune --keep 1")?;
     location.run("backup verify").map(drop)
 }

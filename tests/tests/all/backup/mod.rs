@@ -3,10 +3,12 @@
 mod changes;
 mod clusters;
 pub(crate) mod data;
+mod elements;
 mod item_watches;
 mod items;
 pub(crate) mod large_keys;
 mod live_data;
+mod outages;
 mod partitions;
 mod races;
 mod repairs;

@@ -8,7 +8,7 @@ use super::Location;
 use super::partitions::{FAR, TOPOLOGY};
 
 /// Runs commands that are separated by commas.
-fn run(node: &Node, table: &str, commands: &str) -> Result<Vec<Value>> {
+pub(super) fn run(node: &Node, table: &str, commands: &str) -> Result<Vec<Value>> {
     let mut connection = redis::Client::open(format!("redis://{}", node.resp))?.get_connection()?;
     let reply = |command: &str| {
         let words = Vec::from_iter(command.split_whitespace());

@@ -1,30 +1,46 @@
 //! Gives the backup library the CLI's connection.
 
+use std::sync::Arc;
+
 use meridian_backup::{CallError, Connection};
 use meridian_client::ClientError;
 use meridian_client::operations::AdminOperation;
 use meridian_service::{Outcome, Request};
+use tokio::sync::watch;
 
 use crate::cli::connect::{ConnectArgs, Session};
 use crate::cli::output::Failure;
 use crate::cli::retry::BULK_TIMEOUT;
 
-pub(super) struct Cluster(Session);
+/// The session, which is replaced when another node becomes the contact.
+pub(super) struct Cluster(watch::Receiver<Arc<Session>>);
 
 impl Cluster {
     pub(super) async fn open(mut connect: ConnectArgs) -> Result<Self, Failure> {
         connect.default_timeout(BULK_TIMEOUT);
-        connect.open().await.map(Self)
+        Box::pin(super::contact::open(connect)).await.map(Self)
+    }
+
+    fn session(&self) -> Arc<Session> {
+        Arc::clone(&self.0.borrow())
     }
 }
 
 impl Connection for Cluster {
     async fn call(&self, request: Request) -> Result<Outcome, CallError> {
-        Box::pin(self.0.call(request)).await.map_err(call_error)
+        Box::pin(self.session().call(request)).await.map_err(call_error)
     }
 
     async fn admin<O: AdminOperation>(&self, request: &O) -> Result<O::Response, CallError> {
-        Box::pin(self.0.admin(None, request)).await.map_err(call_error)
+        let mut sessions = self.0.clone();
+        loop {
+            let session = Arc::clone(&sessions.borrow_and_update());
+            // A read need not wait for its timeout at the previous contact.
+            tokio::select! {
+                result = Box::pin(session.admin(None, request)) => return result.map_err(call_error),
+                Ok(()) = sessions.changed(), if O::READ_ONLY => {}
+            }
+        }
     }
 
     async fn admin_on<O: AdminOperation>(
@@ -32,7 +48,7 @@ impl Connection for Cluster {
         node: &str,
         request: &O,
     ) -> Result<O::Response, CallError> {
-        Box::pin(self.0.admin(Some(node), request)).await.map_err(call_error)
+        Box::pin(self.session().admin(Some(node), request)).await.map_err(call_error)
     }
 }
 

@@ -1,9 +1,11 @@
 //! `meridian backup` and `meridian restore`.
 
 mod connection;
+mod contact;
 mod progress;
 mod restore;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -335,6 +337,13 @@ async fn list(location: &LocationArgs, output: Output) -> Result<(), Failure> {
         rows.add_row(row.iter().map(|cell| show::text(cell.as_bytes())));
         error.iter().chain(&shortfall(backup)).for_each(|why| output.note(why));
     }
+    let lost = backups.iter().filter_map(|it| it.summary.as_ref()?.predecessor.as_ref());
+    for id in BTreeSet::from_iter(lost) {
+        output.note(format_args!(
+            "the cluster was replaced after backup {}",
+            show::text(id.as_bytes())
+        ));
+    }
     output.answer(&json!({ "backups": backups }), rows)
 }
 
@@ -343,7 +352,7 @@ async fn verify(location: &LocationArgs, ids: &[String], output: Output) -> Resu
     let backups = watch(&job, output, meridian_backup::verify(&repository, ids, &job)).await?;
     let mut lines = Vec::new();
     for backup in &backups {
-        let verdict = if backup.damaged.is_empty() { "ok" } else { "cannot be restored" };
+        let verdict = if backup.damaged.is_empty() { "ok" } else { "cannot be restored in full" };
         lines.push(format!("{}: {verdict}", backup.id));
         lines.extend(backup.damaged.iter().map(|why| format!("  {why}")));
     }
@@ -351,8 +360,8 @@ async fn verify(location: &LocationArgs, ids: &[String], output: Output) -> Resu
     match backups.iter().filter(|backup| !backup.damaged.is_empty()).count() {
         0 => Ok(()),
         count => Err(Failure::Partial(format!(
-            "{count} of {} backups cannot be restored; take a new one with `meridian backup create \
-             --full`",
+            "{count} of {} backups cannot be restored in full; take a new one with `meridian backup \
+             create --full`",
             backups.len()
         ))),
     }

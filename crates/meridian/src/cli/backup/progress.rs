@@ -82,6 +82,7 @@ pub(super) async fn reported<T>(
         let mut status = BackupStatus::default();
         (status.command, status.location) = (name.to_owned(), location.to_owned());
         (status.state, status.detail) = (state.to_owned(), detail);
+        status.recovery_point_age_ms = job.recovery_point_age_ms();
         let request = ReportBackupRequest { status: Some(status) };
         // The command does not depend on its reports.
         drop(tokio::time::timeout(REPORT_EVERY, cluster.admin(&request)).await);
@@ -89,12 +90,10 @@ pub(super) async fn reported<T>(
     let keep_reporting = async {
         loop {
             tokio::time::sleep(REPORT_EVERY).await;
-            let progress = job.progress();
-            report(
-                if progress.stage == FAILING { "failed" } else { "running" },
-                describe(&progress),
-            )
-            .await;
+            match job.failure() {
+                Some(why) => report("failed", format!("{FAILING}: {why}")).await,
+                None => report("running", describe(&job.progress())).await,
+            }
         }
     };
     let result = tokio::select! {

@@ -1,6 +1,6 @@
 //! `meridian restore`.
 
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::{ArgGroup, Args};
 use meridian_backup::{Connection, RestoreOptions, Restored, Selection};
@@ -30,7 +30,7 @@ pub(crate) struct RestoreArgs {
     /// Restore the last state that was saved before this time: `now`, one such as
     /// 2026-12-26T14:30:00Z or 2026-12-26T15:30:00+01:00, or one such as '10m ago'.
     #[arg(long, value_name = "TIME", value_parser = time)]
-    at: Option<u64>,
+    at: Option<Time>,
     /// Restore only this keyspace.
     #[arg(long, group = "selection", value_parser = keyspace_name)]
     keyspace: Option<String>,
@@ -60,16 +60,25 @@ pub(crate) struct RestoreArgs {
     connect: ConnectArgs,
 }
 
-fn time(text: &str) -> Result<u64, String> {
+/// A time in milliseconds since 1970, and its age if it was given as one.
+#[derive(Clone, Copy, Debug)]
+struct Time {
+    at_ms: u64,
+    ago_ms: Option<u64>,
+}
+
+fn time(text: &str) -> Result<Time, String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let millis = match text.strip_suffix(" ago") {
-        Some(age) => now.saturating_sub(duration(age)?).as_millis().try_into().ok(),
-        None if text == "now" => now.as_millis().try_into().ok(),
+    let ago = text.strip_suffix(" ago").map(duration).transpose()?;
+    let ago = ago.or((text == "now").then_some(Duration::ZERO));
+    let millis = match ago {
+        Some(age) => now.saturating_sub(age).as_millis().try_into().ok(),
         None => chrono::DateTime::parse_from_rfc3339(text)
             .ok()
             .and_then(|it| it.timestamp_millis().try_into().ok()),
     };
-    millis.ok_or_else(|| {
+    let ago_ms = ago.and_then(|age| age.as_millis().try_into().ok());
+    millis.map(|at_ms| Time { at_ms, ago_ms }).ok_or_else(|| {
         "expected a time with its zone, such as 2026-12-26T14:30:00Z, or `10m ago` or `now`"
             .to_owned()
     })
@@ -99,7 +108,8 @@ async fn restore_backup(args: RestoreArgs, output: Output) -> Result<(), Failure
     options.replication = args.replication.into_iter().collect();
     (options.consistency, options.allow_non_empty) = (args.consistency, args.allow_non_empty);
     (options.skip_users, options.at_ms, options.direct) =
-        (args.skip_users, args.at, args.throttle.direct);
+        (args.skip_users, args.at.map(|it| it.at_ms), args.throttle.direct);
+    options.ago_ms = args.at.and_then(|it| it.ago_ms);
     let (repository, mut throttle) = (args.location.open()?, args.throttle);
     let (cluster, begun) = (Cluster::open(args.connect).await?, Instant::now());
     // Ranges that interleave on a node make it compact what it has just written.

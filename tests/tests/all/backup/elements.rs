@@ -1,0 +1,89 @@
+//! Incremental backups of the changed elements of collections.
+
+use anyhow::Result;
+use meridian_tests::{Cluster, Node};
+
+use super::Location;
+use super::changes::cli;
+use super::partitions::{FAR, TOPOLOGY};
+
+/// Runs commands that are separated by commas.
+fn run(node: &Node, commands: &str) -> Result<Vec<redis::Value>> {
+    super::streams::run(node, "app.t", commands)
+}
+
+/// Repeats a pattern with a long name for each `#`, for more than is read whole.
+fn many(pattern: &str) -> String {
+    (0..24).map(|n| pattern.replace('#', &format!("{n:0>800}"))).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_changed_elements_are_saved_and_the_whole_key_comes_back() -> Result<()> {
+    let cluster = Cluster::start_with(TOPOLOGY, &["replication.request_timeout_ms=30000"]).await?;
+    let (nodes, folder) = (cluster.nodes()?, tempfile::tempdir()?);
+    let [us, eu] = ["us", "eu"].map(|dc| nodes.iter().find(|it| it.datacenter == dc).unwrap());
+    let [backups, full] =
+        ["backups", "full"].map(|it| Location::directory(&folder.path().join(it)));
+    let source = format!("--keyspace app --address {}", us.grpc);
+    let write = |commands: &str| run(us, &format!("CONSISTENCY ALL,{commands}"));
+    let read = || {
+        anyhow::Ok(backups.run(&format!("backup create {source}"))?["read_bytes"].as_u64().unwrap())
+    };
+    let compare = |copy: &str| {
+        backups.run(&format!("restore {source} --as {copy}"))?;
+        let restored = full.fingerprints(&source.replace("app", copy))?;
+        assert_eq!(restored[&format!("{copy}.t")], full.fingerprints(&source)?["app.t"], "{copy}");
+        anyhow::Ok(())
+    };
+    cli(&cluster, "table create app.t --policy typed")?;
+    let (names, pairs) = (many(" #"), many(" # 1"));
+    write(&format!(
+        "SADD set a{names},PEXPIREAT set {FAR},HSET hash{pairs},ZADD scores{},RPUSH list a b{names},\
+         {}XGROUP CREATE log g 0,HSET map{pairs},MERIDIAN.FIELD f SADD map a b,HDEL map f,\
+         MERIDIAN.FIELD f SADD map c,SADD cleared{names},SADD renewed{names}",
+        many(" 1 #"),
+        many("XADD log * f #,"),
+    ))?;
+    assert!(read()? > 150_000);
+    // More rounds than a part has layers.
+    for round in 1..11 {
+        write(&format!(
+            "SADD set {round},SREM set a {0},HINCRBY hash n 2,HSET hash {round} v,HDEL hash {0},\
+             ZINCRBY scores 1 z,LPUSH list {round},RPUSH list x,LPOP list,XADD log * f v,\
+             XREADGROUP GROUP g c COUNT 1 STREAMS log >,MERIDIAN.FIELD f SADD map {round},\
+             MERIDIAN.FIELD {round} SADD map a",
+            round - 1
+        ))?;
+        let bytes = read()?;
+        assert!((1..2_000).contains(&bytes), "round {round} read {bytes} bytes");
+    }
+    // These changes need several pages.
+    write(&format!("HSET hash x {0} y {0} z {0},XTRIM log MAXLEN 30", "v".repeat(600_000)))?;
+    assert!((1_800_000..1_802_000).contains(&read()?));
+    compare("first")?;
+
+    // These change what unwritten rows show, or how they must be restored.
+    write(&format!(
+        "HDEL hash x y z,HDEL map f,DEL cleared,SADD cleared a,PEXPIREAT renewed {FAR}"
+    ))?;
+    cli(&cluster, "dev cut us eu --wait")?;
+    run(eu, "SADD hidden a,RPUSH list eu,HINCRBY hash n 1,ZADD scores 1 eu")?;
+    run(us, &format!("HSET hidden{pairs},HINCRBY hash n 1,PEXPIREAT scores {FAR}"))?;
+    backups.run(&format!("backup create --allow-unreachable {source}"))?;
+    cli(&cluster, "dev heal --wait")?;
+    read()?;
+    compare("second")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_of_format_3_is_restored() -> Result<()> {
+    let (cluster, folder) = (Cluster::start("one-node").await?, tempfile::tempdir()?);
+    let (copy, node) = (Location::directory(&folder.path().join("copy")), &cluster.nodes()?[0]);
+    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/backup/tests/format-3");
+    assert!(std::process::Command::new("cp").args(["-r", fixture, &copy.name]).status()?.success());
+    copy.run(&format!("restore --at now --address {}", node.grpc))?;
+    let reads = "SELECT app.t,HGET h 0,HGET h 1,HGET h 2,HLEN h,SMEMBERS {h}expired,TTL {h}expired";
+    let found = super::partitions::run(node, reads)?;
+    assert_eq!(found[1..], ["base", "layer", "point", ":198", "later", ":-1"]);
+    Ok(())
+}
