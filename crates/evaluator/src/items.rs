@@ -1,9 +1,11 @@
 //! Reads and writes a partition of a table with sort keys.
 
 use bytes::Bytes;
-use meridian_crdt::typed::TOMBSTONE_EXPIRY;
-use meridian_crdt::typed::items::{self, Deleted, Position, RangeTombstone, SortRange};
-use meridian_crdt::{Context, Entry, Row};
+use meridian_crdt::typed::items::{
+    self, Deleted, Position, RangeTombstone, SortRange, Trim, TrimLog,
+};
+use meridian_crdt::typed::{DeadRows, TOMBSTONE_EXPIRY};
+use meridian_crdt::{Context, DotSet, Entry, Row};
 use meridian_service::items::{
     ItemAccess, ItemAction, ItemOperation, ItemOutcome, ItemRead, ItemWrite, StoredItem,
 };
@@ -61,9 +63,8 @@ impl<S: Snapshot> Partition<'_, '_, S> {
         let (mut page, mut passed, mut bytes, mut dead) = (ItemOutcome::default(), None, 0, 0);
         'page: for part in parts {
             let (hidden, subkeys) = (self.deleted.at(&part.start), items::subkeys(policy, &part));
-            for found in
-                self.overlay.rows_in(self.key, &subkeys, hidden.clone().into(), read.reverse)
-            {
+            let omitted = (hidden.clone().into(), DeadRows::ExpiredItems(settings.now));
+            for found in self.overlay.rows_in(self.key, &subkeys, omitted, read.reverse) {
                 if page.items.len() >= read.limit || bytes >= PAGE_BYTES || dead >= PAGE_DEAD_ROWS {
                     page.last = passed;
                     break 'page;
@@ -202,9 +203,39 @@ impl<S: Snapshot> Partition<'_, '_, S> {
                 Some(last) => rest = range.within(&SortRange::beyond(last, false)),
             }
         }
+        let mut log = TrimLog::of(self.overlay.row(self.key, &Position::Deleted.subkey())?)?;
+        for part in self.deleted.divide(range) {
+            let hidden = self.deleted.at(&part.start);
+            if let Some(start) = self.first_unhidden(&part, &hidden, false)?
+                && let Some(last) = self.first_unhidden(&part, &hidden, true)?
+            {
+                log.push(Trim::new(SortRange { start, ..SortRange::only(last) }, hidden));
+            }
+        }
         self.deleted = deleted;
-        let entry = (self.deleted.to_value(), None);
+        let entry = (log.into_value(&self.deleted), None);
         self.overlay.write_entry((self.key, &Position::Deleted.subkey()), entry, None)
+    }
+
+    /// The first sort key with a value that is not hidden. An expired one counts: a watcher may await
+    /// its expiry, and hiding it can reveal a concurrent LWW value.
+    fn first_unhidden(
+        &mut self,
+        range: &SortRange,
+        hidden: &DotSet,
+        reverse: bool,
+    ) -> Result<Option<Bytes>, Stop> {
+        let subkeys = items::subkeys(self.policy, range);
+        let omitted = (hidden.clone().into(), DeadRows::Tombstones);
+        for found in self.overlay.rows_in(self.key, &subkeys, omitted, reverse) {
+            let (subkey, row) = found?;
+            if row.entries().iter().any(|it| it.value.is_some() && !hidden.contains(it.dot))
+                && let Some(Position::Item(_, name)) = Position::of_encoded(&subkey)
+            {
+                return Ok(Some(subkey.slice_ref(name)));
+            }
+        }
+        Ok(None)
     }
 }
 

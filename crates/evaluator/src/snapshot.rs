@@ -3,7 +3,7 @@
 use std::ops::{Bound, Range};
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Element, Kind, Mask, Selected, Selection, Tally};
+use meridian_crdt::typed::{DeadRows, Element, Kind, Mask, Selected, Selection, Tally};
 use meridian_crdt::{Dot, DotSet, Row, VnodeClock};
 use meridian_service::{RequestError, StreamWriter};
 use meridian_types::Hlc;
@@ -38,10 +38,27 @@ pub trait Snapshot {
         key: &Self::Key,
         head: (&[u8], Mask),
         range: (Bound<&[u8]>, Option<&[u8]>),
+    ) -> Rows<'a> {
+        self.scan_without(key, head, range, DeadRows::Tombstones)
+    }
+
+    /// As [`Self::scan`], and may omit these rows.
+    fn scan_without<'a>(
+        &'a self,
+        key: &Self::Key,
+        head: (&[u8], Mask),
+        range: (Bound<&[u8]>, Option<&[u8]>),
+        dead: DeadRows,
     ) -> Rows<'a>;
 
-    /// As [`Self::scan`], in descending order and for rows outside map fields.
-    fn scan_back<'a>(&'a self, key: &Self::Key, mask: Mask, range: &Range<Bytes>) -> Rows<'a>;
+    /// As [`Self::scan_without`], in descending order and for rows outside map fields.
+    fn scan_back<'a>(
+        &'a self,
+        key: &Self::Key,
+        mask: Mask,
+        range: &Range<Bytes>,
+        dead: DeadRows,
+    ) -> Rows<'a>;
 
     /// Whether a key is known without a scan to have no elements, or none of a kind before `below`.
     fn is_known_empty(&self, _key: &Self::Key, _below: Option<Kind>) -> bool {

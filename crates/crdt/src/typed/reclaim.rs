@@ -42,8 +42,8 @@ pub struct Rewrite(Replacement);
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Replacement {
     Value(Option<Bytes>),
-    /// A tombstone for some of the entries.
-    Without(Context),
+    /// A tombstone for some of the entries, and its expiry.
+    Without(Context, Option<Millis>),
     RetiredHead(DotSet),
     /// The cell, and the deadline that it was written under.
     Folded(Box<Cell>, Option<Millis>),
@@ -62,7 +62,14 @@ impl Rewrite {
     /// Deletes some stable entries of a row.
     #[must_use]
     pub const fn deleting(dots: Context) -> Self {
-        Self(Replacement::Without(dots))
+        Self(Replacement::Without(dots, None))
+    }
+
+    /// As [`Self::deleting`], for values that a range tombstone hides. The expiry tells watchers that
+    /// the write changes nothing.
+    #[must_use]
+    pub const fn sweeping(dots: Context) -> Self {
+        Self(Replacement::Without(dots, Some(TOMBSTONE_EXPIRY)))
     }
 
     /// The delta that replaces `row`, which must be the row that was judged.
@@ -70,8 +77,8 @@ impl Rewrite {
     pub fn delta(&self, row: &Row, clock: &VnodeClock, dot: Dot, stamp: Hlc) -> Delta {
         let (value, expires) = match &self.0 {
             Replacement::Value(value) => (value.clone(), None),
-            Replacement::Without(dots) => {
-                let entry = Entry { dot, stamp, expires: None, value: None };
+            Replacement::Without(dots, expires) => {
+                let entry = Entry { dot, stamp, expires: *expires, value: None };
                 return Delta { entry, context: dots.clone() };
             }
             Replacement::RetiredHead(cleared) => {

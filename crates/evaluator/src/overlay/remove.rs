@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Element, Subkey};
+use meridian_crdt::typed::{DeadRows, Element, Subkey};
 use meridian_crdt::{Actor, CounterSet, DotSet};
 
 use super::{KeyId, Overlay};
@@ -76,7 +76,7 @@ impl<S: Snapshot> Overlay<'_, S> {
         let (mask, expiry) = (self.keys[key].mask.clone(), self.keys[key].expiry.clone());
         let (mut counters, mut examined) = (BTreeMap::<Actor, [Vec<u64>; 2]>::new(), 0);
         let range = ALL_ROWS;
-        for found in self.rows_in(key, &range, mask.clone(), false) {
+        for found in self.rows_in(key, &range, (mask.clone(), DeadRows::Tombstones), false) {
             let (encoded, row) = found?;
             let subkey = Subkey::from_bytes(&encoded)?;
             let element = Element::of(&subkey, &expiry.shown(&mask, &subkey, &row)?)?;

@@ -4,7 +4,7 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use meridian_crdt::Row;
-use meridian_crdt::typed::{Hiding, Kind, Mask, Subkey, label};
+use meridian_crdt::typed::{DeadRows, Hiding, Kind, Mask, Subkey, label};
 
 use super::rows::CachedRow;
 use super::{KeyId, Overlay, Visible, encode, single_row};
@@ -60,7 +60,9 @@ impl<S: Snapshot> Overlay<'_, S> {
         let mut skipped = state.mask_of(state.head_of(range.field.as_ref()))?.dots().clone();
         skipped.union_with(state.expiry.expired().dots());
         let (start, end) = (range.start.as_ref().map(|start| &start[..]), range.end.as_deref());
-        let stored = self.snapshot.scan(&state.located, (&head, skipped.into()), (start, end));
+        let dead = DeadRows::of(state.expiry.expired());
+        let stored =
+            self.snapshot.scan_without(&state.located, (&head, skipped.into()), (start, end), dead);
         let first = if start == Bound::Unbounded { Bound::Excluded(&head[..]) } else { start };
         // A script can add a label with every command, and none of them shows anything.
         let cached = state
@@ -82,13 +84,13 @@ impl<S: Snapshot> Overlay<'_, S> {
         Ok(result)
     }
 
-    /// The rows at these encoded subkeys, in either direction. Those that hold only tombstones or
+    /// The rows at these encoded subkeys, in either direction. Those that are `dead` or hold only
     /// `skipped` writes may be left out.
     pub(crate) fn rows_in(
         &mut self,
         key: KeyId,
         range: &std::ops::Range<Bytes>,
-        skipped: Mask,
+        (skipped, dead): (Mask, DeadRows),
         reverse: bool,
     ) -> impl Iterator<Item = Result<(Bytes, Row), Stop>> {
         self.keys[key].rows.index_all();
@@ -96,9 +98,14 @@ impl<S: Snapshot> Overlay<'_, S> {
         let mut cached = Vec::from_iter(state.rows.from(start).take_while(|it| *it.0 < range.end));
         let stored = if reverse {
             cached.reverse();
-            self.snapshot.scan_back(&state.located, skipped, range)
+            self.snapshot.scan_back(&state.located, skipped, range, dead)
         } else {
-            self.snapshot.scan(&state.located, (b"", skipped), (start, Some(&range.end)))
+            self.snapshot.scan_without(
+                &state.located,
+                (b"", skipped),
+                (start, Some(&range.end)),
+                dead,
+            )
         };
         merged(stored, cached.into_iter(), reverse)
     }

@@ -1,12 +1,12 @@
 //! How many rows commands read.
 
 use bytes::Bytes;
-use meridian_crdt::typed::Operation::{Add, Clear, Insert, Remove, Score, Set, Unscore};
+use meridian_crdt::typed::Operation::{Add, Clear, Expire, Insert, Remove, Score, Set, Unscore};
 use meridian_crdt::typed::Span;
 use meridian_service::{End, KeyPart, Request, Step};
 
-use crate::replica::{Cost, Replica};
-use crate::{change, change_of, found, get, pop, read, select, texts};
+use crate::replica::{Cost, Group, Replica};
+use crate::{START, change, change_of, found, get, pop, read, select, texts};
 
 const MEMBERS: u32 = 3_000;
 
@@ -101,4 +101,23 @@ fn commands_on_an_emptied_collection_do_not_scan_its_tombstones_again() {
             }
         }
     }
+}
+
+#[test]
+fn expired_members_are_passed_once_and_return_with_a_late_renewal() {
+    let (replica, other) = (Replica::new(1), Replica::new(2));
+    let send = |to: &Replica, group: Group| {
+        group.iter().for_each(|(row, delta)| _ = to.store.apply(row, delta, None, START).unwrap());
+    };
+    let first = change("s", [Insert(name(0)), Expire(Some(START.plus(10)))]);
+    for request in [first, change("s", (1..300).map(|n| Insert(name(n))))] {
+        send(&other, replica.run(&[request]).1);
+    }
+    replica.now.set(START.plus(10));
+    let all = read("s", KeyPart::Page { after: None, limit: 1_000 });
+    replica.run(&[change("s", [Insert(name(300))])]);
+    assert_eq!(texts(&replica.one(&all).unwrap()), ["m00300"]);
+    assert!(replica.cost.get().scanned_rows < 5, "{:?}", replica.cost.get());
+    send(&replica, other.run(&[change("s", [Expire(None)])]).1);
+    assert_eq!(texts(&replica.one(&all).unwrap()).len(), 301);
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Element, Kind, Mask, Selected, Selection, Tally};
+use meridian_crdt::typed::{DeadRows, Element, Kind, Mask, Selected, Selection, Tally};
 use meridian_crdt::{ConflictPolicy, Delta, Dot, DotSet, Row, VnodeClock};
 use meridian_evaluator::{
     Datacenters, Evaluation, Preparation, Rows, Settings, Snapshot, Stop, Write,
@@ -168,14 +168,15 @@ impl Snapshot for Source<'_, '_> {
         Ok(self.slot.row(key, subkey).unwrap())
     }
 
-    fn scan<'a>(
+    fn scan_without<'a>(
         &'a self,
         key: &SlotKey,
         head: (&[u8], Mask),
         range: (Bound<&[u8]>, Option<&[u8]>),
+        dead: DeadRows,
     ) -> Rows<'a> {
         self.charge(|cost| cost.scans += 1);
-        Box::new(self.slot.scan(key, head, range).map(|row| {
+        Box::new(self.slot.scan_without(key, head, range, dead).map(|row| {
             self.charge(|cost| cost.scanned_rows += 1);
             Ok(row.unwrap())
         }))
@@ -186,8 +187,9 @@ impl Snapshot for Source<'_, '_> {
         key: &SlotKey,
         mask: Mask,
         range: &std::ops::Range<Bytes>,
+        dead: DeadRows,
     ) -> Rows<'a> {
-        Box::new(self.slot.scan_back(key, mask, range).map(|row| {
+        Box::new(self.slot.scan_back(key, mask, range, dead).map(|row| {
             self.charge(|cost| cost.scanned_rows += 1);
             Ok(row.unwrap())
         }))

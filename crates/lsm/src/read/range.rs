@@ -99,8 +99,8 @@ impl Scan {
         Self { merged, resolver }
     }
 
-    /// The number of deleted keys that an ascending scan has passed since the last call.
-    pub(crate) fn take_deleted(&mut self) -> u64 {
+    /// The number of deleted keys that the scan has passed since the last call.
+    pub fn take_deleted(&mut self) -> u64 {
         std::mem::take(&mut self.resolver.deleted)
     }
 
@@ -245,6 +245,7 @@ impl Resolver {
             if self.held.is_some() {
                 return Ok(Some(Found::Held));
             }
+            self.deleted += 1;
         }
         Ok(None)
     }

@@ -4,32 +4,37 @@ use std::cell::Cell;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use meridian_crdt::typed::TOMBSTONE_EXPIRY;
+use meridian_crdt::typed::DeadRows;
 use meridian_crdt::{CounterSet, DotSet, Entry, Row};
 use meridian_types::TableId;
 
-use crate::cache::dead_ranges::{DeadRangeCache, DeadRanges};
+use crate::cache::dead_ranges::{DeadRangeCache, KeyRanges};
 use crate::error::StoreError;
 use crate::format::key;
-use crate::tables::skip_cleared::Walk;
+use crate::tables::skip_cleared::{Walk, first_key};
 use crate::vnode::locks::Vnode;
 
 /// Fewer consecutive dead rows do not start a range.
 const MIN_ROWS: u64 = 16;
 
-/// Yields the rows of a [`Walk`], except for tombstones that an earlier scan has passed.
+/// Yields the rows of a [`Walk`], except for dead ones that an earlier scan has passed.
 pub(super) struct SkipDead<'a> {
     cache: &'a DeadRangeCache,
     table: TableId,
     vnode: &'a Vnode,
-    /// Set when the scan skips a tombstone that another replica may lack.
+    /// Set when the scan skips a row that another replica may lack.
     has_skipped: &'a Cell<bool>,
-    known: DeadRanges,
+    known: KeyRanges,
     walk: Walk<'a>,
-    /// Where the rows that are not yet examined start.
+    /// The length of a stored key without its subkey.
+    key_len: usize,
+    /// The result of [`Walk::is_mask_stored`], once it was needed.
+    is_mask_stored: Option<bool>,
+    /// The gap between keys that the scan has reached, as the start of the range above it.
     position: Bound<Bytes>,
     /// Where `walk` stops; `None` if it must seek first.
     pause: Option<Bytes>,
+    /// The scan ends in the gap below this key, in either direction.
     end: Bytes,
     run: Run,
     is_done: bool,
@@ -52,43 +57,78 @@ impl Run {
 impl<'a> SkipDead<'a> {
     pub(super) fn new(
         (cache, table, vnode): (&'a DeadRangeCache, TableId, &'a Vnode),
-        walk: Walk<'a>,
-        (position, end): (Bound<Bytes>, Bytes),
+        (walk, dead): (Walk<'a>, DeadRows),
+        (start, end): (Bound<Bytes>, Bytes),
         has_skipped: &'a Cell<bool>,
     ) -> Self {
-        let known = cache.take(vnode.id().1, table, walk.head()).unwrap_or_default();
-        let (run, pause, is_done) = (Run::at(position.clone()), None, false);
-        Self { cache, table, vnode, has_skipped, known, walk, position, pause, end, run, is_done }
+        let (position, end) = if walk.is_reversed() {
+            (Bound::Included(end), first_key(&start))
+        } else {
+            (start, end)
+        };
+        Self {
+            cache,
+            table,
+            vnode,
+            has_skipped,
+            known: cache.take(vnode.id().1, (table, walk.head()), dead),
+            key_len: key::head_len(walk.head()).unwrap_or_default(),
+            walk,
+            is_mask_stored: None,
+            run: Run::at(position.clone()),
+            position,
+            pause: None,
+            end,
+            is_done: false,
+        }
     }
 
     /// Moves past the known range at the position, and points the walk at the rows before the next.
     fn seek(&mut self) {
+        let (ranges, is_reversed) = (&self.known.ranges, self.walk.is_reversed());
         let mut pause = &self.end;
-        if !self.known.is_empty() {
-            let first = first_key(&self.position);
-            if let Some((_, end)) = self.known.containing(&first) {
-                self.position = Bound::Included(end.clone());
+        if !ranges.is_empty() {
+            let here = first_key(&self.position);
+            let beyond = match is_reversed {
+                true => ranges.last_before(&here).filter(|it| *it.1 >= here).map(|it| it.0),
+                false => ranges.containing(&here).map(|it| it.1),
+            };
+            if let Some(beyond) = beyond {
+                self.position = Bound::Included(beyond.clone());
                 self.run.known_ranges += 1;
-                self.is_done = *end >= self.end;
-                if !self.known.dots().is_subset(self.vnode.gc.agreed().dots()) {
+                self.is_done = if is_reversed { *beyond <= self.end } else { *beyond >= self.end };
+                if !self.known.dots.is_subset(self.vnode.gc.agreed().dots()) {
                     self.has_skipped.set(true);
                 }
             }
-            pause = self.known.next_start(&first).map_or(pause, |next| next.min(pause));
+            pause = match is_reversed {
+                true => {
+                    ranges.last_before(beyond.unwrap_or(&here)).map_or(pause, |it| it.1.max(pause))
+                }
+                false => ranges.next_start(&here).map_or(pause, |next| next.min(pause)),
+            };
         }
-        if !self.is_done {
-            self.walk.seek(self.position.clone(), pause.clone());
-            self.pause = Some(pause.clone());
+        match is_reversed {
+            _ if self.is_done => return,
+            true => self.walk.seek(Bound::Included(pause.clone()), first_key(&self.position)),
+            false => self.walk.seek(self.position.clone(), pause.clone()),
         }
+        self.pause = Some(pause.clone());
     }
 
     /// Accounts for the rows that the walk passed silently on its way to `reached`.
-    fn advance(&mut self, reached: &Bytes) -> Result<(), StoreError> {
-        match self.walk.take_dead_rows()? {
-            Some(rows) => self.run.rows += rows,
-            None => self.end_run(Bound::Included(reached.clone())),
+    fn advance(&mut self, reached: Bound<Bytes>) -> Result<(), StoreError> {
+        let (deleted, masked) = self.walk.take_passed();
+        if masked > 0 && self.is_mask_stored.is_none() {
+            let rest = ascending(first_key(&self.position), self.end.clone());
+            self.is_mask_stored = Some(self.walk.is_mask_stored(&rest, &self.known.dead)?);
         }
-        self.position = Bound::Included(reached.clone());
+        if masked == 0 || self.is_mask_stored == Some(true) {
+            self.run.rows += deleted + masked;
+        } else {
+            self.end_run(reached.clone());
+        }
+        self.position = reached;
         Ok(())
     }
 
@@ -97,7 +137,8 @@ impl<'a> SkipDead<'a> {
         let extends_known = *known_ranges > 0 && known_ranges + rows > 1;
         // A later clock can reveal an orphaned entry without a write to its row.
         if (*rows >= MIN_ROWS || extends_known) && !self.vnode.may_have_orphans() {
-            self.known.add((first_key(start), first_key(&self.position)), *rows, dots);
+            self.known.ranges.add(ascending(first_key(start), first_key(&self.position)), *rows);
+            self.known.dots.union_with(dots);
         }
         self.run = Run::at(next);
     }
@@ -107,20 +148,26 @@ impl<'a> SkipDead<'a> {
             if self.pause.is_none() {
                 self.seek();
             } else if let Some((stored, row)) = self.walk.next().transpose()? {
-                self.advance(&stored)?;
-                if row.entries().iter().all(is_tombstone) && !self.walk.is_head(&stored)? {
+                let (below, above) =
+                    (Bound::Included(stored.clone()), Bound::Excluded(stored.clone()));
+                let (near, far) =
+                    if self.walk.is_reversed() { (above, below) } else { (below, above) };
+                self.advance(near)?;
+                if self.known.dead.contains(&stored[self.key_len..], &row)
+                    && !self.walk.is_head(&stored)?
+                {
                     self.run.rows += 1;
                     for Entry { dot, .. } in row.entries() {
                         self.run.dots.insert_counters(dot.actor, &CounterSet::up_to(dot.counter));
                     }
                 } else {
-                    self.end_run(Bound::Excluded(stored.clone()));
+                    self.end_run(far.clone());
                 }
-                self.position = Bound::Excluded(stored.clone());
+                self.position = far;
                 return Ok(Some((stored, row)));
             } else if let Some(pause) = self.pause.take() {
-                self.advance(&pause)?;
                 self.is_done = pause == self.end;
+                self.advance(Bound::Included(pause))?;
             }
         }
         Ok(None)
@@ -144,14 +191,6 @@ impl Drop for SkipDead<'_> {
     }
 }
 
-fn is_tombstone(entry: &Entry) -> bool {
-    entry.value.is_none() || entry.expires == Some(TOMBSTONE_EXPIRY)
-}
-
-fn first_key(start: &Bound<Bytes>) -> Bytes {
-    match start {
-        Bound::Included(first) => first.clone(),
-        Bound::Excluded(before) => key::successor(before),
-        Bound::Unbounded => Bytes::new(),
-    }
+fn ascending(one: Bytes, other: Bytes) -> (Bytes, Bytes) {
+    if one <= other { (one, other) } else { (other, one) }
 }

@@ -8,7 +8,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Kind, Mask};
+use meridian_crdt::typed::{DeadRows, Kind, Mask};
 use meridian_crdt::{Delta, Dot, DotSet, LiveEntry, Row, VnodeClock};
 use meridian_lsm::{Commit, Snapshot};
 use meridian_types::{
@@ -163,19 +163,20 @@ impl SlotTransaction<'_> {
         self.table.tree.is_known_empty(&key.head, below.map(|kind| kind as u8))
     }
 
-    /// As [`Self::scan`], in descending order and for rows outside map fields.
+    /// As [`Self::scan_without`], in descending order and for rows outside map fields.
     pub fn scan_back<'s>(
         &'s self,
         key: &SlotKey,
         mask: Mask,
         subkeys: &std::ops::Range<Bytes>,
+        dead: DeadRows,
     ) -> Box<dyn Iterator<Item = Result<(Bytes, Row), StoreError>> + 's> {
         let stored = |subkey: &[u8]| Bytes::from([&key.head[..], subkey].concat());
         let range = (Bound::Included(stored(&subkeys.start)), stored(&subkeys.end));
         let moment = (&**self.vnode.clock(), self.snapshot());
-        let walk = Walk::new((self.store.recent, self.table), moment, (stored(b""), mask), range);
-        let prefix = key.head.len();
-        Box::new(walk.reversed().map(move |row| row.map(|(at, row)| (at.slice(prefix..), row))))
+        let walk =
+            Walk::new((self.store.recent, self.table), moment, (stored(b""), mask), range.clone());
+        self.skip_dead(key, (walk.reversed(), dead), range)
     }
 
     /// Iterates over the rows below a head row, with their subkeys. Rows that are masked entirely
@@ -186,8 +187,19 @@ impl SlotTransaction<'_> {
     pub fn scan<'s>(
         &'s self,
         key: &SlotKey,
+        head: (&[u8], Mask),
+        range: (Bound<&[u8]>, Option<&[u8]>),
+    ) -> Box<dyn Iterator<Item = Result<(Bytes, Row), StoreError>> + 's> {
+        self.scan_without(key, head, range, DeadRows::Tombstones)
+    }
+
+    /// As [`Self::scan`], and leaves out long runs of any of these rows.
+    pub fn scan_without<'s>(
+        &'s self,
+        key: &SlotKey,
         (head, mask): (&[u8], Mask),
         (start, end): (Bound<&[u8]>, Option<&[u8]>),
+        dead: DeadRows,
     ) -> Box<dyn Iterator<Item = Result<(Bytes, Row), StoreError>> + 's> {
         let stored = |subkey: &[u8]| Bytes::from([&key.head[..], subkey].concat());
         let head = stored(head);
@@ -203,8 +215,17 @@ impl SlotTransaction<'_> {
             (head, mask),
             (start.clone(), end.clone()),
         );
+        self.skip_dead(key, (walk, dead), (start, end))
+    }
+
+    fn skip_dead<'s>(
+        &'s self,
+        key: &SlotKey,
+        walk: (Walk<'s>, DeadRows),
+        range: (Bound<Bytes>, Bytes),
+    ) -> Box<dyn Iterator<Item = Result<(Bytes, Row), StoreError>> + 's> {
         let cache = (self.store.caches.dead_ranges(), self.table.def.id, &*self.vnode);
-        let walk = SkipDead::new(cache, walk, (start, end), &self.has_skipped);
+        let walk = SkipDead::new(cache, walk, range, &self.has_skipped);
         let prefix = key.head.len();
         Box::new(walk.map(move |row| row.map(|(stored, row)| (stored.slice(prefix..), row))))
     }

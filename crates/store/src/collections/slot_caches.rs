@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Element, Expired, Kind, Selected, Selection, Subkey, Tally};
+use meridian_crdt::typed::{DeadRows, Element, Expired, Kind, Selected, Selection, Subkey, Tally};
 
 use super::slot::{SlotKey, SlotTransaction};
 use crate::cache::member_index::{Found, Order};
@@ -130,7 +130,8 @@ impl SlotTransaction<'_> {
         let corrupt = self.table.undecodable(&key.head);
         let mask = self.table.mask(&key.head, self.row(key, b"")?.entries())?;
         let (start, end) = ([kind as u8], [kind as u8 + 1]);
-        let rows = self.scan(key, (b"", mask.clone()), (Bound::Included(&start), Some(&end)));
+        let range = (Bound::Included(&start[..]), Some(&end[..]));
+        let rows = self.scan_without(key, (b"", mask.clone()), range, DeadRows::of(expired));
         let mut found = Found::new(self.vnode.id(), selection);
         for (examined, row) in rows.enumerate() {
             if examined == INLINE_ROWS {

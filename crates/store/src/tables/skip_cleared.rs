@@ -5,12 +5,13 @@
 //! ([`crate::vnode::recent_dots`]). So whoever has passed some cleared rows asks for these, and goes on there. Where
 //! much was written since, he walks.
 
-use std::ops::{Bound, RangeBounds};
+use std::ops::Bound;
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Hiding, Kind, Mask, Part, Subkey};
+use meridian_crdt::typed::items::{Deleted, Position, SortRange};
+use meridian_crdt::typed::{DeadRows, Hiding, Kind, Mask, Part, Subkey};
 use meridian_crdt::{DecodeError, DotSet, Row, VnodeClock};
-use meridian_lsm::{CachedScan, Snapshot};
+use meridian_lsm::{CachedScan, Scan, Snapshot};
 use meridian_types::{RowName, TableId};
 
 use super::table::{Table, proven};
@@ -159,6 +160,29 @@ impl Passing {
     }
 }
 
+fn position_of(stored: &[u8]) -> Option<Position<'_>> {
+    Position::of_encoded(&stored[key::head_len(stored)?..])
+}
+
+/// Whether this is the first row of a partition.
+pub(crate) fn holds_range_tombstones(stored: &[u8]) -> bool {
+    position_of(stored) == Some(Position::Deleted)
+}
+
+/// The lowest key of a range with this start.
+pub(crate) fn first_key(start: &Bound<Bytes>) -> Bytes {
+    match start {
+        Bound::Included(first) => first.clone(),
+        Bound::Excluded(before) => key::successor(before),
+        Bound::Unbounded => Bytes::new(),
+    }
+}
+
+enum EngineScan<'a> {
+    Ascending(CachedScan<'a>),
+    Descending(Scan),
+}
+
 /// Iterates over the rows of a key that a clear has not hidden entirely, as they are stored.
 pub(crate) struct Walk<'a> {
     recent: &'a RecentDots,
@@ -169,12 +193,11 @@ pub(crate) struct Walk<'a> {
     end: Bytes,
     /// Where the next engine scan starts.
     start: Bound<Bytes>,
-    scan: Option<CachedScan<'a>>,
-    /// The rows passed since [`Self::take_dead_rows`]: those that the engine has deleted, and
+    scan: Option<EngineScan<'a>>,
+    /// The rows passed since [`Self::take_passed`]: those that the engine has deleted, and
     /// those that the mask hides.
     passed: (u64, u64),
-    /// Whether stored head rows hide all that the given mask hides, once that was looked up.
-    is_mask_stored: Option<bool>,
+    is_reversed: bool,
 }
 
 impl<'a> Walk<'a> {
@@ -185,19 +208,8 @@ impl<'a> Walk<'a> {
         (head, mask): (Bytes, Mask),
         (start, end): (Bound<Bytes>, Bytes),
     ) -> Self {
-        let (hidden, passed, is_mask_stored) = (Hidden::by(head, mask), (0, 0), None);
-        Self {
-            recent,
-            table,
-            clock,
-            snapshot,
-            hidden,
-            end,
-            start,
-            scan: None,
-            passed,
-            is_mask_stored,
-        }
+        let (hidden, passed, is_reversed) = (Hidden::by(head, mask), (0, 0), false);
+        Self { recent, table, clock, snapshot, hidden, end, start, scan: None, passed, is_reversed }
     }
 
     /// The stored key of the head row.
@@ -215,22 +227,42 @@ impl<'a> Walk<'a> {
         (self.start, self.end, self.scan) = (start, end, None);
     }
 
-    /// The number of rows that the walk has left out since the last call. Returns `None` if some may
-    /// be visible to a later reader, because the mask includes a pending clear or an expiry.
-    pub(crate) fn take_dead_rows(&mut self) -> Result<Option<u64>, StoreError> {
-        let (deleted, masked) = std::mem::take(&mut self.passed);
-        if masked > 0 && self.is_mask_stored.is_none() {
-            let (head, mut hiding) = (self.head(), self.hidden.hiding.clone());
-            let left = hiding.go_to(&Subkey::head(None), &Row::default());
-            left.map_err(self.table.undecodable(head))?;
-            let mut stored = DotSet::default();
-            for head in [head, &head[..key::head_len(head).unwrap_or(head.len())]] {
-                let row = self.table.row_at(head, self.snapshot)?;
-                stored.union_with(self.table.mask(head, row.entries())?.dots());
-            }
-            self.is_mask_stored = Some(hiding.mask().dots().is_subset(&stored));
+    /// The numbers of deleted and of masked rows that the walk has left out since the last call.
+    pub(crate) fn take_passed(&mut self) -> (u64, u64) {
+        std::mem::take(&mut self.passed)
+    }
+
+    /// Whether `dead`, the stored head rows or the stored range tombstones hide all that the mask
+    /// hides between two stored keys. They do not if the mask includes a pending delete.
+    pub(crate) fn is_mask_stored(
+        &self,
+        (start, end): &(Bytes, Bytes),
+        dead: &DeadRows,
+    ) -> Result<bool, StoreError> {
+        let (head, mut hiding) = (self.head(), self.hidden.hiding.clone());
+        let corrupt = self.table.undecodable(head);
+        hiding.go_to(&Subkey::head(None), &Row::default()).map_err(corrupt)?;
+        let masked = hiding.mask().dots();
+        if let Some(Position::Item(policy, first)) = position_of(start) {
+            let end = match position_of(end) {
+                Some(Position::Item(same, last)) if same == policy => Some(end.slice_ref(last)),
+                _ => None,
+            };
+            let stored = key::concat([head, &Position::Deleted.encoded()]);
+            let deleted =
+                Deleted::of(&self.table.row_at(&stored, self.snapshot)?).map_err(corrupt)?;
+            let parts = deleted.divide(&SortRange { start: start.slice_ref(first), end });
+            return Ok(parts.iter().all(|part| masked.is_subset(&deleted.at(&part.start))));
         }
-        Ok((masked == 0 || self.is_mask_stored == Some(true)).then_some(deleted + masked))
+        let mut stored = match dead {
+            DeadRows::ExpiredElements(expired) => expired.dots().clone(),
+            _ => DotSet::default(),
+        };
+        for head in [head, &head[..key::head_len(head).unwrap_or(head.len())]] {
+            let row = self.table.row_at(head, self.snapshot)?;
+            stored.union_with(self.table.mask(head, row.entries())?.dots());
+        }
+        Ok(masked.is_subset(&stored))
     }
 
     /// Yields what `show` makes of each row under its masks.
@@ -249,25 +281,12 @@ impl<'a> Walk<'a> {
     }
 
     /// Yields the rows in descending order. They must lie outside map fields.
-    pub(crate) fn reversed(mut self) -> impl Iterator<Item = Result<(Bytes, Row), StoreError>> {
-        let (start, table, at) = (self.start.clone(), self.table, self.snapshot);
-        let mut scan = table.tree.scan_rev((start.clone(), Bound::Excluded(self.end.clone())), at);
-        let mut step = move || {
-            while let Some(found) = scan.next() {
-                let (stored, value) = found.map_err(|cause| table.failed(self.head(), cause))?;
-                if let Some(row) = self.left_of(&stored, value)? {
-                    return Ok(Some((stored, row)));
-                }
-                if let Some(Left { rows, .. }) = &self.hidden.left {
-                    let earlier = rows[..rows.partition_point(|row| *row < stored)].last();
-                    let rest = (start.clone(), Bound::Unbounded);
-                    let Some(next) = earlier.filter(|row| rest.contains(*row)) else { break };
-                    scan = table.tree.scan_rev((rest.0, Bound::Included(next.clone())), at);
-                }
-            }
-            Ok(None)
-        };
-        std::iter::from_fn(move || step().transpose())
+    pub(crate) fn reversed(self) -> Self {
+        Self { is_reversed: true, ..self }
+    }
+
+    pub(crate) const fn is_reversed(&self) -> bool {
+        self.is_reversed
     }
 
     fn left_of(&mut self, stored: &Bytes, value: Bytes) -> Result<Option<Row>, StoreError> {
@@ -277,7 +296,12 @@ impl<'a> Walk<'a> {
             return Ok(Some(row));
         }
         self.passed.1 += 1;
-        if let Some(next) = self.hidden.next((self.recent, self.table), Some(self.clock), stored) {
+        let next = self.hidden.next((self.recent, self.table), Some(self.clock), stored);
+        if let Some(Left { rows, .. }) = self.hidden.left.as_ref().filter(|_| self.is_reversed) {
+            let earlier = rows[..rows.partition_point(|row| row < stored)].last();
+            let end = earlier.map(|row| key::successor(row)).unwrap_or_default();
+            self.seek(self.start.clone(), end.max(first_key(&self.start)));
+        } else if let Some(next) = next {
             self.seek(Bound::Included(next.min(self.end.clone())), self.end.clone());
         }
         Ok(None)
@@ -290,12 +314,19 @@ impl Iterator for Walk<'_> {
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let scan = self.scan.get_or_insert_with(|| {
-                let start = std::mem::replace(&mut self.start, Bound::Unbounded);
-                let range = (start, Bound::Excluded(self.end.clone()));
-                self.table.tree.scan_cached(range, self.snapshot)
+                let (tree, end) = (&self.table.tree, Bound::Excluded(self.end.clone()));
+                if self.is_reversed {
+                    EngineScan::Descending(tree.scan_rev((self.start.clone(), end), self.snapshot))
+                } else {
+                    let start = std::mem::replace(&mut self.start, Bound::Unbounded);
+                    EngineScan::Ascending(tree.scan_cached((start, end), self.snapshot))
+                }
             });
-            let found = scan.next();
-            self.passed.0 += scan.take_deleted();
+            let (found, deleted) = match scan {
+                EngineScan::Ascending(scan) => (scan.next(), scan.take_deleted()),
+                EngineScan::Descending(scan) => (scan.next(), scan.take_deleted()),
+            };
+            self.passed.0 += deleted;
             let (stored, value) = match found? {
                 Ok(found) => found,
                 Err(cause) => return Some(Err(self.table.failed(&self.hidden.head, cause))),

@@ -101,7 +101,7 @@ pub struct VnodeView {
     pub(super) written_after: Option<Seqno>,
     /// The tree with the list of collected keys, if some of them may be news.
     pub(super) collected: Option<Tree>,
-    collected_since: Option<Millis>,
+    pub(super) collected_since: Option<Millis>,
 }
 
 impl VnodeView {

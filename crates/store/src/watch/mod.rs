@@ -6,3 +6,4 @@ pub(crate) mod history;
 pub(crate) mod retention;
 mod rows;
 pub(crate) mod traces;
+mod trims;

@@ -5,13 +5,14 @@ use std::ops::Bound::{Excluded, Included};
 use std::ops::Range;
 
 use bytes::Bytes;
-use meridian_crdt::typed::items::{self, Deleted, Position, SortRange};
-use meridian_crdt::{DotSet, Entry, Row};
+use meridian_crdt::typed::items::Position;
+use meridian_crdt::{Entry, Row};
 use meridian_lsm::{Looked, Seqno};
 use meridian_types::RingPosition;
 
 use super::changes::{PAGE_ROWS, ViewedRow, ViewedRows, VnodeView};
 use super::history::CollectedKeys;
+use super::trims::{NewlyHidden, WatchedTrims};
 use crate::error::StoreError;
 use crate::format::key::{self, successor};
 use crate::tables::table::proven;
@@ -44,6 +45,16 @@ impl VnodeView {
         row.entries().iter().any(|entry| !self.seen.contains(entry.dot))
     }
 
+    fn trims(&self, key: &RingPosition) -> Result<WatchedTrims, StoreError> {
+        if self.table.settings.item_policy().is_none() {
+            return Ok(WatchedTrims::default());
+        }
+        // A trim omits an expired value that its replica had collected, but this one may still have it.
+        let seen = self.collected_since.is_none().then(|| self.seen.dots());
+        let first = self.row(key, &Position::Deleted.encoded())?;
+        WatchedTrims::new(&first, seen).map_err(self.table.undecodable(&Self::position(key)))
+    }
+
     /// Reads the first changed rows in a range, and with `all` the others too. Each of the searches
     /// for written, hidden and collected rows ends with the row that brings it to `max_bytes`.
     ///
@@ -60,6 +71,7 @@ impl VnodeView {
         let range = stored_range(&head, subkeys);
         let mut page = Page {
             view: self,
+            trims: self.trims(key)?,
             head,
             range: range.clone(),
             all,
@@ -69,7 +81,7 @@ impl VnodeView {
         };
         if !range.is_empty() {
             page.add_written()?;
-            page.add_hidden(key)?;
+            page.add_hidden()?;
             page.add_collected()?;
         }
         let end = page.range.end;
@@ -85,6 +97,7 @@ fn stored_range(head: &[u8], subkeys: &Range<Bytes>) -> Range<Bytes> {
 
 struct Page<'a> {
     view: &'a VnodeView,
+    trims: WatchedTrims,
     head: Bytes,
     /// The stored keys that the page covers. A search that reaches its limits lowers the end.
     range: Range<Bytes>,
@@ -108,7 +121,7 @@ impl Page<'_> {
                 Ok(())
             }
             (None, Some(since)) if !self.all => self.add_written_after(since),
-            _ => self.scan(self.range.clone(), &DotSet::default()),
+            _ => self.scan(self.range.clone(), &NewlyHidden::default()),
         }
     }
 
@@ -132,22 +145,15 @@ impl Page<'_> {
         }
     }
 
-    /// Adds the items that new range tombstones may hide.
-    fn add_hidden(&mut self, key: &RingPosition) -> Result<(), StoreError> {
-        let view = self.view;
-        let Some(policy) = view.table.settings.item_policy() else { return Ok(()) };
-        let first = view.row(key, &Position::Deleted.encoded())?;
-        if !view.is_written(&first) {
-            return Ok(());
-        }
-        let deleted = Deleted::of(&first).map_err(view.table.undecodable(&self.head))?;
+    /// Adds the items that the range deletes since the clock have hidden.
+    fn add_hidden(&mut self) -> Result<(), StoreError> {
+        let Some(policy) = self.view.table.settings.item_policy() else { return Ok(()) };
         self.spent = (0, 0);
-        for part in deleted.divide(&SortRange::default()) {
-            let (hidden, range) =
-                (deleted.at(&part.start), stored_range(&self.head, &items::subkeys(policy, &part)));
+        for (subkeys, hidden) in self.trims.newly_hidden(policy) {
+            let range = stored_range(&self.head, &subkeys);
             let range =
                 range.start.max(self.range.start.clone())..range.end.min(self.range.end.clone());
-            if !range.is_empty() && hidden != DotSet::default() {
+            if !range.is_empty() {
                 self.scan(range, &hidden)?;
             }
         }
@@ -168,13 +174,14 @@ impl Page<'_> {
                 break;
             }
             if view.is_news(&listed) {
-                self.look_up(&stored, true)?;
+                let row = proven(view.table.row_at(&stored, &view.snapshot)?, &view.clock);
+                self.insert(stored, row, true);
             }
         }
         Ok(())
     }
 
-    fn scan(&mut self, range: Range<Bytes>, hidden: &DotSet) -> Result<(), StoreError> {
+    fn scan(&mut self, range: Range<Bytes>, hidden: &NewlyHidden) -> Result<(), StoreError> {
         let VnodeView { table, snapshot, .. } = self.view;
         for found in table.tree.scan((Included(range.start), Excluded(range.end)), snapshot) {
             let (stored, value) = found.map_err(|it| table.failed(&self.head, it))?;
@@ -182,8 +189,7 @@ impl Page<'_> {
                 break;
             }
             let row = table.decode(&stored, Some(value))?;
-            let is_hidden =
-                row.entries().iter().any(|it| it.value.is_some() && hidden.contains(it.dot));
+            let is_hidden = hidden.changes(&row);
             self.add(stored, row, is_hidden);
         }
         Ok(())
@@ -208,6 +214,12 @@ impl Page<'_> {
     fn add(&mut self, stored: Bytes, row: Row, is_changed: bool) {
         let row = proven(row, &self.view.clock);
         let is_changed = is_changed || self.view.is_written(&row);
+        let is_swept =
+            self.trims.is_only_swept(&stored[self.head.len()..], &row, self.view.seen.dots());
+        self.insert(stored, row, is_changed && !is_swept);
+    }
+
+    fn insert(&mut self, stored: Bytes, row: Row, is_changed: bool) {
         if is_changed || self.all {
             let size = |it: &Entry| it.value.as_ref().map_or(0, Bytes::len);
             self.spent.1 +=

@@ -94,3 +94,30 @@ async fn a_watch_learns_of_items_that_were_collected_while_it_was_away() -> Resu
     assert!(copy.follow(|items| items.len() == 48).await? <= 52);
     Ok(())
 }
+
+fn trim(end: usize) -> serde_json::Value {
+    json!({ "delete_range": { "end": format!("{end:04}") } })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trim_delivers_only_the_items_that_it_removes() -> Result<()> {
+    let mut cluster = Cluster::start_with("one-node", &["gc.interval_s=3600"]).await?;
+    let node = &cluster.nodes()?[0];
+    cli(&cluster, "table create app.chat --sort-key --policy lww")?;
+    write(node, "app/chat/p", &numbered(500))?;
+    write(node, "app/chat/p", &[trim(200), delete_from("0400")])?;
+    let mut copy = mirror(&cluster, 200, false).await?;
+    for (delete, left) in [(trim(220), 180), (delete_from("0380"), 160), (trim(240), 140)] {
+        write(node, "app/chat/p", &[delete])?;
+        assert_eq!(copy.follow(|items| items.len() == left).await?, 20);
+    }
+    // Late writes lie among the items that are already hidden.
+    write(node, "app/chat/p", &Vec::from_iter(numbered(240).into_iter().step_by(8)))?;
+    assert_eq!(copy.follow(|items| items.len() == 170).await?, 30);
+    write(node, "app/chat/p", &[trim(260), trim(280)])?;
+    let Mirror { watch, items, .. } = copy;
+    cluster.restart().await?;
+    let mut copy = Mirror { cluster: &cluster, watch, items };
+    assert_eq!(copy.follow(|items| items.len() == 100).await?, 70);
+    Ok(())
+}

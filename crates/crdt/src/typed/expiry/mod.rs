@@ -316,7 +316,13 @@ impl Expired {
         self.extend(mask, subkey, row, |entry| Ok(self.covers(entry)))?.shown(subkey, row)
     }
 
-    fn covers(&self, entry: &Entry) -> bool {
+    /// Whether all of these elements have expired in `other` too.
+    #[must_use]
+    pub fn is_subset(&self, other: &Self) -> bool {
+        self.up_to <= other.up_to && self.dots.is_subset(&other.dots)
+    }
+
+    pub(super) fn covers(&self, entry: &Entry) -> bool {
         self.dots.contains(entry.dot) || written_under(entry).is_some_and(|at| at <= self.up_to)
     }
 

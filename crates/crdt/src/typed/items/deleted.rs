@@ -27,6 +27,17 @@ impl RangeTombstone {
         self.range.within(&other.range) == other.range && other.cleared.is_subset(&self.cleared)
     }
 
+    fn encode(&self, out: &mut Vec<u8>) {
+        let Self { range, cleared, swept } = self;
+        out.push(u8::from(range.end.is_some()) * HAS_END + u8::from(swept.is_some()) * IS_SWEPT);
+        for key in [&range.start].into_iter().chain(&range.end) {
+            put_bytes(out, key);
+        }
+        for dots in [cleared].into_iter().chain(swept) {
+            put_bytes(out, &dots.to_bytes());
+        }
+    }
+
     fn decode(reader: &mut Reader<'_>, value: &Bytes) -> Result<Self, DecodeError> {
         let flags = reader.u8(WHAT)?;
         if flags > HAS_END | IS_SWEPT {
@@ -38,6 +49,28 @@ impl RangeTombstone {
         let (cleared, swept) = (dots()?, (flags & IS_SWEPT != 0).then(dots).transpose()?);
         Ok(Self { range: SortRange { start, end }, cleared, swept })
     }
+}
+
+/// Adds bytes to a value as the start of an empty, swept range, which release 0.1.1 can read.
+pub(super) fn append_annex(value: &mut Vec<u8>, annex: Bytes) {
+    let range = SortRange { start: annex, end: Some(Bytes::new()) };
+    RangeTombstone { range, cleared: DotSet::default(), swept: Some(DotSet::default()) }
+        .encode(value);
+}
+
+/// The tombstones of one value, and its annex.
+pub(super) fn decode_value(value: &Bytes) -> Result<(Deleted, Bytes), DecodeError> {
+    let (mut reader, mut tombstones, mut annex) = (Reader::new(value), Vec::new(), Bytes::new());
+    if reader.u8(WHAT)? != VERSION {
+        return Err(reader.invalid(WHAT));
+    }
+    while reader.remaining() > 0 {
+        match RangeTombstone::decode(&mut reader, value)? {
+            empty if empty.range.is_empty() => annex = empty.range.start,
+            tombstone => tombstones.push(tombstone),
+        }
+    }
+    Ok((Deleted(tombstones), annex))
 }
 
 /// Range tombstones of which none covers another.
@@ -52,34 +85,21 @@ impl Deleted {
     pub fn of(row: &Row) -> Result<Self, DecodeError> {
         let mut all = Self::default();
         for value in row.entries().iter().filter_map(|entry| entry.value.as_ref()) {
-            let (mut reader, is_first) = (Reader::new(value), all.0.is_empty());
-            if reader.u8(WHAT)? != VERSION {
-                return Err(reader.invalid(WHAT));
-            }
-            while reader.remaining() > 0 {
-                let tombstone = RangeTombstone::decode(&mut reader, value)?;
-                if is_first { all.0.push(tombstone) } else { all.add(tombstone) }
+            let (sibling, _) = decode_value(value)?;
+            if all.0.is_empty() {
+                all = sibling;
+            } else {
+                sibling.0.into_iter().for_each(|tombstone| all.add(tombstone));
             }
         }
         Ok(all)
     }
 
-    /// The row's value; `None` without tombstones.
-    #[must_use]
-    pub fn to_value(&self) -> Option<Bytes> {
+    /// The row's value before its annex; `None` without tombstones.
+    pub(super) fn to_value(&self) -> Option<Vec<u8>> {
         let mut out = vec![VERSION];
-        for RangeTombstone { range, cleared, swept } in &self.0 {
-            out.push(
-                u8::from(range.end.is_some()) * HAS_END + u8::from(swept.is_some()) * IS_SWEPT,
-            );
-            for key in [&range.start].into_iter().chain(&range.end) {
-                put_bytes(&mut out, key);
-            }
-            for dots in [cleared].into_iter().chain(swept) {
-                put_bytes(&mut out, &dots.to_bytes());
-            }
-        }
-        (!self.0.is_empty()).then(|| out.into())
+        self.0.iter().for_each(|tombstone| tombstone.encode(&mut out));
+        (!self.0.is_empty()).then_some(out)
     }
 
     /// The tombstones.
@@ -109,16 +129,6 @@ impl Deleted {
     /// Divides a range into ascending parts, within each of which the same writes are hidden.
     #[must_use]
     pub fn divide(&self, range: &SortRange) -> Vec<SortRange> {
-        let bounds = self.0.iter().flat_map(|it| it.range.end.iter().chain([&it.range.start]));
-        let mut starts =
-            Vec::from_iter(bounds.chain([&range.start]).filter(|it| range.contains(it)));
-        starts.sort_unstable();
-        starts.dedup();
-        let ends = starts.iter().skip(1).map(|&next| Some(next.clone())).chain([range.end.clone()]);
-        starts
-            .iter()
-            .zip(ends)
-            .map(|(&start, end)| SortRange { start: start.clone(), end })
-            .collect()
+        range.divided_by(self.0.iter().map(|it| &it.range))
     }
 }

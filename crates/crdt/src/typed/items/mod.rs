@@ -5,13 +5,15 @@
 
 mod deleted;
 mod range;
+mod trims;
 
 use bytes::Bytes;
 use meridian_types::{ConflictPolicy, Millis};
 
 pub use self::deleted::{Deleted, RangeTombstone};
 pub use self::range::SortRange;
-use super::{Kind, Subkey};
+pub use self::trims::{Trim, TrimLog};
+use super::{Kind, Subkey, TOMBSTONE_EXPIRY};
 use crate::{DotSet, Entry, Row};
 
 /// The maximum size of a sort key.
@@ -90,6 +92,12 @@ pub fn visible<'r>(
     let last =
         values().map(|it| (it.stamp, it.dot)).max().filter(|_| policy == ConflictPolicy::Lww);
     values().filter(move |it| it.is_visible(now) && last.is_none_or(|(_, dot)| it.dot == dot))
+}
+
+/// Whether an entry is the tombstone of a [sweep](super::Rewrite::sweeping).
+#[must_use]
+pub fn is_sweep(entry: &Entry) -> bool {
+    entry.value.is_none() && entry.expires == Some(TOMBSTONE_EXPIRY)
 }
 
 /// Identifies the [visible] entries of an item.

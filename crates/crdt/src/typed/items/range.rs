@@ -44,6 +44,17 @@ impl SortRange {
         Self { start: (&self.start).max(&other.start).clone(), end }
     }
 
+    /// Divides it into ascending parts at the bounds of other ranges.
+    #[must_use]
+    pub fn divided_by<'a>(&'a self, others: impl Iterator<Item = &'a Self>) -> Vec<Self> {
+        let bounds = others.flat_map(|it| it.end.iter().chain([&it.start]));
+        let mut starts = Vec::from_iter(bounds.chain([&self.start]).filter(|it| self.contains(it)));
+        starts.sort_unstable();
+        starts.dedup();
+        let ends = starts.iter().skip(1).map(|&next| Some(next.clone())).chain([self.end.clone()]);
+        starts.iter().zip(ends).map(|(&start, end)| Self { start: start.clone(), end }).collect()
+    }
+
     /// Whether it has no sort key.
     #[must_use]
     pub fn is_empty(&self) -> bool {

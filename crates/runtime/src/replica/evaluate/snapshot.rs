@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::ops::{Bound, Range};
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Element, Kind, Mask, Selected, Selection, Tally};
+use meridian_crdt::typed::{DeadRows, Element, Kind, Mask, Selected, Selection, Tally};
 use meridian_crdt::{Dot, DotSet, Row, VnodeClock};
 use meridian_evaluator::{Datacenters, Rows, Snapshot};
 use meridian_service::{KeyVersion, RequestError, StreamWriter};
@@ -87,17 +87,24 @@ impl Snapshot for SlotSnapshot<'_, '_> {
         Ok(row)
     }
 
-    fn scan<'a>(
+    fn scan_without<'a>(
         &'a self,
         key: &SlotKey,
         head: (&[u8], Mask),
         range: (Bound<&[u8]>, Option<&[u8]>),
+        dead: DeadRows,
     ) -> Rows<'a> {
-        self.noted(key.clone(), self.slot.scan(key, head, range))
+        self.noted(key.clone(), self.slot.scan_without(key, head, range, dead))
     }
 
-    fn scan_back<'a>(&'a self, key: &SlotKey, mask: Mask, range: &Range<Bytes>) -> Rows<'a> {
-        self.noted(key.clone(), self.slot.scan_back(key, mask, range))
+    fn scan_back<'a>(
+        &'a self,
+        key: &SlotKey,
+        mask: Mask,
+        range: &Range<Bytes>,
+        dead: DeadRows,
+    ) -> Rows<'a> {
+        self.noted(key.clone(), self.slot.scan_back(key, mask, range, dead))
     }
 
     fn is_known_empty(&self, key: &SlotKey, below: Option<Kind>) -> bool {

@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use meridian_crdt::typed::items::{self, Deleted, Position, RangeTombstone};
+use meridian_crdt::typed::items::{self, Deleted, Position, RangeTombstone, TrimLog};
 use meridian_crdt::typed::{Reclaim, Rewrite, TOMBSTONE_EXPIRY};
 use meridian_crdt::{DotSet, Entry, Row};
 use meridian_lsm::Snapshot;
@@ -44,7 +44,7 @@ impl<'a> ItemJudge<'a> {
         match position {
             Position::Item(policy, sort_key) => Ok(self.item(policy, sort_key, row)),
             Position::Deleted if self.deleted.tombstones().is_empty() => Ok(Reclaim::Keep),
-            Position::Deleted if self.judged.rewrites => self.range_tombstones(clock),
+            Position::Deleted if self.judged.rewrites => self.range_tombstones(row, clock),
             Position::Deleted => Ok(Reclaim::Wait),
         }
     }
@@ -71,12 +71,18 @@ impl<'a> ItemJudge<'a> {
             Reclaim::Drop
         } else {
             // Verification would take the absence of a live entry for a loss.
-            Reclaim::Rewrite(Rewrite::deleting(dead.map(|entry| entry.dot).collect()))
+            let is_sweep = dead.clone().all(|entry| hidden.contains(entry.dot));
+            let rewrite = if is_sweep { Rewrite::sweeping } else { Rewrite::deleting };
+            Reclaim::Rewrite(rewrite(dead.map(|entry| entry.dot).collect()))
         }
     }
 
     /// A range tombstone goes once every replica has the writes that replaced what it hides.
-    fn range_tombstones(&self, clock: impl Fn() -> DotSet) -> Result<Reclaim, StoreError> {
+    fn range_tombstones(
+        &self,
+        row: &Row,
+        clock: impl Fn() -> DotSet,
+    ) -> Result<Reclaim, StoreError> {
         let (stable, mut left) = (self.judged.horizon.stable(), Deleted::default());
         for tombstone in self.deleted.tombstones() {
             match &tombstone.swept {
@@ -87,9 +93,10 @@ impl<'a> ItemJudge<'a> {
                 _ => left.add(tombstone.clone()),
             }
         }
+        let log = TrimLog::of(row).map_err(self.table.undecodable(&self.partition))?;
         Ok(match left == self.deleted {
             true => Reclaim::Wait,
-            false => Reclaim::Rewrite(Rewrite::assigning(left.to_value())),
+            false => Reclaim::Rewrite(Rewrite::assigning(log.into_value(&left))),
         })
     }
 

@@ -12,6 +12,7 @@ use super::repair::Joiner;
 use crate::cache::ChangedRow;
 use crate::error::StoreError;
 use crate::mint::hlc::HlcBounds;
+use crate::tables::skip_cleared::holds_range_tombstones;
 use crate::tables::table::Place;
 use crate::vnode::gc_state::passes;
 use crate::vnode::locks::Vnodes;
@@ -218,9 +219,13 @@ impl<'a> JoinBatch<'a> {
             joiner.retired.refuse_fenced(vnode, &news)?;
             if after != before {
                 vnode.put_row(batch, &place, &after)?;
-                if place.table.may_clear(&place.key)? {
+                if place.table.may_clear(&place.key)? || holds_range_tombstones(&place.key) {
                     // Unlike a write, a join can shrink a mask.
-                    joiner.caches.dead_ranges().take(place.vnode, place.table.def.id, &place.key);
+                    joiner.caches.dead_ranges().clear_key(
+                        place.vnode,
+                        place.table.def.id,
+                        &place.key,
+                    );
                 }
                 note_collected(joiner, batch, vnode, &place, (&before, &after))?;
             }
