@@ -20,6 +20,7 @@ mod notifications;
 mod races;
 mod rights;
 mod scripts;
+mod sorted_ranges;
 mod streams;
 mod trimming;
 mod watching;

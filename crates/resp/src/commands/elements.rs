@@ -133,18 +133,30 @@ pub(crate) fn store_collection(
 ) -> Parsed {
     keys.push(destination.clone());
     Plan::on_keys(keys, Flags::UPDATE, async move |db, keys| {
-        let (sources, mut attempts) = (&keys[..keys.len() - 1], 0);
-        loop {
-            let (reader, guard) = db.guard_if_read(&destination, sources).await?;
-            let steps = steps(reader.elements_of_each(sources, kinds).await?);
-            let count = Reply::count(steps.len());
-            if db.replace(&destination, &guard, steps).await? {
-                return Ok(count);
-            }
-            db.back_off(&mut attempts).await?;
-        }
+        let (sources, steps) = (&keys[..keys.len() - 1], &steps);
+        let read = |db| async move { Db::elements_of_each(db, sources, kinds).await.map(steps) };
+        store_result(db, &destination, sources, read).await
     })
     .into()
+}
+
+/// Replaces a key with the members that `read` makes of its sources, and counts them.
+pub(crate) async fn store_result<'a, F: Future<Output = Result<Vec<Step>>>>(
+    db: Db<'a>,
+    destination: &Bytes,
+    sources: &[Bytes],
+    read: impl Fn(Db<'a>) -> F,
+) -> Replied {
+    let mut attempts = 0;
+    loop {
+        let (reader, guard) = db.guard_if_read(destination, sources).await?;
+        let steps = read(reader).await?;
+        let count = Reply::count(steps.len());
+        if db.replace(destination, &guard, steps).await? {
+            return Ok(count);
+        }
+        db.back_off(&mut attempts).await?;
+    }
 }
 
 /// Reads members through the key's index; `None` if the whole collection must be read instead.

@@ -40,6 +40,7 @@ pub(crate) mod shared;
 pub(crate) mod sort;
 pub(crate) mod sorted_algebra;
 pub(crate) mod sorted_range;
+mod sorted_reads;
 pub(crate) mod sorted_sets;
 pub(crate) mod spec;
 pub(crate) mod streams;

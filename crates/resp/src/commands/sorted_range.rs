@@ -5,7 +5,6 @@ use std::ops::{Bound, RangeBounds};
 
 use meridian_crdt::typed::{Selection, Span};
 
-use super::elements::read_indexed;
 use super::prelude::*;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -74,7 +73,7 @@ impl SortedRange {
 
     /// The range as a read of the key's index, which may start at the other end. A count of
     /// `u64::MAX` stands for all members of the span.
-    fn selection(&self) -> Option<Selection> {
+    pub(super) fn selection(&self) -> Option<Selection> {
         let length = |from: i64, to: i64| to.saturating_sub(from).saturating_add(1);
         let (span, reversed, (skip, count)) = match self.span {
             Interval::Ranks(from, to) if from >= 0 && to >= from => {
@@ -83,6 +82,11 @@ impl SortedRange {
             Interval::Ranks(from, to) if to < 0 && to >= from => {
                 (Span::All, !self.reversed, (-1 - to, length(from, to)))
             }
+            // A partial index can serve either end of these.
+            Interval::Scores(
+                Bound::Included(f64::NEG_INFINITY),
+                Bound::Included(f64::INFINITY),
+            ) => (Span::All, self.reversed, self.limit.unwrap_or((0, -1))),
             Interval::Scores(min, max) => {
                 (Span::Scores(min, max), self.reversed, self.limit.unwrap_or((0, -1)))
             }
@@ -92,23 +96,16 @@ impl SortedRange {
         Some(Selection { span, reversed, skip, count })
     }
 
-    /// Reads the range, through the index if one request can return it.
-    pub(crate) async fn read(&self, db: Db<'_>, key: &Bytes) -> Result<Vec<Scored>> {
-        if let Some(mut selection) = self.selection() {
-            let Selection { reversed, skip, count, .. } = selection;
-            if count == u64::MAX {
-                selection.count = Selection::MAX_COUNT;
-            }
-            if let Some(mut found) = read_indexed(db, key, Kind::SortedSet, selection).await?
-                && found.count.saturating_sub(skip).min(count) <= Selection::MAX_COUNT
-            {
-                if reversed != self.reversed {
-                    found.elements.reverse();
-                }
-                return Ok(scored_members(found.elements));
-            }
-        }
-        Ok(self.of(scored_members(db.elements(key, &[Kind::SortedSet]).await?)))
+    /// Whether it selects nothing from any set.
+    pub(super) fn is_empty(&self) -> bool {
+        self.span == Interval::Empty || self.limit.is_some_and(|(offset, _)| offset < 0)
+    }
+
+    /// Whether it selects all members of any set.
+    pub(super) fn is_everything(&self) -> bool {
+        use Bound::Unbounded;
+        matches!(self.span, Interval::Ranks(0, -1) | Interval::Lex(Unbounded, Unbounded))
+            && self.limit.is_none()
     }
 }
 

@@ -7,10 +7,11 @@ use meridian_service::StepOutcome;
 
 use super::elements::{
     cardinality, change_key, change_number, count_added, count_removed, get_element, get_elements,
-    random_elements, read_indexed, steps_of, store_collection,
+    random_elements, read_indexed, steps_of, store_result,
 };
 use super::prelude::*;
 use super::sorted_range::{Interval, Scored, SortedRange, scored_members};
+use super::sorted_reads::SortedSet;
 use crate::codec::args::parse_float;
 
 const NAN_SCORE: &str = "resulting score is not a number (NaN)";
@@ -105,15 +106,9 @@ pub(super) fn zrandmember(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
 }
 
 fn count(args: Args<'_>, interval: Interval) -> Parsed {
-    Plan::on_key(args.bytes(1), Flags::FIELD, async move |db, key| {
-        if let Interval::Scores(min, max) = interval {
-            let selection =
-                Selection { span: Span::Scores(min, max), reversed: false, skip: 0, count: 0 };
-            if let Some(found) = read_indexed(db, &key, Kind::SortedSet, selection).await? {
-                return Ok(Reply::count(found.count));
-            }
-        }
-        Ok(Reply::count(SortedRange::all(interval).read(db, &key).await?.len()))
+    let flags = Flags::FIELD | Flags::ATOMIC.when(matches!(interval, Interval::Lex(..)));
+    Plan::on_key(args.bytes(1), flags, async move |db, key| {
+        SortedSet { db, key: &key }.count(interval).await.map(Reply::count)
     })
     .into()
 }
@@ -135,7 +130,8 @@ fn rank(args: Args<'_>, reversed: bool) -> Parsed {
             Some(found) => scored_members(found.elements).pop().map(|it| (found.count, it)),
             None => {
                 let all = SortedRange { span: Interval::Ranks(0, -1), reversed, limit: None };
-                (0..).zip(all.read(db, &key).await?).find(|(_, (name, _))| *name == member)
+                let members = SortedSet { db, key: &key }.read(&all).await?;
+                (0..).zip(members).find(|(_, (name, _))| *name == member)
             }
         };
         Ok(match found {
@@ -235,8 +231,11 @@ fn range_from(
 
 fn range(args: Args<'_>, by: By, reversed: bool, is_legacy: bool) -> Parsed {
     let (range, with_scores) = range_from(args, 1, by, reversed, is_legacy)?;
+    let command = args.raw();
     Plan::on_key(args.bytes(1), Flags::FIELD, async move |db, key| {
-        Ok(members_reply(range.read(db, &key).await?, with_scores))
+        SortedSet { db, key: &key }
+            .reply(&range, &command, |it| members_reply(it, with_scores))
+            .await
     })
     .into()
 }
@@ -279,7 +278,8 @@ pub(super) fn zremrangebylex(_: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
 
 fn remove(args: Args<'_>, interval: Interval) -> Parsed {
     Plan::on_key(args.bytes(1), Flags::UPDATE, async move |db, key| {
-        let (members, mut removed) = (SortedRange::all(interval).read(db, &key).await?, 0);
+        let members = SortedSet { db, key: &key }.read(&SortedRange::all(interval)).await?;
+        let mut removed = 0;
         for members in members.chunks(db.limits().data.batch_keys) {
             let steps =
                 members.iter().map(|it| Step::new(Operation::Unscore(it.0.clone()))).collect();
@@ -295,9 +295,12 @@ pub(super) fn zrangestore(_: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     let (range, false) = range_from(args, 2, By::Rank, false, false)? else {
         return Err(CommandError::Syntax);
     };
-    store_collection(args.bytes(1), vec![args.bytes(2)], &[Kind::SortedSet], move |all| {
-        score_steps(range.of(scored_members(all.into_iter().flatten())))
+    Plan::on_keys(vec![args.bytes(2), args.bytes(1)], Flags::UPDATE, async move |db, keys| {
+        let (key, range) = (&keys[0], &range);
+        let steps = |db| async move { SortedSet { db, key }.read(range).await.map(score_steps) };
+        store_result(db, &keys[1], &keys[..1], steps).await
     })
+    .into()
 }
 
 pub(crate) fn score_steps(members: Vec<Scored>) -> Vec<Step> {

@@ -7,6 +7,7 @@
 //!
 //! What does not fit is left out at the other end: the lowest scores are enough for who takes the lowest,
 //! and of a set the lowest hashes are as good as any. When they are used up, the rows are looked at again.
+//! For a range of scores, the members before the range are left out first.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -46,6 +47,8 @@ pub(crate) struct Order {
     until: Option<Member>,
     /// Whether they are taken from the highest on: what does not fit goes at the other end.
     reversed: bool,
+    /// The score at which the last selection started. Members before it go first.
+    anchor: Option<u64>,
     /// The look at all rows that is under way, and what came (or went) since it began.
     begun: Option<u64>,
     changes: Vec<(Element, bool)>,
@@ -63,6 +66,7 @@ impl Order {
             from: None,
             until: None,
             reversed,
+            anchor: None,
             begun: None,
             changes: Vec::new(),
             changes_bytes: 0,
@@ -111,13 +115,42 @@ impl Order {
     fn fit(&mut self, bytes: usize) {
         while self.members.bytes() > bytes {
             let ranked = &mut self.members.ranked;
-            if self.reversed {
-                ranked.pop_first();
-                self.from = ranked.from(0).next().cloned();
+            let drops_lowest = match (self.anchor, self.reversed) {
+                (None, reversed) => reversed,
+                (Some(anchor), false) => ranked.from(0).next().is_some_and(|it| it.0 < anchor),
+                (Some(anchor), true) => ranked.last().is_some_and(|it| it.0 <= anchor),
+            };
+            if drops_lowest {
+                let successor = |(place, name): Member| (place, [&name[..], &[0]].concat().into());
+                self.from = ranked.pop_first().map(successor);
             } else {
                 self.until = ranked.pop_last();
             }
         }
+    }
+
+    /// Whether a new partial index of a sorted set would serve a selection better than this one.
+    pub(crate) fn should_move(&self, selection: &Selection) -> bool {
+        let len = self.members.ranked.len();
+        match &selection.span {
+            Span::Random { .. } | Span::Member(_) => false,
+            _ if self.is_whole() => false,
+            // The next pages of a long range cannot move the index.
+            Span::All if self.is_drained() => true,
+            Span::All => {
+                !self.has(selection) && selection.skip.saturating_add(selection.count) <= len as u64
+            }
+            Span::Scores(min, max) => {
+                let closed = |bound: &Bound<f64>| score_at(bound).map_or(*bound, Bound::Included);
+                let is_too_wide =
+                    || self.members.between(&closed(min), &closed(max)).len() > len / 8 * 7;
+                !self.has_scores(min, max) && (self.is_drained() || !is_too_wide())
+            }
+        }
+    }
+
+    fn is_drained(&self) -> bool {
+        self.members.bytes() < ORDER_BYTES / 2
     }
 
     /// Of a key that has just lost all its elements; `None` where what was there is not known.
@@ -138,21 +171,15 @@ impl Order {
         selection: &Selection,
         named: Option<&Element>,
     ) -> Option<Selected> {
-        let has_range = match &selection.span {
-            Span::Scores(min, max) => self.has_scores(min, max),
-            _ => self.has(selection),
-        };
+        let has_range = self.has(selection);
         if has_range && selection.count > 0 {
-            self.reversed = selection.reversed;
+            (self.reversed, self.anchor) = (selection.reversed, anchor_of(selection));
         }
         has_range.then(|| self.members.select(selection, named))
     }
 
     fn has_scores(&self, min: &Bound<f64>, max: &Bound<f64>) -> bool {
-        let place = |bound: &Bound<f64>| match bound {
-            Bound::Included(score) | Bound::Excluded(score) => Some(by_score(*score)),
-            Bound::Unbounded => None,
-        };
+        let place = |bound| score_at(bound).map(by_score);
         self.from.as_ref().is_none_or(|from| place(min).is_some_and(|min| from.0 < min))
             && self.until.as_ref().is_none_or(|end| place(max).is_some_and(|max| max < end.0))
     }
@@ -167,12 +194,25 @@ impl Order {
             Span::All if selection.reversed => self.until.is_none(),
             Span::All => self.from.is_none(),
             Span::Random { .. } => true,
-            Span::Scores(..) | Span::Member(_) => false,
+            Span::Scores(min, max) => return self.begun.is_none() && self.has_scores(&min, &max),
+            Span::Member(_) => false,
         };
         let wanted = selection.skip.saturating_add(selection.count);
         self.is_whole()
             || self.begun.is_none() && reaches && self.members.ranked.len() as u64 >= wanted
     }
+}
+
+const fn score_at(bound: &Bound<f64>) -> Option<f64> {
+    match bound {
+        Bound::Included(score) | Bound::Excluded(score) => Some(*score),
+        Bound::Unbounded => None,
+    }
+}
+
+fn anchor_of(selection: &Selection) -> Option<u64> {
+    let Span::Scores(min, max) = &selection.span else { return None };
+    score_at(if selection.reversed { max } else { min }).map(by_score)
 }
 
 /// The stored form of a list's index.
@@ -349,7 +389,9 @@ impl MemberIndexes {
         selection: &Selection,
     ) -> Option<u64> {
         let mut kept = self.kept.lock();
-        if kept.orders.get(key).is_some_and(|order| order.has(selection)) {
+        let is_sorted = key.1.last() == Some(&(Kind::SortedSet as u8));
+        let known = kept.orders.get(key).filter(|order| order.has(selection));
+        if known.is_some_and(|order| !(is_sorted && order.should_move(selection))) {
             return None;
         }
         kept.take(key);
@@ -420,7 +462,7 @@ pub(crate) struct Found(Order);
 
 impl Found {
     pub(crate) fn new(vnode: (KeyspaceId, VnodeId), selection: &Selection) -> Self {
-        Self(Order::new(vnode, selection.reversed))
+        Self(Order { anchor: anchor_of(selection), ..Order::new(vnode, selection.reversed) })
     }
 
     pub(crate) fn add(&mut self, subkey: &Subkey, row: &Row) -> Result<(), DecodeError> {
@@ -469,6 +511,29 @@ mod tests {
             order.note(beyond.clone(), true);
             wanted.into_iter().for_each(|n| order.note(member(n), false));
             assert!(!order.has(&first(reversed, MOST)) && !members(&order).contains(&beyond));
+        }
+    }
+
+    #[test]
+    fn a_partial_index_moves_once_to_any_range_of_scores_that_fits() {
+        for reversed in [false, true] {
+            let scores = |min, max| Selection {
+                span: Span::Scores(Bound::Excluded(min), Bound::Included(max)),
+                ..first(reversed, 1)
+            };
+            let build = |selection: &Selection| {
+                let mut order = Found::new(VNODE, selection).into_order();
+                (0..3_000).for_each(|n| order.note(member(n * 7 % 3_000), true));
+                assert!(!order.should_move(selection));
+                order
+            };
+            let (middle, wide) = (scores(1_200.5, 1_800.5), scores(5.0, 2_990.0));
+            let mut order = build(&wide);
+            assert!(order.select(&wide, None).is_none() && order.should_move(&middle));
+            let mut order = build(&middle);
+            let members = vec![member(if reversed { 1_800 } else { 1_201 })];
+            assert!(order.select(&middle, None) == Some(Selected { members, count: 600 }));
+            assert!(order.should_move(&first(reversed, 1)));
         }
     }
 

@@ -102,7 +102,7 @@ impl Members {
         self.ranked.rank_of(&(by_score(score) + u64::from(with_equal), Box::default()))
     }
 
-    fn between(&self, min: &Bound<f64>, max: &Bound<f64>) -> Range<usize> {
+    pub(super) fn between(&self, min: &Bound<f64>, max: &Bound<f64>) -> Range<usize> {
         let start = match min {
             Bound::Unbounded => 0,
             Bound::Included(score) => self.before(*score, false),

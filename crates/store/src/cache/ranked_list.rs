@@ -70,6 +70,10 @@ impl Ranked {
         member
     }
 
+    pub(crate) fn last(&self) -> Option<&Member> {
+        self.lists.last()?.last()
+    }
+
     pub(crate) fn pop_first(&mut self) -> Option<Member> {
         (self.len > 0).then(|| self.remove_at(0, 0))
     }

@@ -67,6 +67,10 @@ impl SlotTransaction<'_> {
         let expired =
             self.store.caches.expire_caches((self.table, &mut self.vnode), &key.head, self.now)?;
         let order = match self.store.caches.indexes().borrow(&cache_key) {
+            Some(order) if kind == Kind::SortedSet && order.should_move(selection) => {
+                self.store.caches.indexes().give_back(cache_key, order);
+                return Ok(false);
+            }
             Some(order) => order,
             None => match self.index_inline(key, (kind, selection), &expired)? {
                 Some(order) => order,
