@@ -96,7 +96,7 @@ pub use format::term::IndexTerm;
 pub use gc::peer_reports::{Asked, MAX_EVIDENCE_VNODES};
 pub use gc::tombstones::{Collected, Collecting};
 pub use gc::typed::{Reclaimed, Reclaiming};
-pub use index::{IndexMerge, IndexPage, IndexState};
+pub use index::{IndexMerge, IndexPage, IndexScan, IndexState};
 pub use logs::batchlog::{BatchCounters, BatchError, Batches, MAX_BATCH_BYTES};
 pub use logs::hints::{
     Fulfilment, GroupHint, HINT_WINDOW_MS, Hint, HintCounters, HintError, HintId, HintLimits,

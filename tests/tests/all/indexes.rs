@@ -1,6 +1,7 @@
 //! An index on real processes: its build, a merge function, a crash, a rebuild, a restore and a restart.
 
 use anyhow::Result;
+use meridian_tests::release::rest;
 use meridian_tests::sockets::http;
 use meridian_tests::{Cluster, eventually};
 use serde_json::{Value, json};
@@ -24,10 +25,15 @@ async fn expect(rest: &str, table: &str, level: &str, offset: u32) -> Result<()>
     let get = format!("GET /v1/indexes/app/{table}/age?gte=100&lt=200&consistency={level}");
     let expected = Vec::from_iter((100..200).map(|age| format!("u{}", age - offset)));
     eventually("the query is answered", async || {
-        let Ok((200, _, body)) = http(rest, &get, "") else { return false };
-        let page: Value = serde_json::from_str(&body).unwrap();
-        let keys = page["matches"].as_array().unwrap().iter().map(|it| it["key"].clone());
-        assert_eq!(Vec::from_iter(keys), expected, "{get}");
+        let (mut keys, mut next) = (Vec::new(), Some(get.clone()));
+        // A slow node ends a page early.
+        while let Some(request) = next {
+            let Ok((200, _, body)) = http(rest, &request, "") else { return false };
+            let page: Value = serde_json::from_str(&body).unwrap();
+            keys.extend(page["matches"].as_array().unwrap().iter().map(|it| it["key"].clone()));
+            next = page["next"].as_str().map(|cursor| format!("{get}&cursor={cursor}"));
+        }
+        assert_eq!(keys, expected, "{get}");
         true
     })
     .await
@@ -82,4 +88,20 @@ async fn an_index_follows_its_rows_through_a_crash_a_rebuild_and_a_restore() -> 
     run(&cluster, "dev kill local-1")?;
     run(&cluster, "dev kill local-2")?;
     expect(&third, "users", "ONE", 50).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_values_do_not_use_up_a_page() -> Result<()> {
+    let cluster =
+        Cluster::start_with("one-node", &["replication.request_timeout_ms=60000"]).await?;
+    let node = &cluster.nodes()?[0];
+    run(&cluster, "table create app.users --policy lww --ttl 1s")?;
+    run(&cluster, "index create app.users age --field age")?;
+    import(&cluster, 0)?;
+    run(&cluster, r#"put app.users last {"age":9999} --ttl 1h"#)?;
+    eventually("the first page has the only live key", async || {
+        let page = rest(node, "GET /v1/indexes/app/users/age?limit=1", "");
+        page.is_ok_and(|page| page["matches"][0]["key"] == "last")
+    })
+    .await
 }

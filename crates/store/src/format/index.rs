@@ -15,6 +15,14 @@ const MAX_TERM_BYTES: usize = 1 + (1 << 10);
 /// It sorts before all entries.
 pub(crate) const PROGRESS_KEY: &[u8] = &[0];
 
+/// The entries of rows that got a renewal before its value. No query's range includes them.
+pub(crate) const EARLY_RENEWALS: Range<Bytes> =
+    Bytes::from_static(&[0, 0])..Bytes::from_static(&[BOOLEAN]);
+
+pub(crate) fn early_renewal(key: &[u8]) -> StoredKey {
+    entry(&IndexTerm(StoredKey::new()), key)
+}
+
 /// Marks sort after all entries. Each is this byte, the ID of a merge function, and a row's key.
 pub(crate) const MARKS: &[u8] = &[u8::MAX];
 

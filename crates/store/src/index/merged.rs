@@ -5,14 +5,14 @@
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
-use std::ops::{Bound, Range};
+use std::ops::Bound;
 
 use bytes::Bytes;
 use meridian_crdt::Row;
 use meridian_lsm::WriteBatch;
 use meridian_types::Millis;
 
-use super::{IndexPage, Indexer};
+use super::{IndexPage, IndexScan, Indexer};
 use crate::error::StoreError;
 use crate::format::index::{self, MARKS};
 use crate::format::term::IndexTerm;
@@ -40,26 +40,26 @@ impl Indexer<'_> {
     /// As [`Self::page`], with the entries that the rows in the backlog will get.
     pub(crate) fn merged_page(
         &self,
-        range: Range<Bytes>,
-        limit: usize,
+        wanted: &IndexScan,
         merge: &dyn IndexMerge,
     ) -> Result<Option<IndexPage>, StoreError> {
-        let (marks, snapshot) = {
+        let (marks, view) = {
             let backlog = self.index.backlog.lock();
             if !backlog.is_complete(merge.id().get()) {
                 return Ok(None);
             }
-            (backlog.marks().clone(), self.engine.snapshot())
+            (backlog.marks().clone(), self.view(wanted))
         };
-        let IndexPage { entries, mut last } = self.page_at(range.clone(), limit, &snapshot)?;
+        let IndexPage { entries, mut last } = self.page_at(wanted, &view)?;
         let mut entries = BTreeSet::from_iter(entries);
         for key in marks.iter().map(|mark| index::marked_key(mark)) {
-            let row = self.table.row_at(&self.locate(key).1, &snapshot)?;
+            let row = self.table.row_at(&self.locate(key).1, &view.0)?;
             for entry in self.merged_entries(key, &row, merge, &mut 0) {
-                if range.contains(&entry) && last.as_ref().is_none_or(|last| entry <= *last) {
+                if wanted.range.contains(&entry) && last.as_ref().is_none_or(|last| entry <= *last)
+                {
                     entries.insert(entry);
                 }
-                if entries.len() > limit.max(1) {
+                if entries.len() > wanted.limit.max(1) {
                     entries.pop_last();
                     last = entries.last().cloned();
                 }
@@ -138,10 +138,12 @@ impl Indexer<'_> {
         let row = self.table.row_at(&stored_key, &self.engine.snapshot())?;
         let (mut batch, current) = (WriteBatch::new(), index::mark(merge.id().get(), key));
         batch.delete(tree, mark);
+        let mut entries = Vec::new();
         if row.entries().len() > 1 {
             batch.put(tree, current, b"");
             let digest = row.digest().to_be_bytes();
-            for entry in self.merged_entries(key, &row, merge, bytes) {
+            entries = self.merged_entries(key, &row, merge, bytes);
+            for entry in &entries {
                 batch.put(tree, entry, digest);
             }
         } else {
@@ -151,6 +153,7 @@ impl Indexer<'_> {
         if merge.is_cancelled() || self.table.row_now(&stored_key)? != row {
             return Ok(false);
         }
+        entries.iter().for_each(|entry| self.index.dead.revive(entry));
         locked.write_unseen(batch)?;
         self.index.backlog.lock().remove(mark);
         Ok(true)

@@ -87,7 +87,7 @@ impl Indexer<'_> {
         let (snapshot, mut bytes) = (self.engine.snapshot().uncached(), 0);
         for (entries, found) in (1..).zip(self.index.tree.scan((start, end), &snapshot)) {
             let (entry, digest) = found?;
-            if self.is_current((&entry, &digest), &snapshot, &mut bytes)? {
+            if self.deadline_at((&entry, &digest), &snapshot, &mut bytes)?.is_some() {
                 pace.writes = pace.writes.saturating_sub(WRITES_PER_CHECK);
             } else {
                 self.remove_if_stale(&entry)?;
@@ -111,11 +111,8 @@ impl Indexer<'_> {
             return Ok(());
         }
         let digest = if self.index.is_merged { self.index.tree.get_latest(entry)? } else { None };
-        if self.yields(
-            &key,
-            &self.table.row_now(&stored_key)?,
-            (entry, &digest.unwrap_or_default()),
-        ) {
+        let row = self.table.row_now(&stored_key)?;
+        if self.deadline(&key, &row, (entry, &digest.unwrap_or_default())).is_some() {
             return Ok(());
         }
         let mut batch = WriteBatch::new();

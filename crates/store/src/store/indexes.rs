@@ -1,13 +1,11 @@
 //! Secondary indexes. The settings of a table define them, and a field identifies one.
 
-use std::ops::Range;
-
-use bytes::Bytes;
-use meridian_types::TableId;
+use meridian_types::{Millis, TableId};
 
 use super::Store;
 use crate::error::StoreError;
-use crate::index::{IndexMerge, IndexPage, IndexState};
+use crate::format::index::EARLY_RENEWALS;
+use crate::index::{IndexMerge, IndexPage, IndexScan, IndexState};
 
 impl Store {
     /// The table and field of every index.
@@ -35,14 +33,29 @@ impl Store {
         &self,
         table: TableId,
         field: &str,
-        range: Range<Bytes>,
-        limit: usize,
+        wanted: &IndexScan,
         merge: Option<&dyn IndexMerge>,
     ) -> Result<Option<IndexPage>, StoreError> {
         unless_dropped(self.with_indexer(table, field, |indexer| match merge {
-            Some(merge) => indexer.merged_page(range, limit, merge),
-            None => indexer.page(range, limit),
+            Some(merge) => indexer.merged_page(wanted, merge),
+            None => indexer.page(wanted),
         }))
+    }
+
+    /// Whether this node is sure to have the value of each of its renewals. If not, a value that has
+    /// expired on another replica may be live, and this node has no entry for it.
+    ///
+    /// # Errors
+    /// As [`Self::index_page`].
+    pub fn has_renewed_values(
+        &self,
+        table: TableId,
+        field: &str,
+        now: Millis,
+    ) -> Result<bool, StoreError> {
+        let page =
+            self.index_page(table, field, &IndexScan::new(EARLY_RENEWALS, 1, Some(now)), None)?;
+        Ok(page.is_some_and(|page| page.entries.is_empty() && page.last.is_none()))
     }
 
     /// Indexes the merged values of some rows, unless at most `tolerated` rows wait for that.

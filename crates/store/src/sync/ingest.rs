@@ -301,6 +301,8 @@ pub(crate) fn install_whole(streams: &mut [Ingest<'_>]) -> Result<(), StoreError
         let mut files = Vec::from_iter(ready.iter_mut().map(|(_, it, _)| &mut it.file));
         let installed = Backfilled::install_all(&mut files)?;
         for ((stream, streamed, _lock), is_installed) in ready.into_iter().zip(installed) {
+            // Queries took the entries of these rows for stale.
+            streamed.indexes.iter().for_each(|index| index.dead.clear());
             stream.files.waiting.extend((!is_installed).then_some(streamed));
         }
     }

@@ -10,10 +10,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use meridian_crdt::{Entry, Renewal, VnodeClock};
+use meridian_crdt::{Dot, Entry, Renewal, VnodeClock};
 use meridian_lsm::{Db, Tree, TreeConfig, WriteBatch};
 use parking_lot::Mutex;
 
+use super::dead_entries::DeadEntries;
 use super::merge_backlog::MergeBacklog;
 use super::table::Table;
 use crate::error::StoreError;
@@ -38,6 +39,7 @@ pub(crate) struct Index {
     pub(crate) writes: AtomicU64,
     /// Stale entries that queries have met.
     pub(crate) stale: Mutex<BTreeSet<Bytes>>,
+    pub(crate) dead: DeadEntries,
     /// Held during each step of background work, and taken before any other lock.
     pub(crate) pace: Mutex<Pace>,
 }
@@ -71,6 +73,7 @@ impl Index {
             // The writes before this start may have left stale entries.
             writes: AtomicU64::new(1),
             stale: Mutex::default(),
+            dead: DeadEntries::default(),
             pace: Mutex::default(),
         })
     }
@@ -102,7 +105,10 @@ impl Index {
         let Some(key) = key::plain_key(stored_key) else { return };
         for entry in entries {
             match self.term(entry) {
-                Ok(Some(term)) => batch.put(&self.tree, index::entry(&term, &key), b""),
+                Ok(Some(term)) => self.put(batch, &index::entry(&term, &key)),
+                Ok(None) if absent_versions(entry, entries).any(|dot| !counted.contains(dot)) => {
+                    self.put(batch, &index::early_renewal(&key));
+                }
                 Err(NotJson) if !counted.contains(entry.dot) => {
                     self.not_json.fetch_add(1, Ordering::Relaxed);
                 }
@@ -110,6 +116,17 @@ impl Index {
             }
         }
     }
+
+    fn put(&self, batch: &mut WriteBatch, entry: &[u8]) {
+        self.dead.revive(entry);
+        batch.put(&self.tree, entry, b"");
+    }
+}
+
+/// If `entry` is a renewal, the dots of the values that it names and that `row` lacks.
+pub(crate) fn absent_versions(entry: &Entry, row: &[Entry]) -> impl Iterator<Item = Dot> {
+    let named = entry.renewal().map(|it| Vec::from_iter(it.dots())).unwrap_or_default();
+    named.into_iter().filter(|dot| row.iter().all(|it| it.dot != *dot))
 }
 
 /// All versions of a [`Table`] share this, because a write finds its table before it locks its vnode.
@@ -141,6 +158,20 @@ impl Indexes {
             index.writes.fetch_add(1, Ordering::Relaxed);
             index.add(batch, row, clock);
             index.mark(batch, row.0);
+        }
+    }
+
+    /// Announces a write that may extend the lifetime of a row's stored values without indexing them.
+    pub(crate) fn revive_row(&self, table: &Table, stored_key: &[u8]) {
+        for index in self.list.load().iter().filter(|index| index.dead.is_used()) {
+            let (Some(key), Ok(row)) = (key::plain_key(stored_key), table.row_now(stored_key))
+            else {
+                index.dead.clear();
+                continue;
+            };
+            for term in row.entries().iter().filter_map(|entry| index.term(entry).ok()?) {
+                index.dead.revive(&index::entry(&term, &key));
+            }
         }
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod catalog;
 mod catalog_copy;
+pub(crate) mod dead_entries;
 pub(crate) mod dead_ranges;
 pub(crate) mod dropped;
 pub(crate) mod expired;

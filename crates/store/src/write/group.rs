@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
-use meridian_crdt::{ConflictPolicy, Context, Delta, DotSet, Row, VnodeClock};
+use meridian_crdt::{ConflictPolicy, Context, Delta, DotSet, Renewal, Row, VnodeClock};
 use meridian_lsm::{Commit, WriteBatch};
 use meridian_types::{Hlc, TableId};
 
@@ -196,6 +196,9 @@ fn store_blind(batch: &mut WriteBatch, place: &Place, vnode: &VnodeGuard<'_>, de
         batch.put(&table.tree, &place.key, operand);
     } else {
         batch.merge(&table.tree, &place.key, operand);
+    }
+    if table.indexes.has_any() && delta.entry.expires == Some(Renewal::EXPIRES) {
+        table.indexes.revive_row(table, &place.key);
     }
     vnode.index_values(batch, (table, &place.key), std::slice::from_ref(&delta.entry));
 }

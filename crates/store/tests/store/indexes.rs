@@ -3,8 +3,10 @@
 use std::num::NonZeroU64;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
+use meridian_base::random::SplitMix64;
+use meridian_crdt::Renewal;
 use meridian_lsm::{Db, DbOptions};
-use meridian_store::{IndexMerge, IndexRange, IndexTerm};
+use meridian_store::{IndexMerge, IndexRange, IndexScan, IndexTerm};
 use meridian_types::{OnMergeFault, TableEdit, TableMerge};
 use meridian_vfs::{CrashChoice, Fs};
 
@@ -26,7 +28,12 @@ fn everything() -> IndexRange {
 
 /// The keys in the index on `f`, if it is built.
 pub(super) fn listed(node: &Node, name: &str) -> Option<Vec<String>> {
-    let page = node.store.index_page(table(name), "f", everything().entries(), usize::MAX, None);
+    live(node, name, None)
+}
+
+fn live(node: &Node, name: &str, now: Option<Millis>) -> Option<Vec<String>> {
+    let wanted = IndexScan::new(everything().entries(), usize::MAX, now);
+    let page = node.store.index_page(table(name), "f", &wanted, None);
     let key = |entry| String::from_utf8(IndexRange::key_of(&entry).unwrap().into()).unwrap();
     Some(page.unwrap()?.entries.into_iter().map(key).collect())
 }
@@ -192,6 +199,95 @@ fn the_loss_of_any_sstable_rebuilds_the_index() {
     }
 }
 
+const LATER: Millis = Millis(NOW.0 + 60_000);
+
+/// Gives key `n` a long term, which expires before [`LATER`] if it `is_brief`.
+fn put_long(node: &Node, n: u64, is_brief: bool) -> Minted {
+    let mut put = write(&format!(r#"{{"f":"{n:04}{:200}"}}"#, ""), WriteContext::None);
+    put.expires = is_brief.then(|| NOW.plus(30_000));
+    node.store.mint(&node.row(LWW, &n.to_string()), put, NOW).unwrap()
+}
+
+fn renew(node: &Node, n: u64, until: Option<Millis>) -> Option<Minted> {
+    let (renewal, _) = Renewal::of(&node.read(LWW, &n.to_string()), NOW, until)?;
+    let (value, expires) = (Some(renewal.to_bytes()), Some(Renewal::EXPIRES));
+    let put = LocalWrite { value, expires, ..LocalWrite::default() };
+    Some(node.store.mint(&node.row(LWW, &n.to_string()), put, NOW).unwrap())
+}
+
+#[test]
+fn expired_stale_and_removed_entries_are_passed_once() {
+    for history in ["expired", "stale", "removed"] {
+        let node = indexed();
+        (0..600).for_each(|n| _ = put_long(&node, n, n != 300));
+        node.store.flush().unwrap();
+        (0..600).filter(|n| *n != 300 && history != "expired").for_each(|n| set(&node, n, "null"));
+        while history == "removed" && step(&node) {}
+        let blocks = || {
+            let cache = node.store.stats().engine.cache;
+            cache.hits + cache.misses
+        };
+        let [first, second] = [(); 2].map(|()| {
+            let before = blocks();
+            assert_eq!(live(&node, LWW, Some(LATER)).unwrap(), ["300"]);
+            blocks() - before
+        });
+        assert!(second * 8 < first, "{history}: {first} blocks, then {second}");
+    }
+}
+
+#[test]
+fn writes_renewals_and_an_earlier_time_reveal_skipped_entries() {
+    let (node, mut random) = (indexed(), SplitMix64::new(1));
+    for round in 0..150 {
+        let n = random.below(100);
+        match random.below(6) {
+            0 | 1 => (n / 2..n / 2 + 50).for_each(|n| _ = put_long(&node, n, true)),
+            2 => _ = put_long(&node, n, false),
+            3 => set(&node, n, "null"),
+            _ => _ = renew(&node, n, [None, Some(NOW.plus(9_000))][random.index(2)]),
+        }
+        let now = [None, Some(NOW)].get(random.index(12)).copied().unwrap_or(Some(LATER));
+        let matches = |key: &String| {
+            let row = node.read(LWW, key);
+            row.live(now.unwrap_or(NOW)).any(|it| it.value.as_ref().unwrap().len() > 200)
+        };
+        let expected = Vec::from_iter(numbers(100).unwrap().into_iter().filter(matches));
+        assert_eq!(live(&node, LWW, now).unwrap(), expected, "round {round}");
+    }
+}
+
+#[test]
+fn a_write_that_races_with_the_recording_of_its_range_is_found() {
+    let node = indexed();
+    for n in 0..40 {
+        (0..80).for_each(|n| _ = put_long(&node, n, true));
+        std::thread::scope(|scope| {
+            let reader = scope.spawn(|| live(&node, LWW, Some(LATER)));
+            (0..n).for_each(|_| set(&node, "delay", "null"));
+            put_long(&node, n, false);
+            reader.join().unwrap();
+        });
+        assert_eq!(live(&node, LWW, Some(LATER)).unwrap(), [n.to_string()]);
+    }
+}
+
+#[test]
+fn a_replica_reports_a_renewal_whose_value_it_lacks() {
+    let (one, two) = (indexed(), Node::new(2));
+    define(&two, LWW, Some("f"));
+    let (value, renewal) = (put_long(&one, 0, true), renew(&one, 0, None).unwrap());
+    let is_sure = |node: &Node| node.store.has_renewed_values(table(LWW), "f", LATER).unwrap();
+    two.store.apply(&two.row(LWW, "0"), &renewal.delta, None, NOW).unwrap();
+    let two = two.restarted(3);
+    step(&two);
+    assert!(is_sure(&one) && !is_sure(&two));
+    two.store.apply(&two.row(LWW, "0"), &value.delta, None, NOW).unwrap();
+    assert!(is_sure(&two));
+    assert_eq!(live(&two, LWW, Some(LATER)), numbers(1));
+    assert_eq!(stored(two)[1], (Bytes::from_static(b"\0\x010"), Bytes::new()));
+}
+
 const MERGED: &str = "ks.siblings";
 
 /// Merges siblings into their number.
@@ -221,7 +317,8 @@ fn merge_all(node: &Node) -> usize {
     let (id, range) = (table(MERGED), everything().entries());
     let (mut start, mut count) = (Some(range.start), 0);
     while let Some(from) = start {
-        let page = node.store.index_page(id, "f", from..range.end.clone(), 100, Some(&Count));
+        let wanted = IndexScan::new(from..range.end.clone(), 100, Some(NOW));
+        let page = node.store.index_page(id, "f", &wanted, Some(&Count));
         let page = page.unwrap().unwrap();
         count += page.entries.len();
         start = page.last.map(|last| [&last[..], &[0]].concat().into());

@@ -31,6 +31,8 @@ pub(crate) struct IndexCandidates {
     pub(crate) last: Option<Bytes>,
     /// Keys whose merged values may have no entry on any replica.
     pub(crate) diverged: DivergedKeys,
+    /// Whether a replica may have the renewal of a value that only others have, as an expired one.
+    needs_expired: bool,
 }
 
 impl IndexCandidates {
@@ -62,7 +64,7 @@ impl ReadCoordinator {
             Some((_, Some(seen))) => (seen, level),
             Some((session, None)) => (Vec::new(), session.level_for_folded(level)),
         };
-        let request = ReadIndexRequest {
+        let mut request = ReadIndexRequest {
             keyspace: table.def.keyspace.0,
             table: table.def.id.0,
             field: field.to_owned(),
@@ -72,10 +74,19 @@ impl ReadCoordinator {
             limit: u32::try_from(limit).unwrap_or(u32::MAX),
             class: v1::ReadClass::from(ReadClass::of(asked)).into(),
             merge: self.merger.function_of(&table.def).map(|it| it.version),
+            omit_expired: true,
             ..ReadIndexRequest::default()
         };
         let mut unfinished = Vec::new();
-        let read = self.cover_ring(budget, table, (&request, &seen), asked, &mut unfinished).await;
+        let read = loop {
+            match self.cover_ring(budget, table, (&request, &seen), asked, &mut unfinished).await {
+                Ok(found) if found.needs_expired && request.omit_expired => {
+                    request.omit_expired = false
+                }
+                read => break read,
+            }
+            unfinished.clear();
+        };
         read.map_err(|error| {
             if unfinished.is_empty() || matches!(error, RequestError::OwnersChanged { .. }) {
                 return raised_read_error(level, asked, error);
@@ -146,6 +157,7 @@ impl ReadCoordinator {
                     self.learn_owners(node, table.def.keyspace, &refused);
                     divergence.answered(node, response.clocks, &refused);
                     cover.answered(node, refused);
+                    candidates.needs_expired |= !response.has_renewed_values;
                     candidates.add(response.entries, response.last, request.limit as usize);
                 }
                 Err(refusal) => cover.failed(node, refusal),

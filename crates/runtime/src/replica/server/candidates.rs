@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_coordinator::message::Refusal;
 use meridian_crdt::{Context, VnodeClock};
-use meridian_store::{ChangePage, ChangesSince, IndexMerge, Listing};
+use meridian_store::{ChangePage, ChangesSince, IndexMerge, IndexScan, Listing};
 use meridian_topology::Gate;
 use meridian_types::{Epoch, KeyspaceId, Millis, ReadClass, TableId, VnodeId, VnodeKind};
 use meridian_wire::v1::read_index_response::ChangedKey;
@@ -143,8 +143,15 @@ impl Replica {
                 }
             }
         }
-        let (range, limit) = (request.start.clone()..request.end.clone(), request.limit as usize);
-        match self.store.index_page(table, field, range, limit, merge).map_err(failed)? {
+        let now = request.omit_expired.then(|| self.env.wall());
+        if let Some(now) = now {
+            // Checked first, so that the page has the values that it vouches for.
+            response.has_renewed_values =
+                self.store.has_renewed_values(table, field, now).map_err(failed)?;
+        }
+        let wanted =
+            IndexScan::new(request.start.clone()..request.end.clone(), request.limit as usize, now);
+        match self.store.index_page(table, field, &wanted, merge).map_err(failed)? {
             Some(page) => (response.entries, response.last) = (page.entries, page.last),
             None => response.unfinished = true,
         }
