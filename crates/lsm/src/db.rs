@@ -21,7 +21,7 @@ use crate::key::Seqno;
 use crate::memtable::Memtable;
 use crate::options::{Compaction, DbOptions, MAX_TREES, RateLimit, Tiers, TreeConfig};
 use crate::read::snapshot::Snapshot;
-use crate::recovery::{self, Recovery};
+use crate::recovery::Recovery;
 use crate::stats::{self, DbStats};
 use crate::table::cache::BlockCache;
 use crate::table::metadata::Origin;
@@ -86,7 +86,7 @@ impl Db {
         options: DbOptions,
         trees: Vec<TreeConfig>,
     ) -> Result<(Self, Recovery), Error> {
-        recovery::open(fs, path, options, trees)
+        Self::open_if(fs, path, options, trees, &|_found| Ok(()))
     }
 
     /// The tree of this name, created (durably) if it is not there, with these settings from now

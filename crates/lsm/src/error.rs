@@ -125,3 +125,11 @@ impl Error {
         matches!(self, Self::Corruption { .. })
     }
 }
+
+/// Turns corruption into `None`. Other errors may be transient, so they never count as damage.
+pub(crate) fn unless_corrupt<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(Error::Corruption { .. }) => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -91,9 +91,9 @@ pub enum OnDamage {
     /// Opens with everything of the log that can be read and says in [`crate::Recovery::lost`] what
     /// cannot: for callers that can get it from somewhere else. A damaged table is refused.
     OpenAndReport,
-    /// As [`Self::OpenAndReport`], and without the tables that cannot be opened, which
-    /// [`crate::Recovery::lost_tables`] names. Both are told by every opening until
-    /// [`crate::Db::forget_lost`]. A damaged manifest is refused.
+    /// As [`Self::OpenAndReport`], and rewrites damaged tables without their unreadable blocks,
+    /// whose key ranges are in [`crate::Recovery::lost_tables`]. Every open reports both kinds of
+    /// loss until [`crate::Db::forget_lost`]. A damaged manifest is refused.
     OpenWithoutTables,
 }
 

@@ -291,7 +291,9 @@ fn rot_is_one_bit_of_what_it_says() {
     fresh.crash(Loss::Nothing);
     let found = Life::begin(&fresh, 2).map(|life| {
         let is_told = !life.opened.lost.is_empty() || life.opened.reset_vnodes > 0;
-        is_told || life.store.verify().is_err()
+        let mut files = fresh.data().files().into_iter();
+        let is_salvaged = files.any(|(path, _)| path.extension().is_some_and(|it| it == "damaged"));
+        is_told || is_salvaged || life.store.verify().is_err()
     });
     assert!(found.unwrap_or(true));
 }

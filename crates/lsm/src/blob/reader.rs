@@ -135,11 +135,7 @@ impl BlobFile {
         if at.offset < HEADER as u64 || end.is_none_or(|end| end > self.record.bytes) {
             return Err(corrupt("a blob reference points outside the file"));
         }
-        let (found, value) = read_record(&*self.file, &self.path, at.offset, at.len as usize)?;
-        if *found != *key || value.len() != at.value_len as usize {
-            return Err(corrupt("a blob reference points to another key's value"));
-        }
-        Ok(value)
+        read_value(&*self.file, &self.path, at, key)
     }
 
     /// Reads the whole file and compares it with the manifest.
@@ -158,6 +154,21 @@ impl BlobFile {
     pub(crate) fn each(&self, each: &mut dyn FnMut(u64, RecordHeader, Bytes)) -> Result<(), Error> {
         each_record(&*self.file, &self.path, each)
     }
+}
+
+/// The value of `key` that a reference points to, whatever the state of the rest of the file.
+pub(crate) fn read_value(
+    file: &dyn File,
+    path: &Path,
+    at: Reference,
+    key: &[u8],
+) -> Result<Bytes, Error> {
+    let (found, value) = read_record(file, path, at.offset, at.len as usize)?;
+    if *found != *key || value.len() != at.value_len as usize {
+        let what = "a blob reference points to another key's value";
+        return Err(Error::corruption(path, at.offset, what));
+    }
+    Ok(value)
 }
 
 fn check_header(file: &dyn File, path: &Path) -> Result<(), Error> {

@@ -155,6 +155,9 @@ pub(super) fn place(
         changes.push(Change::AddTable { tree: tree.id(), table: record });
         added.push((level, table.clone()));
     }
+    // The WAL cannot replace this edit. A raised counter, copied to `TREES`, exposes its loss.
+    let table = core.next_table.fetch_add(1, Ordering::Relaxed) + 1;
+    changes.push(Change::NextIds { table, tree: 0 });
     // No table can say that all of them are there. Before the edit: whoever fails behind it cannot
     // take the tables back.
     let records: Vec<_> = tables.iter().map(|table| table.record.clone()).collect();
@@ -164,7 +167,7 @@ pub(super) fn place(
     replace_version(core, tree, &mut manifest, changes, &[], &added)
         .inspect_err(|cause| forsake(tables, cause))?;
     tree.enrollment().ingested();
-    core.unnoted.store(false, Ordering::Relaxed);
+    let _retried_by_next_flush = core.note(&manifest);
     let counters = tree.counters();
     added.iter().for_each(|(level, table)| counters.ingested(*level, table.record.bytes));
     counters.ingested(added.first().map_or(0, |(level, _)| *level), apart);

@@ -20,8 +20,7 @@ use crate::coding::{Decoder, Malformed, put_bytes, put_varint};
 use crate::db::Db;
 use crate::error::Error;
 use crate::key::Seqno;
-use crate::table::format::{self, id_of};
-use crate::version::edit::TableRecord;
+use crate::table::format::id_of;
 use crate::version::manifest::{record, record_at};
 
 const FILE_MAGIC: &[u8; 8] = b"MRDNLST\x01";
@@ -34,7 +33,7 @@ const SUSPECT: &str = ".suspect";
 /// Appended to the name of a file that was taken out of the database.
 const DAMAGED: &str = ".damaged";
 
-/// A table that cannot be opened and was left out: of the keys between `smallest` and `largest`,
+/// An unreadable part of a table, which was left out: of the keys from `smallest` to `largest`,
 /// what was written up to `max_seqno` may be missing, or be as it was before.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostTable {
@@ -42,11 +41,11 @@ pub struct LostTable {
     pub tree: String,
     /// The file, which is kept if there is one, see [`super::Recovery::set_aside`].
     pub file: PathBuf,
-    /// The first key that it held.
+    /// The first key that the part may have held.
     pub smallest: Bytes,
-    /// The last key that it held.
+    /// The last key that the part may have held.
     pub largest: Bytes,
-    /// The newest write in it.
+    /// The newest write in the table.
     pub max_seqno: Seqno,
     /// What was found.
     pub what: String,
@@ -57,48 +56,35 @@ impl std::fmt::Display for LostTable {
         let Self { tree, file, smallest, largest, max_seqno, what } = self;
         write!(
             f,
-            "lost {} ({what}): part of tree {tree}, keys {smallest:02x?} to {largest:02x?}, \
+            "lost data in {} ({what}): part of tree {tree}, keys {smallest:02x?} to {largest:02x?}, \
              sequence numbers up to {max_seqno}",
             file.display()
         )
     }
 }
 
-impl LostTable {
-    pub(super) fn new(dir: &Path, tree: &str, record: &TableRecord, damage: &Error) -> Self {
-        Self {
-            tree: tree.to_owned(),
-            file: format::path(dir, record.id),
-            smallest: record.smallest.clone(),
-            largest: record.largest.clone(),
-            max_seqno: record.max_seqno,
-            what: damage.to_string(),
-        }
-    }
-}
-
 /// Everything that is lost and that nobody has dealt with.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Losses {
-    pub(super) ranges: Vec<LostRange>,
-    pub(super) tables: Vec<LostTable>,
+pub(crate) struct Losses {
+    pub(crate) ranges: Vec<LostRange>,
+    pub(crate) tables: Vec<LostTable>,
 }
 
 impl Losses {
-    pub(super) const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.ranges.is_empty() && self.tables.is_empty()
     }
 
     /// Takes over what is not here already: an opening that was cut off before it changed anything
     /// finds the same again.
-    pub(super) fn add(&mut self, other: Self) {
+    pub(crate) fn add(&mut self, other: Self) {
         for range in other.ranges {
             if !self.ranges.contains(&range) {
                 self.ranges.push(range);
             }
         }
         for table in other.tables {
-            if !self.tables.iter().any(|known| known.file == table.file) {
+            if !self.tables.contains(&table) {
                 self.tables.push(table);
             }
         }
@@ -106,7 +92,7 @@ impl Losses {
 
     /// What earlier openings left. A file that cannot be read says that something was lost and not
     /// what: it is told as a stretch of the log without an end, which stands for anything.
-    pub(super) fn load(fs: &dyn Fs, dir: &Path) -> Result<Self, Error> {
+    pub(crate) fn load(fs: &dyn Fs, dir: &Path) -> Result<Self, Error> {
         let file = path(dir);
         if !fs.exists(&file)? {
             return Ok(Self::default());
@@ -120,7 +106,7 @@ impl Losses {
     }
 
     /// Makes them durable.
-    pub(super) fn save(&self, fs: &dyn Fs, dir: &Path) -> Result<(), Error> {
+    pub(crate) fn save(&self, fs: &dyn Fs, dir: &Path) -> Result<(), Error> {
         let new = dir.join("LOST.new");
         let file = fs.create(&new)?;
         file.append(&self.encode())?;
@@ -198,7 +184,7 @@ fn text(d: &mut Decoder<'_>) -> Result<String, Malformed> {
     String::from_utf8(d.bytes()?.to_vec()).map_err(|_cause| Malformed)
 }
 
-fn with_end(file: &Path, end: &str) -> PathBuf {
+pub(crate) fn with_end(file: &Path, end: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(end);
     name.into()
@@ -244,7 +230,7 @@ pub(super) fn clear_suspects(fs: &dyn Fs, suspects: &BTreeSet<PathBuf>) -> Resul
 
 impl Db {
     /// The next opening with [`crate::OnDamage::OpenWithoutTables`] reads this table or blob file
-    /// whole, and leaves it out if it is damaged: for callers that were told of corruption which
+    /// whole, and salvages it if it is damaged: for callers that were told of corruption which
     /// opening does not see. Whether it is such a file; durable when it returns.
     ///
     /// # Errors

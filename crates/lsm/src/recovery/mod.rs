@@ -6,6 +6,9 @@
 //! what could be read is in tables before they lose the first. With
 //! [`crate::OnDamage::OpenWithoutTables`] so is one with damaged tables; what is lost is durable in
 //! `LOST` before the manifest forgets them.
+//!
+//! INVARIANT: a file that the manifest does not list is deleted only if the manifest is current
+//! (`stale`) and nothing that it needs is damaged. Otherwise the file may be the last copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -15,11 +18,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use meridian_vfs::Fs;
 use parking_lot::{Mutex, RwLock};
 
+use self::files::{Inventory, Opener};
 use self::lost::Losses;
 use self::replay::replay;
-use crate::blob;
-use crate::blob::format::BlobRecord;
-use crate::blob::reader::BlobFile;
+use self::salvage::Salvage;
 use crate::commit::log::Log;
 use crate::compaction::limiter::Limiter;
 use crate::db::{Core, Db, check_config, check_operator, check_options};
@@ -30,19 +32,20 @@ use crate::jobs::Jobs;
 use crate::key::Seqno;
 use crate::options::{DbOptions, OnDamage, TreeConfig};
 use crate::table::cache::BlockCache;
-use crate::table::format::id_of;
-use crate::table::reader::{Garbage, Table};
-use crate::tree::{Shared, Tree};
-use crate::version::edit::{Change, TableRecord};
-use crate::version::levels::Version;
-use crate::version::manifest::Manifest;
-use crate::version::state::{State, TreeState};
+use crate::table::reader::Garbage;
+use crate::tree::{Shared, Tree, View};
+use crate::version::edit::Change;
+use crate::version::manifest::{self, Manifest};
+use crate::version::state::State;
 use crate::version::trees;
 use crate::wal::segment;
 use crate::wal::writer::WalWriter;
 
-mod lost;
+pub(crate) mod files;
+pub(crate) mod lost;
 mod replay;
+pub(crate) mod salvage;
+pub(crate) mod stale;
 
 pub use lost::LostTable;
 pub use replay::LostRange;
@@ -68,7 +71,7 @@ pub struct Recovery {
     /// the opening that found it tells; with [`crate::OnDamage::OpenWithoutTables`] every one, until
     /// [`Db::forget_lost`].
     pub lost: Vec<LostRange>,
-    /// Tables that cannot be read; only with [`crate::OnDamage::OpenWithoutTables`], and told by
+    /// Unreadable parts of tables; only with [`crate::OnDamage::OpenWithoutTables`], and told by
     /// every opening until [`Db::forget_lost`].
     pub lost_tables: Vec<LostTable>,
     /// Files with damage, kept under a second name by this opening or an earlier one until
@@ -76,35 +79,54 @@ pub struct Recovery {
     pub set_aside: Vec<PathBuf>,
 }
 
-pub(crate) fn open(
+impl Db {
+    /// As [`Db::open`], but shows `accept` what is lost before anything is changed.
+    ///
+    /// # Errors
+    /// Those of [`Db::open`] and of `accept`.
+    #[doc(hidden)]
+    pub fn open_if(
+        fs: Arc<dyn Fs>,
+        path: &Path,
+        options: DbOptions,
+        trees: Vec<TreeConfig>,
+        accept: &dyn Fn(&Recovery) -> Result<(), Error>,
+    ) -> Result<(Self, Recovery), Error> {
+        check_options(&options)?;
+        trees.iter().try_for_each(check_config)?;
+        fs.create_dir_all(path)?;
+        sync_name(&*fs, path)?;
+        open(fs, path, options, trees, accept)
+    }
+}
+
+fn open(
     fs: Arc<dyn Fs>,
     dir: &Path,
     options: DbOptions,
     configs: Vec<TreeConfig>,
+    accept: &dyn Fn(&Recovery) -> Result<(), Error>,
 ) -> Result<(Db, Recovery), Error> {
-    check_options(&options)?;
-    configs.iter().try_for_each(check_config)?;
-    fs.create_dir_all(dir)?;
-    sync_name(&*fs, dir)?;
     let lock = fs.lock(&dir.join("LOCK"))?;
     let mut recovery = Recovery::default();
     let (mut state, fresh) = load_state(&*fs, dir, &mut recovery)?;
-    let mut without = Without::of(&*fs, dir, options.on_damage)?;
+    let salvages = options.on_damage == OnDamage::OpenWithoutTables;
+    let suspects = if salvages { lost::suspects(&*fs, dir)? } else { BTreeSet::new() };
     let shared = Arc::new(Shared::new());
     let cache = Arc::new(BlockCache::new(options.block_cache_bytes));
     let garbage = Arc::new(Garbage::default());
-    let open = Openers {
-        fs: &*fs,
-        dir,
-        cache: &cache,
-        garbage: &garbage,
-        suspects: without.suspects.clone(),
-    };
-    let trees = build_trees(&open, &mut state, configs.clone(), &shared, &mut without)?;
+    let is_suspect = &|file: &Path| suspects.contains(file);
+    let open = Opener { fs: &*fs, dir, cache: &cache, garbage: &garbage, is_suspect, salvages };
+    let (trees, damaged) = build_trees(&open, &state, configs.clone(), &shared)?;
     let end = replay(&*fs, dir, &state, &trees, options.on_damage, &mut recovery)?;
     let is_log_damaged = !recovery.lost.is_empty();
     recovery.clean_shutdown |= fresh;
-    without.settle(&*fs, dir, &mut recovery)?;
+    settle_damage(&open, &damaged, &mut state, &mut recovery, accept)?;
+    for tree in trees.values().filter(|tree| damaged.iter().any(|it| it.tree.id == tree.id())) {
+        let strict = Opener { salvages: false, ..open };
+        let version = Arc::new(strict.tree(&state.trees[&tree.id()])?.0);
+        tree.update(|view| View { version: version.clone(), ..view.clone() });
+    }
     recovery.last_seqno = end.last;
     shared.visible.begin(end.last);
 
@@ -116,7 +138,8 @@ pub(crate) fn open(
     }
     let next_table = AtomicU64::new(remove_orphans(&*fs, dir, manifest.state())?);
     let noted = trees::load(&*fs, dir)?;
-    let is_noted = recovery.lost_tables.is_empty()
+    let is_noted = damaged.is_empty()
+        && recovery.lost_tables.is_empty()
         && noted.as_ref().is_some_and(|noted| noted.has_trees_of(manifest.state()));
     let dropped = noted.map_or(0, |noted| noted.state.last_seqno);
     let db = Db {
@@ -148,13 +171,16 @@ pub(crate) fn open(
         db.core.seal_what_is_full()?;
     }
     trim_log(&db.core)?;
-    lost::clear_suspects(&*db.core.fs, &without.suspects)?;
+    lost::clear_suspects(&*db.core.fs, &suspects)?;
     Ok((db, recovery))
 }
 
 /// The manifest's state; and whether there was no database yet.
 fn load_state(fs: &dyn Fs, dir: &Path, recovery: &mut Recovery) -> Result<(State, bool), Error> {
     if let Some(loaded) = Manifest::load(fs, dir)? {
+        if let Some(what) = stale::missing_edits(fs, dir, &loaded)? {
+            return Err(Error::corruption(manifest::path(dir), 0, what));
+        }
         recovery.torn_manifest_bytes = loaded.torn;
         return Ok((loaded.state, false));
     }
@@ -164,142 +190,48 @@ fn load_state(fs: &dyn Fs, dir: &Path, recovery: &mut Recovery) -> Result<(State
     };
     if let Some(name) = fs.list(dir)?.iter().find(|name| is_data(name)) {
         let what = format!("the manifest is missing although {} exists", name.display());
-        return Err(Error::corruption(crate::version::manifest::path(dir), 0, what));
+        return Err(Error::corruption(manifest::path(dir), 0, what));
     }
     Ok((State { next_tree: 1, next_table: 1, ..State::default() }, true))
 }
 
-/// What opens the files that the manifest knows.
-struct Openers<'a> {
-    fs: &'a dyn Fs,
-    dir: &'a Path,
-    cache: &'a Arc<BlockCache>,
-    garbage: &'a Arc<Garbage>,
-    /// Files to read whole.
-    suspects: BTreeSet<PathBuf>,
-}
-
-impl Openers<'_> {
-    fn table(&self, record: &TableRecord) -> Result<Table, Error> {
-        let (cache, garbage) = (self.cache.clone(), self.garbage.clone());
-        let opened = Table::open(self.fs, self.dir, record.clone(), cache, garbage)?;
-        if self.suspects.contains(&crate::table::format::path(self.dir, record.id)) {
-            opened.verify()?;
-        }
-        Ok(opened)
-    }
-
-    fn blob(&self, record: &BlobRecord) -> Result<Arc<BlobFile>, Error> {
-        let opened = BlobFile::open(self.fs, self.dir, *record, self.garbage.clone())?;
-        if self.suspects.contains(&blob::format::path(self.dir, record.id)) {
-            opened.verify()?;
-        }
-        Ok(Arc::new(opened.with_cache(self.cache.clone())))
-    }
-}
-
-/// What to do without files that are damaged.
-struct Without {
-    on_damage: OnDamage,
-    /// Files to read whole.
-    suspects: BTreeSet<PathBuf>,
-    /// What nobody has dealt with yet.
-    losses: Losses,
-    /// Tables and blob files that are damaged, or are of no use without one that is.
-    files: BTreeSet<PathBuf>,
-}
-
-impl Without {
-    fn of(fs: &dyn Fs, dir: &Path, on_damage: OnDamage) -> Result<Self, Error> {
-        let suspects = match on_damage {
-            OnDamage::OpenWithoutTables => lost::suspects(fs, dir)?,
-            OnDamage::Refuse | OnDamage::OpenAndReport => BTreeSet::new(),
-        };
-        let losses = Losses::load(fs, dir)?;
-        Ok(Self { on_damage, suspects, losses, files: BTreeSet::new() })
-    }
-
-    /// The damage, if it can be done without the file; every other error is returned.
-    fn damage<T>(&self, opened: Result<T, Error>) -> Result<Result<T, Error>, Error> {
-        match opened {
-            Err(damage)
-                if damage.is_corruption() && self.on_damage == OnDamage::OpenWithoutTables =>
-            {
-                Ok(Err(damage))
-            }
-            opened => opened.map(Ok),
-        }
-    }
-
-    /// Opens the tables of a tree; those that are damaged leave its state.
-    fn tables(&mut self, open: &Openers<'_>, tree: &mut TreeState) -> Result<Vec<Table>, Error> {
-        let (mut blobs, mut damaged) = (BTreeMap::new(), BTreeMap::new());
-        for record in tree.blobs.values() {
-            match self.damage(open.blob(record))? {
-                Ok(file) => {
-                    file.mark_installed();
-                    blobs.insert(record.id, file);
-                }
-                Err(damage) => {
-                    self.files.insert(blob::format::path(open.dir, record.id));
-                    damaged.insert(record.id, damage);
-                }
-            }
-        }
-        let (mut tables, mut lost) = (Vec::new(), Vec::new());
-        for record in tree.tables.values() {
-            let apart = record.blobs.iter().find_map(|share| damaged.get(&share.file));
-            let opened = match apart {
-                Some(damage) => Err(damage.clone()),
-                None => {
-                    self.damage(open.table(record).and_then(|table| table.with_blobs(&blobs)))?
-                }
-            };
-            match opened {
-                Ok(table) => tables.push(table),
-                Err(damage) => {
-                    let table = LostTable::new(open.dir, &tree.record.name, record, &damage);
-                    self.files.insert(table.file.clone());
-                    self.losses.add(Losses { ranges: Vec::new(), tables: vec![table] });
-                    lost.push(record.id);
-                }
-            }
-        }
-        lost.iter().for_each(|id| drop(tree.tables.remove(id)));
-        if !lost.is_empty() || !damaged.is_empty() {
-            let shares = tree.tables.values().flat_map(|table| &table.blobs);
-            let needed: BTreeSet<u64> = shares.map(|share| share.file).collect();
-            tree.blobs.retain(|id, _| needed.contains(id));
-        }
-        Ok(tables)
-    }
-
-    /// Keeps what is lost, and the damaged files, before anything is changed that would hide it.
-    fn settle(&mut self, fs: &dyn Fs, dir: &Path, recovery: &mut Recovery) -> Result<(), Error> {
-        self.files.extend(recovery.lost.iter().map(|lost| lost.file.clone()));
-        let ranges = std::mem::take(&mut recovery.lost);
-        self.losses.add(Losses { ranges, tables: Vec::new() });
-        if self.on_damage == OnDamage::OpenWithoutTables && !self.losses.is_empty() {
-            self.losses.save(fs, dir)?;
-        }
-        recovery.set_aside = lost::set_aside(fs, dir, &self.files)?;
-        recovery.clean_shutdown &= self.losses.is_empty();
-        let losses = std::mem::take(&mut self.losses);
-        (recovery.lost, recovery.lost_tables) = (losses.ranges, losses.tables);
-        Ok(())
-    }
-}
-
-fn build_trees(
-    open: &Openers<'_>,
+/// Records the losses, salvages the damaged tables and keeps the damaged files, all before a new
+/// manifest hides them.
+fn settle_damage(
+    &Opener { fs, dir, salvages, .. }: &Opener<'_>,
+    damaged: &[Salvage],
     state: &mut State,
+    recovery: &mut Recovery,
+    accept: &dyn Fn(&Recovery) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut kept: BTreeSet<PathBuf> = recovery.lost.iter().map(|it| it.file.clone()).collect();
+    let mut losses = Losses::load(fs, dir)?;
+    let tables = damaged.iter().flat_map(Salvage::losses).collect();
+    losses.add(Losses { ranges: std::mem::take(&mut recovery.lost), tables });
+    recovery.clean_shutdown &= losses.is_empty();
+    (recovery.lost, recovery.lost_tables) = (losses.ranges.clone(), losses.tables.clone());
+    accept(recovery)?;
+    if salvages && !losses.is_empty() {
+        losses.save(fs, dir)?;
+    }
+    if !kept.is_empty() || !damaged.is_empty() {
+        state.next_table = Inventory::take(fs, dir, state)?.next_id;
+        damaged.iter().try_for_each(|table| table.apply(fs, dir, state))?;
+        kept.extend(Inventory::take(fs, dir, state)?.unlisted);
+    }
+    recovery.set_aside = lost::set_aside(fs, dir, &kept)?;
+    Ok(())
+}
+
+/// The trees with their intact tables, and the damaged tables.
+fn build_trees(
+    open: &Opener<'_>,
+    state: &State,
     mut configs: Vec<TreeConfig>,
     shared: &Arc<Shared>,
-    without: &mut Without,
-) -> Result<BTreeMap<String, Tree>, Error> {
-    let contradicted = |what| Error::corruption(crate::version::manifest::path(open.dir), 0, what);
-    let mut trees = BTreeMap::new();
-    for (&id, tree) in &mut state.trees {
+) -> Result<(BTreeMap<String, Tree>, Vec<Salvage>), Error> {
+    let (mut trees, mut damaged) = (BTreeMap::new(), Vec::new());
+    for (&id, tree) in &state.trees {
         let named = configs.iter().position(|config| config.name == tree.record.name);
         let config = match named {
             Some(at) => configs.swap_remove(at),
@@ -308,17 +240,12 @@ fn build_trees(
         if named.is_some() {
             check_operator(&config, Some(&tree.record))?;
         }
-        let mut tables = Vec::new();
-        for table in without.tables(open, tree)? {
-            tree.check_flushed(table.record.id, table.flushed()).map_err(contradicted)?;
-            tables.push((usize::from(table.record.level), Arc::new(table)));
-        }
-        let version = Version::empty().with(&[], &tables);
-        version.check().map_err(contradicted)?;
+        let (version, salvages) = open.tree(tree)?;
+        damaged.extend(salvages);
         let tree = Tree::new(id, config, version, shared.clone());
         trees.insert(tree.name().to_owned(), tree);
     }
-    Ok(trees)
+    Ok((trees, damaged))
 }
 
 /// Removes what no manifest needs: old segments, and tables and blob files that a crash left half
@@ -327,26 +254,11 @@ fn remove_orphans(fs: &dyn Fs, dir: &Path, state: &State) -> Result<u64, Error> 
     for id in segment::list(fs, dir)?.into_iter().filter(|id| *id < state.wal_floor) {
         fs.remove(&segment::path(dir, id))?;
     }
-    let known: BTreeSet<u64> = state
-        .trees
-        .values()
-        .flat_map(|tree| tree.tables.keys().chain(tree.blobs.keys()))
-        .copied()
-        .collect();
-    let mut next = state.next_table;
-    let mut removed = false;
-    for name in fs.list(dir)? {
-        if let Some(id) = id_of(&name).or_else(|| blob::format::id_of(&name)) {
-            next = next.max(id + 1);
-            if !known.contains(&id) {
-                fs.remove(&dir.join(name))?;
-                removed = true;
-            }
-        }
-    }
+    let Inventory { unlisted, next_id, .. } = Inventory::take(fs, dir, state)?;
+    unlisted.iter().try_for_each(|file| fs.remove(file))?;
     // A table that comes back would be taken for one of a version if the manifest is lost.
-    if removed {
+    if !unlisted.is_empty() {
         fs.sync_dir(dir)?;
     }
-    Ok(next)
+    Ok(next_id)
 }

@@ -110,10 +110,17 @@ pub(super) fn replay(
         target.recovery.torn_file = None;
         end.next_segment = end.next_segment.max(segment + 1);
     }
+    // The WAL is synced before a table is listed, so this end is no torn tail.
+    let is_cut = target.last.unwrap_or(state.last_seqno) < flushed(state);
+    if is_cut && target.recovery.lost.iter().all(|lost| lost.before.is_some()) {
+        let (path, at) = (segment::path(dir, target.segment), end.previous_len);
+        let what = "the WAL ends before writes that were flushed";
+        target.damaged(Damage { path: &path, from: at, to: at, what })?;
+    }
     if !target.recovery.lost.is_empty() {
         target.recovery.clean_shutdown = false;
         // Tables may hold writes that the log lost: none of their numbers is given out again.
-        end.last = end.last.max(highest(state));
+        end.last = end.last.max(flushed(state));
     }
     if let Some((_, last)) = readers.last() {
         // A killed process leaves bytes that only the operating system has; from now on the log
@@ -123,12 +130,12 @@ pub(super) fn replay(
     Ok(end)
 }
 
-/// The highest seqno that the manifest knows of.
-fn highest(state: &State) -> Seqno {
+/// The highest seqno that has reached a table.
+fn flushed(state: &State) -> Seqno {
     let of_tree = |tree: &crate::version::state::TreeState| {
         tree.tables.values().map(|table| table.max_seqno).max().unwrap_or(0).max(tree.flushed)
     };
-    state.trees.values().map(of_tree).max().unwrap_or(0).max(state.last_seqno)
+    state.trees.values().map(of_tree).max().unwrap_or(0)
 }
 
 /// Where replayed batches go.

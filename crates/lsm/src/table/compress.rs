@@ -7,12 +7,12 @@ use zstd::zstd_safe::{DCtx, DDict};
 use crate::coding::Malformed;
 use crate::options::{Compression, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 
-const NONE: u8 = 0;
+pub(super) const NONE: u8 = 0;
 const LZ4: u8 = 1;
 const SNAPPY: u8 = 2;
 const ZSTD: u8 = 3;
 /// With the table's dictionary.
-const ZSTD_TRAINED: u8 = 4;
+pub(super) const ZSTD_TRAINED: u8 = 4;
 
 /// Bytes of blocks that a dictionary is trained from, at most: a 64th of a table.
 pub(crate) const SAMPLE_BYTES: usize = 1 << 20;
@@ -111,7 +111,7 @@ impl Dictionary {
 }
 
 /// No block that a writer made is larger: an index of a terabyte, or one largest entry.
-const MAX_RAW: usize = 4 * (MAX_VALUE_BYTES + MAX_KEY_BYTES);
+pub(super) const MAX_RAW: usize = 4 * (MAX_VALUE_BYTES + MAX_KEY_BYTES);
 
 /// Appends `raw`, compressed if that makes it smaller by an eighth; returns the code.
 pub(crate) fn compress(compression: Compression, raw: &[u8], out: &mut Vec<u8>) -> u8 {

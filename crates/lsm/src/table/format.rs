@@ -46,14 +46,24 @@ pub(crate) struct Handle {
     pub(crate) len: u32,
 }
 
+impl Handle {
+    pub(crate) fn end(self) -> u64 {
+        self.offset.saturating_add(u64::from(self.len))
+    }
+}
+
 /// The checksum of a stored block: over payload, compression and raw length, tied to the offset so
 /// that a block read from the wrong place is noticed.
 pub(crate) fn block_checksum(stored: &[u8], offset: u64) -> u32 {
+    crc32c(stored) ^ offset_mask(offset)
+}
+
+pub(super) fn offset_mask(offset: u64) -> u32 {
     let mut fold = [0; 4];
     for (at, byte) in offset.to_le_bytes().into_iter().enumerate() {
         fold[at % 4] ^= byte;
     }
-    crc32c(stored) ^ u32::from_le_bytes(fold)
+    u32::from_le_bytes(fold)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

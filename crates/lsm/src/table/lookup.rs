@@ -207,7 +207,7 @@ impl Table {
     }
 
     /// Reads every data block and every partition, to name the one that is damaged.
-    pub(super) fn read_through(&self) -> Result<(), Error> {
+    pub(crate) fn read_through(&self) -> Result<(), Error> {
         if let Lookup::Parts(parts) = &self.lookup {
             for part in parts.all() {
                 read_raw(&*self.file, &self.path, part.index, None)?;

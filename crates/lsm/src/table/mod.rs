@@ -9,6 +9,7 @@ pub(crate) mod filter_bits;
 pub(crate) mod format;
 pub(crate) mod garbage;
 pub(crate) mod index;
+pub(crate) mod intact;
 pub(crate) mod joined;
 pub(crate) mod lookup;
 pub(crate) mod metadata;

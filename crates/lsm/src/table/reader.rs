@@ -390,7 +390,7 @@ fn read_footer(file: &dyn File, path: &Path, expected: Option<u64>) -> Result<(u
 }
 
 /// Reads, checks and decompresses one block.
-pub(super) fn read_raw(
+pub(crate) fn read_raw(
     file: &dyn File,
     path: &Path,
     handle: Handle,

@@ -170,7 +170,9 @@ fn a_power_cut_while_damage_is_dealt_with_loses_nothing_more() {
         let (db, recovery) = open(&cut, OnDamage::OpenAndReport).unwrap();
         assert_eq!(keys(&db), expected);
         // Whoever was cut off before it heard of the loss still finds the damaged file.
-        assert_eq!(recovery.set_aside.len(), 1);
+        // The table of an interrupted flush is kept too: it may hold what the WAL has lost.
+        let kept = recovery.set_aside.iter().filter(|it| !it.to_string_lossy().contains(".sst"));
+        assert_eq!(kept.count(), 1);
     }
 }
 

@@ -33,6 +33,7 @@ mod reclaim;
 mod removal;
 mod repair;
 mod row_cache;
+mod salvage;
 mod scans;
 mod strategies;
 mod upgrade;

@@ -63,12 +63,12 @@ enum LsmCommand {
     },
     /// Rebuild the manifest after it, or an SSTable, was lost or corrupted.
     ///
-    /// The new manifest is built from the SSTables and the `TREES` file. Unusable SSTables are
-    /// renamed to `<id>.sst.aside`, and a corrupt manifest is kept as `MANIFEST.damaged`. If the
+    /// The new manifest is built from the SSTables and the `TREES` file. Damaged SSTables are
+    /// salvaged and kept as `<id>.sst.aside`, and a corrupt manifest as `MANIFEST.damaged`. If the
     /// order of a tree's SSTables is unknown, they are merged into one run, which needs free space
     /// equal to the tree's size. An interrupted repair can be repeated. The next start replays the
-    /// WAL as usual. If the report says that data may be missing, start the node and run `meridian
-    /// repair verify`.
+    /// WAL as usual. If the report says that data may be missing, the node rebuilds it from other
+    /// replicas.
     Repair {
         /// Storage directory: `data` inside the node's data directory.
         dir: PathBuf,

@@ -5,7 +5,7 @@
 //! written for are in order; a tree in which they are not (tables move down without being written
 //! anew) is merged into one sorted run. The log is replayed by the next opening, as always.
 //!
-//! If the manifest is sound, it is kept, without the tables that are damaged or missing; unless the
+//! If the manifest is sound, it is kept, and its damaged tables are salvaged; unless the
 //! tables prove that it is an older one, or that it says what is not so.
 //!
 //! INVARIANT: nothing is deleted, and what is renamed keeps its id in its name, so that a repair
@@ -27,12 +27,16 @@ use meridian_vfs::Fs;
 use self::judge::{Judged, Verdict, judge};
 use self::survey::Log;
 use crate::blob::reader::BlobFile;
-use crate::care::open_table;
 use crate::compaction::stream::Stream;
 use crate::error::Error;
 use crate::key::{Seqno, ValueKind, kind_of};
 use crate::options::{LEVELS, TreeConfig};
 use crate::read::merge_iter::{Direction, MergeIter, Position, Source};
+use crate::recovery::LostRange;
+use crate::recovery::files::{Inventory, Opener};
+use crate::recovery::lost::{Losses, with_end};
+use crate::recovery::salvage::Salvage;
+use crate::table::cache::BlockCache;
 use crate::table::cursor::TableCursor;
 use crate::table::format;
 use crate::table::metadata::Origin;
@@ -79,8 +83,9 @@ pub struct RepairReport {
     pub trees_known: bool,
     /// The trees.
     pub trees: Vec<RepairedTree>,
-    /// Tables that cannot be used. They get a second ending, `.aside`, and stay until somebody
-    /// removes them. If there are any, data may be missing, and what it deleted may be back.
+    /// Tables that are damaged or cannot be used. Their readable entries are kept if their tree is
+    /// known. They get a second ending, `.aside`, and stay until somebody removes them. If there
+    /// are any, data may be missing, and what it deleted may be back.
     pub set_aside: Vec<SetAside>,
     /// Tables that other tables have replaced, and those of dropped trees: the next opening removes
     /// them.
@@ -113,7 +118,7 @@ impl RepairReport {
 
 /// Writes the manifest of the database in `dir` anew. `trees`: the settings of trees, as for
 /// [`crate::Db::open`]; those of trees that are not listed are taken from what is there. Without
-/// `apply` nothing is changed.
+/// `apply` nothing is changed. Later opens report what was lost, until [`crate::Db::forget_lost`].
 ///
 /// # Errors
 /// [`Error::InvalidArgument`] when there is no database, or a merge operator has to be known and is
@@ -128,7 +133,7 @@ pub fn repair(
     let _lock = fs.lock(&dir.join("LOCK"))?;
     let mut report = RepairReport { trees_known: true, ..RepairReport::default() };
     let mut repair = match Manifest::load(&*fs, dir) {
-        Ok(Some(loaded)) => match survey::contradiction(&*fs, dir, &loaded.state)? {
+        Ok(Some(loaded)) => match survey::contradiction(&*fs, dir, &loaded)? {
             None => keep(fs, dir, loaded.state, &mut report)?,
             Some(what) => {
                 report.manifest = Some(what);
@@ -169,6 +174,9 @@ struct Repair<'a> {
     dropped: Seqno,
     /// Tables that are there and count for nothing.
     obsolete: BTreeSet<u64>,
+    damaged: Vec<Salvage>,
+    /// Whether data may be missing outside the ranges that `damaged` reports.
+    has_unknown_loss: bool,
 }
 
 /// The manifest is sound: everything stays but what is damaged or missing.
@@ -178,35 +186,44 @@ fn keep<'a>(
     mut state: State,
     report: &mut RepairReport,
 ) -> Result<Repair<'a>, Error> {
-    for (&id, tree) in &mut state.trees {
-        let mut lost = Vec::new();
-        for record in tree.tables.values() {
-            let file = format::path(dir, record.id);
-            if !fs.exists(&file)? {
-                report.missing.push(file);
-            } else {
-                match open_table(&*fs, dir, record).and_then(|table| table.verify()) {
-                    Ok(()) => continue,
-                    Err(damage @ Error::Corruption { .. }) => {
-                        report.set_aside.push(SetAside { file, why: damage.to_string() });
-                    }
-                    Err(cause) => return Err(cause),
-                }
-            }
-            lost.push(record.id);
-        }
-        lost.iter().for_each(|table| {
-            tree.tables.remove(table);
-        });
+    let (cache, garbage) = (&Arc::new(BlockCache::new(super::CACHE_BYTES)), &Arc::default());
+    let open = Opener { fs: &*fs, dir, cache, garbage, is_suspect: &|_| true, salvages: true };
+    let mut damaged = Vec::new();
+    for (&id, tree) in &state.trees {
+        damaged.extend(open.tree(tree)?.1);
         report.trees.push(told(id, tree, false, false));
     }
-    if !report.missing.is_empty() || !report.set_aside.is_empty() {
-        // The log need not end where it did when there were all tables.
-        state.closed = None;
-    }
+    report_damaged(&damaged, report);
+    state.next_table = Inventory::take(&*fs, dir, &state)?.next_id;
     let dropped = trees::load(&*fs, dir)?.map_or(0, |noted| noted.state.last_seqno);
     let (blobs, obsolete) = (BTreeMap::new(), BTreeSet::new());
-    Ok(Repair { fs, dir, state, merges: Vec::new(), blobs, dropped, obsolete })
+    Ok(Repair {
+        fs,
+        dir,
+        state,
+        merges: Vec::new(),
+        blobs,
+        dropped,
+        obsolete,
+        damaged,
+        has_unknown_loss: false,
+    })
+}
+
+fn report_damaged(damaged: &[Salvage], report: &mut RepairReport) {
+    for table in damaged {
+        if let Some(tree) = report.trees.iter_mut().find(|tree| tree.id == table.tree.id) {
+            tree.tables -= u64::from(table.readable == 0);
+            tree.entries = tree.entries - table.record.entries + table.readable;
+        }
+        let (file, entries) = (table.path.clone(), table.record.entries);
+        if table.is_missing() {
+            report.missing.push(file);
+        } else {
+            let why = format!("{}; {} of {entries} entries are kept", table.why, table.readable);
+            report.set_aside.push(SetAside { file, why });
+        }
+    }
 }
 
 fn told(id: u32, tree: &TreeState, merged: bool, doubtful: bool) -> RepairedTree {
@@ -245,7 +262,7 @@ fn rebuild<'a>(
         }
     }
     let mut state = trees_of(noted.as_ref(), tables.next, configs, report);
-    let mut obsolete = BTreeSet::new();
+    let (mut obsolete, mut damaged) = (BTreeSet::new(), Vec::new());
     for (&id, table) in &found {
         let file = format::path(dir, id);
         match judged.verdicts.get(&id) {
@@ -257,6 +274,10 @@ fn rebuild<'a>(
                     .or_insert_with(|| unlisted(origin.tree, &origin.name, configs, report));
                 state.next_tree = state.next_tree.max(origin.tree.saturating_add(1));
                 tree.tables.insert(id, table.record.clone());
+                if let Some(why) = tables.partial.get(&id).cloned() {
+                    let table = (&tree.record, &table.record);
+                    damaged.push(Salvage::plan(&*fs, dir, table, &[], why)?);
+                }
                 continue;
             }
             Some(Verdict::Unfinished) => {
@@ -272,9 +293,11 @@ fn rebuild<'a>(
     }
     let dropped = noted.as_ref().map_or(0, |noted| noted.state.last_seqno);
     follow_log(&mut state, &log, dropped, report);
-    let merges = places(&*fs, dir, &mut state, &judged, &tables.blobs, configs, report)?;
+    let merges = places(&*fs, dir, &mut state, &judged, &tables, configs, report)?;
+    let has_unknown_loss = !report.is_complete();
+    report_damaged(&damaged, report);
     let blobs = tables.blobs;
-    Ok(Repair { fs, dir, state, merges, blobs, dropped, obsolete })
+    Ok(Repair { fs, dir, state, merges, blobs, dropped, obsolete, damaged, has_unknown_loss })
 }
 
 /// The trees that are known without their tables.
@@ -346,21 +369,22 @@ fn places(
     dir: &Path,
     state: &mut State,
     judged: &Judged,
-    blobs: &BTreeMap<u64, Arc<BlobFile>>,
+    survey::Tables { blobs, partial, .. }: &survey::Tables,
     configs: &[TreeConfig],
     report: &mut RepairReport,
 ) -> Result<Vec<(u32, TreeConfig)>, Error> {
     let mut merges = Vec::new();
     for (&id, tree) in &mut state.trees {
         let mut tables = Vec::new();
-        for record in tree.tables.values() {
+        for record in tree.tables.values().filter(|record| !partial.contains_key(&record.id)) {
             tables.push((usize::from(record.level), survey::open(fs, dir, record, blobs)?));
         }
         let version = Version::empty().with(&[], &tables);
-        let used = version.blobs().iter().map(|(id, used)| (*id, used.file.record));
-        tree.blobs = used.collect();
+        let shares = tree.tables.values().flat_map(|table| &table.blobs);
+        tree.blobs = shares.filter_map(|it| Some((it.file, blobs.get(&it.file)?.record))).collect();
+        let is_unchecked = tables.len() < tree.tables.len();
         let doubtful = judged.doubtful.contains(&id);
-        let merged = doubtful || version.check().is_err() || !is_ordered(&version)?;
+        let merged = doubtful || is_unchecked || version.check().is_err() || !is_ordered(&version)?;
         if merged {
             let given = configs.iter().find(|config| config.name == tree.record.name).cloned();
             merges.push((id, given.unwrap_or_else(|| tree.record.config())));
@@ -405,14 +429,19 @@ fn is_ordered(version: &Version) -> Result<bool, Error> {
     Ok(true)
 }
 
+fn aside(file: &Path) -> PathBuf {
+    with_end(file, &format!(".{ASIDE}"))
+}
+
 impl Repair<'_> {
     fn apply(&mut self, report: &RepairReport) -> Result<(), Error> {
+        self.record_losses()?;
         for SetAside { file, .. } in &report.set_aside {
-            let mut name = file.clone().into_os_string();
-            name.push(".");
-            name.push(ASIDE);
-            self.fs.rename(file, Path::new(&name))?;
+            if !self.damaged.iter().any(|table| table.path == *file) {
+                self.fs.rename(file, &aside(file))?;
+            }
         }
+        self.salvage(report)?;
         for (id, config) in std::mem::take(&mut self.merges) {
             self.merge(id, &config)?;
         }
@@ -424,6 +453,37 @@ impl Repair<'_> {
             self.fs.hard_link(&path, &second)?;
         }
         Manifest::write(self.fs.clone(), self.dir, self.state.clone()).map(drop)
+    }
+
+    /// The next open must report the losses too: the new manifest will not show them.
+    fn record_losses(&self) -> Result<(), Error> {
+        let file = manifest::path(self.dir);
+        let what = "a repair could not recover all data".to_owned();
+        let unknown = LostRange { file, from: 0, to: 0, after: 0, before: None, what };
+        let mut losses = Losses::load(&*self.fs, self.dir)?;
+        losses.add(Losses {
+            ranges: self.has_unknown_loss.then_some(unknown).into_iter().collect(),
+            tables: self.damaged.iter().flat_map(Salvage::losses).collect(),
+        });
+        if losses.is_empty() { Ok(()) } else { losses.save(&*self.fs, self.dir) }
+    }
+
+    /// Rewrites the damaged tables. The next open deletes unlisted files, so those that are not
+    /// known to be replaced get a second name.
+    fn salvage(&mut self, report: &RepairReport) -> Result<(), Error> {
+        for table in &self.damaged {
+            table.apply(&*self.fs, self.dir, &mut self.state)?;
+            self.obsolete.insert(table.record.id);
+        }
+        if report.is_complete() {
+            return Ok(());
+        }
+        for file in Inventory::take(&*self.fs, self.dir, &self.state)?.unlisted {
+            if !report.replaced.contains(&file) && !self.fs.exists(&aside(&file))? {
+                self.fs.hard_link(&file, &aside(&file))?;
+            }
+        }
+        Ok(())
     }
 
     /// Merges a tree into its deepest level.

@@ -13,14 +13,15 @@ use crate::blob::reader::BlobFile;
 use crate::care::open_table;
 use crate::coding::Decoder;
 use crate::digest::digest;
-use crate::error::Error;
+use crate::error::{Error, unless_corrupt};
 use crate::key::{Seqno, compare, seqno_of};
 use crate::read::merge_iter::Position;
+use crate::recovery::stale::missing_edits;
 use crate::table::cursor::TableCursor;
 use crate::table::format;
 use crate::table::reader::{Garbage, Table, read_metadata};
 use crate::version::edit::TableRecord;
-use crate::version::state::State;
+use crate::version::manifest::Loaded;
 use crate::wal::format::BatchRecord;
 use crate::wal::reader::{Damage, SegmentReader, Sink};
 use crate::wal::segment;
@@ -40,6 +41,8 @@ pub(super) struct Tables {
     /// Cannot be read or attributed; those of earlier repairs as well.
     pub(super) damaged: BTreeSet<u64>,
     pub(super) aside: Vec<SetAside>,
+    /// Those among `found` that have unreadable blocks, and why.
+    pub(super) partial: BTreeMap<u64, String>,
     /// Sound, but for a blob file that is gone.
     pub(super) bereft: BTreeMap<u64, SetAside>,
     pub(super) blobs: BTreeMap<u64, Arc<BlobFile>>,
@@ -62,6 +65,7 @@ pub(super) fn tables(fs: &dyn Fs, dir: &Path) -> Result<Tables, Error> {
         tables.next = tables.next.max(id.saturating_add(1));
         let why = match table(fs, dir, id) {
             Ok(Some(found)) => {
+                tables.partial.extend(damage(fs, dir, &found.record)?.map(|why| (id, why)));
                 let mentioned = found.origin.inputs.iter().chain(&found.origin.replaced);
                 let last = mentioned.max().map_or(0, |last| last.saturating_add(1));
                 tables.next = tables.next.max(last);
@@ -82,6 +86,8 @@ pub(super) fn tables(fs: &dyn Fs, dir: &Path) -> Result<Tables, Error> {
         tables.damaged.insert(id);
         tables.aside.push(SetAside { file: dir.join(name), why });
     }
+    // An interrupted repair leaves a table under both names.
+    tables.damaged.retain(|id| !tables.found.contains_key(id));
     Ok(tables)
 }
 
@@ -90,60 +96,21 @@ pub(super) fn tables(fs: &dyn Fs, dir: &Path) -> Result<Tables, Error> {
 pub(super) fn contradiction(
     fs: &dyn Fs,
     dir: &Path,
-    state: &State,
+    manifest: &Loaded,
 ) -> Result<Option<String>, Error> {
-    let mut missing = BTreeSet::new();
-    for tree in state.trees.values() {
+    for tree in manifest.state.trees.values() {
         for record in tree.tables.values() {
-            if !fs.exists(&format::path(dir, record.id))? {
-                missing.insert(record.id);
-                continue;
-            }
-            match open_table(fs, dir, record) {
-                Ok(table) => {
-                    if let Err(what) = tree.check_flushed(record.id, table.flushed()) {
-                        return Ok(Some(what));
-                    }
-                }
-                Err(Error::Corruption { .. }) => {}
-                Err(cause) => return Err(cause),
+            if let Some(table) = unless_corrupt(open_table(fs, dir, record))?
+                && let Err(what) = tree.check_flushed(record.id, table.flushed())
+            {
+                return Ok(Some(what));
             }
         }
     }
-    let floor = state.wal_floor;
-    let log_is_missing = floor > 0 && !fs.exists(&segment::path(dir, floor))?;
-    for id in fs.list(dir)?.iter().filter_map(|name| format::id_of(name)) {
-        let unknown = state.trees.values().all(|tree| !tree.tables.contains_key(&id));
-        if !unknown || (missing.is_empty() && !log_is_missing) {
-            continue;
-        }
-        let origin = match read_metadata(fs, &format::path(dir, id)) {
-            Ok((meta, _bytes)) => meta.origin,
-            Err(Error::Corruption { .. }) => None,
-            Err(cause) => return Err(cause),
-        };
-        let Some(origin) = origin.filter(|origin| state.trees.contains_key(&origin.tree)) else {
-            continue;
-        };
-        let mut gone = origin.inputs.iter().chain(&origin.replaced);
-        if let Some(gone) = gone.find(|input| missing.contains(input)) {
-            let what = format!(
-                "the manifest lists SSTable {gone:016x}, which SSTable {id:016x} has replaced"
-            );
-            return Ok(Some(what));
-        }
-        if log_is_missing && origin.flushed > state.trees[&origin.tree].flushed {
-            let what = format!(
-                "the manifest needs the missing WAL segment {floor:016x} and does not list \
-             SSTable {id:016x}"
-            );
-            return Ok(Some(what));
-        }
-    }
-    Ok(None)
+    missing_edits(fs, dir, manifest)
 }
 
-/// A table that is sound from end to end; `None`: of version 1.
+/// A table as its metadata describes it; `None`: of version 1.
 fn table(fs: &dyn Fs, dir: &Path, id: u64) -> Result<Option<Found>, Error> {
     let path = format::path(dir, id);
     let (meta, bytes) = read_metadata(fs, &path)?;
@@ -156,12 +123,18 @@ fn table(fs: &dyn Fs, dir: &Path, id: u64) -> Result<Option<Found>, Error> {
             format!("the metadata identifies the file as SSTable {}", record.id),
         ));
     }
-    read_through(Arc::new(open_table(fs, dir, &record)?))
-        .map_err(|cause| match cause {
-            None => Error::corruption(path, 0, "the SSTable's contents do not match its metadata"),
-            Some(cause) => cause,
-        })
-        .map(|()| Some(Found { record, origin }))
+    Ok(Some(Found { record, origin }))
+}
+
+/// What is wrong with a table's blocks, if anything.
+fn damage(fs: &dyn Fs, dir: &Path, record: &TableRecord) -> Result<Option<String>, Error> {
+    let table = open_table(fs, dir, record).map_err(Some);
+    match table.and_then(|table| read_through(Arc::new(table))) {
+        Ok(()) => Ok(None),
+        Err(None) => Ok(Some("the SSTable's contents do not match its metadata".to_owned())),
+        Err(Some(cause)) if cause.is_corruption() => Ok(Some(cause.to_string())),
+        Err(Some(cause)) => Err(cause),
+    }
 }
 
 /// The blob files. What is damaged in one stays an error of those who read it.
@@ -192,6 +165,7 @@ pub(super) fn open(
 
 /// Reads every entry. `Err(None)`: they are not what the record says.
 fn read_through(table: Arc<Table>) -> Result<(), Option<Error>> {
+    table.read_through()?;
     let record = table.record.clone();
     let mut cursor = TableCursor::new(table, false);
     cursor.go(Position::First)?;

@@ -120,12 +120,13 @@ fn a_manifest_without_what_tables_have_replaced_is_an_older_one() {
     let fs = MemFs::new();
     let known = table(&fs, 1, 1, OLDER);
     for (needed, is_older) in [(1, false), (101, true), (201, true), (301, false)] {
-        let mut state = State { next_tree: 2, ..State::default() };
+        let mut state = State { next_tree: 2, next_table: needed + 1, ..State::default() };
         let mut tree = new_tree(TreeRecord::new(1, &TreeConfig::new("t")));
         tree.flushed = 9;
         tree.tables.insert(needed, TableRecord { id: needed, ..known.clone() });
         state.trees.insert(1, tree);
-        let found = survey::contradiction(&fs, DIR.as_ref(), &state).unwrap();
+        let found =
+            survey::contradiction(&fs, DIR.as_ref(), &manifest::Loaded { state, torn: 0 }).unwrap();
         assert_eq!(found.is_some(), is_older, "{needed}: {found:?}");
     }
 }
