@@ -55,8 +55,7 @@ impl Node {
 
 impl Node {
     /// Why the process must restart, if it must. After a failed WAL write or sync, no claim of
-    /// durability can be trusted. A corrupt file is quarantined and its vnodes are rebuilt at the
-    /// next start.
+    /// durability can be trusted. A corrupt file is salvaged at the next start.
     #[must_use]
     pub fn poisoned(&self) -> Option<String> {
         self.subsystems.store.must_stop().or_else(|| self.subsystems.failure())

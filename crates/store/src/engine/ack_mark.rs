@@ -36,6 +36,12 @@ impl PreviousMark {
         is_covered
     }
 
+    /// Whether the mark proves that the WAL has lost writes of `start`, whatever its sync policy.
+    pub(crate) fn is_ahead(&self, start: Option<u64>, recovered: Seqno) -> bool {
+        let mark = self.slot.as_ref().and_then(|slot| slot.load());
+        mark.is_some_and(|[marked, acknowledged]| start == Some(marked) && recovered < acknowledged)
+    }
+
     /// Returns the mark of a new start. The slot keeps its value until [`AckMark::follow`].
     pub(crate) fn renew(self, start: u64) -> Arc<AckMark> {
         Arc::new(AckMark { slot: self.slot, start, highest: Mutex::new(0) })

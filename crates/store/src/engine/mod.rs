@@ -3,6 +3,7 @@
 pub(crate) mod ack_mark;
 pub(crate) mod counters;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -19,8 +20,8 @@ pub(crate) struct Engine {
     ack_mark: Arc<AckMark>,
     syncs_every_write: bool,
     closed: AtomicBool,
-    /// The first reason for a restart.
-    damage: Mutex<Option<String>>,
+    /// The first reason for a restart, and the corrupt file if that is one.
+    damage: Mutex<Option<(String, Option<PathBuf>)>>,
     workers: Mutex<Option<Workers>>,
     driver: Mutex<Option<LogDriver>>,
 }
@@ -85,7 +86,7 @@ impl Engine {
 
     /// Asks for a restart, through [`Self::must_stop`].
     pub(crate) fn request_restart(&self, why: String) {
-        self.damage.lock().get_or_insert(why);
+        self.damage.lock().get_or_insert((why, None));
     }
 
     /// Call this under a vnode or catalog lock, for which closing the store waits.
@@ -118,16 +119,20 @@ impl Engine {
         let mut damage = self.damage.lock();
         let is_noted = self.db.suspect(file)?;
         if is_noted && damage.is_none() {
-            *damage = Some(error.to_string());
+            *damage = Some((error.to_string(), Some(file.to_owned())));
         }
         Ok(is_noted)
+    }
+
+    pub(crate) fn corrupt_file(&self) -> Option<PathBuf> {
+        self.damage.lock().as_ref()?.1.clone()
     }
 
     pub(crate) fn must_stop(&self) -> Option<String> {
         if let Some(error) = self.db.poisoned() {
             return Some(error.to_string());
         }
-        let known = self.damage.lock().clone();
+        let known = self.damage.lock().clone().map(|(why, _)| why);
         known.or_else(|| {
             let failure = StoreError::from(self.db.job_failure()?);
             // If it cannot be noted now, it is at the next look: the job fails until then.

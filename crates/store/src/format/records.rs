@@ -1,6 +1,8 @@
 //! The tree of the store's own records: vnode clocks and states, marks of stamps, the life, the
 //! identity. Keys begin with a kind, values with a version. `docs/formats/store.md` describes them.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use meridian_crdt::{Closing, VnodeClock};
 use meridian_topology::Gate;
@@ -90,6 +92,24 @@ pub(crate) fn table_of_tree(name: &str) -> Option<meridian_types::TableId> {
 /// Whether a key names a vnode's clock.
 pub(crate) fn is_clock(key: &[u8]) -> bool {
     key.first() == Some(&CLOCK)
+}
+
+/// Whether every key of `range` in the clocks tree belongs to one vnode or another.
+pub(crate) fn has_only_vnode_records(range: &RangeInclusive<Bytes>) -> bool {
+    let kind = |key: &Bytes| key.first().copied().unwrap_or(0);
+    (kind(range.start())..=kind(range.end())).all(|it| it == CHECKPOINT || INHERITED.contains(&it))
+}
+
+/// Whether `range` may include a record of the vnode.
+pub(crate) fn has_record_of(
+    range: &RangeInclusive<Bytes>,
+    keyspace: KeyspaceId,
+    vnode: VnodeId,
+) -> bool {
+    INHERITED.into_iter().chain([CHECKPOINT]).any(|kind| {
+        let prefix = key_of(kind, keyspace, vnode);
+        range.contains(&prefix[..]) || range.start().starts_with(&prefix)
+    })
 }
 
 pub(crate) fn clock_key(keyspace: KeyspaceId, vnode: VnodeId) -> [u8; 9] {

@@ -3,7 +3,7 @@
 //! A change is visible at once and durable after [`Durable::sync`]. When a sync fails on a full
 //! disk, the change stays visible and the next successful sync covers it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,11 +11,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use meridian_lsm::{
-    Compression, Db, DbOptions, Error, SyncPolicy, Tree, TreeConfig, Workers, WriteBatch,
+    Compression, Db, DbOptions, Error, OnDamage, SyncPolicy, Tree, TreeConfig, Workers, WriteBatch,
 };
 use meridian_vfs::Fs;
 use parking_lot::Mutex;
 
+use super::losses::{self, LostVotes, report_open};
 use super::{From, MetadataError, MetadataTree, REGISTERS_TREE, Visit};
 
 /// Size of WAL segments and tables. Small files keep replay short and free space in small steps.
@@ -30,6 +31,7 @@ const ENTRY_OVERHEAD: usize = 64;
 #[derive(Debug)]
 pub(crate) struct Durable {
     engine: Engine,
+    lost_votes: LostVotes,
     memtable_bytes: usize,
     trees: Mutex<BTreeMap<String, Arc<DurableTree>>>,
     /// `None` in a simulation, where [`Self::maintain`] runs flushes and compactions.
@@ -40,6 +42,8 @@ pub(crate) struct Durable {
 struct Engine {
     db: Db,
     dir: PathBuf,
+    /// The corrupt files that the next open will salvage.
+    suspects: Arc<Mutex<BTreeSet<PathBuf>>>,
 }
 
 impl Engine {
@@ -49,7 +53,18 @@ impl Engine {
             Error::Stalled { .. } => self.db.job_failure().unwrap_or(cause),
             cause => cause,
         };
+        self.mark_corrupt(&cause);
         MetadataError::of_engine(&self.dir, op, &cause)
+    }
+
+    /// Returns the file, once it is marked. If marking fails, the next error tries again.
+    fn mark_corrupt(&self, cause: &Error) -> Option<PathBuf> {
+        let Error::Corruption { file, .. } = cause else { return None };
+        let mut suspects = self.suspects.lock();
+        if !suspects.contains(file) && self.db.suspect(file).ok()? {
+            suspects.insert(file.clone());
+        }
+        suspects.get(file).cloned()
     }
 }
 
@@ -59,7 +74,25 @@ impl Durable {
         dir: &Path,
         memtable_bytes: usize,
     ) -> Result<Self, MetadataError> {
+        let mut salvaged = BTreeSet::new();
+        loop {
+            let durable = Self::open_engine(Arc::clone(&fs), dir, memtable_bytes)?;
+            // Opening a queue reads it, which finds its bad blocks.
+            let read = durable.names().iter().try_for_each(|name| durable.tree(name).map(drop));
+            let suspect = durable.engine.suspects.lock().first().cloned();
+            if !suspect.is_some_and(|file| salvaged.insert(file)) {
+                return read.map(|()| durable);
+            }
+        }
+    }
+
+    fn open_engine(
+        fs: Arc<dyn Fs>,
+        dir: &Path,
+        memtable_bytes: usize,
+    ) -> Result<Self, MetadataError> {
         let options = DbOptions {
+            on_damage: OnDamage::OpenWithoutTables,
             sync: SyncPolicy::Os,
             block_cache_bytes: memtable_bytes as u64 / 2,
             memtable_total_bytes: memtable_bytes,
@@ -68,14 +101,22 @@ impl Durable {
             subcompactions: 1,
             ..DbOptions::default()
         };
-        let (db, _recovery) = Db::open(fs, dir, options, Vec::new())
-            .map_err(|cause| MetadataError::of_engine(dir, "open it", &cause))?;
-        let engine = Engine { db, dir: dir.to_owned() };
-        Ok(Self { engine, memtable_bytes, trees: Mutex::default(), workers: None })
+        let failed = |cause| MetadataError::of_engine(dir, "open it", &cause);
+        let opened = Db::open_if(fs, dir, options, Vec::new(), &losses::accept);
+        let (db, recovery) = report_open(opened).map_err(failed)?;
+        for lost in &recovery.lost_tables {
+            tracing::error!(%lost, "some hints, pending writes or Paxos votes are unreadable");
+        }
+        let lost_votes = LostVotes::of(recovery);
+        if lost_votes.is_empty() {
+            db.forget_lost().map_err(failed)?;
+        }
+        let engine = Engine { db, dir: dir.to_owned(), suspects: Arc::default() };
+        Ok(Self { engine, lost_votes, memtable_bytes, trees: Mutex::default(), workers: None })
     }
 
     pub(crate) fn with_threads(self) -> Result<Self, MetadataError> {
-        let Engine { db, dir } = &self.engine;
+        let Engine { db, dir, .. } = &self.engine;
         // Two, so that a long compaction never holds up a flush.
         let workers = Workers::start(db, 2)
             .map_err(|cause| MetadataError::failed(dir, "start its threads", cause))?;
@@ -98,7 +139,8 @@ impl Durable {
         let engine = self.engine.clone();
         let tree =
             engine.db.create_tree(config).map_err(|cause| engine.error("open a tree", cause))?;
-        let mut tree = DurableTree { engine, tree, live_bytes: None };
+        let lost = if is_queue { LostVotes::default() } else { self.lost_votes.clone() };
+        let mut tree = DurableTree { engine, tree, lost, live_bytes: None };
         if is_queue {
             let sizes = tree.scan(Bound::Unbounded);
             let sizes = sizes.map(|entry| entry.map(|(key, value)| entry_bytes(&key, &value)));
@@ -125,6 +167,10 @@ impl Durable {
 
     pub(crate) fn failure(&self) -> Option<String> {
         self.engine.db.poisoned().map(|cause| cause.to_string())
+    }
+
+    pub(crate) fn corrupt_file(&self) -> Option<PathBuf> {
+        self.engine.mark_corrupt(&self.engine.db.job_failure()?)
     }
 
     /// Syncs, and frees the space of removed entries. Tombstones are too small to trigger the
@@ -156,10 +202,16 @@ fn entry_bytes(key: &[u8], value: &[u8]) -> u64 {
 pub(crate) struct DurableTree {
     engine: Engine,
     tree: Tree,
+    lost: LostVotes,
     live_bytes: Option<AtomicU64>,
 }
 
 impl DurableTree {
+    fn check_intact(&self, from: From<'_>, last: Option<&[u8]>) -> Result<(), MetadataError> {
+        let failed = |cause| MetadataError::of_engine(&self.engine.dir, "read", &cause);
+        self.lost.check(from, last).map_err(failed)
+    }
+
     fn live_bytes(&self) -> Option<u64> {
         self.live_bytes.as_ref().map(|bytes| bytes.load(Ordering::Relaxed))
     }
@@ -201,6 +253,7 @@ impl DurableTree {
 
 impl MetadataTree for DurableTree {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MetadataError> {
+        self.check_intact(Bound::Included(key), Some(key))?;
         self.tree.get_latest(key).map_err(|cause| self.engine.error("read", cause))
     }
 
@@ -218,11 +271,12 @@ impl MetadataTree for DurableTree {
     fn visit(&self, from: From<'_>, visit: Visit<'_>) -> Result<(), MetadataError> {
         for entry in self.scan(from) {
             let (key, value) = entry?;
+            self.check_intact(from, Some(&key))?;
             if !visit(&key, &value) {
-                break;
+                return Ok(());
             }
         }
-        Ok(())
+        self.check_intact(from, None)
     }
 
     fn last_key(&self) -> Result<Option<Bytes>, MetadataError> {

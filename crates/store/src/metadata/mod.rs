@@ -13,6 +13,7 @@ use bytes::Bytes;
 pub(crate) mod durable;
 mod hint_memory;
 mod hint_tree;
+mod losses;
 mod mem;
 mod migrate;
 pub(crate) mod sled_db;
@@ -20,6 +21,7 @@ mod sled_tier;
 mod tiered;
 
 pub use hint_memory::HintMemory;
+pub(crate) use losses::report_open;
 pub use mem::MemMetadata;
 pub use tiered::SledMetadata;
 
@@ -57,6 +59,11 @@ pub trait Metadata: Send + Sync + Debug {
     /// # Errors
     /// Nothing is known about what was written since the last success; the node must stop.
     fn flush(&self) -> Result<(), MetadataError>;
+
+    /// A corrupt file that blocks compaction until the next start salvages it.
+    fn corrupt_file(&self) -> Option<PathBuf> {
+        None
+    }
 }
 
 /// Metadata could not be read or written.

@@ -125,3 +125,34 @@ proptest! {
         prop_assert_eq!(metadata.unflushed(), unflushed.len());
     }
 }
+
+#[test]
+fn a_bad_block_costs_only_its_hints_and_never_shows_an_older_vote() {
+    use meridian_lsm::{Db, DbOptions, TreeConfig, WriteBatch};
+    use meridian_vfs::{Fs, MemFs};
+
+    let (dir, keys) = (Path::new("/meta"), || (0..2_000u16).map(u16::to_be_bytes));
+    for name in [REGISTERS_TREE, "hints/1"] {
+        let (fs, trees) = (Arc::new(MemFs::new()), vec![TreeConfig::new(name)]);
+        let (db, _) = Db::open(fs.clone(), dir, DbOptions::default(), trees).unwrap();
+        for value in [1, 2] {
+            let mut batch = WriteBatch::new();
+            keys().for_each(|key| batch.put(&db.tree(name).unwrap(), key, [value; 100]));
+            db.write(batch).unwrap();
+            db.flush().unwrap();
+        }
+        db.close().unwrap();
+        let file = dir.join("0000000000000002.sst");
+        fs.flip_bit(&file, fs.open(&file).unwrap().len().unwrap() * 4).unwrap();
+        for _start in 0..3 {
+            let durable = durable::Durable::open(fs.clone(), dir, 1 << 20).unwrap();
+            let tree = durable.tree(name).unwrap();
+            let mut lost = Vec::from_iter(keys().map(|key| tree.get(&key)));
+            lost.retain(|read| !matches!(read, Ok(Some(value)) if value[0] == 2));
+            assert!((1..100).contains(&lost.len()), "{name}: {}", lost.len());
+            assert!(lost.iter().all(|read| read.is_err() == (name == REGISTERS_TREE)));
+            assert_eq!(scan_tree(&*tree, b"").is_err(), name == REGISTERS_TREE);
+        }
+        assert!(!fs.exists(&file).unwrap(), "{name}: the table still blocks compaction");
+    }
+}

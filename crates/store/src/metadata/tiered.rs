@@ -7,7 +7,7 @@
 //! | Paxos state, batchlog, ANY writes and their hints | | all |
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -162,6 +162,10 @@ impl MetadataTrees for SledMetadata {
 }
 
 impl Metadata for SledMetadata {
+    fn corrupt_file(&self) -> Option<PathBuf> {
+        self.0.durable.corrupt_file()
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MetadataError> {
         self.read(|tree| tree.get(key))
     }

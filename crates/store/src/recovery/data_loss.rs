@@ -1,4 +1,4 @@
-//! What a start does about tables and parts of the log that the storage engine has lost (rule 10).
+//! What a start does about blocks and parts of the log that the storage engine has lost (rule 10).
 //!
 //! Where rows are gone, the clock of their vnode claims what is not there. So the vnode begins anew
 //! with an empty clock, and what is left of its rows is loose (`orphans`). A row context covers
@@ -41,9 +41,11 @@ pub(crate) struct Losses {
     pub(crate) told: Vec<String>,
     /// Whether the engine tells of anything, be it of no consequence.
     pub(crate) are_told: bool,
-    /// Whether any vnode may be hurt: what was in memory only, or the clocks themselves.
+    /// Whether any vnode may be hurt: what was in memory only, or the node's own records.
     everywhere: bool,
     spans: Vec<(KeyspaceId, RangeInclusive<u32>)>,
+    /// Lost key ranges of the clocks tree.
+    records: Vec<RangeInclusive<Bytes>>,
 }
 
 /// The tables of a data directory, before there is a store.
@@ -59,18 +61,22 @@ impl Losses {
         recovery: &Recovery,
         catalog: &Catalog,
         count: VnodeCount,
+        splits: u8,
     ) -> Result<Self, StoreError> {
         let ranges = recovery.lost.iter().filter(|range| !range.is_empty());
         let mut losses = Self {
             are_told: !(recovery.lost.is_empty() && recovery.lost_tables.is_empty()),
             told: ranges.map(LostRange::to_string).collect(),
             everywhere: recovery.lost.iter().any(|range| !range.is_empty()),
-            spans: Vec::new(),
+            ..Self::default()
         };
         for lost in &recovery.lost_tables {
             losses.told.push(lost.to_string());
             if lost.tree == CLOCKS_TREE {
-                losses.everywhere = true;
+                let range = lost.smallest.clone()..=lost.largest.clone();
+                // After a split, a lost block may uncover the records of an older ring.
+                losses.everywhere |= splits > 0 || !records::has_only_vnode_records(&range);
+                losses.records.push(range);
                 continue;
             }
             if is_index_tree(&lost.tree) {
@@ -84,7 +90,16 @@ impl Losses {
             let Some(def) = catalog.tables().find(of_table) else {
                 return Err(StoreError::LostWithCatalog { lost: lost.to_string() });
             };
-            losses.spans.push((def.keyspace, vnodes_of(lost, count)));
+            let span = vnodes_of(lost, count);
+            if let Some(told) = losses.told.last_mut() {
+                *told = format!(
+                    "table {}, vnodes {} to {}: {told}",
+                    def.name,
+                    span.start(),
+                    span.end()
+                );
+            }
+            losses.spans.push((def.keyspace, span));
         }
         Ok(losses)
     }
@@ -95,7 +110,7 @@ impl Losses {
     }
 }
 
-/// The vnodes that a lost table had rows of.
+/// The vnodes that a lost range may have had rows of.
 fn vnodes_of(lost: &LostTable, count: VnodeCount) -> RangeInclusive<u32> {
     let vnode = |key: &[u8]| Some(count.vnode_of(key::token_of(key)?).0);
     let first = vnode(&lost.smallest).unwrap_or(0);
@@ -132,9 +147,13 @@ impl Room<'_> {
             indexes::retain(self.db, [])?;
         }
         let mut hurt = BTreeSet::new();
-        if losses.everywhere {
+        if losses.everywhere || !losses.records.is_empty() {
             hurt.extend(vnodes.names());
             hurt.extend(self.vnodes_with_rows()?);
+            hurt.retain(|&(keyspace, vnode)| {
+                let is_lost = |range| records::has_record_of(range, keyspace, vnode);
+                losses.everywhere || losses.records.iter().any(is_lost)
+            });
         }
         for (keyspace, span) in &losses.spans {
             let in_span = |name: &VnodeName| name.0 == *keyspace && span.contains(&name.1.0);

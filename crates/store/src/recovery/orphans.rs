@@ -2,7 +2,7 @@
 //!
 //! Readers of a siblings table do not see an orphan, because its context is lost. A delta or a pull
 //! confirms or removes it. One that remains after a full sync with every replica exists nowhere else,
-//! and gets a new dot.
+//! and gets a new dot, unless the vnode has no other replica.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -58,6 +58,20 @@ impl Orphans<'_> {
             }
         }
         put_stored(batch, &table.tree, key, &Row::new(entries, row.context().clone()));
+        table.indexes.add(batch, (key, &[]), clock);
+        Ok(())
+    }
+
+    /// Confirms the orphans of a sole replica under their own dots, by which the deletes and TTLs of
+    /// collections name them. No peer can mistake such a dot for its lost context.
+    pub(super) fn adopt(
+        &self,
+        batch: &mut WriteBatch,
+        clock: &mut VnodeClock,
+        (table, key): &OrphanedRow,
+    ) -> Result<(), StoreError> {
+        let Some(table) = self.tables.view().tables.get(table).cloned() else { return Ok(()) };
+        table.row_now(key)?.entries().iter().for_each(|entry| _ = clock.insert(entry.dot));
         table.indexes.add(batch, (key, &[]), clock);
         Ok(())
     }

@@ -200,7 +200,10 @@ impl Rebuilds<'_> {
             let mut clock = VnodeClock::clone(locked.clock());
             clock.join(&proven);
             for row in &rows {
-                self.orphans.reissue(&mut batch, &locked, &mut clock, row)?;
+                match others.all.is_empty() {
+                    true => self.orphans.adopt(&mut batch, &mut clock, row)?,
+                    false => self.orphans.reissue(&mut batch, &locked, &mut clock, row)?,
+                }
             }
             locked.join_clock(batch, clock, is_last.then(|| state.clone()))?;
             if !rows.is_empty() {

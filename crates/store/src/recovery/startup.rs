@@ -253,7 +253,7 @@ impl FoundVnodes {
     }
 }
 
-fn range((first, end): ([u8; 1], [u8; 1])) -> (Bound<Bytes>, Bound<Bytes>) {
+pub(crate) fn range((first, end): ([u8; 1], [u8; 1])) -> (Bound<Bytes>, Bound<Bytes>) {
     let key = |key: [u8; 1]| Bytes::copy_from_slice(&key);
     (Bound::Included(key(first)), Bound::Excluded(key(end)))
 }

@@ -1,5 +1,7 @@
 //! Durability, maintenance and failures of the storage engine.
 
+use std::path::PathBuf;
+
 use meridian_lsm::{CacheStats, Commit, LogDriver, RateLimit};
 use meridian_types::{Millis, TableId};
 
@@ -29,7 +31,7 @@ impl Store {
     }
 
     /// Durably marks the corrupt file that an error names, and returns whether it names one. The
-    /// next start checks the file, and rebuilds its rows from other replicas if necessary.
+    /// next start keeps its intact blocks, and restores the rest from other replicas.
     ///
     /// # Errors
     /// The disk refuses: nothing was noted.
@@ -41,7 +43,14 @@ impl Store {
     /// corrupt.
     #[must_use]
     pub fn must_stop(&self) -> Option<String> {
-        self.owners.engine.must_stop()
+        let corrupt = || Some(format!("{} is corrupt", self.corrupt_file()?.display()));
+        self.owners.engine.must_stop().or_else(corrupt)
+    }
+
+    /// The file that the next start will salvage, if that is why the node [must stop](Self::must_stop).
+    #[must_use]
+    pub fn corrupt_file(&self) -> Option<PathBuf> {
+        self.owners.engine.corrupt_file().or_else(|| self.owners.node.metadata().corrupt_file())
     }
 
     /// Blocks until a commit is as durable as the sync policy requires. After a WAL error the node

@@ -22,14 +22,14 @@ use crate::format::records::{
     PROMISED_KEY,
 };
 use crate::gc::peer_reports::PeerReports;
-use crate::metadata::Metadata;
+use crate::metadata::{Metadata, report_open};
 use crate::mint::Minter;
 use crate::node::LocalNode;
 use crate::node::identity::{self, Identity, Life, Record};
 use crate::options::{CLOCKS_MEMTABLE_BYTES, CLOCKS_PER_RECENT, StoreOptions};
 use crate::recovery::data_loss::{Losses, Room};
 use crate::recovery::split::{ClocksTree, count_after};
-use crate::recovery::startup::{FoundVnodes, Opened};
+use crate::recovery::startup::{FoundVnodes, Opened, range};
 use crate::sync::persisted_contexts::{load_contexts, save_contexts};
 use crate::tables::catalog::FoundCatalog;
 use crate::tables::{Tables, TablesConfig, dropped};
@@ -41,7 +41,7 @@ use crate::write::{Derived, Writer};
 
 impl Store {
     /// Opens the store in `dir`, or creates it. `fresh_incarnation` is a random number; `now` the
-    /// wall clock. Without the files that cannot be read: what they held is rebuilt from the other
+    /// wall clock. Without the blocks that cannot be read: what they held is rebuilt from the other
     /// replicas (rule 10).
     ///
     /// # Errors
@@ -72,7 +72,7 @@ impl Store {
                 Ok(opened) => return Ok(opened),
                 Err(damage) => damage,
             };
-            // Found by reading it, not by opening it: the next time it is left out.
+            // Found by reading it, not by opening it: the next time it is salvaged.
             let file = damage.damaged_file().map(Path::to_owned);
             match file {
                 Some(file) if suspects.insert(file.clone()) && db.suspect(&file)? => {}
@@ -128,7 +128,7 @@ impl Start<'_> {
             memtable_bytes: CLOCKS_MEMTABLE_BYTES.min(self.options.memtable_bytes),
             ..TreeConfig::new(CLOCKS_TREE).with_merge(Arc::new(RecordMerge))
         };
-        Ok(Db::open(self.fs.clone(), self.dir, self.options.db(), vec![clocks])?)
+        Ok(report_open(Db::open(self.fs.clone(), self.dir, self.options.db(), vec![clocks]))?)
     }
 
     fn store(&mut self, db: Db, recovery: &Recovery) -> Result<(Store, Opened), StoreError> {
@@ -140,6 +140,7 @@ impl Start<'_> {
         let tree = ClocksTree { db: &db, tree: &clocks };
         self.record.splits = self.record.splits.max(found.splits).max(tree.unfinished()?);
         self.count = count_after(self.options.vnode_count()?, self.record.splits)?;
+        check_records(&db, &clocks)?;
         let last = Life::load(&*self.metadata)?;
         // Lives are closed by their order (rule 13).
         let before = found.ended.iter().copied().chain(last.map(|last| last.incarnation)).max();
@@ -154,10 +155,14 @@ impl Start<'_> {
         let catalog = &found_catalog.all;
         dropped::remove(&db, catalog)?;
         let room = Room { db: &db, clocks: &clocks, catalog, count: self.count };
-        let losses = Losses::of(recovery, catalog, self.count)?;
+        let losses = Losses::of(recovery, catalog, self.count, self.record.splits)?;
         let was_split = self.finish_split(&tree, &found, &losses)?;
         let mut opened = opened(&life, last, &found, recovery, &losses);
         opened.tail_lost &= !has_all_acked || broken(Mutation::KillDropsCache);
+        if previous_mark.is_ahead(same_start, recovery.last_seqno) {
+            tracing::error!(dir = %self.dir.display(), "the WAL has lost its last writes");
+            opened.tail_lost = true;
+        }
         // Even a synced WAL is incomplete in a snapshot of a running node.
         if !(opened.clean || has_all_acked) || opened.data_lost {
             self.metadata.remove(super::node::STARTS_KEY)?;
@@ -386,6 +391,12 @@ fn opened(
         recovered_records: recovery.replayed_batches,
         torn_bytes: recovery.torn_tail_bytes,
     }
+}
+
+/// Reads the records that the node loads once the store is open, when damage would fail its start.
+fn check_records(db: &Db, clocks: &Tree) -> Result<(), StoreError> {
+    let mut votes = clocks.scan(range(records::VOTES), &db.snapshot());
+    Ok(votes.try_for_each(|vote| vote.map(drop))?)
 }
 
 fn clocks_tree(db: &Db) -> Result<Tree, StoreError> {

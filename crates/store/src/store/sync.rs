@@ -240,7 +240,7 @@ impl Store {
         after: Option<&PagePosition>,
         (most, span_bytes): (usize, usize),
     ) -> Result<(Arc<VnodeClock>, Vec<HeldSpan>), StoreError> {
-        self.span_digests().held(keyspace, vnode, after, (most, span_bytes))
+        self.span_digests().held(keyspace, vnode, after, (most, span_bytes), false)
     }
 
     /// Digests the stored rows of a part of a vnode; `None` if the vnode is fresh or rebuilding.
@@ -347,6 +347,19 @@ impl FullPull {
     pub fn is_first_copy(&self) -> bool {
         self.streams_from == Some(VnodeKind::Fresh)
             && lacks_most(&self.store.clock(self.keyspace, self.vnode), &self.peer)
+    }
+
+    /// As [`Store::held`]. A stream also offers its orphans: those that match the peer's snapshot are
+    /// what the stream would store, so a damaged replica fetches only the spans that differ.
+    ///
+    /// # Errors
+    /// As [`Store::held`].
+    pub fn held(
+        &self,
+        after: Option<&PagePosition>,
+        limits: (usize, usize),
+    ) -> Result<(Arc<VnodeClock>, Vec<HeldSpan>), StoreError> {
+        self.store.span_digests().held(self.keyspace, self.vnode, after, limits, self.is_stream())
     }
 
     /// Ends the last SSTable, and returns whether there are any for [`Self::install_together`].

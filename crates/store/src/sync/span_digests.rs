@@ -20,6 +20,7 @@ use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::format::key::PagePosition;
 use crate::tables::Tables;
+use crate::tables::table::has_orphans;
 
 /// Rows of a span, at most.
 const SPAN_ROWS: usize = 1_000;
@@ -41,6 +42,7 @@ impl SpanDigests<'_> {
         vnode: VnodeId,
         after: Option<&PagePosition>,
         (most, span_bytes): (usize, usize),
+        with_orphans: bool,
     ) -> Result<(Arc<VnodeClock>, Vec<HeldSpan>), StoreError> {
         let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
         let (clock, snapshot) = {
@@ -55,7 +57,7 @@ impl SpanDigests<'_> {
         let (Bound::Included(first), end) = self.tables.stored_range(vnode) else {
             return Ok((clock, Vec::new()));
         };
-        let mut holding = Holding::new(&clock, most, span_bytes);
+        let mut holding = Holding::new((!with_orphans).then_some(&*clock), most, span_bytes);
         let span = Span { after, until: None };
         for table in self.tables.of_keyspace(keyspace, None) {
             let Some(range) = span.of(table.def.id, (first.clone(), end.clone())) else { continue };
@@ -79,7 +81,8 @@ impl SpanDigests<'_> {
 
 /// Spans in the making.
 struct Holding<'a> {
-    clock: &'a VnodeClock,
+    /// If given, the spans end before the first entry that it lacks.
+    clock: Option<&'a VnodeClock>,
     most: usize,
     span_bytes: usize,
     spans: Vec<HeldSpan>,
@@ -90,14 +93,14 @@ struct Holding<'a> {
 }
 
 impl<'a> Holding<'a> {
-    fn new(clock: &'a VnodeClock, most: usize, span_bytes: usize) -> Self {
+    fn new(clock: Option<&'a VnodeClock>, most: usize, span_bytes: usize) -> Self {
         let (spans, digest, last) = (Vec::new(), RangeDigest::default(), None);
         Self { clock, most, span_bytes, spans, digest, rows: 0, bytes: 0, last }
     }
 
     /// Takes the next row; whether another one may follow.
     fn add(&mut self, at: PagePosition, row: &Row, size: usize) -> bool {
-        if !row.entries().iter().all(|entry| self.clock.contains(entry.dot)) {
+        if self.clock.is_some_and(|clock| has_orphans(row, clock)) {
             if let Some(last) = self.last.take() {
                 self.end(Some(last));
             }

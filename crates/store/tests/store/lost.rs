@@ -336,7 +336,7 @@ fn a_start_that_finds_a_loss_may_be_cut_off_at_any_moment() {
     for file in clocks.iter().chain(&rows) {
         let (fs, metadata) =
             (case.fs.crash_clone(CrashChoice::KeepEverything), case.metadata.crash_clone());
-        Damage::Cut.make(&fs, file);
+        fs.truncate(file, 20).unwrap();
         let cuts = Arc::new(parking_lot::Mutex::new(Vec::new()));
         let (taken, kept) = (cuts.clone(), metadata.clone());
         fs.set_sync_hook(move |fs, point| {

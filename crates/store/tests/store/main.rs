@@ -23,6 +23,7 @@ mod process_crash;
 mod pulls;
 mod reservations;
 mod row_cache;
+mod salvage;
 mod sessions;
 mod settings;
 mod splits;

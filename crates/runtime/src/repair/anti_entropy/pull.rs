@@ -149,7 +149,7 @@ impl AntiEntropy {
         let first = move |this: &Arc<Self>| {
             let mut first = Vec::with_capacity(vnodes.len());
             for vnode in vnodes {
-                let (_, spans) = this.held((keyspace, vnode), None, 1)?;
+                let (_, spans) = this.held((keyspace, vnode), None, 1, None)?;
                 first.extend(spans.into_iter().map(|span| (vnode, span)));
             }
             Ok(first)

@@ -82,9 +82,13 @@ impl AntiEntropy {
         (keyspace, vnode): (KeyspaceId, VnodeId),
         after: Option<PullPosition>,
         spans: usize,
+        pull: Option<&FullPull>,
     ) -> Result<(Arc<VnodeClock>, Vec<HeldSpan>), StoreError> {
         let (after, room) = (after.map(stored_position), (spans, PAGE_BYTES));
-        let (clock, held) = self.store.held(keyspace, vnode, after.as_ref(), room)?;
+        let (clock, held) = match pull {
+            Some(pull) => pull.held(after.as_ref(), room)?,
+            None => self.store.held(keyspace, vnode, after.as_ref(), room)?,
+        };
         let told = |(until, digest): (Option<PagePosition>, u128)| {
             let until = until.map(|(table, at)| PullPosition { table, at });
             HeldSpan { until, digest }
@@ -225,7 +229,8 @@ impl Session {
                     Ok(PullEvent::Digested(Vec::new()))
                 }
                 PullAction::Digest { after, spans } => {
-                    anti_entropy.held((keyspace, vnode), after, spans).map(|(clock, held)| {
+                    let pull = self.guard.as_ref();
+                    anti_entropy.held((keyspace, vnode), after, spans, pull).map(|(clock, held)| {
                         self.told_at = clock;
                         PullEvent::Digested(held)
                     })
