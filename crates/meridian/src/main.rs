@@ -23,6 +23,7 @@ mod permissions;
 mod readiness;
 mod reload;
 mod resident;
+mod restart;
 mod secret;
 mod seeds;
 mod server;

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Error, Result, anyhow, ensure};
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use meridian_health::Assessment;
 use meridian_options::{Loaded, Options, SyncPolicy};
@@ -98,7 +99,14 @@ pub(crate) async fn run(
     node.announce_stop();
     doors.close().await;
     // The doors have let go of the node; a client that still waits holds it a moment longer.
-    node.stop().await.context("unclean shutdown; the next start will replay the WAL")?;
+    let stopped = node.stop().await;
+    // A bad block can also fail the last flush.
+    if let Some(file) = node.store().corrupt_file().filter(|_| failed.is_some())
+        && terminate.recv().now_or_never().or(interrupt.recv().now_or_never()).is_none()
+    {
+        crate::restart::to_salvage(&file);
+    }
+    stopped.context("unclean shutdown; the next start will replay the WAL")?;
     if let Some(traces) = traces {
         traces.stop().await;
     }

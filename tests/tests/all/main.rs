@@ -14,6 +14,7 @@ mod combinations;
 mod conditions;
 mod config_keys;
 mod conformance;
+mod damaged_files;
 mod datacenters;
 mod disk_faults;
 mod disk_space;
