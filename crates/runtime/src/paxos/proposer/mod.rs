@@ -243,9 +243,15 @@ impl Proposer {
             let wakeup = self.env.sleep(proposer.next_wakeup().unwrap_or(deadline));
             let event = match next_answer(&mut asked, wakeup).await {
                 None => KeyEvent::TimePassed,
-                Some((from, Some(RegisterReply::Key(reply)))) => {
+                Some((from, Some(RegisterReply::Key(mut reply)))) => {
                     if reply == KeyReply::NotReady {
                         not_ready.insert(from);
+                        // Acceptors that have left for other replicas since their promise answer so for ever.
+                        if proposed {
+                            reply = KeyReply::StaleEpoch {
+                                needs: Epoch(key.epoch.0.saturating_add(1)),
+                            };
+                        }
                     }
                     KeyEvent::Answered { from, reply }
                 }
