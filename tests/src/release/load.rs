@@ -15,6 +15,8 @@ const ITEMS: &[Item] = Release::LATEST.items();
 
 /// The minimum time between two writes of a client, which limits how much must be read back.
 const WRITE_INTERVAL: Duration = Duration::from_millis(40);
+/// The same while the test waits for something else, which the writes would otherwise starve of CPU.
+const BACKGROUND_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Keys that a client prepares ahead for each item. Preparing needs all replicas, so the client uses
 /// this reserve while a node is down.
@@ -32,6 +34,7 @@ struct History {
     acknowledged: Vec<Acknowledged>,
     /// The latest error of each node and item that has not succeeded since.
     errors: BTreeMap<(String, &'static str), String>,
+    is_awaited: bool,
     paused: bool,
     stopping: bool,
 }
@@ -98,10 +101,12 @@ impl Load {
     async fn wait_for(&self, what: &str, missing: impl Fn(&[Acknowledged]) -> usize) -> Result<()> {
         let from = self.shared.history().acknowledged.len();
         let missing = || missing(&self.shared.history().acknowledged[from..]);
+        self.shared.history().is_awaited = true;
         while let before @ 1.. = missing() {
             let waited = eventually(what, async || missing() < before).await;
             waited.with_context(|| format!("{:#?}", self.shared.history().errors))?;
         }
+        self.shared.history().is_awaited = false;
         Ok(())
     }
 
@@ -155,7 +160,8 @@ impl Shared {
             match *self.history() {
                 History { stopping: true, .. } => return,
                 History { paused: true, .. } => continue,
-                History { .. } => {}
+                History { is_awaited: true, .. } => {}
+                History { .. } => pace.reset_after(BACKGROUND_INTERVAL),
             }
             let written = self.write(node, item, step, &mut prepared[item]).await;
             let mut history = self.history();
