@@ -26,7 +26,6 @@ fn recovery_point(node: &Node, name: &str) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[expect(clippy::disallowed_methods, reason = "the metric is a time of the wall clock")]
 async fn a_backup_leaves_a_node_that_is_cut_off_or_says_that_it_fails() -> Result<()> {
     let (cluster, folder) =
         (Cluster::start_with("three-node", &["--proxy-all"]).await?, tempfile::tempdir()?);
