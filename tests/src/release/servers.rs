@@ -26,11 +26,13 @@ impl FakeClock {
     pub fn starting_at(unix_seconds: u64) -> Option<Self> {
         // The wrapper forks, so signals would miss the node. Only its library is used.
         let arguments = ["-m", "-f", "+0", "printenv", "LD_PRELOAD"];
-        let output = Command::new("faketime").args(arguments).output().ok()?;
+        // It fails if a killed process with the same id has left its semaphore behind.
+        let mut tries = (0..10).flat_map(|_| Command::new("faketime").args(arguments).output());
+        let output = tries.find(|output| output.status.success())?;
         let library = String::from_utf8(output.stdout).ok()?.trim().to_owned();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?.as_secs();
         let offset_seconds = i128::from(unix_seconds) - i128::from(now);
-        output.status.success().then_some(Self { library, offset_seconds })
+        Some(Self { library, offset_seconds })
     }
 }
 
