@@ -85,7 +85,7 @@ macro_rules! caught {
 // the mutation last time. A change of timing outdates it, which only makes the test slower.
 caught! {
     aimed additions {
-        ForgetWriteIds by Numbers within 30, first 1;
+        ForgetWriteIds by Numbers within 30, first 4;
     }
     aimed clears {
         ClearBase by Members within 30, first 1;
@@ -111,7 +111,7 @@ caught! {
         SessionWithoutWrites by Sessions within 5, first 1;
     }
     aimed intents {
-        ReplayMintsAnew by Counters within 100, first 7;
+        ReplayMintsAnew by Counters within 100, first 4;
     }
     aimed lives {
         KeepEndedLives by Lives within 2, first 1;
@@ -119,7 +119,7 @@ caught! {
     aimed local {
         LocalCountsRemote by Local within 20, first 2;
         QuorumOfOne by Local within 5, first 1;
-        UnknownAsNotApplied by Answers within 10, first 1;
+        UnknownAsNotApplied by Answers within 10, first 3;
     }
     aimed lost {
         RemoveBeforeDelivered by Hints within 5, first 1;
@@ -135,7 +135,7 @@ caught! {
         RepairWithoutContext by Convergence within 10, first 1;
         RepairWithoutContext by Deletes within 15, first 1;
         StripToHighest by Convergence within 15, first 1;
-        TokenWithoutRowContext by Regular within 30, first 5;
+        TokenWithoutRowContext by Regular within 30, first 7;
     }
     aimed owners {
         AcceptStaleEpoch by Regular within 20, first 3;
@@ -178,10 +178,10 @@ caught! {
         DeleteWithoutCounts by Numbers within 10, first 1;
         EmptyAfterClear by Counts within 10, first 1;
         ShowSiblings by Merges within 5, first 1;
-        SkipKnownMember by Members within 50, first 6;
+        SkipKnownMember by Members within 50, first 12;
     }
     aimed votes {
-        SledOnly by Registers within 15, first 1;
+        SledOnly by Registers within 15, first 2;
     }
     shipped commands_quorum {
         LeadWithoutCatchUp by Visibility within 5, first 1;
@@ -199,10 +199,10 @@ caught! {
         SledOnly by Acknowledged within 5, first 2;
     }
     shipped read_after_crash {
-        ServeAfterUnclean by Local within 10, first 1;
+        ServeAfterUnclean by Local within 10, first 2;
     }
     shipped read_after_crash_global {
-        ServeAfterUnclean by Regular within 40, first 33;
+        ServeAfterUnclean by Regular within 40, first 8;
     }
     shipped read_after_wipe {
         FreshAfterWipe by Local within 10, first 1;
