@@ -39,3 +39,38 @@ fn a_round_replaces_a_replica_that_refuses() {
     failing.failed(spare, None);
     assert!(!failing.is_pending() && failing.finish().is_err());
 }
+
+#[test]
+fn five_replicas_commit_despite_a_lost_link_and_a_silent_voter() {
+    use Standing::{Committed, Open};
+    use VoteAction::{Ask, Commit, Report};
+    use VoterAnswer::{Applied, Lost, Voted};
+
+    let nodes @ [leader, b, c, d, e] = [1, 2, 3, 4, 5].map(NodeId);
+    let electorate = Electorate { owners: nodes[..].into(), target: [].into_iter().collect() };
+    let out = &mut VoteActions::new();
+    let take = |out: &mut VoteActions| std::mem::take(out).into_vec();
+
+    let mut round = VoteRound::start((leader, electorate), &[b, c, d, e], (Millis(0), 100), out);
+    assert_eq!(take(out), [Ask(b, Open), Ask(c, Open), Ask(d, Open), Ask(e, Open)]);
+
+    round.answered(b, Voted, Millis(1), out);
+    round.answered(b, Voted, Millis(2), out);
+    round.answered(d, Lost, Millis(3), out);
+    assert_eq!(take(out), [], "a repeated vote counts once");
+
+    round.answered(c, Voted, Millis(4), out);
+    assert_eq!(take(out), [Commit], "the leader, b and c are a majority");
+
+    round.applied(Millis(5), out);
+    assert_eq!(take(out), [Ask(b, Committed), Ask(c, Committed), Report(d, Lost)]);
+
+    round.answered(c, Applied, Millis(6), out);
+    round.answered(b, Applied, Millis(7), out);
+    assert_eq!(take(out), [Report(c, Applied), Report(b, Applied)]);
+
+    assert_eq!(round.next_wakeup(), Some(Millis(105)), "the timeout restarts at the commit");
+    round.advance(Millis(105), out);
+    assert_eq!(take(out), [Report(e, Lost)]);
+    assert!(round.is_done());
+}

@@ -4,12 +4,9 @@
 //! commands is a bit mask. No message from a node outlives the loss of its disk.
 
 use std::collections::BTreeSet;
-use std::hash::{Hash, Hasher};
 
-use meridian_types::NodeId;
-use xxhash_rust::xxh3::Xxh3Default;
-
-use super::{Acceptor, Electorate, Term, Vote};
+use super::{id, reachable};
+use crate::leadership::{Acceptor, Electorate, Term, Vote};
 
 /// A command, and the commands that its leader had applied when it ran.
 type Command = (u8, u8);
@@ -40,7 +37,7 @@ struct Setup {
     flaw: Option<Flaw>,
 }
 
-#[derive(Clone, Default, Hash)]
+#[derive(Clone, Default, PartialEq, PartialOrd, Hash)]
 struct Replica {
     acceptor: Acceptor<Command, ()>,
     applied: u8,
@@ -72,10 +69,6 @@ struct World {
     effects: BTreeSet<Command>,
     /// 1 after the event. For a move that is the seal and the last pull.
     step: u8,
-}
-
-fn id(node: usize) -> NodeId {
-    NodeId(node.try_into().unwrap())
 }
 
 impl Setup {
@@ -153,6 +146,17 @@ impl World {
         Some(self)
     }
 
+    /// Whether a delivery would change nothing. Most are such, and skipping them saves a copy.
+    fn ignores(&self, Sent { vote, basis, voters, .. }: &Sent, node: usize) -> bool {
+        let Replica { acceptor, applied } = &self.replicas[node];
+        if *voters != u8::MAX {
+            return acceptor.promised > vote.ballot.term;
+        }
+        let is_noted =
+            (acceptor.vote.ballot, acceptor.vote.pending.is_none()) >= (vote.ballot, true);
+        is_noted && (basis | vote.pending.unwrap().0) & !applied == 0
+    }
+
     fn deliver(mut self, setup: Setup, (at, nth): (usize, usize), node: usize) -> Option<Self> {
         let Sent { vote, basis, voters, layout } = self.offices[at].sent[nth].clone();
         if !setup.has(Flaw::VotesWithoutBasis) {
@@ -162,8 +166,10 @@ impl World {
             self.serves(setup, node, layout).then_some(())?;
             self.replicas[node].acceptor.accept(&vote).ok()?;
             let voters = voters | 1 << node;
-            self.offices[at].sent[nth].voters =
-                if setup.is_majority(layout, voters) { u8::MAX } else { voters };
+            // How a proposal got its majority no longer matters, so those states are merged.
+            let sent = &mut self.offices[at].sent[nth];
+            (sent.voters, sent.layout) =
+                if setup.is_majority(layout, voters) { (u8::MAX, 0) } else { (voters, layout) };
             if !setup.is_majority(layout, 1 << setup.terms[at].0 | 1 << node) {
                 return Some(self);
             }
@@ -181,7 +187,7 @@ impl World {
     }
 
     fn disturb(mut self, setup: Setup, node: usize) -> Option<Self> {
-        let event = setup.event.filter(|_| self.step == 0)?;
+        let event = setup.event?;
         self.step = 1;
         if event == Event::Move {
             self.pull(setup, 3, 0);
@@ -201,9 +207,30 @@ impl World {
         Some(self)
     }
 
+    /// Merges states that differ only in the names of the replicas that never lead.
+    fn sort_followers(&mut self, setup: Setup) {
+        let first = setup.terms.iter().map(|term| term.0 + 1).max().unwrap();
+        for end in (first + 1..setup.replicas).rev().filter(|_| setup.event.is_none()) {
+            for node in first..end {
+                if self.replicas[node] <= self.replicas[node + 1] {
+                    continue;
+                }
+                self.replicas.swap(node, node + 1);
+                for Office { promises, sent, .. } in &mut self.offices {
+                    let sets = sent.iter_mut().map(|it| &mut it.voters).chain([promises]);
+                    let pair: u8 = 0b11 << node;
+                    sets.filter(|set| (**set & pair).count_ones() == 1)
+                        .for_each(|set| *set ^= pair);
+                }
+            }
+        }
+    }
+
     fn successors(&self, setup: Setup) -> Vec<Option<Self>> {
         let (nodes, mut next) = (0..self.replicas.len(), Vec::new());
-        next.extend(nodes.clone().map(|node| self.clone().disturb(setup, node)));
+        if setup.event.is_some() && self.step == 0 {
+            next.extend(nodes.clone().map(|node| self.clone().disturb(setup, node)));
+        }
         for (at, office) in self.offices.iter().enumerate() {
             for layout in self.layouts(setup).filter(|_| !office.has_ended) {
                 let promise = |node| self.clone().promise(setup, at, (node, layout));
@@ -212,10 +239,12 @@ impl World {
                     false => next.extend(nodes.clone().map(promise)),
                 }
             }
-            for nth in 0..office.sent.len() {
-                next.extend(nodes.clone().map(|node| self.clone().deliver(setup, (at, nth), node)));
+            for (nth, sent) in office.sent.iter().enumerate() {
+                let affected = nodes.clone().filter(|node| !self.ignores(sent, *node));
+                next.extend(affected.map(|node| self.clone().deliver(setup, (at, nth), node)));
             }
         }
+        next.iter_mut().flatten().for_each(|world| world.sort_followers(setup));
         next
     }
 
@@ -231,18 +260,9 @@ fn explore(setup: Setup) -> Option<usize> {
     let nodes = setup.replicas + usize::from(setup.event == Some(Event::Move));
     let replicas = vec![Replica::default(); nodes];
     let offices = vec![Office::default(); setup.terms.len()];
-    let mut open = vec![World { replicas, offices, effects: BTreeSet::new(), step: 0 }];
-    let (mut seen, mut most) = (BTreeSet::new(), 0);
-    while let Some(world) = open.pop() {
-        world.has_one_order().then_some(())?;
-        most = most.max(world.effects.len());
-        open.extend(world.successors(setup).into_iter().flatten().filter(|next| {
-            let mut hasher = Xxh3Default::new();
-            next.hash(&mut hasher);
-            seen.insert(hasher.finish())
-        }));
-    }
-    Some(most)
+    let start = World { replicas, offices, effects: BTreeSet::new(), step: 0 };
+    reachable(start, |world| world.successors(setup))
+        .try_fold(0, |most, world| world.has_one_order().then(|| world.effects.len().max(most)))
 }
 
 const THREE: Setup =
