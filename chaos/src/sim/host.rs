@@ -119,6 +119,11 @@ impl meridian_runtime::Host for Host {
         self.random.lock().bits()
     }
 
+    /// Nodes need not agree on the number.
+    fn shards(&self) -> usize {
+        if let Owner::Node { id, .. } = self.owner { 1 + id.0 as usize % 2 } else { 1 }
+    }
+
     /// The task dies with this life.
     fn spawn(&self, task: BoxFuture<'static, ()>) {
         self.spawner.spawn_boxed(self.owner, task);

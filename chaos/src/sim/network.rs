@@ -198,7 +198,7 @@ impl meridian_runtime::Network for NodeLinks {
             lasted: Duration::ZERO,
             problem: None,
             round_trip: None,
-            protocol: None,
+            protocol: Some(meridian_wire::replica::PROTOCOL),
         };
         self.peers.lock().iter().map(state).collect()
     }

@@ -11,7 +11,7 @@ use meridian_coordinator::message::{
 use meridian_crdt::typed::Head;
 use meridian_crdt::{Context, Delta, Dot, Entry, VnodeClock};
 use meridian_types::{NodeId, RequestId, RowKey, WriteId};
-use meridian_wire::replica::{PeerBody, PeerMessage, RingFrame};
+use meridian_wire::replica::{BatchItem, PeerBody, PeerMessage, RingFrame};
 use parking_lot::Mutex;
 
 use super::Traffic;
@@ -303,19 +303,19 @@ impl Tap for Record {
         let at = self.agenda.now();
         let mut inner = self.inner.lock();
         inner.trace.note_message(at, owner, "sent", message);
-        let bytes = message.len();
         let RingFrame::Message { ref message, .. } = RingFrame::decode(message.clone()) else {
             return;
         };
-        if inner.traffic.is_none() && !PeerMessage::may_serve_a_request(message) {
-            return;
-        }
-        // What cannot be read is its receiver's to say.
-        if let Ok(message) = PeerMessage::decode(message.clone()) {
-            if let Some(traffic) = &mut inner.traffic {
-                traffic.count(&message.body, bytes);
+        // The receiver reports what cannot be read.
+        _ = BatchItem::each(message, |item| {
+            if (inner.traffic.is_some() || PeerMessage::may_serve_a_request(item.bytes()))
+                && let Ok(message) = item.decode()
+            {
+                if let Some(traffic) = &mut inner.traffic {
+                    traffic.count(&message.body, item.bytes().len());
+                }
+                inner.saw(at, stream, message);
             }
-            inner.saw(at, stream, message);
-        }
+        });
     }
 }

@@ -1,12 +1,16 @@
-//! The side of a stream that is dialed: answers the handshake and the pings, and hands messages on.
+//! The side of a stream that is dialed: accepts connections and answers handshakes.
 
+use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::select;
+use futures::stream::{BoxStream, Stream, StreamExt};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use meridian_base::poll_set::when_woken;
 use meridian_telemetry::span;
 use meridian_types::{Incarnation, NodeId};
 use meridian_wire::v1::link_down::Item as Answer;
@@ -14,30 +18,31 @@ use meridian_wire::v1::link_refused::Reason;
 use meridian_wire::v1::link_up::Item;
 use meridian_wire::v1::links_server::{self, LinksServer};
 use meridian_wire::v1::{self, LinkDown, LinkUp};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::{Service, http};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::activity::Activity;
 use crate::discovery::{self, Responder};
-use crate::fragments::{MAX_FRAGMENTED_BYTES, Reassembly, message_size};
+use crate::fragments::MAX_FRAGMENTED_BYTES;
 use crate::incumbent::Process;
 use crate::links::Shared;
 use crate::peer::{AcceptedStream, PeerLink};
 use crate::profile::read_profile;
-use crate::silence::Silence;
+use crate::reader::{Reader, answer};
 use crate::tls::Caller;
-use crate::{Class, HandshakeRefusal, Listener, Socket};
+use crate::{Class, HandshakeRefusal, Listener, MAX_SHARDS, Socket, plain};
 
 /// Answers that wait for a node that does not read them; further pongs are left out.
 const ANSWERS: usize = 16;
 
-/// Connections that are served for each peer: one a class, and as many that end while new ones
-/// begin.
-const CONNECTIONS_PER_PEER: usize = 6;
+/// Connections that are served for each peer: one for each class and shard, and as many that end while
+/// new ones begin.
+const CONNECTIONS_PER_PEER: usize = 2 * (2 + MAX_SHARDS);
 
 /// Connections that are served besides, for those whose handshake will be refused.
 const OTHER_CONNECTIONS: usize = 64;
@@ -66,8 +71,6 @@ pub(crate) struct Door {
     memory: Arc<Semaphore>,
 }
 
-type Answers = mpsc::Sender<Result<LinkDown, Status>>;
-
 impl Door {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         Self { shared, memory: Arc::new(Semaphore::new(MAX_FRAGMENTED_BYTES)) }
@@ -77,7 +80,8 @@ impl Door {
     pub(crate) async fn serve(self, listener: Box<dyn Listener>) {
         let shared = Arc::clone(&self.shared);
         let limit = shared.options.largest_frame();
-        let service = LinksServer::new(self)
+        let door = Arc::new(self);
+        let service = LinksServer::from_arc(Arc::clone(&door))
             .max_decoding_message_size(limit)
             .max_encoding_message_size(limit);
         let mut connections = JoinSet::new();
@@ -93,7 +97,7 @@ impl Door {
             while connections.try_join_next().is_some() {}
             let most = shared.number_of_peers() * CONNECTIONS_PER_PEER + OTHER_CONNECTIONS;
             if connections.len() < most {
-                connections.spawn(connection(socket, service.clone(), Arc::clone(&shared)));
+                connections.spawn(connection(socket, service.clone(), Arc::clone(&door)));
             }
         }
     }
@@ -131,6 +135,45 @@ impl Door {
         Ok((peer, class))
     }
 
+    /// The reader of an admitted stream, and what the stream answers: a welcome, and then pongs.
+    fn welcome(
+        &self,
+        accepted: AcceptedStream,
+        activity: Activity,
+    ) -> (Reader, impl Stream<Item = LinkDown> + Unpin + use<>) {
+        // The bytes of the handshake need no pong.
+        activity.take();
+        let (options, (answers, pongs)) =
+            (Arc::clone(&self.shared.options), mpsc::channel(ANSWERS));
+        let (node, incarnation) = (options.handshake.node.0, options.handshake.incarnation.0);
+        let welcome = answer(Answer::Welcome(v1::Welcome { node, incarnation }));
+        let reader = Reader::new((options, Arc::clone(&self.memory)), accepted, answers, activity);
+        (reader, futures::stream::iter([welcome]).chain(ReceiverStream::new(pongs)))
+    }
+
+    /// Serves a plain stream. A refusal only closes it, because the control stream tells the reason.
+    async fn serve_shard(
+        &self,
+        socket: impl Socket,
+        caller: &Caller,
+        activity: Activity,
+    ) -> Option<()> {
+        let (options, (reader, writer)) = (&self.shared.options, tokio::io::split(socket));
+        let mut items = plain::read::<LinkUp>(reader, options.largest_frame());
+        let first = timeout(options.dial_timeout, items.next()).await.ok()??;
+        let Item::Hello(hello) = first.item? else { return None };
+        let peer = self.shared.peer(NodeId(hello.from)).filter(|peer| !peer.is_stopped())?;
+        caller.check(self.shared.inbound.node_name(peer.id).as_deref()).ok()?;
+        let accepted = peer.accepted_shard(hello.shard, Incarnation(hello.incarnation))?;
+        let (reader, answers) = self.welcome(accepted, activity);
+        select(
+            when_woken(async { drop(plain::write(writer, answers).await) }),
+            pin!(reader.run(items)),
+        )
+        .await;
+        Some(())
+    }
+
     /// Records a refusal, and builds the reply.
     fn refuse(&self, node: NodeId, refusal: &HandshakeRefusal) -> LinkDown {
         let ours = &self.shared.options.handshake;
@@ -163,8 +206,8 @@ impl Door {
 }
 
 /// Serves one connection until it ends.
-async fn connection(socket: Box<dyn Socket>, service: LinksServer<Door>, shared: Arc<Shared>) {
-    let options = &shared.options;
+async fn connection(socket: Box<dyn Socket>, service: LinksServer<Door>, door: Arc<Door>) {
+    let (shared, options) = (&door.shared, &door.shared.options);
     let deadline = Instant::now() + options.dial_timeout * ADMISSION_PATIENCE;
     let (socket, caller) =
         match timeout_at(deadline, Caller::accept(shared.tls.as_ref(), socket)).await {
@@ -174,8 +217,16 @@ async fn connection(socket: Box<dyn Socket>, service: LinksServer<Door>, shared:
             Err(_elapsed) => return,
         };
     let (of_requests, activity) = (caller.clone(), Activity::default());
-    let socket = activity.watch(socket);
-    let responder = Responder::service(Arc::clone(&shared));
+    // The buffer only serves to look at the first byte; larger reads bypass it.
+    let mut socket = BufReader::with_capacity(1, activity.watch(socket));
+    match timeout_at(deadline, socket.fill_buf()).await {
+        Ok(Ok([plain::MARKER])) => {
+            return door.serve_shard(socket.into_inner(), &caller, activity).await.unwrap_or(());
+        }
+        Ok(Ok(_)) => {}
+        _ => return,
+    }
+    let responder = Responder::service(Arc::clone(shared));
     let service = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(of_requests.clone());
         if request.uri().path() == discovery::PATH {
@@ -204,7 +255,7 @@ async fn connection(socket: Box<dyn Socket>, service: LinksServer<Door>, shared:
 
 #[tonic::async_trait]
 impl links_server::Links for Door {
-    type OpenStream = ReceiverStream<Result<LinkDown, Status>>;
+    type OpenStream = BoxStream<'static, Result<LinkDown, Status>>;
 
     async fn open(
         &self,
@@ -218,9 +269,6 @@ impl links_server::Links for Door {
         let first = timeout(self.shared.options.dial_timeout, items.message()).await;
         let first =
             first.map_err(|_elapsed| Status::deadline_exceeded("the handshake timed out"))??;
-        // The bytes of the handshake need no pong.
-        activity.take();
-        let (answers, stream) = mpsc::channel(ANSWERS);
         let hello = match first {
             Some(LinkUp { item: Some(Item::Hello(hello)) }) => hello,
             Some(_) => v1::Hello::default(),
@@ -232,8 +280,10 @@ impl links_server::Links for Door {
             let name = self.shared.inbound.node_name(peer.id);
             caller.check(name.as_deref()).map_err(Status::permission_denied)?;
         }
-        let welcome = match self.judge(peer, &hello, theirs.as_ref()).await {
-            Err(refusal) => self.refuse(NodeId(hello.from), &refusal),
+        let answers = match self.judge(peer, &hello, theirs.as_ref()).await {
+            Err(refusal) => {
+                futures::stream::iter([self.refuse(NodeId(hello.from), &refusal)]).boxed()
+            }
             // The streams end one after another: a peer that dials in between would see a link that
             // is up again, for a moment, with a node that is going away.
             Ok((peer, _)) if peer.is_stopped() => {
@@ -243,160 +293,16 @@ impl links_server::Links for Door {
                 caller.admit();
                 self.shared.refusals.lock().admitted(peer.id);
                 let accepted = peer.accepted(class, Incarnation(hello.incarnation));
-                let reader = Reader {
-                    shared: Arc::clone(&self.shared),
-                    accepted,
-                    answers: answers.clone(),
-                    ping: 0,
-                    messages: 0,
-                    activity,
-                    memory: Arc::clone(&self.memory),
-                    partial: None,
-                };
+                let (reader, answers) = self.welcome(accepted, activity);
+                let items = items.scan((), |(), item| ready(item.ok()));
                 self.shared.options.threads(class).spawn(reader.run(items));
-                let ours = &self.shared.options.handshake;
-                let (node, incarnation) = (ours.node.0, ours.incarnation.0);
-                answer(Answer::Welcome(v1::Welcome { node, incarnation }))
+                answers.boxed()
             }
         };
-        // The reader answers nothing before it has read something, and the far side sends nothing
-        // before it has this.
-        answers
-            .try_send(Ok(welcome))
-            .map_err(|_full| Status::internal("cannot queue the handshake reply"))?;
-        let mut response = Response::new(ReceiverStream::new(stream));
+        let mut response = Response::new(answers.map(Ok).boxed());
         if let Some(profile) = &self.shared.profile {
             profile.write_to(response.metadata_mut());
         }
         Ok(response)
     }
-}
-
-/// Reads one stream.
-struct Reader {
-    shared: Arc<Shared>,
-    accepted: AcceptedStream,
-    answers: Answers,
-    /// Number of the last ping.
-    ping: u64,
-    messages: u64,
-    /// Whether bytes have arrived since the last pong.
-    activity: Activity,
-    memory: Arc<Semaphore>,
-    partial: Option<Reassembly>,
-}
-
-impl Reader {
-    async fn run(mut self, mut items: Streaming<LinkUp>) {
-        let options = Arc::clone(&self.shared.options);
-        let peer = Arc::clone(&self.accepted.peer);
-        let patience = options.patience(self.accepted.class);
-        let mut silence = Silence::new(patience, options.keep_alive, Instant::now());
-        let mut timer = pin!(sleep_until(silence.due()));
-        let replaced = Arc::clone(&self.accepted.replaced);
-        let mut replaced = pin!(replaced.notified());
-        let mut stopped = pin!(peer.stopped());
-        let mut progress = interval(options.keep_alive);
-        progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut proven = false;
-        loop {
-            // A stream that always has something must leave the thread to others now and then.
-            tokio::task::consume_budget().await;
-            tokio::select! {
-                biased;
-                () = &mut stopped => return,
-                () = &mut replaced => return,
-                // Pings may be queued behind a lot of data, whose arrival proves the same.
-                _ = progress.tick() => {
-                    if self.activity.take() {
-                        silence.heard(Instant::now());
-                        self.pong();
-                    }
-                }
-                item = items.message() => {
-                    let Ok(Some(LinkUp { item: Some(item) })) = item else { return };
-                    silence.heard(Instant::now());
-                    if !proven {
-                        self.accepted.prove();
-                        proven = true;
-                    }
-                    if let (Item::Fragment(first), None) = (&item, &self.partial) {
-                        self.partial = tokio::select! {
-                            biased;
-                            () = &mut stopped => return,
-                            () = &mut replaced => return,
-                            begun = self.begin_message(first) => begun,
-                        };
-                        silence.heard(Instant::now());
-                    }
-                    if self.handle(item).is_none() {
-                        return;
-                    }
-                }
-                () = &mut timer => {
-                    if silence.is_too_long(Instant::now()) {
-                        return;
-                    }
-                    timer.as_mut().reset(silence.due());
-                }
-            }
-        }
-    }
-
-    /// Prepares for the message that starts with this fragment, unless it is too large.
-    async fn begin_message(&self, first: &v1::Fragment) -> Option<Reassembly> {
-        let size = message_size(first)?;
-        let is_oversized = size > self.shared.options.message_bytes;
-        let memory = if is_oversized { Some(self.reserve(size).await?) } else { None };
-        Some(Reassembly::new(size, memory))
-    }
-
-    /// Waits for memory. Flow control holds the sender back meanwhile, and pongs keep the link up.
-    async fn reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        let bytes = u32::try_from(bytes).ok()?;
-        let mut permit = pin!(Arc::clone(&self.memory).acquire_many_owned(bytes));
-        while !self.answers.is_closed() {
-            match timeout(self.shared.options.keep_alive, &mut permit).await {
-                Ok(permit) => return permit.ok(),
-                Err(_elapsed) => self.pong(),
-            }
-        }
-        None
-    }
-
-    /// Handles one item; `None` where the stream must end.
-    fn handle(&mut self, item: Item) -> Option<()> {
-        match item {
-            Item::Ping(ping) => {
-                self.ping = ping.number;
-                self.pong();
-            }
-            Item::Frame(frame) if frame.excess == 0 && self.partial.is_none() => {
-                self.messages += frame.messages.len() as u64;
-                self.accepted.peer.received(self.accepted.class, frame.messages);
-            }
-            Item::Fragment(fragment) => {
-                let AcceptedStream { peer, class, .. } = &self.accepted;
-                self.partial.as_mut()?.append(&fragment)?;
-                peer.received_fragment(*class);
-                if fragment.remaining == 0 {
-                    self.messages += 1;
-                    peer.received(*class, vec![self.partial.take()?.finish()]);
-                }
-            }
-            Item::Frame(_) | Item::Hello(_) => return None,
-        }
-        Some(())
-    }
-
-    fn pong(&self) {
-        self.activity.take();
-        let pong = v1::Pong { ping: self.ping, messages: self.messages };
-        // No room: pongs wait already, and each says the same.
-        let _ = self.answers.try_send(Ok(answer(Answer::Pong(pong))));
-    }
-}
-
-fn answer(item: Answer) -> LinkDown {
-    LinkDown { item: Some(item) }
 }

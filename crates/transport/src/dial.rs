@@ -6,6 +6,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use futures::future::{select_all, try_join_all};
+use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use meridian_tls::NodeTls;
@@ -15,22 +17,25 @@ use meridian_wire::v1::link_refused::Reason;
 use meridian_wire::v1::links_client::LinksClient;
 use meridian_wire::v1::{self, LinkDown};
 use meridian_wire::{causes, why};
+use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
-use tonic::{Request, Status, Streaming};
+use tonic::{Request, Status};
 
 use crate::backoff::Backoff;
 use crate::incumbent::{Pings, Process};
-use crate::peer::PeerLink;
+use crate::peer::{Agreement, PeerLink};
 use crate::profile::read_profile;
 use crate::queue::Attached;
 use crate::resolve::Resolver;
 use crate::silence::Silence;
 use crate::tls::{check_name, connect_peer};
-use crate::{Class, HandshakeRefusal, LinkOptions, LinkProblem, NodeProfile, Sockets};
+use crate::{
+    Class, HandshakeRefusal, LinkOptions, LinkProblem, NodeProfile, Socket, Sockets, plain,
+};
 
 /// Largest item that comes back on a stream that was dialed: handshakes and pongs.
 const MAX_ANSWER_BYTES: usize = 4 << 10;
@@ -51,15 +56,16 @@ pub(crate) struct Dialer {
     pub(crate) class: Class,
 }
 
-/// A stream whose handshake is done.
+/// The streams of a class, once their handshakes are done.
 struct Established {
-    // The order of these is the order in which they end: first nothing more is taken, then it is
-    // told, then the socket is closed.
+    agreement: Agreement,
+    streams: Vec<OpenStream>,
+}
+
+/// The fields end in this order: first nothing more is taken, and last the socket is closed.
+struct OpenStream {
     attached: Attached,
-    answers: Streaming<LinkDown>,
-    incarnation: Incarnation,
-    protocol: u32,
-    theirs: Option<v1::LinkProfile>,
+    answers: BoxStream<'static, Result<LinkDown, LinkProblem>>,
     _connection: Connection,
 }
 
@@ -96,6 +102,14 @@ impl Dialer {
 
     /// Tries the peer's addresses in order, until one of them answers.
     async fn dial(&self) -> Result<Established, LinkProblem> {
+        let newest = *self.options.handshake.protocols.end();
+        if self.class == Class::Foreground && newest >= plain::SINCE_PROTOCOL {
+            let agreed = self.control_agreement().await?;
+            return match agreed.protocol {
+                plain::SINCE_PROTOCOL.. => self.establish_shards(agreed).await,
+                older => self.in_time(self.establish(&agreed.address, older)).await,
+            };
+        }
         let mut problem = LinkProblem::NotReached("name resolution found no address".into());
         for address in self.resolver.resolve(self.peer.address()).await? {
             match self.negotiate(&address).await {
@@ -109,30 +123,29 @@ impl Dialer {
     /// Offers the newest protocol version, and then the one that the peer names in its refusal.
     async fn negotiate(&self, address: &str) -> Result<Established, LinkProblem> {
         let protocols = &self.options.handshake.protocols;
-        match self.establish_in_time(address, *protocols.end()).await {
+        match self.in_time(self.establish(address, *protocols.end())).await {
             Err(LinkProblem::Refused(HandshakeRefusal::OtherProtocol { theirs, .. }))
                 if protocols.contains(&theirs) =>
             {
-                self.establish_in_time(address, theirs).await
+                self.in_time(self.establish(address, theirs)).await
             }
             established => established,
         }
     }
 
-    async fn establish_in_time(
+    async fn in_time<T>(
         &self,
-        address: &str,
-        protocol: u32,
-    ) -> Result<Established, LinkProblem> {
+        handshake: impl Future<Output = Result<T, LinkProblem>>,
+    ) -> Result<T, LinkProblem> {
         // TLS adds one round trip, and a fallback to plaintext two.
         let limit = self.options.dial_timeout * if self.tls.is_some() { 2 } else { 1 };
         let late = |_| Err(LinkProblem::NotReached(format!("no handshake within {limit:?}")));
-        timeout(limit, self.establish(address, protocol)).await.unwrap_or_else(late)
+        timeout(limit, handshake).await.unwrap_or_else(late)
     }
 
     async fn establish(&self, address: &str, protocol: u32) -> Result<Established, LinkProblem> {
         let (sender, connection) = self.connect(address).await?;
-        let (attached, items) = self.peer.queue(self.class).attach(self.hello(protocol));
+        let (attached, items) = self.peer.queues(self.class)[0].attach(self.hello(protocol));
         let mut client = LinksClient::with_origin(sender, http::Uri::from_static(ORIGIN))
             .max_decoding_message_size(MAX_ANSWER_BYTES)
             .max_encoding_message_size(self.options.largest_frame());
@@ -150,20 +163,66 @@ impl Dialer {
             }
             _ => return Err(LinkProblem::Refused(HandshakeRefusal::Malformed)),
         };
+        let answers = answers.map_err(|status| broken(&status)).boxed();
         Ok(Established {
-            attached,
-            answers,
-            incarnation,
-            protocol,
-            theirs,
-            _connection: connection,
+            agreement: Agreement { address: address.to_owned(), incarnation, protocol, theirs },
+            streams: vec![OpenStream { attached, answers, _connection: connection }],
         })
+    }
+
+    /// Waits for the control stream's handshake, which tells whether the peer has plain streams.
+    async fn control_agreement(&self) -> Result<Agreement, LinkProblem> {
+        let mut agreed = self.peer.agreement.subscribe();
+        agreed.wait_for(Option::is_some).await.ok().and_then(|it| it.clone()).ok_or_else(closed)
+    }
+
+    /// The peer admits the other shards only after the first.
+    async fn establish_shards(&self, agreement: Agreement) -> Result<Established, LinkProblem> {
+        let open = |shard| self.in_time(self.open_shard(&agreement, shard));
+        let mut streams = vec![open(0).await?];
+        streams.extend(try_join_all((1..self.peer.queues(self.class).len()).map(open)).await?);
+        Ok(Established { agreement, streams })
+    }
+
+    async fn open_shard(
+        &self,
+        agreed: &Agreement,
+        shard: usize,
+    ) -> Result<OpenStream, LinkProblem> {
+        let (reader, mut writer) = tokio::io::split(self.socket(&agreed.address).await?);
+        let number = u32::try_from(shard).unwrap_or(u32::MAX);
+        let hello = v1::Hello { shard: number, ..self.hello(agreed.protocol) };
+        let (attached, items) = self.peer.queues(self.class)[shard].attach(hello);
+        let connection = Connection(tokio::spawn(async move {
+            // The reading half notices a failure.
+            if writer.write_u8(plain::MARKER).await.is_ok() {
+                drop(plain::write(writer, items).await);
+            }
+        }));
+        let mut answers = plain::read(reader, MAX_ANSWER_BYTES);
+        match answers.next().await {
+            Some(LinkDown { item: Some(Item::Welcome(welcome)) })
+                if self.welcomed(&welcome)? == agreed.incarnation =>
+            {
+                Ok(OpenStream {
+                    attached,
+                    answers: answers.map(Ok).boxed(),
+                    _connection: connection,
+                })
+            }
+            _ => Err(closed()),
+        }
+    }
+
+    async fn socket(&self, address: &str) -> Result<Box<dyn Socket>, LinkProblem> {
+        let (socket, names) = connect_peer(self.tls.as_ref(), &*self.sockets, address).await?;
+        check_name(names.as_ref(), self.name.as_deref()).map_err(LinkProblem::tls)?;
+        Ok(socket)
     }
 
     async fn connect(&self, address: &str) -> Result<(Sender, Connection), LinkProblem> {
         let not_reached = |why: &dyn Error| LinkProblem::NotReached(causes(why));
-        let (socket, names) = connect_peer(self.tls.as_ref(), &*self.sockets, address).await?;
-        check_name(names.as_ref(), self.name.as_deref()).map_err(LinkProblem::tls)?;
+        let socket = self.socket(address).await?;
         let window = self.options.window_bytes;
         let mut builder = http2::Builder::new(TokioExecutor::new());
         // No HTTP/2 keep-alive: on a slow link its pings time out behind the queued data.
@@ -186,6 +245,7 @@ impl Dialer {
             to: self.peer.id.0,
             incarnation: ours.incarnation.0,
             class: self.class.to_wire().into(),
+            shard: 0,
         }
     }
 
@@ -227,23 +287,37 @@ impl Dialer {
         }
     }
 
+    /// Keeps the streams until one of them fails.
+    async fn keep(&self, Established { agreement, mut streams }: Established) -> LinkProblem {
+        let to = Process::new(agreement.incarnation, agreement.theirs.as_ref());
+        let limit = agreement.theirs.as_ref().map_or(0, |theirs| theirs.max_fragmented_bytes);
+        // Messages are taken from before the first ping: once the peer has that, it counts on
+        // answers.
+        for OpenStream { attached, .. } in &streams {
+            attached.allow_fragments(usize::try_from(limit).unwrap_or(usize::MAX));
+            attached.open();
+        }
+        self.peer.use_queues(self.class, streams.len());
+        self.peer.speaks(agreement.protocol);
+        let _dialed = self.peer.dialed(self.class, agreement.incarnation);
+        if self.class == Class::Control {
+            self.peer.agreement.send_replace(Some(agreement));
+            self.peer.redial(Class::Foreground);
+        }
+        select_all(streams.iter_mut().map(|stream| Box::pin(self.ping(stream, to)))).await.0
+    }
+
     /// Pings until nothing answers any more.
-    async fn keep(&self, established: Established) -> LinkProblem {
-        let Established { attached, mut answers, incarnation, protocol, theirs, _connection } =
-            established;
-        let to = Process::new(incarnation, theirs.as_ref());
+    async fn ping(
+        &self,
+        OpenStream { attached, answers, .. }: &mut OpenStream,
+        to: Process,
+    ) -> LinkProblem {
         let pings = watch::Sender::new(Pings { to, sent: 0, answered: 0 });
         let is_control = self.class == Class::Control;
         if is_control {
             self.peer.incumbent.follow(pings.subscribe());
         }
-        // Messages are taken from before the first ping: once the peer has that, it counts on
-        // answers.
-        let limit = theirs.map_or(0, |theirs| theirs.max_fragmented_bytes);
-        attached.allow_fragments(usize::try_from(limit).unwrap_or(usize::MAX));
-        attached.open();
-        let _dialed = self.peer.dialed(self.class, incarnation);
-        self.peer.speaks(protocol);
         let patience = self.options.patience(self.class);
         let mut silence = Silence::new(patience, self.options.keep_alive, Instant::now());
         let mut pace = interval(self.options.keep_alive);
@@ -252,7 +326,7 @@ impl Dialer {
         loop {
             tokio::select! {
                 biased;
-                answer = answers.message() => match answer {
+                answer = answers.try_next() => match answer {
                     Ok(Some(LinkDown { item: Some(Item::Pong(pong)) })) => {
                         let now = Instant::now();
                         silence.heard(now);
@@ -264,8 +338,8 @@ impl Dialer {
                         pings.send_modify(|pings| pings.answered = pong.ping);
                     }
                     Ok(Some(_)) => silence.heard(Instant::now()),
-                    Ok(None) => return LinkProblem::Broken("closed by the peer".into()),
-                    Err(status) => return broken(&status),
+                    Ok(None) => return closed(),
+                    Err(problem) => return problem,
                 },
                 () = sleep_until(silence.due()) => {
                     if silence.is_too_long(Instant::now()) {
@@ -312,4 +386,8 @@ impl Drop for Connection {
 
 fn broken(status: &Status) -> LinkProblem {
     LinkProblem::Broken(why(status))
+}
+
+fn closed() -> LinkProblem {
+    LinkProblem::Broken("closed by the peer".into())
 }

@@ -2,7 +2,8 @@
 //!
 //! A node dials every other node once for each [`Class`] of messages (`link.proto`), and sends on
 //! the streams that it dialed. Answers travel on the other node's own streams; the far direction of
-//! a stream carries pongs.
+//! a stream carries pongs. The foreground class has a stream for each shard, without HTTP/2. These are
+//! dialed once the control class has shaken hands, and they end together.
 //!
 //! ```text
 //!   send ──> queue ──> frame ══ the stream that this node dialed ══> received
@@ -20,8 +21,8 @@
 //! Must not know: what messages mean, quorums, what a node that is down implies.
 //!
 //! Invariants:
-//! - Messages from one node to another of one class arrive in the order in which they were sent, as
-//!   long as the link lives; when it breaks, a suffix of them is lost, and never one in between.
+//! - Messages from one node to another of one class and shard arrive in the order in which they were
+//!   sent, as long as the link lives; when it breaks, a suffix of them is lost, and never one in between.
 //! - Nothing waits without a bound: see [`LinkOptions`].
 //! - `send` never blocks, and takes no lock that is held during I/O.
 //!
@@ -42,15 +43,16 @@ mod links;
 mod options;
 mod outage;
 mod peer;
+mod plain;
 mod profile;
 mod queue;
+mod reader;
 mod refusals;
 mod resolve;
 mod silence;
 mod socket;
 mod state;
 mod tls;
-mod together;
 
 pub use class::Class;
 pub use discovery::{DiscoveryClient, DiscoveryError};
@@ -58,8 +60,8 @@ pub use error::{HandshakeRefusal, LinkProblem, SendRefused, TransportError};
 pub use fragments::MAX_FRAGMENTED_BYTES;
 pub use links::{Inbound, Links};
 pub use options::{Handshake, LinkOptions, Peer};
+pub use plain::MAX_SHARDS;
 pub use profile::NodeProfile;
 pub use socket::{Listener, Socket, Sockets, Tcp};
 pub use state::{ClassStats, LinkState, PeerState, PeerStats};
 pub use tls::connect_peer;
-pub use together::together;

@@ -179,8 +179,21 @@ impl Links {
     /// # Errors
     /// See [`SendRefused`]. The message will not be sent.
     pub fn send(&self, to: NodeId, class: Class, message: Bytes) -> Result<(), SendRefused> {
+        self.send_on(to, (class, 0), message)
+    }
+
+    /// As [`Self::send`], on a shard's stream. Messages of different shards can overtake each other.
+    ///
+    /// # Errors
+    /// As [`Self::send`].
+    pub fn send_on(
+        &self,
+        to: NodeId,
+        (class, shard): (Class, usize),
+        message: Bytes,
+    ) -> Result<(), SendRefused> {
         self.shared
-            .with_peer(to, |peer| peer.send(class, message))
+            .with_peer(to, |peer| peer.send(class, shard, message))
             .unwrap_or(Err(SendRefused::UnknownPeer))
     }
 
@@ -188,6 +201,12 @@ impl Links {
     #[must_use]
     pub fn is_up(&self, peer: NodeId) -> bool {
         self.shared.with_peer(peer, |peer| peer.is_up()).unwrap_or(false)
+    }
+
+    /// The state of one peer's link.
+    #[must_use]
+    pub fn state_of(&self, peer: NodeId) -> LinkState {
+        self.shared.with_peer(peer, |peer| peer.link_state()).unwrap_or(LinkState::Down)
     }
 
     /// All peers and their links, by id.

@@ -8,7 +8,7 @@ use meridian_types::{DcId, Incarnation, NodeId};
 use meridian_wire::link::Frame;
 use tokio::runtime::Handle;
 
-use crate::{Class, TransportError};
+use crate::{Class, MAX_SHARDS, TransportError};
 
 /// What a node says of itself when it dials or is dialed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,6 +82,9 @@ pub struct LinkOptions {
     /// The threads on which [`Class::Background`] is received and sent; `None`: those that the links were started on.
     /// They may be slow where processors are short, and must get a part of these always.
     pub behind: Option<Handle>,
+    /// The number of foreground streams to each peer in this node's datacenter, and that datacenter.
+    /// Other peers get one. Each stream has its own queue.
+    pub shards: Option<(usize, DcId)>,
 }
 
 /// The background class carries large pages on links that may be slow, so its own silence counts
@@ -116,6 +119,7 @@ impl LinkOptions {
             window_bytes: 4 << 20,
             seed,
             behind: None,
+            shards: None,
         }
     }
 
@@ -157,6 +161,10 @@ impl LinkOptions {
     pub(crate) fn threads(&self, class: Class) -> Handle {
         let behind = self.behind.as_ref().filter(|_| class == Class::Background);
         behind.cloned().unwrap_or_else(Handle::current)
+    }
+
+    pub(crate) fn shards_for(&self, peer: DcId) -> usize {
+        self.shards.filter(|(_, dc)| *dc == peer).map_or(1, |(count, _)| count.clamp(1, MAX_SHARDS))
     }
 
     /// Silence after which a stream of this class is given up.

@@ -18,7 +18,6 @@ use meridian_wire::v1::link_up::Item;
 use parking_lot::Mutex;
 
 use crate::fragments::{FRAGMENT_ABOVE, split};
-use crate::together::wakes_later;
 use crate::{ClassStats, LinkOptions, SendRefused};
 
 /// Messages above the limit of a frame have a byte budget of their own, this many times that of the
@@ -99,13 +98,7 @@ impl Queue {
         }
         *used += bytes;
         inner.messages.push_back(message);
-        // Whoever came first wakes the stream for all that come until then.
-        let is_first = inner.messages.len() == 1;
-        let fills_a_frame = inner.messages.len() >= self.bounds.frame_messages
-            || inner.bytes >= self.bounds.frame_bytes;
-        let later =
-            !fills_a_frame && wakes_later(|| inner.waker.as_ref().filter(|_| is_first).cloned());
-        let waker = if later { None } else { inner.waker.take() };
+        let waker = inner.waker.take();
         drop(inner);
         if let Some(waker) = waker {
             waker.wake();
@@ -301,21 +294,9 @@ impl Stream for QueueStream {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU32, Ordering};
-    use std::task::Wake;
-
     use futures::{FutureExt, StreamExt};
 
     use super::*;
-
-    #[derive(Default)]
-    struct Wakes(AtomicU32);
-
-    impl Wake for Wakes {
-        fn wake(self: Arc<Self>) {
-            self.0.fetch_add(1, Ordering::Relaxed);
-        }
-    }
 
     const BOUNDS: QueueBounds = QueueBounds {
         messages: 4,
@@ -383,29 +364,6 @@ mod tests {
         assert_eq!(lengths(next(&mut stream)), [1, 1, 1]);
         assert_eq!(lengths(next(&mut stream)), [1]);
         assert_eq!(queue.stats().sent_frames, 3);
-    }
-
-    #[test]
-    fn a_stream_is_woken_once_for_what_is_sent_together() {
-        let (queue, _attached, mut stream) = opened();
-        let woken = Arc::new(Wakes::default());
-        let wakes = || woken.0.load(Ordering::Relaxed);
-        let waker = Waker::from(Arc::clone(&woken));
-        let mut context = Context::from_waker(&waker);
-        assert!(stream.poll_next_unpin(&mut context).is_pending());
-        crate::together(|| {
-            queue.push(message(1)).unwrap();
-            crate::together(|| queue.push(message(1)).unwrap());
-            assert_eq!(wakes(), 0);
-        });
-        assert_eq!(wakes(), 1);
-        assert!(stream.poll_next_unpin(&mut context).is_ready());
-        assert!(stream.poll_next_unpin(&mut context).is_pending());
-        crate::together(|| {
-            queue.push(message(4)).unwrap();
-            queue.push(message(4)).unwrap();
-            assert_eq!(wakes(), 2, "a frame is full");
-        });
     }
 
     #[test]

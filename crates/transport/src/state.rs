@@ -76,3 +76,19 @@ pub struct ClassStats {
     /// Streams that were opened to the peer.
     pub opened: u64,
 }
+
+impl ClassStats {
+    /// Adds what the queue of one shard has counted.
+    pub(crate) fn with_shard(mut self, shard: Self) -> Self {
+        self.queued_messages += shard.queued_messages;
+        self.queued_bytes += shard.queued_bytes;
+        self.sent_messages += shard.sent_messages;
+        self.sent_frames += shard.sent_frames;
+        self.sent_bytes += shard.sent_bytes;
+        self.refused_down += shard.refused_down;
+        self.refused_full += shard.refused_full;
+        self.dropped_messages += shard.dropped_messages;
+        self.opened = self.opened.max(shard.opened);
+        self
+    }
+}

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use crate::replica::{OperationMessage, PeerMessage};
+use crate::replica::{BatchItem, OperationMessage, PeerMessage};
 use crate::v1;
 
 /// Link items, peer messages and forwarded operations: whatever is accepted can be sent on.
@@ -13,10 +13,12 @@ pub fn internode(bytes: &[u8]) {
     let bytes = Bytes::copy_from_slice(bytes);
     drop((v1::LinkUp::decode(bytes.clone()), v1::LinkDown::decode(bytes.clone())));
     let _ = PeerMessage::may_serve_a_request(&bytes);
-    if let Ok(message) = PeerMessage::decode(bytes.clone()) {
-        let again = PeerMessage::decode(message.encode());
-        assert!(again.is_ok(), "{message:?}: {again:?}");
-    }
+    drop(BatchItem::each(&bytes, |item| {
+        let Ok(message) = item.decode() else { return };
+        for again in [message.encode(), message.encode_entry()].map(PeerMessage::decode) {
+            assert!(again.is_ok(), "{message:?}: {again:?}");
+        }
+    }));
     if let Some(message) = OperationMessage::decode(bytes) {
         assert_eq!(OperationMessage::decode(message.clone().encode()), Some(message));
     }

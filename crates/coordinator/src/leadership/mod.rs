@@ -9,6 +9,7 @@ mod message;
 #[cfg(test)]
 mod model;
 mod probe;
+mod round;
 #[cfg(test)]
 mod tests;
 
@@ -19,3 +20,4 @@ pub use message::{
     Proposal, Standing, VnodeAcceptor, VnodeVote,
 };
 pub use probe::ProbeRound;
+pub use round::{VoteAction, VoteActions, VoteRound, VoterAnswer};

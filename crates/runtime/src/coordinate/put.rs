@@ -15,7 +15,7 @@ use meridian_service::{CallContext, RequestError};
 use meridian_store::{Commit, LocalWrite, Minted, Store};
 use meridian_transport::Class;
 use meridian_types::{
-    ConsistencyLevel, Epoch, Millis, Mutation, NodeId, RequestId, RowKey, VnodeId, broken,
+    ConsistencyLevel, Epoch, Millis, Mutation, NodeId, RequestId, RowKey, VnodeId, WriteId, broken,
 };
 use meridian_wire::replica::PeerBody;
 
@@ -236,7 +236,9 @@ impl WriteCoordinator {
         commit: Option<Commit>,
     ) -> Result<(), RequestError> {
         let level = plan.level;
-        let Some((_, waiting)) = self.start_group(call, plan, (group, commit), &[]) else {
+        let Some((_, waiting)) =
+            self.start_group(call, plan, (&group.writes, group.write_id, commit), &[])
+        else {
             return Ok(());
         };
         waiting.written(level).await.map(drop)
@@ -248,11 +250,11 @@ impl WriteCoordinator {
         self: &Arc<Self>,
         call: &CallContext,
         plan: WritePlan,
-        (group, commit): (&Group, Option<Commit>),
+        (writes, write_id, commit): (&[(RowKey, Delta)], Option<WriteId>, Option<Commit>),
         voters: &[NodeId],
     ) -> Option<(Call, Waiting<PutAnswer>)> {
-        let ((row, last), earlier) = group.writes.split_last()?;
-        let what = PutWrite { row: row.clone(), write_id: group.write_id };
+        let ((row, last), earlier) = writes.split_last()?;
+        let what = PutWrite { row: row.clone(), write_id };
         let earlier = earlier.iter().map(|(row, delta)| (row.key.clone(), delta.clone())).collect();
         let attachment = Some(Attachment { earlier });
         let stored = Ok((last.clone(), commit));
@@ -293,7 +295,7 @@ impl WriteCoordinator {
             }
             Err(refusal) => (PutEvent::MintFailed(refusal), None),
         };
-        let call = self.rpc.next_call();
+        let call = self.rpc.call_on(put.run.machine.write().row.vnode);
         let waiting = match unsettled {
             Some(commit) => self.wait_for_mint(call, put, bytes, event, &commit),
             None => {
@@ -345,7 +347,7 @@ impl WriteCoordinator {
             let PutExchange { put, .. } = &mut *exchange.lock();
             self.put_stepped(call, put);
         }
-        self.replica.when_committed(commit, self, move |this, settled| {
+        self.replica.when_committed((call, commit), self, move |this, settled| {
             this.step_put(call, settled.map_or_else(PutEvent::MintFailed, |()| event));
         });
         waiting
@@ -428,7 +430,7 @@ impl WriteCoordinator {
     }
 }
 
-/// What the reply to a proposal or an offer, or its absence, means to a put.
+/// What the reply to an offer, or its absence, means to a put.
 pub(super) fn event_of(from: NodeId, reply: Option<ReplicaReply>) -> PutEvent {
     match reply {
         Some(ReplicaReply::Written(_)) => PutEvent::ReplicaAcked { from },

@@ -118,6 +118,11 @@ pub trait Host: Send + Sync + 'static {
     /// Reports work on a rebuild or a move, which client load must not starve.
     fn streams(&self) {}
 
+    /// How many tasks share the work of replication. Fewer make larger batches.
+    fn shards(&self) -> usize {
+        1
+    }
+
     /// Ends after the other tasks that are ready have run. It only improves batching, so the default
     /// ends at once.
     fn yield_now(&self) -> BoxFuture<'static, ()> {
@@ -140,6 +145,14 @@ pub trait Network: Send + Sync + 'static {
     /// # Errors
     /// See [`SendRefused`]. The message will not be sent.
     fn send(&self, to: NodeId, class: Class, message: Bytes) -> Result<(), SendRefused>;
+
+    /// Sends a foreground message of one of the [`Host::shards`]. It may overtake those of other shards.
+    ///
+    /// # Errors
+    /// As [`Self::send`].
+    fn send_on_shard(&self, to: NodeId, _shard: usize, message: Bytes) -> Result<(), SendRefused> {
+        self.send(to, Class::Foreground, message)
+    }
 
     /// The incarnation of a peer whose link is up.
     fn incarnation_of(&self, peer: NodeId) -> Option<Incarnation>;

@@ -51,7 +51,7 @@ pub(crate) use placements::{Placed, SharedVnodes};
 pub(crate) use scope::Scope;
 pub(crate) use tasks::Tasks;
 pub use tokio_host::TokioHost;
-pub(crate) use tokio_host::block_in_place;
+pub(crate) use tokio_host::{BlockingHook, block_in_place, with_blocking_hook};
 
 /// Lets a component run tasks and blocking jobs that hold a reference to it.
 pub(crate) trait Spawner: Send + Sync + Sized + 'static {

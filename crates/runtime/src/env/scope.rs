@@ -77,6 +77,10 @@ impl Host for Scope {
         }));
     }
 
+    fn shards(&self) -> usize {
+        self.clock.shards()
+    }
+
     fn yield_now(&self) -> BoxFuture<'static, ()> {
         self.clock.yield_now()
     }

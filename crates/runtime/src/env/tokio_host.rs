@@ -6,7 +6,7 @@
 //! background thread sleeps only between the polls of a task or after a job, when it holds no lock.
 #![expect(clippy::disallowed_methods, reason = "this is what the rest of the crate uses instead")]
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -40,6 +40,19 @@ thread_local! {
     static IS_BACKGROUND: Cell<bool> = const { Cell::new(false) };
     /// The throttling sleep that this thread has accumulated.
     static OWED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static BLOCKING_HOOK: Cell<Option<BlockingHook>> = const { Cell::new(None) };
+    /// Seeded from a host's generator, so that requests need not lock that.
+    static RANDOM: RefCell<Option<ChaCha8Rng>> = const { RefCell::new(None) };
+}
+
+/// Passes on the duties of a task that is about to block.
+pub(crate) type BlockingHook = Arc<dyn Fn() + Send + Sync>;
+
+/// Runs `work`, and calls `hook` before its first [`block_in_place`].
+pub(crate) fn with_blocking_hook(hook: &BlockingHook, work: impl FnOnce()) {
+    BLOCKING_HOOK.set(Some(Arc::clone(hook)));
+    work();
+    BLOCKING_HOOK.set(None);
 }
 
 /// A host on a tokio runtime. [`Host::now`] counts from its creation.
@@ -85,6 +98,9 @@ impl TokioHost {
 /// Runs a slow call, such as a disk read, inside a task. Another thread takes over this thread's
 /// tasks meanwhile.
 pub(crate) fn block_in_place(wait: &mut dyn FnMut()) {
+    if let Some(hook) = BLOCKING_HOOK.take() {
+        hook();
+    }
     let is_worker = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
     match Handle::try_current().is_ok_and(is_worker) {
         true => tokio::task::block_in_place(wait),
@@ -179,7 +195,8 @@ impl Host for TokioHost {
     }
 
     fn random(&self) -> u64 {
-        self.random.lock().next_u64()
+        let seeded = || ChaCha8Rng::from_rng(&mut *self.random.lock());
+        RANDOM.with_borrow_mut(|random| random.get_or_insert_with(seeded).next_u64())
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {
@@ -219,6 +236,11 @@ impl Host for TokioHost {
 
     fn clients_ask(&self, ask: bool) {
         self.clients_ask.send_if_modified(|asked| std::mem::replace(asked, ask) != ask);
+    }
+
+    /// Clients' connections take about as much CPU time as the shards.
+    fn shards(&self) -> usize {
+        self.runtime.metrics().num_workers().div_ceil(2)
     }
 
     fn yield_now(&self) -> BoxFuture<'static, ()> {

@@ -9,9 +9,6 @@ impl Subsystems {
     /// Starts the periodic tasks of every subsystem.
     pub(super) fn start(&self, tasks: &mut Tasks) {
         let host = self.env.host().as_ref();
-        tasks.spawn(host, Arc::clone(&self.rpc).wake_requests());
-        tasks.spawn(host, self.replica.flush_wal());
-        tasks.spawn(host, self.replica.watch_wal());
         tasks.spawn(host, Arc::clone(&self.load).watch());
         tasks.spawn(host, Arc::clone(&self.discovery).run());
         tasks.spawn(host, Arc::clone(&self.clock_poller).run());

@@ -101,8 +101,9 @@ impl Generation {
     ) {
         let network =
             RingNetwork::new(Arc::clone(transport), Arc::clone(ring), self.store.splits());
-        self.rpc.set_network(Arc::new(network));
         let (mut tasks, seed) = (self.tasks.lock(), self.env.random());
+        self.rpc.start(&mut tasks);
+        self.rpc.set_network(Arc::new(network));
         let control_plane = Arc::clone(&self.control_plane).run(events, seed, lacks);
         tasks.spawn(self.env.host().as_ref(), control_plane);
         self.start(&mut tasks);
@@ -110,6 +111,7 @@ impl Generation {
 
     /// Ends the background tasks, and refuses further messages to peers.
     pub(super) async fn disconnect(&self) {
+        self.rpc.rounds().flush();
         drop(std::mem::take(&mut *self.tasks.lock()));
         if let Some(links) = self.rpc.links() {
             Arc::clone(links).close().await;
@@ -119,6 +121,7 @@ impl Generation {
     /// Fails the requests that wait for a reply or a timer, which can no longer come.
     pub(super) fn end_requests(&self) {
         self.rpc.in_flight().close();
+        self.sequencer.close();
         self.serial_upkeep.end_rounds();
     }
 }

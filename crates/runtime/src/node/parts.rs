@@ -16,7 +16,7 @@ use meridian_transport::{
     Class, Handshake, HandshakeRefusal, Inbound, LinkOptions, LinkState, Links, Peer, PeerState,
     PeerStats, SendRefused, Tcp,
 };
-use meridian_types::{Incarnation, NodeId};
+use meridian_types::{DcId, Incarnation, NodeId};
 use meridian_vfs::{Fs, StdFs};
 use tokio::runtime::Handle;
 
@@ -85,6 +85,8 @@ impl Parts {
         let registers = Registers::on_sled(&metadata, Incarnation(host.random()))?;
         let links =
             Transport { behind: Some(host.background_threads().clone()), ..Transport::of(options) };
+        let dc = options.topology.dc_of(options.node).or(options.newcomer.as_ref().map(|it| it.dc));
+        let shards = dc.map(|dc| (host.shards(), dc));
         Ok(Self {
             host: Arc::new(host),
             fs: Arc::new(StdFs::with(block_in_place)),
@@ -92,7 +94,7 @@ impl Parts {
             hints: Arc::new(hints),
             batches: Arc::new(batches),
             registers: Arc::new(registers),
-            links: Box::new(WithTls(links, settings.tls.clone())),
+            links: Box::new(WithTls(links, settings.tls.clone(), shards)),
         })
     }
 }
@@ -125,12 +127,12 @@ impl Linker for Transport {
         handshake: Handshake,
         inbound: Arc<dyn Inbound>,
     ) -> BoxFuture<'static, Result<Arc<dyn Network>, StartError>> {
-        Box::new(WithTls(*self, None)).link(handshake, inbound)
+        Box::new(WithTls(*self, None, None)).link(handshake, inbound)
     }
 }
 
-/// A [`Transport`] with the node's certificates.
-struct WithTls(Transport, Option<NodeTls>);
+/// A [`Transport`] with the node's certificates, and its [`LinkOptions::shards`].
+struct WithTls(Transport, Option<NodeTls>, Option<(usize, DcId)>);
 
 impl Linker for WithTls {
     fn link(
@@ -138,9 +140,14 @@ impl Linker for WithTls {
         handshake: Handshake,
         inbound: Arc<dyn Inbound>,
     ) -> BoxFuture<'static, Result<Arc<dyn Network>, StartError>> {
-        let Self(Transport { listen, keep_alive, down_after, behind }, tls) = *self;
-        let options =
-            LinkOptions { keep_alive, down_after, behind, ..LinkOptions::new(listen, handshake) };
+        let Self(Transport { listen, keep_alive, down_after, behind }, tls, shards) = *self;
+        let options = LinkOptions {
+            keep_alive,
+            down_after,
+            behind,
+            shards,
+            ..LinkOptions::new(listen, handshake)
+        };
         Box::pin(async move {
             let links = Links::start_with_tls(Arc::new(Tcp), tls.clone(), options, inbound).await?;
             let network: Arc<dyn Network> =
@@ -167,9 +174,13 @@ impl Network for Sockets {
         }
     }
 
+    fn send_on_shard(&self, to: NodeId, shard: usize, message: Bytes) -> Result<(), SendRefused> {
+        let links = self.0.load();
+        links.as_ref().ok_or(SendRefused::Down)?.send_on(to, (Class::Foreground, shard), message)
+    }
+
     fn incarnation_of(&self, peer: NodeId) -> Option<Incarnation> {
-        let state = self.states().into_iter().find(|state| state.id == peer)?;
-        match state.state {
+        match self.0.load().as_ref()?.state_of(peer) {
             LinkState::Up { incarnation } => Some(incarnation),
             LinkState::Down => None,
         }

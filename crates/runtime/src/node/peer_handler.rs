@@ -13,7 +13,10 @@ use meridian_service::{CallContext, Request, TransactionOutcome};
 use meridian_store::Store;
 use meridian_transport::{Class, Inbound, LinkState, NodeProfile};
 use meridian_types::{Millis, NodeId, TableId};
-use meridian_wire::replica::{OperationBody, OperationMessage, PeerBody, PeerMessage, annex};
+use meridian_wire::replica::{
+    BatchItem, EntryHeader, OperationBody, OperationMessage, PeerBody, PeerMessage, WireError,
+    annex,
+};
 use meridian_wire::v1::{DiscoveryRequest, DiscoveryResponse};
 
 use crate::api::admin::Operations;
@@ -33,42 +36,15 @@ use crate::replica::ReplicaServer;
 pub(crate) struct WeakPeerHandler(pub(crate) Weak<PeerHandler>);
 
 impl Inbound for WeakPeerHandler {
-    fn received(&self, from: NodeId, class: Class, message: Bytes) {
+    fn received(&self, from: NodeId, class: Class, frame: Bytes) {
         let Some(handler) = self.0.upgrade() else { return };
+        let now = handler.env.now();
         if let Some(peer) = handler.cluster.peers().get(from) {
-            peer.silence.heard(handler.env.now());
+            peer.silence.heard(now);
         }
-        if class == Class::Foreground {
-            handler.load.note_foreground(message.len() as u64);
-        }
-        match PeerMessage::decode(message.clone()) {
-            Ok(PeerMessage { call, trace, deadline_ms, body }) => {
-                let deadline = deadline_ms.map(|left| handler.deadline_of(from, left));
-                let caller = Caller { node: from, class, call, trace, deadline };
-                handler.rpc.start_span(caller, &body, &message);
-                if let PeerBody::Reply(ReplicaReply::Coordinated(_) | ReplicaReply::Transacted(_)) =
-                    body
-                    && let Some(failure) = annex::merge_failure_of(&message)
-                {
-                    return handler.rpc.forward_answered(call, body, failure);
-                }
-                handler.dispatch(caller, body);
-            }
-            Err(error) => {
-                if let Some(operation) = OperationMessage::decode(message) {
-                    return handler.dispatch_operation(from, class, operation);
-                }
-                tracing::warn!(
-                    peer = %handler.cluster.name_of(from),
-                    %error,
-                    "dropped a malformed message"
-                );
-                if let Some(call) = error.asked {
-                    let refusal = Refusal::Malformed(error.to_string());
-                    let caller = Caller { node: from, class, call, trace: None, deadline: None };
-                    handler.rpc.answer(caller, ReplicaReply::Refused(refusal));
-                }
-            }
+        let visited = BatchItem::each(&frame, |item| handler.receive((from, class, now), item));
+        if let Err(error) = visited {
+            tracing::warn!(peer = %handler.cluster.name_of(from), %error, "dropped a malformed frame");
         }
     }
 
@@ -199,10 +175,57 @@ impl PeerHandler {
         }
     }
 
+    /// Decodes a message on its link's task. Replication then continues in a shard's round.
+    fn receive(self: &Arc<Self>, (from, class, now): (NodeId, Class, Millis), item: BatchItem) {
+        let bytes = item.bytes();
+        if class == Class::Foreground {
+            self.load.note_foreground(bytes.len() as u64);
+        }
+        let PeerMessage { call, trace, deadline_ms, body } = match item.decode() {
+            Ok(message) => message,
+            Err(error) => return self.receive_other(from, class, item.into_protobuf(), &error),
+        };
+        let deadline = deadline_ms.map(|left| self.deadline_of(from, left, now));
+        let caller = Caller { node: from, class, call, trace, deadline };
+        self.rpc.start_span(caller, &body, bytes);
+        if let PeerBody::Reply(ReplicaReply::Coordinated(_) | ReplicaReply::Transacted(_)) = body
+            && let Some(failure) = annex::merge_failure_of(bytes)
+        {
+            return self.rpc.forward_answered(call, body, failure);
+        }
+        let is_replication =
+            matches!(body, PeerBody::Request(_) | PeerBody::Reply(_) | PeerBody::Register(_));
+        if class != Class::Foreground || !is_replication {
+            return self.dispatch(caller, body);
+        }
+        // The calls of protocol 4 name no shard, and its messages rely on one order.
+        let is_entry = bytes.is_empty() || EntryHeader::of(bytes).is_some();
+        let (shard, this) =
+            (self.rpc.rounds().of(if is_entry { call } else { 0 }), Arc::clone(self));
+        shard.receive(bytes.len(), move || this.dispatch(caller, body));
+    }
+
+    /// Handles an admin operation, or refuses a malformed message.
+    fn receive_other(
+        self: &Arc<Self>,
+        from: NodeId,
+        class: Class,
+        message: Bytes,
+        error: &WireError,
+    ) {
+        if let Some(operation) = OperationMessage::decode(message) {
+            return self.dispatch_operation(from, class, operation);
+        }
+        tracing::warn!(peer = %self.cluster.name_of(from), %error, "dropped a malformed message");
+        if let Some(call) = error.asked {
+            let caller = Caller { node: from, class, call, trace: None, deadline: None };
+            self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Malformed(error.to_string())));
+        }
+    }
+
     /// Converts the sender's remaining time into a local deadline without comparing clocks. The
     /// transit time is taken as half a round trip or this node's scheduling delay.
-    fn deadline_of(&self, from: NodeId, left_ms: u32) -> Millis {
-        let now = self.env.now();
+    fn deadline_of(&self, from: NodeId, left_ms: u32, now: Millis) -> Millis {
         let way = self.cluster.peers().get(from).map_or(0, Peer::half_round_trip_ms);
         let took = way.max(self.load.admission().lag_ms(now));
         now.plus(u64::from(left_ms).saturating_sub(took))
@@ -236,7 +259,7 @@ impl PeerHandler {
                 return self.rpc.operation_answered(call, response);
             }
         };
-        let deadline = deadline_ms.map(|left| self.deadline_of(node, left));
+        let deadline = deadline_ms.map(|left| self.deadline_of(node, left, self.env.now()));
         let caller = Caller { node, class, call, trace, deadline };
         if self.rpc.is_late(caller) {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::DeadlinePassed));

@@ -168,6 +168,7 @@ impl Generations {
         let is_informed = self.cluster.is_informed() && !ring.is_behind();
         self.gate.close();
         self.wait(began.plus(DRAIN_MS), || self.gate.is_idle()).await;
+        self.rpc.rounds().flush();
         ring.drained(splits);
         self.wait(began.plus(PEERS_MS), || ring.have_peers_drained(splits)).await;
         self.retire().await;

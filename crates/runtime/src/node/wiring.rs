@@ -33,7 +33,7 @@ use crate::load::Load;
 use crate::migration::{
     CatalogServer, ChangeApplier, ReplicationFactors, TopologyChanges, VnodeMigration,
 };
-use crate::net::{Bootstrap, ClockPoller, Discovery, Gossiper, IdentityCheck, PubSub, Rpc};
+use crate::net::{Bootstrap, ClockPoller, Discovery, Gossiper, IdentityCheck, PubSub, Rounds, Rpc};
 use crate::paxos::{
     Acceptor, CatalogSync, LayoutChain, LayoutLearner, ObserverSlot, Proposer, Reconfiguration,
     TableModes,
@@ -68,6 +68,7 @@ pub(super) struct Subsystems {
     pub(super) health: Arc<Health>,
     pub(super) cluster: Arc<ClusterView>,
     pub(super) rpc: Arc<Rpc>,
+    pub(super) sequencer: Arc<Sequencer>,
     pub(super) pubsub: Arc<PubSub>,
     pub(super) discovery: Arc<Discovery>,
     pub(super) clock_poller: Arc<ClockPoller>,
@@ -141,7 +142,8 @@ impl Subsystems {
         let removals = Removals::open(registers.clone())?;
         let cluster = build!(ClusterView: env store; topology, layouts, peers, protocol, removals);
 
-        let rpc = build!(Rpc: env store cluster);
+        let rounds = build!(Rounds: env store);
+        let rpc = build!(Rpc: env store cluster rounds);
         let pubsub = build!(PubSub: env cluster rpc);
         let gossiper = build!(Gossiper: env store cluster rpc);
         let discovery = build!(Discovery: env cluster rpc; bootstrap);
@@ -150,7 +152,7 @@ impl Subsystems {
 
         let load = build!(Load: env cluster);
 
-        let replica = build!(Replica: env store health cluster);
+        let replica = build!(Replica: env store health cluster rounds);
         let evaluator = build!(Evaluator: env store replica);
         let votes = Votes::open(env.clone(), store.clone(), cluster.clone(), replica.clone())?;
         let votes = Arc::new(votes);
@@ -360,6 +362,7 @@ impl Subsystems {
             health,
             cluster,
             rpc,
+            sequencer,
             pubsub,
             discovery,
             clock_poller,

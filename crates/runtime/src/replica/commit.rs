@@ -8,15 +8,19 @@ use meridian_store::Commit;
 use tokio::sync::oneshot;
 
 use super::Replica;
+use crate::net::Call;
+
+/// Commits without a call move on to the next shard after this many seqnos.
+const GROUP_SEQNOS: u64 = 1_024;
 
 impl Replica {
-    /// Calls `then` once a commit is as durable as the sync policy requires.
+    /// Calls `then` once a commit is as durable as the sync policy requires, in the round of `call`.
     ///
-    /// The store holds only a weak reference to `owner`, so a pending commit does not keep a dropped
+    /// The shard holds only a weak reference to `owner`, so a pending commit does not keep a dropped
     /// node alive. If `owner` is gone by then, nothing is called.
     pub(crate) fn when_committed<T: Send + Sync + 'static>(
         &self,
-        commit: &Commit,
+        (call, commit): (Call, &Commit),
         owner: &Arc<T>,
         then: impl FnOnce(&Arc<T>, Result<(), Refusal>) + Send + 'static,
     ) {
@@ -26,24 +30,13 @@ impl Replica {
                 then(&owner, result.map_err(|error| Refusal::Storage(error.to_string())));
             }
         };
-        self.store.on_settled(commit, Box::new(committed));
-        self.wal_flusher.request();
-    }
-
-    /// Returns the task that writes the WAL buffer for waiting commits.
-    pub(crate) fn flush_wal(&self) -> impl Future<Output = ()> + Send + use<> {
-        Arc::clone(&self.wal_flusher).run(self.store.clone(), Arc::clone(self.env.host()))
-    }
-
-    /// Returns the task that bounds [`Self::settles_with_next_write`].
-    pub(crate) fn watch_wal(&self) -> impl Future<Output = ()> + Send + use<> {
-        Arc::clone(&self.wal_flusher).watch(Arc::clone(self.env.host()))
+        self.rounds.of(call).when_settled(*commit, Box::new(committed));
     }
 
     /// Waits briefly for the WAL write that concurrent requests share. It needs no timer or callback.
     pub(crate) async fn settles_with_next_write(&self, commit: &Commit) -> bool {
         if !self.store.is_settled(commit) {
-            self.wal_flusher.next_write(*commit).await;
+            self.rounds.of(commit.seqno() / GROUP_SEQNOS).next_write().await;
         }
         self.store.is_settled(commit)
     }
@@ -66,7 +59,9 @@ impl Replica {
         }
         let (sender, receiver) = oneshot::channel();
         // The caller may have stopped waiting.
-        self.when_committed(commit, self, move |_, settled| drop(sender.send(settled)));
+        self.when_committed((commit.seqno() / GROUP_SEQNOS, commit), self, move |_, settled| {
+            drop(sender.send(settled))
+        });
         receiver
             .await
             .unwrap_or_else(|_closed| Err(Refusal::Storage("the node stopped".to_owned())))

@@ -15,8 +15,8 @@ mod read;
 mod server;
 mod session;
 mod siblings;
+mod sync_group;
 mod votes;
-mod wal_flusher;
 mod witness;
 
 use std::sync::Arc;
@@ -30,8 +30,8 @@ use meridian_types::{ConsistencyLevel, Epoch, RowKey};
 
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner};
+use crate::net::Rounds;
 use votes::UnappliedParts;
-use wal_flusher::WalFlusher;
 
 pub(crate) use edit::{Edit, Update, last_deadline};
 pub(crate) use evaluate::{
@@ -42,6 +42,7 @@ pub(crate) use evaluate::{
 pub(crate) use read::Reading;
 pub(crate) use server::ReplicaServer;
 pub(crate) use siblings::Siblings;
+pub(crate) use sync_group::SyncGroup;
 pub(crate) use votes::{EarlierParts, Place, Voter, Votes};
 pub(crate) use witness::Witness;
 
@@ -55,7 +56,7 @@ pub(crate) struct Replica {
     store: Store,
     health: Arc<Health>,
     cluster: Arc<ClusterView>,
-    wal_flusher: Arc<WalFlusher>,
+    rounds: Arc<Rounds>,
     /// Counts store operations, so that only a sample of them is timed.
     operations: AtomicU64,
     /// Held while the members of a collection are indexed.
@@ -69,9 +70,10 @@ impl Replica {
         store: Store,
         health: Arc<Health>,
         cluster: Arc<ClusterView>,
+        rounds: Arc<Rounds>,
     ) -> Self {
         Self {
-            wal_flusher: Arc::default(),
+            rounds,
             operations: AtomicU64::new(0),
             arranging: Arc::default(),
             unapplied: UnappliedParts::new(Arc::clone(&env), cluster.topology().partitioner()),

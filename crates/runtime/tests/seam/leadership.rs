@@ -183,3 +183,21 @@ fn a_new_cluster_evaluates_no_condition_before_its_nodes_have_met() {
     cluster.world.pass(10_000);
     assert!(matches!(if_absent(&cluster), Ok(Outcome::Put(done)) if done.applied));
 }
+
+#[test]
+fn commands_of_many_clients_and_vnodes_share_their_frames() {
+    let cluster = cluster();
+    cluster.world.pass(5_000);
+    let frames_for = |expected| {
+        let calls = Vec::from_iter(keys().map(|key| cluster.call(1, increment(&key, LEVEL))));
+        cluster.world.frames.store(0, Ordering::Relaxed);
+        for outcome in cluster.world.run(futures::future::join_all(calls)) {
+            assert_eq!(number(outcome.unwrap()), expected);
+        }
+        cluster.world.frames.load(Ordering::Relaxed)
+    };
+    // The first commands also elect their leaders. Alone, a command takes at least six messages.
+    frames_for(1);
+    let frames = frames_for(2);
+    assert!(frames <= 2 * keys().count(), "{frames} frames");
+}

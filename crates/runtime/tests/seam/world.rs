@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -13,8 +14,8 @@ use meridian_runtime::{Host, Linker, Network, StartError};
 use meridian_transport::{
     Class, Handshake, Inbound, LinkState, Peer, PeerState, PeerStats, SendRefused,
 };
-use meridian_types::{Incarnation, Millis, NodeId};
-use meridian_wire::replica::{PeerBody, PeerMessage};
+use meridian_types::{DcId, Incarnation, Millis, NodeId};
+use meridian_wire::replica::{BatchItem, PROTOCOL, PeerBody};
 use parking_lot::Mutex;
 
 /// When the world begins, by its wall clocks.
@@ -46,6 +47,8 @@ pub(crate) struct World {
     trace: Mutex<DefaultHasher>,
     /// What was sent: from whom, to whom.
     pub(crate) sent: Mutex<Vec<(NodeId, NodeId, Bytes)>>,
+    /// The number of foreground frames that were sent.
+    pub(crate) frames: AtomicUsize,
     /// Whether every message arrives twice.
     pub(crate) doubles: AtomicBool,
     /// Whether no message arrives.
@@ -291,16 +294,24 @@ impl Network for Wires {
         let from = self.me;
         let at = self.world.now.load(Ordering::Relaxed);
         (at, from, to, &message).hash(&mut *self.world.trace.lock());
-        self.world.sent.lock().push((from, to, message.clone()));
+        let (lost, mut items) = (*self.world.lost.lock(), Vec::new());
+        BatchItem::each(&message, |item| items.push(item)).unwrap();
+        let count = items.len();
+        self.world.frames.fetch_add((class == Class::Foreground).into(), Ordering::Relaxed);
+        self.world
+            .sent
+            .lock()
+            .extend(items.iter().map(|it| (from, to, it.clone().into_protobuf())));
         let Some(other) = self.world.nodes.lock().get(&to).cloned() else {
             return Err(SendRefused::Down);
         };
-        let lost = *self.world.lost.lock();
-        if let (Some(is_lost), Ok(sent)) = (lost, PeerMessage::decode(message.clone()))
-            && is_lost(&sent.body)
-        {
-            return Ok(());
-        }
+        items.retain(|item| {
+            !lost.is_some_and(|is_lost| item.decode().is_ok_and(|it| is_lost(&it.body)))
+        });
+        let frames = match items.len() == count {
+            true => vec![message],
+            false => items.into_iter().map(BatchItem::into_protobuf).collect(),
+        };
         let island = self.world.island.lock();
         if self.world.cut.load(Ordering::Relaxed) || island.contains(&from) != island.contains(&to)
         {
@@ -308,7 +319,7 @@ impl Network for Wires {
         }
         drop(island);
         let times = if self.world.doubles.load(Ordering::Relaxed) { 2 } else { 1 };
-        for _ in 0..times {
+        for message in std::iter::repeat_n(&frames, times).flatten() {
             let (other, message) = (Arc::clone(&other), message.clone());
             self.world.soon(move || other.inbound.received(from, class, message));
         }
@@ -325,7 +336,21 @@ impl Network for Wires {
     }
 
     fn states(&self) -> Vec<PeerState> {
-        Vec::new()
+        let peers =
+            Vec::from_iter(self.world.nodes.lock().keys().copied().filter(|id| *id != self.me));
+        let state = |id| PeerState {
+            id,
+            address: String::new(),
+            dc: DcId(0),
+            state: self
+                .incarnation_of(id)
+                .map_or(LinkState::Down, |incarnation| LinkState::Up { incarnation }),
+            lasted: Duration::ZERO,
+            problem: None,
+            round_trip: None,
+            protocol: Some(PROTOCOL),
+        };
+        peers.into_iter().map(state).collect()
     }
 
     fn local_addr(&self) -> Option<SocketAddr> {

@@ -4,15 +4,17 @@
 mod tests;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_telemetry::span;
 use meridian_types::{DcId, Incarnation, NodeId};
+use meridian_wire::v1;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use tracing::Level;
 
 use crate::incumbent::Incumbent;
@@ -27,6 +29,8 @@ use crate::{
 pub(crate) struct PeerLink {
     pub(crate) id: NodeId,
     pub(crate) incumbent: Incumbent,
+    /// What the control stream has agreed on, while it lives.
+    pub(crate) agreement: watch::Sender<Option<Agreement>>,
     name: String,
     dc: DcId,
     address: Mutex<Arc<str>>,
@@ -42,9 +46,21 @@ pub(crate) struct PeerLink {
     stop: watch::Sender<bool>,
 }
 
+/// The result of a handshake.
+#[derive(Clone)]
+pub(crate) struct Agreement {
+    pub(crate) address: String,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) protocol: u32,
+    pub(crate) theirs: Option<v1::LinkProfile>,
+}
+
 /// One class of messages.
 struct Lane {
-    queue: Arc<Queue>,
+    /// One for each shard.
+    queues: Vec<Arc<Queue>>,
+    /// How many of them have a stream. A peer of protocol 4 takes only one.
+    used: AtomicUsize,
     /// Tells the dialing task not to wait any longer.
     redial: Notify,
     received_messages: AtomicU64,
@@ -68,7 +84,7 @@ struct Accepted {
     /// Whether something came after the handshake: the peer then knows that it was accepted, and
     /// takes messages to this node.
     proven: bool,
-    replaced: Arc<Notify>,
+    replaced: CancellationToken,
 }
 
 struct Shown {
@@ -84,8 +100,8 @@ pub(crate) struct AcceptedStream {
     pub(crate) peer: Arc<PeerLink>,
     pub(crate) class: Class,
     number: u64,
-    /// Notified when the peer has dialed again: then it has given this stream up.
-    pub(crate) replaced: Arc<Notify>,
+    /// Cancelled when the peer has dialed again: then it has given this stream up.
+    pub(crate) replaced: CancellationToken,
 }
 
 /// A stream that this node dialed; dropped, it has ended.
@@ -96,15 +112,19 @@ pub(crate) struct DialedStream {
 
 impl PeerLink {
     pub(crate) fn new(peer: Peer, options: &LinkOptions, inbound: Arc<dyn Inbound>) -> Arc<Self> {
-        let bounds = QueueBounds::from(options);
+        let (bounds, shards) = (QueueBounds::from(options), options.shards_for(peer.dc));
         Arc::new(Self {
             id: peer.id,
             incumbent: Incumbent::default(),
+            agreement: watch::Sender::new(None),
             name: inbound.label(peer.id),
             dc: peer.dc,
             address: Mutex::new(peer.address.into()),
-            lanes: Class::EVERY.map(|_| Lane {
-                queue: Queue::new(bounds),
+            lanes: Class::EVERY.map(|class| Lane {
+                queues: (0..if class == Class::Foreground { shards } else { 1 })
+                    .map(|_| Queue::new(bounds))
+                    .collect(),
+                used: AtomicUsize::new(1),
                 redial: Notify::new(),
                 received_messages: AtomicU64::new(0),
                 received_bytes: AtomicU64::new(0),
@@ -149,12 +169,22 @@ impl PeerLink {
         }
     }
 
-    pub(crate) fn queue(&self, class: Class) -> &Arc<Queue> {
-        &self.lanes[class.index()].queue
+    pub(crate) fn queues(&self, class: Class) -> &[Arc<Queue>] {
+        &self.lanes[class.index()].queues
     }
 
-    pub(crate) fn send(&self, class: Class, message: Bytes) -> Result<(), SendRefused> {
-        self.queue(class).push(message)
+    pub(crate) fn send(
+        &self,
+        class: Class,
+        shard: usize,
+        message: Bytes,
+    ) -> Result<(), SendRefused> {
+        let Lane { queues, used, .. } = &self.lanes[class.index()];
+        queues[shard % used.load(Ordering::Relaxed)].push(message)
+    }
+
+    pub(crate) fn use_queues(&self, class: Class, count: usize) {
+        self.lanes[class.index()].used.store(count, Ordering::Relaxed);
     }
 
     pub(crate) fn is_up(&self) -> bool {
@@ -179,10 +209,12 @@ impl PeerLink {
         self.lanes[class.index()].redial.notified().await;
     }
 
+    pub(crate) fn redial(&self, class: Class) {
+        self.lanes[class.index()].redial.notify_one();
+    }
+
     fn redial_now(&self) {
-        for lane in &self.lanes {
-            lane.redial.notify_one();
-        }
+        Class::EVERY.into_iter().for_each(|class| self.redial(class));
     }
 
     /// Hands messages that were received to whoever understands them.
@@ -191,10 +223,7 @@ impl PeerLink {
         let bytes: usize = messages.iter().map(Bytes::len).sum();
         lane.received_messages.fetch_add(messages.len() as u64, Ordering::Relaxed);
         lane.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        // Their answers go back together as well.
-        crate::together(|| {
-            messages.into_iter().for_each(|one| self.inbound.received(self.id, class, one));
-        });
+        messages.into_iter().for_each(|one| self.inbound.received(self.id, class, one));
     }
 
     pub(crate) fn received_fragment(&self, class: Class) {
@@ -203,7 +232,8 @@ impl PeerLink {
 
     pub(crate) fn fragments_moved(&self, class: Class) -> u64 {
         let lane = &self.lanes[class.index()];
-        lane.queue.sent_fragments() + lane.received_fragments.load(Ordering::Relaxed)
+        let sent: u64 = lane.queues.iter().map(|queue| queue.sent_fragments()).sum();
+        sent + lane.received_fragments.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_round_trip(&self, time: Duration) {
@@ -232,23 +262,38 @@ impl PeerLink {
     ) -> AcceptedStream {
         let before = self.change(|streams| streams.accepted[class.index()].take());
         if let Some(before) = before {
-            before.replaced.notify_one();
+            before.replaced.cancel();
         }
-        let replaced = Arc::new(Notify::new());
+        let replaced = CancellationToken::new();
         let number = self.change(|streams| {
             streams.next_number += 1;
             let number = streams.next_number;
-            streams.accepted[class.index()] = Some(Accepted {
-                number,
-                incarnation,
-                proven: false,
-                replaced: Arc::clone(&replaced),
-            });
+            streams.accepted[class.index()] =
+                Some(Accepted { number, incarnation, proven: false, replaced: replaced.clone() });
             number
         });
         // It can be reached, very likely, so there is no point in waiting.
         self.redial_now();
         AcceptedStream { peer: Arc::clone(self), class, number, replaced }
+    }
+
+    /// The peer dialed a shard's stream. It is admitted by the handshake of the control stream, and
+    /// the further shards end with the first.
+    pub(crate) fn accepted_shard(
+        self: &Arc<Self>,
+        shard: u32,
+        incarnation: Incarnation,
+    ) -> Option<AcceptedStream> {
+        let (class, streams) = (Class::Foreground, self.streams.lock());
+        let parent =
+            streams.accepted[if shard == 0 { Class::Control } else { class }.index()].as_ref();
+        let parent = parent.filter(|it| it.incarnation == incarnation)?;
+        let (number, replaced) = (parent.number, parent.replaced.clone());
+        drop(streams);
+        Some(match shard {
+            0 => self.accepted(class, incarnation),
+            _ => AcceptedStream { peer: Arc::clone(self), class, number, replaced },
+        })
     }
 
     /// Changes the streams, and tells what follows.
@@ -310,6 +355,10 @@ impl PeerLink {
         shown.problem = Some(problem);
     }
 
+    pub(crate) fn link_state(&self) -> LinkState {
+        self.shown.lock().state
+    }
+
     pub(crate) fn state(&self) -> PeerState {
         let micros = self.round_trip_micros.load(Ordering::Relaxed);
         let shown = self.shown.lock();
@@ -331,7 +380,11 @@ impl PeerLink {
             let stats = ClassStats {
                 received_messages: lane.received_messages.load(Ordering::Relaxed),
                 received_bytes: lane.received_bytes.load(Ordering::Relaxed),
-                ..lane.queue.stats()
+                ..lane
+                    .queues
+                    .iter()
+                    .map(|queue| queue.stats())
+                    .fold(ClassStats::default(), ClassStats::with_shard)
             };
             (class, stats)
         };
@@ -377,11 +430,15 @@ impl AcceptedStream {
 impl Drop for AcceptedStream {
     fn drop(&mut self) {
         self.change(|accepted| *accepted = None);
+        self.replaced.cancel();
     }
 }
 
 impl Drop for DialedStream {
     fn drop(&mut self) {
+        if self.class == Class::Control {
+            self.peer.agreement.send_replace(None);
+        }
         self.peer.change(|streams| streams.dialed[self.class.index()] = None);
     }
 }

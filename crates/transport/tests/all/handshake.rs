@@ -48,12 +48,14 @@ async fn another_protocol_is_refused() {
     let [one, two] = refusals(|options| options.handshake.protocols = 2..=3).await;
     let other =
         |ours, theirs| LinkProblem::Refused(HandshakeRefusal::OtherProtocol { ours, theirs });
-    assert_eq!((one, two), (other(1, 3), other(3, 1)));
+    assert_eq!((one, two), (other(5, 3), other(3, 5)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_speak_the_newest_version_that_both_do() {
-    for (first, second, agreed) in [(1..=1, 1..=3, 1), (2..=4, 1..=3, 3), (1..=2, 1..=2, 2)] {
+    for (first, second, agreed) in
+        [(1..=1, 1..=3, 1), (2..=4, 1..=3, 3), (4..=4, 4..=5, 4), (4..=5, 4..=5, 5)]
+    {
         let [mut one, mut two] = [1, 2].map(options);
         (one.handshake.protocols, two.handshake.protocols) = (first, second);
         let [one, two] = [start(one).await, start(two).await];
@@ -61,8 +63,10 @@ async fn nodes_speak_the_newest_version_that_both_do() {
         two.links.set_peers(vec![peer(1, one.addr())]);
         one.up(two.id).await;
         two.up(one.id).await;
-        two.send(one.id, Class::Foreground, "understood").await;
-        one.recorder.until("a message", |record| record.messages.len() == 1).await;
+        for shard in 0..5 {
+            two.links.send_on(one.id, (Class::Foreground, shard), "understood".into()).unwrap();
+        }
+        one.recorder.until("every shard's message", |record| record.messages.len() == 5).await;
         for node in [&one, &two] {
             assert_eq!(node.links.states()[0].protocol, Some(agreed));
         }
@@ -114,7 +118,14 @@ async fn answers(node: &Node, items: Vec<Item>) -> Vec<Answer> {
 }
 
 fn hello() -> v1::Hello {
-    v1::Hello { protocol: 1, cluster: CLUSTER.into(), from: 2, to: 1, incarnation: 0, class: 1 }
+    v1::Hello {
+        protocol: 5,
+        cluster: CLUSTER.into(),
+        from: 2,
+        to: 1,
+        class: 1,
+        ..Default::default()
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -170,9 +170,10 @@ pub(crate) fn options(id: u32) -> LinkOptions {
         cluster: CLUSTER.into(),
         node: NodeId(id),
         incarnation: Incarnation(0),
-        protocols: 1..=1,
+        protocols: 5..=5,
     };
     let mut options = LinkOptions::new(any_port(), handshake);
+    options.shards = Some((3, DcId(0)));
     options.keep_alive = Duration::from_millis(100);
     options.down_after = Duration::from_millis(800);
     options.dial_timeout = Duration::from_millis(800);

@@ -6,6 +6,8 @@ use meridian_service::MergeFailure;
 use meridian_types::RequestId;
 use prost::Message;
 
+use super::entry::{self, protobuf_of};
+use super::{BatchItem, EntryHeader};
 use crate::client::{decode_merge_failure, encode_merge_failure};
 use crate::v1;
 
@@ -18,8 +20,9 @@ struct Head {
 
 /// The client request that an encoded message serves. The message's body is not decoded.
 #[must_use]
-pub fn request_of(message: &[u8]) -> Option<RequestId> {
-    Head::decode(message).ok()?.trace.map(Into::into)
+pub fn request_of(message: &Bytes) -> Option<RequestId> {
+    let Some(protobuf) = protobuf_of(message) else { return entry::request_of(message) };
+    Head::decode(protobuf).ok()?.trace.map(Into::into)
 }
 
 /// Adds the ids of a trace and of the parent span to a request.
@@ -32,7 +35,7 @@ pub fn with_span(message: &[u8], (trace, span): (u128, u64)) -> Bytes {
 /// Reverses [`with_span`].
 #[must_use]
 pub fn span_of(message: &[u8]) -> Option<(u128, u64)> {
-    let ids = v1::PeerAnnex::decode(message).ok()?.span;
+    let ids = v1::PeerAnnex::decode(protobuf_of(message)?).ok()?.span;
     let (trace, span) = ids.split_first_chunk()?;
     Some((u128::from_be_bytes(*trace), u64::from_be_bytes(span.try_into().ok()?)))
 }
@@ -47,9 +50,11 @@ pub fn with_merge_failure(message: &[u8], failure: &MergeFailure) -> Bytes {
 /// Reverses [`with_merge_failure`].
 #[must_use]
 pub fn merge_failure_of(message: &[u8]) -> Option<MergeFailure> {
-    decode_merge_failure(&v1::PeerAnnex::decode(message).ok()?.merge_fault)
+    decode_merge_failure(&v1::PeerAnnex::decode(protobuf_of(message)?).ok()?.merge_fault)
 }
 
 fn append(message: &[u8], annex: &v1::PeerAnnex) -> Bytes {
-    [message, &annex.encode_to_vec()[..]].concat().into()
+    let header = EntryHeader::of(message).map(EntryHeader::for_protobuf);
+    let protobuf = BatchItem::Message(Bytes::copy_from_slice(message)).into_protobuf();
+    [header.as_slice().as_flattened(), &protobuf, &annex.encode_to_vec()].concat().into()
 }

@@ -5,9 +5,12 @@
 //! message are views into the received buffer. Whoever keeps one for long keeps that buffer.
 
 pub mod annex;
+mod batch;
 mod catalog;
 mod client;
+mod entry;
 mod evidence;
+mod fields;
 mod gossip;
 mod guard;
 mod kept;
@@ -30,7 +33,9 @@ mod tests;
 mod verify;
 mod votes;
 
+pub use batch::{BatchItem, BatchWriter};
 pub use catalog::{catalog_digest, decode_catalog, encode_catalog};
+pub use entry::EntryHeader;
 pub use guard::MAX_PARTS;
 pub use operation::{OperationBody, OperationMessage};
 pub use ring::{RingFrame, SplitNotice};
@@ -54,10 +59,13 @@ use crate::v1::peer_message::Body;
 
 /// Version of everything that nodes say to each other, which a link's handshake agrees on. Raised when an older node
 /// would misread a message; fields that it may ignore need no new version.
-pub const PROTOCOL: u32 = 4;
+pub const PROTOCOL: u32 = 5;
 
 /// The oldest version that this one speaks too, so that a cluster is upgraded node by node.
 pub const OLDEST_PROTOCOL: u32 = 4;
+
+/// The first version with batches and their entries.
+pub const BATCH_PROTOCOL: u32 = 5;
 
 /// One message between two nodes.
 #[derive(Clone, Debug, PartialEq)]
@@ -210,9 +218,13 @@ impl From<Malformed> for WireFault {
 }
 
 impl PeerMessage {
-    /// The message's bytes.
+    /// The message as protobuf.
     #[must_use]
     pub fn encode(&self) -> Bytes {
+        self.to_protobuf().encode_to_vec().into()
+    }
+
+    fn to_protobuf(&self) -> v1::PeerMessage {
         let body = match &self.body {
             PeerBody::Request(request) => Body::Request(request.into()),
             PeerBody::Reply(reply) => Body::Reply(reply.into()),
@@ -230,7 +242,7 @@ impl PeerMessage {
         };
         let trace = self.trace.map(Into::into);
         let Self { call, deadline_ms, .. } = *self;
-        v1::PeerMessage { call, trace, deadline_ms, body: Some(body) }.encode_to_vec().into()
+        v1::PeerMessage { call, trace, deadline_ms, body: Some(body) }
     }
 
     /// The message's bytes, in fewer where that saves something: for what is large and crosses
@@ -262,6 +274,17 @@ impl PeerMessage {
     /// # Errors
     /// Bytes that are no message of this version; see [`WireError`].
     pub fn decode(bytes: Bytes) -> Result<Self, WireError> {
+        Self::decode_shared(&bytes)
+    }
+
+    fn decode_shared(bytes: &Bytes) -> Result<Self, WireError> {
+        match (EntryHeader::of(bytes), entry::protobuf_of(bytes)) {
+            (Some(header), None) => entry::unpack(header, bytes),
+            (_, protobuf) => Self::from_protobuf(bytes.slice_ref(protobuf.unwrap_or_default())),
+        }
+    }
+
+    fn from_protobuf(bytes: Bytes) -> Result<Self, WireError> {
         let unread = |fault| WireError { asked: None, fault };
         let mut message = read(bytes).map_err(unread)?;
         if let Some(Body::Squeezed(squeezed)) = &message.body {

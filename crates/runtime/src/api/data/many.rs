@@ -2,12 +2,10 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::pin::pin;
 use std::task::{Context, Poll};
 
 use futures::FutureExt;
 use meridian_base::poll_set::PollSet;
-use meridian_transport::together;
 
 use crate::load::sequences_write;
 
@@ -28,12 +26,6 @@ const ASSUMED_BYTES: usize = 256 << 10;
 
 /// The number of results after which the largest one predicts the size of the rest.
 const KNOWN_FROM: usize = 32;
-
-/// Runs many steps of one request so that their messages are sent together.
-pub(super) async fn sent_together<F: Future>(steps: F) -> F::Output {
-    let mut steps = pin!(steps);
-    poll_fn(|context| together(|| steps.as_mut().poll(context))).await
-}
 
 /// Runs reads concurrently and collects their results in order, up to `room` bytes but at least
 /// one. Results missing at the end were not read or were dropped.

@@ -17,7 +17,7 @@ use meridian_wire::v1::index_cursor::Sweep;
 use meridian_wire::v1::{IndexMatch, QueryIndexResponse};
 use prost::Message;
 
-use super::many::{MAX_ANSWER_BYTES, read_in_order, sent_together};
+use super::many::{MAX_ANSWER_BYTES, read_in_order};
 use super::query_cursor::QueryCursor;
 use super::resolve::confirmed_context;
 use super::scan::Scans;
@@ -96,7 +96,7 @@ impl Scans {
             }
             let reads =
                 new_keys.into_iter().map(|key| self.validate(budget, index, query, key, session));
-            let results = sent_together(read_in_order(reads, room, size)).await;
+            let results = read_in_order(reads, room, size).await;
             let is_full = results.len() < entries.len();
             let last =
                 if is_full { entries[..results.len()].last().cloned() } else { candidates.last };
@@ -130,7 +130,7 @@ impl Scans {
                 hit.map(|hit| hit.map(|hit| hit.position))
             })
         });
-        let results = sent_together(read_in_order(reads, MAX_ANSWER_BYTES, |_| 0)).await;
+        let results = read_in_order(reads, MAX_ANSWER_BYTES, |_| 0).await;
         let next = diverged.next_after(results.len());
         Ok((results.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?, next))
     }

@@ -1,5 +1,6 @@
 //! This node as the replica that runs a transaction: it catches up, evaluates and replicates.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use futures::future::{Either, select};
@@ -185,7 +186,8 @@ impl Leadership {
             budget,
             reply,
         });
-        match select(verdict, self.env.sleep(budget.deadline())).await {
+        let late = pin!(self.rpc.rounds().of_vnode(turn.vnode).timeout(budget.deadline()));
+        match select(verdict, late).await {
             Either::Left((verdict, _)) => {
                 verdict.unwrap_or_else(|_ended| Err(undecided(level, "the node stopped")))
             }

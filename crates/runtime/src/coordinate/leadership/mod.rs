@@ -5,8 +5,10 @@ mod follower;
 mod job;
 mod leader;
 mod prober;
+mod probing;
 mod router;
 mod sequencer;
+mod voting;
 
 pub(crate) use follower::Follower;
 pub(crate) use job::{LeaderPermit, Ordering, Turn, Work, refused, undecided, unreplicated};

@@ -1,35 +1,29 @@
 //! Probes the other replicas for a leader: for their writes, and for their promises.
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use futures::future::{Either, select};
-use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_coordinator::leadership::{
     Earlier, Electorate, Probe, ProbeReply, ProbeRound, Promise, Term,
 };
-use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
+use meridian_coordinator::message::Refusal;
 use meridian_crdt::{Context, VnodeClock};
-use meridian_service::{CallContext, RequestError};
+use meridian_service::RequestError;
 use meridian_store::Store;
-use meridian_transport::Class;
 use meridian_types::{
     ConsistencyLevel, Epoch, Mutation, NodeId, ReadClass, RowKey, VnodeId, broken,
 };
-use meridian_wire::replica::PeerBody;
 
 use super::job::{LeaderPermit, Ordering, Turn, command_of, refused};
+use super::probing::Probing;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{ReadCoordinator, read_level};
-use crate::env::{Env, millis};
+use crate::env::Env;
 use crate::load::Budget;
 use crate::net::Rpc;
 use crate::paxos::LayoutChain;
 use crate::repair::CatchUp;
 use crate::replica::{Replica, Votes, trial_of};
-
-/// A replica's reply, its refusal, or `Err(None)` if it did not answer.
-type Answer = Result<ProbeReply, Option<Refusal>>;
 
 /// Runs rounds of probes, with hedging.
 pub(crate) struct Prober {
@@ -63,7 +57,7 @@ impl Prober {
     /// One round and the pulls that it calls for. Returns `false` if another round may succeed.
     /// `asks_all` is set if that one must wait for every local replica.
     pub(super) async fn catch_up(
-        &self,
+        self: &Arc<Self>,
         budget: &Budget,
         turn: &Turn<'_>,
         permit: &mut LeaderPermit,
@@ -135,7 +129,7 @@ impl Prober {
 
     /// The answers of the other replicas, once this one has their writes.
     async fn probe(
-        &self,
+        self: &Arc<Self>,
         budget: &Budget,
         &Turn { table, vnode, level, read_at, transaction, .. }: &Turn<'_>,
         permit: &LeaderPermit,
@@ -161,13 +155,13 @@ impl Prober {
                 round.awaited().filter(|it| self.cluster.is_near(*it) && responds(*it)).collect(),
             );
         }
-        self.run(&budget.left(self.env.now()), &mut round, &probe).await;
+        let round = self.run(budget, round, &probe).await?;
         if let Some(term) = round.later_term() {
             // This fails if a still later term is known.
             drop(self.votes.with(permit.place, |voter| voter.promise(term)));
             return self.replica.check_writable().map(|()| None);
         }
-        let mut replies = self.finish(table, vnode, round)?;
+        let mut replies = self.finish(table, vnode, *round)?;
         replies.retain(|(node, _)| *node != self.env.id());
         if !broken(Mutation::LeadWithoutCatchUp) && !self.pull(budget, &probe, &replies).await {
             return self.replica.check_writable().map(|()| None);
@@ -181,10 +175,13 @@ impl Prober {
     /// Returns whether this replica has got the writes of those that replied.
     async fn pull(&self, budget: &Budget, probe: &Probe, replies: &[(NodeId, ProbeReply)]) -> bool {
         for (node, ProbeReply { clock, .. }) in replies {
+            if clock.is_covered_by(&self.store.clock(probe.keyspace, probe.vnode)) {
+                continue;
+            }
             let (wanted, until) = (writes_of(clock), budget.deadline());
             let pull =
-                pin!(self.catch_up.reach(probe.keyspace, probe.vnode, &wanted, *node, until));
-            let silence = pin!(self.rpc.fallen_silent(*node));
+                Box::pin(self.catch_up.reach(probe.keyspace, probe.vnode, &wanted, *node, until));
+            let silence = Box::pin(self.rpc.fallen_silent(*node));
             if !matches!(select(pull, silence).await, Either::Left((true, _))) {
                 return false;
             }
@@ -194,24 +191,24 @@ impl Prober {
 
     /// Returns whether this replica has got every write that a read at `LOCAL_QUORUM` would see.
     pub(crate) async fn reach_local_quorum(
-        &self,
+        self: &Arc<Self>,
         budget: &Budget,
         table: &TableRef,
         vnode: VnodeId,
     ) -> bool {
         let level = ConsistencyLevel::LocalQuorum;
         let Ok(plan) = self.read_coordinator.plan_read(table, vnode, level) else { return false };
-        let mut round = ProbeRound::start(&plan, |_| false);
+        let round = ProbeRound::start(&plan, |_| false);
         // The round has each replica's epoch.
         let probe = Probe::new((table.keyspace.def.id, vnode), ReadClass::of(level), Epoch(0));
-        self.run(&budget.left(self.env.now()), &mut round, &probe).await;
-        let Ok(replies) = self.finish(table, vnode, round) else { return false };
+        let Ok(round) = self.run(budget, round, &probe).await else { return false };
+        let Ok(replies) = self.finish(table, vnode, *round) else { return false };
         self.pull(budget, &probe, &replies).await
     }
 
     /// Makes the replicas of the permit's level pull the writes in `seen`, unless they had them.
     pub(super) async fn spread(
-        &self,
+        self: &Arc<Self>,
         budget: &Budget,
         table: &TableRef,
         permit: &LeaderPermit,
@@ -222,14 +219,14 @@ impl Prober {
         if permit.clocks.iter().all(|clock| clock.has_all(&needs)) {
             return Ok(());
         }
-        let mut round =
+        let round =
             ProbeRound::start(&self.read_coordinator.plan_read(table, vnode, level)?, |_| false);
         let probe = Probe {
             needs: Some(needs),
             ..Probe::new(permit.place, ReadClass::of(level), permit.epoch)
         };
-        self.run(&budget.left(self.env.now()), &mut round, &probe).await;
-        self.finish(table, vnode, round).map(drop)
+        let round = self.run(budget, round, &probe).await?;
+        self.finish(table, vnode, *round).map(drop)
     }
 
     fn finish(
@@ -268,39 +265,14 @@ impl Prober {
         refused(level, format!("{} {reason}", self.cluster.name_of(self.env.id())))
     }
 
-    /// Sends `probe` until the round has enough answers or cannot get them.
-    async fn run(&self, call: &CallContext, round: &mut ProbeRound, probe: &Probe) {
-        let mut hedge_at = self.read_coordinator.schedule_hedge(self.env.now());
-        let mut asked = FuturesUnordered::new();
-        loop {
-            while let Some((node, epoch)) = round.next_request() {
-                let term = probe.term.filter(|_| self.cluster.is_near(node));
-                let probe = Probe { epoch, term, ..probe.clone() };
-                match node == self.env.id() {
-                    true => record(round, node, self.answer_here(&probe)),
-                    false => asked.push(async move { (node, self.ask(call, node, probe).await) }),
-                }
-            }
-            if !round.is_pending() {
-                return;
-            }
-            let answer = match hedge_at {
-                None => asked.next().await,
-                Some(at) => match select(asked.next(), self.env.sleep(at)).await {
-                    Either::Left((answer, _)) => answer,
-                    Either::Right(_) => {
-                        hedge_at = None;
-                        round.wait_for(Vec::new());
-                        if self.read_coordinator.may_hedge(round.awaited(), self.env.now()) {
-                            round.hedge();
-                        }
-                        continue;
-                    }
-                },
-            };
-            let Some((node, answer)) = answer else { return };
-            record(round, node, answer);
-        }
+    fn run(
+        self: &Arc<Self>,
+        budget: &Budget,
+        round: ProbeRound,
+        probe: &Probe,
+    ) -> impl Future<Output = Result<Box<ProbeRound>, RequestError>> + use<> {
+        let now = self.env.now();
+        Probing::run((self, &self.rpc), (budget.left(now), now), round, probe.clone())
     }
 
     /// Whether this replica has lost an entry that another one's trial read. Such rows are queued
@@ -316,29 +288,22 @@ impl Prober {
         !lost.is_empty()
     }
 
-    fn answer_here(&self, probe: &Probe) -> Answer {
-        self.replica.check_read(probe.keyspace, probe.vnode, probe.epoch, probe.class)?;
-        Ok(ProbeReply {
-            clock: self.store.clock(probe.keyspace, probe.vnode),
-            ..ProbeReply::default()
-        })
+    /// This replica counts towards the level, but needs none of its own writes.
+    pub(super) fn answer_here(&self, probe: &Probe, epoch: Epoch) -> Result<ProbeReply, Refusal> {
+        self.replica.check_read(probe.keyspace, probe.vnode, epoch, probe.class)?;
+        Ok(ProbeReply::default())
     }
 
-    async fn ask(&self, call: &CallContext, node: NodeId, probe: Probe) -> Answer {
-        let body = PeerBody::Request(ReplicaRequest::Probe(probe));
-        match self.rpc.ask(node, Class::Foreground, Some(call.id), body, millis(call.timeout)).await
-        {
-            Ok(PeerBody::Reply(ReplicaReply::Probed(reply))) => Ok(reply),
-            Ok(PeerBody::Reply(ReplicaReply::Refused(refusal))) => Err(Some(refusal)),
-            Ok(_) | Err(_) => Err(None),
-        }
+    pub(super) fn is_voter(&self, node: NodeId) -> bool {
+        self.cluster.is_near(node)
     }
-}
 
-fn record(round: &mut ProbeRound, node: NodeId, answer: Answer) {
-    match answer {
-        Ok(reply) => round.answered(node, reply),
-        Err(refusal) => round.failed(node, refusal),
+    pub(super) fn env(&self) -> &Env {
+        &self.env
+    }
+
+    pub(super) fn reads(&self) -> &ReadCoordinator {
+        &self.read_coordinator
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::{Either, select};
 use meridian_coordinator::leaders;
@@ -41,7 +42,7 @@ pub(crate) struct LeaderRouter {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     replica: Arc<Replica>,
-    last_sent: Mutex<Hlc>,
+    last_sent: AtomicU64,
 }
 
 impl LeaderRouter {
@@ -51,7 +52,7 @@ impl LeaderRouter {
         rpc: Arc<Rpc>,
         replica: Arc<Replica>,
     ) -> Self {
-        Self { env, cluster, rpc, replica, last_sent: Mutex::new(Hlc::ZERO) }
+        Self { env, cluster, rpc, replica, last_sent: AtomicU64::new(0) }
     }
 
     /// The replicas that may lead a vnode, in the order in which every coordinator of this
@@ -161,10 +162,14 @@ impl LeaderRouter {
 
     /// A time above that of every earlier submission of this node.
     pub(crate) fn next_sent(&self) -> Hlc {
-        let (mut last, now) = (self.last_sent.lock(), self.env.wall());
-        let is_usable = last.millis().since(now) <= MAX_AHEAD_MS;
-        *last = Hlc::new(now, 0).max(if is_usable { last.next() } else { Hlc::ZERO });
-        *last
+        let now = self.env.wall();
+        let after = |last: Hlc| {
+            let is_usable = last.millis().since(now) <= MAX_AHEAD_MS;
+            Hlc::new(now, 0).max(if is_usable { last.next() } else { Hlc::ZERO })
+        };
+        after(Hlc(self
+            .last_sent
+            .update(Ordering::AcqRel, Ordering::Acquire, |it| after(Hlc(it)).0)))
     }
 
     /// Waits for a leader's reply, unless it falls silent and the others can do without it.

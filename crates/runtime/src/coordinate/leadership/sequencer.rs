@@ -1,15 +1,16 @@
-//! Runs the voting rounds of the vnodes that this replica leads: one at a time per vnode, each for
-//! the commands that arrived during the previous one.
+//! Orders the commands of the vnodes that this replica leads. A vnode has one open proposal, for the
+//! commands that arrived during the previous one. Each stage is a step in the rounds of its shard:
+//!
+//! 1. `propose` evaluates the commands and stores this replica's vote.
+//! 2. After the round's WAL write, [`Voting`] asks the other voters.
+//! 3. `conclude` applies the groups, replicates them at their levels, and starts the next proposal.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use futures::FutureExt;
-use futures::future::{BoxFuture, Either, select};
-use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_coordinator::WritePlan;
-use meridian_coordinator::leadership::{DotRange, Electorate, Proposal, Standing};
-use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
+use meridian_coordinator::leadership::{DotRange, Electorate, Proposal, Standing, Term};
+use meridian_coordinator::message::Refusal;
 use meridian_service::{CallContext, Effect, RequestError};
 use meridian_store::{Commit, Store};
 use meridian_types::{ConsistencyLevel, NodeId};
@@ -17,36 +18,38 @@ use parking_lot::Mutex;
 
 use super::draft::Draft;
 use super::job::{Job, Ordered, Work, undecided};
+use super::voting::{Puts, Voting};
 use crate::cluster::ClusterView;
-use crate::coordinate::put::event_of;
-use crate::coordinate::{Group, WriteCoordinator};
-use crate::env::{Env, Host, Spawner};
+use crate::coordinate::{Candidates, WriteCoordinator};
+use crate::env::{Env, millis};
 use crate::net::{Call, Rpc};
 use crate::replica::{Attempt, Evaluated, Evaluator, Place, Replica, Voter, Votes};
 
 /// Queues share this many locks.
 const STRIPES: usize = 64;
 
-/// How long a leader waits for the other votes once a replica has reported a later term.
-const DEPOSED_WAIT_MS: u64 = 50;
-
-/// A replica's reply to a proposal of this standing, if it gave one.
-type Answer = (NodeId, Standing, Option<ReplicaReply>);
+/// Whether a proposal has a majority, or else a voter's refusal.
+pub(super) type Decision = Result<(), Option<(NodeId, Refusal)>>;
 
 /// A proposal that this replica has voted for.
-struct Round {
-    proposal: Proposal,
+pub(super) struct OpenProposal {
+    pub(super) proposal: Proposal,
     own_vote: Commit,
-    electorate: Electorate,
-    /// The plan and request of the job that started the round.
+    pub(super) electorate: Electorate,
+    /// The plan and request of the first job.
     plan: Arc<WritePlan>,
-    call: CallContext,
+    pub(super) call: CallContext,
+    pub(super) timeout_ms: u64,
     /// Empty if an earlier proposal is repeated.
     jobs: Vec<(Job, Evaluated)>,
-    /// The other voters that were asked.
-    asked: Vec<NodeId>,
-    answers: Vec<Answer>,
-    awaited: FuturesUnordered<BoxFuture<'static, Answer>>,
+    /// The other voters that are asked.
+    pub(super) asked: Candidates,
+}
+
+impl OpenProposal {
+    const fn place(&self) -> Place {
+        (self.proposal.keyspace, self.proposal.vnode)
+    }
 }
 
 /// Orders the work on each vnode. Admission bounds the queues, since a request has one job in them.
@@ -59,7 +62,7 @@ pub(crate) struct Sequencer {
     evaluator: Arc<Evaluator>,
     votes: Arc<Votes>,
     writes: Arc<WriteCoordinator>,
-    /// A vnode has an entry while its task runs.
+    /// A vnode has an entry while it has an open proposal, or a step that will make one.
     queues: [Mutex<BTreeMap<Place, VecDeque<Job>>>; STRIPES],
 }
 
@@ -79,13 +82,21 @@ impl Sequencer {
         Self { env, store, cluster, rpc, replica, evaluator, votes, writes, queues }
     }
 
+    pub(super) fn env(&self) -> &Env {
+        &self.env
+    }
+
+    pub(super) const fn writes(&self) -> &Arc<WriteCoordinator> {
+        &self.writes
+    }
+
     pub(super) fn submit(self: &Arc<Self>, job: Job) {
         let (place, mut queues) = (job.permit.place, self.stripe(job.permit.place).lock());
         let is_running = queues.contains_key(&place);
-        queues.entry(place).or_default().push_back(job);
+        queues.entry(place).or_insert_with(|| VecDeque::with_capacity(1)).push_back(job);
         drop(queues);
         if !is_running {
-            self.spawn(move |this| this.run(place));
+            self.defer(place, move |this| this.propose(place));
         }
     }
 
@@ -102,49 +113,50 @@ impl Sequencer {
         &self.queues[vnode.0 as usize % STRIPES]
     }
 
-    /// Takes the waiting jobs, or ends the vnode's task if there are none.
-    fn take(&self, place: Place) -> Option<VecDeque<Job>> {
-        let mut queues = self.stripe(place).lock();
-        let jobs = queues.remove(&place).filter(|jobs| !jobs.is_empty())?;
-        queues.insert(place, VecDeque::new());
-        Some(jobs)
+    fn defer(self: &Arc<Self>, (_, vnode): Place, step: impl FnOnce(&Arc<Self>) + Send + 'static) {
+        let this = Arc::clone(self);
+        self.rpc.rounds().of_vnode(vnode).defer(move || step(&this));
     }
 
-    async fn run(self: Arc<Self>, place: Place) {
-        let mut has_failed = false;
-        while let Some(mut queue) = self.take(place) {
-            if std::mem::take(&mut has_failed) {
-                queue.into_iter().for_each(|job| job.answer(Ok(None)));
-                continue;
-            }
-            let round = self.votes.with(place, |voter| self.start(voter, &mut queue));
-            if let Some(later) = self.stripe(place).lock().get_mut(&place) {
-                queue.append(later);
-                *later = queue;
-            }
-            let Some(mut round) = round else { continue };
-            match self.decide(place, &mut round).await {
-                Ok(commit) => self.publish(place, round, commit),
-                Err(why) => {
-                    has_failed = true;
-                    self.votes.mark(place);
-                    let name = self.cluster.name_of(self.env.id());
-                    for (job, done) in round.jobs {
-                        let error = undecided(
-                            job.permit.plan.level,
-                            format!("{name} could not commit: {why}"),
-                        );
-                        let may_repeat =
-                            done.group.is_empty() && matches!(*job.work, Work::Command { .. });
-                        job.answer(if may_repeat { Ok(None) } else { Err(error) });
-                    }
-                }
-            }
+    fn take(&self, place: Place) -> VecDeque<Job> {
+        self.stripe(place).lock().get_mut(&place).map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Lets the vnode's next jobs run, if it has any.
+    fn proceed(self: &Arc<Self>, place: Place) {
+        let mut queues = self.stripe(place).lock();
+        if queues.get(&place).is_none_or(VecDeque::is_empty) {
+            queues.remove(&place);
+        } else {
+            drop(queues);
+            self.defer(place, move |this| this.propose(place));
         }
     }
 
-    /// Evaluates the first jobs. Returns their round, unless they could be answered without one.
-    fn start(&self, voter: &mut Voter<'_>, queue: &mut VecDeque<Job>) -> Option<Round> {
+    fn propose(self: &Arc<Self>, place: Place) {
+        let mut queue = self.take(place);
+        let open = self.votes.with(place, |voter| self.start(voter, &mut queue));
+        if !queue.is_empty()
+            && let Some(later) = self.stripe(place).lock().get_mut(&place)
+        {
+            queue.append(later);
+            *later = queue;
+        }
+        let Some(open) = open else { return self.proceed(place) };
+        let (call, own_vote) = (self.rpc.call_on(place.1), open.own_vote);
+        self.replica.when_committed((call, &own_vote), self, move |this, settled| match settled {
+            Ok(()) => Voting::start(this, &this.rpc, call, open),
+            Err(refusal) => this.decided(call, open, Err(Some((this.env.id(), refusal)))),
+        });
+    }
+
+    /// Ends the jobs that wait, because the node has stopped.
+    pub(crate) fn close(&self) {
+        self.queues.iter().for_each(|queues| drop(std::mem::take(&mut *queues.lock())));
+    }
+
+    /// Evaluates the first jobs. Returns their proposal, unless they could be answered without one.
+    fn start(&self, voter: &mut Voter<'_>, queue: &mut VecDeque<Job>) -> Option<Box<OpenProposal>> {
         let job = queue.pop_front()?;
         let (place @ (keyspace, vnode), epoch) = (job.permit.place, job.permit.epoch);
         let (plan, call) = (job.permit.plan.clone(), job.budget.left(self.env.now()));
@@ -184,8 +196,20 @@ impl Sequencer {
         };
         let basis = self.store.clock(keyspace, vnode);
         let proposal = Proposal { keyspace, vnode, epoch, vote, basis, standing: Standing::Open };
-        let (asked, answers, awaited) = Default::default();
-        Some(Round { proposal, own_vote, electorate, plan, call, jobs, asked, answers, awaited })
+        let others = electorate.nodes().filter(|node| *node != self.env.id());
+        let asked = others.filter(|node| self.cluster.is_alive(*node)).collect();
+        // Other commands wait for the proposal, so a short timeout of its first does not end it.
+        let timeout_ms = millis(call.timeout.max(self.env.options().request_timeout));
+        Some(Box::new(OpenProposal {
+            proposal,
+            own_vote,
+            electorate,
+            plan,
+            call,
+            timeout_ms,
+            jobs,
+            asked,
+        }))
     }
 
     fn evaluate(
@@ -230,108 +254,79 @@ impl Sequencer {
         }
     }
 
-    /// Collects a majority and applies the proposal here.
-    async fn decide(&self, place: Place, round: &mut Round) -> Result<Commit, String> {
-        self.replica.committed(&round.own_vote).await.map_err(|it| it.to_string())?;
-        let (me, electorate) = (self.env.id(), round.electorate.clone());
-        round.asked.extend(electorate.nodes().filter(|it| *it != me && self.cluster.is_alive(*it)));
-        for &node in &round.asked {
-            let decides = electorate.is_majority(|it| it == me || it == node);
-            round.awaited.push(self.ask(
-                round,
-                node,
-                if decides { Standing::Decisive } else { Standing::Open },
-            ));
-        }
-        let (mut voters, mut why) = (vec![me], "too few replicas answered".to_owned());
-        let mut gives_up = futures::future::pending().boxed();
-        while !electorate.is_majority(|node| voters.contains(&node)) {
-            let Either::Left((Some(answer), _)) = select(round.awaited.next(), &mut gives_up).await
-            else {
-                return Err(why);
-            };
-            match &answer {
-                (node, _, Some(ReplicaReply::Written(_) | ReplicaReply::Voted)) => {
-                    voters.push(*node)
-                }
-                (node, _, Some(ReplicaReply::Refused(refusal))) => {
-                    why = format!("{}: {refusal}", self.cluster.name_of(*node));
-                    if self.is_deposed(place, refusal) {
-                        gives_up = self.env.sleep(self.env.now().plus(DEPOSED_WAIT_MS));
-                    }
-                }
-                _ => {}
-            }
-            round.answers.push(answer);
-        }
-        self.votes
-            .with(place, |voter| voter.commit(&round.proposal.vote))
-            .map_err(|it| it.to_string())
-    }
-
-    fn is_deposed(&self, place: Place, refusal: &Refusal) -> bool {
-        let Refusal::LaterTerm(term) = refusal else { return false };
+    pub(super) fn yield_to(self: &Arc<Self>, place: Place, term: Term) {
         // This fails if a still later term is known.
-        drop(self.votes.with(place, |voter| voter.promise(*term)));
-        true
+        self.defer(place, move |this| drop(this.votes.with(place, |voter| voter.promise(term))));
     }
 
-    fn ask(&self, round: &Round, node: NodeId, standing: Standing) -> BoxFuture<'static, Answer> {
-        let proposal = Box::new(Proposal { standing, ..round.proposal.clone() });
-        // Other commands wait for the round, so a short timeout of its first does not end it.
-        let timeout = round.call.timeout.max(self.env.options().request_timeout);
-        let call = CallContext { timeout, ..round.call };
-        let reply = self.rpc.ask_replica(&call, node, ReplicaRequest::Propose(proposal));
-        reply.map(move |(node, reply)| (node, standing, reply)).boxed()
+    pub(super) fn decided(
+        self: &Arc<Self>,
+        call: Call,
+        open: Box<OpenProposal>,
+        decision: Decision,
+    ) {
+        self.defer(open.place(), move |this| this.conclude(call, *open, decision));
+    }
+
+    fn conclude(self: &Arc<Self>, call: Call, open: OpenProposal, decision: Decision) {
+        let place = open.place();
+        let applied = decision.and_then(|()| {
+            let applied = self.votes.with(place, |voter| voter.commit(&open.proposal.vote));
+            applied.map_err(|refusal| Some((self.env.id(), refusal)))
+        });
+        match applied {
+            Ok(commit) => {
+                let puts = self.publish(open, commit);
+                self.rpc.with_exchange(call, |it: &mut Voting| it.applied(&self.rpc, call, puts));
+            }
+            Err(refusal) => {
+                self.rpc.after_step(call, true, None, &mut None);
+                self.fail(open, refusal);
+            }
+        }
+        self.proceed(place);
+    }
+
+    /// Answers the jobs of an undecided proposal. Those behind it must probe again.
+    fn fail(&self, open: OpenProposal, refusal: Option<(NodeId, Refusal)>) {
+        let (place, name) = (open.place(), self.cluster.name_of(self.env.id()));
+        self.votes.mark(place);
+        let why = match refusal {
+            Some((node, refusal)) => format!("{}: {refusal}", self.cluster.name_of(node)),
+            None => "too few replicas answered".to_owned(),
+        };
+        for (job, done) in open.jobs {
+            let error = undecided(job.permit.plan.level, format!("{name} could not commit: {why}"));
+            let may_repeat = done.group.is_empty() && matches!(*job.work, Work::Command { .. });
+            job.answer(if may_repeat { Ok(None) } else { Err(error) });
+        }
+        self.take(place).into_iter().for_each(|job| job.answer(Ok(None)));
     }
 
     /// Replicates each committed group at its own level, and answers the jobs.
-    fn publish(self: &Arc<Self>, (keyspace, vnode): Place, mut round: Round, commit: Commit) {
+    fn publish(&self, open: OpenProposal, commit: Commit) -> Puts {
+        let ((keyspace, vnode), now) = (open.place(), self.env.now());
         let (clock, mut puts, mut waiting) =
-            (self.store.clock(keyspace, vnode), Vec::new(), Vec::new());
-        waiting.resize_with(round.jobs.len(), || None);
-        for group in round.proposal.vote.pending.iter().flat_map(|it| it.iter()) {
+            (self.store.clock(keyspace, vnode), Puts::new(), Vec::new());
+        waiting.resize_with(open.jobs.len(), || None);
+        for group in open.proposal.vote.pending.iter().flat_map(|it| it.iter()) {
             let dots = DotRange::of(&group.writes);
-            let owner = round.jobs.iter().position(|(_, done)| DotRange::of(&done.group) == dots);
-            let job = owner.map(|at| &round.jobs[at].0);
-            let plan = WritePlan::clone(job.map_or(&round.plan, |job| &job.permit.plan));
-            let call = job.map_or(round.call, |job| job.budget.left(self.env.now()));
-            let group = Group { writes: group.writes.clone(), write_id: group.write_id };
-            let started =
-                self.writes.start_group(&call, plan, (&group, Some(commit)), &round.asked);
+            let owner = open.jobs.iter().position(|(_, done)| DotRange::of(&done.group) == dots);
+            let job = owner.map(|at| &open.jobs[at].0);
+            let plan = WritePlan::clone(job.map_or(&open.plan, |job| &job.permit.plan));
+            let call = job.map_or(open.call, |job| job.budget.left(now));
+            let group = (&group.writes[..], group.write_id, Some(commit));
+            let started = self.writes.start_group(&call, plan, group, &open.asked);
             puts.extend(started.as_ref().map(|it| it.0));
             if let Some(at) = owner {
                 waiting[at] = started.map(|it| it.1);
             }
         }
-        for ((job, done), replication) in round.jobs.drain(..).zip(waiting) {
+        for ((job, done), replication) in open.jobs.into_iter().zip(waiting) {
             let evaluated = Evaluated { commit, clock: Arc::clone(&clock), ..done };
             complete(job, Ordered { evaluated, replication });
         }
-        for answer in std::mem::take(&mut round.answers) {
-            self.follow_up(&round, &puts, answer);
-        }
-        if !round.awaited.is_empty() {
-            self.spawn(|this| async move {
-                while let Some(answer) = round.awaited.next().await {
-                    this.follow_up(&round, &puts, answer);
-                }
-            });
-        }
-    }
-
-    /// Tells a voter that has not applied the proposal to do so, or reports its answer to the puts.
-    fn follow_up(&self, round: &Round, puts: &[Call], (from, standing, reply): Answer) {
-        if let Some(ReplicaReply::Refused(refusal)) = &reply {
-            self.is_deposed((round.proposal.keyspace, round.proposal.vnode), refusal);
-        }
-        if standing != Standing::Committed
-            && !matches!(reply, None | Some(ReplicaReply::Written(_)))
-        {
-            return round.awaited.push(self.ask(round, from, Standing::Committed));
-        }
-        let event = event_of(from, reply);
-        puts.iter().for_each(|put| self.writes.step_put(*put, event.clone()));
+        puts
     }
 }
 
@@ -343,10 +338,4 @@ fn complete(job: Job, mut done: Ordered) {
         outcome.versions = read();
     }
     job.answer(Ok(Some(Attempt::Done(done))));
-}
-
-impl Spawner for Sequencer {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
 }

@@ -148,7 +148,7 @@ impl ReadCoordinator {
         let epoch = get.machine.epoch_for(self.env.id());
         let bytes = row.key.len();
         let target = ReadRow { row, class, epoch, seen, is_isolated };
-        let number = self.rpc.next_call();
+        let number = self.rpc.call_on(target.row.vnode);
         let actions = self.read_here(&mut get, &target, actions, now);
         if get.machine.is_done() {
             self.perform_get(number, &mut get, &target, actions, now);
@@ -241,7 +241,7 @@ impl ReadCoordinator {
         (event, unsettled)
     }
 
-    /// Steps a get once a commit has settled. It uses a new task, because the caller may hold the
+    /// Steps a get once a commit has settled. It defers the step, because the caller may hold the
     /// get's lock and the commit may have settled already.
     fn step_get_when_committed(
         self: &Arc<Self>,
@@ -249,9 +249,10 @@ impl ReadCoordinator {
         commit: &Commit,
         event: impl FnOnce(Result<(), Refusal>) -> GetEvent + Send + 'static,
     ) {
-        self.replica.when_committed(commit, self, move |this, settled| {
+        self.replica.when_committed((call, commit), self, move |this, settled| {
             let event = event(settled);
-            this.spawn(move |this| async move { this.step_get(call, event) });
+            let owner = Arc::clone(this);
+            this.rpc.rounds().of(call).defer(move || owner.step_get(call, event));
         });
     }
 

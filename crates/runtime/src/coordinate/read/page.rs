@@ -201,7 +201,7 @@ impl ReadCoordinator {
             let refused = move |refusal| PageEvent::ReadRefused { from, refusal };
             match this.replica.read_page(&request) {
                 Ok((page, commit)) => {
-                    this.replica.when_committed(&commit, this, move |this, settled| {
+                    this.replica.when_committed((call, &commit), this, move |this, settled| {
                         let arrived = |()| PageEvent::PageArrived { from, page };
                         this.step_page(call, settled.map_or_else(refused, arrived));
                     })

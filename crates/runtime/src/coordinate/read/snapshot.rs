@@ -121,7 +121,14 @@ impl SnapshotReads {
             if let Some(snapshot) = self.read_alone(&attempt, &mut request) {
                 return Ok(SnapshotAnswer::Settled(attempt.state(snapshot, None)));
             }
-            let round = self.run_round(&call, &attempt.plan, request, Fanout::Contacts).await?;
+            let round = self
+                .run_round(
+                    &call,
+                    (attempt.table, attempt.vnode, &attempt.plan),
+                    request,
+                    Fanout::Contacts,
+                )
+                .await?;
             let RoundResult { mut snapshots, failure } = round;
             if let Some(failure) = failure {
                 return Err(self.error(&attempt, failure));
@@ -217,7 +224,9 @@ impl SnapshotReads {
         let request = SnapshotRequest { kind, wanted, sources, ..self.request(attempt) };
         let left = attempt.budget.left(self.env.now());
         let call = CallContext { timeout: CATCH_UP_WAIT.min(left.timeout / 2), ..left };
-        let round = self.run_round(&call, &attempt.plan, request, Fanout::All).await?;
+        let round = self
+            .run_round(&call, (attempt.table, attempt.vnode, &attempt.plan), request, Fanout::All)
+            .await?;
         match round.failure.map(|failure| self.error(attempt, failure)) {
             Some(error @ RequestError::OwnersChanged { .. }) => Err(error),
             error => Ok((round.snapshots, error.is_none())),

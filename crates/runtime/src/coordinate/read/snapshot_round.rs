@@ -9,10 +9,11 @@ use meridian_coordinator::snapshot::{
 use meridian_coordinator::{PageTiming, ReadPlan};
 use meridian_service::{CallContext, RequestError};
 use meridian_transport::Class;
-use meridian_types::{Millis, NodeId};
+use meridian_types::{Millis, NodeId, VnodeId};
 use meridian_wire::replica::PeerBody;
 
 use super::SnapshotReads;
+use crate::cluster::TableRef;
 use crate::coordinate::running::Running;
 use crate::env::millis;
 use crate::net::{Awaited, Call, Exchange, Rpc, encode_by};
@@ -113,7 +114,7 @@ impl SnapshotReads {
     pub(super) async fn run_round(
         self: &Arc<Self>,
         call: &CallContext,
-        plan: &ReadPlan,
+        (table, vnode, plan): (&TableRef, VnodeId, &ReadPlan),
         request: SnapshotRequest,
         fanout: Fanout,
     ) -> Result<RoundResult, RequestError> {
@@ -132,14 +133,18 @@ impl SnapshotReads {
         let mut exchange = SnapshotExchange { reads: Arc::clone(self), round, request, fanout };
         // A local answer that needs no wait may end the round before it is registered.
         if let Some(at) = asks.iter().position(|(node, _)| *node == self.env.id())
-            && let Some(answer) = self.read_now(&exchange.request_for(asks[at].0, asks[at].1))
+            && let Some(answer) = self.read_located(
+                (table, vnode),
+                &exchange.request_for(asks[at].0, asks[at].1),
+                true,
+            )
         {
             let (node, _) = asks.remove(at);
             exchange.step(event_of(node, answer), now, &mut asks);
         }
         let waiting = exchange.round.wait();
         if !exchange.round.machine.is_done() {
-            let (number, bytes) = (self.rpc.next_call(), exchange.request.read.key.len());
+            let (number, bytes) = (self.rpc.call_on(vnode), exchange.request.read.key.len());
             self.rpc.register(number, exchange, bytes).lock().ask_all(number, asks, now);
         }
         waiting.answer().await

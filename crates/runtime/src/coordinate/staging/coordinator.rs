@@ -14,7 +14,7 @@ use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
 use meridian_coordinator::stage::{FinishRequest, StageRequest, StagedPart, Ticket};
 use meridian_service::{CallContext, Effect, RequestError};
 use meridian_store::Store;
-use meridian_transport::{Class, together};
+use meridian_transport::Class;
 use meridian_types::{ConsistencyLevel, Mutation, NodeId, broken};
 use meridian_wire::replica::PeerBody;
 use tokio::sync::{mpsc, oneshot};
@@ -482,8 +482,7 @@ impl Spawner for StagedBatches {
     }
 }
 
-/// Runs steps concurrently, and sends their messages together.
+/// Runs steps concurrently.
 async fn all<F: Future>(steps: Vec<F>) -> Vec<F::Output> {
-    let mut all = std::pin::pin!(stream::iter(steps).buffered(PARTS_AT_ONCE).collect());
-    std::future::poll_fn(|context| together(|| all.as_mut().poll(context))).await
+    stream::iter(steps).buffered(PARTS_AT_ONCE).collect().await
 }

@@ -48,6 +48,10 @@ impl Host for Clock {
         self.host.clients_ask(ask);
     }
 
+    fn shards(&self) -> usize {
+        self.host.shards()
+    }
+
     fn yield_now(&self) -> BoxFuture<'static, ()> {
         self.host.yield_now()
     }

@@ -32,9 +32,17 @@ impl RingNetwork {
         self.is_closed.load(Ordering::Acquire)
     }
 
+    fn marked(&self, message: Bytes) -> Result<Bytes, SendRefused> {
+        if self.is_closed() {
+            return Err(SendRefused::Down);
+        }
+        Ok(RingFrame::Message { splits: self.splits, message }.encode())
+    }
+
     /// The incarnation in a handshake is outdated once a split has started a new one.
     fn latest_incarnation(&self, peer: NodeId, of_handshake: Incarnation) -> Incarnation {
-        self.links.incarnation_of(peer).map_or(of_handshake, |known| known.max(of_handshake))
+        let known = (self.splits > 0).then(|| self.links.incarnation_of(peer)).flatten();
+        known.map_or(of_handshake, |known| known.max(of_handshake))
     }
 }
 
@@ -47,10 +55,11 @@ impl Network for RingNetwork {
     }
 
     fn send(&self, to: NodeId, class: Class, message: Bytes) -> Result<(), SendRefused> {
-        if self.is_closed() {
-            return Err(SendRefused::Down);
-        }
-        self.transport.send(to, class, RingFrame::Message { splits: self.splits, message }.encode())
+        self.transport.send(to, class, self.marked(message)?)
+    }
+
+    fn send_on_shard(&self, to: NodeId, shard: usize, message: Bytes) -> Result<(), SendRefused> {
+        self.transport.send_on_shard(to, shard, self.marked(message)?)
     }
 
     fn incarnation_of(&self, peer: NodeId) -> Option<Incarnation> {

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_coordinator::message::{ReplicaReply, ReplicaRequest};
+use meridian_register::RegisterRequest;
 use meridian_service::CallContext;
 use meridian_transport::Class;
-use meridian_types::{Millis, NodeId, RequestId};
+use meridian_types::{Millis, NodeId, RequestId, VnodeId};
 use meridian_wire::replica::PeerBody;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -26,13 +27,18 @@ const MAX_EXTENSION_MS: u64 = 3_600_000;
 /// A request that waits for replies.
 ///
 /// The RPC layer calls these methods under the request's own lock, on the task that brought the
-/// event. They must not lock another request.
+/// event. They must not lock another request, except that a proposal locks its puts.
 pub(crate) trait Exchange: Any + Send {
     /// A replica has replied.
     fn replied(&mut self, rpc: &Rpc, call: Call, from: NodeId, reply: ReplicaReply);
 
     /// A peer has become unreachable or has restarted.
     fn node_down(&mut self, rpc: &Rpc, call: Call, node: NodeId);
+
+    /// A link has refused a message of the request.
+    fn not_sent(&mut self, rpc: &Rpc, call: Call, node: NodeId) {
+        self.node_down(rpc, call, node);
+    }
 
     /// The request's timer has fired.
     fn time_passed(&mut self, rpc: &Rpc, call: Call);
@@ -50,7 +56,6 @@ pub(crate) trait Exchange: Any + Send {
 struct Ask<T> {
     to: NodeId,
     reply: Option<oneshot::Sender<Result<T, RpcError>>>,
-    deadline: Millis,
     /// Only background requests have one: no client waits for them.
     extension: Option<Extension>,
 }
@@ -111,12 +116,20 @@ impl Rpc {
         wakeup: Option<Millis>,
         scheduled: &mut Option<Millis>,
     ) {
-        let wakeup = if done { None } else { wakeup };
-        self.in_flight.timers().reschedule(call, *scheduled, wakeup);
-        *scheduled = wakeup;
         if done {
             self.in_flight.remove(call);
+        } else if std::mem::replace(scheduled, wakeup) != wakeup {
+            self.in_flight.schedule(call, wakeup);
         }
+    }
+
+    pub(super) fn not_sent(&self, call: Call, node: NodeId) {
+        let Some(exchange) = self.in_flight.get(call) else { return };
+        let mut exchange = exchange.lock();
+        if let Some(awaited) = exchange.awaited() {
+            awaited.forget(node);
+        }
+        exchange.not_sent(self, call, node);
     }
 
     /// Tells every waiting request that a node is gone.
@@ -161,10 +174,7 @@ impl Rpc {
         let (fragments, now) = (self.background_fragments(ask.to), self.env.now());
         let extension = ask.extension.as_mut().filter(|_| ask.reply.is_some());
         match extension.and_then(|extension| extension.grant(fragments, now)) {
-            Some(later) => {
-                self.in_flight.timers().reschedule(call, Some(ask.deadline), Some(later));
-                ask.deadline = later;
-            }
+            Some(later) => self.in_flight.schedule(call, Some(later)),
             None => self.end_ask(call, ask, Err(RpcError::Late)),
         }
     }
@@ -174,7 +184,6 @@ impl Rpc {
     }
 
     fn end_ask<T>(&self, call: Call, ask: &mut Ask<T>, answer: Result<T, RpcError>) {
-        self.in_flight.timers().reschedule(call, Some(ask.deadline), None);
         self.in_flight.remove(call);
         if let Some(reply) = ask.reply.take() {
             // The caller may have stopped waiting.
@@ -203,8 +212,9 @@ impl Rpc {
         body: PeerBody,
         timeout_ms: u64,
     ) -> impl Future<Output = Result<PeerBody, RpcError>> + use<> {
+        let call = self.call_on(vnode_of(&body).unwrap_or(VnodeId(0)));
         let reply =
-            self.start_ask(to, class, timeout_ms, |call| encode_by(call, trace, timeout_ms, body));
+            self.start_ask((call, to), class, timeout_ms, encode_by(call, trace, timeout_ms, body));
         async { reply.await.unwrap_or(Err(RpcError::Down)) }
     }
 
@@ -226,26 +236,25 @@ impl Rpc {
         }
     }
 
-    /// Sends the message that `encode` builds for a new call, and returns the receiver of its reply.
+    /// Sends the message of a new call, and returns the receiver of its reply.
     pub(super) fn start_ask<T: Answer>(
         &self,
-        to: NodeId,
+        (call, to): (Call, NodeId),
         class: Class,
         timeout_ms: u64,
-        encode: impl FnOnce(Call) -> Bytes,
+        message: Bytes,
     ) -> oneshot::Receiver<Result<T, RpcError>> {
-        let call = self.in_flight.next_call();
         let (sender, receiver) = oneshot::channel();
         let deadline = self.env.now().plus(timeout_ms);
         let extension = (class == Class::Background).then(|| Extension {
             fragments: self.background_fragments(to),
             until: deadline.plus(MAX_EXTENSION_MS),
         });
-        self.register(call, Ask { to, reply: Some(sender), deadline, extension }, 0);
-        self.in_flight.timers().reschedule(call, None, Some(deadline));
+        self.register(call, Ask { to, reply: Some(sender), extension }, 0);
+        self.in_flight.schedule(call, Some(deadline));
         // A half-open link takes the request but cannot carry the reply, and never reports a failure.
         let is_linked = self.cluster.is_alive(to) || self.incarnation_of(to).is_some();
-        if !is_linked || self.send(to, class, encode(call)).is_err() {
+        if !is_linked || self.send(to, class, message).is_err() {
             self.with_exchange(call, |ask| self.end_ask::<T>(call, ask, Err(RpcError::NotSent)));
         }
         receiver
@@ -261,20 +270,16 @@ impl Rpc {
         }
     }
 
-    /// Wakes waiting requests when their time has come.
-    pub(crate) async fn wake_requests(self: Arc<Self>) {
-        let timers = self.in_flight.timers();
+    /// Wakes a shard's requests when their time has come.
+    pub(super) async fn wake_requests(self: Arc<Self>, shard: usize) {
         let mut alarm = Alarm::new(Arc::clone(self.env.host()));
         loop {
-            match timers.pop_due(self.env.now()) {
-                Ok(call) => self.wake(call),
-                Err(until) => {
-                    tokio::select! {
-                        biased;
-                        () = alarm.until(until) => {}
-                        () = timers.earlier() => {}
-                    }
-                }
+            let (due, until) = self.in_flight.take_due(shard, self.env.now());
+            due.into_iter().for_each(|call| self.wake(call));
+            tokio::select! {
+                biased;
+                () = alarm.until(until) => {}
+                () = self.in_flight.earlier(shard) => {}
             }
         }
     }
@@ -305,6 +310,16 @@ impl Rpc {
     }
 }
 
+/// The vnode of a frequent request that need not keep its order with those of other vnodes.
+fn vnode_of(body: &PeerBody) -> Option<VnodeId> {
+    match body {
+        PeerBody::Request(ReplicaRequest::Offer(offer)) => Some(offer.0.row.vnode),
+        PeerBody::Request(ReplicaRequest::Reserve(reserve)) => Some(reserve.row.vnode),
+        PeerBody::Register(RegisterRequest::Key { row, .. }) => Some(row.vnode),
+        _ => None,
+    }
+}
+
 impl<T: Answer> Exchange for Ask<T> {
     fn replied(&mut self, rpc: &Rpc, call: Call, _from: NodeId, reply: ReplicaReply) {
         rpc.end_ask(call, self, Ok(PeerBody::Reply(reply).into()));
@@ -314,6 +329,10 @@ impl<T: Answer> Exchange for Ask<T> {
         if self.to == node {
             rpc.end_ask(call, self, Err(RpcError::Down));
         }
+    }
+
+    fn not_sent(&mut self, rpc: &Rpc, call: Call, _node: NodeId) {
+        rpc.end_ask(call, self, Err(RpcError::NotSent));
     }
 
     fn time_passed(&mut self, rpc: &Rpc, call: Call) {

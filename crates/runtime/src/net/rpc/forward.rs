@@ -99,7 +99,7 @@ impl Rpc {
     pub(crate) async fn fallen_silent(&self, node: NodeId) {
         let patience = self.patience_ms();
         loop {
-            self.env.pause(patience).await;
+            self.rounds.of(node.0.into()).timeout(self.env.now().plus(patience)).await;
             let Some(peer) = self.cluster.peers().get(node) else { continue };
             if peer.silence.lasted_ms(self.env.now()) < patience {
                 continue;
@@ -143,8 +143,10 @@ impl Rpc {
         self.check_room()?;
         let body = PeerBody::Request(request);
         let timeout = millis(context.timeout);
-        let encode = |call| encode_by(call, Some(context.id), timeout, body);
-        let answer = self.start_ask(node, Class::Foreground, timeout, encode).await;
+        // The receiver runs it as a task, so any shard can carry it.
+        let call = self.in_flight.next_call(context.id.to_bytes()[15]);
+        let message = encode_by(call, Some(context.id), timeout, body);
+        let answer = self.start_ask((call, node), Class::Foreground, timeout, message).await;
         let answer = answer.unwrap_or(Err(RpcError::Down)).map(|Reported(reply, failure)| {
             failure.into_iter().for_each(report_merge_failure);
             reply
@@ -153,9 +155,11 @@ impl Rpc {
             Ok(PeerBody::Reply(
                 reply @ (ReplicaReply::Coordinated(_) | ReplicaReply::Transacted(_)),
             )) => Ok(reply),
-            // The peer did nothing with this copy, but the deadline has passed and it may have
+            // The peer could not send its reply. Or it did nothing with this late copy, but may have
             // received the request twice.
-            Ok(PeerBody::Reply(ReplicaReply::Refused(refusal @ Refusal::DeadlinePassed))) => {
+            Ok(PeerBody::Reply(ReplicaReply::Refused(
+                refusal @ (Refusal::DeadlinePassed | Refusal::Storage(_)),
+            ))) => {
                 let why = format!("{}: {refusal}", self.cluster.name_of(node));
                 Err(RequestError::Failed { level, acks: Vec::new(), why, write: true })
             }

@@ -1,9 +1,10 @@
 //! The requests that wait for other nodes: their state machines by call number, and their timers.
 //!
 //! A machine is stepped under its own lock by the task that has the event: the one that started it,
-//! a link task with a reply, or the timer task. There is no mailbox in between.
+//! its shard with a reply, or the shard's timer. Most requests end long before that fires, so the timer
+//! knows only the earliest wake-up, and searches for the due requests.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -11,8 +12,7 @@ use meridian_types::Millis;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// The number of lock shards, so that workers rarely contend. A power of two.
-const SHARDS: usize = 32;
+use crate::net::rounds::shard_of;
 
 /// The maximum number of waiting requests. Each holds its values until the last replica has replied
 /// or has a hint, so this bounds memory: 16,384 requests of 1 KiB take 16 MiB.
@@ -27,33 +27,45 @@ pub(crate) type Call = u64;
 
 /// Waiting requests of type `X`.
 pub(crate) struct InFlight<X: ?Sized> {
-    shards: [Mutex<BTreeMap<Call, Held<X>>>; SHARDS],
-    next: AtomicU64,
+    shards: Vec<Table<X>>,
     waiting: AtomicUsize,
     bytes: AtomicUsize,
     max_bytes: AtomicUsize,
     closed: AtomicBool,
-    timers: Timers,
+}
+
+/// The requests of one shard.
+struct Table<X: ?Sized> {
+    calls: Mutex<BTreeMap<Call, Held<X>>>,
+    next: AtomicU64,
+    /// No request is due before this time. It changes only under the lock of `calls`.
+    alarm: AtomicU64,
+    earlier: Notify,
 }
 
 /// A request and its size.
 struct Held<X: ?Sized> {
     exchange: Arc<Mutex<X>>,
     bytes: usize,
+    wakeup: Option<Millis>,
 }
 
 impl<X: ?Sized> InFlight<X> {
     /// Creates an empty table. `first` must differ between restarts, so that a late reply to the
     /// previous process matches no request.
-    pub(super) fn new(first: Call) -> Self {
-        Self {
-            shards: std::array::from_fn(|_| Mutex::default()),
+    pub(super) fn new(first: Call, shards: usize) -> Self {
+        let table = |_| Table {
+            calls: Mutex::default(),
             next: AtomicU64::new(first),
+            alarm: AtomicU64::new(u64::MAX),
+            earlier: Notify::new(),
+        };
+        Self {
+            shards: (0..shards).map(table).collect(),
             waiting: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
             max_bytes: AtomicUsize::new(MAX_BYTES_IN_FLIGHT),
             closed: AtomicBool::new(false),
-            timers: Timers::default(),
         }
     }
 
@@ -65,8 +77,9 @@ impl<X: ?Sized> InFlight<X> {
         self.max_bytes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn next_call(&self) -> Call {
-        self.next.fetch_add(1, Ordering::Relaxed)
+    /// A new number with this lowest byte, which selects its shard.
+    pub(super) fn next_call(&self, low: u8) -> Call {
+        self.shard(low.into()).next.fetch_add(1, Ordering::Relaxed) << 8 | Call::from(low)
     }
 
     /// Whether there is room for another request.
@@ -91,14 +104,14 @@ impl<X: ?Sized> InFlight<X> {
 
     /// Stores a request. If the table is closed, the request ends when the caller drops it.
     pub(super) fn insert(&self, call: Call, exchange: Arc<Mutex<X>>, bytes: usize) {
-        let mut shard = self.shard(call).lock();
+        let mut shard = self.shard(call).calls.lock();
         // Set before a shard is emptied under its lock, so no request stays behind.
         if self.closed.load(Ordering::Relaxed) {
             return;
         }
         self.waiting.fetch_add(1, Ordering::Relaxed);
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        if let Some(before) = shard.insert(call, Held { exchange, bytes }) {
+        if let Some(before) = shard.insert(call, Held { exchange, bytes, wakeup: None }) {
             self.forget(&before);
         }
     }
@@ -112,17 +125,17 @@ impl<X: ?Sized> InFlight<X> {
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Relaxed);
         for shard in &self.shards {
-            let forgotten = std::mem::take(&mut *shard.lock());
+            let forgotten = std::mem::take(&mut *shard.calls.lock());
             forgotten.values().for_each(|held| self.forget(held));
         }
     }
 
     pub(super) fn get(&self, call: Call) -> Option<Arc<Mutex<X>>> {
-        self.shard(call).lock().get(&call).map(|held| Arc::clone(&held.exchange))
+        self.shard(call).calls.lock().get(&call).map(|held| Arc::clone(&held.exchange))
     }
 
     pub(super) fn remove(&self, call: Call) {
-        let removed = self.shard(call).lock().remove(&call);
+        let removed = self.shard(call).calls.lock().remove(&call);
         if let Some(held) = &removed {
             self.forget(held);
         }
@@ -132,80 +145,48 @@ impl<X: ?Sized> InFlight<X> {
     pub(super) fn all(&self) -> Vec<(Call, Arc<Mutex<X>>)> {
         let mut all = Vec::with_capacity(self.len());
         for shard in &self.shards {
-            all.extend(shard.lock().iter().map(|(call, x)| (*call, Arc::clone(&x.exchange))));
+            all.extend(shard.calls.lock().iter().map(|(call, x)| (*call, Arc::clone(&x.exchange))));
         }
         all
     }
 
-    pub(super) fn timers(&self) -> &Timers {
-        &self.timers
-    }
-
-    fn shard(&self, call: Call) -> &Mutex<BTreeMap<Call, Held<X>>> {
-        let at = usize::try_from(call % SHARDS as u64).unwrap_or(0);
-        &self.shards[at]
-    }
-}
-
-/// The next wake-up time of each waiting request.
-#[derive(Default)]
-pub(crate) struct Timers {
-    due: Mutex<Due>,
-    earlier: Notify,
-}
-
-#[derive(Default)]
-struct Due {
-    calls: BTreeSet<(Millis, Call)>,
-    /// When the timer task wakes next; `None` if it sleeps indefinitely.
-    sleeps_until: Option<Millis>,
-}
-
-impl Timers {
-    /// Moves a request's wake-up from one time to another.
-    pub(super) fn reschedule(&self, call: Call, from: Option<Millis>, to: Option<Millis>) {
-        if from == to {
-            return;
-        }
-        let mut due = self.due.lock();
-        if let Some(at) = from {
-            due.calls.remove(&(at, call));
-        }
-        let Some(at) = to else { return };
-        due.calls.insert((at, call));
-        if due.sleeps_until.is_none_or(|until| at < until) {
-            due.sleeps_until = Some(at);
-            drop(due);
-            self.earlier.notify_one();
+    /// Sets or clears a request's wake-up.
+    pub(super) fn schedule(&self, call: Call, wakeup: Option<Millis>) {
+        let shard = self.shard(call);
+        let mut calls = shard.calls.lock();
+        let Some(held) = calls.get_mut(&call) else { return };
+        held.wakeup = wakeup;
+        if let Some(Millis(at)) = wakeup.filter(|at| at.0 < shard.alarm.load(Ordering::Relaxed)) {
+            shard.alarm.store(at, Ordering::Relaxed);
+            drop(calls);
+            shard.earlier.notify_one();
         }
     }
 
-    /// Removes a request that is due, or returns the time until which the timer task can sleep.
-    pub(super) fn pop_due(&self, now: Millis) -> Result<Call, Option<Millis>> {
-        let mut due = self.due.lock();
-        let first = due.calls.first().copied();
-        match first {
-            Some((at, call)) if at <= now => {
-                due.calls.pop_first();
-                Ok(call)
-            }
-            first => {
-                // The sleep is extended only after it ends. Most requests finish long before their
-                // deadline, and this avoids moving the sleep for each.
-                let next = first.map(|(at, _)| at);
-                let asleep = due.sleeps_until.filter(|until| *until > now);
-                due.sleeps_until = match (next, asleep) {
-                    (Some(next), Some(asleep)) => Some(next.min(asleep)),
-                    (next, asleep) => asleep.or(next),
-                };
-                Err(due.sleeps_until)
+    /// Clears and returns the due wake-ups of a shard, with the time until which its timer can sleep.
+    pub(super) fn take_due(&self, shard: usize, now: Millis) -> (Vec<Call>, Option<Millis>) {
+        let Table { calls, alarm, .. } = &self.shards[shard];
+        let (mut calls, mut due, mut next) = (calls.lock(), Vec::new(), u64::MAX);
+        match alarm.load(Ordering::Relaxed) {
+            later if later > now.0 => next = later,
+            _ => {
+                for (call, Held { wakeup, .. }) in &mut *calls {
+                    due.extend(wakeup.take_if(|at| *at <= now).map(|_| *call));
+                    next = wakeup.map_or(next, |at| next.min(at.0));
+                }
             }
         }
+        alarm.store(next, Ordering::Relaxed);
+        (due, (next < u64::MAX).then_some(Millis(next)))
     }
 
-    /// Waits until a timer is set earlier than the current sleep.
-    pub(crate) async fn earlier(&self) {
-        self.earlier.notified().await;
+    /// Waits until a wake-up is set before the shard's timer.
+    pub(super) async fn earlier(&self, shard: usize) {
+        self.shards[shard].earlier.notified().await;
+    }
+
+    fn shard(&self, call: Call) -> &Table<X> {
+        &self.shards[shard_of(call, self.shards.len())]
     }
 }
 
@@ -214,36 +195,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wake_ups_come_in_order_and_move() {
-        let timers = Timers::default();
-        timers.reschedule(1, None, Some(Millis(30)));
-        timers.reschedule(2, None, Some(Millis(20)));
-        timers.reschedule(1, Some(Millis(30)), Some(Millis(10)));
-        assert_eq!(timers.pop_due(Millis(5)), Err(Some(Millis(10))));
-        assert_eq!(timers.pop_due(Millis(25)), Ok(1));
-        assert_eq!(timers.pop_due(Millis(25)), Ok(2));
-        assert_eq!(timers.pop_due(Millis(99)), Err(None));
-    }
-
-    #[test]
-    fn a_sleep_moves_for_an_earlier_time_only() {
-        let timers = Timers::default();
-        timers.reschedule(1, None, Some(Millis(20)));
-        assert_eq!(timers.pop_due(Millis(5)), Err(Some(Millis(20))));
-        timers.reschedule(1, Some(Millis(20)), None);
-        timers.reschedule(2, None, Some(Millis(40)));
-        assert_eq!(timers.pop_due(Millis(6)), Err(Some(Millis(20))), "it sleeps already");
-        assert_eq!(timers.pop_due(Millis(20)), Err(Some(Millis(40))));
-        timers.reschedule(3, None, Some(Millis(30)));
-        assert_eq!(timers.pop_due(Millis(21)), Err(Some(Millis(30))));
-        assert_eq!(timers.pop_due(Millis(30)), Ok(3));
-        timers.reschedule(2, Some(Millis(40)), None);
-        assert_eq!(timers.pop_due(Millis(31)), Err(None));
+    fn a_timer_finds_the_due_calls_of_its_shard_and_moves_only_for_an_earlier_one() {
+        let table = InFlight::new(7, 2);
+        for (call, at) in [(0, 20), (2, 40), (4, 50), (1, 10)] {
+            table.insert(call, Arc::new(Mutex::new(())), 0);
+            table.schedule(call, Some(Millis(at)));
+        }
+        table.remove(0);
+        assert_eq!(table.take_due(0, Millis(15)), (vec![], Some(Millis(20))));
+        assert_eq!(table.take_due(0, Millis(20)), (vec![], Some(Millis(40))));
+        table.schedule(4, Some(Millis(30)));
+        assert_eq!(table.take_due(0, Millis(21)), (vec![], Some(Millis(30))));
+        assert_eq!(table.take_due(0, Millis(30)), (vec![4], Some(Millis(40))));
+        table.schedule(2, None);
+        assert_eq!(table.take_due(0, Millis(99)), (vec![], None));
+        assert_eq!(table.take_due(1, Millis(99)), (vec![1], None));
     }
 
     #[test]
     fn a_closed_table_forgets_all_and_keeps_nothing() {
-        let table = InFlight::new(7);
+        let table = InFlight::new(7, 2);
         let waiting = Arc::new(Mutex::new(()));
         table.insert(1, Arc::clone(&waiting), 10);
         table.close();
@@ -254,8 +225,8 @@ mod tests {
 
     #[test]
     fn counts_what_waits_once() {
-        let table = InFlight::new(7);
-        let call = table.next_call();
+        let table = InFlight::new(7, 2);
+        let call = table.next_call(1);
         table.insert(call, Arc::new(Mutex::new(())), 7);
         table.insert(call, Arc::new(Mutex::new(())), 9);
         assert_eq!((table.len(), table.all().len(), table.bytes()), (1, 1, 9));
@@ -267,7 +238,7 @@ mod tests {
 
     #[test]
     fn large_requests_fill_it_as_well_as_many() {
-        let table = InFlight::new(7);
+        let table = InFlight::new(7, 2);
         table.insert(1, Arc::new(Mutex::new(())), MAX_BYTES_IN_FLIGHT - 1);
         assert!(table.has_room());
         table.insert(2, Arc::new(Mutex::new(())), 1);

@@ -1,6 +1,7 @@
 //! Requests and replies between nodes.
 
 mod awaited;
+mod edge;
 mod exchange;
 mod forward;
 mod in_flight;
@@ -14,10 +15,12 @@ use bytes::Bytes;
 use meridian_service::RequestError;
 use meridian_store::Store;
 use meridian_transport::{Class, SendRefused};
-use meridian_types::{Incarnation, NodeId};
+use meridian_types::{Incarnation, NodeId, VnodeId};
+use meridian_wire::replica::EntryHeader;
 
+use super::Rounds;
 use crate::cluster::ClusterView;
-use crate::env::{Env, Network};
+use crate::env::{Env, Network, Tasks};
 use in_flight::InFlight;
 
 pub(crate) use awaited::Awaited;
@@ -32,19 +35,44 @@ pub(crate) struct Rpc {
     env: Arc<Env>,
     store: Store,
     cluster: Arc<ClusterView>,
+    rounds: Arc<Rounds>,
     /// Empty until the node has started its transport.
     links: OnceLock<Arc<dyn Network>>,
     in_flight: InFlight<dyn Exchange>,
 }
 
 impl Rpc {
-    pub(crate) fn new(env: Arc<Env>, store: Store, cluster: Arc<ClusterView>) -> Self {
-        Self { links: OnceLock::new(), in_flight: InFlight::new(env.random()), env, store, cluster }
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rounds: Arc<Rounds>,
+    ) -> Self {
+        let in_flight = InFlight::new(env.random(), rounds.all().len());
+        Self { links: OnceLock::new(), in_flight, env, store, cluster, rounds }
     }
 
-    /// A number for a new request.
+    /// Starts the rounds and the timer of each shard.
+    pub(crate) fn start(self: &Arc<Self>, tasks: &mut Tasks) {
+        let host = self.env.host().as_ref();
+        for (index, shard) in self.rounds.all().iter().enumerate() {
+            tasks.spawn(host, shard.start(Arc::<Self>::downgrade(self)));
+            tasks.spawn(host, Arc::clone(self).wake_requests(index));
+        }
+    }
+
+    pub(crate) fn rounds(&self) -> &Rounds {
+        &self.rounds
+    }
+
+    /// A number for a request that belongs to no vnode. All these keep their order.
     pub(crate) fn next_call(&self) -> Call {
-        self.in_flight.next_call()
+        self.call_on(VnodeId(0))
+    }
+
+    /// A number for a request that travels with the shard of a vnode.
+    pub(crate) fn call_on(&self, vnode: VnodeId) -> Call {
+        self.in_flight.next_call(vnode.0.to_le_bytes()[0])
     }
 
     pub(crate) fn in_flight(&self) -> &InFlight<dyn Exchange> {
@@ -70,14 +98,16 @@ impl Rpc {
         }
     }
 
+    /// Sends a message. A foreground entry joins its shard's round, and its call is told later if the
+    /// link refuses it.
     pub(crate) fn send(&self, to: NodeId, class: Class, message: Bytes) -> Result<(), SendRefused> {
         self.send_untraced(to, class, self.with_span(message))
     }
 
     fn send_untraced(&self, to: NodeId, class: Class, message: Bytes) -> Result<(), SendRefused> {
-        match self.links() {
-            Some(links) => links.send(to, class, message),
-            None => Err(SendRefused::Down),
+        match EntryHeader::of(&message).filter(|_| class == Class::Foreground) {
+            Some(header) => self.rounds.of(header.call).post(to, message),
+            None => self.send_alone(to, class, message),
         }
     }
 

@@ -42,11 +42,12 @@ impl Rpc {
     ) -> Result<Bytes, RequestError> {
         self.check_room()?;
         let timeout = millis(context.timeout);
-        let reply = self.start_ask(node, Class::Foreground, timeout, |call| {
-            let deadline_ms = Some(u32::try_from(timeout).unwrap_or(u32::MAX));
-            let body = OperationBody::Call(operation.clone());
-            OperationMessage { call, trace: Some(context.id), deadline_ms, body }.encode()
-        });
+        let (call, deadline_ms) =
+            (self.next_call(), Some(u32::try_from(timeout).unwrap_or(u32::MAX)));
+        let body = OperationBody::Call(operation.clone());
+        let message =
+            OperationMessage { call, trace: Some(context.id), deadline_ms, body }.encode();
+        let reply = self.start_ask((call, node), Class::Foreground, timeout, message);
         let name = self.cluster.name_of(node);
         let failed = |why: &dyn std::fmt::Display, may_apply| {
             let why = format!("forwarding {} to {name}: {why}", operation.operation);

@@ -26,7 +26,7 @@ pub(crate) struct Caller {
 
 /// Encodes a message.
 pub(crate) fn encode(call: Call, trace: Option<RequestId>, body: PeerBody) -> Bytes {
-    PeerMessage { call, trace, deadline_ms: None, body }.encode()
+    PeerMessage { call, trace, deadline_ms: None, body }.encode_entry()
 }
 
 /// Encodes a request whose sender waits for `left_ms`.
@@ -37,7 +37,7 @@ pub(crate) fn encode_by(
     body: PeerBody,
 ) -> Bytes {
     let deadline_ms = Some(u32::try_from(left_ms).unwrap_or(u32::MAX));
-    PeerMessage { call, trace, deadline_ms, body }.encode()
+    PeerMessage { call, trace, deadline_ms, body }.encode_entry()
 }
 
 impl Rpc {
@@ -82,34 +82,19 @@ impl Rpc {
         report: Option<MergeFailure>,
     ) {
         self.end_span(caller, &body);
-        let Caller { node, class, call, trace, deadline: _ } = caller;
-        let message = PeerMessage { call, trace, deadline_ms: None, body };
+        let Caller { node, class, call, .. } = caller;
+        let message = PeerMessage { call, trace: None, deadline_ms: None, body };
         let is_page = matches!(
             message.body,
             PeerBody::RepairReply(RepairReply::Page(_) | RepairReply::Pages(_))
         );
         let bytes = match is_page && !self.cluster.is_near(node) {
             true => message.encode_squeezed(),
-            false => message.encode(),
+            false => message.encode_entry(),
         };
         let bytes = report.map(|it| annex::with_merge_failure(&bytes, &it)).unwrap_or(bytes);
         let Err(why) = self.send_untraced(node, class, bytes) else { return };
-        tracing::debug!(
-            peer = %self.cluster.name_of(node),
-            ?why,
-            "cannot send a reply to the peer"
-        );
-        // Large values can fill a link's queue. A refusal saves the sender from waiting for its
-        // timeout.
-        let refusal = match why {
-            SendRefused::Full => Refusal::Overloaded,
-            SendRefused::TooLarge { bytes, limit } => Refusal::Storage(format!(
-                "the reply has {bytes} bytes, but {} accepts at most {limit}; \
-                 resolve the siblings of the oversized key",
-                self.cluster.name_of(node)
-            )),
-            SendRefused::Down | SendRefused::UnknownPeer => return,
-        };
+        let Some(refusal) = self.refusal_for(node, why) else { return };
         let refused = match message.body {
             PeerBody::Reply(_) => PeerBody::Reply(ReplicaReply::Refused(refusal)),
             PeerBody::RepairReply(_) => {
@@ -121,6 +106,6 @@ impl Rpc {
             _ => return,
         };
         // The refusal is small: if even that does not fit, the link is stuck.
-        let _ = self.send_untraced(node, class, encode(call, trace, refused));
+        let _ = self.send_untraced(node, class, encode(call, None, refused));
     }
 }

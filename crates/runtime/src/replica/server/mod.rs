@@ -1,7 +1,6 @@
 //! Serves replica requests from peers.
 //!
-//! Small requests run on the link's task, because a hand-over would cost more than the work.
-//! Requests that wait for the disk run as blocking jobs, so that they do not delay the link.
+//! Small requests run in their shard's round. Those that wait for the disk run as blocking jobs.
 
 mod candidates;
 mod read;
@@ -65,7 +64,7 @@ impl ReplicaServer {
         if self.store.is_settled(commit) || broken(Mutation::AckBeforeSettled) {
             return self.rpc.answer(caller, reply);
         }
-        self.replica.when_committed(commit, self, move |this, settled| {
+        self.replica.when_committed((caller.call, commit), self, move |this, settled| {
             let refused = ReplicaReply::Refused;
             this.rpc.answer(caller, settled.map_or_else(refused, |()| reply));
         });

@@ -1,5 +1,6 @@
 //! Everything that nodes say comes back as it was, and nothing else is taken for it.
 
+mod batches;
 mod catalogs;
 mod golden;
 mod gossip;

@@ -8,7 +8,6 @@ use meridian_wire::records::{MAX_EXPORTED_KEYS, SINCE, from_base64, to_base64};
 use super::cursor::Cursor;
 use super::invalid;
 use super::range::{AT_ONCE, RangeReader};
-use crate::api::data::many::sent_together;
 
 /// The cursor is the number of finished keys, a colon, and any position within the next one.
 pub(super) async fn export_keys(
@@ -37,7 +36,7 @@ pub(super) async fn export_keys(
         }
         // The reads behind a large key are wasted, so their number grows only while keys are small.
         at_once = AT_ONCE.min(2 * at_once);
-        for (page, next) in sent_together(try_join_all(reads)).await? {
+        for (page, next) in try_join_all(reads).await? {
             records.extend(page);
             (done, within) = (done + usize::from(next.is_none()), next);
             if done < keys.len() && (within.is_some() || is_full(&records)) {

@@ -12,7 +12,6 @@ use prost::Message;
 
 use super::import::{Import, run_all};
 use super::import_typed::GROUP_BYTES;
-use crate::api::data::many::sent_together;
 use crate::replica::{RESTORE_ITEMS, data_program};
 
 /// `None` unless the record is a valid item, of either policy.
@@ -28,7 +27,7 @@ impl Import<'_> {
             partitions.entry(&record.key).or_default().push(record);
         }
         let writes = Vec::from_iter(partitions.values().map(|it| self.write_partition(it)));
-        Ok(sent_together(run_all(writes)).await?.map(drop)?)
+        Ok(run_all(writes).await?.map(drop)?)
     }
 
     /// Writes one batch after the other, because siblings are listed oldest first.

@@ -15,7 +15,6 @@ use super::import::{Import, run_all};
 use super::import_items::sort_key_of;
 use super::import_local::has_timeline;
 use crate::api::data::Origin;
-use crate::api::data::many::sent_together;
 use crate::net::operation_failed;
 
 /// The maximum number of records in one transaction, which holds its vnode's lock.
@@ -167,9 +166,9 @@ impl Import<'_> {
             }
         }
         let groups: Vec<_> = groups.into_values().flatten().map(|it| self.commit(it)).collect();
-        let groups = sent_together(run_all(groups)).await?;
+        let groups = run_all(groups).await?;
         let lists: Vec<_> = lists.into_iter().map(|it| self.restore_list(it)).collect();
-        let lists = sent_together(run_all(lists)).await?;
+        let lists = run_all(lists).await?;
         let (totals, versions) = (run_all(totals).await?, run_all(versions).await?);
         Ok(groups.and(lists).and(totals).and(versions)?.concat())
     }

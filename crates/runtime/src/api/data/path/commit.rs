@@ -6,7 +6,7 @@ use meridian_base::boxed::pin_with;
 use meridian_service::{
     KeyVersion, Outcome, Program, RequestError, Results, Transaction, TransactionOutcome,
 };
-use meridian_types::{Epoch, RowKey, VnodeId};
+use meridian_types::{Epoch, RowKey, VnodeId, WriteId};
 
 use super::drain::Drain;
 use super::evaluate::{Mint, RowEvaluator};
@@ -32,6 +32,8 @@ pub(super) struct Task<'a> {
     pub(super) table: &'a Arc<TableRef>,
     pub(super) vnode: VnodeId,
     pub(super) strategy: &'a Strategy<'a>,
+    /// The ID with which a write goes to another node.
+    pub(super) write_id: Option<WriteId>,
 }
 
 /// Executes tasks.
@@ -180,7 +182,7 @@ impl Committer {
     async fn as_leader(
         &self,
         Scope { budget, origin, session }: Scope<'_>,
-        Task { table, vnode, strategy }: Task<'_>,
+        Task { table, vnode, strategy, .. }: Task<'_>,
         transaction: &Transaction,
     ) -> Result<TransactionOutcome, RequestError> {
         let (keyspace, level) = (table.def.keyspace, transaction.consistency);

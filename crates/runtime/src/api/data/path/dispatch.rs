@@ -67,7 +67,18 @@ impl Dispatcher {
         Self { env, cluster, rpc, leaders, offers, l2, resolver, reads, scans, serial, committer }
     }
 
-    pub(super) async fn dispatch(&self, scope: Scope<'_>, plan: &Plan<'_>) -> Replied {
+    pub(super) async fn dispatch(
+        &self,
+        scope: Scope<'_>,
+        plan: &mut Plan<'_>,
+        write_id: Option<WriteId>,
+    ) -> Replied {
+        if let Step::Execute(vnode, strategy) = &mut plan.step
+            && self
+                .is_submitted(scope, Task { table: &plan.table, vnode: *vnode, strategy, write_id })
+        {
+            strategy.set_write_id(write_id);
+        }
         let (Scope { budget, session, .. }, table) = (&scope, &plan.table);
         let task = match &plan.step {
             Step::Get(get) => {
@@ -85,7 +96,7 @@ impl Dispatcher {
                 let scan = Box::pin(self.scans.scan(budget, table, scan, *session));
                 return scan.await.map(Reply::Page);
             }
-            Step::Execute(vnode, strategy) => Task { table, vnode: *vnode, strategy },
+            Step::Execute(vnode, strategy) => Task { table, vnode: *vnode, strategy, write_id },
         };
         let mut reply = match (task.strategy, session) {
             (Strategy::Paxos(command), _) => Box::pin(self.serial(scope, task, command)).await,
@@ -153,7 +164,12 @@ impl Dispatcher {
         (table, vnode): (&Arc<TableRef>, VnodeId),
         command: ValueCommand,
     ) -> Result<(), RequestError> {
-        let task = Task { table, vnode, strategy: &Strategy::Paxos(Cow::Owned(command)) };
+        let task = Task {
+            table,
+            vnode,
+            write_id: command.write_id,
+            strategy: &Strategy::Paxos(Cow::Owned(command)),
+        };
         let scope = Scope { budget, origin: &Origin::CLIENT, session: None };
         Box::pin(self.execute(scope, task)).await.map(drop)
     }
@@ -174,21 +190,30 @@ impl Dispatcher {
         Ok(Reply::Value(reply))
     }
 
-    /// Executes a task on the first candidate that accepts it.
-    async fn execute(&self, scope: Scope<'_>, task: Task<'_>) -> Replied {
-        let Task { table, vnode, strategy } = task;
-        let replicas = table.keyspace.placement.replicas(vnode);
-        let is_retried = match strategy {
+    /// Whether this node retries the task at the next leader or proposer after an unknown outcome.
+    fn is_submitted(
+        &self,
+        scope: Scope<'_>,
+        Task { table, vnode, strategy, .. }: Task<'_>,
+    ) -> bool {
+        match strategy {
             _ if scope.is_forwarded() || !strategy.writes() => false,
             Strategy::Leader { .. } => {
+                let replicas = table.keyspace.placement.replicas(vnode);
                 replicas.in_dc(self.env.dc()).len() != 1 && is_ordered(strategy.level())
             }
             Strategy::Paxos(_) => true,
             Strategy::Quorum(_) | Strategy::Log(_) => false,
-        };
-        if is_retried {
+        }
+    }
+
+    /// Executes a task on the first candidate that accepts it.
+    async fn execute(&self, scope: Scope<'_>, task: Task<'_>) -> Replied {
+        if self.is_submitted(scope, task) {
             return pin_with(|| self.submit(scope, task)).await;
         }
+        let (replicas, strategy) =
+            (task.table.keyspace.placement.replicas(task.vnode), task.strategy);
         // A command is forwarded at most once.
         let has_no_choice = matches!(strategy, Strategy::Leader { .. } | Strategy::Quorum(_))
             && replicas.all() == [self.env.id()];
@@ -199,17 +224,18 @@ impl Dispatcher {
     }
 
     async fn try_candidates(&self, scope: Scope<'_>, task: Task<'_>) -> Replied {
-        let Task { table, vnode, strategy } = task;
+        let Task { table, vnode, strategy, .. } = task;
         let failover = &self.failover(scope, task)?;
         let attempt = |node, budget| async move {
             let scope = Scope { budget, ..scope };
             if let Strategy::Quorum(command) = strategy
                 && node != self.env.id()
                 && failover.candidates.last() != Some(&node)
+                && let Some(id) = command.write_id.or(task.write_id)
                 && let Some(attempt) =
                     self.leaders.write_attempt((table, vnode, command.level), node)
             {
-                return pin_with(|| self.attempt(scope, task, command, attempt)).await;
+                return pin_with(|| self.attempt(scope, task, (command, id), attempt)).await;
             }
             self.execute_on(scope, task, node).await
         };
@@ -222,13 +248,10 @@ impl Dispatcher {
         &self,
         scope: Scope<'_>,
         task: Task<'_>,
-        command: &ValueCommand,
+        (command, id): (&ValueCommand, WriteId),
         attempt: WriteAttempt,
     ) -> Replied {
-        let id = command.write_id.unwrap_or_else(|| WriteId(self.env.fresh_uuid()));
-        let named = task.strategy.with_write_id(|| id);
-        let (task, since, minter) =
-            (Task { strategy: &named, ..task }, self.env.now(), attempt.minter);
+        let (since, minter) = (self.env.now(), attempt.minter);
         let origin = &Origin { attempt: Some(&attempt), ..*scope.origin };
         let reply = pin_with(|| self.execute_on(Scope { origin, ..scope }, task, minter));
         let place = (&**task.table, task.vnode, command.level);
@@ -257,13 +280,14 @@ impl Dispatcher {
 
     /// Executes a task exactly once, also if its leader or proposer fails.
     async fn submit(&self, scope: Scope<'_>, task: Task<'_>) -> Replied {
-        let strategy = &task.strategy.with_write_id(|| WriteId(self.env.fresh_uuid()));
         let send = |table, node, submission| async move {
             let origin = &Origin { submission: Some(submission), ..*scope.origin };
-            let task = Task { table: &table, vnode: task.vnode, strategy };
+            let task = Task { table: &table, ..task };
             self.execute_on(Scope { origin, ..scope }, task, node).await
         };
-        self.leaders.submit(scope.budget, (task.table, task.vnode, strategy.level()), send).await
+        self.leaders
+            .submit(scope.budget, (task.table, task.vnode, task.strategy.level()), send)
+            .await
     }
 
     async fn execute_on(&self, scope: Scope<'_>, task: Task<'_>, node: NodeId) -> Replied {
@@ -280,7 +304,7 @@ impl Dispatcher {
 
     /// The nodes that may execute a task.
     fn failover(&self, scope: Scope<'_>, task: Task<'_>) -> Result<Failover<Reply>, RequestError> {
-        let (Task { table, vnode, strategy }, me) = (task, self.env.id());
+        let (Task { table, vnode, strategy, .. }, me) = (task, self.env.id());
         let leaders = || self.leaders.candidates(table, vnode, strategy.level());
         let mut failover = Failover::new(smallvec![me], RetryAfter::Refusal);
         match strategy {
@@ -345,11 +369,11 @@ impl Dispatcher {
         let (level, writes) = (task.strategy.level(), task.strategy.writes());
         let tokens = scope.session.map(|session| vec![session.seal(key)]);
         // The link may deliver the request twice.
-        let fresh_id = || writes.then(|| WriteId(self.env.fresh_uuid()));
+        let id = task.write_id.filter(|_| writes);
         let (reply, token) = match task.strategy {
             Strategy::Leader { transaction, .. } => {
                 let mut transaction = Transaction::clone(transaction);
-                transaction.write_id = transaction.write_id.or_else(fresh_id);
+                transaction.write_id = transaction.write_id.or(id);
                 transaction.session = tokens;
                 let read_at = scope.origin.read_at.unwrap_or(read_level(level));
                 let request = ForwardedTransaction {
@@ -373,7 +397,7 @@ impl Dispatcher {
                 (Reply::Value(Reply::Program(outcome).into_value()?), None)
             }
             Strategy::Quorum(command) | Strategy::Log(command) | Strategy::Paxos(command) => {
-                let write_id = command.write_id.or_else(fresh_id);
+                let write_id = command.write_id.or(id);
                 let mut request =
                     ValueCommand { write_id, ..ValueCommand::clone(command) }.into_request();
                 if let Some(tokens) = tokens {

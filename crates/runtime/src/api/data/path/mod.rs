@@ -37,7 +37,7 @@ use scope::Scope;
 pub(crate) use serial_batch::SerialBatches;
 
 use super::command::{Command, Reply};
-use super::many::{MAX_ANSWER_BYTES, run_steps, sent_together};
+use super::many::{MAX_ANSWER_BYTES, run_steps};
 use super::released::unexpected_reply;
 use super::resolve::Resolver;
 use super::serial::scope_of;
@@ -170,7 +170,7 @@ impl RequestPath {
         });
         let room = if mode == Mode::Keys { MAX_ANSWER_BYTES } else { usize::MAX };
         let is_ordered = mode == Mode::Pipeline { is_ordered: true };
-        let mut results = sent_together(run_steps(runs, (room, size), is_ordered)).await;
+        let mut results = run_steps(runs, (room, size), is_ordered).await;
         results.resize_with(count, || Err(RequestError::AnswerFull { limit: MAX_ANSWER_BYTES }));
         results.into()
     }
@@ -180,10 +180,11 @@ impl RequestPath {
         scope: Scope<'_>,
         command: &mut Command,
     ) -> Result<Reply, RequestError> {
-        let mut retry = Retry::new(scope, self.assign_write_id(command, false));
+        let (id, is_repeatable) = self.assign_write_id(command, false);
+        let mut retry = Retry::new(scope, is_repeatable);
         loop {
             let result = match self.planner.plan(command, scope.session.is_some()) {
-                Ok(plan) => self.dispatcher.dispatch(scope, &plan).await,
+                Ok(mut plan) => self.dispatcher.dispatch(scope, &mut plan, id).await,
                 Err(error) => Err(error),
             };
             match result {
@@ -203,7 +204,7 @@ impl RequestPath {
     ) -> Result<Results, RequestError> {
         let mut retry = Retry::new(scope, true);
         for command in commands.iter_mut() {
-            retry.is_repeatable &= self.assign_write_id(command, true);
+            retry.is_repeatable &= self.assign_write_id(command, true).1;
         }
         loop {
             match self.atomic.commit(scope, commands).await {
@@ -217,22 +218,26 @@ impl RequestPath {
         }
     }
 
-    /// Gives an ID to a write that may be attempted again after an unknown outcome, and returns
-    /// whether that is safe. Other writes get none, since every replica would have to remember it.
-    fn assign_write_id(&self, command: &mut Command, is_atomic: bool) -> bool {
-        let fresh = || WriteId(self.env.fresh_uuid());
-        match command {
+    /// Returns the ID of a write for all its attempts, and whether it may be repeated after an unknown
+    /// outcome. Every replica must remember an ID, so most writes get theirs only if they may be resent.
+    fn assign_write_id(&self, command: &mut Command, is_atomic: bool) -> (Option<WriteId>, bool) {
+        let (given, is_repeatable, is_needed) = match command {
             Command::Value(command) if command.action.writes() => {
                 let may_move = self.cluster.catalog().has_changed || !self.cluster.is_informed();
-                if is_atomic || may_move || scope_of(command.level).is_some() {
-                    command.write_id.get_or_insert_with(fresh);
-                }
-                return command.write_id.is_some();
+                (
+                    &mut command.write_id,
+                    true,
+                    is_atomic || may_move || scope_of(command.level).is_some(),
+                )
             }
-            Command::Program(part) if is_atomic => _ = part.write_id.get_or_insert_with(fresh),
-            _ => {}
+            Command::Program(part) => (&mut part.write_id, false, is_atomic),
+            _ => return (None, false),
+        };
+        let id = Some(given.unwrap_or_else(|| WriteId(self.env.fresh_uuid())));
+        if is_needed {
+            *given = id;
         }
-        false
+        (id, is_repeatable && given.is_some())
     }
 }
 

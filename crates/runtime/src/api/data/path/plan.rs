@@ -71,15 +71,17 @@ impl Strategy<'_> {
         }
     }
 
-    /// The same strategy, with a write ID if it had none.
-    pub(super) fn with_write_id(&self, id: impl FnOnce() -> WriteId) -> Self {
-        let mut named = self.clone();
-        let write_id = match &mut named {
-            Self::Quorum(it) | Self::Log(it) | Self::Paxos(it) => &mut it.to_mut().write_id,
-            Self::Leader { transaction, .. } => &mut transaction.to_mut().write_id,
-        };
-        write_id.get_or_insert_with(id);
-        named
+    /// Gives the command a write ID, unless it has one.
+    pub(super) fn set_write_id(&mut self, id: Option<WriteId>) {
+        match self {
+            Self::Quorum(it) | Self::Log(it) | Self::Paxos(it) if it.write_id.is_none() => {
+                it.to_mut().write_id = id;
+            }
+            Self::Leader { transaction, .. } if transaction.write_id.is_none() => {
+                transaction.to_mut().write_id = id;
+            }
+            _ => {}
+        }
     }
 
     pub(super) fn writes(&self) -> bool {

@@ -114,7 +114,8 @@ impl SerialBatches {
     ) -> Result<Option<u64>, RequestError> {
         let read = Command::Value(read.clone());
         let scope = Scope { budget, origin: &Origin::CLIENT, session: None };
-        let reply = self.dispatcher.dispatch(scope, &self.planner.plan(&read, false)?).await?;
+        let reply =
+            self.dispatcher.dispatch(scope, &mut self.planner.plan(&read, false)?, None).await?;
         Ok(version_of(reply.into_value()?.context))
     }
 

@@ -17,7 +17,7 @@ use meridian_types::{ConsistencyLevel, Epoch, ReadClass, RingPosition, RowName};
 
 use super::TypedReads;
 use super::shown::Shown;
-use crate::api::data::many::{MAX_ANSWER_BYTES, read_in_order, sent_together};
+use crate::api::data::many::{MAX_ANSWER_BYTES, read_in_order};
 use crate::api::data::scan::{MAX_EXAMINED, seen_of};
 use crate::cluster::TableRef;
 use crate::coordinate::MaybeSession;
@@ -104,7 +104,7 @@ impl KeyReader<'_> {
         let rows = names.into_iter().map(|name| async move { self.row(name).await });
         let size = |row: &Result<Row, _>| row.as_ref().map_or(0, bytes_of);
         let rows = async { Ok(read_in_order(rows, MAX_ANSWER_BYTES, size).await) };
-        let (shown, rows) = sent_together(try_join(self.heads(), rows)).await?;
+        let (shown, rows) = try_join(self.heads(), rows).await?;
         if rows.len() < subkeys.len() {
             return Err(RequestError::AnswerFull { limit: MAX_ANSWER_BYTES });
         }
@@ -118,7 +118,7 @@ impl KeyReader<'_> {
         let is_there = shown.outcome.kind.is_some();
         // The elements may be missing because the key has another type.
         let key = async { if is_there { Ok(None) } else { self.kind().await.map(Some) } };
-        let (others, key) = sent_together(try_join(self.no_values(missing), key)).await?;
+        let (others, key) = try_join(self.no_values(missing), key).await?;
         for field in others {
             self.all_of_field(field, &mut shown).await?;
         }
@@ -285,7 +285,7 @@ impl KeyReader<'_> {
         let size =
             |row: &Result<(Subkey, Row), _>| row.as_ref().map_or(0, |(_, row)| bytes_of(row));
         // The replicas have already bounded the page's size.
-        let rows = sent_together(read_in_order(rows, usize::MAX, size)).await;
+        let rows = read_in_order(rows, usize::MAX, size).await;
         Ok((rows.into_iter().collect::<Result<_, RequestError>>()?, page.next))
     }
 
@@ -305,7 +305,7 @@ impl KeyReader<'_> {
             return self.under([&own.await?]);
         }
         let key = self.row(RowName::join(&self.key, b""));
-        let (key, own) = sent_together(try_join(key, own)).await?;
+        let (key, own) = try_join(key, own).await?;
         self.under([&key, &own])
     }
 

@@ -1,0 +1,67 @@
+//! Work that ends in a sync. All that arrives during one sync shares the next, on one thread.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::env::Host;
+
+/// The most items that wait for a sync.
+const MAX_WAITING: usize = 16_384;
+
+/// The waiting items, or `None` while no job serves them.
+pub(crate) struct SyncGroup<T>(Arc<Mutex<Option<Vec<T>>>>);
+
+impl<T> Default for SyncGroup<T> {
+    fn default() -> Self {
+        Self(Arc::default())
+    }
+}
+
+impl<T: Send + 'static> SyncGroup<T> {
+    /// Adds an item, or returns it if too many wait. Every caller must pass the same `serve`.
+    pub(crate) fn push(
+        &self,
+        host: &dyn Host,
+        item: T,
+        serve: impl Fn(Vec<T>) + Send + 'static,
+    ) -> Result<(), T> {
+        match &mut *self.0.lock() {
+            Some(waiting) if waiting.len() >= MAX_WAITING => return Err(item),
+            Some(waiting) => {
+                waiting.push(item);
+                return Ok(());
+            }
+            idle => *idle = Some(vec![item]),
+        }
+        let mut job = Job(Some(Arc::clone(&self.0)));
+        host.in_front(&mut once(|| host.block(Box::new(move || job.by_ref().for_each(serve)))));
+        Ok(())
+    }
+}
+
+fn once(work: impl FnOnce()) -> impl FnMut() {
+    let mut work = Some(work);
+    move || work.take().map_or((), |work| work())
+}
+
+/// Takes groups until none waits. If it is dropped before that, it drops the waiting items.
+struct Job<T>(Option<Arc<Mutex<Option<Vec<T>>>>>);
+
+impl<T> Iterator for Job<T> {
+    type Item = Vec<T>;
+
+    fn next(&mut self) -> Option<Vec<T>> {
+        let shared = self.0.take()?;
+        let mut waiting = shared.lock();
+        let group = waiting.take().filter(|group| !group.is_empty())?;
+        (*waiting, self.0) = (Some(Vec::new()), Some(Arc::clone(&shared)));
+        Some(group)
+    }
+}
+
+impl<T> Drop for Job<T> {
+    fn drop(&mut self) {
+        drop(self.0.take().and_then(|shared| shared.lock().take()));
+    }
+}

@@ -1,0 +1,69 @@
+//! Batches and their entries say the same as protobuf.
+
+use meridian_coordinator::message::Written;
+
+use super::*;
+
+fn batch(messages: &[PeerMessage]) -> Bytes {
+    let mut writer = BatchWriter::default();
+    messages.iter().for_each(|message| writer.push(&message.encode_entry()));
+    writer.finish()
+}
+
+fn items(frame: &Bytes) -> Vec<BatchItem> {
+    let mut items = Vec::new();
+    BatchItem::each(frame, |item| items.push(item)).unwrap();
+    items
+}
+
+/// Replies are sent without a trace and a deadline.
+fn as_sent(message: PeerMessage) -> PeerMessage {
+    match message.body {
+        PeerBody::Reply(_) => PeerMessage { trace: None, deadline_ms: None, ..message },
+        _ => message,
+    }
+}
+
+fn written(call: u64) -> PeerMessage {
+    let body = PeerBody::Reply(ReplicaReply::Written(Written::default()));
+    PeerMessage { call, trace: None, deadline_ms: None, body }
+}
+
+proptest! {
+    #[test]
+    fn a_message_survives_a_batch_and_its_translation(message in message().prop_map(as_sent)) {
+        let [item] = items(&batch(std::slice::from_ref(&message))).try_into().unwrap();
+        prop_assert_eq!(&item.decode().unwrap(), &message);
+        prop_assert_eq!(item.into_protobuf(), message.encode());
+
+        let entry = message.encode_entry();
+        let traced = annex::with_span(&entry, (1, 2));
+        prop_assert_eq!(annex::request_of(&entry), message.trace);
+        prop_assert_eq!(annex::span_of(&traced), Some((1, 2)));
+        prop_assert_eq!(PeerMessage::decode(traced).unwrap(), message);
+    }
+}
+
+#[test]
+fn a_batch_keeps_its_bytes_and_survives_damage() {
+    let write = strategies::a_write("k".into(), "v".into());
+    let frame = batch(&[written(300), write.clone(), written(44)]);
+    let hex = String::from_iter(frame.iter().map(|byte| format!("{byte:02x}")));
+    assert_eq!(hex, "GOLDEN");
+    let decoded = Vec::from_iter(items(&frame).iter().map(|item| item.decode().unwrap()));
+    assert_eq!(decoded, [write, written(44), written(300)]);
+    for (at, bit) in (0..frame.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+        let mut damaged = frame.to_vec();
+        damaged[at] ^= 1 << bit;
+        crate::fuzzing::internode(&damaged);
+        crate::fuzzing::internode(&damaged[..at]);
+    }
+}
+
+#[test]
+fn values_around_the_limit_of_packing_arrive_whole() {
+    for size in (fields::MAX_PACKED_BYTES - 120..).take(130) {
+        let write = strategies::a_write("k".into(), vec![7; size].into());
+        assert_eq!(PeerMessage::decode(write.encode_entry()).unwrap(), write);
+    }
+}
