@@ -242,8 +242,8 @@ impl DurableTree {
             live.fetch_add(new.map_or(0, |new| entry_bytes(key, new)), Ordering::Relaxed);
             live.fetch_sub(old.map_or(0, |old| entry_bytes(key, old)), Ordering::Relaxed);
         }
-        if new.is_some() {
-            // Keeps the WAL buffer small. The change is visible already, so the caller must count
+        if new.is_some() && self.live_bytes.is_some() {
+            // Keeps the WAL buffer small while a queue goes unsynced. The change is visible already, so the caller must count
             // it; the next sync reports a failure.
             let _reported_by_sync = db.wait(&commit);
         }

@@ -15,6 +15,7 @@ use meridian_store::{RegisterError, Registers, Store};
 use meridian_transport::Class;
 use meridian_types::{Incarnation, Millis, NodeId, RequestId, RowKey};
 use meridian_wire::replica::PeerBody;
+use tokio::sync::oneshot;
 
 use super::decision::DecidedWrite;
 use super::key::RegisterGroup;
@@ -23,12 +24,15 @@ use super::modes::TableModes;
 use crate::cluster::{ClusterView, chain_of};
 use crate::env::{Env, Health, Host, Spawner};
 use crate::load::Load;
-use crate::net::{Caller, Rpc};
+use crate::net::{Caller, Rounds, Rpc};
 use crate::repair::AntiEntropy;
+use crate::replica::SyncGroup;
 use catalog::vote_on_catalog;
 
 pub(crate) use catalog::{CATALOG_EPOCH, CATALOG_ROW};
 pub(crate) use seats::{SCOPES, SEAT_MS, read_membership};
+
+type Respond = Box<dyn FnOnce(&Acceptor, RegisterReply) + Send>;
 
 /// This node's Paxos acceptor, and the route to the acceptors on other nodes.
 pub(crate) struct Acceptor {
@@ -44,6 +48,8 @@ pub(crate) struct Acceptor {
     modes: Arc<TableModes>,
     /// Whether this node has joined a group that lacks incarnations since the last check.
     joined_unnamed: AtomicBool,
+    /// The requests about keys that wait for the next sync.
+    votes: SyncGroup<(RegisterRequest, Respond)>,
 }
 
 impl Acceptor {
@@ -73,6 +79,7 @@ impl Acceptor {
             learner,
             modes,
             joined_unnamed,
+            votes: SyncGroup::default(),
         }
     }
 
@@ -98,9 +105,16 @@ impl Acceptor {
                 this.rpc.send_back(caller, PeerBody::RegisterReply(reply));
             });
         }
+        if is_about_key(&request) {
+            return self.vote(
+                request,
+                Box::new(move |this, reply| {
+                    this.rpc.send_back(caller, PeerBody::RegisterReply(reply));
+                }),
+            );
+        }
         let Ok(permit) = Arc::clone(&self.load.peer_limits().blocking).try_acquire_owned() else {
-            let busy = RegisterReply::Failed("the node is overloaded".to_owned());
-            return self.rpc.send_back(caller, PeerBody::RegisterReply(busy));
+            return self.rpc.send_back(caller, PeerBody::RegisterReply(overloaded()));
         };
         self.block(move |this| {
             this.rpc.send_back(caller, PeerBody::RegisterReply(this.answer_as_acceptor(request)));
@@ -108,12 +122,34 @@ impl Acceptor {
         });
     }
 
-    /// This node's answer. Blocks for a sync.
+    /// Answers a request about a key after the next sync, which all waiting requests share.
+    fn vote(self: &Arc<Self>, request: RegisterRequest, respond: Respond) {
+        let this = Arc::clone(self);
+        let serve = move |group: Vec<(RegisterRequest, Respond)>| {
+            let answer = |(request, respond)| (this.answer_as_acceptor(request), respond);
+            let replies: Vec<(RegisterReply, Respond)> = group.into_iter().map(answer).collect();
+            let (failure, owner) =
+                (this.registers.sync().err().map(|it| this.failed(&it)), Arc::clone(&this));
+            // As one step, the replies share their frames.
+            this.rpc.rounds().of(this.env.random()).defer(move || {
+                for (reply, respond) in replies {
+                    respond(&owner, failure.clone().unwrap_or(reply));
+                }
+            });
+        };
+        if let Err((_, respond)) = self.votes.push(self.host(), (request, respond), serve) {
+            respond(self, overloaded());
+        }
+    }
+
+    /// This node's answer. It is durable, unless it is about a key.
     fn answer_as_acceptor(self: &Arc<Self>, request: RegisterRequest) -> RegisterReply {
-        self.try_answer(request).unwrap_or_else(|error| {
-            self.health.note_storage_failure(&error);
-            RegisterReply::Failed(error.to_string())
-        })
+        self.try_answer(request).unwrap_or_else(|error| self.failed(&error))
+    }
+
+    fn failed(&self, error: &RegisterError) -> RegisterReply {
+        self.health.note_storage_failure(error);
+        RegisterReply::Failed(error.to_string())
     }
 
     fn try_answer(
@@ -133,7 +169,7 @@ impl Acceptor {
                     let floor = self.registers.floor();
                     answer_above_floor(floor, membership.as_ref(), votes.as_ref(), &among, request)
                 };
-                let mut reply = self.registers.answer(&row, scope as u8, answer)?;
+                let mut reply = self.registers.answer_unsynced(&row, scope as u8, answer)?;
                 if let KeyReply::Seen { vote: Some(vote), at_rest } = &mut reply {
                     *at_rest = *at_rest && self.sync_rows(&row, &vote.value);
                 }
@@ -187,6 +223,10 @@ impl Acceptor {
         self.store.holds(&dots).is_ok_and(|held| held.into_iter().all(|it| it))
     }
 
+    pub(super) fn rounds(&self) -> &Rounds {
+        self.rpc.rounds()
+    }
+
     /// The incarnation of a node's Paxos state; `None` if it does not answer.
     pub(super) async fn life_of(
         self: &Arc<Self>,
@@ -217,6 +257,12 @@ impl Acceptor {
                     let of = RegisterGroup { keyspace, vnode, scope };
                     return (to, Some(this.take_seat(of, from, next).await));
                 }
+                if is_about_key(&request) {
+                    let (sender, reply) = oneshot::channel();
+                    // The proposer may have its majority already.
+                    this.vote(request, Box::new(move |_, reply| drop(sender.send(reply))));
+                    return (to, reply.await.ok());
+                }
                 let own = this.off_thread(move |this| this.answer_as_acceptor(request));
                 return (to, own.await.ok());
             }
@@ -229,6 +275,14 @@ impl Acceptor {
             }
         })
     }
+}
+
+fn is_about_key(request: &RegisterRequest) -> bool {
+    matches!(request, RegisterRequest::Key { row, .. } if *row != CATALOG_ROW)
+}
+
+fn overloaded() -> RegisterReply {
+    RegisterReply::Failed("the node is overloaded".to_owned())
 }
 
 impl Spawner for Acceptor {

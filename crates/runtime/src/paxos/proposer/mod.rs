@@ -240,7 +240,11 @@ impl Proposer {
                     }
                 }
             }
-            let wakeup = self.env.sleep(proposer.next_wakeup().unwrap_or(deadline));
+            let wakeup = self
+                .acceptor
+                .rounds()
+                .of_vnode(key.row.vnode)
+                .timeout(proposer.next_wakeup().unwrap_or(deadline));
             let event = match next_answer(&mut asked, wakeup).await {
                 None => KeyEvent::TimePassed,
                 Some((from, Some(RegisterReply::Key(mut reply)))) => {
@@ -354,13 +358,13 @@ const fn resend_ms(scope: Scope) -> u64 {
 /// The next answer, or `None` at the wakeup.
 async fn next_answer(
     asked: &mut FuturesUnordered<BoxFuture<'static, Answer>>,
-    wakeup: BoxFuture<'static, ()>,
+    wakeup: impl Future<Output = ()>,
 ) -> Option<Answer> {
     if asked.is_empty() {
         wakeup.await;
         return None;
     }
-    match select(asked.next(), wakeup).await {
+    match select(asked.next(), std::pin::pin!(wakeup)).await {
         Either::Left((answer, _)) => answer,
         Either::Right(_) => None,
     }

@@ -1,8 +1,8 @@
 //! What this node remembers as an acceptor of registers (`docs/internals/paxos.md`): promises and votes.
 //!
 //! INVARIANT: an answer leaves when what it rests on is durable. So [`Registers::answer`] and its
-//! like do not return before, and whoever asks for the same thing meanwhile waits. All of them
-//! block for a sync where something changed; those that wait at the same time share one.
+//! like return only when every change so far is synced. The caller of [`Registers::answer_unsynced`]
+//! syncs by itself, once for many answers.
 //!
 //! Knows: which bytes belong to which key, vnode or chain. Must not know: what they say.
 
@@ -34,7 +34,7 @@ const BEGINNING: u8 = 4;
 const TABLE: u8 = 5;
 const FLOOR: u8 = 6;
 
-/// Locks of keys, and of vnodes. Two keys of one lock wait for each other's sync.
+/// Locks of keys, and of vnodes.
 const STRIPES: usize = 256;
 
 /// The registers of a vnode that one group of acceptors decides.
@@ -90,8 +90,6 @@ pub struct Registers {
     written: AtomicU64,
     /// How many of them are durable.
     flushed: Mutex<u64>,
-    /// Whether the last flush failed, so that a change may be visible without being durable.
-    flush_failed: AtomicBool,
 }
 
 impl Registers {
@@ -133,7 +131,6 @@ impl Registers {
             records: (0..STRIPES).map(|_| Mutex::default()).collect(),
             written: AtomicU64::new(0),
             flushed: Mutex::new(0),
-            flush_failed: AtomicBool::new(false),
         })
     }
 
@@ -155,12 +152,28 @@ impl Registers {
         scope: u8,
         answer: impl FnOnce(Option<Bytes>, Option<Bytes>) -> Result<(Option<Vec<u8>>, T), DecodeError>,
     ) -> Result<T, RegisterError> {
+        let result = self.answer_unsynced(row, scope, answer)?;
+        self.sync().map(|()| result)
+    }
+
+    /// As [`Self::answer`], but the result must not be used before a later [`Self::sync`] succeeds.
+    ///
+    /// # Errors
+    /// As [`Self::answer`].
+    pub fn answer_unsynced<T>(
+        &self,
+        row: &RowKey,
+        scope: u8,
+        answer: impl FnOnce(Option<Bytes>, Option<Bytes>) -> Result<(Option<Vec<u8>>, T), DecodeError>,
+    ) -> Result<T, RegisterError> {
         let of = VnodeRegisters { keyspace: row.keyspace, vnode: row.vnode, scope };
         let (seat, mut name) = (of.name(SEAT, self.splits), of.name(VOTES, self.splits));
         name.extend_from_slice(&row.table.0.to_be_bytes());
         name.extend_from_slice(&row.key);
         let _vnode = stripe(&self.vnodes, &seat).read();
-        self.change(&name, |votes| answer(self.tree.get(&seat)?, votes).map_err(Into::into))
+        self.change_unsynced(&name, |votes| {
+            answer(self.tree.get(&seat)?, votes).map_err(Into::into)
+        })
     }
 
     /// Changes the seat of a vnode. When this returns, no answer that began before is under way.
@@ -233,7 +246,7 @@ impl Registers {
             page.push(KeptVotes { table: TableId(u32::from_be_bytes(*table)), key, votes });
             true
         })?;
-        self.retry_failed_flush()?;
+        self.sync()?;
         Ok(page)
     }
 
@@ -310,33 +323,44 @@ impl Registers {
         name: &[u8],
         change: impl FnOnce(Option<Bytes>) -> Result<(Option<Vec<u8>>, T), RegisterError>,
     ) -> Result<T, RegisterError> {
+        let result = self.change_unsynced(name, change)?;
+        self.sync().map(|()| result)
+    }
+
+    fn change_unsynced<T>(
+        &self,
+        name: &[u8],
+        change: impl FnOnce(Option<Bytes>) -> Result<(Option<Vec<u8>>, T), RegisterError>,
+    ) -> Result<T, RegisterError> {
         let _record = stripe(&self.records, name).lock();
         self.check_current()?;
         let (changed, result) = change(self.tree.get(name)?)?;
         if let Some(changed) = changed {
             self.tree.insert(name, &changed)?;
-            self.flush()?;
-        } else {
-            self.retry_failed_flush()?;
+            self.written.fetch_add(1, Ordering::AcqRel);
         }
         Ok(result)
     }
 
-    /// A full disk leaves a change visible. No answer may rely on it before it is durable.
-    fn retry_failed_flush(&self) -> Result<(), MetadataError> {
-        if self.flush_failed.load(Ordering::Acquire) { self.flush() } else { Ok(()) }
+    /// Makes every change so far durable, also one whose own sync met a full disk.
+    ///
+    /// # Errors
+    /// The disk has failed or is full.
+    pub fn sync(&self) -> Result<(), RegisterError> {
+        Ok(self.sync_to(self.written.load(Ordering::Acquire))?)
     }
 
-    /// Makes the caller's last change durable, with all that others made by now.
+    /// Counts a change that the caller has made, and syncs it.
     fn flush(&self) -> Result<(), MetadataError> {
-        let mine = self.written.fetch_add(1, Ordering::AcqRel) + 1;
+        self.sync_to(self.written.fetch_add(1, Ordering::AcqRel) + 1)
+    }
+
+    fn sync_to(&self, change: u64) -> Result<(), MetadataError> {
         let mut flushed = self.flushed.lock();
-        if *flushed < mine {
-            // Whoever is counted here has written before.
+        if *flushed < change {
+            // A change is counted only after it has been written.
             let all = self.written.load(Ordering::Acquire);
-            let result = self.trees.flush();
-            self.flush_failed.store(result.is_err(), Ordering::Release);
-            result?;
+            self.trees.flush()?;
             *flushed = all;
         }
         Ok(())

@@ -28,7 +28,7 @@ use crate::coordinate::{Leadership, ReadCoordinator, WriteCoordinator};
 use crate::env::{Env, Host, Spawner};
 use crate::net::Rpc;
 use crate::paxos::{Proposer, TableModes};
-use crate::replica::{Evaluator, Replica};
+use crate::replica::{Evaluator, Replica, SyncGroup};
 
 pub(crate) use claims::Claims;
 pub(super) use target::Target;
@@ -52,6 +52,7 @@ pub(crate) struct SerialOps {
     row_reader: Arc<RowReader>,
     claims: Arc<Claims>,
     queues: queue::Queues,
+    syncs: SyncGroup<rows::Unsynced>,
 }
 
 impl SerialOps {
@@ -74,6 +75,7 @@ impl SerialOps {
     ) -> Self {
         Self {
             queues: queue::Queues::new(),
+            syncs: SyncGroup::default(),
             env,
             store,
             cluster,

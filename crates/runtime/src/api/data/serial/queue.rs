@@ -154,7 +154,8 @@ impl SerialOps {
             let (name, target) = (name.clone(), target.clone());
             self.spawn(|this| this.run_until_closed(name, target));
         }
-        let answer = match select(answer, self.env.sleep(deadline)).await {
+        let late = pin!(self.rpc.rounds().of_vnode(target.key.row.vnode).timeout(deadline));
+        let answer = match select(answer, late).await {
             Either::Left((answer, _)) => answer,
             Either::Right(_) if self.queues.withdraw(&name, number) => {
                 return Err(target.timeout(false));

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join;
-use meridian_crdt::{Context, Delta, Row};
+use meridian_crdt::{Context, Delta, Dot, Row};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{Changes, ChangesSince, LocalWrite, StoreError, WriteContext};
-use meridian_types::{BatchId, Epoch, Millis, RowKey};
+use meridian_types::{BatchId, Epoch, KeyspaceId, Millis, RowKey, VnodeId};
+use tokio::sync::oneshot;
 
 use super::SerialOps;
 use super::state::State;
@@ -20,6 +21,10 @@ use crate::replica::Update;
 
 /// Deltas with the names of their rows.
 pub(super) type Deltas = Vec<(Bytes, Delta)>;
+
+/// Dots that wait for a sync of the WAL.
+pub(super) type Unsynced =
+    (Vec<(KeyspaceId, VnodeId, Dot)>, oneshot::Sender<Result<(), Arc<StoreError>>>);
 
 /// A key as a quorum of its replicas has it.
 pub(super) struct Snapshot {
@@ -150,10 +155,16 @@ impl SerialOps {
     ) -> Result<(), RequestError> {
         let RowKey { keyspace, vnode, .. } = target.key.row;
         let dots: Vec<_> = deltas.iter().map(|(_, it)| (keyspace, vnode, it.entry.dot)).collect();
-        match self.off_thread(move |this| this.store.holds(&dots)).await {
-            Ok(held) => held.map(drop).map_err(|error| self.store_error(target, &error)),
-            Err(_aborted) => Err(RequestError::Stopping),
-        }
+        let (store, (reply, synced)) = (self.store.clone(), oneshot::channel());
+        let serve = move |group: Vec<Unsynced>| {
+            let dots = Vec::from_iter(group.iter().flat_map(|(dots, _)| dots).copied());
+            let result = store.holds(&dots).map(drop).map_err(Arc::new);
+            // A round may have been cancelled.
+            group.into_iter().for_each(|(_, reply)| drop(reply.send(result.clone())));
+        };
+        self.syncs.push(self.host(), (dots, reply), serve).or(Err(target.timeout(true)))?;
+        let synced = synced.await.or(Err(RequestError::Stopping))?;
+        synced.map_err(|error| self.store_error(target, &error))
     }
 
     /// Applies committed deltas to this replica. If that fails, repair brings them.
