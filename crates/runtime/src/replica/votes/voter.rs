@@ -253,7 +253,8 @@ impl<'a> Voter<'a> {
         let is_own = self.leads() == Some(vote.ballot.term);
         // A pull may have brought the groups of the replaced vote, and carries no write IDs.
         if !is_own && (vote.ballot != before.vote.ballot || vote.pending.is_none()) {
-            for group in groups_of(&before.vote) {
+            // A group that is proposed again is undecided, and its dots may have arrived as void.
+            for group in groups_of(&before.vote).iter().filter(|it| !groups_of(vote).contains(it)) {
                 let clock = store.clock(self.place.0, self.place.1);
                 if let Some(dots) =
                     DotRange::of(&group.writes).filter(|it| clock.contains(it.first))
