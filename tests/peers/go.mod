@@ -1,6 +1,6 @@
 module meridian/tests/peers
 
-go 1.22
+go 1.24
 
 require (
 	github.com/gocql/gocql v1.7.0

@@ -45,11 +45,7 @@ func (b *bench) countedCluster(topology string) func(*sandbox) (counted, error) 
 		if err != nil {
 			return counted{}, err
 		}
-		server := counted{address: m.Nodes[0].Resp}
-		for _, node := range m.Nodes {
-			server.pids = append(server.pids, node.Pid)
-		}
-		return server, nil
+		return counted{m.Nodes[0].Resp, m.pids()}, nil
 	}
 }
 

@@ -12,10 +12,12 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-const (
-	clients    = 48
+const zipfSkew = 1.01
+
+// Options set these before the first suite starts.
+var (
+	clients    = 50
 	valueBytes = 100
-	zipfSkew   = 1.01
 )
 
 // A store is the client side of a cluster. The same generator drives each kind.
@@ -27,14 +29,18 @@ type store interface {
 // A respStore spreads its clients evenly over the nodes.
 type respStore []*redis.Client
 
-// connectRESP connects to a table, or to database 0 if the name is empty.
-func connectRESP(addresses []string, table string) respStore {
+// connectRESP connects to a table, or to database 0 if the name is empty. The connections to a
+// named table then send the setup command, if any.
+func connectRESP(addresses []string, table string, setup ...any) respStore {
 	var nodes respStore
 	for _, address := range addresses {
 		options := &redis.Options{Addr: address, PoolSize: clients, MaxRetries: -1, ReadTimeout: time.Minute}
 		if table != "" {
 			options.OnConnect = func(ctx context.Context, connection *redis.Conn) error {
-				return connection.Process(ctx, redis.NewCmd(ctx, "SELECT", table))
+				if err := connection.Do(ctx, "SELECT", table).Err(); err != nil || setup == nil {
+					return err
+				}
+				return connection.Do(ctx, setup...).Err()
 			}
 		}
 		nodes = append(nodes, redis.NewClient(options))
@@ -48,6 +54,57 @@ func (r respStore) put(ctx context.Context, client int, key string, value []byte
 
 func (r respStore) get(ctx context.Context, client int, key string) ([]byte, error) {
 	return r[client%len(r)].Get(ctx, key).Bytes()
+}
+
+// A waitingStore has one replica of Redis acknowledge each write, within the same round trip.
+type waitingStore struct{ respStore }
+
+func (w waitingStore) put(ctx context.Context, _ int, key string, value []byte) error {
+	queue := w.respStore[0].Pipeline()
+	queue.Set(ctx, key, value, 0)
+	queue.Do(ctx, "WAIT", 1, 0)
+	_, err := queue.Exec(ctx)
+	return err
+}
+
+// A siblingsStore sends the context of a key's previous write, because every plain SET adds a sibling.
+type siblingsStore struct {
+	respStore
+	// lastWrites maps each key to a *lastWrite.
+	lastWrites sync.Map
+}
+
+type lastWrite struct {
+	sync.Mutex
+	context string
+}
+
+func (s *siblingsStore) put(ctx context.Context, client int, key string, value []byte) error {
+	entry, _ := s.lastWrites.LoadOrStore(key, new(lastWrite))
+	last := entry.(*lastWrite)
+	last.Lock()
+	defer last.Unlock()
+	words := []any{"MERIDIAN.SET", key, value}
+	if last.context != "" {
+		words = append(words, "CTX", last.context)
+	}
+	next, err := s.respStore[client%len(s.respStore)].Do(ctx, words...).Text()
+	if err == nil {
+		last.context = next
+	}
+	return err
+}
+
+// A distribution creates one client's source of key numbers.
+type distribution func(*rand.Rand) func() uint64
+
+func zipfKeys(keys int) distribution {
+	return func(random *rand.Rand) func() uint64 { return rand.NewZipf(random, zipfSkew, 1, uint64(keys-1)).Uint64 }
+}
+
+// uniformKeys ignores the client's seed, with which every round would repeat the same cached keys.
+func uniformKeys(keys int) distribution {
+	return func(*rand.Rand) func() uint64 { return func() uint64 { return uint64(rand.Intn(keys)) } }
 }
 
 func keyName(n int) string {
@@ -91,11 +148,12 @@ func fill(parent context.Context, target store, keys, size int) error {
 // A result describes a round. Failed requests count in neither rate nor latency.
 type result struct {
 	perSecond, p99Millis float64
-	failures             int
+	successes, failures  int
+	lastError            error
 }
 
-// runLoad runs a closed loop on filled keys with a Zipf distribution.
-func runLoad(ctx context.Context, target store, keys, readPercent int, duration time.Duration) (result, error) {
+// runLoad runs a closed loop on filled keys.
+func runLoad(ctx context.Context, target store, keys distribution, readPercent int, duration time.Duration) (result, error) {
 	var (
 		mutex     sync.Mutex
 		latencies []time.Duration
@@ -104,10 +162,10 @@ func runLoad(ctx context.Context, target store, keys, readPercent int, duration 
 	)
 	start := time.Now()
 	eachClient(func(client int, random *rand.Rand) {
-		popular := rand.NewZipf(random, zipfSkew, 1, uint64(keys-1))
+		nextKey := keys(random)
 		value := make([]byte, valueBytes)
 		for time.Since(start) < duration && ctx.Err() == nil {
-			key, sent := keyName(int(popular.Uint64())), time.Now()
+			key, sent := keyName(int(nextKey())), time.Now()
 			var err error
 			if random.Intn(100) < readPercent {
 				var found []byte
@@ -134,5 +192,5 @@ func runLoad(ctx context.Context, target store, keys, readPercent int, duration 
 	}
 	slices.Sort(latencies)
 	p99 := latencies[len(latencies)*99/100]
-	return result{float64(len(latencies)) / elapsed, p99.Seconds() * 1000, failures}, ctx.Err()
+	return result{float64(len(latencies)) / elapsed, p99.Seconds() * 1000, len(latencies), failures, lastError}, ctx.Err()
 }

@@ -1,4 +1,4 @@
-// Command peers measures Meridian beside Redis, Kvrocks and Cassandra on one machine. It starts every
+// Command peers measures Meridian beside Redis, Kvrocks, etcd and Cassandra on one machine. It starts every
 // server itself, interleaves the rounds, and prints medians and ratios.
 package main
 
@@ -25,6 +25,8 @@ type bench struct {
 	keys     int
 	warmup   time.Duration
 	loads    regexp.Regexp
+	// settings holds the --set options of `meridian dev`.
+	settings []string
 	// runs counts the runs of `meridian bench`.
 	runs int
 }
@@ -37,6 +39,8 @@ var suites = map[string]suite{
 	"instructions": countInstructions,
 	"merges":       measureMergedReads,
 	"lists":        measureLists,
+	"replicated":   compareReplicated,
+	"datacenters":  compareDatacenters,
 	"cluster":      compareCluster,
 	"growth":       measureGrowth,
 	"memory":       measureMemory,
@@ -46,12 +50,18 @@ var suites = map[string]suite{
 func main() {
 	log.SetFlags(log.Ltime)
 	var b bench
-	names := flag.String("suites", "node,instructions,lists,merges,growth,memory,overload,cluster", "the suites to run, separated by commas")
+	names := flag.String("suites", "node,instructions,lists,merges,growth,memory,overload,replicated,datacenters,cluster", "the suites to run, separated by commas")
 	asJSON := flag.Bool("json", false, "print JSON instead of tables")
 	flag.IntVar(&b.rounds, "rounds", 3, "rounds per figure, of which the median is reported")
 	flag.DurationVar(&b.duration, "duration", 10*time.Second, "length of a timed round")
 	flag.IntVar(&b.requests, "requests", 100_000, "requests per round of redis-benchmark; three times as many with pipelining")
-	flag.IntVar(&b.keys, "keys", 100_000, "distinct keys; the growth suite uses 3 and 30 times as many")
+	flag.IntVar(&b.keys, "keys", 100_000, "distinct keys; the growth suite uses 3 and 30 times as many, LOCAL_SERIAL and the datacenters suite a twentieth")
+	flag.IntVar(&clients, "clients", clients, "concurrent clients, in the suites that compare stores or datacenters")
+	flag.IntVar(&valueBytes, "value-bytes", valueBytes, "size of a value, in the suites that compare stores or datacenters")
+	flag.Func("set", "a node setting as `KEY=VALUE`, for the replicated and datacenters suites; can be repeated", func(setting string) error {
+		b.settings = append(b.settings, "--set="+setting)
+		return nil
+	})
 	flag.DurationVar(&b.warmup, "warmup", 20*time.Minute, "the longest time to warm Cassandra up")
 	flag.TextVar(&b.loads, "loads", regexp.MustCompile(""), "a regular expression that selects loads of the memory suite")
 	flag.Usage = func() {
@@ -59,7 +69,7 @@ func main() {
 		flag.PrintDefaults()
 	}
 	flag.Parse()
-	if flag.NArg() != 1 || b.rounds < 1 || b.requests < 1 || b.keys < 2 || b.duration <= 0 {
+	if flag.NArg() != 1 || b.rounds < 1 || b.requests < 1 || b.keys < 2 || b.duration <= 0 || clients < 1 || valueBytes < 1 {
 		flag.Usage()
 		os.Exit(2)
 	}
@@ -75,7 +85,7 @@ func (b *bench) run(names []string, asJSON bool) error {
 	}
 	for _, name := range names {
 		if suites[name] == nil {
-			return fmt.Errorf("unknown suite %q; the suites are node, instructions, lists, merges, growth, memory, overload and cluster", name)
+			return fmt.Errorf("unknown suite %q; the suites are node, instructions, lists, merges, growth, memory, overload, replicated, datacenters and cluster", name)
 		}
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

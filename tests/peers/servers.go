@@ -1,12 +1,15 @@
 package main
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"net"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
+	"time"
 )
 
 const loopback = "127.0.0.1"
@@ -50,6 +53,34 @@ func (m *meridian) addresses() []string {
 	return addresses
 }
 
+func (m *meridian) pids() []int {
+	var pids []int
+	for _, node := range m.Nodes {
+		pids = append(pids, node.Pid)
+	}
+	return pids
+}
+
+// cpuTime sums the user and system time of processes.
+func cpuTime(pids []int) (time.Duration, error) {
+	const tick = 10 * time.Millisecond
+	var sum time.Duration
+	for _, pid := range pids {
+		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+		if err != nil {
+			return 0, fmt.Errorf("reading the CPU time of a server: %w", err)
+		}
+		// Count from the end of the program's name, which may contain spaces.
+		fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+		var user, system time.Duration
+		if _, err := fmt.Sscan(fields[11]+" "+fields[12], &user, &system); err != nil {
+			return 0, err
+		}
+		sum += (user + system) * tick
+	}
+	return sum, nil
+}
+
 // peakMemoryMiB returns the highest resident memory of any node so far.
 func (m *meridian) peakMemoryMiB() (float64, error) {
 	var peak float64
@@ -75,6 +106,40 @@ func startRedis(s *sandbox) (string, error) {
 
 func startKvrocks(s *sandbox) (string, error) {
 	return startConfigured(s, "kvrocks", "-c", "")
+}
+
+// startReplicatedRedis turns snapshots and rewrites off, because cpuTime misses child processes.
+func startReplicatedRedis(s *sandbox) (subject, error) {
+	settings := "appendonly yes\nappendfsync everysec\nauto-aof-rewrite-percentage 0\nsave \"\"\nrepl-diskless-sync no\n"
+	primary, pids, err := startWithReplicas(s, "redis-server", "", settings)
+	return subject{name: "Redis", store: waitingStore{primary}, pids: pids}, err
+}
+
+func startReplicatedKvrocks(s *sandbox) (subject, error) {
+	primary, pids, err := startWithReplicas(s, "kvrocks", "-c", fmt.Sprintln("workers", runtime.NumCPU()))
+	return subject{name: "Kvrocks", store: primary, pids: pids}, err
+}
+
+// startWithReplicas starts a primary, and waits until two replicas follow it.
+func startWithReplicas(s *sandbox, program, option, settings string) (primary respStore, pids []int, err error) {
+	for range 3 {
+		address, err := startConfigured(s, program, option, settings)
+		if err != nil {
+			return nil, nil, err
+		}
+		pids = append(pids, s.lastPid)
+		if primary == nil {
+			primary = connectRESP([]string{address}, "")
+			settings += fmt.Sprintln("slaveof", strings.Replace(address, ":", " ", 1))
+		}
+	}
+	for start := time.Now(); time.Since(start) < startTimeout; s.wait(200 * time.Millisecond) {
+		info, err := primary[0].Info(s.ctx, "replication").Result()
+		if err != nil || strings.Contains(info, "connected_slaves:2") {
+			return primary, pids, err
+		}
+	}
+	return nil, nil, fmt.Errorf("the replicas of %s did not connect", program)
 }
 
 // startConfigured starts a server that reads a configuration file in Redis's format.

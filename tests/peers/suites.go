@@ -64,7 +64,7 @@ func (b *bench) redisBenchmark(s *sandbox, address, command string, depth, reque
 // redisLoad runs redis-benchmark with these last arguments, and returns the requests per second.
 func (b *bench) redisLoad(s *sandbox, address string, depth, requests int, load ...string) (float64, error) {
 	host, port, _ := net.SplitHostPort(address)
-	args := []string{"-h", host, "-p", port, "--csv", "-c", "50", "-d", strconv.Itoa(valueBytes),
+	args := []string{"-h", host, "-p", port, "--csv", "-c", strconv.Itoa(clients), "-d", strconv.Itoa(valueBytes),
 		"-r", strconv.Itoa(b.keys), "-P", strconv.Itoa(depth), "-n", strconv.Itoa(requests)}
 	text, err := s.output("redis-benchmark", append(args, load...)...)
 	if err != nil {
@@ -198,7 +198,7 @@ func (b *bench) interleave(s *sandbox, t *table, stores ...store) error {
 		log.Printf("%s: round %d", t.Title, round+1)
 		for _, reads := range []int{50, 95} {
 			for column, target := range stores {
-				done, err := runLoad(s.ctx, target, b.keys, reads, b.duration)
+				done, err := runLoad(s.ctx, target, zipfKeys(b.keys), reads, b.duration)
 				if err != nil {
 					return err
 				}
@@ -218,7 +218,7 @@ func (b *bench) warmUp(s *sandbox, cassandra store) error {
 	}
 	var rates []float64
 	for left := b.warmup; left > 0; left -= time.Minute {
-		done, err := runLoad(s.ctx, cassandra, b.keys, 70, min(left, time.Minute))
+		done, err := runLoad(s.ctx, cassandra, zipfKeys(b.keys), 70, min(left, time.Minute))
 		if err != nil {
 			return err
 		}
