@@ -125,16 +125,25 @@ impl<C: Connection> Backup<'_, C> {
             let id = &manifest.id;
             return Err(error.leaving(format!("{id} is incomplete; continue it with --resume")));
         }
-        self.job.set_saved(manifest.started_ms);
+        // The alert must fire while unread nodes may hold the only copies of quorum writes.
+        if manifest.unread_nodes.is_empty()
+            || self.survey().await.is_ok_and(|now| now.silent_keyspace.is_none())
+        {
+            self.job.set_saved(manifest.started_ms);
+        }
         if let Some(predecessor) = &manifest.predecessor {
             self.job.note_once(format!(
-                "this cluster has replaced that of backup {predecessor}, and has not been restored \
-                 from it; `backup prune` keeps that backup, and `restore` needs --backup"
+                "this cluster or a keyspace has replaced that of backup {predecessor}, and has not \
+                 been restored from it; `backup prune` keeps that backup, and `restore` needs --backup"
             ));
         }
         // Readers ignore it now, and a prune deletes it.
         drop(self.repository.delete(&Folder::Incomplete.file(&manifest.id)).await);
         Ok((manifest, tables))
+    }
+
+    async fn survey(&self) -> Result<Survey> {
+        Survey::take(self.cluster, self.options.keyspace.as_deref()).await
     }
 
     /// All backups of a location have the same key, because a prune must read them all.
@@ -201,7 +210,7 @@ impl<C: Connection> Backup<'_, C> {
     async fn prepare(&self) -> Result<(Manifest, Vec<TableDef>)> {
         let (started, CreateOptions { keyspace, replicas, .. }) =
             (SystemTime::now(), self.options.clone());
-        let Survey { directories, is_upgraded } = Survey::take(self.cluster).await?;
+        let Survey { directories, is_upgraded, .. } = self.survey().await?;
         self.job.allow_amendments(is_upgraded);
         let changing = || CallError {
             message: "tables keep being created, truncated or dropped; retry".to_owned(),
@@ -379,8 +388,8 @@ impl<C: Connection> Backup<'_, C> {
 
     /// The retries of a read can outlast a cluster, whose replacement has no rows.
     async fn check_same_cluster(&self, manifest: &Manifest) -> Result<()> {
-        let now = Survey::take(self.cluster).await?;
-        if now.is_upgraded && now.directories.is_other_cluster(&manifest.directories) {
+        let now = self.survey().await?;
+        if now.is_upgraded && now.directories.is_replacement(&manifest.directories) {
             return Err(BackupError::Refused("the cluster lost its data during the backup".into()));
         }
         Ok(())

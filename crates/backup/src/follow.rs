@@ -13,11 +13,11 @@ use meridian_wire::operations::{
 use meridian_wire::records::{Records, SALVAGE};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use crate::connection::{list_tables, local_nodes};
+use crate::connection::list_tables;
 use crate::create::take_backup;
 use crate::error::Result;
 use crate::export::Export;
-use crate::identity::{Directories, Survey};
+use crate::identity::{Incarnations, Survey};
 use crate::layers::is_removal;
 use crate::manifest::{Folder, Manifest, PARTS, unix_millis};
 use crate::points::{MAX_BYTES, Point, PointLayer, PointName};
@@ -128,7 +128,7 @@ struct Follower<'a, C> {
     /// Those that are newer than the backup's.
     marks: BTreeMap<Place, Vec<RangeMark>>,
     digests: BTreeMap<String, String>,
-    directories: Directories,
+    directories: Incarnations,
     /// The number of the last point that changed each table.
     last_changed: BTreeMap<TableName, u64>,
     /// A failed write may have succeeded, so it is repeated with the same name and content.
@@ -224,30 +224,21 @@ impl<'a, C: Connection> Follower<'a, C> {
     /// Asks all nodes. Returns `None` if the cluster has been replaced.
     async fn activity(&mut self) -> Result<Option<GetTableActivityResponse>> {
         let activity = self.cluster.admin(&GetTableActivityRequest::default()).await?;
-        if !activity.silent.is_empty() {
-            self.check_not_isolated(&activity.silent).await?;
+        let Survey { directories, is_upgraded, silent_keyspace } =
+            Survey::of(self.cluster, self.base.source.keyspace.as_deref(), &activity).await?;
+        // A point would falsely claim to hold the writes that those nodes acknowledge.
+        if let Some(keyspace) = silent_keyspace {
+            return Err(BackupError::Refused(format!(
+                "the contacted node cannot reach {}, which hold a quorum of some keys in {keyspace}",
+                activity.silent.join(", ")
+            )));
         }
-        let Survey { directories, is_upgraded } = Survey::of(self.cluster, &activity).await?;
-        if directories.is_other_cluster(&self.directories) {
+        if directories.is_replacement(&self.directories) {
             return Ok(None);
         }
         self.directories.extend(directories);
         self.reads.allow_amendments(is_upgraded);
         Ok(Some(activity))
-    }
-
-    /// A silent majority may be acknowledging writes, which a point would falsely claim to hold.
-    async fn check_not_isolated(&self, silent: &[String]) -> Result<()> {
-        let nodes = local_nodes(self.cluster).await?;
-        let answered = nodes.iter().filter(|node| !silent.contains(&node.name)).count();
-        if 2 * answered >= nodes.len() {
-            return Ok(());
-        }
-        Err(BackupError::Refused(format!(
-            "only {answered} of the datacenter's {} nodes answered; the contacted one cannot reach {}",
-            nodes.len(),
-            silent.join(", ")
-        )))
     }
 
     /// Reads the next point into `unsaved` if one is due. Returns as [`Self::write_point`].

@@ -13,32 +13,20 @@ use crate::error::Result;
 use crate::job::retry;
 use crate::{BackupError, Connection};
 
-/// The incarnations of a cluster's nodes. Unlike its name or id, they differ in a cluster that was
-/// rebuilt from the same configuration.
+/// Incarnations of a cluster's nodes. Unlike its name or id, they differ in a cluster that was
+/// rebuilt from the same configuration. The prefix `KEYSPACE/` marks those of a keyspace's replicas.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Incarnations(BTreeSet<String>);
 
 impl Incarnations {
+    /// The current incarnations, which a crash changes.
     pub(crate) fn of(view: &ClusterView) -> Self {
         let name = |node: &NodeView| Some(incarnation_name(node.id, node.incarnation?));
         Self(view.nodes.iter().filter_map(name).collect())
     }
 
-    /// Whether at least one node has neither crashed nor lost its data in between.
     pub(crate) fn is_same_cluster(&self, other: &Self) -> bool {
         !self.0.is_disjoint(&other.0)
-    }
-}
-
-/// The data directories of a cluster, by their first and current incarnations. Unlike
-/// [`Incarnations`], they also recognise a cluster whose nodes have all crashed.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Directories(BTreeSet<String>);
-
-impl Directories {
-    pub(crate) fn with(mut self, incarnations: &Incarnations) -> Self {
-        self.0.extend(incarnations.0.iter().cloned());
-        self
     }
 
     pub(crate) fn extend(&mut self, other: Self) {
@@ -50,40 +38,70 @@ impl Directories {
         !self.0.is_empty()
     }
 
-    /// Whether both are known, and share no directory.
+    /// Whether both are known, and share no incarnation.
     pub(crate) fn is_other_cluster(&self, other: &Self) -> bool {
-        self.is_known() && other.is_known() && self.0.is_disjoint(&other.0)
+        self.is_known() && other.is_known() && !self.is_same_cluster(other)
+    }
+
+    /// The keyspaces that both have, but without a common replica.
+    pub(crate) fn replaced_keyspaces<'a>(&'a self, other: &'a Self) -> BTreeSet<&'a str> {
+        let shared = &keyspaces(&self.0) & &keyspaces(&other.0);
+        &shared - &keyspaces(self.0.intersection(&other.0))
+    }
+
+    /// Whether all nodes differ, or all replicas of some keyspace.
+    pub(crate) fn is_replacement(&self, other: &Self) -> bool {
+        self.is_other_cluster(other) || !self.replaced_keyspaces(other).is_empty()
     }
 }
 
-/// What the nodes that answer say about themselves.
+fn keyspace_of(incarnation: &str) -> Option<&str> {
+    Some(incarnation.rsplit_once('/')?.0)
+}
+
+fn keyspaces<'a>(incarnations: impl IntoIterator<Item = &'a String>) -> BTreeSet<&'a str> {
+    incarnations.into_iter().filter_map(|it| keyspace_of(it)).collect()
+}
+
+/// What the nodes that answer say about themselves, and about one keyspace or all.
 pub(crate) struct Survey {
-    pub(crate) directories: Directories,
+    /// Includes the first incarnation of each data directory, which outlasts a crash.
+    pub(crate) directories: Incarnations,
     /// Whether all of them support the current format, and name their first incarnations.
     pub(crate) is_upgraded: bool,
+    /// A keyspace in which the other nodes may be acknowledging quorum writes.
+    pub(crate) silent_keyspace: Option<String>,
 }
 
 impl Survey {
-    pub(crate) async fn take(cluster: &impl Connection) -> Result<Self> {
+    pub(crate) async fn take(cluster: &impl Connection, keyspace: Option<&str>) -> Result<Self> {
         let request = GetTableActivityRequest::default();
         let activity = match retry(|| cluster.admin(&request)).await {
             // Release 0.1.0 lacks the operation.
             Err(BackupError::Cluster(error)) if !error.is_retryable => <_>::default(),
             result => result?,
         };
-        Self::of(cluster, &activity).await
+        Self::of(cluster, keyspace, &activity).await
     }
 
     pub(crate) async fn of(
         cluster: &impl Connection,
+        keyspace: Option<&str>,
         activity: &GetTableActivityResponse,
     ) -> Result<Self> {
-        let mut directories = Directories(activity.incarnations.iter().cloned().collect());
+        let is_wanted = |name: &str| keyspace.is_none_or(|it| it == name);
+        let mut directories = Incarnations(activity.incarnations.iter().cloned().collect());
         let is_upgraded = activity.backup_format >= FORMAT;
-        if !is_upgraded {
-            directories = directories.with(&Incarnations::of(&describe_cluster(cluster).await?));
+        if is_upgraded {
+            let replicas = activity.replica_incarnations.iter();
+            directories
+                .0
+                .extend(replicas.filter(|it| keyspace_of(it).is_some_and(is_wanted)).cloned());
+        } else {
+            directories.extend(Incarnations::of(&describe_cluster(cluster).await?));
         }
-        Ok(Self { directories, is_upgraded })
+        let silent_keyspace = activity.silent_keyspaces.iter().find(|it| is_wanted(it)).cloned();
+        Ok(Self { directories, is_upgraded, silent_keyspace })
     }
 }
 

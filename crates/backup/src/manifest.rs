@@ -10,7 +10,7 @@ use meridian_wire::records::SALVAGE;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
-use crate::identity::{Directories, Incarnations};
+use crate::identity::Incarnations;
 use crate::object::Object;
 use crate::points::show_time;
 use crate::{BackupError, Repository};
@@ -55,8 +55,8 @@ pub(crate) struct Manifest {
     #[serde(default)]
     pub(crate) incarnations: Incarnations,
     #[serde(default)]
-    pub(crate) directories: Directories,
-    /// The backups up to this id are of a lost cluster, whose data this one lacks.
+    pub(crate) directories: Incarnations,
+    /// The backups up to this id are of a lost cluster or keyspace, whose data this one lacks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) predecessor: Option<String>,
     /// The nodes that may hold acknowledged writes which the backup lacks.
@@ -214,8 +214,10 @@ impl Table {
 
 impl Manifest {
     /// Earlier formats have only the incarnations.
-    pub(crate) fn cluster(&self) -> Directories {
-        self.directories.clone().with(&self.incarnations)
+    pub(crate) fn cluster(&self) -> Incarnations {
+        let mut all = self.directories.clone();
+        all.extend(self.incarnations.clone());
+        all
     }
 
     /// Whether a key may hold part of a batch.

@@ -3,6 +3,7 @@
 //! The first backup of a cluster names the last one before it as its *predecessor*, and later
 //! backups inherit that. A prune does not count them against the predecessor's, and a restore does
 //! not choose between the two. A restore into the replacement leaves a receipt, which ends this.
+//! A cluster also counts as a replacement when it has lost every replica of one keyspace.
 
 use std::time::SystemTime;
 
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::Repository;
 use crate::chunk::undamaged;
 use crate::error::Result;
-use crate::identity::Directories;
+use crate::identity::Incarnations;
 use crate::manifest::{Folder, Manifest, new_id, to_json};
 
 pub(crate) const RECEIPTS: &str = "restored";
@@ -20,7 +21,7 @@ pub(crate) const RECEIPTS: &str = "restored";
 /// Says that a cluster has received the data of a backup of another one.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Receipt {
-    pub(crate) target: Directories,
+    pub(crate) target: Incarnations,
     /// `None` for all keyspaces.
     pub(crate) keyspace: Option<String>,
     /// That of the restored backup.
@@ -52,7 +53,11 @@ impl Repository {
                     predecessor.get_or_insert(older.id);
                 }
             } else if is_covered && theirs.is_known() {
-                predecessor = older.predecessor;
+                predecessor = if cluster.is_replacement(&theirs) {
+                    Some(older.id)
+                } else {
+                    older.predecessor
+                };
                 break;
             }
         }
@@ -63,7 +68,7 @@ impl Repository {
             let body = undamaged(self.read_checked(file.location.as_ref()).await)?.flatten();
             if let Some(receipt) = body.and_then(|it| serde_json::from_slice::<Receipt>(&it).ok())
                 && covers(&receipt.keyspace)
-                && !receipt.target.is_other_cluster(&cluster)
+                && !receipt.target.is_replacement(&cluster)
             {
                 predecessor = predecessor.min(receipt.predecessor);
             }

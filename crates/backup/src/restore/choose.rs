@@ -120,8 +120,8 @@ impl Search<'_> {
             return Ok(());
         }
         Err(BackupError::Refused(format!(
-            "the newest backup is of a cluster that has replaced an earlier one without its data; \
-             pass {} for the earlier data, or {} for the replacement's",
+            "the newest backup is of a cluster or keyspace that has replaced an earlier one without \
+             its data; pass {} for the earlier data, or {} for the replacement's",
             lost.join(" or "),
             flags(chosen)
         )))

@@ -269,16 +269,23 @@ impl<C: Connection> Restore<'_, C> {
         })
     }
 
-    /// Records that another cluster now has the data, under the same names.
+    /// Records that a replacement now has the data, under the same names.
     async fn write_receipt(&self, manifest: &Manifest) -> Result<()> {
-        let keyspace = match &self.options.selection {
+        let mut keyspace = match &self.options.selection {
             Selection::Everything => manifest.source.keyspace.clone(),
             Selection::Keyspace { name, target } if name == target => Some(name.clone()),
             _ => return Ok(()),
         };
-        let target = Survey::take(self.cluster).await?.directories;
-        if !self.is_writable || !target.is_other_cluster(&manifest.cluster()) {
+        let (target, source) =
+            (Survey::take(self.cluster, None).await?.directories, manifest.cluster());
+        if !self.is_writable || !target.is_replacement(&source) {
             return Ok(());
+        }
+        // Restoring the only lost keyspace completes the cluster.
+        if target.is_same_cluster(&source)
+            && target.replaced_keyspaces(&source).into_iter().eq(keyspace.as_deref())
+        {
+            keyspace.clone_from(&manifest.source.keyspace);
         }
         let receipt = Receipt { target, keyspace, predecessor: manifest.predecessor.clone() };
         self.repository.write_receipt(&manifest.id, &receipt).await

@@ -59,10 +59,12 @@ pub(crate) struct Fake {
     pub(crate) was_repeat: Cell<bool>,
     /// The nodes that cannot be read.
     pub(crate) down: Vec<String>,
-    /// The incarnation of each node.
+    /// The incarnation of each node. Only the first has replicas.
     pub(crate) incarnations: [u64; 2],
     /// Added to the incarnations when all disks are lost.
     pub(crate) wipes: Cell<u64>,
+    /// Whether nodes with a quorum of the keyspace do not answer.
+    pub(crate) is_cut_off: Cell<bool>,
     pub(crate) event: Cell<Option<Event>>,
 }
 
@@ -153,6 +155,8 @@ impl Fake {
         let mut activity = GetTableActivityResponse::default();
         let name = |node: &NodeView| incarnation_name(node.id, node.incarnation.unwrap());
         activity.incarnations = self.nodes().iter().map(name).collect();
+        activity.replica_incarnations = vec![format!("app/{}", activity.incarnations[0])];
+        activity.silent_keyspaces.extend(self.is_cut_off.get().then(|| "app".to_owned()));
         activity.backup_format = FORMAT;
         activity
     }

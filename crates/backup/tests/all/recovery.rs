@@ -4,7 +4,9 @@
 use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
-use meridian_backup::{BackupError, Job, RestoreOptions, Restored, follow, list, restore};
+use meridian_backup::{
+    BackupError, Job, RestoreOptions, Restored, Selection, follow, list, restore,
+};
 use meridian_base::random::SplitMix64;
 
 use crate::fake::Fake;
@@ -99,6 +101,34 @@ async fn a_replacement_supersedes_a_lost_cluster_only_after_a_restore() {
     let (next, _) = folder.back_up(&cluster).await;
     assert_eq!(folder.restore_with(&Fake::default(), |_| ()).await.unwrap().records, 16);
     assert_eq!(folder.prune(|it| it.keep = Some(1)).await.unwrap().kept, [next]);
+}
+
+#[tokio::test]
+async fn a_keyspace_that_lost_all_replicas_counts_as_replaced_until_it_is_restored() {
+    let (folder, mut cluster) = (Folder::new(), one_row_in_each_part(6));
+    let (good, _) = folder.back_up(&cluster).await;
+    cluster.incarnations[0] += 1;
+    cluster.rows.get_mut().clear();
+    folder.back_up(&cluster).await;
+    assert_eq!(folder.prune(|it| it.keep = Some(1)).await.unwrap().kept.last(), Some(&good));
+    let app = Selection::Keyspace { name: "app".to_owned(), target: "app".to_owned() };
+    folder
+        .restore_with(&cluster, |it| (it.backup, it.selection) = (Some(good), app))
+        .await
+        .unwrap();
+    let (next, _) = folder.back_up(&cluster).await;
+    assert_eq!(folder.prune(|it| it.keep = Some(1)).await.unwrap().kept, [next]);
+}
+
+#[tokio::test]
+async fn following_fails_while_a_quorum_is_silent() {
+    let (folder, cluster) = (Folder::new(), one_row_in_each_part(7));
+    let cut = async |job: &Job| {
+        cluster.is_cut_off.set(true);
+        until(async || job.failure().is_some()).await;
+    };
+    let error = folder.follow(&cluster, cut).await.unwrap_err().to_string();
+    assert!(error.contains("hold a quorum of some keys in app"), "{error}");
 }
 
 #[tokio::test]

@@ -2,7 +2,9 @@
 
 use futures::future::join_all;
 use meridian_service::AdminCall;
-use meridian_wire::operations::{AdminOperation, CompactRequest, FlushRequest};
+use meridian_wire::operations::{
+    AdminOperation, CompactRequest, FlushRequest, GetTableActivityRequest,
+};
 
 use super::*;
 
@@ -85,4 +87,19 @@ fn unknown_operations_and_undecodable_requests_are_refused() {
     for result in run(&cluster, vec![unknown, damaged], TIMEOUT) {
         assert_eq!(result.unwrap_err().code().name, "invalid_argument");
     }
+}
+
+#[test]
+fn a_backup_learns_when_a_silent_minority_of_nodes_holds_a_quorum() {
+    let cluster = Cluster::of(5);
+    let silent_keyspaces = |silent: &[u32]| {
+        *cluster.world.island.lock() = silent.iter().copied().map(NodeId).collect();
+        let call = GetTableActivityRequest::default().to_call(None);
+        let reply = run(&cluster, vec![call], 10 * TIMEOUT).remove(0).unwrap();
+        GetTableActivityRequest::decode_response(reply).unwrap().silent_keyspaces
+    };
+    cluster.put(1, "key", "value", ConsistencyLevel::All);
+    let replicas = Vec::from_iter((2..=5).filter(|node| cluster.entries_at(*node, "key") > 0));
+    assert!(silent_keyspaces(&replicas[..1]).is_empty());
+    assert!(silent_keyspaces(&replicas[..2]).iter().any(|it| it == cities().keyspace()));
 }

@@ -51,7 +51,8 @@ async fn a_backup_leaves_a_node_that_is_cut_off_or_says_that_it_fails() -> Resul
     assert_eq!(run(&nodes[1], "SELECT app.copy,GET k")?[1], "new");
 
     eventually("the other command reports its failure", async || {
-        rest(&nodes[0], "GET /v1/streams", "").is_ok_and(|it| it.to_string().contains("only 1 of"))
+        rest(&nodes[0], "GET /v1/streams", "")
+            .is_ok_and(|it| it.to_string().contains("hold a quorum"))
     })
     .await?;
     assert!(recovery_point(&nodes[0], "ne") <= written);

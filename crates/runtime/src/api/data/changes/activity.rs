@@ -1,6 +1,6 @@
 //! Tells a continuous backup which tables have had writes, with one message per node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use meridian_wire::records::{FORMAT, incarnation_name};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::api::data::backup::Exporter;
-use crate::cluster::ClusterView;
+use crate::cluster::{ClusterView, TableRef};
 use crate::env::{Env, Host, Spawner};
 use crate::net::Rpc;
 
@@ -64,6 +64,13 @@ impl TableActivity {
             join_all(Vec::from_iter(peers.iter().map(|node| self.ask(&context, *node)))).await;
         let (mut response, start) =
             (GetTableActivityResponse::default(), self.start.get_or_init(|| self.env.random()));
+        let mut answered = BTreeMap::from([(self.env.id(), own)]);
+        response.backup_format = FORMAT;
+        for (node, answer) in peers.iter().zip(&answers) {
+            let Some(answer) = answer else { continue };
+            answered.insert(*node, answer.incarnations.clone());
+            response.backup_format = response.backup_format.min(answer.backup_format);
+        }
         let (mut refusing, mut surveyed) = (BTreeSet::new(), None);
         for def in self.store.catalog().tables() {
             let theirs = Vec::from_iter(
@@ -77,17 +84,36 @@ impl TableActivity {
                 && surveyed.replace(def.keyspace) != Some(def.keyspace)
             {
                 self.exporter.survey(&table, (&mut BTreeSet::new(), &mut refusing));
+                self.describe_keyspace(&table, &answered, &mut response);
             }
         }
-        (response.incarnations, response.backup_format) = (own, FORMAT);
-        for answer in answers.iter().flatten() {
-            response.incarnations.extend_from_slice(&answer.incarnations);
-            response.backup_format = response.backup_format.min(answer.backup_format);
-        }
-        let silent = peers.into_iter().zip(answers).filter(|it| it.1.is_none()).map(|it| it.0);
+        response.incarnations = answered.values().flatten().cloned().collect();
+        let silent = peers.into_iter().filter(|node| !answered.contains_key(node));
         (response.silent, response.refusing) =
             (self.exporter.names(silent), self.exporter.names(refusing));
         Ok(response)
+    }
+
+    /// Adds the incarnations of a keyspace's replicas, and whether the silent ones form a quorum.
+    fn describe_keyspace(
+        &self,
+        table: &TableRef,
+        answered: &BTreeMap<NodeId, Vec<String>>,
+        response: &mut GetTableActivityResponse,
+    ) {
+        let (mut nodes, mut has_silent_quorum) = (BTreeSet::<NodeId>::new(), false);
+        for segment in table.keyspace.segments().iter() {
+            let replicas = self.cluster.readable(table, segment.vnode);
+            let local = replicas.in_dc(self.env.dc());
+            let voters = if local.is_empty() { replicas.all() } else { local };
+            let silent = voters.iter().filter(|node| !answered.contains_key(node)).count();
+            has_silent_quorum |= 2 * silent > voters.len();
+            nodes.extend(replicas.all());
+        }
+        let name = &table.keyspace.def.name;
+        let incarnations = nodes.iter().filter_map(|node| answered.get(node)).flatten();
+        response.replica_incarnations.extend(incarnations.map(|it| format!("{name}/{it}")));
+        response.silent_keyspaces.extend(has_silent_quorum.then(|| name.clone()));
     }
 
     /// A full disk must not prevent a backup, so the first incarnation may be missing.
