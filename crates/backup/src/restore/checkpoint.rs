@@ -64,7 +64,7 @@ pub(super) struct Checkpoint {
     state: Mutex<State>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 struct State {
     incarnations: Incarnations,
     /// The number of written chunks, by the part's position among all parts of the plan.
@@ -107,41 +107,6 @@ impl Checkpoint {
         Ok(Self { file, state: Mutex::new(state) })
     }
 
-    /// The checkpoint of an interrupted restore into these tables of this cluster.
-    pub(super) async fn find(
-        repository: &Repository,
-        plan: &Plan<'_>,
-        tables: &[TableDef],
-        incarnations: Incarnations,
-    ) -> Result<Option<Self>> {
-        let prefix = file_prefix(plan, tables);
-        let mut all = saved_states(repository, &incarnations).await?.into_iter();
-        Ok(all.find(|(file, _)| file.location.as_ref().starts_with(&prefix)).map(
-            |(file, saved)| Self {
-                file: file.location.into(),
-                state: Mutex::new(State { incarnations, ..saved }),
-            },
-        ))
-    }
-
-    /// What the same command chose before it was interrupted, unless its tables are gone since.
-    pub(super) async fn earlier_choice(
-        repository: &Repository,
-        options: &RestoreOptions,
-        tables: &[TableDef],
-        incarnations: &Incarnations,
-    ) -> Result<Option<Choice>> {
-        let (command, tables) = (command_of(options), tables.iter().map(identity_of).collect());
-        let is_repeated = |(file, saved): (ObjectMeta, State)| {
-            let age = SystemTime::from(file.last_modified).elapsed().unwrap_or_default();
-            let choice = saved.choice.filter(|it| it.command == command)?;
-            let is_allowed = options.backup.as_ref().is_none_or(|id| *id == choice.backup);
-            (is_allowed && age < REPEATED_WITHIN && saved.tables.is_subset(&tables))
-                .then_some(choice)
-        };
-        Ok(saved_states(repository, incarnations).await?.into_iter().find_map(is_repeated))
-    }
-
     pub(super) fn written(&self, part: usize) -> usize {
         self.state.lock().written.get(&part).copied().unwrap_or(0)
     }
@@ -157,9 +122,13 @@ impl Checkpoint {
     }
 
     /// Also deletes the checkpoints of abandoned restores whose tables this one has overwritten.
-    pub(super) async fn delete(self, repository: &Repository) -> Result<()> {
+    pub(super) async fn delete(
+        self,
+        repository: &Repository,
+        saved: &SavedCheckpoints,
+    ) -> Result<()> {
         let own = self.state.into_inner();
-        for (file, other) in saved_states(repository, &own.incarnations).await? {
+        for (file, other) in &saved.0 {
             if other.tables == own.tables
                 && other.choice.is_some()
                 && file.location.as_ref() != self.file
@@ -171,20 +140,54 @@ impl Checkpoint {
     }
 }
 
-/// The checkpoints of a cluster, the latest first. A damaged one is ignored, because it may belong
-/// to another cluster.
-async fn saved_states(
-    repository: &Repository,
-    cluster: &Incarnations,
-) -> Result<Vec<(ObjectMeta, State)>> {
-    let mut all = Vec::new();
-    for file in repository.list(CHECKPOINTS).try_collect::<Vec<_>>().await? {
-        let bytes = undamaged(repository.read(file.location.as_ref(), MAX_BYTES).await)?.flatten();
-        let state = bytes.and_then(|bytes| State::decode(&bytes));
-        all.extend(
-            state.filter(|it| it.incarnations.is_same_cluster(cluster)).map(|it| (file, it)),
-        );
+/// The checkpoints of a cluster when a restore began, the latest first.
+pub(super) struct SavedCheckpoints(Vec<(ObjectMeta, State)>);
+
+impl SavedCheckpoints {
+    /// A damaged one is ignored, because it may belong to another cluster.
+    pub(super) async fn read(repository: &Repository, cluster: &Incarnations) -> Result<Self> {
+        let mut all = Vec::new();
+        for file in repository.list(CHECKPOINTS).try_collect::<Vec<_>>().await? {
+            let bytes =
+                undamaged(repository.read(file.location.as_ref(), MAX_BYTES).await)?.flatten();
+            let state = bytes.and_then(|bytes| State::decode(&bytes));
+            all.extend(
+                state.filter(|it| it.incarnations.is_same_cluster(cluster)).map(|it| (file, it)),
+            );
+        }
+        all.sort_by_key(|(file, _)| std::cmp::Reverse(file.last_modified));
+        Ok(Self(all))
     }
-    all.sort_by_key(|(file, _)| std::cmp::Reverse(file.last_modified));
-    Ok(all)
+
+    /// That of an interrupted restore into these tables, unless the cluster has been replaced since.
+    pub(super) fn find(
+        &self,
+        plan: &Plan<'_>,
+        tables: &[TableDef],
+        incarnations: Incarnations,
+    ) -> Option<Checkpoint> {
+        let prefix = file_prefix(plan, tables);
+        let (file, saved) = self.0.iter().find(|(file, saved)| {
+            file.location.as_ref().starts_with(&prefix)
+                && saved.incarnations.is_same_cluster(&incarnations)
+        })?;
+        let state = Mutex::new(State { incarnations, ..saved.clone() });
+        Some(Checkpoint { file: file.location.to_string(), state })
+    }
+
+    /// What the same command chose before it was interrupted, unless its tables are gone since.
+    pub(super) fn earlier_choice(
+        &self,
+        options: &RestoreOptions,
+        tables: &[TableDef],
+    ) -> Option<Choice> {
+        let (command, tables) = (command_of(options), tables.iter().map(identity_of).collect());
+        self.0.iter().find_map(|(file, saved)| {
+            let age = SystemTime::from(file.last_modified).elapsed().unwrap_or_default();
+            let choice = saved.choice.clone().filter(|it| it.command == command)?;
+            let is_allowed = options.backup.as_ref().is_none_or(|id| *id == choice.backup);
+            (is_allowed && age < REPEATED_WITHIN && saved.tables.is_subset(&tables))
+                .then_some(choice)
+        })
+    }
 }

@@ -23,7 +23,7 @@ use crate::replacement::Receipt;
 use crate::task::{Runner, Task};
 use crate::verify::find_damage;
 use crate::{BackupError, Connection, Job, Repository};
-use checkpoint::{Checkpoint, Choice};
+use checkpoint::{Checkpoint, Choice, SavedCheckpoints};
 use choose::Search;
 use select::Plan;
 
@@ -132,31 +132,31 @@ struct Restore<'a, C> {
 impl<C: Connection> Restore<'_, C> {
     async fn run(&self) -> Result<Restored> {
         let unchanged = |error: BackupError| error.leaving("nothing was changed");
-        let manifest = self.job.unless_stopped(self.choose()).await.map_err(unchanged)?;
+        let read =
+            async { SavedCheckpoints::read(self.repository, &self.incarnations().await?).await };
+        let saved = &self.job.unless_stopped(read).await.map_err(unchanged)?;
+        let manifest = self.job.unless_stopped(self.choose(saved)).await.map_err(unchanged)?;
         let plan = Plan::new(&manifest, &self.options.selection).map_err(unchanged)?;
         let (context, file) =
             ((self.cluster, self.repository, self.job), Folder::Complete.file(&manifest.id));
         let runner = Runner::new(context, file, self.options.direct).await.map_err(unchanged)?;
         let earlier =
-            self.job.unless_stopped(self.check(&plan, &runner)).await.map_err(unchanged)?;
+            self.job.unless_stopped(self.check(&plan, &runner, saved)).await.map_err(unchanged)?;
         let flag = if self.is_writable { "" } else { " and --allow-non-empty" };
         let advice = format!(
             "the restore is incomplete; repeat the command with {}{flag} to finish it",
             Choice::new(self.options, &plan).flags()
         );
-        self.write(&plan, &runner, earlier).await.map_err(|error| error.leaving(advice))
+        self.write(&plan, &runner, earlier, saved).await.map_err(|error| error.leaving(advice))
     }
 
-    async fn choose(&self) -> Result<Manifest> {
+    async fn choose(&self, saved: &SavedCheckpoints) -> Result<Manifest> {
         let RestoreOptions { mut backup, selection, mut at_ms, .. } = self.options.clone();
         if let Some(at) = at_ms.filter(|at| *at > unix_millis(SystemTime::now())) {
             return Err(BackupError::Refused(format!("{} is in the future", show_time(at))));
         }
         let (_, tables) = retry(|| list_tables(self.cluster)).await?;
-        let incarnations = self.incarnations().await?;
-        let earlier =
-            Checkpoint::earlier_choice(self.repository, self.options, &tables, &incarnations);
-        if let Some(choice) = earlier.await? {
+        if let Some(choice) = saved.earlier_choice(self.options, &tables) {
             self.job.note(format!("continuing the interrupted restore of {}", choice.flags()));
             (backup, at_ms) = (Some(choice.backup), choice.at_ms);
         }
@@ -177,7 +177,12 @@ impl<C: Connection> Restore<'_, C> {
     }
 
     /// Checks the backup and the cluster. Returns the checkpoint of an interrupted restore.
-    async fn check(&self, plan: &Plan<'_>, runner: &Runner<'_, C>) -> Result<Option<Checkpoint>> {
+    async fn check(
+        &self,
+        plan: &Plan<'_>,
+        runner: &Runner<'_, C>,
+        saved: &SavedCheckpoints,
+    ) -> Result<Option<Checkpoint>> {
         use ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum};
         if !matches!(self.options.consistency, LocalQuorum | Quorum | EachQuorum | All) {
             let why = "a restore writes at local-quorum, quorum, each-quorum or all";
@@ -210,7 +215,7 @@ impl<C: Connection> Restore<'_, C> {
             self.job.note("the backup was salvaged, so a key may hold part of a batch".to_owned());
         }
         // Last, because the verification can take hours.
-        self.check_tables(plan).await
+        self.check_tables(plan, saved).await
     }
 
     async fn write(
@@ -218,6 +223,7 @@ impl<C: Connection> Restore<'_, C> {
         plan: &Plan<'_>,
         runner: &Runner<'_, C>,
         earlier: Option<Checkpoint>,
+        saved: &SavedCheckpoints,
     ) -> Result<Restored> {
         let resumed = earlier.is_some();
         let tables = self.job.unless_stopped(self.create_schema(plan, resumed)).await?;
@@ -256,7 +262,7 @@ impl<C: Connection> Restore<'_, C> {
             }
         };
         if self.is_writable {
-            checkpoint.delete(self.repository).await?;
+            checkpoint.delete(self.repository, saved).await?;
         }
         Ok(Restored {
             id: plan.manifest.id.clone(),

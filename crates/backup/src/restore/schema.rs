@@ -14,7 +14,7 @@ use meridian_wire::operations::{
 };
 
 use super::Restore;
-use super::checkpoint::Checkpoint;
+use super::checkpoint::{Checkpoint, SavedCheckpoints};
 use super::select::{Plan, Target};
 use crate::connection::{describe_cluster, list_tables};
 use crate::error::Result;
@@ -69,12 +69,15 @@ impl<C: Connection> Restore<'_, C> {
     }
 
     /// Refuses to overwrite data. Returns the checkpoint of an interrupted restore.
-    pub(super) async fn check_tables(&self, plan: &Plan<'_>) -> Result<Option<Checkpoint>> {
+    pub(super) async fn check_tables(
+        &self,
+        plan: &Plan<'_>,
+        saved: &SavedCheckpoints,
+    ) -> Result<Option<Checkpoint>> {
         let existing = self.existing_tables(plan).await?;
         let incarnations = self.incarnations().await?;
         if existing.len() == plan.tables.len()
-            && let Some(checkpoint) =
-                Checkpoint::find(self.repository, plan, &existing, incarnations).await?
+            && let Some(checkpoint) = saved.find(plan, &existing, incarnations)
         {
             return Ok(Some(checkpoint));
         }
