@@ -2,7 +2,7 @@
 
 use meridian_vfs::File;
 
-use crate::error::Error;
+use crate::error::{Error, unless_corrupt};
 
 /// Bytes read at once: large enough for disk and hash to be efficient.
 const PIECE_BYTES: usize = 1 << 20;
@@ -11,6 +11,11 @@ const PIECE_BYTES: usize = 1 << 20;
 pub(crate) fn digest(file: &dyn File) -> Result<[u8; 32], Error> {
     let (digest, _bytes) = digest_each(file, &mut |_piece| Ok(()))?;
     Ok(*digest.as_bytes())
+}
+
+/// Zeros for a file with a bad sector, whose other blocks a repair can still use.
+pub(crate) fn digest_if_readable(file: &dyn File) -> Result<[u8; 32], Error> {
+    Ok(unless_corrupt(digest(file))?.unwrap_or_default())
 }
 
 /// The digest of a file and its bytes, of which `each` gets every piece, in order.
@@ -23,7 +28,7 @@ pub(crate) fn digest_each(
     let mut buffer = vec![0; len.min(PIECE_BYTES)];
     let mut at = 0;
     loop {
-        let n = file.read_at(at, &mut buffer)?;
+        let n = file.read_at(at, &mut buffer).map_err(|cause| Error::of_read(cause, at))?;
         if n == 0 {
             return Ok((hasher.finalize(), at));
         }

@@ -11,8 +11,8 @@ use crate::key::Seqno;
 /// An operation of the engine failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// The bytes on disk are not those that were written. Nothing was changed; reading again
-    /// gives the same. Never to be taken for "not there".
+    /// The bytes on disk are not those that were written, or the disk cannot read them. Nothing was
+    /// changed. Never to be taken for "not there".
     #[error("{} is corrupt at offset {offset}: {what}", file.display())]
     Corruption {
         /// The damaged file.
@@ -113,6 +113,16 @@ impl Error {
         what: impl Into<String>,
     ) -> Self {
         Self::Corruption { file: file.into(), offset, what: what.into() }
+    }
+
+    /// A failed read of an SSTable or blob file. A bad sector counts as corruption, so that the file
+    /// is salvaged. That reads it again, so a transient error loses nothing.
+    pub(crate) fn of_read(cause: IoError, offset: u64) -> Self {
+        if cause.is_unreadable() {
+            Self::corruption(cause.path(), offset, "the disk cannot read it (EIO)")
+        } else {
+            cause.into()
+        }
     }
 
     pub(crate) fn invalid(what: impl Into<String>) -> Self {

@@ -4,6 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+pub(crate) const EIO: i32 = 5;
+
 /// The operation that failed or that a fault rule waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Op {
@@ -115,6 +117,12 @@ impl IoError {
     #[must_use]
     pub fn kind(&self) -> io::ErrorKind {
         self.source.kind()
+    }
+
+    /// Whether a read failed with `EIO`, as it does on a bad sector.
+    #[must_use]
+    pub fn is_unreadable(&self) -> bool {
+        cfg!(unix) && self.op == Op::Read && self.source.raw_os_error() == Some(EIO)
     }
 
     /// Whether the disk or a quota is full: the one failure that passes by itself.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use parking_lot::{Condvar, Mutex};
 
 use crate::at_once::declines;
+use crate::error::EIO;
 use crate::{DiskRoom, File, Fs, IoError, LockGuard, Op};
 
 /// What happens to the call that a rule hits.
@@ -44,6 +45,8 @@ pub struct FaultRule {
 #[derive(Debug, Default)]
 struct Plan {
     rules: Mutex<Vec<(FaultRule, u64)>>,
+    /// The offset of a bad sector in each file that has one.
+    unreadable: Mutex<BTreeMap<PathBuf, u64>>,
     healed: Condvar,
     /// Calls that [`Fault::Stall`] holds up.
     stalled: Mutex<u64>,
@@ -111,6 +114,11 @@ impl FaultFs {
         self.plan.rules.lock().push((rule, 0));
     }
 
+    /// Makes every read that includes this byte of a file fail with `EIO`, even after [`Self::heal`].
+    pub fn make_unreadable(&self, file: &Path, offset: u64) {
+        self.plan.unreadable.lock().insert(file.to_owned(), offset);
+    }
+
     /// How many calls of this operation there were so far: every one of them can be made to fail.
     #[must_use]
     pub fn calls(&self, op: Op) -> u64 {
@@ -158,6 +166,10 @@ impl File for FaultFile {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<usize, IoError> {
+        let bad = self.plan.unreadable.lock().get(&self.path).copied();
+        if bad.is_some_and(|bad| (offset..offset + buf.len() as u64).contains(&bad)) {
+            return Err(IoError::new(Op::Read, &self.path, io::Error::from_raw_os_error(EIO)));
+        }
         match self.plan.hit(Op::Read, &self.path) {
             Some(Fault::Error(kind)) => Err(injected(Op::Read, &self.path, kind)),
             Some(Fault::ShortRead(n)) => {

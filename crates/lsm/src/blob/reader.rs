@@ -11,7 +11,7 @@ use super::format::{
     BlobRecord, HEADER, RECORD_HEADER, RecordHeader, Reference, header, id_of, path,
 };
 use crate::coding::Malformed;
-use crate::digest::digest;
+use crate::digest::{digest, digest_if_readable};
 use crate::error::Error;
 use crate::table::cache::{BlockCache, CachedValue};
 use crate::table::compress;
@@ -175,7 +175,9 @@ fn check_header(file: &dyn File, path: &Path) -> Result<(), Error> {
     let mut head = [0; HEADER];
     match read_exact_at(file, path, 0, &mut head) {
         Ok(()) if head == header() => Ok(()),
-        Err(cause) if cause.kind() != std::io::ErrorKind::UnexpectedEof => Err(cause.into()),
+        Err(cause) if cause.kind() != std::io::ErrorKind::UnexpectedEof => {
+            Err(Error::of_read(cause, 0))
+        }
         _ => Err(Error::corruption(path, 0, "the header is damaged or has an unsupported version")),
     }
 }
@@ -188,7 +190,7 @@ pub(crate) fn describe(fs: &dyn Fs, file: &Path) -> Result<BlobRecord, Error> {
     };
     let opened = fs.open(file)?;
     check_header(&*opened, file)?;
-    Ok(BlobRecord { id, bytes: opened.len()?, digest: digest(&*opened)? })
+    Ok(BlobRecord { id, bytes: opened.len()?, digest: digest_if_readable(&*opened)? })
 }
 
 /// Reads a record of `len` bytes, every checksum compared: its key and its value.
@@ -205,7 +207,7 @@ fn read_record(
         Err(cause) if cause.kind() == std::io::ErrorKind::UnexpectedEof => {
             return Err(corrupt("the file ends inside a record"));
         }
-        Err(cause) => return Err(cause.into()),
+        Err(cause) => return Err(Error::of_read(cause, offset)),
     }
     let header = RecordHeader::decode(&stored);
     let header = header.map_err(|_cause| corrupt("a record's header cannot be decoded"))?;
@@ -236,7 +238,7 @@ fn each_record(
         if at + RECORD_HEADER as u64 > end {
             return Err(corrupt("the file ends inside a record"));
         }
-        read_exact_at(file, path, at, &mut head)?;
+        read_exact_at(file, path, at, &mut head).map_err(|cause| Error::of_read(cause, at))?;
         let header = RecordHeader::decode(&head);
         let header = header.map_err(|_cause| corrupt("a record's header cannot be decoded"))?;
         if at + header.len() > end {

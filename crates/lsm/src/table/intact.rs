@@ -4,6 +4,7 @@
 //! block can be found from its start, and is the start of the next. The index is needed only to
 //! continue after a bad block; without it, anything that resembles a trailer is tried.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
@@ -21,6 +22,8 @@ use crate::error::{Error, unless_corrupt};
 use crate::version::edit::TableRecord;
 
 const READ_BYTES: usize = 16 << 10;
+/// The unit in which a disk fails to read.
+const PAGE_BYTES: u64 = 4 << 10;
 /// How many block starts are guessed in one file, and how far each guess is followed.
 const MAX_GUESSES: u32 = 16 << 10;
 const GUESS_BYTES: u64 = 128 << 10;
@@ -35,7 +38,10 @@ pub(crate) struct IntactBlocks {
 
 impl IntactBlocks {
     pub(crate) fn find(file: &dyn File, path: &Path, record: &TableRecord) -> Result<Self, Error> {
-        let (source, mut found) = (Source { file, path, len: file.len()? }, Self::default());
+        let (source, mut found) = (
+            Source { file, path, len: file.len()?, bad_pages: RefCell::default() },
+            Self::default(),
+        );
         let starts = match source.metadata()? {
             // The blocks of another table must not pass for this one's.
             Some((_, meta)) if !meta.is_of(record) => return Ok(found),
@@ -84,14 +90,29 @@ struct Source<'a> {
     file: &'a dyn File,
     path: &'a Path,
     len: u64,
+    /// Not read again, because each attempt can take seconds.
+    bad_pages: RefCell<BTreeSet<u64>>,
 }
 
 impl Source<'_> {
-    /// The start of `range`, up to [`READ_BYTES`].
+    /// The start of `range`, up to [`READ_BYTES`]. Unreadable pages are zeros, which fail their checksums.
     fn read(&self, range: Range<u64>) -> Result<Vec<u8>, Error> {
         let len = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
         let mut bytes = vec![0; len.min(READ_BYTES)];
-        read_exact_at(self.file, self.path, range.start, &mut bytes)?;
+        let (mut at, mut rest) = (range.start, &mut bytes[..]);
+        while !rest.is_empty() {
+            let in_page = usize::try_from(PAGE_BYTES - at % PAGE_BYTES).unwrap_or(usize::MAX);
+            let (piece, later) = rest.split_at_mut(in_page.min(rest.len()));
+            if !self.bad_pages.borrow().contains(&(at / PAGE_BYTES)) {
+                match read_exact_at(self.file, self.path, at, piece) {
+                    Err(cause) if cause.is_unreadable() => {
+                        self.bad_pages.borrow_mut().insert(at / PAGE_BYTES);
+                    }
+                    read => read?,
+                }
+            }
+            (at, rest) = (at + piece.len() as u64, later);
+        }
         Ok(bytes)
     }
 

@@ -372,7 +372,7 @@ fn read_footer(file: &dyn File, path: &Path, expected: Option<u64>) -> Result<(u
         return Err(Error::corruption(path, len, what));
     }
     let mut head = [0; HEADER];
-    read_exact_at(file, path, 0, &mut head)?;
+    read_exact_at(file, path, 0, &mut head).map_err(|cause| Error::of_read(cause, 0))?;
     let Some(version) = version_of(&head) else {
         return Err(Error::corruption(
             path,
@@ -382,7 +382,7 @@ fn read_footer(file: &dyn File, path: &Path, expected: Option<u64>) -> Result<(u
     };
     let at = len - FOOTER as u64;
     let mut bytes = [0; FOOTER];
-    read_exact_at(file, path, at, &mut bytes)?;
+    read_exact_at(file, path, at, &mut bytes).map_err(|cause| Error::of_read(cause, at))?;
     match Footer::decode(&bytes) {
         Ok(footer) if footer.file_len == len && bytes.ends_with(&head) => Ok((version, footer)),
         _ => Err(Error::corruption(path, at, "the footer is damaged")),
@@ -402,7 +402,7 @@ pub(crate) fn read_raw(
         Err(cause) if cause.kind() == std::io::ErrorKind::UnexpectedEof => {
             return Err(Error::corruption(path, handle.offset, "the file ends inside a block"));
         }
-        Err(cause) => return Err(cause.into()),
+        Err(cause) => return Err(Error::of_read(cause, handle.offset)),
     }
     Ok(match unpack(path, handle, &stored, dictionary)? {
         Unpacked::Raw(raw) => Bytes::from(raw),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use meridian_lsm::{
     Compression, Db, DbOptions, Error, OnDamage, Recovery, TreeConfig, WriteBatch, repair,
 };
-use meridian_vfs::{CrashChoice, Fs, MemFs, read_all};
+use meridian_vfs::{CrashChoice, FaultFs, Fs, MemFs, read_all};
 use parking_lot::Mutex;
 
 use crate::common::oracle::{self, cut_at_every_sync};
@@ -19,7 +19,7 @@ const KEYS: u16 = 240;
 /// A block of 1 KiB holds nine values and the tombstones between them.
 const BLOCK_KEYS: usize = 12;
 
-fn open(fs: &MemFs, trees: Vec<TreeConfig>) -> Result<(Db, Recovery), Error> {
+fn open(fs: &(impl Fs + Clone + 'static), trees: Vec<TreeConfig>) -> Result<(Db, Recovery), Error> {
     let options = DbOptions { on_damage: OnDamage::OpenWithoutTables, ..small_options() };
     let options = DbOptions { table_bytes: 1 << 20, wal_segment_bytes: 1 << 20, ..options };
     Db::open(Arc::new(fs.clone()), DIR.as_ref(), options, trees)
@@ -131,6 +131,22 @@ fn a_cut_or_zeroed_table_keeps_its_other_blocks() {
         let mut bytes = bytes.clone();
         bytes.chunks_mut(512).nth(sector).unwrap().fill(0);
         assert!(lost_keys(&with_file(&fs, &file, &bytes)) <= 2 * BLOCK_KEYS, "sector {sector}");
+    }
+}
+
+#[test]
+fn a_bad_sector_costs_only_the_blocks_of_its_page() {
+    for has_manifest in [true, false] {
+        let (fs, file, _) = overwritten(small("t", Compression::None));
+        let fs = fs.crash_clone(CrashChoice::KeepEverything);
+        let disk = FaultFs::new(Arc::new(fs.clone()));
+        disk.make_unreadable(&file, 5000);
+        if !has_manifest {
+            fs.remove(&Path::new(DIR).join("MANIFEST")).unwrap();
+            repair(Arc::new(disk.clone()), DIR.as_ref(), &[], true).unwrap();
+        }
+        open(&disk, Vec::new()).unwrap();
+        assert!((1..=6 * BLOCK_KEYS).contains(&lost_keys(&fs)));
     }
 }
 

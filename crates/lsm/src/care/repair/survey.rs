@@ -12,7 +12,7 @@ use crate::blob;
 use crate::blob::reader::BlobFile;
 use crate::care::open_table;
 use crate::coding::Decoder;
-use crate::digest::digest;
+use crate::digest::digest_if_readable;
 use crate::error::{Error, unless_corrupt};
 use crate::key::{Seqno, compare, seqno_of};
 use crate::read::merge_iter::Position;
@@ -114,7 +114,9 @@ pub(super) fn contradiction(
 fn table(fs: &dyn Fs, dir: &Path, id: u64) -> Result<Option<Found>, Error> {
     let path = format::path(dir, id);
     let (meta, bytes) = read_metadata(fs, &path)?;
-    let Some(record) = meta.record(bytes, digest(&*fs.open(&path)?)?) else { return Ok(None) };
+    let Some(record) = meta.record(bytes, digest_if_readable(&*fs.open(&path)?)?) else {
+        return Ok(None);
+    };
     let Some(origin) = meta.origin else { return Ok(None) };
     if record.id != id {
         return Err(Error::corruption(
