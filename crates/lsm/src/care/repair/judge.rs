@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::key::Seqno;
 use crate::table::metadata::Origin;
 use crate::version::edit::TableRecord;
+use crate::version::state::State;
 use crate::version::trees::Trees;
 
 /// A sound table.
@@ -134,6 +135,32 @@ fn replaced(
             return replaced;
         }
     }
+}
+
+/// The missing tables of a readable manifest that may have been lost during an interrupted
+/// compaction: only their absence suggests that it finished, and its outputs do not span their keys.
+pub(super) fn lost_inputs(
+    found: &BTreeMap<u64, Found>,
+    manifest: &State,
+    noted: Option<&Trees>,
+) -> Vec<u64> {
+    let listed: BTreeMap<_, _> = manifest.trees.values().flat_map(|tree| &tree.tables).collect();
+    let unlisted = Vec::from_iter(found.values().filter(|it| !listed.contains_key(&it.record.id)));
+    let proves_later_edit = |it: &&Found| {
+        noted.is_some_and(|noted| noted.tables.contains(&it.record.id))
+            || it.origin.inputs.iter().any(|id| !listed.contains_key(id))
+            || it.origin.replaced.iter().any(|id| listed.contains_key(id))
+    };
+    if unlisted.iter().any(proves_later_edit) {
+        return Vec::new();
+    }
+    let is_lost = |input: &TableRecord| {
+        let outputs = || unlisted.iter().filter(|it| it.origin.inputs.contains(&input.id));
+        let is_spanned = outputs().any(|it| it.record.smallest <= input.smallest)
+            && outputs().any(|it| it.record.largest >= input.largest);
+        !found.contains_key(&input.id) && outputs().next().is_some() && !is_spanned
+    };
+    listed.values().filter(|it| is_lost(it)).map(|it| it.id).collect()
 }
 
 fn flushed_twice(found: &BTreeMap<u64, Found>, judged: &mut Judged) {

@@ -1,15 +1,14 @@
-//! A manifest is lost or damaged: it is written anew from what the tables say of themselves, from
-//! `TREES`, and from the log.
+//! Rebuilds a lost or damaged manifest from the SSTables' metadata, `TREES` and the WAL.
 //!
-//! Which tables count is decided in `judge`. They keep their places where the levels that they were
-//! written for are in order; a tree in which they are not (tables move down without being written
-//! anew) is merged into one sorted run. The log is replayed by the next opening, as always.
+//! `judge` decides which SSTables are live. They return to the levels that they were written for.
+//! If trivial moves have left those out of order, the tree is compacted into one sorted run. The
+//! next open replays the WAL as usual.
 //!
-//! If the manifest is sound, it is kept, and its damaged tables are salvaged; unless the
-//! tables prove that it is an older one, or that it says what is not so.
+//! A readable manifest is kept and its damaged SSTables are salvaged, unless the SSTables show that
+//! it is outdated or wrong.
 //!
-//! INVARIANT: nothing is deleted, and what is renamed keeps its id in its name, so that a repair
-//! that is stopped anywhere is begun again with the same result. The manifest comes last.
+//! INVARIANT: no file is deleted, a renamed file keeps its id in its name, and the manifest is
+//! written last. An interrupted repair can therefore be repeated with the same result.
 
 mod judge;
 mod survey;
@@ -24,7 +23,7 @@ use std::sync::Arc;
 
 use meridian_vfs::Fs;
 
-use self::judge::{Judged, Verdict, judge};
+use self::judge::{Judged, Verdict, judge, lost_inputs};
 use self::survey::Log;
 use crate::blob::reader::BlobFile;
 use crate::compaction::stream::Stream;
@@ -50,7 +49,7 @@ use crate::version::trees::{self, Trees};
 
 pub use self::survey::SetAside;
 
-/// What a file that is not used is called from then on.
+/// The extension that is appended to a quarantined file.
 const ASIDE: &str = "aside";
 /// Bytes at which the next table of a merged tree begins: as [`crate::DbOptions::table_bytes`].
 const TABLE_BYTES: u64 = 64 << 20;
@@ -66,7 +65,7 @@ pub struct RepairedTree {
     pub tables: u64,
     /// Entries in them.
     pub entries: u64,
-    /// Whether they have to be merged, for nobody knows their order.
+    /// Whether they must be compacted, because their order is unknown.
     pub merged: bool,
     /// Whether it cannot be told which tables count: an input of a merge that may not have ended is
     /// damaged. All of them are used; what was deleted may be back, and operands may count twice.
@@ -83,9 +82,8 @@ pub struct RepairReport {
     pub trees_known: bool,
     /// The trees.
     pub trees: Vec<RepairedTree>,
-    /// Tables that are damaged or cannot be used. Their readable entries are kept if their tree is
-    /// known. They get a second ending, `.aside`, and stay until somebody removes them. If there
-    /// are any, data may be missing, and what it deleted may be back.
+    /// Damaged or unusable SSTables, which stay on disk with the extension `.aside`. Their readable
+    /// entries are kept if their tree is known. Data may be missing, and deleted keys may reappear.
     pub set_aside: Vec<SetAside>,
     /// Tables that other tables have replaced, and those of dropped trees: the next opening removes
     /// them.
@@ -97,7 +95,7 @@ pub struct RepairReport {
     /// Writes that neither tables nor log can have: those behind the first number and before the
     /// second one.
     pub lost_writes: Option<(Seqno, Seqno)>,
-    /// Trees that nobody knows the merge operator of: their settings must be given.
+    /// Trees whose merge operator is unknown. Their settings must be supplied.
     pub unknown_operators: Vec<String>,
     /// Whether it was done; otherwise nothing was changed.
     pub applied: bool,
@@ -116,14 +114,13 @@ impl RepairReport {
     }
 }
 
-/// Writes the manifest of the database in `dir` anew. `trees`: the settings of trees, as for
-/// [`crate::Db::open`]; those of trees that are not listed are taken from what is there. Without
-/// `apply` nothing is changed. Later opens report what was lost, until [`crate::Db::forget_lost`].
+/// Repairs the database in `dir`, or without `apply` only reports. `trees` is as for
+/// [`crate::Db::open`]; other trees keep their stored settings. Later opens report the losses until
+/// [`crate::Db::forget_lost`].
 ///
 /// # Errors
-/// [`Error::InvalidArgument`] when there is no database, or a merge operator has to be known and is
-/// not. [`Error::Io`]: the
-/// repair may be tried again, wherever it was stopped.
+/// [`Error::InvalidArgument`] if there is no database or a merge operator is unknown. After
+/// [`Error::Io`], the repair can be repeated.
 pub fn repair(
     fs: Arc<dyn Fs>,
     dir: &Path,
@@ -137,16 +134,16 @@ pub fn repair(
             None => keep(fs, dir, loaded.state, &mut report)?,
             Some(what) => {
                 report.manifest = Some(what);
-                rebuild(fs, dir, trees, &mut report)?
+                rebuild(fs, dir, trees, Some(&loaded.state), &mut report)?
             }
         },
         Ok(None) => {
             report.manifest = Some("the file is missing".to_owned());
-            rebuild(fs, dir, trees, &mut report)?
+            rebuild(fs, dir, trees, None, &mut report)?
         }
         Err(damage @ Error::Corruption { .. }) => {
             report.manifest = Some(damage.to_string());
-            rebuild(fs, dir, trees, &mut report)?
+            rebuild(fs, dir, trees, None, &mut report)?
         }
         Err(cause) => return Err(cause),
     };
@@ -162,7 +159,7 @@ pub fn repair(
     Ok(report)
 }
 
-/// A repair that is decided.
+/// A planned repair.
 struct Repair<'a> {
     fs: Arc<dyn Fs>,
     dir: &'a Path,
@@ -172,14 +169,14 @@ struct Repair<'a> {
     blobs: BTreeMap<u64, Arc<BlobFile>>,
     /// The last write that a dropped tree may have had.
     dropped: Seqno,
-    /// Tables that are there and count for nothing.
+    /// SSTables that exist but are not live.
     obsolete: BTreeSet<u64>,
     damaged: Vec<Salvage>,
     /// Whether data may be missing outside the ranges that `damaged` reports.
     has_unknown_loss: bool,
 }
 
-/// The manifest is sound: everything stays but what is damaged or missing.
+/// Keeps an intact manifest, and plans to salvage its damaged SSTables.
 fn keep<'a>(
     fs: Arc<dyn Fs>,
     dir: &'a Path,
@@ -191,7 +188,7 @@ fn keep<'a>(
     let mut damaged = Vec::new();
     for (&id, tree) in &state.trees {
         damaged.extend(open.tree(tree)?.1);
-        report.trees.push(told(id, tree, false, false));
+        report.trees.push(describe_tree(id, tree, false, false));
     }
     report_damaged(&damaged, report);
     state.next_table = Inventory::take(&*fs, dir, &state)?.next_id;
@@ -226,7 +223,7 @@ fn report_damaged(damaged: &[Salvage], report: &mut RepairReport) {
     }
 }
 
-fn told(id: u32, tree: &TreeState, merged: bool, doubtful: bool) -> RepairedTree {
+fn describe_tree(id: u32, tree: &TreeState, merged: bool, doubtful: bool) -> RepairedTree {
     RepairedTree {
         id,
         name: tree.record.name.clone(),
@@ -237,11 +234,12 @@ fn told(id: u32, tree: &TreeState, merged: bool, doubtful: bool) -> RepairedTree
     }
 }
 
-/// Puts a state together from everything else.
+/// Reconstructs the manifest's state from the other files.
 fn rebuild<'a>(
     fs: Arc<dyn Fs>,
     dir: &'a Path,
     configs: &[TreeConfig],
+    outdated: Option<&State>,
     report: &mut RepairReport,
 ) -> Result<Repair<'a>, Error> {
     let noted = trees::load(&*fs, dir)?;
@@ -252,6 +250,10 @@ fn rebuild<'a>(
         return Err(Error::invalid(format!("there is no database in {}", dir.display())));
     }
     let judged = judge(&found, &tables.damaged, noted.as_ref());
+    if let Some(manifest) = outdated.filter(|_| !log.closed) {
+        let lost = lost_inputs(&found, manifest, noted.as_ref());
+        report.missing.extend(lost.into_iter().map(|id| format::path(dir, id)));
+    }
     report.trees_known = noted.is_some();
     report.set_aside = std::mem::take(&mut tables.aside);
     for (id, bereft) in std::mem::take(&mut tables.bereft) {
@@ -329,7 +331,7 @@ const fn new_tree(record: TreeRecord) -> TreeState {
     TreeState { record, flushed: 0, tables: BTreeMap::new(), blobs: BTreeMap::new() }
 }
 
-/// A tree that only its tables tell of.
+/// A tree that is known only from its SSTables.
 fn unlisted(id: u32, name: &str, configs: &[TreeConfig], report: &mut RepairReport) -> TreeState {
     let given = configs.iter().find(|config| config.name == name).cloned();
     if given.is_none() {
@@ -389,7 +391,7 @@ fn places(
             let given = configs.iter().find(|config| config.name == tree.record.name).cloned();
             merges.push((id, given.unwrap_or_else(|| tree.record.config())));
         }
-        report.trees.push(told(id, tree, merged, doubtful));
+        report.trees.push(describe_tree(id, tree, merged, doubtful));
     }
     Ok(merges)
 }
@@ -469,7 +471,7 @@ impl Repair<'_> {
     }
 
     /// Rewrites the damaged tables. The next open deletes unlisted files, so those that are not
-    /// known to be replaced get a second name.
+    /// known to be replaced are hard-linked as `.aside`.
     fn salvage(&mut self, report: &RepairReport) -> Result<(), Error> {
         for table in &self.damaged {
             table.apply(&*self.fs, self.dir, &mut self.state)?;
@@ -507,7 +509,7 @@ impl Repair<'_> {
             ..Origin::default()
         };
         self.obsolete.extend(tree.tables.keys());
-        // Of no order: it only holds the blob files.
+        // This version only resolves blob references, so its order does not matter.
         let all: Vec<_> = tables.iter().map(|table| (0, table.clone())).collect();
         let version = Version::empty().with(&[], &all);
         let sources =

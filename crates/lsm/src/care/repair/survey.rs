@@ -199,6 +199,8 @@ pub(super) struct Log {
     pub(super) gap: Option<u64>,
     pub(super) first: Option<Seqno>,
     pub(super) last: Seqno,
+    /// Whether it ends with a clean shutdown.
+    pub(super) closed: bool,
     /// Trees with operations in it.
     pub(super) trees: BTreeSet<u32>,
 }
@@ -232,7 +234,7 @@ pub(super) fn log(fs: &dyn Fs, dir: &Path) -> Result<Log, Error> {
     }
     let floor = log.floor;
     for id in ids.into_iter().filter(|id| *id >= floor) {
-        SegmentReader::open(fs, dir, id)?.replay(None, &mut log)?;
+        log.closed = SegmentReader::open(fs, dir, id)?.replay(None, &mut log)?.closed;
     }
     Ok(log)
 }

@@ -131,6 +131,22 @@ fn a_manifest_without_what_tables_have_replaced_is_an_older_one() {
     }
 }
 
+#[test]
+fn an_input_that_was_lost_during_its_compaction_is_reported() {
+    for (largest, is_lost) in [("c", false), ("z", true)] {
+        let fs = MemFs::new();
+        let input = TableRecord { id: 101, largest: largest.into(), ..table(&fs, 1, 1, OLDER) };
+        let mut state = State { next_tree: 2, next_table: 102, ..State::default() };
+        let mut tree = new_tree(TreeRecord::new(1, &TreeConfig::new("t")));
+        tree.flushed = 9;
+        tree.tables.insert(input.id, input);
+        state.trees.insert(1, tree);
+        let mut report = RepairReport::default();
+        rebuild(Arc::new(fs), DIR.as_ref(), &[], Some(&state), &mut report).unwrap();
+        assert_eq!(report.missing, is_lost.then(|| format::path(DIR.as_ref(), 101)).as_slice());
+    }
+}
+
 /// Appends.
 struct Join;
 
