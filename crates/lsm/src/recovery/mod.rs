@@ -121,13 +121,13 @@ fn open(
     let end = replay(&*fs, dir, &state, &trees, options.on_damage, &mut recovery)?;
     let is_log_damaged = !recovery.lost.is_empty();
     recovery.clean_shutdown |= fresh;
+    recovery.last_seqno = end.last;
     settle_damage(&open, &damaged, &mut state, &mut recovery, accept)?;
     for tree in trees.values().filter(|tree| damaged.iter().any(|it| it.tree.id == tree.id())) {
         let strict = Opener { salvages: false, ..open };
         let version = Arc::new(strict.tree(&state.trees[&tree.id()])?.0);
         tree.update(|view| View { version: version.clone(), ..view.clone() });
     }
-    recovery.last_seqno = end.last;
     shared.visible.begin(end.last);
 
     let mut manifest = Manifest::write(fs.clone(), dir, state)?;

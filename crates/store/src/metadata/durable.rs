@@ -17,6 +17,7 @@ use meridian_vfs::Fs;
 use parking_lot::Mutex;
 
 use super::losses::{self, LostVotes, report_open};
+use super::sync_marks::SyncMarks;
 use super::{From, MetadataError, MetadataTree, REGISTERS_TREE, Visit};
 
 /// Size of WAL segments and tables. Small files keep replay short and free space in small steps.
@@ -32,6 +33,7 @@ const ENTRY_OVERHEAD: usize = 64;
 pub(crate) struct Durable {
     engine: Engine,
     lost_votes: LostVotes,
+    marks: Mutex<SyncMarks>,
     memtable_bytes: usize,
     trees: Mutex<BTreeMap<String, Arc<DurableTree>>>,
     /// `None` in a simulation, where [`Self::maintain`] runs flushes and compactions.
@@ -102,7 +104,9 @@ impl Durable {
             ..DbOptions::default()
         };
         let failed = |cause| MetadataError::of_engine(dir, "open it", &cause);
-        let opened = Db::open_if(fs, dir, options, Vec::new(), &losses::accept);
+        let marks = SyncMarks::load(Arc::clone(&fs), dir);
+        let accept = |found: &_| losses::accept(found).and_then(|()| marks.check(found));
+        let opened = Db::open_if(fs, dir, options, Vec::new(), &accept);
         let (db, recovery) = report_open(opened).map_err(failed)?;
         for lost in &recovery.lost_tables {
             tracing::error!(%lost, "some hints, pending writes or Paxos votes are unreadable");
@@ -112,7 +116,14 @@ impl Durable {
             db.forget_lost().map_err(failed)?;
         }
         let engine = Engine { db, dir: dir.to_owned(), suspects: Arc::default() };
-        Ok(Self { engine, lost_votes, memtable_bytes, trees: Mutex::default(), workers: None })
+        Ok(Self {
+            engine,
+            lost_votes,
+            marks: Mutex::new(marks),
+            memtable_bytes,
+            trees: Mutex::default(),
+            workers: None,
+        })
     }
 
     pub(crate) fn with_threads(self) -> Result<Self, MetadataError> {
@@ -162,7 +173,9 @@ impl Durable {
 
     /// Concurrent callers share one `fdatasync`.
     pub(crate) fn sync(&self) -> Result<(), MetadataError> {
-        self.engine.db.sync().map_err(|cause| self.engine.error("flush", cause))
+        self.engine.db.sync().map_err(|cause| self.engine.error("flush", cause))?;
+        self.marks.lock().record(self.engine.db.durable_seqno());
+        Ok(())
     }
 
     pub(crate) fn failure(&self) -> Option<String> {

@@ -18,6 +18,7 @@ mod mem;
 mod migrate;
 pub(crate) mod sled_db;
 mod sled_tier;
+mod sync_marks;
 mod tiered;
 
 pub use hint_memory::HintMemory;
