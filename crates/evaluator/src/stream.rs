@@ -40,7 +40,7 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             StreamAccess::Length => found.length = self.length()?,
             StreamAccess::Get(at) => {
                 found.rows.extend(self.get(at)?.map(|it| (at.clone(), it)));
-                if let Some(Section::Entry | Section::Group | Section::Pending) = Section::of(at) {
+                if let Some(Section::Entry | Section::Pending) = Section::of(at) {
                     found.length = self.overlay.is_early(self.key, at)?.into();
                 }
             }
@@ -70,8 +70,8 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             }
             _ => return Err(Mistyped::OtherKind.into()),
         };
-        let header = header.map(|it| self.with_survivors(it)).transpose()?;
         let is_complete = !self.overlay.is_early(self.key, &HEADER)?;
+        let header = header.map(|it| self.with_survivors(it, is_complete)).transpose()?;
         Ok(StreamRows {
             rows: Vec::from_iter(header),
             length: 0,
@@ -81,16 +81,18 @@ impl<S: Snapshot> Stream<'_, '_, S> {
     }
 
     /// Extends a header to the entries that a delete or expiry has missed, though it saw their header.
-    fn with_survivors(&mut self, value: Bytes) -> Result<StreamRow, Stop> {
+    fn with_survivors(&mut self, value: Bytes, is_complete: bool) -> Result<StreamRow, Stop> {
         let hidden = self.overlay.hidden_headers(self.key)?;
         let Some(highest) = hidden.iter().map(Header::highest).max() else {
             return Ok((HEADER, value));
         };
         let are_here = !self.scan(&Entry::range(&(StreamId::MIN..=highest)), 1)?.rows.is_empty();
-        let may_come = self.overlay.is_early(self.key, &HEADER)?;
         let (mut header, own) = (Header::decode(&value)?, self.writer()?.origin);
+        if !is_complete && hidden.iter().any(Header::is_copied) {
+            header.mark_copied();
+        }
         for (&origin, appended) in hidden.iter().flat_map(|it| &it.appended) {
-            if are_here || may_come && origin != own {
+            if are_here || !is_complete && (origin != own || header.is_copied()) {
                 header.cover(origin, appended.last);
             }
         }
@@ -173,7 +175,8 @@ impl<S: Snapshot> Stream<'_, '_, S> {
         let deadline = if exists { self.overlay.deadline(self.key, Kind::LIST)? } else { None };
         let mut rows = Cow::Borrowed(rows);
         if !exists && let Some((_, header)) = rows.first().filter(|row| row.0 == HEADER) {
-            rows.to_mut()[0] = self.with_survivors(header.clone())?;
+            let is_complete = !self.overlay.is_early(self.key, &HEADER)?;
+            rows.to_mut()[0] = self.with_survivors(header.clone(), is_complete)?;
         }
         self.overlay.write_stream_rows(self.key, &rows, deadline)
     }
@@ -223,7 +226,7 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             return Err(Stop::invalid("elements", "a row of a stream is malformed"));
         }
         // Restored rows must not make those of an existing stream expire earlier.
-        let opened = self.open()?.rows;
+        let StreamRows { rows: opened, writer, .. } = self.open()?;
         let only = if opened.is_empty() { Only::Always } else { Only::Higher };
         let stored = self.get(&HEADER)?;
         let headers = opened.iter().chain(rows).filter(|row| row.0 == HEADER).map(|row| &row.1);
@@ -238,6 +241,9 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             if header.appended.get(&origin).is_none_or(|known| known.last < id) {
                 header.append(origin, id, Vec::new());
             }
+        }
+        if header.appended.keys().any(|origin| *origin != writer.origin) {
+            header.mark_copied();
         }
         let mut written = vec![header.to_row()];
         for (position, value) in rows.iter().filter(|row| row.0 != HEADER) {

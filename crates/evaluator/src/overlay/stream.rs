@@ -24,14 +24,8 @@ fn has_causes(clock: &VnodeClock, row: &Row) -> bool {
 }
 
 impl<S: Snapshot> Overlay<'_, S> {
-    /// Whether a row has overtaken a write that its writers had. For a group, only the commands
-    /// that set it count, and only the earlier writes of their nodes.
+    /// Whether a row has overtaken a write that its writers had.
     pub(crate) fn is_early(&mut self, key: KeyId, position: &Bytes) -> Result<bool, Stop> {
-        if Section::of(position) == Some(Section::Group) {
-            let (group, clock) = (self.stream_group(key, position)?, self.clock());
-            let mut anchors = group.iter().flat_map(|it| &it.anchors);
-            return Ok(anchors.any(|it| clock.base(it.dot.actor) < it.dot.counter));
-        }
         let id = self.load(key, &Subkey::of_list(position.clone()))?;
         Ok(!has_causes(self.snapshot.clock(), &self.keys[key].rows[id].stored))
     }

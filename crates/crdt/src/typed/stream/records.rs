@@ -15,6 +15,9 @@ use super::{Anchor, GROUP_BYTES, HEADER, PREFIX, Section, StreamId, StreamRow, h
 const VERSION: u8 = 1;
 const WHAT: &str = "stream row";
 
+/// The top bit of a header's revision. Every release keeps it, because revisions join to the higher.
+const COPIED: u64 = 1 << 63;
+
 fn encode(write: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     let mut out = Vec::with_capacity(64);
     out.push(VERSION);
@@ -72,6 +75,18 @@ pub struct Header {
 }
 
 impl Header {
+    /// Whether a copy or restore has written entries of another origin. An origin's own entries may
+    /// then be in flight to it.
+    #[must_use]
+    pub const fn is_copied(&self) -> bool {
+        self.revision & COPIED != 0
+    }
+
+    /// See [`Self::is_copied`].
+    pub const fn mark_copied(&mut self) {
+        self.revision |= COPIED;
+    }
+
     /// The number of entries that were ever added.
     #[must_use]
     pub fn added(&self) -> u64 {

@@ -30,9 +30,7 @@ pub(super) async fn undelivered(
     group: &mut Group,
     most: Limits,
 ) -> Result<(Vec<Entry>, bool)> {
-    // A copy or restore in another datacenter writes this origin's entries too, before the groups.
-    let has_own = stream.is_complete || !stream.is_early(Group::position(&group.name)).await?;
-    let has_arrived = |origin| stream.is_complete || has_own && origin == stream.writer.origin;
+    let has_arrived = |origin| stream.is_complete || stream.is_local(origin);
     let mut delivery = Delivery::new(group, &stream.header, has_arrived);
     let mut rows = stream.rows(Entry::range(&ALL), most.expected);
     let (mut entries, mut bytes, mut read, mut read_bytes) = (Vec::new(), 0, 0, 0);

@@ -231,7 +231,7 @@ impl StreamRead {
         for entry in stream.page(above(start), self.count, false).await? {
             let mut others = stream.header.appended.iter().filter(|it| *it.0 != entry.origin);
             if entry.previous > reached
-                && entry.origin != stream.writer.origin
+                && !stream.is_local(entry.origin)
                 && others.all(|(_, it)| it.last < entry.id)
                 && stream.is_early(entry.position()).await?
             {

@@ -115,7 +115,12 @@ impl<'a> Stream<'a> {
         Ok(self.access(StreamAccess::Get(position)).await?.rows.pop())
     }
 
-    /// Whether an entry, delivery or group has overtaken a write that its writer had.
+    /// Whether all entries of an origin were written here, so that none can be in flight.
+    pub(super) fn is_local(&self, origin: u32) -> bool {
+        origin == self.writer.origin && !self.header.is_copied()
+    }
+
+    /// Whether an entry or delivery has overtaken a write that its writer had.
     pub(super) async fn is_early(&self, position: Bytes) -> Result<bool> {
         Ok(self.access(StreamAccess::Get(position)).await?.length > 0)
     }

@@ -150,6 +150,17 @@ fn a_datacenter_waits_for_its_own_entries_if_another_has_moved_them() {
 }
 
 #[test]
+fn a_group_that_is_created_on_a_half_arrived_copy_skips_nothing() {
+    let mut world = after("XADD old 1 f v;XADD old 2 f v");
+    world.each(EU, "RENAME old s;XADD s 3 f v");
+    world.dcs[US].receive_newest();
+    world.each(US, CREATE);
+    assert_eq!(world.run(US, READ), "s 3-0 f v");
+    world.heal();
+    assert_eq!(world.run(US, READ), "s 1-0 f v 2-0 f v");
+}
+
+#[test]
 fn xread_waits_for_an_overtaken_entry_but_not_for_a_trimmed_one() {
     let mut world = after("XADD s 1 f v;XADD s MAXLEN 1 2 f v");
     world.each(US, "XADD s 3 f v;XADD s 4 f v");
