@@ -1,8 +1,9 @@
 //! Counters across datacenters, and the space of deleted and expired keys, at default intervals.
 
 use meridian_coordinator::message::ReplicaRequest;
+use meridian_crdt::typed::stream::{HEADER, Header, StreamId, subkey_at};
 use meridian_crdt::typed::{Element, Kind, Operation};
-use meridian_service::{Change, KeyPart, ReadKey, Shows, Step};
+use meridian_service::{Change, KeyPart, ListCommand, ListOperation, ReadKey, Shows, Step};
 use meridian_store::Verifying;
 use meridian_types::ConsistencyLevel::{All, LocalQuorum};
 use meridian_types::{RowName, VnodeId};
@@ -456,4 +457,29 @@ fn the_increments_of_retired_incarnations_are_folded() {
     keys.0.world.pass(10 * MINUTE_MS);
     assert!(bytes(&keys) * 2 < before, "{} of {before} bytes are left", bytes(&keys));
     assert_eq!(keys.shown("n"), "60");
+}
+
+#[test]
+fn a_deleted_stream_header_stays_until_the_entries_are_gone() {
+    let keys = Keys::collecting_in_two_dcs();
+    *keys.0.world.island.lock() = [NodeId(FAR)].into();
+    for node in [1, FAR] {
+        let entry = Header::default().append(node, StreamId(1), vec!["f".into(), "v".into()]);
+        let restore = ListOperation::Restore { elements: vec![entry.to_row()] };
+        let write = ListCommand::new("s".into(), restore).into_transaction(sets(), LocalQuorum);
+        let context = CallContext { id: RequestId(Uuid::nil()), timeout: Duration::from_secs(1) };
+        let node = Arc::clone(&keys.0.nodes[&NodeId(node)]);
+        keys.0.world.run(async move { node.transact(context, write).await }).unwrap();
+    }
+    keys.run(1, "s", [of_key(Operation::Clear)]);
+    keys.0.world.island.lock().clear();
+    keys.0.world.pass(MINUTE_MS);
+    // Each node keeps the head row, the header and the concurrent entry.
+    keys.shrinks_to(4 * 3, || ());
+    let store = keys.0.nodes[&NodeId(1)].store();
+    let table = store.catalog().table(&sets()).cloned().unwrap();
+    let header = store.row_key(&table, RowName::join(b"s", &subkey_at(&HEADER)));
+    assert_eq!(store.read(&header).unwrap().row.entries().len(), 2);
+    keys.run(1, "s", [of_key(Operation::Clear)]);
+    keys.shrinks_to(0, || ());
 }

@@ -3,6 +3,7 @@
 
 mod expired;
 mod items;
+mod streams;
 
 use bytes::Bytes;
 use meridian_crdt::typed::items::Position;
@@ -104,8 +105,13 @@ impl<'a> TypedPass<'a> {
         self.leave_heads(Some(stored), done)?;
         let subkey = self.table.subkey(stored)?.unwrap_or(Subkey::head(None));
         let reclaim = self.judge(&subkey, (stored, row), cleared)?;
+        let is_dead =
+            || reclaim != Reclaim::Keep || row.entries().iter().any(|it| cleared.hides(it));
+        let is_needed =
+            streams::is_header(&subkey) && is_dead() && self.may_have_entries(stored, row)?;
+        let reclaim = if is_needed { Reclaim::Wait } else { reclaim };
         let outcome = match self.apply(reclaim, (stored, row), done)? {
-            Outcome::Stays => {
+            Outcome::Stays if !is_needed => {
                 let (pass, done) = ((self.table, self.part, self.judged), &mut done.collected);
                 self.collector.collect_entries(pass, (stored, row), cleared, done)?
             }
