@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use indicatif::{HumanBytes, HumanDuration, ProgressBar, ProgressStyle};
 use meridian_service::{
     ChangeLayout, LayoutEdit, LayoutFlow, LayoutProgress, LayoutStep, LayoutView, NewNode,
-    NodeShare, Outcome, Request,
+    NodeShare, Outcome, Request, RequestError,
 };
 use serde_json::{Value, json};
 
@@ -27,6 +27,10 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 
 /// Questions in a row that may go unanswered: the change goes on by itself, and nodes are busy with it.
 const MAX_UNANSWERED: u32 = 20;
+
+const NO_MAJORITY: &str = "changing a replication factor needs more than half of the datacenters and \
+    nodes. Start the missing nodes or, if a datacenter is lost for good, run `meridian layout \
+    remove-datacenter --dead` for it first";
 
 #[derive(Debug, Args)]
 pub(super) struct LayoutArgs {
@@ -238,9 +242,14 @@ pub(super) async fn layout(args: LayoutArgs, output: Output) -> Result<(), Failu
         how;
     let session = connect.open().await?;
     let step = if commit { LayoutStep::Commit } else { LayoutStep::Plan };
+    let is_factor = matches!(edit, LayoutEdit::Replicas { .. });
     let mut change = ChangeLayout { datacenter, edits: vec![edit], gone, step };
     describe_new_node(&session, &mut change, is_new_datacenter, output).await?;
-    let mut view = ask(&session, change).await?;
+    let mut view = ask(&session, change).await.inspect_err(|failure| {
+        if is_factor && matches!(failure, Failure::Request(RequestError::Unavailable { .. })) {
+            output.note(NO_MAJORITY);
+        }
+    })?;
     if wait {
         wait_for_end(&session, &mut view, wait_timeout, output).await?;
     }
