@@ -200,8 +200,7 @@ fn version_1_is_stable_and_damage_is_detected() {
     let entry = delete(&replica, 1, 19).pop().unwrap().1.entry;
     let fixture: &[u8] =
         b"\x01\x01\x02\0\x01\x02\0\x13\x0e\x01\x01\x01\0\0\0\0\0\0\0\x01\x01\0\x13";
-    let log: &[u8] = b"\x03\x16\x02\x31\x28\xe7\x51\x54\x9f\x8e\
-        \x01\x02\0\x11\x03\0\x12\0\x02\x01\0\x02\x01\0\0\x02\x01\0\x02\x01\0";
+    let log: &[u8] = include_bytes!("trim-log-version-1.bin");
     assert_eq!(entry.value, Some([fixture, log].concat().into()));
     let trimmed = |parts: &[&[u8]]| {
         let row =

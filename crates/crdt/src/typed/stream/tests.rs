@@ -56,7 +56,7 @@ fn progress_names_its_anchor_in_cursors_that_the_last_one_overrides() {
     let anchor = Anchor::from_ids(&[(1, 2), (3, 4), (5, 0)].map(|(a, b)| StreamId::new(a, b)));
     let (anchors, group) = (Vec::from_iter(anchor), Group::decode(&rows()[2].1).unwrap());
     let value = group.encode_with_anchors(&anchors);
-    assert_eq!(value[9..], [0, 1, 2, 0, 3, 4, 0, 5, 0, 0, 0, 0, 7, 5, 6]);
+    assert_eq!(value, include_bytes!("progress-version-1.bin")[..]);
     assert_eq!(Group::decode_with_anchors(&value), Ok((group, anchors)));
     assert!(Group::decode(&value.slice(..15)).is_err());
 }
