@@ -356,6 +356,11 @@ impl Client {
         self.ops += 1;
         for number in 0..MAX_ATTEMPTS {
             let attempt = Attempt { op, number };
+            if number == 1
+                && let Doing::Write(Wanted { key, write, kind: WriteKind::Add(_), .. }) = doing
+            {
+                self.all.record.note_retried(*key, *write);
+            }
             let said = self.attempt(attempt, doing, level).await;
             let again = said.as_ref().is_none_or(|said| said.retryable);
             if said.is_none() && matches!(doing, Doing::Register(_)) {

@@ -47,6 +47,8 @@ struct Inner {
     /// The typed write of each request. A node that has not met every other one yet sends some
     /// deltas without their write ID, as in a rolling upgrade.
     requests: BTreeMap<RequestId, WriteName>,
+    /// The increments that clients have retried, by row.
+    retried: BTreeMap<Key, BTreeSet<WriteName>>,
 }
 
 /// What was seen of a write of an atomic batch under one of its dots.
@@ -105,6 +107,20 @@ impl Record {
     /// Notes the request that carries a write to a typed key.
     pub(crate) fn begin_typed(&self, request: RequestId, write: WriteName) {
         self.inner.lock().requests.insert(request, write);
+    }
+
+    pub(crate) fn note_retried(&self, key: Key, write: WriteName) {
+        self.inner.lock().retried.entry(key).or_default().insert(write);
+    }
+
+    pub(crate) fn retried(&self, key: Key) -> BTreeSet<WriteName> {
+        self.inner.lock().retried.get(&key).cloned().unwrap_or_default()
+    }
+
+    /// Reports a delta that has reached another replica, unless it was seen on the wire.
+    pub(crate) fn found_replicated(&self, key: Key, write: WriteName, delta: &Delta) {
+        let (at, context) = (self.agenda.now(), Some(delta.context.clone()));
+        self.inner.lock().mint(at, key, Some(write), &delta.entry, context);
     }
 
     /// An atomic batch with these writes is asked for.

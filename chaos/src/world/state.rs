@@ -8,11 +8,14 @@ use meridian_crdt::typed::{Head, Mask};
 use meridian_crdt::{Actor, VnodeClock};
 use meridian_runtime::Node;
 use meridian_service::{AcceptLoss, CallContext, Request, Service};
+use meridian_store::KnownWrite;
 use meridian_types::{KeyspaceId, NodeId, ReadClass, RequestId, RowKey, VnodeId, VnodeKind};
 
 use super::World;
 use super::machine::Up;
-use crate::history::{Backlog, Final, HintTally, KeyRow, ReplicaState, Sample, VnodeState, What};
+use crate::history::{
+    Backlog, Final, HintTally, Key, KeyRow, ReplicaState, Sample, VnodeState, What,
+};
 use crate::sim::NodeClock;
 
 /// How long an operator waits for an answer.
@@ -69,6 +72,29 @@ impl World {
         Final { at, wall: NodeClock::default().wall(at), replicas }
     }
 
+    /// Reports the deltas that a replica minted for retried increments. One that spreads only by
+    /// anti-entropy is in no replica write, and the next increment replaces its entry.
+    fn find_retried(&self, up: &Up, place: (KeyspaceId, VnodeId), key: Key) {
+        let store = up.node.store();
+        for write in self.record.retried(key) {
+            let table = store.table(key.table);
+            let known =
+                table.and_then(|it| store.remembered_write(&it, &key.to_bytes(), write.write_id()));
+            let Some(KnownWrite::Group(group)) = known else { continue };
+            for (_, delta) in group.deltas.iter().filter(|(row, _)| row.key == key.name()) {
+                let dot = delta.entry.dot;
+                let has_received = |(node, other): (NodeId, &Up)| {
+                    node != dot.actor.node
+                        && store_clock(other, self.cluster.place_on(&other.node, place))
+                            .contains(dot)
+                };
+                if dot.actor == store.actor() && self.holders(place).any(has_received) {
+                    self.record.found_replicated(key, write, delta);
+                }
+            }
+        }
+    }
+
     /// Clock and rows of a vnode, of one instant; `None` where a row cannot be read.
     fn vnode_state(&self, up: &Up, place: (KeyspaceId, VnodeId)) -> Option<VnodeState> {
         let (keyspace, vnode) = self.cluster.place_on(&up.node, place);
@@ -78,6 +104,7 @@ impl World {
         for &key in self.cluster.vnodes.get(&place).into_iter().flatten() {
             let row = RowKey { keyspace, table: key.table, vnode, key: key.name() };
             let mut row = store.read(&row).ok()?.row;
+            self.find_retried(up, place, key);
             for entry in row.entries() {
                 self.record.found(key, entry);
             }

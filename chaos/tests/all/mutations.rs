@@ -68,6 +68,12 @@ impl Search {
     }
 }
 
+/// One attempt's delta is never seen on the wire.
+#[test]
+fn an_increment_that_a_retry_applied_twice_is_counted_twice() {
+    assert_eq!(run(&case(&Search::aimed("additions").scenario, 2)).verdict, Verdict::Pass);
+}
+
 /// A test for each scenario, so that its mutations share their intact runs.
 macro_rules! caught {
     ($($source:ident $name:ident {

@@ -253,6 +253,19 @@ impl Store {
         self.reserver().unreserve((keyspace, vnode), dots)
     }
 
+    /// For the simulator: what this replica remembers of a write. Unlike a retry, it expires nothing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn remembered_write(
+        &self,
+        table: &TableDef,
+        key: &[u8],
+        id: WriteId,
+    ) -> Option<crate::KnownWrite> {
+        let name = (id, table.id, self.owners.tables.token(key));
+        self.owners.minter.write_ids().find_any(name, Millis(0))
+    }
+
     /// Whether this replica remembers a write to the key with this write ID.
     #[must_use]
     pub fn knows_write(&self, table: &TableDef, key: &[u8], id: WriteId, now: Millis) -> bool {
