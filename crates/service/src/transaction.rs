@@ -204,6 +204,13 @@ pub trait Interpreter: Send + Sync + 'static {
         commands: &Bytes,
         slot: &mut dyn Slot,
     ) -> Result<Bytes, RequestError>;
+
+    /// Whether the commands use only [`Transaction::keys`]. Otherwise they conflict with every
+    /// transaction in the slots of those keys.
+    #[doc(hidden)]
+    fn declares_all_keys(&self, _commands: &Bytes) -> bool {
+        false
+    }
 }
 
 /// The error of a service that cannot run transactions.

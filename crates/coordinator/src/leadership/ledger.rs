@@ -62,7 +62,7 @@ impl DotRange {
     }
 }
 
-/// Keeps other commands off the slots of a staged part, whichever replica leads.
+/// Keeps other commands off the keys of a staged part, whichever replica leads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotHold {
     /// Identifies the hold. A later attempt to stage the part has a higher ticket.
@@ -75,14 +75,17 @@ pub struct SlotHold {
     pub holders: Vec<NodeId>,
     /// The table.
     pub table: TableId,
-    /// The token of one key in each held slot.
+    /// The token of one key in each of the part's slots, ascending.
     pub tokens: Vec<Token>,
+    /// [`Token::high`] of each held key, ascending. If it is empty, the whole slots are held.
+    /// Release 0.1.1 drops it, which only widens the hold.
+    pub keys: Vec<u64>,
     /// The reserved dots, if the part writes.
     pub dots: Option<DotRange>,
 }
 
 impl SlotHold {
-    /// What a hold on this token covers: its hash slot, or only the key if there are no slots.
+    /// The hash slot of a token, or the token itself if there are no slots.
     #[must_use]
     pub fn slot_of(partitioner: Partitioner, token: Token) -> u128 {
         if partitioner == Partitioner::SlotMurmur3 { token.slot().into() } else { token.0 }
@@ -91,8 +94,15 @@ impl SlotHold {
     /// Whether the hold covers the key with this token.
     #[must_use]
     pub fn covers(&self, partitioner: Partitioner, table: TableId, token: Token) -> bool {
-        let slot = Self::slot_of(partitioner, token);
-        self.table == table && self.tokens.iter().any(|it| Self::slot_of(partitioner, *it) == slot)
+        self.is_in_slot(partitioner, table, token)
+            && (self.keys.is_empty() || self.keys.binary_search(&token.high()).is_ok())
+    }
+
+    /// Whether the hold covers any key in the slot of this token.
+    #[must_use]
+    pub fn is_in_slot(&self, partitioner: Partitioner, table: TableId, token: Token) -> bool {
+        let slot_of = |token: &Token| Self::slot_of(partitioner, *token);
+        self.table == table && self.tokens.binary_search_by_key(&slot_of(&token), slot_of).is_ok()
     }
 }
 

@@ -47,6 +47,13 @@ impl Interpreter for RedisInterpreter {
         };
         Ok(program::encode_output(&output))
     }
+
+    /// A script computes its keys, and a list of calls declares only its first.
+    fn declares_all_keys(&self, commands: &Bytes) -> bool {
+        program::decode(commands.clone()).is_some_and(|Decoded { job, lists, .. }| {
+            job != Job::Calls && lists.iter().all(|words| ScriptCall::decode(words).is_none())
+        })
+    }
 }
 
 /// The keys of a running transaction.
@@ -240,6 +247,22 @@ mod tests {
         let nothing = Ok(Outcome::Changed(ChangeOutcome::default()));
         let replies = run(&["ZMPOP 2 a b MIN"], vec![nothing, Err(Mistyped::OtherKind.into())]);
         assert!(replies.unwrap()[0].starts_with(b"-WRONGTYPE"));
+    }
+
+    #[test]
+    fn scripts_and_calls_may_use_undeclared_keys() {
+        let shared = Arc::new(Shared::new(Arc::default(), ScriptMetrics::default()));
+        let declares = |job, last: &[&str]| {
+            let mut writer = program::Writer::new(job, 0);
+            writer.push(&["GET", "a"]);
+            writer.push(last);
+            let Program::Commands(commands) = writer.finish() else { panic!("no commands") };
+            RedisInterpreter(Arc::clone(&shared)).declares_all_keys(&commands)
+        };
+        let job = Job::Commands(Protocol::Resp2);
+        assert!(declares(job, &["INCR", "a"]));
+        assert!(!declares(job, &["", "\0\0\0", "", "return 1", "0"]));
+        assert!(!declares(Job::Calls, &["INCR", "a"]));
     }
 
     #[test]

@@ -137,6 +137,7 @@ impl From<&VnodeVote> for v1::GroupVote {
             holders: hold.holders.iter().map(|node| node.0).collect(),
             table: hold.table.0,
             tokens: hold.tokens.iter().map(|token| token.0.into()).collect(),
+            keys: hold.keys.clone(),
             dots: hold.dots.map(Into::into),
         });
         Self {
@@ -171,6 +172,7 @@ impl TryFrom<v1::GroupVote> for VnodeVote {
                 holders: hold.holders.into_iter().map(NodeId).collect(),
                 table: TableId(hold.table),
                 tokens: hold.tokens.into_iter().map(|token| Token(token.into())).collect(),
+                keys: hold.keys,
                 dots: dot_range(hold.dots)?,
             })
         });
@@ -256,7 +258,7 @@ impl TryFrom<v1::GroupProposal> for Proposal {
 mod tests {
     use meridian_crdt::{Actor, Context, Dot, Entry};
     use meridian_service::Results;
-    use meridian_types::{BatchId, Incarnation, WriteId};
+    use meridian_types::{BatchId, Incarnation, Partitioner, WriteId};
 
     use super::*;
     use crate::records::{from_base64, to_base64};
@@ -278,6 +280,7 @@ mod tests {
             holders: vec![node],
             table,
             tokens: vec![Token(10)],
+            keys: Vec::new(),
             dots: DotRange::of(&writes),
         };
         let results = Some(Results::Replies(key.clone()));
@@ -289,6 +292,22 @@ mod tests {
         let ballot = Ballot { term: Term { number: 14, leader: node }, index: 15 };
         let vote = VnodeVote { ballot, pending: Some([group].into()), state };
         VnodeAcceptor { promised: Term { number: 16, leader: node }, vote }
+    }
+
+    #[test]
+    fn a_hold_that_loses_its_keys_covers_their_slots() {
+        let (mut vote, partitioner) = (acceptor().vote, Partitioner::SlotMurmur3);
+        let tokens = ["{a}1", "{a}2", "{b}1"].map(|key| partitioner.token(key.as_bytes()));
+        let hold = &mut vote.state.holds[0];
+        (hold.tokens, hold.keys) = (vec![tokens[0]], vec![tokens[0].high()]);
+        let covered = |sent: v1::GroupVote| {
+            let hold = VnodeVote::try_from(sent).unwrap().state.holds.remove(0);
+            tokens.map(|token| hold.covers(partitioner, hold.table, token))
+        };
+        let mut sent = v1::GroupVote::from(&vote);
+        assert_eq!(covered(sent.clone()), [true, false, false]);
+        sent.holds[0].keys.clear();
+        assert_eq!(covered(sent), [true, true, false]);
     }
 
     #[test]

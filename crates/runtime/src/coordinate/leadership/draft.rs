@@ -12,7 +12,7 @@ use meridian_store::{StagedFor, Store};
 use meridian_types::{ConflictPolicy, Mutation, Partitioner, RowKey, RowName, WriteId, broken};
 
 use super::job::{Job, Work, command_of, refused};
-use crate::replica::{Attempt, Evaluated, Evaluator, Voter, keys_of, reply_lost};
+use crate::replica::{Attempt, Evaluated, Evaluator, Footprint, Voter, keys_of, reply_lost};
 
 /// The most commands in one proposal.
 const MAX_BATCH: usize = 64;
@@ -22,6 +22,10 @@ const MAX_REPLY_BYTES: usize = 16 << 20;
 
 /// The most holds in one vnode. Further parts wait.
 const MAX_HOLDS: usize = 1_024;
+
+/// The most keys that a vnode's holds list, since every proposal carries them. Further parts hold
+/// whole slots.
+const MAX_HELD_KEYS: usize = 4_096;
 
 /// The largest value of a part that shares its proposal.
 const SMALL_PART_BYTES: usize = 4 << 10;
@@ -56,7 +60,7 @@ impl Draft<'_, '_> {
                 ..self.answer(job, outcome)
             }]));
         }
-        if let Some(held) = self.blocker(job, transaction) {
+        if let Some(held) = self.blocker(job, transaction, None) {
             return Ok(held);
         }
         let mut batch = vec![transaction];
@@ -138,7 +142,7 @@ impl Draft<'_, '_> {
         let fits = std::sync::Arc::ptr_eq(&first.table, &next.table)
             && first.permit.term == next.permit.term
             && transaction.watched.is_empty();
-        (is_new && fits && self.blocker(next, transaction).is_none()).then_some(transaction)
+        (is_new && fits && self.blocker(next, transaction, None).is_none()).then_some(transaction)
     }
 
     fn earlier(&self, job: &Job, transaction: &Transaction) -> impl Iterator<Item = Earlier> {
@@ -169,18 +173,34 @@ impl Draft<'_, '_> {
             .then(|| Err(reply_lost(transaction.consistency)))
     }
 
-    fn covers(&self, hold: &SlotHold, job: &Job, transaction: &Transaction) -> bool {
-        let mut tokens = keys_of(transaction).map(|key| self.partitioner.token(key));
-        tokens.any(|token| {
-            hold.covers(self.partitioner, job.table.def.id, token)
-                && (job.table.is_typed() || hold.tokens.contains(&token))
-        })
+    /// Whether a replicated hold is in the way. `part` is the footprint of a part to be staged.
+    fn is_held(&self, job: &Job, transaction: &Transaction, part: Option<&Footprint>) -> bool {
+        let (holds, table) = (&self.ledger.holds, job.table.def.id);
+        if holds.is_empty() || broken(Mutation::IgnoreSlotHolds) {
+            return false;
+        }
+        // Two plain parts of a transaction may share a slot, even if their holds list no keys.
+        if !job.table.is_typed() {
+            let mut tokens = keys_of(transaction).map(|key| self.partitioner.token(key));
+            return tokens.any(|token| {
+                holds.iter().any(|it| it.table == table && it.tokens.contains(&token))
+            });
+        }
+        let conflicts = |own: &Footprint| holds.iter().any(|hold| own.conflicts_with(hold));
+        match part {
+            Some(part) => conflicts(part),
+            None => conflicts(&self.evaluator.holds().footprint(table, transaction)),
+        }
     }
 
-    fn blocker(&mut self, job: &Job, transaction: &Transaction) -> Option<Attempt<Vec<Evaluated>>> {
-        if self.ledger.holds.iter().any(|hold| self.covers(hold, job, transaction))
-            && !broken(Mutation::IgnoreSlotHolds)
-        {
+    fn blocker(
+        &mut self,
+        job: &Job,
+        transaction: &Transaction,
+        part: Option<&Footprint>,
+    ) -> Option<Attempt<Vec<Evaluated>>> {
+        if self.is_held(job, transaction, part) {
+            self.evaluator.holds().note_waiting(&job.table, transaction);
             return Some(Attempt::Held(self.voter.release()));
         }
         self.evaluator.holds().blocker(&job.table, transaction).map(Attempt::Held)
@@ -198,7 +218,8 @@ impl Draft<'_, '_> {
             // A dot that stays reserved is given up later, after an inquiry.
             drop(self.store.release_dot(keyspace, vnode, dot));
         }
-        if let Some(held) = self.blocker(job, transaction) {
+        let footprint = self.evaluator.holds().footprint_of_part(&job.table, transaction);
+        if let Some(held) = self.blocker(job, transaction, Some(&footprint)) {
             return Ok(held);
         }
         if self.ledger.holds.len() >= MAX_HOLDS {
@@ -211,7 +232,16 @@ impl Draft<'_, '_> {
             self.evaluator.stage(&job.table, transaction, (job.permit.epoch, owner), 0)?;
         if let Attempt::Done(Evaluated { outcome: Ok(_), group, retried, .. }) = &attempt {
             let dots = DotRange::of(group).filter(|_| !retried);
-            self.ledger.holds.push(SlotHold { dots, ..hold.clone() });
+            let listed: usize = self.ledger.holds.iter().map(|it| it.keys.len()).sum();
+            let mut keys = Vec::new();
+            if !footprint.has_whole_slots && listed + footprint.tokens.len() <= MAX_HELD_KEYS {
+                keys.extend(footprint.tokens.iter().map(|token| token.high()));
+            }
+            debug_assert!(
+                hold.tokens.is_sorted() && keys.is_sorted(),
+                "holds are searched by bisection"
+            );
+            self.ledger.holds.push(SlotHold { dots, keys, ..hold.clone() });
         }
         Ok(attempt.map(|done| vec![done]))
     }

@@ -81,6 +81,8 @@ impl ReplicatedParts {
                 holders,
                 table: table.def.id,
                 tokens,
+                // The leader chooses them when it stages the part.
+                keys: Vec::new(),
                 dots: None,
             },
         )

@@ -1,28 +1,40 @@
 //! The keys that staged parts hold on this node alone, below the quorum levels.
 //!
-//! A hold covers whole slots, because a script can use keys of its slot that it has not declared.
+//! At every level, parts on different keys of a slot may overlap without end, and would starve a
+//! transaction that needs several of them. While one waits, its slot is *contended*, and new parts
+//! take it whole.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use bytes::Bytes;
 use meridian_coordinator::leadership::SlotHold;
 use meridian_service::Transaction;
 use meridian_types::{Partitioner, TableId, Token};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use super::footprint::Footprint;
+use super::interpreters::Interpreters;
 use crate::cluster::TableRef;
+use crate::env::Env;
 
-/// A table and a hash slot, or a key's token if the partitioner has no slots.
-type HeldSlot = (TableId, u128);
+/// How long a slot stays contended, in milliseconds. A waiting transaction tries again sooner.
+const CONTENDED_MS: u64 = 250;
+
+/// Slots share this many marks of contention.
+const MARKS: usize = 1_024;
+
+/// A table, a slot and a key's token; `None` stands for the whole slot.
+type HeldKey = (TableId, u128, Option<Token>);
 
 /// The held keys of this node. A transaction on a typed table checks them under its vnode's lock.
-#[derive(Debug)]
 pub(crate) struct KeyHolds {
+    env: Arc<Env>,
     partitioner: Partitioner,
-    slots: Mutex<BTreeMap<HeldSlot, Release>>,
+    interpreters: Arc<Interpreters>,
+    keys: Mutex<BTreeMap<HeldKey, Release>>,
+    contended_until: Vec<AtomicU64>,
     /// The number of holds. It is usually zero, and then no transaction needs the lock.
     count: AtomicUsize,
     abandoned: AtomicU64,
@@ -48,35 +60,56 @@ impl Release {
 }
 
 /// Holds the keys of one part until it is dropped.
-#[derive(Debug)]
 pub(crate) struct Hold {
     holds: Arc<KeyHolds>,
-    slots: Vec<HeldSlot>,
+    keys: Vec<HeldKey>,
     release: Release,
     /// Whether the part's deltas may still be applied after the hold has ended.
     pub(crate) is_in_doubt: bool,
 }
 
-/// What a hold on a key covers. A typed program can use any key of its slot, whereas a part on
+/// The most that a hold on a key covers. A script can use any key of its slot, whereas a part on
 /// another table has one key, so that two parts of a transaction may share a slot.
 pub(crate) fn held_unit(table: &TableRef, partitioner: Partitioner, token: Token) -> u128 {
     if table.is_typed() { SlotHold::slot_of(partitioner, token) } else { token.0 }
 }
 
-/// The keys that a transaction declares or watches.
-pub(crate) fn keys_of(transaction: &Transaction) -> impl Iterator<Item = &Bytes> {
-    let watched = transaction.watched.iter().map(|(key, _)| key);
-    transaction.keys.iter().chain(watched)
-}
-
 impl KeyHolds {
-    pub(crate) fn new(partitioner: Partitioner) -> Self {
-        let (slots, count, abandoned) = Default::default();
-        Self { partitioner, slots, count, abandoned }
+    pub(super) fn new(
+        env: Arc<Env>,
+        partitioner: Partitioner,
+        interpreters: Arc<Interpreters>,
+    ) -> Self {
+        let (keys, count, abandoned) = Default::default();
+        let contended_until = (0..MARKS).map(|_| AtomicU64::new(0)).collect();
+        Self { env, partitioner, interpreters, keys, contended_until, count, abandoned }
     }
 
-    fn slot_of(&self, table: &TableRef, key: &[u8]) -> HeldSlot {
-        (table.def.id, held_unit(table, self.partitioner, self.partitioner.token(key)))
+    pub(crate) fn footprint(&self, table: TableId, transaction: &Transaction) -> Footprint {
+        Footprint::new(self.partitioner, (table, transaction), &*self.interpreters)
+    }
+
+    /// What a new part must wait for, and then hold.
+    pub(crate) fn footprint_of_part(&self, table: &TableRef, part: &Transaction) -> Footprint {
+        let (mut footprint, now) = (self.footprint(table.def.id, part), self.env.now().0);
+        let is_contended = |token: &Token| self.mark(*token).load(Ordering::Relaxed) > now;
+        footprint.has_whole_slots |= table.is_typed() && footprint.tokens.iter().any(is_contended);
+        footprint
+    }
+
+    /// Marks the slots of which a waiting transaction needs more than one key.
+    pub(crate) fn note_waiting(&self, table: &TableRef, transaction: &Transaction) {
+        let needed = self.footprint(table.def.id, transaction);
+        let until = self.env.now().plus(CONTENDED_MS).0;
+        for slot in needed.tokens.chunk_by(|a, b| needed.slot_of(*a) == needed.slot_of(*b)) {
+            if needed.has_whole_slots || slot.len() > 1 {
+                self.mark(slot[0]).store(until, Ordering::Relaxed);
+            }
+        }
+    }
+
+    fn mark(&self, token: Token) -> &AtomicU64 {
+        &self.contended_until[usize::from(token.slot()) % MARKS]
     }
 
     /// The hold for which a transaction must wait, if any.
@@ -84,8 +117,9 @@ impl KeyHolds {
         if self.count.load(Ordering::Acquire) == 0 {
             return None;
         }
-        let held = self.slots.lock();
-        keys_of(transaction).find_map(|key| held.get(&self.slot_of(table, key)).cloned())
+        let footprint = self.footprint(table.def.id, transaction);
+        let other = find_conflict(&self.keys.lock(), &footprint);
+        other.inspect(|_| self.note_waiting(table, transaction))
     }
 
     /// Holds all keys of a transaction, or returns the hold that is in the way.
@@ -94,15 +128,17 @@ impl KeyHolds {
         table: &TableRef,
         transaction: &Transaction,
     ) -> Result<Hold, Release> {
-        let slots = Vec::from_iter(keys_of(transaction).map(|key| self.slot_of(table, key)));
-        let mut held = self.slots.lock();
-        if let Some(other) = slots.iter().find_map(|slot| held.get(slot)) {
-            return Err(other.clone());
+        let footprint = self.footprint_of_part(table, transaction);
+        let mut held = self.keys.lock();
+        if let Some(other) = find_conflict(&held, &footprint) {
+            drop(held);
+            self.note_waiting(table, transaction);
+            return Err(other);
         }
-        let release = Release::new();
-        held.extend(slots.iter().map(|slot| (*slot, release.clone())));
+        let (keys, release) = (Vec::from_iter(held_keys(&footprint)), Release::new());
+        held.extend(keys.iter().map(|key| (*key, release.clone())));
         self.count.fetch_add(1, Ordering::Release);
-        Ok(Hold { holds: Arc::clone(self), slots, release, is_in_doubt: false })
+        Ok(Hold { holds: Arc::clone(self), keys, release, is_in_doubt: false })
     }
 
     /// The counter lane of staged increments; other increments use lane 0 or 1.
@@ -114,11 +150,25 @@ impl KeyHolds {
     }
 }
 
+fn held_keys(footprint: &Footprint) -> impl Iterator<Item = HeldKey> {
+    footprint.tokens.iter().map(|&token| {
+        (footprint.table, footprint.slot_of(token), (!footprint.has_whole_slots).then_some(token))
+    })
+}
+
+fn find_conflict(held: &BTreeMap<HeldKey, Release>, footprint: &Footprint) -> Option<Release> {
+    let conflict = held_keys(footprint).find_map(|key @ (table, slot, token)| match token {
+        Some(_) => held.get(&key).or_else(|| held.get(&(table, slot, None))),
+        None => held.range(key..=(table, slot, Some(Token(u128::MAX)))).next().map(|it| it.1),
+    });
+    conflict.cloned()
+}
+
 impl Drop for Hold {
     fn drop(&mut self) {
         self.holds.abandoned.fetch_add(self.is_in_doubt.into(), Ordering::Release);
-        let mut held = self.holds.slots.lock();
-        self.slots.iter().for_each(|slot| drop(held.remove(slot)));
+        let mut held = self.holds.keys.lock();
+        self.keys.iter().for_each(|key| drop(held.remove(key)));
         self.holds.count.fetch_sub(1, Ordering::Release);
         drop(held);
         self.release.end();

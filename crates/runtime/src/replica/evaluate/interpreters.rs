@@ -58,6 +58,11 @@ impl Interpreters {
 }
 
 impl Interpreter for Interpreters {
+    fn declares_all_keys(&self, commands: &Bytes) -> bool {
+        split(commands).is_some()
+            || self.listener.read().as_ref().is_some_and(|it| it.declares_all_keys(commands))
+    }
+
     fn run(
         &self,
         table: &TableName,

@@ -3,6 +3,7 @@
 //! The pure evaluator runs on a slot transaction of the store, under the vnode lock.
 
 mod bounded;
+mod footprint;
 mod holds;
 mod interpreters;
 mod items;
@@ -24,11 +25,14 @@ use meridian_service::{
     TransactionOutcome,
 };
 use meridian_store::{Commit, SlotKey, SlotWrite, Store};
-use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RowKey, TableName, VnodeId};
+use meridian_types::{
+    ConsistencyLevel, Epoch, Millis, ReadClass, RowKey, TableId, TableName, VnodeId,
+};
 
 pub(crate) use self::bounded::{give_program, reclaim_program};
+pub(crate) use self::footprint::{Footprint, keys_of};
 use self::holds::KeyHolds;
-pub(crate) use self::holds::{Hold, Release, held_unit, keys_of};
+pub(crate) use self::holds::{Hold, Release, held_unit};
 use self::interpreters::Interpreters;
 pub(crate) use self::interpreters::{RESTORE_ITEMS, data_program, is_on_items};
 pub(crate) use self::observed::Observed;
@@ -37,7 +41,7 @@ use self::shares::ShareRequests;
 pub(crate) use self::shares::{ShareRequest, has_settled_datacenters};
 use self::snapshot::SlotSnapshot;
 pub(crate) use self::trial::trial_of;
-use super::Replica;
+use super::{EarlierParts, Place, Replica};
 use crate::cluster::TableRef;
 use crate::env::Env;
 
@@ -108,14 +112,16 @@ pub(crate) struct Evaluator {
     store: Store,
     replica: Arc<Replica>,
     holds: Arc<KeyHolds>,
-    interpreters: Interpreters,
+    interpreters: Arc<Interpreters>,
     share_requests: ShareRequests,
 }
 
 impl Evaluator {
     pub(crate) fn new(env: Arc<Env>, store: Store, replica: Arc<Replica>) -> Self {
-        let holds = Arc::new(KeyHolds::new(replica.cluster.topology().partitioner()));
-        let interpreters = Interpreters::new(&env, &replica.cluster);
+        let interpreters = Arc::new(Interpreters::new(&env, &replica.cluster));
+        let partitioner = replica.cluster.topology().partitioner();
+        let holds =
+            Arc::new(KeyHolds::new(Arc::clone(&env), partitioner, Arc::clone(&interpreters)));
         Self { env, store, replica, holds, interpreters, share_requests: ShareRequests::default() }
     }
 
@@ -127,6 +133,18 @@ impl Evaluator {
     /// The keys that staged parts hold.
     pub(crate) const fn holds(&self) -> &Arc<KeyHolds> {
         &self.holds
+    }
+
+    /// The staged parts that a read-only transaction must wait for, if any.
+    pub(crate) fn parts_before(
+        &self,
+        place: Place,
+        (table, read): (TableId, &Transaction),
+        class: ReadClass,
+    ) -> Option<EarlierParts> {
+        let unapplied = &self.replica.unapplied;
+        let footprint = unapplied.has_any().then(|| self.holds.footprint(table, read))?;
+        unapplied.among(place..=place, class, |hold| footprint.conflicts_with(hold))
     }
 
     /// Installs the interpreter for [`meridian_service::Program::Commands`].
@@ -287,7 +305,7 @@ impl Evaluator {
             });
         }
         let mut evaluation = Evaluation::new(snapshot, settings);
-        let run = || evaluation.run_program(&transaction.program, Some(&self.interpreters));
+        let run = || evaluation.run_program(&transaction.program, Some(&*self.interpreters));
         let results = is_unchanged.then(run).transpose()?;
         let versioned = transaction.keys.iter().filter(|_| transaction.with_versions);
         let exist = versioned.map(|key| evaluation.exists(key)).collect::<Result<_, _>>()?;

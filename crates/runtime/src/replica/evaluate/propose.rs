@@ -70,7 +70,7 @@ impl Evaluator {
             let mut replied = 0;
             for transaction in [first].iter().chain(others) {
                 let results =
-                    match evaluation.run_program(&transaction.program, Some(&self.interpreters)) {
+                    match evaluation.run_program(&transaction.program, Some(&*self.interpreters)) {
                         Ok(results) => results,
                         Err(stop) if done.is_empty() => return Err(stop),
                         // A failed program may have left writes behind.

@@ -85,7 +85,7 @@ impl Evaluator {
                 let mut settings = self.settings((table, &trial.table), trial.consistency, now);
                 settings.is_trial = true;
                 stop = Evaluation::new(snapshot, settings)
-                    .run_program(&trial.program, Some(&self.interpreters))
+                    .run_program(&trial.program, Some(&*self.interpreters))
                     .err();
                 let entries = snapshot.read_entries.take().unwrap_or_default().into_inner().entries;
                 Ok(Attempt::Done(ProbeReply {

@@ -1,7 +1,7 @@
 //! The parts of transactions across slots whose writes this replica may still apply.
 //!
 //! A majority records each part before any part is applied. A quorum read that waits for the parts on
-//! its slot therefore sees the whole of every transaction of which an earlier read has seen something.
+//! its keys therefore sees the whole of every transaction of which an earlier read has seen something.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -26,7 +26,7 @@ pub(crate) struct UnappliedParts {
     has_any: AtomicBool,
 }
 
-/// The parts that a read found on its slot when it arrived. Later ones do not delay it.
+/// The parts that a read found on its keys when it arrived. Later ones do not delay it.
 pub(crate) struct EarlierParts(Arc<Env>, Vec<Release>);
 
 impl EarlierParts {
@@ -46,10 +46,14 @@ impl UnappliedParts {
         Self { env, partitioner, parts: Mutex::default(), has_any: AtomicBool::new(false) }
     }
 
+    pub(crate) fn has_any(&self) -> bool {
+        self.has_any.load(Ordering::Acquire)
+    }
+
     /// Follows a vnode's vote. The caller holds the vnode's voting lock.
     pub(super) fn update(&self, place: Place, vote: &VnodeVote) {
         let holds = &vote.state.holds;
-        if holds.is_empty() && !self.has_any.load(Ordering::Acquire) {
+        if holds.is_empty() && !self.has_any() {
             return;
         }
         // The proposal that applies a part has already dropped its hold.
@@ -90,7 +94,7 @@ impl UnappliedParts {
         class: ReadClass,
         is_read: impl Fn(&SlotHold) -> bool,
     ) -> Option<EarlierParts> {
-        if !self.has_any.load(Ordering::Acquire) || class == ReadClass::One || places.is_empty() {
+        if !self.has_any() || class == ReadClass::One || places.is_empty() {
             return None;
         }
         let all = self.parts.lock();
