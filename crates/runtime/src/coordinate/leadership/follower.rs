@@ -54,11 +54,7 @@ impl Follower {
         let (needs, trial) = (probe.needs.take(), probe.trial.take());
         let read = trial.as_ref().filter(|(_, it)| it.read_only && probe.term.is_none());
         let earlier = read.and_then(|(table, read)| {
-            self.replica.unapplied.before_read(
-                (keyspace, vnode),
-                (*table, read.keys.first()?),
-                class,
-            )
+            self.evaluator.parts_before((keyspace, vnode), (*table, read), class)
         });
         let answer = move |this: &Arc<Self>| {
             let admitted = this.replica.check_read(keyspace, vnode, epoch, class).and_then(|()| {

@@ -256,11 +256,10 @@ impl Leadership {
         let raised = |error| raised_read_error(read_level(level), read_at, error);
         let mut permit = self.plan(turn, ordering).map_err(raised)?;
         if ordering == Ordering::Unordered
-            && let Some(key) =
-                turn.transaction.filter(|it| it.read_only).and_then(|it| it.keys.first())
-            && let Some(parts) = self.replica.unapplied.before_read(
+            && let Some(read) = turn.transaction.filter(|it| it.read_only)
+            && let Some(parts) = self.evaluator.parts_before(
                 permit.place,
-                (turn.table.def.id, key),
+                (turn.table.def.id, read),
                 ReadClass::of(read_level(level)),
             )
             && !Box::pin(parts.wait(budget.deadline())).await
