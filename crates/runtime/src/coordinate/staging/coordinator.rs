@@ -19,6 +19,7 @@ use meridian_types::{ConsistencyLevel, Mutation, NodeId, broken};
 use meridian_wire::replica::PeerBody;
 use tokio::sync::{mpsc, oneshot};
 
+use super::merge::{MERGING_PROTOCOL, merge, split};
 use super::parts::{
     Earlier, Gate, Held, PartPlan, Revision, carry_over, check_replies, check_size, named_writes,
 };
@@ -91,14 +92,24 @@ impl StagedBatches {
         let (budget, level) = (Budget::new(&batch.call, self.env.now()), batch.level);
         let _running = self.batches.batchlog().coordinate(batch.plan.id, self.env.now());
         let Gate { precondition, revisions } = gate;
+        let mut counts = Vec::new();
+        // A gate refers to parts by their positions.
+        if precondition.is_none() && revisions.is_none() && self.cluster.all_speak(MERGING_PROTOCOL)
+        {
+            (parts, counts) = merge(parts, &self.store, &self.stager.evaluator);
+        }
+        let counts = counts.into_iter().chain(std::iter::repeat(1));
         let Some(held) = self.hold_all(&budget, &batch, &mut parts, revisions).await? else {
             return Ok(None);
         };
         let (writers, readers): (Vec<&Held>, Vec<&Held>) =
             held.iter().partition(|held| !held.part.group.is_empty());
         let mut done = BatchDone { writes: Vec::new() };
-        // One group is atomic without a log, but a precondition may have others ask the log about it.
-        let is_logged = (writers.len() > 1 && !broken(Mutation::CommitPartsUnlogged))
+        // A split of the ring may divide a merged part, so each of its slots counts.
+        let written = held.iter().zip(counts.clone()).filter(|(it, _)| !it.part.group.is_empty());
+        let slots: usize = written.map(|(_, count)| count).sum();
+        // One slot is atomic without a log, but a precondition may have others ask the log about it.
+        let is_logged = (slots > 1 && !broken(Mutation::CommitPartsUnlogged))
             || !batch.plan.writes.is_empty()
             || precondition.is_some();
         if let Some(check) = precondition {
@@ -124,7 +135,8 @@ impl StagedBatches {
                 error
             });
         }
-        Ok(Some((held.into_iter().map(|held| held.part).collect(), done)))
+        let staged = held.into_iter().zip(counts).flat_map(|(held, count)| split(held.part, count));
+        Ok(Some((staged.collect(), done)))
     }
 
     /// Stages the parts until all were held at one time. Returns `None` if a watched key has changed.

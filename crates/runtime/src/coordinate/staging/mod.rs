@@ -6,6 +6,7 @@
 
 mod commit;
 mod coordinator;
+mod merge;
 mod parts;
 mod replicated;
 mod resolver;

@@ -41,6 +41,9 @@ enum Leftover {
     Hold(Ticket),
 }
 
+/// A leftover that has waited long enough, with its hold if it is one.
+type Due = (Place, Leftover, Option<SlotHold>);
+
 /// Watches this replica's unsettled vnodes.
 pub(crate) struct HoldResolver {
     env: Arc<Env>,
@@ -51,7 +54,7 @@ pub(crate) struct HoldResolver {
     parts: Arc<ReplicatedParts>,
     /// When each was first seen or last tried; `None` during an attempt.
     waiting: Mutex<BTreeMap<(Place, Leftover), Option<Millis>>>,
-    permits: Arc<Semaphore>,
+    permits: Semaphore,
 }
 
 impl HoldResolver {
@@ -63,7 +66,7 @@ impl HoldResolver {
         pending: Arc<PendingWrites>,
         parts: Arc<ReplicatedParts>,
     ) -> Self {
-        let (waiting, permits) = (Mutex::default(), Arc::new(Semaphore::new(AT_ONCE)));
+        let (waiting, permits) = (Mutex::default(), Semaphore::new(AT_ONCE));
         Self { env, cluster, rpc, votes, pending, parts, waiting, permits }
     }
 
@@ -80,6 +83,7 @@ impl HoldResolver {
         let (unsettled, now, mut waiting) =
             (self.votes.unsettled(), self.env.now(), self.waiting.lock());
         let before = std::mem::take(&mut *waiting);
+        let mut due = BTreeMap::<_, Vec<Due>>::new();
         for (place, acceptor) in unsettled {
             let (vote, leads) = (acceptor.vote, acceptor.promised.leader == self.env.id());
             let is_open = vote.pending.is_some() || vote.state.holds.is_empty();
@@ -94,19 +98,43 @@ impl HoldResolver {
                     _ => FOLLOWER_WAIT_MS,
                 };
                 let mut since = before.get(&(place, leftover)).copied().unwrap_or(Some(now));
-                if since.is_some_and(|since| now.since(since) >= wait)
-                    && let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned()
-                {
-                    since = None;
-                    self.spawn(move |this| async move {
-                        this.settle(place, hold).await;
-                        this.waiting.lock().insert((place, leftover), Some(this.env.now()));
-                        drop(permit);
-                    });
+                if since.take_if(|since| now.since(*since) >= wait).is_some() {
+                    let transaction = hold.as_ref().map(|it| (it.batch, it.coordinator));
+                    due.entry(transaction).or_default().push((place, leftover, hold));
                 }
                 waiting.insert((place, leftover), since);
             }
         }
+        for (transaction, due) in due {
+            self.spawn(move |this| async move { this.settle_all(transaction, due).await });
+        }
+    }
+
+    /// A large transaction has a hold in every vnode, so its coordinator is asked once for all.
+    async fn settle_all(&self, transaction: Option<(BatchId, NodeId)>, due: Vec<Due>) {
+        let mut is_running = false;
+        if let Some((batch, coordinator)) = transaction {
+            let _permit = self.permits.acquire().await;
+            is_running = self.is_running(batch, coordinator).await;
+        }
+        let attempts = due.into_iter().map(|(place, leftover, hold)| async move {
+            if !is_running {
+                let _permit = self.permits.acquire().await;
+                if self.remains(place, leftover) {
+                    Box::pin(self.settle(place, hold)).await;
+                }
+            }
+            self.waiting.lock().insert((place, leftover), Some(self.env.now()));
+        });
+        FuturesUnordered::from_iter(attempts).collect::<()>().await;
+    }
+
+    /// Settling what has ended in the meantime would depose the leader for nothing.
+    fn remains(&self, place: Place, leftover: Leftover) -> bool {
+        self.votes.with(place, |voter| match leftover {
+            Leftover::Vote(_) => !voter.is_settled(),
+            Leftover::Hold(ticket) => voter.ledger().holds.iter().any(|it| it.ticket == ticket),
+        })
     }
 
     /// Any round decides a pending vote, so that needs only the release of no hold.
@@ -114,7 +142,7 @@ impl HoldResolver {
         let mut request = FinishRequest::release(place, Ticket(0));
         if let Some(hold) = hold {
             let outcome =
-                self.outcome(place, (hold.batch, hold.coordinator, &hold.holders), hold.dots);
+                self.logged_part(place, (hold.batch, hold.coordinator, &hold.holders), hold.dots);
             let Some(logged) = outcome.await else { return };
             (request.ticket, request.is_logged) = (hold.ticket, true);
             request.write_id = logged.first().and_then(|write| write.write_id);
@@ -134,18 +162,31 @@ impl HoldResolver {
     /// The deltas with which a staged part ends, or `None` while its transaction may still go either way.
     pub(crate) async fn outcome(
         &self,
+        place: Place,
+        (batch, coordinator, holders): (BatchId, NodeId, &[NodeId]),
+        dots: Option<DotRange>,
+    ) -> Option<Vec<NamedWrite>> {
+        if self.is_running(batch, coordinator).await {
+            return None;
+        }
+        self.logged_part(place, (batch, coordinator, holders), dots).await
+    }
+
+    async fn is_running(&self, batch: BatchId, coordinator: NodeId) -> bool {
+        let answer = self.ask(coordinator, Inquiry { batch, part: None }).await;
+        !matches!(answer, None | Some(ReplicaReply::Needed(false)))
+    }
+
+    /// As [`Self::outcome`], once the coordinator has finished or fallen silent.
+    async fn logged_part(
+        &self,
         (keyspace, vnode): Place,
         (batch, coordinator, holders): (BatchId, NodeId, &[NodeId]),
         dots: Option<DotRange>,
     ) -> Option<Vec<NamedWrite>> {
-        let inquiry = Inquiry { batch, part: None };
-        if !matches!(self.ask(coordinator, inquiry).await, None | Some(ReplicaReply::Needed(false)))
-        {
-            return None;
-        }
         // A coordinator commits only after it has found the holds of reading parts standing.
         let Some(dots) = dots else { return Some(Vec::new()) };
-        let inquiry = Inquiry { part: Some((keyspace, vnode, dots)), ..inquiry };
+        let inquiry = Inquiry { batch, part: Some((keyspace, vnode, dots)) };
         // The coordinator logs a batch only after another node has, if there is one.
         let matters = |node: &&NodeId| {
             !self.cluster.is_dead(**node)

@@ -64,7 +64,7 @@ pub(crate) struct Stager {
     pub(super) cluster: Arc<ClusterView>,
     pub(super) load: Arc<Load>,
     pub(super) replica: Arc<Replica>,
-    evaluator: Arc<Evaluator>,
+    pub(super) evaluator: Arc<Evaluator>,
     pub(super) write_coordinator: Arc<WriteCoordinator>,
     pub(super) leadership: Arc<Leadership>,
     pub(super) pending: Arc<PendingWrites>,

@@ -11,8 +11,8 @@ use meridian_wire::v1::{
 };
 use parking_lot::RwLock;
 
-use super::bounded;
 use super::items::ItemPrograms;
+use super::{bounded, merged};
 use crate::cluster::ClusterView;
 use crate::env::Env;
 
@@ -55,6 +55,21 @@ impl Interpreters {
     pub(super) fn set_listener(&self, interpreter: Arc<dyn Interpreter>) {
         *self.listener.write() = Some(interpreter);
     }
+
+    /// Whether these are a listener's commands that use only their declared keys.
+    pub(super) fn can_merge(&self, commands: &Bytes) -> bool {
+        split(commands).is_none() && self.declares_all_keys(commands)
+    }
+
+    fn run_listener(
+        &self,
+        table: &TableName,
+        commands: &Bytes,
+        slot: &mut dyn Slot,
+    ) -> Result<Bytes, RequestError> {
+        // A listener installs its interpreter while the node starts. Another replica can lead.
+        self.listener.read().as_ref().ok_or(RequestError::Stopping)?.run(table, commands, slot)
+    }
 }
 
 impl Interpreter for Interpreters {
@@ -78,15 +93,14 @@ impl Interpreter for Interpreters {
             Some((AddBoundedRequest::NAME, request)) => bounded::add(request, slot),
             Some((bounded::GIVE, request)) => bounded::give(request, slot),
             Some((bounded::RECLAIM, key)) => bounded::reclaim(&key, slot),
+            Some((merged::NAME, programs)) => {
+                merged::run(programs, |it| self.run_listener(table, it, slot))
+            }
             Some((operation, _)) => {
                 let why = format!("the leading replica does not support {operation}; upgrade it");
                 Err(RequestError::InvalidArgument { what: "operation", why })
             }
-            None => {
-                // A listener installs its interpreter while the node starts. Another replica can lead.
-                let listener = self.listener.read();
-                listener.as_ref().ok_or(RequestError::Stopping)?.run(table, commands, slot)
-            }
+            None => self.run_listener(table, commands, slot),
         }
     }
 }
