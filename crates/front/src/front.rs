@@ -446,7 +446,7 @@ impl Front {
     ) -> Result<(), RequestError> {
         let caller = &*self.current(caller);
         parts.iter().try_for_each(|part| permissions::check_transaction(caller, part))?;
-        check_count(self.limits().data.batch_keys, parts.len())?;
+        check_count(self.limits().data.block_commands(), parts.len())?;
         parts.iter().try_for_each(|part| check_transaction(self.limits(), part))
     }
 

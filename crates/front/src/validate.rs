@@ -94,7 +94,8 @@ pub(crate) fn check_transaction(
     limits: &DoorLimits,
     transaction: &Transaction,
 ) -> Result<(), RequestError> {
-    check_keys(limits, &transaction.keys)?;
+    check_count(transaction.program.max_keys(&limits.data), transaction.keys.len())?;
+    transaction.keys.iter().try_for_each(|key| limits.data.check_key(key))?;
     match &transaction.program {
         Program::Requests(requests) => requests.iter().try_for_each(|it| check(limits, it)),
         // The interpreter checks each request that the commands make.

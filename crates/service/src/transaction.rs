@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use bytes::Bytes;
-use meridian_types::{ConsistencyLevel, Hlc, Millis, TableName, WriteId};
+use meridian_types::{ConsistencyLevel, Hlc, Limits, Millis, TableName, WriteId};
 
 use crate::bounded::{BoundedOperation, BoundedOutcome};
 use crate::items::{ItemAccess, ItemOutcome};
@@ -86,6 +86,15 @@ pub enum Program {
     Commands(Bytes),
     /// One command on a list. Only a move may span two slots.
     List(ListCommand),
+}
+
+impl Program {
+    /// The most keys that its transaction may declare.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn max_keys(&self, limits: &Limits) -> usize {
+        if matches!(self, Self::Commands(_)) { limits.block_commands() } else { limits.batch_keys }
+    }
 }
 
 /// The output of a [`Program`]. The variant corresponds to the program's variant.

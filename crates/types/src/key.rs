@@ -24,6 +24,14 @@ impl Limits {
     pub const DEFAULT: Self =
         Self { key_bytes: 4 << 10, value_bytes: 8 << 20, batch_keys: 10_000, page_rows: 10_000 };
 
+    /// The most commands in a `MULTI` block, and the most keys or slots that they declare. Client
+    /// libraries wrap whole pipelines in one, so it exceeds a batch.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn block_commands(&self) -> usize {
+        self.batch_keys.saturating_mul(5)
+    }
+
     /// The limits of a typed table's stored rows, which leave room to encode the largest key and
     /// value. Escaping can double a key, and a string is stored with its counter state.
     #[doc(hidden)]

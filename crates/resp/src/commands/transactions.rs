@@ -32,7 +32,7 @@ impl Block {
 
     /// Queues a command, if the block has room for it.
     pub(crate) fn add(&mut self, words: Vec<Bytes>, limits: &DoorLimits) -> Result<()> {
-        let (most, most_bytes) = (limits.data.batch_keys, limits.request_bytes);
+        let (most, most_bytes) = (limits.data.block_commands(), limits.request_bytes);
         // An empty argument takes memory too.
         let bytes = words.iter().map(|word| word.len().max(MIN_ARGUMENT_BYTES)).sum();
         self.bytes = self.bytes.saturating_add(bytes);

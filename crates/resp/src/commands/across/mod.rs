@@ -27,7 +27,8 @@ use super::scripts::abort;
 use crate::codec::args::RawCommand;
 use crate::codec::program;
 
-/// How long a transaction may wait for its turn, and then run.
+/// How long a transaction may hold its slots. It may wait for its turn, and then run, for as long or
+/// for the request timeout, whichever is longer.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Aborts a program that needs more than its replica's slot, so that it runs again across slots.
@@ -76,22 +77,25 @@ pub(crate) async fn run(
     commands: Vec<Vec<Bytes>>,
     watched: Vec<WatchedKey>,
 ) -> Result<Option<Vec<Bytes>>, RequestError> {
-    let (caller, mut state) =
-        (db.caller()?, State { parts: Parts::new(), runs: 0, output: Ok(Vec::new()) });
-    let turn = timeout_at(Instant::now() + TIMEOUT, db.shared.across.take_turn(keys)).await;
+    let (caller, mut parts) = (db.caller()?, Parts::new());
+    let timeout = caller.context.timeout.max(TIMEOUT);
+    let turn = timeout_at(Instant::now() + timeout, db.shared.across.take_turn(keys)).await;
     let _turn =
         turn.or(Err(RequestError::Overloaded { queue: "atomic batches on one key", limit: 1 }))?;
     for (table, key, version) in watched {
-        part_of(&mut state.parts, caller.front, &table, &key).watched.push((key, version));
+        part_of(&mut parts, caller.front, &table, &key).watched.push((key, version));
     }
-    let (commands, began, deadline) = (commands.into(), db.now(), Instant::now() + TIMEOUT);
-    let across = Across { db, caller, commands, began, deadline, state: Mutex::new(state) };
+    let state =
+        State { parts, runs: 0, deadline: Instant::now() + timeout, output: Ok(Vec::new()) };
+    let (commands, began) = (commands.into(), db.now());
+    let across = Across { db, caller, commands, began, state: Mutex::new(state) };
     if across.commit().await? { across.state.into_inner().output.map(Some) } else { Ok(None) }
 }
 
 struct State {
     parts: Parts,
     runs: usize,
+    deadline: Instant,
     /// An error too counts only once the parts confirm the answers that led to it.
     output: Result<Vec<Bytes>, RequestError>,
 }
@@ -102,19 +106,21 @@ struct Across<'a> {
     commands: Arc<[Vec<Bytes>]>,
     /// The time of every run.
     began: Millis,
-    deadline: Instant,
     state: Mutex<State>,
 }
 
 impl Across<'_> {
     /// Returns false if a watched key has changed.
     async fn commit(&self) -> Result<bool, RequestError> {
-        let parts = self.run_once(&mut *self.state.lock().await).await?;
+        let mut state = self.state.lock().await;
+        let parts = self.run_once(&mut state).await?;
         if parts.is_empty() {
             return Ok(true);
         }
+        state.deadline = state.deadline.min(Instant::now() + TIMEOUT);
         let context =
-            CallContext { timeout: self.deadline - Instant::now(), ..self.caller.context };
+            CallContext { timeout: state.deadline - Instant::now(), ..self.caller.context };
+        drop(state);
         let outcomes = self.caller.transact_revising(context, parts, Some(self)).await?;
         Ok(outcomes.iter().all(|outcome| outcome.results.is_some()))
     }
@@ -122,7 +128,7 @@ impl Across<'_> {
     /// Runs the commands, and returns the parts to stage.
     async fn run_once(&self, state: &mut State) -> Result<Vec<Transaction>, RequestError> {
         let (level, ran) =
-            (self.db.level, timeout_at(self.deadline, self.run_on_thread(state)).await);
+            (self.db.level, timeout_at(state.deadline, self.run_on_thread(state)).await);
         ran.or(Err(RequestError::Timeout { level, acks: Vec::new(), write: false }))??;
         Ok(state.parts.values().map(|part| part.to_stage(level, self.began)).collect())
     }

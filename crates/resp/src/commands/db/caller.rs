@@ -29,6 +29,10 @@ use crate::codec::reply::Reply;
 /// A trim gets it too, because it may read its whole key.
 const PATIENT_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// What each key adds to the timeout of a transaction across slots. The request timeout is meant
+/// for one command, and a Redis client cannot choose another.
+const TIME_PER_KEY: Duration = Duration::from_millis(2);
+
 /// The tokens of a connection's `SESSION`, which its running commands share.
 #[derive(Debug)]
 pub(crate) struct CausalSession {
@@ -223,7 +227,9 @@ impl<'a> Caller<'a> {
         &self,
         parts: Vec<Transaction>,
     ) -> Result<Vec<TransactionOutcome>, RequestError> {
-        self.transact_revising(self.context, parts, None).await
+        let keys: usize = parts.iter().map(|part| part.keys.len()).sum();
+        let timeout = self.context.timeout + TIME_PER_KEY * u32::try_from(keys).unwrap_or(u32::MAX);
+        self.transact_revising(CallContext { timeout, ..self.context }, parts, None).await
     }
 
     /// As [`Self::transact_all`], with a timeout of its own and someone who may replace the parts.

@@ -228,7 +228,7 @@ async fn run_by_slot(db: Db<'_>, commands: &[&Queued], watched: &[WatchedKey]) -
 async fn commit(db: Db<'_>, parts: Vec<Part>) -> Result<Vec<TransactionOutcome>, RequestError> {
     let has_several = parts.len() > 1;
     let can_hold = matches!(db.level, LocalQuorum | Quorum | EachQuorum | All)
-        && parts.len() <= db.limits().data.batch_keys
+        && parts.len() <= db.limits().data.block_commands()
         && parts.iter().all(|part| part.table == *db.table);
     if has_several && (can_hold || parts.iter().any(|part| part.writes)) {
         let parts = parts.into_iter().map(|part| part.transaction(db.level)).collect();

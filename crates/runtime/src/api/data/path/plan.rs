@@ -381,9 +381,10 @@ impl Planner {
     /// Checks the keys of a transaction, and returns their vnode.
     fn locate(
         &self,
-        Transaction { keys, watched, .. }: &Transaction,
+        Transaction { keys, watched, program, .. }: &Transaction,
     ) -> Result<VnodeId, RequestError> {
-        check_count(keys.len().max(watched.len()), self.limits())?;
+        let limits = Limits { batch_keys: program.max_keys(self.limits()), ..*self.limits() };
+        check_count(keys.len().max(watched.len()), &limits)?;
         let first = keys.first().ok_or_else(|| invalid("keys", "at least one key is needed"))?;
         let vnode = self.store.vnode_of(first);
         for key in keys.iter().chain(watched.iter().map(|(key, _)| key)) {
