@@ -20,13 +20,12 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::batcher::Batcher;
 use super::buffers::BufferSizes;
-use super::bundle::Bundle;
 use super::executor::{Executor, Task};
 use super::linger::linger;
 use super::pipeline::{Claim, Envelope, FLUSH_BYTES, KEYS_BESIDE_OTHERS, Pipeline};
 use super::read_ahead::ReadAhead;
-use super::series::{Series, are_writes};
 use super::server::{Port, Registration, Stream};
 use crate::codec::args::{Args, RawCommand};
 use crate::codec::batch::FrameBatch;
@@ -34,6 +33,7 @@ use crate::codec::frame::{Frame, FrameError, FrameLimits, Parser};
 use crate::codec::reply::Reply;
 use crate::commands::Action;
 use crate::commands::connection::Login;
+use crate::commands::db::request::Target;
 use crate::commands::notifications::routing;
 use crate::commands::plan::{Flags, Plan};
 use crate::commands::session::{ReplyMode, Session};
@@ -464,70 +464,36 @@ impl<'a> Connection<'a> {
         1
     }
 
-    /// Lets the next writes share this write's round trip, and counts them all.
-    fn group_writes(&mut self, envelope: Envelope, plan: &mut Plan, raw: &RawCommand) -> usize {
-        let front = &self.executor.front;
-        if !self.pipeline.is_ordered() || !plan.has(Flags::GROUPED) || self.batch.frames.is_empty()
-        {
-            return 1;
-        }
-        let writers = Arc::strong_count(&self.executor.writers) - 1;
-        let series = Series::begin((front, &self.session), (plan, raw), &self.batch, writers);
-        let Some(mut series) = series else { return 1 };
-        while are_writes(&self.batch, 1)
+    /// Lets the next commands join a task. The first that does not fit waits.
+    fn join_next(&mut self, envelope: Envelope, task: &mut Task) {
+        let begun =
+            Batcher::begin(self.executor, (task, &self.batch), &self.pipeline, self.is_sequenced);
+        let Some(mut batcher) = begun else { return };
+        let target = Target { table: &task.table, level: task.level };
+        while batcher.wants(&self.batch)
             && let Some(frame) = self.batch.frames.pop_front()
         {
-            // A write cannot change the connection's table, level or session.
-            match self.parse(&frame) {
-                Some(Next { envelope: other, action: Action::Run(plan), raw, .. })
-                    if other == envelope && series.add(&plan, &raw) => {}
-                next => {
-                    self.waiting = next;
-                    break;
-                }
+            let mut next = self.parse(&frame);
+            if let Some(Next { envelope: other, action: Action::Run(plan), raw, .. }) = &mut next
+                && *other == envelope
+                && batcher.add(target, (plan, raw), &self.pipeline)
+            {
+                continue;
             }
+            self.waiting = next;
+            break;
         }
-        series.finish(plan)
-    }
-
-    /// Lets the next commands share a task's admission, if they need not wait for its reply.
-    fn bundle(&mut self, envelope: Envelope, task: &mut Task) {
-        let (front, is_ordered) = (&self.executor.front, self.pipeline.is_ordered());
-        if is_ordered && task.plan.writes() && !self.is_sequenced {
-            return;
-        }
-        let room = front.limits().pipeline.saturating_sub(self.pipeline.len() + 1);
-        let following = self.batch.frames.len().min(room);
-        let Some(mut bundle) = Bundle::begin(front, task, following, is_ordered) else { return };
-        while !bundle.is_full()
-            && let Some(frame) = self.batch.frames.pop_front()
-        {
-            match self.parse(&frame) {
-                Some(Next { envelope: other, action: Action::Run(plan), .. })
-                    if other == envelope
-                        && bundle.fits(task, &plan)
-                        && !self.pipeline.must_wait(&plan) =>
-                {
-                    bundle.add(plan)
-                }
-                next => {
-                    self.waiting = next;
-                    break;
-                }
-            }
-        }
-        bundle.finish(task);
+        batcher.finish(task);
     }
 
     fn start(&mut self, envelope: Envelope, mut plan: Plan, raw: RawCommand) -> usize {
         // No command makes a plan before the login.
         let Some(principal) = self.session.principal.clone() else { return 1 };
-        let commands = self.group_writes(envelope, &mut plan, &raw);
         let interrupt = plan.is_blocking().then(Arc::default);
         let (executor, session) = (self.executor, &mut self.session);
         if plan.writes() {
             session.written.note(&session.table, session.level);
-            if executor.shared.labels(&session.table) && commands == 1 && routing::is_write(&raw) {
+            if executor.shared.labels(&session.table) && routing::is_write(&raw) {
                 plan.flags = plan.flags | Flags::ATOMIC;
             }
         }
@@ -536,7 +502,7 @@ impl<'a> Connection<'a> {
             database: session.database.filter(|_| !plan.has(Flags::BARRIER)),
             plan,
             raw,
-            commands,
+            commands: 1,
             client: session.id,
             principal,
             context: executor.front.context(Some(RequestId(Uuid::from_u128(self.next_id))), None),
@@ -549,8 +515,8 @@ impl<'a> Connection<'a> {
             interrupt: interrupt.clone(),
         };
         // Parsing ahead may change the session, so the task has its settings by now.
-        if commands == 1 && self.waiting.is_none() && !self.batch.frames.is_empty() {
-            self.bundle(envelope, &mut task);
+        if !self.batch.frames.is_empty() {
+            self.join_next(envelope, &mut task);
         }
         let (plan, commands) = (&task.plan, task.commands);
         self.keys.clear();

@@ -1,8 +1,8 @@
 //! Connections: they read commands, decide when each may run, and write the replies in order.
 
+mod batcher;
 pub(crate) mod blocking;
 mod buffers;
-pub(crate) mod bundle;
 mod client;
 pub(crate) mod executor;
 pub(crate) mod fuzzing;
@@ -10,9 +10,7 @@ pub(crate) mod linger;
 pub(crate) mod merge_faults;
 pub(crate) mod multi;
 pub(crate) mod pipeline;
-pub(crate) mod plain_series;
 pub(crate) mod read_ahead;
-pub(crate) mod series;
 pub(crate) mod server;
 #[cfg(test)]
 pub(crate) mod tests;
