@@ -312,6 +312,16 @@ fn a_refused_command_changes_nothing(clients: &mut [Client]) {
     assert!(matches!(replies[..], [Value::Error(_), Integer(0)]), "{replies:?}");
 }
 
+fn a_block_takes_twelve_thousand_commands(clients: &mut [Client]) {
+    let round = Vec::from_iter((0..300).map(|n| format!("INCRBY block:{n} {n}"))).join(";");
+    clients[0].tell("MULTI");
+    for _ in 0..40 {
+        clients[0].tell(&round);
+    }
+    let expected = (1..=40).flat_map(|round| (0..300).map(move |n| Integer(round * n)));
+    assert_eq!(clients[0].tell("EXEC").items(), Vec::from_iter(expected));
+}
+
 fn a_block_renames_its_own_write_to_another_slot(clients: &mut [Client]) {
     assert_eq!(words(&clients[0].tell("MULTI;SET x 1;RENAME x y;GET y;EXEC")), "+OK +OK 1");
     assert_eq!(words(&clients[1].tell("MGET x y")), "$-1 1");
@@ -351,7 +361,8 @@ async fn concurrent_clients_see_atomic_and_ordered_writes() -> Result<()> {
         watch_loses_no_update,
         watch_loses_no_update_on_an_lww_table_at_one,
         a_refused_command_changes_nothing,
-        a_block_renames_its_own_write_to_another_slot
+        a_block_renames_its_own_write_to_another_slot,
+        a_block_takes_twelve_thousand_commands
     ];
     // The cases share a cluster, and one failure must not hide the others.
     let fails = |case: fn(&mut [Client])| {

@@ -4,11 +4,12 @@ use futures::future::{Either, join_all, select};
 use meridian_coordinator::message::ReplicaRequest;
 use meridian_crdt::typed::Operation;
 use meridian_service::{
-    AtomicBatch, KeyPart, KeyVersion, Program, ReadKey, Results, Shows, Step, TableWrite,
-    Transaction, TransactionOutcome,
+    AtomicBatch, Interpreter, KeyPart, KeyVersion, Program, ReadKey, Results, Reviser, Shows, Slot,
+    Step, TableWrite, Transacting, Transaction, TransactionOutcome,
 };
 use meridian_types::ConsistencyLevel::LocalQuorum;
 use meridian_types::WriteId;
+use meridian_wire::replica::{PROTOCOL, PeerMessage};
 
 use super::counts::{create, sets};
 use super::paused_replica::change;
@@ -285,4 +286,103 @@ fn a_part_can_write_over_a_hundred_thousand_elements() {
     let found = cluster.world.run(cluster.call(2, count));
     assert!(matches!(&found, Ok(Outcome::Key(key)) if key.count == 110_000), "{found:?}");
     assert_eq!(number(&cluster, 2, "a"), 1);
+}
+
+/// Keeps a transaction's parts held for a second.
+struct Delay(Arc<World>);
+
+impl Reviser for Delay {
+    fn revise(&self, _: Vec<TransactionOutcome>) -> Transacting<'_, Option<Vec<Transaction>>> {
+        Box::pin(async {
+            self.0.sleep(1_000).await;
+            Ok(None)
+        })
+    }
+}
+
+/// Whether `other` waits for a transaction with the part `held`. Both succeed.
+fn waits(cluster: &Cluster, held: Transaction, mut other: Vec<Transaction>) -> bool {
+    let (node, delay) = (Arc::clone(&cluster.nodes[&NodeId(1)]), Delay(Arc::clone(&cluster.world)));
+    // Contention of an earlier call ends.
+    cluster.world.pass(1_000);
+    cluster.world.run(async move {
+        let holder = node.transact_revising(context(), vec![held], &delay);
+        let other = async {
+            delay.0.sleep(200).await;
+            let run = Box::pin(async {
+                match other.len() {
+                    1 => node.transact(context(), other.remove(0)).await.map(drop),
+                    _ => node.transact_all(context(), other).await.map(drop),
+                }
+            });
+            match select(run, delay.0.sleep(500)).await {
+                Either::Left((result, _)) => result.map(|()| false),
+                Either::Right(((), run)) => run.await.map(|()| true),
+            }
+        };
+        let (held, has_waited) = futures::future::join(holder, other).await;
+        held.and(has_waited).unwrap()
+    })
+}
+
+#[test]
+fn only_users_of_a_held_key_wait() {
+    let (cluster, a, b) = (typed(3), "{s}a", "{s}b");
+    for level in [LocalQuorum, ConsistencyLevel::One] {
+        let add = |declared, used| {
+            let mut part = part(declared, vec![increment(used, 1)]);
+            part.consistency = level;
+            part
+        };
+        assert!(!waits(&cluster, add(a, a), vec![add(b, b)]));
+        assert!(!waits(&cluster, add(a, a), vec![add(b, b), add("c", "c")]));
+        assert!(waits(&cluster, add(a, a), vec![add(a, a)]));
+        assert!(waits(&cluster, add(a, a), vec![add(b, a)]), "it uses an undeclared key");
+        assert!(waits(&cluster, add(b, a), vec![add(a, a)]), "the held part does");
+    }
+    for (last, is_held) in [("{s}c", false), (a, true)] {
+        let mut read = part(b, Vec::new());
+        read.keys.push(last.into());
+        read.read_only = true;
+        assert_eq!(waits(&cluster, part(a, vec![increment(a, 1)]), vec![read]), is_held);
+    }
+    assert_eq!([a, b].map(|key| number(&cluster, 2, key)), [18, 4]);
+}
+
+/// A command is a key, which it increments and returns.
+struct Incrementer;
+
+impl Interpreter for Incrementer {
+    fn run(&self, _: &TableName, key: &Bytes, slot: &mut dyn Slot) -> Result<Bytes, RequestError> {
+        slot.run(increment(std::str::from_utf8(key).unwrap(), 1)).map(|_| key.clone())
+    }
+
+    fn declares_all_keys(&self, _: &Bytes) -> bool {
+        true
+    }
+}
+
+#[test]
+fn the_commands_of_a_vnode_are_staged_together() {
+    let mut cluster = typed(3);
+    for node in [1, 2, 3].map(NodeId) {
+        cluster.nodes[&node].store().record_cluster_protocol(PROTOCOL).unwrap();
+        cluster.stop(node);
+        cluster.start(node, 1);
+        cluster.nodes[&node].set_interpreter(Arc::new(Incrementer));
+    }
+    cluster.world.pass(30_000);
+    let keys = Vec::from_iter((0..200).map(|n| Bytes::from(format!("key{n}"))));
+    let parts = keys.iter().map(|key| {
+        Transaction::new(sets(), vec![key.clone()], Program::Commands(key.clone()), LocalQuorum)
+    });
+    cluster.world.sent.lock().clear();
+    let outcomes = cluster.world.run(run_all(&cluster, 1, parts.collect())).unwrap();
+    let results = outcomes.into_iter().map(|it| it.results.unwrap());
+    assert!(results.eq(keys.into_iter().map(Results::Replies)));
+    let sent = std::mem::take(&mut *cluster.world.sent.lock());
+    let sent = sent.into_iter().filter_map(|(_, _, message)| PeerMessage::decode(message).ok());
+    let staged = sent.filter(|it| matches!(it.body, PeerBody::Request(ReplicaRequest::Stage(_))));
+    assert!((1..=1 << VNODE_BITS).contains(&staged.count()));
+    assert_eq!(["key0", "key199"].map(|key| number(&cluster, 2, key)), [1, 1]);
 }
