@@ -75,10 +75,16 @@ impl View {
         let young = self.version.level(0).len();
         let rest = self.version.levels().iter().skip(1).filter(|tables| !tables.is_empty());
         let mut sources = Vec::with_capacity(1 + self.sealed.len() + young + rest.count());
+        let first_byte = |bound: &Bound<Bytes>| match bound {
+            Bound::Included(key) | Bound::Excluded(key) => key.first().copied(),
+            Bound::Unbounded => None,
+        };
+        let ends = first_byte(start).zip(first_byte(end));
+        let first_bytes = ends.map_or(0..=u8::MAX, |(a, b)| a.min(b)..=a.max(b));
         for memtable in std::iter::once(&self.active).chain(&self.sealed) {
             // What is visible was counted before.
             if memtable.entries() > 0 {
-                sources.push(Source::Memtable(MemCursor::new(memtable.clone())));
+                sources.push(Source::Memtable(MemCursor::within(memtable.clone(), &first_bytes)));
             }
         }
         for (level, tables) in self.version.levels().iter().enumerate() {
@@ -289,6 +295,16 @@ impl Tree {
     #[doc(hidden)]
     pub fn set_partition_bits(&self, bits: u32) {
         self.inner.partition_bits.store(bits.min(u32::BITS), Ordering::Relaxed);
+    }
+
+    /// Makes overwrites of short keys that start with one of these bytes cheap, and their reads
+    /// expensive. Call it while nothing writes. Recovery and checkpoints are not affected.
+    ///
+    /// Snapshots do not retain the versions of such a key: no put or delete of it may run between
+    /// taking a snapshot and reading the key, or during a read of its latest value.
+    #[doc(hidden)]
+    pub fn buffer_overwrites(&self, first_bytes: &'static [u8]) {
+        self.view().active.buffer_overwrites(first_bytes, self.inner.shared.supply.clone());
     }
 
     pub(crate) fn partition_bits(&self) -> u32 {

@@ -86,8 +86,8 @@ impl Default for StoreOptions {
     }
 }
 
-/// Bytes at which the memtable of the clocks is flushed. Every write adds a dot of about 100 bytes
-/// to it, and a flush leaves one small clock a vnode, so it is smaller than a table's.
+/// The bytes of clocks and votes after which their memtable is flushed, which releases the WAL. It
+/// keeps only the latest of each vnode, but a replay inserts them all.
 pub(crate) const CLOCKS_MEMTABLE_BYTES: usize = 32 << 20;
 
 /// How often a vnode's clock is remembered while as many writes come as are remembered by their rows.

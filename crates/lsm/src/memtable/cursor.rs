@@ -2,6 +2,7 @@
 
 #![expect(unsafe_code, reason = "the position is a node of the list that the cursor keeps alive")]
 
+use std::ops::RangeInclusive;
 use std::ptr::NonNull;
 use std::sync::Arc;
 
@@ -21,7 +22,13 @@ unsafe impl Send for MemCursor {}
 unsafe impl Sync for MemCursor {}
 
 impl MemCursor {
-    pub(crate) const fn new(table: Arc<Memtable>) -> Self {
+    pub(crate) fn new(table: Arc<Memtable>) -> Self {
+        Self::within(table, &(0..=u8::MAX))
+    }
+
+    /// A cursor that may miss keys which start with other bytes.
+    pub(crate) fn within(table: Arc<Memtable>, first_bytes: &RangeInclusive<u8>) -> Self {
+        table.prepare_read(first_bytes);
         Self { table, at: None }
     }
 

@@ -3,8 +3,8 @@
 //! A memtable is *active* until the commit lock seals it; writers that took it before go on
 //! inserting, so it is complete only when everything numbered up to its seal is visible.
 
-use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::ops::{ControlFlow, RangeInclusive};
+use std::sync::{Arc, OnceLock};
 
 use crate::key::{Seqno, ValueKind, seek_tag};
 use crate::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -13,11 +13,13 @@ mod arena;
 mod cursor;
 mod filter;
 mod fingers;
+mod overwrites;
 mod skip_list;
 mod supply;
 
 pub(crate) use cursor::MemCursor;
 use filter::KeyFilter;
+use overwrites::OverwriteBuffer;
 use skip_list::SkipList;
 pub(crate) use supply::Supply;
 
@@ -30,6 +32,7 @@ const MIN_FILTERED_ENTRIES: usize = 1_024;
 /// A memtable. Its numbers are set under the commit lock and read anywhere.
 pub(crate) struct Memtable {
     list: SkipList,
+    overwrites: OnceLock<OverwriteBuffer>,
     filter: Option<KeyFilter>,
     /// The number of its predecessors.
     pub(crate) number: usize,
@@ -46,6 +49,7 @@ impl Memtable {
     pub(crate) fn new(supply: Arc<Supply>) -> Self {
         Self {
             list: SkipList::new(supply),
+            overwrites: OnceLock::new(),
             filter: None,
             number: 0,
             entries: AtomicUsize::new(0),
@@ -59,13 +63,39 @@ impl Memtable {
     /// that is rarely written spends no memory on a filter.
     pub(crate) fn successor(&self, supply: Arc<Supply>) -> Self {
         let entries = self.entries();
-        let filter = (entries >= MIN_FILTERED_ENTRIES).then(|| KeyFilter::new(entries));
-        Self { filter, number: self.number + 1, ..Self::new(supply) }
+        let mut next = Self { number: self.number + 1, ..Self::new(supply.clone()) };
+        match self.overwrites.get() {
+            // Most entries never reach the list, so their number would oversize a filter.
+            Some(buffer) => next.buffer_overwrites(buffer.first_bytes, supply),
+            None => {
+                next.filter = (entries >= MIN_FILTERED_ENTRIES).then(|| KeyFilter::new(entries))
+            }
+        }
+        next
+    }
+
+    /// Gives this memtable and its successors an [`OverwriteBuffer`].
+    pub(crate) fn buffer_overwrites(&self, first_bytes: &'static [u8], supply: Arc<Supply>) {
+        self.overwrites.get_or_init(|| OverwriteBuffer::new(first_bytes, supply));
+    }
+
+    /// Makes the list complete for the keys that start with these bytes.
+    fn prepare_read(&self, first_bytes: &RangeInclusive<u8>) {
+        if let Some(buffer) = self.overwrites.get() {
+            buffer.drain(first_bytes, &self.list);
+        }
     }
 
     /// Real bytes: what was taken from the allocator.
     pub(crate) fn bytes(&self) -> usize {
-        self.list.allocated()
+        self.list.allocated() + self.overwrites.get().map_or(0, OverwriteBuffer::allocated)
+    }
+
+    /// The size that decides when to seal. It includes discarded versions, which bounds the WAL that
+    /// this memtable keeps alive, and the time and memory of a replay.
+    pub(crate) fn written_bytes(&self) -> usize {
+        let buffered = self.overwrites.get().map_or(0, |it| it.absorbed().max(it.allocated()));
+        self.list.allocated() + buffered
     }
 
     pub(crate) fn entries(&self) -> usize {
@@ -110,6 +140,9 @@ impl Memtable {
         if let Some(filter) = &self.filter {
             filter.add(key);
         }
+        if self.overwrites.get().is_some_and(|buffer| buffer.absorb(key, seqno, kind, value)) {
+            return 0;
+        }
         self.list.insert(key, seqno, kind, value)
     }
 
@@ -122,6 +155,9 @@ impl Memtable {
     ) -> ControlFlow<()> {
         if self.filter.as_ref().is_some_and(|filter| !filter.may_contain(key)) {
             return ControlFlow::Continue(());
+        }
+        if let Some(&first) = key.first() {
+            self.prepare_read(&(first..=first));
         }
         let mut next = self.list.seek(key, seek_tag(at));
         while let Some(node) = next.filter(|node| node.key() == key) {

@@ -131,6 +131,15 @@ impl Supply {
         self.allocated.load(Ordering::Relaxed)
     }
 
+    /// Counts memory that a memtable has outside its chunks.
+    pub(super) fn charge(&self, bytes: usize) {
+        self.allocated.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn refund(&self, bytes: usize) {
+        self.allocated.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
     pub(super) fn take(&self, size: usize) -> Box<Chunk> {
         let allocated = self.allocated.fetch_add(size, Ordering::Relaxed) + size;
         let (mut reusable, mut ready) = (self.reusable.lock(), None);

@@ -165,3 +165,29 @@ fn a_list_with_fingers_keeps_spread_crowded_and_repeated_keys_in_order() {
     assert!(all.windows(2).all(|w| (&w[0].0, !w[0].1) < (&w[1].0, !w[1].1)));
     assert!(latest.iter().all(|(key, seqno)| get(&table, key, entries).unwrap().0 == *seqno));
 }
+
+#[test]
+fn buffered_overwrites_keep_the_last_put_and_later_operands() {
+    let supply = Arc::<Supply>::default();
+    let first = Memtable::new(supply.clone());
+    first.buffer_overwrites(b"h", supply.clone());
+    let table = Arc::new(first.successor(supply.clone()));
+    for seqno in 1..=1_000 {
+        let kind = if seqno % 10 == 8 { ValueKind::Put } else { ValueKind::Merge };
+        table.insert(b"hot", seqno, kind, b"value");
+    }
+    assert_eq!(get(&table, b"cold", 1_000), None);
+    assert!(table.bytes() < 1_000 && table.written_bytes() > 50_000);
+    assert_eq!(supply.allocated(), table.bytes());
+    // Neither an overtaken put nor an oversized operand may displace a newer version.
+    table.insert(b"hot", 1_002, ValueKind::Merge, b"newer");
+    table.insert(b"hot", 1_001, ValueKind::Put, b"overtaken");
+    table.insert(b"hot", 1_003, ValueKind::Merge, &vec![0; 40_000]);
+    let seqnos = Vec::from_iter(walk(&table).iter().map(|it| seqno_of(it.1)));
+    assert_eq!(seqnos, [1_003, 1_002, 1_001, 1_000, 999, 998]);
+    table.insert(b"hot", 1_004, ValueKind::Put, b"last");
+    assert_eq!(get(&table, b"hot", 1_004), Some((1_004, b"last".to_vec())));
+    table.insert(b"hot", 1_005, ValueKind::Delete, b"");
+    drop(table);
+    assert_eq!(supply.allocated(), 0);
+}

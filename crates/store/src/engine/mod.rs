@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use self::ack_mark::AckMark;
 use crate::error::StoreError;
+use crate::format::records::OVERWRITTEN;
 use crate::options::{LogMode, StoreOptions};
 
 pub(crate) struct Engine {
@@ -38,6 +39,7 @@ impl Engine {
     }
 
     pub(crate) fn start(&self, options: &StoreOptions) -> Result<(), StoreError> {
+        self.records.buffer_overwrites(OVERWRITTEN);
         self.ack_mark.follow(&self.db);
         if options.workers > 0 {
             let workers = Workers::start(&self.db, options.workers).map_err(StoreError::Threads)?;

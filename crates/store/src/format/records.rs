@@ -62,6 +62,10 @@ pub(crate) const ALL_AGREED: ([u8; 1], [u8; 1]) = ([AGREED], [AGREED + 1]);
 /// The key range of the vote records.
 pub(crate) const VOTES: ([u8; 1], [u8; 1]) = ([VOTE], [VOTE + 1]);
 
+/// The kinds of records that nearly every write replaces. Snapshots do not retain them, so they may
+/// be read only while nothing writes them: at startup and in a split.
+pub(crate) const OVERWRITTEN: &[u8] = &[CLOCK, VOTE];
+
 /// The kinds of records that describe a whole vnode, and that each child of a split inherits.
 pub(crate) const INHERITED: [u8; 11] =
     [CLOCK, STATE, FENCE, CLOSING, TENURE, MINTED, AGREED, COPIED, VOTE, STREAM, COLLECTED_DOTS];

@@ -14,6 +14,7 @@ use crate::mint::write_ids::{KnownWrite, SavedReply};
 
 impl Store {
     /// The vote record of every vnode that has one. A split copies a record to each child.
+    /// It must not run concurrently with [`Self::put_vote_record`].
     ///
     /// # Errors
     /// A record cannot be read.
