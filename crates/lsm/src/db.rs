@@ -232,7 +232,8 @@ impl Db {
     /// Settles queued commits without the WAL thread's delay of about a millisecond. Call it once
     /// after a series of [`Db::on_settled`]; their callbacks may run on this thread.
     ///
-    /// It makes at most one `write` call and never waits for a sync.
+    /// It makes at most two `write` calls and never waits for a sync. While it is in use, the WAL
+    /// thread leaves other commits to the next call for up to 10 ms.
     pub fn expedite(&self) {
         self.core.log.expedite();
     }

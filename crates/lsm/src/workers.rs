@@ -18,6 +18,9 @@ use crate::options::SyncPolicy;
 /// How long writes that no caller waits for may stay in the WAL buffer. Long enough that a busy
 /// writer does not pay a wake-up for each batch.
 const NAP: Duration = Duration::from_millis(1);
+/// Replaces [`NAP`] while callers write the WAL through [`Db::expedite`]. Their writes take the
+/// others along, so only the last writes before a pause wait this long.
+const STANDBY_NAP: Duration = Duration::from_millis(10);
 /// With [`SyncPolicy::Always`], how long a write that nobody waits for may stay in memory.
 const UNWAITED_TICK: Duration = Duration::from_millis(100);
 /// How often the WAL thread looks at the age of its segment when nothing happens.
@@ -163,9 +166,13 @@ fn write_log(core: &Core) {
     let log = &core.log;
     let _ends = Ends { core };
     let always_syncs = log.policy() == SyncPolicy::Always;
+    let mut is_standby = false;
     let mut segment = (log.segment(), Instant::now());
     while !log.is_stopping() && log.poisoned().is_none() {
-        log.sleep_until_work(if always_syncs { UNWAITED_TICK } else { IDLE_TICK });
+        // The next write would end this sleep with a system call, and then be expedited anyway.
+        if !is_standby {
+            log.sleep_until_work(if always_syncs { UNWAITED_TICK } else { IDLE_TICK });
+        }
         // A failure has poisoned the log, which ends the loop and is told to every writer.
         let _poisoned = if always_syncs { log.lead() } else { log.write_pending() };
         if log.segment() != segment.0 {
@@ -175,7 +182,8 @@ fn write_log(core: &Core) {
             segment = (log.segment(), Instant::now());
         }
         if !always_syncs {
-            log.nap(NAP);
+            is_standby = log.take_expedited() && !log.is_full();
+            log.nap(if is_standby { STANDBY_NAP } else { NAP });
         }
     }
 }

@@ -44,7 +44,7 @@ pub(crate) struct Log {
     queue: Mutex<CommitQueue>,
     /// Batches in the queue, for those who do not want its lock.
     pub(super) pending: AtomicU32,
-    work: Condvar,
+    pub(super) work: Condvar,
     space: Condvar,
     gathered: Condvar,
     tail: Mutex<Tail>,
@@ -322,25 +322,14 @@ impl Log {
         self.at_the_tail(|tail| self.write_locked(tail))
     }
 
-    /// Writes the buffer on the caller's thread if that takes only one `write` call. Otherwise
-    /// wakes the WAL thread, so that the caller never waits for a sync, a rotation or an allocation.
-    pub(crate) fn expedite(&self) {
-        if self.keeper() != Keeper::Thread
-            || self.policy == SyncPolicy::Always
-            || !self.is_pending()
-        {
-            return;
-        }
-        let bytes = self.queue.lock().bytes() as u64;
+    /// Writes the buffer, of about `bytes`, if that needs no wait, rotation or allocation.
+    pub(super) fn try_write(&self, bytes: u64) -> bool {
         let is_quick = |tail: &MutexGuard<'_, Tail>| {
             tail.wal.has_room(bytes) && !tail.wal.is_spoilt() && !self.is_due(tail)
         };
-        if let Some(tail) = self.tail.try_lock().filter(is_quick) {
-            let _told_to_waiters = self.with_tail(tail, |tail| self.write_locked(tail));
-        } else {
-            self.queue.lock().urgent = true;
-            self.work.notify_one();
-        }
+        let Some(tail) = self.tail.try_lock().filter(is_quick) else { return false };
+        let _told_to_waiters = self.with_tail(tail, |tail| self.write_locked(tail));
+        true
     }
 
     fn write_locked(&self, tail: &mut Tail) -> Result<(), Error> {

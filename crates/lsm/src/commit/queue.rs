@@ -28,6 +28,8 @@ pub(crate) struct CommitQueue {
     pub(super) stopping: bool,
     /// A caller waits for this group, so the WAL thread must not nap.
     pub(super) urgent: bool,
+    /// A caller of `expedite` is writing, and checks `urgent` afterwards.
+    pub(super) expediting: bool,
     /// The disk is full: nothing is added to the buffer until it could be written.
     pub(super) full: Option<Error>,
 }
@@ -53,6 +55,7 @@ impl CommitQueue {
             wanted: 0,
             stopping: false,
             urgent: false,
+            expediting: false,
             full: None,
         }
     }

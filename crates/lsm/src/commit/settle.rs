@@ -11,7 +11,7 @@ use super::queue::Group;
 use crate::error::Error;
 use crate::key::Seqno;
 use crate::options::SyncPolicy;
-use crate::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use crate::sync::{Mutex, atomic_wait};
 
 /// Called with the outcome when a commit is settled.
@@ -19,6 +19,9 @@ pub(crate) type OnSettled = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
 /// Called with a seqno just before it counts as settled.
 pub(crate) type BeforeSettled = Box<dyn Fn(Seqno) + Send + Sync>;
+
+/// A caller of [`Log::expedite`] writes its own group, and one for the callers that came meanwhile.
+const EXPEDITED_WRITES: usize = 2;
 
 /// Those who wait.
 pub(super) struct Waiters {
@@ -32,6 +35,8 @@ pub(super) struct Waiters {
     /// How many batches are expected to gather: as many as were in the last group or came while it
     /// was synced.
     expected: AtomicU32,
+    /// See [`Log::take_expedited`].
+    expedited: AtomicBool,
 }
 
 impl Waiters {
@@ -42,6 +47,7 @@ impl Waiters {
             calls: Mutex::new(Vec::new()),
             beds: Default::default(),
             expected: AtomicU32::new(0),
+            expedited: AtomicBool::new(false),
         }
     }
 
@@ -128,11 +134,49 @@ impl Log {
         } else {
             calls.push((seqno, call));
             drop(calls);
-            // Under the other policies the write itself has woken the WAL thread.
+            // Under the other policies the WAL thread never sleeps long on a queued write.
             if self.policy() == SyncPolicy::Always {
                 self.wake_thread();
             }
         }
+    }
+
+    /// Writes the buffer on the caller's thread, or leaves it to a caller that is already writing.
+    /// The WAL thread takes over whatever would wait for a sync, a rotation or an allocation.
+    pub(crate) fn expedite(&self) {
+        if self.keeper() != Keeper::Thread || self.policy() == SyncPolicy::Always {
+            return;
+        }
+        self.waiters.expedited.store(true, Ordering::Relaxed);
+        if !self.is_pending() {
+            return;
+        }
+        let mut queue = self.hold_writers();
+        // Taking the group clears this.
+        queue.urgent = true;
+        if std::mem::replace(&mut queue.expediting, true) {
+            return;
+        }
+        for _ in 0..EXPEDITED_WRITES {
+            let bytes = queue.bytes() as u64;
+            drop(queue);
+            let has_written = self.try_write(bytes);
+            queue = self.hold_writers();
+            if !has_written || !queue.urgent {
+                break;
+            }
+        }
+        queue.expediting = false;
+        let is_unwritten = queue.urgent;
+        drop(queue);
+        if is_unwritten {
+            self.work.notify_one();
+        }
+    }
+
+    /// Whether [`Self::expedite`] was called since the last call of this.
+    pub(crate) fn take_expedited(&self) -> bool {
+        self.waiters.expedited.swap(false, Ordering::Relaxed)
     }
 
     /// As many batches as are likely to come before the next sync.
@@ -147,9 +191,12 @@ impl Log {
 
     /// Wakes those in the groups behind `before`, up to `now`.
     pub(super) fn settle(&self, before: Group, now: Group) {
-        self.waiters.wake(now);
-        if now.wrapping_sub(before) > 1 {
-            self.waiters.wake(now.wrapping_sub(1));
+        // A wake is a system call, and no waiter sleeps under the other policies.
+        if self.policy() == SyncPolicy::Always {
+            self.waiters.wake(now);
+            if now.wrapping_sub(before) > 1 {
+                self.waiters.wake(now.wrapping_sub(1));
+            }
         }
         self.call();
     }
