@@ -18,12 +18,16 @@ pub trait VolatileSlot: Send + Sync + Debug {
 }
 
 #[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "the slot is written through a shared mapping")]
 pub(crate) mod shm {
     use std::fs::File;
     use std::os::unix::fs::{FileExt, MetadataExt};
     use std::path::{Path, PathBuf};
+    use std::sync::OnceLock;
+    use std::sync::atomic::{AtomicU64, Ordering};
 
     use rustix::fs::{Mode, OFlags, fstatfs, open};
+    use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
     use rustix::process::geteuid;
 
     use super::VolatileSlot;
@@ -31,11 +35,47 @@ pub(crate) mod shm {
     /// `TMPFS_MAGIC` from `linux/magic.h`.
     const TMPFS: i128 = 0x0102_1994;
 
+    type Words = [AtomicU64; 2];
+
+    /// The two numbers of a slot's file, in memory.
+    #[derive(Debug)]
+    struct Mapping(*mut Words);
+
+    // SAFETY: the mapping belongs to no thread, and holds only atomics.
+    unsafe impl Send for Mapping {}
+    // SAFETY: as above.
+    unsafe impl Sync for Mapping {}
+
+    impl Mapping {
+        /// The file must have been written, so that an access needs no room in a full tmpfs.
+        fn new(file: &File) -> Option<Self> {
+            let (anywhere, access) = (std::ptr::null_mut(), ProtFlags::READ | ProtFlags::WRITE);
+            // SAFETY: the kernel chooses an unused address.
+            let start =
+                unsafe { mmap(anywhere, size_of::<Words>(), access, MapFlags::SHARED, file, 0) };
+            Some(Self(start.ok()?.cast()))
+        }
+
+        fn words(&self) -> &Words {
+            // SAFETY: the page is aligned and mapped until `drop`, and the file never becomes empty.
+            unsafe { &*self.0 }
+        }
+    }
+
+    impl Drop for Mapping {
+        fn drop(&mut self) {
+            // SAFETY: this is the range that `new` mapped, and no borrow of it is left.
+            let _leaked = unsafe { munmap(self.0.cast(), size_of::<Words>()) };
+        }
+    }
+
     /// A slot in `/dev/shm`.
     #[derive(Debug)]
     pub(crate) struct ShmSlot {
         path: PathBuf,
         file: File,
+        /// Changes the second number without a system call; every WAL write does that.
+        mapping: OnceLock<Option<Mapping>>,
     }
 
     impl ShmSlot {
@@ -51,7 +91,7 @@ pub(crate) mod shm {
                 metadata.is_file() && metadata.uid() == geteuid().as_raw() && metadata.nlink() == 1;
             // A file on a disk could come back with an older value after a power cut.
             let is_volatile = i128::from(fstatfs(&file).ok()?.f_type) == TMPFS;
-            (is_ours && is_volatile).then_some(Self { path, file })
+            (is_ours && is_volatile).then_some(Self { path, file, mapping: OnceLock::new() })
         }
     }
 
@@ -63,14 +103,21 @@ pub(crate) mod shm {
         }
 
         fn store(&self, value: [u64; 2]) {
-            if self.file.write_all_at(value.map(u64::to_le_bytes).as_flattened(), 0).is_err() {
-                self.remove();
+            if let Some(Some(mapping)) = self.mapping.get()
+                && mapping.words()[0].load(Ordering::Relaxed) == value[0].to_le()
+            {
+                return mapping.words()[1].store(value[1].to_le(), Ordering::SeqCst);
             }
+            if self.file.write_all_at(value.map(u64::to_le_bytes).as_flattened(), 0).is_err() {
+                return self.remove();
+            }
+            self.mapping.get_or_init(|| Mapping::new(&self.file));
         }
 
         fn remove(&self) {
-            // Either call is enough to keep the next process from reading the value.
-            let _emptied = self.file.set_len(0);
+            // Either call is enough to keep the next process from reading the value. One byte stays,
+            // because accessing the mapping of an empty file raises SIGBUS.
+            let _truncated = self.file.set_len(1);
             let _unlinked = std::fs::remove_file(&self.path);
         }
     }
@@ -87,10 +134,17 @@ pub(crate) mod shm {
             open(dir.path()).store([7, u64::MAX]);
             assert_eq!(open(&dir.path().join(".")).load(), Some([7, u64::MAX]));
             assert_eq!(open(other.path()).load(), None);
+            let mapped = open(dir.path());
+            for value in [[7, 1], [7, 2], [8, 3], [8, 4]] {
+                mapped.store(value);
+                assert_eq!(open(dir.path()).load(), Some(value));
+            }
             for slot in [open(dir.path()), open(other.path())] {
                 slot.remove();
                 assert!(slot.load().is_none() && !slot.path.exists());
             }
+            mapped.store([8, 5]);
+            assert!(!mapped.path.exists());
         }
     }
 }
