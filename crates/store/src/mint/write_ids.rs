@@ -5,10 +5,12 @@
 //! one write never mint twice while the table holds the first.
 
 use std::any::Any;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hashbrown::HashTable;
 use meridian_crdt::{Delta, Entry};
 use meridian_types::{Millis, Mutation, RowKey, TableId, Token, WriteId, broken};
 use parking_lot::Mutex;
@@ -17,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_128;
 /// Stripes of the table, each with its own lock and its part of the bytes.
 const STRIPES: usize = 16;
 
-/// What an entry costs besides its value, in bytes: two map nodes, the delta, its context.
+/// What an entry costs besides its value, in bytes: its record, its index slot, the delta, its context.
 const ENTRY_BYTES: usize = 256;
 
 /// A client may write several rows under one name (a batch), so the row is part of the name.
@@ -76,11 +78,60 @@ pub struct SavedReply {
     pub bytes: usize,
 }
 
+/// What the table holds of a write.
+#[derive(Debug)]
+enum Remembered {
+    /// A group without deltas, which is the usual command. It is allocated only for a retry.
+    Reply(Option<SavedReply>),
+    Shared(KnownWrite),
+}
+
+impl Remembered {
+    fn group(group: KnownGroup) -> Self {
+        match group.deltas.is_empty() && group.large.is_none() {
+            true => Self::Reply(group.reply),
+            false => Self::Shared(KnownWrite::Group(Arc::new(group))),
+        }
+    }
+
+    fn has_reply(&self) -> bool {
+        match self {
+            Self::Reply(reply) => reply.is_some(),
+            Self::Shared(known) => known.reply().is_some(),
+        }
+    }
+
+    fn share(&mut self) -> KnownWrite {
+        let reply = match self {
+            Self::Reply(reply) => reply.take(),
+            Self::Shared(known) => return known.clone(),
+        };
+        let known = KnownWrite::Group(Arc::new(KnownGroup { reply, ..KnownGroup::default() }));
+        *self = Self::Shared(known.clone());
+        known
+    }
+}
+
+#[derive(Debug)]
+struct Record {
+    name: Name,
+    hash: u64,
+    noted: Millis,
+    /// In bytes.
+    cost: usize,
+    write: Remembered,
+}
+
 #[derive(Debug, Default)]
 struct Stripe {
-    /// Each write with its cost in bytes.
-    deltas: BTreeMap<Name, (KnownWrite, usize)>,
-    oldest_first: VecDeque<(Millis, Name)>,
+    /// Oldest first. Records are numbered consecutively from `first`, and the numbers wrap.
+    records: VecDeque<Record>,
+    first: u32,
+    /// The number of each record.
+    index: HashTable<u32>,
+    /// Keyed, because clients choose the IDs. Nothing iterates over the index, so results do not
+    /// depend on the key.
+    hasher: RandomState,
     bytes: usize,
     /// When the last forgotten write had been noted.
     forgotten: Millis,
@@ -122,7 +173,8 @@ impl WriteIds {
         let find = |stripe: &Mutex<Stripe>| {
             let mut stripe = stripe.lock();
             stripe.forget_before(now, self.ttl_ms);
-            stripe.deltas.get(&name).map(|(known, _)| known.clone())
+            let at = stripe.position(name, stripe.hasher.hash_one(name))?;
+            Some(stripe.records[at].write.share())
         };
         let known = find(self.stripe(name.0)).filter(|_| !broken(Mutation::ForgetWriteIds))?;
         let lacks_reply = matches!(&known, KnownWrite::Group(group) if group.reply.is_none());
@@ -154,12 +206,13 @@ impl WriteIds {
             };
             return self.insert(
                 (id, table, token),
-                KnownWrite::Group(Arc::new(known)),
+                Remembered::group(known),
                 cost - value.len(),
                 now,
             );
         }
-        self.insert((id, table, token), KnownWrite::Delta(Arc::new(detached(delta))), cost, now);
+        let known = KnownWrite::Delta(Arc::new(detached(delta)));
+        self.insert((id, table, token), Remembered::Shared(known), cost, now);
     }
 
     /// Remembers a group. Of an oversized one only the name and the reply are kept.
@@ -185,7 +238,7 @@ impl WriteIds {
         let capacity = STRIPES * self.stripe_bytes;
         if let Some(cost) = reply.as_ref().map(|reply| reply.bytes).filter(|it| *it <= capacity) {
             let deltas = known.deltas.clone();
-            let large = KnownWrite::Group(Arc::new(KnownGroup { deltas, reply, large: None }));
+            let large = Remembered::group(KnownGroup { deltas, reply, large: None });
             self.stripes[STRIPES].lock().insert(
                 name,
                 (large, (cost + total).min(capacity)),
@@ -193,10 +246,10 @@ impl WriteIds {
                 now,
             );
         }
-        self.insert(name, KnownWrite::Group(Arc::new(known)), total, now);
+        self.insert(name, Remembered::group(known), total, now);
     }
 
-    fn insert(&self, name: Name, known: KnownWrite, cost: usize, now: Millis) {
+    fn insert(&self, name: Name, known: Remembered, cost: usize, now: Millis) {
         let mut stripe = self.stripe(name.0).lock();
         stripe.forget_before(now, self.ttl_ms);
         stripe.insert(name, (known, cost), self.stripe_bytes, now);
@@ -207,8 +260,8 @@ impl WriteIds {
     pub(crate) fn inherit(&self, parent: &Self, locate: impl Fn(&RowKey) -> Option<RowKey>) {
         for (stripe, old) in self.stripes.iter().zip(&parent.stripes) {
             let mut old = std::mem::take(&mut *old.lock());
-            for (known, _) in old.deltas.values_mut() {
-                let KnownWrite::Group(group) = known else { continue };
+            for Record { write, .. } in &mut old.records {
+                let Remembered::Shared(KnownWrite::Group(group)) = write else { continue };
                 let moved = |(row, delta): &(RowKey, Delta)| Some((locate(row)?, delta.clone()));
                 let deltas: Option<Vec<_>> = group.deltas.iter().map(moved).collect();
                 let deltas =
@@ -229,7 +282,7 @@ impl WriteIds {
     pub(crate) fn size(&self) -> (usize, usize) {
         self.stripes.iter().fold((0, 0), |(entries, bytes), stripe| {
             let stripe = stripe.lock();
-            (entries + stripe.deltas.len(), bytes + stripe.bytes)
+            (entries + stripe.records.len(), bytes + stripe.bytes)
         })
     }
 }
@@ -246,41 +299,56 @@ fn cost(delta: &Delta) -> usize {
 }
 
 impl Stripe {
+    fn position(&self, name: Name, hash: u64) -> Option<usize> {
+        let position = |number: &u32| number.wrapping_sub(self.first) as usize;
+        self.index.find(hash, |number| self.records[position(number)].name == name).map(position)
+    }
+
     fn insert(
         &mut self,
         name: Name,
-        (known, cost): (KnownWrite, usize),
+        (write, cost): (Remembered, usize),
         capacity: usize,
         now: Millis,
     ) {
-        // A hint can bring a group before the proposal that has its reply.
-        if self
-            .deltas
-            .get(&name)
-            .is_some_and(|it| it.0.reply().is_some() || known.reply().is_none())
-        {
-            return;
-        }
-        self.bytes += cost;
-        match self.deltas.insert(name, (known, cost)) {
-            Some((_, replaced)) => self.bytes -= replaced,
-            None => self.oldest_first.push_back((now, name)),
+        let hash = self.hasher.hash_one(name);
+        if let Some(at) = self.position(name, hash) {
+            let record = &mut self.records[at];
+            // A hint can bring a group before the proposal that has its reply.
+            if !record.write.has_reply() && write.has_reply() {
+                self.bytes = self.bytes - record.cost + cost;
+                (record.write, record.cost) = (write, cost);
+            }
+        } else {
+            // Evicting first keeps a full ring from doubling for one more record.
+            while self.bytes + cost > capacity && self.forget_oldest() {}
+            self.push(Record { name, hash, noted: now, cost, write });
         }
         while self.bytes > capacity && self.forget_oldest() {}
     }
 
+    fn push(&mut self, record: Record) {
+        let Self { records, first, index, bytes, .. } = self;
+        let count = u32::try_from(records.len()).expect("a stripe has less than a terabyte");
+        let hash_of = |number: &u32| records[number.wrapping_sub(*first) as usize].hash;
+        index.insert_unique(record.hash, first.wrapping_add(count), hash_of);
+        *bytes += record.cost;
+        records.push_back(record);
+    }
+
     fn forget_before(&mut self, now: Millis, ttl_ms: u64) {
-        while self.oldest_first.front().is_some_and(|(noted, _)| now.since(*noted) > ttl_ms) {
+        while self.records.front().is_some_and(|oldest| now.since(oldest.noted) > ttl_ms) {
             self.forget_oldest();
         }
     }
 
     fn forget_oldest(&mut self) -> bool {
-        let Some((noted, name)) = self.oldest_first.pop_front() else { return false };
-        self.forgotten = noted;
-        if let Some((_, cost)) = self.deltas.remove(&name) {
-            self.bytes -= cost;
-        }
+        let Some(oldest) = self.records.pop_front() else { return false };
+        let entry = self.index.find_entry(oldest.hash, |number| *number == self.first);
+        entry.expect("every record is indexed").remove();
+        self.first = self.first.wrapping_add(1);
+        self.forgotten = oldest.noted;
+        self.bytes -= oldest.cost;
         true
     }
 }
@@ -340,5 +408,22 @@ mod tests {
         let retry = |bytes| known.large_delta(delta(0, bytes).entry.value.as_ref());
         assert_eq!([5000, 5001].map(retry), [Some(delta(21, 5000)), None]);
         assert!(ids.find(id(20), TABLE, Token(1), Millis(1)).is_some());
+    }
+
+    #[test]
+    fn late_replies_are_kept_while_record_numbers_wrap() {
+        let ids = WriteIds::new(STRIPES * 10 * ENTRY_BYTES, 1_000);
+        ids.stripe(id(0)).lock().first = u32::MAX - 20;
+        let name = |n| (id(n), TABLE, Token(1));
+        let saved = |n: u8| Some(SavedReply { value: Box::new(n), bytes: 0 });
+        let reply =
+            |n| ids.find_any(name(n), Millis(1))?.reply()?.value.downcast_ref::<u8>().copied();
+        for n in 0..50 {
+            for attempt in [None, saved(n), saved(99), None] {
+                ids.note_group(name(n), &[], attempt, Millis(1));
+            }
+            assert!((0..50).filter_map(reply).eq(n.saturating_sub(9)..=n));
+        }
+        assert_eq!(ids.size(), (10, 10 * ENTRY_BYTES));
     }
 }
