@@ -102,7 +102,7 @@ impl ReplicaWrites<'_> {
         }
         // A known dot may have come through a pull, which has no write ID and ends no reservation.
         self.minter.release(vnode.id(), dot);
-        // A hint or the batchlog sends a command's group of one delta as a plain write.
+        // On a typed table the delta is a command's whole group.
         match write_id.filter(|_| place.table.is_typed()) {
             Some(id) => {
                 let (name, group) = ((id, row.table, place.token), [(row.clone(), delta.clone())]);
@@ -131,6 +131,9 @@ impl ReplicaWrites<'_> {
         write_id: Option<WriteId>,
         now: Millis,
     ) -> Result<Applied, StoreError> {
+        if let [(row, delta)] = group {
+            return self.apply(row, delta, write_id, now);
+        }
         let mut applied = Applied { new: false, commit: Commit::default() };
         let Some((first, _)) = group.first() else { return Ok(applied) };
         let (mut live, mut dropped) = (Vec::with_capacity(group.len()), Vec::new());
@@ -143,9 +146,6 @@ impl ReplicaWrites<'_> {
                 return Err(StoreError::WrongVnode { given: first.vnode, actual: row.vnode });
             }
             match self.tables.locate_unless_dropped(row)? {
-                Some(place) if group.len() == 1 && !place.table.is_typed() => {
-                    return self.apply(row, delta, write_id, now);
-                }
                 Some(place) => live.push((place, delta)),
                 None => dropped.push((row, delta.entry.dot)),
             }
