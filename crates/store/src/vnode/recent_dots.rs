@@ -24,9 +24,6 @@ const STRIPES: usize = 16;
 /// Bytes that a stripe's dots take at most; all together 8 MiB.
 const DOT_BYTES: usize = 512 << 10;
 
-/// A vnode may keep unused room for this many dots.
-const SHORT_QUEUE: usize = 128;
-
 /// Rows with a context that are listed of one vnode; beyond it a scan finds them.
 const CONTEXT_ROWS: usize = 4_096;
 
@@ -51,18 +48,28 @@ struct Stripe {
     /// Dots that it remembers at most.
     most: usize,
     vnodes: BTreeMap<Place, Known>,
-    /// Whose dots they are, oldest first.
-    order: VecDeque<Place>,
+    /// The dots of all its vnodes, oldest first, so that writes touch memory in sequence.
+    dots: VecDeque<AppliedDot>,
+    /// The number of the oldest dot; the others follow consecutively.
+    first: u64,
     dot_bytes: usize,
     context_bytes: usize,
     scans: u64,
 }
 
+#[derive(Debug)]
+struct AppliedDot {
+    dot: Dot,
+    row: DotRow,
+    /// The number of the same vnode's previous dot, which may have been evicted.
+    previous: Option<u64>,
+}
+
 /// What is known of a vnode.
 #[derive(Debug, Default)]
 struct Known {
-    /// Oldest first.
-    dots: VecDeque<(Dot, DotRow)>,
+    /// The number of its last dot.
+    newest: Option<u64>,
     contexts: Contexts,
 }
 
@@ -151,7 +158,7 @@ impl RecentDots {
         let stripe = self.stripe(place).lock();
         let known = stripe.vnodes.get(&place)?;
         let mut rows = known.contexts.listed()?;
-        known.find(missing, &mut rows).then_some(rows)
+        stripe.find(place, missing, &mut rows).then_some(rows)
     }
 
     /// The rows that have a context; `None` where that is not known. To be asked under the vnode's lock.
@@ -163,9 +170,7 @@ impl RecentDots {
     pub(crate) fn rows_of(&self, place: Place, dots: &DotSet) -> Option<BTreeSet<StoredRow>> {
         let mut rows = BTreeSet::new();
         let stripe = self.stripe(place).lock();
-        let known = stripe.vnodes.get(&place);
-        let is_known = known.map_or(dots.is_empty(), |known| known.find(dots, &mut rows));
-        is_known.then_some(rows)
+        stripe.find(place, dots, &mut rows).then_some(rows)
     }
 
     /// Of the rows that dots were applied to last, those that lie behind the head row of a key.
@@ -175,9 +180,9 @@ impl RecentDots {
         (table, head): (TableId, &[u8]),
     ) -> BTreeSet<Bytes> {
         let stripe = self.stripe(place).lock();
-        let rows = stripe.vnodes.get(&place).into_iter().flat_map(|known| &known.dots);
+        let rows = stripe.dots_of(place);
         let is_behind = |(of, key): &&DotRow| *of == table && key.starts_with(head);
-        rows.map(|(_, row)| row)
+        rows.map(|applied| &applied.row)
             .filter(is_behind)
             .map(|(_, key)| Bytes::copy_from_slice(key))
             .collect()
@@ -233,53 +238,40 @@ impl RecentDots {
     }
 }
 
-impl Known {
+impl Stripe {
+    /// The dots of a vnode, newest first.
+    fn dots_of(&self, place: Place) -> impl Iterator<Item = &AppliedDot> {
+        let get =
+            |number: u64| self.dots.get(usize::try_from(number.checked_sub(self.first)?).ok()?);
+        let newest = self.vnodes.get(&place).and_then(|known| get(known.newest?));
+        std::iter::successors(newest, move |applied| get(applied.previous?))
+    }
+
     /// Adds the rows of some dots; whether all of them are known.
-    fn find(&self, wanted: &DotSet, rows: &mut BTreeSet<StoredRow>) -> bool {
-        if wanted.len() > self.dots.len() as u64 {
+    fn find(&self, place: Place, wanted: &DotSet, rows: &mut BTreeSet<StoredRow>) -> bool {
+        let count = usize::try_from(wanted.len()).unwrap_or(usize::MAX);
+        if count > self.dots.len() {
             return false;
         }
+        // A retired incarnation matches dots that `count` does not include.
+        let count = if wanted.closings().next().is_some() { usize::MAX } else { count };
         let mut found = DotSet::default();
-        for (dot, (table, key)) in &self.dots {
-            if wanted.contains(*dot) && found.insert(*dot) {
-                rows.insert((*table, Bytes::copy_from_slice(key)));
-            }
-        }
+        let matches =
+            self.dots_of(place).filter(|it| wanted.contains(it.dot) && found.insert(it.dot));
+        rows.extend(matches.take(count).map(|it| (it.row.0, Bytes::copy_from_slice(&it.row.1))));
         found.len() == wanted.len()
     }
-}
 
-impl Stripe {
     fn note(&mut self, place: Place, dot: Dot, row: DotRow) {
+        let newest = &mut self.vnodes.entry(place).or_default().newest;
+        while self.dots.len() >= self.most || self.dot_bytes + size(&row) > DOT_BYTES {
+            let Some(oldest) = self.dots.pop_front() else { return };
+            self.first += 1;
+            self.dot_bytes -= size(&oldest.row);
+        }
         self.dot_bytes += size(&row);
-        let dots = &mut self.vnodes.entry(place).or_default().dots;
-        if dots.len() < dots.capacity() {
-            dots.push_back((dot, row));
-        } else {
-            self.grow(place).push_back((dot, row));
-        }
-        self.order.push_back(place);
-        while self.order.len() > self.most || self.dot_bytes > DOT_BYTES {
-            let Some(oldest) = self.order.pop_front() else { return };
-            let known = self.vnodes.get_mut(&oldest);
-            if let Some((_, row)) = known.and_then(|known| known.dots.pop_front()) {
-                self.dot_bytes -= size(&row);
-            }
-        }
-    }
-
-    /// Returns a vnode's full queue. Before a long one grows, the others free their unused room: a
-    /// restore fills one vnode after another, and each would keep room for the whole stripe.
-    #[cold]
-    fn grow(&mut self, place: Place) -> &mut VecDeque<(Dot, DotRow)> {
-        if self.vnodes.get(&place).is_some_and(|known| known.dots.len() >= SHORT_QUEUE) {
-            for Known { dots, .. } in self.vnodes.values_mut() {
-                if dots.capacity() > SHORT_QUEUE.max(4 * dots.len()) {
-                    dots.shrink_to(2 * dots.len());
-                }
-            }
-        }
-        &mut self.vnodes.entry(place).or_default().dots
+        let previous = newest.replace(self.first + self.dots.len() as u64);
+        self.dots.push_back(AppliedDot { dot, row, previous });
     }
 
     /// Lists rows with a context, if they are listed. Where they are too many, none are any more.
@@ -397,10 +389,10 @@ mod tests {
             recent.applied(other, &dots([counter]), TableId(1), b"b");
         }
         assert_eq!(found(&recent, [1]), None);
-        assert_eq!(recent.stripe(PLACE).lock().order.len(), DOTS);
+        assert_eq!(recent.stripe(PLACE).lock().dots.len(), DOTS);
         recent.applied(PLACE, &dots([2]), TableId(1), &vec![0; DOT_BYTES]);
         let stripe = recent.stripe(PLACE).lock();
-        assert_eq!((stripe.order.len(), stripe.dot_bytes), (0, 0));
+        assert_eq!((stripe.dots.len(), stripe.dot_bytes), (0, 0));
     }
 
     #[test]
@@ -429,7 +421,7 @@ mod tests {
             recent.applied((PLACE.0, VnodeId(vnode)), &dots(1..=DOTS as u64), TableId(1), b"a");
         }
         let stripe = recent.stripe(PLACE).lock();
-        let room: usize = stripe.vnodes.values().map(|known| known.dots.capacity()).sum();
+        let room = stripe.dots.capacity();
         assert!(room <= 4 * DOTS, "{room}");
     }
 
