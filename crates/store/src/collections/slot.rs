@@ -340,9 +340,9 @@ impl SlotTransaction<'_> {
     pub fn propose(&self, writes: Vec<SlotWrite>) -> Result<Vec<(Bytes, Delta)>, StoreError> {
         self.mint(&writes)?;
         // Holding the last dot keeps the earlier ones from being minted too.
-        self.store
-            .minter
-            .hold(&self.vnode, writes.last().map(|it| it.delta.entry.dot).into_iter())?;
+        if let Some(last) = writes.last() {
+            self.store.minter.hold(&self.vnode, last.delta.entry.dot)?;
+        }
         Ok(writes.into_iter().map(|write| (write.name, write.delta)).collect())
     }
 

@@ -10,6 +10,9 @@
 //! stamp above the mark is the highest, and its row need not be looked at. The stored mark is the
 //! highest of those carried, whatever order batches of several threads end up in.
 
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+
 use meridian_lsm::{Commit, Seqno, Tree, WriteBatch};
 use meridian_types::{Hlc, HlcClock, Millis, Mutation, StampTooFarAhead, broken};
 use parking_lot::Mutex;
@@ -27,17 +30,19 @@ pub(crate) const MARK_NEAR_MS: u64 = 500;
 
 #[derive(Debug)]
 pub(crate) struct NodeClock {
-    state: Mutex<State>,
+    /// The highest timestamp given or followed.
+    last: AtomicU64,
+    /// The highest mark that is stored.
+    stored: AtomicU64,
+    /// The wall clock as last told.
+    now: AtomicU64,
     max_ahead_ms: u64,
+    /// Requests never take this lock.
+    promises: Mutex<Promises>,
 }
 
-#[derive(Debug)]
-struct State {
-    clock: HlcClock,
-    /// The highest mark that is stored.
-    stored: Hlc,
-    /// The wall clock as last told.
-    now: Millis,
+#[derive(Debug, Default)]
+struct Promises {
     /// Above all stamps that were promised: the highest that is stored, and that is durable.
     promised: Hlc,
     promised_durably: Hlc,
@@ -74,96 +79,101 @@ impl HlcBounds {
     }
 }
 
-impl State {
-    fn bounds(&self, stamp: Hlc) -> HlcBounds {
-        let is_near = stamp.millis().plus(MARK_NEAR_MS) >= self.stored.millis();
-        let mark = is_near.then(|| Hlc::new(stamp.millis().plus(MARK_AHEAD_MS), 0));
-        HlcBounds { mark, ahead: None }
-    }
+/// What a batch with `stamp` must carry, given the stored mark.
+fn bounds_of(stamp: Hlc, stored: Hlc) -> HlcBounds {
+    let is_near = stamp.millis().plus(MARK_NEAR_MS) >= stored.millis();
+    let mark = is_near.then(|| Hlc::new(stamp.millis().plus(MARK_AHEAD_MS), 0));
+    HlcBounds { mark, ahead: None }
 }
 
 impl NodeClock {
     /// Begins above `mark`.
     pub(crate) fn new(mark: Hlc, max_ahead_ms: u64, now: Millis) -> Self {
-        let clock = HlcClock::new(mark, max_ahead_ms);
-        let (promised, promised_durably) = (Hlc::ZERO, Hlc::ZERO);
-        let unsynced = Vec::new();
-        let state = State { clock, stored: mark, now, promised, promised_durably, unsynced };
-        Self { state: Mutex::new(state), max_ahead_ms }
+        let [last, stored, now] = [mark.0, mark.0, now.0].map(AtomicU64::new);
+        Self { last, stored, now, max_ahead_ms, promises: Mutex::default() }
     }
 
     /// Records the time, and returns the HLC if it is more than `margin_ms` beyond the limit.
     pub(crate) fn beyond_limit(&self, now: Millis, margin_ms: u64) -> Option<Hlc> {
-        let mut state = self.state.lock();
-        state.now = now;
+        self.now.store(now.0, Relaxed);
         let latest = now.plus(self.max_ahead_ms).plus(margin_ms);
-        Some(state.clock.last()).filter(|last| last.millis() > latest)
+        Some(self.last()).filter(|last| last.millis() > latest)
     }
 
     /// Restarts the HLC at `now`.
     pub(crate) fn rewind(&self, now: Millis) {
-        *self.state.lock() = Self::new(Hlc::new(now, 0), self.max_ahead_ms, now).state.into_inner();
+        let mut promises = self.promises.lock();
+        *promises = Promises::default();
+        self.now.store(now.0, Relaxed);
+        // Writers read these in the opposite order, so none pairs a timestamp from before the rewind
+        // with the lowered mark, which would raise the mark again.
+        self.last.store(Hlc::new(now, 0).0, SeqCst);
+        self.stored.store(Hlc::new(now, 0).0, SeqCst);
     }
 
     /// The next stamp.
     pub(crate) fn tick(&self, now: Millis) -> (Hlc, HlcBounds) {
-        let mut state = self.state.lock();
-        state.now = now;
-        let stamp = state.clock.tick(now);
-        (stamp, state.bounds(stamp))
+        self.now.store(now.0, Relaxed);
+        let stored = Hlc(self.stored.load(SeqCst));
+        loop {
+            let last = self.last();
+            let stamp = HlcClock::new(last, self.max_ahead_ms).tick(now);
+            if self.last.compare_exchange_weak(last.0, stamp.0, SeqCst, Relaxed).is_ok() {
+                return (stamp, bounds_of(stamp, stored));
+            }
+        }
     }
 
     /// Follows a stamp from elsewhere.
     pub(crate) fn observe(&self, stamp: Hlc, now: Millis) -> Result<HlcBounds, StampTooFarAhead> {
-        let mut state = self.state.lock();
-        state.now = now;
-        if stamp > state.clock.last() {
-            state.clock.observe(stamp, now)?;
+        self.now.store(now.0, Relaxed);
+        self.advance_to(stamp, now)
+    }
+
+    fn advance_to(&self, stamp: Hlc, now: Millis) -> Result<HlcBounds, StampTooFarAhead> {
+        let (stored, last) = (Hlc(self.stored.load(SeqCst)), self.last());
+        if stamp > last {
+            HlcClock::new(last, self.max_ahead_ms).observe(stamp, now)?;
+            self.last.fetch_max(stamp.0, SeqCst);
         }
-        Ok(state.bounds(stamp))
+        Ok(bounds_of(stamp, stored))
     }
 
     /// Follows a stamp that other replicas have taken already. One that is too far ahead of the last
     /// wall clock told is not followed, and its row is taken all the same: it is in the cluster, and
     /// to leave it out here alone would only make replicas differ.
     pub(crate) fn follow(&self, stamp: Hlc) -> HlcBounds {
-        let mut state = self.state.lock();
-        let now = state.now;
-        if stamp > state.clock.last() && state.clock.observe(stamp, now).is_err() {
-            return HlcBounds { mark: None, ahead: Some(stamp) };
-        }
-        state.bounds(stamp)
+        let followed = self.advance_to(stamp, Millis(self.now.load(Relaxed)));
+        followed.unwrap_or(HlcBounds { mark: None, ahead: Some(stamp) })
     }
 
     /// A batch that carried a mark is stored.
     pub(crate) fn stored(&self, bounds: HlcBounds) {
         if let Some(mark) = bounds.mark {
-            let mut state = self.state.lock();
-            state.stored = state.stored.max(mark);
+            self.stored.fetch_max(mark.0, SeqCst);
         }
     }
 
     /// A stamp below all that follow, and what must be stored first where the record of promises is
     /// not above it.
     pub(crate) fn promise(&self, now: Millis) -> (Hlc, Option<Hlc>) {
-        let mut state = self.state.lock();
-        state.now = now;
-        let stamp = state.clock.tick(now);
+        let state = self.promises.lock();
+        let (stamp, _) = self.tick(now);
         let is_due = state.promised < stamp && !broken(Mutation::PromiseNotDurable);
         (stamp, is_due.then(|| Hlc::new(stamp.millis().plus(MARK_AHEAD_MS), 0)))
     }
 
     /// A record of promises is stored.
     pub(crate) fn promise_stored(&self, mark: Hlc, commit: Commit) {
-        let mut state = self.state.lock();
+        let mut state = self.promises.lock();
         state.promised = state.promised.max(mark);
         state.unsynced.push((mark, commit.seqno()));
     }
 
     /// Whether another life is sure to begin above a promised stamp, where all up to `durable` is.
     pub(crate) fn is_promise_durable(&self, stamp: Hlc, durable: Seqno) -> bool {
-        let mut state = self.state.lock();
-        let State { promised_durably, unsynced, .. } = &mut *state;
+        let mut state = self.promises.lock();
+        let Promises { promised_durably, unsynced, .. } = &mut *state;
         unsynced.retain(|(mark, seqno)| {
             let is_durable = *seqno <= durable;
             if is_durable {
@@ -176,7 +186,7 @@ impl NodeClock {
 
     /// The highest stamp given or followed.
     pub(crate) fn last(&self) -> Hlc {
-        self.state.lock().clock.last()
+        Hlc(self.last.load(SeqCst))
     }
 }
 
@@ -238,5 +248,15 @@ mod tests {
         let near = Hlc::new(Millis(1_500), 0);
         assert!(stamps.follow(near).mark.unwrap() > near);
         assert!(stamps.tick(Millis(1_000)).0 > near);
+    }
+
+    #[test]
+    fn concurrent_ticks_are_distinct() {
+        let clock = stamps();
+        let tick = || Vec::from_iter((0..2_000).map(|_| clock.tick(Millis(1)).0));
+        let all = std::thread::scope(|scope| {
+            [(); 4].map(|()| scope.spawn(tick)).map(|it| it.join().unwrap())
+        });
+        assert_eq!(std::collections::BTreeSet::from_iter(all.concat()).len(), 8_000);
     }
 }

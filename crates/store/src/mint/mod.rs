@@ -112,14 +112,10 @@ impl Minter {
         clock.highest(self.actor).max(self.reservations.highest(keyspace, id))
     }
 
-    /// Reserves minted dots for a Paxos proposal, all or none.
-    pub(crate) fn hold(
-        &self,
-        vnode: &Vnode,
-        dots: impl Iterator<Item = Dot>,
-    ) -> Result<(), StoreError> {
+    /// Reserves a minted dot for a proposal.
+    pub(crate) fn hold(&self, vnode: &Vnode, dot: Dot) -> Result<(), StoreError> {
         let (keyspace, id) = vnode.id();
-        match self.reservations.hold(dots.map(|dot| (keyspace, id, dot.counter)).collect()) {
+        match self.reservations.hold((keyspace, id, dot.counter)) {
             true => Ok(()),
             false => Err(StoreError::TooManyReserved { limit: MAX_RESERVED }),
         }

@@ -16,11 +16,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use meridian_types::{KeptAs, KeyspaceId, Millis, NodeId, TableId, Token, VnodeId};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Most dots that are reserved at once on a node. A keeper that is refused asks another replica, or
 /// again later. The deltas of the largest transaction must fit.
 pub(crate) const MAX_RESERVED: usize = 262_144;
+
+/// Vnodes are spread over this many locks, because every led write holds a dot.
+const STRIPES: usize = 64;
 
 /// Whose write a dot is for. Not by its write id: a keeper may keep a retry as another write, and
 /// two deltas of one dot would be one name for two things.
@@ -55,31 +58,45 @@ struct Book {
 }
 
 impl Book {
-    fn len(&self) -> usize {
-        self.dots.len() + self.held.len()
-    }
-
-    fn remove(&mut self, place: Place) {
-        self.held.remove(&place);
-        if let Some(Reservation { kept, .. }) = self.dots.remove(&place)
-            && self.names.get(&kept) == Some(&place)
-        {
+    fn forget_name(&mut self, kept: Kept, place: Place) {
+        if self.names.get(&kept) == Some(&place) {
             self.names.remove(&kept);
         }
     }
 }
 
-/// The reserved dots of a life.
-#[derive(Debug, Default)]
+/// The reserved dots of an incarnation.
+#[derive(Debug)]
 pub(crate) struct Reservations {
-    book: Mutex<Book>,
-    /// How many: most nodes have none, and their writers need not lock.
-    count: AtomicUsize,
+    books: Box<[Mutex<Book>]>,
+    /// The sizes of all [`Book::dots`] and of all [`Book::held`].
+    reserved: AtomicUsize,
+    held: AtomicUsize,
+}
+
+impl Default for Reservations {
+    fn default() -> Self {
+        let books = (0..STRIPES).map(|_| Mutex::default()).collect();
+        Self { books, reserved: AtomicUsize::new(0), held: AtomicUsize::new(0) }
+    }
+}
+
+/// Counts one more dot, unless that exceeds the limit.
+fn try_count(count: &AtomicUsize) -> bool {
+    let has_room = count.fetch_add(1, Ordering::AcqRel) < MAX_RESERVED;
+    if !has_room {
+        count.fetch_sub(1, Ordering::AcqRel);
+    }
+    has_room
 }
 
 impl Reservations {
     pub(crate) fn is_empty(&self) -> bool {
-        self.count.load(Ordering::Acquire) == 0
+        self.reserved.load(Ordering::Acquire) == 0 && self.held.load(Ordering::Acquire) == 0
+    }
+
+    fn book(&self, vnode: VnodeId) -> MutexGuard<'_, Book> {
+        self.books[vnode.0 as usize % STRIPES].lock()
     }
 
     /// The highest counter that is reserved in a vnode; 0 where none is.
@@ -87,38 +104,37 @@ impl Reservations {
         if self.is_empty() {
             return 0;
         }
-        let book = self.book.lock();
+        let book = self.book(vnode);
         let all = (keyspace, vnode, 0)..=(keyspace, vnode, u64::MAX);
         let held = book.held.range(all.clone()).next_back();
         let kept = book.dots.range(all).next_back().map(|(place, _)| place);
         kept.max(held).map_or(0, |(.., counter)| *counter)
     }
 
-    /// Holds counters for a Paxos proposal; returns whether there was room.
-    pub(crate) fn hold(&self, places: Vec<Place>) -> bool {
-        let mut book = self.book.lock();
-        let has_room = book.held.len() + places.len() <= MAX_RESERVED;
-        if has_room {
-            book.held.extend(places);
+    /// Holds a counter for a proposal; returns whether there was room.
+    pub(crate) fn hold(&self, place: Place) -> bool {
+        if !try_count(&self.held) {
+            return false;
         }
-        self.count.store(book.len(), Ordering::Release);
-        has_room
+        let is_new = self.book(place.1).held.insert(place);
+        debug_assert!(is_new, "a held dot is never minted again");
+        true
     }
 
     /// The counter that this life gave to a write, if it may be given again.
-    pub(crate) fn find(&self, kept: Kept) -> Option<u64> {
-        self.book.lock().names.get(&kept).map(|(.., counter)| *counter)
+    pub(crate) fn find(&self, vnode: VnodeId, kept: Kept) -> Option<u64> {
+        self.book(vnode).names.get(&kept).map(|(.., counter)| *counter)
     }
 
     /// Gives a counter out; whether there was room.
     pub(crate) fn insert(&self, place: Place, reservation: Reservation) -> bool {
-        let mut book = self.book.lock();
-        if book.dots.len() >= MAX_RESERVED {
+        if !try_count(&self.reserved) {
             return false;
         }
+        let mut book = self.book(place.1);
         book.names.insert(reservation.kept, place);
-        book.dots.insert(place, reservation);
-        self.count.store(book.len(), Ordering::Release);
+        let earlier = book.dots.insert(place, reservation);
+        debug_assert!(earlier.is_none(), "a reserved dot is never minted again");
         true
     }
 
@@ -127,9 +143,14 @@ impl Reservations {
         if self.is_empty() {
             return;
         }
-        let mut book = self.book.lock();
-        book.remove(place);
-        self.count.store(book.len(), Ordering::Release);
+        let mut book = self.book(place.1);
+        if book.held.remove(&place) {
+            self.held.fetch_sub(1, Ordering::AcqRel);
+        }
+        if let Some(Reservation { kept, .. }) = book.dots.remove(&place) {
+            book.forget_name(kept, place);
+            self.reserved.fetch_sub(1, Ordering::AcqRel);
+        }
     }
 
     /// Dots that were reserved `age_ms` ago or longer, behind `after` in the order of their places;
@@ -142,17 +163,23 @@ impl Reservations {
         now: Millis,
     ) -> Vec<(Place, Reservation)> {
         use std::ops::Bound::{Excluded, Unbounded};
-        let mut book = self.book.lock();
-        let Book { dots, names, .. } = &mut *book;
-        let behind = dots.range((after.map_or(Unbounded, Excluded), Unbounded));
-        let old = behind.filter(|(_, reserved)| now.since(reserved.since) >= age_ms);
-        let old: Vec<_> =
-            old.take(limit).map(|(place, reserved)| (*place, reserved.clone())).collect();
-        for (place, Reservation { kept, .. }) in &old {
-            if names.get(kept) == Some(place) {
-                names.remove(kept);
-            }
+        if self.is_empty() {
+            return Vec::new();
         }
-        old
+        let is_old = |reserved: &Reservation| now.since(reserved.since) >= age_ms;
+        let mut places = Vec::new();
+        for book in self.books.iter().map(Mutex::lock) {
+            let later = book.dots.range((after.map_or(Unbounded, Excluded), Unbounded));
+            places.extend(later.filter(|it| is_old(it.1)).take(limit).map(|it| *it.0));
+        }
+        places.sort_unstable();
+        places.truncate(limit);
+        let withdraw = |place: Place| {
+            let mut book = self.book(place.1);
+            let reserved = book.dots.get(&place).filter(|it| is_old(it))?.clone();
+            book.forget_name(reserved.kept, place);
+            Some((place, reserved))
+        };
+        places.into_iter().filter_map(withdraw).collect()
     }
 }

@@ -116,7 +116,7 @@ impl DotReserver<'_> {
         let name = Token(u128::from_be_bytes(write_id.to_bytes()));
         let token = if place.table.is_typed() { name } else { place.token };
         let kept = Kept { keeper, kept_as, table: row.table, token };
-        if let Some(counter) = self.minter.reservations().find(kept) {
+        if let Some(counter) = self.minter.reservations().find(row.vnode, kept) {
             let dot = Dot::new(self.node.actor(), counter);
             return Ok(Reserved::Dot { dot, context, not_below });
         }

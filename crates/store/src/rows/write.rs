@@ -104,7 +104,7 @@ impl LocalWrites<'_> {
         let entry = Entry { dot, stamp, expires: write.expires, value: write.value };
         let delta = Delta { entry, context };
         if !is_stored {
-            self.minter.hold(&vnode, std::iter::once(dot))?;
+            self.minter.hold(&vnode, dot)?;
             return Ok(Minted { delta, retried: false, commit: vnode.commit() });
         }
         let commit = store_delta(&mut vnode, &place, &delta, stored, bounds)?;
@@ -132,7 +132,7 @@ impl LocalWrites<'_> {
         let entry = Entry { dot, stamp, expires: write.expires, value: write.value };
         let delta = Delta { entry, context };
         dots.mint_for(&delta)?;
-        self.minter.hold(&vnode, std::iter::once(dot))?;
+        self.minter.hold(&vnode, dot)?;
         Ok(delta)
     }
 
