@@ -49,7 +49,11 @@ fn a_batch_keeps_its_bytes_and_survives_damage() {
     let write = strategies::a_write("k".into(), "v".into());
     let frame = batch(&[written(300), write.clone(), written(44)]);
     let hex = String::from_iter(frame.iter().map(|byte| format!("{byte:02x}")));
-    assert_eq!(hex, "GOLDEN");
+    assert_eq!(
+        hex,
+        "024e030107000000000000000111111111111111111111111111111111000102ac02016b14110301020304050607082a\
+         018bcfe5680000057601abababababababababababababababab020405030001002c8002"
+    );
     let decoded = Vec::from_iter(items(&frame).iter().map(|item| item.decode().unwrap()));
     assert_eq!(decoded, [write, written(44), written(300)]);
     for (at, bit) in (0..frame.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
