@@ -147,7 +147,13 @@ impl Judge<'_> {
                 keyspaces.join(", "),
                 levels.join(", ")
             );
-            self.warn(Aspect::Data, what, "start the unreachable nodes, or replace them");
+            let help = match live {
+                0 => {
+                    "start the unreachable nodes, or replace them; if the whole datacenter is lost, see `meridian layout remove-datacenter --dead`"
+                }
+                _ => "start the unreachable nodes, or replace them",
+            };
+            self.warn(Aspect::Data, what, help);
         }
     }
 

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use meridian_service::RequestError;
 use meridian_store::{RegisterError, Registers};
-use meridian_types::NodeId;
 use meridian_types::varint::Reader;
+use meridian_types::{ConsistencyLevel, NodeId};
 use meridian_wire::v1::Member;
 use parking_lot::Mutex;
 
@@ -147,9 +147,13 @@ impl ClusterView {
 
     /// Refuses a write on a removed node, from which it would never reach the cluster.
     pub(crate) fn check_member(&self) -> Result<(), RequestError> {
+        self.check_member_for(self.env.options().default_consistency)
+    }
+
+    /// As [`Self::check_member`], for a write that has a level.
+    pub(crate) fn check_member_for(&self, level: ConsistencyLevel) -> Result<(), RequestError> {
         let Some(removal) = self.removal() else { return Ok(()) };
-        let (level, why) =
-            (self.env.options().default_consistency, format!("{removal}; connect to a member"));
+        let why = format!("{removal}; connect to a member");
         Err(RequestError::Failed { level, acks: Vec::new(), why, write: false })
     }
 }

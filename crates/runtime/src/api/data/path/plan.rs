@@ -168,8 +168,10 @@ impl Planner {
     /// The table of a command. Both must have sort keys, or neither.
     fn table_of(&self, command: &Command) -> Result<Arc<TableRef>, RequestError> {
         match command {
-            Command::Value(it) if it.action.writes() => self.cluster.check_member()?,
-            Command::Program(it) if !it.read_only => self.cluster.check_member()?,
+            Command::Value(it) if it.action.writes() => self.cluster.check_member_for(it.level)?,
+            Command::Program(it) if !it.read_only => {
+                self.cluster.check_member_for(it.consistency)?
+            }
             _ => {}
         }
         let table = self.cluster.table(command.table())?;
