@@ -126,7 +126,7 @@ impl ReadPlan {
         let mut planned = survey(&mut tally, replicas, |node| node == self_id || alive(node));
         refuse_unreachable(level, &tally, topology)?;
         planned.retain(|replica| replica.alive && tally.asks(replica.dc.into()));
-        let nearest = topology.nearest_dcs(local_dc);
+        let (nearest, is_replica) = (topology.nearest_dcs(local_dc), replicas.contains(self_id));
         planned.sort_by_cached_key(|replica| {
             let dc = tally.dcs()[usize::from(replica.dc)].dc;
             let hops = match nearest.iter().position(|&near| near == dc) {
@@ -136,7 +136,9 @@ impl ReadPlan {
             };
             // While the vnode moves, those that stay count twice.
             let stays = tally.counts_twice(replica.dc.into());
-            (doubtful(replica.node), replica.node != self_id, hops, !stays)
+            // A replica asks its successor first, so that its reads of all vnodes share their frames.
+            let turn = (is_replica && hops == 0).then(|| replica.node.0.wrapping_sub(self_id.0));
+            (doubtful(replica.node), replica.node != self_id, hops, !stays, turn)
         });
         let contacts = contacts_first(&tally, &mut planned);
         let epochs = replicas.epochs(Reach::Both);

@@ -49,10 +49,11 @@ thread_local! {
 pub(crate) type BlockingHook = Arc<dyn Fn() + Send + Sync>;
 
 /// Runs `work`, and calls `hook` before its first [`block_in_place`].
-pub(crate) fn with_blocking_hook(hook: &BlockingHook, work: impl FnOnce()) {
+pub(crate) fn with_blocking_hook<T>(hook: &BlockingHook, work: impl FnOnce() -> T) -> T {
     BLOCKING_HOOK.set(Some(Arc::clone(hook)));
-    work();
+    let result = work();
     BLOCKING_HOOK.set(None);
+    result
 }
 
 /// A host on a tokio runtime. [`Host::now`] counts from its creation.

@@ -26,7 +26,7 @@ pub use identity_check::Misplaced;
 pub(crate) use membership::Gossiper;
 pub(crate) use pubsub::PubSub;
 pub(crate) use ring::{RingLinks, RingNetwork};
-pub(crate) use rounds::Rounds;
+pub(crate) use rounds::{Rounds, Shard};
 pub(crate) use rpc::{
     Awaited, Call, Caller, Exchange, MAX_FORWARDED, MAX_IN_FLIGHT, Rpc, RpcError, encode,
     encode_by, operation_failed,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::env::Host;
+use crate::net::Shard;
 
 /// The most items that wait for a sync.
 const MAX_WAITING: usize = 16_384;
@@ -22,7 +22,7 @@ impl<T: Send + 'static> SyncGroup<T> {
     /// Adds an item, or returns it if too many wait. Every caller must pass the same `serve`.
     pub(crate) fn push(
         &self,
-        host: &dyn Host,
+        shard: &Shard,
         item: T,
         serve: impl Fn(Vec<T>) + Send + 'static,
     ) -> Result<(), T> {
@@ -34,15 +34,10 @@ impl<T: Send + 'static> SyncGroup<T> {
             }
             idle => *idle = Some(vec![item]),
         }
-        let mut job = Job(Some(Arc::clone(&self.0)));
-        host.in_front(&mut once(|| host.block(Box::new(move || job.by_ref().for_each(serve)))));
+        let job = Job(Some(Arc::clone(&self.0)));
+        shard.block_after_round(Box::new(move || job.for_each(serve)));
         Ok(())
     }
-}
-
-fn once(work: impl FnOnce()) -> impl FnMut() {
-    let mut work = Some(work);
-    move || work.take().map_or((), |work| work())
 }
 
 /// Takes groups until none waits. If it is dropped before that, it drops the waiting items.

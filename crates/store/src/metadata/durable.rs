@@ -173,6 +173,8 @@ impl Durable {
 
     /// Concurrent callers share one `fdatasync`.
     pub(crate) fn sync(&self) -> Result<(), MetadataError> {
+        // This also keeps the next writes from waking the WAL thread.
+        self.engine.db.expedite();
         self.engine.db.sync().map_err(|cause| self.engine.error("flush", cause))?;
         self.marks.lock().record(self.engine.db.durable_seqno());
         Ok(())

@@ -18,6 +18,9 @@ use crate::env::{BlockingHook, Host, with_blocking_hook};
 /// The most steps in one pass, so that the first reply does not wait long for the last.
 const PASS_STEPS: usize = 128;
 
+/// A round yields again while that brings new steps, because those wake further requests.
+const MAX_YIELDS: usize = 4;
+
 /// Beyond this many queued bytes a link serves steps itself, which holds its peer back.
 const MAX_QUEUED_BYTES: usize = 4 << 20;
 
@@ -159,6 +162,12 @@ impl Shard {
         wake(state);
     }
 
+    /// Starts a blocking job at the end of the round, when all that it can serve has arrived.
+    pub(crate) fn block_after_round(&self, job: Step) {
+        let host = Arc::clone(&self.host);
+        self.when_settled(Commit::default(), Box::new(move |_| host.block(job)));
+    }
+
     /// Yields until the next attempt to write the WAL has ended or is overdue.
     pub(crate) fn next_write(&self) -> impl Future<Output = ()> {
         let mut has_yielded = false;
@@ -281,14 +290,17 @@ impl Runner {
         let (shard, number) = (Arc::clone(&self.0), self.1);
         let hook: BlockingHook = Arc::new(move || shard.hand_over(number));
         while let Some(parked) = self.next_round().await {
-            with_blocking_hook(&hook, || self.serve());
-            if parked < FULL_GROUP {
+            let serve = || with_blocking_hook(&hook, || self.serve());
+            let mut steps = serve();
+            for _ in 0..if parked < FULL_GROUP { MAX_YIELDS } else { 0 } {
                 self.0.host.yield_now().await;
+                let more = serve();
+                steps += more;
+                if more == 0 || steps >= PASS_STEPS {
+                    break;
+                }
             }
-            with_blocking_hook(&hook, || {
-                self.serve();
-                self.0.flush();
-            });
+            with_blocking_hook(&hook, || self.0.flush());
         }
     }
 
@@ -308,13 +320,19 @@ impl Runner {
         })
     }
 
-    fn serve(&self) {
+    /// Returns the number of steps that it has run.
+    fn serve(&self) -> usize {
         let next = || {
             let mut state = self.state()?;
             state.progress += 1;
             state.next_step()
         };
-        std::iter::from_fn(next).take(PASS_STEPS).for_each(|step| step());
+        let mut count = 0;
+        for step in std::iter::from_fn(next).take(PASS_STEPS) {
+            step();
+            count += 1;
+        }
+        count
     }
 }
 

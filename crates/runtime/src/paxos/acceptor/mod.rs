@@ -124,20 +124,22 @@ impl Acceptor {
 
     /// Answers a request about a key after the next sync, which all waiting requests share.
     fn vote(self: &Arc<Self>, request: RegisterRequest, respond: Respond) {
-        let this = Arc::clone(self);
+        let (this, shard) = (Arc::clone(self), self.env.random());
         let serve = move |group: Vec<(RegisterRequest, Respond)>| {
             let answer = |(request, respond)| (this.answer_as_acceptor(request), respond);
             let replies: Vec<(RegisterReply, Respond)> = group.into_iter().map(answer).collect();
             let (failure, owner) =
                 (this.registers.sync().err().map(|it| this.failed(&it)), Arc::clone(&this));
             // As one step, the replies share their frames.
-            this.rpc.rounds().of(this.env.random()).defer(move || {
+            this.rpc.rounds().of(shard).defer(move || {
                 for (reply, respond) in replies {
                     respond(&owner, failure.clone().unwrap_or(reply));
                 }
             });
         };
-        if let Err((_, respond)) = self.votes.push(self.host(), (request, respond), serve) {
+        if let Err((_, respond)) =
+            self.votes.push(self.rounds().of(shard), (request, respond), serve)
+        {
             respond(self, overloaded());
         }
     }

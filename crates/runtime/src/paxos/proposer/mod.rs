@@ -19,7 +19,7 @@ use meridian_register::{
 use meridian_service::CallContext;
 use meridian_store::Store;
 use meridian_types::{Epoch, Incarnation, Millis, NodeId};
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 
 use super::acceptor::{Acceptor, Answer, CATALOG_ROW};
 use super::catalog_sync::CatalogSync;
@@ -55,12 +55,12 @@ pub(crate) struct ProposerState {
     catalog_turn: tokio::sync::Mutex<()>,
     stragglers_sought: AtomicU64,
     /// The epochs of the groups that have decided something.
-    epochs: Mutex<BTreeMap<RegisterGroup, Epoch>>,
+    epochs: RwLock<BTreeMap<RegisterGroup, Epoch>>,
 }
 
 impl ProposerState {
     fn note_epoch(&self, of: RegisterGroup, epoch: Epoch) {
-        let mut epochs = self.epochs.lock();
+        let mut epochs = self.epochs.write();
         if epochs.insert(of, epoch).is_none() && epochs.len() > KNOWN_EPOCHS {
             epochs.pop_first();
         }
@@ -123,7 +123,7 @@ impl Proposer {
     ) -> Result<Outcome, SerialError> {
         let deadline = self.env.now().plus(millis(context.timeout));
         let of = RegisterGroup::of(key);
-        let known = self.state.epochs.lock().get(&of).copied();
+        let known = self.state.epochs.read().get(&of).copied();
         let (mut key, mut operation) = (key.clone(), operation);
         let first = key.epoch;
         key.epoch = known.unwrap_or(first);
@@ -138,7 +138,9 @@ impl Proposer {
                     }
                 }
                 Ended::Decided(Ok(outcome)) => {
-                    self.state.note_epoch(of, key.epoch);
+                    if known != Some(key.epoch) {
+                        self.state.note_epoch(of, key.epoch);
+                    }
                     return Ok(outcome);
                 }
                 // An unknown outcome from an earlier epoch stays unknown.
@@ -165,7 +167,7 @@ impl Proposer {
         key: &SerialKey,
     ) -> Option<(Option<Bytes>, u64)> {
         let of = RegisterGroup::of(key);
-        let mut epoch = self.state.epochs.lock().get(&of).copied().unwrap_or(key.epoch);
+        let mut epoch = self.state.epochs.read().get(&of).copied().unwrap_or(key.epoch);
         let patience = resend_ms(key.scope).min(millis(context.timeout) / 2);
         let (until, quorum) = (self.env.now().plus(patience), key.acceptors.len() / 2 + 1);
         let ask = |to: &NodeId| {

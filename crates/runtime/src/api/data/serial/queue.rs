@@ -13,8 +13,9 @@ use meridian_crdt::Context;
 use meridian_register::Scope;
 use meridian_service::{CallContext, RequestError};
 use meridian_types::{Hlc, Millis, RequestId, TableId};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::SerialOps;
 use super::plan::{Step, Write};
@@ -26,6 +27,9 @@ use crate::env::{Spawner, millis};
 
 /// The number of requests in one round.
 const ROUND_REQUESTS: usize = 64;
+
+/// Queues share this many locks.
+const STRIPES: usize = 16;
 
 /// The longest time that a request waits or runs. The collection of registers relies on it.
 pub(super) const LONGEST_MS: u64 = 60_000;
@@ -73,7 +77,7 @@ type Name = (TableId, Scope, Bytes);
 
 /// The waiting requests of each key that has a running task. Admission control bounds them.
 pub(super) struct Queues {
-    waiting: Mutex<BTreeMap<Name, VecDeque<Job>>>,
+    waiting: [Mutex<BTreeMap<Name, VecDeque<Job>>>; STRIPES],
     numbers: AtomicU64,
     /// Dropping the sender completes `closed`.
     open: Mutex<Option<oneshot::Sender<()>>>,
@@ -84,7 +88,7 @@ impl Queues {
     pub(super) fn new() -> Self {
         let (open, closed) = oneshot::channel();
         Self {
-            waiting: Mutex::default(),
+            waiting: std::array::from_fn(|_| Mutex::default()),
             numbers: AtomicU64::default(),
             open: Mutex::new(Some(open)),
             closed: closed.shared(),
@@ -96,9 +100,13 @@ impl Queues {
         drop(self.open.lock().take());
     }
 
+    fn stripe(&self, (.., key): &Name) -> MutexGuard<'_, BTreeMap<Name, VecDeque<Job>>> {
+        self.waiting[usize::from(xxh3_64(key).to_le_bytes()[0]) % STRIPES].lock()
+    }
+
     /// Returns whether the key needs a task.
     fn push(&self, name: Name, job: Job) -> bool {
-        let mut waiting = self.waiting.lock();
+        let mut waiting = self.stripe(&name);
         let entry = waiting.entry(name);
         let is_first = matches!(entry, Entry::Vacant(_));
         entry.or_default().push_back(job);
@@ -107,7 +115,7 @@ impl Queues {
 
     /// Removes a request, unless a round has taken it.
     fn withdraw(&self, name: &Name, number: u64) -> bool {
-        let mut waiting = self.waiting.lock();
+        let mut waiting = self.stripe(name);
         let queue = waiting.get_mut(name);
         queue.and_then(|it| it.remove(it.iter().position(|job| job.number == number)?)).is_some()
     }
@@ -115,7 +123,7 @@ impl Queues {
     /// Moves waiting requests into a batch. Returns `false`, and ends the key's task, if there is
     /// nothing to do.
     fn fill(&self, name: &Name, batch: &mut Batch) -> bool {
-        let mut waiting = self.waiting.lock();
+        let mut waiting = self.stripe(name);
         let Some(queue) = waiting.get_mut(name) else { return false };
         let id = |job: &Job| job.write.as_ref().map(|write| write.id);
         // A retry waits for the round of its first attempt.
@@ -169,7 +177,7 @@ impl SerialOps {
     async fn run_until_closed(self: Arc<Self>, name: Name, target: Target) {
         let rounds = pin!(self.run_rounds(&name, target));
         if let Either::Left(_) = select(self.queues.closed.clone(), rounds).await {
-            self.queues.waiting.lock().remove(&name);
+            self.queues.stripe(&name).remove(&name);
         }
     }
 

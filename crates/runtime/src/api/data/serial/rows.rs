@@ -14,7 +14,6 @@ use super::SerialOps;
 use super::state::State;
 use super::target::Target;
 use crate::coordinate::Group;
-use crate::env::Spawner;
 use crate::load::Budget;
 use crate::paxos::DecidedWrite;
 use crate::replica::Update;
@@ -162,7 +161,9 @@ impl SerialOps {
             // A round may have been cancelled.
             group.into_iter().for_each(|(_, reply)| drop(reply.send(result.clone())));
         };
-        self.syncs.push(self.host(), (dots, reply), serve).or(Err(target.timeout(true)))?;
+        self.syncs
+            .push(self.rpc.rounds().of_vnode(vnode), (dots, reply), serve)
+            .or(Err(target.timeout(true)))?;
         let synced = synced.await.or(Err(RequestError::Stopping))?;
         synced.map_err(|error| self.store_error(target, &error))
     }
