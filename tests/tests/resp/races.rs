@@ -348,7 +348,8 @@ async fn concurrent_clients_see_atomic_and_ordered_writes() -> Result<()> {
     macro_rules! named {
         ($($case:ident),*) => { [$((stringify!($case), $case as fn(&mut [Client]))),*] };
     }
-    let cluster = Cluster::start("three-node").await?;
+    // Three shards, which is more than a small machine has cores.
+    let cluster = Cluster::start_with("three-node", &["node.worker_threads=6"]).await?;
     cluster.meridian(&["table", "create", "redis.plain", "--policy", "lww"])?;
     cluster.meridian(&["table", "create", "other.plain", "--policy", "lww"])?;
     let cases = named![
