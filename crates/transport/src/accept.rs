@@ -110,7 +110,9 @@ impl Door {
         theirs: Option<&v1::LinkProfile>,
     ) -> Result<(Arc<PeerLink>, Class), HandshakeRefusal> {
         let ours = &self.shared.options.handshake;
-        if !ours.protocols.contains(&hello.protocol) {
+        if !ours.protocols.contains(&hello.protocol)
+            || hello.protocol < self.shared.inbound.cluster_protocol()
+        {
             let (ours, theirs) = (*ours.protocols.end(), hello.protocol);
             return Err(HandshakeRefusal::OtherProtocol { ours, theirs });
         }

@@ -49,6 +49,12 @@ pub trait Inbound: Send + Sync + 'static {
         None
     }
 
+    /// The protocol that every member has reached. Older peers are refused, because they could not read
+    /// what this node sends.
+    fn cluster_protocol(&self) -> u32 {
+        0
+    }
+
     /// Answers a discovery request whose sender knows the secret of [`Self::profile`], and whose
     /// name matches its certificate. `None` if the node does not use discovery.
     fn discover(&self, _request: DiscoveryRequest) -> Option<DiscoveryResponse> {

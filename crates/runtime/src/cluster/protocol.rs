@@ -58,6 +58,10 @@ impl ClusterProtocol {
 }
 
 impl ClusterView {
+    pub(crate) fn protocol(&self) -> u32 {
+        self.protocol.get()
+    }
+
     /// Whether every member speaks this internode protocol. Once true, it stays true.
     pub(crate) fn all_speak(&self, version: u32) -> bool {
         self.protocol.get() >= version

@@ -61,6 +61,10 @@ impl Inbound for WeakPeerHandler {
         )
     }
 
+    fn cluster_protocol(&self) -> u32 {
+        self.0.upgrade().map_or(0, |handler| handler.cluster.protocol())
+    }
+
     fn discover(&self, request: DiscoveryRequest) -> Option<DiscoveryResponse> {
         self.0.upgrade()?.discovery.answer(request)
     }

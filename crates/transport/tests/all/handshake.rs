@@ -250,3 +250,16 @@ async fn an_address_in_use_and_bad_options_are_errors() {
     let refused = Links::start(bad, Recorder::new()).await.err();
     assert!(matches!(refused, Some(TransportError::Options { option: "down_after", .. })));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_node_is_refused_once_the_cluster_has_left_its_protocol() {
+    let [mut new, mut old] = [1, 2].map(options);
+    (new.handshake.protocols, old.handshake.protocols) = (4..=5, 3..=4);
+    let [new, old] = [start(new).await, start(old).await];
+    *new.recorder.cluster_protocol.lock() = 5;
+    new.links.set_peers(vec![peer(2, old.addr())]);
+    old.links.set_peers(vec![peer(1, new.addr())]);
+    let refusal = LinkProblem::Refused(HandshakeRefusal::OtherProtocol { ours: 4, theirs: 5 });
+    eventually("refused", || old.links.states()[0].problem.as_ref() == Some(&refusal)).await;
+    assert!(!new.links.is_up(old.id));
+}

@@ -48,6 +48,7 @@ impl Record {
 
 pub(crate) struct Recorder {
     profile: Option<NodeProfile>,
+    pub(crate) cluster_protocol: Mutex<u32>,
     record: Mutex<Record>,
     version: watch::Sender<u64>,
 }
@@ -58,7 +59,12 @@ impl Recorder {
     }
 
     fn with(profile: Option<NodeProfile>) -> Arc<Self> {
-        Arc::new(Self { profile, record: Mutex::default(), version: watch::Sender::new(0) })
+        Arc::new(Self {
+            profile,
+            cluster_protocol: Mutex::default(),
+            record: Mutex::default(),
+            version: watch::Sender::new(0),
+        })
     }
 
     pub(crate) fn look<T>(&self, look: impl FnOnce(&Record) -> T) -> T {
@@ -85,6 +91,10 @@ impl Recorder {
 }
 
 impl Inbound for Recorder {
+    fn cluster_protocol(&self) -> u32 {
+        *self.cluster_protocol.lock()
+    }
+
     fn profile(&self) -> Option<NodeProfile> {
         self.profile.clone()
     }

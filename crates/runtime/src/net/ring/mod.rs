@@ -320,6 +320,10 @@ impl Inbound for RingLinks {
         self.route.load().handler.as_ref()?.profile()
     }
 
+    fn cluster_protocol(&self) -> u32 {
+        self.route.load().handler.as_ref().map_or(0, |it| it.cluster_protocol())
+    }
+
     fn discover(&self, request: DiscoveryRequest) -> Option<DiscoveryResponse> {
         self.route.load().handler.as_ref()?.discover(request)
     }
