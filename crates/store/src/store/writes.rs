@@ -10,6 +10,7 @@ use meridian_types::{Epoch, Hlc, KeyspaceId, Millis, RowKey, TableDef, VnodeId, 
 use super::Store;
 use crate::collections::slot::StagedFor;
 use crate::error::StoreError;
+use crate::mint::write_ids::KnownWrite;
 use crate::rows::apply::Applied;
 use crate::rows::reserve_dots::{Reserved, ReservedDot, Reserving};
 use crate::rows::write::{LocalWrite, Minted, NewValue};
@@ -261,7 +262,7 @@ impl Store {
         table: &TableDef,
         key: &[u8],
         id: WriteId,
-    ) -> Option<crate::KnownWrite> {
+    ) -> Option<KnownWrite> {
         let name = (id, table.id, self.owners.tables.token(key));
         self.owners.minter.write_ids().find_any(name, Millis(0))
     }
