@@ -8,7 +8,7 @@ use meridian_chaos::sim::Micros;
 use meridian_chaos::world::World;
 
 /// What three nodes of the scenario do in a second, about: the rate at which goodput is highest.
-pub(crate) const SUSTAINABLE: u32 = 550;
+pub(crate) const SUSTAINABLE: u32 = 1_100;
 
 /// The rates have settled by then.
 pub(crate) const WARM: Micros = Micros::from_secs(3);
