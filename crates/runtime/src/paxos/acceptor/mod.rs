@@ -6,7 +6,7 @@ mod seats;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either, select};
 use meridian_register::{
     ChainRequest, FoundingRequest, KeyReply, KeyRequest, KeyState, RegisterReply, RegisterRequest,
     Request, answer_above_floor, answer_for_vnode,
@@ -240,6 +240,21 @@ impl Acceptor {
         match self.ask_acceptor(None, node, request, deadline).await {
             (_, Some(RegisterReply::Founding(reply))) => Some(reply.life),
             _ => None,
+        }
+    }
+
+    /// Gives up on an answer once its acceptor has fallen silent, for a step that waits for all of them.
+    pub(super) async fn unless_silent(
+        &self,
+        node: NodeId,
+        answer: BoxFuture<'static, Answer>,
+    ) -> Answer {
+        if node == self.env.id() {
+            return answer.await;
+        }
+        match select(answer, Box::pin(self.rpc.fallen_silent(node))).await {
+            Either::Left((answer, _)) => answer,
+            Either::Right(_) => (node, None),
         }
     }
 

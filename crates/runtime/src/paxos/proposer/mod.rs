@@ -309,12 +309,9 @@ impl Proposer {
                     FoundingAction::Ask { to, request } => {
                         let RegisterGroup { keyspace, vnode, scope } = of;
                         let request = RegisterRequest::Vnode { keyspace, vnode, scope, request };
-                        asked.push(self.acceptor.ask_acceptor(
-                            Some(context.id),
-                            to,
-                            request,
-                            deadline,
-                        ));
+                        let answer =
+                            self.acceptor.ask_acceptor(Some(context.id), to, request, deadline);
+                        asked.push(self.acceptor.unless_silent(to, answer));
                     }
                     FoundingAction::Finish(result) => {
                         return result.map(|()| founder.begun().cloned());
