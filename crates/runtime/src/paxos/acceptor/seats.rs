@@ -103,7 +103,8 @@ impl Acceptor {
         loop {
             let (from, to) = (from.clone(), to.clone());
             let request = RegisterRequest::Pull { keyspace, vnode, scope, from, to, after };
-            let (_, reply) = self.ask_acceptor(None, source, request, deadline).await;
+            let page = self.ask_acceptor(None, source, request, deadline);
+            let (_, reply) = self.unless_silent(source, page).await;
             let Some(RegisterReply::Pulled { membership, registers }) = reply else { return None };
             status.get_or_insert(membership);
             let Some(KeptRegister { table, key, .. }) = registers.last() else { return status };

@@ -296,7 +296,8 @@ impl Proposer {
         let asked = to.acceptors.nodes().map(|node| {
             let (from, to) = (from.clone(), to.clone());
             let request = RegisterRequest::Succeed { keyspace, vnode, scope, from, to };
-            self.acceptor.ask_acceptor(Some(context.id), node, request, deadline)
+            let answer = self.acceptor.ask_acceptor(Some(context.id), node, request, deadline);
+            self.acceptor.unless_silent(node, answer)
         });
         let sits = |(_, reply): &(NodeId, Option<RegisterReply>)| match reply {
             Some(RegisterReply::Founding(reply)) => reply.membership.seat.epoch() >= Some(to.epoch),
