@@ -12,6 +12,7 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use meridian_tls::NodeTls;
 use meridian_types::{Incarnation, NodeId};
+use meridian_wire::replica::BATCH_PROTOCOL;
 use meridian_wire::v1::link_down::Item;
 use meridian_wire::v1::link_refused::Reason;
 use meridian_wire::v1::links_client::LinksClient;
@@ -103,10 +104,10 @@ impl Dialer {
     /// Tries the peer's addresses in order, until one of them answers.
     async fn dial(&self) -> Result<Established, LinkProblem> {
         let newest = *self.options.handshake.protocols.end();
-        if self.class == Class::Foreground && newest >= plain::SINCE_PROTOCOL {
+        if self.class == Class::Foreground && newest >= BATCH_PROTOCOL {
             let agreed = self.control_agreement().await?;
             return match agreed.protocol {
-                plain::SINCE_PROTOCOL.. => self.establish_shards(agreed).await,
+                BATCH_PROTOCOL.. => self.establish_shards(agreed).await,
                 older => self.in_time(self.establish(&agreed.address, older)).await,
             };
         }

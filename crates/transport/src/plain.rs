@@ -10,9 +10,6 @@ use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
-/// The first internode protocol whose foreground class uses this framing.
-pub(crate) const SINCE_PROTOCOL: u32 = 5;
-
 /// Starts neither an HTTP/2 preface nor a TLS record.
 pub(crate) const MARKER: u8 = b'M';
 

@@ -16,10 +16,10 @@ use meridian_service::{CallContext, Effect, RequestError};
 use meridian_store::Store;
 use meridian_transport::Class;
 use meridian_types::{ConsistencyLevel, Mutation, NodeId, broken};
-use meridian_wire::replica::PeerBody;
+use meridian_wire::replica::{BATCH_PROTOCOL, PeerBody};
 use tokio::sync::{mpsc, oneshot};
 
-use super::merge::{MERGING_PROTOCOL, merge, split};
+use super::merge::{merge, split};
 use super::parts::{
     Earlier, Gate, Held, PartPlan, Revision, carry_over, check_replies, check_size, named_writes,
 };
@@ -94,8 +94,7 @@ impl StagedBatches {
         let Gate { precondition, revisions } = gate;
         let mut counts = Vec::new();
         // A gate refers to parts by their positions.
-        if precondition.is_none() && revisions.is_none() && self.cluster.all_speak(MERGING_PROTOCOL)
-        {
+        if precondition.is_none() && revisions.is_none() && self.cluster.all_speak(BATCH_PROTOCOL) {
             (parts, counts) = merge(parts, &self.store, &self.stager.evaluator);
         }
         let counts = counts.into_iter().chain(std::iter::repeat(1));

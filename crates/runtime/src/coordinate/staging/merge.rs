@@ -13,9 +13,6 @@ use meridian_store::Store;
 use super::PartPlan;
 use crate::replica::{Evaluator, merged_items, merged_program};
 
-/// The first internode protocol whose nodes run merged programs.
-pub(super) const MERGING_PROTOCOL: u32 = 5;
-
 /// The limits of a merged part. It locks its vnode while it runs, and has one program's budget.
 const MAX_PARTS: usize = 32;
 const MAX_BYTES: usize = 64 << 10;
