@@ -29,7 +29,7 @@ const MAX_LAGGING: usize = 4_096;
 
 /// The concurrency limit of each kind of peer request.
 pub(crate) struct PeerLimits {
-    /// Page reads and votes.
+    /// Page reads, and Paxos requests other than votes on keys.
     pub(crate) blocking: Arc<Semaphore>,
     /// Reads and writes of rows that are not in memory.
     pub(crate) from_disk: Arc<Semaphore>,

@@ -258,8 +258,8 @@ impl DurableTree {
             live.fetch_sub(old.map_or(0, |old| entry_bytes(key, old)), Ordering::Relaxed);
         }
         if new.is_some() && self.live_bytes.is_some() {
-            // Keeps the WAL buffer small while a queue goes unsynced. The change is visible already, so the caller must count
-            // it; the next sync reports a failure.
+            // Keeps the WAL buffer small while a queue goes unsynced. The change is visible
+            // already, so the caller must count it; the next sync reports a failure.
             let _reported_by_sync = db.wait(&commit);
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! Resets, at startup, the vnodes that have lost SSTable blocks or WAL records (causality rule 10).
+//! Resets, at startup, the vnodes that have lost SSTable blocks or WAL records
+//! ("Recovery from loss" in `docs/internals/causality.md`).
 //!
 //! Where rows are gone, the clock of their vnode claims what is not there. So the vnode begins anew
 //! with an empty clock, and what is left of its rows is loose (`orphans`). A row context covers

@@ -17,7 +17,7 @@ use crate::env::{Spawner, millis};
 use crate::net::Caller;
 use crate::replica::{Attempt, EarlierParts, LocalRead, Observed};
 
-/// A read of more elements than this does not run on a link's task.
+/// A read of more elements than this does not run in a shard's round.
 const INLINE_ELEMENTS: usize = 64;
 
 type Answer = Result<KeySnapshot, Refusal>;
