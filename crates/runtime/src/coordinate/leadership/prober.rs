@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use futures::future::{Either, select};
 use meridian_coordinator::leadership::{
     Earlier, Electorate, Probe, ProbeReply, ProbeRound, Promise, Term,
 };
@@ -181,8 +180,7 @@ impl Prober {
             let (wanted, until) = (writes_of(clock), budget.deadline());
             let pull =
                 Box::pin(self.catch_up.reach(probe.keyspace, probe.vnode, &wanted, *node, until));
-            let silence = Box::pin(self.rpc.fallen_silent(*node));
-            if !matches!(select(pull, silence).await, Either::Left((true, _))) {
+            if Box::pin(self.rpc.unless_silent(*node, pull)).await != Some(true) {
                 return false;
             }
         }

@@ -1,10 +1,8 @@
 //! The coordinator's side of an ordered command: finds its leader, and retries at the next one.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures::future::{Either, select};
 use meridian_coordinator::leaders;
 use meridian_coordinator::leadership::{Electorate, Retry, Submission};
 use meridian_coordinator::offer::WriteAttempt;
@@ -173,11 +171,11 @@ impl LeaderRouter {
     }
 
     /// Waits for a leader's reply, unless it falls silent and the others can do without it.
-    pub(crate) async fn unless_silent<T>(
+    pub(crate) async fn await_reply<T>(
         &self,
         (table, vnode, level): (&TableRef, VnodeId, ConsistencyLevel),
         node: NodeId,
-        reply: impl Future<Output = Result<T, RequestError>>,
+        reply: impl Future<Output = Result<T, RequestError>> + Unpin,
     ) -> Result<T, RequestError> {
         let remains = |it| it != node && self.cluster.is_alive(it);
         let others_suffice = || match self.acceptors(table, vnode, level) {
@@ -187,13 +185,10 @@ impl LeaderRouter {
         if node == self.env.id() || level == ConsistencyLevel::All || !others_suffice() {
             return reply.await;
         }
-        match select(pin!(reply), pin!(self.rpc.fallen_silent(node))).await {
-            Either::Left((reply, _)) => reply,
-            Either::Right(_) => Err(undecided(
-                level,
-                format!("forwarded to {}: it does not answer", self.cluster.name_of(node)),
-            )),
-        }
+        self.rpc.unless_silent(node, reply).await.unwrap_or_else(|| {
+            let name = self.cluster.name_of(node);
+            Err(undecided(level, format!("forwarded to {name}: it does not answer")))
+        })
     }
 
     /// Submits a command until a leader gives its outcome. `send` gets the table's current layout.
@@ -216,7 +211,7 @@ impl LeaderRouter {
                 });
                 let submission = Submission { coordinator: self.env.id(), sent, retry };
                 let reply = Box::pin(send(Arc::clone(current), node, submission));
-                let result = self.unless_silent((current, vnode, level), node, reply).await;
+                let result = self.await_reply((current, vnode, level), node, reply).await;
                 if result.as_ref().is_err_and(|error| error.effect() == Effect::Unknown) {
                     let first = Doubt { since: now, dc: self.dc_of(node), last: sent };
                     doubt.lock().get_or_insert(first).last = sent;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 
-use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_coordinator::leadership::{Ballot, DotRange, SlotHold};
 use meridian_coordinator::message::{NamedWrite, ReplicaReply, ReplicaRequest};
@@ -215,15 +214,9 @@ impl HoldResolver {
 
     async fn ask(&self, node: NodeId, inquiry: Inquiry) -> Option<ReplicaReply> {
         self.responds(node).then_some(())?;
-        let reply = pin!(self.pending.ask_about_pending(
-            node,
-            Class::Foreground,
-            ReplicaRequest::Inquire(inquiry)
-        ));
-        match select(reply, pin!(self.rpc.fallen_silent(node))).await {
-            Either::Left((reply, _)) => reply.ok(),
-            Either::Right(_) => None,
-        }
+        let request = ReplicaRequest::Inquire(inquiry);
+        let reply = pin!(self.pending.ask_about_pending(node, Class::Foreground, request));
+        self.rpc.unless_silent(node, reply).await?.ok()
     }
 }
 

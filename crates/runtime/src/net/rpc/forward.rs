@@ -1,7 +1,9 @@
 //! Forwards a client request to another node, which coordinates it.
 
+use std::pin::pin;
 use std::sync::Arc;
 
+use futures::future::{Either, select};
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
 use meridian_coordinator::offer::WriteAttempt;
@@ -94,9 +96,24 @@ impl Rpc {
         result.inspect_err(|error| self.note_refusal(node, error))
     }
 
+    /// Waits for something that depends on a node. Returns `None` if that node falls silent first.
+    pub(crate) async fn unless_silent<F: Future + Unpin>(
+        &self,
+        node: NodeId,
+        reply: F,
+    ) -> Option<F::Output> {
+        if node == self.env.id() {
+            return Some(reply.await);
+        }
+        match select(reply, pin!(self.fallen_silent(node))).await {
+            Either::Left((reply, _)) => Some(reply),
+            Either::Right(_) => None,
+        }
+    }
+
     /// Completes when a peer has sent nothing for a while, not even the reply to a ping. A peer that
     /// is only busy with a slow request still answers that.
-    pub(crate) async fn fallen_silent(&self, node: NodeId) {
+    async fn fallen_silent(&self, node: NodeId) {
         let patience = self.patience_ms();
         loop {
             self.rounds.of(node.0.into()).timeout(self.env.now().plus(patience)).await;
@@ -115,7 +132,7 @@ impl Rpc {
         }
     }
 
-    /// Whether a peer has been stalled for as long as [`Self::fallen_silent`] waits.
+    /// Whether a peer has been stalled for as long as [`Self::unless_silent`] waits.
     pub(crate) fn is_silent(&self, node: NodeId) -> bool {
         let since = self.cluster.peers().get(node).and_then(|peer| peer.silence.stalled_since());
         since.is_some_and(|since| self.env.now().since(since) >= self.patience_ms() + PING_MS)

@@ -6,7 +6,7 @@ mod seats;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures::future::{BoxFuture, Either, select};
+use futures::future::BoxFuture;
 use meridian_register::{
     ChainRequest, FoundingRequest, KeyReply, KeyRequest, KeyState, RegisterReply, RegisterRequest,
     Request, answer_above_floor, answer_for_vnode,
@@ -249,13 +249,7 @@ impl Acceptor {
         node: NodeId,
         answer: BoxFuture<'static, Answer>,
     ) -> Answer {
-        if node == self.env.id() {
-            return answer.await;
-        }
-        match select(answer, Box::pin(self.rpc.fallen_silent(node))).await {
-            Either::Left((answer, _)) => answer,
-            Either::Right(_) => (node, None),
-        }
+        self.rpc.unless_silent(node, answer).await.unwrap_or((node, None))
     }
 
     /// Asks an acceptor, which may be this node. `None` means that it will not answer.

@@ -255,7 +255,7 @@ impl Dispatcher {
         let origin = &Origin { attempt: Some(&attempt), ..*scope.origin };
         let reply = pin_with(|| self.execute_on(Scope { origin, ..scope }, task, minter));
         let place = (&**task.table, task.vnode, command.level);
-        let error = match self.leaders.unless_silent(place, minter, reply).await {
+        let error = match self.leaders.await_reply(place, minter, reply).await {
             Err(error)
                 if error.effect() == Effect::Unknown
                     && self.env.now() < scope.budget.deadline() =>
@@ -356,7 +356,7 @@ impl Dispatcher {
 
     async fn forward_read(&self, scope: Scope<'_>, task: Task<'_>, node: NodeId) -> Replied {
         let (level, reply) = (task.strategy.level(), pin_with(|| self.forward(scope, task, node)));
-        let reply = self.leaders.unless_silent((task.table, task.vnode, level), node, reply).await;
+        let reply = self.leaders.await_reply((task.table, task.vnode, level), node, reply).await;
         reply.map_err(|error| match error.effect() {
             Effect::Unknown => without_effect(level, error),
             _ => error,
