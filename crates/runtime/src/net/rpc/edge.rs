@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use meridian_coordinator::message::{Refusal, ReplicaReply};
+use meridian_repair::message::RepairReply;
 use meridian_transport::{Class, SendRefused};
 use meridian_types::NodeId;
 use meridian_wire::replica::{BATCH_PROTOCOL, BatchItem, EntryHeader, PeerBody};
 
-use super::{Rpc, encode};
+use super::{Call, Rpc, encode};
 use crate::net::rounds::{Edge, Undelivered};
 
 impl Rpc {
@@ -23,18 +24,42 @@ impl Rpc {
         self.links().ok_or(SendRefused::Down)?.send(to, class, message)
     }
 
-    /// What a peer is told in place of a reply that its link has refused, to save it a timeout.
-    pub(super) fn refusal_for(&self, to: NodeId, why: SendRefused) -> Option<Refusal> {
+    /// Sends a refusal in place of a reply that the link has refused, to save the peer a timeout.
+    pub(super) fn refuse_instead(
+        &self,
+        (to, class, call): (NodeId, Class, Call),
+        reply: &PeerBody,
+        why: SendRefused,
+    ) {
+        use ReplicaReply::{Coordinated, Refused, Transacted, Voted, Written};
         let peer = self.cluster.name_of(to);
         tracing::debug!(%peer, ?why, "cannot send a reply to the peer");
-        match why {
-            SendRefused::Full => Some(Refusal::Overloaded),
-            SendRefused::TooLarge { bytes, limit } => Some(Refusal::Storage(format!(
+        let refusal = match (why, reply) {
+            (SendRefused::Down | SendRefused::UnknownPeer, _) => return,
+            // A refusal would deny a vote that was cast, or a write that is stored.
+            (_, PeerBody::Reply(Voted | Written(_))) => return,
+            // `Overloaded` would tell the client that its request has had no effect.
+            (SendRefused::Full, PeerBody::Reply(Coordinated(_) | Transacted(_))) => {
+                Refusal::Storage("the link had no room for the reply".to_owned())
+            }
+            (SendRefused::Full, _) => Refusal::Overloaded,
+            (SendRefused::TooLarge { bytes, limit }, _) => Refusal::Storage(format!(
                 "the reply has {bytes} bytes, but {peer} accepts at most {limit}; \
                  resolve the siblings of the oversized key"
-            ))),
-            SendRefused::Down | SendRefused::UnknownPeer => None,
-        }
+            )),
+        };
+        let body = match reply {
+            PeerBody::Reply(_) | PeerBody::RegisterReply(_) => PeerBody::Reply(Refused(refusal)),
+            PeerBody::RepairReply(_) => {
+                if matches!(why, SendRefused::TooLarge { .. }) {
+                    self.cluster.log_repair_failure(to, &refusal);
+                }
+                PeerBody::RepairReply(RepairReply::Refused(refusal.to_string()))
+            }
+            _ => return,
+        };
+        // The refusal is small: if even that does not fit, the link is stuck.
+        _ = self.send_alone(to, class, encode(call, None, body));
     }
 }
 
@@ -57,24 +82,13 @@ impl Edge for Rpc {
     }
 
     fn report(&self, Undelivered { to, frame, why }: Undelivered) {
-        use ReplicaReply::{Coordinated, Refused, Transacted, Voted, Written};
         each_item(&frame, |item| {
             let Some(header) = EntryHeader::of(item.bytes()) else { return };
             if !header.is_reply() {
-                return self.not_sent(header.call, to);
+                self.not_sent(header.call, to);
+            } else if let Ok(reply) = item.decode() {
+                self.refuse_instead((to, Class::Foreground, header.call), &reply.body, why);
             }
-            let Some(refusal) = self.refusal_for(to, why) else { return };
-            let refusal = match item.decode().map(|message| message.body) {
-                // `Overloaded` would tell the client that its request has had no effect.
-                Ok(PeerBody::Reply(Coordinated(_) | Transacted(_))) if why == SendRefused::Full => {
-                    Refusal::Storage("the link had no room for the reply".to_owned())
-                }
-                Ok(PeerBody::Reply(Voted | Written(_))) => return,
-                _ => refusal,
-            };
-            // The refusal is small: if even that does not fit, the link is stuck.
-            let refusal = encode(header.call, None, PeerBody::Reply(Refused(refusal)));
-            _ = self.send_alone(to, Class::Foreground, refusal);
         });
     }
 }

@@ -5,7 +5,7 @@ use meridian_coordinator::message::{Refusal, ReplicaReply};
 use meridian_repair::message::RepairReply;
 use meridian_service::MergeFailure;
 use meridian_topology::Gate;
-use meridian_transport::{Class, SendRefused};
+use meridian_transport::Class;
 use meridian_types::{Epoch, Millis, Mutation, NodeId, RequestId, broken};
 use meridian_wire::replica::{PeerBody, PeerMessage, annex};
 
@@ -93,19 +93,8 @@ impl Rpc {
             false => message.encode_entry(),
         };
         let bytes = report.map(|it| annex::with_merge_failure(&bytes, &it)).unwrap_or(bytes);
-        let Err(why) = self.send_untraced(node, class, bytes) else { return };
-        let Some(refusal) = self.refusal_for(node, why) else { return };
-        let refused = match message.body {
-            PeerBody::Reply(_) => PeerBody::Reply(ReplicaReply::Refused(refusal)),
-            PeerBody::RepairReply(_) => {
-                if matches!(why, SendRefused::TooLarge { .. }) {
-                    self.cluster.log_repair_failure(node, &refusal);
-                }
-                PeerBody::RepairReply(RepairReply::Refused(refusal.to_string()))
-            }
-            _ => return,
-        };
-        // The refusal is small: if even that does not fit, the link is stuck.
-        let _ = self.send_untraced(node, class, encode(call, None, refused));
+        if let Err(why) = self.send_untraced(node, class, bytes) {
+            self.refuse_instead((node, class, call), &message.body, why);
+        }
     }
 }
