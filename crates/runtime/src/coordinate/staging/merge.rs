@@ -57,7 +57,7 @@ pub(super) fn split(mut part: StagedPart, count: usize) -> Vec<StagedPart> {
         return vec![part];
     };
     // A missing output must not shift the replies of later parts.
-    let outputs = merged_items(outputs.clone()).chain(std::iter::repeat(Bytes::new()));
+    let outputs = merged_items(outputs).chain(std::iter::repeat(Bytes::new()));
     let parts = outputs.take(count).map(|output| {
         let (results, stamp) = (Some(Results::Replies(output)), part.outcome.stamp);
         let outcome = TransactionOutcome { results, stamp, ..TransactionOutcome::default() };

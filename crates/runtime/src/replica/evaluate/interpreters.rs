@@ -94,7 +94,7 @@ impl Interpreter for Interpreters {
             Some((bounded::GIVE, request)) => bounded::give(request, slot),
             Some((bounded::RECLAIM, key)) => bounded::reclaim(&key, slot),
             Some((merged::NAME, programs)) => {
-                merged::run(programs, |it| self.run_listener(table, it, slot))
+                merged::run(&programs, |it| self.run_listener(table, it, slot))
             }
             Some((operation, _)) => {
                 let why = format!("the leading replica does not support {operation}; upgrade it");

@@ -1,10 +1,11 @@
 //! A program that runs several of a listener's programs in turn, since internode protocol 5.
 //!
-//! Its input and its output are lists. Each item is a big-endian 32-bit length and that many bytes.
+//! Its input and its output are lists. Each item is a varint length and that many bytes.
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use meridian_evaluator::MAX_REPLY_BYTES;
 use meridian_service::{Program, RequestError};
+use meridian_types::varint::{Reader, put_bytes};
 
 use super::{Evaluator, data_program};
 
@@ -20,20 +21,18 @@ impl Evaluator {
 
 pub(crate) fn merged_program(programs: &[Bytes]) -> Program {
     let mut list = Vec::new();
-    programs.iter().for_each(|program| push(&mut list, program));
+    programs.iter().for_each(|program| put_bytes(&mut list, program));
     data_program(NAME, &list)
 }
 
 /// The items of a list, up to the first incomplete one.
-pub(crate) fn merged_items(mut list: Bytes) -> impl Iterator<Item = Bytes> {
-    std::iter::from_fn(move || {
-        let length = usize::try_from(list.try_get_u32().ok()?).ok()?;
-        (length <= list.len()).then(|| list.split_to(length))
-    })
+pub(crate) fn merged_items(list: &Bytes) -> impl Iterator<Item = Bytes> {
+    let mut reader = Reader::new(list);
+    std::iter::from_fn(move || reader.shared_bytes(list, "item of a merged program").ok()).fuse()
 }
 
 pub(super) fn run(
-    programs: Bytes,
+    programs: &Bytes,
     mut run_one: impl FnMut(&Bytes) -> Result<Bytes, RequestError>,
 ) -> Result<Bytes, RequestError> {
     let mut outputs = Vec::new();
@@ -42,13 +41,7 @@ pub(super) fn run(
         if outputs.len() + output.len() > MAX_REPLY_BYTES {
             return Err(RequestError::AnswerFull { limit: MAX_REPLY_BYTES });
         }
-        push(&mut outputs, &output);
+        put_bytes(&mut outputs, &output);
     }
     Ok(outputs.into())
-}
-
-fn push(list: &mut Vec<u8>, item: &[u8]) {
-    // Requests and replies are limited to far less than 4 GiB.
-    list.put_u32(u32::try_from(item.len()).unwrap_or(u32::MAX));
-    list.put_slice(item);
 }
