@@ -21,7 +21,9 @@ mod session;
 mod staging;
 
 pub(crate) use batchlog::{BatchCoordinator, BatchRequest, Batchlog, batch_deadline};
-pub(crate) use failover::{Candidates, Failover, RetryAfter, another_may_accept};
+pub(crate) use failover::{
+    Candidates, ReplicaAttempt, RetryRule, Route, another_may_accept, fail_over,
+};
 pub(crate) use functions::Merger;
 pub(crate) use group::Group;
 pub(crate) use intents::{IntentCalls, Intents};

@@ -1,5 +1,6 @@
-//! The coordinator's side of an ordered command: finds its leader, and retries at the next one.
+//! The coordinator's side of an ordered command: ranks the leaders, and fences earlier attempts.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -8,31 +9,20 @@ use meridian_coordinator::leadership::{Electorate, Retry, Submission};
 use meridian_coordinator::offer::WriteAttempt;
 use meridian_crdt::Actor;
 use meridian_service::{Effect, RequestError};
-use meridian_types::{ConsistencyLevel, DcId, Hlc, Millis, NodeId, ReadClass, VnodeId};
-use parking_lot::Mutex;
+use meridian_types::{ConsistencyLevel, DcId, Hlc, NodeId, ReadClass, VnodeId};
 
 use super::job::{is_ordered, undecided};
 use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::{Candidates, Failover, RetryAfter, read_level};
-use crate::env::{Env, millis};
+use crate::coordinate::failover::{Doubt, ReplicaAttempt, Route, Settled, fail_over};
+use crate::coordinate::{Candidates, read_level};
+use crate::env::Env;
 use crate::load::Budget;
 use crate::net::Rpc;
 use crate::replica::Replica;
 
-/// How often a command is submitted again after an unknown outcome. The pauses double from 1 ms.
-const MAX_RETRIES: u32 = 10;
-
 /// Replicas ignore a fence that is further ahead of their clocks. After such a clock was corrected,
 /// submissions start again at the present, as after a restart.
 const MAX_AHEAD_MS: u64 = 600_000;
-
-/// The submissions of a command that may have taken effect.
-#[derive(Clone, Copy)]
-struct Doubt {
-    since: Millis,
-    dc: DcId,
-    last: Hlc,
-}
 
 /// Takes commands to their leading replicas.
 pub(crate) struct LeaderRouter {
@@ -191,63 +181,33 @@ impl LeaderRouter {
         })
     }
 
-    /// Submits a command until a leader gives its outcome. `send` gets the table's current layout.
-    pub(crate) async fn submit<T, F: Future<Output = Result<T, RequestError>>>(
+    /// Submits a command to its leaders. Each submission fences those whose outcome is unknown.
+    pub(crate) async fn submit<'a, T, F: Future<Output = Result<T, RequestError>>>(
         &self,
         budget: Budget,
-        (table, vnode, level): (&Arc<TableRef>, VnodeId, ConsistencyLevel),
-        send: impl Fn(Arc<TableRef>, NodeId, Submission) -> F,
+        (table, vnode, level): (&'a Arc<TableRef>, VnodeId, ConsistencyLevel),
+        send: impl Fn(Cow<'a, Arc<TableRef>>, NodeId, Submission) -> F,
     ) -> Result<T, RequestError> {
-        let (mut table, mut unknown, mut retries) = (Arc::clone(table), None, 0);
-        let (doubt, send) = (&Mutex::new(None::<Doubt>), &send);
-        loop {
-            let current = &table;
-            let attempt = |node, _| async move {
-                let (now, sent, earlier) = (self.env.now(), self.next_sent(), *doubt.lock());
-                let retry = earlier.map(|it| Retry {
-                    last: it.last,
-                    age_ms: now.since(it.since),
-                    dc: it.dc,
-                });
-                let submission = Submission { coordinator: self.env.id(), sent, retry };
-                let reply = Box::pin(send(Arc::clone(current), node, submission));
-                let result = self.await_reply((current, vnode, level), node, reply).await;
-                if result.as_ref().is_err_and(|error| error.effect() == Effect::Unknown) {
-                    let first = Doubt { since: now, dc: self.dc_of(node), last: sent };
-                    doubt.lock().get_or_insert(first).last = sent;
-                }
-                result
-            };
-            let result = match self.leaders(current, vnode, level) {
-                Ok(nodes) => {
-                    Failover::new(nodes, RetryAfter::Refusal).run(&self.env, budget, attempt).await
-                }
-                Err(error) => Err(error),
-            };
-            let Err(error) = result else { return result };
-            let is_transient = matches!(
-                error,
-                RequestError::OwnersChanged { .. }
-                    | RequestError::Failed { .. }
-                    | RequestError::Overloaded { .. }
-            );
-            let repeats = error.effect() == Effect::Unknown || unknown.is_some() && is_transient;
-            // Only the last proposer can still decide a serial write, so its error matters.
-            unknown.take_if(|_| !is_ordered(level) && error.effect() == Effect::Unknown);
-            let (error, pause) = (unknown.take().unwrap_or(error), 1 << retries);
-            if !repeats
-                || retries == MAX_RETRIES
-                || millis(budget.left(self.env.now()).timeout) <= pause
-            {
-                return Err(match error {
+        let send = &send;
+        let attempt = |ReplicaAttempt { node, table, doubt, .. }: ReplicaAttempt<'a>| async move {
+            let (now, sent) = (self.env.now(), self.next_sent());
+            let retry =
+                doubt.map(|it| Retry { last: it.last, age_ms: now.since(it.since), dc: it.dc });
+            let submission = Submission { coordinator: self.env.id(), sent, retry };
+            let reply = Box::pin(send(table.clone(), node, submission));
+            self.await_reply((&table, vnode, level), node, reply).await.map_err(|error| {
+                let first = doubt.unwrap_or(Doubt { since: now, dc: self.dc_of(node), last: sent });
+                let doubt =
+                    (error.effect() == Effect::Unknown).then_some(Doubt { last: sent, ..first });
+                let error = match error {
                     // The request path would repeat this error's command without a fence.
                     RequestError::OwnersChanged { write: true, .. } => undecided(level, error),
                     error => error,
-                });
-            }
-            self.env.pause(pause).await;
-            let latest = self.cluster.catalog().find_table(|it| it.id == table.def.id).cloned();
-            (table, unknown, retries) = (latest.unwrap_or(table), Some(error), retries + 1);
-        }
+                };
+                Settled { error, doubt }
+            })
+        };
+        let route = |table: &Arc<TableRef>| self.leaders(table, vnode, level).map(Route::from);
+        fail_over((&self.env, &self.cluster), (budget, table, level), route, attempt).await
     }
 }

@@ -3,6 +3,7 @@
 //! Parts are sorted, and the coordinator waits for a held key only while it holds no later part, so
 //! transactions cannot deadlock.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -24,8 +25,10 @@ use super::parts::{
     Earlier, Gate, Held, PartPlan, Revision, carry_over, check_replies, check_size, named_writes,
 };
 use super::{Stager, not_applied, unknown};
-use crate::cluster::ClusterView;
-use crate::coordinate::{BatchCoordinator, BatchRequest, Failover, LeaderRouter, RetryAfter};
+use crate::cluster::{ClusterView, TableRef};
+use crate::coordinate::{
+    BatchCoordinator, BatchRequest, LeaderRouter, ReplicaAttempt, RetryRule, Route, fail_over,
+};
 use crate::env::{Env, Host, Spawner, millis};
 use crate::load::{Budget, Load};
 use crate::net::{MAX_FORWARDED, Rpc, encode};
@@ -33,9 +36,6 @@ use crate::replica::{is_ordered, reply_lost};
 
 /// The number of parts that are staged or committed at once.
 const PARTS_AT_ONCE: usize = 256;
-
-/// The pause before a part is staged again after its owners have changed, in milliseconds.
-const OWNERS_PAUSE_MS: u64 = 10;
 
 /// The committed parts and the plain writes; `None` if a watched key had changed.
 pub(crate) type Committed = Option<(Vec<StagedPart>, BatchDone)>;
@@ -320,29 +320,30 @@ impl StagedBatches {
                 part,
             }))
         };
+        let mut retry = RetryRule::new(*budget);
         loop {
             let table = self.cluster.table(&transaction.table)?;
             let result = if is_replicated {
                 // The next attempt replaces the hold of an unanswered one.
-                let send = |table, leader, _| attempt(table, leader, *budget);
+                let send = |table, leader, _| attempt(Cow::into_owned(table), leader, *budget);
                 self.leaders.submit(*budget, (&table, vnode, level), send).await
             } else {
                 // An unanswered attempt is aborted.
-                let failover = Failover::new(
-                    self.leaders.candidates(&table, vnode, level)?,
-                    RetryAfter::Silence,
-                );
-                failover
-                    .run(&self.env, *budget, |leader, share| {
-                        attempt(Arc::clone(&table), leader, share)
-                    })
-                    .await
+                let route = |table: &Arc<TableRef>| {
+                    self.leaders.candidates(table, vnode, level).map(Route::from)
+                };
+                let send = |it: ReplicaAttempt<'_>| {
+                    attempt(Arc::clone(&table), it.node, it.share_of(*budget, &self.env))
+                };
+                fail_over((&self.env, &self.cluster), (*budget, &table, level), route, send).await
             };
             match result {
-                Err(RequestError::OwnersChanged { .. }) => self.env.pause(OWNERS_PAUSE_MS).await,
                 // At most the hold was recorded, and the part is never committed.
                 Err(error) if error.effect() == Effect::Unknown && error != reply_lost(level) => {
                     return Err(not_applied(level, "the replicas of a key did not answer"));
+                }
+                Err(error @ RequestError::OwnersChanged { .. }) => {
+                    retry.after(&self.env, error, (true, false)).await?;
                 }
                 result => return result,
             }

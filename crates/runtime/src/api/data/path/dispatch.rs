@@ -25,7 +25,8 @@ use crate::api::data::serial::SerialOps;
 use crate::cache::L2;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{
-    Candidates, Failover, LeaderRouter, Offers, OpenSession, RetryAfter, read_level, refused,
+    Candidates, LeaderRouter, Offers, OpenSession, ReplicaAttempt, Route, fail_over, read_level,
+    refused,
 };
 use crate::env::Env;
 use crate::load::Budget;
@@ -225,21 +226,27 @@ impl Dispatcher {
 
     async fn try_candidates(&self, scope: Scope<'_>, task: Task<'_>) -> Replied {
         let Task { table, vnode, strategy, .. } = task;
-        let failover = &self.failover(scope, task)?;
-        let attempt = |node, budget| async move {
-            let scope = Scope { budget, ..scope };
-            if let Strategy::Quorum(command) = strategy
-                && node != self.env.id()
-                && failover.candidates.last() != Some(&node)
-                && let Some(id) = command.write_id.or(task.write_id)
-                && let Some(attempt) =
-                    self.leaders.write_attempt((table, vnode, command.level), node)
-            {
-                return pin_with(|| self.attempt(scope, task, (command, id), attempt)).await;
+        let attempt = |attempt: ReplicaAttempt<'_>| {
+            let (node, is_last, mut scope) = (attempt.node, attempt.is_last, scope);
+            if matches!(strategy, Strategy::Leader { .. }) && !strategy.writes() {
+                scope.budget = attempt.share_of(scope.budget, &self.env);
             }
-            self.execute_on(scope, task, node).await
+            async move {
+                if let Strategy::Quorum(command) = strategy
+                    && node != self.env.id()
+                    && !is_last
+                    && let Some(id) = command.write_id.or(task.write_id)
+                    && let Some(attempt) =
+                        self.leaders.write_attempt((table, vnode, command.level), node)
+                {
+                    return pin_with(|| self.attempt(scope, task, (command, id), attempt)).await;
+                }
+                self.execute_on(scope, task, node).await
+            }
         };
-        failover.run(&self.env, scope.budget, attempt).await
+        let (command, route) =
+            ((scope.budget, table, strategy.level()), |_: &_| self.route(scope, task));
+        fail_over((&self.env, &self.cluster), command, route, attempt).await
     }
 
     /// Forwards a plain write. If its minter fails, a witness that has the write completes it;
@@ -279,8 +286,8 @@ impl Dispatcher {
     }
 
     /// Executes a task exactly once, also if its leader or proposer fails.
-    async fn submit(&self, scope: Scope<'_>, task: Task<'_>) -> Replied {
-        let send = |table, node, submission| async move {
+    async fn submit<'t>(&self, scope: Scope<'_>, task: Task<'t>) -> Replied {
+        let send = |table: Cow<'t, Arc<TableRef>>, node, submission| async move {
             let origin = &Origin { submission: Some(submission), ..*scope.origin };
             let task = Task { table: &table, ..task };
             self.execute_on(Scope { origin, ..scope }, task, node).await
@@ -303,48 +310,41 @@ impl Dispatcher {
     }
 
     /// The nodes that may execute a task.
-    fn failover(&self, scope: Scope<'_>, task: Task<'_>) -> Result<Failover<Reply>, RequestError> {
+    fn route(&self, scope: Scope<'_>, task: Task<'_>) -> Result<Route, RequestError> {
         let (Task { table, vnode, strategy, .. }, me) = (task, self.env.id());
         let leaders = || self.leaders.candidates(table, vnode, strategy.level());
-        let mut failover = Failover::new(smallvec![me], RetryAfter::Refusal);
+        let mut route = Route { candidates: smallvec![me], distant: Vec::new() };
         match strategy {
             Strategy::Quorum(command) => {
-                failover.candidates = with_first(leaders()?, me);
+                route.candidates = with_first(leaders()?, me);
                 if scope.session.is_some() {
                     let replicas = table.keyspace.placement.replicas(vnode);
                     let dcs = may_coordinate(command.level, self.env.dc(), self.cluster.topology());
                     let nodes = dcs.flat_map(|dc| replicas.in_dc(dc)).copied();
-                    let others = nodes.filter(|node| !failover.candidates.contains(node));
-                    failover.distant = others.filter(|it| self.cluster.is_alive(*it)).collect();
+                    let others = nodes.filter(|node| !route.candidates.contains(node));
+                    route.distant = others.filter(|it| self.cluster.is_alive(*it)).collect();
                 }
             }
             Strategy::Log(command) if table.is_write_behind() => {
-                failover.candidates.insert(0, self.queue_holder(&command.key));
-                failover.candidates.dedup();
+                route.candidates.insert(0, self.queue_holder(&command.key));
+                route.candidates.dedup();
             }
             Strategy::Log(_) => {}
             Strategy::Leader { transaction, .. } => {
                 let Transaction { read_only, with_versions, watched, .. } = &**transaction;
                 // Key versions are valid only on the replica that issued them.
                 let runs_anywhere = *read_only && !with_versions && watched.is_empty();
-                failover.candidates = if runs_anywhere {
+                route.candidates = if runs_anywhere {
                     with_first(leaders()?, me)
                 } else {
                     self.leaders.leaders(table, vnode, strategy.level())?
                 };
-                if *read_only {
-                    failover.retry = RetryAfter::Silence;
-                }
             }
             Strategy::Paxos(command) => {
-                failover.candidates = self.leaders.leaders(table, vnode, command.level)?;
-                // A forwarded touch has no write ID by which the next proposer could recognise it.
-                if !matches!(command.action, Action::Touch(_)) {
-                    failover.retry = RetryAfter::Unknown { is_applied: has_written };
-                }
+                route.candidates = self.leaders.leaders(table, vnode, command.level)?;
             }
         }
-        Ok(failover)
+        Ok(route)
     }
 
     /// The live node of this datacenter that queues the writes of a key, and so keeps their order.

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_base::boxed::pin_with;
 use meridian_evaluator::check_count;
-use meridian_service::{CallContext, Effect, RequestError, Transaction, TransactionOutcome};
+use meridian_service::{CallContext, RequestError, Transaction, TransactionOutcome};
 use meridian_types::WriteId;
 use smallvec::{SmallVec, smallvec};
 
@@ -42,12 +42,9 @@ use super::released::unexpected_reply;
 use super::resolve::Resolver;
 use super::serial::scope_of;
 use crate::cluster::ClusterView;
-use crate::coordinate::OpenSession;
-use crate::env::{Env, millis};
+use crate::coordinate::{OpenSession, RetryRule};
+use crate::env::Env;
 use crate::load::{Budget, Load};
-
-/// The first pause before a command is repeated, in milliseconds. It doubles.
-const RETRY_PAUSE_MS: u64 = 5;
 
 /// How the commands of a batch relate to each other.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -181,7 +178,7 @@ impl RequestPath {
         command: &mut Command,
     ) -> Result<Reply, RequestError> {
         let (id, is_repeatable) = self.assign_write_id(command, false);
-        let mut retry = Retry::new(scope, is_repeatable);
+        let mut retry = RetryRule::new(scope.budget);
         loop {
             let result = match self.planner.plan(command, scope.session.is_some()) {
                 Ok(mut plan) => self.dispatcher.dispatch(scope, &mut plan, id).await,
@@ -191,7 +188,8 @@ impl RequestPath {
                 Ok(reply) => return Ok(reply),
                 Err(error) => {
                     let are_alive = || self.planner.are_replicas_alive(command);
-                    self.env.pause(retry.pause_after(error, &self.env, are_alive)?).await;
+                    let is_transient = self.is_transient(scope, &error, &retry, are_alive);
+                    retry.after(&self.env, error, (is_transient, is_repeatable)).await?;
                 }
             }
         }
@@ -202,9 +200,9 @@ impl RequestPath {
         scope: Scope<'_>,
         commands: &mut [Command],
     ) -> Result<Results, RequestError> {
-        let mut retry = Retry::new(scope, true);
+        let (mut retry, mut is_repeatable) = (RetryRule::new(scope.budget), true);
         for command in commands.iter_mut() {
-            retry.is_repeatable &= self.assign_write_id(command, true).1;
+            is_repeatable &= self.assign_write_id(command, true).1;
         }
         loop {
             match self.atomic.commit(scope, commands).await {
@@ -212,9 +210,29 @@ impl RequestPath {
                 Err(error) => {
                     let are_alive =
                         || commands.iter().all(|it| self.planner.are_replicas_alive(it));
-                    self.env.pause(retry.pause_after(error, &self.env, are_alive)?).await;
+                    let is_transient = self.is_transient(scope, &error, &retry, are_alive);
+                    retry.after(&self.env, error, (is_transient, is_repeatable)).await?;
                 }
             }
+        }
+    }
+
+    /// Whether a new plan may succeed: the owners were unknown, or replicas lag behind the session.
+    fn is_transient(
+        &self,
+        scope: Scope<'_>,
+        error: &RequestError,
+        retry: &RetryRule,
+        are_replicas_alive: impl FnOnce() -> bool,
+    ) -> bool {
+        match error {
+            // The missing writes are on their way.
+            RequestError::SessionBehind { .. } => {
+                !scope.is_forwarded() && retry.is_early(self.env.now()) && are_replicas_alive()
+            }
+            // While nothing is written, the coordinator may have to choose another replica.
+            RequestError::OwnersChanged { write, .. } => *write || !scope.is_forwarded(),
+            _ => false,
         }
     }
 
@@ -238,53 +256,5 @@ impl RequestPath {
             *given = id;
         }
         (id, is_repeatable && given.is_some())
-    }
-}
-
-/// Repeats a command that met unknown owners, or replicas that lag behind its session.
-struct Retry<'a> {
-    scope: Scope<'a>,
-    /// Whether another attempt would find what an earlier one wrote.
-    is_repeatable: bool,
-    pause_ms: u64,
-    /// The error of the first attempt that may have been applied.
-    unknown: Option<RequestError>,
-}
-
-impl<'a> Retry<'a> {
-    const fn new(scope: Scope<'a>, is_repeatable: bool) -> Self {
-        Self { scope, is_repeatable, pause_ms: RETRY_PAUSE_MS, unknown: None }
-    }
-
-    /// The pause before the next attempt, or the command's final error.
-    fn pause_after(
-        &mut self,
-        error: RequestError,
-        env: &Env,
-        are_replicas_alive: impl FnOnce() -> bool,
-    ) -> Result<u64, RequestError> {
-        let (budget, now) = (self.scope.budget, env.now());
-        let left = millis(budget.left(now).timeout);
-        let repeats = match error {
-            // The missing writes are on their way. The last attempt keeps half of the time.
-            RequestError::SessionBehind { .. } => {
-                !self.scope.is_forwarded()
-                    && budget.spent_ms(now) + 2 * self.pause_ms < left
-                    && are_replicas_alive()
-            }
-            RequestError::OwnersChanged { write: true, .. } => self.is_repeatable,
-            // While nothing is written, the coordinator may have to choose another replica.
-            RequestError::OwnersChanged { .. } => !self.scope.is_forwarded(),
-            _ => false,
-        };
-        let (pause, is_unknown) = (self.pause_ms, error.effect() == Effect::Unknown);
-        if !repeats || left <= pause {
-            return Err(self.unknown.take().filter(|_| !is_unknown).unwrap_or(error));
-        }
-        if is_unknown {
-            self.unknown.get_or_insert(error);
-        }
-        self.pause_ms *= 2;
-        Ok(pause)
     }
 }
