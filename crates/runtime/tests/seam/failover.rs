@@ -1,6 +1,7 @@
 //! Commands take effect once or never, at whichever moment their leader or coordinator fails.
 
 use futures::future::{join, join_all};
+use meridian_coordinator::leadership::Standing;
 use meridian_coordinator::message::ReplicaRequest;
 use meridian_service::{Condition, Program, Results, Transaction, TransactionOutcome};
 use meridian_transport::Class;
@@ -110,6 +111,43 @@ fn a_submission_that_arrives_after_its_retry_is_refused() {
         .for_each(|(from, to, bytes)| cluster.world.hand(from, to, Class::Foreground, bytes));
     cluster.world.pass(1_000);
     assert_eq!(KEYS.map(|key| number(&cluster, 3, key)), [1; KEYS.len()]);
+}
+
+#[test]
+fn a_group_that_is_proposed_again_is_not_remembered_as_applied() {
+    let cluster = cluster(3);
+    let is_proposal =
+        |body: &PeerBody| matches!(body, PeerBody::Request(ReplicaRequest::Propose(_)));
+    *cluster.world.lost.lock() = Some(is_proposal);
+    cluster.world.sent.lock().clear();
+    let call = Box::pin(run_each(&cluster, 1, increments(&["a"], 1)));
+    drop(cluster.world.run(futures::future::select(call, cluster.world.sleep(50))));
+    let sent = std::mem::take(&mut *cluster.world.sent.lock());
+    let proposal = sent.into_iter().find_map(|(from, to, bytes)| {
+        match PeerMessage::decode(bytes).ok()?.body {
+            PeerBody::Request(ReplicaRequest::Propose(proposal)) => Some((from, to, proposal)),
+            _ => None,
+        }
+    });
+    let (leader, follower, mut proposal) = proposal.unwrap();
+    let group = proposal.vote.pending.as_ref().unwrap()[0].clone();
+    let ((row, delta), store) = (&group.writes[0], cluster.nodes[&follower].store());
+    let mut is_remembered_after = |is_pending: bool| {
+        proposal.standing = Standing::Open;
+        proposal.vote.ballot.index += 1;
+        proposal.vote.pending.take_if(|_| !is_pending);
+        let body = PeerBody::Request(ReplicaRequest::Propose(proposal.clone()));
+        let message = PeerMessage { call: 0, trace: None, deadline_ms: None, body };
+        cluster.world.hand(leader, follower, Class::Foreground, message.encode());
+        cluster.world.pass(10);
+        let command = (row.table, &group.key[..], group.write_id.unwrap());
+        store.recall_command(command, cluster.world.wall()).0.is_some()
+    };
+    assert!(!is_remembered_after(true));
+    // The clock gets the dot without its row, as from a pull after the dot was counted as void.
+    store.release_dot(row.keyspace, row.vnode, delta.entry.dot).unwrap();
+    assert!(!is_remembered_after(true));
+    assert!(is_remembered_after(false), "a ballot without the group proves its commit");
 }
 
 /// Node 1 coordinates the first transaction, and node 2 only leads parts of it.
