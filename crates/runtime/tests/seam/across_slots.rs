@@ -301,12 +301,28 @@ impl Reviser for Delay {
 }
 
 /// Whether `other` waits for a transaction with the part `held`. Both succeed.
-fn waits(cluster: &Cluster, held: Transaction, mut other: Vec<Transaction>) -> bool {
+fn waits(cluster: &Cluster, held: Transaction, other: Vec<Transaction>) -> bool {
+    waits_behind(cluster, held, None, other)
+}
+
+/// As [`waits`], with a transaction that arrives between the two.
+fn waits_behind(
+    cluster: &Cluster,
+    held: Transaction,
+    between: Option<Transaction>,
+    mut other: Vec<Transaction>,
+) -> bool {
     let (node, delay) = (Arc::clone(&cluster.nodes[&NodeId(1)]), Delay(Arc::clone(&cluster.world)));
     // Contention of an earlier call ends.
     cluster.world.pass(1_000);
     cluster.world.run(async move {
         let holder = node.transact_revising(context(), vec![held], &delay);
+        let between = async {
+            if let Some(between) = between {
+                delay.0.sleep(100).await;
+                node.transact(context(), between).await.unwrap();
+            }
+        };
         let other = async {
             delay.0.sleep(200).await;
             let run = Box::pin(async {
@@ -320,7 +336,7 @@ fn waits(cluster: &Cluster, held: Transaction, mut other: Vec<Transaction>) -> b
                 Either::Right(((), run)) => run.await.map(|()| true),
             }
         };
-        let (held, has_waited) = futures::future::join(holder, other).await;
+        let (held, (), has_waited) = futures::future::join3(holder, between, other).await;
         held.and(has_waited).unwrap()
     })
 }
@@ -349,6 +365,22 @@ fn only_users_of_a_held_key_wait() {
     assert_eq!([a, b].map(|key| number(&cluster, 2, key)), [18, 4]);
 }
 
+#[test]
+fn new_parts_do_not_starve_a_transaction_that_waits_for_several_keys() {
+    let (cluster, a, b) = (typed(3), "{s}a", "{s}b");
+    for consistency in [LocalQuorum, ConsistencyLevel::One] {
+        let add = |key| {
+            let mut part = part(key, vec![increment(key, 1)]);
+            part.consistency = consistency;
+            part
+        };
+        let mut both = add(a);
+        both.keys.push(b.into());
+        assert!(!waits_behind(&cluster, add(a), Some(add(a)), vec![add(b), add("c")]));
+        assert!(waits_behind(&cluster, add(a), Some(both), vec![add(b), add("c")]));
+    }
+}
+
 /// A command is a key, which it increments and returns.
 struct Incrementer;
 
@@ -362,20 +394,28 @@ impl Interpreter for Incrementer {
     }
 }
 
-#[test]
-fn the_commands_of_a_vnode_are_staged_together() {
+/// A cluster that has finished its upgrade, and so merges parts.
+fn merging(interpreter: &Arc<impl Interpreter>) -> Cluster {
     let mut cluster = typed(3);
     for node in [1, 2, 3].map(NodeId) {
         cluster.nodes[&node].store().record_cluster_protocol(PROTOCOL).unwrap();
         cluster.stop(node);
         cluster.start(node, 1);
-        cluster.nodes[&node].set_interpreter(Arc::new(Incrementer));
+        cluster.nodes[&node].set_interpreter(interpreter.clone());
     }
     cluster.world.pass(30_000);
+    cluster
+}
+
+fn command(key: &Bytes) -> Transaction {
+    Transaction::new(sets(), vec![key.clone()], Program::Commands(key.clone()), LocalQuorum)
+}
+
+#[test]
+fn the_commands_of_a_vnode_are_staged_together() {
+    let cluster = merging(&Arc::new(Incrementer));
     let keys = Vec::from_iter((0..200).map(|n| Bytes::from(format!("key{n}"))));
-    let parts = keys.iter().map(|key| {
-        Transaction::new(sets(), vec![key.clone()], Program::Commands(key.clone()), LocalQuorum)
-    });
+    let parts = keys.iter().map(command);
     cluster.world.sent.lock().clear();
     let outcomes = cluster.world.run(run_all(&cluster, 1, parts.collect())).unwrap();
     let results = outcomes.into_iter().map(|it| it.results.unwrap());
@@ -385,4 +425,40 @@ fn the_commands_of_a_vnode_are_staged_together() {
     let staged = sent.filter(|it| matches!(it.body, PeerBody::Request(ReplicaRequest::Stage(_))));
     assert!((1..=1 << VNODE_BITS).contains(&staged.count()));
     assert_eq!(["key0", "key199"].map(|key| number(&cluster, 2, key)), [1, 1]);
+}
+
+const LARGE_BYTES: usize = 256 << 10;
+
+/// A command is a key. It reads that for over half of a program's budget, and then sets it to 1.
+struct LargeReader;
+
+impl Interpreter for LargeReader {
+    fn run(&self, _: &TableName, key: &Bytes, slot: &mut dyn Slot) -> Result<Bytes, RequestError> {
+        let get =
+            Get { table: sets(), key: key.clone(), consistency: LocalQuorum, with_context: false };
+        for _ in 0..=meridian_evaluator::MAX_READ_BYTES / 2 / LARGE_BYTES {
+            slot.run(Request::Get(get.clone()))?;
+        }
+        let set = Step::new(Operation::Set("1".into()));
+        slot.run(change(std::str::from_utf8(key).unwrap(), set, LocalQuorum)).map(|_| key.clone())
+    }
+
+    fn declares_all_keys(&self, _: &Bytes) -> bool {
+        true
+    }
+}
+
+#[test]
+fn each_slot_of_a_vnode_has_the_budget_of_a_program() {
+    let cluster = merging(&Arc::new(LargeReader));
+    let vnode_of = |key: &str| cluster.nodes[&NodeId(1)].store().vnode_of(key.as_bytes());
+    let other = (0..).map(|n| format!("key{n}")).find(|it| vnode_of(it) == vnode_of("a")).unwrap();
+    let keys = ["a", &other];
+    for key in keys {
+        let set = Step::new(Operation::Set(vec![b'v'; LARGE_BYTES].into()));
+        cluster.world.run(cluster.call(1, change(key, set, LocalQuorum))).unwrap();
+    }
+    let parts = keys.map(|key| command(&key.to_owned().into()));
+    cluster.world.run(run_all(&cluster, 1, parts.into())).unwrap();
+    assert_eq!(keys.map(|key| number(&cluster, 2, key)), [1, 1]);
 }

@@ -91,10 +91,9 @@ impl StagedBatches {
     ) -> Result<Committed, RequestError> {
         let (budget, level) = (Budget::new(&batch.call, self.env.now()), batch.level);
         let _running = self.batches.batchlog().coordinate(batch.plan.id, self.env.now());
-        let Gate { precondition, revisions } = gate;
+        let Gate { precondition, revisions, may_merge } = gate;
         let mut counts = Vec::new();
-        // A gate refers to parts by their positions.
-        if precondition.is_none() && revisions.is_none() && self.cluster.all_speak(BATCH_PROTOCOL) {
+        if may_merge && self.cluster.all_speak(BATCH_PROTOCOL) {
             (parts, counts) = merge(parts, &self.store, &self.stager.evaluator);
         }
         let counts = counts.into_iter().chain(std::iter::repeat(1));

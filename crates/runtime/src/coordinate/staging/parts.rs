@@ -35,10 +35,13 @@ pub(crate) struct PartPlan {
 pub(crate) type Precondition =
     Box<dyn FnOnce(Vec<Option<DotRange>>) -> BoxFuture<'static, Result<bool, RequestError>> + Send>;
 
-/// What a transaction must pass once all its parts are held.
+/// What a transaction must pass once all its parts are held. Both checks refer to parts by their
+/// positions, and so rule out merging.
 pub(crate) struct Gate {
     pub(crate) revisions: Option<mpsc::Sender<Revision>>,
     pub(crate) precondition: Option<Precondition>,
+    /// Whether the parts of a vnode may be merged. They then share the limits of one program.
+    pub(crate) may_merge: bool,
 }
 
 /// The parts to stage instead; `None` accepts the held ones.

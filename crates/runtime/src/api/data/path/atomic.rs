@@ -117,10 +117,11 @@ impl AtomicBatches {
         &self,
         scope: Scope<'_>,
         commands: &[Command],
+        may_merge: bool,
     ) -> Result<Vec<Reply>, RequestError> {
         let (level, first) = check_batch(commands)?;
         if scope_of(level).is_none() || !matches!(commands[0], Command::Program(_)) {
-            return self.commit_guarded(scope, (commands, &[]), (level, first)).await;
+            return self.commit_guarded(scope, (commands, &[]), (level, first), may_merge).await;
         }
         let (mut writes, mut guards) = (Vec::new(), Vec::new());
         for command in commands {
@@ -128,7 +129,7 @@ impl AtomicBatches {
             writes.push(write);
             guards.push(guard);
         }
-        match self.commit_guarded(scope, (&writes, &guards), check_batch(&writes)?).await {
+        match self.commit_guarded(scope, (&writes, &guards), check_batch(&writes)?, false).await {
             // The request path must not repeat it: the guards would fail on its own writes.
             Err(error) if error.effect() == Effect::Unknown => Err(undecided(level, error)),
             result => result,
@@ -141,6 +142,7 @@ impl AtomicBatches {
         scope: Scope<'_>,
         (commands, guards): (&[Command], &[SerialGuard]),
         (level, first): (ConsistencyLevel, WriteId),
+        may_merge: bool,
     ) -> Result<Vec<Reply>, RequestError> {
         let mut sorted = self.sort(commands)?;
         let batch = self.log_record(scope, &sorted, (level, first)).await?;
@@ -157,7 +159,11 @@ impl AtomicBatches {
         });
         let committed = match scope.origin.reviser {
             _ if plans.is_empty() => Some((Vec::new(), self.batches.run_batch(batch).await?)),
-            None => self.staged.run(plans, batch, Gate { precondition, revisions: None }).await?,
+            None => {
+                self.staged
+                    .run(plans, batch, Gate { precondition, revisions: None, may_merge })
+                    .await?
+            }
             Some(reviser) => {
                 Box::pin(self.run_revising(scope, (plans, batch), &mut sorted.parts, reviser))
                     .await?
@@ -206,8 +212,11 @@ impl AtomicBatches {
     ) -> Result<Committed, RequestError> {
         let ((sender, mut revisions), level, mut was_asked) =
             (mpsc::channel(1), batch.level, false);
-        let run =
-            self.staged.run(plans, batch, Gate { precondition: None, revisions: Some(sender) });
+        let run = self.staged.run(
+            plans,
+            batch,
+            Gate { precondition: None, revisions: Some(sender), may_merge: false },
+        );
         let answer = async {
             while let Some(Revision { outcomes, reply }) = revisions.recv().await {
                 was_asked = true;

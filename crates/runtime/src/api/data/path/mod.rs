@@ -22,7 +22,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_base::boxed::pin_with;
 use meridian_evaluator::check_count;
-use meridian_service::{CallContext, RequestError, Transaction, TransactionOutcome};
+use meridian_service::{CallContext, Program, RequestError, Transaction, TransactionOutcome};
 use meridian_types::WriteId;
 use smallvec::{SmallVec, smallvec};
 
@@ -204,9 +204,17 @@ impl RequestPath {
         for command in commands.iter_mut() {
             is_repeatable &= self.assign_write_id(command, true).1;
         }
+        let has_commands = |it: &Command| {
+            matches!(it, Command::Program(Transaction { program: Program::Commands(_), .. }))
+        };
+        let mut may_merge = scope.origin.reviser.is_none() && commands.iter().any(has_commands);
         loop {
-            match self.atomic.commit(scope, commands).await {
+            match self.atomic.commit(scope, commands, may_merge).await {
                 Ok(replies) => return Ok(replies.into_iter().map(Ok).collect()),
+                // A program's limits hold for each slot, however the slots share their vnodes.
+                Err(RequestError::InvalidArgument { what: "transaction", .. }) if may_merge => {
+                    may_merge = false;
+                }
                 Err(error) => {
                     let are_alive =
                         || commands.iter().all(|it| self.planner.are_replicas_alive(it));
