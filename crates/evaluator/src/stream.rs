@@ -1,11 +1,12 @@
 //! Reads and writes the rows of a Redis stream. The commands on it know what they mean.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use meridian_crdt::typed::stream::{
-    self, END, Entry, HEADER, Header, Pending, Section, StreamId, StreamRow, subkey_at,
+    self, END, Entry, Group, HEADER, Header, Pending, Section, StreamId, StreamRow, subkey_at,
 };
 use meridian_crdt::typed::{Element, Kind, Subkey};
 use meridian_service::{Expiry, Mistyped, Only, StreamAccess, StreamRows, StreamWriter};
@@ -21,6 +22,9 @@ const SCAN_BYTES: usize = 1 << 20;
 const UNCACHED_ROWS: usize = 32;
 /// That holds for so many keys of a program. The lengths of many more would evict each other.
 const CACHED_KEYS: usize = 16;
+
+/// The most live groups that one transaction of a restore updates. The others sweep from their start.
+const RESTORED_GROUPS: usize = 256;
 
 /// Tells the origin of a node from that of a datacenter.
 const NODE_ORIGIN: u32 = 1 << 31;
@@ -88,11 +92,9 @@ impl<S: Snapshot> Stream<'_, '_, S> {
         };
         let are_here = !self.scan(&Entry::range(&(StreamId::MIN..=highest)), 1)?.rows.is_empty();
         let (mut header, own) = (Header::decode(&value)?, self.writer()?.origin);
-        if !is_complete && hidden.iter().any(Header::is_copied) {
-            header.mark_copied();
-        }
+        let is_restored = header.is_restored() || hidden.iter().any(Header::is_restored);
         for (&origin, appended) in hidden.iter().flat_map(|it| &it.appended) {
-            if are_here || !is_complete && (origin != own || header.is_copied()) {
+            if are_here || !is_complete && (origin != own || is_restored) {
                 header.cover(origin, appended.last);
             }
         }
@@ -220,13 +222,13 @@ impl<S: Snapshot> Stream<'_, '_, S> {
         Ok(count)
     }
 
-    /// Adds exported rows, as if another datacenter had written them.
+    /// Adds exported rows. The transactions of one restore run in any order, and may be repeated.
     pub(crate) fn restore(&mut self, rows: &[StreamRow], expiry: Expiry) -> Result<(), Stop> {
         if !rows.iter().all(stream::is_valid) {
             return Err(Stop::invalid("elements", "a row of a stream is malformed"));
         }
         // Restored rows must not make those of an existing stream expire earlier.
-        let StreamRows { rows: opened, writer, .. } = self.open()?;
+        let opened = self.open()?.rows;
         let only = if opened.is_empty() { Only::Always } else { Only::Higher };
         let stored = self.get(&HEADER)?;
         let headers = opened.iter().chain(rows).filter(|row| row.0 == HEADER).map(|row| &row.1);
@@ -235,20 +237,25 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             .map(Header::decode)
             .transpose()?
             .unwrap_or_default();
-        // An export reads the header first, so the stream may have grown before its last page.
+        let mut new = BTreeSet::new();
         for row in rows.iter().filter(|row| Section::of(&row.0) == Some(Section::Entry)) {
-            let Entry { id, origin, .. } = Entry::decode(row)?;
+            let Entry { id, origin, fields, .. } = Entry::decode(row)?;
+            let live = self.get(&row.0)?.map(|value| Entry::decode(&(row.0.clone(), value)));
+            if live.transpose()?.is_none_or(|live| live.fields != fields) {
+                new.insert(id);
+            }
+            // An export reads the header first, so the stream may have grown before its last page.
             if header.appended.get(&origin).is_none_or(|known| known.last < id) {
                 header.append(origin, id, Vec::new());
             }
         }
-        if header.appended.keys().any(|origin| *origin != writer.origin) {
-            header.mark_copied();
-        }
-        let mut written = vec![header.to_row()];
+        let mut groups = self.mark_restored(&mut header, &new)?;
+        groups.retain(|group| rows.iter().all(|row| row.0 != group.0));
+        let mut written = [vec![header.to_row()], groups].concat();
         for (position, value) in rows.iter().filter(|row| row.0 != HEADER) {
-            let joined = stream::join(position, self.get(position)?.iter().chain([value]));
-            written.push((position.clone(), joined.unwrap_or_else(|| value.clone())));
+            let value = stream::restored(position, value)?;
+            let joined = stream::join(position, self.get(position)?.iter().chain([&value]));
+            written.push((position.clone(), joined.unwrap_or(value)));
         }
         if written.len() > 1 || stored.as_ref() != Some(&written[0].1) {
             self.write(&written)?;
@@ -259,6 +266,29 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             Expiry::Never => changing.expire(None, &only).map(drop),
             _ => Ok(()),
         }
+    }
+
+    /// Makes all groups sweep for new entries. Returns the rows of those that are here, whose sweep
+    /// then begins at the first new entry and repeats no earlier delivery.
+    fn mark_restored(
+        &mut self,
+        header: &mut Header,
+        new: &BTreeSet<StreamId>,
+    ) -> Result<Vec<StreamRow>, Stop> {
+        // Each transaction of timeline records adds a mark of its own, and those must not pile up.
+        if new.is_empty() && header.marks().count() <= 1 {
+            return Ok(Vec::new());
+        }
+        let (before, write) =
+            (header.clone(), self.overlay.snapshot.first_dot().map_err(Stop::Aborted)?);
+        header.mark_restored(write, new.last().copied().unwrap_or_default());
+        let from = new.first().map_or(StreamId::MAX, |id| id.previous().unwrap_or_default());
+        let begin = |(_, value): &StreamRow| {
+            let mut group = Group::decode(value)?;
+            group.sweep_to(header, group.sweep(&before).map_or(from, |(swept, _)| swept.min(from)));
+            Ok(group.to_row())
+        };
+        self.scan(&Group::range(), RESTORED_GROUPS)?.rows.iter().map(begin).collect()
     }
 }
 

@@ -14,7 +14,7 @@ use super::{Expiry, is_string};
 use crate::typed::bounded::{self, Counter};
 use crate::typed::decimal::Decimal;
 use crate::typed::number::CellWrite;
-use crate::typed::stream::Section;
+use crate::typed::stream::{self, HEADER, Header, Section};
 use crate::typed::{Cell, Format, Head, Kind, Mask, Part, Refused, Registers, Seen, Subkey};
 use crate::{ConflictPolicy, Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 
@@ -22,6 +22,16 @@ use crate::{ConflictPolicy, Context, Delta, Dot, DotSet, Entry, Row, VnodeClock}
 enum Share {
     Assignment(Bytes),
     Increment(Decimal),
+}
+
+/// The entries that a stream lacked. Its groups need a restore mark to find them.
+struct Brought {
+    /// Covers their IDs.
+    header: Header,
+    dots: Context,
+    /// When the last of them ends, and the key's deadline.
+    until: Option<Millis>,
+    key_deadline: Option<Millis>,
 }
 
 /// The writes to one key. They must be stored together, and a repetition replaces them.
@@ -36,6 +46,7 @@ pub struct Rebuild<'a> {
     rules: BTreeMap<Option<Millis>, DotSet>,
     horizon: Option<Millis>,
     fields: BTreeSet<Bytes>,
+    brought: Option<Brought>,
     deltas: Vec<(Subkey, Delta)>,
 }
 
@@ -63,7 +74,18 @@ impl<'a> Rebuild<'a> {
             }
         }
         let (rules, fields) = (BTreeMap::new(), BTreeSet::new());
-        Ok(Self { head, expiry, mask, clock, mint, rules, horizon: None, fields, deltas })
+        Ok(Self {
+            head,
+            expiry,
+            mask,
+            clock,
+            mint,
+            rules,
+            horizon: None,
+            fields,
+            brought: None,
+            deltas,
+        })
     }
 
     /// Adds an element. `row` is its stored row, and `field_head` the head row of its field, if any.
@@ -87,11 +109,19 @@ impl<'a> Rebuild<'a> {
             // Replacing the anchor of a stream's group would discard the group's progress.
             let section = subkey.list_position().and_then(|it| Section::of(it));
             let replaced = if section == Some(Section::Group) { &[] } else { row.entries() };
+            let is_new = section == Some(Section::Entry)
+                && self.expiry.shown(&self.mask, subkey, row)?.live(Millis(0)).next().is_none();
             for Stage { value, until } in stages {
-                let equal = replaced.iter().filter(|it| it.value.as_ref() == Some(value));
+                let position = subkey.list_position().cloned().unwrap_or_default();
+                let value = stream::restored(&position, value)?;
+                let equal = replaced.iter().filter(|it| it.value.as_ref() == Some(&value));
                 let context = Context { seen: equal.map(|entry| entry.dot).collect() };
                 let own = (self.mint)();
-                self.push(subkey, (own, value.clone(), context), *until, *key_deadline);
+                if is_new {
+                    let entry = stream::Entry::decode(&(position, value.clone()))?;
+                    self.bring(&entry, own.0, *until, *key_deadline);
+                }
+                self.push(subkey, (own, value, context), *until, *key_deadline);
             }
             return Ok(());
         }
@@ -158,6 +188,22 @@ impl<'a> Rebuild<'a> {
         Ok(())
     }
 
+    fn bring(
+        &mut self,
+        entry: &stream::Entry,
+        dot: Dot,
+        until: Option<Millis>,
+        key_deadline: Option<Millis>,
+    ) {
+        let (header, dots) = (Header::default(), Context::default());
+        let brought = self.brought.get_or_insert(Brought { header, dots, until, key_deadline });
+        brought.header.cover(entry.origin, entry.id);
+        brought.dots.insert(dot);
+        if is_before(brought.until, until) {
+            brought.until = until;
+        }
+    }
+
     /// A field has a head row before it holds anything but a value.
     fn add_field_head(&mut self, subkey: &Subkey, stored: &Row, mask: &Mask) {
         let needs_head = !matches!(subkey.part, Part::Row(Kind::Value, _));
@@ -199,6 +245,16 @@ impl<'a> Rebuild<'a> {
     /// Returns the deltas, in the order of their dots.
     #[must_use]
     pub fn finish(mut self) -> Vec<(Subkey, Delta)> {
+        if let Some(Brought { mut header, dots, until, key_deadline }) = self.brought.take() {
+            let own = (self.mint)();
+            header.mark_restored(own.0, header.highest());
+            self.push(
+                &Subkey::of_list(HEADER),
+                (own, header.to_row().1, dots),
+                until,
+                key_deadline,
+            );
+        }
         let mut rules: Vec<_> = self.rules.into_iter().map(Some).collect();
         if rules.is_empty() && self.horizon.is_some() {
             rules.push(None);

@@ -7,7 +7,7 @@ use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
 
 use super::{Expiry, is_string, written_under};
 use crate::Row;
-use crate::typed::{Element, Kind, Mask, Part, Subkey};
+use crate::typed::{Element, Kind, Mask, Part, Subkey, stream};
 
 const WHAT: &str = "timeline of an element";
 
@@ -132,9 +132,16 @@ impl Forecast {
         (subkey, row): (&Subkey, &Row),
         first_deadline: Option<Option<Millis>>,
     ) -> Result<Vec<Timeline>, DecodeError> {
-        let values = |expiry: &Expiry| match expiry.has_ended() {
-            true => Ok(Vec::new()),
-            false => Ok(values_of(Element::of(subkey, &expiry.shown(mask, subkey, row)?)?)),
+        let saved = |value| match subkey.list_position() {
+            Some(position) => stream::saved(position, value),
+            None => Ok(value),
+        };
+        let values = |expiry: &Expiry| -> Result<Vec<Bytes>, DecodeError> {
+            if expiry.has_ended() {
+                return Ok(Vec::new());
+            }
+            let element = Element::of(subkey, &expiry.shown(mask, subkey, row)?)?;
+            values_of(element).into_iter().map(saved).collect()
         };
         let shown: Vec<Bytes> = values(&self.present)?;
         if shown.is_empty() {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use meridian_types::varint::DecodeError;
 use meridian_types::{Hlc, Incarnation, Millis, NodeId};
 
+use super::origins::Derived;
 use super::{Group, StreamId};
 use crate::typed::expiry::sparing;
 use crate::{Actor, Delta, Dot, Row};
@@ -87,7 +88,7 @@ impl Anchored {
         let Group { epoch, floor, cursors, .. } = &self.group;
         next.epoch == *epoch
             && next.floor >= *floor
-            && cursors.iter().all(|(origin, cursor)| next.cursor(*origin) >= *cursor)
+            && cursors.iter().all(|(&it, &at)| Derived::Mark.includes(it) || next.cursor(it) >= at)
     }
 
     /// Makes a write to the group's row leave the anchors in place.

@@ -3,8 +3,11 @@
 //! They are list rows at reserved positions, so replication, expiry and backups treat them as a list.
 
 mod anchors;
+mod copy;
 mod id;
+mod origins;
 mod records;
+mod sweep;
 
 use std::ops::Range;
 
@@ -13,8 +16,11 @@ use meridian_types::varint::DecodeError;
 use xxhash_rust::xxh3::xxh3_128;
 
 pub use self::anchors::{Anchor, Anchored};
+pub use self::copy::copy_of;
 pub use self::id::StreamId;
 pub use self::records::{Appended, Consumer, Entry, Group, Header, Pending};
+pub use self::sweep::restored;
+pub(crate) use self::sweep::saved;
 use super::Subkey;
 use super::list::COMPONENT_BYTES;
 

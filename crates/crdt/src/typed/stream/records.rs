@@ -1,6 +1,6 @@
 //! The values of a stream's rows (`docs/formats/typed-rows.md`).
 //!
-//! An *origin* appends in one order: a datacenter, or below the quorum levels a node.
+//! An *origin* appends in one order: a datacenter, below the quorum levels a node, or a copy.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
@@ -10,13 +10,11 @@ use meridian_types::Millis;
 use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::origins::{Derived, has_entries, is_writer};
 use super::{Anchor, GROUP_BYTES, HEADER, PREFIX, Section, StreamId, StreamRow, hash};
 
 const VERSION: u8 = 1;
 const WHAT: &str = "stream row";
-
-/// The top bit of a header's revision. Every release keeps it, because revisions join to the higher.
-const COPIED: u64 = 1 << 63;
 
 fn encode(write: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     let mut out = Vec::with_capacity(64);
@@ -75,16 +73,24 @@ pub struct Header {
 }
 
 impl Header {
-    /// Whether a copy or restore has written entries of another origin. An origin's own entries may
-    /// then be in flight to it.
-    #[must_use]
-    pub const fn is_copied(&self) -> bool {
-        self.revision & COPIED != 0
+    pub(super) fn lasts(&self) -> impl Iterator<Item = (u32, StreamId)> {
+        self.appended.iter().map(|(origin, it)| (*origin, it.last))
     }
 
-    /// See [`Self::is_copied`].
-    pub const fn mark_copied(&mut self) {
-        self.revision |= COPIED;
+    /// The origins that can have entries, each with its last ID.
+    pub fn origins(&self) -> impl Iterator<Item = (u32, StreamId)> {
+        self.lasts().filter(|(origin, _)| has_entries(*origin))
+    }
+
+    /// Those that are datacenters or nodes, and not copies.
+    pub fn writers(&self) -> impl Iterator<Item = (u32, StreamId)> {
+        self.lasts().filter(|(origin, _)| is_writer(*origin))
+    }
+
+    /// Whether a restore has written entries. An origin's own entries may then be in flight to it.
+    #[must_use]
+    pub fn is_restored(&self) -> bool {
+        self.marks().next().is_some()
     }
 
     /// The number of entries that were ever added.
@@ -113,9 +119,13 @@ impl Header {
 
     /// Records a new entry, and returns it.
     pub fn append(&mut self, origin: u32, id: StreamId, fields: Vec<Bytes>) -> Entry {
+        // Readers must wait for a copy before they take the entries that continue it.
+        let copies = self.lasts().filter(|(it, last)| Derived::Copy.includes(*it) && *last < id);
+        let copied = copies.map(|(_, last)| last).max().unwrap_or_default();
         let own = self.appended.entry(origin).or_default();
         (self.last, own.count) = (self.last.max(id), own.count.saturating_add(1));
-        Entry { id, origin, previous: std::mem::replace(&mut own.last, id), fields }
+        let previous = Some(std::mem::replace(&mut own.last, id)).filter(|it| *it > StreamId::MIN);
+        Entry { id, origin, previous: previous.unwrap_or(copied), fields }
     }
 
     pub(super) fn join(mut self, other: Self) -> Self {
@@ -169,7 +179,7 @@ pub struct Entry {
     pub id: StreamId,
     /// Who appended it.
     pub origin: u32,
-    /// The ID of that origin's previous entry.
+    /// The ID of that origin's previous entry, or of the copied entry that its first one follows.
     pub previous: StreamId,
     /// Names and values in turn.
     pub fields: Vec<Bytes>,
@@ -180,6 +190,12 @@ impl Entry {
     #[must_use]
     pub fn range(ids: &RangeInclusive<StreamId>) -> Range<Bytes> {
         Section::Entry.range(&[&ids.start().0.to_be_bytes()], &[&ids.end().0.to_be_bytes()])
+    }
+
+    /// Whether a copy has written it.
+    #[must_use]
+    pub const fn is_copied(&self) -> bool {
+        Derived::Copy.includes(self.origin)
     }
 
     /// The position of its row.

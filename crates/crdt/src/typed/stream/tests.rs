@@ -1,7 +1,8 @@
-use meridian_types::Millis;
+use meridian_types::{Incarnation, Millis, NodeId};
 
 use super::*;
 use crate::typed::list::is_position;
+use crate::{Actor, Dot};
 
 fn rows() -> [StreamRow; 5] {
     let (mut header, id) = (Header::default(), StreamId::new(5, 6));
@@ -13,12 +14,31 @@ fn rows() -> [StreamRow; 5] {
     [header.to_row(), entry.to_row(), group.to_row(), consumer.to_row(b"g"), pending.to_row(b"g")]
 }
 
-#[test]
-fn the_format_is_stable() {
+fn lines(rows: &[StreamRow]) -> String {
     let hex =
         |bytes: &Bytes| bytes.iter().map(|it| format!("{it:02x}")).collect::<Vec<_>>().concat();
-    let rows = rows().map(|(position, value)| format!("{} {}\n", hex(&position), hex(&value)));
-    assert_eq!(rows.concat(), include_str!("version-1.txt"));
+    Vec::from_iter(rows.iter().map(|(at, value)| format!("{} {}\n", hex(at), hex(value)))).concat()
+}
+
+#[test]
+fn the_format_is_stable() {
+    assert_eq!(lines(&rows()), include_str!("version-1.txt"));
+}
+
+#[test]
+fn the_origins_of_copies_marks_and_starts_are_stable() {
+    let [header, _, group, ..] = rows();
+    let mut marked = Header::decode(&header.1).unwrap();
+    let actor = Actor { node: NodeId(1), incarnation: Incarnation(2) };
+    marked.mark_restored(Dot::new(actor, 3), StreamId::new(5, 6));
+    let mut swept = Group::decode(&restored(&group.0, &group.1).unwrap()).unwrap();
+    swept.sweep_to(&marked, StreamId::new(5, 6));
+    let mut all = vec![marked.to_row(), swept.to_row()];
+    for ((position, value), plain) in all.iter().zip([header, group]) {
+        assert_eq!(saved(position, value.clone()), Ok(plain.1));
+    }
+    all.extend(copy_of(&rows()).unwrap().into_iter().take(3));
+    assert_eq!(lines(&all), include_str!("origins-version-1.txt"));
 }
 
 #[test]

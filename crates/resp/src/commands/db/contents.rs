@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::list::Side;
+use meridian_crdt::typed::stream::copy_of;
 use meridian_crdt::typed::{Element, Kind, Operation};
 use meridian_service::{
     Change, Condition, Expiry, KeyElement, KeyOutcome, KeyPart, ListOperation, Put, PutItem,
-    Request, RequestError, Step, Transaction,
+    Request, RequestError, Step, StreamAccess, Transaction,
 };
 use meridian_types::Hlc;
 
@@ -160,16 +161,16 @@ impl Db<'_> {
             return Err(refused("a list or stream needs a typed table"));
         }
         self.call(self.target().delete(key.clone())).await?;
-        for chunk in contents.elements.chunks(self.limits().data.batch_keys) {
-            let chunk = chunk.iter().cloned();
-            let operation = if contents.is_stream() {
-                let rows = chunk.filter_map(|it| it.field.zip(string_of(it.element)));
-                ListOperation::Restore { elements: rows.collect() }
-            } else {
-                let values = chunk.filter_map(|it| string_of(it.element)).collect();
-                ListOperation::Push { side: Side::Right, values, only_existing: false }
-            };
-            self.list(key, operation).await?;
+        if contents.is_stream() {
+            let rows =
+                contents.elements.into_iter().filter_map(|it| it.field.zip(string_of(it.element)));
+            self.stream(key, StreamAccess::Write(copy_of(&Vec::from_iter(rows))?)).await?;
+        } else {
+            for chunk in contents.elements.chunks(self.limits().data.batch_keys) {
+                let values = chunk.iter().filter_map(|it| string_of(it.element.clone())).collect();
+                let push = ListOperation::Push { side: Side::Right, values, only_existing: false };
+                self.list(key, push).await?;
+            }
         }
         if contents.expires.is_some() {
             self.change(key, vec![Step::new(Operation::Expire(contents.expires))]).await?;

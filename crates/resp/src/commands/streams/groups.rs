@@ -100,14 +100,16 @@ pub(crate) fn position(_: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
 /// A group that starts after an ID, or after the entries that this datacenter knows of.
 fn start_at(stream: &Stream<'_>, id: Option<StreamId>) -> Group {
     let header = &stream.header;
-    let known = header.appended.iter().map(|(origin, it)| (*origin, it.last));
+    let known = header.origins();
     let cursors = known.chain([(stream.writer.origin, header.last_for(stream.writer.origin))]);
-    Group {
+    let mut group = Group {
         floor: id.unwrap_or_default(),
         last_delivered: id.unwrap_or(header.last),
         cursors: cursors.filter(|(_, last)| id.is_none() && *last > StreamId::MIN).collect(),
         ..Group::default()
-    }
+    };
+    group.start_here();
+    group
 }
 
 /// Whether the members of a missing group were written while another datacenter destroyed it.

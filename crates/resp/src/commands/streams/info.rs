@@ -88,8 +88,13 @@ impl<'s> Extent<'s> {
         groups: usize,
     ) -> Result<[(&'static str, Reply); 3]> {
         let (mut read, mut lag) = (group.entries_read, self.lag(group));
-        // The counts of several datacenters do not add up, so this counts what is left.
-        if self.header.appended.len() > 1 && self.length > 0 {
+        // The counts of several datacenters do not add up, and ignore the entries that a copy or
+        // restore has put behind the group. This counts what is left.
+        let is_late =
+            |(origin, last)| group.reached(self.header, origin) < group.last_delivered.min(last);
+        if self.length > 0
+            && (self.header.writers().count() > 1 || self.header.origins().any(is_late))
+        {
             let (rows, bytes) = (COUNTED_ROWS / groups, COUNTED_BYTES / groups);
             let most = Limits { expected: 1, count: rows, bytes, rows, read_bytes: bytes };
             let (left, is_all) = undelivered(stream, &mut group.clone(), most).await?;

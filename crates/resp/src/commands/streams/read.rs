@@ -211,7 +211,9 @@ impl StreamRead {
         let (entries, _) = undelivered(stream, &mut group, most).await?;
         if !entries.is_empty() {
             let extent = Extent::for_group(stream, &group).await?;
-            entries.iter().for_each(|entry| extent.advance(&mut group, entry.id));
+            // Those of a sweep are not new to the count.
+            let new = entries.iter().filter(|entry| entry.id > before.cursor(entry.origin));
+            new.for_each(|entry| extent.advance(&mut group, entry.id));
         }
         for &Entry { id, .. } in entries.iter().filter(|_| self.acknowledges) {
             let pending =
@@ -225,14 +227,14 @@ impl StreamRead {
     }
 
     /// The entries after an ID. The client continues after the last, so the reply ends before an entry
-    /// that has overtaken its predecessor, unless that would hold up the entries of another origin.
+    /// that has overtaken its predecessor, unless that would hold up the entries of another writer.
     async fn follow(&self, stream: &Stream<'_>, start: StreamId) -> Result<Vec<Reply>> {
         let (mut replies, mut reached) = (Vec::new(), start);
         for entry in stream.page(above(start), self.count, false).await? {
-            let mut others = stream.header.appended.iter().filter(|it| *it.0 != entry.origin);
+            let mut others = stream.header.writers().filter(|it| it.0 != entry.origin);
             if entry.previous > reached
                 && !stream.is_local(entry.origin)
-                && others.all(|(_, it)| it.last < entry.id)
+                && (entry.is_copied() || others.all(|(_, last)| last < entry.id))
                 && stream.is_early(entry.position()).await?
             {
                 break;

@@ -117,7 +117,7 @@ impl<'a> Stream<'a> {
 
     /// Whether all entries of an origin were written here, so that none can be in flight.
     pub(super) fn is_local(&self, origin: u32) -> bool {
-        origin == self.writer.origin && !self.header.is_copied()
+        origin == self.writer.origin && !self.header.is_restored()
     }
 
     /// Whether an entry or delivery has overtaken a write that its writer had.

@@ -8,14 +8,14 @@ use meridian_types::{Hlc, Incarnation, NodeId};
 
 use super::world::World;
 
-const US: usize = 0;
-const EU: usize = 1;
-const READ: &str = "XREADGROUP GROUP g ann STREAMS s >";
-const READ_ONE: &str = "XREADGROUP GROUP g ann COUNT 1 STREAMS s >";
-const CREATE: &str = "XGROUP CREATE s g 0 MKSTREAM";
+pub(super) const US: usize = 0;
+pub(super) const EU: usize = 1;
+pub(super) const READ: &str = "XREADGROUP GROUP g ann STREAMS s >";
+pub(super) const READ_ONE: &str = "XREADGROUP GROUP g ann COUNT 1 STREAMS s >";
+pub(super) const CREATE: &str = "XGROUP CREATE s g 0 MKSTREAM";
 
 /// All datacenters have the writes of these commands.
-fn after(commands: &str) -> World {
+pub(super) fn after(commands: &str) -> World {
     let mut world = World::new();
     world.each(US, commands);
     world.heal();
@@ -144,9 +144,9 @@ fn a_datacenter_waits_for_its_own_entries_if_another_has_moved_them() {
     let mut world = after("XADD old 1 f v;XADD old 2 f v;XGROUP CREATE old g 0");
     world.each(EU, &format!("RENAME old s;{READ_ONE};XADD s 3 f v"));
     (0..2).for_each(|_| world.dcs[US].receive_newest());
-    assert_eq!(world.run(US, READ), "s 3-0 f v");
+    assert_eq!(world.run(US, READ), "nil");
     world.heal();
-    assert_eq!(world.run(US, READ), "s 2-0 f v");
+    assert_eq!(world.run(US, READ), "s 2-0 f v 3-0 f v");
 }
 
 #[test]
@@ -155,9 +155,10 @@ fn a_group_that_is_created_on_a_half_arrived_copy_skips_nothing() {
     world.each(EU, "RENAME old s;XADD s 3 f v");
     world.dcs[US].receive_newest();
     world.each(US, CREATE);
-    assert_eq!(world.run(US, READ), "s 3-0 f v");
+    assert_eq!(world.run(US, READ), "nil");
+    assert_eq!(world.run(US, "XREAD STREAMS s 0"), "nil");
     world.heal();
-    assert_eq!(world.run(US, READ), "s 1-0 f v 2-0 f v");
+    assert_eq!(world.run(US, READ), "s 1-0 f v 2-0 f v 3-0 f v");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The real commands and evaluator, in datacenters that receive each other's deltas in any order.
 
 mod cases;
+mod copies;
 mod model;
 mod world;

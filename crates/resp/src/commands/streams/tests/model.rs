@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use meridian_base::random::SplitMix64;
-use meridian_crdt::typed::stream::StreamId;
+use meridian_crdt::typed::stream::{Entry, StreamId};
 
 use super::world::{DCS, World};
 
@@ -24,7 +24,7 @@ enum Changes {
     None,
     /// All datacenters create and set it.
     Set,
-    /// They also destroy it and delete the key.
+    /// They also destroy it, delete the key and rename other streams onto it.
     All,
     /// Only the first datacenter does any of that, so its last command decides.
     Ordered,
@@ -33,6 +33,8 @@ enum Changes {
 #[derive(Default)]
 struct Oracle {
     added: [Ids; DCS],
+    /// The entries that a rename or restore has added.
+    brought: Ids,
     removed: Ids,
     /// Whether the last change has left a group.
     has_group: bool,
@@ -40,6 +42,11 @@ struct Oracle {
     done: Ids,
     /// Those that it must not deliver, because it was set past them.
     skipped: Ids,
+    /// Whether it was last set to `$`, and whether it ever was.
+    is_at_end: bool,
+    was_at_end: bool,
+    /// The entries that any incarnation of the group has delivered, or was set past.
+    ever_done: Ids,
     delivered: [Ids; DCS],
     acknowledged: Ids,
     /// What a client that follows the stream with `XREAD` has got.
@@ -55,6 +62,10 @@ struct History {
     writers: usize,
     /// Whether a transaction's rows can arrive one by one.
     splits: bool,
+    /// Whether renames and restores bring entries.
+    brings: bool,
+    /// Numbers the stream that is renamed next.
+    source: usize,
 }
 
 impl History {
@@ -65,7 +76,8 @@ impl History {
         let (writers, splits) = (1 + random.index(DCS), random.below(2) == 0);
         world.is_at_one = random.below(4) == 0;
         world.log.push(format!("seed {seed}, {changes:?}, at ONE: {}", world.is_at_one));
-        Self { world, random, oracle: Oracle::default(), changes, writers, splits }
+        let (oracle, brings) = (Oracle::default(), random.below(2) == 0);
+        Self { world, random, oracle, changes, writers, splits, brings, source: 0 }
     }
 
     fn stored(&mut self, dc: usize) -> Ids {
@@ -73,7 +85,7 @@ impl History {
     }
 
     fn added(&self) -> Ids {
-        self.oracle.added.iter().flatten().copied().collect()
+        self.oracle.added.iter().flatten().chain(&self.oracle.brought).copied().collect()
     }
 
     fn step(&mut self) {
@@ -105,7 +117,44 @@ impl History {
             13 => self.remove(dc, "XTRIM s MAXLEN 4"),
             14 => self.follow(dc),
             15..18 => self.change(if self.changes == Changes::Ordered { 0 } else { dc }),
+            18..22 if self.brings && self.changes == Changes::All => self.bring(dc),
+            18 if self.brings => self.restore(dc),
             _ => self.receive(dc),
+        }
+    }
+
+    /// Works on another stream, renames that onto `s`, or restores an entry.
+    fn bring(&mut self, dc: usize) {
+        let old = format!("old{}", self.source);
+        match self.random.below(8) {
+            0..4 => drop(self.world.run(dc % self.writers, &format!("XADD {old} * f v"))),
+            4 => {
+                self.world.run(dc, &format!("XGROUP CREATE {old} g 0"));
+                let read = format!("XREADGROUP GROUP g ann COUNT 2 STREAMS {old} >");
+                self.oracle.ever_done.extend(ids(&self.world.run(dc, &read)));
+            }
+            5 => self.restore(dc),
+            _ => {
+                let moved = ids(&self.world.run(dc, &format!("XRANGE {old} - +")));
+                if !moved.is_empty() {
+                    self.remove(dc, &format!("RENAME {old} s"));
+                    self.oracle.brought.extend(moved);
+                    (self.oracle.has_group, self.source) = (false, self.source + 1);
+                }
+            }
+        }
+    }
+
+    /// Restores an entry of any origin that is older than the history.
+    fn restore(&mut self, dc: usize) {
+        let (id, origin) = (StreamId::new(1 + self.random.below(999), 0), self.random.index(DCS));
+        if self.oracle.brought.insert(id) {
+            let (origin, fields) = (origin.try_into().unwrap(), vec!["f".into(), "v".into()]);
+            let entry = Entry { id, origin, previous: StreamId::MIN, fields };
+            self.world.log.push(format!("saved: {id} of {origin}"));
+            self.world.restore(dc, vec![entry.to_row()]);
+            self.oracle.done.extend(self.oracle.is_at_end.then_some(id));
+            self.oracle.ever_done.extend(self.oracle.was_at_end.then_some(id));
         }
     }
 
@@ -133,11 +182,17 @@ impl History {
     fn read(&mut self, dc: usize, count: usize) -> Ids {
         let command = format!("XREADGROUP GROUP g ann COUNT {count} STREAMS s >");
         let got = ids(&self.world.run(dc, &command));
-        let is_new = got.is_disjoint(&self.oracle.delivered[dc]);
+        let is_new = self.are_new(&got, &self.oracle.delivered[dc]);
         assert!(is_new || self.changes != Changes::None, "a datacenter repeats a delivery");
         self.oracle.delivered[dc].extend(&got);
         self.oracle.done.extend(&got);
+        self.oracle.ever_done.extend(&got);
         got
+    }
+
+    /// A restore may repeat the deliveries up to its highest entry.
+    fn are_new(&self, got: &Ids, delivered: &Ids) -> bool {
+        got.intersection(delivered).all(|id| Some(id) <= self.oracle.brought.last())
     }
 
     fn follow(&mut self, dc: usize) {
@@ -182,6 +237,9 @@ impl History {
                 true => (self.added(), self.oracle.added[dc].clone()),
                 false => Default::default(),
             };
+            self.oracle.is_at_end = how.contains('$');
+            self.oracle.was_at_end |= self.oracle.is_at_end;
+            self.oracle.ever_done.extend(&self.oracle.done);
         }
     }
 
@@ -204,8 +262,11 @@ impl History {
             assert!(!pending.starts_with("NOGROUP"), "the group is lost");
             assert!(live.is_subset(&self.oracle.done), "the group skips an entry");
         }
+        if !pending.starts_with("NOGROUP") {
+            assert!(live.is_subset(&self.oracle.ever_done), "a surviving group skips an entry");
+        }
         if self.changes == Changes::None {
-            assert!(rest.is_disjoint(&delivered), "deliveries do not add up");
+            assert!(self.are_new(&rest, &delivered), "deliveries do not add up");
         }
         if self.changes == Changes::Ordered {
             assert!(self.oracle.has_group || pending.starts_with("NOGROUP"), "the group is back");
@@ -215,7 +276,7 @@ impl History {
         assert!(ids(&self.world.run(dc, sweep)).is_subset(&live), "a deleted entry stays pending");
         let anew = "XGROUP CREATE s new 0 MKSTREAM;XREADGROUP GROUP new ann STREAMS s >";
         assert_eq!(ids(&self.world.run(dc, anew)), live, "a new group skips an entry");
-        if self.writers == 1 && !self.world.is_at_one {
+        if self.writers == 1 && !self.world.is_at_one && self.oracle.brought.is_empty() {
             self.follow(dc);
             assert!(live.is_subset(&self.oracle.followed[dc]), "XREAD skips an entry");
         }

@@ -5,10 +5,13 @@ use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_crdt::typed::stream::StreamRow;
 use meridian_crdt::typed::{DeadRows, Element, Kind, Mask, Selected, Selection, Tally};
 use meridian_crdt::{Actor, ConflictPolicy, Delta, Dot, DotSet, Row, VnodeClock};
 use meridian_evaluator::{Datacenters, Evaluation, Rows, Settings, Snapshot};
-use meridian_service::{RequestError, StreamWriter, TransactionOutcome};
+use meridian_service::{
+    ListCommand, ListOperation, Program, RequestError, Results, StreamWriter, TransactionOutcome,
+};
 use meridian_telemetry::ScriptMetrics;
 use meridian_types::{Hlc, Incarnation, Millis, NodeId, RowName};
 use redis_protocol::resp2::decode::decode;
@@ -86,13 +89,30 @@ impl World {
     pub(super) fn run(&mut self, dc: usize, commands: &str) -> String {
         let mut writer = program::Writer::new(Job::Commands(Protocol::Resp2), 0);
         commands.split(';').for_each(|it| writer.push(&Vec::from_iter(it.split(' '))));
+        let (results, dots) = self.evaluate(dc, &writer.finish());
+        let outcome = TransactionOutcome { results: Some(results), ..Default::default() };
+        let reply = program::output(outcome).unwrap().unwrap().pop().unwrap();
+        let reply = words(&decode(&reply).unwrap().unwrap().0);
+        self.log.push(format!("{dc}: {commands} => {reply} {dots:?}"));
+        reply
+    }
+
+    /// Writes saved rows to the stream `s`, as one transaction of a restore or import does.
+    pub(super) fn restore(&mut self, dc: usize, elements: Vec<StreamRow>) {
+        let command = ListCommand::new("s".into(), ListOperation::Restore { elements });
+        let (_, dots) = self.evaluate(dc, &Program::List(command));
+        self.log.push(format!("{dc}: restores {dots:?}"));
+    }
+
+    /// Returns the results, and the counters of the dots that were written.
+    fn evaluate(&mut self, dc: usize, program: &Program) -> (Results, Vec<u64>) {
         self.now = self.now.plus(1);
         self.dcs[dc].stamp = Hlc::new(self.now, 0);
         let table = "a.b".parse().unwrap();
         let mut settings = Settings::new(&table, self.now);
         (settings.is_unconfirmed, settings.is_ordered) = (self.is_at_one, !self.is_at_one);
         let mut evaluation = Evaluation::new(&mut self.dcs[dc], settings);
-        let results = evaluation.run_program(&writer.finish(), Some(&self.interpreter)).unwrap();
+        let results = evaluation.run_program(program, Some(&self.interpreter)).unwrap();
         let mut deltas = Deltas::new();
         for write in evaluation.finish() {
             assert!(!write.delta.context.contains(write.delta.entry.dot));
@@ -103,11 +123,7 @@ impl World {
         }
         let dots = Vec::from_iter(deltas.iter().map(|it| it.1.entry.dot.counter));
         self.dcs[dc].apply(deltas);
-        let outcome = TransactionOutcome { results: Some(results), ..Default::default() };
-        let reply = program::output(outcome).unwrap().unwrap().pop().unwrap();
-        let reply = words(&decode(&reply).unwrap().unwrap().0);
-        self.log.push(format!("{dc}: {commands} => {reply} {dots:?}"));
-        reply
+        (results, dots)
     }
 
     /// Runs each command as a transaction of its own.

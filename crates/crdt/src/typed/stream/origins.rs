@@ -1,0 +1,38 @@
+//! The origins that are neither a datacenter nor a node (`docs/formats/typed-rows.md`).
+//!
+//! Release 0.1.1 stores and joins them like any other.
+
+use xxhash_rust::xxh3::xxh3_64;
+
+/// A kind of origin. Its bit is the highest, and the lower ones hold a hash.
+#[derive(Clone, Copy)]
+#[repr(u32)]
+pub(super) enum Derived {
+    /// In a group: the cursor of another origin when the group was set or restored.
+    Start = 1 << 28,
+    /// A restore mark. It has no entries of its own.
+    Mark = 1 << 29,
+    /// The entries that a copy has taken from one origin.
+    Copy = 1 << 30,
+}
+
+impl Derived {
+    pub(super) fn of(self, source: &[u8]) -> u32 {
+        let [.., a, b, c, d] = xxh3_64(source).to_be_bytes();
+        self as u32 | (u32::from_be_bytes([a, b, c, d]) % self as u32)
+    }
+
+    pub(super) const fn includes(self, origin: u32) -> bool {
+        origin / self as u32 == 1
+    }
+}
+
+/// Whether entries can have this origin.
+pub(super) const fn has_entries(origin: u32) -> bool {
+    !Derived::Start.includes(origin) && !Derived::Mark.includes(origin)
+}
+
+/// Whether it is a datacenter or a node.
+pub(super) const fn is_writer(origin: u32) -> bool {
+    has_entries(origin) && !Derived::Copy.includes(origin)
+}

@@ -1,0 +1,154 @@
+//! Entries that a copy, restore or import writes where a group has already read.
+
+use bytes::Bytes;
+use meridian_crdt::typed::stream::StreamRow;
+use meridian_crdt::typed::{Forecast, Mask, Rebuild, Stage, Subkey, Timeline};
+use meridian_crdt::{Actor, Dot, Row, VnodeClock};
+use meridian_types::{Hlc, Incarnation, NodeId};
+
+use super::cases::{CREATE, EU, READ, READ_ONE, US, after};
+use super::world::World;
+
+const OLD: &str = "XADD s 1 f v;XADD s 2 f v";
+
+/// The rows of `s`, as a backup saves them. The key must never have been deleted.
+fn saved(world: &World) -> Vec<StreamRow> {
+    let save = |((_, subkey), row): (&(Bytes, Bytes), &Row)| {
+        let subkey = Subkey::from_bytes(subkey).ok()?;
+        let forecast = Forecast::without_head(world.now);
+        let mut timeline =
+            forecast.timelines(&Mask::default(), (&subkey, row), None).unwrap().pop()?;
+        Some((subkey.list_position()?.clone(), timeline.stages.remove(0).value))
+    };
+    world.dcs[US].rows.iter().filter_map(save).collect()
+}
+
+/// Restores rows in eu, as a backup does if their lifetimes differ.
+fn restore_timelines(world: &mut World, rows: Vec<StreamRow>) {
+    let actor = Actor { node: NodeId(9), incarnation: Incarnation(world.now.0) };
+    let (clock, now, mut counter) = (VnodeClock::default(), world.now, 0);
+    let mut mint = || {
+        counter += 1;
+        (Dot::new(actor, counter), Hlc::new(now, 9))
+    };
+    let name = |subkey: &Subkey| (Bytes::from("s"), Bytes::from(subkey.to_bytes()));
+    let mut rebuild = Rebuild::new(Row::default(), &clock, now, &mut mint).unwrap();
+    for (position, value) in rows {
+        let subkey = Subkey::of_list(position);
+        let row = world.dcs[EU].rows.get(&name(&subkey)).cloned().unwrap_or_default();
+        let timeline = Timeline { key_deadline: None, stages: vec![Stage { value, until: None }] };
+        rebuild.add((&subkey, &row), &Row::default(), &timeline).unwrap();
+    }
+    let deltas = Vec::from_iter(rebuild.finish().into_iter().map(|it| (name(&it.0), it.1)));
+    world.dcs[US].in_flight.push(deltas.clone());
+    world.dcs[EU].apply(deltas);
+}
+
+/// Restores each row by itself, the last one first. A restore's transactions run in any order.
+fn restore_backwards(world: &mut World, rows: Vec<StreamRow>) {
+    rows.into_iter().rev().for_each(|row| world.restore(EU, vec![row]));
+}
+
+const RESTORES: [fn(&mut World, Vec<StreamRow>); 2] = [restore_backwards, restore_timelines];
+
+#[test]
+fn a_group_delivers_the_entries_of_a_concurrent_copy() {
+    for copy in ["RENAME old s", "COPY old s"] {
+        let mut world = after("XADD old 1 f v;XADD old 2 f v");
+        world.each(EU, copy);
+        world.each(US, &format!("XADD s 3 f v;{CREATE};{READ}"));
+        world.heal();
+        assert!(world.run(US, "XINFO GROUPS s").ends_with("lag 2"));
+        assert_eq!(world.run(US, READ), "s 1-0 f v 2-0 f v");
+        assert!(world.run(US, "XINFO GROUPS s").ends_with("entries-read 3 lag 0"));
+    }
+}
+
+#[test]
+fn a_copied_group_delivers_the_entries_of_a_concurrent_writer() {
+    let mut world = after("XADD old 2 f v;XGROUP CREATE old g $");
+    world.each(EU, "RENAME old s");
+    world.each(US, "XADD s 1 f w;XADD s 2 f w");
+    world.heal();
+    assert_eq!(world.run(US, "XLEN s"), "3");
+    assert_eq!(world.run(US, READ), "s 1-0 f w 2-0 f w");
+}
+
+#[test]
+fn equal_copies_count_once_and_keep_the_position_of_a_group() {
+    let mut world = after(&format!("{OLD};{CREATE};{READ_ONE};RENAME s old"));
+    for dc in [US, EU] {
+        world.each(dc, "RENAME old s");
+    }
+    world.heal();
+    world.each(US, "XADD s 3 f v");
+    assert!(world.run(US, "XINFO GROUPS s").ends_with("entries-read 1 lag 2"));
+    assert_eq!(world.run(US, READ), "s 2-0 f v 3-0 f v");
+}
+
+#[test]
+fn a_group_delivers_the_entries_of_a_restore_once() {
+    let rows = saved(&after(OLD));
+    for (restore, is_concurrent) in RESTORES.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        let mut world = after(&format!("XADD s 3 f v;{CREATE}"));
+        world.each(US, READ);
+        if !is_concurrent {
+            world.heal();
+        }
+        restore(&mut world, rows.clone());
+        world.heal();
+        assert!(world.run(US, "XINFO GROUPS s").ends_with("lag 2"));
+        assert_eq!(world.run(US, READ_ONE), "s 1-0 f v");
+        assert_eq!(world.run(US, READ), "s 2-0 f v");
+        restore(&mut world, rows.clone());
+        world.heal();
+        assert_eq!(world.run(US, READ), "nil");
+    }
+}
+
+#[test]
+fn a_restored_group_keeps_its_position_and_a_new_backup_is_equal() {
+    let rows = saved(&after(&format!("{OLD};{CREATE};{READ_ONE}")));
+    for restore in RESTORES {
+        let mut world = World::new();
+        restore(&mut world, rows.clone());
+        world.heal();
+        assert_eq!(saved(&world), rows);
+        assert_eq!(world.run(US, READ), "s 2-0 f v");
+    }
+}
+
+#[test]
+fn an_unfinished_sweep_survives_a_copy_and_a_backup() {
+    let mut world = after(&format!("XADD s 3 f v;{CREATE};{READ}"));
+    world.restore(US, saved(&after(OLD)));
+    let mut restored = World::new();
+    restored.restore(US, saved(&world));
+    world.each(US, "RENAME s old;RENAME old s");
+    for mut world in [world, restored] {
+        assert_eq!(
+            world.run(US, "XREADGROUP GROUP g ann COUNT 2 STREAMS s >"),
+            "s 1-0 f v 2-0 f v"
+        );
+    }
+}
+
+#[test]
+fn a_sweep_begins_at_the_first_restored_entry() {
+    let mut world = after(&format!("XADD s 1 f v;XADD s 3 f v;{CREATE};{READ}"));
+    world.restore(US, saved(&after(OLD)));
+    assert_eq!(world.run(US, READ), "s 2-0 f v");
+}
+
+#[test]
+fn a_sweep_keeps_entries_with_the_same_id_together() {
+    let mut source = after("XADD s 1 f v");
+    source.each(EU, "XADD s 2 f w");
+    source.each(US, "XADD s 2 f v");
+    source.heal();
+    let mut world = after(&format!("XADD s 3 f v;{CREATE}"));
+    world.each(EU, &format!("XADD s 4 f v;{READ}"));
+    world.restore(EU, saved(&source));
+    assert_eq!(world.run(EU, READ_ONE), "s 1-0 f v");
+    assert_eq!(world.run(EU, READ_ONE), "s 2-0 f v 2-0 f w");
+}
