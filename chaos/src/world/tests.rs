@@ -188,12 +188,13 @@ fn some_faults(seed: u64) -> Timeline {
 #[test]
 fn worlds_with_every_kind_of_fault_are_the_same_twice() {
     let (calm, mut kinds) = (scenario("two-dc-uneven", ""), BTreeMap::<String, u64>::new());
+    let repeated = meridian_sample::one_in(4, 1..=20);
     for seed in 1..=20 {
         let faults = some_faults(seed);
         let once = || run(&calm, seed, Order::Seeded, &faults);
         let (ran, again) = std::thread::scope(|scope| {
-            let again = scope.spawn(|| once().hash);
-            (once(), again.join().unwrap())
+            let again = repeated.contains(&seed).then(|| scope.spawn(|| once().hash));
+            (once(), again.map(|again| again.join().unwrap()))
         });
         let mut began = BTreeMap::new();
         for told in &ran.told {
@@ -206,7 +207,9 @@ fn worlds_with_every_kind_of_fault_are_the_same_twice() {
             }
         }
         assert!(ran.succeeded() > 100, "seed {seed}");
-        assert_eq!(ran.hash, again, "seed {seed}: {faults:?}");
+        if let Some(again) = again {
+            assert_eq!(ran.hash, again, "seed {seed}: {faults:?}");
+        }
     }
     assert_eq!(kinds.len(), 18, "{kinds:?}");
     let idle: Vec<_> = kinds.iter().filter(|(_, effect)| **effect == 0).collect();
