@@ -9,7 +9,9 @@ use meridian_crdt::{Actor, VnodeClock};
 use meridian_runtime::Node;
 use meridian_service::{AcceptLoss, CallContext, Request, Service};
 use meridian_store::KnownWrite;
-use meridian_types::{KeyspaceId, NodeId, ReadClass, RequestId, RowKey, VnodeId, VnodeKind};
+use meridian_types::{
+    KeyspaceId, Millis, NodeId, ReadClass, RequestId, RowKey, VnodeId, VnodeKind,
+};
 
 use super::World;
 use super::machine::Up;
@@ -77,9 +79,9 @@ impl World {
     fn find_retried(&self, up: &Up, place: (KeyspaceId, VnodeId), key: Key) {
         let store = up.node.store();
         for write in self.record.retried(key) {
-            let table = store.table(key.table);
-            let known =
-                table.and_then(|it| store.remembered_write(&it, &key.to_bytes(), write.write_id()));
+            // At time 0 the lookup expires nothing, and so leaves the node as it was.
+            let (known, _) =
+                store.recall_command((key.table, &key.to_bytes(), write.write_id()), Millis(0));
             let Some(KnownWrite::Group(group)) = known else { continue };
             for (_, delta) in group.deltas.iter().filter(|(row, _)| row.key == key.name()) {
                 let dot = delta.entry.dot;

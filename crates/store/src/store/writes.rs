@@ -10,7 +10,6 @@ use meridian_types::{Epoch, Hlc, KeyspaceId, Millis, RowKey, TableDef, VnodeId, 
 use super::Store;
 use crate::collections::slot::StagedFor;
 use crate::error::StoreError;
-use crate::mint::write_ids::KnownWrite;
 use crate::rows::apply::Applied;
 use crate::rows::reserve_dots::{Reserved, ReservedDot, Reserving};
 use crate::rows::write::{LocalWrite, Minted, NewValue};
@@ -252,19 +251,6 @@ impl Store {
         _staged: StagedFor<'_>,
     ) -> Result<(), StoreError> {
         self.reserver().unreserve((keyspace, vnode), dots)
-    }
-
-    /// For the simulator: what this replica remembers of a write. Unlike a retry, it expires nothing.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn remembered_write(
-        &self,
-        table: &TableDef,
-        key: &[u8],
-        id: WriteId,
-    ) -> Option<KnownWrite> {
-        let name = (id, table.id, self.owners.tables.token(key));
-        self.owners.minter.write_ids().find_any(name, Millis(0))
     }
 
     /// Whether this replica remembers a write to the key with this write ID.
