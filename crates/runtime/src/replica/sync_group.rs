@@ -1,20 +1,24 @@
-//! Work that ends in a sync. All that arrives during one sync shares the next, on one thread.
+//! Work that ends in a sync. All that a shard adds during one sync shares the next, on one thread.
 
 use std::sync::Arc;
 
+use meridian_transport::MAX_SHARDS;
 use parking_lot::Mutex;
 
 use crate::net::Shard;
 
-/// The most items that wait for a sync.
+/// The most items of a shard that wait for a sync.
 const MAX_WAITING: usize = 16_384;
 
-/// The waiting items, or `None` while no job serves them.
-pub(crate) struct SyncGroup<T>(Arc<Mutex<Option<Vec<T>>>>);
+/// A shard's waiting items, or `None` while no job serves them.
+type Waiting<T> = Arc<Mutex<Option<Vec<T>>>>;
+
+/// The waiting items of each shard.
+pub(crate) struct SyncGroup<T>([Waiting<T>; MAX_SHARDS]);
 
 impl<T> Default for SyncGroup<T> {
     fn default() -> Self {
-        Self(Arc::default())
+        Self(std::array::from_fn(|_| Arc::default()))
     }
 }
 
@@ -26,7 +30,8 @@ impl<T: Send + 'static> SyncGroup<T> {
         item: T,
         serve: impl Fn(Vec<T>) + Send + 'static,
     ) -> Result<(), T> {
-        match &mut *self.0.lock() {
+        let shared = &self.0[shard.index()];
+        match &mut *shared.lock() {
             Some(waiting) if waiting.len() >= MAX_WAITING => return Err(item),
             Some(waiting) => {
                 waiting.push(item);
@@ -34,14 +39,14 @@ impl<T: Send + 'static> SyncGroup<T> {
             }
             idle => *idle = Some(vec![item]),
         }
-        let job = Job(Some(Arc::clone(&self.0)));
+        let job = Job(Some(Arc::clone(shared)));
         shard.block_after_round(Box::new(move || job.for_each(serve)));
         Ok(())
     }
 }
 
 /// Takes groups until none waits. If it is dropped before that, it drops the waiting items.
-struct Job<T>(Option<Arc<Mutex<Option<Vec<T>>>>>);
+struct Job<T>(Option<Waiting<T>>);
 
 impl<T> Iterator for Job<T> {
     type Item = Vec<T>;

@@ -117,6 +117,11 @@ impl Shard {
         Self { index, host, wal, edge: OnceLock::new(), state: Mutex::default() }
     }
 
+    /// Its position among the node's shards.
+    pub(crate) const fn index(&self) -> usize {
+        self.index
+    }
+
     /// The state, unless the node has stopped.
     fn open(&self) -> Option<MutexGuard<'_, State>> {
         Some(self.state.lock()).filter(|state| !state.is_closed)

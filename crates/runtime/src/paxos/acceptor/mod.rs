@@ -13,7 +13,7 @@ use meridian_register::{
 };
 use meridian_store::{RegisterError, Registers, Store};
 use meridian_transport::Class;
-use meridian_types::{Incarnation, Millis, NodeId, RequestId, RowKey};
+use meridian_types::{Incarnation, Millis, NodeId, RequestId, RowKey, VnodeId};
 use meridian_wire::replica::PeerBody;
 use tokio::sync::oneshot;
 
@@ -105,8 +105,9 @@ impl Acceptor {
                 this.rpc.send_back(caller, PeerBody::RegisterReply(reply));
             });
         }
-        if is_about_key(&request) {
+        if let Some(vnode) = vnode_of_key(&request) {
             return self.vote(
+                vnode,
                 request,
                 Box::new(move |this, reply| {
                     this.rpc.send_back(caller, PeerBody::RegisterReply(reply));
@@ -122,23 +123,23 @@ impl Acceptor {
         });
     }
 
-    /// Answers a request about a key after the next sync, which all waiting requests share.
-    fn vote(self: &Arc<Self>, request: RegisterRequest, respond: Respond) {
-        let (this, shard) = (Arc::clone(self), self.env.random());
+    /// Answers a request about a key after the next sync, which the shard's waiting requests share.
+    fn vote(self: &Arc<Self>, vnode: VnodeId, request: RegisterRequest, respond: Respond) {
+        let this = Arc::clone(self);
         let serve = move |group: Vec<(RegisterRequest, Respond)>| {
             let answer = |(request, respond)| (this.answer_as_acceptor(request), respond);
             let replies: Vec<(RegisterReply, Respond)> = group.into_iter().map(answer).collect();
             let (failure, owner) =
                 (this.registers.sync().err().map(|it| this.failed(&it)), Arc::clone(&this));
             // As one step, the replies share their frames.
-            this.rpc.rounds().of(shard).defer(move || {
+            this.rpc.rounds().of_vnode(vnode).defer(move || {
                 for (reply, respond) in replies {
                     respond(&owner, failure.clone().unwrap_or(reply));
                 }
             });
         };
         if let Err((_, respond)) =
-            self.votes.push(self.rounds().of(shard), (request, respond), serve)
+            self.votes.push(self.rounds().of_vnode(vnode), (request, respond), serve)
         {
             respond(self, overloaded());
         }
@@ -268,10 +269,10 @@ impl Acceptor {
                     let of = RegisterGroup { keyspace, vnode, scope };
                     return (to, Some(this.take_seat(of, from, next).await));
                 }
-                if is_about_key(&request) {
+                if let Some(vnode) = vnode_of_key(&request) {
                     let (sender, reply) = oneshot::channel();
                     // The proposer may have its majority already.
-                    this.vote(request, Box::new(move |_, reply| drop(sender.send(reply))));
+                    this.vote(vnode, request, Box::new(move |_, reply| drop(sender.send(reply))));
                     return (to, reply.await.ok());
                 }
                 let own = this.off_thread(move |this| this.answer_as_acceptor(request));
@@ -288,8 +289,12 @@ impl Acceptor {
     }
 }
 
-fn is_about_key(request: &RegisterRequest) -> bool {
-    matches!(request, RegisterRequest::Key { row, .. } if *row != CATALOG_ROW)
+/// The vnode of a request about a key.
+fn vnode_of_key(request: &RegisterRequest) -> Option<VnodeId> {
+    match request {
+        RegisterRequest::Key { row, .. } if *row != CATALOG_ROW => Some(row.vnode),
+        _ => None,
+    }
 }
 
 fn overloaded() -> RegisterReply {
