@@ -33,6 +33,12 @@ async fn removed_nodes_refuse_writes_and_export_their_data() -> Result<()> {
     until("us-1", "layout rebalance --commit").await?;
 
     run("dev kill eu-1")?;
+    // `us` has most nodes, but not most datacenters.
+    eventually("a change of the factor is refused with the way out", async || {
+        on("us-1", "layout set-replication app 2 --commit")
+            .is_err_and(|error| error.to_string().contains("remove-datacenter --dead"))
+    })
+    .await?;
     until("us-1", "layout remove-datacenter eu --dead --commit").await?;
     run("dev kill us-2")?;
     until("us-1", "layout decommission us-2 --dead us-2 --commit").await?;

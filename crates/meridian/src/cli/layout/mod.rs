@@ -29,8 +29,8 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 const MAX_UNANSWERED: u32 = 20;
 
 const NO_MAJORITY: &str = "changing a replication factor needs more than half of the datacenters and \
-    nodes. Start the missing nodes or, if a datacenter is lost for good, run `meridian layout \
-    remove-datacenter --dead` for it first";
+    nodes, because the others may be running and changing theirs. Start the missing nodes or, if a \
+    datacenter is lost for good, run `meridian layout remove-datacenter --dead` for it first";
 
 #[derive(Debug, Args)]
 pub(super) struct LayoutArgs {
@@ -247,7 +247,7 @@ pub(super) async fn layout(args: LayoutArgs, output: Output) -> Result<(), Failu
     describe_new_node(&session, &mut change, is_new_datacenter, output).await?;
     let mut view = ask(&session, change).await.inspect_err(|failure| {
         if is_factor && matches!(failure, Failure::Request(RequestError::Unavailable { .. })) {
-            output.note(NO_MAJORITY);
+            output.warn(NO_MAJORITY);
         }
     })?;
     if wait {
