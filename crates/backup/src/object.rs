@@ -104,10 +104,28 @@ fn decrypt(key: Option<&Key>, file: Bytes) -> io::Result<Bytes> {
     key.decrypt(&file).ok_or_else(|| io::Error::other("it cannot be decrypted"))
 }
 
-/// The first line and the rest.
-pub(crate) fn split_line(bytes: &Bytes) -> (&str, Bytes) {
-    let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else { return ("", Bytes::new()) };
-    (str::from_utf8(&bytes[..end]).unwrap_or_default(), bytes.slice(end + 1..))
+fn without_bom(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
+}
+
+/// The body of a file that carries its hash, or what is wrong with it. An editor or a copy in text
+/// mode may have changed the white space around the body, which the hash proves harmless.
+fn checked_body(file: &Bytes) -> std::result::Result<Bytes, &'static str> {
+    let mut lines = without_bom(file).splitn(2, |byte| matches!(byte, b'\n' | b'\r'));
+    let header = str::from_utf8(lines.next().unwrap_or_default()).unwrap_or_default();
+    let body = file.slice_ref(lines.next().unwrap_or_default());
+    let is_known = |version: &str| version.parse().is_ok_and(|it| (1..=FORMAT).contains(&it));
+    let hash = match header.split_ascii_whitespace().collect::<Vec<_>>()[..] {
+        [MAGIC, version, ref hash @ ..] if is_known(version) => hash.concat(),
+        [MAGIC, _, ..] => return Err("has a format version that this program cannot read"),
+        _ if file.is_empty() => return Err("is damaged: it is empty"),
+        _ => return Err("is damaged: it lacks the header"),
+    };
+    let trimmed = ["\n", ""].into_iter().map(|end| [body.trim_ascii(), end.as_bytes()].concat());
+    let mut bodies = std::iter::once(body.clone()).chain(trimmed.map(Bytes::from));
+    bodies
+        .find(|body| Digest::of(body).to_string() == hash)
+        .ok_or("is damaged: its BLAKE3 hash does not match")
 }
 
 impl Repository {
@@ -132,7 +150,7 @@ impl Repository {
                     "is encrypted with the key {id}, but the key file holds {own}"
                 ));
             }
-            (None, Some(_)) if bytes.starts_with(MAGIC.as_bytes()) => {
+            (None, Some(_)) if without_bom(&bytes).starts_with(MAGIC.as_bytes()) => {
                 return refuse(
                     "is not encrypted; omit --key-file, or use another location".to_owned(),
                 );
@@ -140,23 +158,7 @@ impl Repository {
             _ => {}
         }
         let bytes = decrypted.map_err(|why| self.damaged(file, format!("is damaged: {why}")))?;
-        let (header, body) = split_line(&bytes);
-        let is_known = |version: &str| version.parse().is_ok_and(|it| (1..=FORMAT).contains(&it));
-        Err(self.damaged(
-            file,
-            match header.split(' ').collect::<Vec<_>>()[..] {
-                [MAGIC, version, hash]
-                    if is_known(version) && hash == Digest::of(&body).to_string() =>
-                {
-                    return Ok(Some(body));
-                }
-                [MAGIC, version, ..] if is_known(version) => {
-                    "is damaged: its BLAKE3 hash does not match"
-                }
-                [MAGIC, ..] => "has a format version that this program cannot read",
-                _ => "is damaged: it lacks the header",
-            },
-        ))
+        checked_body(&bytes).map(Some).map_err(|why| self.damaged(file, why))
     }
 
     /// Writes an object. It replaces a file of that name, which may be damaged.

@@ -12,7 +12,7 @@ use crate::error::Result;
 use crate::job::compute;
 use crate::layers::Merge;
 use crate::manifest::{Manifest, to_json};
-use crate::object::{compress, decompress, split_line};
+use crate::object::{compress, decompress};
 use crate::{BackupError, Repository};
 
 pub(crate) const POINTS: &str = "points";
@@ -78,6 +78,12 @@ pub(crate) fn show_time(millis: u64) -> String {
     const YEAR_9999_MS: u64 = 253_370_764_800_000;
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(millis.min(YEAR_9999_MS)))
         .to_string()
+}
+
+/// The first line and the rest.
+fn split_line(bytes: &Bytes) -> (&str, Bytes) {
+    let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else { return ("", Bytes::new()) };
+    (str::from_utf8(&bytes[..end]).unwrap_or_default(), bytes.slice(end + 1..))
 }
 
 impl Repository {

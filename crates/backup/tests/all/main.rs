@@ -144,7 +144,7 @@ async fn damage_to_any_file_is_named_before_the_cluster_changes() {
         let intact = std::fs::read(file).unwrap();
         let mut flipped = intact.clone();
         flipped[intact.len() / 2] ^= 4;
-        let (cut, longer) = (intact[..intact.len() - 1].to_vec(), [&intact[..], b" "].concat());
+        let (cut, longer) = (intact[..intact.len() - 2].to_vec(), [&intact[..], b"x"].concat());
         for content in [Some(flipped), Some(cut), Some(longer), Some(Vec::new()), None] {
             content
                 .map_or_else(|| std::fs::remove_file(file), |it| std::fs::write(file, it))
@@ -169,6 +169,21 @@ async fn damage_to_any_file_is_named_before_the_cluster_changes() {
     folder.assert_holds(&later, &source).await;
     let error = folder.prune(|it| it.keep = Some(2)).await.unwrap_err().to_string();
     assert!(error.contains(&format!("--remove {id}")), "{error}");
+}
+
+#[tokio::test]
+async fn a_manifest_that_was_saved_again_as_text_is_restored() {
+    let (folder, source) = (Folder::new(), Fake::with_table());
+    source.put(0, 100, &mut SplitMix64::new(1));
+    let (id, _) = folder.back_up(&source).await;
+    let file = folder.directory.path().join(format!("backups/{id}.manifest"));
+    let text = std::fs::read_to_string(&file).unwrap();
+    let line_ends = ["\r\n", "\r", " \n", "\n\n"].map(|end| text.replace('\n', end));
+    let others = [format!("\u{feff}{text}"), text.trim_end().to_owned(), format!("{text}  \n")];
+    for saved in line_ends.into_iter().chain(others) {
+        std::fs::write(&file, saved).unwrap();
+        folder.assert_holds(&id, &source).await;
+    }
 }
 
 #[tokio::test]
