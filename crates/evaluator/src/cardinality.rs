@@ -1,7 +1,7 @@
 //! Counts and selections. The snapshot's caches describe the stored rows; the evaluator adds the
 //! difference that the pending writes make.
 
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use meridian_crdt::typed::{Element, Kind, Part, Reading, Selected, Selection, Span, Subkey};
@@ -103,7 +103,14 @@ impl<S: Snapshot> Overlay<'_, S> {
         if state.memo.index == Some(kind) || state.expiry.has_ended() {
             return Ok(());
         }
-        let mut changes = Vec::new();
+        let mut selection = selection.clone();
+        // A partial index must hold the member whose rank is wanted.
+        if kind == Kind::SortedSet
+            && let Some(Element::Scored(_, score)) = self.named(key, kind, &selection)?
+        {
+            selection.span = Span::Scores(Bound::Included(score), Bound::Included(score));
+        }
+        let (state, selection, mut changes) = (&self.keys[key], &selection, Vec::new());
         if state.is_cleared {
             self.snapshot.open_empty_index(&state.located, kind, selection);
             self.scan(key, &Range::of_kind(kind), |row| {
@@ -144,12 +151,7 @@ impl<S: Snapshot> Overlay<'_, S> {
         selection: &Selection,
     ) -> Result<Selected, Stop> {
         self.open_index(key, kind, selection)?;
-        let named = match &selection.span {
-            Span::Member(name) => {
-                self.element(key, &Subkey { field: None, part: Part::Row(kind, name.clone()) })?
-            }
-            _ => None,
-        };
+        let named = self.named(key, kind, selection)?;
         let (state, is_unbounded) =
             (&self.keys[key], matches!(selection.span, Span::All | Span::Random { .. }));
         match self.snapshot.select(&state.located, (kind, selection), named.as_ref()) {
@@ -172,6 +174,17 @@ impl<S: Snapshot> Overlay<'_, S> {
                  it in pages",
             )),
         }
+    }
+
+    /// The member that a selection names, if it exists.
+    fn named(
+        &mut self,
+        key: KeyId,
+        kind: Kind,
+        selection: &Selection,
+    ) -> Result<Option<Element>, Stop> {
+        let Span::Member(name) = &selection.span else { return Ok(None) };
+        self.element(key, &Subkey { field: None, part: Part::Row(kind, name.clone()) })
     }
 
     fn needs(&self, key: KeyId, kind: Kind, selection: Option<Selection>) -> Stop {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::Operation::{Add, Clear, Expire, Insert, Remove, Score, Set, Unscore};
-use meridian_crdt::typed::Span;
+use meridian_crdt::typed::{Kind, Selection, Span};
 use meridian_service::{End, KeyPart, Request, Step};
 
 use crate::replica::{Cost, Group, Replica};
@@ -40,6 +40,29 @@ fn counts_ranks_and_pops_of_a_large_set_scan_it_once_even_after_pending_writes()
     assert_eq!(texts(&outcomes[3]), ["first", "m02999", "m01000"]);
     assert!(replica.cost.get().scanned_rows < 100, "{:?}", replica.cost.get());
     assert_eq!(replica.preparations.get(), 1);
+}
+
+#[test]
+fn a_rank_in_a_set_beyond_its_index_takes_one_pass_per_part() {
+    const LEN: u32 = 17_000;
+    let (replica, long) = (Replica::new(1), |n: u32| Bytes::from(format!("{n:<4000}")));
+    for first in (0..LEN).step_by(1_000) {
+        replica.run(&[change("z", (first..first + 1_000).map(|n| Score(long(n), n.into())))]);
+    }
+    let ranks = |n: u32| {
+        let selection =
+            |reversed| Selection { span: Span::Member(long(n)), reversed, skip: 0, count: 1 };
+        let reads =
+            [false, true].map(|it| read("z", KeyPart::Selected(Kind::SortedSet, selection(it))));
+        let (outcomes, _) = replica.run(&reads);
+        ([0, 1].map(|at| found(&outcomes[at]).count), replica.preparations.get())
+    };
+    assert_eq!(ranks(100), ([100, 16_899], 1));
+    // These are outside the indexed part, at both ends.
+    replica.run(&[change("z", [Unscore(long(0)), Unscore(long(1)), Score(long(LEN), 1e9)])]);
+    assert_eq!(ranks(9_000), ([8_998, 8_000], 1));
+    assert_eq!(ranks(0), ([0, 0], 1), "a missing member needs no part");
+    assert_eq!(ranks(LEN), ([16_998, 0], 2));
 }
 
 #[test]

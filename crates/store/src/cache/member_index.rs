@@ -45,6 +45,8 @@ pub(crate) struct Order {
     from: Option<Member>,
     /// The first one that is not, where those behind did not.
     until: Option<Member>,
+    /// The number of members before `from`, and from `until` on. A list's stored index omits them.
+    left_out: (u64, u64),
     /// Whether they are taken from the highest on: what does not fit goes at the other end.
     reversed: bool,
     /// The score at which the last selection started. Members before it go first.
@@ -65,6 +67,7 @@ impl Order {
             tally: Tally::default(),
             from: None,
             until: None,
+            left_out: (0, 0),
             reversed,
             anchor: None,
             begun: None,
@@ -102,14 +105,22 @@ impl Order {
         if self.begun.is_some() {
             self.changes_bytes += MEMBER_BYTES + place.1.len();
             self.changes.push((element, is_there));
-        } else if !is_there {
-            self.members.ranked.remove(&place);
-        } else if self.from.as_ref().is_none_or(|from| *from <= place)
-            && self.until.as_ref().is_none_or(|until| place < *until)
-        {
+        } else if let Some(count) = self.left_out_with(&place) {
+            *count = count.saturating_add_signed(if is_there { 1 } else { -1 });
+        } else if is_there {
             self.members.insert(place, &element);
             self.fit(ORDER_BYTES);
+        } else {
+            self.members.ranked.remove(&place);
         }
+    }
+
+    /// The count that includes a member outside the indexed part.
+    fn left_out_with(&mut self, place: &Member) -> Option<&mut u64> {
+        if self.from.as_ref().is_some_and(|from| place < from) {
+            return Some(&mut self.left_out.0);
+        }
+        self.until.as_ref().is_some_and(|until| until <= place).then_some(&mut self.left_out.1)
     }
 
     fn fit(&mut self, bytes: usize) {
@@ -123,8 +134,10 @@ impl Order {
             if drops_lowest {
                 let successor = |(place, name): Member| (place, [&name[..], &[0]].concat().into());
                 self.from = ranked.pop_first().map(successor);
+                self.left_out.0 += 1;
             } else {
                 self.until = ranked.pop_last();
+                self.left_out.1 += 1;
             }
         }
     }
@@ -171,11 +184,23 @@ impl Order {
         selection: &Selection,
         named: Option<&Element>,
     ) -> Option<Selected> {
+        if matches!(selection.span, Span::Member(_)) && self.members.shape == Shape::Scores {
+            return self.rank(selection, named);
+        }
         let has_range = self.has(selection);
         if has_range && selection.count > 0 {
             (self.reversed, self.anchor) = (selection.reversed, anchor_of(selection));
         }
         has_range.then(|| self.members.select(selection, named))
+    }
+
+    /// Ranks a member of a sorted set, if it is in the indexed part or does not exist.
+    fn rank(&mut self, selection: &Selection, named: Option<&Element>) -> Option<Selected> {
+        let Some(place) = named.and_then(place_of) else { return Some(Selected::default()) };
+        let is_indexed = self.left_out_with(&place).is_none();
+        let mut selected = is_indexed.then(|| self.members.select(selection, named))?;
+        selected.count += if selection.reversed { self.left_out.1 } else { self.left_out.0 };
+        Some(selected)
     }
 
     fn has_scores(&self, min: &Bound<f64>, max: &Bound<f64>) -> bool {
