@@ -150,11 +150,14 @@ impl SortedSet<'_> {
             rest.count = rest.count.min(page.count.saturating_sub(rest.skip)).saturating_sub(count);
             rest.skip = rest.skip.saturating_add(count);
             bytes += page.elements.iter().map(KeyElement::bytes).sum::<usize>();
+            let is_first = members.is_empty();
             members.extend(scored_members(page.elements));
             match rest.count {
                 0 => break,
                 _ if !self.can_page() => return Ok(None),
                 _ if bytes > MAX_REPLY_BYTES => return Err(CommandError::TooLarge),
+                // Paging to the end of a partial index would use up the rows that a whole read needs.
+                _ if is_first && self.select(last_of(&rest)).await?.is_none() => return Ok(None),
                 _ => {}
             }
         }
@@ -235,6 +238,11 @@ impl SortedSet<'_> {
 
 const fn at_rank(skip: u64) -> Selection {
     Selection { span: Span::All, reversed: false, skip, count: 1 }
+}
+
+/// The last member of a selection that is not empty.
+fn last_of(all: &Selection) -> Selection {
+    Selection { skip: all.skip + (all.count - 1), count: 1, ..all.clone() }
 }
 
 fn has(names: Names<'_>, name: &Bytes) -> bool {
