@@ -7,13 +7,13 @@ use bytes::Bytes;
 use meridian_types::{Partitioner, RowName};
 use meridian_wire::operations::{
     AdminOperation, ChangedRange, ExportRowsRequest, ListChangesRequest, PrepareExportRequest,
-    RangeMark,
 };
-use meridian_wire::records::{MAX_EXPORTED_KEYS, Records, SINCE, from_base64};
+use meridian_wire::records::{HEAD_DIGEST, MAX_EXPORTED_KEYS, Records, SINCE, from_base64};
 
 use crate::error::Result;
 use crate::job::{RETRY_FOR, compute, retry_for};
 use crate::layers::{key_removal, range_removal};
+use crate::marks::Marks;
 use crate::restart::ReadError;
 use crate::{BackupError, CallError, Connection, Job};
 
@@ -40,7 +40,7 @@ enum Read {
 /// What an export has covered.
 #[derive(Default)]
 pub(crate) struct Covered {
-    pub(crate) marks: Vec<RangeMark>,
+    pub(crate) marks: Marks,
     /// `None` if the cluster cannot list changes.
     pub(crate) partitioner: Option<Partitioner>,
     /// Whether any of the older layers still counts.
@@ -52,7 +52,7 @@ pub(crate) struct Export<'a, C> {
     cluster: &'a C,
     job: &'a Job,
     range: ExportRowsRequest,
-    since: &'a [RangeMark],
+    since: &'a Marks,
     /// Whether a failed request is repeated or worked around.
     is_patient: bool,
     /// The first token that has not been listed, and the number of marks to list next.
@@ -61,6 +61,8 @@ pub(crate) struct Export<'a, C> {
     reads: VecDeque<Read>,
     /// The position in the first read, and how many of its keys have appeared.
     cursor: (String, usize),
+    /// The key of the last head digest.
+    digested: Bytes,
     pub(crate) covered: Covered,
 }
 
@@ -68,10 +70,11 @@ impl<'a, C: Connection> Export<'a, C> {
     pub(crate) fn new(
         (cluster, job): (&'a C, &'a Job),
         range: ExportRowsRequest,
-        since: &'a [RangeMark],
+        since: &'a Marks,
         is_patient: bool,
     ) -> Self {
-        let (unlisted, (reads, cursor, covered)) = (Some(range.first_token), Default::default());
+        let (unlisted, (reads, cursor, digested)) = (Some(range.first_token), Default::default());
+        let covered = Covered { marks: since.without_ranges(), ..Covered::default() };
         Self {
             cluster,
             job,
@@ -82,6 +85,7 @@ impl<'a, C: Connection> Export<'a, C> {
             window: MAX_WINDOW,
             reads,
             cursor,
+            digested,
             covered,
         }
     }
@@ -119,7 +123,8 @@ impl<'a, C: Connection> Export<'a, C> {
 
     /// Lists at least one vnode.
     async fn list(&mut self, first_token: u64) -> std::result::Result<(), CallError> {
-        let since = &self.since[self.since.partition_point(|it| it.last_token < first_token)..];
+        let since = &self.since.ranges;
+        let since = &since[since.partition_point(|it| it.last_token < first_token)..];
         let since = &since[..since.len().min(self.window)];
         let last_token =
             since.last().map_or(u64::MAX, |it| it.last_token).min(self.range.last_token);
@@ -161,8 +166,9 @@ impl<'a, C: Connection> Export<'a, C> {
         partitioner: Partitioner,
     ) -> std::result::Result<(), CallError> {
         let (first, last) = tokens_of(&changed)?;
-        self.covered.marks.extend(changed.now);
+        self.covered.marks.ranges.extend(changed.now);
         if changed.whole {
+            self.covered.marks.drop_heads_in(first, last);
             match self.reads.back_mut() {
                 Some(Read::Range(_, end)) if end.wrapping_add(1) == first => *end = last,
                 _ => self.reads.push_back(Read::Range(first, last)),
@@ -178,10 +184,15 @@ impl<'a, C: Connection> Export<'a, C> {
             Some(((partitioner.token(&key).high(), key), format!("{text}{suffix}")))
         };
         let names: Option<BTreeMap<_, _>> = changed.keys_base64.iter().map(locate).collect();
-        for ((token, key), name) in names.ok_or_else(CallError::unexpected)? {
+        for ((token, key), mut name) in names.ok_or_else(CallError::unexpected)? {
+            if !(first..=last).contains(&token) {
+                continue;
+            }
+            if let Some(head) = self.covered.marks.take_head(&key).filter(|_| amends) {
+                name = format!("{name}{SINCE}{head}");
+            }
             let name = (key, name);
             match self.reads.back_mut() {
-                _ if !(first..=last).contains(&token) => {}
                 Some(Read::Keys(names) | Read::Partitions(names))
                     if names.len() < MAX_EXPORTED_KEYS =>
                 {
@@ -226,6 +237,13 @@ impl<'a, C: Connection> Export<'a, C> {
             Read::Keys(keys) => {
                 for record in Records::new(&records) {
                     let (record, encoded) = record.map_err(|_invalid| CallError::unexpected())?;
+                    if record.subkey == HEAD_DIGEST {
+                        let partitioner = self.covered.partitioner.unwrap_or_default();
+                        let token = partitioner.token(&record.key).high();
+                        self.covered.marks.note_head(token, &record, record.key != self.digested);
+                        self.digested = record.key;
+                        continue;
+                    }
                     while keys[..appeared].last().map(|(key, _)| key) != Some(&record.key) {
                         let (key, _) = keys.get(appeared).ok_or_else(CallError::unexpected)?;
                         if *key != record.key {

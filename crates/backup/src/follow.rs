@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_types::{TableDef, TableName};
 use meridian_wire::operations::{
-    GetTableActivityRequest, GetTableActivityResponse, GetTableSettingsRequest, RangeMark,
+    GetTableActivityRequest, GetTableActivityResponse, GetTableSettingsRequest,
 };
 use meridian_wire::records::{Records, SALVAGE};
 use tokio::time::{MissedTickBehavior, interval, sleep};
@@ -20,9 +20,9 @@ use crate::export::Export;
 use crate::identity::{Incarnations, Survey};
 use crate::layers::is_removal;
 use crate::manifest::{Folder, Manifest, PARTS, unix_millis};
+use crate::marks::Marks;
 use crate::points::{MAX_BYTES, Point, PointLayer, PointName};
 use crate::restart::ReadError;
-use crate::save::marks_of;
 use crate::{BackupError, Connection, CreateOptions, Job, Repository};
 
 /// A new backup is due after this time, or this size of changes. No point is larger either.
@@ -114,7 +114,7 @@ pub const FAILING: &str = "failing to save changes";
 type Place = (usize, usize);
 
 /// What has been read of a part for one point.
-type Changes = (Place, PointLayer, Vec<u8>, Vec<RangeMark>);
+type Changes = (Place, PointLayer, Vec<u8>, Marks);
 
 /// Writes the points of one backup.
 struct Follower<'a, C> {
@@ -126,7 +126,7 @@ struct Follower<'a, C> {
     base: Manifest,
     tables: Vec<TableDef>,
     /// Those that are newer than the backup's.
-    marks: BTreeMap<Place, Vec<RangeMark>>,
+    marks: BTreeMap<Place, Marks>,
     digests: BTreeMap<String, String>,
     directories: Incarnations,
     /// The number of the last point that changed each table.
@@ -327,7 +327,7 @@ impl<'a, C: Connection> Follower<'a, C> {
         let def = &self.tables[table];
         let saved = self.base.table(&def.name).and_then(|table| table.saved_parts().nth(part));
         let since = match (self.marks.get(&place), saved) {
-            (None, Some(saved)) => marks_of(self.repository, saved).await?,
+            (None, Some(saved)) => Marks::of(self.repository, saved).await?,
             (marks, _) => marks.cloned().unwrap_or_default(),
         };
         let mut export = Export::new(
@@ -336,7 +336,7 @@ impl<'a, C: Connection> Follower<'a, C> {
             &since,
             false,
         );
-        let was_empty = since.is_empty() && saved.is_some_and(|it| it.bytes() == 0);
+        let was_empty = since.ranges.is_empty() && saved.is_some_and(|it| it.bytes() == 0);
         let mut content = Vec::new();
         while room.get() > 0
             && let Some(records) = export.next().await.map_err(ReadError::into_inner)?

@@ -1,11 +1,12 @@
 //! Merges layers of records. A key's records come from the newest layer that names or removes it.
 //! The same holds for each item of a partition, and for each element of a key that a layer amends.
+//! The newest renewal of a key sets the deadline of its elements in all older layers.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use bytes::Bytes;
-use meridian_crdt::typed::items;
+use meridian_crdt::typed::{Kind, Subkey, Timeline, items};
 use meridian_types::{Millis, Partitioner};
 use meridian_wire::records::{ElementEncoder, REMOVAL, Record, Records};
 
@@ -34,6 +35,19 @@ fn element_of(record: &Record) -> Bytes {
 
 fn invalid_record() -> BackupError {
     BackupError::Refused("the backup holds an invalid record".to_owned())
+}
+
+/// An element's record with another deadline. A string keeps its own.
+fn renewed(record: &Record, expires: Option<Millis>) -> Option<Record> {
+    let (key, subkey) = (record.key.clone(), record.element());
+    if Subkey::from_bytes(&subkey).ok()?.kind() == Some(Kind::Value) {
+        return Some(record.clone());
+    }
+    let value = match subkey == record.subkey {
+        true => record.value.clone(),
+        false => Timeline::from_bytes(&record.value).ok()?.stages.into_iter().next()?.value,
+    };
+    Some(Record { key, subkey, expires, value })
 }
 
 /// Removes a range of tokens from the older layers. Its empty key precedes all others.
@@ -72,6 +86,8 @@ struct KeyMerge {
     element: (Bytes, usize),
     /// Set if the elements can come from several inputs.
     amended: Option<ElementEncoder>,
+    /// The newest input that renews it, and the new deadline.
+    renewal: Option<(usize, Option<Millis>)>,
     has_records: bool,
 }
 
@@ -80,6 +96,7 @@ impl KeyMerge {
     fn begin(&mut self, input: usize, record: &Record, element: &Bytes) {
         if self.replaced_by.is_none() && record.is_amendment() {
             self.amended = Some(ElementEncoder::default());
+            self.renewal = self.renewal.or(record.is_renewal().then_some((input, record.expires)));
         } else if items::Position::of_encoded(element).is_none() {
             self.replaced_by.get_or_insert(input);
         }
@@ -92,19 +109,34 @@ impl KeyMerge {
         self.element.1 <= input && self.replaced_by <= Some(input)
     }
 
-    fn append(
-        &mut self,
-        (record, encoded): &(Record, Bytes),
-        is_wanted: &dyn Fn(&Record) -> bool,
-        page: &mut Vec<u8>,
-    ) -> Result<()> {
+    /// Appends the record that amends the layers below the inputs, if any, once.
+    fn open(&mut self, is_wanted: &dyn Fn(&Record) -> bool, page: &mut Vec<u8>) {
         let is_first = !std::mem::replace(&mut self.has_records, true);
         if is_first && self.amended.is_some() && self.replaced_by.is_none() {
-            let amendment = Record::amendment(self.key.clone());
+            let amendment = match self.renewal {
+                Some((_, expires)) => Record::renewal(self.key.clone(), expires),
+                None => Record::amendment(self.key.clone()),
+            };
             if is_wanted(&amendment) {
                 amendment.encode(page);
             }
         }
+    }
+
+    fn append(
+        &mut self,
+        (input, (record, encoded)): (usize, &(Record, Bytes)),
+        is_wanted: &dyn Fn(&Record) -> bool,
+        page: &mut Vec<u8>,
+    ) -> Result<()> {
+        let record = match self.renewal.filter(|(by, _)| input < *by && !is_removal(record)) {
+            Some((_, expires)) => &renewed(record, expires).ok_or_else(invalid_record)?,
+            None => record,
+        };
+        if !is_wanted(record) {
+            return Ok(());
+        }
+        self.open(is_wanted, page);
         match self.amended.as_mut().filter(|_| !is_removal(record)) {
             Some(elements) => elements.reencode(record, page).map_err(|_cause| invalid_record())?,
             None => page.extend_from_slice(encoded),
@@ -183,10 +215,16 @@ impl<'a> Merge<'a> {
             }
             let is_newest = self.current.is_newest(number, queued)
                 && self.removed.iter().all(|(_, by)| *by <= number);
-            if (is_newest || range.is_some()) && !record.is_amendment() && is_wanted(record) {
-                self.current.append(head, is_wanted, &mut page)?;
+            if (is_newest || range.is_some()) && !record.is_amendment() {
+                self.current.append((number, head), is_wanted, &mut page)?;
             }
             self.advance(number).await?;
+            // A renewal counts even if no element has changed.
+            if self.current.renewal.is_some()
+                && self.heads.peek().is_none_or(|(Reverse((_, next, _)), _)| *next != key)
+            {
+                self.current.open(is_wanted, &mut page);
+            }
         }
         Ok((!page.is_empty()).then(|| page.into()))
     }
@@ -206,7 +244,7 @@ impl<'a> Merge<'a> {
 /// The records that a restore writes, in pages that are the same at every reading.
 pub(crate) enum Pages<'a> {
     Chunks(&'a Repository, std::vec::IntoIter<Chunk>),
-    Merged(Merge<'a>),
+    Merged(Box<Merge<'a>>),
 }
 
 impl<'a> Pages<'a> {
@@ -221,7 +259,7 @@ impl<'a> Pages<'a> {
         for layer in part.layers() {
             merge.add_layer(layer).await?;
         }
-        Ok(Self::Merged(merge))
+        Ok(Self::Merged(Box::new(merge)))
     }
 
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>> {

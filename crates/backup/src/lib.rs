@@ -17,6 +17,7 @@ mod job;
 mod layers;
 mod lease;
 mod manifest;
+mod marks;
 mod object;
 mod points;
 mod prune;

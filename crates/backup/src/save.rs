@@ -4,13 +4,14 @@ use std::time::SystemTime;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_types::Millis;
-use meridian_wire::operations::{ExportRowsRequest, RangeMark};
+use meridian_wire::operations::ExportRowsRequest;
 
 use crate::chunk::{LayerWriter, undamaged};
 use crate::error::Result;
 use crate::export::{Export, ReadResult};
 use crate::layers::Merge;
-use crate::manifest::{Layer, Part, to_json, unix_millis};
+use crate::manifest::{Layer, Part, unix_millis};
+use crate::marks::Marks;
 use crate::restart::with_restarts;
 use crate::{Connection, Job, Repository};
 
@@ -57,11 +58,6 @@ pub(crate) async fn is_intact(repository: &Repository, part: &Part) -> Result<bo
     Ok(true)
 }
 
-pub(crate) async fn marks_of(repository: &Repository, part: &Part) -> Result<Vec<RangeMark>> {
-    let Some(marks) = part.marks else { return Ok(Vec::new()) };
-    repository.read_json(marks).await
-}
-
 async fn extend(
     cluster: &impl Connection,
     repository: &Repository,
@@ -69,28 +65,28 @@ async fn extend(
     range: &ExportRowsRequest,
     mut part: Part,
 ) -> ReadResult<Part> {
-    let (since, mut added) = (marks_of(repository, &part).await?, 0);
+    let (since, mut added) = (Marks::of(repository, &part).await?, 0);
     let mut export = Export::new((cluster, job), range.clone(), &since, true);
-    let mut writer = LayerWriter::new(repository, since.is_empty());
+    let mut writer = LayerWriter::new(repository, since.ranges.is_empty());
     while let Some(records) = Box::pin(export.next()).await? {
         writer.write(&records).await?;
     }
-    let (layer, covered) = (writer.finish(&mut added).await?, export.covered);
+    let (layer, mut covered) = (writer.finish(&mut added).await?, export.covered);
     if !covered.is_partial {
         part = Part::default();
     }
     part.partitioner = covered.partitioner.unwrap_or_default();
-    if since.is_empty() {
+    if since.ranges.is_empty() {
         part.base = layer;
     } else if layer.records > 0 {
         part.changes.push(layer);
-        compact(repository, &mut part, &mut added).await?;
+        compact(repository, (&mut part, &mut covered.marks), &mut added).await?;
     }
     // Reading an empty range costs less than a file.
-    if part.bytes() == 0 || covered.marks.is_empty() {
+    if part.bytes() == 0 || covered.marks.ranges.is_empty() {
         part.marks = None;
     } else if covered.marks != since || part.marks.is_none() {
-        let marks = repository.write_object(to_json(&covered.marks)?.into()).await?;
+        let marks = repository.write_object(covered.marks.to_json()?.into()).await?;
         (part.marks, added) = (Some(marks), added + marks.size);
     }
     Ok(Part { read_bytes: Some(layer.bytes), added_bytes: added, ..part })
@@ -98,7 +94,11 @@ async fn extend(
 
 /// Merges all layers once the changes reach half of the base. Otherwise it limits their number, by
 /// merging the newest ones that have similar sizes.
-async fn compact(repository: &Repository, part: &mut Part, added: &mut u64) -> Result<()> {
+async fn compact(
+    repository: &Repository,
+    (part, marks): (&mut Part, &mut Marks),
+    added: &mut u64,
+) -> Result<()> {
     let is_half = |size: fn(&Layer) -> u64| {
         2 * part.changes.iter().map(size).sum::<u64>() >= size(&part.base)
     };
@@ -109,6 +109,7 @@ async fn compact(repository: &Repository, part: &mut Part, added: &mut u64) -> R
         }
         let expired = Millis(unix_millis(SystemTime::now()).saturating_sub(EXPIRED_MARGIN_MS));
         (part.base, part.changes) = (merge.store(Some(expired), added).await?, Vec::new());
+        marks.drop_heads_expired_by(expired);
     } else if part.changes.len() > MAX_CHANGES {
         let above = |at: usize| part.changes[at + 1..].iter().map(|it| it.bytes).sum::<u64>();
         let first = (0..MAX_CHANGES).find(|at| part.changes[*at].bytes <= 2 * above(*at));

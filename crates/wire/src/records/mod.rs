@@ -13,7 +13,8 @@ pub use self::elements::{ElementEncoder, OpenKey, TIMELINE};
 /// The version of the backup format that this build writes.
 pub const FORMAT: u32 = 3;
 
-/// Separates a key in `ExportRows` from the clock since which its changed elements are wanted.
+/// Separates a key in `ExportRows` from the clock since which its changed elements are wanted, and
+/// that from the key's last [head digest](HEAD_DIGEST).
 pub const SINCE: char = '.';
 
 /// The maximum number of records in one `ImportRows` request.
@@ -24,6 +25,14 @@ pub const MAX_EXPORTED_KEYS: usize = 1_000;
 
 /// The subkey of a record that removes something from the older layers of a backup.
 pub const REMOVAL: Bytes = Bytes::from_static(&[0xff]);
+
+/// The value of a [renewal](Record::renewal).
+const RENEWAL: Bytes = Bytes::from_static(&[0xff, 0xff]);
+
+/// The subkey of a record that ends each page of a large key that was requested with [`SINCE`]. It is
+/// not stored in a layer. If all pages have the same value, the next request for the key passes it
+/// back, and can then get a [renewal](Record::renewal). No saved element expires before its deadline.
+pub const HEAD_DIGEST: Bytes = Bytes::from_static(&[0xff, 0xff]);
 
 /// Occurs in the cursor of `ExportRows` only while it depends on the replicas' snapshots of a key.
 pub const IN_SNAPSHOT: char = '.';
@@ -58,10 +67,22 @@ impl Record {
         Self { key, subkey: REMOVAL, expires: None, value: REMOVAL }
     }
 
-    /// Whether this is an [amendment](Self::amendment).
+    /// An amendment that also gives the key's elements in the older layers a new deadline.
+    #[must_use]
+    pub const fn renewal(key: Bytes, expires: Option<Millis>) -> Self {
+        Self { key, subkey: REMOVAL, expires, value: RENEWAL }
+    }
+
+    /// Whether this is an [amendment](Self::amendment), with or without a renewal.
     #[must_use]
     pub fn is_amendment(&self) -> bool {
-        self.subkey == REMOVAL && self.value == REMOVAL
+        self.subkey == REMOVAL && self.value == REMOVAL || self.is_renewal()
+    }
+
+    /// Whether this is a [renewal](Self::renewal).
+    #[must_use]
+    pub fn is_renewal(&self) -> bool {
+        self.subkey == REMOVAL && self.value == RENEWAL
     }
 
     /// Appends the record to `out`.

@@ -1,7 +1,7 @@
 //! Incremental backups of the changed elements of collections.
 
 use anyhow::Result;
-use meridian_tests::{Cluster, Node};
+use meridian_tests::{Cluster, Node, eventually};
 
 use super::Location;
 use super::changes::cli;
@@ -15,6 +15,11 @@ fn run(node: &Node, commands: &str) -> Result<Vec<redis::Value>> {
 /// Repeats a pattern with a long name for each `#`, for more than is read whole.
 fn many(pattern: &str) -> String {
     (0..24).map(|n| pattern.replace('#', &format!("{n:0>800}"))).collect()
+}
+
+/// Sets the deadline of the keys with a sliding TTL.
+fn renew(at: u64) -> String {
+    ["hash", "log", "map", "again", "idle"].map(|key| format!("PEXPIREAT {key} {at}")).join(",")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,29 +50,50 @@ async fn only_changed_elements_are_saved_and_the_whole_key_comes_back() -> Resul
         many("XADD log * f #,"),
     ))?;
     assert!(read()? > 150_000);
+    // The first change of a TTL reads its key whole. `again` has a head row that hides old members.
+    write(&format!(
+        "SADD again old{names},DEL again,SADD again{names},SADD idle{names},{},\
+         SADD ended a{names},PEXPIREAT ended {FAR},SADD emptied a{names},PEXPIREAT emptied {FAR}",
+        renew(FAR)
+    ))?;
+    read()?;
     // More rounds than a part has layers.
     for round in 1..11 {
         write(&format!(
             "SADD set {round},SREM set a {0},HINCRBY hash n 2,HSET hash {round} v,HDEL hash {0},\
              ZINCRBY scores 1 z,LPUSH list {round},RPUSH list x,LPOP list,XADD log * f v,\
              XREADGROUP GROUP g c COUNT 1 STREAMS log >,MERIDIAN.FIELD f SADD map {round},\
-             MERIDIAN.FIELD {round} SADD map a",
-            round - 1
+             MERIDIAN.FIELD {round} SADD map a,{1}",
+            round - 1,
+            if round == 9 { "PERSIST map".to_owned() } else { renew(FAR - round % 2 * 99 + round) }
         ))?;
         let bytes = read()?;
         assert!((1..2_000).contains(&bytes), "round {round} read {bytes} bytes");
     }
     // These changes need several pages.
     write(&format!("HSET hash x {0} y {0} z {0},XTRIM log MAXLEN 30", "v".repeat(600_000)))?;
+    write(&format!("PEXPIREAT hash {},PERSIST again", FAR + 20))?;
     assert!((1_800_000..1_802_000).contains(&read()?));
     compare("first")?;
+    let restored = "PEXPIRETIME hash,PEXPIRETIME log,PEXPIRETIME again,SCARD again,SCARD idle";
+    let far = i64::try_from(FAR)?;
+    assert_eq!(
+        super::streams::run(us, "first.t", restored)?[1..],
+        [far + 20, far + 10, -1, 24, 24].map(redis::Value::Int)
+    );
 
     // These change what unwritten rows show, or how they must be restored.
     write(&format!(
         "HDEL hash x y z,HDEL map f,DEL cleared,SADD cleared a,PEXPIREAT renewed {FAR}"
     ))?;
+    write(&format!("DEL emptied,SADD emptied{names},PEXPIREAT emptied {FAR}"))?;
     cli(&cluster, "dev cut us eu --wait")?;
     run(eu, "SADD hidden a,RPUSH list eu,HINCRBY hash n 1,ZADD scores 1 eu")?;
+    // The next backup misses this key, which the renewal in `eu` then revives.
+    run(eu, &format!("PEXPIREAT ended {}", FAR + 1))?;
+    run(us, "PEXPIRE ended 1")?;
+    let has_ended = async || run(us, "EXISTS ended").is_ok_and(|it| it[1] == redis::Value::Int(0));
+    eventually("the key has expired", has_ended).await?;
     run(us, &format!("HSET hidden{pairs},HINCRBY hash n 1,PEXPIREAT scores {FAR}"))?;
     backups.run(&format!("backup create --allow-unreachable {source}"))?;
     cli(&cluster, "dev heal --wait")?;

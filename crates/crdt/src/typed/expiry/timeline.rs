@@ -6,8 +6,8 @@ use meridian_types::Millis;
 use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
 
 use super::{Expiry, is_string, written_under};
-use crate::Row;
-use crate::typed::{Element, Kind, Mask, Part, Subkey, stream};
+use crate::typed::{Element, Head, Kind, Mask, Part, Subkey, stream};
+use crate::{DotSet, Row};
 
 const WHAT: &str = "timeline of an element";
 
@@ -117,6 +117,41 @@ impl Forecast {
     #[must_use]
     pub const fn present(&self) -> &Expiry {
         &self.present
+    }
+
+    /// The head row.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn head(&self) -> &Row {
+        &self.head
+    }
+
+    /// A digest of the elements that are cleared or have expired, which a mere change of the TTL
+    /// keeps. `None` unless an `EXPIRE` or `PERSIST` is in force.
+    #[doc(hidden)]
+    pub fn hidden_digest(&self) -> Result<Option<u128>, DecodeError> {
+        let Expiry { whole_key, pending, expired, .. } = &self.present;
+        let mut hidden = Head::of(self.head.entries())?.cleared;
+        hidden.union_with(&expired.dots);
+        let has_rule = whole_key.is_none() && !pending.is_empty();
+        Ok(has_rule.then(|| hidden.digest() ^ u128::from(expired.up_to.0)))
+    }
+
+    /// Whether the live elements among these writes all end at [`Expiry::collection_deadline`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ends_together(&self, writes: &DotSet) -> bool {
+        let (before, deadline) = (&self.present.expired, self.present.collection_deadline());
+        self.later.iter().all(|Expiry { now, expired, .. }| {
+            if !is_before(Some(*now), deadline) {
+                return writes.is_subset(&expired.dots);
+            }
+            // Either side may have retired an incarnation.
+            let early = expired.dots.difference(&before.dots);
+            expired.up_to == before.up_to
+                && early.intersection(writes).is_empty()
+                && writes.intersection(&early).is_empty()
+        })
     }
 
     /// The timelines of a stored row; none if it shows nothing now.

@@ -1,5 +1,6 @@
 //! Exports a list of keys.
 
+use bytes::Bytes;
 use futures::future::try_join_all;
 use meridian_service::RequestError;
 use meridian_wire::operations::{ExportRowsRequest, ExportRowsResponse};
@@ -7,6 +8,7 @@ use meridian_wire::records::{MAX_EXPORTED_KEYS, SINCE, from_base64, to_base64};
 
 use super::cursor::Cursor;
 use super::invalid;
+use super::previous::Previous;
 use super::range::{AT_ONCE, RangeReader};
 
 /// The cursor is the number of finished keys, a colon, and any position within the next one.
@@ -25,14 +27,8 @@ pub(super) async fn export_keys(
     while done < keys.len() {
         let mut reads = Vec::new();
         for key in keys[done..].iter().take(at_once) {
-            let (key, since) =
-                key.split_once(SINCE).map_or((&**key, None), |it| (it.0, Some(it.1)));
-            let bytes = |text| from_base64(text).ok_or_else(|| invalid("keys", "not base64"));
-            reads.push(reader.export_key(
-                bytes(key)?,
-                since.map(bytes).transpose()?,
-                within.take(),
-            ));
+            let (key, previous) = decode_name(key).ok_or_else(|| invalid("keys", "not base64"))?;
+            reads.push(reader.export_key(key, previous, within.take()));
         }
         // The reads behind a large key are wasted, so their number grows only while keys are small.
         at_once = AT_ONCE.min(2 * at_once);
@@ -47,6 +43,13 @@ pub(super) async fn export_keys(
         }
     }
     Ok(ExportRowsResponse { records: to_base64(&records), cursor: String::new() })
+}
+
+fn decode_name(name: &str) -> Option<(Bytes, Option<Previous>)> {
+    let Some((key, rest)) = name.split_once(SINCE) else { return Some((from_base64(name)?, None)) };
+    let (clock, head) = rest.split_once(SINCE).unwrap_or((rest, ""));
+    let previous = Previous { clock: from_base64(clock)?, head: from_base64(head)? };
+    Some((from_base64(key)?, Some(previous)))
 }
 
 fn decode(cursor: &str) -> Option<(usize, Option<Cursor>)> {

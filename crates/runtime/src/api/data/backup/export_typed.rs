@@ -13,7 +13,7 @@ use super::range::encode_values;
 /// The export of one key.
 pub(super) struct KeyExport {
     key: Bytes,
-    forecast: Forecast,
+    pub(super) forecast: Forecast,
     hiding: Hiding,
     /// Whether the rows are only the changes, so that an element or item without values is removed.
     pub(super) changes_only: bool,

@@ -12,6 +12,7 @@ mod import_timelines;
 mod import_typed;
 mod lifetimes;
 mod partial;
+mod previous;
 mod range;
 mod receipts;
 mod snapshots;

@@ -23,6 +23,7 @@ use super::export::Exporter;
 use super::export_typed::{KeyExport, encode_removal};
 use super::invalid;
 use super::partial::required_writes;
+use super::previous::Previous;
 use super::snapshots::{KeyReader, Snapshots};
 use super::sources::Sources;
 use crate::cluster::TableRef;
@@ -79,21 +80,22 @@ impl RangeReader<'_> {
     }
 
     /// The records of one page of a key, and the position of its next page. With sort keys, `key`
-    /// is a name from `ListChanges`, which contains `since`. With that clock, the records may be
-    /// only the changes, and include removals.
+    /// is a name from `ListChanges`, which contains the previous backup's clock. With that, the
+    /// records may be only the changes, and include removals.
     pub(super) async fn export_key(
         &self,
         mut key: Bytes,
-        mut since: Option<Bytes>,
+        mut previous: Option<Previous>,
         cursor: Option<Cursor>,
     ) -> Result<(Vec<u8>, Option<Cursor>), RequestError> {
         let mut records = Vec::new();
         let unlisted = || invalid("keys", "use the names from ListChanges");
         if self.table.item_policy.is_some() {
             let name = RowName::split(&key).ok_or_else(unlisted)?;
-            (key, since) = (name.0, Some(name.1));
+            (key, previous) = (name.0, Some(Previous { clock: name.1, head: Bytes::new() }));
         }
-        if since.as_ref().is_some_and(|clock| VnodeClock::from_bytes(clock).is_err()) {
+        let previous = previous.as_ref();
+        if previous.is_some_and(|it| VnodeClock::from_bytes(&it.clock).is_err()) {
             return Err(unlisted());
         }
         meridian_types::Limits::DEFAULT.check_key(&key)?;
@@ -105,36 +107,71 @@ impl RangeReader<'_> {
         let token = self.exporter.cluster.topology().partitioner().token(&key).high();
         let key = RingPosition { token, key };
         if let Some(cursor) = cursor.filter(|cursor| cursor.after.token == token) {
-            let next = Box::pin(self.export_large(&key, cursor, since, &mut records)).await?;
+            let next = Box::pin(self.export_large(&key, cursor, previous, &mut records)).await?;
             return Ok((records, next));
         }
-        let limit = if since.is_some() { SMALL_ROWS } else { PAGE_ROWS };
+        let limit = if previous.is_some() { SMALL_ROWS } else { PAGE_ROWS };
         let page = Box::pin(self.page(before(&key), token, head(&key).key, limit)).await?;
-        let changes_only = since.is_some() && !is_small(&page);
+        let amended = previous.filter(|_| !is_small(&page));
         let rows = match page.next {
-            _ if changes_only => {
-                Box::pin(KeyReader::new(self, &key.key)?.at_once(since.clone())).await?
+            _ if amended.is_some() => {
+                let since = amended.map(|it| it.clock.clone());
+                Box::pin(KeyReader::new(self, &key.key)?.at_once(since)).await?
             }
             None => self.rows_of_key(&key, page.items).await?,
             Some(_) => None,
         };
-        let Some(rows) = rows else { return Ok((records, Some(Cursor::at(head(&key))))) };
-        if since.is_some() {
-            self.begin_key(&key.key, changes_only, &mut records);
+        let as_large = || Ok((Vec::new(), Some(Cursor::at(head(&key)))));
+        let Some(rows) = rows else { return as_large() };
+        if let Some(previous) = amended {
+            // Changed rows come with their head row.
+            let head = rows.first().map(|(_, row)| row.clone()).unwrap_or_default();
+            if !self.begin_changes(&key.key, (previous, &head), &mut records)? {
+                return as_large();
+            }
+        } else if previous.is_some() {
+            self.begin_whole(&key.key, &mut records);
         }
         let mut export = KeyExport::new(key.key.clone(), self.exporter.env.wall());
-        export.changes_only = changes_only;
+        export.changes_only = amended.is_some();
         self.encode(&key.key, &mut export, rows, &mut records)?;
+        self.end_page(&key.key, (amended, &export), &mut records)?;
         Ok((records, None))
     }
 
-    /// Unless a record says otherwise, items amend the older layers and elements replace their key.
-    fn begin_key(&self, key: &Bytes, changes_only: bool, out: &mut Vec<u8>) {
-        match (self.table.item_policy, changes_only) {
-            (Some(_), false) => encode_removal(key, Bytes::new(), out),
-            (None, true) => Record::amendment(key.clone()).encode(out),
-            _ => {}
+    /// Items amend the older layers unless a record says otherwise.
+    fn begin_whole(&self, key: &Bytes, out: &mut Vec<u8>) {
+        if self.table.item_policy.is_some() {
+            encode_removal(key, Bytes::new(), out);
         }
+    }
+
+    /// Elements replace their key unless a record says otherwise. Returns false if they must.
+    fn begin_changes(
+        &self,
+        key: &Bytes,
+        (previous, head): (&Previous, &Row),
+        out: &mut Vec<u8>,
+    ) -> Result<bool, RequestError> {
+        if self.table.item_policy.is_some() {
+            return Ok(true);
+        }
+        let amendment = previous.amendment(key, head, self.exporter.env.wall());
+        let amendment = amendment.map_err(|cause| self.unreadable(key, cause))?;
+        Ok(amendment.inspect(|record| record.encode(out)).is_some())
+    }
+
+    fn end_page(
+        &self,
+        key: &Bytes,
+        (previous, export): (Option<&Previous>, &KeyExport),
+        out: &mut Vec<u8>,
+    ) -> Result<(), RequestError> {
+        if let Some(previous) = previous.filter(|_| self.table.item_policy.is_none()) {
+            let digest = previous.head_digest(key, &export.forecast, export.changes_only);
+            digest.map_err(|cause| self.unreadable(key, cause))?.encode(out);
+        }
+        Ok(())
     }
 
     /// Exports the keys of a page up to the first large one, and returns the next position.
@@ -171,21 +208,25 @@ impl RangeReader<'_> {
     }
 
     /// Exports the rows of a key that follow the cursor, which is its head row at first. Returns
-    /// `None` after the last page. `since` asks for a layer above the backup with that clock.
+    /// `None` after the last page. `previous` asks for a layer above that backup.
     async fn export_large(
         &self,
         key: &RingPosition,
         mut cursor: Cursor,
-        since: Option<Bytes>,
+        previous: Option<&Previous>,
         out: &mut Vec<u8>,
     ) -> Result<Option<Cursor>, RequestError> {
         let reader = KeyReader::new(self, &key.key)?;
         let mut snapshots = match cursor.snapshots.take() {
             Some(snapshots) => snapshots,
             None if cursor == Cursor::at(head(key)) => {
-                let snapshots = reader.open(since.clone()).await?;
-                if since.is_some() {
-                    self.begin_key(&key.key, snapshots.changes_only, out);
+                let mut snapshots = reader.open(previous.map(|it| it.clock.clone())).await?;
+                if let Some(previous) = previous.filter(|_| snapshots.changes_only) {
+                    let head = Box::pin(reader.row(&snapshots, Bytes::new())).await?;
+                    snapshots.changes_only =
+                        self.begin_changes(&key.key, (previous, &head), out)?;
+                } else if previous.is_some() {
+                    self.begin_whole(&key.key, out);
                 }
                 snapshots
             }
@@ -202,6 +243,7 @@ impl RangeReader<'_> {
         }
         cursor.snapshots = Some(snapshots);
         self.encode(&key.key, &mut export, rows, out)?;
+        self.end_page(&key.key, (previous, &export), out)?;
         cursor.open = export.open_at(&self.subkey_at(&cursor)?);
         Ok(has_more.then_some(cursor))
     }

@@ -87,7 +87,7 @@ impl KeyRows<'_> {
         Ok((!view.is_written(&tombstones)).then_some(view))
     }
 
-    /// The same for a collection, which must have no newer clear or TTL.
+    /// The same for a collection, whose head row the caller must judge.
     fn view_elements(&self, since: &Bytes) -> Result<Option<VnodeView>, RowError> {
         let Some(view) = self.view(Some(&VnodeClock::from_bytes(since)?))? else { return Ok(None) };
         Ok(view.of_elements(&self.key)?)

@@ -1,0 +1,68 @@
+//! Decides whether the changed rows of a collection are enough, although its head row has changed.
+//!
+//! A replica does not keep the head row under which the saved elements were read, so the backup keeps
+//! a digest of it. If the present one hides the same elements, only their deadline has changed.
+
+use bytes::Bytes;
+use meridian_crdt::typed::Forecast;
+use meridian_crdt::{DecodeError, DotSet, Row, VnodeClock};
+use meridian_types::Millis;
+use meridian_wire::records::{HEAD_DIGEST, Record};
+
+/// What the previous backup knows of a key.
+pub(super) struct Previous {
+    pub(super) clock: Bytes,
+    /// The digests of the head row's entries and of what they hid; empty if they are unknown.
+    pub(super) head: Bytes,
+}
+
+impl Previous {
+    /// The record that precedes the changed rows; `None` if the key must be read whole.
+    pub(super) fn amendment(
+        &self,
+        key: &Bytes,
+        head: &Row,
+        now: Millis,
+    ) -> Result<Option<Record>, DecodeError> {
+        let (saved, entries) = (VnodeClock::from_bytes(&self.clock)?, dots_of(head));
+        let is_unchanged = match self.head.is_empty() {
+            true => entries.is_subset(saved.dots()),
+            false => self.head.starts_with(&entries.digest().to_be_bytes()),
+        };
+        if is_unchanged {
+            return Ok(Some(Record::amendment(key.clone())));
+        }
+        let forecast = Forecast::new(head, now)?;
+        let is_renewal = forecast.hidden_digest()?.is_some_and(|hidden| self.hid(hidden))
+            && forecast.ends_together(saved.dots());
+        let deadline = forecast.present().collection_deadline();
+        Ok(is_renewal.then(|| Record::renewal(key.clone(), deadline)))
+    }
+
+    /// The record that ends a page. It is empty if older layers were read while other elements were
+    /// hidden, because a renewal would then revive or miss some.
+    pub(super) fn head_digest(
+        &self,
+        key: &Bytes,
+        forecast: &Forecast,
+        changes_only: bool,
+    ) -> Result<Record, DecodeError> {
+        let hidden = forecast.hidden_digest()?.filter(|it| !changes_only || self.hid(*it));
+        let digests = hidden.map(|it| [dots_of(forecast.head()).digest(), it]);
+        let value = digests.into_iter().flatten().flat_map(u128::to_be_bytes).collect();
+        Ok(Record {
+            key: key.clone(),
+            subkey: HEAD_DIGEST,
+            expires: forecast.next_deadline(),
+            value,
+        })
+    }
+
+    fn hid(&self, hidden: u128) -> bool {
+        self.head.ends_with(&hidden.to_be_bytes())
+    }
+}
+
+fn dots_of(head: &Row) -> DotSet {
+    head.entries().iter().map(|entry| entry.dot).collect()
+}
