@@ -152,3 +152,18 @@ pub fn to_base64(bytes: &[u8]) -> String {
 pub fn from_base64(text: &str) -> Option<Bytes> {
     base64_engine().decode(text).ok().map(Bytes::from)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_renewal_keeps_its_bytes() {
+        let (renewal, mut out) = (Record::renewal("k".into(), Some(Millis(5))), Vec::new());
+        renewal.encode(&mut out);
+        assert_eq!(out, [1, b'k', 1, 0xff, 5, 2, 0xff, 0xff]);
+        let (read, _) = Records::new(&out.into()).next().unwrap().unwrap();
+        assert!(read.is_renewal() && read.is_amendment());
+        assert_eq!(read.expires, Some(Millis(5)));
+    }
+}
