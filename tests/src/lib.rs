@@ -90,7 +90,7 @@ impl Cluster {
         let folder = tempfile::tempdir()?;
         let dev = spawn(&program, shape, settings, folder.path())?;
         let cluster = Self { dev, program, folder, shape, settings };
-        cluster.wait_until_whole().await.with_context(|| cluster.log())?;
+        cluster.wait_until_started().await.with_context(|| cluster.log())?;
         Ok(cluster)
     }
 
@@ -111,7 +111,13 @@ impl Cluster {
         self.dev.wait()?;
         stopped()?;
         self.dev = spawn(&self.program, self.shape, self.settings, self.folder.path())?;
-        self.wait_until_whole().await.with_context(|| self.log())
+        self.wait_until_started().await.with_context(|| self.log())
+    }
+
+    /// Watches the log first, because each `dev status` costs a process.
+    async fn wait_until_started(&self) -> Result<()> {
+        eventually("dev is up", async || self.log().contains("up in ")).await?;
+        self.wait_until_whole().await
     }
 
     /// What the supervisor and its nodes had to say, for a test that fails.
