@@ -119,6 +119,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(meridian_sample::cases(256)))]
         #[test]
         fn what_is_wanted_comes_in_few_bounded_reads(
             blocks in proptest::collection::vec(

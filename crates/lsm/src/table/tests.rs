@@ -196,7 +196,7 @@ pub(super) fn write_table_with(
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 100, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(meridian_sample::cases(100)))]
     #[test]
     fn a_table_is_a_sorted_list(
         entries in entries(),
@@ -344,7 +344,7 @@ fn trained() -> TreeConfig {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(meridian_sample::cases(24)))]
     #[test]
     fn a_table_with_a_dictionary_is_a_sorted_list(
         // From too little for one to several times what one is trained from.
