@@ -94,7 +94,7 @@ caught! {
         ForgetWriteIds by Numbers within 30, first 4;
     }
     aimed clears {
-        ClearBase by Members within 30, first 1;
+        ClearBase by Members within 30, first 4;
     }
     aimed ends {
         SkipNewLife by Ends within 10, first 1;
@@ -155,7 +155,7 @@ caught! {
         NoPull by Siblings within 20, first 1;
     }
     aimed rebuilding {
-        ReadWhileRebuilding by Local within 20, first 1;
+        ReadWhileRebuilding by Local within 20, first 5;
         RebuildWithoutFullPull by Liveness within 5, first 1;
     }
     aimed registers {
@@ -177,7 +177,7 @@ caught! {
         SkipFaults by Vacuous within 1, first 1;
     }
     aimed transfers {
-        CommitPartsUnlogged by Atomicity within 20, first 2;
+        CommitPartsUnlogged by Atomicity within 20, first 1;
         IgnoreSlotHolds by Order within 5, first 2;
     }
     aimed types {
@@ -187,7 +187,7 @@ caught! {
         SkipKnownMember by Members within 50, first 12;
     }
     aimed votes {
-        SledOnly by Registers within 15, first 2;
+        SledOnly by Registers within 15, first 4;
     }
     shipped commands_quorum {
         LeadWithoutCatchUp by Visibility within 5, first 1;
@@ -208,7 +208,7 @@ caught! {
         ServeAfterUnclean by Local within 10, first 2;
     }
     shipped read_after_crash_global {
-        ServeAfterUnclean by Regular within 40, first 8;
+        ServeAfterUnclean by Regular within 40, first 7;
     }
     shipped read_after_wipe {
         FreshAfterWipe by Local within 10, first 1;
