@@ -92,15 +92,17 @@ impl<'s> Extent<'s> {
         // restore has put behind the group. This counts what is left.
         let is_late =
             |(origin, last)| group.reached(self.header, origin) < group.last_delivered.min(last);
-        if self.length > 0
-            && (self.header.writers().count() > 1 || self.header.origins().any(is_late))
-        {
+        let is_unknown = self.header.writers().count() > 1 || self.header.origins().any(is_late);
+        if self.length > 0 && (is_unknown || self.header.is_restored()) {
             let (rows, bytes) = (COUNTED_ROWS / groups, COUNTED_BYTES / groups);
             let most = Limits { expected: 1, count: rows, bytes, rows, read_bytes: bytes };
             let (left, is_all) = undelivered(stream, &mut group.clone(), most).await?;
-            let left = is_all.then_some(left.len() as u64);
-            read = left.map(|left| self.header.added().saturating_sub(left));
-            lag = left.map_or(Reply::Null, Reply::count);
+            // A restored stream with a long backlog keeps the group's own count.
+            if is_all || is_unknown {
+                let left = is_all.then_some(left.len() as u64);
+                read = left.map(|left| self.header.added().max(self.length).saturating_sub(left));
+                lag = left.map_or(Reply::Null, Reply::count);
+            }
         }
         Ok([
             ("last-delivered-id", id_reply(group.last_delivered)),

@@ -100,6 +100,8 @@ fn a_group_delivers_the_entries_of_a_restore_once() {
         assert!(world.run(US, "XINFO GROUPS s").ends_with("lag 2"));
         assert_eq!(world.run(US, READ_ONE), "s 1-0 f v");
         assert_eq!(world.run(US, READ), "s 2-0 f v");
+        let progress = world.run(US, "XINFO GROUPS s");
+        assert!(progress.ends_with("entries-read 3 lag 0"), "{progress}");
         restore(&mut world, rows.clone());
         world.heal();
         assert_eq!(world.run(US, READ), "nil");
