@@ -30,7 +30,7 @@ const MAX_UNANSWERED: u32 = 20;
 
 const NO_MAJORITY: &str = "changing a replication factor needs more than half of the datacenters and \
     nodes, because the others may be running and changing theirs. Start the missing nodes or, if a \
-    datacenter is lost for good, run `meridian layout remove-datacenter --dead` for it first";
+    datacenter is lost for good, first run `meridian layout remove-datacenter --dead NAME --commit`";
 
 #[derive(Debug, Args)]
 pub(super) struct LayoutArgs {
