@@ -71,13 +71,13 @@ impl<'s> Extent<'s> {
             .then(|| added.saturating_sub(self.length) + u64::from(id == self.first))
     }
 
-    fn lag(&self, group: &Group) -> Reply {
-        let added = self.header.added();
+    /// The lag that follows from the counts, as in Redis.
+    fn lag(&self, group: &Group) -> Option<i128> {
         if self.length == 0 {
-            return Reply::Integer(0);
+            return Some(0);
         }
-        let read = self.counted(group).or_else(|| self.estimate(group.last_delivered));
-        read.map_or(Reply::Null, |read| Reply::count(i128::from(added) - i128::from(read)))
+        let read = self.counted(group).or_else(|| self.estimate(group.last_delivered))?;
+        Some(i128::from(self.header.added()) - i128::from(read))
     }
 
     /// `groups` is the number of groups that the command describes.
@@ -89,25 +89,26 @@ impl<'s> Extent<'s> {
     ) -> Result<[(&'static str, Reply); 3]> {
         let (mut read, mut lag) = (group.entries_read, self.lag(group));
         // The counts of several datacenters do not add up, and ignore the entries that a copy or
-        // restore has put behind the group. This counts what is left.
+        // restore has put behind the group.
         let is_late =
             |(origin, last)| group.reached(self.header, origin) < group.last_delivered.min(last);
-        let is_unknown = self.header.writers().count() > 1 || self.header.origins().any(is_late);
-        if self.length > 0 && (is_unknown || self.header.is_restored()) {
+        let is_wrong = self.header.writers().count() > 1 || self.header.origins().any(is_late);
+        // The group may have swept such entries since. If not, it must report what its source did.
+        let is_suspect = lag.is_some() && self.header.is_restored();
+        if self.length > 0 && (is_wrong || is_suspect) {
             let (rows, bytes) = (COUNTED_ROWS / groups, COUNTED_BYTES / groups);
             let most = Limits { expected: 1, count: rows, bytes, rows, read_bytes: bytes };
             let (left, is_all) = undelivered(stream, &mut group.clone(), most).await?;
-            // A restored stream with a long backlog keeps the group's own count.
-            if is_all || is_unknown {
-                let left = is_all.then_some(left.len() as u64);
+            let left = is_all.then_some(left.len() as u64);
+            if is_wrong || left.is_some_and(|left| lag != Some(left.into())) {
                 read = left.map(|left| self.header.added().max(self.length).saturating_sub(left));
-                lag = left.map_or(Reply::Null, Reply::count);
+                lag = left.map(i128::from);
             }
         }
         Ok([
             ("last-delivered-id", id_reply(group.last_delivered)),
             ("entries-read", read.map_or(Reply::Null, Reply::count)),
-            ("lag", lag),
+            ("lag", lag.map_or(Reply::Null, Reply::count)),
         ])
     }
 }
