@@ -87,6 +87,8 @@ pub struct Forecast {
     present: Expiry,
     /// In the order of time.
     later: Vec<Expiry>,
+    /// A stream's header, once its row has been read.
+    header: Option<stream::Header>,
 }
 
 impl Forecast {
@@ -98,13 +100,32 @@ impl Forecast {
         let present = Expiry::at(head.entries(), now)?;
         let times = present.pending_deadlines().chain(present.whole_key).chain([present.horizon]);
         let later = evaluate_at(head, now, times)?;
-        Ok(Self { head: head.clone(), present, later })
+        Ok(Self { head: head.clone(), present, later, header: None })
     }
 
     /// The forecast of a key that has no head row.
     #[must_use]
     pub fn without_head(now: Millis) -> Self {
-        Self { head: Row::default(), present: Expiry::without_head(now), later: Vec::new() }
+        let present = Expiry::without_head(now);
+        Self { head: Row::default(), present, later: Vec::new(), header: None }
+    }
+
+    /// Takes the row of a stream's header, on which the saved positions of its groups depend.
+    #[doc(hidden)]
+    pub fn take_header(&mut self, mask: &Mask, row: &Row) -> Result<(), DecodeError> {
+        let subkey = Subkey::of_list(stream::HEADER);
+        let value =
+            values_of(Element::of(&subkey, &self.present.shown(mask, &subkey, row)?)?).pop();
+        self.header =
+            Some(value.as_ref().map(stream::Header::decode).transpose()?.unwrap_or_default());
+        Ok(())
+    }
+
+    /// A digest of the header's restore marks, which is 0 without any. `None` if it was not read.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn marks_digest(&self) -> Option<u64> {
+        Some(self.header.as_ref()?.marks().map(|(mark, _)| u64::from(mark)).sum())
     }
 
     /// The next time at which any element of a collection can expire.
@@ -167,8 +188,11 @@ impl Forecast {
         (subkey, row): (&Subkey, &Row),
         first_deadline: Option<Option<Millis>>,
     ) -> Result<Vec<Timeline>, DecodeError> {
+        let unread = stream::Header::default();
         let saved = |value| match subkey.list_position() {
-            Some(position) => stream::saved(position, value),
+            Some(position) => {
+                stream::saved(position, value, self.header.as_ref().unwrap_or(&unread))
+            }
             None => Ok(value),
         };
         let values = |expiry: &Expiry| -> Result<Vec<Bytes>, DecodeError> {

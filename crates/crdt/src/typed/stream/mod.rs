@@ -110,6 +110,17 @@ pub fn join<'v>(position: &[u8], values: impl Iterator<Item = &'v Bytes>) -> Opt
     }
 }
 
+/// As [`join`], for the siblings of a stored row.
+pub(crate) fn join_siblings<'v>(
+    position: &[u8],
+    values: impl Iterator<Item = &'v Bytes>,
+) -> Option<Bytes> {
+    if Section::of(position) != Some(Section::Header) {
+        return join(position, values);
+    }
+    Some(Header::of_siblings(&Vec::from_iter(values.flat_map(Header::decode)))?.to_row().1)
+}
+
 /// Whether a row from outside is one that a stream can have.
 #[must_use]
 pub fn is_valid(row: &StreamRow) -> bool {

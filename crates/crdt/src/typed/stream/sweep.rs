@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use meridian_types::varint::DecodeError;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::origins::{Derived, has_entries};
 use super::{Group, Header, Section, StreamId};
@@ -19,10 +20,36 @@ impl Header {
 
     /// Replaces all marks with one that reaches at least to an ID. `write` makes it unique.
     pub fn mark_restored(&mut self, write: Dot, highest: StreamId) {
+        let name = [write.actor.node.0.into(), write.actor.incarnation.0, write.counter];
+        self.replace_marks(name.map(u64::to_be_bytes).as_flattened(), highest);
+    }
+
+    fn replace_marks(&mut self, name: &[u8], highest: StreamId) {
         let highest = self.marks().fold(highest, |highest, (_, last)| highest.max(last));
         self.appended.retain(|origin, _| has_entries(*origin));
-        let name = [write.actor.node.0.into(), write.actor.incarnation.0, write.counter];
-        self.cover(Derived::Mark.of(name.map(u64::to_be_bytes).as_flattened()), highest);
+        self.cover(Derived::Mark.of(name), highest);
+    }
+
+    /// Joins concurrent headers. If a writer has appended without knowing of a restore, its entries
+    /// may lie below restored ones that a group has passed. The result then has a new mark.
+    pub(super) fn of_siblings(all: &[Self]) -> Option<Self> {
+        let mut joined = all.iter().cloned().reduce(Self::join)?;
+        if all.iter().any(|restored| all.iter().any(|other| restored.may_overtake(other))) {
+            let name = all.iter().fold(0, |name, it| xxh3_64(&it.to_row().1).wrapping_add(name));
+            joined.replace_marks(&name.to_be_bytes(), StreamId::MIN);
+        }
+        Some(joined)
+    }
+
+    /// Whether a restore that `other` lacks may have written the last entry of one of its writers.
+    fn may_overtake(&self, other: &Self) -> bool {
+        let unknown = self.marks().filter(|(mark, _)| !other.appended.contains_key(mark));
+        let Some(highest) = unknown.map(|(_, last)| last).max() else { return false };
+        let mut restored = self.writers().filter(|it| StreamId::MIN < it.1 && it.1 <= highest);
+        restored.any(|(origin, _)| {
+            let theirs = other.appended.get(&origin).filter(|it| it.last > StreamId::MIN);
+            theirs.is_some_and(|theirs| *theirs != self.appended[&origin])
+        })
     }
 }
 
@@ -71,9 +98,11 @@ impl Group {
     }
 
     /// The group without its starts and marks. An unfinished sweep moves its cursors back.
-    fn saved(self) -> Self {
+    fn saved(self, header: &Header) -> Self {
+        // Its row can have arrived before the header with the same mark.
         let marks = self.cursors.iter().filter(|(origin, _)| Derived::Mark.includes(**origin));
-        let swept = marks.fold(StreamId::MAX, |swept, (_, cursor)| swept.min(*cursor));
+        let owed = self.sweep(header).map_or(StreamId::MAX, |(swept, _)| swept);
+        let swept = marks.fold(owed, |swept, (_, cursor)| swept.min(*cursor));
         let cursors = self.cursors.iter().filter(|(origin, _)| has_entries(**origin));
         let cursors = cursors.map(|(&it, &cursor)| (it, cursor.min(swept.max(self.start(it)))));
         Self { cursors: cursors.collect(), ..self }
@@ -85,14 +114,14 @@ fn start_of(origin: u32) -> u32 {
 }
 
 /// The value that a backup or export holds for a list's row. It has no marks and no starts.
-pub(crate) fn saved(position: &[u8], value: Bytes) -> Result<Bytes, DecodeError> {
+pub(crate) fn saved(position: &[u8], value: Bytes, header: &Header) -> Result<Bytes, DecodeError> {
     Ok(match Section::of(position) {
         Some(Section::Header) => {
             let mut header = Header::decode(&value)?;
             header.appended.retain(|origin, _| has_entries(*origin));
             header.to_row().1
         }
-        Some(Section::Group) => Group::decode(&value)?.saved().to_row().1,
+        Some(Section::Group) => Group::decode(&value)?.saved(header).to_row().1,
         _ => value,
     })
 }

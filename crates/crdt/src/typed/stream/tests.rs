@@ -35,7 +35,7 @@ fn the_origins_of_copies_marks_and_starts_are_stable() {
     swept.sweep_to(&marked, StreamId::new(5, 6));
     let mut all = vec![marked.to_row(), swept.to_row()];
     for ((position, value), plain) in all.iter().zip([header, group]) {
-        assert_eq!(saved(position, value.clone()), Ok(plain.1));
+        assert_eq!(saved(position, value.clone(), &Header::default()), Ok(plain.1));
     }
     all.extend(copy_of(&rows()).unwrap().into_iter().take(3));
     assert_eq!(lines(&all), include_str!("origins-version-1.txt"));

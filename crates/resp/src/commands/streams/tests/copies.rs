@@ -1,7 +1,7 @@
 //! Entries that a copy, restore or import writes where a group has already read.
 
 use bytes::Bytes;
-use meridian_crdt::typed::stream::StreamRow;
+use meridian_crdt::typed::stream::{HEADER, StreamRow};
 use meridian_crdt::typed::{Forecast, Mask, Rebuild, Stage, Subkey, Timeline};
 use meridian_crdt::{Actor, Dot, Row, VnodeClock};
 use meridian_types::{Hlc, Incarnation, NodeId};
@@ -13,9 +13,12 @@ const OLD: &str = "XADD s 1 f v;XADD s 2 f v";
 
 /// The rows of `s`, as a backup saves them. The key must never have been deleted.
 fn saved(world: &World) -> Vec<StreamRow> {
+    let mut forecast = Forecast::without_head(world.now);
     let save = |((_, subkey), row): (&(Bytes, Bytes), &Row)| {
         let subkey = Subkey::from_bytes(subkey).ok()?;
-        let forecast = Forecast::without_head(world.now);
+        if subkey.list_position() == Some(&HEADER) {
+            forecast.take_header(&Mask::default(), row).unwrap();
+        }
         let mut timeline =
             forecast.timelines(&Mask::default(), (&subkey, row), None).unwrap().pop()?;
         Some((subkey.list_position()?.clone(), timeline.stages.remove(0).value))
@@ -121,6 +124,16 @@ fn a_restored_group_keeps_its_position_and_a_new_backup_is_equal() {
 }
 
 #[test]
+fn a_restored_group_reports_what_its_source_did() {
+    for then in ["XLEN s", READ_ONE, &format!("{READ_ONE};XDEL s 3")] {
+        let mut source = after(&format!("{OLD};XADD s 3 f v;{CREATE};{then}"));
+        let mut world = World::new();
+        world.restore(US, saved(&source));
+        assert_eq!(world.run(US, "XINFO GROUPS s"), source.run(US, "XINFO GROUPS s"));
+    }
+}
+
+#[test]
 fn an_unfinished_sweep_survives_a_copy_and_a_backup() {
     let mut world = after(&format!("XADD s 3 f v;{CREATE};{READ}"));
     world.restore(US, saved(&after(OLD)));
@@ -132,6 +145,34 @@ fn an_unfinished_sweep_survives_a_copy_and_a_backup() {
             world.run(US, "XREADGROUP GROUP g ann COUNT 2 STREAMS s >"),
             "s 1-0 f v 2-0 f v"
         );
+    }
+}
+
+#[test]
+fn a_sweep_that_has_not_begun_survives_a_backup() {
+    for restore in RESTORES {
+        let mut world = World::new();
+        world.each(US, &format!("XADD s 3 f v;{CREATE};{READ}"));
+        restore(&mut world, saved(&after(OLD)));
+        world.heal();
+        let mut restored = World::new();
+        restored.restore(US, saved(&world));
+        assert!(restored.run(US, READ).starts_with("s 1-0 f v 2-0 f v"));
+    }
+}
+
+#[test]
+fn a_group_delivers_what_is_appended_below_a_concurrent_restore() {
+    for restore in RESTORES {
+        let mut world = after(&format!("XADD s 1 f v;{CREATE};{READ}"));
+        restore(&mut world, saved(&after("XADD s 9 f v")));
+        assert!(world.run(EU, READ).ends_with("9-0 f v"));
+        world.each(US, "XADD s 5 f v;XADD s 12 f v");
+        world.heal();
+        let late = world.run(EU, READ);
+        assert!(late.contains("5-0 f v") && late.ends_with("12-0 f v"), "{late}");
+        world.heal();
+        assert_eq!([world.run(US, READ), world.run(EU, READ)], ["nil", "nil"]);
     }
 }
 

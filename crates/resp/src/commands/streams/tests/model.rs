@@ -145,9 +145,14 @@ impl History {
         }
     }
 
-    /// Restores an entry of any origin that is older than the history.
+    /// Restores an entry of any origin. It is older than the history or, unless a group may be set to
+    /// its ID, ahead of it.
     fn restore(&mut self, dc: usize) {
-        let (id, origin) = (StreamId::new(1 + self.random.below(999), 0), self.random.index(DCS));
+        let id = match self.changes == Changes::None && self.random.below(2) == 0 {
+            true => StreamId::new(self.world.now.0 + 20, 999_999),
+            false => StreamId::new(1 + self.random.below(999), 0),
+        };
+        let origin = self.random.index(DCS);
         if self.oracle.brought.insert(id) {
             let (origin, fields) = (origin.try_into().unwrap(), vec!["f".into(), "v".into()]);
             let entry = Entry { id, origin, previous: StreamId::MIN, fields };

@@ -48,7 +48,7 @@ pub(super) async fn export_keys(
 fn decode_name(name: &str) -> Option<(Bytes, Option<Previous>)> {
     let Some((key, rest)) = name.split_once(SINCE) else { return Some((from_base64(name)?, None)) };
     let (clock, head) = rest.split_once(SINCE).unwrap_or((rest, ""));
-    let previous = Previous { clock: from_base64(clock)?, head: from_base64(head)? };
+    let previous = Previous::new(from_base64(clock)?, from_base64(head)?);
     Some((from_base64(key)?, Some(previous)))
 }
 

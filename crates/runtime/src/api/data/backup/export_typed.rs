@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use meridian_crdt::typed::bounded::Counter;
 use meridian_crdt::typed::items::Position;
+use meridian_crdt::typed::stream::HEADER;
 use meridian_crdt::typed::{Forecast, Head, Hiding, Mask, Part, Subkey, label};
 use meridian_crdt::{DecodeError, Row};
 use meridian_types::Millis;
@@ -33,18 +34,19 @@ impl KeyExport {
         }
     }
 
-    /// Continues in the middle of a key. `field` is the map field in which the last page ended,
-    /// with its head row.
+    /// Continues in the middle of a key. `header` is the row that a stream has first. `field` is the
+    /// map field in which the last page ended, with its head row.
     pub(super) fn resume(
         key: Bytes,
         now: Millis,
-        head: &Row,
+        (head, header): (&Row, &Row),
         field: Option<(Bytes, Row)>,
         open: Option<OpenKey>,
     ) -> Result<Self, DecodeError> {
         let elements = ElementEncoder::resume(open, field.as_ref().map(|(name, _)| name.clone()));
         let mut export = Self { elements, ..Self::new(key, now) };
         export.take_head(head)?;
+        export.forecast.take_header(export.hiding.mask(), header)?;
         if let Some((name, head)) = field {
             export.hiding.go_to(&Subkey::head(Some(name)), &head)?;
         }
@@ -90,6 +92,9 @@ impl KeyExport {
         self.hiding.go_to(&subkey, row)?;
         if subkey.part == Part::Head || encoded.starts_with(label::PREFIX) {
             return Ok(());
+        }
+        if subkey.field.is_none() && subkey.list_position() == Some(&HEADER) {
+            self.forecast.take_header(self.hiding.mask(), row)?;
         }
         let deadline = self.elements.key_deadline(&subkey);
         let mut timelines =

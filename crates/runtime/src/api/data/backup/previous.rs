@@ -6,25 +6,35 @@
 use bytes::Bytes;
 use meridian_crdt::typed::Forecast;
 use meridian_crdt::{DecodeError, DotSet, Row, VnodeClock};
-use meridian_types::Millis;
 use meridian_wire::records::{HEAD_DIGEST, Record};
 
 /// What the previous backup knows of a key.
 pub(super) struct Previous {
     pub(super) clock: Bytes,
     /// The digests of the head row's entries and of what they hid; empty if they are unknown.
-    pub(super) head: Bytes,
+    head: Bytes,
+    /// The digest of a stream's restore marks. A new mark moves the saved positions of unchanged groups.
+    marks: u64,
 }
 
 impl Previous {
+    /// `digests` is the value of the key's last [`Self::head_digest`], if any.
+    pub(super) fn new(clock: Bytes, mut digests: Bytes) -> Self {
+        let marks = digests.split_off(digests.len() - digests.len() % size_of::<u128>());
+        let marks = marks.first_chunk().copied().map_or(0, u64::from_be_bytes);
+        Self { clock, head: digests, marks }
+    }
+
     /// The record that precedes the changed rows; `None` if the key must be read whole.
     pub(super) fn amendment(
         &self,
         key: &Bytes,
-        head: &Row,
-        now: Millis,
+        forecast: &Forecast,
     ) -> Result<Option<Record>, DecodeError> {
-        let (saved, entries) = (VnodeClock::from_bytes(&self.clock)?, dots_of(head));
+        if forecast.marks_digest().is_some_and(|marks| marks != self.marks) {
+            return Ok(None);
+        }
+        let (saved, entries) = (VnodeClock::from_bytes(&self.clock)?, dots_of(forecast.head()));
         let is_unchanged = match self.head.is_empty() {
             true => entries.is_subset(saved.dots()),
             false => self.head.starts_with(&entries.digest().to_be_bytes()),
@@ -32,14 +42,13 @@ impl Previous {
         if is_unchanged {
             return Ok(Some(Record::amendment(key.clone())));
         }
-        let forecast = Forecast::new(head, now)?;
         let is_renewal = forecast.hidden_digest()?.is_some_and(|hidden| self.hid(hidden))
             && forecast.ends_together(saved.dots());
         let deadline = forecast.present().collection_deadline();
         Ok(is_renewal.then(|| Record::renewal(key.clone(), deadline)))
     }
 
-    /// The record that ends a page. It is empty if older layers were read while other elements were
+    /// The record that ends a page. It lacks the head row's digests if older layers were read while other elements were
     /// hidden, because a renewal would then revive or miss some.
     pub(super) fn head_digest(
         &self,
@@ -49,7 +58,9 @@ impl Previous {
     ) -> Result<Record, DecodeError> {
         let hidden = forecast.hidden_digest()?.filter(|it| !changes_only || self.hid(*it));
         let digests = hidden.map(|it| [dots_of(forecast.head()).digest(), it]);
-        let value = digests.into_iter().flatten().flat_map(u128::to_be_bytes).collect();
+        let marks = Some(forecast.marks_digest().unwrap_or(self.marks)).filter(|it| *it != 0);
+        let digests = digests.into_iter().flatten().flat_map(u128::to_be_bytes);
+        let value = digests.chain(marks.into_iter().flat_map(u64::to_be_bytes)).collect();
         Ok(Record {
             key: key.clone(),
             subkey: HEAD_DIGEST,

@@ -12,6 +12,7 @@ use meridian_coordinator::message::{PageRequest, ReadKind};
 use meridian_coordinator::page::{PageDone, PageItem};
 use meridian_crdt::typed::Subkey;
 use meridian_crdt::typed::items::Position;
+use meridian_crdt::typed::stream::{HEADER, subkey_at};
 use meridian_crdt::{DecodeError, Entry, Row, VnodeClock};
 use meridian_evaluator::distinct_values;
 use meridian_service::{Effect, ReadValue, RequestError};
@@ -92,7 +93,7 @@ impl RangeReader<'_> {
         let unlisted = || invalid("keys", "use the names from ListChanges");
         if self.table.item_policy.is_some() {
             let name = RowName::split(&key).ok_or_else(unlisted)?;
-            (key, previous) = (name.0, Some(Previous { clock: name.1, head: Bytes::new() }));
+            (key, previous) = (name.0, Some(Previous::new(name.1, Bytes::new())));
         }
         let previous = previous.as_ref();
         if previous.is_some_and(|it| VnodeClock::from_bytes(&it.clock).is_err()) {
@@ -123,18 +124,19 @@ impl RangeReader<'_> {
         };
         let as_large = || Ok((Vec::new(), Some(Cursor::at(head(&key)))));
         let Some(rows) = rows else { return as_large() };
+        let mut export = KeyExport::new(key.key.clone(), self.exporter.env.wall());
+        let mut elements = Vec::new();
+        export.changes_only = amended.is_some();
+        // Changed rows come with their head row.
+        self.encode(&key.key, &mut export, rows, &mut elements)?;
         if let Some(previous) = amended {
-            // Changed rows come with their head row.
-            let head = rows.first().map(|(_, row)| row.clone()).unwrap_or_default();
-            if !self.begin_changes(&key.key, (previous, &head), &mut records)? {
+            if !self.begin_changes(&key.key, (previous, &export), &mut records)? {
                 return as_large();
             }
         } else if previous.is_some() {
             self.begin_whole(&key.key, &mut records);
         }
-        let mut export = KeyExport::new(key.key.clone(), self.exporter.env.wall());
-        export.changes_only = amended.is_some();
-        self.encode(&key.key, &mut export, rows, &mut records)?;
+        records.extend(elements);
         self.end_page(&key.key, (amended, &export), &mut records)?;
         Ok((records, None))
     }
@@ -150,13 +152,13 @@ impl RangeReader<'_> {
     fn begin_changes(
         &self,
         key: &Bytes,
-        (previous, head): (&Previous, &Row),
+        (previous, export): (&Previous, &KeyExport),
         out: &mut Vec<u8>,
     ) -> Result<bool, RequestError> {
         if self.table.item_policy.is_some() {
             return Ok(true);
         }
-        let amendment = previous.amendment(key, head, self.exporter.env.wall());
+        let amendment = previous.amendment(key, &export.forecast);
         let amendment = amendment.map_err(|cause| self.unreadable(key, cause))?;
         Ok(amendment.inspect(|record| record.encode(out)).is_some())
     }
@@ -217,25 +219,23 @@ impl RangeReader<'_> {
         out: &mut Vec<u8>,
     ) -> Result<Option<Cursor>, RequestError> {
         let reader = KeyReader::new(self, &key.key)?;
+        let is_first = cursor == Cursor::at(head(key));
         let mut snapshots = match cursor.snapshots.take() {
             Some(snapshots) => snapshots,
-            None if cursor == Cursor::at(head(key)) => {
-                let mut snapshots = reader.open(previous.map(|it| it.clock.clone())).await?;
-                if let Some(previous) = previous.filter(|_| snapshots.changes_only) {
-                    let head = Box::pin(reader.row(&snapshots, Bytes::new())).await?;
-                    snapshots.changes_only =
-                        self.begin_changes(&key.key, (previous, &head), out)?;
-                } else if previous.is_some() {
-                    self.begin_whole(&key.key, out);
-                }
-                snapshots
-            }
+            None if is_first => reader.open(previous.map(|it| it.clock.clone())).await?,
             None => {
                 let why = "it is within a key but names no snapshot; repeat the command";
                 return Err(invalid("cursor", why));
             }
         };
         let mut export = Box::pin(self.resume(&reader, &snapshots, &key.key, &cursor)).await?;
+        match previous.filter(|_| is_first) {
+            Some(previous) if snapshots.changes_only => {
+                snapshots.changes_only = self.begin_changes(&key.key, (previous, &export), out)?;
+            }
+            Some(_) => self.begin_whole(&key.key, out),
+            None => {}
+        }
         export.changes_only = snapshots.changes_only;
         let (rows, has_more) = reader.next_page(&mut snapshots).await?;
         if let Some((last, _)) = rows.last() {
@@ -248,7 +248,7 @@ impl RangeReader<'_> {
         Ok(has_more.then_some(cursor))
     }
 
-    /// Rereads the rows that govern those after the cursor: range tombstones or head rows.
+    /// Rereads the rows that govern those after the cursor: range tombstones, head rows or a header.
     async fn resume(
         &self,
         reader: &KeyReader<'_>,
@@ -264,11 +264,12 @@ impl RangeReader<'_> {
             let rows = vec![(first.clone(), row(first).await?)];
             return self.encode(key, &mut export, rows, &mut Vec::new()).map(|()| export);
         }
-        let (head, mut field) = (row(Bytes::new()).await?, None);
+        let (head, header) = (row(Bytes::new()).await?, row(subkey_at(&HEADER)).await?);
+        let mut field = None;
         if let Some(name) = self.subkey_at(cursor)?.field {
             field = Some((name.clone(), row(Subkey::head(Some(name)).to_bytes().into()).await?));
         }
-        let export = KeyExport::resume(key.clone(), now, &head, field, cursor.open);
+        let export = KeyExport::resume(key.clone(), now, (&head, &header), field, cursor.open);
         export.map_err(|cause| self.unreadable(key, cause))
     }
 
