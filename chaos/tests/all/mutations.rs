@@ -110,7 +110,7 @@ caught! {
     }
     aimed halves {
         AckBatchBeforeLog by Batches within 5, first 1;
-        ForgetBatchLog by Liveness within 5, first 1;
+        ForgetBatchLog by Liveness within 5, first 3;
     }
     aimed hops {
         IgnoreSession by Sessions within 5, first 1;

@@ -6,6 +6,9 @@ use anyhow::{Context, Result, ensure};
 use meridian_tests::sockets::{Resp, http};
 use meridian_tests::{Cluster, Node, eventually};
 
+pub(crate) const THREE_DCS: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/three-dc-few-vnodes.toml");
+
 fn node_in(cluster: &Cluster, datacenter: &str) -> Result<Node> {
     let mut nodes = cluster.nodes()?.into_iter();
     nodes.find(|node| node.datacenter == datacenter).context("a node in each datacenter")
@@ -20,7 +23,7 @@ fn connect(node: &Node) -> Result<Resp> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_is_never_shown_less_than_it_wrote_behind_whichever_door() -> Result<()> {
-    let cluster = Cluster::start("three-dc").await?;
+    let cluster = Cluster::start(THREE_DCS).await?;
     let (us, eu) = (node_in(&cluster, "us")?, node_in(&cluster, "eu")?);
     let (mut here, there) = (connect(&us)?, RefCell::new(connect(&eu)?));
     let there = |command: &[&str]| there.borrow_mut().tell(command);

@@ -85,7 +85,7 @@ async fn refused_keyspace(cluster: &Cluster) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn both_sides_of_a_cut_change_counters_sets_and_maps() -> Result<()> {
-    let cluster = Cluster::start("three-dc").await?;
+    let cluster = Cluster::start(crate::sessions::THREE_DCS).await?;
     cluster.meridian(&["keyspace", "create", "app"])?;
     cluster.meridian(&["table", "create", TABLE, "--policy", "typed"])?;
     cluster.meridian(&["merge", "register", "ledger", LEDGER])?;

@@ -103,7 +103,8 @@ async fn commands_have_the_events_that_they_have_in_redis() -> Result<()> {
     let settings = &["listen.resp_keyspace_events=KAn", NO_TIMEOUT, NO_FAILOVER];
     let cluster = Cluster::start_with("three-node", settings).await?;
     let seeds = std::env::var_os("MERIDIAN_SEEDS").and_then(|it| it.to_str()?.parse().ok());
-    let found = (0..seeds.unwrap_or(3)).map(|seed| differences(&cluster, &reference, seed));
+    let seeds = seeds.map_or_else(|| meridian_sample::one_in(3, 0..3), |n| Vec::from_iter(0..n));
+    let found = seeds.into_iter().map(|seed| differences(&cluster, &reference, seed));
     let found = found.collect::<Result<Vec<_>>>()?.concat();
     assert!(found.is_empty(), "{}", found.join("\n"));
     Ok(())

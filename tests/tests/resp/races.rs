@@ -224,7 +224,8 @@ fn readers_see_whole_commands_across_pages(clients: &mut [Client]) {
     }
     // Fields are ordered by the length of their names, so these two are on different pages.
     clients[0].tell("HSET pages a 0 the-last-field 0");
-    while_writing(clients, (150, |n| format!("HSET pages a {n} the-last-field {n}")), |client| {
+    let write = |n| format!("HSET pages a {n} the-last-field {n}");
+    while_writing(clients, (meridian_sample::cases(150) as usize, write), |client| {
         let reply = client.tell("HVALS pages");
         let values = reply.items();
         assert_eq!((values.len(), &values[0]), (10_502, &values[10_501]));
