@@ -38,9 +38,9 @@ fn explore(start: World<'_>, most_faults: Option<usize>) -> usize {
 
 const POLICIES: [ConflictPolicy; 2] = [ConflictPolicy::Siblings, ConflictPolicy::Lww];
 
-fn explore_histories(cluster: &Cluster, histories: &[u64], most_faults: Option<usize>) -> usize {
+fn explore_histories(cluster: &Cluster, histories: u64, most_faults: Option<usize>) -> usize {
     let mut states = 0;
-    for &seed in histories {
+    for seed in 0..histories {
         for policy in POLICIES {
             let history = History::random(cluster, policy, &mut SplitMix64::new(seed));
             for level in LEVELS {
@@ -100,18 +100,17 @@ fn replicas_that_make_good_a_loss_are_named() {
 
 #[test]
 fn every_order_on_one_node() {
-    assert!(explore_histories(&Cluster::new(&[1]), &[0, 1, 2], None) > 50);
+    assert!(explore_histories(&Cluster::new(&[1]), 3, None) > 50);
 }
 
 #[test]
 fn every_order_on_three_nodes() {
-    assert!(explore_histories(&Cluster::new(&[3]), &[0, 1, 2], None) > 5_000);
+    assert!(explore_histories(&Cluster::new(&[3]), 3, None) > 5_000);
 }
 
 #[test]
 fn every_order_with_one_fault_on_two_datacenters_of_two() {
-    let histories = meridian_sample::one_in(2, 0..4);
-    assert!(explore_histories(&Cluster::new(&[2, 2]), &histories, Some(1)) > 1_000);
+    assert!(explore_histories(&Cluster::new(&[2, 2]), 4, Some(1)) > 1_000);
 }
 
 #[test]
