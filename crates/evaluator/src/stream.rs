@@ -237,7 +237,9 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             .map(Header::decode)
             .transpose()?
             .unwrap_or_default();
-        let mut new = BTreeSet::new();
+        let live = opened.first().map(|row| Header::decode(&row.1)).transpose()?;
+        let mut new =
+            BTreeSet::from_iter(live.unwrap_or_default().raised_by(&header).map(|it| it.1));
         for row in rows.iter().filter(|row| Section::of(&row.0) == Some(Section::Entry)) {
             let Entry { id, origin, fields, .. } = Entry::decode(row)?;
             let live = self.get(&row.0)?.map(|value| Entry::decode(&(row.0.clone(), value)));

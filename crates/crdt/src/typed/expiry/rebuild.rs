@@ -109,17 +109,18 @@ impl<'a> Rebuild<'a> {
             // Replacing the anchor of a stream's group would discard the group's progress.
             let section = subkey.list_position().and_then(|it| Section::of(it));
             let replaced = if section == Some(Section::Group) { &[] } else { row.entries() };
-            let is_new = section == Some(Section::Entry)
-                && self.expiry.shown(&self.mask, subkey, row)?.live(Millis(0)).next().is_none();
+            let shown = self.expiry.shown(&self.mask, subkey, row)?;
+            let live = Vec::from_iter(shown.live(Millis(0)).filter_map(|it| it.value.clone()));
             for Stage { value, until } in stages {
                 let position = subkey.list_position().cloned().unwrap_or_default();
                 let value = stream::restored(&position, value)?;
                 let equal = replaced.iter().filter(|it| it.value.as_ref() == Some(&value));
                 let context = Context { seen: equal.map(|entry| entry.dot).collect() };
                 let own = (self.mint)();
-                if is_new {
-                    let entry = stream::Entry::decode(&(position, value.clone()))?;
-                    self.bring(&entry, own.0, *until, *key_deadline);
+                for added in stream::added_by(&(position, value.clone()), &live)? {
+                    // The mark's header would replace a header that its context named.
+                    let dot = (section == Some(Section::Entry)).then_some(own.0);
+                    self.bring(added, dot, *until, *key_deadline);
                 }
                 self.push(subkey, (own, value, context), *until, *key_deadline);
             }
@@ -190,15 +191,17 @@ impl<'a> Rebuild<'a> {
 
     fn bring(
         &mut self,
-        entry: &stream::Entry,
-        dot: Dot,
+        (origin, id): (u32, stream::StreamId),
+        dot: Option<Dot>,
         until: Option<Millis>,
         key_deadline: Option<Millis>,
     ) {
         let (header, dots) = (Header::default(), Context::default());
         let brought = self.brought.get_or_insert(Brought { header, dots, until, key_deadline });
-        brought.header.cover(entry.origin, entry.id);
-        brought.dots.insert(dot);
+        brought.header.cover(origin, id);
+        if let Some(dot) = dot {
+            brought.dots.insert(dot);
+        }
         if is_before(brought.until, until) {
             brought.until = until;
         }

@@ -20,7 +20,7 @@ pub use self::copy::copy_of;
 pub use self::id::StreamId;
 pub use self::records::{Appended, Consumer, Entry, Group, Header, Pending};
 pub use self::sweep::restored;
-pub(crate) use self::sweep::saved;
+pub(crate) use self::sweep::{added_by, saved};
 use super::Subkey;
 use super::list::COMPONENT_BYTES;
 

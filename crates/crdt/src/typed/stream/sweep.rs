@@ -9,7 +9,7 @@ use meridian_types::varint::DecodeError;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::origins::{Derived, has_entries};
-use super::{Group, Header, Section, StreamId};
+use super::{Entry, Group, Header, Section, StreamId, StreamRow};
 use crate::Dot;
 
 impl Header {
@@ -22,6 +22,13 @@ impl Header {
     pub fn mark_restored(&mut self, write: Dot, highest: StreamId) {
         let name = [write.actor.node.0.into(), write.actor.incarnation.0, write.counter];
         self.replace_marks(name.map(u64::to_be_bytes).as_flattened(), highest);
+    }
+
+    /// The origins and last IDs that a saved header raises. A mark must reach them even if their
+    /// entries were deleted, because groups may pass them.
+    pub fn raised_by(&self, saved: &Self) -> impl Iterator<Item = (u32, StreamId)> {
+        let known = |origin| self.appended.get(&origin).map_or(StreamId::MIN, |it| it.last);
+        saved.writers().filter(move |(origin, last)| *last > known(*origin))
     }
 
     fn replace_marks(&mut self, name: &[u8], highest: StreamId) {
@@ -134,4 +141,22 @@ pub fn restored(position: &[u8], value: &Bytes) -> Result<Bytes, DecodeError> {
     let mut group = Group::decode(value)?;
     group.start_here();
     Ok(group.to_row().1)
+}
+
+/// The origins and IDs that a restored row adds to a stream. `live` are the row's stored values.
+pub(crate) fn added_by(
+    row: &StreamRow,
+    live: &[Bytes],
+) -> Result<Vec<(u32, StreamId)>, DecodeError> {
+    Ok(match Section::of(&row.0) {
+        Some(Section::Entry) if live.is_empty() => {
+            let Entry { origin, id, .. } = Entry::decode(row)?;
+            vec![(origin, id)]
+        }
+        Some(Section::Header) => {
+            let live = live.iter().flat_map(Header::decode).fold(Header::default(), Header::join);
+            live.raised_by(&Header::decode(&row.1)?).collect()
+        }
+        _ => Vec::new(),
+    })
 }

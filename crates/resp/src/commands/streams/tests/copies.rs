@@ -163,9 +163,11 @@ fn a_sweep_that_has_not_begun_survives_a_backup() {
 
 #[test]
 fn a_group_delivers_what_is_appended_below_a_concurrent_restore() {
-    for restore in RESTORES {
+    let sources = ["XADD s 9 f v", "XADD s 9 f v;XADD s 10 f v;XDEL s 10"];
+    for (restore, source) in RESTORES.into_iter().flat_map(|it| sources.map(|source| (it, source)))
+    {
         let mut world = after(&format!("XADD s 1 f v;{CREATE};{READ}"));
-        restore(&mut world, saved(&after("XADD s 9 f v")));
+        restore(&mut world, saved(&after(source)));
         assert!(world.run(EU, READ).ends_with("9-0 f v"));
         world.each(US, "XADD s 5 f v;XADD s 12 f v");
         world.heal();

@@ -48,8 +48,8 @@ impl Previous {
         Ok(is_renewal.then(|| Record::renewal(key.clone(), deadline)))
     }
 
-    /// The record that ends a page. It lacks the head row's digests if older layers were read while other elements were
-    /// hidden, because a renewal would then revive or miss some.
+    /// The record that ends a page. It lacks the head row's digests if older layers were read while
+    /// other elements were hidden, because a renewal would then revive or miss some.
     pub(super) fn head_digest(
         &self,
         key: &Bytes,
@@ -76,4 +76,42 @@ impl Previous {
 
 fn dots_of(head: &Row) -> DotSet {
     head.entries().iter().map(|entry| entry.dot).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_crdt::typed::Mask;
+    use meridian_crdt::typed::stream::{Header, StreamId};
+    use meridian_crdt::{Actor, ConflictPolicy, Context, Delta, Dot, Entry};
+    use meridian_types::{Hlc, Incarnation, Millis, NodeId};
+
+    use super::*;
+
+    fn restored_by(counter: u64) -> Forecast {
+        let dot = Dot::new(Actor { node: NodeId(1), incarnation: Incarnation(1) }, counter);
+        let (mut header, mut row) = (Header::default(), Row::default());
+        header.mark_restored(dot, StreamId::new(5, 0));
+        let entry = Entry { dot, stamp: Hlc(1), expires: None, value: Some(header.to_row().1) };
+        row.apply(ConflictPolicy::Typed, Delta { entry, context: Context::default() });
+        let mut forecast = Forecast::without_head(Millis(1));
+        forecast.take_header(&Mask::default(), &row).unwrap();
+        forecast
+    }
+
+    #[test]
+    fn a_stream_is_saved_whole_once_after_each_restore() {
+        let (key, clock) = (Bytes::from("s"), Bytes::from(VnodeClock::default().to_bytes()));
+        let mut previous = Previous::new(clock.clone(), Bytes::new());
+        let header_unchanged = Forecast::without_head(Millis(1));
+        for (forecast, is_amended) in [
+            (restored_by(1), false),
+            (header_unchanged, true),
+            (restored_by(1), true),
+            (restored_by(2), false),
+        ] {
+            assert_eq!(previous.amendment(&key, &forecast).unwrap().is_some(), is_amended);
+            let digest = previous.head_digest(&key, &forecast, is_amended).unwrap();
+            previous = Previous::new(clock.clone(), digest.value);
+        }
+    }
 }
