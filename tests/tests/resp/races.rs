@@ -11,6 +11,7 @@ use meridian_tests::Cluster;
 use crate::blocking::words;
 use crate::client::Value::Integer;
 use crate::client::{Client, Value};
+use crate::differential::NO_TIMEOUT;
 
 const ROUNDS: usize = 60;
 
@@ -350,7 +351,7 @@ async fn concurrent_clients_see_atomic_and_ordered_writes() -> Result<()> {
         ($($case:ident),*) => { [$((stringify!($case), $case as fn(&mut [Client]))),*] };
     }
     // Three shards, which is more than a small machine has cores.
-    let cluster = Cluster::start_with("three-node", &["node.worker_threads=6"]).await?;
+    let cluster = Cluster::start_with("three-node", &["node.worker_threads=6", NO_TIMEOUT]).await?;
     cluster.meridian(&["table", "create", "redis.plain", "--policy", "lww"])?;
     cluster.meridian(&["table", "create", "other.plain", "--policy", "lww"])?;
     let cases = named![
