@@ -1,7 +1,7 @@
 //! Reads and writes the rows of a Redis stream. The commands on it know what they mean.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
@@ -75,7 +75,13 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             _ => return Err(Mistyped::OtherKind.into()),
         };
         let is_complete = !self.overlay.is_early(self.key, &HEADER)?;
-        let header = header.map(|it| self.with_survivors(it, is_complete)).transpose()?;
+        let hidden = self.overlay.hidden_headers(self.key)?;
+        let header = match header {
+            Some(value) if !hidden.is_empty() => {
+                Some(self.with_survivors(&value, &hidden, is_complete)?.to_row())
+            }
+            value => value.map(|value| (HEADER, value)),
+        };
         Ok(StreamRows {
             rows: Vec::from_iter(header),
             length: 0,
@@ -85,20 +91,22 @@ impl<S: Snapshot> Stream<'_, '_, S> {
     }
 
     /// Extends a header to the entries that a delete or expiry has missed, though it saw their header.
-    fn with_survivors(&mut self, value: Bytes, is_complete: bool) -> Result<StreamRow, Stop> {
-        let hidden = self.overlay.hidden_headers(self.key)?;
-        let Some(highest) = hidden.iter().map(Header::highest).max() else {
-            return Ok((HEADER, value));
-        };
+    fn with_survivors(
+        &mut self,
+        value: &Bytes,
+        hidden: &[Header],
+        is_complete: bool,
+    ) -> Result<Header, Stop> {
+        let highest = hidden.iter().map(Header::highest).max().unwrap_or_default();
         let are_here = !self.scan(&Entry::range(&(StreamId::MIN..=highest)), 1)?.rows.is_empty();
-        let (mut header, own) = (Header::decode(&value)?, self.writer()?.origin);
+        let (mut header, own) = (Header::decode(value)?, self.writer()?.origin);
         let is_restored = header.is_restored() || hidden.iter().any(Header::is_restored);
         for (&origin, appended) in hidden.iter().flat_map(|it| &it.appended) {
             if are_here || !is_complete && (origin != own || is_restored) {
                 header.cover(origin, appended.last);
             }
         }
-        Ok(header.to_row())
+        Ok(header)
     }
 
     fn writer(&self) -> Result<StreamWriter, Stop> {
@@ -176,9 +184,16 @@ impl<S: Snapshot> Stream<'_, '_, S> {
         self.overlay.prepare_head(self.key, exists)?;
         let deadline = if exists { self.overlay.deadline(self.key, Kind::LIST)? } else { None };
         let mut rows = Cow::Borrowed(rows);
-        if !exists && let Some((_, header)) = rows.first().filter(|row| row.0 == HEADER) {
+        if !exists
+            && let Some((_, header)) = rows.first().filter(|row| row.0 == HEADER)
+            && let hidden = self.overlay.hidden_headers(self.key)?
+            && !hidden.is_empty()
+        {
             let is_complete = !self.overlay.is_early(self.key, &HEADER)?;
-            rows.to_mut()[0] = self.with_survivors(header.clone(), is_complete)?;
+            let mut header = self.with_survivors(header, &hidden, is_complete)?;
+            header
+                .mark_restarted(self.overlay.snapshot.first_dot().map_err(Stop::Aborted)?, &hidden);
+            rows.to_mut()[0] = header.to_row();
         }
         self.overlay.write_stream_rows(self.key, &rows, deadline)
     }
@@ -222,43 +237,36 @@ impl<S: Snapshot> Stream<'_, '_, S> {
         Ok(count)
     }
 
-    /// Adds exported rows. The transactions of one restore run in any order, and may be repeated.
+    /// Adds exported rows. The transactions of one restore may be repeated.
     pub(crate) fn restore(&mut self, rows: &[StreamRow], expiry: Expiry) -> Result<(), Stop> {
         if !rows.iter().all(stream::is_valid) {
             return Err(Stop::invalid("elements", "a row of a stream is malformed"));
         }
         // Restored rows must not make those of an existing stream expire earlier.
-        let opened = self.open()?.rows;
-        let only = if opened.is_empty() { Only::Always } else { Only::Higher };
+        let live = self.open()?.rows.pop().map(|row| row.1);
+        let only = if live.is_none() { Only::Always } else { Only::Higher };
         let stored = self.get(&HEADER)?;
-        let headers = opened.iter().chain(rows).filter(|row| row.0 == HEADER).map(|row| &row.1);
-        let mut header = stream::join(&HEADER, headers)
-            .as_ref()
-            .map(Header::decode)
-            .transpose()?
-            .unwrap_or_default();
-        let live = opened.first().map(|row| Header::decode(&row.1)).transpose()?;
-        let mut new =
-            BTreeSet::from_iter(live.unwrap_or_default().raised_by(&header).map(|it| it.1));
+        let mut header = live.as_ref().map(Header::decode).transpose()?.unwrap_or_default();
+        let mut added = Vec::new();
+        for row in rows.iter().filter(|row| row.0 == HEADER) {
+            added.extend(stream::added_by(row, live.as_ref())?);
+            header = header.join(Header::decode(&row.1)?);
+        }
         for row in rows.iter().filter(|row| Section::of(&row.0) == Some(Section::Entry)) {
-            let Entry { id, origin, fields, .. } = Entry::decode(row)?;
-            let live = self.get(&row.0)?.map(|value| Entry::decode(&(row.0.clone(), value)));
-            if live.transpose()?.is_none_or(|live| live.fields != fields) {
-                new.insert(id);
-            }
+            added.extend(stream::added_by(row, self.get(&row.0)?.as_ref())?);
             // An export reads the header first, so the stream may have grown before its last page.
+            let Entry { id, origin, .. } = Entry::decode(row)?;
             if header.appended.get(&origin).is_none_or(|known| known.last < id) {
                 header.append(origin, id, Vec::new());
             }
         }
-        let mut groups = self.mark_restored(&mut header, &new)?;
-        groups.retain(|group| rows.iter().all(|row| row.0 != group.0));
-        let mut written = [vec![header.to_row()], groups].concat();
-        for (position, value) in rows.iter().filter(|row| row.0 != HEADER) {
-            let value = stream::restored(position, value)?;
-            let joined = stream::join(position, self.get(position)?.iter().chain([&value]));
-            written.push((position.clone(), joined.unwrap_or(value)));
+        let mut changed =
+            self.mark_restored(&mut header, &added.iter().map(|it| it.1).collect())?;
+        for row in rows.iter().filter(|row| row.0 != HEADER) {
+            let live = changed.remove(&row.0).or(self.get(&row.0)?);
+            changed.insert(row.0.clone(), stream::restored(row, live.as_ref(), &header)?);
         }
+        let written = Vec::from_iter([header.to_row()].into_iter().chain(changed));
         if written.len() > 1 || stored.as_ref() != Some(&written[0].1) {
             self.write(&written)?;
         }
@@ -276,18 +284,19 @@ impl<S: Snapshot> Stream<'_, '_, S> {
         &mut self,
         header: &mut Header,
         new: &BTreeSet<StreamId>,
-    ) -> Result<Vec<StreamRow>, Stop> {
+    ) -> Result<BTreeMap<Bytes, Bytes>, Stop> {
         // Each transaction of timeline records adds a mark of its own, and those must not pile up.
         if new.is_empty() && header.marks().count() <= 1 {
-            return Ok(Vec::new());
+            return Ok(BTreeMap::new());
         }
         let (before, write) =
             (header.clone(), self.overlay.snapshot.first_dot().map_err(Stop::Aborted)?);
-        header.mark_restored(write, new.last().copied().unwrap_or_default());
+        header.mark_restored(write, new.last().copied());
         let from = new.first().map_or(StreamId::MAX, |id| id.previous().unwrap_or_default());
         let begin = |(_, value): &StreamRow| {
             let mut group = Group::decode(value)?;
-            group.sweep_to(header, group.sweep(&before).map_or(from, |(swept, _)| swept.min(from)));
+            let swept = group.sweep(&before).map_or(StreamId::MAX, |(swept, _)| swept);
+            group.sweep_to(header, from.min(swept.max(group.lowest_start(&before))));
             Ok(group.to_row())
         };
         self.scan(&Group::range(), RESTORED_GROUPS)?.rows.iter().map(begin).collect()

@@ -52,8 +52,7 @@ impl Element {
             Kind::LIST if !member.is_empty() => {
                 let last = live.max_by_key(|entry| (entry.stamp, entry.dot));
                 let values = row.live(Millis(0)).filter_map(|entry| entry.value.as_ref());
-                let joined =
-                    (row.entries().len() > 1).then(|| stream::join_siblings(member, values));
+                let joined = (row.entries().len() > 1).then(|| stream::join(member, values));
                 joined.flatten().or_else(|| last?.value.clone()).map(Self::Value)
             }
             Kind::MvRegister => {

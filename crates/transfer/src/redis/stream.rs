@@ -99,6 +99,8 @@ impl StreamCopy {
             Step::Header => {
                 let (mut info, header) = (Info(parse(item)?), &mut self.header);
                 header.last = header.last.max(info.id("last-generated-id")?);
+                // Groups may have passed deleted entries at the end.
+                header.cover(ORIGIN, header.last);
                 header.max_deleted = info.id("max-deleted-entry-id")?;
                 if let Some(added) = info.get("entries-added")? {
                     header.appended.entry(ORIGIN).or_default().count = added;
@@ -110,10 +112,15 @@ impl StreamCopy {
                 let name = Bytes::from(info.get::<Vec<u8>>("name")?);
                 self.steps.push(Step::Pending(name.clone(), StreamId::MIN));
                 self.steps.push(Step::Consumers(name.clone()));
-                let (floor, entries_read) =
+                let (last_delivered, entries_read) =
                     (info.id("last-delivered-id")?, info.get("entries-read")?);
-                let mut group =
-                    Group { name, floor, last_delivered: floor, entries_read, ..Group::default() };
+                let mut group = Group { name, last_delivered, entries_read, ..Group::default() };
+                // A floor would also hide the entries that are appended here during the import.
+                if last_delivered > self.header.last {
+                    group.floor = last_delivered;
+                } else {
+                    group.cursors.insert(ORIGIN, last_delivered);
+                }
                 group.begin_epoch();
                 group.to_row()
             }

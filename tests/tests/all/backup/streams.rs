@@ -78,3 +78,39 @@ async fn a_stream_comes_back_with_its_groups() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_imported_group_skips_only_what_it_had_read() -> Result<()> {
+    let cluster = Cluster::start_with(TOPOLOGY, &["replication.request_timeout_ms=30000"]).await?;
+    let cli = |line: &str| cluster.meridian(&Vec::from_iter(line.split(' ')));
+    let (nodes, folder, table) = (cluster.nodes()?, tempfile::tempdir()?, "redis.db0");
+    let [us, eu] = ["us", "eu"].map(|dc| nodes.iter().find(|it| it.datacenter == dc).unwrap());
+    let [older, newer] = ["older", "newer"].map(|it| Location::directory(&folder.path().join(it)));
+    let everywhere = |commands: &str| run(us, table, &format!("CONSISTENCY ALL, {commands}"));
+    everywhere("XADD later 5 f v")?;
+    cli(&format!("export {table} {}", older.name))?;
+    // More entries than one transaction of a restore writes.
+    let adds: String = (1..600).map(|n| format!("XADD long {n} f v,")).collect();
+    run(us, table, &format!("MULTI, {adds} EXEC, DEL later"))?;
+    for key in ["long", "live", "concurrent", "later"] {
+        let read = format!("XREADGROUP GROUP g ann NOACK STREAMS {key} >");
+        everywhere(&format!("XADD {key} 700 f v, XGROUP CREATE {key} g 0, {read}"))?;
+    }
+    everywhere("XADD long 800 f v")?;
+    cli(&format!("export {table} {}", newer.name))?;
+    everywhere(
+        "DEL long live concurrent later, XGROUP CREATE live g 0 MKSTREAM, XADD live 50 f v",
+    )?;
+
+    cli("dev cut us eu --wait")?;
+    run(us, table, "XADD concurrent 50 f v")?;
+    for file in [newer, older] {
+        file.run(&format!("import --table {table} --address {}", eu.grpc))?;
+    }
+    cli("dev heal --wait")?;
+    let next =
+        everywhere("XREADGROUP GROUP g ann COUNT 1 STREAMS long live concurrent later > > > >")?;
+    let owed = everywhere("XREAD COUNT 1 STREAMS long live concurrent later 700 0 0 0")?;
+    assert_eq!(next, owed);
+    Ok(())
+}

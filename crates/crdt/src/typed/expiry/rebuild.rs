@@ -15,7 +15,9 @@ use crate::typed::bounded::{self, Counter};
 use crate::typed::decimal::Decimal;
 use crate::typed::number::CellWrite;
 use crate::typed::stream::{self, HEADER, Header, Section};
-use crate::typed::{Cell, Format, Head, Kind, Mask, Part, Refused, Registers, Seen, Subkey};
+use crate::typed::{
+    Cell, Element, Format, Head, Kind, Mask, Part, Refused, Registers, Seen, Subkey,
+};
 use crate::{ConflictPolicy, Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 
 /// What one stage of a number contributes.
@@ -46,6 +48,8 @@ pub struct Rebuild<'a> {
     rules: BTreeMap<Option<Millis>, DotSet>,
     horizon: Option<Millis>,
     fields: BTreeSet<Bytes>,
+    /// The live header, if the key is a stream.
+    header: Header,
     brought: Option<Brought>,
     deltas: Vec<(Subkey, Delta)>,
 }
@@ -83,8 +87,27 @@ impl<'a> Rebuild<'a> {
             rules,
             horizon: None,
             fields,
+            header: Header::default(),
             brought: None,
             deltas,
+        })
+    }
+
+    /// Takes the stored row of a stream's header, which must precede the stream's elements.
+    ///
+    /// # Errors
+    /// A stored value cannot be decoded.
+    #[doc(hidden)]
+    pub fn take_header(&mut self, row: &Row) -> Result<(), Refused> {
+        let live = self.live_value(&Subkey::of_list(HEADER), row)?;
+        self.header = live.as_ref().map(Header::decode).transpose()?.unwrap_or_default();
+        Ok(())
+    }
+
+    fn live_value(&self, subkey: &Subkey, row: &Row) -> Result<Option<Bytes>, Refused> {
+        Ok(match Element::of(subkey, &self.expiry.shown(&self.mask, subkey, row)?)? {
+            Some(Element::Value(value)) => Some(value),
+            _ => None,
         })
     }
 
@@ -107,17 +130,16 @@ impl<'a> Rebuild<'a> {
         self.add_field_head(subkey, field_head, &field_mask);
         if !subkey.is_cell() {
             // Replacing the anchor of a stream's group would discard the group's progress.
-            let section = subkey.list_position().and_then(|it| Section::of(it));
+            let section = Section::of_row(subkey);
             let replaced = if section == Some(Section::Group) { &[] } else { row.entries() };
-            let shown = self.expiry.shown(&self.mask, subkey, row)?;
-            let live = Vec::from_iter(shown.live(Millis(0)).filter_map(|it| it.value.clone()));
+            let live = if section.is_some() { self.live_value(subkey, row)? } else { None };
             for Stage { value, until } in stages {
-                let position = subkey.list_position().cloned().unwrap_or_default();
-                let value = stream::restored(&position, value)?;
+                let saved = (subkey.list_position().cloned().unwrap_or_default(), value.clone());
+                let value = stream::restored(&saved, live.as_ref(), &self.header)?;
                 let equal = replaced.iter().filter(|it| it.value.as_ref() == Some(&value));
                 let context = Context { seen: equal.map(|entry| entry.dot).collect() };
                 let own = (self.mint)();
-                for added in stream::added_by(&(position, value.clone()), &live)? {
+                for added in stream::added_by(&saved, live.as_ref())? {
                     // The mark's header would replace a header that its context named.
                     let dot = (section == Some(Section::Entry)).then_some(own.0);
                     self.bring(added, dot, *until, *key_deadline);
@@ -196,7 +218,7 @@ impl<'a> Rebuild<'a> {
         until: Option<Millis>,
         key_deadline: Option<Millis>,
     ) {
-        let (header, dots) = (Header::default(), Context::default());
+        let (header, dots) = (self.header.only_generation(), Context::default());
         let brought = self.brought.get_or_insert(Brought { header, dots, until, key_deadline });
         brought.header.cover(origin, id);
         if let Some(dot) = dot {
@@ -250,7 +272,7 @@ impl<'a> Rebuild<'a> {
     pub fn finish(mut self) -> Vec<(Subkey, Delta)> {
         if let Some(Brought { mut header, dots, until, key_deadline }) = self.brought.take() {
             let own = (self.mint)();
-            header.mark_restored(own.0, header.highest());
+            header.mark_restored(own.0, Some(header.highest()));
             self.push(
                 &Subkey::of_list(HEADER),
                 (own, header.to_row().1, dots),

@@ -19,8 +19,8 @@ pub use self::anchors::{Anchor, Anchored};
 pub use self::copy::copy_of;
 pub use self::id::StreamId;
 pub use self::records::{Appended, Consumer, Entry, Group, Header, Pending};
-pub use self::sweep::restored;
-pub(crate) use self::sweep::{added_by, saved};
+pub(crate) use self::sweep::saved;
+pub use self::sweep::{added_by, restored};
 use super::Subkey;
 use super::list::COMPONENT_BYTES;
 
@@ -61,6 +61,12 @@ impl Section {
         let all = [Self::Header, Self::Entry, Self::Group, Self::Consumer, Self::Pending];
         let section = *all.get(usize::from(*position.strip_prefix(&PREFIX)?.first()?))?;
         (position.len() == section.position_bytes()).then_some(section)
+    }
+
+    /// The section of a row; `None` unless it belongs to a stream.
+    #[must_use]
+    pub fn of_row(subkey: &Subkey) -> Option<Self> {
+        Self::of(subkey.list_position()?)
     }
 
     const fn position_bytes(self) -> usize {
@@ -104,21 +110,12 @@ fn hash(name: &[u8]) -> [u8; 16] {
 /// write wins.
 pub fn join<'v>(position: &[u8], values: impl Iterator<Item = &'v Bytes>) -> Option<Bytes> {
     match Section::of(position)? {
-        Section::Header => Some(values.flat_map(Header::decode).reduce(Header::join)?.to_row().1),
+        Section::Header => {
+            Some(Header::of_siblings(&Vec::from_iter(values.flat_map(Header::decode)))?.to_row().1)
+        }
         Section::Group => Some(values.flat_map(Group::decode).reduce(Group::join)?.to_row().1),
         _ => None,
     }
-}
-
-/// As [`join`], for the siblings of a stored row.
-pub(crate) fn join_siblings<'v>(
-    position: &[u8],
-    values: impl Iterator<Item = &'v Bytes>,
-) -> Option<Bytes> {
-    if Section::of(position) != Some(Section::Header) {
-        return join(position, values);
-    }
-    Some(Header::of_siblings(&Vec::from_iter(values.flat_map(Header::decode)))?.to_row().1)
 }
 
 /// Whether a row from outside is one that a stream can have.

@@ -8,6 +8,10 @@ use xxhash_rust::xxh3::xxh3_64;
 #[derive(Clone, Copy)]
 #[repr(u32)]
 pub(super) enum Derived {
+    /// In a header: the highest ID before the stream was deleted, if its writers may reuse lower ones.
+    Restart = 1 << 26,
+    /// In a header, without a hash: it rises whenever entries may appear behind a restored group.
+    Generation = 1 << 27,
     /// In a group: the cursor of another origin when the group was set or restored.
     Start = 1 << 28,
     /// A restore mark. It has no entries of its own.
@@ -29,7 +33,7 @@ impl Derived {
 
 /// Whether entries can have this origin.
 pub(super) const fn has_entries(origin: u32) -> bool {
-    !Derived::Start.includes(origin) && !Derived::Mark.includes(origin)
+    origin < Derived::Restart as u32 || origin >= Derived::Copy as u32
 }
 
 /// Whether it is a datacenter or a node.

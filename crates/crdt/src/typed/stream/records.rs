@@ -102,7 +102,7 @@ impl Header {
     /// No entry has a higher ID.
     #[must_use]
     pub fn highest(&self) -> StreamId {
-        self.appended.values().fold(self.last, |highest, it| highest.max(it.last))
+        self.origins().fold(self.last, |highest, (_, last)| highest.max(last))
     }
 
     /// The ID that an origin's next entry must exceed.
@@ -128,7 +128,9 @@ impl Header {
         Entry { id, origin, previous: previous.unwrap_or(copied), fields }
     }
 
-    pub(super) fn join(mut self, other: Self) -> Self {
+    /// The header that covers both.
+    #[must_use]
+    pub fn join(mut self, other: Self) -> Self {
         for (origin, Appended { last, count }) in other.appended {
             let own = self.appended.entry(origin).or_default();
             *own = Appended { last: own.last.max(last), count: own.count.max(count) };

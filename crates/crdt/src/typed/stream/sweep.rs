@@ -1,8 +1,11 @@
 //! How groups find the entries that a restore or import has written behind their cursors.
 //!
-//! Such entries keep their origins, so that a repeated restore adds nothing, and they come in any
-//! order. The restore therefore puts a *mark* with its highest ID in the header. A group has a cursor
-//! for each mark, and *sweeps* up to that ID: it delivers the entries that it has passed since its start.
+//! Such entries keep their origins, so that a repeated restore adds nothing. The restore therefore puts
+//! a *mark* with its highest ID in the header. A group has a cursor for each mark, and *sweeps* up to
+//! that ID: it delivers the entries that it has passed since its start.
+//!
+//! A restore writes a stream's groups after its entries. Their saved positions say nothing about
+//! entries that come later, so they count as starts only while the header's *generation* lasts.
 
 use bytes::Bytes;
 use meridian_types::varint::DecodeError;
@@ -18,60 +21,103 @@ impl Header {
         self.lasts().filter(|(origin, _)| Derived::Mark.includes(*origin))
     }
 
-    /// Replaces all marks with one that reaches at least to an ID. `write` makes it unique.
-    pub fn mark_restored(&mut self, write: Dot, highest: StreamId) {
-        let name = [write.actor.node.0.into(), write.actor.incarnation.0, write.counter];
-        self.replace_marks(name.map(u64::to_be_bytes).as_flattened(), highest);
+    /// Replaces all marks with one that also reaches the highest new entry. `write` makes it unique.
+    pub fn mark_restored(&mut self, write: Dot, highest: Option<StreamId>) {
+        self.replace_marks(name_of(write).as_flattened(), highest);
     }
 
-    /// The origins and last IDs that a saved header raises. A mark must reach them even if their
-    /// entries were deleted, because groups may pass them.
-    pub fn raised_by(&self, saved: &Self) -> impl Iterator<Item = (u32, StreamId)> {
-        let known = |origin| self.appended.get(&origin).map_or(StreamId::MIN, |it| it.last);
-        saved.writers().filter(move |(origin, last)| *last > known(*origin))
+    /// Notes that this header follows deleted ones. A group of another datacenter may outlive
+    /// those, with cursors above the IDs that writers use next.
+    pub fn mark_restarted(&mut self, write: Dot, deleted: &[Self]) {
+        // That includes the IDs before their own restarts.
+        let deleted = deleted.iter().flat_map(Self::lasts).map(|it| it.1).max().unwrap_or_default();
+        self.appended.retain(|origin, _| !Derived::Restart.includes(*origin));
+        if self.last <= deleted {
+            self.cover(Derived::Restart.of(name_of(write).as_flattened()), deleted);
+        }
     }
 
-    fn replace_marks(&mut self, name: &[u8], highest: StreamId) {
-        let highest = self.marks().fold(highest, |highest, (_, last)| highest.max(last));
-        self.appended.retain(|origin, _| has_entries(*origin));
+    fn last_of(&self, origin: u32) -> StreamId {
+        self.appended.get(&origin).map_or(StreamId::MIN, |it| it.last)
+    }
+
+    fn generation(&self) -> StreamId {
+        self.last_of(Derived::Generation as u32)
+    }
+
+    /// An empty header of the same generation, to be stored beside this one.
+    pub(crate) fn only_generation(&self) -> Self {
+        let mut header = Self::default();
+        header.cover(Derived::Generation as u32, self.generation());
+        header
+    }
+
+    fn replace_marks(&mut self, name: &[u8], new: Option<StreamId>) {
+        let highest = self.marks().map(|(_, last)| last).chain(new).max().unwrap_or_default();
+        self.appended.retain(|origin, _| !Derived::Mark.includes(*origin));
         self.cover(Derived::Mark.of(name), highest);
+        if let Some(next) = new.and(self.generation().next()) {
+            self.cover(Derived::Generation as u32, next);
+        }
     }
 
-    /// Joins concurrent headers. If a writer has appended without knowing of a restore, its entries
-    /// may lie below restored ones that a group has passed. The result then has a new mark.
+    /// Joins concurrent headers. The result has a new mark if the groups of one may have passed the
+    /// entries of another.
     pub(super) fn of_siblings(all: &[Self]) -> Option<Self> {
         let mut joined = all.iter().cloned().reduce(Self::join)?;
-        if all.iter().any(|restored| all.iter().any(|other| restored.may_overtake(other))) {
+        let passed = all.iter().flat_map(|one| all.iter().filter_map(|it| one.overtakes(it))).max();
+        if passed.is_some() {
             let name = all.iter().fold(0, |name, it| xxh3_64(&it.to_row().1).wrapping_add(name));
-            joined.replace_marks(&name.to_be_bytes(), StreamId::MIN);
+            joined.replace_marks(&name.to_be_bytes(), passed);
+            // A header that still has a restart is then known to lack this join.
+            joined.appended.retain(|origin, _| !Derived::Restart.includes(*origin));
         }
         Some(joined)
     }
 
-    /// Whether a restore that `other` lacks may have written the last entry of one of its writers.
-    fn may_overtake(&self, other: &Self) -> bool {
-        let unknown = self.marks().filter(|(mark, _)| !other.appended.contains_key(mark));
-        let Some(highest) = unknown.map(|(_, last)| last).max() else { return false };
-        let mut restored = self.writers().filter(|it| StreamId::MIN < it.1 && it.1 <= highest);
-        restored.any(|(origin, _)| {
-            let theirs = other.appended.get(&origin).filter(|it| it.last > StreamId::MIN);
-            theirs.is_some_and(|theirs| *theirs != self.appended[&origin])
-        })
+    /// The highest last ID here below which its writer may have appended to `other`: it comes from a
+    /// restore that `other` lacks, or from before a restart of `other`.
+    fn overtakes(&self, other: &Self) -> Option<StreamId> {
+        let restored = self.highest_unknown_to(other, Derived::Mark);
+        let deleted = other.highest_unknown_to(self, Derived::Restart);
+        let is_ahead = |&(origin, last): &(u32, StreamId)| {
+            let differs = self.appended.get(&origin) != other.appended.get(&origin);
+            last.min(other.last_of(origin)) > StreamId::MIN
+                && (last <= deleted || last <= restored && differs)
+        };
+        self.writers().filter(is_ahead).map(|(_, last)| last).max()
+    }
+
+    fn highest_unknown_to(&self, other: &Self, kind: Derived) -> StreamId {
+        let is_unknown = |origin| kind.includes(origin) && !other.appended.contains_key(&origin);
+        self.lasts().filter(|it| is_unknown(it.0)).map(|it| it.1).max().unwrap_or_default()
     }
 }
 
 impl Group {
     /// Exempts the entries that it has passed so far from all sweeps.
     pub fn start_here(&mut self) {
+        self.add_starts(None);
+    }
+
+    fn add_starts(&mut self, generation: Option<StreamId>) {
         let passed = self.cursors.iter().filter(|(origin, _)| has_entries(**origin));
-        let starts = Vec::from_iter(passed.map(|(origin, cursor)| (start_of(*origin), *cursor)));
+        let starts = Vec::from_iter(passed.map(|(&it, &at)| (start_of(it, generation), at)));
         self.cursors.extend(starts);
     }
 
     /// No sweep delivers an origin's entries up to this ID.
     #[must_use]
-    pub fn start(&self, origin: u32) -> StreamId {
-        self.cursor(start_of(origin))
+    pub fn start(&self, header: &Header, origin: u32) -> StreamId {
+        let restored = self.cursor(start_of(origin, Some(header.generation())));
+        restored.max(self.cursor(start_of(origin, None)))
+    }
+
+    /// No sweep delivers any entry up to this ID.
+    #[must_use]
+    pub fn lowest_start(&self, header: &Header) -> StreamId {
+        let starts = header.origins().map(|(origin, last)| (self.start(header, origin), last));
+        starts.filter(|(start, last)| start < last).map(|it| it.0).min().unwrap_or(StreamId::MAX)
     }
 
     /// The IDs after which and up to which it must still sweep.
@@ -100,7 +146,7 @@ impl Group {
     #[must_use]
     pub fn reached(&self, header: &Header, origin: u32) -> StreamId {
         let (swept, last) = self.sweep(header).unwrap_or_default();
-        let (from, cursor) = (swept.max(self.start(origin)), self.cursor(origin));
+        let (from, cursor) = (swept.max(self.start(header, origin)), self.cursor(origin));
         if from < last { from.min(cursor) } else { cursor }
     }
 
@@ -111,13 +157,24 @@ impl Group {
         let owed = self.sweep(header).map_or(StreamId::MAX, |(swept, _)| swept);
         let swept = marks.fold(owed, |swept, (_, cursor)| swept.min(*cursor));
         let cursors = self.cursors.iter().filter(|(origin, _)| has_entries(**origin));
-        let cursors = cursors.map(|(&it, &cursor)| (it, cursor.min(swept.max(self.start(it)))));
+        let cursors =
+            cursors.map(|(&it, &cursor)| (it, cursor.min(swept.max(self.start(header, it)))));
         Self { cursors: cursors.collect(), ..self }
     }
 }
 
-fn start_of(origin: u32) -> u32 {
-    Derived::Start.of(&origin.to_be_bytes())
+fn name_of(write: Dot) -> [[u8; 8]; 3] {
+    [write.actor.node.0.into(), write.actor.incarnation.0, write.counter].map(u64::to_be_bytes)
+}
+
+/// The start of a group that a client has set, or that was restored in a generation.
+fn start_of(origin: u32, generation: Option<StreamId>) -> u32 {
+    match generation {
+        Some(generation) => {
+            Derived::Start.of(&(generation.0 << 32 | u128::from(origin)).to_be_bytes())
+        }
+        None => Derived::Start.of(&origin.to_be_bytes()),
+    }
 }
 
 /// The value that a backup or export holds for a list's row. It has no marks and no starts.
@@ -133,29 +190,43 @@ pub(crate) fn saved(position: &[u8], value: Bytes, header: &Header) -> Result<By
     })
 }
 
-/// The value that a restore writes for a saved row of a list. A group starts at its saved position.
-pub fn restored(position: &[u8], value: &Bytes) -> Result<Bytes, DecodeError> {
+/// The value that a restore writes for a saved row, given the row's live value.
+///
+/// A live group never moves forward, because it may owe entries that the saved one never saw.
+pub fn restored(
+    (position, value): &StreamRow,
+    live: Option<&Bytes>,
+    header: &Header,
+) -> Result<Bytes, DecodeError> {
     if Section::of(position) != Some(Section::Group) {
         return Ok(value.clone());
     }
-    let mut group = Group::decode(value)?;
-    group.start_here();
+    let saved = Group::decode(value)?;
+    let mut group = match live.map(Group::decode).transpose()? {
+        Some(live) if live.epoch == saved.epoch => return Ok(live.to_row().1),
+        Some(live) => Group { epoch: saved.epoch, ..live.saved(header).join(saved) },
+        None => saved,
+    };
+    group.add_starts(Some(header.generation()));
     Ok(group.to_row().1)
 }
 
-/// The origins and IDs that a restored row adds to a stream. `live` are the row's stored values.
-pub(crate) fn added_by(
+/// The origins and IDs that a saved row adds to a stream, given the row's live value.
+///
+/// A header adds the last IDs that it raises. Groups may pass them even if their entries were deleted.
+pub fn added_by(
     row: &StreamRow,
-    live: &[Bytes],
+    live: Option<&Bytes>,
 ) -> Result<Vec<(u32, StreamId)>, DecodeError> {
     Ok(match Section::of(&row.0) {
-        Some(Section::Entry) if live.is_empty() => {
-            let Entry { origin, id, .. } = Entry::decode(row)?;
-            vec![(origin, id)]
+        Some(Section::Entry) => {
+            let Entry { origin, id, fields, .. } = Entry::decode(row)?;
+            let live = live.map(|it| Entry::decode(&(row.0.clone(), it.clone()))).transpose()?;
+            Vec::from_iter(live.is_none_or(|it| it.fields != fields).then_some((origin, id)))
         }
         Some(Section::Header) => {
-            let live = live.iter().flat_map(Header::decode).fold(Header::default(), Header::join);
-            live.raised_by(&Header::decode(&row.1)?).collect()
+            let live = live.map(Header::decode).transpose()?.unwrap_or_default();
+            Header::decode(&row.1)?.writers().filter(|it| it.1 > live.last_of(it.0)).collect()
         }
         _ => Vec::new(),
     })

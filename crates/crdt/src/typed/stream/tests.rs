@@ -30,8 +30,10 @@ fn the_origins_of_copies_marks_and_starts_are_stable() {
     let [header, _, group, ..] = rows();
     let mut marked = Header::decode(&header.1).unwrap();
     let actor = Actor { node: NodeId(1), incarnation: Incarnation(2) };
-    marked.mark_restored(Dot::new(actor, 3), StreamId::new(5, 6));
-    let mut swept = Group::decode(&restored(&group.0, &group.1).unwrap()).unwrap();
+    marked.mark_restarted(Dot::new(actor, 2), &[marked.clone()]);
+    marked.mark_restored(Dot::new(actor, 3), Some(StreamId::new(5, 6)));
+    let mut swept = Group::decode(&restored(&group, None, &marked).unwrap()).unwrap();
+    swept.start_here();
     swept.sweep_to(&marked, StreamId::new(5, 6));
     let mut all = vec![marked.to_row(), swept.to_row()];
     for ((position, value), plain) in all.iter().zip([header, group]) {

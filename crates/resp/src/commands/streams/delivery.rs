@@ -94,9 +94,7 @@ impl<'g> Delivery<'g> {
     /// not behind a cursor, because another datacenter may have passed them.
     fn begin_sweep(&mut self) {
         if self.header.is_restored() {
-            let starts = self.header.origins().map(|(it, last)| (self.group.start(it), last));
-            let first = starts.filter(|(start, last)| start < last).map(|it| it.0).min();
-            self.sweep_to(first.unwrap_or(StreamId::MAX));
+            self.sweep_to(self.group.lowest_start(self.header));
         }
     }
 
@@ -137,7 +135,8 @@ impl<'g> Delivery<'g> {
         let cursor = self.group.cursor(entry.origin);
         self.swept_id = self.sweep.filter(|(swept, _)| *swept < entry.id).map(|_| entry.id);
         if entry.id <= cursor {
-            return self.swept_id.is_some() && entry.id > self.group.start(entry.origin);
+            return self.swept_id.is_some()
+                && entry.id > self.group.start(self.header, entry.origin);
         }
         let Some(&(last, has_arrived)) = self.open.get(&entry.origin) else { return false };
         // Otherwise its predecessor was either removed or is still on its way.

@@ -246,8 +246,8 @@ async fn set_id(
     if id < stream.header.max_deleted {
         return Err(smaller("ID", "current max_deleted_entry_id"));
     }
-    let mut others = stream.header.appended.iter().filter(|it| *it.0 != stream.writer.origin);
-    let may_come = !stream.is_complete && others.any(|(_, it)| it.last > id);
+    let is_higher = |(origin, last)| origin != stream.writer.origin && last > id;
+    let may_come = !stream.is_complete && stream.header.origins().any(is_higher);
     if may_come || !stream.entries(super::above(id), 1).await?.is_empty() {
         return Err(smaller("ID", "the target stream top item"));
     }

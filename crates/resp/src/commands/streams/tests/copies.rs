@@ -1,7 +1,7 @@
 //! Entries that a copy, restore or import writes where a group has already read.
 
 use bytes::Bytes;
-use meridian_crdt::typed::stream::{HEADER, StreamRow};
+use meridian_crdt::typed::stream::{Group, HEADER, StreamRow};
 use meridian_crdt::typed::{Forecast, Mask, Rebuild, Stage, Subkey, Timeline};
 use meridian_crdt::{Actor, Dot, Row, VnodeClock};
 use meridian_types::{Hlc, Incarnation, NodeId};
@@ -28,6 +28,15 @@ fn saved(world: &World) -> Vec<StreamRow> {
 
 /// Restores rows in eu, as a backup does if their lifetimes differ.
 fn restore_timelines(world: &mut World, rows: Vec<StreamRow>) {
+    before_and_from_groups(rows).into_iter().for_each(|rows| rebuild(world, rows));
+}
+
+fn before_and_from_groups(rows: Vec<StreamRow>) -> [Vec<StreamRow>; 2] {
+    rows.into_iter().partition(|row| row.0 < Group::range().start).into()
+}
+
+fn rebuild(world: &mut World, rows: Vec<StreamRow>) {
+    world.now = world.now.plus(1);
     let actor = Actor { node: NodeId(9), incarnation: Incarnation(world.now.0) };
     let (clock, now, mut counter) = (VnodeClock::default(), world.now, 0);
     let mut mint = || {
@@ -36,6 +45,9 @@ fn restore_timelines(world: &mut World, rows: Vec<StreamRow>) {
     };
     let name = |subkey: &Subkey| (Bytes::from("s"), Bytes::from(subkey.to_bytes()));
     let mut rebuild = Rebuild::new(Row::default(), &clock, now, &mut mint).unwrap();
+    if let Some(header) = world.dcs[EU].rows.get(&name(&Subkey::of_list(HEADER))) {
+        rebuild.take_header(header).unwrap();
+    }
     for (position, value) in rows {
         let subkey = Subkey::of_list(position);
         let row = world.dcs[EU].rows.get(&name(&subkey)).cloned().unwrap_or_default();
@@ -47,9 +59,10 @@ fn restore_timelines(world: &mut World, rows: Vec<StreamRow>) {
     world.dcs[EU].apply(deltas);
 }
 
-/// Restores each row by itself, the last one first. A restore's transactions run in any order.
+/// Restores each row by itself, in the worst order that keeps the groups after the entries.
 fn restore_backwards(world: &mut World, rows: Vec<StreamRow>) {
-    rows.into_iter().rev().for_each(|row| world.restore(EU, vec![row]));
+    let rows = before_and_from_groups(rows).into_iter().flat_map(|rows| rows.into_iter().rev());
+    rows.for_each(|row| world.restore(EU, vec![row]));
 }
 
 const RESTORES: [fn(&mut World, Vec<StreamRow>); 2] = [restore_backwards, restore_timelines];
@@ -175,6 +188,72 @@ fn a_group_delivers_what_is_appended_below_a_concurrent_restore() {
         assert!(late.contains("5-0 f v") && late.ends_with("12-0 f v"), "{late}");
         world.heal();
         assert_eq!([world.run(US, READ), world.run(EU, READ)], ["nil", "nil"]);
+    }
+}
+
+/// A backup whose group has read its only entry, 100-0.
+fn read_to_100() -> Vec<StreamRow> {
+    saved(&after(&format!("XADD s 100 f v;{CREATE};{READ}")))
+}
+
+/// Checks that the group delivers an entry next, and then comes to an end.
+fn assert_delivers(world: &mut World, entry: &str) {
+    world.heal();
+    assert!(!world.run(US, "XINFO GROUPS s").ends_with("lag 0"));
+    assert_eq!(world.run(US, READ_ONE), format!("s {entry}"));
+    world.run(US, READ);
+    world.heal();
+    assert_eq!([world.run(US, READ), world.run(EU, READ)], ["nil", "nil"]);
+}
+
+#[test]
+fn a_restored_group_delivers_a_lower_id_that_is_appended_concurrently() {
+    for restore in RESTORES {
+        let mut world = World::new();
+        restore(&mut world, read_to_100());
+        assert_eq!(world.run(EU, READ), "nil");
+        world.each(US, "XADD s 50 f v");
+        assert_delivers(&mut world, "50-0 f v");
+    }
+}
+
+#[test]
+fn a_restore_does_not_move_a_live_group_forward() {
+    for restore in RESTORES {
+        let mut world = after(&format!("{CREATE};XADD s 50 f v"));
+        restore(&mut world, read_to_100());
+        assert_delivers(&mut world, "50-0 f v");
+    }
+}
+
+#[test]
+fn a_restored_group_delivers_the_entries_of_a_later_restore() {
+    for (first, second) in RESTORES.into_iter().flat_map(|it| RESTORES.map(|next| (it, next))) {
+        let mut world = World::new();
+        first(&mut world, read_to_100());
+        second(&mut world, saved(&after("XADD s 5 f v")));
+        assert_delivers(&mut world, "5-0 f v");
+    }
+}
+
+#[test]
+fn a_restored_group_repeats_nothing_beside_a_writer_of_higher_ids() {
+    let mut world = after("XADD s 200 f v");
+    for row in read_to_100() {
+        world.heal();
+        world.each(US, "XADD s * f v");
+        world.restore(EU, vec![row]);
+    }
+    assert_delivers(&mut world, "200-0 f v");
+}
+
+#[test]
+fn a_group_that_outlives_a_delete_delivers_reused_ids() {
+    for again in ["XADD s 1 f w", "XGROUP CREATE s h 0 MKSTREAM;XADD s 1 f w;XADD s 2 f w"] {
+        let mut world = after(OLD);
+        world.each(EU, &format!("{CREATE};{READ}"));
+        world.each(US, &format!("DEL s;{again}"));
+        assert_delivers(&mut world, "1-0 f w");
     }
 }
 

@@ -46,6 +46,11 @@ pub(super) fn has_timeline(record: &Record) -> bool {
     record.subkey.first() == Some(&TIMELINE)
 }
 
+fn is_consumer_group(timeline: &Record) -> bool {
+    let subkey = Subkey::from_bytes(&timeline.subkey.slice(1..));
+    subkey.is_ok_and(|it| Section::of_row(&it) == Some(Section::Group))
+}
+
 fn groups(mut records: &[Record]) -> impl Iterator<Item = &[Record]> {
     std::iter::from_fn(move || {
         let mut bytes = 0;
@@ -81,7 +86,9 @@ impl Import<'_> {
                 self.write_values(vnode, run, self.is_repeat && has_siblings).await?;
                 continue;
             }
-            for group in groups(run) {
+            // A stream's consumer groups depend on the header that its entries leave.
+            let parts = run.chunk_by(|a, b| is_consumer_group(a) || !is_consumer_group(b));
+            for group in Vec::from_iter(parts.flat_map(groups)) {
                 Box::pin(self.write_timelines(vnode, group)).await?;
                 Box::pin(self.cover_entries(group)).await?;
                 self.receipt.replicated(&group[0].key);

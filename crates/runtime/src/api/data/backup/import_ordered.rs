@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use meridian_crdt::typed::stream::{Entry, Header, Section};
+use meridian_crdt::typed::stream::{Entry, HEADER, Header, Section, subkey_at};
 use meridian_crdt::typed::{Kind, Part, Rebuild, Subkey, bounded};
 use meridian_crdt::{Delta, Dot, Row};
 use meridian_service::{
@@ -184,11 +184,14 @@ fn rebuild_key(
     }
     // A rule lists its elements by dot, and consecutive dots are stored as one range.
     elements.sort_by_key(|(.., timeline)| timeline.end());
+    let is_stream = elements.iter().any(|(_, _, subkey, _)| Section::of_row(subkey).is_some());
+    let header = if is_stream { slot.row(&key, &subkey_at(&HEADER))? } else { Row::default() };
     let mut mint = || {
         let following = Dot::new(next.actor, next.counter.saturating_add(1));
         (std::mem::replace(next, following), slot.next_stamp())
     };
     let mut rebuild = Rebuild::new(head, &clock, now, &mut mint)?;
+    rebuild.take_header(&header)?;
     for (row, field_head, subkey, timeline) in &elements {
         match subkey.is_bounded() {
             true => rebuild.add_counter(row, timeline, holders)?,

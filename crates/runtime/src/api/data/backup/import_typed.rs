@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use meridian_crdt::typed::stream::Section;
 use meridian_crdt::typed::{Element, Kind, Operation, Part, Registers, Subkey, bounded, items};
 use meridian_service::{
     Change, Condition, Expiry, ListCommand, ListOperation, Only, Outcome, Program, Request,
@@ -123,6 +124,11 @@ struct ListPiece<'a> {
 }
 
 impl<'a> ListPiece<'a> {
+    /// A stream's consumer groups would deliver all entries that are restored after them.
+    fn must_precede(&self, next: &Self) -> bool {
+        self.records[0].key == next.records[0].key && Section::of(&next.elements[0].0).is_some()
+    }
+
     fn add(pieces: &mut Vec<Self>, record: &'a Record, position: Bytes, most: usize) {
         let bytes = record.key.len() + position.len() + record.value.len();
         let element = (position, record.value.clone());
@@ -167,7 +173,8 @@ impl Import<'_> {
         }
         let groups: Vec<_> = groups.into_values().flatten().map(|it| self.commit(it)).collect();
         let groups = run_all(groups).await?;
-        let lists: Vec<_> = lists.into_iter().map(|it| self.restore_list(it)).collect();
+        let lists: Vec<_> =
+            lists.chunk_by(ListPiece::must_precede).map(|it| self.restore_list(it)).collect();
         let lists = run_all(lists).await?;
         let (totals, versions) = (run_all(totals).await?, run_all(versions).await?);
         Ok(groups.and(lists).and(totals).and(versions)?.concat())
@@ -209,13 +216,16 @@ impl Import<'_> {
         Ok(())
     }
 
-    async fn restore_list(&self, piece: ListPiece<'_>) -> Result<(), RequestError> {
-        let ListPiece { records, elements, .. } = piece;
-        let first = records[0];
-        let mut command = ListCommand::new(first.key.clone(), ListOperation::Restore { elements });
-        command.expiry = first.expires.map_or(Expiry::Never, Expiry::At);
-        let transaction = command.into_transaction(self.table.def.name.clone(), self.level);
-        self.write_once(&records, transaction).await
+    /// Writes pieces in their order.
+    async fn restore_list(&self, pieces: &[ListPiece<'_>]) -> Result<(), RequestError> {
+        for ListPiece { records, elements, .. } in pieces {
+            let restore = ListOperation::Restore { elements: elements.clone() };
+            let mut command = ListCommand::new(records[0].key.clone(), restore);
+            command.expiry = records[0].expires.map_or(Expiry::Never, Expiry::At);
+            let transaction = command.into_transaction(self.table.def.name.clone(), self.level);
+            self.write_once(records, transaction).await?;
+        }
+        Ok(())
     }
 
     /// Assigns a register's value if it has none, because an assignment replaces all others.

@@ -90,7 +90,7 @@ mod tests {
     fn restored_by(counter: u64) -> Forecast {
         let dot = Dot::new(Actor { node: NodeId(1), incarnation: Incarnation(1) }, counter);
         let (mut header, mut row) = (Header::default(), Row::default());
-        header.mark_restored(dot, StreamId::new(5, 0));
+        header.mark_restored(dot, Some(StreamId::new(5, 0)));
         let entry = Entry { dot, stamp: Hlc(1), expires: None, value: Some(header.to_row().1) };
         row.apply(ConflictPolicy::Typed, Delta { entry, context: Context::default() });
         let mut forecast = Forecast::without_head(Millis(1));

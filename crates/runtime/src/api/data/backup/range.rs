@@ -12,7 +12,7 @@ use meridian_coordinator::message::{PageRequest, ReadKind};
 use meridian_coordinator::page::{PageDone, PageItem};
 use meridian_crdt::typed::Subkey;
 use meridian_crdt::typed::items::Position;
-use meridian_crdt::typed::stream::{HEADER, subkey_at};
+use meridian_crdt::typed::stream::{HEADER, Section, subkey_at};
 use meridian_crdt::{DecodeError, Entry, Row, VnodeClock};
 use meridian_evaluator::distinct_values;
 use meridian_service::{Effect, ReadValue, RequestError};
@@ -264,9 +264,11 @@ impl RangeReader<'_> {
             let rows = vec![(first.clone(), row(first).await?)];
             return self.encode(key, &mut export, rows, &mut Vec::new()).map(|()| export);
         }
-        let (head, header) = (row(Bytes::new()).await?, row(subkey_at(&HEADER)).await?);
+        let (head, subkey) = (row(Bytes::new()).await?, self.subkey_at(cursor)?);
+        let is_stream = Section::of_row(&subkey).is_some();
+        let header = if is_stream { row(subkey_at(&HEADER)).await? } else { Row::default() };
         let mut field = None;
-        if let Some(name) = self.subkey_at(cursor)?.field {
+        if let Some(name) = subkey.field {
             field = Some((name.clone(), row(Subkey::head(Some(name)).to_bytes().into()).await?));
         }
         let export = KeyExport::resume(key.clone(), now, (&head, &header), field, cursor.open);
