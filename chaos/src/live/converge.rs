@@ -1,6 +1,7 @@
 //! After the last fault: reads every object on every node until they agree.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -31,8 +32,8 @@ const MAX_DELIVERIES: usize = 3 * Object::MAX_CALLS as usize;
 /// The time that datacenters get to share a counter, even if its turn comes after the deadline.
 const MIN_SHARING: Micros = Micros::from_secs(10);
 
-/// Records the final reads and the time of convergence.
-pub(super) async fn wait(run: &Run) {
+/// Records the final reads and the time of convergence. Counts the objects in `read`.
+pub(super) async fn wait(run: &Run, read: &AtomicU64) {
     let (healed, objects) = (run.history.lock().healed, run.objects.lock().all());
     let (deadline, unfinished) = (healed + run.scenario.heal, with_unknown_batches(run));
     // The newest objects are the most likely to differ, so they determine the time.
@@ -43,6 +44,7 @@ pub(super) async fn wait(run: &Run) {
     let mut reads = reads.buffer_unordered(CONCURRENCY);
     let (mut converged, mut diverged) = (healed, 0);
     while let Some(settled) = reads.next().await {
+        read.fetch_add(1, Ordering::Relaxed);
         match settled {
             Some(at) => converged = converged.max(at),
             None => diverged += 1,

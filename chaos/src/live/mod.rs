@@ -140,6 +140,8 @@ pub enum Event {
     },
     /// Clients have stopped, and the run reads this many objects until all nodes agree.
     Converging(usize),
+    /// The objects that have been read since then. Reported once a second.
+    Read(u64),
 }
 
 /// Why a run could not be prepared. No fault was injected.

@@ -215,14 +215,18 @@ impl Run {
         tokio::join!(injection, effect).1
     }
 
-    async fn report_calls(&self, report: Report<'_>) {
+    async fn report_each_second(&self, report: Report<'_>, event: impl Fn() -> Event) {
         let mut seconds = interval(Duration::from_secs(1));
         loop {
             seconds.tick().await;
-            let succeeded = self.succeeded.load(Ordering::Relaxed);
-            let failed = self.failed.load(Ordering::Relaxed);
-            report(self.now(), Event::Calls { succeeded, failed });
+            report(self.now(), event());
         }
+    }
+
+    fn calls(&self) -> Event {
+        let [succeeded, failed] =
+            [&self.succeeded, &self.failed].map(|it| it.load(Ordering::Relaxed));
+        Event::Calls { succeeded, failed }
     }
 
     /// Starts the clients, spread over the datacenters, and the lag probes.
@@ -260,7 +264,7 @@ pub(super) async fn run(
         let faults = join_all(faults.map(|planned| run.fault(planned, injector, report)));
         tokio::select! {
             _ = async { tokio::join!(faults, run.wait_for_turn(run.scenario.sim)) } => {}
-            () = run.report_calls(report) => {}
+            () = run.report_each_second(report, || run.calls()) => {}
         }
         run.stop.send_replace(true);
         // Calls in flight must end, or the history would lack writes that reads can show.
@@ -272,7 +276,12 @@ pub(super) async fn run(
         run.history.lock().healed = run.now();
         if run.history.lock().incomplete.is_none() {
             report(run.now(), Event::Converging(run.objects.lock().all().len()));
-            converge::wait(&run).await;
+            let read = AtomicU64::new(0);
+            let progress = || Event::Read(read.load(Ordering::Relaxed));
+            tokio::select! {
+                () = converge::wait(&run, &read) => {}
+                () = run.report_each_second(report, progress) => {}
+            }
         }
     };
     let interrupted = async {

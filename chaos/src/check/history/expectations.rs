@@ -27,6 +27,13 @@ struct Served {
 }
 
 pub(super) fn check(history: &History) -> Vec<CheckResult> {
+    let describe =
+        |it: Request| format!("{} on {} at {}", it.kind, history.node_name(it.node), it.began);
+    let first_failure = |served: &Served| {
+        let text =
+            |it: Request| Some(format!(" (first: `{}` for {})", it.failure?.code, describe(it)));
+        served.first_failed.and_then(text).unwrap_or_default()
+    };
     let one = |expectation: &Expectation| match expectation {
         Expectation::Converges(within) => converged(expectation, history, Some(*within)),
         Expectation::Available { level, ppm, dc } => {
@@ -35,7 +42,8 @@ pub(super) fn check(history: &History) -> Vec<CheckResult> {
                 // Rounded down, so that a miss never prints as the target.
                 let share = (succeeded * 10_000).checked_div(sent)?;
                 let text = format!("{}.{:02}% ({succeeded} of {sent})", share / 100, share % 100);
-                Some((succeeded * MILLION >= sent * u64::from(*ppm), text))
+                let is_met = succeeded * MILLION >= sent * u64::from(*ppm);
+                Some((is_met, if is_met { text } else { text + &first_failure(served) }))
             })
         }
         Expectation::Latency { level, ppm, under, dc } => {
@@ -46,18 +54,12 @@ pub(super) fn check(history: &History) -> Vec<CheckResult> {
         }
         Expectation::Succeeds { level, within, dc, .. } => {
             in_each_dc(expectation, history, (*level, dc.as_deref()), |served| {
-                let describe = |it: Request| {
-                    format!("{} on {} at {}", it.kind, history.node_name(it.node), it.began)
-                };
                 let (slowest, sent) = (served.slowest?, served.sent);
                 let (errors, stall) =
                     (sent - served.latencies.len() as u64, slowest.ended - slowest.began);
-                let first = served.first_failed.and_then(|it| {
-                    Some(format!(" (first: `{}` for {})", it.failure?.code, describe(it)))
-                });
                 let text = format!(
                     "{errors} of {sent} failed{}, longest {} ({})",
-                    first.unwrap_or_default(),
+                    first_failure(served),
                     duration(stall),
                     describe(slowest)
                 );

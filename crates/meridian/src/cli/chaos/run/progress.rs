@@ -10,7 +10,7 @@ use meridian_chaos::sim::Micros;
 
 use crate::cli::output::Output;
 
-/// Seconds between two lines of call counts when there is no bar.
+/// Seconds between two lines of counts when there is no bar.
 const LINE_EVERY: u64 = 10;
 
 pub(super) struct Progress {
@@ -42,17 +42,19 @@ impl Progress {
                 format!("reading {objects} objects until all nodes agree")
             }
             Event::Calls { succeeded, failed } => {
-                let text = format!("{succeeded} calls succeeded, {failed} failed");
-                self.bar.set_length(self.bar.length().unwrap_or(0).max(seconds));
-                self.bar.set_position(seconds);
-                self.bar.set_message(text.clone());
-                if !self.bar.is_hidden() || seconds == 0 || seconds % LINE_EVERY != 0 {
-                    return;
-                }
-                text
+                format!("{succeeded} calls succeeded, {failed} failed")
             }
+            Event::Read(objects) => format!("{objects} objects read"),
             _ => return,
         };
+        if matches!(event, Event::Calls { .. } | Event::Read(_)) {
+            self.bar.set_length(self.bar.length().unwrap_or(0).max(seconds));
+            self.bar.set_position(seconds);
+            self.bar.set_message(line.clone());
+            if !self.bar.is_hidden() || seconds == 0 || seconds % LINE_EVERY != 0 {
+                return;
+            }
+        }
         self.bar.suspend(|| self.output.note(format_args!("{seconds:>5}.{tenths} s  {line}")));
     }
 
