@@ -100,9 +100,12 @@ impl<S: Snapshot> Stream<'_, '_, S> {
         let highest = hidden.iter().map(Header::highest).max().unwrap_or_default();
         let are_here = !self.scan(&Entry::range(&(StreamId::MIN..=highest)), 1)?.rows.is_empty();
         let (mut header, own) = (Header::decode(value)?, self.writer()?.origin);
+        if are_here {
+            return Ok(hidden.iter().cloned().fold(header, Header::join));
+        }
         let is_restored = header.is_restored() || hidden.iter().any(Header::is_restored);
         for (&origin, appended) in hidden.iter().flat_map(|it| &it.appended) {
-            if are_here || !is_complete && (origin != own || is_restored) {
+            if !is_complete && (origin != own || is_restored) {
                 header.cover(origin, appended.last);
             }
         }
@@ -252,17 +255,21 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             added.extend(stream::added_by(row, live.as_ref())?);
             header = header.join(Header::decode(&row.1)?);
         }
-        for row in rows.iter().filter(|row| Section::of(&row.0) == Some(Section::Entry)) {
-            added.extend(stream::added_by(row, self.get(&row.0)?.as_ref())?);
+        let mut changed = BTreeMap::<Bytes, Bytes>::new();
+        let is_entry = |row: &&StreamRow| Section::of(&row.0) == Some(Section::Entry);
+        for row in rows.iter().filter(is_entry) {
+            let mut live = |at: &Bytes| self.get(at).map(|it| it.or(changed.get(at).cloned()));
+            let row = (stream::restored_position(row, &mut live)?, row.1.clone());
+            added.extend(stream::added_by(&row, live(&row.0)?.as_ref())?);
             // An export reads the header first, so the stream may have grown before its last page.
-            let Entry { id, origin, .. } = Entry::decode(row)?;
+            let Entry { id, origin, .. } = Entry::decode(&row)?;
             if header.appended.get(&origin).is_none_or(|known| known.last < id) {
                 header.append(origin, id, Vec::new());
             }
+            changed.insert(row.0, row.1);
         }
-        let mut changed =
-            self.mark_restored(&mut header, &added.iter().map(|it| it.1).collect())?;
-        for row in rows.iter().filter(|row| row.0 != HEADER) {
+        changed.extend(self.mark_restored(&mut header, &added.iter().map(|it| it.1).collect())?);
+        for row in rows.iter().filter(|row| row.0 != HEADER && !is_entry(row)) {
             let live = changed.remove(&row.0).or(self.get(&row.0)?);
             changed.insert(row.0.clone(), stream::restored(row, live.as_ref(), &header)?);
         }
@@ -284,10 +291,10 @@ impl<S: Snapshot> Stream<'_, '_, S> {
         &mut self,
         header: &mut Header,
         new: &BTreeSet<StreamId>,
-    ) -> Result<BTreeMap<Bytes, Bytes>, Stop> {
+    ) -> Result<Vec<StreamRow>, Stop> {
         // Each transaction of timeline records adds a mark of its own, and those must not pile up.
         if new.is_empty() && header.marks().count() <= 1 {
-            return Ok(BTreeMap::new());
+            return Ok(Vec::new());
         }
         let (before, write) =
             (header.clone(), self.overlay.snapshot.first_dot().map_err(Stop::Aborted)?);

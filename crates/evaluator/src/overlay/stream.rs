@@ -5,7 +5,8 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::stream::{
-    Anchored, Consumer, Entry, Group, HEADER, Header, Section, StreamId, StreamRow, subkey_at,
+    Anchored, Appended, Consumer, Entry, Group, HEADER, Header, Section, StreamId, StreamRow,
+    subkey_at,
 };
 use meridian_crdt::typed::{DeadRows, Element, Operation, Subkey};
 use meridian_crdt::{Context, DotSet, Row, VnodeClock};
@@ -75,7 +76,9 @@ impl<S: Snapshot> Overlay<'_, S> {
                 && has_causes(&clock, &row)
             {
                 let Entry { origin, id, .. } = Entry::decode(&(position.clone(), value))?;
-                header.cover(origin, id);
+                // The scan runs backwards, so an origin's first entry is its last.
+                header.appended.entry(origin).or_insert(Appended { last: id, count: 0 }).count += 1;
+                header.last = header.last.max(id);
             }
             bytes += super::value_bytes(&row);
             if bytes > REBUILT_BYTES {

@@ -61,6 +61,13 @@ async fn a_stream_comes_back_with_its_groups() -> Result<()> {
         let live = state(us, copy)?;
         location.run(&command)?;
         assert_eq!(state(us, copy)?, live, "{command}");
+        // An entry that has reused a saved ID stays beside the saved one.
+        run(us, copy, "DEL log uneven, XADD log 1 new 1, XADD uneven 1 new 1")?;
+        location.run(&command)?;
+        location.run(&command)?;
+        for entries in &run(us, copy, "XRANGE log 1 1, XRANGE uneven 1 1")?[1..] {
+            assert_eq!(entries.as_sequence().map(<[_]>::len), Some(2), "{command}: {entries:?}");
+        }
     }
 
     // Without its first line, a stream has a header that is older than all its entries.

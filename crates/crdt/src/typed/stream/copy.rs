@@ -1,7 +1,8 @@
-//! The rows that `COPY`, `MOVE` and `RENAME` write.
+//! Entries that get a new origin: those of `COPY`, `MOVE` and `RENAME`, and restored ones that collide.
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use meridian_types::varint::DecodeError;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -47,4 +48,22 @@ pub fn copy_of(rows: &[StreamRow]) -> Result<Vec<StreamRow>, DecodeError> {
     }
     let members = rows_in(Section::Consumer).chain(rows_in(Section::Pending)).cloned();
     Ok([header.to_row()].into_iter().chain(copied).chain(members).collect())
+}
+
+/// Where a restore writes a saved row. An entry becomes a copy if another one has its ID and origin.
+/// `live` gives the value at a position.
+pub fn restored_position<E: From<DecodeError>>(
+    row: &StreamRow,
+    mut live: impl FnMut(&Bytes) -> Result<Option<Bytes>, E>,
+) -> Result<Bytes, E> {
+    if Section::of(&row.0) != Some(Section::Entry) {
+        return Ok(row.0.clone());
+    }
+    let mut entry = Entry::decode(row)?;
+    while let Some(value) = live(&entry.position())?
+        && Entry::decode(&(entry.position(), value))?.fields != entry.fields
+    {
+        entry.origin = Derived::Copy.after(entry.origin);
+    }
+    Ok(entry.position())
 }

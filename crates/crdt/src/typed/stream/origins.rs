@@ -26,6 +26,11 @@ impl Derived {
         self as u32 | (u32::from_be_bytes([a, b, c, d]) % self as u32)
     }
 
+    /// The origin of this kind whose lower bits follow those of another.
+    pub(super) const fn after(self, origin: u32) -> u32 {
+        self as u32 | (origin.wrapping_add(1) % self as u32)
+    }
+
     pub(super) const fn includes(self, origin: u32) -> bool {
         origin / self as u32 == 1
     }

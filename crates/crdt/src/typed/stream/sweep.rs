@@ -219,10 +219,9 @@ pub fn added_by(
     live: Option<&Bytes>,
 ) -> Result<Vec<(u32, StreamId)>, DecodeError> {
     Ok(match Section::of(&row.0) {
-        Some(Section::Entry) => {
-            let Entry { origin, id, fields, .. } = Entry::decode(row)?;
-            let live = live.map(|it| Entry::decode(&(row.0.clone(), it.clone()))).transpose()?;
-            Vec::from_iter(live.is_none_or(|it| it.fields != fields).then_some((origin, id)))
+        Some(Section::Entry) if live.is_none() => {
+            let Entry { origin, id, .. } = Entry::decode(row)?;
+            vec![(origin, id)]
         }
         Some(Section::Header) => {
             let live = live.map(Header::decode).transpose()?.unwrap_or_default();

@@ -1,7 +1,7 @@
 //! One history for each way in which a missing row could be taken for a deleted one.
 
 use bytes::Bytes;
-use meridian_crdt::typed::stream::{Group, subkey_at};
+use meridian_crdt::typed::stream::{Group, HEADER, subkey_at};
 use meridian_crdt::typed::{Rebuild, Stage, Subkey, Timeline};
 use meridian_crdt::{Actor, Dot, Row, VnodeClock};
 use meridian_types::{Hlc, Incarnation, NodeId};
@@ -201,4 +201,22 @@ fn restoring_an_unread_group_does_not_rewind_the_live_one() {
     rebuild.add((&subkey, &world.dcs[US].rows[&name]), &Row::default(), &saved).unwrap();
     world.dcs[US].apply(vec![(name, rebuild.finish().remove(0).1)]);
     assert_eq!(world.run(US, READ), "s 2-0 f v");
+}
+
+#[test]
+fn entries_that_outlive_their_header_keep_the_last_id() {
+    for is_purged in [false, true] {
+        let mut world = after(&format!("XADD s 1 f v;{CREATE}"));
+        world.each(US, "PEXPIRE s 50");
+        world.each(EU, "XADD s 2 f v;XADD s 3 f v");
+        world.heal();
+        world.each(US, READ);
+        world.now = world.now.plus(100);
+        world.dcs[US].rows.retain(|name, _| !is_purged || name.1 != subkey_at(&HEADER));
+        let (info, added) = (world.run(US, "XINFO STREAM s"), if is_purged { 2 } else { 3 });
+        assert!(info.contains("last-generated-id 3-0"), "{info}");
+        assert!(info.contains(&format!("entries-added {added}")), "{info}");
+        assert_eq!(world.run(US, "XREAD STREAMS s $"), "nil");
+        assert!(world.run(US, "XADD s 2 f w").contains("equal or smaller"));
+    }
 }

@@ -258,6 +258,17 @@ fn a_group_that_outlives_a_delete_delivers_reused_ids() {
 }
 
 #[test]
+fn a_restore_keeps_a_live_entry_with_the_same_id() {
+    let mut source = after("XADD s 1 f b");
+    source.restore(US, saved(&after("XADD s 1 f c")));
+    let mut world = after(&format!("XADD s 1 f a;{CREATE}"));
+    for delivered in ["s 1-0 f a 1-0 f b 1-0 f c", "nil"] {
+        world.restore(US, saved(&source));
+        assert_eq!(world.run(US, READ), delivered);
+    }
+}
+
+#[test]
 fn a_sweep_begins_at_the_first_restored_entry() {
     let mut world = after(&format!("XADD s 1 f v;XADD s 3 f v;{CREATE};{READ}"));
     world.restore(US, saved(&after(OLD)));

@@ -1,10 +1,14 @@
 //! Writes timeline records as a command of the vnode's leader, because they depend on the types and
 //! deadlines of the live keys.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use meridian_crdt::typed::stream::{Entry, HEADER, Header, Section, subkey_at};
-use meridian_crdt::typed::{Kind, Part, Rebuild, Subkey, bounded};
+use bytes::Bytes;
+use meridian_crdt::typed::stream::{
+    Entry, HEADER, Header, Section, StreamRow, restored_position, subkey_at,
+};
+use meridian_crdt::typed::{Kind, Part, Rebuild, Subkey, Timeline, bounded};
 use meridian_crdt::{Delta, Dot, Row};
 use meridian_service::{
     ListCommand, ListOperation, Program, RequestError, Transaction, TransactionOutcome,
@@ -123,9 +127,14 @@ impl Command {
 }
 
 fn entry_of(record: &Record) -> Option<Entry> {
-    let (subkey, mut timeline) = timeline_of(record)?;
+    let (subkey, timeline) = timeline_of(record)?;
+    Entry::decode(&entry_row(&subkey, &timeline)?).ok()
+}
+
+/// The last stage of a stream's entry; `None` for any other element.
+fn entry_row(subkey: &Subkey, timeline: &Timeline) -> Option<StreamRow> {
     let position = subkey.list_position().filter(|it| Section::of(it) == Some(Section::Entry))?;
-    Entry::decode(&(position.clone(), timeline.stages.pop()?.value)).ok()
+    Some((position.clone(), timeline.stages.last()?.value.clone()))
 }
 
 /// Readers see the type with the lowest rank that a key has.
@@ -152,8 +161,8 @@ fn rebuild_key(
     let (head, clock) = (slot.row(&key, b"")?, slot.clock().clone());
     let lifetimes = Lifetimes::new(&head, now)?;
     let live = lifetimes.first_row(slot, &key, None)?;
-    let mut checked = None;
-    for (subkey, mut timeline) in records.iter().filter_map(timeline_of) {
+    let (mut checked, mut placed) = (None, BTreeMap::<Bytes, Bytes>::new());
+    for (mut subkey, mut timeline) in records.iter().filter_map(timeline_of) {
         if let Some((shown, _)) = &live {
             check_stays_shown(key_rank(shown), key_rank(&subkey))?;
         }
@@ -170,6 +179,17 @@ fn rebuild_key(
             Some(field) => slot.row(&key, &Subkey::head(Some(field.clone())).to_bytes())?,
             None => Row::default(),
         };
+        if let Some(row) = entry_row(&subkey, &timeline) {
+            let position = restored_position(&row, |at| {
+                let (subkey, stored) =
+                    (Subkey::of_list(at.clone()), slot.row(&key, &subkey_at(at))?);
+                let live = lifetimes.of((&subkey, &stored), &field_head)?.pop();
+                let live = live.and_then(|it| entry_row(&subkey, &it)).map(|row| row.1);
+                Ok::<_, RowError>(live.or_else(|| placed.get(at).cloned()))
+            })?;
+            placed.insert(position.clone(), row.1);
+            subkey = Subkey::of_list(position);
+        }
         let row = slot.row(&key, &subkey.to_bytes())?;
         // A string's deadline belongs to its value.
         if let Some((_, live)) = live.as_ref().filter(|_| subkey.kind() != Some(Kind::Value)) {
