@@ -203,7 +203,7 @@ async fn a_write_without_a_label_follows_the_expiry_of_its_key() -> Result<()> {
     for (database, level) in [(0, "LOCAL_SERIAL"), (1, "ALL"), (2, "ALL"), (1, "LOCAL_SERIAL")] {
         let key = format!("{database}__:{level}");
         // Among siblings, the first value would stay.
-        for command in &["SET @ v EX 900", "SET @ v PX 100"][usize::from(database == 2)..] {
+        for command in &["SET @ v EX 900", "SET @ v PX 1000"][usize::from(database == 2)..] {
             let command = command.replace('@', level);
             assert!(
                 writer.tell(&format!("SELECT {database};CONSISTENCY {level};{command}")).is_ok()
@@ -211,7 +211,7 @@ async fn a_write_without_a_label_follows_the_expiry_of_its_key() -> Result<()> {
             expect(subscriber, &format!("{key} set"));
         }
         expiry(writer, level).await?;
-        writer.tell(&format!("SET {level} w PX 100"));
+        writer.tell(&format!("SET {level} w PX 1000"));
         expect(subscriber, &format!("{key} expired set expired"));
     }
     Ok(())
