@@ -75,12 +75,12 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             _ => return Err(Mistyped::OtherKind.into()),
         };
         let is_complete = !self.overlay.is_early(self.key, &HEADER)?;
-        let hidden = self.overlay.hidden_headers(self.key)?;
         let header = match header {
-            Some(value) if !hidden.is_empty() => {
-                Some(self.with_survivors(&value, &hidden, is_complete)?.to_row())
-            }
-            value => value.map(|value| (HEADER, value)),
+            Some(value) => Some(match &self.overlay.hidden_headers(self.key)?[..] {
+                [] => (HEADER, value),
+                hidden => self.with_survivors(&value, hidden, is_complete)?.to_row(),
+            }),
+            None => None,
         };
         Ok(StreamRows {
             rows: Vec::from_iter(header),
@@ -104,10 +104,14 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             return Ok(hidden.iter().cloned().fold(header, Header::join));
         }
         let is_restored = header.is_restored() || hidden.iter().any(Header::is_restored);
-        for (&origin, appended) in hidden.iter().flat_map(|it| &it.appended) {
-            if !is_complete && (origin != own || is_restored) {
-                header.cover(origin, appended.last);
+        for hidden in hidden {
+            let own = [own, hidden.origin_of(own)];
+            for (origin, appended) in &hidden.appended {
+                if !is_complete && (!own.contains(origin) || is_restored) {
+                    header.cover(*origin, appended.last);
+                }
             }
+            header.inherit_incarnations(hidden);
         }
         Ok(header)
     }
@@ -258,9 +262,10 @@ impl<S: Snapshot> Stream<'_, '_, S> {
         let mut changed = BTreeMap::<Bytes, Bytes>::new();
         let is_entry = |row: &&StreamRow| Section::of(&row.0) == Some(Section::Entry);
         for row in rows.iter().filter(is_entry) {
-            let mut live = |at: &Bytes| self.get(at).map(|it| it.or(changed.get(at).cloned()));
-            let row = (stream::restored_position(row, &mut live)?, row.1.clone());
-            added.extend(stream::added_by(&row, live(&row.0)?.as_ref())?);
+            let live = |at: &Bytes| self.get(at).map(|it| it.or(changed.get(at).cloned()));
+            let (position, live) = stream::place_restored(row, live)?;
+            let row = (position, row.1.clone());
+            added.extend(stream::added_by(&row, live.as_ref())?);
             // An export reads the header first, so the stream may have grown before its last page.
             let Entry { id, origin, .. } = Entry::decode(&row)?;
             if header.appended.get(&origin).is_none_or(|known| known.last < id) {

@@ -1,5 +1,6 @@
 //! How the commands on a Redis stream reach its rows inside a transaction.
 
+use std::num::NonZeroU64;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -34,10 +35,12 @@ impl StreamAccess {
 /// Who appends to a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamWriter {
-    /// The origin of its entries.
+    /// Its datacenter or node, from which the origin of its entries follows.
     pub origin: u32,
     /// The rank of its datacenter, which keeps generated IDs apart.
     pub lane: u32,
+    /// Keeps its origins apart from those in other tables. `None` while a node may run release 0.1.1.
+    pub table: Option<NonZeroU64>,
 }
 
 /// The result of a [`StreamAccess`].

@@ -64,7 +64,8 @@ pub const PROTOCOL: u32 = 5;
 /// The oldest version that this one speaks too, so that a cluster is upgraded node by node.
 pub const OLDEST_PROTOCOL: u32 = 4;
 
-/// The first version with batches, plain foreground streams and merged parts of transactions.
+/// The first version with batches, plain foreground streams, merged parts of transactions, and
+/// incarnations in Redis streams.
 pub const BATCH_PROTOCOL: u32 = 5;
 
 /// One message between two nodes.

@@ -103,14 +103,14 @@ async fn an_imported_group_skips_only_what_it_had_read() -> Result<()> {
         let read = format!("XREADGROUP GROUP g ann NOACK STREAMS {key} >");
         everywhere(&format!("XADD {key} 700 f v, XGROUP CREATE {key} g 0, {read}"))?;
     }
-    everywhere("XADD long 800 f v")?;
+    everywhere("XADD long 800 f v, XADD reused 1 f old")?;
     cli(&format!("export {table} {}", newer.name))?;
     everywhere(
-        "DEL long live concurrent later, XGROUP CREATE live g 0 MKSTREAM, XADD live 50 f v",
+        "DEL long live concurrent later reused, XGROUP CREATE live g 0 MKSTREAM, XADD live 50 f v",
     )?;
 
     cli("dev cut us eu --wait")?;
-    run(us, table, "XADD concurrent 50 f v")?;
+    run(us, table, "XADD concurrent 50 f v, XADD reused 1 f new")?;
     for file in [newer, older] {
         file.run(&format!("import --table {table} --address {}", eu.grpc))?;
     }
@@ -119,5 +119,6 @@ async fn an_imported_group_skips_only_what_it_had_read() -> Result<()> {
         everywhere("XREADGROUP GROUP g ann COUNT 1 STREAMS long live concurrent later > > > >")?;
     let owed = everywhere("XREAD COUNT 1 STREAMS long live concurrent later 700 0 0 0")?;
     assert_eq!(next, owed);
+    assert_eq!(everywhere("XLEN reused")?.pop(), Some(Value::Int(2)));
     Ok(())
 }

@@ -21,10 +21,11 @@ pub fn copy_of(rows: &[StreamRow]) -> Result<Vec<StreamRow>, DecodeError> {
         let hash = hashes.entry(Entry::decode(row)?.origin).or_insert(0);
         *hash = xxh3_64_with_seed(&row.1, *hash ^ xxh3_64(&row.0));
     }
-    let renamed = |hash: &u64| Derived::Copy.of(&hash.to_be_bytes());
+    let renamed = |hash: &u64| Derived::Run.of(&hash.to_be_bytes());
 
     // The writers stay listed, because their number decides how a group's lag is found.
-    let writers = source.writers().map(|(origin, _)| (origin, Appended::default()));
+    let writers = source.appended.keys().filter(|it| is_writer(**it));
+    let writers = writers.map(|writer| (*writer, Appended::default()));
     let mut header = Header { appended: writers.collect(), ..source.clone() };
     let mut copied = Vec::with_capacity(rows.len());
     for row in rows_in(Section::Entry) {
@@ -50,20 +51,21 @@ pub fn copy_of(rows: &[StreamRow]) -> Result<Vec<StreamRow>, DecodeError> {
     Ok([header.to_row()].into_iter().chain(copied).chain(members).collect())
 }
 
-/// Where a restore writes a saved row. An entry becomes a copy if another one has its ID and origin.
-/// `live` gives the value at a position.
-pub fn restored_position<E: From<DecodeError>>(
+/// Where a restore writes a saved entry, and its live value there. `live` gives the value at a position.
+///
+/// Entries from release 0.1.1 or Redis have no incarnation. Such an entry gets another origin if a
+/// different one has its position.
+pub fn place_restored<E: From<DecodeError>>(
     row: &StreamRow,
     mut live: impl FnMut(&Bytes) -> Result<Option<Bytes>, E>,
-) -> Result<Bytes, E> {
-    if Section::of(&row.0) != Some(Section::Entry) {
-        return Ok(row.0.clone());
-    }
+) -> Result<(Bytes, Option<Bytes>), E> {
     let mut entry = Entry::decode(row)?;
-    while let Some(value) = live(&entry.position())?
-        && Entry::decode(&(entry.position(), value))?.fields != entry.fields
-    {
-        entry.origin = Derived::Copy.after(entry.origin);
+    loop {
+        let position = entry.position();
+        let Some(value) = live(&position)? else { return Ok((position, None)) };
+        if Entry::decode(&(position.clone(), value.clone()))?.fields == entry.fields {
+            return Ok((position, Some(value)));
+        }
+        entry.origin = Derived::Run.after(entry.origin);
     }
-    Ok(entry.position())
 }

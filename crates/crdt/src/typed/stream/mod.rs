@@ -5,6 +5,7 @@
 mod anchors;
 mod copy;
 mod id;
+mod incarnation;
 mod origins;
 mod records;
 mod sweep;
@@ -16,7 +17,7 @@ use meridian_types::varint::DecodeError;
 use xxhash_rust::xxh3::xxh3_128;
 
 pub use self::anchors::{Anchor, Anchored};
-pub use self::copy::{copy_of, restored_position};
+pub use self::copy::{copy_of, place_restored};
 pub use self::id::StreamId;
 pub use self::records::{Appended, Consumer, Entry, Group, Header, Pending};
 pub(crate) use self::sweep::saved;

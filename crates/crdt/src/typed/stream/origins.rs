@@ -8,6 +8,8 @@ use xxhash_rust::xxh3::xxh3_64;
 #[derive(Clone, Copy)]
 #[repr(u32)]
 pub(super) enum Derived {
+    /// In a header: a writer's incarnation.
+    Incarnation = 1 << 25,
     /// In a header: the highest ID before the stream was deleted, if its writers may reuse lower ones.
     Restart = 1 << 26,
     /// In a header, without a hash: it rises whenever entries may appear behind a restored group.
@@ -16,8 +18,8 @@ pub(super) enum Derived {
     Start = 1 << 28,
     /// A restore mark. It has no entries of its own.
     Mark = 1 << 29,
-    /// The entries that a copy has taken from one origin.
-    Copy = 1 << 30,
+    /// The entries of one incarnation of a writer, or those that a copy has taken from one origin.
+    Run = 1 << 30,
 }
 
 impl Derived {
@@ -38,10 +40,10 @@ impl Derived {
 
 /// Whether entries can have this origin.
 pub(super) const fn has_entries(origin: u32) -> bool {
-    origin < Derived::Restart as u32 || origin >= Derived::Copy as u32
+    origin < Derived::Incarnation as u32 || origin >= Derived::Run as u32
 }
 
 /// Whether it is a datacenter or a node.
 pub(super) const fn is_writer(origin: u32) -> bool {
-    has_entries(origin) && !Derived::Copy.includes(origin)
+    has_entries(origin) && !Derived::Run.includes(origin)
 }

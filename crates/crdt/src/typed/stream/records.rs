@@ -1,6 +1,7 @@
 //! The values of a stream's rows (`docs/formats/typed-rows.md`).
 //!
-//! An *origin* appends in one order: a datacenter, below the quorum levels a node, or a copy.
+//! A *writer* appends in one order: a datacenter, or below the quorum levels a node. An *origin* is one
+//! incarnation of a writer, or a copy.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
@@ -10,7 +11,7 @@ use meridian_types::Millis;
 use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::origins::{Derived, has_entries, is_writer};
+use super::origins::has_entries;
 use super::{Anchor, GROUP_BYTES, HEADER, PREFIX, Section, StreamId, StreamRow, hash};
 
 const VERSION: u8 = 1;
@@ -82,9 +83,8 @@ impl Header {
         self.lasts().filter(|(origin, _)| has_entries(*origin))
     }
 
-    /// Those that are datacenters or nodes, and not copies.
-    pub fn writers(&self) -> impl Iterator<Item = (u32, StreamId)> {
-        self.lasts().filter(|(origin, _)| is_writer(*origin))
+    pub(super) fn last_of(&self, origin: u32) -> StreamId {
+        self.appended.get(&origin).map_or(StreamId::MIN, |it| it.last)
     }
 
     /// Whether a restore has written entries. An origin's own entries may then be in flight to it.
@@ -108,7 +108,7 @@ impl Header {
     /// The ID that an origin's next entry must exceed.
     #[must_use]
     pub fn last_for(&self, origin: u32) -> StreamId {
-        self.appended.get(&origin).map_or(self.last, |it| self.last.max(it.last))
+        self.last.max(self.last_of(origin))
     }
 
     /// Makes groups look for an origin's entries up to an ID.
@@ -119,13 +119,9 @@ impl Header {
 
     /// Records a new entry, and returns it.
     pub fn append(&mut self, origin: u32, id: StreamId, fields: Vec<Bytes>) -> Entry {
-        // Readers must wait for a copy before they take the entries that continue it.
-        let copies = self.lasts().filter(|(it, last)| Derived::Copy.includes(*it) && *last < id);
-        let copied = copies.map(|(_, last)| last).max().unwrap_or_default();
         let own = self.appended.entry(origin).or_default();
         (self.last, own.count) = (self.last.max(id), own.count.saturating_add(1));
-        let previous = Some(std::mem::replace(&mut own.last, id)).filter(|it| *it > StreamId::MIN);
-        Entry { id, origin, previous: previous.unwrap_or(copied), fields }
+        Entry { id, origin, previous: std::mem::replace(&mut own.last, id), fields }
     }
 
     /// The header that covers both.
@@ -179,9 +175,9 @@ impl Header {
 pub struct Entry {
     /// Its ID.
     pub id: StreamId,
-    /// Who appended it.
+    /// Tells apart entries with the same ID.
     pub origin: u32,
-    /// The ID of that origin's previous entry, or of the copied entry that its first one follows.
+    /// The ID of that origin's previous entry, or of the last one of an origin that has ended since.
     pub previous: StreamId,
     /// Names and values in turn.
     pub fields: Vec<Bytes>,
@@ -192,12 +188,6 @@ impl Entry {
     #[must_use]
     pub fn range(ids: &RangeInclusive<StreamId>) -> Range<Bytes> {
         Section::Entry.range(&[&ids.start().0.to_be_bytes()], &[&ids.end().0.to_be_bytes()])
-    }
-
-    /// Whether a copy has written it.
-    #[must_use]
-    pub const fn is_copied(&self) -> bool {
-        Derived::Copy.includes(self.origin)
     }
 
     /// The position of its row.

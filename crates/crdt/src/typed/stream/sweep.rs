@@ -37,10 +37,6 @@ impl Header {
         }
     }
 
-    fn last_of(&self, origin: u32) -> StreamId {
-        self.appended.get(&origin).map_or(StreamId::MIN, |it| it.last)
-    }
-
     fn generation(&self) -> StreamId {
         self.last_of(Derived::Generation as u32)
     }
@@ -85,7 +81,8 @@ impl Header {
             last.min(other.last_of(origin)) > StreamId::MIN
                 && (last <= deleted || last <= restored && differs)
         };
-        self.writers().filter(is_ahead).map(|(_, last)| last).max()
+        let lasts = other.writers().map(|(origin, _)| (origin, self.last_of(origin)));
+        lasts.filter(is_ahead).map(|(_, last)| last).max()
     }
 
     fn highest_unknown_to(&self, other: &Self, kind: Derived) -> StreamId {
@@ -225,7 +222,7 @@ pub fn added_by(
         }
         Some(Section::Header) => {
             let live = live.map(Header::decode).transpose()?.unwrap_or_default();
-            Header::decode(&row.1)?.writers().filter(|it| it.1 > live.last_of(it.0)).collect()
+            Header::decode(&row.1)?.origins().filter(|it| it.1 > live.last_of(it.0)).collect()
         }
         _ => Vec::new(),
     })

@@ -44,6 +44,16 @@ fn the_origins_of_copies_marks_and_starts_are_stable() {
 }
 
 #[test]
+fn the_origins_of_incarnations_are_stable() {
+    let (mut header, writer) = (Header::default(), (7, std::num::NonZeroU64::new(8)));
+    let rows = [5, 6].map(|millis| {
+        let entry = header.append_as(writer, Millis(5), StreamId::new(millis, 0), Vec::new());
+        [header.to_row(), entry.to_row()]
+    });
+    assert_eq!(lines(rows.as_flattened()), include_str!("incarnations-version-1.txt"));
+}
+
+#[test]
 fn rows_are_list_rows_and_damage_is_noticed() {
     assert!(rows().is_sorted());
     for (position, value) in rows() {

@@ -107,7 +107,7 @@ impl NewId {
 
     fn resolve(self, stream: &Stream<'_>) -> Result<StreamId> {
         let exhausted = "The stream has exhausted the last possible ID, unable to add more items";
-        let last = stream.header.last_for(stream.writer.origin);
+        let last = stream.header.last_for(stream.origin());
         let lowest = last.next().ok_or_else(|| refused(exhausted))?;
         let from = |millis| lowest.max(StreamId::new(millis, 0)).in_lane(stream.writer.lane);
         match self {
@@ -147,7 +147,8 @@ pub(crate) fn xadd(_: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
             return Ok(Reply::Null);
         }
         let id = id.resolve(&stream)?;
-        let entry = stream.header.append(stream.writer.origin, id, fields);
+        let writer = (stream.writer.origin, stream.writer.table);
+        let entry = stream.header.append_as(writer, stream.db.now(), id, fields);
         stream.write(vec![entry.to_row()]).await?;
         trim.run(&stream).await.map(|_| id_reply(id))
     })
@@ -246,7 +247,7 @@ async fn set_id(
     if id < stream.header.max_deleted {
         return Err(smaller("ID", "current max_deleted_entry_id"));
     }
-    let is_higher = |(origin, last)| origin != stream.writer.origin && last > id;
+    let is_higher = |(origin, last)| origin != stream.origin() && last > id;
     let may_come = !stream.is_complete && stream.header.origins().any(is_higher);
     if may_come || !stream.entries(super::above(id), 1).await?.is_empty() {
         return Err(smaller("ID", "the target stream top item"));
@@ -260,12 +261,15 @@ async fn set_id(
     }
     // Cursors may have passed removed entries, whose IDs can now be used again.
     let mut groups = if id < stream.header.last { stream.groups().await? } else { Vec::new() };
+    stream.header.set_last((stream.writer.origin, stream.writer.table), stream.db.now(), id);
     for group in &mut groups {
         let highest = id.max(group.last_delivered);
         group.cursors.values_mut().for_each(|cursor| *cursor = highest.min(*cursor));
+        // As in Redis, it does not go back for the IDs that it has delivered.
+        if highest > id && stream.writer.table.is_some() {
+            group.cursors.insert(stream.origin(), highest);
+        }
     }
-    stream.header.appended.values_mut().for_each(|origin| origin.last = id.min(origin.last));
-    stream.header.last = id;
     if max_deleted != StreamId::MIN {
         stream.header.max_deleted = max_deleted;
     }

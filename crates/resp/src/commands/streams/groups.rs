@@ -101,7 +101,7 @@ pub(crate) fn position(_: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
 fn start_at(stream: &Stream<'_>, id: Option<StreamId>) -> Group {
     let header = &stream.header;
     let known = header.origins();
-    let cursors = known.chain([(stream.writer.origin, header.last_for(stream.writer.origin))]);
+    let cursors = known.chain([(stream.origin(), header.last_for(stream.origin()))]);
     let mut group = Group {
         floor: id.unwrap_or_default(),
         last_delivered: id.unwrap_or(header.last),

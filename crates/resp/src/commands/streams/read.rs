@@ -232,9 +232,10 @@ impl StreamRead {
         let (mut replies, mut reached) = (Vec::new(), start);
         for entry in stream.page(above(start), self.count, false).await? {
             let mut others = stream.header.writers().filter(|it| it.0 != entry.origin);
+            let has_ended = || stream.header.writers().all(|it| it.0 != entry.origin);
             if entry.previous > reached
                 && !stream.is_local(entry.origin)
-                && (entry.is_copied() || others.all(|(_, last)| last < entry.id))
+                && (has_ended() || others.all(|(_, last)| last < entry.id))
                 && stream.is_early(entry.position()).await?
             {
                 break;

@@ -115,9 +115,14 @@ impl<'a> Stream<'a> {
         Ok(self.access(StreamAccess::Get(position)).await?.rows.pop())
     }
 
+    /// The origin to which this datacenter or node appends.
+    pub(super) fn origin(&self) -> u32 {
+        self.header.origin_of(self.writer.origin)
+    }
+
     /// Whether all entries of an origin were written here, so that none can be in flight.
     pub(super) fn is_local(&self, origin: u32) -> bool {
-        origin == self.writer.origin && !self.header.is_restored()
+        origin == self.origin() && !self.header.is_restored()
     }
 
     /// Whether an entry or delivery has overtaken a write that its writer had.
@@ -187,6 +192,11 @@ impl<'a> Stream<'a> {
         Ok(self.entries(ALL, 1).await?.pop())
     }
 
+    /// The most entries that can have the same ID.
+    fn twins(&self) -> usize {
+        self.header.origins().filter(|(_, last)| *last > StreamId::MIN).count()
+    }
+
     /// The first or last entries of a range. A client continues after the last ID, so entries with
     /// the same ID stay together.
     pub(super) async fn page(
@@ -195,7 +205,7 @@ impl<'a> Stream<'a> {
         count: usize,
         is_reversed: bool,
     ) -> Result<Vec<Entry>> {
-        let wanted = count.saturating_add(self.header.appended.len().saturating_sub(1));
+        let wanted = count.saturating_add(self.twins().saturating_sub(1));
         let mut entries = match is_reversed {
             true => self.backwards(ids, wanted).await?,
             false => self.entries(ids, wanted).await?,
@@ -212,7 +222,7 @@ impl<'a> Stream<'a> {
         let (mut found, mut width) = (Vec::new(), count.saturating_sub(1) as u128);
         while let Some(highest) = end.filter(|end| *end >= lowest && found.len() < count) {
             let start = highest.saturating_sub(width).max(lowest);
-            let most = (count - found.len()).saturating_add(self.header.appended.len() + 4);
+            let most = (count - found.len()).saturating_add(self.twins() + 4);
             let window = self.entries(StreamId(start)..=StreamId(highest), most).await?;
             if let Some(reached) = window.last().filter(|_| window.len() == most && width > 0) {
                 width = (highest - reached.id.0) / 2;

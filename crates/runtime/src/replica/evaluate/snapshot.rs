@@ -1,6 +1,8 @@
 //! Presents a slot transaction of the store as the evaluator's snapshot.
 
 use std::cell::RefCell;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::num::NonZeroU64;
 use std::ops::{Bound, Range};
 
 use bytes::Bytes;
@@ -10,6 +12,7 @@ use meridian_evaluator::{Datacenters, Rows, Snapshot};
 use meridian_service::{KeyVersion, RequestError, StreamWriter};
 use meridian_store::{SlotKey, SlotTransaction, StoreError};
 use meridian_types::{ConsistencyLevel, Hlc};
+use meridian_wire::replica::BATCH_PROTOCOL;
 
 use super::Evaluator;
 use super::observed::Observed;
@@ -134,7 +137,11 @@ impl Snapshot for SlotSnapshot<'_, '_> {
     fn stream_writer(&self) -> StreamWriter {
         let (cluster, own) = (&self.evaluator.replica.cluster, self.evaluator.env.dc());
         let lane = cluster.topology().dcs().iter().map(|dc| u32::from(dc.id < own)).sum();
-        StreamWriter { origin: own.0.into(), lane }
+        let (def, mut hasher) = (&self.table.def, DefaultHasher::new());
+        (&self.evaluator.env.options().cluster, def.id.0, def.version.stamp.0).hash(&mut hasher);
+        let table = NonZeroU64::MIN | hasher.finish();
+        let table = cluster.all_speak(BATCH_PROTOCOL).then_some(table);
+        StreamWriter { origin: own.0.into(), lane, table }
     }
 
     fn datacenters(&self) -> &dyn Datacenters {

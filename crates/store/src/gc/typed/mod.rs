@@ -107,8 +107,13 @@ impl<'a> TypedPass<'a> {
         let reclaim = self.judge(&subkey, (stored, row), cleared)?;
         let is_dead =
             || reclaim != Reclaim::Keep || row.entries().iter().any(|it| cleared.hides(it));
-        let is_needed =
-            streams::is_header(&subkey) && is_dead() && self.may_have_entries(stored, row)?;
+        let is_live = || {
+            reclaim == Reclaim::Keep
+                && row.entries().iter().any(|it| it.value.is_some() && !cleared.hides(it))
+        };
+        let is_needed = streams::is_header(&subkey)
+            && is_dead()
+            && (is_live() || self.may_have_entries(stored, row)?);
         let reclaim = if is_needed { Reclaim::Wait } else { reclaim };
         let outcome = match self.apply(reclaim, (stored, row), done)? {
             Outcome::Stays if !is_needed => {

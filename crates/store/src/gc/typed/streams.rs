@@ -1,7 +1,7 @@
 //! Keeps the deleted or expired header of a Redis stream until its entries are gone.
 //!
 //! A delete can see a header but miss an older entry. Only that header then tells consumer groups
-//! to look for the entry's origin.
+//! to look for the entry's origin. Beside a live header, it tells writers which IDs they have used.
 
 use std::ops::Bound;
 

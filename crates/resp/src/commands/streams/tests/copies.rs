@@ -1,4 +1,6 @@
 //! Entries that a copy, restore or import writes where a group has already read.
+//!
+//! The writers here have no incarnations, so unrelated entries share their origins.
 
 use bytes::Bytes;
 use meridian_crdt::typed::stream::{Group, HEADER, StreamRow};
@@ -6,13 +8,20 @@ use meridian_crdt::typed::{Forecast, Mask, Rebuild, Stage, Subkey, Timeline};
 use meridian_crdt::{Actor, Dot, Row, VnodeClock};
 use meridian_types::{Hlc, Incarnation, NodeId};
 
-use super::cases::{CREATE, EU, READ, READ_ONE, US, after};
+use super::cases::{CREATE, EU, READ, READ_ONE, US};
 use super::world::World;
 
 const OLD: &str = "XADD s 1 f v;XADD s 2 f v";
 
+fn after(commands: &str) -> World {
+    let mut world = World::before_upgrade();
+    world.each(US, commands);
+    world.heal();
+    world
+}
+
 /// The rows of `s`, as a backup saves them. The key must never have been deleted.
-fn saved(world: &World) -> Vec<StreamRow> {
+pub(super) fn saved(world: &World) -> Vec<StreamRow> {
     let mut forecast = Forecast::without_head(world.now);
     let save = |((_, subkey), row): (&(Bytes, Bytes), &Row)| {
         let subkey = Subkey::from_bytes(subkey).ok()?;
@@ -44,7 +53,8 @@ fn rebuild(world: &mut World, rows: Vec<StreamRow>) {
         (Dot::new(actor, counter), Hlc::new(now, 9))
     };
     let name = |subkey: &Subkey| (Bytes::from("s"), Bytes::from(subkey.to_bytes()));
-    let mut rebuild = Rebuild::new(Row::default(), &clock, now, &mut mint).unwrap();
+    let head = world.dcs[EU].rows.get(&name(&Subkey::head(None))).cloned();
+    let mut rebuild = Rebuild::new(head.unwrap_or_default(), &clock, now, &mut mint).unwrap();
     if let Some(header) = world.dcs[EU].rows.get(&name(&Subkey::of_list(HEADER))) {
         rebuild.take_header(header).unwrap();
     }
@@ -65,7 +75,8 @@ fn restore_backwards(world: &mut World, rows: Vec<StreamRow>) {
     rows.for_each(|row| world.restore(EU, vec![row]));
 }
 
-const RESTORES: [fn(&mut World, Vec<StreamRow>); 2] = [restore_backwards, restore_timelines];
+pub(super) const RESTORES: [fn(&mut World, Vec<StreamRow>); 2] =
+    [restore_backwards, restore_timelines];
 
 #[test]
 fn a_group_delivers_the_entries_of_a_concurrent_copy() {
@@ -128,7 +139,7 @@ fn a_group_delivers_the_entries_of_a_restore_once() {
 fn a_restored_group_keeps_its_position_and_a_new_backup_is_equal() {
     let rows = saved(&after(&format!("{OLD};{CREATE};{READ_ONE}")));
     for restore in RESTORES {
-        let mut world = World::new();
+        let mut world = World::before_upgrade();
         restore(&mut world, rows.clone());
         world.heal();
         assert_eq!(saved(&world), rows);
@@ -140,7 +151,7 @@ fn a_restored_group_keeps_its_position_and_a_new_backup_is_equal() {
 fn a_restored_group_reports_what_its_source_did() {
     for then in ["XLEN s", READ_ONE, &format!("{READ_ONE};XDEL s 3")] {
         let mut source = after(&format!("{OLD};XADD s 3 f v;{CREATE};{then}"));
-        let mut world = World::new();
+        let mut world = World::before_upgrade();
         world.restore(US, saved(&source));
         assert_eq!(world.run(US, "XINFO GROUPS s"), source.run(US, "XINFO GROUPS s"));
     }
@@ -150,7 +161,7 @@ fn a_restored_group_reports_what_its_source_did() {
 fn an_unfinished_sweep_survives_a_copy_and_a_backup() {
     let mut world = after(&format!("XADD s 3 f v;{CREATE};{READ}"));
     world.restore(US, saved(&after(OLD)));
-    let mut restored = World::new();
+    let mut restored = World::before_upgrade();
     restored.restore(US, saved(&world));
     world.each(US, "RENAME s old;RENAME old s");
     for mut world in [world, restored] {
@@ -164,11 +175,11 @@ fn an_unfinished_sweep_survives_a_copy_and_a_backup() {
 #[test]
 fn a_sweep_that_has_not_begun_survives_a_backup() {
     for restore in RESTORES {
-        let mut world = World::new();
+        let mut world = World::before_upgrade();
         world.each(US, &format!("XADD s 3 f v;{CREATE};{READ}"));
         restore(&mut world, saved(&after(OLD)));
         world.heal();
-        let mut restored = World::new();
+        let mut restored = World::before_upgrade();
         restored.restore(US, saved(&world));
         assert!(restored.run(US, READ).starts_with("s 1-0 f v 2-0 f v"));
     }
@@ -209,7 +220,7 @@ fn assert_delivers(world: &mut World, entry: &str) {
 #[test]
 fn a_restored_group_delivers_a_lower_id_that_is_appended_concurrently() {
     for restore in RESTORES {
-        let mut world = World::new();
+        let mut world = World::before_upgrade();
         restore(&mut world, read_to_100());
         assert_eq!(world.run(EU, READ), "nil");
         world.each(US, "XADD s 50 f v");
@@ -229,7 +240,7 @@ fn a_restore_does_not_move_a_live_group_forward() {
 #[test]
 fn a_restored_group_delivers_the_entries_of_a_later_restore() {
     for (first, second) in RESTORES.into_iter().flat_map(|it| RESTORES.map(|next| (it, next))) {
-        let mut world = World::new();
+        let mut world = World::before_upgrade();
         first(&mut world, read_to_100());
         second(&mut world, saved(&after("XADD s 5 f v")));
         assert_delivers(&mut world, "5-0 f v");

@@ -2,5 +2,6 @@
 
 mod cases;
 mod copies;
+mod incarnations;
 mod model;
 mod world;

@@ -70,7 +70,7 @@ struct History {
 
 impl History {
     fn new(seed: u64) -> Self {
-        let (mut world, mut random) = (World::new(), SplitMix64::new(seed));
+        let (mut world, mut random) = (World::before_upgrade(), SplitMix64::new(seed));
         let changes =
             [Changes::None, Changes::Set, Changes::All, Changes::Ordered][random.index(4)];
         let (writers, splits) = (1 + random.index(DCS), random.below(2) == 0);
@@ -94,7 +94,10 @@ impl History {
         match self.random.below(32) {
             0..5 => {
                 let dc = dc % self.writers;
-                self.oracle.added[dc].extend(ids(&self.world.run(dc, "XADD s * f v")));
+                // An ID that is not from the clock begins an incarnation.
+                let explicit = format!("{}-99999999", self.world.now.0);
+                let id = if self.random.below(8) == 0 { &explicit } else { "*" };
+                self.oracle.added[dc].extend(ids(&self.world.run(dc, &format!("XADD s {id} f v"))));
             }
             5..9 => drop(self.read(dc, 2)),
             9 => {
@@ -295,7 +298,10 @@ fn streams_lose_nothing_in_whatever_order_deltas_arrive() {
     for seed in 0..count {
         let mut history = History::new(seed);
         history.set(0, "CREATE s g 0 MKSTREAM");
-        (0..STEPS).for_each(|_| history.step());
+        let upgrade = [0, 0, STEPS / 2, STEPS][history.random.index(4)];
+        (0..upgrade).for_each(|_| history.step());
+        history.world.upgrade(1);
+        (upgrade..STEPS).for_each(|_| history.step());
         history.check();
     }
 }

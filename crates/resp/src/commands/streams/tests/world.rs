@@ -1,6 +1,7 @@
 //! Three datacenters with one replica each, and the deltas that are in flight between them.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
@@ -33,6 +34,7 @@ pub(super) type Deltas = Vec<(Name, Delta)>;
 #[derive(Default)]
 pub(super) struct Replica {
     id: u32,
+    table: Option<NonZeroU64>,
     pub(super) rows: BTreeMap<Name, Row>,
     clock: VnodeClock,
     stamp: Hlc,
@@ -75,6 +77,18 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new() -> Self {
+        let mut world = Self::before_upgrade();
+        world.upgrade(1);
+        world
+    }
+
+    /// Gives writers incarnations, in the table with this number.
+    pub(super) fn upgrade(&mut self, table: u64) {
+        self.dcs.iter_mut().for_each(|dc| dc.table = NonZeroU64::new(table));
+    }
+
+    /// A cluster in which a node still runs release 0.1.1.
+    pub(super) fn before_upgrade() -> Self {
         let shared = Shared::new(Arc::default(), ScriptMetrics::default());
         Self {
             dcs: [0, 1, 2].map(|id| Replica { id, ..Replica::default() }),
@@ -232,7 +246,7 @@ impl Snapshot for Replica {
     }
 
     fn stream_writer(&self) -> StreamWriter {
-        StreamWriter { origin: self.id, lane: self.id }
+        StreamWriter { origin: self.id, lane: self.id, table: self.table }
     }
 
     fn datacenters(&self) -> &dyn Datacenters {

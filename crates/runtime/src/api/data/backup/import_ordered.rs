@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_crdt::typed::stream::{
-    Entry, HEADER, Header, Section, StreamRow, restored_position, subkey_at,
+    Entry, HEADER, Header, Section, StreamRow, place_restored, subkey_at,
 };
 use meridian_crdt::typed::{Kind, Part, Rebuild, Subkey, Timeline, bounded};
 use meridian_crdt::{Delta, Dot, Row};
@@ -180,7 +180,7 @@ fn rebuild_key(
             None => Row::default(),
         };
         if let Some(row) = entry_row(&subkey, &timeline) {
-            let position = restored_position(&row, |at| {
+            let (position, _) = place_restored(&row, |at| {
                 let (subkey, stored) =
                     (Subkey::of_list(at.clone()), slot.row(&key, &subkey_at(at))?);
                 let live = lifetimes.of((&subkey, &stored), &field_head)?.pop();
