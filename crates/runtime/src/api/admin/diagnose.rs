@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use meridian_service::{
     Aspect, CallContext, ChangeLayout, Diagnose, Diagnosis, Finding, LayoutProgress, LayoutView,
     NodeFacts, Outcome, Request, RequestError, Severity,
@@ -47,11 +48,16 @@ impl Diagnostics {
         context: &CallContext,
         diagnose: Diagnose,
     ) -> Result<Outcome, RequestError> {
+        let begun = self.env.now();
         self.monitor.refresh().await;
         let mut diagnosis = self.diagnosis_here();
         if diagnose.here {
             return Ok(Outcome::Diagnosis(diagnosis));
         }
+        // The reply must leave before the client gives up on this node.
+        let timeout =
+            context.timeout.saturating_sub(Duration::from_millis(self.env.now().since(begun)));
+        let context = &CallContext { timeout: timeout / 4 * 3, ..*context };
         let others = self
             .cluster
             .topology()
@@ -64,7 +70,8 @@ impl Diagnostics {
             let answer = self.rpc.forward(context, node, ConsistencyLevel::One, request).await;
             (node, asked, answer, self.env.wall())
         });
-        for (node, asked, answer, answered) in join_all(answers).await {
+        let (answers, migrations) = join(join_all(answers), self.migration_findings(context)).await;
+        for (node, asked, answer, answered) in answers {
             let said = self.diagnosis_of(node, answer);
             if let Some(facts) = said.nodes.get(self.cluster.name_of(node)) {
                 let off = clock_off(self.cluster.name_of(node), facts.wall, asked, answered);
@@ -73,7 +80,7 @@ impl Diagnostics {
             }
             diagnosis.add(said);
         }
-        for change in self.migration_findings(context).await {
+        for change in migrations {
             diagnosis.find(self.cluster.name_of(self.env.id()), change);
         }
         if let Some(mixed) = mixed_versions(&diagnosis.nodes) {
@@ -144,7 +151,11 @@ impl Diagnostics {
             severity: Severity::Failure,
             aspect: Aspect::Cluster,
             what: format!("{} is not responding: {why}", self.cluster.name_of(node)),
-            help: "check that the node is running, and read its log".to_owned(),
+            help: match self.cluster.is_alive(node) {
+                true => "its link is up; check the load on the node and on the network",
+                false => "check that the node is running, and read its log",
+            }
+            .to_owned(),
         };
         silent.find(self.cluster.name_of(self.env.id()), finding);
         silent
