@@ -263,6 +263,7 @@ pub(crate) fn start_settings(options: &Options) -> StartSettings {
     settings.health = options.health;
     settings.accepted_secret =
         options.cluster.accepted_secret.as_ref().map(|it| it.expose().into());
+    settings.uncompressed_links = !options.links.compression;
     settings.row_cache_bytes = Some(storage.row_cache_bytes);
     settings.request_bytes = Some(storage.request_memory_bytes());
     settings.merge_cache_bytes = Some(storage.merge_cache_bytes);

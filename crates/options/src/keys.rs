@@ -144,6 +144,13 @@ pub const KEYS: &[Key] = &[
          last) after about 10 intervals and marked down (not queried) after about 30.",
     ),
     key(
+        "internode.compression",
+        Kind::Bool,
+        Default::Bool(true),
+        "Compress what this node sends to other datacenters. Turn it off if someone who can write \
+         values can also watch the link: packet sizes reveal whether values resemble each other.",
+    ),
+    key(
         "internode.allow_unauthenticated",
         Kind::Bool,
         Default::Bool(false),

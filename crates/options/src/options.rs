@@ -118,6 +118,8 @@ pub struct LinksOptions {
     pub down_after: Duration,
     /// How often a node gossips.
     pub gossip_interval: Duration,
+    /// Whether data for other datacenters is compressed.
+    pub compression: bool,
 }
 
 /// The doors for clients.

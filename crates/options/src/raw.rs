@@ -62,6 +62,7 @@ section!(Links {
     keep_alive_ms: u64,
     down_after_ms: u64,
     gossip_interval_ms: u64,
+    compression: bool,
     allow_unauthenticated: bool
 });
 section!(Doors {

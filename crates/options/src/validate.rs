@@ -239,7 +239,13 @@ impl<'a> Validation<'a> {
         let gossip_interval =
             self.millis("internode.gossip_interval_ms", raw.gossip_interval_ms)?;
         let listen = (!alone).then_some(listen);
-        Ok(LinksOptions { listen, keep_alive, down_after, gossip_interval })
+        Ok(LinksOptions {
+            listen,
+            keep_alive,
+            down_after,
+            gossip_interval,
+            compression: self.switch("internode.compression", raw.compression),
+        })
     }
 
     fn doors(&self, raw: raw::Doors, allow_open: bool) -> Result<DoorsOptions, OptionsError> {

@@ -118,8 +118,10 @@ pub(crate) const PEER_PHI: Named =
     ("peer_phi", "Suspicion level of the phi accrual failure detector for a peer");
 pub(crate) const LINK_CONNECTS: Named =
     ("link_connects", "Number of times that the link to a peer was established");
-pub(crate) const LINK_SENT_BYTES: Named = ("link_sent_bytes", "Bytes sent to a peer");
-pub(crate) const LINK_RECEIVED_BYTES: Named = ("link_received_bytes", "Bytes received from a peer");
+pub(crate) const LINK_SENT_BYTES: Named =
+    ("link_sent_bytes", "Bytes sent to a peer, before the link compresses them");
+pub(crate) const LINK_RECEIVED_BYTES: Named =
+    ("link_received_bytes", "Bytes received from a peer, after the link has decompressed them");
 pub(crate) const LINK_QUEUED: Named = ("link_queued", "Messages queued for a peer");
 pub(crate) const LINK_ROUND_TRIP: Named =
     ("link_round_trip", "Round-trip time of keep-alive pings to a peer");

@@ -10,7 +10,6 @@ use futures::stream::{BoxStream, Stream, StreamExt};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use meridian_base::poll_set::when_woken;
 use meridian_telemetry::span;
 use meridian_types::{Incarnation, NodeId};
 use meridian_wire::v1::link_down::Item as Answer;
@@ -168,11 +167,7 @@ impl Door {
         caller.check(self.shared.inbound.node_name(peer.id).as_deref()).ok()?;
         let accepted = peer.accepted_shard(hello.shard, Incarnation(hello.incarnation))?;
         let (reader, answers) = self.welcome(accepted, activity);
-        select(
-            when_woken(async { drop(plain::write(writer, answers).await) }),
-            pin!(reader.run(items)),
-        )
-        .await;
+        select(pin!(plain::write(writer, answers)), pin!(reader.run(items))).await;
         Some(())
     }
 
@@ -211,6 +206,9 @@ impl Door {
 async fn connection(socket: Box<dyn Socket>, service: LinksServer<Door>, door: Arc<Door>) {
     let (shared, options) = (&door.shared, &door.shared.options);
     let deadline = Instant::now() + options.dial_timeout * ADMISSION_PATIENCE;
+    // Below TLS, because a slow line takes seconds for one record.
+    let activity = Activity::default();
+    let socket = Box::new(activity.watch(socket));
     let (socket, caller) =
         match timeout_at(deadline, Caller::accept(shared.tls.as_ref(), socket)).await {
             Ok(Ok(accepted)) => accepted,
@@ -218,9 +216,9 @@ async fn connection(socket: Box<dyn Socket>, service: LinksServer<Door>, door: A
             Ok(Err(why)) => return tracing::debug!("internode TLS handshake failed: {why}"),
             Err(_elapsed) => return,
         };
-    let (of_requests, activity) = (caller.clone(), Activity::default());
+    let of_requests = caller.clone();
     // The buffer only serves to look at the first byte; larger reads bypass it.
-    let mut socket = BufReader::with_capacity(1, activity.watch(socket));
+    let mut socket = BufReader::with_capacity(1, socket);
     match timeout_at(deadline, socket.fill_buf()).await {
         Ok(Ok([plain::MARKER])) => {
             return door.serve_shard(socket.into_inner(), &caller, activity).await.unwrap_or(());

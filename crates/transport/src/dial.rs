@@ -2,11 +2,12 @@
 
 use std::error::Error;
 use std::future::Future;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures::future::{select_all, try_join_all};
+use futures::channel::mpsc;
+use futures::future::{select, select_all, try_join_all};
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -194,13 +195,16 @@ impl Dialer {
         let number = u32::try_from(shard).unwrap_or(u32::MAX);
         let hello = v1::Hello { shard: number, ..self.hello(agreed.protocol) };
         let (attached, items) = self.peer.queues(self.class)[shard].attach(hello);
+        let (sender, mut answers) = mpsc::channel(1);
+        // One task drives both directions, because a TLS read takes over a waiting write's wake-up.
         let connection = Connection(tokio::spawn(async move {
-            // The reading half notices a failure.
-            if writer.write_u8(plain::MARKER).await.is_ok() {
-                drop(plain::write(writer, items).await);
-            }
+            let write = async {
+                writer.write_u8(plain::MARKER).await?;
+                plain::write(writer, items).await
+            };
+            let read = plain::read(reader, MAX_ANSWER_BYTES).map(Ok).forward(sender);
+            select(pin!(write), read).await;
         }));
-        let mut answers = plain::read(reader, MAX_ANSWER_BYTES);
         match answers.next().await {
             Some(LinkDown { item: Some(Item::Welcome(welcome)) })
                 if self.welcomed(&welcome)? == agreed.incarnation =>
@@ -292,10 +296,18 @@ impl Dialer {
     async fn keep(&self, Established { agreement, mut streams }: Established) -> LinkProblem {
         let to = Process::new(agreement.incarnation, agreement.theirs.as_ref());
         let limit = agreement.theirs.as_ref().map_or(0, |theirs| theirs.max_fragmented_bytes);
+        // The control class carries credentials beside text that users choose.
+        let compresses = self.options.compresses
+            && self.options.is_remote(self.peer.dc())
+            && self.class != Class::Control
+            && agreement.protocol >= BATCH_PROTOCOL;
         // Messages are taken from before the first ping: once the peer has that, it counts on
         // answers.
         for OpenStream { attached, .. } in &streams {
             attached.allow_fragments(usize::try_from(limit).unwrap_or(usize::MAX));
+            if compresses {
+                attached.compress();
+            }
             attached.open();
         }
         self.peer.use_queues(self.class, streams.len());
@@ -320,40 +332,42 @@ impl Dialer {
             self.peer.incumbent.follow(pings.subscribe());
         }
         let patience = self.options.patience(self.class);
-        let mut silence = Silence::new(patience, self.options.keep_alive, Instant::now());
+        let mut silence = Silence::new(patience, self.options.keep_alive, Instant::now())
+            .sharing(self.peer.heard_on_dialed.clone());
         let mut pace = interval(self.options.keep_alive);
         pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut pinged = Instant::now();
         loop {
             tokio::select! {
-                biased;
-                answer = answers.try_next() => match answer {
-                    Ok(Some(LinkDown { item: Some(Item::Pong(pong)) })) => {
-                        let now = Instant::now();
-                        silence.heard(now);
-                        // A pong that only reports progress repeats the previous number.
-                        let Pings { sent, answered, .. } = *pings.borrow();
-                        if is_control && pong.ping > answered && pong.ping == sent {
-                            self.peer.set_round_trip(now - pinged);
-                        }
-                        pings.send_modify(|pings| pings.answered = pong.ping);
-                    }
-                    Ok(Some(_)) => silence.heard(Instant::now()),
-                    Ok(None) => return closed(),
-                    Err(problem) => return problem,
-                },
-                () = sleep_until(silence.due()) => {
-                    if silence.is_too_long(Instant::now()) {
-                        return LinkProblem::Silent;
-                    }
-                }
-                _ = pace.tick() => {
-                    pinged = Instant::now();
-                    pings.send_modify(|pings| pings.sent += 1);
-                    attached.ping(pings.borrow().sent);
-                }
-                () = self.peer.incumbent.probe_wanted(), if is_control => pace.reset_immediately(),
-            }
+                           biased;
+                           answer = answers.try_next() => match answer {
+                               Ok(Some(LinkDown { item: Some(Item::Pong(pong)) })) => {
+                                   let now = Instant::now();
+                                   silence.heard(now);
+            attached.pong(pong.messages);
+                                   // A pong that only reports progress repeats the previous number.
+                                   let Pings { sent, answered, .. } = *pings.borrow();
+                                   if is_control && pong.ping > answered && pong.ping == sent {
+                                       self.peer.set_round_trip(now - pinged);
+                                   }
+                                   pings.send_modify(|pings| pings.answered = pong.ping);
+                               }
+                               Ok(Some(_)) => silence.heard(Instant::now()),
+                               Ok(None) => return closed(),
+                               Err(problem) => return problem,
+                           },
+                           () = sleep_until(silence.due()) => {
+                               if silence.is_too_long(Instant::now()) {
+                                   return LinkProblem::Silent;
+                               }
+                           }
+                           _ = pace.tick() => {
+                               pinged = Instant::now();
+                               pings.send_modify(|pings| pings.sent += 1);
+                               attached.ping(pings.borrow().sent);
+                           }
+                           () = self.peer.incumbent.probe_wanted(), if is_control => pace.reset_immediately(),
+                       }
         }
     }
 }

@@ -13,6 +13,9 @@ pub const MAX_FRAGMENTED_BYTES: usize = 1 << 30;
 /// Messages above this size are fragmented, so that pings pass them and their progress is visible.
 pub(crate) const FRAGMENT_ABOVE: usize = 1 << 20;
 
+/// The same between datacenters, where the line may be slow. It is also the size of their frames.
+pub(crate) const REMOTE_FRAGMENT_BYTES: usize = 32 << 10;
+
 /// Takes the next fragment off the unsent rest of a message.
 pub(crate) fn split(rest: &mut Bytes, size: usize) -> v1::Fragment {
     let data = rest.split_to(size.max(1).min(rest.len()));

@@ -32,8 +32,10 @@
 
 mod accept;
 mod activity;
+mod backlog;
 mod backoff;
 mod class;
+mod compression;
 mod dial;
 mod discovery;
 mod error;

@@ -227,11 +227,20 @@ impl Links {
         self.shared.peers.load().iter().map(|peer| peer.stats()).collect()
     }
 
-    /// How many fragments were sent to a peer or received from it. While this number grows, a large
-    /// message is in transit, and later messages of the class wait behind it.
+    /// A number that grows while a large message or a backlog moves between this node and a peer.
+    /// Later messages of the class wait behind it.
     #[must_use]
     pub fn fragments_moved(&self, peer: NodeId, class: Class) -> u64 {
         self.shared.with_peer(peer, |peer| peer.fragments_moved(class)).unwrap_or(0)
+    }
+
+    /// Whether foreground messages to a peer have been on their way for about a second.
+    #[must_use]
+    pub fn is_backlogged(&self, peer: NodeId) -> bool {
+        let any = self.shared.with_peer(peer, |peer| {
+            peer.queues(Class::Foreground).iter().any(|queue| queue.is_backlogged())
+        });
+        any.unwrap_or(false)
     }
 
     /// The nodes that this node refused in the last five minutes and has not admitted since.

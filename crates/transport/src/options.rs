@@ -85,6 +85,8 @@ pub struct LinkOptions {
     /// The number of foreground streams to each peer in this node's datacenter, and that datacenter.
     /// Other peers get one. Each stream has its own queue.
     pub shards: Option<(usize, DcId)>,
+    /// Whether data is compressed for the peers outside that datacenter. Default true.
+    pub compresses: bool,
 }
 
 /// The background class carries large pages on links that may be slow, so its own silence counts
@@ -120,6 +122,7 @@ impl LinkOptions {
             seed,
             behind: None,
             shards: None,
+            compresses: true,
         }
     }
 
@@ -161,6 +164,10 @@ impl LinkOptions {
     pub(crate) fn threads(&self, class: Class) -> Handle {
         let behind = self.behind.as_ref().filter(|_| class == Class::Background);
         behind.cloned().unwrap_or_else(Handle::current)
+    }
+
+    pub(crate) fn is_remote(&self, peer: DcId) -> bool {
+        self.shards.is_some_and(|(_, dc)| dc != peer)
     }
 
     pub(crate) fn shards_for(&self, peer: DcId) -> usize {

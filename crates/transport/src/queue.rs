@@ -8,16 +8,22 @@ use std::collections::VecDeque;
 use std::mem::take;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use futures::Stream;
+use meridian_types::DcId;
 use meridian_wire::link::Frame;
 use meridian_wire::v1;
 use meridian_wire::v1::link_up::Item;
 use parking_lot::Mutex;
+use prost::Message;
+use tokio::time::Instant;
 
-use crate::fragments::{FRAGMENT_ABOVE, split};
+use crate::backlog::Backlog;
+use crate::compression::{Compressor, MAX_ITEM_BYTES};
+use crate::fragments::{FRAGMENT_ABOVE, REMOTE_FRAGMENT_BYTES, split};
 use crate::{ClassStats, LinkOptions, SendRefused};
 
 /// Messages above the limit of a frame have a byte budget of their own, this many times that of the
@@ -32,16 +38,19 @@ pub(crate) struct QueueBounds {
     message_bytes: usize,
     frame_messages: usize,
     frame_bytes: usize,
+    fragment_above: usize,
 }
 
-impl From<&LinkOptions> for QueueBounds {
-    fn from(options: &LinkOptions) -> Self {
+impl QueueBounds {
+    pub(crate) fn new(options: &LinkOptions, peer: DcId) -> Self {
+        let largest = if options.is_remote(peer) { REMOTE_FRAGMENT_BYTES } else { FRAGMENT_ABOVE };
         Self {
             messages: options.queue_messages,
             bytes: options.queue_bytes,
             message_bytes: options.message_bytes,
             frame_messages: options.frame_messages,
-            frame_bytes: options.frame_bytes,
+            frame_bytes: options.frame_bytes.min(largest),
+            fragment_above: options.message_bytes.min(largest),
         }
     }
 }
@@ -51,6 +60,8 @@ impl From<&LinkOptions> for QueueBounds {
 pub(crate) struct Queue {
     bounds: QueueBounds,
     inner: Mutex<Inner>,
+    /// Follows [`Inner::backlog`], for requests to read without the lock.
+    is_backlogged: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -69,14 +80,19 @@ struct Inner {
     max_fragmented: usize,
     /// The unsent rest of the first message, once its first fragment has been sent.
     rest: Option<Bytes>,
-    sent_fragments: u64,
+    /// Counts the fragments that were sent, and the pongs that came during a backlog.
+    progress: u64,
+    /// The number of messages that the attached stream has taken.
+    taken: u64,
+    backlog: Backlog,
+    compresses: bool,
     waker: Option<Waker>,
     stats: ClassStats,
 }
 
 impl Queue {
     pub(crate) fn new(bounds: QueueBounds) -> Arc<Self> {
-        Arc::new(Self { bounds, inner: Mutex::default() })
+        Arc::new(Self { bounds, inner: Mutex::default(), is_backlogged: AtomicBool::new(false) })
     }
 
     /// Takes a message, if there is room for it.
@@ -98,6 +114,7 @@ impl Queue {
         }
         *used += bytes;
         inner.messages.push_back(message);
+        inner.taken += 1;
         let waker = inner.waker.take();
         drop(inner);
         if let Some(waker) = waker {
@@ -116,7 +133,7 @@ impl Queue {
         });
         (
             Attached { queue: Arc::clone(self), number },
-            QueueStream { queue: Arc::clone(self), number },
+            QueueStream { queue: Arc::clone(self), number, compressor: Compressor::default() },
         )
     }
 
@@ -129,14 +146,19 @@ impl Queue {
         }
     }
 
-    pub(crate) fn sent_fragments(&self) -> u64 {
-        self.inner.lock().sent_fragments
+    pub(crate) fn progress(&self) -> u64 {
+        self.inner.lock().progress
+    }
+
+    pub(crate) fn is_backlogged(&self) -> bool {
+        self.is_backlogged.load(Ordering::Relaxed)
     }
 
     /// Changes something that the stream has to look at.
     fn change<T>(&self, change: impl FnOnce(&mut Inner) -> T) -> T {
         let mut inner = self.inner.lock();
         let result = change(&mut inner);
+        self.is_backlogged.store(inner.backlog.exists(), Ordering::Relaxed);
         let waker = inner.waker.take();
         drop(inner);
         if let Some(waker) = waker {
@@ -150,7 +172,7 @@ impl Inner {
     /// Ends the attached stream. The messages are given back, to be freed without the lock.
     fn end(&mut self) -> VecDeque<Bytes> {
         self.attached += 1;
-        self.open = false;
+        (self.open, self.compresses, self.taken, self.backlog) = (false, false, 0, Backlog::None);
         (self.bytes, self.oversized_bytes, self.rest) = (0, 0, None);
         self.stats.dropped_messages += self.messages.len() as u64;
         take(&mut self.messages)
@@ -165,8 +187,7 @@ impl Inner {
     }
 
     fn is_fragmented(&self, message: &Bytes, bounds: &QueueBounds) -> bool {
-        message.len() > FRAGMENT_ABOVE.min(bounds.message_bytes)
-            && message.len() <= self.max_fragmented
+        message.len() > bounds.fragment_above && message.len() <= self.max_fragmented
     }
 
     /// The next fragment of the first message, if that message is sent in fragments.
@@ -187,7 +208,7 @@ impl Inner {
             self.messages.pop_front();
             self.stats.sent_messages += 1;
         }
-        self.sent_fragments += 1;
+        self.progress += 1;
         self.stats.sent_frames += 1;
         self.stats.sent_bytes += fragment.data.len() as u64;
         Some(fragment)
@@ -239,7 +260,25 @@ impl Attached {
 
     /// Sends a ping, before what waits.
     pub(crate) fn ping(&self, number: u64) {
-        self.change(|inner| inner.ping = Some(number));
+        self.change(|inner| {
+            inner.ping = Some(number);
+            inner.backlog.pinged(inner.taken, Instant::now());
+        });
+    }
+
+    /// Notes a pong, with the number of messages that the peer has received. The stream is not woken.
+    pub(crate) fn pong(&self, messages: u64) {
+        let mut inner = self.queue.inner.lock();
+        if inner.attached == self.number {
+            inner.progress += u64::from(inner.backlog.exists());
+            inner.backlog.arrived(messages);
+            self.queue.is_backlogged.store(inner.backlog.exists(), Ordering::Relaxed);
+        }
+    }
+
+    /// Compresses the messages from now on.
+    pub(crate) fn compress(&self) {
+        self.change(|inner| inner.compresses = true);
     }
 
     fn change(&self, change: impl FnOnce(&mut Inner)) {
@@ -259,16 +298,16 @@ impl Drop for Attached {
 }
 
 /// What the node that dialed sends.
-#[derive(Debug)]
 pub(crate) struct QueueStream {
     queue: Arc<Queue>,
     number: u64,
+    compressor: Compressor,
 }
 
 impl Stream for QueueStream {
     type Item = v1::LinkUp;
 
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<v1::LinkUp>> {
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<v1::LinkUp>> {
         let mut inner = self.queue.inner.lock();
         if inner.attached != self.number {
             return Poll::Ready(None);
@@ -288,7 +327,13 @@ impl Stream for QueueStream {
         } else {
             Item::Frame(inner.frame(&self.queue.bounds))
         };
-        Poll::Ready(Some(v1::LinkUp { item: Some(item) }))
+        let compresses = inner.compresses && matches!(item, Item::Frame(_) | Item::Fragment(_));
+        drop(inner);
+        let item = v1::LinkUp { item: Some(item) };
+        Poll::Ready(match compresses && item.encoded_len() <= MAX_ITEM_BYTES {
+            true => self.compressor.compress(&item).ok(),
+            false => Some(item),
+        })
     }
 }
 
@@ -304,6 +349,7 @@ mod tests {
         message_bytes: 20,
         frame_messages: 3,
         frame_bytes: 8,
+        fragment_above: 20,
     };
 
     fn opened() -> (Arc<Queue>, Attached, QueueStream) {

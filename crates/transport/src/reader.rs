@@ -12,6 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 
 use crate::activity::Activity;
+use crate::compression::Decompressor;
 use crate::fragments::{Reassembly, message_size};
 use crate::options::LinkOptions;
 use crate::peer::AcceptedStream;
@@ -45,14 +46,15 @@ impl Reader {
         let options = Arc::clone(&self.options);
         let peer = Arc::clone(&self.accepted.peer);
         let patience = options.patience(self.accepted.class);
-        let mut silence = Silence::new(patience, options.keep_alive, Instant::now());
+        let mut silence = Silence::new(patience, options.keep_alive, Instant::now())
+            .sharing(peer.heard_on_accepted.clone());
         let mut timer = pin!(sleep_until(silence.due()));
         let replaced = self.accepted.replaced.clone();
         let mut replaced = when_woken(replaced.cancelled());
         let mut stopped = when_woken(peer.stopped());
         let mut progress = interval(options.keep_alive);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut proven = false;
+        let (mut proven, mut decompressor) = (false, Decompressor::default());
         loop {
             // A stream that always has something must leave the thread to others now and then.
             tokio::task::consume_budget().await;
@@ -68,7 +70,7 @@ impl Reader {
                     }
                 }
                 item = items.next() => {
-                    let Some(LinkUp { item: Some(item) }) = item else { return };
+                    let Some(item) = item.and_then(|it| decompressor.decompress(it)) else { return };
                     silence.heard(Instant::now());
                     if !proven {
                         self.accepted.prove();
@@ -138,7 +140,7 @@ impl Reader {
                     peer.received(*class, vec![self.partial.take()?.finish()]);
                 }
             }
-            Item::Frame(_) | Item::Hello(_) => return None,
+            Item::Frame(_) | Item::Hello(_) | Item::Compressed(_) => return None,
         }
         Some(())
     }

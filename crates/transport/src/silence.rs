@@ -1,8 +1,17 @@
 //! Since when nothing was heard.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
+
+/// A stream may be silent for this many times its limit while its siblings are heard.
+const SHARED_PATIENCE: u32 = 4;
+
+/// When any of the streams in one direction of a link was last heard. On a full line, TCP can stall one
+/// connection for seconds while the others move.
+pub(crate) type Heard = Arc<Mutex<Instant>>;
 
 /// Tells a link that is silent from a process that was not running.
 #[derive(Clone, Debug)]
@@ -12,15 +21,24 @@ pub(crate) struct Silence {
     /// meanwhile waits unread. Also how long it then gets to read it.
     grace: Duration,
     due: Instant,
+    heard: Instant,
+    siblings: Option<Heard>,
 }
 
 impl Silence {
     pub(crate) fn new(limit: Duration, keep_alive: Duration, now: Instant) -> Self {
-        Self { limit, grace: keep_alive, due: now + limit }
+        Self { limit, grace: keep_alive, due: now + limit, heard: now, siblings: None }
+    }
+
+    pub(crate) fn sharing(self, siblings: Option<Heard>) -> Self {
+        Self { siblings, ..self }
     }
 
     pub(crate) fn heard(&mut self, now: Instant) {
-        self.due = now + self.limit;
+        (self.due, self.heard) = (now + self.limit, now);
+        if let Some(siblings) = &self.siblings {
+            *siblings.lock() = now;
+        }
     }
 
     /// When to ask [`Self::is_too_long`] next.
@@ -30,6 +48,10 @@ impl Silence {
 
     /// Whether the link is silent for too long.
     pub(crate) fn is_too_long(&mut self, now: Instant) -> bool {
+        if let Some(siblings) = &self.siblings {
+            let latest = self.heard + self.limit * SHARED_PATIENCE;
+            self.due = self.due.max(latest.min(*siblings.lock() + self.limit));
+        }
         if now < self.due {
             return false;
         }
@@ -55,6 +77,21 @@ mod tests {
         silence.heard(start + KEEP_ALIVE);
         assert!(!silence.is_too_long(start + LIMIT));
         assert!(silence.is_too_long(start + LIMIT + KEEP_ALIVE));
+    }
+
+    #[test]
+    fn a_stalled_stream_lives_longer_while_a_sibling_is_heard() {
+        for (sibling_until, ends_at) in [(0, 1), (1, 2), (9, SHARED_PATIENCE)] {
+            let start = Instant::now();
+            let mut stalled =
+                Silence::new(LIMIT, KEEP_ALIVE, start).sharing(Some(Heard::new(start.into())));
+            let mut sibling = stalled.clone();
+            let end = (1..9).find(|step| {
+                sibling.heard(start + LIMIT * sibling_until.min(*step));
+                stalled.is_too_long(start + LIMIT * *step)
+            });
+            assert_eq!(end, Some(ends_at));
+        }
     }
 
     #[test]

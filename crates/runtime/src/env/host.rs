@@ -168,6 +168,11 @@ pub trait Network: Send + Sync + 'static {
         0
     }
 
+    /// Whether a link takes more than it delivers; see `meridian_transport::Links::is_backlogged`.
+    fn is_backlogged(&self, _peer: NodeId) -> bool {
+        false
+    }
+
     /// The nodes that this node refused recently; see `meridian_transport::Links::refusals`.
     fn refusals(&self) -> Vec<(NodeId, HandshakeRefusal)> {
         Vec::new()

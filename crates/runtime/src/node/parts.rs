@@ -48,6 +48,8 @@ pub struct StartSettings {
     pub accepted_secret: Option<Vec<u8>>,
     /// The L2 cache servers of the node's datacenter.
     pub l2: meridian_cache::CacheOptions,
+    /// Turns off the compression of what this node sends to other datacenters.
+    pub uncompressed_links: bool,
 }
 
 /// The resources that a node runs on. Two running nodes must not share any of them.
@@ -94,7 +96,12 @@ impl Parts {
             hints: Arc::new(hints),
             batches: Arc::new(batches),
             registers: Arc::new(registers),
-            links: Box::new(WithTls(links, settings.tls.clone(), shards)),
+            links: Box::new(WithTls(
+                links,
+                settings.tls.clone(),
+                shards,
+                !settings.uncompressed_links,
+            )),
         })
     }
 }
@@ -127,12 +134,12 @@ impl Linker for Transport {
         handshake: Handshake,
         inbound: Arc<dyn Inbound>,
     ) -> BoxFuture<'static, Result<Arc<dyn Network>, StartError>> {
-        Box::new(WithTls(*self, None, None)).link(handshake, inbound)
+        Box::new(WithTls(*self, None, None, false)).link(handshake, inbound)
     }
 }
 
-/// A [`Transport`] with the node's certificates, and its [`LinkOptions::shards`].
-struct WithTls(Transport, Option<NodeTls>, Option<(usize, DcId)>);
+/// A [`Transport`] with the node's certificates, [`LinkOptions::shards`] and [`LinkOptions::compresses`].
+struct WithTls(Transport, Option<NodeTls>, Option<(usize, DcId)>, bool);
 
 impl Linker for WithTls {
     fn link(
@@ -140,12 +147,14 @@ impl Linker for WithTls {
         handshake: Handshake,
         inbound: Arc<dyn Inbound>,
     ) -> BoxFuture<'static, Result<Arc<dyn Network>, StartError>> {
-        let Self(Transport { listen, keep_alive, down_after, behind }, tls, shards) = *self;
+        let Self(Transport { listen, keep_alive, down_after, behind }, tls, shards, compresses) =
+            *self;
         let options = LinkOptions {
             keep_alive,
             down_after,
             behind,
             shards,
+            compresses,
             ..LinkOptions::new(listen, handshake)
         };
         Box::pin(async move {
@@ -196,6 +205,10 @@ impl Network for Sockets {
 
     fn fragments_moved(&self, peer: NodeId, class: Class) -> u64 {
         self.0.load().as_ref().map_or(0, |links| links.fragments_moved(peer, class))
+    }
+
+    fn is_backlogged(&self, peer: NodeId) -> bool {
+        self.0.load().as_ref().is_some_and(|links| links.is_backlogged(peer))
     }
 
     fn refusals(&self) -> Vec<(NodeId, HandshakeRefusal)> {

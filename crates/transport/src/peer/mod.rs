@@ -20,6 +20,7 @@ use tracing::Level;
 use crate::incumbent::Incumbent;
 use crate::outage::Outage;
 use crate::queue::{Queue, QueueBounds};
+use crate::silence::Heard;
 use crate::{
     Class, ClassStats, HandshakeRefusal, Inbound, LinkOptions, LinkProblem, LinkState, Peer,
     PeerState, PeerStats, SendRefused,
@@ -31,6 +32,9 @@ pub(crate) struct PeerLink {
     pub(crate) incumbent: Incumbent,
     /// What the control stream has agreed on, while it lives.
     pub(crate) agreement: watch::Sender<Option<Agreement>>,
+    /// Only for a peer in another datacenter.
+    pub(crate) heard_on_dialed: Option<Heard>,
+    pub(crate) heard_on_accepted: Option<Heard>,
     name: String,
     dc: DcId,
     address: Mutex<Arc<str>>,
@@ -112,8 +116,11 @@ pub(crate) struct DialedStream {
 
 impl PeerLink {
     pub(crate) fn new(peer: Peer, options: &LinkOptions, inbound: Arc<dyn Inbound>) -> Arc<Self> {
-        let (bounds, shards) = (QueueBounds::from(options), options.shards_for(peer.dc));
+        let (bounds, shards) = (QueueBounds::new(options, peer.dc), options.shards_for(peer.dc));
+        let heard = || options.is_remote(peer.dc).then(|| Heard::new(Instant::now().into()));
         Arc::new(Self {
+            heard_on_dialed: heard(),
+            heard_on_accepted: heard(),
             id: peer.id,
             incumbent: Incumbent::default(),
             agreement: watch::Sender::new(None),
@@ -232,7 +239,7 @@ impl PeerLink {
 
     pub(crate) fn fragments_moved(&self, class: Class) -> u64 {
         let lane = &self.lanes[class.index()];
-        let sent: u64 = lane.queues.iter().map(|queue| queue.sent_fragments()).sum();
+        let sent: u64 = lane.queues.iter().map(|queue| queue.progress()).sum();
         sent + lane.received_fragments.load(Ordering::Relaxed)
     }
 

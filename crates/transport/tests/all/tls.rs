@@ -1,6 +1,7 @@
 //! Mutual TLS: a link needs the right node's certificate at both ends.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use meridian_tls::{Authority, CERTIFICATE_VALIDITY, Mode, NodeTls, NodeTlsOptions};
 use meridian_transport::{Class, Links, Tcp};
@@ -9,7 +10,7 @@ use tempfile::TempDir;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
-use crate::support::{FAILSAFE, Node, Recorder, eventually, link, options, peer, start};
+use crate::support::{FAILSAFE, Node, Proxy, Recorder, eventually, link, options, peer, start};
 
 /// Starts node `id` with the certificate of node `certified`.
 async fn start_tls(ca: &TempDir, id: u32, certified: u32, mode: Mode) -> Node {
@@ -43,6 +44,27 @@ async fn neighbouring_modes_carry_messages() {
         two.send(one.id, Class::Foreground, message.clone()).await;
         one.recorder.until("received", |record| record.of(Class::Foreground) == [&message]).await;
     }
+}
+
+#[tokio::test]
+async fn a_stream_continues_after_its_socket_was_full() {
+    const MESSAGES: usize = 48;
+    let ca = tempfile::tempdir().unwrap();
+    let one = start_tls(&ca, 1, 1, Mode::Required).await;
+    let two = start_tls(&ca, 2, 2, Mode::Required).await;
+    let slow = Proxy::throttled(two.addr(), Duration::from_micros(250)).await;
+    one.links.set_peers(vec![peer(2, slow.addr)]);
+    two.links.set_peers(vec![peer(1, one.addr())]);
+    one.up(two.id).await;
+    for _ in 0..MESSAGES {
+        one.send(two.id, Class::Foreground, vec![7; 256 << 10]).await;
+    }
+    eventually("a backlog", || one.links.is_backlogged(two.id)).await;
+    two.recorder
+        .until("received", |it| it.messages.len() == MESSAGES || it.changes.len() > 1)
+        .await;
+    assert_eq!(two.recorder.look(|record| record.messages.len()), MESSAGES);
+    eventually("no backlog", || !one.links.is_backlogged(two.id)).await;
 }
 
 #[tokio::test]

@@ -84,6 +84,10 @@ impl Network for RingNetwork {
         self.transport.fragments_moved(peer, class)
     }
 
+    fn is_backlogged(&self, peer: NodeId) -> bool {
+        self.transport.is_backlogged(peer)
+    }
+
     fn refusals(&self) -> Vec<(NodeId, HandshakeRefusal)> {
         self.transport.refusals()
     }

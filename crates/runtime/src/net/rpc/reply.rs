@@ -7,7 +7,7 @@ use meridian_service::MergeFailure;
 use meridian_topology::Gate;
 use meridian_transport::Class;
 use meridian_types::{Epoch, Millis, Mutation, NodeId, RequestId, broken};
-use meridian_wire::replica::{PeerBody, PeerMessage, annex};
+use meridian_wire::replica::{BATCH_PROTOCOL, PeerBody, PeerMessage, annex};
 
 use super::Rpc;
 use super::in_flight::Call;
@@ -88,10 +88,13 @@ impl Rpc {
             message.body,
             PeerBody::RepairReply(RepairReply::Page(_) | RepairReply::Pages(_))
         );
-        let bytes = match is_page && !self.cluster.is_near(node) {
-            true => message.encode_squeezed(),
-            false => message.encode_entry(),
-        };
+        // From protocol 5 on, the link compresses.
+        let bytes =
+            match is_page && !self.cluster.is_near(node) && !self.cluster.all_speak(BATCH_PROTOCOL)
+            {
+                true => message.encode_squeezed(),
+                false => message.encode_entry(),
+            };
         let bytes = report.map(|it| annex::with_merge_failure(&bytes, &it)).unwrap_or(bytes);
         if let Err(why) = self.send_untraced(node, class, bytes) {
             self.refuse_instead((node, class, call), &message.body, why);
