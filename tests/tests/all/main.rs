@@ -66,5 +66,6 @@ mod transfer;
 mod typed;
 mod upgrade;
 mod users;
+mod wan;
 mod watch;
 mod watch_copies;

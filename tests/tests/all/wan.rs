@@ -1,0 +1,67 @@
+//! What crosses between datacenters, on real processes.
+
+use anyhow::Result;
+use meridian_tests::release::{metric, rest, values};
+use meridian_tests::{Cluster, Node, eventually};
+
+/// The sum of a metric that some nodes have for one peer.
+fn total(nodes: &[Node], name: &str, peer: &Node) -> u64 {
+    let series = format!("meridian_{name}{{peer=\"{}\",dc=\"{}\"}}", peer.name, peer.datacenter);
+    nodes.iter().filter_map(|node| metric(node, &series)).sum()
+}
+
+/// Writes values in `spare` while it is cut off, and a large one afterwards. Each must reach the three
+/// replicas in `main` in one crossing. Returns the number of hints that were stored.
+async fn cross(settings: &'static [&'static str]) -> Result<u64> {
+    const KEYS: usize = 60;
+    const BYTES: usize = 50_000;
+    let cluster = Cluster::start_with("two-dc-uneven", settings).await?;
+    cluster.meridian(&["table", "create", "app.kv"])?;
+    cluster.wait_until_whole().await?;
+    let (main, spare): (Vec<_>, Vec<_>) =
+        cluster.nodes()?.into_iter().partition(|node| node.datacenter == "main");
+    let hints = |fate: &str| -> u64 {
+        let series = format!("meridian_hints{{fate=\"{fate}\"}}");
+        spare.iter().map(|node| metric(node, &series).unwrap()).sum()
+    };
+    let crossed = || -> u64 {
+        spare.iter().map(|peer| total(&main, "link_received_bytes_total", peer)).sum()
+    };
+    let put = |key: usize, bytes| {
+        rest(&spare[0], &format!("PUT /v1/kv/app/kv/{key}?timeout=30s"), &"x".repeat(bytes))
+    };
+    let has_arrived = |key: usize| {
+        let get = format!("GET /v1/kv/app/kv/{key}?consistency=LOCAL_ONE");
+        main.iter().all(|node| values(node, &get).is_ok_and(|it| !it.is_empty()))
+    };
+    let once = (KEYS * BYTES) as u64..(KEYS * BYTES * 3 / 2) as u64;
+
+    cluster.meridian(&["dev", "cut", "main", "spare", "--wait"])?;
+    (0..KEYS).try_for_each(|key| put(key, BYTES).map(drop))?;
+    let before = crossed();
+    cluster.meridian(&["dev", "heal", "--wait"])?;
+    for key in 0..KEYS {
+        eventually("main has the value", async || has_arrived(key)).await?;
+    }
+    eventually("no hint is left", async || hints("pending") == 0).await?;
+    let healed = crossed();
+    assert!(once.contains(&(healed - before)), "{} bytes after the partition", healed - before);
+
+    put(KEYS, KEYS * BYTES)?;
+    eventually("main has the large value", async || has_arrived(KEYS)).await?;
+    let large = crossed() - healed;
+    assert!(once.contains(&large), "{large} bytes for the large value");
+    Ok(hints("stored"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_missed_write_crosses_once_although_it_has_hints() -> Result<()> {
+    assert!(cross(&[]).await? > 0);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hint_window_of_zero_stores_no_hints() -> Result<()> {
+    assert_eq!(cross(&["replication.hint_window_s=0", "internode.compression=false"]).await?, 0);
+    Ok(())
+}
