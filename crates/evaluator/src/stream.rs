@@ -263,7 +263,7 @@ impl<S: Snapshot> Stream<'_, '_, S> {
         let is_entry = |row: &&StreamRow| Section::of(&row.0) == Some(Section::Entry);
         for row in rows.iter().filter(is_entry) {
             let live = |at: &Bytes| self.get(at).map(|it| it.or(changed.get(at).cloned()));
-            let (position, live) = stream::place_restored(row, live)?;
+            let (position, live) = stream::place_restored(row, &header, live)?;
             let row = (position, row.1.clone());
             added.extend(stream::added_by(&row, live.as_ref())?);
             // An export reads the header first, so the stream may have grown before its last page.
@@ -278,7 +278,10 @@ impl<S: Snapshot> Stream<'_, '_, S> {
             let live = changed.remove(&row.0).or(self.get(&row.0)?);
             changed.insert(row.0.clone(), stream::restored(row, live.as_ref(), &header)?);
         }
-        let written = Vec::from_iter([header.to_row()].into_iter().chain(changed));
+        // A saved group is created anew, so that it outlives a concurrent delete as the entries do.
+        let groups = rows.iter().filter(|row| Section::of(&row.0) == Some(Section::Group));
+        let removed = groups.map(|row| (row.0.clone(), Bytes::new()));
+        let written = Vec::from_iter([header.to_row()].into_iter().chain(removed).chain(changed));
         if written.len() > 1 || stored.as_ref() != Some(&written[0].1) {
             self.write(&written)?;
         }

@@ -61,6 +61,10 @@ async fn a_stream_comes_back_with_its_groups() -> Result<()> {
         let live = state(us, copy)?;
         location.run(&command)?;
         assert_eq!(state(us, copy)?, live, "{command}");
+        let lengths = run(us, copy, "XLEN log, XLEN uneven")?;
+        run(us, copy, "RENAME log t, RENAME t log, RENAME uneven t, RENAME t uneven")?;
+        location.run(&command)?;
+        assert_eq!(run(us, copy, "XLEN log, XLEN uneven")?, lengths, "{command}");
         // An entry that has reused a saved ID stays beside the saved one.
         run(us, copy, "DEL log uneven, XADD log 1 new 1, XADD uneven 1 new 1")?;
         location.run(&command)?;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use meridian_types::varint::DecodeError;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::origins::{Derived, is_writer};
+use super::origins::{Derived, is_writer, writer_tag};
 use super::{Appended, Entry, Group, Header, Section, StreamRow};
 
 /// The rows of a copy, the header first, from all rows of its source in their order.
@@ -21,7 +21,7 @@ pub fn copy_of(rows: &[StreamRow]) -> Result<Vec<StreamRow>, DecodeError> {
         let hash = hashes.entry(Entry::decode(row)?.origin).or_insert(0);
         *hash = xxh3_64_with_seed(&row.1, *hash ^ xxh3_64(&row.0));
     }
-    let renamed = |hash: &u64| Derived::Run.of(&hash.to_be_bytes());
+    let renamed = |origin: u32, hash: &u64| Derived::Run.of_writer(origin, &hash.to_be_bytes());
 
     // The writers stay listed, because their number decides how a group's lag is found.
     let writers = source.appended.keys().filter(|it| is_writer(**it));
@@ -30,7 +30,7 @@ pub fn copy_of(rows: &[StreamRow]) -> Result<Vec<StreamRow>, DecodeError> {
     let mut copied = Vec::with_capacity(rows.len());
     for row in rows_in(Section::Entry) {
         let entry = Entry::decode(row)?;
-        let origin = renamed(&hashes[&entry.origin]);
+        let origin = renamed(entry.origin, &hashes[&entry.origin]);
         let last = &mut header.appended.entry(origin).or_default().last;
         // A restore may have inserted entries after the stored predecessor.
         let previous = std::mem::replace(last, entry.id).max(entry.previous);
@@ -38,12 +38,13 @@ pub fn copy_of(rows: &[StreamRow]) -> Result<Vec<StreamRow>, DecodeError> {
         copied.push(Entry { origin, previous, ..entry }.to_row());
     }
     let counter = header.appended.keys().copied().find(|it| !is_writer(*it));
-    let counter = counter.unwrap_or_else(|| renamed(&0));
+    let counter = counter.unwrap_or_else(|| renamed(0, &0));
     header.appended.entry(counter).or_default().count = source.added();
 
     for (_, value) in rows_in(Section::Group) {
         let group = Group::decode(value)?;
-        let cursors = hashes.iter().map(|(it, hash)| (renamed(hash), group.reached(&source, *it)));
+        let cursors =
+            hashes.iter().map(|(it, hash)| (renamed(*it, hash), group.reached(&source, *it)));
         let cursors = cursors.filter(|(_, cursor)| *cursor > group.floor).collect();
         copied.push(Group { cursors, ..group }.to_row());
     }
@@ -53,19 +54,38 @@ pub fn copy_of(rows: &[StreamRow]) -> Result<Vec<StreamRow>, DecodeError> {
 
 /// Where a restore writes a saved entry, and its live value there. `live` gives the value at a position.
 ///
-/// Entries from release 0.1.1 or Redis have no incarnation. Such an entry gets another origin if a
-/// different one has its position.
+/// A live entry with the same ID, writer and fields stands for it, even if a copy has changed its origin.
+/// Entries from release 0.1.1 or Redis have no incarnation, so they get another origin if a different
+/// entry has their position.
 pub fn place_restored<E: From<DecodeError>>(
     row: &StreamRow,
+    header: &Header,
     mut live: impl FnMut(&Bytes) -> Result<Option<Bytes>, E>,
 ) -> Result<(Bytes, Option<Bytes>), E> {
-    let mut entry = Entry::decode(row)?;
-    loop {
-        let position = entry.position();
-        let Some(value) = live(&position)? else { return Ok((position, None)) };
-        if Entry::decode(&(position.clone(), value.clone()))?.fields == entry.fields {
-            return Ok((position, Some(value)));
+    let saved = Entry::decode(row)?;
+    let position = |origin| Entry { origin, fields: Vec::new(), ..saved }.position();
+    let is_equal = |value: &Bytes| {
+        Entry::decode(&(row.0.clone(), value.clone())).is_ok_and(|it| it.fields == saved.fields)
+    };
+    let mut free = saved.origin;
+    for attempt in 0_u32.. {
+        match live(&position(free))? {
+            None => break,
+            Some(value) if is_equal(&value) => return Ok((position(free), Some(value))),
+            Some(_) => {
+                free = Derived::Run
+                    .of_writer(free, [free, attempt].map(u32::to_be_bytes).as_flattened())
+            }
         }
-        entry.origin = Derived::Run.after(entry.origin);
     }
+    for (origin, last) in header.origins() {
+        if origin != free
+            && last >= saved.id
+            && writer_tag(origin) == writer_tag(free)
+            && let Some(value) = live(&position(origin))?.filter(is_equal)
+        {
+            return Ok((position(origin), Some(value)));
+        }
+    }
+    Ok((position(free), None))
 }

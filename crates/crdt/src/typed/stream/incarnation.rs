@@ -18,11 +18,11 @@ use super::{Appended, Entry, Header, StreamId};
 
 /// Where a header keeps a writer's incarnation.
 fn slot_of(writer: u32) -> u32 {
-    Derived::Incarnation.of(&writer.to_be_bytes())
+    Derived::Incarnation.of_writer(writer, &writer.to_be_bytes())
 }
 
 fn origin_in(slot: u32, incarnation: StreamId) -> u32 {
-    Derived::Run.of([slot.into(), incarnation.0].map(u128::to_be_bytes).as_flattened())
+    Derived::Run.of_writer(slot, [slot.into(), incarnation.0].map(u128::to_be_bytes).as_flattened())
 }
 
 /// A unique incarnation has the time at which it began, so it wins a join with the table's.

@@ -4,6 +4,9 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
+/// The number of writer tags. The upper half is for nodes.
+const TAGS: u32 = 1 << 9;
+
 /// A kind of origin. Its bit is the highest, and the lower ones hold a hash.
 #[derive(Clone, Copy)]
 #[repr(u32)]
@@ -28,13 +31,21 @@ impl Derived {
         self as u32 | (u32::from_be_bytes([a, b, c, d]) % self as u32)
     }
 
-    /// The origin of this kind whose lower bits follow those of another.
-    pub(super) const fn after(self, origin: u32) -> u32 {
-        self as u32 | (origin.wrapping_add(1) % self as u32)
+    /// As [`Self::of`], but with the [`writer_tag`] of another origin.
+    pub(super) fn of_writer(self, origin: u32, source: &[u8]) -> u32 {
+        self.of(source) / TAGS * TAGS + writer_tag(origin)
     }
 
     pub(super) const fn includes(self, origin: u32) -> bool {
         origin / self as u32 == 1
+    }
+}
+
+/// What all origins of one writer have in common, through its incarnations and in copies.
+pub(super) const fn writer_tag(origin: u32) -> u32 {
+    match is_writer(origin) {
+        true => origin % (TAGS / 2) + (origin >> 31) * (TAGS / 2),
+        false => origin % TAGS,
     }
 }
 

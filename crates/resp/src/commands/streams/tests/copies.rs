@@ -273,9 +273,10 @@ fn a_restore_keeps_a_live_entry_with_the_same_id() {
     let mut source = after("XADD s 1 f b");
     source.restore(US, saved(&after("XADD s 1 f c")));
     let mut world = after(&format!("XADD s 1 f a;{CREATE}"));
-    for delivered in ["s 1-0 f a 1-0 f b 1-0 f c", "nil"] {
+    for times in [1, 0] {
         world.restore(US, saved(&source));
-        assert_eq!(world.run(US, READ), delivered);
+        let delivered = world.run(US, READ);
+        assert_eq!(["f a", "f b", "f c"].map(|it| delivered.matches(it).count()), [times; 3]);
     }
 }
 

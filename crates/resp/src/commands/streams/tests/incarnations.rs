@@ -94,6 +94,35 @@ fn an_entry_that_is_restored_before_it_arrives_counts_once() {
 }
 
 #[test]
+fn a_restore_recognizes_its_entries_under_a_new_origin() {
+    for start in [World::new, World::before_upgrade] {
+        for change in ["RENAME s t;RENAME t s", "DEL s;XADD s 1 f v", "DEL s"] {
+            let mut world = start();
+            world.each(US, "XADD s 1 f v;XADD s 2 f v");
+            world.each(EU, "XADD s 2 f v");
+            world.heal();
+            let rows = saved(&world);
+            world.upgrade(1);
+            world.each(US, change);
+            rows.into_iter().for_each(|row| world.restore(US, vec![row]));
+            assert_eq!(world.run(US, "XRANGE s - +"), "1-0 f v 2-0 f v 2-0 f v", "{change}");
+        }
+    }
+}
+
+#[test]
+fn a_restore_that_outlives_a_delete_keeps_its_group() {
+    for restore in RESTORES {
+        let mut world = after(&format!("XADD s 1 f v;XADD s 2 f v;{CREATE};{READ_ONE}"));
+        let rows = saved(&world);
+        world.each(US, "DEL s");
+        restore(&mut world, rows);
+        world.heal();
+        assert_eq!(world.run(US, READ), "s 2-0 f v");
+    }
+}
+
+#[test]
 fn a_restored_group_delivers_the_lower_ids_of_the_live_stream() {
     for restore in RESTORES {
         let mut world = after("XADD s 50 f v");

@@ -162,7 +162,12 @@ fn rebuild_key(
     let lifetimes = Lifetimes::new(&head, now)?;
     let live = lifetimes.first_row(slot, &key, None)?;
     let (mut checked, mut placed) = (None, BTreeMap::<Bytes, Bytes>::new());
-    for (mut subkey, mut timeline) in records.iter().filter_map(timeline_of) {
+    let saved = Vec::from_iter(records.iter().filter_map(timeline_of));
+    let is_stream = saved.iter().any(|(subkey, _)| Section::of_row(subkey).is_some());
+    let header = if is_stream { slot.row(&key, &subkey_at(&HEADER))? } else { Row::default() };
+    let versions = header.entries().iter().flat_map(|it| &it.value).flat_map(Header::decode);
+    let origins = versions.fold(Header::default(), Header::join);
+    for (mut subkey, mut timeline) in saved {
         if let Some((shown, _)) = &live {
             check_stays_shown(key_rank(shown), key_rank(&subkey))?;
         }
@@ -180,7 +185,7 @@ fn rebuild_key(
             None => Row::default(),
         };
         if let Some(row) = entry_row(&subkey, &timeline) {
-            let (position, _) = place_restored(&row, |at| {
+            let (position, _) = place_restored(&row, &origins, |at| {
                 let (subkey, stored) =
                     (Subkey::of_list(at.clone()), slot.row(&key, &subkey_at(at))?);
                 let live = lifetimes.of((&subkey, &stored), &field_head)?.pop();
@@ -204,8 +209,6 @@ fn rebuild_key(
     }
     // A rule lists its elements by dot, and consecutive dots are stored as one range.
     elements.sort_by_key(|(.., timeline)| timeline.end());
-    let is_stream = elements.iter().any(|(_, _, subkey, _)| Section::of_row(subkey).is_some());
-    let header = if is_stream { slot.row(&key, &subkey_at(&HEADER))? } else { Row::default() };
     let mut mint = || {
         let following = Dot::new(next.actor, next.counter.saturating_add(1));
         (std::mem::replace(next, following), slot.next_stamp())
