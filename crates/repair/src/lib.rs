@@ -18,13 +18,11 @@
 //! Must not know: where rows live, sockets, whom to compare with and how often.
 #![deny(missing_docs)]
 
-mod claims;
 mod compare;
 pub mod message;
 mod session;
 pub mod verify;
 
-pub use claims::Claims;
 pub use compare::{combined_digest, differing};
 pub use session::{
     PullAction, PullError, PullEvent, PullKind, PullOptions, PullSession, Pulled, Rest, Sweep,

@@ -30,13 +30,6 @@ pub enum RepairRequest {
     Pull(PullRequest),
     /// The first pages of several vnodes: most of what differs is a row here and there.
     PullMany(PullMany),
-    /// Tells a replica in the same datacenter of a pull from another one. From protocol 5.
-    Claim {
-        /// The keyspace.
-        keyspace: KeyspaceId,
-        /// The vnodes that the sender wants to pull.
-        vnodes: Vec<VnodeId>,
-    },
     /// What can the asked say of these vnodes to somebody who wants to forget?
     Evidence {
         /// The keyspace.
@@ -226,8 +219,6 @@ pub enum RepairReply {
     PutBack(bool),
     /// Every write that the peer still has to deliver, now or later, has a later timestamp.
     PendingSince(Millis),
-    /// Those vnodes of a [`RepairRequest::Claim`] that this replica pulls itself.
-    Claimed(Vec<VnodeId>),
 }
 
 /// The digest of a part of a vnode.

@@ -66,6 +66,5 @@ mod transfer;
 mod typed;
 mod upgrade;
 mod users;
-mod wan;
 mod watch;
 mod watch_copies;

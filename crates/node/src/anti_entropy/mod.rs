@@ -18,8 +18,8 @@ use meridian_types::{KeyspaceId, Millis, Mutation, NodeId, VnodeId, broken};
 
 use crate::jitter::Jitter;
 use crate::limits::{
-    COMPARE_GAP_MS, COMPARE_INTERVAL_MS, COMPARE_SECOND_MS, COMPARE_TIMEOUT_MS, GAPS_AGAIN_MS,
-    IDLE_STRETCH, PULLS_AT_ONCE, SLOW_COMPARE_MS, SLOW_COMPARE_STRETCH,
+    COMPARE_GAP_MS, COMPARE_INTERVAL_MS, COMPARE_SECOND_MS, COMPARE_TIMEOUT_MS, IDLE_STRETCH,
+    PULLS_AT_ONCE,
 };
 
 use pulls::{Priority, Pulls};
@@ -239,7 +239,7 @@ impl AntiEntropy {
     #[must_use]
     pub fn next_wakeup(&self) -> Option<Millis> {
         let up = self.shares.iter().filter(|share| self.up.contains(&share.peer));
-        Some(up.map(Share::next).min()?.max(self.gap_until))
+        Some(up.map(|share| share.due).min()?.max(self.gap_until))
     }
 
     /// How many vnodes differed from a peer's at the last comparison, over all keyspaces.
@@ -280,7 +280,6 @@ impl AntiEntropy {
                 let due = self.first_turn(node, now);
                 let share = &mut self.shares[at];
                 (share.asked, share.returned, share.due) = (false, true, due);
-                share.rest_until = now;
             }
         }
     }
@@ -312,9 +311,8 @@ impl AntiEntropy {
             share.peer == peer && keyspace.is_none_or(|keyspace| share.keyspace == keyspace)
         };
         for share in self.shares.iter_mut().filter(concerned) {
-            // A comparison that is under way may have left before this gap.
-            (share.gaps, share.telling) = (true, false);
-            share.hurry(soon.max(share.tell_from));
+            share.gaps = true;
+            share.hurry(soon);
         }
     }
 
@@ -328,14 +326,7 @@ impl AntiEntropy {
     ) {
         let (busy_ms, soon) = (self.options.interval_ms, self.soon(now));
         let Some(share) = self.share(peer, keyspace) else { return };
-        let idle_ms = busy_ms.min(COMPARE_INTERVAL_MS) * IDLE_STRETCH;
-        let may_pull = !share.gaps || now >= share.pull_from;
-        if may_pull {
-            share.pull_from = now.plus(idle_ms);
-        }
         if std::mem::take(&mut share.asked) {
-            let excess = now.since(share.asked_at).saturating_sub(SLOW_COMPARE_MS);
-            share.rest_until = now.plus(idle_ms.min(excess * SLOW_COMPARE_STRETCH));
             share.gaps &= !std::mem::take(&mut share.telling);
         }
         if differing.is_empty() {
@@ -346,14 +337,13 @@ impl AntiEntropy {
         let (before, at_once) = (std::mem::take(&mut share.differed), share.priority());
         (share.differed, share.theirs) = (differing.clone(), false);
         share.settle();
-        let (has_gaps, pause, soon) = (share.gaps, share.pause_ms, soon.max(share.tell_from));
+        let (has_gaps, pause) = (share.gaps, share.pause_ms);
         let due = if has_gaps { soon } else { now.plus(self.jitter.around(pause)) };
         if let Some(share) = self.share(peer, keyspace) {
             share.due = due;
         }
         for vnode in differing {
-            let lasting =
-                (may_pull && before.binary_search(&vnode).is_ok()).then_some(Priority::Lasting);
+            let lasting = before.binary_search(&vnode).is_ok().then_some(Priority::Lasting);
             if let Some(priority) = at_once.or(lasting).filter(|_| !broken(Mutation::NoPull)) {
                 self.pulls.want(priority, (peer, keyspace, vnode));
             }
@@ -398,16 +388,11 @@ impl AntiEntropy {
         if now < self.gap_until {
             return;
         }
-        let is_due = |share: &&mut Share| share.next() <= now && self.up.contains(&share.peer);
+        let is_due = |share: &&mut Share| share.due <= now && self.up.contains(&share.peer);
         let due = self.shares.iter_mut().filter(is_due);
         let Some(share) = due.min_by_key(|share| (!share.is_urgent(), share.due)) else { return };
-        if !std::mem::replace(&mut share.asked, true) {
-            share.asked_at = now;
-        }
+        share.asked = true;
         share.telling = share.gaps;
-        if share.gaps {
-            share.tell_from = now.plus(GAPS_AGAIN_MS.min(self.options.interval_ms));
-        }
         share.due = now.plus(COMPARE_TIMEOUT_MS);
         let Share { peer, keyspace, gaps, .. } = *share;
         out.push(AntiEntropyAction::Compare { peer, keyspace, gaps });

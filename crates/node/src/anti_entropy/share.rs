@@ -25,14 +25,6 @@ pub(super) struct Share {
     pub(super) gaps: bool,
     /// The comparison that is under way tells it.
     pub(super) telling: bool,
-    /// New gaps cause no comparison before this time.
-    pub(super) tell_from: Millis,
-    /// When the comparison that is waited for began.
-    pub(super) asked_at: Millis,
-    /// After a slow comparison, no other begins before this time.
-    pub(super) rest_until: Millis,
-    /// While the peer has gaps, a difference is taken for its own before this time.
-    pub(super) pull_from: Millis,
     /// The last comparison was the peer's, and found differences: it pulls, and says by that what
     /// this node lacks.
     pub(super) theirs: bool,
@@ -56,19 +48,10 @@ impl Share {
             dirty: false,
             gaps: false,
             telling: false,
-            tell_from: Millis(0),
-            asked_at: Millis(0),
-            rest_until: Millis(0),
-            pull_from: Millis(0),
             theirs: false,
             told_by: Millis(0),
             differed: Vec::new(),
         }
-    }
-
-    /// When the next comparison begins.
-    pub(super) fn next(&self) -> Millis {
-        self.due.max(self.rest_until)
     }
 
     /// Whether it is compared before those that are in no hurry.

@@ -30,10 +30,6 @@ use crate::net::{Awaited, Call, Exchange, Rpc, encode};
 use crate::paxos::LayoutChain;
 use crate::replica::Replica;
 
-/// A row of this size would hold up the requests behind it, so other datacenters pull it. Several rows
-/// are sent anyway, because a pull may split them.
-const BULK_BYTES: usize = 2 << 20;
-
 /// A write that has reached its consistency level.
 #[derive(Debug)]
 pub(crate) struct Written {
@@ -299,9 +295,6 @@ impl WriteCoordinator {
             }
             Err(refusal) => (PutEvent::MintFailed(refusal), None),
         };
-        let is_bulk = bytes >= BULK_BYTES && put.group.iter().all(|it| it.earlier.is_empty());
-        let links = self.rpc.links();
-        put.run.machine.avoid(|node| is_bulk || links.is_some_and(|it| it.is_backlogged(node)));
         let call = self.rpc.call_on(put.run.machine.write().row.vnode);
         let waiting = match unsettled {
             Some(commit) => self.wait_for_mint(call, put, bytes, event, &commit),
@@ -410,9 +403,6 @@ impl WriteCoordinator {
                         let counts = put.run.counts_hints && !put.run.is_answered();
                         let earlier = put.group.as_ref().map(|group| group.earlier.clone());
                         self.hints.store(target, write, earlier, call, counts);
-                    }
-                    PutAction::LeaveToRepair { target } => {
-                        self.hints.leave_to_repair(target, put.run.machine.write().row.keyspace);
                     }
                     PutAction::Reply(result) => {
                         let answer = self.put_answer(&put.run.machine, result);

@@ -6,7 +6,6 @@
 
 mod handoff;
 mod pause;
-mod pull_wait;
 mod queue;
 
 pub(crate) use handoff::Handoff;

@@ -84,9 +84,6 @@ impl RepairServer {
                     }
                     this.anti_entropy.serve_pulls(caller.node, &request)
                 }
-                RepairRequest::Claim { keyspace, vnodes } => {
-                    this.anti_entropy.neighbours().defend(caller.node, keyspace, vnodes)
-                }
                 RepairRequest::Evidence { keyspace, layout: _, vnodes } => {
                     this.gc.report_stability(keyspace, &vnodes)
                 }

@@ -52,10 +52,6 @@ impl From<&RepairRequest> for v1::RepairRequest {
                 layout: 0,
                 vnodes: vnodes.iter().map(|vnode| vnode.0).collect(),
             }),
-            RepairRequest::Claim { keyspace, vnodes } => Request::Claim(v1::ClaimedVnodes {
-                keyspace: keyspace.0,
-                vnodes: vnodes.iter().map(|vnode| vnode.0).collect(),
-            }),
             RepairRequest::PendingSince => Request::PendingSince(v1::Nothing {}),
             RepairRequest::Digest(part) => Request::Digest(part.into()),
             RepairRequest::Inspect { keyspace, vnode, rows } => {
@@ -130,10 +126,6 @@ impl TryFrom<v1::RepairRequest> for RepairRequest {
             Request::Sweeps(ask) => Self::Sweeps {
                 keyspace: KeyspaceId(ask.keyspace),
                 vnodes: ask.vnodes.into_iter().map(VnodeId).collect(),
-            },
-            Request::Claim(claim) => Self::Claim {
-                keyspace: KeyspaceId(claim.keyspace),
-                vnodes: claim.vnodes.into_iter().map(VnodeId).collect(),
             },
             Request::PendingSince(v1::Nothing {}) => Self::PendingSince,
             Request::Digest(part) => Self::Digest(part.into()),
@@ -252,10 +244,6 @@ impl From<&RepairReply> for v1::RepairReply {
                 clock: clock.to_bytes().into(),
                 rows: rows.iter().map(|row| row.to_bytes().into()).collect(),
             }),
-            RepairReply::Claimed(vnodes) => Reply::Claimed(v1::ClaimedVnodes {
-                keyspace: 0,
-                vnodes: vnodes.iter().map(|vnode| vnode.0).collect(),
-            }),
             RepairReply::PendingSince(since) => Reply::PendingSince(since.0),
             RepairReply::PutBack(done) => Reply::PutBack(*done),
             RepairReply::Lives(lives) => Reply::Lives(lives.as_slice().into()),
@@ -280,7 +268,6 @@ impl TryFrom<v1::RepairReply> for RepairReply {
             Reply::Evidence(told) => Self::Evidence(told.try_into()?),
             Reply::Digested(part) => Self::Digested(part.try_into()?),
             Reply::Inspected(inspected) => inspected.try_into()?,
-            Reply::Claimed(claim) => Self::Claimed(claim.vnodes.into_iter().map(VnodeId).collect()),
             Reply::PendingSince(since) => Self::PendingSince(meridian_types::Millis(since)),
             Reply::PutBack(done) => Self::PutBack(done),
             Reply::Lives(lives) => Self::Lives(lives.try_into()?),

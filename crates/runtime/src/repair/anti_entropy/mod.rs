@@ -4,7 +4,6 @@ mod clocks;
 mod compare;
 mod group;
 mod lag;
-mod neighbours;
 mod pull;
 mod resume;
 mod serve;
@@ -30,7 +29,6 @@ use crate::net::Rpc;
 use crate::replica::Votes;
 use clocks::DigestCache;
 use lag::Lags;
-use neighbours::Neighbours;
 use resume::ResumePoints;
 use sources::Sources;
 
@@ -49,7 +47,6 @@ pub(crate) struct AntiEntropy {
     votes: Arc<Votes>,
     digests: DigestCache,
     lags: Lags,
-    neighbours: Neighbours,
     resume_points: ResumePoints,
     sources: Sources,
     progress: StreamProgress,
@@ -74,7 +71,6 @@ impl AntiEntropy {
         Self {
             digests: DigestCache::default(),
             lags: Lags::default(),
-            neighbours: Neighbours::new(Arc::clone(&env), Arc::clone(&cluster), Arc::clone(&rpc)),
             resume_points: ResumePoints::default(),
             sources: Sources::default(),
             progress: StreamProgress::default(),
@@ -100,10 +96,6 @@ impl AntiEntropy {
     /// Releases the snapshots of streams that their pullers have given up.
     pub(crate) fn expire_sources(&self) {
         self.sources.expire(self.env.now());
-    }
-
-    pub(crate) fn neighbours(&self) -> &Neighbours {
-        &self.neighbours
     }
 
     pub(crate) fn lags(&self) -> &Lags {
@@ -169,7 +161,15 @@ impl AntiEntropy {
             }
             AntiEntropyAction::Pull { peer, keyspace, vnodes } => {
                 self.spawn(move |this| async move {
-                    this.pull_differences(peer, keyspace, &vnodes).await;
+                    // The control plane may not know yet that a rebuild will stream a vnode.
+                    let mut filled = vnodes.clone();
+                    filled.retain(|vnode| {
+                        let state = this.store.state(keyspace, *vnode);
+                        !state.awaits_stream() || state.swept.contains_key(&peer)
+                    });
+                    if let Err(error) = this.pull_many(peer, keyspace, &filled).await {
+                        this.pull_failed(peer, keyspace, &filled, &error);
+                    }
                     let ended = AntiEntropyEvent::PullEnded { keyspace, vnodes };
                     this.env.control().tell(ControlEvent::Node(NodeEvent::AntiEntropy(ended)));
                 });

@@ -32,50 +32,19 @@ const RESUME_FOR_MS: u64 = 15_000;
 const RESUME_PAUSE_MS: u64 = 250;
 
 impl AntiEntropy {
-    /// Pulls vnodes that differ from a peer's. Another datacenter is asked only for what no local
-    /// replica has or is fetching.
-    pub(super) async fn pull_differences(
-        self: &Arc<Self>,
-        peer: NodeId,
-        keyspace: KeyspaceId,
-        vnodes: &[VnodeId],
-    ) {
-        let pull = |peer: NodeId, mut vnodes: Vec<VnodeId>| async move {
-            // The control plane may not know yet that a rebuild will stream a vnode.
-            vnodes.retain(|vnode| {
-                let state = self.store.state(keyspace, *vnode);
-                !state.awaits_stream() || state.swept.contains_key(&peer)
-            });
-            let rows = self.pull_many(peer, keyspace, &vnodes).await;
-            rows.inspect_err(|error| self.pull_failed(peer, keyspace, &vnodes, error))
-        };
-        if self.cluster.is_near(peer) {
-            return drop(pull(peer, vnodes.into()).await);
-        }
-        let turn = self.neighbours.claim(keyspace, vnodes).await;
-        for (neighbour, shared) in turn.neighbours.clone() {
-            drop(pull(neighbour, shared).await);
-        }
-        if pull(peer, turn.vnodes.clone()).await != Ok(0) {
-            turn.announce();
-        }
-    }
-
     /// Pulls several vnodes from a peer, with one request for all their first pages. Interrupted
-    /// pulls are resumed first. Returns the number of rows.
+    /// pulls are resumed first.
     pub(crate) async fn pull_many(
         self: &Arc<Self>,
         peer: NodeId,
         keyspace: KeyspaceId,
         vnodes: &[VnodeId],
-    ) -> Result<u64, PullError> {
-        let mut rows = 0;
+    ) -> Result<(), PullError> {
         let is_filled = |it: &VnodeId| !self.rebuild_state.is_arriving(keyspace, *it);
         let vnodes = &Vec::from_iter(vnodes.iter().copied().filter(is_filled));
         for &vnode in vnodes {
             if let Some(rest) = self.take_resume_point((peer, keyspace, vnode)) {
                 let pulled = self.finish(peer, keyspace, vnode, rest).await?;
-                rows += pulled.rows;
                 self.cluster.peers().pulled(peer, pulled.rows);
             }
         }
@@ -85,17 +54,14 @@ impl AntiEntropy {
             for session in self.first_pages(peer, keyspace, &mut left, None).await? {
                 let vnode = session.place().2;
                 let pulled = self.run(session).await?;
-                rows += pulled.rows;
                 self.lags.brought(peer, (keyspace, vnode));
                 self.cluster.peers().pulled(peer, pulled.rows);
             }
             if left.len() == asked {
                 return Err(PullError::NoProgress { page: 1 });
             }
-            // With older clocks, the writes that have arrived meanwhile would come again.
-            left = self.before(keyspace, &Vec::from_iter(left.into_keys()));
         }
-        Ok(rows)
+        Ok(())
     }
 
     /// Pulls a vnode for a waiting request: ahead of background traffic and without throttling.
@@ -384,7 +350,6 @@ impl AntiEntropy {
         page: &PullPage,
         own: &VnodeClock,
     ) {
-        self.neighbours.page_arrived(peer);
         self.load.charge(Direction::In, peer, bytes_of(&page.rows));
         let (behind, ahead) = (page.clock.beyond(own).len(), own.beyond(&page.clock).len());
         self.lags.seen(peer, place, behind, ahead);

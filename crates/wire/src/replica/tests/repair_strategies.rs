@@ -82,8 +82,6 @@ pub(super) fn repair_request() -> impl Strategy<Value = RepairRequest> {
         (any::<u32>(), vec(any::<u32>().prop_map(VnodeId), 0..4)).prop_map(|(keyspace, vnodes)| {
             RepairRequest::Sweeps { keyspace: KeyspaceId(keyspace), vnodes }
         }),
-        (any::<u32>().prop_map(KeyspaceId), vec(any::<u32>().prop_map(VnodeId), 0..4))
-            .prop_map(|(keyspace, vnodes)| RepairRequest::Claim { keyspace, vnodes }),
         digest_part().prop_map(RepairRequest::Digest),
         (any::<(u32, u32)>(), vec((any::<u32>(), bytes()), 0..4)).prop_map(
             |((keyspace, vnode), rows)| {
@@ -230,7 +228,6 @@ pub(super) fn repair_reply() -> impl Strategy<Value = RepairReply> {
         (clock(), vec(row(), 0..4))
             .prop_map(|(clock, rows)| RepairReply::Inspected { clock, rows }),
         any::<bool>().prop_map(RepairReply::PutBack),
-        vec(any::<u32>().prop_map(VnodeId), 0..4).prop_map(RepairReply::Claimed),
         any::<u64>().prop_map(|since| RepairReply::PendingSince(Millis(since))),
         vec(lives(), 0..4).prop_map(RepairReply::Lives),
     ]
