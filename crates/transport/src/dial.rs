@@ -339,35 +339,35 @@ impl Dialer {
         let mut pinged = Instant::now();
         loop {
             tokio::select! {
-                           biased;
-                           answer = answers.try_next() => match answer {
-                               Ok(Some(LinkDown { item: Some(Item::Pong(pong)) })) => {
-                                   let now = Instant::now();
-                                   silence.heard(now);
-            attached.pong(pong.messages);
-                                   // A pong that only reports progress repeats the previous number.
-                                   let Pings { sent, answered, .. } = *pings.borrow();
-                                   if is_control && pong.ping > answered && pong.ping == sent {
-                                       self.peer.set_round_trip(now - pinged);
-                                   }
-                                   pings.send_modify(|pings| pings.answered = pong.ping);
-                               }
-                               Ok(Some(_)) => silence.heard(Instant::now()),
-                               Ok(None) => return closed(),
-                               Err(problem) => return problem,
-                           },
-                           () = sleep_until(silence.due()) => {
-                               if silence.is_too_long(Instant::now()) {
-                                   return LinkProblem::Silent;
-                               }
-                           }
-                           _ = pace.tick() => {
-                               pinged = Instant::now();
-                               pings.send_modify(|pings| pings.sent += 1);
-                               attached.ping(pings.borrow().sent);
-                           }
-                           () = self.peer.incumbent.probe_wanted(), if is_control => pace.reset_immediately(),
-                       }
+                biased;
+                answer = answers.try_next() => match answer {
+                    Ok(Some(LinkDown { item: Some(Item::Pong(pong)) })) => {
+                        let now = Instant::now();
+                        silence.heard(now);
+                        attached.pong(pong.messages);
+                        // A pong that only reports progress repeats the previous number.
+                        let Pings { sent, answered, .. } = *pings.borrow();
+                        if is_control && pong.ping > answered && pong.ping == sent {
+                            self.peer.set_round_trip(now - pinged);
+                        }
+                        pings.send_modify(|pings| pings.answered = pong.ping);
+                    }
+                    Ok(Some(_)) => silence.heard(Instant::now()),
+                    Ok(None) => return closed(),
+                    Err(problem) => return problem,
+                },
+                () = sleep_until(silence.due()) => {
+                    if silence.is_too_long(Instant::now()) {
+                        return LinkProblem::Silent;
+                    }
+                }
+                _ = pace.tick() => {
+                    pinged = Instant::now();
+                    pings.send_modify(|pings| pings.sent += 1);
+                    attached.ping(pings.borrow().sent);
+                }
+                () = self.peer.incumbent.probe_wanted(), if is_control => pace.reset_immediately(),
+            }
         }
     }
 }
