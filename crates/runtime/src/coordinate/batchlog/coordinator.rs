@@ -52,6 +52,7 @@ const SILENCE_MS: u64 = 10_000;
 const REPLAY_EVERY_MS: u64 = 2_000;
 
 /// A batch as its driver needs it.
+#[derive(Clone)]
 pub(crate) struct BatchRequest {
     pub(crate) call: CallContext,
     pub(crate) level: ConsistencyLevel,

@@ -16,7 +16,7 @@ use meridian_coordinator::stage::{FinishRequest, StageRequest, StagedPart, Ticke
 use meridian_service::{CallContext, Effect, RequestError};
 use meridian_store::Store;
 use meridian_transport::Class;
-use meridian_types::{ConsistencyLevel, Mutation, NodeId, broken};
+use meridian_types::{BatchId, ConsistencyLevel, Mutation, NodeId, broken};
 use meridian_wire::replica::{BATCH_PROTOCOL, PeerBody};
 use tokio::sync::{mpsc, oneshot};
 
@@ -36,6 +36,10 @@ use crate::replica::{is_ordered, reply_lost};
 
 /// The number of parts that are staged or committed at once.
 const PARTS_AT_ONCE: usize = 256;
+
+/// How often a transaction starts again when no node has logged it. A replica that returns from a
+/// partition aborts the transactions of the coordinators that it cannot reach yet.
+const MAX_RESTARTS: u8 = 3;
 
 /// The committed parts and the plain writes; `None` if a watched key had changed.
 pub(crate) type Committed = Option<(Vec<StagedPart>, BatchDone)>;
@@ -90,38 +94,55 @@ impl StagedBatches {
         gate: Gate,
     ) -> Result<Committed, RequestError> {
         let (budget, level) = (Budget::new(&batch.call, self.env.now()), batch.level);
-        let _running = self.batches.batchlog().coordinate(batch.plan.id, self.env.now());
-        let Gate { precondition, revisions, may_merge } = gate;
+        let Gate { mut precondition, revisions, may_merge } = gate;
         let mut counts = Vec::new();
         if may_merge && self.cluster.all_speak(BATCH_PROTOCOL) {
             (parts, counts) = merge(parts, &self.store, &self.stager.evaluator);
         }
         let counts = counts.into_iter().chain(std::iter::repeat(1));
-        let Some(held) = self.hold_all(&budget, &batch, &mut parts, revisions).await? else {
-            return Ok(None);
+        // A precondition is tied to the batch's ID.
+        let mut restarts = if precondition.is_some() { 0 } else { MAX_RESTARTS };
+        let mut retry = RetryRule::new(budget);
+        let (_running, held, logged) = loop {
+            let running = self.batches.batchlog().coordinate(batch.plan.id, self.env.now());
+            let Some(held) = self.hold_all(&budget, &batch, &mut parts, revisions.clone()).await?
+            else {
+                return Ok(None);
+            };
+            // A split of the ring may divide a merged part, so each of its slots counts.
+            let written =
+                held.iter().zip(counts.clone()).filter(|(it, _)| !it.part.group.is_empty());
+            let slots: usize = written.map(|(_, count)| count).sum();
+            // One slot is atomic without a log, but a precondition may have others ask the log about it.
+            let is_logged = (slots > 1 && !broken(Mutation::CommitPartsUnlogged))
+                || !batch.plan.writes.is_empty()
+                || precondition.is_some();
+            if !is_logged {
+                break (running, held, None);
+            }
+            if let Some(check) = precondition.take() {
+                let holds =
+                    check(held.iter().map(|it| DotRange::of(&it.part.group)).collect()).await;
+                if holds != Ok(true) {
+                    self.abort(&budget, level, held.iter().collect()).await;
+                    return holds.map(|_| None);
+                }
+            }
+            let staged = parts.iter().zip(&held).flat_map(named_writes).collect();
+            let record =
+                BatchRequest { call: budget.left(self.env.now()), staged, ..batch.clone() };
+            let error = match self.log(&budget, record, &held).await {
+                Ok(done) => break (running, held, Some(done)),
+                Err(error) => error,
+            };
+            let is_transient = restarts > 0 && matches!(error, RequestError::Failed { .. });
+            retry.after(&self.env, error, (is_transient, false)).await?;
+            (restarts, batch.plan.id) = (restarts - 1, BatchId(self.env.fresh_uuid()));
         };
+        let (is_logged, done) =
+            (logged.is_some(), logged.unwrap_or(BatchDone { writes: Vec::new() }));
         let (writers, readers): (Vec<&Held>, Vec<&Held>) =
             held.iter().partition(|held| !held.part.group.is_empty());
-        let mut done = BatchDone { writes: Vec::new() };
-        // A split of the ring may divide a merged part, so each of its slots counts.
-        let written = held.iter().zip(counts.clone()).filter(|(it, _)| !it.part.group.is_empty());
-        let slots: usize = written.map(|(_, count)| count).sum();
-        // One slot is atomic without a log, but a precondition may have others ask the log about it.
-        let is_logged = (slots > 1 && !broken(Mutation::CommitPartsUnlogged))
-            || !batch.plan.writes.is_empty()
-            || precondition.is_some();
-        if let Some(check) = precondition {
-            let holds = check(held.iter().map(|it| DotRange::of(&it.part.group)).collect()).await;
-            if holds != Ok(true) {
-                self.abort(&budget, level, held.iter().collect()).await;
-                return holds.map(|_| None);
-            }
-        }
-        if is_logged {
-            batch.call = budget.left(self.env.now());
-            batch.staged = parts.iter().zip(&held).flat_map(named_writes).collect();
-            done = self.log(&budget, batch, &held).await?;
-        }
         let commits = writers.into_iter().map(|it| self.commit(&budget, it, level, is_logged));
         let results = all(Vec::from_iter(commits)).await;
         self.abort(&budget, level, readers.into_iter().filter(|it| !it.is_replicated).collect())
