@@ -7,7 +7,9 @@ function stats(home, polls) {
   const link = (datacenter) => {
     const behind = home === "eu" && datacenter === "us" ? 2_500 : 0;
     const round_trip_ms = home === datacenter ? 0 : 80;
-    return { datacenter, peers: 20, reachable: home === "us" && datacenter === "sa" ? 0 : 20, round_trip_ms, hints: 0, behind_writes: behind, behind_ms: behind };
+    const reachable = home === "us" && datacenter === "sa" ? 0 : 20;
+    const lag = { replicates: home !== datacenter, lag_ms: reachable > 0 ? behind : null };
+    return { datacenter, peers: 20, reachable, ...lag, round_trip_ms, hints: 0, behind_writes: behind, behind_ms: behind };
   };
   return {
     uptime_ms: polls * 10_000,

@@ -12,6 +12,7 @@ mod answers;
 mod availability;
 mod batches;
 mod commands;
+mod completeness;
 mod convergence;
 mod counters;
 mod counts;
@@ -50,6 +51,7 @@ pub use availability::Availability;
 pub use batches::Batches;
 use commands::Commands;
 pub use commands::{Contract, TableFacts};
+use completeness::Completeness;
 pub use convergence::Convergence;
 pub use counters::Counters;
 pub use counts::Counts;
@@ -159,6 +161,7 @@ impl Checks {
             Box::new(Monotonic::new(Scope::Everywhere)),
             Box::new(Regular::new(Scope::Datacenter)),
             Box::new(Monotonic::new(Scope::Datacenter)),
+            Box::new(Completeness::default()),
             Box::new(Hints::default()),
             Box::new(Counters::default()),
             Box::new(Sessions::default()),

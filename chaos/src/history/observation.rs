@@ -95,6 +95,15 @@ pub enum What {
         /// The node.
         node: NodeId,
     },
+    /// A node says up to when its datacenter has the writes of another.
+    Complete {
+        /// The node.
+        node: NodeId,
+        /// The other datacenter.
+        source: DcId,
+        /// The time.
+        until: Micros,
+    },
     /// A node stopped after it had synced everything.
     Stopped {
         /// The node.

@@ -58,11 +58,13 @@ pub enum InvariantName {
     Order,
     /// A command or transaction is all or nothing.
     Atomicity,
+    /// A datacenter shows the writes that its reported lag promises.
+    Completeness,
 }
 
 impl InvariantName {
     /// All of them, in the order of the list above.
-    pub const EVERY: [Self; 25] = [
+    pub const EVERY: [Self; 26] = [
         Self::Acknowledged,
         Self::Convergence,
         Self::Siblings,
@@ -88,6 +90,7 @@ impl InvariantName {
         Self::Visibility,
         Self::Order,
         Self::Atomicity,
+        Self::Completeness,
     ];
 
     /// Its name in files and verdicts.
@@ -119,6 +122,7 @@ impl InvariantName {
             Self::Visibility => "visibility",
             Self::Order => "order",
             Self::Atomicity => "atomicity",
+            Self::Completeness => "completeness",
         }
     }
 }

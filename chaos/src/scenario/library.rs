@@ -41,6 +41,7 @@ const SHIPPED: &[(&str, &str)] = &[
     ("kill-one-down", include_str!("../../scenarios/kill-one-down.toml")),
     ("kill-random", include_str!("../../scenarios/kill-random.toml")),
     ("kill-then-power-cut", include_str!("../../scenarios/kill-then-power-cut.toml")),
+    ("lagging-datacenter", include_str!("../../scenarios/lagging-datacenter.toml")),
     ("long-absence", include_str!("../../scenarios/long-absence.toml")),
     ("lossy-datagrams", include_str!("../../scenarios/lossy-datagrams.toml")),
     ("lost-rows", include_str!("../../scenarios/lost-rows.toml")),

@@ -1,6 +1,6 @@
 //! How lives of nodes begin and end.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -131,7 +131,13 @@ impl World {
         self.doors.open(id, owner, Arc::clone(&node));
         let log = Log::new(driver);
         if let Some(life) = &mut machine.life {
-            life.up = Some(Up { node, log, alarms: Cell::new(0), looked_at: Cell::new(None) });
+            life.up = Some(Up {
+                node,
+                log,
+                alarms: Cell::new(0),
+                complete: RefCell::default(),
+                looked_at: Cell::new(None),
+            });
         }
         machine.found.clone_from(&clocks);
         if let Some(mut ended) = machine.ended.take() {

@@ -1,13 +1,13 @@
 //! A simulated machine: a disk and a clock, which stay, and the lives of a node on them.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use meridian_crdt::{DotSet, VnodeClock};
 use meridian_runtime::Node;
 use meridian_store::LogDriver;
-use meridian_types::{KeyspaceId, NodeId, VnodeId};
+use meridian_types::{DcId, KeyspaceId, NodeId, VnodeId};
 use parking_lot::Mutex;
 
 use super::cluster::Cluster;
@@ -56,6 +56,8 @@ pub(super) struct Up {
     pub(super) log: Log,
     /// Contradictions that it had found at the last look.
     pub(super) alarms: Cell<u64>,
+    /// Up to when it last said that its datacenter has the writes of each other one.
+    pub(super) complete: RefCell<BTreeMap<DcId, Micros>>,
     /// The last write of its store at the last look, if there was one: until another follows no clock changes.
     pub(super) looked_at: Cell<Option<u64>>,
 }

@@ -18,7 +18,7 @@ use super::machine::Up;
 use crate::history::{
     Backlog, Final, HintTally, Key, KeyRow, ReplicaState, Sample, VnodeState, What,
 };
-use crate::sim::NodeClock;
+use crate::sim::{Micros, NodeClock};
 
 /// How long an operator waits for an answer.
 const OPERATOR_WAITS: Duration = Duration::from_secs(1);
@@ -161,6 +161,7 @@ impl World {
             if let Some(up) = machine.up() {
                 self.count_hints(id, up);
                 self.hear_alarm(id, up);
+                self.hear_lags(id, up);
                 if self.healing {
                     self.see_backlog(id, up);
                     self.accept_loss(id, up);
@@ -237,6 +238,19 @@ impl World {
         };
         if tally != HintTally::default() {
             self.record.tell(What::HintsCounted { node, target: node, tally });
+        }
+    }
+
+    fn hear_lags(&self, node: NodeId, up: &Up) {
+        for (source, lag) in up.node.replication_lags() {
+            let lag = lag.and_then(|it| u64::try_from(it.as_micros()).ok());
+            let Some(until) = lag.and_then(|it| self.agenda.now().0.checked_sub(it)).map(Micros)
+            else {
+                continue;
+            };
+            if up.complete.borrow_mut().insert(source, until) != Some(until) {
+                self.record.tell(What::Complete { node, source, until });
+            }
         }
     }
 

@@ -92,10 +92,16 @@ fn purpose(body: &PeerBody) -> &'static str {
         PeerBody::Reply(ReplicaReply::Written(_)) => "written",
         PeerBody::Reply(ReplicaReply::Held(_)) => "held",
         PeerBody::Reply(_) => "other reply",
-        PeerBody::Repair(RepairRequest::Compare { .. }) => "compare",
+        PeerBody::Repair(RepairRequest::Compare { .. } | RepairRequest::Report(_)) => "compare",
         PeerBody::Repair(RepairRequest::Pull(_) | RepairRequest::PullMany(_)) => "pull",
-        PeerBody::RepairReply(RepairReply::Same { .. } | RepairReply::Differs { .. }) => "compared",
+        PeerBody::RepairReply(
+            RepairReply::Same { .. } | RepairReply::Differs { .. } | RepairReply::Report(_),
+        ) => "compared",
         PeerBody::RepairReply(RepairReply::Page(_) | RepairReply::Pages(_)) => "page",
+        PeerBody::Repair(RepairRequest::Claim { .. })
+        | PeerBody::RepairReply(RepairReply::Claimed(_)) => "claim",
+        PeerBody::Repair(RepairRequest::Coverage(_))
+        | PeerBody::RepairReply(RepairReply::Coverage(_)) => "coverage",
         PeerBody::RepairReply(RepairReply::Refused(_)) => "refused",
         PeerBody::Repair(
             RepairRequest::Evidence { .. }

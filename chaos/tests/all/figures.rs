@@ -20,8 +20,8 @@ fn a_new_cluster_answers_reads_when_its_replicas_have_met_twice() {
     // The longest round trip takes 180 ms, and links need more than one to come up.
     assert!(get(&figure, "seconds until all replicas answer all reads") < 1.0, "{figure:#?}");
     // Nine nodes ask eight others, and all but one of them once more. Each then tells the eight
-    // others that its rebuild has ended.
-    assert!(get(&figure, "compare: messages") < 9.0 * (20.0 + 8.0), "{figure:#?}");
+    // others that its rebuild has ended, and asks each for its first report.
+    assert!(get(&figure, "compare: messages") < 9.0 * (16.0 + 8.0 + 8.0), "{figure:#?}");
 }
 
 #[test]

@@ -68,10 +68,13 @@ impl Search {
     }
 }
 
-/// One attempt's delta is never seen on the wire.
+/// One attempt's delta is never seen on the wire. Which seeds have that case depends on timing.
 #[test]
 fn an_increment_that_a_retry_applied_twice_is_counted_twice() {
-    assert_eq!(run(&case(&Search::aimed("additions").scenario, 2)).verdict, Verdict::Pass);
+    let scenario = Search::aimed("additions").scenario;
+    let verdicts = Vec::from_iter((1..=12).map(|seed| run(&case(&scenario, seed)).verdict));
+    assert!(verdicts.contains(&Verdict::Pass), "{verdicts:?}");
+    assert!(!verdicts.iter().any(|it| matches!(it, Verdict::Fail(_))), "{verdicts:?}");
 }
 
 /// A test for each scenario, so that its mutations share their intact runs.
@@ -107,6 +110,12 @@ caught! {
     }
     aimed full {
         HandoffNeverResumes by Liveness within 20, first 2;
+    }
+    aimed gaps {
+        CompleteOverGaps by Completeness within 20, first 3;
+    }
+    aimed minority {
+        CompleteFromOneReplica by Completeness within 5, first 1;
     }
     aimed halves {
         AckBatchBeforeLog by Batches within 5, first 1;
@@ -208,7 +217,7 @@ caught! {
         ServeAfterUnclean by Local within 10, first 2;
     }
     shipped read_after_crash_global {
-        ServeAfterUnclean by Regular within 40, first 7;
+        ServeAfterUnclean by Regular within 40, first 2;
     }
     shipped read_after_wipe {
         FreshAfterWipe by Local within 10, first 1;

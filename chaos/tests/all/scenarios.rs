@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use meridian_chaos::run::{Case, Checked, Meetings, Outcome, Verdict};
-use meridian_chaos::scenario::{self, InvariantName, Mode, Scenario};
+use meridian_chaos::scenario::{self, InvariantName, Merge, Mode, Scenario};
 use meridian_chaos::sim::{Order, Trace};
 use meridian_chaos::simulate::simulate;
 
@@ -131,6 +131,7 @@ judged! {
     kill_one_down;
     kill_random;
     kill_then_power_cut;
+    lagging_datacenter exercises [Completeness];
     long_absence;
     lossy_datagrams;
     lost_rows;
@@ -190,7 +191,14 @@ fn experiments_end_as_they_expect_in_the_simulator() {
     // `tests/tests/all/chaos_run.rs` runs the first two. The others take half an hour each.
     assert_eq!(others, ["network", "redis-streams", "soak", "upgrade"]);
     for name in one_in(simulated.len() as u64, simulated) {
-        judge(&[case(&scenario::named(name).unwrap(), 1)]);
+        let mut scenario = scenario::named(name).unwrap();
+        for spec in scenario.tables.iter_mut().filter_map(|table| table.merge.as_mut()) {
+            let builtin = meridian_merge::builtin(&spec.function).unwrap();
+            let function = Arc::new(move |values: &[bytes::Bytes]| builtin.merge(values));
+            spec.loaded =
+                Some(Arc::new(Merge { function, module: None, samples: builtin.samples() }));
+        }
+        judge(&[case(&scenario, 1)]);
     }
 }
 

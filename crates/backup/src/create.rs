@@ -239,6 +239,11 @@ impl<C: Connection> Backup<'_, C> {
             predecessor: None,
             unread_nodes: prepared.down.into_iter().chain(prepared.pending).collect(),
             keyspaces: keyspaces.into_iter().map(|def| (def.name, def.replication)).collect(),
+            residencies: prepared
+                .residencies
+                .into_iter()
+                .map(|it| (it.keyspace, it.datacenters))
+                .collect(),
             functions: self.save_functions(&tables).await?,
             users: self.save_users().await?,
             tables: tables.iter().zip(settings).map(table).collect(),

@@ -249,7 +249,11 @@ impl<'a, C: Connection> Follower<'a, C> {
         tables.retain(|def| {
             self.base.source.keyspace.as_ref().is_none_or(|it| it == def.name.keyspace())
         });
-        if tables != self.tables || self.has_new_settings().await? {
+        let residencies = activity.residencies.iter().map(|it| (&it.keyspace, &it.datacenters));
+        if tables != self.tables
+            || !residencies.eq(&self.base.residencies)
+            || self.has_new_settings().await?
+        {
             return Ok(false);
         }
         if matches!(&*self.base.source.replicas, "reachable" | SALVAGE) {

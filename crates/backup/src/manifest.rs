@@ -64,6 +64,9 @@ pub(crate) struct Manifest {
     pub(crate) unread_nodes: BTreeSet<String>,
     /// The replication factors of each keyspace.
     pub(crate) keyspaces: BTreeMap<String, BTreeMap<String, u8>>,
+    /// The datacenters of each resident keyspace.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) residencies: BTreeMap<String, Vec<String>>,
     pub(crate) functions: Vec<Function>,
     pub(crate) users: Option<Object>,
     pub(crate) tables: Vec<Table>,

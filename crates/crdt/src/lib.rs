@@ -59,6 +59,7 @@ mod context;
 mod contradiction;
 mod counters;
 mod dot;
+mod dot_sets;
 mod dotset;
 mod evidence;
 mod fold;
@@ -78,6 +79,8 @@ pub use context::Context;
 pub use contradiction::{LiveEntry, RangeDigest};
 pub use counters::CounterSet;
 pub use dot::{Actor, Dot};
+#[doc(hidden)]
+pub use dot_sets::{decode_dot_sets, encode_dot_sets};
 pub use dotset::DotSet;
 pub use evidence::{Evidence, Promise};
 pub use fold::Fold;
@@ -85,6 +88,8 @@ pub use quorums::Quorums;
 pub use renewal::Renewal;
 pub use row::{Coverage, Covers, Delta, Entry, Row, RowVersion};
 pub use session::{Demand, Session, SessionLimits, SessionToken, SessionTokenError};
+#[doc(hidden)]
+pub use session::{Moment, Position};
 pub use token::{ContextToken, TokenError, TokenKey, TokenScope};
 
 pub use meridian_types::ConflictPolicy;

@@ -193,6 +193,11 @@ impl Front {
         self.service.policy_of(table)
     }
 
+    /// Whether a table's keys and values must not be logged here.
+    pub fn is_foreign(&self, table: &TableName) -> bool {
+        self.service.is_foreign(table)
+    }
+
     /// See [`Service::set_interpreter`].
     pub fn set_interpreter(&self, interpreter: Arc<dyn Interpreter>) {
         self.service.set_interpreter(interpreter);

@@ -1,12 +1,16 @@
 //! Whom a node speaks to in a round.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_base::random::SplitMix64;
 use meridian_types::{DcId, NodeId, NodeState};
 
 use crate::exchange::Records;
 use crate::options::GossipOptions;
+
+/// While all nodes are up, neighbours share the exchanges with other datacenters: in so many rounds, each has
+/// one per datacenter. They are most of the traffic between idle datacenters.
+const CALM_ROUNDS: usize = 4;
 
 /// Some peers of the own datacenter and outside that are not down, and now and then one that is.
 ///
@@ -35,10 +39,17 @@ pub(crate) fn choose(
     let (mut near, mut far): (Vec<_>, Vec<_>) =
         up.into_iter().partition(|(_, dc)| Some(*dc) == home);
 
+    let is_calm = near.len() >= 2
+        && !far.is_empty()
+        && down.is_empty()
+        && records.values().all(|it| it.judged != NodeState::Suspect);
+    let remote_dcs = BTreeSet::from_iter(far.iter().map(|(_, dc)| *dc)).len();
+    let remote_peers =
+        if is_calm && random.index(CALM_ROUNDS) >= remote_dcs { 0 } else { options.remote_peers };
     let mut chosen = random.draw(&mut near, options.local_peers);
-    chosen.extend(random.draw(&mut far, options.remote_peers));
+    chosen.extend(random.draw(&mut far, remote_peers));
     // Who knows nobody speaks to as many all the same.
-    let wanted = options.local_peers + options.remote_peers;
+    let wanted = options.local_peers + remote_peers;
     let tries = match wanted.saturating_sub(chosen.len()) {
         0 => usize::from(random.index(live + 1) < down.len()),
         missing => missing,

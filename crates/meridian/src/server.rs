@@ -205,6 +205,10 @@ impl HealthSource for NodeHealth {
         Some(self.0.assess())
     }
 
+    fn is_within_lag(&self, limit: std::time::Duration) -> bool {
+        self.0.replication_lags().iter().all(|(_, lag)| lag.is_some_and(|it| it <= limit))
+    }
+
     fn readiness(&self) -> Readiness<'_> {
         Box::pin(self.1.check(&self.0))
     }
@@ -261,6 +265,7 @@ pub(crate) fn start_settings(options: &Options) -> StartSettings {
     let (mut settings, storage) = (StartSettings::default(), &options.storage);
     settings.hint_memory = HintMemory::new(options.replication.hint_memory_bytes);
     settings.health = options.health;
+    settings.lag_limit = options.lag_limit;
     settings.accepted_secret =
         options.cluster.accepted_secret.as_ref().map(|it| it.expose().into());
     settings.uncompressed_links = !options.links.compression;

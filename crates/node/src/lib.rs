@@ -30,7 +30,9 @@ mod node;
 pub mod rebuild;
 pub mod verification;
 
-pub use anti_entropy::{AntiEntropy, AntiEntropyAction, AntiEntropyEvent, AntiEntropyOptions};
+pub use anti_entropy::{
+    AntiEntropy, AntiEntropyAction, AntiEntropyEvent, AntiEntropyOptions, Differences,
+};
 pub use closing::{Closing, ClosingAction, ClosingEvent, ClosingOptions};
 pub use forgetting::{Forgetting, ForgettingAction, ForgettingEvent, ForgettingOptions};
 pub use handoff::{Handoff, HandoffAction, HandoffEvent, HintId};

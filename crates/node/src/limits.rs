@@ -34,13 +34,18 @@ pub const COMPARE_INTERVAL_MS: u64 = 3_000;
 /// keyspaces makes at most 50 a second.
 pub const COMPARE_GAP_MS: u64 = 20;
 
+/// The least time between two comparisons that tell a peer of gaps. A slow link has new ones all the time.
+pub(crate) const GAPS_AGAIN_MS: u64 = 2_000;
+
+/// A comparison that takes longer than this has met a full link.
+pub(crate) const SLOW_COMPARE_MS: u64 = 500;
+
+/// The next one then waits for this many times the excess, and at most as long as when idle.
+pub(crate) const SLOW_COMPARE_STRETCH: u64 = 10;
+
 /// How many times as long the interval becomes while nothing differs and nothing is written: what
 /// goes wrong unseen in an idle cluster is found a little later.
 pub const IDLE_STRETCH: u64 = 5;
-
-/// How long after a link came up the second of its two nodes compares, in milliseconds, if it heard
-/// nothing of the first: longer than most links need for a message.
-pub const COMPARE_SECOND_MS: u64 = 400;
 
 /// How long a comparison may take before it is given up, in milliseconds.
 pub const COMPARE_TIMEOUT_MS: u64 = 10_000;

@@ -117,7 +117,7 @@ impl Node {
             liveness: Liveness::new(me, peers, now),
             gossip,
             handoff: Handoff::new(options.seed),
-            anti_entropy: AntiEntropy::new(me, options, now),
+            anti_entropy: AntiEntropy::new(options, now),
             rebuild: Rebuild::new(near),
             moves: Moves::new(me, []),
             steward: Steward::new(me),
@@ -137,7 +137,7 @@ impl Node {
     /// twice.
     #[must_use]
     pub fn hints_wait(&self) -> Option<Millis> {
-        self.catching_up.max(self.anti_entropy.told_by())
+        self.catching_up
     }
 
     fn take(&mut self, event: NodeEvent, now: Millis, out: &mut Vec<NodeAction>) {
@@ -165,10 +165,8 @@ impl Node {
             NodeEvent::Handoff(event) => self.step_handoff(event, now, out),
             NodeEvent::AntiEntropy(mut event) => {
                 // What is made good is pulled once.
-                if let AntiEntropyEvent::Compared { peer, keyspace, differing: vnodes, .. }
-                | AntiEntropyEvent::Behind { peer, keyspace, vnodes } = &mut event
-                {
-                    vnodes.retain(|vnode| !self.rebuild.waits_for(*peer, *keyspace, *vnode));
+                if let AntiEntropyEvent::Compared { peer, keyspace, found } = &mut event {
+                    found.vnodes.retain(|vnode| !self.rebuild.waits_for(*peer, *keyspace, *vnode));
                 }
                 self.step_anti_entropy(event, now, out);
             }
@@ -437,7 +435,8 @@ mod tests {
             assert_eq!(node.hints_wait(), until, "nothing came of the comparison");
         }
         let (keyspace, differing) = (KeyspaceId(1), Vec::new());
-        let same = AntiEntropyEvent::Compared { peer, keyspace, digest: 1, differing };
+        let found = crate::Differences { vnodes: differing, ..Default::default() };
+        let same = AntiEntropyEvent::Compared { peer, keyspace, found };
         node.step(NodeEvent::AntiEntropy(same), start, &mut out);
         assert_eq!(node.hints_wait(), None);
     }

@@ -55,6 +55,13 @@ pub(crate) const NETWORK: Key = number(
     "MiB/s",
     "Network traffic in either direction. Set it somewhat below the link's bandwidth.",
 );
+pub(crate) const LAG: Key = number(
+    "health.replication_lag_s",
+    [0, 60, 1_000_000],
+    "seconds",
+    "[Lag](../regions.md#lag) behind another datacenter. It counts as at least ten anti-entropy \
+     intervals.",
+);
 
 impl Validation<'_> {
     pub(crate) fn health(&self, raw: &raw::Health) -> Result<Thresholds, OptionsError> {

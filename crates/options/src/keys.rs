@@ -126,7 +126,8 @@ pub const KEYS: &[Key] = &[
         "internode.keep_alive_ms",
         [10, 500, 60_000],
         "milliseconds",
-        "Interval between keep-alive probes on an idle connection.",
+        "Interval between keep-alive probes on a connection in use. Idle ones \
+         [probe less often](../internals/membership.md#links).",
     ),
     number(
         "internode.down_after_ms",
@@ -459,6 +460,7 @@ pub const KEYS: &[Key] = &[
     health::MEMORY,
     health::DISK,
     health::NETWORK,
+    health::LAG,
     key(
         "telemetry.level",
         Kind::Text,

@@ -59,6 +59,8 @@ pub struct Options {
     pub l2: meridian_cache::CacheOptions,
     /// The thresholds of the health checks.
     pub health: meridian_health::Thresholds,
+    /// The threshold for the lag behind another datacenter, or zero.
+    pub lag_limit: Duration,
     /// Requests and what keeps replicas equal.
     pub replication: ReplicationOptions,
     /// What becomes of deletes.

@@ -127,6 +127,7 @@ section!(Health {
     memory_percent: u64,
     disk_mb_per_s: u64,
     network_mb_per_s: u64,
+    replication_lag_s: u64,
 });
 section!(Verification { enabled: bool, interval_s: u64 });
 section!(Backup { location: String, s3_endpoint: String, key_file: String });

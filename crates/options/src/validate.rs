@@ -41,6 +41,7 @@ impl<'a> Validation<'a> {
         let storage = self.storage(&raw.storage)?;
         let l2 = self.l2(&raw.l2)?;
         let health = self.health(&raw.health)?;
+        let lag_s = self.number(crate::health::LAG.path, raw.health.replication_lag_s)?;
         let replication = self.replication(&raw.replication, &storage)?;
         let forgetting = self.forgetting(&raw.gc)?;
         let verification = self.verification(&raw.verification)?;
@@ -90,6 +91,7 @@ impl<'a> Validation<'a> {
             storage,
             l2,
             health,
+            lag_limit: Duration::from_secs(lag_s),
             replication,
             forgetting,
             verification,

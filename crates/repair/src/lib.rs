@@ -1,8 +1,8 @@
 //! Pull sessions and comparisons: how a replica finds out what it lacks, and gets it.
 //!
-//! Two replicas of a keyspace compare one digest over the clocks of all vnodes that they share
-//! ([`combined_digest`]), then one digest a vnode ([`differing`]). Who compared pulls the vnodes
-//! that differ ([`PullSession`]); the request says what it has, so the other pulls in turn.
+//! A replica follows the clocks of its peers ([`Reports`]), and pulls the vnodes in which it stays behind
+//! ([`PullSession`]). Rebuilds must know whether two clocks are equal, so they compare one digest over
+//! all shared vnodes ([`combined_digest`]) and then one for each ([`differing`]).
 //!
 //! ```text
 //! Asking ──PageArrived──▶ Joining ──Joined──▶ Asking … ──after the last page──▶ JoiningClock
@@ -18,12 +18,18 @@
 //! Must not know: where rows live, sockets, whom to compare with and how often.
 #![deny(missing_docs)]
 
+mod claims;
 mod compare;
 pub mod message;
+mod reports;
 mod session;
 pub mod verify;
 
+pub use claims::Claims;
 pub use compare::{combined_digest, differing};
+pub use reports::{
+    Asked, ClockChanges, Coverage, Missing, OwnVnode, ReplicasOf, Reports, majority_time,
+};
 pub use session::{
     PullAction, PullError, PullEvent, PullKind, PullOptions, PullSession, Pulled, Rest, Sweep,
 };

@@ -1,11 +1,13 @@
 //! What replicas say to each other while they find out what the other one lacks.
 
 use bytes::Bytes;
-use meridian_crdt::{Closing, Evidence, Row, VnodeClock};
+use meridian_crdt::{Closing, Evidence, Moment, Row, VnodeClock};
 use meridian_types::{
-    Asked, Epoch, Incarnation, KeyspaceId, Lives, Millis, NodeId, PeerStanding, TableId, Verdict,
-    VnodeId,
+    Asked, DcId, Epoch, Incarnation, KeyspaceId, Lives, Millis, NodeId, PeerStanding, TableId,
+    Verdict, VnodeId,
 };
+
+use crate::{ClockChanges, Coverage};
 
 /// From the puller to its peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,10 +28,21 @@ pub enum RepairRequest {
         /// asker has an older version, and does not say.
         unsound: Option<Vec<(VnodeId, PeerStanding)>>,
     },
+    /// Requests a [`ClockReport`]. From protocol 5.
+    Report(AskReport),
+    /// Requests a [`NodeCoverage`]. From protocol 5.
+    Coverage(AskCoverage),
     /// A page of the rows that the puller lacks.
     Pull(PullRequest),
     /// The first pages of several vnodes: most of what differs is a row here and there.
     PullMany(PullMany),
+    /// Tells a replica in the same datacenter of a pull from another one. From protocol 5.
+    Claim {
+        /// The keyspace.
+        keyspace: KeyspaceId,
+        /// The vnodes that the sender wants to pull.
+        vnodes: Vec<VnodeId>,
+    },
     /// What can the asked say of these vnodes to somebody who wants to forget?
     Evidence {
         /// The keyspace.
@@ -100,6 +113,58 @@ pub enum RepairRequest {
         /// The clock of a replica that has the row so.
         clock: VnodeClock,
     },
+}
+
+/// Asks how the clocks of the shared vnodes have changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AskReport {
+    /// The keyspace.
+    pub keyspace: KeyspaceId,
+    /// The cursor of the last report, or 0.
+    pub since: u64,
+    /// Whether the receiver has missed writes that no hint will bring.
+    pub gaps: bool,
+    /// How many of the receiver's writes are overdue at the sender.
+    pub behind: u64,
+    /// The sender's vnodes that are not intact.
+    pub unsound: Vec<(VnodeId, PeerStanding)>,
+}
+
+/// The answer to [`AskReport`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClockReport {
+    /// The changes.
+    pub changes: ClockChanges,
+    /// The sender's vnodes that are not intact.
+    pub unsound: Vec<(VnodeId, PeerStanding)>,
+    /// A digest of the keyspaces that the sender knows, with their datacenters.
+    pub keyspaces: u64,
+    /// The sender's time.
+    pub moment: Moment,
+}
+
+/// Asks up to when a node has the writes of some datacenters.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AskCoverage {
+    /// One keyspace, or all.
+    pub keyspace: Option<KeyspaceId>,
+    /// The datacenters.
+    pub sources: Vec<DcId>,
+    /// Whether to include the writes that only one of their replicas has.
+    pub needs_all: bool,
+    /// Set if a client waits: older reports are renewed at once.
+    pub max_age_ms: Option<u64>,
+}
+
+/// The answer to [`AskCoverage`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeCoverage {
+    /// As in [`ClockReport`].
+    pub keyspaces: u64,
+    /// The sender's time, to which those of the parts relate.
+    pub moment: Moment,
+    /// Each has a keyspace, the number of its layout, and a source.
+    pub parts: Vec<(KeyspaceId, u64, DcId, Coverage)>,
 }
 
 /// Asks for a digest of a part of a vnode.
@@ -196,6 +261,10 @@ pub enum RepairReply {
         /// As in [`Self::Same`].
         unsound: Vec<(VnodeId, PeerStanding)>,
     },
+    /// The changes of the peer's clocks.
+    Report(ClockReport),
+    /// Up to when the peer has the writes of some datacenters.
+    Coverage(NodeCoverage),
     /// A page.
     Page(PullPage),
     /// First pages of several vnodes, as many as fit: what is not named is asked for again.
@@ -219,6 +288,8 @@ pub enum RepairReply {
     PutBack(bool),
     /// Every write that the peer still has to deliver, now or later, has a later timestamp.
     PendingSince(Millis),
+    /// Those vnodes of a [`RepairRequest::Claim`] that this replica pulls itself.
+    Claimed(Vec<VnodeId>),
 }
 
 /// The digest of a part of a vnode.

@@ -21,7 +21,7 @@ const CHARTS = [
   { title: "Errors", lines: { errors: "Failed requests" }, format: (n) => `${number(n)}/s`, floor: 1 },
   { title: "Cache hit rate", lines: { l1: "Row", block: "Block", l2: "L2" }, format: percent, floor: 1 },
   { title: "Compaction", lines: { compacted: "Written" }, format: (n) => `${size(n)}/s`, floor: 1e6, extra: ["backlog", "Backlog"] },
-  { title: "Replication lag", lines: { lag: "Oldest missing write" }, format: duration, floor: 1000 },
+  { title: "Replication lag", lines: { lag: "At most" }, format: duration, floor: 1000 },
 ];
 
 /** The time under the pointer, which all charts share, or 0. */

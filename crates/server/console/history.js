@@ -51,8 +51,7 @@ export function measure(intervals) {
     l2: hitRate("l2"),
     compacted: rate((it) => it.compaction_written_bytes),
     backlog: sum(intervals, ({ now }) => now.compaction_pending_bytes),
-    // Nothing tells what an unreachable datacenter has written.
-    lag: links.some((link) => link.reachable === 0) ? undefined : max(links, (link) => link.behind_ms),
+    lag: links.some((link) => link.replicates && typeof link.lag_ms !== "number") ? undefined : max(links, (link) => link.lag_ms ?? link.behind_ms),
   };
 }
 

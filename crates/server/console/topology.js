@@ -21,15 +21,19 @@ export function nodeState(cluster, node) {
   return process ? ["warn", "unreachable"] : [node.state === "down" ? "bad" : "warn", node.state];
 }
 
+/** Idle nodes compare so rarely that this much lag means nothing. */
+const IDLE_LAG_MS = 35_000;
+
 /** The worst of several nodes' views of a link. @param {DatacenterLink[]} views @returns {[tone: string, text: string]} */
 export function linkState(views) {
   if (views.length === 0) return ["idle", "no data"];
-  const [hints, writes, age] = [sum(views, (it) => it.hints), max(views, (it) => it.behind_writes), max(views, (it) => it.behind_ms)];
+  const [hints, writes, age] = [sum(views, (it) => it.hints), max(views, (it) => it.behind_writes), max(views, (it) => it.lag_ms ?? it.behind_ms)];
   const reachable = sum(views, (it) => it.reachable);
   const troubles = [
     reachable === 0 && "unreachable",
     reachable > 0 && reachable < sum(views, (it) => it.peers) && "partly up",
-    writes > 0 && `lag ${age > 0 ? duration(age) : count(writes, "write")}`,
+    views.some((it) => it.replicates && typeof it.lag_ms !== "number") && "lag unknown",
+    (writes > 0 || age > IDLE_LAG_MS) && `lag ${age > 0 ? duration(age) : count(writes, "write")}`,
     hints > 0 && count(hints, "hint"),
   ].filter(Boolean);
   if (troubles.length === 0) return ["good", "no lag"];

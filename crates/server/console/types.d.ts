@@ -74,6 +74,8 @@ interface DatacenterLink {
   hints: number;
   behind_writes: number;
   behind_ms: number;
+  replicates?: boolean;
+  lag_ms?: number | null;
 }
 
 interface DevStatus {

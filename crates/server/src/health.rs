@@ -131,6 +131,11 @@ pub trait HealthSource: Send + Sync + 'static {
         None
     }
 
+    /// Whether the node's datacenter is at most so far behind every other one.
+    fn is_within_lag(&self, _limit: std::time::Duration) -> bool {
+        true
+    }
+
     /// Whether the node can serve requests, provided that no check of [`Self::health`] has failed.
     /// Anyone may ask, so this must be cheap, and its reason must reveal no data or names.
     fn readiness(&self) -> Readiness<'_> {

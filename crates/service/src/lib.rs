@@ -222,6 +222,12 @@ pub trait Service: Send + Sync + 'static {
         None
     }
 
+    /// Whether the node is outside a table's residency, and so must not log its keys and values.
+    #[doc(hidden)]
+    fn is_foreign(&self, _table: &TableName) -> bool {
+        false
+    }
+
     /// The policy of the items of a table with sort keys.
     #[doc(hidden)]
     fn item_policy_of(&self, _table: &TableName) -> Option<ConflictPolicy> {

@@ -70,7 +70,12 @@ impl HealthMetrics {
         self.factor.remove(&labels);
     }
 
-    /// Sets the age of the oldest write that a peer has and this node lacks.
+    /// Removes the lag behind a former member.
+    pub fn remove_replication_lag(&self, peer: &str, dc: &str) {
+        self.lag.remove(&[("peer", peer.to_owned()), ("dc", dc.to_owned())]);
+    }
+
+    /// Sets the lag behind a peer or its datacenter.
     pub fn set_replication_lag(&self, peer: &str, dc: &str, seconds: f64) {
         self.lag.get_or_create(&[("peer", peer.to_owned()), ("dc", dc.to_owned())]).set(seconds);
     }

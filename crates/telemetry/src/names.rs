@@ -81,10 +81,11 @@ pub(crate) const CLOCK_BEHIND_TIME: Named =
     ("clock_behind_milliseconds", "Alias of `meridian_replication_lag_seconds`, in milliseconds");
 pub(crate) const REPLICATION_LAG: Named = (
     "replication_lag_seconds",
-    "Age of the oldest write that the peer had and this node lacked at the last clock exchange",
+    "Age beyond which this datacenter has all writes of the peer's, or infinite if unknown; for a \
+     local peer, how long its writes have been overdue here",
 );
 pub(crate) const DIFFERING_VNODES: Named =
-    ("differing_vnodes", "Vnodes whose clocks differed at the last exchange");
+    ("differing_vnodes", "Vnodes that lacked writes of the peer at the last exchange");
 pub(crate) const ANTI_ENTROPY_ROUNDS: Named =
     ("anti_entropy_rounds", "Completed anti-entropy clock exchanges");
 pub(crate) const ANTI_ENTROPY_FAILURES: Named =

@@ -9,7 +9,7 @@ use futures::future::select;
 use futures::stream::{BoxStream, Stream, StreamExt};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use meridian_telemetry::span;
 use meridian_types::{Incarnation, NodeId};
 use meridian_wire::v1::link_down::Item as Answer;
@@ -49,7 +49,7 @@ const OTHER_CONNECTIONS: usize = 64;
 /// Streams that one connection may have: one is used, a second may overlap while the first ends.
 const STREAMS_PER_CONNECTION: u32 = 4;
 
-/// Each frame costs system calls on both sides. One must arrive within the HTTP/2 keep-alive's time.
+/// Each frame costs system calls on both sides.
 const HTTP2_FRAME_BYTES: u32 = 128 << 10;
 
 /// How long nothing is accepted after an attempt has failed: the process is out of sockets, and
@@ -226,7 +226,7 @@ async fn connection(socket: Box<dyn Socket>, service: LinksServer<Door>, door: A
         Ok(Ok(_)) => {}
         _ => return,
     }
-    let responder = Responder::service(Arc::clone(shared));
+    let (responder, stream) = (Responder::service(Arc::clone(shared)), activity.clone());
     let service = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(of_requests.clone());
         if request.uri().path() == discovery::PATH {
@@ -237,19 +237,14 @@ async fn connection(socket: Box<dyn Socket>, service: LinksServer<Door>, door: A
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
-        .timer(TokioTimer::new())
         .initial_stream_window_size(options.window_bytes)
         .initial_connection_window_size(options.window_bytes)
         .max_frame_size(HTTP2_FRAME_BYTES)
-        .max_concurrent_streams(STREAMS_PER_CONNECTION)
-        // HTTP/2 pings only close abandoned connections. If they were sent while a stream is alive,
-        // their answers could time out behind its data.
-        .keep_alive_interval(options.patience(Class::Background))
-        .keep_alive_timeout(options.patience(Class::Background));
+        .max_concurrent_streams(STREAMS_PER_CONNECTION);
     let mut served = pin!(builder.serve_connection(TokioIo::new(socket), service));
     if timeout_at(deadline, &mut served).await.is_err() && caller.is_admitted() {
-        // What broke it is seen by the streams that run on it.
-        let _ = served.await;
+        // A peer that has fallen silent would never close its connection.
+        select(served, pin!(stream.ended())).await;
     }
 }
 

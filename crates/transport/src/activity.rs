@@ -3,25 +3,59 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::Notify;
 
 use crate::socket::Socket;
 
-/// Whether bytes have arrived on a connection since the last check.
+/// Fewer bytes than this cannot hold up a ping, so they need no pong of their own.
+const NOTICED_BYTES: usize = 1 << 10;
+
+/// What a connection and the reader of its stream tell each other.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Activity(Arc<AtomicBool>);
+pub(crate) struct Activity(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    bytes: AtomicUsize,
+    arrived: Notify,
+    ended: Notify,
+}
 
 impl Activity {
     pub(crate) fn watch(&self, socket: Box<dyn Socket>) -> WatchedSocket {
         WatchedSocket { socket, activity: self.clone() }
     }
 
-    /// Reads and clears the flag.
+    fn add(&self, bytes: usize) {
+        let before = self.0.bytes.fetch_add(bytes, Ordering::Relaxed);
+        if (before..before + bytes).contains(&NOTICED_BYTES) {
+            self.0.arrived.notify_one();
+        }
+    }
+
+    /// Whether data has arrived since the last call.
     pub(crate) fn take(&self) -> bool {
-        self.0.swap(false, Ordering::Relaxed)
+        self.0.bytes.swap(0, Ordering::Relaxed) > NOTICED_BYTES
+    }
+
+    /// Completes when [`Self::take`] would return true.
+    pub(crate) async fn arrived(&self) {
+        while self.0.bytes.load(Ordering::Relaxed) <= NOTICED_BYTES {
+            self.0.arrived.notified().await;
+        }
+    }
+
+    pub(crate) fn end(&self) {
+        self.0.ended.notify_one();
+    }
+
+    /// Completes when the stream is no longer read.
+    pub(crate) async fn ended(&self) {
+        self.0.ended.notified().await;
     }
 }
 
@@ -37,8 +71,9 @@ impl AsyncRead for WatchedSocket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut self.socket).poll_read(context, buffer));
-        self.activity.0.store(true, Ordering::Relaxed);
+        self.activity.add(buffer.filled().len() - before);
         Poll::Ready(read)
     }
 }

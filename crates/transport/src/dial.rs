@@ -20,20 +20,19 @@ use meridian_wire::v1::links_client::LinksClient;
 use meridian_wire::v1::{self, LinkDown};
 use meridian_wire::{causes, why};
 use tokio::io::AsyncWriteExt;
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
+use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::{Request, Status};
 
 use crate::backoff::Backoff;
-use crate::incumbent::{Pings, Process};
+use crate::heartbeat::Heartbeat;
+use crate::incumbent::Process;
 use crate::peer::{Agreement, PeerLink};
 use crate::profile::read_profile;
 use crate::queue::Attached;
 use crate::resolve::Resolver;
-use crate::silence::Silence;
 use crate::tls::{check_name, connect_peer};
 use crate::{
     Class, HandshakeRefusal, LinkOptions, LinkProblem, NodeProfile, Socket, Sockets, plain,
@@ -41,6 +40,8 @@ use crate::{
 
 /// Largest item that comes back on a stream that was dialed: handshakes and pongs.
 const MAX_ANSWER_BYTES: usize = 4 << 10;
+
+const MAX_DIAL_SLOWDOWN: u32 = 4;
 
 /// The name that the far side sees; nodes are told apart by their handshakes.
 pub(crate) const ORIGIN: &str = "http://peer.meridian";
@@ -83,7 +84,7 @@ impl Dialer {
                 }
                 self.peer.note(problem);
                 tokio::select! {
-                    () = sleep(backoff.next_delay()) => {}
+                    () = sleep(backoff.next_delay() * self.peer.slowdown()) => {}
                     () = self.peer.redial_wanted(self.class) => {}
                 }
             }
@@ -141,6 +142,8 @@ impl Dialer {
     ) -> Result<T, LinkProblem> {
         // TLS adds one round trip, and a fallback to plaintext two.
         let limit = self.options.dial_timeout * if self.tls.is_some() { 2 } else { 1 };
+        // When a large cluster starts, each handshake waits for many others.
+        let limit = limit * self.peer.slowdown().min(MAX_DIAL_SLOWDOWN);
         let late = |_| Err(LinkProblem::NotReached(format!("no handshake within {limit:?}")));
         timeout(limit, handshake).await.unwrap_or_else(late)
     }
@@ -175,7 +178,12 @@ impl Dialer {
     /// Waits for the control stream's handshake, which tells whether the peer has plain streams.
     async fn control_agreement(&self) -> Result<Agreement, LinkProblem> {
         let mut agreed = self.peer.agreement.subscribe();
-        agreed.wait_for(Option::is_some).await.ok().and_then(|it| it.clone()).ok_or_else(closed)
+        agreed
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|it| it.clone())
+            .ok_or_else(LinkProblem::closed)
     }
 
     /// The peer admits the other shards only after the first.
@@ -215,7 +223,7 @@ impl Dialer {
                     _connection: connection,
                 })
             }
-            _ => Err(closed()),
+            _ => Err(LinkProblem::closed()),
         }
     }
 
@@ -294,7 +302,13 @@ impl Dialer {
 
     /// Keeps the streams until one of them fails.
     async fn keep(&self, Established { agreement, mut streams }: Established) -> LinkProblem {
-        let to = Process::new(agreement.incarnation, agreement.theirs.as_ref());
+        let heartbeat = Heartbeat {
+            options: &self.options,
+            peer: &self.peer,
+            class: self.class,
+            to: Process::new(agreement.incarnation, agreement.theirs.as_ref()),
+            may_rest: agreement.protocol >= BATCH_PROTOCOL,
+        };
         let limit = agreement.theirs.as_ref().map_or(0, |theirs| theirs.max_fragmented_bytes);
         // The control class carries credentials beside text that users choose.
         let compresses = self.options.compresses
@@ -317,58 +331,9 @@ impl Dialer {
             self.peer.agreement.send_replace(Some(agreement));
             self.peer.redial(Class::Foreground);
         }
-        select_all(streams.iter_mut().map(|stream| Box::pin(self.ping(stream, to)))).await.0
-    }
-
-    /// Pings until nothing answers any more.
-    async fn ping(
-        &self,
-        OpenStream { attached, answers, .. }: &mut OpenStream,
-        to: Process,
-    ) -> LinkProblem {
-        let pings = watch::Sender::new(Pings { to, sent: 0, answered: 0 });
-        let is_control = self.class == Class::Control;
-        if is_control {
-            self.peer.incumbent.follow(pings.subscribe());
-        }
-        let patience = self.options.patience(self.class);
-        let mut silence = Silence::new(patience, self.options.keep_alive, Instant::now())
-            .sharing(self.peer.heard_on_dialed.clone());
-        let mut pace = interval(self.options.keep_alive);
-        pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut pinged = Instant::now();
-        loop {
-            tokio::select! {
-                biased;
-                answer = answers.try_next() => match answer {
-                    Ok(Some(LinkDown { item: Some(Item::Pong(pong)) })) => {
-                        let now = Instant::now();
-                        silence.heard(now);
-                        attached.pong(pong.messages);
-                        // A pong that only reports progress repeats the previous number.
-                        let Pings { sent, answered, .. } = *pings.borrow();
-                        if is_control && pong.ping > answered && pong.ping == sent {
-                            self.peer.set_round_trip(now - pinged);
-                        }
-                        pings.send_modify(|pings| pings.answered = pong.ping);
-                    }
-                    Ok(Some(_)) => silence.heard(Instant::now()),
-                    Ok(None) => return closed(),
-                    Err(problem) => return problem,
-                },
-                () = sleep_until(silence.due()) => {
-                    if silence.is_too_long(Instant::now()) {
-                        return LinkProblem::Silent;
-                    }
-                }
-                _ = pace.tick() => {
-                    pinged = Instant::now();
-                    pings.send_modify(|pings| pings.sent += 1);
-                    attached.ping(pings.borrow().sent);
-                }
-                () = self.peer.incumbent.probe_wanted(), if is_control => pace.reset_immediately(),
-            }
-        }
+        let pings =
+            streams.iter_mut().map(|it| Box::pin(heartbeat.run(&it.attached, &mut it.answers)));
+        select_all(pings).await.0
     }
 }
 
@@ -401,8 +366,4 @@ impl Drop for Connection {
 
 fn broken(status: &Status) -> LinkProblem {
     LinkProblem::Broken(why(status))
-}
-
-fn closed() -> LinkProblem {
-    LinkProblem::Broken("closed by the peer".into())
 }

@@ -70,6 +70,10 @@ pub enum LinkProblem {
 const TLS_FAILED: &str = "TLS handshake failed: ";
 
 impl LinkProblem {
+    pub(crate) fn closed() -> Self {
+        Self::Broken("closed by the peer".into())
+    }
+
     /// Whether an operator has to do something before it goes away.
     #[must_use]
     pub fn needs_operator(&self) -> bool {

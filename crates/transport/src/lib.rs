@@ -40,6 +40,7 @@ mod dial;
 mod discovery;
 mod error;
 mod fragments;
+mod heartbeat;
 mod incumbent;
 mod links;
 mod options;

@@ -279,6 +279,9 @@ impl Links {
             }
         }
         now.sort_by_key(|peer| peer.id);
+        for peer in &now {
+            peer.set_peer_count(now.len());
+        }
         shared.peers.store(Arc::new(now));
         // They are told once, and changed any number of times.
         _ = shared.told.set(());

@@ -47,7 +47,7 @@ pub struct LinkOptions {
     pub listen: SocketAddr,
     /// What this node says of itself.
     pub handshake: Handshake,
-    /// Time between two pings on a stream. Default 500 ms.
+    /// Time between two pings on a stream that is in use. Default 500 ms.
     pub keep_alive: Duration,
     /// Silence after which a link is down. Default 3 s: six pings. Any received bytes end
     /// the silence, so a large message on a slow link may take longer.

@@ -10,6 +10,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::Stream;
@@ -19,16 +20,20 @@ use meridian_wire::v1;
 use meridian_wire::v1::link_up::Item;
 use parking_lot::Mutex;
 use prost::Message;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::backlog::Backlog;
 use crate::compression::{Compressor, MAX_ITEM_BYTES};
 use crate::fragments::{FRAGMENT_ABOVE, REMOTE_FRAGMENT_BYTES, split};
-use crate::{ClassStats, LinkOptions, SendRefused};
+use crate::{Class, ClassStats, LinkOptions, SendRefused};
 
 /// Messages above the limit of a frame have a byte budget of their own, this many times that of the
 /// others. With one budget, either kind could keep the other out of the queue.
 const OVERSIZED_SHARE: usize = 8;
+
+/// Gossip and the comparisons of an idle cluster stay below this. A ping would double their cost.
+const QUIET_BYTES: usize = 16 << 10;
 
 /// Bounds of one queue and its frames.
 #[derive(Clone, Copy, Debug)]
@@ -39,10 +44,12 @@ pub(crate) struct QueueBounds {
     frame_messages: usize,
     frame_bytes: usize,
     fragment_above: usize,
+    /// So many bytes since the last ping do not end a stream's rest.
+    quiet_bytes: usize,
 }
 
 impl QueueBounds {
-    pub(crate) fn new(options: &LinkOptions, peer: DcId) -> Self {
+    pub(crate) fn new(options: &LinkOptions, peer: DcId, class: Class) -> Self {
         let largest = if options.is_remote(peer) { REMOTE_FRAGMENT_BYTES } else { FRAGMENT_ABOVE };
         Self {
             messages: options.queue_messages,
@@ -51,6 +58,7 @@ impl QueueBounds {
             frame_messages: options.frame_messages,
             frame_bytes: options.frame_bytes.min(largest),
             fragment_above: options.message_bytes.min(largest),
+            quiet_bytes: if class == Class::Foreground { 0 } else { QUIET_BYTES },
         }
     }
 }
@@ -62,6 +70,7 @@ pub(crate) struct Queue {
     inner: Mutex<Inner>,
     /// Follows [`Inner::backlog`], for requests to read without the lock.
     is_backlogged: AtomicBool,
+    used: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -71,7 +80,8 @@ struct Inner {
     /// Whether the attached stream may carry messages: its handshake is done.
     open: bool,
     hello: Option<v1::Hello>,
-    ping: Option<u64>,
+    ping: Option<v1::Ping>,
+    bytes_since_ping: usize,
     messages: VecDeque<Bytes>,
     /// Queued bytes, without those of oversized messages.
     bytes: usize,
@@ -92,7 +102,12 @@ struct Inner {
 
 impl Queue {
     pub(crate) fn new(bounds: QueueBounds) -> Arc<Self> {
-        Arc::new(Self { bounds, inner: Mutex::default(), is_backlogged: AtomicBool::new(false) })
+        Arc::new(Self {
+            bounds,
+            inner: Mutex::default(),
+            is_backlogged: AtomicBool::new(false),
+            used: Notify::new(),
+        })
     }
 
     /// Takes a message, if there is room for it.
@@ -115,6 +130,11 @@ impl Queue {
         *used += bytes;
         inner.messages.push_back(message);
         inner.taken += 1;
+        let before = inner.bytes_since_ping;
+        inner.bytes_since_ping += bytes;
+        if (before..before + bytes).contains(&self.bounds.quiet_bytes) {
+            self.used.notify_one();
+        }
         let waker = inner.waker.take();
         drop(inner);
         if let Some(waker) = waker {
@@ -259,21 +279,29 @@ impl Attached {
     }
 
     /// Sends a ping, before what waits.
-    pub(crate) fn ping(&self, number: u64) {
+    pub(crate) fn ping(&self, number: u64, rest: Duration) {
+        let rest_ms = u32::try_from(rest.as_millis()).unwrap_or(u32::MAX);
         self.change(|inner| {
-            inner.ping = Some(number);
+            (inner.ping, inner.bytes_since_ping) = (Some(v1::Ping { number, rest_ms }), 0);
             inner.backlog.pinged(inner.taken, Instant::now());
         });
     }
 
     /// Notes a pong, with the number of messages that the peer has received. The stream is not woken.
-    pub(crate) fn pong(&self, messages: u64) {
+    /// Returns whether no message is overdue.
+    pub(crate) fn pong(&self, messages: u64) -> bool {
         let mut inner = self.queue.inner.lock();
         if inner.attached == self.number {
             inner.progress += u64::from(inner.backlog.exists());
             inner.backlog.arrived(messages);
             self.queue.is_backlogged.store(inner.backlog.exists(), Ordering::Relaxed);
         }
+        matches!(inner.backlog, Backlog::None)
+    }
+
+    /// Completes when the stream has taken messages that deserve a ping.
+    pub(crate) async fn used(&self) {
+        self.queue.used.notified().await;
     }
 
     /// Compresses the messages from now on.
@@ -314,8 +342,8 @@ impl Stream for QueueStream {
         }
         let item = if let Some(hello) = inner.hello.take() {
             Item::Hello(hello)
-        } else if let Some(number) = inner.ping.take() {
-            Item::Ping(v1::Ping { number })
+        } else if let Some(ping) = inner.ping.take() {
+            Item::Ping(ping)
         } else if inner.messages.is_empty() {
             let waker = context.waker();
             if !inner.waker.as_ref().is_some_and(|known| known.will_wake(waker)) {
@@ -350,6 +378,7 @@ mod tests {
         frame_messages: 3,
         frame_bytes: 8,
         fragment_above: 20,
+        quiet_bytes: 0,
     };
 
     fn opened() -> (Arc<Queue>, Attached, QueueStream) {
@@ -416,8 +445,8 @@ mod tests {
     fn a_ping_passes_what_waits() {
         let (queue, attached, mut stream) = opened();
         queue.push(message(1)).unwrap();
-        attached.ping(7);
-        assert_eq!(next(&mut stream), Some(Item::Ping(v1::Ping { number: 7 })));
+        attached.ping(7, Duration::ZERO);
+        assert_eq!(next(&mut stream), Some(Item::Ping(v1::Ping { number: 7, rest_ms: 0 })));
         assert_eq!(lengths(next(&mut stream)), [1]);
         assert_eq!(next(&mut stream), None);
     }

@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use meridian_base::poll_set::when_woken;
@@ -9,7 +10,7 @@ use meridian_wire::v1::link_down::Item as Answer;
 use meridian_wire::v1::link_up::Item;
 use meridian_wire::v1::{self, LinkDown, LinkUp};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::activity::Activity;
 use crate::compression::Decompressor;
@@ -52,8 +53,8 @@ impl Reader {
         let replaced = self.accepted.replaced.clone();
         let mut replaced = when_woken(replaced.cancelled());
         let mut stopped = when_woken(peer.stopped());
-        let mut progress = interval(options.keep_alive);
-        progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (activity, keep_alive) = (self.activity.clone(), options.keep_alive);
+        let mut progress = pin!(next_progress(&activity, keep_alive));
         let (mut proven, mut decompressor) = (false, Decompressor::default());
         loop {
             // A stream that always has something must leave the thread to others now and then.
@@ -63,7 +64,8 @@ impl Reader {
                 () = &mut stopped => return,
                 () = &mut replaced => return,
                 // Pings may be queued behind a lot of data, whose arrival proves the same.
-                _ = progress.tick() => {
+                () = &mut progress => {
+                    progress.set(next_progress(&activity, keep_alive));
                     if self.activity.take() {
                         silence.heard(Instant::now());
                         self.pong();
@@ -72,6 +74,9 @@ impl Reader {
                 item = items.next() => {
                     let Some(item) = item.and_then(|it| decompressor.decompress(it)) else { return };
                     silence.heard(Instant::now());
+                    if let Item::Ping(ping) = &item {
+                        silence.begins_at(Instant::now() + Duration::from_millis(ping.rest_ms.into()));
+                    }
                     if !proven {
                         self.accepted.prove();
                         proven = true;
@@ -91,7 +96,7 @@ impl Reader {
                 }
                 () = &mut timer => {
                     if silence.is_too_long(Instant::now()) {
-                        return;
+                        return peer.fell_silent(self.accepted.class);
                     }
                     timer.as_mut().reset(silence.due());
                 }
@@ -151,6 +156,17 @@ impl Reader {
         // No room: pongs wait already, and each says the same.
         let _ = self.answers.try_send(answer(Answer::Pong(pong)));
     }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.activity.end();
+    }
+}
+
+async fn next_progress(activity: &Activity, keep_alive: Duration) {
+    activity.arrived().await;
+    sleep(keep_alive).await;
 }
 
 pub(crate) fn answer(item: Answer) -> LinkDown {

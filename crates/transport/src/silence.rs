@@ -34,8 +34,14 @@ impl Silence {
         Self { siblings, ..self }
     }
 
+    /// Counts the silence from this time, unless it counts from a later one.
+    pub(crate) fn begins_at(&mut self, start: Instant) {
+        self.heard = self.heard.max(start);
+        self.due = self.heard + self.limit;
+    }
+
     pub(crate) fn heard(&mut self, now: Instant) {
-        (self.due, self.heard) = (now + self.limit, now);
+        self.begins_at(now);
         if let Some(siblings) = &self.siblings {
             *siblings.lock() = now;
         }

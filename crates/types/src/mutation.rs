@@ -151,6 +151,10 @@ pub enum Mutation {
     UnknownAsNotApplied,
     /// What nobody waits for any more is not done.
     WorkPastDeadline,
+    /// A datacenter's acknowledged writes are known only from a majority of its replicas.
+    CompleteFromOneReplica,
+    /// A report counts once all its writes have arrived.
+    CompleteOverGaps,
 }
 
 #[cfg(debug_assertions)]

@@ -10,12 +10,13 @@ use meridian_service::{
 };
 use meridian_types::{ConflictPolicy, TableDef, TableEdit, TableName, TableOptions};
 use meridian_wire::operations::{
-    AlterTableSettingsRequest, GetTableSettingsRequest, ImportUsersRequest,
+    AlterTableSettingsRequest, GetResidencyRequest, GetTableSettingsRequest, ImportUsersRequest,
+    SetResidencyRequest,
 };
 
 use super::Restore;
 use super::checkpoint::{Checkpoint, SavedCheckpoints};
-use super::select::{Plan, Target};
+use super::select::{Plan, SavedKeyspace, Target};
 use crate::connection::{describe_cluster, list_tables};
 use crate::error::Result;
 use crate::identity::Incarnations;
@@ -178,15 +179,52 @@ impl<C: Connection> Restore<'_, C> {
         retry(|| self.cluster.admin(&create)).await.map(drop)
     }
 
+    /// The restriction that a keyspace with these replicas still needs. Resident data moves to other
+    /// datacenters only if the operator has named them.
+    async fn residency(
+        &self,
+        view: &ClusterView,
+        (name, saved): (&str, &SavedKeyspace<'_>),
+        replicas: &BTreeMap<String, u8>,
+    ) -> Result<Option<SetResidencyRequest>> {
+        let Some(saved) = saved.residency else { return Ok(None) };
+        let present = retry(|| self.cluster.admin(&GetResidencyRequest {})).await?.keyspaces;
+        if present.iter().any(|it| it.keyspace == name) {
+            return Ok(None);
+        }
+        if replicas.is_empty() || !replicas.keys().all(|dc| saved.contains(dc)) {
+            return Err(BackupError::Refused(format!(
+                "the data for keyspace {name} is resident in {}, but would be stored elsewhere; to \
+                 choose its datacenters, first create the keyspace with --replication and --resident",
+                saved.join(", ")
+            )));
+        }
+        let datacenters = saved.iter().filter(|dc| nodes_in(view, dc) > 0).cloned().collect();
+        Ok(Some(SetResidencyRequest { keyspace: name.to_owned(), datacenters, anywhere: false }))
+    }
+
+    async fn restrict(&self, request: Option<SetResidencyRequest>) -> Result<()> {
+        let Some(request) = request else { return Ok(()) };
+        retry(|| self.cluster.admin(&request)).await?;
+        self.job.note(format!(
+            "keyspace {} is resident in {}",
+            request.keyspace,
+            request.datacenters.join(", ")
+        ));
+        Ok(())
+    }
+
     async fn create_keyspaces(&self, plan: &Plan<'_>) -> Result<()> {
         let view = describe_cluster(self.cluster).await?;
         let (existing, _) = list_tables(self.cluster).await?;
         for (name, saved) in &plan.keyspaces {
-            if existing.iter().any(|def| def.name == *name) {
+            if let Some(def) = existing.iter().find(|def| def.name == *name) {
+                let residency = self.residency(&view, (name, saved), def.replicas()).await?;
+                self.restrict(residency).await?;
                 continue;
             }
             let replication = match self.options.replication.is_empty() {
-                true => fit_replication(saved, |dc| nodes_in(&view, dc)),
+                true => fit_replication(saved.replication, |dc| nodes_in(&view, dc)),
                 false => self.options.replication.clone(),
             };
             let factors: Vec<_> = replication.iter().map(|(dc, n)| format!("{dc}={n}")).collect();
@@ -194,9 +232,11 @@ impl<C: Connection> Restore<'_, C> {
                 true => "the cluster's default replication".to_owned(),
                 false => format!("replication {}", factors.join(",")),
             };
+            let residency = self.residency(&view, (name, saved), &replication).await?;
             let create = CreateKeyspace { name: name.clone(), replication, if_not_exists: true };
             self.call(Request::CreateKeyspace(create)).await?;
             self.job.note(format!("created keyspace {name} with {described}"));
+            self.restrict(residency).await?;
         }
         Ok(())
     }

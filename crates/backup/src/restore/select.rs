@@ -66,11 +66,17 @@ pub(super) struct Target<'a> {
 /// What a restore creates.
 pub(super) struct Plan<'a> {
     pub(super) manifest: &'a Manifest,
-    /// The source's replication factors, by the keyspace's name in the cluster.
-    pub(super) keyspaces: BTreeMap<String, &'a BTreeMap<String, u8>>,
+    /// By the keyspace's name in the cluster.
+    pub(super) keyspaces: BTreeMap<String, SavedKeyspace<'a>>,
     pub(super) functions: Vec<&'a Function>,
     pub(super) tables: Vec<Target<'a>>,
     pub(super) users: Option<Object>,
+}
+
+/// Where the source kept a keyspace.
+pub(super) struct SavedKeyspace<'a> {
+    pub(super) replication: &'a BTreeMap<String, u8>,
+    pub(super) residency: Option<&'a [String]>,
 }
 
 impl<'a> Plan<'a> {
@@ -87,7 +93,8 @@ impl<'a> Plan<'a> {
                 _ => continue,
             };
             TableName::new(target, "any").map_err(invalid)?;
-            keyspaces.insert(target.to_owned(), replication);
+            let residency = manifest.residencies.get(keyspace).map(Vec::as_slice);
+            keyspaces.insert(target.to_owned(), SavedKeyspace { replication, residency });
             for source in manifest.tables.iter().filter(|it| it.name.keyspace() == keyspace) {
                 let name = match selection {
                     Selection::Table { name, .. } if *name != source.name => continue,

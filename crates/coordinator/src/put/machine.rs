@@ -1,5 +1,7 @@
 //! The put machine. States in the order in which a write meets them.
 
+use std::iter::repeat;
+
 use meridian_crdt::{Context, Delta};
 use meridian_topology::Epochs;
 use meridian_types::{ConsistencyLevel, DcId, Millis, Mutation, NodeId, broken};
@@ -16,8 +18,8 @@ const FORWARDER_WAIT_MS: u64 = 400;
 
 /// Runs one write. See the crate's documentation for the states.
 ///
-/// INVARIANT: one reply; one hint at most for a replica; at the end every replica has acked or has
-/// a hint, unless nothing was minted.
+/// INVARIANT: one reply; one hint at most for a replica; at the end every replica has acked, has
+/// a hint or is left to repair, unless nothing was minted.
 #[derive(Clone, Debug)]
 pub struct PutMachine {
     level: ConsistencyLevel,
@@ -55,7 +57,10 @@ struct Copy {
     sent: Sent,
     acked: bool,
     failed: bool,
+    /// Whether it has a hint, or is left to repair.
     hinted: bool,
+    /// Whether the link to it has no room for this write.
+    congested: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,6 +98,7 @@ impl PutMachine {
             acked: false,
             failed: !replica.alive,
             hinted: false,
+            congested: false,
         });
         out.push(PutAction::Mint);
         Self {
@@ -107,6 +113,15 @@ impl PutMachine {
             delta: None,
             state: State::Minting,
             answered: false,
+        }
+    }
+
+    /// Asks, for each replica in another datacenter, whether the link to it has no room for this write.
+    pub fn avoid(&mut self, is_congested: impl Fn(NodeId) -> bool) {
+        let Some(home) = self.find(self.leader).map(|at| self.dc_of(at)) else { return };
+        for at in 0..self.copies.len() {
+            self.copies[at].congested =
+                self.dc_of(at) != home && is_congested(self.copies[at].node);
         }
     }
 
@@ -196,12 +211,24 @@ impl PutMachine {
     }
 
     /// One copy to each replica in the leader's datacenter, and one to each other datacenter,
-    /// whose receiver forwards it.
+    /// whose receiver forwards it. If all links to a datacenter are congested and the level does not
+    /// need it, that datacenter pulls the write later.
     fn send_copies(&mut self, out: &mut PutActions) {
         let home = self.find(self.leader).map(|at| self.dc_of(at));
-        for at in 0..self.copies.len() {
-            let copy = &self.copies[at];
-            if copy.failed || copy.acked || copy.sent != Sent::No {
+        let count = self.copies.len();
+        for (congested, at) in [false, true].into_iter().flat_map(|it| repeat(it).zip(0..count)) {
+            let copy = &mut self.copies[at];
+            if copy.failed || copy.acked || copy.sent != Sent::No || copy.congested != congested {
+                continue;
+            }
+            if congested
+                && (matches!(
+                    self.level,
+                    ConsistencyLevel::LocalOne | ConsistencyLevel::LocalQuorum
+                ) || self.tally.verdict() == Verdict::Met)
+            {
+                copy.hinted = true;
+                out.push(PutAction::LeaveToRepair { target: copy.node });
                 continue;
             }
             if Some(self.dc_of(at)) == home {
@@ -219,7 +246,8 @@ impl PutMachine {
         let dc = self.dc_of(forwarder);
         let dcs = self.tally.dcs();
         let in_dc = |copy: &Copy| dcs[usize::from(copy.dc)].dc == dc;
-        let others = self.copies[forwarder + 1..].iter_mut();
+        let node = self.copies[forwarder].node;
+        let others = self.copies.iter_mut().filter(|copy| copy.node != node);
         let open = others.filter(|copy| in_dc(copy) && !copy.failed && !copy.acked);
         open.map(|copy| {
             copy.sent = Sent::ByForwarder;

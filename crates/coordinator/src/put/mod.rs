@@ -93,6 +93,11 @@ pub enum PutAction {
         /// The delta, marked as a hint.
         write: WriteDelta,
     },
+    /// Tell a replica that it must pull the write.
+    LeaveToRepair {
+        /// The replica.
+        target: NodeId,
+    },
     /// Answer the client. Exactly once.
     Reply(Result<PutDone, Failure>),
     /// The machine is at its end; events that come later do nothing.

@@ -13,12 +13,14 @@
 //! of several rings.
 
 mod fold;
+mod position;
 
 use meridian_types::varint::{DecodeError, Reader, put_u64};
 use meridian_types::{KeyspaceId, Mutation, SplitVnode, VnodeId, broken};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use self::fold::Fold;
+pub use self::position::{Moment, Position};
 use crate::codec::check_version;
 use crate::dotset::DOTS;
 use crate::token::{MAC_BYTES, TokenKey};
@@ -81,6 +83,9 @@ pub struct Session {
     fold: Fold,
     /// The default while the session is empty.
     quorums: Quorums,
+    /// Carried for the coordinator. Nodes of protocol 4 refuse a token that has any.
+    #[doc(hidden)]
+    pub positions: Vec<Position>,
 }
 
 impl Session {
@@ -115,7 +120,7 @@ impl Session {
             Demand::Nothing => Some(Self::default()),
             Demand::Dots(dots) => {
                 let seen = SeenVnode { keyspace, vnode, dots: dots.clone(), partial: false };
-                Some(Self { vnodes: vec![seen], fold: Fold::default(), quorums: self.quorums })
+                Some(Self { vnodes: vec![seen], quorums: self.quorums, ..Self::default() })
             }
             Demand::Everything => None,
         }
@@ -283,7 +288,8 @@ impl Session {
         }
     }
 
-    /// Everything but the authentication code: version, the actors, the vnodes by them, the fold.
+    /// Everything but the authentication code: version, the actors, the vnodes by them, the fold,
+    /// the positions.
     ///
     /// Nodes of the first release must accept the token, so the quorums are encoded as a first vnode
     /// without dots. Such a node keeps that entry although it may add dots at any level. The entry
@@ -295,6 +301,7 @@ impl Session {
         put_u64(&mut out, self.vnodes.len() as u64 + u64::from(entry.is_some()));
         entry.into_iter().flatten().for_each(|field| put_u64(&mut out, field.into()));
         out.extend_from_slice(&rest);
+        self.positions.iter().for_each(|position| position.encode(&mut out));
         out
     }
 
@@ -374,8 +381,10 @@ impl Session {
             return Err(reader.invalid("retired incarnations"));
         }
         let fold = Fold::decode(&mut reader)?;
-        reader.finish()?;
-        let mut session = Self { vnodes, fold, quorums: Quorums::default() };
+        let mut session = Self { vnodes, fold, ..Self::default() };
+        while reader.remaining() > 0 {
+            session.positions.push(Position::decode(&mut reader)?);
+        }
         session.take_quorum_entry();
         Ok(session)
     }

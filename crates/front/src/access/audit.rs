@@ -10,7 +10,8 @@ use meridian_wire::operations::{
     AdminOperation, AlterTableSettingsRequest, AlterUserRequest, CompactRequest,
     ConvertSerialRequest, CreateIndexRequest, CreateSortedTableRequest, CreateTokenRequest,
     CreateUserRequest, DropIndexRequest, DropUserRequest, InvalidateCacheRequest,
-    ReclaimBoundedRequest, RevokeTokenRequest, SplitVnodesRequest, WarmCacheRequest,
+    ReclaimBoundedRequest, RevokeTokenRequest, SetResidencyRequest, SplitVnodesRequest,
+    WarmCacheRequest,
 };
 
 use super::principal::{Identity, Principal};
@@ -138,6 +139,8 @@ fn describe_operation(call: &AdminCall) -> Option<String> {
             let password = it.remove_password || !it.password.is_empty();
             format!("{} password_changed={password} grant={grant} revoke={revoke}", it.name)
         }),
+        SetResidencyRequest::NAME => decode(call)
+            .map(|it: SetResidencyRequest| format!("{} in={:?}", it.keyspace, it.datacenters)),
         DropUserRequest::NAME => decode(call).map(|it: DropUserRequest| it.name),
         CreateTokenRequest::NAME => decode(call).map(|it: CreateTokenRequest| it.user),
         // A whole token may have been sent instead of its id.

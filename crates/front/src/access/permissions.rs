@@ -9,8 +9,8 @@ use meridian_types::TableName;
 use meridian_types::key::check_keyspace_name;
 use meridian_wire::operations::{
     AdminOperation, CreateIndexRequest, CreateSortedTableRequest, DropIndexRequest,
-    GetRoutesRequest, GetTableSettingsRequest, InspectKeyRequest, InvalidateCacheRequest,
-    ListIndexesRequest, WarmCacheRequest,
+    GetReplicaLagsRequest, GetRoutesRequest, GetTableSettingsRequest, InspectKeyRequest,
+    InvalidateCacheRequest, ListIndexesRequest, WarmCacheRequest,
 };
 
 use super::Principal;
@@ -20,6 +20,7 @@ use super::Principal;
 const OPERATIONS: &[(&str, Permission<'static>)] = &[
     ("AlterTableSettings", Permission::CLUSTER_ADMIN),
     ("AlterUser", Permission::CLUSTER_ADMIN),
+    ("AwaitReplication", Permission::Monitor),
     ("CacheStats", Permission::Monitor),
     ("Compact", Permission::CLUSTER_ADMIN),
     ("ConvertSerial", Permission::CLUSTER_ADMIN),
@@ -37,6 +38,8 @@ const OPERATIONS: &[(&str, Permission<'static>)] = &[
     ("GetHints", Permission::Monitor),
     ("GetOverview", Permission::Monitor),
     ("GetRates", Permission::Monitor),
+    ("GetReplicaLags", Permission::Monitor),
+    ("GetResidency", Permission::Monitor),
     ("GetRoutes", Permission::Login),
     ("GetStreams", Permission::Monitor),
     ("GetTableActivity", Permission::CLUSTER_ADMIN),
@@ -59,6 +62,7 @@ const OPERATIONS: &[(&str, Permission<'static>)] = &[
     ("RevokeToken", Permission::CLUSTER_ADMIN),
     ("RunBackupTask", Permission::CLUSTER_ADMIN),
     ("SetRates", Permission::CLUSTER_ADMIN),
+    ("SetResidency", Permission::CLUSTER_ADMIN),
     ("SplitVnodes", Permission::CLUSTER_ADMIN),
     ("WarmCache", Permission::CLUSTER_ADMIN),
 ];
@@ -87,6 +91,7 @@ pub(crate) fn table_of_operation(call: &AdminCall) -> Option<(OnTable, TableName
         WarmCacheRequest::NAME => {
             decode(call).map(|it: WarmCacheRequest| (on_cache(it.all), it.table))?
         }
+        GetReplicaLagsRequest::NAME => (describe, decode::<GetReplicaLagsRequest>(call)?.table),
         InspectKeyRequest::NAME => (read, decode::<InspectKeyRequest>(call)?.table),
         ListIndexesRequest::NAME => (read, decode::<ListIndexesRequest>(call)?.table),
         GetTableSettingsRequest::NAME => (describe, decode::<GetTableSettingsRequest>(call)?.table),

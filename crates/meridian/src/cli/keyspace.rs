@@ -1,9 +1,9 @@
-//! `keyspace`: creates, lists and drops keyspaces.
+//! `keyspace`: creates, lists, restricts and drops keyspaces.
 
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use meridian_client::operations::DropKeyspaceRequest;
+use meridian_client::operations::{DropKeyspaceRequest, GetResidencyRequest, SetResidencyRequest};
 use meridian_service::{CreateKeyspace, Request};
 use serde_json::json;
 
@@ -29,9 +29,30 @@ enum KeyspaceCommand {
         /// Replication factor per datacenter, such as us=3,eu=3. Default: as in the topology.
         #[arg(long, value_delimiter = ',', value_parser = replicas)]
         replication: Vec<(String, u8)>,
+        /// Keep its keys and values inside the datacenters of --replication.
+        #[arg(long, requires = "replication")]
+        resident: bool,
         /// Succeed if the keyspace already exists.
         #[arg(long)]
         if_not_exists: bool,
+        #[command(flatten)]
+        connect: ConnectArgs,
+    },
+    /// Keep a keyspace's keys and values inside some datacenters.
+    Residency {
+        /// Keyspace name.
+        name: String,
+        /// The datacenters, including all that have replicas.
+        #[arg(
+            long = "in",
+            value_name = "NAME",
+            value_delimiter = ',',
+            required_unless_present = "anywhere"
+        )]
+        datacenters: Vec<String>,
+        /// Lift the restriction.
+        #[arg(long, conflicts_with = "datacenters")]
+        anywhere: bool,
         #[command(flatten)]
         connect: ConnectArgs,
     },
@@ -54,10 +75,32 @@ enum KeyspaceCommand {
 
 pub(super) async fn keyspace(args: KeyspaceArgs, output: Output) -> Result<(), Failure> {
     match args.command {
-        KeyspaceCommand::Create { name, replication, if_not_exists, connect } => {
+        KeyspaceCommand::Create { name, replication, resident, if_not_exists, connect } => {
+            let datacenters =
+                replication.iter().filter(|it| it.1 > 0).map(|it| it.0.clone()).collect();
             let (session, replication) = (connect.open().await?, replication.into_iter().collect());
             let new = create(&session, &name, replication, if_not_exists, output).await?;
+            if resident {
+                let request =
+                    SetResidencyRequest { keyspace: name.clone(), datacenters, anywhere: false };
+                let note = |_: &Failure| {
+                    output.note(format_args!("keyspace {name} exists, but may not be resident"))
+                };
+                session.admin(None, &request).await.inspect_err(note)?;
+            }
             created(&format!("keyspace {name}"), new, output)
+        }
+        KeyspaceCommand::Residency { name, datacenters, anywhere, connect } => {
+            let text = match anywhere {
+                true => format!("keyspace {name} may be used in any datacenter"),
+                false => format!("keyspace {name} is resident in {}", datacenters.join(", ")),
+            };
+            let request = SetResidencyRequest { keyspace: name, datacenters, anywhere };
+            connect.open().await?.admin(None, &request).await?;
+            output.answer(
+                &json!({ "keyspace": request.keyspace, "resident_in": request.datacenters }),
+                text,
+            )
         }
         KeyspaceCommand::List(connect) => list(&connect.open().await?, output).await,
         KeyspaceCommand::Drop { name, if_exists, yes, connect } => {
@@ -117,10 +160,18 @@ shell::command("layout set-replication", &[name, &size.min(3).to_string()], &[("
 async fn list(session: &Session, output: Output) -> Result<(), Failure> {
     let (keyspaces, tables) = definitions(session).await?;
     let (mut rows, mut listed) = (table(["keyspace", "replication", "tables"]), Vec::new());
+    // An older node, or a user who may not monitor, still gets the list.
+    let resident = session.admin(None, &GetResidencyRequest {}).await.unwrap_or_default().keyspaces;
     for it in &keyspaces {
         let count = tables.iter().filter(|table| table.keyspace == it.id).count();
-        rows.add_row([&it.name, &replication_text(&it.replication), &count.to_string()]);
-        listed.push(json!({ "name": it.name, "replication": it.replication, "tables": count }));
+        let mut text = replication_text(&it.replication);
+        let mut object = json!({ "name": it.name, "replication": it.replication, "tables": count });
+        if let Some(residency) = resident.iter().find(|of| of.keyspace == it.name) {
+            text = format!("{text} (resident in {})", residency.datacenters.join(", "));
+            object["resident_in"] = json!(residency.datacenters);
+        }
+        rows.add_row([&it.name, &text, &count.to_string()]);
+        listed.push(object);
     }
     output.answer(&json!({ "keyspaces": listed }), rows)
 }

@@ -28,6 +28,7 @@ mod input;
 mod key_parts;
 mod keyspace;
 mod kv;
+mod lag;
 mod layout;
 mod lsm;
 mod maintenance;
@@ -183,6 +184,8 @@ enum Command {
     Layout(layout::LayoutArgs),
     /// Show the busiest vnodes and keys of the last ten seconds.
     Hot(hot::HotArgs),
+    /// Show how far each datacenter is behind the others, or wait until it has caught up.
+    Lag(lag::LagArgs),
     /// Show the hints that each node holds, or pause and resume their delivery.
     Hints(hints::HintsArgs),
     /// Show the bytes, rate and remaining time of every move and rebuild.
@@ -280,6 +283,7 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::Doctor(args) => wait(doctor::doctor(&args, output)),
         Command::Layout(args) => wait(layout::layout(args, output)),
         Command::Hot(args) => wait(hot::hot(&args, output)),
+        Command::Lag(args) => wait(lag::lag(args, output)),
         Command::Hints(args) => wait(hints::hints(args, output)),
         Command::Streams(args) => wait(streams::streams(args, output)),
         Command::Rates(args) => wait(rates::rates(args, output)),

@@ -1,13 +1,11 @@
 //! Paces anti-entropy: compares clocks with one peer after the other, and pulls what differs.
 //!
 //! Every keyspace is compared with every peer that shares vnodes of it, once an interval, and less
-//! often while nothing differs and nothing is written. One comparison serves both nodes: who was
-//! asked waits as long as who has asked. Whoever compared pulls what differs, and the request says
-//! what it has, so that its peer pulls in turn what it lacks itself.
+//! often while nothing differs and nothing is written. Each node finds out for itself what it lacks.
 //!
-//! Under load the clocks of two replicas differ at every moment by the writes that are under way.
-//! So a vnode is pulled when it differed in two comparisons in a row; at once where the peer was
-//! out of reach before, or gave up hints for this node.
+//! Under load a replica always lacks the writes that are under way. So a vnode is pulled when it has
+//! lacked a write for a while; at once where the peer was out of reach before, or gave up hints for
+//! this node.
 
 mod pulls;
 mod share;
@@ -18,8 +16,8 @@ use meridian_types::{KeyspaceId, Millis, Mutation, NodeId, VnodeId, broken};
 
 use crate::jitter::Jitter;
 use crate::limits::{
-    COMPARE_GAP_MS, COMPARE_INTERVAL_MS, COMPARE_SECOND_MS, COMPARE_TIMEOUT_MS, IDLE_STRETCH,
-    PULLS_AT_ONCE,
+    COMPARE_GAP_MS, COMPARE_INTERVAL_MS, COMPARE_TIMEOUT_MS, GAPS_AGAIN_MS, IDLE_STRETCH,
+    PULLS_AT_ONCE, SLOW_COMPARE_MS, SLOW_COMPARE_STRETCH,
 };
 
 use pulls::{Priority, Pulls};
@@ -45,6 +43,17 @@ impl AntiEntropyOptions {
     }
 }
 
+/// What a comparison has found.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Differences {
+    /// The vnodes in which this node may lack writes of the peer, in ascending order.
+    pub vnodes: Vec<VnodeId>,
+    /// Those among them whose missing writes are all known to be recent.
+    pub recent: Vec<VnodeId>,
+    /// Whether the peer's clocks are known not to have changed.
+    pub is_idle: bool,
+}
+
 /// What happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AntiEntropyEvent {
@@ -64,36 +73,23 @@ pub enum AntiEntropyEvent {
         /// Who.
         node: NodeId,
     },
-    /// A comparison ended; vnodes that differ, none where the clocks are equal.
+    /// A comparison ended.
     Compared {
         /// With whom.
         peer: NodeId,
         /// Of what.
         keyspace: KeyspaceId,
-        /// Of this node's clocks of all vnodes that both share.
-        digest: u128,
-        /// The vnodes, by number.
-        differing: Vec<VnodeId>,
+        /// The result.
+        found: Differences,
     },
-    /// A peer compared, and was answered.
-    Asked {
-        /// Who.
-        peer: NodeId,
-        /// Of what.
+    /// The last comparisons with some peers are outdated.
+    Stale {
+        /// The keyspace.
         keyspace: KeyspaceId,
-        /// Of this node's clocks of all vnodes that both share.
-        digest: u128,
-        /// Whether nothing differs.
-        same: bool,
-    },
-    /// A peer that pulls has what this node lacks.
-    Behind {
-        /// Who.
-        peer: NodeId,
-        /// Of what.
-        keyspace: KeyspaceId,
-        /// The vnodes.
-        vnodes: Vec<VnodeId>,
+        /// The peers.
+        peers: BTreeSet<NodeId>,
+        /// Whether a client waits for the next ones. Otherwise they only stop being idle.
+        is_urgent: bool,
     },
     /// A comparison broke off: refused, or the link took no message.
     CompareFailed {
@@ -157,7 +153,6 @@ pub enum AntiEntropyAction {
 /// INVARIANT: no vnode is pulled from two peers at once, and no more sessions run than are allowed.
 #[derive(Clone, Debug)]
 pub struct AntiEntropy {
-    me: NodeId,
     options: AntiEntropyOptions,
     up: BTreeSet<NodeId>,
     shares: Vec<Share>,
@@ -170,9 +165,8 @@ pub struct AntiEntropy {
 impl AntiEntropy {
     /// Nothing shared yet, nobody up.
     #[must_use]
-    pub fn new(me: NodeId, options: AntiEntropyOptions, now: Millis) -> Self {
+    pub fn new(options: AntiEntropyOptions, now: Millis) -> Self {
         Self {
-            me,
             options,
             up: BTreeSet::new(),
             shares: Vec::new(),
@@ -188,8 +182,8 @@ impl AntiEntropy {
             AntiEntropyEvent::SharesChanged { shares } => self.shares_changed(shares, now),
             AntiEntropyEvent::PeerUp { node } => self.peer_up(node, now),
             AntiEntropyEvent::PeerDown { node } => self.peer_down(node),
-            AntiEntropyEvent::Compared { peer, keyspace, digest, differing } => {
-                self.compared(peer, keyspace, digest, differing, now);
+            AntiEntropyEvent::Compared { peer, keyspace, found } => {
+                self.compared(peer, keyspace, found, now);
             }
             AntiEntropyEvent::CompareFailed { peer, keyspace } => {
                 let due = now.plus(self.jitter.around(self.options.interval_ms));
@@ -197,11 +191,14 @@ impl AntiEntropy {
                     (share.asked, share.due) = (false, due);
                 }
             }
-            AntiEntropyEvent::Asked { peer, keyspace, digest, same } => {
-                self.asked(peer, keyspace, digest, same, now);
-            }
-            AntiEntropyEvent::Behind { peer, keyspace, vnodes } => {
-                self.behind(peer, keyspace, vnodes);
+            AntiEntropyEvent::Stale { keyspace, peers, is_urgent } => {
+                let is_meant =
+                    |it: &&mut Share| it.keyspace == keyspace && peers.contains(&it.peer);
+                for share in self.shares.iter_mut().filter(is_meant) {
+                    let pause_ms = self.jitter.around(self.options.interval_ms);
+                    share.hurry(now.plus(if is_urgent { 0 } else { pause_ms }));
+                    share.is_written = true;
+                }
             }
             AntiEntropyEvent::HintsGivenUp { peer, keyspace } => {
                 self.hints_given_up(peer, keyspace, now);
@@ -223,23 +220,15 @@ impl AntiEntropy {
     /// Whether what this node missed while it was out of reach is being found out or pulled.
     #[must_use]
     pub fn is_catching_up(&self) -> bool {
-        let is_unknown =
-            |share: &Share| share.returned && !share.theirs && self.up.contains(&share.peer);
+        let is_unknown = |share: &Share| share.returned && self.up.contains(&share.peer);
         self.pulls.are_urgent() || self.shares.iter().any(is_unknown)
-    }
-
-    /// By when peers that have compared will have said what this node missed, if any has.
-    #[must_use]
-    pub fn told_by(&self) -> Option<Millis> {
-        let told = self.shares.iter().filter(|share| share.returned && share.theirs);
-        told.map(|share| share.told_by).max()
     }
 
     /// When [`AntiEntropyEvent::TimePassed`] is due.
     #[must_use]
     pub fn next_wakeup(&self) -> Option<Millis> {
         let up = self.shares.iter().filter(|share| self.up.contains(&share.peer));
-        Some(up.map(|share| share.due).min()?.max(self.gap_until))
+        Some(up.map(Share::next).min()?.max(self.gap_until))
     }
 
     /// How many vnodes differed from a peer's at the last comparison, over all keyspaces.
@@ -267,7 +256,7 @@ impl AntiEntropy {
         self.pulls.retain(|peer, keyspace| shares.contains(&(peer, keyspace)));
         for (peer, keyspace) in shares {
             let share = before.remove(&(peer, keyspace)).unwrap_or_else(|| {
-                Share::new(peer, keyspace, self.first_turn(peer, now), self.options.interval_ms)
+                Share::new(peer, keyspace, self.soon(now), self.options.interval_ms)
             });
             self.shares.push(share);
         }
@@ -277,18 +266,12 @@ impl AntiEntropy {
         self.up.insert(node);
         for at in 0..self.shares.len() {
             if self.shares[at].peer == node {
-                let due = self.first_turn(node, now);
+                let due = self.soon(now);
                 let share = &mut self.shares[at];
                 (share.asked, share.returned, share.due) = (false, true, due);
+                share.rest_until = now;
             }
         }
-    }
-
-    /// Both nodes see a link come up at the same time: one of them begins, and the other has no need
-    /// to, unless it hears nothing.
-    fn first_turn(&mut self, peer: NodeId, now: Millis) -> Millis {
-        let begins = (self.me < peer) == (self.me.0 ^ peer.0).is_multiple_of(2);
-        now.plus(self.jitter.around(if begins { COMPARE_GAP_MS } else { COMPARE_SECOND_MS }))
     }
 
     /// A little later: nodes that see a network partition heal see it at the same moment.
@@ -311,8 +294,9 @@ impl AntiEntropy {
             share.peer == peer && keyspace.is_none_or(|keyspace| share.keyspace == keyspace)
         };
         for share in self.shares.iter_mut().filter(concerned) {
-            share.gaps = true;
-            share.hurry(soon);
+            // A comparison that is under way may have left before this gap.
+            (share.gaps, share.telling) = (true, false);
+            share.hurry(soon.max(share.tell_from));
         }
     }
 
@@ -320,64 +304,33 @@ impl AntiEntropy {
         &mut self,
         peer: NodeId,
         keyspace: KeyspaceId,
-        digest: u128,
-        differing: Vec<VnodeId>,
+        Differences { vnodes: differing, recent, is_idle }: Differences,
         now: Millis,
     ) {
         let (busy_ms, soon) = (self.options.interval_ms, self.soon(now));
         let Some(share) = self.share(peer, keyspace) else { return };
+        let idle_ms = busy_ms.min(COMPARE_INTERVAL_MS) * IDLE_STRETCH;
         if std::mem::take(&mut share.asked) {
+            let excess = now.since(share.asked_at).saturating_sub(SLOW_COMPARE_MS);
+            share.rest_until = now.plus(idle_ms.min(excess * SLOW_COMPARE_STRETCH));
             share.gaps &= !std::mem::take(&mut share.telling);
         }
-        if differing.is_empty() {
-            share.found_same(digest, busy_ms.saturating_mul(IDLE_STRETCH), busy_ms);
-        } else {
-            share.found_different(busy_ms);
-        }
+        let is_idle = !std::mem::take(&mut share.is_written) && is_idle && differing.is_empty();
+        let longer_ms = share.pause_ms.saturating_mul(2).min(busy_ms.saturating_mul(IDLE_STRETCH));
+        share.pause_ms = if is_idle { longer_ms } else { busy_ms };
         let (before, at_once) = (std::mem::take(&mut share.differed), share.priority());
-        (share.differed, share.theirs) = (differing.clone(), false);
+        share.differed.clone_from(&differing);
         share.settle();
-        let (has_gaps, pause) = (share.gaps, share.pause_ms);
+        let (has_gaps, pause, soon) = (share.gaps, share.pause_ms, soon.max(share.tell_from));
         let due = if has_gaps { soon } else { now.plus(self.jitter.around(pause)) };
         if let Some(share) = self.share(peer, keyspace) {
             share.due = due;
         }
         for vnode in differing {
-            let lasting = before.binary_search(&vnode).is_ok().then_some(Priority::Lasting);
+            let lasting = (recent.binary_search(&vnode).is_err()
+                && before.binary_search(&vnode).is_ok())
+            .then_some(Priority::Lasting);
             if let Some(priority) = at_once.or(lasting).filter(|_| !broken(Mutation::NoPull)) {
-                self.pulls.want(priority, (peer, keyspace, vnode));
-            }
-        }
-    }
-
-    /// The peer's comparison is as good as an own one, unless this node has something to say.
-    fn asked(&mut self, peer: NodeId, keyspace: KeyspaceId, digest: u128, same: bool, now: Millis) {
-        let busy_ms = self.options.interval_ms;
-        let Some(share) = self.share(peer, keyspace) else { return };
-        if same {
-            share.found_same(digest, busy_ms.saturating_mul(IDLE_STRETCH), busy_ms);
-        } else {
-            share.found_different(busy_ms);
-            share.theirs = true;
-            share.told_by = now.plus(COMPARE_SECOND_MS);
-        }
-        if share.asked || share.gaps || share.dirty {
-            return;
-        }
-        let pause = share.pause_ms;
-        let due = now.plus(self.jitter.around(pause));
-        if let Some(share) = self.share(peer, keyspace) {
-            share.due = due;
-        }
-    }
-
-    /// Counts only after the peer's comparison, not after an own one: two nodes that take writes all
-    /// the time would otherwise find each other behind for ever.
-    fn behind(&mut self, peer: NodeId, keyspace: KeyspaceId, vnodes: Vec<VnodeId>) {
-        let Some(share) = self.share(peer, keyspace).filter(|share| share.theirs) else { return };
-        let priority = share.priority().unwrap_or(Priority::Lasting);
-        for vnode in vnodes {
-            if !broken(Mutation::NoPull) {
                 self.pulls.want(priority, (peer, keyspace, vnode));
             }
         }
@@ -388,11 +341,16 @@ impl AntiEntropy {
         if now < self.gap_until {
             return;
         }
-        let is_due = |share: &&mut Share| share.due <= now && self.up.contains(&share.peer);
+        let is_due = |share: &&mut Share| share.next() <= now && self.up.contains(&share.peer);
         let due = self.shares.iter_mut().filter(is_due);
         let Some(share) = due.min_by_key(|share| (!share.is_urgent(), share.due)) else { return };
-        share.asked = true;
+        if !std::mem::replace(&mut share.asked, true) {
+            share.asked_at = now;
+        }
         share.telling = share.gaps;
+        if share.gaps {
+            share.tell_from = now.plus(GAPS_AGAIN_MS.min(self.options.interval_ms));
+        }
         share.due = now.plus(COMPARE_TIMEOUT_MS);
         let Share { peer, keyspace, gaps, .. } = *share;
         out.push(AntiEntropyAction::Compare { peer, keyspace, gaps });

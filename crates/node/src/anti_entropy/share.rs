@@ -15,8 +15,8 @@ pub(super) struct Share {
     pub(super) asked: bool,
     /// The pause after a comparison: it grows while nothing differs and nothing is written.
     pub(super) pause_ms: u64,
-    /// Of this node's clocks, when nothing differed.
-    same: Option<u128>,
+    /// Whether this node's clocks have changed since the last comparison.
+    pub(super) is_written: bool,
     /// The peer was out of reach: every difference counts at once.
     pub(super) returned: bool,
     /// The peer gave up hints for this node: every difference counts, before others.
@@ -25,11 +25,12 @@ pub(super) struct Share {
     pub(super) gaps: bool,
     /// The comparison that is under way tells it.
     pub(super) telling: bool,
-    /// The last comparison was the peer's, and found differences: it pulls, and says by that what
-    /// this node lacks.
-    pub(super) theirs: bool,
-    /// By when it will have said so.
-    pub(super) told_by: Millis,
+    /// New gaps cause no comparison before this time.
+    pub(super) tell_from: Millis,
+    /// When the comparison that is waited for began.
+    pub(super) asked_at: Millis,
+    /// After a slow comparison, no other begins before this time.
+    pub(super) rest_until: Millis,
     /// What differed at this node's last comparison, by number.
     pub(super) differed: Vec<VnodeId>,
 }
@@ -43,15 +44,21 @@ impl Share {
             due,
             asked: false,
             pause_ms,
-            same: None,
+            is_written: false,
             returned: true,
             dirty: false,
             gaps: false,
             telling: false,
-            theirs: false,
-            told_by: Millis(0),
+            tell_from: Millis(0),
+            asked_at: Millis(0),
+            rest_until: Millis(0),
             differed: Vec::new(),
         }
+    }
+
+    /// When the next comparison begins.
+    pub(super) fn next(&self) -> Millis {
+        self.due.max(self.rest_until)
     }
 
     /// Whether it is compared before those that are in no hurry.
@@ -66,23 +73,6 @@ impl Share {
             (false, true) => Some(Priority::Returned),
             (false, false) => None,
         }
-    }
-
-    /// Nothing differs, and this node's clocks have that digest. Where it is what it was, nothing
-    /// was written meanwhile, and the pause grows.
-    pub(super) fn found_same(&mut self, digest: u128, idle_ms: u64, busy_ms: u64) {
-        let is_idle = self.same.replace(digest) == Some(digest);
-        self.pause_ms =
-            if is_idle { self.pause_ms.saturating_mul(2).min(idle_ms) } else { busy_ms };
-        self.settle();
-        self.differed.clear();
-        self.theirs = false;
-    }
-
-    /// Something differs.
-    pub(super) fn found_different(&mut self, busy_ms: u64) {
-        self.same = None;
-        self.pause_ms = busy_ms;
     }
 
     /// It is compared at that time, if not before; while an answer is waited for, after it.

@@ -14,8 +14,8 @@ struct World {
     up: BTreeSet<NodeId>,
     comparing: Vec<(NodeId, KeyspaceId)>,
     pulling: Vec<(NodeId, KeyspaceId, Vec<VnodeId>)>,
-    /// Of this node's clocks.
-    digest: u128,
+    has_written: bool,
+    recent: Vec<VnodeId>,
     /// When each pair was asked, in order.
     compared: Vec<(Millis, NodeId, KeyspaceId)>,
     /// Who was told that hints for it were given up.
@@ -26,14 +26,15 @@ impl World {
     fn new(seed: u64, peers: u32, keyspaces: u32) -> Self {
         let options = AntiEntropyOptions::new(seed);
         let mut world = Self {
-            machine: AntiEntropy::new(NodeId(0), options, Millis(1_000)),
+            machine: AntiEntropy::new(options, Millis(1_000)),
             now: Millis(1_000),
             up: BTreeSet::new(),
             comparing: Vec::new(),
             pulling: Vec::new(),
             compared: Vec::new(),
             told: Vec::new(),
-            digest: 1,
+            has_written: false,
+            recent: Vec::new(),
         };
         let shares = (1..=peers)
             .flat_map(|peer| (1..=keyspaces).map(move |ks| (NodeId(peer), KeyspaceId(ks))));
@@ -101,19 +102,18 @@ impl World {
 
     fn compared(&mut self, at: usize, vnodes: &[u32]) {
         let (peer, keyspace) = self.comparing.swap_remove(at % self.comparing.len());
-        let differing = vnodes.iter().copied().map(VnodeId).collect();
-        let digest = self.digest;
-        self.step(AntiEntropyEvent::Compared { peer, keyspace, digest, differing });
-    }
-
-    fn asked(&mut self, peer: u32, same: bool) {
-        let (peer, digest) = (NodeId(peer), self.digest);
-        self.step(AntiEntropyEvent::Asked { peer, keyspace: SPACE, digest, same });
-    }
-
-    fn behind(&mut self, peer: u32, vnodes: &[u32]) {
         let vnodes = vnodes.iter().copied().map(VnodeId).collect();
-        self.step(AntiEntropyEvent::Behind { peer: NodeId(peer), keyspace: SPACE, vnodes });
+        let is_idle = !std::mem::take(&mut self.has_written);
+        let found = Differences { vnodes, recent: self.recent.clone(), is_idle };
+        self.step(AntiEntropyEvent::Compared { peer, keyspace, found });
+    }
+
+    fn stale(&mut self, peer: u32, is_urgent: bool) {
+        self.step(AntiEntropyEvent::Stale {
+            keyspace: SPACE,
+            peers: [NodeId(peer)].into(),
+            is_urgent,
+        });
     }
 
     fn end_pull(&mut self, at: usize) {
@@ -133,8 +133,7 @@ enum Step {
     Forget(u32),
     GiveUp(u32),
     Told(u32),
-    Asked(u32, bool),
-    Behind(u32, BTreeSet<u32>),
+    Stale(u32, bool),
     Write,
 }
 
@@ -148,9 +147,7 @@ fn some_step() -> impl Strategy<Value = Step> {
         3 => any::<usize>().prop_map(Step::EndPull),
         1 => (1..=PEERS).prop_map(Step::GiveUp),
         1 => (1..=PEERS).prop_map(Step::Told),
-        2 => (1..=PEERS, any::<bool>()).prop_map(|(peer, same)| Step::Asked(peer, same)),
-        2 => (1..=PEERS, prop::collection::btree_set(0..6_u32, 0..4))
-            .prop_map(|(peer, vnodes)| Step::Behind(peer, vnodes)),
+        2 => (1..=PEERS, any::<bool>()).prop_map(|(peer, urgent)| Step::Stale(peer, urgent)),
         1 => Just(Step::Write),
         4 => Just(Step::PassTime),
         1 => (1..=PEERS).prop_map(Step::Forget),
@@ -190,11 +187,8 @@ proptest! {
                     let peer = NodeId(peer);
                     world.step(AntiEntropyEvent::ToldOfGaps { peer, keyspace: SPACE });
                 }
-                Step::Asked(peer, same) => world.asked(peer, same),
-                Step::Behind(peer, vnodes) => {
-                    world.behind(peer, &vnodes.into_iter().collect::<Vec<_>>());
-                }
-                Step::Write => world.digest += 1,
+                Step::Stale(peer, is_urgent) => world.stale(peer, is_urgent),
+                Step::Write => world.has_written = true,
                 Step::Forget(peer) => {
                     let shares = (1..=PEERS).filter(|other| *other != peer);
                     let shares = shares.map(|peer| (NodeId(peer), SPACE)).collect();
@@ -227,15 +221,15 @@ proptest! {
 
 /// Answers every comparison at once, for so many milliseconds, while something is written.
 fn run(world: &mut World, for_ms: u64, vnodes: &[u32]) {
-    run_with(world, for_ms, vnodes, 1);
+    run_with(world, for_ms, vnodes, true);
 }
 
-fn run_with(world: &mut World, for_ms: u64, vnodes: &[u32], writes: u128) {
+fn run_with(world: &mut World, for_ms: u64, vnodes: &[u32], writes: bool) {
     let end = world.now.plus(for_ms);
     while world.machine.next_wakeup().is_some_and(|next| next <= end) {
         world.pass_time();
         while !world.comparing.is_empty() {
-            world.digest += writes;
+            world.has_written = writes;
             world.compared(0, vnodes);
         }
         while !world.pulling.is_empty() {
@@ -274,72 +268,28 @@ fn every_pair_is_compared_once_an_interval_and_not_all_at_once() {
 fn while_nothing_differs_and_nothing_is_written_the_interval_grows() {
     let mut world = World::new(7, 1, 1);
     world.set_up(1, true);
-    run_with(&mut world, 20 * COMPARE_INTERVAL_MS, &[], 0);
+    run_with(&mut world, 20 * COMPARE_INTERVAL_MS, &[], false);
     world.compared.clear();
-    run_with(&mut world, 10 * IDLE_STRETCH * COMPARE_INTERVAL_MS, &[], 0);
+    run_with(&mut world, 10 * IDLE_STRETCH * COMPARE_INTERVAL_MS, &[], false);
     let idle = times(&world, 1);
     assert!((8..=13).contains(&idle), "{idle} times in ten stretched intervals");
     // A write, a difference, a peer that says that it is in a hurry: as before.
     world.compared.clear();
     run(&mut world, 2 * IDLE_STRETCH * COMPARE_INTERVAL_MS, &[]);
     assert!(times(&world, 1) >= 5, "{}", times(&world, 1));
-    run_with(&mut world, 20 * COMPARE_INTERVAL_MS, &[], 0);
-    world.asked(1, false);
+    run_with(&mut world, 20 * COMPARE_INTERVAL_MS, &[], false);
+    world.stale(1, false);
     let next = world.machine.next_wakeup().unwrap();
     assert!(next.since(world.now) <= COMPARE_INTERVAL_MS * 5 / 4);
 }
 
 #[test]
-fn who_was_asked_does_not_ask_in_turn() {
+fn a_waiting_client_gets_a_comparison_at_once() {
     let mut world = World::new(7, 1, 1);
     world.set_up(1, true);
-    run(&mut world, 10_000, &[]);
-    world.compared.clear();
-    for turn in 0..100 {
-        world.digest += 1;
-        world.asked(1, turn % 2 == 0);
-        run(&mut world, COMPARE_INTERVAL_MS / 2, &[]);
-    }
-    assert_eq!(times(&world, 1), 0);
-    // It hears nothing any more.
-    run(&mut world, 10 * COMPARE_INTERVAL_MS, &[]);
-    assert!(times(&world, 1) >= 8);
-}
-
-#[test]
-fn one_of_two_nodes_begins_when_a_link_comes_up() {
-    for peer in 1..20 {
-        let begins = |me: u32, peer: u32| {
-            let options = AntiEntropyOptions::new(7);
-            let mut machine = AntiEntropy::new(NodeId(me), options, Millis(0));
-            let (shares, mut out) = (vec![(NodeId(peer), SPACE)], Vec::new());
-            machine.step(AntiEntropyEvent::SharesChanged { shares }, Millis(0), &mut out);
-            machine.step(AntiEntropyEvent::PeerUp { node: NodeId(peer) }, Millis(0), &mut out);
-            machine.next_wakeup().unwrap().0
-        };
-        let (here, there) = (begins(0, peer), begins(peer, 0));
-        assert!(here.min(there) <= 2 * COMPARE_GAP_MS);
-        assert!(here.max(there) >= COMPARE_SECOND_MS / 2);
-    }
-}
-
-#[test]
-fn what_a_peer_that_pulls_has_is_pulled_in_turn_after_its_comparison_alone() {
-    let mut world = World::new(7, 2, 1);
-    for node in [1, 2] {
-        world.set_up(node, true);
-    }
-    run(&mut world, 60_000, &[]);
-    world.behind(1, &[3]);
-    assert!(world.pulling.is_empty());
-    world.asked(1, false);
-    world.behind(1, &[3, 4]);
-    assert_eq!(world.pulling, [(NodeId(1), SPACE, vec![VnodeId(3), VnodeId(4)])]);
-    world.end_pull(0);
-    // An own comparison since then: what is under way says nothing.
-    run(&mut world, 10 * COMPARE_INTERVAL_MS, &[]);
-    world.behind(1, &[3]);
-    assert!(world.pulling.is_empty());
+    run_with(&mut world, 60_000, &[], false);
+    world.stale(1, true);
+    assert_eq!(world.comparing, [(NodeId(1), SPACE)]);
 }
 
 #[test]
@@ -399,6 +349,8 @@ fn a_difference_under_load_is_pulled_when_it_lasts() {
     assert_eq!(world.pulling, [(NodeId(1), SPACE, vec![VnodeId(2)])]);
     world.end_pull(0);
     compare(&mut world, &[]);
+    compare(&mut world, &[2]);
+    world.recent = vec![VnodeId(2)];
     compare(&mut world, &[2]);
     assert!(world.pulling.is_empty());
 }
@@ -509,17 +461,4 @@ fn a_return_is_caught_up_with_when_what_it_has_shown_is_pulled() {
         world.compared(0, &[3]);
     }
     assert_eq!((world.pulling.len(), world.machine.is_catching_up()), (1, false));
-}
-
-#[test]
-fn where_the_peer_compares_it_says_soon_what_is_missing() {
-    let mut world = World::new(1, 1, 1);
-    world.set_up(1, true);
-    world.asked(1, false);
-    let told_by = Some(world.now.plus(COMPARE_SECOND_MS));
-    assert_eq!((world.machine.is_catching_up(), world.machine.told_by()), (false, told_by));
-    world.behind(1, &[4]);
-    assert!(world.machine.is_catching_up(), "it is being pulled");
-    world.end_pull(0);
-    assert!(!world.machine.is_catching_up());
 }

@@ -61,7 +61,7 @@ pub enum HandoffEvent {
         /// Those among them whose deltas the replica says that it has, in the same order.
         known: Vec<HintId>,
     },
-    /// The log could not be read.
+    /// The log could not be read, or its next hint must wait.
     LoadFailed {
         /// For whom.
         target: NodeId,
@@ -222,8 +222,9 @@ impl Handoff {
                 self.page_loaded(target, after, &ids, &known, out);
             }
             HandoffEvent::LoadFailed { target } => {
-                let state = self.targets.get(&target).map(|target| target.state);
-                if state == Some(State::Loading) {
+                let loading = self.targets.get_mut(&target).filter(|it| it.state == State::Loading);
+                if let Some(loading) = loading {
+                    loading.credit = None;
                     self.pause(target, now, out);
                 }
             }
@@ -303,6 +304,7 @@ impl Handoff {
             ids.iter().copied().filter(new).partition(|id| known.binary_search(id).is_ok());
         target.waiting.extend(new);
         if !known.is_empty() {
+            (target.credit, target.pauses) = (target.credit.or(Some(1)), 0);
             target.superseded.extend(known);
             remove_delivered(node, target, out);
         }

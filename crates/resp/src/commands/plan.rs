@@ -19,6 +19,7 @@ use super::notifications::routing;
 use super::pops::MultiPop;
 use super::scripts::Script;
 use super::streams::read::StreamRead;
+use super::wait::Wait;
 use crate::codec::args::RawCommand;
 use crate::codec::budget::{MAX_REPLY_BYTES, ReplyBudget};
 use crate::codec::error::{CommandError, Replied};
@@ -99,6 +100,8 @@ pub(crate) enum Body {
     Blocking(Box<MultiPop>, Option<Duration>),
     /// The same for a read of streams.
     BlockingRead(Box<StreamRead>, Option<Duration>),
+    /// Only a connection waits for replicas. Elsewhere they are counted once.
+    Wait(Box<Wait>, Option<Duration>),
     /// A script holds its messages back until it has committed.
     Publish(Publication),
     /// `MULTI` must find a script's text and slot before it plans its transactions.
@@ -182,7 +185,7 @@ impl Plan {
     }
 
     pub(crate) fn is_blocking(&self) -> bool {
-        matches!(self.body, Body::Blocking(..) | Body::BlockingRead(..))
+        matches!(self.body, Body::Blocking(..) | Body::BlockingRead(..) | Body::Wait(..))
     }
 
     pub(crate) fn as_request(&self) -> Option<&Request> {
@@ -205,7 +208,7 @@ impl Plan {
             Body::Blocking(pop, _) => pop.keys().for_each(visit),
             Body::BlockingRead(read, _) => read.keys().for_each(visit),
             Body::Script(script) => script.call.slot_keys().for_each(visit),
-            Body::Publish(_) => {}
+            Body::Publish(_) | Body::Wait(..) => {}
         }
     }
 
@@ -260,6 +263,7 @@ impl Plan {
             }),
             Body::Steps(keys, steps) => steps(db, keys).await,
             Body::Blocking(pop, _) => Box::pin(pop.run(db)).await,
+            Body::Wait(wait, _) => Ok(Box::pin(wait.begin(db)).await?.reply()),
             Body::BlockingRead(read, _) => Box::pin(read.run(db)).await,
             Body::Publish(publication) => {
                 db.caller()?.authorize(db.shared.channel_permission(Level::Write))?;

@@ -281,7 +281,7 @@ pub(crate) static COMMANDS: &[Command] = &[
     row("unlink", -2, WRITE, ALL, "generic", "Deletes keys.", keys::del),
     row("unsubscribe", -1, CHANNEL, NONE, "pubsub", "Unsubscribes from channels.", pubsub::unsubscribe).needs(AnyUser),
     row("unwatch", 1, OPEN, NONE, "transactions", "Stops watching all keys.", transactions::unwatch).runs(Multi),
-    row("wait", 3, OPEN, NONE, "generic", "Counts the replicas that have this connection's writes.", wait::wait).runs(Multi),
+    row("wait", 3, OPEN, NONE, "generic", "Waits until replicas have this connection's writes.", wait::wait).runs(Multi),
     row("waitaof", 4, OPEN, NONE, "generic", "Not supported; see `storage.sync`.", wait::waitaof).runs(Multi),
     row("watch", -2, ADMIN, ALL, "transactions", "Aborts EXEC if a key changes.", transactions::watch).needs(Table(Read)).runs(Immediate),
     row("xack", -4, WRITE, ONE, "stream", "Acknowledges delivered entries.", pending::xack),

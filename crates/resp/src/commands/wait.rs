@@ -1,13 +1,22 @@
-//! `WAIT`. A write is acknowledged only when its consistency level is met, so there is nothing to
-//! wait for: the reply follows from the levels at which the connection has written.
+//! `WAIT`. The levels of the connection's writes guarantee some replicas. For more, it follows the lag of
+//! their keyspaces, so that writes need no bookkeeping.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+use meridian_wire::operations::{AdminOperation, GetReplicaLagsRequest};
+use tokio::time::{Instant, sleep};
 
 use super::cluster::cluster_view;
+use super::plan::Body;
 use super::prelude::*;
 
 /// Pairs of a keyspace and a level that a connection remembers.
 const MAX_LEVELS: usize = 64;
+
+/// The bounds of the pause between two questions.
+const MIN_PAUSE: Duration = Duration::from_millis(5);
+const MAX_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WriteLevels {
@@ -61,15 +70,15 @@ fn copies(level: ConsistencyLevel, replicas: &BTreeMap<String, u8>, own_dc: &str
 }
 
 pub(super) fn wait(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
-    args.integer(1)?;
-    if args.integer(2)? < 0 {
-        return Err(refused("timeout is negative"));
-    }
+    let wanted = usize::try_from(args.integer(1)?).unwrap_or(0).saturating_add(1);
+    let timeout =
+        u64::try_from(args.integer(2)?).map_err(|_negative| refused("timeout is negative"))?;
     let written = cx.session.written.clone().or_all(&cx.session.table);
-    Plan::keyless(Flags::BARRIER | Flags::AFTER_BLOCK, async move |db, ()| {
-        replicas_with(db, written).await
-    })
-    .into()
+    let body = Body::Wait(
+        Box::new(Wait { written, wanted }),
+        (timeout > 0).then(|| Duration::from_millis(timeout)),
+    );
+    Plan { flags: Flags::BARRIER | Flags::AFTER_BLOCK, body }.into()
 }
 
 pub(super) fn waitaof(_: &mut Ctx<'_>, _: Args<'_>) -> Parsed {
@@ -79,26 +88,85 @@ pub(super) fn waitaof(_: &mut Ctx<'_>, _: Args<'_>) -> Parsed {
     ))
 }
 
-/// As in Redis, the first replica does not count.
-async fn replicas_with(db: Db<'_>, written: WriteLevels) -> Replied {
-    if written.has_more {
-        return Ok(Reply::Integer(0));
+/// A `WAIT` command.
+pub(crate) struct Wait {
+    written: WriteLevels,
+    /// Includes the first replica, which Redis does not count.
+    wanted: usize,
+}
+
+/// The copies of the writes to one keyspace at one level.
+struct Copies {
+    question: GetReplicaLagsRequest,
+    known: usize,
+    /// There is no wait for more replicas than exist.
+    wanted: usize,
+}
+
+/// The state of a running `WAIT`.
+pub(crate) struct Waiting(Vec<Copies>);
+
+impl Wait {
+    /// Counts the copies that the levels guarantee.
+    pub(crate) async fn begin(&self, db: Db<'_>) -> Result<Waiting> {
+        use ConsistencyLevel as L;
+        let cluster = cluster_view(db).await?;
+        let own = cluster.nodes.iter().find(|node| node.id == cluster.answered_by);
+        let (own_dc, mut all) = (own.map_or("", |node| &node.datacenter), Vec::new());
+        for (table, level) in self.written.levels.iter().filter(|_| !self.written.has_more) {
+            let replicas = match db.call(Request::DescribeTable(table.clone())).await {
+                Ok(Outcome::Table(table)) if *level != L::Any => table.replication,
+                // The write may not be on any replica, or nobody has used the database yet.
+                Ok(Outcome::Table(_)) | Err(RequestError::UnknownTable(_)) => {
+                    return Ok(Waiting(Vec::new()));
+                }
+                Ok(_) => return Err(CommandError::UnexpectedOutcome),
+                Err(error) => return Err(error.into()),
+            };
+            let question = GetReplicaLagsRequest {
+                table: table.to_string(),
+                local: !matches!(level, L::One | L::Two | L::Three | L::Quorum | L::Serial),
+                below_quorum: matches!(level, L::One | L::LocalOne | L::Two | L::Three),
+                max_age_ms: None,
+            };
+            let wanted = self.wanted.min(copies(L::All, &replicas, own_dc));
+            all.push(Copies { question, known: copies(*level, &replicas, own_dc), wanted });
+        }
+        Ok(Waiting(all))
     }
-    let cluster = cluster_view(db).await?;
-    let own = cluster.nodes.iter().find(|node| node.id == cluster.answered_by);
-    let own_dc = own.map_or("", |node| &node.datacenter);
-    let mut fewest = None;
-    for (table, level) in written.levels {
-        let count = match db.call(Request::DescribeTable(table)).await {
-            Ok(Outcome::Table(table)) => copies(level, &table.replication, own_dc),
-            // A database that nobody has used yet.
-            Err(RequestError::UnknownTable(_)) => 0,
-            Ok(_) => return Err(CommandError::UnexpectedOutcome),
-            Err(error) => return Err(error.into()),
-        };
-        fewest = fewest.into_iter().chain([count]).min();
+}
+
+impl Waiting {
+    pub(crate) fn reply(&self) -> Reply {
+        Reply::count(self.0.iter().map(|it| it.known).min().unwrap_or(0).saturating_sub(1))
     }
-    Ok(Reply::count(fewest.unwrap_or_default().saturating_sub(1)))
+
+    /// Ends when there are enough copies, or if the node cannot tell. It may be cancelled.
+    pub(crate) async fn finish(&mut self, db: Db<'_>) {
+        let (begun, mut pause) = (Instant::now(), Duration::ZERO);
+        while self.0.iter().any(|it| it.known < it.wanted) {
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
+            for copies in self.0.iter_mut().filter(|it| it.known < it.wanted) {
+                match db.shared.replica_lags.count(&copies.question, begun, |it| ask(db, it)).await
+                {
+                    Ok(count) => copies.known = copies.known.max(count),
+                    Err(CommandError::Request(error)) if error.is_retryable() => {}
+                    Err(_) => return,
+                }
+            }
+            pause = (begun.elapsed() / 4).clamp(MIN_PAUSE, MAX_PAUSE);
+        }
+    }
+}
+
+async fn ask(db: Db<'_>, question: GetReplicaLagsRequest) -> Result<Vec<u64>> {
+    let caller = db.caller()?;
+    let response =
+        caller.front.admin(caller.principal, caller.context, question.to_call(None)).await?;
+    let response = GetReplicaLagsRequest::decode_response(response);
+    Ok(response.map_err(|_malformed| CommandError::UnexpectedOutcome)?.lags_ms)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Blocks a connection until a pop or a read of streams succeeds (ADR 0062).
+//! Blocks a connection until a pop, a read of streams or a `WAIT` succeeds (ADR 0062).
 //!
 //! The client joins the wait line of each key and runs an ordinary pop whenever it gets a turn.
 //! INVARIANT: only the wait for a turn is ever cancelled. A pop runs to its end, and its elements
@@ -22,6 +22,7 @@ use crate::commands::db::{Backend, Db};
 use crate::commands::pops::{MultiPop, Taken};
 use crate::commands::shared::clients::{Ending, Interrupt};
 use crate::commands::streams::read::StreamRead;
+use crate::commands::wait::Wait;
 
 /// The longest pause after turns that yielded nothing.
 const MAX_PAUSE: Duration = Duration::from_millis(200);
@@ -47,6 +48,23 @@ impl<'a> Blocked<'a> {
     ) -> Self {
         let deadline = limit.and_then(|limit| Instant::now().checked_add(limit));
         Self { db, client, interrupt, deadline, waiters: Vec::new() }
+    }
+
+    pub(crate) async fn replicas(mut self, wait: &Wait) -> Replied {
+        let Self { db, interrupt, deadline, .. } = self;
+        let mut waiting = wait.begin(db).await?;
+        db.shared.clients.change(self.client, |it| it.blocked = Some(Arc::clone(interrupt)));
+        let ending = tokio::select! {
+            biased;
+            () = waiting.finish(db) => None,
+            ending = interrupt.ended() => Some(ending),
+            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => None,
+        };
+        self.leave().await;
+        Ok(match ending {
+            Some(Ending::Unblocked) => interrupt.reply(Ending::Unblocked),
+            _ => waiting.reply(),
+        })
     }
 
     pub(crate) async fn read(mut self, read: &StreamRead) -> Replied {

@@ -155,6 +155,10 @@ impl Executor {
                         Box::pin(Blocked::new(db, task.client, *timeout, interrupt).read(read))
                             .await
                     }
+                    (Body::Wait(wait, timeout), Some(interrupt)) => {
+                        Box::pin(Blocked::new(db, task.client, *timeout, interrupt).replicas(wait))
+                            .await
+                    }
                     // Most commands need no transaction, and their future stays small.
                     _ if !task.plan.has(Flags::ATOMIC) => task.plan.evaluate(db).await,
                     _ => Box::pin(task.plan.run(db, &task.raw)).await,
@@ -169,7 +173,9 @@ impl Executor {
             })
             .await
         };
-        if let Some(took) = waits_since.map(|at| at.elapsed()).filter(|it| *it >= SLOWER_THAN) {
+        if let Some(took) = waits_since.map(|at| at.elapsed()).filter(|it| *it >= SLOWER_THAN)
+            && !self.front.is_foreign(&task.table)
+        {
             self.shared.slow.note(&task.raw, took, self.shared.clients.identify(task.client));
         }
         // The table was dropped, so the next command creates it again.

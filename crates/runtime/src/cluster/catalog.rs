@@ -18,9 +18,11 @@ use meridian_types::{
     Catalog, ConflictPolicy, DcId, Epoch, KeyspaceDef, KeyspaceId, NodeId, TableDef, TableName,
     TableSettings, VnodeId,
 };
+use xxhash_rust::xxh3::Xxh3;
 
 use super::ClusterView;
 use super::layouts::AllLayouts;
+use super::residency::Restriction;
 use super::write_plans::WritePlans;
 use crate::env::{Placed, PlacementCache, SharedVnodes};
 
@@ -155,6 +157,8 @@ pub(crate) struct TableRef {
     /// How the table uses the L2 cache, if it does.
     pub(crate) l2: Option<Policy>,
     pub(crate) keyspace: Arc<KeyspaceView>,
+    /// Set if the keyspace's residency applies to this node.
+    pub(crate) restriction: Option<Restriction>,
 }
 
 /// Everything that a request needs to know of the catalog.
@@ -164,6 +168,8 @@ pub(crate) struct CatalogView {
     keyspaces: BTreeMap<KeyspaceId, Arc<KeyspaceView>>,
     /// Whether any keyspace has changed owners or is migrating. Every request reads this.
     pub(crate) has_changed: bool,
+    /// Equal on nodes that know the same keyspaces, with the same datacenters.
+    pub(crate) keyspaces_digest: u64,
 }
 
 impl CatalogView {
@@ -197,14 +203,29 @@ impl CatalogView {
             // Settings from a newer release leave the cache unused here.
             let l2 = Policy::of(def, &settings).unwrap_or_default();
             let item_policy = settings.item_policy();
-            let table =
-                TableRef { def: Arc::new(def.clone()), settings, item_policy, l2, keyspace };
+            let restriction = Restriction::of(catalog, &keyspace, inputs.topology, inputs.dc);
+            let l2 = l2.filter(|_| restriction.is_none());
+            let table = TableRef {
+                def: Arc::new(def.clone()),
+                settings,
+                item_policy,
+                l2,
+                keyspace,
+                restriction,
+            };
             Some((def.name.clone(), Arc::new(table)))
         });
         let has_changed =
             |it: &Arc<KeyspaceView>| !it.decided.is_empty() || it.def.wanted.is_some();
         let has_changed = keyspaces.values().any(has_changed);
-        Self { tables: tables.collect(), keyspaces, has_changed }
+        let mut digest = Xxh3::new();
+        for (id, view) in &keyspaces {
+            for dc in view.def.replicas().keys() {
+                digest.update(&id.0.to_be_bytes());
+                digest.update(dc.as_bytes());
+            }
+        }
+        Self { tables: tables.collect(), keyspaces, has_changed, keyspaces_digest: digest.digest() }
     }
 
     pub(crate) fn table(&self, name: &TableName) -> Option<&Arc<TableRef>> {
@@ -262,6 +283,11 @@ fn place(
 }
 
 impl TableRef {
+    /// Refuses a node outside the keyspace's residency.
+    pub(crate) fn check_inside(&self) -> Result<(), RequestError> {
+        self.restriction.as_ref().map_or(Ok(()), |it| Err(it.error.clone()))
+    }
+
     /// The field of a secondary index.
     pub(crate) fn indexed_field(&self, index: &str) -> Result<&str, RequestError> {
         self.settings.indexed_field(index).ok_or_else(|| self.no_such_index(index))
@@ -318,12 +344,23 @@ impl ClusterView {
     }
 
     pub(crate) fn table(&self, name: &TableName) -> Result<Arc<TableRef>, RequestError> {
+        let table = self.table_to_relay(name)?;
+        table.check_inside().map(|()| table)
+    }
+
+    /// As [`Self::table`], also outside its residency. The caller must then store, cache and log nothing of it.
+    pub(crate) fn table_to_relay(&self, name: &TableName) -> Result<Arc<TableRef>, RequestError> {
         if !self.is_informed() {
             // The request would count quorums among the initial owners, which may be outdated.
             let (level, write) = (self.env.options().default_consistency, false);
             return Err(RequestError::OwnersChanged { level, write });
         }
-        self.known_table(name)
+        let table = self.known_table(name)?;
+        match &table.restriction {
+            // A coordinator caches and folds what it merges.
+            Some(it) if !it.may_relay || table.def.options.merge.is_some() => Err(it.error.clone()),
+            _ => Ok(table),
+        }
     }
 
     /// As [`Self::table`], for callers that do not contact the table's replicas.

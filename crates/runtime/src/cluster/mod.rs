@@ -16,6 +16,7 @@ mod peers;
 mod planned;
 mod protocol;
 mod removal;
+mod residency;
 mod shards;
 mod topology;
 mod write_plans;
@@ -42,6 +43,7 @@ pub(crate) use layouts::{chain_of, dc_of, stored_decree};
 pub(crate) use peers::{Peer, PeerStatus, Peers};
 pub(crate) use protocol::ClusterProtocol;
 pub(crate) use removal::Removals;
+pub(crate) use residency::{check_residency, replica_dcs, residencies};
 pub(crate) use topology::{KnownTopology, initial_topology};
 
 /// This node's view of the cluster: topology, layouts, catalog and peers.

@@ -37,6 +37,8 @@ pub(crate) struct PeerStatus {
 /// One other node.
 pub(crate) struct Peer {
     pub(crate) id: NodeId,
+    /// The names of the node and its datacenter, which outlast its removal.
+    pub(crate) labels: (String, String),
     pub(crate) metrics: PeerMetrics,
     pub(crate) repair_warnings: WarningLimit,
     pub(crate) silence: PeerSilence,
@@ -47,6 +49,8 @@ pub(crate) struct Peer {
     unsound: ArcSwapOption<Unsound>,
     half_round_trip_ms: AtomicU64,
     stopping: AtomicBool,
+    /// Whether the last comparison of clocks with it timed out while its link was up.
+    pub(crate) fails_comparisons: AtomicBool,
     status: Mutex<PeerStatus>,
 }
 
@@ -127,6 +131,7 @@ impl Peers {
             let (differing_vnodes, unsound) = (AtomicU64::new(0), ArcSwapOption::empty());
             Peer {
                 id: node.id,
+                labels: (node.name.clone(), dc.to_owned()),
                 metrics,
                 repair_warnings: WarningLimit::default(),
                 silence: PeerSilence::default(),
@@ -134,6 +139,7 @@ impl Peers {
                 differing_vnodes,
                 unsound,
                 half_round_trip_ms: AtomicU64::new(0),
+                fails_comparisons: AtomicBool::new(false),
                 stopping: AtomicBool::new(false),
                 status: Mutex::new(unknown),
             }

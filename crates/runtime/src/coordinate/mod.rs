@@ -14,6 +14,7 @@ mod intents;
 mod leadership;
 mod offers;
 mod pending;
+mod positions;
 mod put;
 mod read;
 mod running;

@@ -26,9 +26,17 @@ use crate::cluster::{ClusterView, TableRef};
 use crate::env::{Env, millis};
 use crate::hints::Hints;
 use crate::load::Load;
-use crate::net::{Awaited, Call, Exchange, Rpc, encode};
+use crate::net::{Awaited, Call, Exchange, Rpc, UNHURRIED, encode};
 use crate::paxos::LayoutChain;
 use crate::replica::Replica;
+
+/// A row of this size would hold up the requests behind it, so other datacenters pull it. Several rows
+/// are sent anyway, because a pull may split them.
+const BULK_BYTES: usize = 2 << 20;
+
+/// With more waiting requests frames fill by themselves, and beside more bytes an acknowledgement is cheap.
+const UNHURRIED_CALLS: usize = 1_024;
+const UNHURRIED_BYTES: usize = 8 << 10;
 
 /// A write that has reached its consistency level.
 #[derive(Debug)]
@@ -295,7 +303,17 @@ impl WriteCoordinator {
             }
             Err(refusal) => (PutEvent::MintFailed(refusal), None),
         };
-        let call = self.rpc.call_on(put.run.machine.write().row.vnode);
+        let is_bulk = bytes >= BULK_BYTES && put.group.iter().all(|it| it.earlier.is_empty());
+        let links = self.rpc.links();
+        put.run.machine.avoid(|node| is_bulk || links.is_some_and(|it| it.is_backlogged(node)));
+        let mut call = self.rpc.call_on(put.run.machine.write().row.vnode);
+        // Until its last acknowledgement, a write takes room from new requests.
+        if matches!(level, ConsistencyLevel::LocalQuorum | ConsistencyLevel::LocalOne)
+            && self.rpc.in_flight().len() < UNHURRIED_CALLS
+            && bytes < UNHURRIED_BYTES
+        {
+            call |= UNHURRIED;
+        }
         let waiting = match unsettled {
             Some(commit) => self.wait_for_mint(call, put, bytes, event, &commit),
             None => {
@@ -403,6 +421,9 @@ impl WriteCoordinator {
                         let counts = put.run.counts_hints && !put.run.is_answered();
                         let earlier = put.group.as_ref().map(|group| group.earlier.clone());
                         self.hints.store(target, write, earlier, call, counts);
+                    }
+                    PutAction::LeaveToRepair { target } => {
+                        self.hints.leave_to_repair(target, put.run.machine.write().row.keyspace);
                     }
                     PutAction::Reply(result) => {
                         let answer = self.put_answer(&put.run.machine, result);

@@ -5,6 +5,7 @@
 //! briefly and then leaves the request to others. See `docs/consistency.md`.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_crdt::{
@@ -17,7 +18,9 @@ use meridian_types::{
 };
 use parking_lot::Mutex;
 
+use super::positions::Positions;
 use crate::env::Env;
+use crate::repair::Completeness;
 
 /// The session of a request, if it has one.
 pub(crate) type MaybeSession<'a> = Option<&'a OpenSession>;
@@ -25,6 +28,9 @@ pub(crate) type MaybeSession<'a> = Option<&'a OpenSession>;
 /// A session while one of its requests is served. The parts of a request can run concurrently.
 pub(crate) struct OpenSession {
     seen: Mutex<Session>,
+    /// Changes only while `seen` is locked.
+    positions: Mutex<Positions>,
+    completeness: Arc<Completeness>,
     limits: SessionLimits,
     /// This node's datacenter, which local levels refer to.
     dc: DcId,
@@ -41,18 +47,27 @@ pub(crate) struct Need {
 }
 
 impl OpenSession {
-    pub(crate) fn open(key: &TokenKey, tokens: &[Bytes], env: &Env) -> Result<Self, RequestError> {
+    pub(crate) fn open(
+        key: &TokenKey,
+        tokens: &[Bytes],
+        env: &Env,
+        completeness: &Arc<Completeness>,
+    ) -> Result<Self, RequestError> {
         if tokens.len() > InSession::MAX_TOKENS {
             let why =
                 format!("{} tokens; at most {} are allowed", tokens.len(), InSession::MAX_TOKENS);
             return Err(RequestError::InvalidArgument { what: "session", why });
         }
-        let mut seen = Session::default();
-        for token in tokens {
-            seen.join(&SessionToken::open(key, token)?);
-        }
-        let (limits, splits) = (env.options().session, env.options().topology.splits());
-        Ok(Self { seen: Mutex::new(seen), limits, dc: env.dc(), splits })
+        let session = Self {
+            seen: Mutex::default(),
+            positions: Mutex::new(Positions::START),
+            completeness: Arc::clone(completeness),
+            limits: env.options().session,
+            dc: env.dc(),
+            splits: env.options().topology.splits(),
+        };
+        tokens.iter().try_for_each(|token| session.join(key, token))?;
+        Ok(session)
     }
 
     fn name(&self, vnode: VnodeId) -> SplitVnode {
@@ -62,14 +77,20 @@ impl OpenSession {
     /// Encodes the token, for the next request or for a node that serves a part of this one.
     pub(crate) fn seal(&self, key: &TokenKey) -> Bytes {
         let mut seen = self.seen.lock();
+        if !seen.is_empty() {
+            seen.positions = self.positions.lock().for_token(&self.completeness, self.dc);
+        }
         seen.trim(self.limits);
         SessionToken::seal(key, &seen).into_bytes().into()
     }
 
     /// Merges the token that another node returned for a part of this request.
     pub(crate) fn join(&self, key: &TokenKey, token: &[u8]) -> Result<(), SessionTokenError> {
-        let theirs = SessionToken::open(key, token)?;
-        self.seen.lock().join(&theirs);
+        let (theirs, mut seen) = (SessionToken::open(key, token)?, self.seen.lock());
+        seen.join(&theirs);
+        if !theirs.is_empty() {
+            self.positions.lock().join(Positions::of_token(theirs.positions));
+        }
         Ok(())
     }
 
@@ -85,7 +106,12 @@ impl OpenSession {
 
     /// The level that satisfies `level` and finds what the session has seen of folded vnodes.
     pub(crate) fn level_for_folded(&self, level: ConsistencyLevel) -> ConsistencyLevel {
-        self.seen.lock().quorums().read_level(level, self.dc)
+        let seen = self.seen.lock();
+        let is_local = matches!(level, ConsistencyLevel::LocalOne | ConsistencyLevel::LocalQuorum);
+        match is_local && self.positions.lock().are_reached(&self.completeness) {
+            true => ConsistencyLevel::LocalQuorum,
+            false => seen.quorums().read_level(level, self.dc),
+        }
     }
 
     /// Splits off the session of one write to a vnode; [`Self::merge`] it afterwards. It is never
@@ -102,7 +128,12 @@ impl OpenSession {
         let seen = self.seen.lock().only_across_splits(keyspace, self.name(vnode));
         let reread_at = seen.is_none().then(|| self.level_for_folded(read_level(level)));
         let limits = SessionLimits { vnodes: 1, bytes: usize::MAX };
-        (Self { seen: Mutex::new(seen.unwrap_or_default()), limits, ..*self }, reread_at)
+        let (seen, positions) =
+            (Mutex::new(seen.unwrap_or_default()), Mutex::new(self.positions.lock().clone()));
+        (
+            Self { seen, positions, completeness: Arc::clone(&self.completeness), limits, ..*self },
+            reread_at,
+        )
     }
 
     /// Adds what the session of one write has seen.
@@ -111,6 +142,7 @@ impl OpenSession {
         // In this order the written vnode becomes the most recent one.
         merged.join(&seen);
         *seen = merged;
+        self.positions.lock().join(part.positions.into_inner());
         self.bound(&mut seen);
     }
 
@@ -173,7 +205,7 @@ impl OpenSession {
     ) {
         let mut seen = self.seen.lock();
         let vnode = self.name(vnode).tagged();
-        seen.note_in_quorums(keyspace, vnode, dots, known, Quorums::after(level, self.dc));
+        seen.note_in_quorums(keyspace, vnode, dots, known, self.served_at(level));
         self.bound(&mut seen);
     }
 
@@ -187,8 +219,17 @@ impl OpenSession {
     ) {
         let mut seen = self.seen.lock();
         let vnode = self.name(vnode).tagged();
-        seen.note_all(keyspace, vnode, &clock.to_context(), Quorums::after(level, self.dc));
+        seen.note_all(keyspace, vnode, &clock.to_context(), self.served_at(level));
         self.bound(&mut seen);
+    }
+
+    /// Notes that the session has seen something at `level`, and returns the quorums that find it.
+    fn served_at(&self, level: ConsistencyLevel) -> Quorums {
+        let (quorums, local) = (Quorums::after(level, self.dc), ConsistencyLevel::LocalQuorum);
+        if quorums.read_level(local, self.dc) != local {
+            *self.positions.lock() = Positions::UNKNOWN;
+        }
+        quorums
     }
 
     /// Trims only now and then, because a page touches one vnode after another.

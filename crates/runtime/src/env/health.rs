@@ -96,7 +96,10 @@ impl Health {
     }
 
     pub(crate) fn refuse_repair(&self, error: &StoreError) -> RepairReply {
-        self.note_storage_error(error);
+        // A node with a new disk may be asked before it has the catalog.
+        if !matches!(error, StoreError::UnknownKeyspace(_) | StoreError::UnknownTable(_)) {
+            self.note_storage_error(error);
+        }
         RepairReply::Refused(error.to_string())
     }
 }

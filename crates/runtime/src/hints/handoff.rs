@@ -1,7 +1,12 @@
 //! Performs the actions of the handoff machine: loads hints, asks the replica which ones it already
 //! has, sends the rest and removes the delivered ones.
+//!
+//! A hint would cross to another datacenter once for each replica, perhaps while the write itself is
+//! still on its way. Such a hint therefore waits for the pull that serves all of them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use meridian_coordinator::leadership::GroupWrite;
 use meridian_coordinator::message::{ReplicaReply, ReplicaRequest, VnodeDot, WriteDelta, Written};
@@ -10,8 +15,10 @@ use meridian_store::{Fulfilment, GroupHint, HintId, Store};
 use meridian_transport::Class;
 use meridian_types::NodeId;
 use meridian_wire::replica::PeerBody;
+use parking_lot::Mutex;
 
 use super::HandoffPause;
+use super::pull_wait::PullWait;
 use super::queue::Hints;
 use crate::cluster::ClusterView;
 use crate::env::{ControlEvent, Env, Health, Host, Spawner};
@@ -27,7 +34,7 @@ const HINT_TIMEOUT_MS: u64 = meridian_node::limits::HINT_TIMEOUT_MS;
 /// about a seventh of a small hint's size per hint.
 const ASKED_FROM: usize = 8;
 
-/// A hint with more deltas than this is sent without asking, which bounds the question's size.
+/// Within a datacenter, a hint with more deltas than this is sent without asking.
 const MAX_ASKED_DELTAS: usize = 16;
 
 /// How long a replica may take to report which hints it already has.
@@ -42,6 +49,7 @@ pub(crate) struct Handoff {
     rpc: Arc<Rpc>,
     hints: Arc<Hints>,
     pause: Arc<HandoffPause>,
+    waits: Mutex<BTreeMap<NodeId, PullWait>>,
 }
 
 impl Handoff {
@@ -54,7 +62,7 @@ impl Handoff {
         hints: Arc<Hints>,
         pause: Arc<HandoffPause>,
     ) -> Self {
-        Self { env, store, health, cluster, rpc, hints, pause }
+        Self { env, store, health, cluster, rpc, hints, pause, waits: Mutex::default() }
     }
 
     /// Ends the backoff that the machine has built up during a pause.
@@ -82,8 +90,14 @@ impl Handoff {
                 page
             };
             let event = match this.off_thread(read).await {
-                Ok(Ok(hints)) => {
-                    let known = this.known_to(target, &hints).await;
+                Ok(Ok(mut hints)) => {
+                    let Some(known) = this.known_to(target, &hints).await else {
+                        return this.tell(HandoffEvent::LoadFailed { target });
+                    };
+                    match this.first_waiting(target, &hints, &known) {
+                        Some(0) => return this.tell(HandoffEvent::LoadFailed { target }),
+                        first => hints.truncate(first.unwrap_or(usize::MAX)),
+                    }
                     ControlEvent::Loaded { target, after, hints, known }
                 }
                 Ok(Err(error)) => {
@@ -99,15 +113,51 @@ impl Handoff {
         });
     }
 
-    /// The hints that need not be sent. Without a reply all are sent, because a duplicate delta is
-    /// harmless.
+    /// The index of the first hint that waits for a pull. Its replica is told to start one.
+    fn first_waiting(
+        &self,
+        target: NodeId,
+        hints: &[(HintId, GroupHint)],
+        known: &[HintId],
+    ) -> Option<usize> {
+        let waits = |(id, hint): &(HintId, GroupHint)| {
+            known.binary_search(id).is_err() && self.is_pulled_by(target, hint)
+        };
+        let first = hints.iter().position(waits)?;
+        let ((id, hint), now) = (&hints[first], self.env.now());
+        self.hints.leave_to_repair(target, hint.last.row.keyspace);
+        self.waits.lock().entry(target).or_default().continues(*id, now).then_some(first)
+    }
+
+    /// Whether a replica in another datacenter can pull a hint's write from this node.
+    fn is_pulled_by(&self, target: NodeId, hint: &GroupHint) -> bool {
+        let catalog = self.cluster.catalog();
+        let is_shared = |GroupHint { last, .. }: GroupHint| {
+            let (keyspace, vnode) = (last.row.keyspace, last.row.vnode);
+            catalog.keyspace(keyspace).map(|it| it.placement.replicas(vnode)).is_some_and(|it| {
+                it.contains(target)
+                    && it.contains(self.env.id())
+                    && self.store.clock(keyspace, vnode).contains(last.delta.entry.dot)
+            })
+        };
+        !self.cluster.is_near(target)
+            && self
+                .cluster
+                .peers()
+                .get(target)
+                .is_some_and(|it| !it.fails_comparisons.load(Ordering::Relaxed))
+            && self.store.locate_hint(hint.clone()).into_iter().all(is_shared)
+    }
+
+    /// The hints that need not be sent. Without a reply, only a local replica is sent any.
     async fn known_to(
         self: &Arc<Self>,
         target: NodeId,
         hints: &[(HintId, GroupHint)],
-    ) -> Vec<HintId> {
-        if hints.len() < ASKED_FROM {
-            return Vec::new();
+    ) -> Option<Vec<HintId>> {
+        let is_near = self.cluster.is_near(target);
+        if hints.len() < if is_near { ASKED_FROM } else { 1 } {
+            return Some(Vec::new());
         }
         let dots_of = |(id, hint): &(HintId, GroupHint)| {
             let mut dots = Vec::new();
@@ -116,7 +166,8 @@ impl Handoff {
             }
             (*id, dots)
         };
-        let asked = hints.iter().filter(|(_, hint)| hint.writes().count() <= MAX_ASKED_DELTAS);
+        let asked =
+            hints.iter().filter(|(_, hint)| !is_near || hint.writes().count() <= MAX_ASKED_DELTAS);
         let asked: Vec<(HintId, Vec<VnodeDot>)> = asked.map(dots_of).collect();
         let dots = asked.iter().flat_map(|(_, dots)| dots).copied();
         let holds = ReplicaRequest::Holds(dots.collect());
@@ -130,9 +181,9 @@ impl Handoff {
                 let is_held = |(_, dots): &&(HintId, Vec<VnodeDot>)| {
                     dots.iter().filter(|_| held.next() != Some(true)).count() == 0
                 };
-                asked.iter().filter(is_held).map(|(id, _)| *id).collect()
+                Some(asked.iter().filter(is_held).map(|(id, _)| *id).collect())
             }
-            Ok(_) | Err(_) => Vec::new(),
+            Ok(_) | Err(_) => is_near.then(Vec::new),
         }
     }
 

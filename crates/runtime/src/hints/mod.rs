@@ -6,6 +6,7 @@
 
 mod handoff;
 mod pause;
+mod pull_wait;
 mod queue;
 
 pub(crate) use handoff::Handoff;

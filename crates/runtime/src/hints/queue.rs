@@ -10,7 +10,7 @@ use meridian_coordinator::message::WriteDelta;
 use meridian_crdt::Delta;
 use meridian_node::{AntiEntropyEvent, NodeEvent};
 use meridian_store::{GroupHint, Hint, HintError, HintLog, Undelivered};
-use meridian_types::{Millis, NodeId};
+use meridian_types::{KeyspaceId, Millis, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -52,7 +52,7 @@ struct Queue {
     /// Whether an append job is running and will check the queue again.
     running: bool,
     stopped: bool,
-    /// The hints that were dropped because the queue was full.
+    /// The replicas that lack writes which no hint will bring.
     given_up: Undelivered,
 }
 
@@ -107,6 +107,9 @@ impl Hints {
         durable: bool,
     ) {
         let WriteDelta { row, delta, write_id, .. } = write;
+        if self.env.options().hints.window_ms == 0 {
+            return self.leave_to_repair(target, row.keyspace);
+        }
         let last = Hint { row, delta, write_id, created: self.env.wall() };
         let hint = Box::new(GroupHint { last, earlier });
         let size = |(name, delta): (&Bytes, &Delta)| {
@@ -128,6 +131,14 @@ impl Hints {
         drop(queue);
         if first {
             self.append_next();
+        }
+    }
+
+    /// Makes a replica pull a write that this node will not send. Repetitions wait for [`Self::maintain`].
+    pub(crate) fn leave_to_repair(&self, peer: NodeId, keyspace: KeyspaceId) {
+        let keyspace = Some(keyspace);
+        if self.queue.lock().given_up.entry(peer).or_default().insert(keyspace) {
+            self.report_gap(peer, keyspace);
         }
     }
 
@@ -269,10 +280,14 @@ impl Hints {
     pub(super) fn report_undelivered(&self) {
         for (peer, keyspaces) in self.take_given_up() {
             for keyspace in keyspaces {
-                let given_up = AntiEntropyEvent::HintsGivenUp { peer, keyspace };
-                self.env.control().tell(ControlEvent::Node(NodeEvent::AntiEntropy(given_up)));
+                self.report_gap(peer, keyspace);
             }
         }
+    }
+
+    fn report_gap(&self, peer: NodeId, keyspace: Option<KeyspaceId>) {
+        let given_up = AntiEntropyEvent::HintsGivenUp { peer, keyspace };
+        self.env.control().tell(ControlEvent::Node(NodeEvent::AntiEntropy(given_up)));
     }
 
     fn note_append_failure(&self, error: &HintError) {

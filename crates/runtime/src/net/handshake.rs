@@ -9,7 +9,7 @@ use meridian_types::{NodeId, murmur3};
 
 use crate::env::{Network, NodeOptions};
 
-/// Nodes that are compared one by one. A checksum covers the rest, to keep the profile small.
+/// Up to this many nodes are compared one by one. A larger cluster has too many handshakes for that.
 const LISTED_NODES: usize = 32;
 
 /// The profile of this process. It describes the topology file, which never changes, and not the
@@ -37,11 +37,15 @@ fn settings(topology: &Topology, replication: &KeyspaceMap) -> Vec<(String, Stri
         ("vnode count".to_owned(), topology.initial_vnode_count().get().to_string()),
         ("replication".to_owned(), factors.join(",")),
     ];
-    settings.extend(listed.iter().map(|node| (format!("node {}", node.id), describe(node))));
-    if !rest.is_empty() {
-        let rest: Vec<_> = rest.iter().map(describe).collect();
-        let checksum = murmur3::x64_128(rest.join("\n").as_bytes());
-        settings.push((format!("checksum after node {LISTED_NODES}"), format!("{checksum:032x}")));
+    if rest.is_empty() {
+        settings.extend(listed.iter().map(|node| (format!("node {}", node.id), describe(node))));
+    }
+    for (part, nodes) in
+        [("up to", listed), ("after", rest)].into_iter().filter(|_| !rest.is_empty())
+    {
+        let checksum =
+            murmur3::x64_128(Vec::from_iter(nodes.iter().map(describe)).join("\n").as_bytes());
+        settings.push((format!("checksum {part} node {LISTED_NODES}"), format!("{checksum:032x}")));
     }
     settings.into_iter().map(|(name, value)| (format!("topology {name}"), value)).collect()
 }

@@ -28,7 +28,7 @@ pub(crate) use pubsub::PubSub;
 pub(crate) use ring::{RingLinks, RingNetwork};
 pub(crate) use rounds::{Rounds, Shard};
 pub(crate) use rpc::{
-    Awaited, Call, Caller, Exchange, MAX_FORWARDED, MAX_IN_FLIGHT, Rpc, RpcError, encode,
-    encode_by, operation_failed,
+    Awaited, Call, Caller, Exchange, MAX_FORWARDED, MAX_IN_FLIGHT, Rpc, RpcError, UNHURRIED,
+    encode, encode_by, operation_failed,
 };
 pub(crate) use tls::{certificate_findings, tls_findings};

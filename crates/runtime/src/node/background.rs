@@ -19,6 +19,7 @@ impl Subsystems {
         tasks.spawn(host, Arc::clone(&self.reconfiguration).name_groups());
         tasks.spawn(host, Arc::clone(&self.replication).run());
         tasks.spawn(host, Arc::clone(&self.users).run());
+        tasks.spawn(host, Arc::clone(&self.completeness).run());
         tasks.spawn(host, Arc::clone(&self.gauges).run());
         tasks.spawn(host, Arc::clone(&self.hot_spots).watch());
         tasks.spawn(host, Arc::clone(&self.merger).fetch_missing_modules());

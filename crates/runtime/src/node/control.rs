@@ -230,9 +230,7 @@ impl ControlLoop {
     fn step(&mut self, event: NodeEvent) {
         // The differences from a peer change only when clocks are compared with it.
         let compared = match &event {
-            NodeEvent::AntiEntropy(
-                AntiEntropyEvent::Compared { peer, .. } | AntiEntropyEvent::Asked { peer, .. },
-            ) => Some(*peer),
+            NodeEvent::AntiEntropy(AntiEntropyEvent::Compared { peer, .. }) => Some(*peer),
             _ => None,
         };
         self.rebuild_changed |= matches!(event, NodeEvent::Rebuild(RebuildEvent::Judged { .. }));

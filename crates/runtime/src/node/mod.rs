@@ -90,6 +90,7 @@ impl Node {
         options.own_node().ok_or(StartError::NoSuchNode(options.node))?;
         let reserve = DiskReserve::new(&options.data_dir);
         let StartSettings { row_cache_bytes, merge_cache_bytes, .. } = settings;
+        let lag_limit = settings.lag_limit;
         let (thresholds, request_bytes) = (settings.health, settings.request_bytes);
         let start = async {
             let parts = Parts::of_process(&options, &settings)?;
@@ -109,7 +110,7 @@ impl Node {
                 generation.load.admission().limit_to(bytes as u64);
                 generation.rpc.in_flight().limit_to(bytes);
             }
-            let monitor = Arc::clone(&generation.monitor).run(thresholds);
+            let monitor = Arc::clone(&generation.monitor).run(thresholds, lag_limit);
             generation.tasks.lock().spawn(generation.env.host().as_ref(), monitor);
         });
         Ok(node)

@@ -50,6 +50,8 @@ pub struct StartSettings {
     pub l2: meridian_cache::CacheOptions,
     /// Turns off the compression of what this node sends to other datacenters.
     pub uncompressed_links: bool,
+    /// The lag behind another datacenter above which health is degraded. Zero sets no limit.
+    pub lag_limit: Duration,
 }
 
 /// The resources that a node runs on. Two running nodes must not share any of them.

@@ -194,6 +194,10 @@ impl Service for Node {
         Some(self.subsystems.cluster.catalog().table(table)?.def.options.policy)
     }
 
+    fn is_foreign(&self, table: &TableName) -> bool {
+        self.subsystems.cluster.catalog().table(table).is_some_and(|it| it.restriction.is_some())
+    }
+
     fn item_policy_of(&self, table: &TableName) -> Option<ConflictPolicy> {
         self.subsystems.cluster.catalog().table(table)?.item_policy
     }

@@ -1,7 +1,10 @@
 //! The node's public status checks.
 
+use std::time::Duration;
+
 use meridian_health::Assessment;
 use meridian_service::Finding;
+use meridian_types::DcId;
 
 use super::Node;
 use crate::api::admin::Condition;
@@ -83,6 +86,14 @@ impl Node {
     #[must_use]
     pub fn differing_vnodes(&self) -> u64 {
         self.subsystems.cluster.peers().iter().map(Peer::differing).sum()
+    }
+
+    /// The lag behind each datacenter that shares a keyspace with this one, or `None` if it is unknown.
+    /// `LOCAL_QUORUM` reads here see every write that a local quorum there acknowledged longer ago.
+    #[must_use]
+    pub fn replication_lags(&self) -> Vec<(DcId, Option<Duration>)> {
+        let lags = self.subsystems.completeness.lags().into_iter();
+        lags.map(|(source, lag)| (source, lag.map(Duration::from_millis))).collect()
     }
 
     /// The results of verification so far.

@@ -10,8 +10,8 @@ use super::peer_handler::PeerHandler;
 use crate::api::admin::{
     BackupAdmin, CacheAdmin, Diagnostics, FunctionAdmin, Gauges, Handlers, HealthMonitor,
     HintAdmin, HotSpots, IndexAdmin, KeyspaceAdmin, LayoutAdmin, Maintenance, NodeList, Operations,
-    Overview, RateAdmin, RepairAdmin, ReplicaSurvey, Routes, Schema, SettingsAdmin, Status,
-    Streams, UserAdmin, UserReplica, VnodeAdmin,
+    Overview, RateAdmin, RepairAdmin, ReplicaSurvey, ReplicationWait, Routes, Schema,
+    SettingsAdmin, Status, Streams, UserAdmin, UserReplica, VnodeAdmin,
 };
 use crate::api::data::{
     AtomicBatches, ChangeLister, Claims, Committer, Dispatcher, Drain, Exporter, Folder, Importer,
@@ -39,8 +39,8 @@ use crate::paxos::{
     TableModes,
 };
 use crate::repair::{
-    ActorRetirement, AntiEntropy, CatchUp, Gaps, PendingFloor, RebuildState, Rebuilder,
-    RepairServer, TombstoneGc, Verifier,
+    ActorRetirement, AntiEntropy, CatchUp, Completeness, Gaps, PendingFloor, RebuildState,
+    Rebuilder, RepairServer, Reporter, TombstoneGc, Verifier,
 };
 use crate::replica::{Evaluator, Replica, ReplicaServer, Votes, Witness};
 
@@ -78,6 +78,7 @@ pub(super) struct Subsystems {
     pub(super) evaluator: Arc<Evaluator>,
     pub(super) hints: Arc<Hints>,
     pub(super) rebuild_state: Arc<RebuildState>,
+    pub(super) completeness: Arc<Completeness>,
     pub(super) gc: Arc<TombstoneGc>,
     pub(super) retirement: Arc<ActorRetirement>,
     pub(super) verifier: Arc<Verifier>,
@@ -165,8 +166,9 @@ impl Subsystems {
 
         let rebuild_state = build!(RebuildState: env store health cluster replica);
         let gaps = Arc::new(Gaps::default());
-        let anti_entropy =
-            build!(AntiEntropy: env store health cluster rpc load rebuild_state gaps votes);
+        let reporter = build!(Reporter: env store cluster rpc replica rebuild_state);
+        let completeness = build!(Completeness: env cluster rpc reporter);
+        let anti_entropy = build!(AntiEntropy: env store health cluster rpc load rebuild_state gaps votes reporter);
         let catch_up = build!(CatchUp: env store replica anti_entropy);
         let rebuilder = build!(Rebuilder: env store health cluster rebuild_state anti_entropy);
         let floor = build!(PendingFloor: env store);
@@ -249,7 +251,8 @@ impl Subsystems {
         let serial_batches = build!(SerialBatches: env claims serial planner dispatcher);
         let atomic = build!(AtomicBatches: env store cluster batches staged l2 resolver row_reader
             sibling_caps planner rows serial_batches);
-        let path = build!(RequestPath: env cluster load resolver planner dispatcher atomic);
+        let path = build!(RequestPath: env cluster load resolver planner dispatcher atomic
+            completeness);
         let serial_upkeep = build!(SerialUpkeep: registers health reconfiguration serial reads
             dispatcher);
         let importer = build!(Importer: env store cluster rpc load replica modes write_coordinator
@@ -262,13 +265,13 @@ impl Subsystems {
         let changes = build!(ChangeLister: cluster exporter watches);
         let activity = build!(TableActivity: env store cluster rpc exporter);
         let backups = build!(BackupAdmin: env cluster);
-        let status = build!(Status: env health cluster rpc load hints rebuild_state anti_entropy
+        let status = build!(Status: env health cluster rpc load hints rebuild_state reporter
             verifier);
         let survey = build!(ReplicaSurvey: env store cluster rebuild_state);
-        let monitor = build!(HealthMonitor: env cluster rpc l2 status survey);
+        let monitor = build!(HealthMonitor: env cluster rpc l2 status survey completeness);
         let streams = build!(Streams: env store cluster rebuild_state anti_entropy migration);
-        let gauges = build!(Gauges: env store cluster rpc load hints rebuild_state anti_entropy
-            verifier streams);
+        let gauges = build!(Gauges: env store cluster rpc load hints rebuild_state reporter
+            completeness verifier streams);
         let schema = build!(Schema: env store cluster rpc load catalog_sync acceptor proposer
             topology_changes);
         let users = UserReplica::open(env.clone(), store.clone(), cluster.clone(), rpc.clone())?;
@@ -277,7 +280,7 @@ impl Subsystems {
         let function_admin = build!(FunctionAdmin: env store cluster rpc merger schema);
         let hot_spots = build!(HotSpots: env store cluster rpc);
         let layout_admin = build!(LayoutAdmin: env store cluster rpc load layout_chain topology_changes
-            replication migration schema hot_spots);
+            replication migration schema hot_spots completeness);
         let repair_admin = build!(RepairAdmin: env store cluster rpc replica rebuild_state verifier
             migration resolver);
         let diagnostics = build!(Diagnostics: env cluster rpc monitor layout_admin);
@@ -289,7 +292,9 @@ impl Subsystems {
         let node_list = build!(NodeList: cluster discovery);
         let cache_admin = build!(CacheAdmin: env cluster hints l2 scans settings_admin);
         let routes = build!(Routes: env cluster discovery);
-        let overview = build!(Overview: env store cluster rpc hints anti_entropy streams backups);
+        let overview = build!(Overview: env store cluster rpc hints reporter completeness streams
+            backups);
+        let replication_wait = build!(ReplicationWait: env cluster completeness);
         let rate_admin = build!(RateAdmin: env store cluster load hints; *compaction_limit);
         rate_admin.restore()?;
         let vnode_admin = build!(VnodeAdmin: env store cluster rpc ring load hot_spots);
@@ -317,6 +322,10 @@ impl Subsystems {
             .with(&index_admin, IndexAdmin::drop_index)
             .with(&index_admin, IndexAdmin::list)
             .with(&keyspace_admin, KeyspaceAdmin::drop_keyspace)
+            .with(&keyspace_admin, KeyspaceAdmin::get_residency)
+            .with(&keyspace_admin, KeyspaceAdmin::set_residency)
+            .with(&replication_wait, ReplicationWait::wait)
+            .with(&replication_wait, ReplicationWait::copies)
             .with(&hint_admin, HintAdmin::get)
             .with(&hint_admin, HintAdmin::pause)
             .with(&hint_admin, HintAdmin::resume)
@@ -372,6 +381,7 @@ impl Subsystems {
             evaluator,
             hints,
             rebuild_state,
+            completeness,
             gc,
             retirement,
             verifier,

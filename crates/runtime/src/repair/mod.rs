@@ -8,12 +8,15 @@
 
 mod anti_entropy;
 mod catch_up;
+mod completeness;
 mod gaps;
 mod in_order;
+mod moments;
 mod pending_floor;
 mod progress;
 mod rebuild;
 mod rebuild_state;
+mod reporter;
 mod retirement;
 mod server;
 mod tombstone_gc;
@@ -21,10 +24,12 @@ mod verification;
 
 pub(crate) use anti_entropy::AntiEntropy;
 pub(crate) use catch_up::CatchUp;
+pub(crate) use completeness::Completeness;
 pub(crate) use gaps::Gaps;
 pub(crate) use pending_floor::{PendingFloor, PendingLog};
 pub(crate) use rebuild::Rebuilder;
 pub(crate) use rebuild_state::{Lacks, RebuildState};
+pub(crate) use reporter::Reporter;
 pub(crate) use retirement::ActorRetirement;
 pub(crate) use server::RepairServer;
 pub(crate) use tombstone_gc::TombstoneGc;

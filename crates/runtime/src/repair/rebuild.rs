@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures::StreamExt;
+use futures::future::join;
 use meridian_crdt::VnodeClock;
 use meridian_node::limits::PULL_BATCH;
 use meridian_node::{RebuildAction, RebuildEvent};
@@ -16,6 +17,12 @@ use super::anti_entropy::{AntiEntropy, Comparison};
 use super::rebuild_state::RebuildState;
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner};
+
+/// The longest pause between two comparisons with one peer.
+const MAX_REST_MS: u64 = 30_000;
+
+/// How often a replica asks whether its neighbour is still pulling.
+const TURN_POLL_MS: u64 = 200;
 
 /// How long a comparison may take, in milliseconds: other vnodes wait for it.
 const COMPARE_TIMEOUT_MS: u64 = 2_000;
@@ -49,7 +56,15 @@ impl Rebuilder {
             match action {
                 RebuildAction::Compare { peer, keyspace, vnodes } => {
                     self.spawn(move |this| async move {
+                        let begun = this.env.now();
                         let unsettled = this.compare_with(peer, keyspace, vnodes).await;
+                        // Each answer of many peers readies a few vnodes for their second round. A
+                        // comparison costs as much for those as for all, so they get time to gather.
+                        if this.crowding() > 0 && unsettled.as_ref().is_some_and(BTreeSet::is_empty)
+                        {
+                            let rest_ms = this.env.now().since(begun) * this.crowding();
+                            this.env.pause(rest_ms.min(MAX_REST_MS)).await;
+                        }
                         this.env.control().tell_rebuild(RebuildEvent::Compared {
                             peer,
                             keyspace,
@@ -79,6 +94,11 @@ impl Rebuilder {
         }
     }
 
+    /// 0 in a small cluster.
+    fn crowding(&self) -> u64 {
+        self.cluster.topology().nodes().len() as u64 / 10
+    }
+
     /// Pulls vnodes that may have lost data from a peer.
     async fn pull_some(
         self: Arc<Self>,
@@ -89,6 +109,42 @@ impl Rebuilder {
     ) {
         let full = full && !broken(Mutation::RebuildWithoutFullPull);
         let kind = if full { PullKind::Full } else { PullKind::Missing };
+        let is_unfilled = |vnode: &VnodeId| {
+            full && !self.cluster.is_near(peer)
+                && self.store.state(keyspace, *vnode).awaits_stream()
+        };
+        let (unfilled, others): (Vec<_>, Vec<_>) = vnodes.into_iter().partition(is_unfilled);
+        join(self.fill_in_turn(peer, keyspace, unfilled), self.pull(peer, keyspace, others, kind))
+            .await;
+    }
+
+    /// When a datacenter has lost all copies of a vnode, its replicas take turns. The later ones first
+    /// copy from a neighbour, so that their pulls from the other datacenter find equal spans.
+    async fn fill_in_turn(&self, peer: NodeId, keyspace: KeyspaceId, mut waiting: Vec<VnodeId>) {
+        while !waiting.is_empty() && !self.env.is_stopping() {
+            let turn = self.anti_entropy.neighbours().claim(keyspace, &waiting).await;
+            if turn.vnodes.is_empty() {
+                self.env.pause(TURN_POLL_MS).await;
+                continue;
+            }
+            waiting.retain(|vnode| !turn.vnodes.contains(vnode));
+            for (neighbour, mut shared) in turn.neighbours.clone() {
+                shared.retain(|vnode| turn.vnodes.contains(vnode));
+                if !shared.is_empty() {
+                    self.anti_entropy
+                        .pull_each(neighbour, keyspace, shared, PullKind::Full)
+                        .count()
+                        .await;
+                }
+            }
+            self.pull(peer, keyspace, turn.vnodes.clone(), PullKind::Full).await;
+        }
+    }
+
+    async fn pull(&self, peer: NodeId, keyspace: KeyspaceId, vnodes: Vec<VnodeId>, kind: PullKind) {
+        if vnodes.is_empty() {
+            return;
+        }
         let mut pulls = pin!(self.anti_entropy.pull_each(peer, keyspace, vnodes, kind));
         while let Some(ended) = pulls.next().await {
             let vnodes =
@@ -114,8 +170,8 @@ impl Rebuilder {
             vnodes.into_iter().filter_map(|vnode| Some((vnode, before(vnode)?))).collect::<Vec<_>>()
         };
         let before = self.off_thread(before).await.ok()?;
-        let compared =
-            self.anti_entropy.compare(peer, keyspace, (false, true), COMPARE_TIMEOUT_MS).await?;
+        let timeout_ms = COMPARE_TIMEOUT_MS * (1 + self.crowding());
+        let compared = self.anti_entropy.compare(peer, keyspace, (false, true), timeout_ms).await?;
         self.cluster.peers().note_replica_states(peer, keyspace, &compared.unsound);
         let settle = move |this: &Arc<Self>| {
             let (mut unsettled, mut shown) = (BTreeSet::new(), BTreeMap::new());

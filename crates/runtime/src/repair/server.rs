@@ -5,6 +5,7 @@ use std::sync::Arc;
 use meridian_node::{AntiEntropyEvent, NodeEvent};
 use meridian_repair::message::{PullRequest, RepairReply, RepairRequest};
 use meridian_store::Store;
+use meridian_types::{KeyspaceId, NodeId, PeerStanding, VnodeId};
 use meridian_wire::replica::PeerBody;
 
 use super::anti_entropy::AntiEntropy;
@@ -45,6 +46,22 @@ impl RepairServer {
         Self { env, store, cluster, rpc, load, anti_entropy, gc, retirement, verifier }
     }
 
+    /// Takes what a comparison says about its sender.
+    fn note_peer(
+        &self,
+        (peer, keyspace): (NodeId, KeyspaceId),
+        unsound: Option<&[(VnodeId, PeerStanding)]>,
+        gaps: bool,
+    ) {
+        if let Some(unsound) = unsound {
+            self.cluster.peers().note_replica_states(peer, keyspace, unsound);
+        }
+        if gaps {
+            let told = AntiEntropyEvent::ToldOfGaps { peer, keyspace };
+            self.env.control().tell(ControlEvent::Node(NodeEvent::AntiEntropy(told)));
+        }
+    }
+
     pub(crate) fn repair_asked(self: &Arc<Self>, caller: Caller, request: RepairRequest) {
         let Ok(permit) = Arc::clone(&self.load.peer_limits().repairs).try_acquire_owned() else {
             let refused = RepairReply::Refused("overloaded".to_owned());
@@ -56,14 +73,25 @@ impl RepairServer {
             }
             let reply = match request {
                 RepairRequest::Compare { keyspace, digest, gaps, losses, unsound } => {
-                    if let Some(unsound) = unsound {
-                        this.cluster.peers().note_replica_states(caller.node, keyspace, &unsound);
-                    }
-                    if gaps {
-                        let told = AntiEntropyEvent::ToldOfGaps { peer: caller.node, keyspace };
-                        this.env.control().tell(ControlEvent::Node(NodeEvent::AntiEntropy(told)));
-                    }
+                    this.note_peer((caller.node, keyspace), unsound.as_deref(), gaps);
                     this.anti_entropy.compare_clocks(caller.node, keyspace, (digest, losses))
+                }
+                RepairRequest::Report(request) => {
+                    this.note_peer(
+                        (caller.node, request.keyspace),
+                        Some(&request.unsound),
+                        request.gaps,
+                    );
+                    this.anti_entropy.reporter().report(caller.node, &request)
+                }
+                RepairRequest::Coverage(request) => {
+                    let coverage = this.anti_entropy.reporter().coverage(&request);
+                    return this.spawn(move |this| async move {
+                        if this.anti_entropy.reporter().settle().await {
+                            this.anti_entropy.give(caller, RepairReply::Coverage(coverage));
+                        }
+                        drop(permit);
+                    });
                 }
                 RepairRequest::Pull(request) => {
                     if request.full {
@@ -78,11 +106,10 @@ impl RepairServer {
                             this.store.void_evidence_of(request.keyspace, *vnode, caller.node);
                         }
                     }
-                    // With `all`, the caller is migrating or rebuilding these vnodes.
-                    if !request.all {
-                        this.anti_entropy.note_behind(caller.node, &request);
-                    }
                     this.anti_entropy.serve_pulls(caller.node, &request)
+                }
+                RepairRequest::Claim { keyspace, vnodes } => {
+                    this.anti_entropy.neighbours().defend(caller.node, keyspace, vnodes)
                 }
                 RepairRequest::Evidence { keyspace, layout: _, vnodes } => {
                     this.gc.report_stability(keyspace, &vnodes)

@@ -360,7 +360,12 @@ fn a_node_that_was_away_gets_its_hints() {
 
 /// What answers a comparison of clocks.
 fn compares_clocks(body: &PeerBody) -> bool {
-    matches!(body, PeerBody::RepairReply(RepairReply::Same { .. } | RepairReply::Differs { .. }))
+    matches!(
+        body,
+        PeerBody::RepairReply(
+            RepairReply::Same { .. } | RepairReply::Differs { .. } | RepairReply::Report(_)
+        )
+    )
 }
 
 #[test]

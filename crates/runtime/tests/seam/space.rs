@@ -128,7 +128,8 @@ impl Keys {
 
     /// Lets minutes pass until at most so many rows are stored on all nodes together.
     fn shrinks_to(&self, rows: usize, mut meanwhile: impl FnMut()) {
-        for _ in 0..20 {
+        // A replica doubles its pause after each fruitless pass.
+        for _ in 0..60 {
             if self.rows() <= rows {
                 break;
             }

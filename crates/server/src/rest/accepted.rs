@@ -51,7 +51,7 @@ fn names(route: &Route, of_headers: bool) -> impl Iterator<Item = &'static str> 
 
 fn ignored(route: &Route) -> Option<&'static [&'static str]> {
     // Browsers and monitors add parameters of their own to pages and probes.
-    if route.parameters.is_empty() {
+    if route.parameters.is_empty() || route.name == "GetReadiness" {
         return None;
     }
     // Beside a route's own selectors, a `prefix` or `limit` would be expected to select too.

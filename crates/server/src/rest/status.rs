@@ -2,18 +2,25 @@
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use meridian_health::{CHECKS, Measurements};
 use meridian_service::Finding;
 use meridian_telemetry::Metrics;
+use meridian_types::duration;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::Desk;
-use super::problem::Problem;
+use super::parameters::{Parameter, pairs};
+use super::problem::{Problem, invalid};
 use super::route::{Access, Content, Route};
 use crate::{CheckStatus, Health, codes};
+
+const MAX_LAG: Parameter = Parameter::query::<String>(
+    "max_lag",
+    "Also fail while this datacenter is further behind another than this, such as `60s`.",
+);
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -53,6 +60,7 @@ pub(super) fn routes() -> Vec<Route> {
             "Succeeds if the node can serve.",
         )
         .local(Access::Public)
+        .with(&[MAX_LAG])
         .returns::<Readiness>()
         .reply(503, "Not ready", Some(Content::json::<Readiness>())),
     ]
@@ -124,10 +132,18 @@ async fn health(State(desk): State<Desk>) -> Response {
 }
 
 /// Whether a load balancer should send requests to this node.
-async fn ready(State(desk): State<Desk>) -> Response {
+async fn ready(State(desk): State<Desk>, uri: Uri) -> Response {
+    let max_lag = pairs(&uri).find(|(name, _)| name == MAX_LAG.name);
+    let max_lag = match max_lag.map(|(_, text)| duration::parse(text)).transpose() {
+        Ok(max_lag) => max_lag,
+        Err(why) => return Problem::from(&invalid(MAX_LAG.name, why.to_string())).into_response(),
+    };
     let readiness =
         desk.health.readiness().await.and_then(|()| match desk.health.health().worst() {
             CheckStatus::Failed => Err("a health check has failed; see /health".to_owned()),
+            _ if max_lag.is_some_and(|limit| !desk.health.is_within_lag(limit)) => {
+                Err("the datacenter may be further behind another than max_lag".to_owned())
+            }
             CheckStatus::Ok | CheckStatus::Degraded => Ok(()),
         });
     match readiness {

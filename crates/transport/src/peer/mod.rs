@@ -26,6 +26,8 @@ use crate::{
     PeerState, PeerStats, SendRefused,
 };
 
+const PEERS_AT_FULL_RATE: usize = 8;
+
 /// A peer and its streams.
 pub(crate) struct PeerLink {
     pub(crate) id: NodeId,
@@ -35,6 +37,10 @@ pub(crate) struct PeerLink {
     /// Only for a peer in another datacenter.
     pub(crate) heard_on_dialed: Option<Heard>,
     pub(crate) heard_on_accepted: Option<Heard>,
+    /// Changes when a stream has ended, so that the resting ones check whether they still live.
+    pub(crate) doubts: watch::Sender<()>,
+    /// How many peers the node has.
+    peer_count: AtomicUsize,
     name: String,
     dc: DcId,
     address: Mutex<Arc<str>>,
@@ -116,11 +122,13 @@ pub(crate) struct DialedStream {
 
 impl PeerLink {
     pub(crate) fn new(peer: Peer, options: &LinkOptions, inbound: Arc<dyn Inbound>) -> Arc<Self> {
-        let (bounds, shards) = (QueueBounds::new(options, peer.dc), options.shards_for(peer.dc));
+        let shards = options.shards_for(peer.dc);
         let heard = || options.is_remote(peer.dc).then(|| Heard::new(Instant::now().into()));
         Arc::new(Self {
             heard_on_dialed: heard(),
             heard_on_accepted: heard(),
+            doubts: watch::Sender::new(()),
+            peer_count: AtomicUsize::new(1),
             id: peer.id,
             incumbent: Incumbent::default(),
             agreement: watch::Sender::new(None),
@@ -129,7 +137,7 @@ impl PeerLink {
             address: Mutex::new(peer.address.into()),
             lanes: Class::EVERY.map(|class| Lane {
                 queues: (0..if class == Class::Foreground { shards } else { 1 })
-                    .map(|_| Queue::new(bounds))
+                    .map(|_| Queue::new(QueueBounds::new(options, peer.dc, class)))
                     .collect(),
                 used: AtomicUsize::new(1),
                 redial: Notify::new(),
@@ -164,6 +172,23 @@ impl PeerLink {
 
     pub(crate) fn dc(&self) -> DcId {
         self.dc
+    }
+
+    /// Idle pings and redials are so many times rarer, so that their cost does not grow with the cluster.
+    pub(crate) fn slowdown(&self) -> u32 {
+        let factor = self.peer_count.load(Ordering::Relaxed).div_ceil(PEERS_AT_FULL_RATE);
+        u8::try_from(factor).unwrap_or(u8::MAX).max(1).into()
+    }
+
+    pub(crate) fn set_peer_count(&self, count: usize) {
+        self.peer_count.store(count, Ordering::Relaxed);
+    }
+
+    /// The peer gives up a silent link too. Its resting streams must not count for the next one.
+    pub(crate) fn fell_silent(&self, class: Class) {
+        if class == Class::Control {
+            self.streams.lock().accepted.iter().flatten().for_each(|it| it.replaced.cancel());
+        }
     }
 
     /// Moves the peer. Streams to the old address live on as long as somebody answers there.
@@ -438,6 +463,7 @@ impl Drop for AcceptedStream {
     fn drop(&mut self) {
         self.change(|accepted| *accepted = None);
         self.replaced.cancel();
+        self.peer.doubts.send_replace(());
     }
 }
 
@@ -447,5 +473,6 @@ impl Drop for DialedStream {
             self.peer.agreement.send_replace(None);
         }
         self.peer.change(|streams| streams.dialed[self.class.index()] = None);
+        self.peer.doubts.send_replace(());
     }
 }

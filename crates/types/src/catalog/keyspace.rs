@@ -26,6 +26,7 @@ impl Catalog {
         let times = self.dropped_keyspaces.entry(name.to_owned()).or_default();
         *times = times.saturating_add(1);
         self.drop_orphaned_tables();
+        self.drop_orphaned_residencies();
         true
     }
 

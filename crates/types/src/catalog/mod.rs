@@ -17,6 +17,7 @@ mod keyspace;
 mod merge;
 mod options;
 mod replication;
+mod residency;
 mod settings;
 mod table;
 #[cfg(test)]
@@ -100,6 +101,9 @@ pub struct Catalog {
     /// The number of dropped keyspaces of each name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     dropped_keyspaces: BTreeMap<String, u32>,
+    /// By the id of the keyspace.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    residencies: BTreeMap<u32, residency::Residency>,
 }
 
 impl Catalog {
@@ -331,6 +335,10 @@ impl Catalog {
             }
             mine.wanted = wanted;
         }
+        for (keyspace, datacenters, version) in other.residencies() {
+            self.restore_residency(keyspace, datacenters.clone(), version);
+        }
+        self.drop_orphaned_residencies();
         self.join_tables(other);
         self.drop_orphaned_tables();
         for (name, settings) in &other.settings {

@@ -47,6 +47,14 @@ impl From<&Catalog> for v1::Catalog {
             datacenters: catalog.datacenters().cloned().map(Into::into).collect(),
             dropped: catalog.dropped().map(dropped).collect(),
             settings: catalog.all_table_settings().map(settings).collect(),
+            residencies: catalog
+                .residencies()
+                .map(|(keyspace, datacenters, version)| v1::CatalogResidency {
+                    keyspace: keyspace.0,
+                    datacenters: datacenters.iter().cloned().collect(),
+                    version: Some(version.into()),
+                })
+                .collect(),
             dropped_keyspaces: catalog
                 .dropped_keyspaces()
                 .map(|(name, times)| v1::DroppedTables { name: name.to_owned(), times })
@@ -123,6 +131,14 @@ impl TryFrom<v1::Catalog> for Catalog {
             let name = name.parse::<TableName>().map_err(|why| refused("table", why))?;
             let settings = TableSettings::new(values, version.unwrap_or_default().into());
             ours.restore_table_settings(name, settings);
+        }
+        for v1::CatalogResidency { keyspace, datacenters, version } in catalog.residencies {
+            let version = version.unwrap_or_default().into();
+            ours.restore_residency(
+                KeyspaceId(keyspace),
+                datacenters.into_iter().collect(),
+                version,
+            );
         }
         for function in catalog.functions {
             let function = FunctionDef::try_from(function)?;

@@ -23,6 +23,7 @@ mod parts;
 mod register;
 mod repair;
 mod reply;
+mod reports;
 mod request;
 mod ring;
 mod snapshot;

@@ -52,6 +52,12 @@ impl From<&RepairRequest> for v1::RepairRequest {
                 layout: 0,
                 vnodes: vnodes.iter().map(|vnode| vnode.0).collect(),
             }),
+            RepairRequest::Claim { keyspace, vnodes } => Request::Claim(v1::ClaimedVnodes {
+                keyspace: keyspace.0,
+                vnodes: vnodes.iter().map(|vnode| vnode.0).collect(),
+            }),
+            RepairRequest::Report(it) => Request::Report(it.into()),
+            RepairRequest::Coverage(it) => Request::Coverage(it.into()),
             RepairRequest::PendingSince => Request::PendingSince(v1::Nothing {}),
             RepairRequest::Digest(part) => Request::Digest(part.into()),
             RepairRequest::Inspect { keyspace, vnode, rows } => {
@@ -126,6 +132,12 @@ impl TryFrom<v1::RepairRequest> for RepairRequest {
             Request::Sweeps(ask) => Self::Sweeps {
                 keyspace: KeyspaceId(ask.keyspace),
                 vnodes: ask.vnodes.into_iter().map(VnodeId).collect(),
+            },
+            Request::Report(it) => Self::Report(it.try_into()?),
+            Request::Coverage(it) => Self::Coverage(it.try_into()?),
+            Request::Claim(claim) => Self::Claim {
+                keyspace: KeyspaceId(claim.keyspace),
+                vnodes: claim.vnodes.into_iter().map(VnodeId).collect(),
             },
             Request::PendingSince(v1::Nothing {}) => Self::PendingSince,
             Request::Digest(part) => Self::Digest(part.into()),
@@ -244,7 +256,13 @@ impl From<&RepairReply> for v1::RepairReply {
                 clock: clock.to_bytes().into(),
                 rows: rows.iter().map(|row| row.to_bytes().into()).collect(),
             }),
+            RepairReply::Claimed(vnodes) => Reply::Claimed(v1::ClaimedVnodes {
+                keyspace: 0,
+                vnodes: vnodes.iter().map(|vnode| vnode.0).collect(),
+            }),
             RepairReply::PendingSince(since) => Reply::PendingSince(since.0),
+            RepairReply::Report(it) => Reply::Report(it.into()),
+            RepairReply::Coverage(it) => Reply::Coverage(it.into()),
             RepairReply::PutBack(done) => Reply::PutBack(*done),
             RepairReply::Lives(lives) => Reply::Lives(lives.as_slice().into()),
         };
@@ -268,6 +286,9 @@ impl TryFrom<v1::RepairReply> for RepairReply {
             Reply::Evidence(told) => Self::Evidence(told.try_into()?),
             Reply::Digested(part) => Self::Digested(part.try_into()?),
             Reply::Inspected(inspected) => inspected.try_into()?,
+            Reply::Report(it) => Self::Report(it.try_into()?),
+            Reply::Coverage(it) => Self::Coverage(it.try_into()?),
+            Reply::Claimed(claim) => Self::Claimed(claim.vnodes.into_iter().map(VnodeId).collect()),
             Reply::PendingSince(since) => Self::PendingSince(meridian_types::Millis(since)),
             Reply::PutBack(done) => Self::PutBack(done),
             Reply::Lives(lives) => Self::Lives(lives.try_into()?),
@@ -288,7 +309,7 @@ fn digests_of(
     v1::ClockDigests { vnodes, digests: Bytes::from(bytes), unsound: unsound_of(unsound) }
 }
 
-fn unsound_of(unsound: &[(VnodeId, PeerStanding)]) -> Option<v1::Unsound> {
+pub(super) fn unsound_of(unsound: &[(VnodeId, PeerStanding)]) -> Option<v1::Unsound> {
     if unsound.is_empty() {
         return None;
     }
@@ -301,7 +322,9 @@ fn unsound_of(unsound: &[(VnodeId, PeerStanding)]) -> Option<v1::Unsound> {
     Some(v1::Unsound { vnodes, standings: Bytes::from(bytes) })
 }
 
-fn standings_of(unsound: Option<v1::Unsound>) -> Result<Vec<(VnodeId, PeerStanding)>, WireFault> {
+pub(super) fn standings_of(
+    unsound: Option<v1::Unsound>,
+) -> Result<Vec<(VnodeId, PeerStanding)>, WireFault> {
     let Some(v1::Unsound { vnodes, standings }) = unsound else { return Ok(Vec::new()) };
     let (each, rest) = standings.as_chunks::<STANDING_BYTES>();
     if each.len() != vnodes.len() || !rest.is_empty() {

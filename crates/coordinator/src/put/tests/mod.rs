@@ -1,6 +1,7 @@
 //! Every order of acks, refusals, broken links and timers, against an oracle that keeps its own
 //! account of what was sent to whom.
 
+mod congestion;
 mod world;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -232,6 +232,7 @@ impl<'a> World<'a> {
                 assert!(write.hinted && write.forward_to.is_empty());
                 self.remote(target).hints += 1;
             }
+            PutAction::LeaveToRepair { .. } => panic!("no link is congested: {:?}", self.trace),
             PutAction::Reply(reply) => self.replies.push(reply),
             PutAction::Done => self.done = true,
         }

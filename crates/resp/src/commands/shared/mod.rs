@@ -5,6 +5,7 @@ pub(crate) mod channels;
 pub(crate) mod clients;
 pub(crate) mod event_classes;
 pub(crate) mod notifier;
+mod replica_lags;
 pub(crate) mod script_cache;
 pub(crate) mod slow_log;
 pub(crate) mod stats;
@@ -21,6 +22,7 @@ use self::admission::Admission;
 use self::channels::Channels;
 use self::clients::Clients;
 use self::notifier::Notifier;
+use self::replica_lags::ReplicaLags;
 use self::script_cache::ScriptCache;
 use self::slow_log::SlowLog;
 use self::stats::Stats;
@@ -40,14 +42,26 @@ pub(crate) struct Shared {
     pub(crate) slow: SlowLog,
     pub(crate) across: Admission,
     pub(crate) notifier: Notifier,
+    pub(crate) replica_lags: ReplicaLags,
 }
 
 impl Shared {
     pub(crate) fn new(options: Arc<DoorsOptions>, script_metrics: ScriptMetrics) -> Self {
         let scripts = ScriptCache::new(script_metrics.clone());
-        let (clients, (channels, stats, slow, across, notifier)) =
+        let (clients, (channels, stats, slow, across, notifier, replica_lags)) =
             (Clients::new(), Default::default());
-        Self { options, clients, channels, scripts, script_metrics, stats, slow, across, notifier }
+        Self {
+            options,
+            clients,
+            channels,
+            scripts,
+            script_metrics,
+            stats,
+            slow,
+            across,
+            notifier,
+            replica_lags,
+        }
     }
 
     /// The table of a numbered database.

@@ -52,6 +52,10 @@ pub(crate) fn parse_block(front: &Front, cx: &mut Ctx<'_>) -> Parsed {
         specs.push(spec);
         replies.push(match spec.parse(cx, args) {
             Ok(Action::Run(plan)) => {
+                // A later `WAIT` of this block counts its writes.
+                if plan.writes() {
+                    cx.session.written.note(&cx.session.table, cx.session.level);
+                }
                 commands.push(Queued { at, words, plan });
                 Reply::Null
             }

@@ -9,7 +9,7 @@ use meridian_service::{
     Aspect, CallContext, ChangeLayout, Diagnose, Diagnosis, Finding, LayoutProgress, LayoutView,
     NodeFacts, Outcome, Request, RequestError, Severity,
 };
-use meridian_types::{ConsistencyLevel, Millis, NodeId};
+use meridian_types::{ConsistencyLevel, Millis};
 
 use super::describe_failure;
 use super::health::HealthMonitor;
@@ -71,8 +71,19 @@ impl Diagnostics {
             (node, asked, answer, self.env.wall())
         });
         let (answers, migrations) = join(join_all(answers), self.migration_findings(context)).await;
+        let mut silent: BTreeMap<(bool, String), Vec<&str>> = BTreeMap::new();
         for (node, asked, answer, answered) in answers {
-            let said = self.diagnosis_of(node, answer);
+            let Ok(Outcome::Diagnosis(said)) = answer else {
+                let name = self.cluster.name_of(node);
+                let why = answer.map_or_else(describe_failure, |_| "unexpected reply".to_owned());
+                let why = match self.cluster.is_alive(node) {
+                    true => why.split_once(&format!("{name}: ")).map_or(&*why, |it| it.1),
+                    false => "the link is down",
+                }
+                .to_owned();
+                silent.entry((self.cluster.is_alive(node), why)).or_default().push(name);
+                continue;
+            };
             if let Some(facts) = said.nodes.get(self.cluster.name_of(node)) {
                 let off = clock_off(self.cluster.name_of(node), facts.wall, asked, answered);
                 off.into_iter()
@@ -80,8 +91,10 @@ impl Diagnostics {
             }
             diagnosis.add(said);
         }
-        for change in migrations {
-            diagnosis.find(self.cluster.name_of(self.env.id()), change);
+        let silent =
+            silent.iter().map(|((is_linked, why), nodes)| not_responding(nodes, *is_linked, why));
+        for finding in silent.chain(migrations) {
+            diagnosis.find(self.cluster.name_of(self.env.id()), finding);
         }
         if let Some(mixed) = mixed_versions(&diagnosis.nodes) {
             diagnosis.find(self.cluster.name_of(self.env.id()), mixed);
@@ -139,26 +152,23 @@ impl Diagnostics {
             ),
         })
     }
+}
 
-    fn diagnosis_of(&self, node: NodeId, answer: Result<Outcome, RequestError>) -> Diagnosis {
-        let why = match answer {
-            Ok(Outcome::Diagnosis(diagnosis)) => return diagnosis,
-            Ok(_) => "unexpected reply".to_owned(),
-            Err(why) => describe_failure(why),
-        };
-        let mut silent = Diagnosis::default();
-        let finding = Finding {
-            severity: Severity::Failure,
-            aspect: Aspect::Cluster,
-            what: format!("{} is not responding: {why}", self.cluster.name_of(node)),
-            help: match self.cluster.is_alive(node) {
-                true => "its link is up; check the load on the node and on the network",
-                false => "check that the node is running, and read its log",
-            }
-            .to_owned(),
-        };
-        silent.find(self.cluster.name_of(self.env.id()), finding);
-        silent
+/// One finding for the nodes that are silent for one reason.
+fn not_responding(nodes: &[&str], is_linked: bool, why: &str) -> Finding {
+    Finding {
+        severity: Severity::Failure,
+        aspect: Aspect::Cluster,
+        what: format!(
+            "{} {} not responding: {why}",
+            nodes.join(", "),
+            if nodes.len() == 1 { "is" } else { "are" }
+        ),
+        help: match is_linked {
+            true => "the link is up; check the load on each node and on the network",
+            false => "check that each node is running, and read its log",
+        }
+        .to_owned(),
     }
 }
 

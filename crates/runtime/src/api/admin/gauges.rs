@@ -14,7 +14,7 @@ use crate::env::Env;
 use crate::hints::Hints;
 use crate::load::{Load, StorageLoad};
 use crate::net::Rpc;
-use crate::repair::{AntiEntropy, RebuildState, Verifier};
+use crate::repair::{Completeness, RebuildState, Reporter, Verifier};
 
 /// How often gauges are brought up to date.
 const SAMPLE_EVERY_MS: u64 = 1_000;
@@ -31,7 +31,8 @@ pub(crate) struct Gauges {
     load: Arc<Load>,
     hints: Arc<Hints>,
     rebuild_state: Arc<RebuildState>,
-    anti_entropy: Arc<AntiEntropy>,
+    reporter: Arc<Reporter>,
+    completeness: Arc<Completeness>,
     verifier: Arc<Verifier>,
     streams: Arc<Streams>,
 }
@@ -46,7 +47,8 @@ impl Gauges {
         load: Arc<Load>,
         hints: Arc<Hints>,
         rebuild_state: Arc<RebuildState>,
-        anti_entropy: Arc<AntiEntropy>,
+        reporter: Arc<Reporter>,
+        completeness: Arc<Completeness>,
         verifier: Arc<Verifier>,
         streams: Arc<Streams>,
     ) -> Self {
@@ -58,7 +60,8 @@ impl Gauges {
             load,
             hints,
             rebuild_state,
-            anti_entropy,
+            reporter,
+            completeness,
             verifier,
             streams,
         }
@@ -80,15 +83,37 @@ impl Gauges {
         }
     }
 
+    /// A peer in another datacenter stands for that datacenter.
+    fn sample_lags(&self) {
+        let lags = self.completeness.lags();
+        for peer in self.cluster.peers().iter() {
+            let Some(dc) = self.cluster.topology().dc_of(peer.id) else {
+                peer.metrics.clock_behind_time.set(0);
+                self.env.metrics().health().remove_replication_lag(&peer.labels.0, &peer.labels.1);
+                continue;
+            };
+            let lag_ms = lags
+                .get(&dc)
+                .copied()
+                .unwrap_or_else(|| Some(self.reporter.lag(peer.id).behind_ms));
+            peer.metrics.clock_behind_time.set(lag_ms.map_or(i64::MAX, gauge));
+            let seconds = lag_ms.map_or(f64::INFINITY, |it| it as f64 / 1e3);
+            self.env.metrics().health().set_replication_lag(
+                &peer.labels.0,
+                &peer.labels.1,
+                seconds,
+            );
+        }
+    }
+
     fn sample(&self) {
         let hints = self.hints.counts();
         for peer in self.cluster.peers().iter() {
             let pending = hints.get(&peer.id).copied().unwrap_or(0);
             peer.metrics.hints_pending.set(gauge(pending));
             peer.metrics.differing_vnodes.set(gauge(peer.differing()));
-            let lag = self.anti_entropy.lags().of(peer.id, self.env.wall());
+            let lag = self.reporter.lag(peer.id);
             peer.metrics.clock_behind.set(gauge(lag.behind));
-            peer.metrics.clock_behind_time.set(gauge(lag.behind_ms));
             peer.metrics.clock_lag.set(gauge(lag.ahead));
             let PeerStatus { linked, state, since, phi } = peer.status();
             peer.metrics.link_up.set(i64::from(linked));
@@ -96,11 +121,7 @@ impl Gauges {
             peer.metrics.state_time.set(gauge(self.env.now().since(since) / 1_000));
             peer.metrics.phi.set(phi);
         }
-        for peer in self.cluster.others() {
-            let (name, dc) = (self.cluster.name_of(peer.id), self.cluster.dc_name_of(peer.id));
-            let lag_ms = self.anti_entropy.lags().of(peer.id, self.env.wall()).behind_ms;
-            self.env.metrics().health().set_replication_lag(name, dc, lag_ms as f64 / 1e3);
-        }
+        self.sample_lags();
         self.sample_round_trips();
         self.sample_hints();
         let storage = self.store.stats();

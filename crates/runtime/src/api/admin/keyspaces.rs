@@ -1,5 +1,6 @@
-//! Drops keyspaces.
+//! Drops keyspaces, and sets their residency.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use meridian_coordinator::majority::Datacenters;
@@ -8,13 +9,17 @@ use meridian_store::Store;
 use meridian_types::catalog::Version;
 use meridian_types::key::check_keyspace_name;
 use meridian_types::{Catalog, CatalogError, KeyspaceId};
-use meridian_wire::operations::{DropKeyspaceRequest, DropKeyspaceResponse};
+use meridian_wire::operations::{
+    DropKeyspaceRequest, DropKeyspaceResponse, GetResidencyRequest, ResidencyResponse,
+    SetResidencyRequest,
+};
+use meridian_wire::replica::BATCH_PROTOCOL;
 
 use super::Schema;
-use crate::cluster::ClusterView;
+use crate::cluster::{ClusterView, replica_dcs, residencies};
 use crate::env::Env;
 
-/// Validates the drop of a keyspace and commits it to the catalog.
+/// Validates a change of a keyspace and commits it to the catalog.
 pub(crate) struct KeyspaceAdmin {
     env: Arc<Env>,
     store: Store,
@@ -68,6 +73,61 @@ impl KeyspaceAdmin {
             )));
         }
         Ok(DropKeyspaceResponse { dropped: true })
+    }
+
+    pub(crate) async fn get_residency(
+        self: Arc<Self>,
+        _context: CallContext,
+        _request: GetResidencyRequest,
+    ) -> Result<ResidencyResponse, RequestError> {
+        Ok(ResidencyResponse { keyspaces: residencies(&self.store.catalog()) })
+    }
+
+    pub(crate) async fn set_residency(
+        self: Arc<Self>,
+        context: CallContext,
+        request: SetResidencyRequest,
+    ) -> Result<ResidencyResponse, RequestError> {
+        let id = self.check_residency(&request)?;
+        let SetResidencyRequest { keyspace: name, datacenters, anywhere } = request;
+        let dcs = BTreeSet::from_iter(datacenters);
+        // Replicas may have been added since the check.
+        let define = |catalog: &mut Catalog, version| -> Result<_, CatalogError> {
+            let def = catalog.keyspace(&name).filter(|def| def.id == id);
+            if def.is_some_and(|def| anywhere || def.replicas().keys().all(|dc| dcs.contains(dc))) {
+                catalog.set_residency(id, dcs.clone(), version);
+            }
+            Ok(None)
+        };
+        self.schema.define(&context, false, Datacenters::All, define).await?;
+        let catalog = self.store.catalog();
+        if catalog.residency(id).cloned().unwrap_or_default() != dcs {
+            return Err(invalid(format!("another request has changed `{name}`; try again")));
+        }
+        Ok(ResidencyResponse { keyspaces: residencies(&catalog) })
+    }
+
+    fn check_residency(&self, request: &SetResidencyRequest) -> Result<KeyspaceId, RequestError> {
+        let SetResidencyRequest { keyspace: name, datacenters, anywhere } = request;
+        let (view, topology) = (self.cluster.catalog(), self.cluster.topology());
+        check_keyspace_name(name).map_err(|why| invalid(why.to_string()))?;
+        let keyspace = view.keyspaces().find(|it| it.def.name == *name);
+        let keyspace = keyspace.ok_or_else(|| invalid(format!("`{name}` does not exist")))?;
+        let is_outside = |dc: &&str| !anywhere && !datacenters.iter().any(|it| it == dc);
+        let why = if *anywhere != datacenters.is_empty() {
+            "name some, or set `anywhere`".to_owned()
+        } else if let Some(dc) = datacenters.iter().find(|dc| topology.dc_id(dc).is_none()) {
+            format!("`{dc:.64}` does not exist")
+        } else if let Some(dc) = replica_dcs(keyspace, topology).find(is_outside) {
+            format!(
+                "`{name}` has replicas in {dc}; remove them first with `meridian layout set-replication`"
+            )
+        } else if !self.cluster.all_speak(BATCH_PROTOCOL) {
+            "residency needs version 0.1.2 or later on every node".to_owned()
+        } else {
+            return Ok(keyspace.def.id);
+        };
+        Err(RequestError::InvalidArgument { what: "datacenters", why })
     }
 
     fn is_migrating(&self, keyspace: KeyspaceId) -> bool {

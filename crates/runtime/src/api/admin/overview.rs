@@ -20,7 +20,7 @@ use crate::cluster::ClusterView;
 use crate::env::Env;
 use crate::hints::Hints;
 use crate::net::Rpc;
-use crate::repair::AntiEntropy;
+use crate::repair::{Completeness, Reporter};
 
 /// A silent peer must not hold up the figures of the others for long.
 const PEER_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -36,7 +36,8 @@ pub(crate) struct Overview {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     hints: Arc<Hints>,
-    anti_entropy: Arc<AntiEntropy>,
+    reporter: Arc<Reporter>,
+    completeness: Arc<Completeness>,
     streams: Arc<Streams>,
     backups: Arc<BackupAdmin>,
 }
@@ -49,11 +50,12 @@ impl Overview {
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
         hints: Arc<Hints>,
-        anti_entropy: Arc<AntiEntropy>,
+        reporter: Arc<Reporter>,
+        completeness: Arc<Completeness>,
         streams: Arc<Streams>,
         backups: Arc<BackupAdmin>,
     ) -> Self {
-        Self { env, store, cluster, rpc, hints, anti_entropy, streams, backups }
+        Self { env, store, cluster, rpc, hints, reporter, completeness, streams, backups }
     }
 
     pub(crate) async fn get(
@@ -165,12 +167,14 @@ impl Overview {
 
     /// Summing by datacenter keeps the cluster's overview linear in the number of nodes.
     fn links(&self) -> Vec<DatacenterLink> {
-        let (topology, hints, wall) =
-            (self.cluster.topology(), self.hints.counts(), self.env.wall());
+        let (topology, hints, lags) =
+            (self.cluster.topology(), self.hints.counts(), self.completeness.lags());
         let links = topology.dcs().iter().map(|dc| {
             let mut link = DatacenterLink { datacenter: dc.name.clone(), ..Default::default() };
+            (link.replicates, link.lag_ms) =
+                (lags.contains_key(&dc.id), lags.get(&dc.id).copied().flatten());
             for peer in topology.nodes_in(dc.id).filter_map(|it| self.cluster.peers().get(it.id)) {
-                let lag = self.anti_entropy.lags().of(peer.id, wall);
+                let lag = self.reporter.lag(peer.id);
                 link.peers += 1;
                 link.hints += hints.get(&peer.id).copied().unwrap_or(0);
                 link.behind_writes = link.behind_writes.max(lag.behind);

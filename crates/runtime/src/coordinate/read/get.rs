@@ -309,7 +309,9 @@ impl ReadCoordinator {
                         None
                     }
                     GetAction::Done => {
-                        if get.machine.suspects_loss() {
+                        // A verification logs the keys that differ.
+                        if get.machine.suspects_loss() && self.cluster.may_keep(target.row.keyspace)
+                        {
                             self.store.suspect_loss(&target.row);
                         }
                         None

@@ -29,6 +29,9 @@ pub use bootstrap::{Bootstrap, DiscoverySettings, SeedError};
 /// The interval between two rounds of requests.
 const ROUND_MS: u64 = 1_000;
 
+/// Each answer lists all members, so a round asks fewer peers in a larger cluster.
+const RECORDS_PER_ROUND: usize = 100;
+
 /// The pause after a failed write of the members file.
 const STORE_RETRY_MS: u64 = 10_000;
 
@@ -283,17 +286,21 @@ impl Discovery {
         None
     }
 
-    /// The addresses to ask in one round: every peer that is unreachable or unconfirmed and, while
+    /// The addresses to ask in one round: some peers that are unreachable or unconfirmed and, while
     /// one is unreachable, a reachable peer and a seed that may know its new address.
     fn targets(&self, seeds: &[String]) -> BTreeSet<String> {
         let (up, down): (Vec<_>, Vec<_>) = self.links().into_values().partition(is_up);
         let mut confirmed = self.confirmed.lock();
         confirmed.retain(|id| up.iter().any(|link| link.id == *id));
         let unconfirmed = up.iter().filter(|link| !confirmed.contains(&link.id));
-        let mut targets: Vec<&String> = unconfirmed.chain(&down).map(|it| &it.address).collect();
+        let mut asked = Vec::from_iter(unconfirmed.chain(&down));
+        asked.sort_by_cached_key(|_| self.env.random());
+        asked.truncate(RECORDS_PER_ROUND.div_ceil(up.len() + down.len() + 1));
+        let mut targets: Vec<&String> = asked.iter().map(|it| &it.address).collect();
         // A node may have returned to the address in `[peers]` from which it once moved away.
         let configured = self.env.options().peers.iter();
-        let configured = configured.filter(|(id, _)| down.iter().any(|link| link.id == *id));
+        let configured =
+            configured.filter(|(id, _)| asked.iter().any(|link| link.id == *id && !is_up(link)));
         targets.extend(configured.map(|(_, address)| address));
         if up.is_empty() {
             targets.extend(seeds);

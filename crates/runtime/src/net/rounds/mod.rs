@@ -16,7 +16,8 @@
 //! 3. **Write the WAL** with one system call, and run what waited for it. A delta, vote or
 //!    acknowledgement is posted only now, so nothing leaves the node that a crash could take back. If the
 //!    write needs a sync or a new segment, the WAL's thread makes it and the round goes on.
-//! 4. **Send** each peer its entries and the list of acknowledged calls, in one frame.
+//! 4. **Send** each peer its entries and the list of acknowledged calls, in one frame. Acknowledgements to
+//!    another datacenter that no client waits for gather over several rounds.
 //!
 //! A round has no outcome of its own. Each call succeeds, is refused or times out by itself, so a lagging
 //! vnode delays no other, and a lost frame equals the loss of its entries. The machines of
@@ -57,7 +58,10 @@ impl Rounds {
 
     /// Sends what the shards have gathered, before the links close or the ring changes.
     pub(crate) fn flush(&self) {
-        self.0.iter().for_each(|shard| shard.flush());
+        for shard in &self.0 {
+            shard.flush();
+            shard.flush_later();
+        }
     }
 
     /// The shard of a call, or of any other number that spreads work.

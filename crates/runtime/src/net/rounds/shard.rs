@@ -36,6 +36,9 @@ const MAX_REPLACED: usize = 32;
 /// The watchdog's interval while the shard has work.
 const TICK_MS: u64 = 50;
 
+/// The watchdog sends the entries that can wait at one in so many ticks.
+const LATER_TICKS: u64 = 3;
+
 type Step = Box<dyn FnOnce() + Send>;
 pub(super) type OnSettled = Box<dyn FnOnce(Result<(), meridian_lsm::Error>) + Send>;
 
@@ -75,6 +78,8 @@ struct State {
     unwritten: Vec<(Commit, OnSettled)>,
     parked: Vec<Waker>,
     outbox: Outbox,
+    /// The watchdog sends these.
+    later: Outbox,
     /// Only the task with this number runs rounds.
     runner: u64,
     /// The tasks that have not ended, the present one included.
@@ -160,6 +165,25 @@ impl Shard {
         Ok(())
     }
 
+    /// As [`Self::post`], for an entry that can wait for others. A packet costs more than twenty
+    /// acknowledgements.
+    pub(crate) fn post_later(&self, to: NodeId, entry: Bytes) -> Result<(), SendRefused> {
+        let mut state = self.open().ok_or(SendRefused::Down)?;
+        let State { later, steps, .. } = &mut *state;
+        later.push(to, entry, |to, frame| self.send(to, frame, steps));
+        wake(state);
+        Ok(())
+    }
+
+    pub(super) fn flush_later(&self) {
+        let mut state = self.state.lock();
+        let State { later, steps, .. } = &mut *state;
+        later.flush(|to, frame| self.send(to, frame, steps));
+        if state.has_work() {
+            wake(state);
+        }
+    }
+
     /// Calls `then` once a commit is as durable as the sync policy requires.
     pub(crate) fn when_settled(&self, commit: Commit, then: OnSettled) {
         let Some(mut state) = self.open() else { return self.wal.when_settled(&commit, then) };
@@ -224,10 +248,13 @@ impl Shard {
     }
 
     async fn watch(self: &Arc<Self>) {
-        loop {
+        for tick in (0..LATER_TICKS).cycle() {
             let active = poll_fn(|cx| {
                 let mut state = self.state.lock();
-                if state.idle_runner.is_none() || !state.sleepers.is_empty() {
+                if state.idle_runner.is_none()
+                    || !state.sleepers.is_empty()
+                    || !state.later.is_empty()
+                {
                     return Poll::Ready((
                         state.runner,
                         state.progress,
@@ -245,6 +272,9 @@ impl Shard {
             woken.extend(state.parked.extract_if(.., |_| is_stuck));
             drop(state);
             woken.into_iter().for_each(Waker::wake);
+            if tick == 0 {
+                self.flush_later();
+            }
             if is_stuck {
                 self.hand_over(runner);
             }

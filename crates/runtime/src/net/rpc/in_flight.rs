@@ -25,6 +25,9 @@ const MAX_BYTES_IN_FLIGHT: usize = 256 << 20;
 /// Identifies a waiting request in internode messages.
 pub(crate) type Call = u64;
 
+/// Set in a call for which no client waits on other datacenters. Their replies may wait for a fuller frame.
+pub(crate) const UNHURRIED: Call = 1 << 8;
+
 /// Waiting requests of type `X`.
 pub(crate) struct InFlight<X: ?Sized> {
     shards: Vec<Table<X>>,
@@ -79,7 +82,7 @@ impl<X: ?Sized> InFlight<X> {
 
     /// A new number with this lowest byte, which selects its shard.
     pub(super) fn next_call(&self, low: u8) -> Call {
-        self.shard(low.into()).next.fetch_add(1, Ordering::Relaxed) << 8 | Call::from(low)
+        self.shard(low.into()).next.fetch_add(1, Ordering::Relaxed) << 9 | Call::from(low)
     }
 
     /// Whether there is room for another request.

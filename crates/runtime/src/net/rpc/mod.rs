@@ -16,7 +16,7 @@ use meridian_service::RequestError;
 use meridian_store::Store;
 use meridian_transport::{Class, SendRefused};
 use meridian_types::{Incarnation, NodeId, VnodeId};
-use meridian_wire::replica::EntryHeader;
+use meridian_wire::replica::{BATCH_PROTOCOL, EntryHeader};
 
 use super::Rounds;
 use crate::cluster::ClusterView;
@@ -26,7 +26,7 @@ use in_flight::InFlight;
 pub(crate) use awaited::Awaited;
 pub(crate) use exchange::{Exchange, RpcError};
 pub(crate) use forward::MAX_FORWARDED;
-pub(crate) use in_flight::{Call, MAX_IN_FLIGHT};
+pub(crate) use in_flight::{Call, MAX_IN_FLIGHT, UNHURRIED};
 pub(crate) use operation::operation_failed;
 pub(crate) use reply::{Caller, encode, encode_by};
 
@@ -106,9 +106,19 @@ impl Rpc {
 
     fn send_untraced(&self, to: NodeId, class: Class, message: Bytes) -> Result<(), SendRefused> {
         match EntryHeader::of(&message).filter(|_| class == Class::Foreground) {
+            Some(header) if self.may_wait(to, &header) => {
+                self.rounds.of(header.call).post_later(to, message)
+            }
             Some(header) => self.rounds.of(header.call).post(to, message),
             None => self.send_alone(to, class, message),
         }
+    }
+
+    fn may_wait(&self, to: NodeId, header: &EntryHeader) -> bool {
+        header.call & UNHURRIED != 0
+            && header.is_reply()
+            && !self.cluster.is_near(to)
+            && self.cluster.all_speak(BATCH_PROTOCOL)
     }
 
     pub(crate) fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {

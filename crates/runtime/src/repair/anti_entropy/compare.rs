@@ -14,10 +14,7 @@ use crate::env::Spawner;
 
 /// What a comparison has shown.
 pub(crate) struct Comparison {
-    /// The digest of all local clocks.
-    pub(super) digest: u128,
-    /// The digest of each local clock. In a comparison about losses they date from before the
-    /// request.
+    /// The digest of each local clock, from before the request.
     mine: Vec<(VnodeId, u128)>,
     /// The peer's digests, taken later; `None` if all are equal.
     theirs: Option<Vec<(VnodeId, u128)>>,
@@ -59,24 +56,16 @@ impl AntiEntropy {
         timeout_ms: u64,
     ) -> Option<Comparison> {
         let look = move |this: &Arc<Self>| this.own_clocks(keyspace, peer, false);
-        // A comparison about losses needs each clock's digest.
-        let known = self.cached_digest(keyspace, peer).filter(|_| !losses);
-        let OwnClocks { digest, each: mut mine, unsound } = match known {
-            Some(digest) => OwnClocks { digest, ..OwnClocks::default() },
-            None => self.off_thread(look).await.ok()?,
-        };
+        let OwnClocks { digest, each: mine, unsound } = self.off_thread(look).await.ok()?;
         let unsound = Some(unsound);
         let request = RepairRequest::Compare { keyspace, digest, gaps, losses, unsound };
         let body = PeerBody::Repair(request);
         match self.rpc.ask(peer, Class::Background, None, body, timeout_ms).await {
             Ok(PeerBody::RepairReply(RepairReply::Same { unsound })) => {
-                Some(Comparison { digest, mine, theirs: None, unsound })
+                Some(Comparison { mine, theirs: None, unsound })
             }
             Ok(PeerBody::RepairReply(RepairReply::Differs { digests, unsound })) => {
-                if known.is_some() {
-                    mine = self.off_thread(look).await.ok()?.each;
-                }
-                Some(Comparison { digest, mine, theirs: Some(digests), unsound })
+                Some(Comparison { mine, theirs: Some(digests), unsound })
             }
             _ => None,
         }

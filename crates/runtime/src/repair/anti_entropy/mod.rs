@@ -3,7 +3,7 @@
 mod clocks;
 mod compare;
 mod group;
-mod lag;
+mod neighbours;
 mod pull;
 mod resume;
 mod serve;
@@ -11,24 +11,24 @@ mod session;
 mod sources;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_node::limits::COMPARE_TIMEOUT_MS;
-use meridian_node::{AntiEntropyAction, AntiEntropyEvent, NodeEvent};
+use meridian_node::{AntiEntropyAction, AntiEntropyEvent, Differences, NodeEvent};
 use meridian_store::Store;
 use meridian_types::{KeyspaceId, NodeId};
+use meridian_wire::replica::BATCH_PROTOCOL;
 use tokio::sync::Semaphore;
 
-use super::Gaps;
 use super::progress::StreamProgress;
 use super::rebuild_state::RebuildState;
+use super::{Gaps, Reporter};
 use crate::cluster::ClusterView;
 use crate::env::{ControlEvent, Env, Health, Host, Spawner};
 use crate::load::Load;
 use crate::net::Rpc;
 use crate::replica::Votes;
-use clocks::DigestCache;
-use lag::Lags;
+use neighbours::Neighbours;
 use resume::ResumePoints;
 use sources::Sources;
 
@@ -45,8 +45,8 @@ pub(crate) struct AntiEntropy {
     rebuild_state: Arc<RebuildState>,
     gaps: Arc<Gaps>,
     votes: Arc<Votes>,
-    digests: DigestCache,
-    lags: Lags,
+    reporter: Arc<Reporter>,
+    neighbours: Neighbours,
     resume_points: ResumePoints,
     sources: Sources,
     progress: StreamProgress,
@@ -67,10 +67,11 @@ impl AntiEntropy {
         rebuild_state: Arc<RebuildState>,
         gaps: Arc<Gaps>,
         votes: Arc<Votes>,
+        reporter: Arc<Reporter>,
     ) -> Self {
         Self {
-            digests: DigestCache::default(),
-            lags: Lags::default(),
+            reporter,
+            neighbours: Neighbours::new(Arc::clone(&env), Arc::clone(&cluster), Arc::clone(&rpc)),
             resume_points: ResumePoints::default(),
             sources: Sources::default(),
             progress: StreamProgress::default(),
@@ -98,8 +99,27 @@ impl AntiEntropy {
         self.sources.expire(self.env.now());
     }
 
-    pub(crate) fn lags(&self) -> &Lags {
-        &self.lags
+    pub(crate) fn neighbours(&self) -> &Neighbours {
+        &self.neighbours
+    }
+
+    pub(crate) fn reporter(&self) -> &Arc<Reporter> {
+        &self.reporter
+    }
+
+    /// Asks for a peer's report. Nodes of protocol 4 can only compare digests.
+    async fn differences(
+        self: &Arc<Self>,
+        peer: NodeId,
+        keyspace: KeyspaceId,
+        gaps: bool,
+    ) -> Option<Differences> {
+        if self.cluster.all_speak(BATCH_PROTOCOL) {
+            return self.reporter.compare(peer, keyspace, gaps).await;
+        }
+        let compared = self.compare(peer, keyspace, (gaps, false), COMPARE_TIMEOUT_MS).await?;
+        self.cluster.peers().note_replica_states(peer, keyspace, &compared.unsound);
+        Some(Differences { vnodes: compared.differing(), ..Differences::default() })
     }
 
     /// The keyspaces of which this node has vnodes in common with each peer.
@@ -137,19 +157,19 @@ impl AntiEntropy {
         match action {
             AntiEntropyAction::Compare { peer, keyspace, gaps } => {
                 self.spawn(move |this| async move {
-                    let compared =
-                        this.compare(peer, keyspace, (gaps, false), COMPARE_TIMEOUT_MS).await;
-                    let event = match compared {
-                        Some(compared) => {
-                            let (digest, differing) = (compared.digest, compared.differing());
-                            this.cluster.peers().note_replica_states(
-                                peer,
-                                keyspace,
-                                &compared.unsound,
-                            );
+                    let (begun, found) =
+                        (this.env.now(), this.differences(peer, keyspace, gaps).await);
+                    if let Some(state) = this.cluster.peers().get(peer) {
+                        let is_unanswered =
+                            found.is_none() && this.env.now().since(begun) >= COMPARE_TIMEOUT_MS;
+                        state
+                            .fails_comparisons
+                            .store(is_unanswered && this.cluster.is_alive(peer), Ordering::Relaxed);
+                    }
+                    let event = match found {
+                        Some(found) => {
                             this.cluster.peers().compared(peer);
-                            this.lags.compared(peer, keyspace, &differing);
-                            AntiEntropyEvent::Compared { peer, keyspace, digest, differing }
+                            AntiEntropyEvent::Compared { peer, keyspace, found }
                         }
                         None => {
                             this.cluster.peers().exchange_failed(peer);
@@ -161,15 +181,7 @@ impl AntiEntropy {
             }
             AntiEntropyAction::Pull { peer, keyspace, vnodes } => {
                 self.spawn(move |this| async move {
-                    // The control plane may not know yet that a rebuild will stream a vnode.
-                    let mut filled = vnodes.clone();
-                    filled.retain(|vnode| {
-                        let state = this.store.state(keyspace, *vnode);
-                        !state.awaits_stream() || state.swept.contains_key(&peer)
-                    });
-                    if let Err(error) = this.pull_many(peer, keyspace, &filled).await {
-                        this.pull_failed(peer, keyspace, &filled, &error);
-                    }
+                    this.pull_differences(peer, keyspace, &vnodes).await;
                     let ended = AntiEntropyEvent::PullEnded { keyspace, vnodes };
                     this.env.control().tell(ControlEvent::Node(NodeEvent::AntiEntropy(ended)));
                 });

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use meridian_crdt::{Entry, VnodeClock};
+use meridian_crdt::Entry;
 use meridian_repair::message::{
     HeldSpan, PullMany, PullPage, PullRequest, PulledPages, PulledRow, RepairReply, RepairRequest,
 };
@@ -32,19 +32,50 @@ const RESUME_FOR_MS: u64 = 15_000;
 const RESUME_PAUSE_MS: u64 = 250;
 
 impl AntiEntropy {
+    /// Pulls vnodes that differ from a peer's. Another datacenter is asked only for what no local
+    /// replica has or is fetching.
+    pub(super) async fn pull_differences(
+        self: &Arc<Self>,
+        peer: NodeId,
+        keyspace: KeyspaceId,
+        vnodes: &[VnodeId],
+    ) {
+        let pull = |peer: NodeId, mut vnodes: Vec<VnodeId>| async move {
+            // The control plane may not know yet that a rebuild will stream a vnode.
+            vnodes.retain(|vnode| {
+                let state = self.store.state(keyspace, *vnode);
+                !state.awaits_stream() || state.swept.contains_key(&peer)
+            });
+            let rows = self.pull_many(peer, keyspace, &vnodes).await;
+            rows.inspect_err(|error| self.pull_failed(peer, keyspace, &vnodes, error))
+        };
+        if self.cluster.is_near(peer) {
+            return drop(pull(peer, vnodes.into()).await);
+        }
+        let turn = self.neighbours.claim(keyspace, vnodes).await;
+        for (neighbour, shared) in turn.neighbours.clone() {
+            drop(pull(neighbour, shared).await);
+        }
+        if pull(peer, turn.vnodes.clone()).await != Ok(0) {
+            turn.announce();
+        }
+    }
+
     /// Pulls several vnodes from a peer, with one request for all their first pages. Interrupted
-    /// pulls are resumed first.
+    /// pulls are resumed first. Returns the number of rows.
     pub(crate) async fn pull_many(
         self: &Arc<Self>,
         peer: NodeId,
         keyspace: KeyspaceId,
         vnodes: &[VnodeId],
-    ) -> Result<(), PullError> {
+    ) -> Result<u64, PullError> {
+        let mut rows = 0;
         let is_filled = |it: &VnodeId| !self.rebuild_state.is_arriving(keyspace, *it);
         let vnodes = &Vec::from_iter(vnodes.iter().copied().filter(is_filled));
         for &vnode in vnodes {
             if let Some(rest) = self.take_resume_point((peer, keyspace, vnode)) {
                 let pulled = self.finish(peer, keyspace, vnode, rest).await?;
+                rows += pulled.rows;
                 self.cluster.peers().pulled(peer, pulled.rows);
             }
         }
@@ -52,16 +83,17 @@ impl AntiEntropy {
         while !left.is_empty() {
             let asked = left.len();
             for session in self.first_pages(peer, keyspace, &mut left, None).await? {
-                let vnode = session.place().2;
                 let pulled = self.run(session).await?;
-                self.lags.brought(peer, (keyspace, vnode));
+                rows += pulled.rows;
                 self.cluster.peers().pulled(peer, pulled.rows);
             }
             if left.len() == asked {
                 return Err(PullError::NoProgress { page: 1 });
             }
+            // With older clocks, the writes that have arrived meanwhile would come again.
+            left = self.before(keyspace, &Vec::from_iter(left.into_keys()));
         }
-        Ok(())
+        Ok(rows)
     }
 
     /// Pulls a vnode for a waiting request: ahead of background traffic and without throttling.
@@ -118,12 +150,11 @@ impl AntiEntropy {
         let PulledPages { covered, pages } = told(answer)?;
         for vnode in covered {
             left.remove(&vnode);
-            self.lags.brought(peer, (keyspace, vnode));
         }
         let mut sessions = Vec::with_capacity(pages.len());
         for (vnode, page) in pages {
             if let Some(before) = left.remove(&vnode) {
-                self.note_page(peer, (keyspace, vnode), &page, &before.own);
+                self.note_page(peer, &page);
                 self.meet((keyspace, vnode), &page).await.map_err(PullError::Store)?;
                 let (options, now) = (options(keyspace, vnode, kind), self.env.now());
                 let told = held.iter().find(|(of, _)| *of == vnode).map(|(_, span)| span.clone());
@@ -322,14 +353,14 @@ impl AntiEntropy {
         class: Class,
         request: PullRequest,
     ) -> PullEvent {
-        let (place, own) = ((request.keyspace, request.vnode), request.clock.clone());
+        let place = (request.keyspace, request.vnode);
         let body = PeerBody::Repair(RepairRequest::Pull(request));
         if class == Class::Background {
             self.load.await_turn(peer).await;
         }
         match self.rpc.ask(peer, class, None, body, PAGE_TIMEOUT_MS).await {
             Ok(PeerBody::RepairReply(RepairReply::Page(page))) => {
-                self.note_page(peer, place, &page, &own);
+                self.note_page(peer, &page);
                 match self.meet(place, &page).await {
                     Ok(()) => PullEvent::PageArrived(page),
                     Err(why) => PullEvent::JoinFailed(why),
@@ -342,22 +373,10 @@ impl AntiEntropy {
         }
     }
 
-    /// Charges a page to the rate limit and records the lag that it reveals.
-    fn note_page(
-        &self,
-        peer: NodeId,
-        place: (KeyspaceId, VnodeId),
-        page: &PullPage,
-        own: &VnodeClock,
-    ) {
+    /// Charges a page to the rate limit.
+    fn note_page(&self, peer: NodeId, page: &PullPage) {
+        self.neighbours.page_arrived(peer);
         self.load.charge(Direction::In, peer, bytes_of(&page.rows));
-        let (behind, ahead) = (page.clock.beyond(own).len(), own.beyond(&page.clock).len());
-        self.lags.seen(peer, place, behind, ahead);
-        let entries = page.rows.iter().flat_map(|row| row.row.entries());
-        let missing = entries.filter(|entry| !own.contains(entry.dot));
-        if let Some(oldest) = missing.map(|entry| entry.stamp.millis()).min() {
-            self.lags.saw_row(peer, place, oldest);
-        }
     }
 
     /// Checks, before a page is joined, that both replicas agree on the retired incarnations, and

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_crdt::VnodeClock;
 use meridian_node::limits::PULL_BATCH;
-use meridian_node::{AntiEntropyEvent, NodeEvent};
 use meridian_repair::message::{
     HeldSpan, PullMany, PullPage, PullPosition, PullRequest, PulledPages, PulledRow, RepairReply,
 };
@@ -17,7 +16,7 @@ use meridian_wire::replica::PeerBody;
 use super::AntiEntropy;
 use super::clocks::OwnClocks;
 use super::pull::bytes_of;
-use crate::env::{ControlEvent, Spawner};
+use crate::env::Spawner;
 use crate::load::Direction;
 use crate::net::Caller;
 use crate::repair::{PAGE_BYTES, STREAM_PAGE_FACTOR};
@@ -62,16 +61,9 @@ impl AntiEntropy {
                 "keyspace {keyspace} is not yet known to this node"
             ));
         }
-        let known = self.cached_digest(keyspace, peer).filter(|own| !losses && *own == digest);
-        let OwnClocks { digest: own, each: digests, unsound } = match known {
-            Some(digest) => OwnClocks { digest, ..OwnClocks::default() },
-            None => self.own_clocks(keyspace, peer, losses),
-        };
-        let same = own == digest;
-        let asked = AntiEntropyEvent::Asked { peer, keyspace, digest: own, same };
-        self.env.control().tell(ControlEvent::Node(NodeEvent::AntiEntropy(asked)));
-        if same {
-            self.lags.compared(peer, keyspace, &[]);
+        let OwnClocks { digest: own, each: digests, unsound } =
+            self.own_clocks(keyspace, peer, losses);
+        if own == digest {
             return RepairReply::Same { unsound };
         }
         RepairReply::Differs { digests, unsound }
@@ -86,22 +78,6 @@ impl AntiEntropy {
         {
             Ok((page, collected)) => RepairReply::Page(as_told(page, collected, votes, *full)),
             Err(error) => self.health.refuse_repair(&error),
-        }
-    }
-
-    /// A pull request contains the peer's clocks, which may show writes that this node lacks.
-    pub(crate) fn note_behind(&self, peer: NodeId, request: &PullMany) {
-        let PullMany { keyspace, vnodes, .. } = request;
-        let lacks = |(vnode, theirs): &&(VnodeId, VnodeClock)| {
-            let own = self.store.clock(*keyspace, *vnode);
-            let (behind, ahead) = (theirs.beyond(&own).len(), own.beyond(theirs).len());
-            self.lags.seen(peer, (*keyspace, *vnode), behind, ahead);
-            behind > 0
-        };
-        let vnodes: Vec<_> = vnodes.iter().filter(lacks).map(|(vnode, _)| *vnode).collect();
-        if !vnodes.is_empty() {
-            let behind = AntiEntropyEvent::Behind { peer, keyspace: *keyspace, vnodes };
-            self.env.control().tell(ControlEvent::Node(NodeEvent::AntiEntropy(behind)));
         }
     }
 

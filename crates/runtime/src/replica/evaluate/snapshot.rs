@@ -1,7 +1,6 @@
 //! Presents a slot transaction of the store as the evaluator's snapshot.
 
 use std::cell::RefCell;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::num::NonZeroU64;
 use std::ops::{Bound, Range};
 
@@ -13,6 +12,7 @@ use meridian_service::{KeyVersion, RequestError, StreamWriter};
 use meridian_store::{SlotKey, SlotTransaction, StoreError};
 use meridian_types::{ConsistencyLevel, Hlc};
 use meridian_wire::replica::BATCH_PROTOCOL;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Evaluator;
 use super::observed::Observed;
@@ -137,9 +137,9 @@ impl Snapshot for SlotSnapshot<'_, '_> {
     fn stream_writer(&self) -> StreamWriter {
         let (cluster, own) = (&self.evaluator.replica.cluster, self.evaluator.env.dc());
         let lane = cluster.topology().dcs().iter().map(|dc| u32::from(dc.id < own)).sum();
-        let (def, mut hasher) = (&self.table.def, DefaultHasher::new());
-        (&self.evaluator.env.options().cluster, def.id.0, def.version.stamp.0).hash(&mut hasher);
-        let table = NonZeroU64::MIN | hasher.finish();
+        let (def, name) = (&self.table.def, &self.evaluator.env.options().cluster);
+        let seed = xxh3_64_with_seed(name.as_bytes(), def.id.0.into());
+        let table = NonZeroU64::MIN | xxh3_64_with_seed(&def.version.stamp.0.to_be_bytes(), seed);
         let table = cluster.all_speak(BATCH_PROTOCOL).then_some(table);
         StreamWriter { origin: own.0.into(), lane, table }
     }

@@ -108,7 +108,8 @@ fn admin_rules() -> Vec<Rule> {
         (
             matching(&name()),
             "NewKeyspace/name BatchItem/table Verify/keyspace Verify/table LossToAccept/keyspace \
-             Registration/name LayoutEdit/replicas/keyspace v1.DropKeyspaceRequest/name!",
+             Registration/name LayoutEdit/replicas/keyspace v1.DropKeyspaceRequest/name! \
+             v1.SetResidencyRequest/keyspace!",
         ),
         (
             table(),
@@ -117,7 +118,8 @@ fn admin_rules() -> Vec<Rule> {
              v1.InvalidateCacheRequest/table! v1.WarmCacheRequest/table! \
              v1.CreateSortedTableRequest/table! v1.CreateIndexRequest/table! \
              v1.DropIndexRequest/table! v1.ListIndexesRequest/table! v1.ReclaimBoundedRequest/table! \
-             v1.ExportRowsRequest/table! v1.ImportRowsRequest/table! v1.ConvertSerialRequest/table!",
+             v1.ExportRowsRequest/table! v1.ImportRowsRequest/table! v1.ConvertSerialRequest/table! \
+             v1.GetReplicaLagsRequest/table!",
         ),
         (
             matching("[A-Za-z0-9_.@-]{1,64}"),

@@ -1,20 +1,54 @@
 //! Arbitrary messages of replicas that find out what the other one lacks.
 
-use meridian_crdt::{Actor, Closing, Dot, Evidence, Promise};
+use meridian_crdt::{Actor, Closing, Dot, Evidence, Moment, Promise};
 use meridian_repair::message::{
-    DigestPart, DigestedPart, HeldSpan, PullMany, PullPage, PullPosition, PullRequest, PulledPages,
-    PulledRow, ToldEvidence,
+    AskCoverage, AskReport, ClockReport, DigestPart, DigestedPart, HeldSpan, NodeCoverage,
+    PullMany, PullPage, PullPosition, PullRequest, PulledPages, PulledRow, ToldEvidence,
 };
+use meridian_repair::{ClockChanges, Coverage};
 use meridian_types::{
-    Asked, Epoch, Hlc, Incarnation, KeyspaceId, Lives, Millis, NodeId, PeerStanding, TableId,
+    Asked, DcId, Epoch, Hlc, Incarnation, KeyspaceId, Lives, Millis, NodeId, PeerStanding, TableId,
     Verdict, VnodeId,
 };
-use proptest::collection::vec;
+use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option;
 use proptest::prelude::*;
 
 use super::strategies::{bytes, clock, row, standing, text};
 use crate::replica::*;
+
+fn moment() -> impl Strategy<Value = Moment> {
+    any::<(u64, u64)>().prop_map(|(process, time)| Moment { process, time: Millis(time) })
+}
+
+fn clock_report() -> impl Strategy<Value = ClockReport> {
+    let vnodes = btree_map(any::<u32>().prop_map(VnodeId), (any::<u8>(), clock()), 0..4);
+    (any::<(u64, bool, u64)>(), vnodes, unsound(), moment()).prop_map(
+        |((cursor, is_full, keyspaces), vnodes, unsound, moment)| {
+            let vnodes =
+                vnodes.into_iter().map(|(vnode, it)| (vnode, it.0, it.1.dots().clone())).collect();
+            ClockReport {
+                changes: ClockChanges { cursor, is_full, vnodes },
+                unsound,
+                keyspaces,
+                moment,
+            }
+        },
+    )
+}
+
+fn node_coverage() -> impl Strategy<Value = NodeCoverage> {
+    let part = (any::<(u32, u64, u16, u64)>(), btree_set(any::<u32>().prop_map(VnodeId), 0..4));
+    let part = part.prop_map(|((id, layout, dc, until), excluded)| {
+        let coverage = Coverage { until: Millis(until), excluded: Vec::from_iter(excluded) };
+        (KeyspaceId(id), layout, DcId(dc), coverage)
+    });
+    (any::<u64>(), moment(), vec(part, 0..3)).prop_map(|(keyspaces, moment, parts)| NodeCoverage {
+        keyspaces,
+        moment,
+        parts,
+    })
+}
 
 fn pull_position() -> impl Strategy<Value = PullPosition> {
     (any::<u32>(), bytes()).prop_map(|(table, at)| PullPosition { table: TableId(table), at })
@@ -82,6 +116,25 @@ pub(super) fn repair_request() -> impl Strategy<Value = RepairRequest> {
         (any::<u32>(), vec(any::<u32>().prop_map(VnodeId), 0..4)).prop_map(|(keyspace, vnodes)| {
             RepairRequest::Sweeps { keyspace: KeyspaceId(keyspace), vnodes }
         }),
+        (any::<u32>().prop_map(KeyspaceId), vec(any::<u32>().prop_map(VnodeId), 0..4))
+            .prop_map(|(keyspace, vnodes)| RepairRequest::Claim { keyspace, vnodes }),
+        (any::<(u32, u64, bool, u64)>(), unsound()).prop_map(
+            |((id, since, gaps, behind), unsound)| {
+                RepairRequest::Report(AskReport {
+                    keyspace: KeyspaceId(id),
+                    since,
+                    gaps,
+                    behind,
+                    unsound,
+                })
+            }
+        ),
+        any::<(Option<u32>, u16, bool, Option<u64>)>().prop_map(
+            |(id, dc, needs_all, max_age_ms)| {
+                let (keyspace, sources) = (id.map(KeyspaceId), vec![DcId(dc)]);
+                RepairRequest::Coverage(AskCoverage { keyspace, sources, needs_all, max_age_ms })
+            }
+        ),
         digest_part().prop_map(RepairRequest::Digest),
         (any::<(u32, u32)>(), vec((any::<u32>(), bytes()), 0..4)).prop_map(
             |((keyspace, vnode), rows)| {
@@ -228,6 +281,9 @@ pub(super) fn repair_reply() -> impl Strategy<Value = RepairReply> {
         (clock(), vec(row(), 0..4))
             .prop_map(|(clock, rows)| RepairReply::Inspected { clock, rows }),
         any::<bool>().prop_map(RepairReply::PutBack),
+        clock_report().prop_map(RepairReply::Report),
+        node_coverage().prop_map(RepairReply::Coverage),
+        vec(any::<u32>().prop_map(VnodeId), 0..4).prop_map(RepairReply::Claimed),
         any::<u64>().prop_map(|since| RepairReply::PendingSince(Millis(since))),
         vec(lives(), 0..4).prop_map(RepairReply::Lives),
     ]

@@ -6,10 +6,13 @@ mod window;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use meridian_health::{
     Assessment, Capacity, ListenerUse, Measurements, Members, Replication, Thresholds, judge,
 };
+use meridian_node::limits::IDLE_STRETCH;
 use meridian_service::{Aspect, Finding, Severity};
 use meridian_telemetry::SystemSample;
 use meridian_tls::NodeTls;
@@ -20,12 +23,16 @@ use parking_lot::Mutex;
 use super::Status;
 use crate::cache::L2;
 use crate::cluster::ClusterView;
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Host, Spawner, millis};
 use crate::net::{Rpc, certificate_findings};
+use crate::repair::Completeness;
 pub(crate) use replicas::ReplicaSurvey;
 use window::{Recent, Sample, Window};
 
 const SAMPLE_EVERY_MS: u64 = 1_000;
+
+/// A larger ring is not surveyed with every sample.
+const VNODES_PER_SAMPLE: u32 = 4_096;
 
 /// Assesses the node for `/health`, `doctor` and the metrics.
 pub(crate) struct HealthMonitor {
@@ -35,8 +42,10 @@ pub(crate) struct HealthMonitor {
     l2: Arc<L2>,
     status: Arc<Status>,
     survey: Arc<ReplicaSurvey>,
+    completeness: Arc<Completeness>,
     /// Both stay at their defaults in a simulated node, which has no process of its own to sample.
     sampled: Mutex<(Thresholds, Recent)>,
+    lag_limit_ms: AtomicU64,
     /// The last survey. `None` unless [`Self::run`] keeps it current.
     replicas: Mutex<Option<Vec<Replication>>>,
     /// Held during a survey, so that waiting callers occupy no thread.
@@ -51,6 +60,7 @@ impl HealthMonitor {
         l2: Arc<L2>,
         status: Arc<Status>,
         survey: Arc<ReplicaSurvey>,
+        completeness: Arc<Completeness>,
     ) -> Self {
         Self {
             env,
@@ -59,7 +69,9 @@ impl HealthMonitor {
             l2,
             status,
             survey,
+            completeness,
             sampled: Mutex::default(),
+            lag_limit_ms: AtomicU64::new(0),
             replicas: Mutex::default(),
             surveying: tokio::sync::Mutex::default(),
         }
@@ -91,6 +103,7 @@ impl HealthMonitor {
         findings.extend(self.env.clock().finding(self.cluster.name_of(me)));
         findings.extend(judge(&measurements, &thresholds, self.cluster.dc_name_of(me), level));
         findings.extend(self.cache_findings());
+        findings.extend(self.lag_findings());
         findings.extend(
             self.tls().into_iter().flat_map(|it| certificate_findings(it, self.env.wall())),
         );
@@ -151,6 +164,36 @@ impl HealthMonitor {
         }
     }
 
+    /// The text has no figure, so that `doctor` can group the nodes of a datacenter.
+    fn lag_findings(&self) -> Vec<Finding> {
+        let limit_ms = self.lag_limit_ms.load(Ordering::Relaxed);
+        if limit_ms == 0 || !self.completeness.is_tracked() {
+            return Vec::new();
+        }
+        // An idle cluster reports no sooner than this.
+        let idle_ms =
+            millis(self.env.options().anti_entropy_every).saturating_mul(2 * IDLE_STRETCH);
+        let (limit_ms, uptime_ms) =
+            (limit_ms.max(idle_ms), self.env.now().since(self.env.started()));
+        let late = self
+            .completeness
+            .lags()
+            .into_iter()
+            .filter(|(_, lag)| lag.unwrap_or(uptime_ms) > limit_ms);
+        late.map(|(source, _)| Finding {
+            severity: Severity::Warning,
+            aspect: Aspect::Data,
+            what: format!(
+                "datacenter {} may lack writes of {} that are over {} s old",
+                self.cluster.dc_name_of(self.env.id()),
+                self.cluster.topology().dc_name(source).unwrap_or_default(),
+                limit_ms / 1_000
+            ),
+            help: "run `meridian lag`, and check the link between the datacenters".to_owned(),
+        })
+        .collect()
+    }
+
     /// A server without errors is still being connected to for the first time.
     fn cache_findings(&self) -> Vec<Finding> {
         let down = self.l2.cache().servers().into_iter().filter(|it| !it.is_up && it.errors > 0);
@@ -169,7 +212,8 @@ impl HealthMonitor {
     }
 
     /// Samples the process and updates the health metrics, for the node's lifetime.
-    pub(crate) async fn run(self: Arc<Self>, thresholds: Thresholds) {
+    pub(crate) async fn run(self: Arc<Self>, thresholds: Thresholds, lag_limit: Duration) {
+        self.lag_limit_ms.store(millis(lag_limit), Ordering::Relaxed);
         let metrics = self.env.metrics();
         let uptime_ms = self.env.now().since(self.env.started());
         metrics
@@ -177,6 +221,7 @@ impl HealthMonitor {
             .start_time_seconds
             .set(self.env.wall().0.saturating_sub(uptime_ms) / 1_000);
         let (mut window, mut exported) = (Window::default(), BTreeSet::new());
+        let mut samples = 0_u32;
         // Counting the file descriptors of many connections takes milliseconds.
         while let Ok(system) = self.off_thread(|this| this.read_system()).await {
             metrics.record_system(&system);
@@ -188,7 +233,11 @@ impl HealthMonitor {
             };
             let recent = window.push(sample, thresholds.window_s.saturating_mul(1_000));
             *self.sampled.lock() = (thresholds, recent);
-            self.survey_replicas().await;
+            let every = self.cluster.topology().vnode_count().get().div_ceil(VNODES_PER_SAMPLE);
+            if samples.is_multiple_of(every) {
+                self.survey_replicas().await;
+            }
+            samples = samples.wrapping_add(1);
             exported = self.export(&exported);
             self.env.pause(SAMPLE_EVERY_MS).await;
         }

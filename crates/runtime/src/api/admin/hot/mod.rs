@@ -104,7 +104,12 @@ impl HotSpots {
 
     fn heat_of(&self, node: NodeId, answer: Result<Outcome, RequestError>) -> Heat {
         let why = match answer {
-            Ok(Outcome::Heat(heat)) => return heat,
+            Ok(Outcome::Heat(mut heat)) => {
+                let catalog = self.cluster.catalog();
+                let table = |key: &HotKey| catalog.table(&key.table.parse().ok()?);
+                heat.keys.retain(|key| table(key).is_some_and(|it| it.restriction.is_none()));
+                return heat;
+            }
             Ok(_) => "unexpected reply".to_owned(),
             Err(why) => describe_failure(why),
         };

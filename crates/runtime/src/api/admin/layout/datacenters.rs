@@ -18,7 +18,7 @@ use meridian_types::{Catalog, DatacenterDef, DcId, FirstNode, NodeId, VnodeId};
 use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
 
 use super::{LayoutAdmin, refused};
-use crate::cluster::{KeyspaceView, initial_topology};
+use crate::cluster::{KeyspaceView, check_residency, initial_topology};
 use crate::env::millis;
 use crate::migration::ChangeError;
 
@@ -80,16 +80,24 @@ impl LayoutAdmin {
         let keyspace = view.keyspaces().find(|keyspace| keyspace.def.name == name);
         let keyspace =
             keyspace.ok_or_else(|| refused("keyspace", format!("`{name}` does not exist")))?;
+        let dc = self.cluster.topology().dc_name(self.env.dc()).unwrap_or_default();
+        let check = |catalog: &Catalog| {
+            if replicas > 0 { check_residency(catalog, keyspace, dc) } else { Ok(()) }
+        };
+        check(&self.store.catalog())?;
         let mut known = self.owners_change(&ChangeLayout::default())?.known;
         self.learn_sizes(&mut known).await;
         let plan = self.plan_replicas(keyspace, replicas, &known).map_err(|it| self.unfit(&it))?;
         if commits {
-            let dc = self.cluster.topology().dc_name(self.env.dc()).unwrap_or_default();
             self.replication.await_notes(keyspace).await;
             let replicate = |catalog: &mut Catalog, version| {
-                self.replication.set_target(catalog, (name, dc, replicas), version).map(|()| None)
+                if check(catalog).is_ok() {
+                    self.replication.set_target(catalog, (name, dc, replicas), version)?;
+                }
+                Ok(None)
             };
             self.schema.define(context, false, Datacenters::Most, replicate).await?;
+            check(&self.store.catalog())?;
         }
         Ok(self.layout_view(&[(keyspace.def.id, plan)]).await)
     }

@@ -28,6 +28,7 @@ use crate::migration::{
 };
 use crate::net::Rpc;
 use crate::paxos::{DecideError, LayoutChain};
+use crate::repair::Completeness;
 use datacenters::Awaited;
 
 /// Shows and changes layouts, replication factors and datacenters.
@@ -43,6 +44,7 @@ pub(crate) struct LayoutAdmin {
     migration: Arc<VnodeMigration>,
     schema: Arc<Schema>,
     hot_spots: Arc<HotSpots>,
+    completeness: Arc<Completeness>,
 }
 
 impl LayoutAdmin {
@@ -59,6 +61,7 @@ impl LayoutAdmin {
         migration: Arc<VnodeMigration>,
         schema: Arc<Schema>,
         hot_spots: Arc<HotSpots>,
+        completeness: Arc<Completeness>,
     ) -> Self {
         Self {
             env,
@@ -72,6 +75,7 @@ impl LayoutAdmin {
             migration,
             schema,
             hot_spots,
+            completeness,
         }
     }
 

@@ -1,6 +1,7 @@
 //! Removes a datacenter that has handed over its data, or datacenters that are dead.
 
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures::future::join_all;
 use meridian_coordinator::majority::Datacenters;
@@ -126,6 +127,17 @@ impl LayoutAdmin {
             "data stored only in {label} will be lost; keep clients away from the nodes there"
         )];
         let here = self.cluster.dc_name_of(self.env.id());
+        for (dc, lag) in self.completeness.lags().into_iter().filter(|(dc, _)| dcs.contains(dc)) {
+            let dead = self.cluster.topology().dc_name(dc).unwrap_or_default();
+            risks.push(match lag.map(|it| Duration::from_millis(self.env.wall().0.saturating_sub(it))) {
+                Some(time) => format!(
+                    "writes that {dead} acknowledged from {} on may be lost; {here} has its earlier \
+                     LOCAL_QUORUM writes",
+                    humantime::format_rfc3339_seconds(UNIX_EPOCH + time)
+                ),
+                None => format!("it is unknown up to when {here} has the writes of {dead}"),
+            });
+        }
         for keyspace in self.cluster.catalog().keyspaces() {
             let (name, placement) = (&keyspace.def.name, &keyspace.placement);
             let loses_majority = |vnode| {

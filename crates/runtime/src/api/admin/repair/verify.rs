@@ -12,6 +12,7 @@ use meridian_service::{
 use meridian_types::{KeyspaceId, TableId, TableName, VnodeId};
 
 use super::RepairAdmin;
+use crate::cluster::check_residency;
 use crate::env::millis;
 use crate::repair::{Compared, Differing, Part};
 
@@ -98,6 +99,7 @@ impl RepairAdmin {
         let known = view.keyspaces().find(|known| known.def.name == *name);
         let known = known
             .ok_or_else(|| invalid("keyspace", format!("keyspace `{name}` does not exist")))?;
+        check_residency(&self.store.catalog(), known, self.cluster.dc_name_of(self.env.id()))?;
         let table = verify.table.as_ref().map(|table| {
             let name: TableName = format!("{name}.{table}")
                 .parse()

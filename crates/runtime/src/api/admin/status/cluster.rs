@@ -11,9 +11,8 @@ impl Status {
         let hints = self.hints.counts();
         let datacenters = self.cluster.topology().dcs().iter();
         let lost = self.rebuild_state.status().vnodes as u64;
-        let wall = self.env.wall();
         let verified = self.verifier.results().get();
-        let lag = |node| self.anti_entropy.lags().of(node, wall);
+        let lag = |node| self.reporter.lag(node);
         let now = self.env.now();
         // A node counts itself as up since its start.
         let me =

@@ -72,11 +72,10 @@ impl Condition {
         }
         if !self.unreachable.is_empty() {
             let what = format!(
-                "{} of {} other nodes are unreachable: {}; {} hints pending",
+                "{} of {} other nodes are unreachable: {}",
                 self.unreachable.len(),
                 self.others,
-                self.unreachable.join(", "),
-                self.hints
+                self.unreachable.join(", ")
             );
             let help = "start them or restore the network; hinted handoff and anti-entropy will deliver \
                  the writes that they missed";

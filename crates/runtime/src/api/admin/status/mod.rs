@@ -13,7 +13,7 @@ use crate::env::{Env, Health};
 use crate::hints::Hints;
 use crate::load::Load;
 use crate::net::{MAX_IN_FLIGHT, Rpc};
-use crate::repair::{AntiEntropy, RebuildState, Verified, Verifier};
+use crate::repair::{RebuildState, Reporter, Verified, Verifier};
 
 /// The node's condition, for its health page.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,7 +63,7 @@ pub(crate) struct Status {
     load: Arc<Load>,
     hints: Arc<Hints>,
     rebuild_state: Arc<RebuildState>,
-    anti_entropy: Arc<AntiEntropy>,
+    reporter: Arc<Reporter>,
     verifier: Arc<Verifier>,
 }
 
@@ -77,10 +77,10 @@ impl Status {
         load: Arc<Load>,
         hints: Arc<Hints>,
         rebuild_state: Arc<RebuildState>,
-        anti_entropy: Arc<AntiEntropy>,
+        reporter: Arc<Reporter>,
         verifier: Arc<Verifier>,
     ) -> Self {
-        Self { env, health, cluster, rpc, load, hints, rebuild_state, anti_entropy, verifier }
+        Self { env, health, cluster, rpc, load, hints, rebuild_state, reporter, verifier }
     }
 
     pub(crate) fn condition(&self) -> Condition {

@@ -118,6 +118,7 @@ impl Exporter {
         }
         let datacenter = self.cluster.dc_name_of(self.env.id()).to_owned();
         let mut response = PrepareExportResponse { datacenter, tables, ..<_>::default() };
+        response.residencies = crate::cluster::residencies(&catalog);
         if matches!(sources, Sources::Reachable(_) | Sources::All) {
             response.pending = self.names(self.await_pending_writes(&budget, &request).await);
         }

@@ -87,6 +87,7 @@ impl TableActivity {
                 self.describe_keyspace(&table, &answered, &mut response);
             }
         }
+        response.residencies = crate::cluster::residencies(&self.store.catalog());
         response.incarnations = answered.values().flatten().cloned().collect();
         let silent = peers.into_iter().filter(|node| !answered.contains_key(node));
         (response.silent, response.refusing) =

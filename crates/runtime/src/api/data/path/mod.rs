@@ -45,6 +45,7 @@ use crate::cluster::ClusterView;
 use crate::coordinate::{OpenSession, RetryRule};
 use crate::env::Env;
 use crate::load::{Budget, Load};
+use crate::repair::Completeness;
 
 /// How the commands of a batch relate to each other.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -96,9 +97,11 @@ pub(crate) struct RequestPath {
     planner: Arc<Planner>,
     dispatcher: Arc<Dispatcher>,
     atomic: Arc<AtomicBatches>,
+    completeness: Arc<Completeness>,
 }
 
 impl RequestPath {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
     pub(crate) const fn new(
         env: Arc<Env>,
         cluster: Arc<ClusterView>,
@@ -107,8 +110,9 @@ impl RequestPath {
         planner: Arc<Planner>,
         dispatcher: Arc<Dispatcher>,
         atomic: Arc<AtomicBatches>,
+        completeness: Arc<Completeness>,
     ) -> Self {
-        Self { env, cluster, load, resolver, planner, dispatcher, atomic }
+        Self { env, cluster, load, resolver, planner, dispatcher, atomic, completeness }
     }
 
     /// Runs a batch, or refuses it without any work if it cannot finish in time.
@@ -127,7 +131,7 @@ impl RequestPath {
             now = self.env.now();
         }
         let key = self.resolver.token_key();
-        let open = |tokens| OpenSession::open(key, tokens, &self.env);
+        let open = |tokens| OpenSession::open(key, tokens, &self.env, &self.completeness);
         let session = session.as_deref().map(open).transpose()?;
         let budget = Budget::new(&call, now);
         let scope = Scope { budget, origin, session: session.as_ref() };

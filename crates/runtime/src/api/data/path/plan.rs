@@ -174,7 +174,7 @@ impl Planner {
             }
             _ => {}
         }
-        let table = self.cluster.table(command.table())?;
+        let table = self.cluster.table_to_relay(command.table())?;
         let on_items = matches!(command, Command::Program(it) if is_on_items(&it.program));
         if on_items == table.item_policy.is_some() || matches!(command, Command::Scan(_)) {
             return Ok(table);
@@ -203,6 +203,9 @@ impl Planner {
                 self.check_page(&table, query.limit, query.level).map(|()| Step::Query(query))
             }
         }?;
+        if matches!(step, Step::Execute(_, Strategy::Log(_) | Strategy::Paxos(_))) {
+            table.check_inside()?;
+        }
         Ok(Plan { table, step })
     }
 
@@ -212,6 +215,7 @@ impl Planner {
         command: &Command,
     ) -> Result<(Arc<TableRef>, VnodeId), RequestError> {
         let table = self.table_of(command)?;
+        table.check_inside()?;
         let vnode = match command {
             Command::Value(command) if command.action.reads_expiry() => {
                 let why = "an atomic batch cannot keep an existing expiry, because it does not \
@@ -248,6 +252,7 @@ impl Planner {
         command: &Command,
     ) -> Result<(Arc<TableRef>, ValueCommand), RequestError> {
         let table = self.table_of(command)?;
+        table.check_inside()?;
         if let Command::Program(part) = command
             && let Program::Requests(requests) = &part.program
             && let [Request::Change(change)] = &requests[..]
@@ -350,7 +355,7 @@ impl Planner {
             Command::Elements(read) => Some(&read.key),
             Command::Scan(_) | Command::Query(_) => None,
         };
-        let (Some(key), Ok(table)) = (key, self.cluster.table(command.table())) else {
+        let (Some(key), Ok(table)) = (key, self.cluster.table_to_relay(command.table())) else {
             return self.cluster.down().is_empty();
         };
         let replicas = table.keyspace.placement.replicas(self.store.vnode_of(key));

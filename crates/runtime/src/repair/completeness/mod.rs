@@ -1,0 +1,220 @@
+//! Up to when this datacenter has the writes of each other one (`docs/regions.md`).
+
+mod survey;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures::future::join_all;
+use meridian_crdt::Position;
+use meridian_repair::message::{AskCoverage, RepairReply, RepairRequest};
+use meridian_transport::Class;
+use meridian_types::{DcId, Incarnation, KeyspaceId, Millis, NodeId};
+use meridian_wire::replica::{BATCH_PROTOCOL, PeerBody};
+use parking_lot::Mutex;
+
+use super::Reporter;
+use crate::cluster::{CatalogView, ClusterView, KeyspaceView};
+use crate::env::{Env, Host, Spawner};
+use crate::net::Rpc;
+use survey::Survey;
+
+/// A node that takes longer, beyond two round trips, is left out of a survey.
+const ANSWER_TIMEOUT_MS: u64 = 1_500;
+
+/// The best result for one source. A later survey may show less, for example while vnodes move.
+struct Claim {
+    until: Millis,
+    /// The keyspaces that the two datacenters did not share. A new one has no earlier writes.
+    unshared: BTreeSet<KeyspaceId>,
+    /// A node that has lost data has another incarnation.
+    incarnations: BTreeMap<NodeId, Incarnation>,
+}
+
+/// Surveys the nodes of this datacenter.
+pub(crate) struct Completeness {
+    env: Arc<Env>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    reporter: Arc<Reporter>,
+    claims: Mutex<BTreeMap<DcId, Claim>>,
+}
+
+impl Completeness {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        reporter: Arc<Reporter>,
+    ) -> Self {
+        Self { env, cluster, rpc, reporter, claims: Mutex::default() }
+    }
+
+    /// The present, on the clock of surveys.
+    pub(crate) fn now(&self) -> Millis {
+        self.reporter.now()
+    }
+
+    /// Whether every node takes part.
+    pub(crate) fn is_tracked(&self) -> bool {
+        self.cluster.all_speak(BATCH_PROTOCOL)
+    }
+
+    /// Runs until the node stops.
+    pub(crate) async fn run(self: Arc<Self>) {
+        loop {
+            self.env.pause(self.reporter.survey_interval_ms()).await;
+            self.refresh().await;
+        }
+    }
+
+    /// Brings the claims up to date.
+    async fn refresh(self: &Arc<Self>) {
+        let (here, sources) = (self.env.dc(), self.sources());
+        self.claims
+            .lock()
+            .retain(|source, claim| sources.contains(source) && self.holds(*source, claim));
+        if sources.is_empty() {
+            return;
+        }
+        let incarnations = BTreeMap::from_iter(self.incarnations());
+        let request = AskCoverage { sources, ..AskCoverage::default() };
+        let survey = self.survey(&[here], &request).await;
+        let claim = move |this: &Arc<Self>| {
+            for source in request.sources {
+                let shared = this.shared(&survey.catalog, source, here);
+                let Some(until) = survey.complete(&shared, source, here) else { continue };
+                let all = survey.catalog.keyspaces().map(|it| it.def.id);
+                let unshared = all.filter(|id| shared.iter().all(|it| it.def.id != *id)).collect();
+                let mut claims = this.claims.lock();
+                if claims.get(&source).is_none_or(|known| known.until <= until) {
+                    claims.insert(
+                        source,
+                        Claim { until, unshared, incarnations: incarnations.clone() },
+                    );
+                }
+            }
+        };
+        let _stopping = self.off_thread(claim).await;
+    }
+
+    /// Asks the reachable nodes of some datacenters for their coverage.
+    pub(crate) async fn survey(&self, dcs: &[DcId], request: &AskCoverage) -> Survey {
+        let mut survey = Survey::new(self.cluster.catalog_snapshot(), self.now());
+        let nodes = dcs.iter().flat_map(|dc| self.cluster.topology().nodes_in(*dc)).map(|it| it.id);
+        let nodes =
+            Vec::from_iter(nodes.filter(|it| self.is_tracked() && self.cluster.is_alive(*it)));
+        let ask = |node: NodeId| async move {
+            if node == self.env.id() {
+                let request = request.clone();
+                let own = async {
+                    let own =
+                        self.reporter.off_thread(move |it| it.coverage(&request)).await.ok()?;
+                    self.reporter.settle().await.then_some((node, own))
+                };
+                return tokio::select! {
+                    biased;
+                    own = own => own,
+                    () = self.env.pause(ANSWER_TIMEOUT_MS) => None,
+                };
+            }
+            let body = PeerBody::Repair(RepairRequest::Coverage(request.clone()));
+            let timeout_ms =
+                ANSWER_TIMEOUT_MS + 4 * self.cluster.peers().get(node)?.half_round_trip_ms();
+            let reply = self.rpc.ask(node, Class::Control, None, body, timeout_ms).await;
+            let Ok(PeerBody::RepairReply(RepairReply::Coverage(theirs))) = reply else {
+                return None;
+            };
+            self.reporter.moments.lock().heard(node, theirs.moment, self.now());
+            Some((node, theirs))
+        };
+        for (node, coverage) in join_all(nodes.into_iter().map(ask)).await.into_iter().flatten() {
+            survey.add(node, coverage);
+        }
+        survey
+    }
+
+    /// The keyspaces that have replicas in both datacenters, or are getting them.
+    pub(crate) fn shared(
+        &self,
+        catalog: &CatalogView,
+        one: DcId,
+        other: DcId,
+    ) -> Vec<Arc<KeyspaceView>> {
+        let is_in = |view: &KeyspaceView, dc: DcId| {
+            let name = self.cluster.topology().dc_name(dc).unwrap_or_default();
+            view.def.replicas().contains_key(name) || view.placement.dcs().any(|it| it == dc)
+        };
+        catalog.keyspaces().filter(|it| is_in(it, one) && is_in(it, other)).cloned().collect()
+    }
+
+    fn sources(&self) -> Vec<DcId> {
+        let (here, catalog) = (self.env.dc(), self.cluster.catalog());
+        let others = self.cluster.topology().dcs().iter().map(|dc| dc.id).filter(|dc| *dc != here);
+        others.filter(|dc| !self.shared(&catalog, *dc, here).is_empty()).collect()
+    }
+
+    /// The milliseconds of lag behind each datacenter that shares a keyspace; `None` if it is unknown.
+    pub(crate) fn lags(&self) -> BTreeMap<DcId, Option<u64>> {
+        let lag = |source| self.until(source).map(|it| self.now().since(it) + 1);
+        self.sources().into_iter().map(|source| (source, lag(source))).collect()
+    }
+
+    fn until(&self, source: DcId) -> Option<Millis> {
+        self.claims.lock().get(&source).filter(|it| self.holds(source, it)).map(|it| it.until)
+    }
+
+    /// What a majority has had survives the losses of a minority.
+    fn holds(&self, source: DcId, claim: &Claim) -> bool {
+        let changed = self
+            .incarnations()
+            .filter(|(node, now)| claim.incarnations.get(node) != Some(now))
+            .count();
+        let here = self.cluster.dc_name_of(self.env.id());
+        self.shared(&self.cluster.catalog(), source, self.env.dc()).iter().all(|it| {
+            let factor = it.def.replicas().get(here).copied().unwrap_or(0);
+            changed <= usize::from(factor / 2) && !claim.unshared.contains(&it.def.id)
+        })
+    }
+
+    fn incarnations(&self) -> impl Iterator<Item = (NodeId, Incarnation)> {
+        let nodes = self.cluster.topology().nodes_in(self.env.dc());
+        nodes.filter_map(|node| Some((node.id, self.rpc.incarnation_of(node.id)?)))
+    }
+
+    /// The present position in a datacenter.
+    pub(crate) fn position(&self, dc: DcId) -> Position {
+        Position { dc, node: self.env.id(), moment: self.reporter.moment(), reached: dc }
+    }
+
+    /// Whether a local quorum has everything up to a session's position, which then remembers that.
+    pub(crate) fn reach(&self, position: &mut Position) -> bool {
+        let (Position { dc, node, moment, reached }, here) = (*position, self.env.dc());
+        if dc == here || reached == here {
+            return true;
+        }
+        let (passed, is_followed) = match moment.process == self.reporter.moment().process {
+            true => (Some(moment.time.plus(1)), true),
+            false => {
+                let moments = self.reporter.moments.lock();
+                (
+                    moments.after(node, moment),
+                    moments.knows(node, moment) && self.cluster.is_alive(node),
+                )
+            }
+        };
+        if passed.is_some() && passed <= self.until(dc) {
+            position.reached = here;
+        } else if passed.is_none() && !is_followed && !self.cluster.is_dc_down(dc) {
+            // That clock cannot be read any more, and a later position is always safe.
+            *position = self.position(dc);
+        }
+        position.reached == here
+    }
+}
+
+impl Spawner for Completeness {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}
