@@ -41,6 +41,7 @@ var suites = map[string]suite{
 	"lists":        measureLists,
 	"replicated":   compareReplicated,
 	"datacenters":  compareDatacenters,
+	"wan":          measureWAN,
 	"cluster":      compareCluster,
 	"growth":       measureGrowth,
 	"memory":       measureMemory,
@@ -50,7 +51,7 @@ var suites = map[string]suite{
 func main() {
 	log.SetFlags(log.Ltime)
 	var b bench
-	names := flag.String("suites", "node,instructions,lists,merges,growth,memory,overload,replicated,datacenters,cluster", "the suites to run, separated by commas")
+	names := flag.String("suites", "node,instructions,lists,merges,growth,memory,overload,replicated,datacenters,wan,cluster", "the suites to run, separated by commas")
 	asJSON := flag.Bool("json", false, "print JSON instead of tables")
 	flag.IntVar(&b.rounds, "rounds", 3, "rounds per figure, of which the median is reported")
 	flag.DurationVar(&b.duration, "duration", 10*time.Second, "length of a timed round")
@@ -58,7 +59,7 @@ func main() {
 	flag.IntVar(&b.keys, "keys", 100_000, "distinct keys; the growth suite uses 3 and 30 times as many, LOCAL_SERIAL and the datacenters suite a twentieth")
 	flag.IntVar(&clients, "clients", clients, "concurrent clients, in the suites that compare stores or datacenters")
 	flag.IntVar(&valueBytes, "value-bytes", valueBytes, "size of a value, in the suites that compare stores or datacenters")
-	flag.Func("set", "a node setting as `KEY=VALUE`, for the replicated and datacenters suites; can be repeated", func(setting string) error {
+	flag.Func("set", "a node setting as `KEY=VALUE`, for the replicated, datacenters and wan suites; can be repeated", func(setting string) error {
 		b.settings = append(b.settings, "--set="+setting)
 		return nil
 	})
@@ -85,7 +86,7 @@ func (b *bench) run(names []string, asJSON bool) error {
 	}
 	for _, name := range names {
 		if suites[name] == nil {
-			return fmt.Errorf("unknown suite %q; the suites are node, instructions, lists, merges, growth, memory, overload, replicated, datacenters and cluster", name)
+			return fmt.Errorf("unknown suite %q; the suites are node, instructions, lists, merges, growth, memory, overload, replicated, datacenters, wan and cluster", name)
 		}
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

@@ -24,6 +24,9 @@ type meridian struct {
 		Resp string `json:"resp"`
 		Pid  int    `json:"pid"`
 	} `json:"nodes"`
+	Links []struct {
+		PassedBytes float64 `json:"passed_bytes"`
+	} `json:"links"`
 }
 
 func (b *bench) startMeridian(s *sandbox, topology string, options ...string) (*meridian, error) {
