@@ -7,6 +7,7 @@ use meridian_chaos::run::{Case, Checked, Meetings, Outcome, Verdict};
 use meridian_chaos::scenario::{self, InvariantName, Merge, Mode, Scenario};
 use meridian_chaos::sim::{Order, Trace};
 use meridian_chaos::simulate::simulate;
+use meridian_merge::MergeFn;
 
 use crate::hurt::most_hurt;
 use meridian_sample::one_in;
