@@ -128,8 +128,7 @@ impl Keys {
 
     /// Lets minutes pass until at most so many rows are stored on all nodes together.
     fn shrinks_to(&self, rows: usize, mut meanwhile: impl FnMut()) {
-        // A replica doubles its pause after each fruitless pass.
-        for _ in 0..60 {
+        for _ in 0..20 {
             if self.rows() <= rows {
                 break;
             }
@@ -418,7 +417,8 @@ fn a_collected_set_starts_with_no_cached_members() {
     keys.run(1, "set", [insert(0), expire]);
     keys.run(1, "set", (0..300).map(insert));
     assert_eq!(count(), 300);
-    keys.shrinks_to(0, || {});
+    // One replica drops the expired members only after another has retired their head row.
+    keys.shrinks_to(0, || assert_eq!(keys.shown("set"), ""));
     keys.run(1, "set", [insert(0)]);
     assert_eq!(count(), 1);
 }
