@@ -1,7 +1,7 @@
 //! Exchanges clock reports with peers. `crates/repair/src/reports` explains what they prove.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use meridian_crdt::Moment;
 use meridian_node::limits::COMPARE_TIMEOUT_MS;
@@ -57,7 +57,8 @@ struct Keyspace {
 struct Answer {
     request: AskCoverage,
     coverage: NodeCoverage,
-    catalog: Arc<CatalogView>,
+    /// Weak, because a change of the replication factor waits until no older view is in use.
+    catalog: Weak<CatalogView>,
     rebuilding: usize,
 }
 
@@ -191,10 +192,10 @@ impl Reporter {
             return self.read_coverage(request);
         }
         let (catalog, rebuilding) =
-            (self.cluster.catalog_snapshot(), self.rebuild_state.status().vnodes);
+            (Arc::downgrade(&self.cluster.catalog_snapshot()), self.rebuild_state.status().vnodes);
         last.take_if(|it| {
             it.request != *request
-                || !Arc::ptr_eq(&it.catalog, &catalog)
+                || !it.catalog.ptr_eq(&catalog)
                 || it.rebuilding < rebuilding
                 || self.now().since(it.coverage.moment.time) >= self.survey_interval_ms() / 2
         });
