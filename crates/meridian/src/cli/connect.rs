@@ -76,6 +76,11 @@ impl ConnectArgs {
         self.timeout.unwrap_or(DEFAULT_TIMEOUT)
     }
 
+    /// Shortens the timeout to `limit`, also if the user chose it.
+    pub(crate) fn limit_timeout(&mut self, limit: Duration) {
+        self.timeout = Some(self.timeout().min(limit));
+    }
+
     /// Sets the timeout, unless the user chose one.
     pub(crate) fn default_timeout(&mut self, timeout: Duration) {
         self.timeout.get_or_insert(timeout);

@@ -86,7 +86,8 @@ async fn show(connect: &ConnectArgs, output: Output) -> Result<(), Failure> {
 
 async fn wait(mut args: WaitArgs, output: Output) -> Result<(), Failure> {
     let limit = args.wait_timeout.map_or(Duration::MAX, |it| it.max(MIN_CALL));
-    args.connect.default_timeout(limit.min(MAX_CALL));
+    args.connect.default_timeout(MAX_CALL);
+    args.connect.limit_timeout(limit);
     let session = args.connect.open().await?;
     let (begun, mut pending) = (Instant::now(), "the node has not replied".to_owned());
     let mut request =
