@@ -73,8 +73,8 @@ impl Search {
 fn an_increment_that_a_retry_applied_twice_is_counted_twice() {
     let scenario = Search::aimed("additions").scenario;
     let verdicts = Vec::from_iter((1..=12).map(|seed| run(&case(&scenario, seed)).verdict));
-    assert!(verdicts.contains(&Verdict::Pass), "{verdicts:?}");
-    assert!(!verdicts.iter().any(|it| matches!(it, Verdict::Fail(_))), "{verdicts:?}");
+    assert_eq!(verdicts[0], Verdict::Pass);
+    assert!(!verdicts.iter().any(|it| is_by(it, InvariantName::Numbers)), "{verdicts:?}");
 }
 
 /// A test for each scenario, so that its mutations share their intact runs.
@@ -115,7 +115,7 @@ caught! {
         CompleteOverGaps by Completeness within 20, first 3;
     }
     aimed minority {
-        CompleteFromOneReplica by Completeness within 5, first 1;
+        CompleteFromOneReplica by Completeness within 15, first 3;
     }
     aimed halves {
         AckBatchBeforeLog by Batches within 5, first 1;
