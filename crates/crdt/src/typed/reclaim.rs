@@ -11,7 +11,7 @@ use meridian_types::{Hlc, Millis};
 
 use super::bounded::Counter;
 use super::cell;
-use crate::typed::{Cell, Head, Kind, Mask, Part, Subkey, TOMBSTONE_EXPIRY};
+use crate::typed::{Cell, Expiry, Head, Kind, Mask, Part, Subkey, TOMBSTONE_EXPIRY};
 use crate::{Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 
 /// What a replica knows about the other replicas of a vnode.
@@ -197,7 +197,7 @@ impl Horizon {
     /// # Errors
     /// A value that no head encodes to.
     pub fn head(&self, row: &Row) -> Result<Reclaim, DecodeError> {
-        let cleared = Head::of(row.entries())?.cleared;
+        let mut cleared = Head::of(row.entries())?.cleared;
         let is_swept = row.entries().iter().all(|entry| self.swept.contains(entry.dot))
             && cleared.is_subset(&self.swept);
         Ok(if !is_swept || !self.covers(row) {
@@ -205,6 +205,11 @@ impl Horizon {
         } else if row.entries().iter().all(is_tombstone) {
             Reclaim::Drop
         } else {
+            // The tombstone has no deadlines, but another replica may still have rows that only those
+            // hide. No stable write is left here, so all of them can be cleared.
+            if !Expiry::settled(row.entries(), Millis(u64::MAX))?.expired().is_empty() {
+                cleared.union_with(&self.stable);
+            }
             Reclaim::Rewrite(Rewrite(Replacement::RetiredHead(cleared)))
         })
     }

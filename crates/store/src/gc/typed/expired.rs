@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use meridian_crdt::Row;
-use meridian_crdt::typed::{Expiry, Head, Mask, Part, Rewrite, Seen, Subkey};
+use meridian_crdt::typed::{Expiry, Mask, Part, Seen, Subkey};
 use meridian_types::Millis;
 
 use super::{OpenHead, Reclaimed, TypedPass};
@@ -88,28 +88,6 @@ impl TypedPass<'_> {
             }
             let rows = contested.iter().map(|(subkey, row)| (subkey, row));
             expiry.harden(&seen, rows).map_err(self.corrupt(stored))
-        })
-    }
-
-    /// Replaces an unused head row with its tombstone, which has no deadlines. Another replica may still
-    /// have rows that only those hide, so the tombstone clears every stable write: none is left here.
-    pub(super) fn retire(
-        &self,
-        OpenHead { stored, row, .. }: &OpenHead,
-        tombstone: &Rewrite,
-        done: &mut Reclaimed,
-    ) -> Result<(), StoreError> {
-        let expiry =
-            Expiry::settled(row.entries(), Millis(u64::MAX)).map_err(self.corrupt(stored))?;
-        done.collected.left += 1;
-        self.rewrite((stored, row), done, |seen| {
-            let mut delta = tombstone.delta(seen.row, seen.clock, seen.dot, seen.stamp);
-            if !expiry.expired().is_empty() {
-                let mut head = Head::from_entry(&delta.entry).map_err(self.corrupt(stored))?;
-                head.cleared.union_with(self.horizon().stable());
-                delta.entry.value = Some(head.to_bytes());
-            }
-            Ok(Some(delta))
         })
     }
 

@@ -198,10 +198,7 @@ impl<'a> TypedPass<'a> {
                     Reclaim::Rewrite(_) if is_alone => Reclaim::Drop,
                     other => other,
                 };
-                match reclaim {
-                    Reclaim::Rewrite(rewrite) => self.retire(&head, &rewrite, done)?,
-                    other => outcome = self.apply(other, (&head.stored, &head.row), done)?,
-                }
+                outcome = self.apply(reclaim, (&head.stored, &head.row), done)?;
                 done.is_retiring |= outcome == Outcome::Stays && self.horizon().covers(&head.row);
             }
             if outcome != Outcome::Gone {
