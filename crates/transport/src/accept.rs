@@ -161,7 +161,8 @@ impl Door {
     ) -> Option<()> {
         let (options, (reader, writer)) = (&self.shared.options, tokio::io::split(socket));
         let mut items = plain::read::<LinkUp>(reader, options.largest_frame());
-        let first = timeout(options.dial_timeout, items.next()).await.ok()??;
+        let first =
+            timeout(options.dial_timeout * ADMISSION_PATIENCE, items.next()).await.ok()??;
         let Item::Hello(hello) = first.item? else { return None };
         let peer = self.shared.peer(NodeId(hello.from)).filter(|peer| !peer.is_stopped())?;
         caller.check(self.shared.inbound.node_name(peer.id).as_deref()).ok()?;
@@ -261,7 +262,8 @@ impl links_server::Links for Door {
         let caller = caller.ok_or_else(|| Status::internal("the caller is unknown"))?;
         let theirs = read_profile(request.metadata());
         let mut items = request.into_inner();
-        let first = timeout(self.shared.options.dial_timeout, items.message()).await;
+        let first =
+            timeout(self.shared.options.dial_timeout * ADMISSION_PATIENCE, items.message()).await;
         let first =
             first.map_err(|_elapsed| Status::deadline_exceeded("the handshake timed out"))??;
         let hello = match first {

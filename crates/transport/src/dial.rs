@@ -41,8 +41,6 @@ use crate::{
 /// Largest item that comes back on a stream that was dialed: handshakes and pongs.
 const MAX_ANSWER_BYTES: usize = 4 << 10;
 
-const MAX_DIAL_SLOWDOWN: u32 = 4;
-
 /// The name that the far side sees; nodes are told apart by their handshakes.
 pub(crate) const ORIGIN: &str = "http://peer.meridian";
 
@@ -142,8 +140,7 @@ impl Dialer {
     ) -> Result<T, LinkProblem> {
         // TLS adds one round trip, and a fallback to plaintext two.
         let limit = self.options.dial_timeout * if self.tls.is_some() { 2 } else { 1 };
-        // When a large cluster starts, each handshake waits for many others.
-        let limit = limit * self.peer.slowdown().min(MAX_DIAL_SLOWDOWN);
+        let limit = limit + self.peer.slack(&self.options);
         let late = |_| Err(LinkProblem::NotReached(format!("no handshake within {limit:?}")));
         timeout(limit, handshake).await.unwrap_or_else(late)
     }

@@ -2,6 +2,7 @@
 //!
 //! A stream with something unconfirmed pings every `keep_alive`. Any other rests between its pings, and
 //! that time does not count as silence. So only the failure of an unused link is noticed late.
+//! It does not repeat a ping whose pong is late, or slow nodes would slow each other further.
 
 use std::time::Duration;
 
@@ -58,55 +59,81 @@ impl Heartbeat<'_> {
         if is_control {
             self.peer.incumbent.follow(pings.subscribe());
         }
-        let mut silence =
-            Silence::new(self.options.patience(self.class), keep_alive, Instant::now())
-                .sharing(self.peer.heard_on_dialed.clone());
-        let mut doubts = self.peer.doubts.subscribe();
-        let (mut pinged, mut next) = (Instant::now(), Instant::now());
-        let (mut rest, mut is_resting) = (Duration::ZERO, false);
+        let (mut doubts, mut round_trips) = (self.peer.doubts.subscribe(), RoundTrips::default());
+        let (mut next, mut rest) = (Instant::now(), Duration::ZERO);
+        // The silence counts only while a ping is unanswered.
+        let (mut pinged, mut silence) = (next, None::<Silence>);
+        // Pings are repeated until this one has been answered.
+        let mut awaited = 0;
         loop {
+            let Pings { sent, answered, .. } = *pings.borrow();
             tokio::select! {
                 biased;
-                answer = answers.try_next() => match answer {
-                    Ok(Some(LinkDown { item: Some(Item::Pong(pong)) })) => {
-                        let now = Instant::now();
-                        silence.heard(now);
-                        let is_confirmed = attached.pong(pong.messages);
-                        // A pong that only reports progress repeats the previous number.
-                        let Pings { sent, answered, .. } = *pings.borrow();
-                        if pong.ping > answered && pong.ping == sent {
-                            if is_control {
-                                self.peer.set_round_trip(now - pinged);
-                            }
-                            if is_confirmed {
-                                (next, is_resting) = (next + rest, true);
-                            }
-                        }
+                answer = answers.try_next() => {
+                    let (item, now) = match answer {
+                        Ok(Some(LinkDown { item })) => (item, Instant::now()),
+                        Ok(None) => return LinkProblem::closed(),
+                        Err(problem) => return problem,
+                    };
+                    silence.get_or_insert_with(|| self.silence(now)).heard(now);
+                    // A pong that only reports progress repeats the previous number.
+                    if let Some(Item::Pong(pong)) = item {
                         pings.send_modify(|pings| pings.answered = pong.ping);
+                        if let Some(time) = round_trips.pong(pong.ping, now, keep_alive).filter(|_| is_control) {
+                            self.peer.set_round_trip(time);
+                        }
+                        if !attached.pong(pong.messages) {
+                            (awaited, next) = (sent + 1, next.min(pinged + keep_alive));
+                        } else if answered < awaited && awaited <= pong.ping {
+                            next = pinged + keep_alive + rest;
+                        }
                     }
-                    Ok(Some(_)) => silence.heard(Instant::now()),
-                    Ok(None) => return LinkProblem::closed(),
-                    Err(problem) => return problem,
-                },
+                    silence.take_if(|_| pings.borrow().answered == sent);
+                }
                 () = sleep_until(next) => {
                     (pinged, rest) = (Instant::now(), self.rest());
-                    next = pinged + keep_alive;
-                    if std::mem::take(&mut is_resting) {
-                        silence.begins_at(pinged.checked_sub(keep_alive).unwrap_or(pinged));
-                    }
+                    let (is_idle, slack) = (answered >= awaited, self.peer.slack(self.options));
+                    next = pinged + keep_alive + rest * u32::from(is_idle);
+                    let since = pinged.checked_sub(keep_alive).unwrap_or(pinged);
+                    silence.get_or_insert_with(|| self.silence(since + slack * u32::from(is_idle)));
                     pings.send_modify(|pings| pings.sent += 1);
-                    attached.ping(pings.borrow().sent, rest);
+                    round_trips.timed.get_or_insert((sent + 1, pinged));
+                    attached.ping(sent + 1, rest + slack);
                 }
-                () = sleep_until(silence.due()), if !is_resting => {
-                    if silence.is_too_long(Instant::now()) {
+                () = sleep_until(silence.as_ref().map_or(next, Silence::due)), if silence.is_some() => {
+                    if silence.as_mut().is_some_and(|it| it.is_too_long(Instant::now())) {
                         self.peer.fell_silent(self.class);
                         return LinkProblem::Silent;
                     }
                 }
-                () = attached.used(), if is_resting => next = next.min(Instant::now() + keep_alive),
-                Ok(()) = doubts.changed() => next = Instant::now(),
-                () = self.peer.incumbent.probe_wanted(), if is_control => next = Instant::now(),
+                () = attached.used(), if awaited <= sent => {
+                    (awaited, next) = (sent + 1, next.min(Instant::now() + keep_alive));
+                }
+                Ok(()) = doubts.changed() => (awaited, next) = (sent + 1, Instant::now()),
+                () = self.peer.incumbent.probe_wanted(), if is_control => {
+                    (awaited, next) = (sent + 1, Instant::now());
+                }
             }
         }
+    }
+
+    fn silence(&self, since: Instant) -> Silence {
+        Silence::new(self.options.patience(self.class), self.options.keep_alive, since)
+            .sharing(self.peer.heard_on_dialed.clone())
+    }
+}
+
+/// Times one ping at a time, which may outlast several later ones.
+#[derive(Default)]
+struct RoundTrips {
+    timed: Option<(u64, Instant)>,
+    last: Duration,
+}
+
+impl RoundTrips {
+    /// A time above `usual` counts only if it repeats, because one late pong shows a pause.
+    fn pong(&mut self, ping: u64, now: Instant, usual: Duration) -> Option<Duration> {
+        let time = now - self.timed.take_if(|(number, _)| *number <= ping)?.1;
+        Some(time.min(std::mem::replace(&mut self.last, time).max(usual)))
     }
 }

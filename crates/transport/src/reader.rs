@@ -47,8 +47,9 @@ impl Reader {
         let options = Arc::clone(&self.options);
         let peer = Arc::clone(&self.accepted.peer);
         let patience = options.patience(self.accepted.class);
-        let mut silence = Silence::new(patience, options.keep_alive, Instant::now())
-            .sharing(peer.heard_on_accepted.clone());
+        let mut silence =
+            Silence::new(patience, options.keep_alive, Instant::now() + peer.slack(&options))
+                .sharing(peer.heard_on_accepted.clone());
         let mut timer = pin!(sleep_until(silence.due()));
         let replaced = self.accepted.replaced.clone();
         let mut replaced = when_woken(replaced.cancelled());

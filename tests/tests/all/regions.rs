@@ -83,6 +83,8 @@ async fn traffic_and_sessions_leave_a_datacenter_and_return() -> Result<()> {
     run(&cluster, "dev heal")?;
     run(&cluster, "lag wait --wait-timeout 60s")?;
     assert_eq!([late.tell(&["GET", "2"])?, old.tell(&["GET", "1"])?], ["b", "moved"]);
+    run(&cluster, "dev slow main spare --by 1s")?;
+    run(&cluster, "lag wait --to spare --dc main --wait-timeout 90s")?;
     Ok(())
 }
 

@@ -28,6 +28,8 @@ use crate::{
 
 const PEERS_AT_FULL_RATE: usize = 8;
 
+const MAX_PATIENCE: u32 = 4;
+
 /// A peer and its streams.
 pub(crate) struct PeerLink {
     pub(crate) id: NodeId,
@@ -178,6 +180,11 @@ impl PeerLink {
     pub(crate) fn slowdown(&self) -> u32 {
         let factor = self.peer_count.load(Ordering::Relaxed).div_ceil(PEERS_AT_FULL_RATE);
         u8::try_from(factor).unwrap_or(u8::MAX).max(1).into()
+    }
+
+    /// The further time that an idle or new stream gets. When a large cluster starts, each waits for many others.
+    pub(crate) fn slack(&self, options: &LinkOptions) -> Duration {
+        options.down_after * (self.slowdown().min(MAX_PATIENCE) - 1)
     }
 
     pub(crate) fn set_peer_count(&self, count: usize) {
