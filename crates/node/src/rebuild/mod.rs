@@ -19,6 +19,10 @@ use meridian_types::{KeyspaceId, Millis, NodeId, VnodeId};
 use crate::limits::{PULL_BATCH, REBUILD_AGAIN_MS, REBUILD_BACKOFF_MS, REBUILD_PULLS_AT_ONCE};
 use wanted::Wanted;
 
+/// The peers that are compared with at once. With all those of a large cluster, a slow machine would
+/// finish no comparison before its timeout.
+const COMPARED_PEERS: usize = 8;
+
 /// What one vnode lacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lack {
@@ -434,8 +438,14 @@ impl Rebuild {
     fn compare(&mut self, out: &mut Vec<RebuildAction>) {
         let is_ready =
             |at: &(KeyspaceId, NodeId)| self.is_ready(at.1) && !self.comparing.contains_key(at);
-        let ready: Vec<_> = self.to_compare.keys().copied().filter(is_ready).collect();
+        let mut ready: Vec<_> = self.to_compare.keys().copied().filter(is_ready).collect();
+        let mut peers = BTreeSet::from_iter(self.comparing.keys().map(|(_, peer)| *peer));
+        ready.sort_by_key(|(_, peer)| !self.near.contains(peer));
         for (keyspace, peer) in ready {
+            if peers.len() >= COMPARED_PEERS && !peers.contains(&peer) {
+                continue;
+            }
+            peers.insert(peer);
             let vnodes = self.to_compare.remove(&(keyspace, peer)).unwrap_or_default();
             let vnodes: Vec<VnodeId> = vnodes.into_iter().collect();
             self.comparing.insert((keyspace, peer), vnodes.clone());

@@ -363,3 +363,19 @@ fn an_end_that_cannot_be_stored_is_tried_again_later() {
     );
     assert_eq!(step(ended(1, true), REBUILD_AGAIN_MS + 1).0, [end(1), end(2), end(3)]);
 }
+
+#[test]
+fn a_large_cluster_is_compared_a_few_peers_at_a_time_and_near_ones_first() {
+    let (mut machine, mut out) = (Rebuild::new([NodeId(30)]), Vec::new());
+    let todo = BTreeSet::from_iter((2..=30).map(NodeId));
+    for node in todo.clone() {
+        machine.step(RebuildEvent::PeerUp { node }, Millis(0), &mut out);
+    }
+    let vnodes = vec![(VnodeId(0), Some(Lack { todo, comparable: true, ..Lack::default() }))];
+    machine.step(RebuildEvent::Judged { keyspace: KS, vnodes }, Millis(0), &mut out);
+    assert_eq!(out.len(), COMPARED_PEERS);
+    assert!(matches!(out[0], RebuildAction::Compare { peer: NodeId(30), .. }));
+    let failed = RebuildEvent::Compared { peer: NodeId(2), keyspace: KS, unsettled: None };
+    machine.step(failed, Millis(0), &mut out);
+    assert!(matches!(out[COMPARED_PEERS..], [RebuildAction::Compare { peer: NodeId(9), .. }]));
+}
