@@ -79,6 +79,8 @@ pub(crate) struct Rounds<V> {
     refused: BTreeSet<NodeId>,
     /// Who will not answer, as far as is known.
     gone: BTreeSet<NodeId>,
+    /// Acceptors whose answers count, but are not awaited when the others disagree.
+    pub(crate) slow: BTreeSet<NodeId>,
     resend_at: Millis,
 }
 
@@ -97,6 +99,7 @@ impl<V: Clone + PartialEq> Rounds<V> {
             granted: BTreeSet::new(),
             refused: BTreeSet::new(),
             gone: BTreeSet::new(),
+            slow: BTreeSet::new(),
             resend_at: Millis(0),
         }
     }
@@ -236,7 +239,10 @@ impl<V: Clone + PartialEq> Rounds<V> {
     }
 
     fn pause_if_lost(&mut self, now: Millis) {
-        let against = self.refused.union(&self.gone).filter(|node| !self.granted.contains(node));
+        let against = self.group.nodes().filter(|node| {
+            !self.granted.contains(node)
+                && [&self.refused, &self.gone, &self.slow].iter().any(|it| it.contains(node))
+        });
         let lost = self.group.len() - against.count() < self.group.quorum();
         // With nobody who refused, a higher ballot would change nothing.
         if lost && !self.refused.is_empty() {

@@ -117,6 +117,11 @@ impl<C: Change> KeyProposer<C> {
         proposer
     }
 
+    /// Names slow acceptors. If the others disagree, a new ballot is faster than their answers.
+    pub fn expect_slow(&mut self, acceptors: impl IntoIterator<Item = NodeId>) {
+        self.rounds.slow.extend(acceptors);
+    }
+
     /// Takes note of an event, and says what is to be done.
     pub fn step(&mut self, event: KeyEvent, now: Millis, out: &mut Vec<KeyAction>) {
         if self.is_done() {
@@ -188,7 +193,7 @@ impl<C: Change> KeyProposer<C> {
         out: &mut Vec<KeyAction>,
     ) {
         let group = self.rounds.group();
-        let (quorum, all) = (group.quorum(), group.len());
+        let quorum = group.quorum();
         let State::Reading { seen, .. } = &mut self.state else { return };
         if !group.contains(from) {
             return;
@@ -197,10 +202,14 @@ impl<C: Change> KeyProposer<C> {
         seen.entry(from).or_insert((ballot, at_rest));
         let agree = |with| seen.values().filter(|seen| **seen == (with, true)).count();
         let most = seen.values().map(|(ballot, _)| agree(*ballot)).max().unwrap_or(0);
+        let awaited = group
+            .nodes()
+            .filter(|it| !seen.contains_key(it) && !self.rounds.slow.contains(it))
+            .count();
         if agree(ballot) >= quorum {
             let state = vote.map(|vote| vote.value).unwrap_or_default();
             self.finish(Ok(read(state)), out);
-        } else if most + all - seen.len() < quorum {
+        } else if most + awaited < quorum {
             self.begin_ballots(now, out);
         }
     }
