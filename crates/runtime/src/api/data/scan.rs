@@ -39,6 +39,7 @@ pub(super) struct Progress<'a> {
     /// A page visits one segment after another, which can take longer than any timeout in a large
     /// ring. It starts no segment after this time.
     pause_at: Millis,
+    has_advanced: bool,
 }
 
 impl Progress<'_> {
@@ -104,8 +105,15 @@ impl Scans {
         let start = scan.cursor.as_ref().map_or(Ok(RingPosition::default()), position_of)?;
         let context = budget.left(self.env.now());
         let (at, pause_at) = (At::After(start), self.env.now().plus(millis(context.timeout) / 2));
-        let mut progress =
-            Progress { session, rows: Vec::new(), bytes: 0, examined: 0, at, pause_at };
+        let mut progress = Progress {
+            session,
+            rows: Vec::new(),
+            bytes: 0,
+            examined: 0,
+            at,
+            pause_at,
+            has_advanced: false,
+        };
         if table.item_policy.is_some() {
             return Box::pin(self.scan_partitions(budget, table, scan, progress)).await;
         }
@@ -159,8 +167,14 @@ impl Scans {
             class: ReadClass::of(level),
             epoch: Epoch(0),
         };
-        let mut page =
-            self.read_coordinator.page_of(context, table, segment, request, level).await?;
+        let page = self.read_coordinator.page_of(context, table, segment, request, level).await;
+        // While many vnodes move, a retry from the start would always meet one of them.
+        if progress.has_advanced && matches!(page, Err(RequestError::OwnersChanged { .. })) {
+            progress.pause_at = Millis(0);
+            return Ok(Vec::new());
+        }
+        let mut page = page?;
+        progress.has_advanced = true;
         progress.examined += page.items.len();
         let surplus = page.items.split_off(page.items.len().min(wanted));
         let last = page.items.last().map(|item| item.position().clone());
