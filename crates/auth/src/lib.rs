@@ -10,9 +10,11 @@ mod limiter;
 mod revocable;
 mod role;
 mod secret;
+mod usage;
 
 pub use directory::{DEFAULT_USER, Directory, Login, TokenInfo, UserInfo};
 pub use error::UserError;
 pub use limiter::{Attempt, LoginLimiter, Verdict};
 pub use role::{Level, Permission, Resource, Role};
 pub use secret::{PasswordHash, Token};
+pub use usage::{Excess, RateLimits, Usage};

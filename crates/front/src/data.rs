@@ -82,6 +82,7 @@ impl Front {
             self.authorize(&caller, permission(&call.table))?;
             let weight = weight::of(call.request.len(), elements?);
             check_session(call.session.as_deref().unwrap_or_default())?;
+            self.meter(&caller, (1, call.request.len()))?;
             let (_running, mut context) = (self.memory().run(weight, writes).await, context);
             let is_large = !writes && self.reads.expected_bytes() > 0;
             let _room = if is_large { Some(self.reads.reserve(&mut context).await?) } else { None };
@@ -90,6 +91,7 @@ impl Front {
             let merge_failure = self.report_merges(Box::pin(serving)).await;
             let reply = result?;
             self.reads.note(reply.response.len());
+            self.authenticator().meters.replied(&caller, || reply.response.len());
             Ok((reply, merge_failure))
         };
         self.measured(&context, (operation, level), run).await

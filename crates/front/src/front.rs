@@ -20,7 +20,7 @@ use uuid::Uuid;
 use crate::access::{Audit, Authenticator, Principal, permissions};
 use crate::labels::{labels, result_label, span_of};
 use crate::memory::{ClientMemory, DEFAULT_BYTES};
-use crate::read_room::{ReadRoom, read_bytes};
+use crate::read_room::{ReadRoom, read_bytes, result_bytes};
 use crate::trace::{RequestSpan, TRACEPARENT};
 use crate::validate::{check, check_count, check_transaction};
 use crate::watch::ClientWatch;
@@ -163,6 +163,25 @@ impl Front {
         self.service.shards(table)
     }
 
+    /// Whether clients that wait for changes or messages should move to another node.
+    pub fn is_isolated(&self) -> bool {
+        self.service.is_isolated()
+    }
+
+    /// Counts a request with so many keys and bytes against its user's limits.
+    ///
+    /// # Errors
+    /// The user has reached a limit, or takes too much of a congested node.
+    pub fn meter(&self, caller: &Principal, size: (usize, usize)) -> Result<(), RequestError> {
+        self.authenticator.meters.admit(&self.current(caller), &*self.service, size)
+    }
+
+    /// The caller for a command whose requests the limits must admit or refuse together. Returns
+    /// `None` if the node has no users.
+    pub fn meter_as_one(&self, caller: &Principal) -> Option<Principal> {
+        self.authenticator.meters.for_command(&self.current(caller), &*self.service)
+    }
+
     /// See [`Service::start_write`].
     pub fn start_write(&self, poll: &mut dyn FnMut()) -> bool {
         self.service.start_write(poll)
@@ -300,6 +319,9 @@ impl Front {
         let mut admitted = caller.check(permission).and_then(|()| check(self.limits(), &request));
         let is_read = matches!(operation, Operation::Get | Operation::MultiGet | Operation::Scan);
         let (mut room, bytes) = (None, request.bytes());
+        if operation != Operation::Admin {
+            admitted = admitted.and_then(|()| self.meter(caller, (weight::keys(&request), bytes)));
+        }
         let elements = if admitted.is_ok() { weight::elements(&request) } else { 0 };
         let _running = self.memory.run(weight::of(bytes, elements), elements > 0).await;
         if !is_read {
@@ -323,6 +345,7 @@ impl Front {
         }
         if let Ok(outcome) = &mut result {
             permissions::hide_tables(caller, outcome);
+            self.authenticator.meters.replied(caller, || read_bytes(outcome));
             if is_read {
                 self.reads.note(read_bytes(outcome));
             }
@@ -354,6 +377,7 @@ impl Front {
             let allowed = caller.check(permissions::of_request(caller, request));
             let checked = allowed.and_then(|()| check(self.limits(), request));
             checked
+                .and_then(|()| self.meter(caller, (weight::keys(request), request.bytes())))
                 .map_err(|error| refused.push((count + refused.len(), error)))
                 .map(|()| count += 1)
                 .is_ok()
@@ -365,6 +389,9 @@ impl Front {
         refused.into_iter().for_each(|(at, error)| results.insert(at, Err(error)));
         traced.end(self.requests.tracer(), results.iter().find_map(|it| it.as_ref().err()));
         let took = started.elapsed();
+        self.authenticator
+            .meters
+            .replied(caller, || results.iter().flatten().map(read_bytes).sum());
         for (result, (operation, level)) in results.iter().zip(labelled) {
             self.reads.note(result.as_ref().map_or(0, read_bytes));
             self.requests.observe(
@@ -392,10 +419,12 @@ impl Front {
         let run = async {
             permissions::check_transaction(&self.current(caller), &transaction)?;
             check_transaction(self.limits(), &transaction)?;
+            self.meter(caller, (transaction.keys.len(), transaction.bytes()))?;
             let weight = weight::of_transaction(&transaction, self.count_elements);
             // A dry run is read-only, so it does not wait for the turn that its transaction holds.
             let _running = self.memory.run(weight, !transaction.read_only).await;
-            self.service.transact(context, transaction).await
+            let result = self.service.transact(context, transaction).await;
+            result.inspect(|it| self.authenticator.meters.replied(caller, || result_bytes(it)))
         };
         self.measured(&context, labels, run).await
     }
@@ -429,13 +458,17 @@ impl Front {
             parts.first().map_or(Level::NONE, |it| Level::from_number(it.consistency as u8));
         let run = async {
             self.check_parts(caller, &parts)?;
+            let keys = parts.iter().map(|it| it.keys.len()).sum();
+            self.meter(caller, (keys, parts.iter().map(Transaction::bytes).sum()))?;
             let weight = weight::of_parts(&parts, self.count_elements);
             // A part that only reads is staged too.
             let _running = self.memory.run(weight, true).await;
-            match reviser {
+            let outcomes = match reviser {
                 None => self.service.transact_all(context, parts).await,
                 Some(reviser) => self.service.transact_revising(context, parts, reviser).await,
-            }
+            }?;
+            self.authenticator.meters.replied(caller, || outcomes.iter().map(result_bytes).sum());
+            Ok(outcomes)
         };
         self.measured(&context, (Operation::Batch, level), run).await
     }
@@ -489,6 +522,7 @@ impl Front {
         let table = watch.table.clone();
         let open = async {
             self.authorize(&caller, permissions::read(&table))?;
+            self.meter(&caller, (1, 0))?;
             self.service.watch(context, watch).await
         };
         let events = self.measured(&context, (Operation::Scan, Level::NONE), open).await?;

@@ -174,7 +174,8 @@ async fn check_against_peers(node: &Node) -> Result<()> {
 /// Waits until the node must not go on: its storage has failed (a log that cannot be synced takes no
 /// promise any more), or it is not where it belongs.
 async fn broken(node: &Node) -> Error {
-    let mut every = tokio::time::interval(std::time::Duration::from_millis(200));
+    let mut every = tokio::time::interval(std::time::Duration::from_millis(500));
+    every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         every.tick().await;
         if let Some(why) = node.poisoned() {

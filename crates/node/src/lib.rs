@@ -21,6 +21,7 @@ pub mod clock;
 pub mod closing;
 pub mod forgetting;
 pub mod handoff;
+pub mod impairment;
 
 mod jitter;
 pub mod layouts;

@@ -149,7 +149,8 @@ pub enum RequestError {
     },
     /// The node is overloaded. Retry later.
     #[error(
-        "the node is overloaded and rejected the request (limit: {limit} {}); retry later",
+        "{} rejected the request (limit: {limit} {}); retry later",
+        if queue.ends_with("for this user") { "a rate limit" } else { "the node is overloaded and" },
         limit_unit(queue)
     )]
     Overloaded {

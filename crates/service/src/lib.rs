@@ -141,6 +141,18 @@ pub trait Service: Send + Sync + 'static {
         false
     }
 
+    /// Whether this node may miss changes and messages that the rest of its datacenter sees.
+    #[doc(hidden)]
+    fn is_isolated(&self) -> bool {
+        false
+    }
+
+    /// Whether the node will soon have to refuse requests for overload.
+    #[doc(hidden)]
+    fn is_congested(&self) -> bool {
+        false
+    }
+
     /// Whether writes wait for other nodes, and [`Self::transact_all`] can keep their order in fewer
     /// round trips: no read at LOCAL_QUORUM sees only some of its parts.
     #[doc(hidden)]

@@ -24,6 +24,7 @@ pub struct HealthMetrics {
     nodes: ByName,
     expiry: ByName,
     recovery_point: Family<[(&'static str, String); 2], Gauge>,
+    impaired: Family<[(&'static str, String); 2], Gauge>,
     factor: Family<KeyspaceLabels, Gauge>,
     live: Family<KeyspaceLabels, Gauge>,
     lag: Family<[(&'static str, String); 2], Gauge<f64, AtomicU64>>,
@@ -70,6 +71,13 @@ impl HealthMetrics {
         self.factor.remove(&labels);
     }
 
+    /// Sets whether a peer is impaired.
+    pub fn set_impaired(&self, peer: &str, dc: &str, is_impaired: bool) {
+        self.impaired
+            .get_or_create(&[("peer", peer.to_owned()), ("dc", dc.to_owned())])
+            .set(is_impaired.into());
+    }
+
     /// Removes the lag behind a former member.
     pub fn remove_replication_lag(&self, peer: &str, dc: &str) {
         self.lag.remove(&[("peer", peer.to_owned()), ("dc", dc.to_owned())]);
@@ -82,6 +90,7 @@ impl HealthMetrics {
 
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register(n::REPLICATION_LAG.0, n::REPLICATION_LAG.1, self.lag.clone());
+        registry.register(n::PEER_IMPAIRED.0, n::PEER_IMPAIRED.1, self.impaired.clone());
         registry.register(n::HEALTH_STATUS.0, n::HEALTH_STATUS.1, self.status.clone());
         registry.register(n::CERTIFICATE_EXPIRY.0, n::CERTIFICATE_EXPIRY.1, self.expiry.clone());
         registry.register(n::RECOVERY_POINT.0, n::RECOVERY_POINT.1, self.recovery_point.clone());

@@ -64,6 +64,8 @@ pub(crate) const MERGE_INPUT: Named =
     ("merge_input", "Size of the siblings passed to a merge function call");
 pub(crate) const MERGE_TIME: Named = ("merge_time", "Time spent in merge functions");
 
+pub(crate) const PEER_IMPAIRED: Named =
+    ("peer_impaired", "1 while a peer is much slower than the other nodes of its datacenter");
 pub(crate) const HINTS_STORED: Named = ("hints_stored", "Hints stored for a peer");
 pub(crate) const HINTS_DELIVERED: Named =
     ("hints_delivered", "Hints delivered to a peer or no longer needed by it");

@@ -34,6 +34,7 @@ fn scrape() -> String {
     metrics.health().set_recovery_point("follow", "/mnt/backups", 1);
     metrics.health().set_nodes("up", 1);
     metrics.health().set_replicas("app", "eu", 1, 1);
+    metrics.health().set_impaired("eu-1", "eu", false);
     metrics.health().set_replication_lag("eu-1", "eu", 1.0);
     metrics.encode().unwrap()
 }

@@ -155,6 +155,10 @@ pub enum Mutation {
     CompleteFromOneReplica,
     /// A report counts once all its writes have arrived.
     CompleteOverGaps,
+    /// A node that answers pings but finishes no work is excluded.
+    TrustPings,
+    /// A write is not sent over a link that is already full.
+    FloodFullLinks,
 }
 
 #[cfg(debug_assertions)]

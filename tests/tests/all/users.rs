@@ -263,3 +263,34 @@ async fn an_open_node_refuses_web_pages_and_closes_with_its_first_user() -> Resu
     assert_eq!(rest(node, root, "POST /v1/users/drop", r#"{"name":"root"}"#).0, 400);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rate_limit_applies_to_one_user_in_every_protocol_and_is_named() -> Result<()> {
+    let cluster =
+        Cluster::start_with("one-node", &["listen.password=the-bootstrap-password"]).await?;
+    let node = &cluster.nodes()?.remove(0);
+    let password = secret(&cluster, "user create ann --role admin:*", "password")?;
+    let ann = ("ann", password.as_str());
+    let (mut limited, mut other) = (login(node, ann)?, login(node, ("default", ROOT))?);
+    assert_eq!(other.tell(&["SET", "large", &"x".repeat(10_000)])?, "+OK");
+    // Each of these commands uses up many minutes of its limit.
+    let many = format!("MSET{}", String::from_iter((0..900).map(|n| format!(" {{k}}{n} v"))));
+    // This one makes a request for each slot, and must not be stopped halfway.
+    let spread = format!("DEL{}", String::from_iter((0..300).map(|n| format!(" k{n}"))));
+    for (unit, command) in [("bytes", "GET large"), ("requests", &many), ("requests", &spread)] {
+        cli(&cluster, &format!("user limit ann --{unit}-per-second 1"))?;
+        assert_eq!(cli(&cluster, "user limits")?["users"][0]["name"], "ann");
+        assert!(!tell(&mut limited, command).starts_with('-'));
+        let named = format!("limit: 1 {unit} per second for this user");
+        for command in ["SET k v", "INCR k", "PUBLISH news hello"] {
+            let reply = tell(&mut limited, command);
+            assert!(reply.contains(&named), "{command}: {reply}");
+        }
+        assert!(rest(node, ann, "GET /v1/kv/redis/db0/k", "").1.contains(&named));
+        assert_eq!(tell(&mut other, "EXISTS k"), ":0");
+        let lift = format!(r#"{{"name":"ann","{unit}_per_second":0}}"#);
+        assert_eq!(rest(node, ann, "POST /v1/users/limits", &lift).0, 200);
+        assert_eq!(tell(&mut limited, "EXISTS k"), ":0");
+    }
+    Ok(())
+}

@@ -201,3 +201,31 @@ async fn expiries_are_delivered_also_after_their_rows_were_collected() -> Result
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_isolated_node_ends_watches_subscriptions_and_blocked_reads() -> Result<()> {
+    let cluster = Cluster::start("three-node").await?;
+    let nodes = cluster.nodes()?;
+    let mut events = Events::open(&nodes[0], "redis/db0", "")?;
+    let mut waiting = Vec::new();
+    for command in ["SUBSCRIBE news", "BLPOP jobs 0", "XREAD BLOCK 0 STREAMS log 0"] {
+        let mut stream = TcpStream::connect(&nodes[0].resp)?;
+        stream.set_read_timeout(Some(PATIENCE))?;
+        write!(stream, "{command}\r\n")?;
+        waiting.push(stream);
+    }
+    let mut idle = Resp::connect(&nodes[0].resp)?;
+    let mut are_blocked =
+        || idle.tell(&["INFO", "clients"]).is_ok_and(|it| it.contains("blocked_clients:2"));
+    eventually("both readers wait", || std::future::ready(are_blocked())).await?;
+    for other in &nodes[1..] {
+        cluster.meridian(&["dev", "kill", &other.name])?;
+    }
+    let failure = events.next_of("failure")?.to_string();
+    assert!(failure.contains("unavailable"), "{failure}");
+    for stream in waiting {
+        std::io::read_to_string(stream).context("the connection stays open")?;
+    }
+    assert_eq!(idle.tell(&["PING"])?, "+PONG");
+    Ok(())
+}

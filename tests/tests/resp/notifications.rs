@@ -219,7 +219,9 @@ async fn a_write_without_a_label_follows_the_expiry_of_its_key() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_missed_a_renewal_reports_no_expiry() -> Result<()> {
-    let settings = &["--proxy-all", "listen.resp_keyspace_events=Kx", NO_TIMEOUT];
+    // A node that noticed its isolation would close the subscription.
+    const PATIENT: &str = "internode.down_after_ms=20000";
+    let settings = &["--proxy-all", "listen.resp_keyspace_events=Kx", PATIENT, NO_TIMEOUT];
     let cluster = Cluster::start_with("three-node", settings).await?;
     recreate(&cluster, "redis.db1", "lww")?;
     let [one, other, isolated] = &cluster.nodes()?[..] else { panic!("three nodes") };

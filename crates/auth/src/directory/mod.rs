@@ -7,12 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::revocable::{Merge, Revocable};
 use crate::secret::Digest;
-use crate::{PasswordHash, Permission, Role, Token, UserError};
+use crate::{PasswordHash, Permission, RateLimits, Role, Token, UserError};
 
 /// The name under which clients log in with the node's single password.
 pub const DEFAULT_USER: &str = "default";
 
-const VERSION: u32 = 1;
+/// Version 2 adds rate limits. A directory without any stays readable by older releases.
+const VERSION: u32 = 2;
 const MAX_NAME_BYTES: usize = 64;
 const MAX_LABEL_BYTES: usize = 128;
 
@@ -39,6 +40,9 @@ struct User {
     password: Option<PasswordHash>,
     roles: BTreeMap<Role, Revocable<Granted>>,
     tokens: BTreeMap<String, Revocable<StoredToken>>,
+    /// With a version like that of the password.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    limits: Option<(u64, RateLimits)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +61,7 @@ impl Merge for User {
     fn merge(&mut self, other: &Self) {
         (self.password_version, self.password) =
             (self.password_version, self.password).max((other.password_version, other.password));
+        self.limits = self.limits.max(other.limits);
         Merge::merge(&mut self.roles, &other.roles);
         Merge::merge(&mut self.tokens, &other.tokens);
     }
@@ -75,6 +80,10 @@ impl Merge for StoredToken {
 }
 
 impl User {
+    fn limits(&self) -> RateLimits {
+        self.limits.unwrap_or_default().1
+    }
+
     fn roles(&self) -> impl Iterator<Item = &Role> {
         self.roles.iter().filter(|(_, entry)| entry.value.is_some()).map(|(role, _)| role)
     }
@@ -96,6 +105,8 @@ pub struct UserInfo {
     pub roles: Vec<Role>,
     /// The tokens that are not revoked.
     pub tokens: Vec<TokenInfo>,
+    /// The rate limits.
+    pub limits: RateLimits,
 }
 
 /// A token without its secret.
@@ -117,6 +128,7 @@ pub struct TokenInfo {
 pub struct Login {
     user: String,
     credential: Credential,
+    limits: RateLimits,
     roles: Vec<Role>,
     expires: Option<Millis>,
 }
@@ -132,6 +144,12 @@ impl Login {
     #[must_use]
     pub fn user(&self) -> &str {
         &self.user
+    }
+
+    /// The user's rate limits.
+    #[must_use]
+    pub const fn limits(&self) -> RateLimits {
+        self.limits
     }
 
     /// The id of the token, if one was shown.
@@ -163,6 +181,12 @@ impl Directory {
         self.users.is_empty()
     }
 
+    /// Whether the encoding needs format version 2.
+    #[must_use]
+    pub fn has_limits(&self) -> bool {
+        self.live().any(|(_, user)| user.limits.is_some())
+    }
+
     /// Adds the changes that only `other` has.
     pub fn merge(&mut self, other: &Self) {
         Merge::merge(&mut self.users, &other.users);
@@ -174,8 +198,9 @@ impl Directory {
         if self.is_unused() {
             return String::new();
         }
+        let version = if self.has_limits() { VERSION } else { 1 };
         // Serialization fails only for map keys that are not strings.
-        serde_json::to_string(&Encoded { version: VERSION, users: &self.users }).unwrap_or_default()
+        serde_json::to_string(&Encoded { version, users: &self.users }).unwrap_or_default()
     }
 
     /// A fingerprint of an encoding, by which nodes compare their copies.
@@ -201,7 +226,7 @@ impl Directory {
             UserError::Encoding(format!("invalid content at column {}", why.column()))
         };
         let Header { version } = serde_json::from_str(text).map_err(damaged)?;
-        if version != VERSION {
+        if !(1..=VERSION).contains(&version) {
             return Err(UserError::Encoding(format!("unknown format version {version}")));
         }
         let Encoded::<Users> { users, .. } = serde_json::from_str(text).map_err(damaged)?;
@@ -230,6 +255,12 @@ impl Directory {
         self.users.get(name)?.value.as_ref()
     }
 
+    /// Whether a user exists.
+    #[must_use]
+    pub fn contains(&self, name: &str) -> bool {
+        self.user(name).is_some()
+    }
+
     /// All users, by name.
     pub fn users(&self) -> impl Iterator<Item = UserInfo> {
         let token = |(id, entry): (&String, &Revocable<StoredToken>)| {
@@ -242,6 +273,7 @@ impl Directory {
             has_password: user.password.is_some(),
             roles: user.roles().cloned().collect(),
             tokens: user.tokens.iter().filter_map(token).collect(),
+            limits: user.limits(),
         })
     }
 
@@ -287,7 +319,7 @@ impl Directory {
             }
         };
         let roles = user.roles().cloned().collect();
-        Some(Login { user: name.to_owned(), credential, roles, expires })
+        Some(Login { user: name.to_owned(), credential, limits: user.limits(), roles, expires })
     }
 }
 
@@ -335,6 +367,26 @@ impl Directory {
         let user = self.user_mut(name)?;
         user.password_version = now.0.max(user.password_version.saturating_add(1));
         user.password = password;
+        Ok(())
+    }
+
+    /// Changes the limits that are given. Of concurrent changes, the later one wins.
+    ///
+    /// # Errors
+    /// The user does not exist.
+    pub fn set_limits(
+        &mut self,
+        name: &str,
+        requests: Option<u64>,
+        bytes: Option<u64>,
+        now: Millis,
+    ) -> Result<(), UserError> {
+        let (version, limits) = self.user_mut(name)?.limits.get_or_insert_default();
+        *version = now.0.max(version.saturating_add(1));
+        *limits = RateLimits {
+            requests: requests.unwrap_or(limits.requests),
+            bytes: bytes.unwrap_or(limits.bytes),
+        };
         Ok(())
     }
 

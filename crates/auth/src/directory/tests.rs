@@ -125,7 +125,7 @@ fn the_first_format_is_read_and_written() {
 #[test]
 fn damaged_and_later_encodings_are_refused() {
     for (old, new) in [
-        ("\"version\":1", "\"version\":2"),
+        ("\"version\":1", "\"version\":3"),
         ("\"passes\":2", "\"passes\":2000"),
         ("\"passes\":2", "\"passes\":2,\"locked\":true"),
         ("write:shop", "own:shop"),
@@ -135,4 +135,17 @@ fn damaged_and_later_encodings_are_refused() {
     ] {
         assert!(Directory::decode(&FIXTURE.replacen(old, new, 1)).is_err(), "{new}");
     }
+}
+
+#[test]
+fn limits_need_version_2_and_the_later_change_wins() {
+    let fixture = include_str!("../../fixtures/users-2.json").trim_end();
+    let mut earlier = Directory::default();
+    earlier.create_user("ann").unwrap();
+    assert!(earlier.encode().starts_with(r#"{"version":1,"#));
+    earlier.set_limits("ann", Some(500), Some(4_096), Millis(7)).unwrap();
+    let mut later = earlier.clone();
+    later.set_limits("ann", Some(100), None, Millis(0)).unwrap();
+    assert_eq!(merged(&earlier, &later).encode(), fixture);
+    assert_eq!(Directory::decode(fixture), Ok(merged(&later, &earlier)));
 }

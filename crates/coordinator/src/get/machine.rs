@@ -174,9 +174,9 @@ impl GetMachine {
         self.readers.awaited()
     }
 
-    /// Waits for those who were asked: the budget of hedges is spent.
-    pub fn forgo_hedge(&mut self) {
-        self.hedge_at = None;
+    /// Postpones the hedge, because the budget is spent.
+    pub fn postpone_hedge(&mut self, until: Option<Millis>) {
+        self.hedge_at = until;
     }
 
     /// Whether one replica's answer is enough, so that nobody waits for repairs.

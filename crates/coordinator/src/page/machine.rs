@@ -100,9 +100,9 @@ impl PageMachine {
         self.readers.awaited()
     }
 
-    /// Cancels the hedge, because the budget is spent.
-    pub fn forgo_hedge(&mut self) {
-        self.timing.hedge_at = None;
+    /// Postpones the hedge, because the budget is spent.
+    pub fn postpone_hedge(&mut self, until: Option<Millis>) {
+        self.timing.hedge_at = until;
     }
 
     fn page_arrived(&mut self, from: NodeId, page: PageReply, out: &mut PageActions) {

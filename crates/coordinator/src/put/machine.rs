@@ -61,6 +61,7 @@ struct Copy {
     hinted: bool,
     /// Whether the link to it has no room for this write.
     congested: bool,
+    impaired: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +100,7 @@ impl PutMachine {
             failed: !replica.alive,
             hinted: false,
             congested: false,
+            impaired: false,
         });
         out.push(PutAction::Mint);
         Self {
@@ -123,6 +125,12 @@ impl PutMachine {
             self.copies[at].congested =
                 self.dc_of(at) != home && is_congested(self.copies[at].node);
         }
+    }
+
+    /// Names the replicas that get a hint as soon as the client has its answer, because writes would
+    /// pile up while waiting for them.
+    pub fn mark_impaired(&mut self, is_impaired: impl Fn(NodeId) -> bool) {
+        self.copies.iter_mut().for_each(|copy| copy.impaired = is_impaired(copy.node));
     }
 
     /// Takes note of an event, and says what is to be done.
@@ -310,11 +318,10 @@ impl PutMachine {
 
     fn hint_the_silent(&mut self, now: Millis, out: &mut PutActions) {
         let State::Replicating { hint_at, .. } = self.state else { return };
-        if now < hint_at {
-            return;
-        }
         for at in 0..self.copies.len() {
-            self.hint(at, out);
+            if now >= hint_at || self.copies[at].impaired && self.tally.verdict() == Verdict::Met {
+                self.hint(at, out);
+            }
         }
     }
 

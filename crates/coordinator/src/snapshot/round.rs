@@ -148,8 +148,8 @@ impl SnapshotRound {
         self.readers.awaited()
     }
 
-    /// Cancels the hedge, because the budget is spent.
-    pub fn forgo_hedge(&mut self) {
-        self.timing.hedge_at = None;
+    /// Postpones the hedge, because the budget is spent.
+    pub fn postpone_hedge(&mut self, until: Option<Millis>) {
+        self.timing.hedge_at = until;
     }
 }

@@ -9,7 +9,7 @@ use meridian_types::RequestId;
 use meridian_wire::operations::{
     AdminOperation, AlterTableSettingsRequest, AlterUserRequest, CompactRequest,
     ConvertSerialRequest, CreateIndexRequest, CreateSortedTableRequest, CreateTokenRequest,
-    CreateUserRequest, DropIndexRequest, DropUserRequest, InvalidateCacheRequest,
+    CreateUserRequest, DropIndexRequest, DropUserRequest, InvalidateCacheRequest, LimitUserRequest,
     ReclaimBoundedRequest, RevokeTokenRequest, SetResidencyRequest, SplitVnodesRequest,
     WarmCacheRequest,
 };
@@ -141,6 +141,11 @@ fn describe_operation(call: &AdminCall) -> Option<String> {
         }),
         SetResidencyRequest::NAME => decode(call)
             .map(|it: SetResidencyRequest| format!("{} in={:?}", it.keyspace, it.datacenters)),
+        LimitUserRequest::NAME => decode(call).map(|it: LimitUserRequest| {
+            let [requests, bytes] = [it.requests_per_second, it.bytes_per_second]
+                .map(|limit| limit.map_or("unchanged".to_owned(), |it| it.to_string()));
+            format!("{} requests={requests} bytes={bytes}", it.name)
+        }),
         DropUserRequest::NAME => decode(call).map(|it: DropUserRequest| it.name),
         CreateTokenRequest::NAME => decode(call).map(|it: CreateTokenRequest| it.user),
         // A whole token may have been sent instead of its id.

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use super::audit;
+use super::meters::Meters;
 use super::principal::{Identity, Principal, Validity};
 use crate::Password;
 
@@ -57,6 +58,7 @@ struct Users {
 pub struct Authenticator {
     password: Option<Password>,
     users: ArcSwap<Users>,
+    pub(crate) meters: Meters,
     /// The generation of `users`. Every request reads it, and this is cheaper to load.
     generation: AtomicU64,
     changed: watch::Sender<()>,
@@ -75,6 +77,7 @@ impl UserObserver for Authenticator {
             tracing::error!("{why}; no user can log in");
             Directory::default()
         });
+        self.meters.follow(&directory);
         let generation = self.users.load().generation + 1;
         let require_login = !encoded.is_empty();
         self.users.store(Arc::new(Users { generation, directory, require_login }));
@@ -96,6 +99,7 @@ impl Authenticator {
         Self {
             password,
             users: ArcSwap::default(),
+            meters: Meters::new(),
             generation: AtomicU64::new(0),
             changed: watch::Sender::new(()),
             key: std::array::from_fn(|index| random.hash_one(index).to_be_bytes()[0]),
@@ -122,6 +126,7 @@ impl Authenticator {
             identity: Identity::Anonymous,
             generation: users.generation,
             validity: Validity::Tracked,
+            admission: None,
         })
     }
 
@@ -180,6 +185,7 @@ impl Authenticator {
             identity,
             generation: users.generation,
             validity: Validity::Tracked,
+            admission: None,
         };
         let as_user = |login| principal(Identity::User(Arc::new(login)));
         let token = Token::parse(secret);

@@ -5,6 +5,7 @@
 
 mod audit;
 mod authenticator;
+mod meters;
 pub mod permissions;
 mod principal;
 mod rights;

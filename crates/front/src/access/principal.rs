@@ -14,6 +14,8 @@ pub struct Principal {
     /// The version of the directory that `identity` reflects.
     pub(super) generation: u64,
     pub(super) validity: Validity,
+    /// The rate limits' decision for all requests of one command.
+    pub(super) admission: Option<Result<(), meridian_auth::Excess>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

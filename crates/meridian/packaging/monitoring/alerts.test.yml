@@ -45,6 +45,16 @@ tests:
         eval_time: 45m
         exp_samples: [{labels: '{alertname="MeridianPeersUnreachable", alertstate="firing"}', value: 1}]
       - {expr: 'ALERTS', eval_time: 75m, exp_samples: []}
+  - name: NodeImpaired
+    interval: 1m
+    input_series:
+      - {series: 'meridian_peer_impaired{peer="us-5"}', values: 0x9 1x39 0x30}
+    promql_expr_test:
+      - {expr: 'ALERTS', eval_time: 9m, exp_samples: []}
+      - expr: count by (alertname, alertstate, peer) (ALERTS)
+        eval_time: 45m
+        exp_samples: [{labels: '{alertname="MeridianNodeImpaired", alertstate="firing", peer="us-5"}', value: 1}]
+      - {expr: 'ALERTS', eval_time: 75m, exp_samples: []}
   - name: QuorumLost
     interval: 1m
     input_series:

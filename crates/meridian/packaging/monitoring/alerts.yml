@@ -30,6 +30,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} sees {{ $value }} nodes as suspected or down"
           description: "`meridian status` names them. Start them or restore the network."
+      - alert: MeridianNodeImpaired
+        expr: max by (job, peer) (avg_over_time(meridian_peer_impaired[2m])) > 0.5
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.peer }} is much slower than the other nodes of its datacenter"
+          description: "Requests avoid it. Check its disk, its CPU and the MTU of its links."
       - alert: MeridianQuorumLost
         expr: count by (job, keyspace, dc) (meridian_live_replicas * 2 <= meridian_replication_factor)
         for: 1m

@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use meridian_auth::Role;
 use meridian_client::operations::{
     AdminOperation, AlterUserRequest, CreateTokenRequest, CreateUserRequest, DropUserRequest,
-    ListUsersRequest, RevokeTokenRequest, UsersChanged,
+    LimitUserRequest, ListUserLimitsRequest, ListUsersRequest, RevokeTokenRequest, UsersChanged,
 };
 use meridian_tls::read_secret;
 use meridian_types::Millis;
@@ -56,6 +56,21 @@ enum UserCommand {
         #[command(flatten)]
         connect: ConnectArgs,
     },
+    /// Limit what a user may ask of each node. A limit that is not given stays as it is.
+    Limit {
+        /// User name.
+        name: String,
+        /// Requests per second, or 0 for no limit. Each key of a request counts.
+        #[arg(long, value_name = "COUNT", required_unless_present = "bytes_per_second")]
+        requests_per_second: Option<u64>,
+        /// Bytes of keys and values per second, in both directions together, or 0 for no limit.
+        #[arg(long, value_name = "BYTES")]
+        bytes_per_second: Option<u64>,
+        #[command(flatten)]
+        connect: ConnectArgs,
+    },
+    /// List the users that have rate limits.
+    Limits(ConnectArgs),
     /// Delete a user with its roles and tokens, and close its connections.
     Drop {
         /// User name.
@@ -167,6 +182,12 @@ pub(super) async fn user(args: UserArgs, output: Output) -> Result<(), Failure> 
                 AlterUserRequest { name, password, remove_password, ..Default::default() };
             change(&connect, &request, (done, generated), output).await
         }
+        UserCommand::Limit { name, requests_per_second, bytes_per_second, connect } => {
+            let done = format!("changed the limits of {name}");
+            let request = LimitUserRequest { name, requests_per_second, bytes_per_second };
+            change(&connect, &request, (done, None), output).await
+        }
+        UserCommand::Limits(connect) => list_limits(&connect, output).await,
         UserCommand::Drop { name, connect } => {
             let done = format!("dropped user {name}");
             change(&connect, &DropUserRequest { name }, (done, None), output).await
@@ -225,6 +246,20 @@ async fn list_users(connect: &ConnectArgs, output: Output) -> Result<(), Failure
         let password = if user.has_password { "yes" } else { "no" }.to_owned();
         let tokens = user.tokens.len().to_string();
         rows.add_row([user.name.clone(), user.roles.join(", "), password, tokens]);
+    }
+    output.answer(&json!(listed), rows)
+}
+
+async fn list_limits(connect: &ConnectArgs, output: Output) -> Result<(), Failure> {
+    let listed = connect.open().await?.admin(None, &ListUserLimitsRequest {}).await?;
+    let mut rows = table(["user", "requests/s", "bytes/s"]);
+    let cell = |limit: u64| if limit == 0 { "unlimited".to_owned() } else { limit.to_string() };
+    for user in &listed.users {
+        rows.add_row([
+            user.name.clone(),
+            cell(user.requests_per_second),
+            cell(user.bytes_per_second),
+        ]);
     }
     output.answer(&json!(listed), rows)
 }

@@ -133,6 +133,10 @@ pub(super) fn sum(parts: &[Part], n: usize) -> i64 {
 /// Sends a message, and counts its receivers on all nodes.
 pub(super) async fn publish(db: Db<'_>, publication: Publication) -> Replied {
     let front = db.caller()?.front;
+    front.meter(
+        &db.caller()?.rights(),
+        (1, publication.channel.len() + publication.message.len()),
+    )?;
     let here = i64::try_from(db.shared.channels.deliver(&publication)).unwrap_or_default();
     let mut answers = front.ask_all(&publication).await;
     if let Some(node) = answers.silent.pop() {

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -9,6 +10,7 @@ use meridian_front::memory::ClientMemory;
 use meridian_front::{Front, PipelineOrder};
 use meridian_service::{Audience, Publication};
 use meridian_telemetry::{DoorMetrics, ScriptMetrics};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::client::serve_client;
@@ -64,7 +66,7 @@ impl Server {
         metrics: DoorMetrics,
         memory: Arc<ClientMemory>,
     ) -> Port {
-        tokio::spawn(stopping.clone().run_until_cancelled_owned(close_revoked(self.0.clone())));
+        tokio::spawn(stopping.clone().run_until_cancelled_owned(close_unserved(self.0.clone())));
         let notify = notifications::feed::run(self.0.front.clone(), self.0.shared.clone());
         tokio::spawn(stopping.run_until_cancelled_owned(notify));
         Port { executor: self.0.clone(), in_cluster, metrics, memory }
@@ -117,13 +119,24 @@ impl Drop for Registration {
     }
 }
 
+/// How long subscribers and blocked clients stay on an isolated node.
+const ISOLATION_PATIENCE: Duration = Duration::from_secs(4);
+
 /// Closes idle connections whose rights have ended. Busy ones check for themselves.
-async fn close_revoked(executor: Arc<Executor>) {
+/// On an isolated node it also closes those that wait, so that their clients connect elsewhere.
+async fn close_unserved(executor: Arc<Executor>) {
+    let mut since = Instant::now();
     loop {
+        let is_isolated = executor.front.is_isolated();
+        let ends_waits = is_isolated && since.elapsed() >= ISOLATION_PATIENCE;
+        if ends_waits || !is_isolated {
+            since = Instant::now();
+        }
         let change = executor.front.authenticator().next_change();
         executor.shared.clients.dismiss(|_, client| {
             let principal = client.principal.clone();
             principal.is_some_and(|mut it| !executor.may_stay(&mut it, client.is_subscribed))
+                || ends_waits && (client.is_subscribed || client.blocked.is_some())
         });
         change.await;
     }

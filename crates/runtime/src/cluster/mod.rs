@@ -8,6 +8,7 @@
 mod addresses;
 mod catalog;
 mod fenced;
+mod impaired;
 mod labels;
 mod layouts;
 mod members;
@@ -27,10 +28,12 @@ use std::sync::atomic::AtomicBool;
 
 use arc_swap::ArcSwap;
 use meridian_node::AliveView;
+use meridian_service::{DcShortfall, RequestError};
 use meridian_store::Store;
-use meridian_types::{DcId, NodeId};
+use meridian_types::{ConsistencyLevel, DcId, NodeId};
 
 use crate::env::Env;
+use impaired::ImpairedNodes;
 use layouts::AllLayouts;
 use ownership::Sealed;
 use planned::Planned;
@@ -59,6 +62,7 @@ pub(crate) struct ClusterView {
     peers: Peers,
     /// The reachable nodes, as published by the control plane.
     alive: ArcSwap<AliveView>,
+    impaired: ImpairedNodes,
     sealed: Sealed,
     has_fenced_each: AtomicBool,
     resp_listeners: RespListeners,
@@ -83,6 +87,7 @@ impl ClusterView {
             planned: Planned::default(),
             peers,
             alive: ArcSwap::default(),
+            impaired: ImpairedNodes::default(),
             sealed: Sealed::default(),
             has_fenced_each: AtomicBool::new(false),
             resp_listeners: RespListeners::default(),
@@ -105,9 +110,33 @@ impl ClusterView {
         &self.resp_listeners
     }
 
-    /// Whether the failure detector suspects a node.
+    pub(crate) fn impaired(&self) -> &ImpairedNodes {
+        &self.impaired
+    }
+
+    /// Why this node may miss changes that the rest of its datacenter sees, if it may.
+    pub(crate) fn isolation(&self) -> Option<RequestError> {
+        let (me, nodes) = (self.env.id(), || self.topology().nodes_in(self.env.dc()));
+        let (replicas, alive) =
+            (nodes().count(), nodes().filter(|it| self.is_alive(it.id)).count());
+        let (required, alive) =
+            (replicas / 2 + 1, if self.impaired.contains(me) { 0 } else { alive });
+        // This error sends clients to another node.
+        (alive < required).then(|| RequestError::Unavailable {
+            level: ConsistencyLevel::LocalQuorum,
+            missing: vec![DcShortfall {
+                datacenter: self.dc_name_of(me).to_owned(),
+                required,
+                alive,
+                replicas,
+            }],
+            rebuilding: Vec::new(),
+        })
+    }
+
+    /// Whether the failure detector suspects a node, or it is impaired.
     pub(crate) fn is_suspect(&self, node: NodeId) -> bool {
-        self.alive.load().is_suspect(node)
+        self.alive.load().is_suspect(node) || self.impaired.contains(node)
     }
 
     /// Publishes the reachable nodes.

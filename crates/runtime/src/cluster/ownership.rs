@@ -75,7 +75,9 @@ impl ClusterView {
         nodes.extend(
             replicas.all().iter().filter(|&node| !replicas.in_dc(self.env.dc()).contains(node)),
         );
-        nodes.sort_by_key(|&node| node != self.env.id());
+        nodes.sort_by_key(|&node| {
+            (!self.is_near(node), self.impaired.contains(node), node != self.env.id())
+        });
         nodes.retain(|&node| self.is_alive(node));
         nodes
     }

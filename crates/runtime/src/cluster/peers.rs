@@ -258,9 +258,10 @@ impl ClusterView {
         self.peers.iter().filter(|peer| self.topology().node(peer.id).is_some())
     }
 
-    /// Whether a peer has been silent since a request waited for it in vain.
+    /// Whether a peer is impaired, or has been silent since a request waited for it in vain.
     pub(crate) fn is_stalled(&self, node: NodeId) -> bool {
         self.peers.get(node).is_some_and(|peer| peer.silence.is_stalled())
+            || self.impaired.is_slow(node)
     }
 
     /// Logs a warning, or a debug line if there was a recent warning about this peer.

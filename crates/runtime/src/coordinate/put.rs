@@ -304,8 +304,12 @@ impl WriteCoordinator {
             Err(refusal) => (PutEvent::MintFailed(refusal), None),
         };
         let is_bulk = bytes >= BULK_BYTES && put.group.iter().all(|it| it.earlier.is_empty());
-        let links = self.rpc.links();
-        put.run.machine.avoid(|node| is_bulk || links.is_some_and(|it| it.is_backlogged(node)));
+        let links = self.rpc.links().filter(|_| !broken(Mutation::FloodFullLinks));
+        let is_impaired = |node| self.cluster.impaired().contains(node);
+        put.run.machine.avoid(|node| {
+            is_bulk || is_impaired(node) || links.is_some_and(|it| it.is_backlogged(node))
+        });
+        put.run.machine.mark_impaired(is_impaired);
         let mut call = self.rpc.call_on(put.run.machine.write().row.vnode);
         // Until its last acknowledgement, a write takes room from new requests.
         if matches!(level, ConsistencyLevel::LocalQuorum | ConsistencyLevel::LocalOne)

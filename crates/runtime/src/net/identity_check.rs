@@ -5,6 +5,7 @@
 //! identity, or when it was removed before the start. A configuration difference counts only when
 //! most peers report one.
 
+use std::cell::LazyCell;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -143,7 +144,7 @@ impl IdentityCheck {
 
     /// A configuration difference counts when more than half of `voters` report one.
     fn verdict(&self, peers: &[PeerState], voters: usize) -> Option<Misplaced> {
-        let linked = self.ever_linked();
+        let linked = LazyCell::new(|| self.ever_linked());
         let verdict = if was_taken_in(peers) {
             self.duplicate(peers)
         } else if !linked.is_empty() {

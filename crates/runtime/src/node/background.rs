@@ -10,6 +10,7 @@ impl Subsystems {
     pub(super) fn start(&self, tasks: &mut Tasks) {
         let host = self.env.host().as_ref();
         tasks.spawn(host, Arc::clone(&self.load).watch());
+        tasks.spawn(host, Arc::clone(&self.progress).run());
         tasks.spawn(host, Arc::clone(&self.discovery).run());
         tasks.spawn(host, Arc::clone(&self.clock_poller).run());
         tasks.spawn(host, Arc::clone(&self.catalog_sync).compare_catalogs());

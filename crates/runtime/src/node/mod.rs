@@ -111,7 +111,9 @@ impl Node {
                 generation.rpc.in_flight().limit_to(bytes);
             }
             let monitor = Arc::clone(&generation.monitor).run(thresholds, lag_limit);
-            generation.tasks.lock().spawn(generation.env.host().as_ref(), monitor);
+            let (mut tasks, host) = (generation.tasks.lock(), generation.env.host().as_ref());
+            tasks.spawn(host, monitor);
+            tasks.spawn(host, Arc::clone(&generation.progress).probe_routinely());
         });
         Ok(node)
     }

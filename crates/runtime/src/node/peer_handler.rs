@@ -27,7 +27,7 @@ use crate::coordinate::{BatchCoordinator, Follower, Merger, PendingWrites, Snaps
 use crate::env::{ControlEvent, Env, Host, Spawner, with_merge_report};
 use crate::load::{Budget, Load};
 use crate::migration::{CatalogServer, VnodeMigration};
-use crate::net::{Caller, Discovery, PubSub, Rpc, handshake_profile};
+use crate::net::{Caller, Discovery, ProgressChecks, PubSub, Rpc, handshake_profile};
 use crate::paxos::{Acceptor, CatalogSync};
 use crate::repair::RepairServer;
 use crate::replica::ReplicaServer;
@@ -98,6 +98,7 @@ pub(crate) struct PeerHandler {
     store: Store,
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
+    progress: Arc<ProgressChecks>,
     pubsub: Arc<PubSub>,
     discovery: Arc<Discovery>,
     load: Arc<Load>,
@@ -128,6 +129,7 @@ impl PeerHandler {
         store: Store,
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
+        progress: Arc<ProgressChecks>,
         pubsub: Arc<PubSub>,
         discovery: Arc<Discovery>,
         load: Arc<Load>,
@@ -155,6 +157,7 @@ impl PeerHandler {
             store,
             cluster,
             rpc,
+            progress,
             pubsub,
             discovery,
             load,
@@ -267,6 +270,12 @@ impl PeerHandler {
         let caller = Caller { node, class, call, trace, deadline };
         if self.rpc.is_late(caller) {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::DeadlinePassed));
+        }
+        if operation.operation == ProgressChecks::PROBE {
+            return self.progress.serve_probe(caller);
+        }
+        if operation.operation == ProgressChecks::REPORT {
+            return self.progress.hear_report(node, operation.request);
         }
         if operation.operation == WaitLineHost::OPERATION {
             return self.wait_line_host.serve_peer(caller, operation.request);

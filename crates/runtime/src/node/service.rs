@@ -20,6 +20,7 @@ use crate::api::data::Origin;
 use crate::api::query_index;
 use crate::env::with_merge_report;
 use crate::load::{note_published, sequences_write};
+use crate::net::MAX_IN_FLIGHT;
 
 /// Whether a request that fails halfway may have changed something.
 fn may_write(request: &Request) -> bool {
@@ -99,6 +100,15 @@ impl Service for Node {
     fn start_write(&self, poll: &mut dyn FnMut()) -> bool {
         // A long queue would cause refusals.
         sequences_write(poll) && self.subsystems.load.admission().has_short_queue()
+    }
+
+    fn is_isolated(&self) -> bool {
+        self.subsystems.cluster.isolation().is_some()
+    }
+
+    fn is_congested(&self) -> bool {
+        self.subsystems.load.admission().is_congested(self.subsystems.env.now())
+            || self.in_flight() > MAX_IN_FLIGHT / 2
     }
 
     fn batches_ordered_writes(&self, table: &TableName) -> bool {

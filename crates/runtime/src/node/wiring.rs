@@ -33,7 +33,9 @@ use crate::load::Load;
 use crate::migration::{
     CatalogServer, ChangeApplier, ReplicationFactors, TopologyChanges, VnodeMigration,
 };
-use crate::net::{Bootstrap, ClockPoller, Discovery, Gossiper, IdentityCheck, PubSub, Rounds, Rpc};
+use crate::net::{
+    Bootstrap, ClockPoller, Discovery, Gossiper, IdentityCheck, ProgressChecks, PubSub, Rounds, Rpc,
+};
 use crate::paxos::{
     Acceptor, CatalogSync, LayoutChain, LayoutLearner, ObserverSlot, Proposer, Reconfiguration,
     TableModes,
@@ -69,6 +71,7 @@ pub(super) struct Subsystems {
     pub(super) cluster: Arc<ClusterView>,
     pub(super) rpc: Arc<Rpc>,
     pub(super) sequencer: Arc<Sequencer>,
+    pub(super) progress: Arc<ProgressChecks>,
     pub(super) pubsub: Arc<PubSub>,
     pub(super) discovery: Arc<Discovery>,
     pub(super) clock_poller: Arc<ClockPoller>,
@@ -145,6 +148,7 @@ impl Subsystems {
 
         let rounds = build!(Rounds: env store);
         let rpc = build!(Rpc: env store cluster rounds);
+        let progress = build!(ProgressChecks: env cluster rpc);
         let pubsub = build!(PubSub: env cluster rpc);
         let gossiper = build!(Gossiper: env store cluster rpc);
         let discovery = build!(Discovery: env cluster rpc; bootstrap);
@@ -276,7 +280,7 @@ impl Subsystems {
             topology_changes);
         let users = UserReplica::open(env.clone(), store.clone(), cluster.clone(), rpc.clone())?;
         let users = Arc::new(users);
-        let user_admin = build!(UserAdmin: env users);
+        let user_admin = build!(UserAdmin: env cluster users);
         let function_admin = build!(FunctionAdmin: env store cluster rpc merger schema);
         let hot_spots = build!(HotSpots: env store cluster rpc);
         let layout_admin = build!(LayoutAdmin: env store cluster rpc load layout_chain topology_changes
@@ -309,6 +313,8 @@ impl Subsystems {
             .with(&repair_admin, RepairAdmin::inspect_key)
             .with(&user_admin, UserAdmin::create_user)
             .with(&user_admin, UserAdmin::alter_user)
+            .with(&user_admin, UserAdmin::limit_user)
+            .with(&user_admin, UserAdmin::list_limits)
             .with(&user_admin, UserAdmin::drop_user)
             .with(&user_admin, UserAdmin::list_users)
             .with(&user_admin, UserAdmin::create_token)
@@ -356,7 +362,7 @@ impl Subsystems {
         let wait_line_host = build!(WaitLineHost: env store cluster rpc replica evaluator);
         let wait_lines = build!(WaitLines: env store cluster rpc leaders wait_line_host);
 
-        let peer_handler = build!(PeerHandler: env store cluster rpc pubsub discovery load
+        let peer_handler = build!(PeerHandler: env store cluster rpc progress pubsub discovery load
             replica_server repair_server catalog_sync acceptor snapshots stager pending batches
             follower migration catalog_server operations router path watch_source
             wait_line_host folder merger);
@@ -372,6 +378,7 @@ impl Subsystems {
             cluster,
             rpc,
             sequencer,
+            progress,
             pubsub,
             discovery,
             clock_poller,

@@ -86,7 +86,9 @@ fn same_answers(nodes: u32, reads: &[Request]) -> bool {
         }
     }
     let sent = cluster.world.sent.lock();
-    let mut bodies = sent.iter().map(|(_, _, it)| PeerMessage::decode(it.clone()).unwrap().body);
+    // Progress probes are operations, which have another format.
+    let mut bodies =
+        sent.iter().filter_map(|(_, _, it)| Some(PeerMessage::decode(it.clone()).ok()?.body));
     bodies.any(|body| matches!(body, PeerBody::Request(ReplicaRequest::Page(_))))
 }
 

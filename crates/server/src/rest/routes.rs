@@ -43,6 +43,8 @@ fn operations() -> Vec<Route> {
         Route::operation::<v1::ListUsersRequest>(Method::GET, "/v1/users"),
         Route::operation::<v1::CreateUserRequest>(Method::POST, "/v1/users"),
         Route::operation::<v1::AlterUserRequest>(Method::POST, "/v1/users/alter"),
+        Route::operation::<v1::ListUserLimitsRequest>(Method::GET, "/v1/users/limits"),
+        Route::operation::<v1::LimitUserRequest>(Method::POST, "/v1/users/limits"),
         Route::operation::<v1::DropUserRequest>(Method::POST, "/v1/users/drop"),
         Route::operation::<v1::ExportUsersRequest>(Method::POST, "/v1/users/export"),
         Route::operation::<v1::ImportUsersRequest>(Method::POST, "/v1/users/import"),

@@ -134,8 +134,8 @@ impl Across<'_> {
     }
 
     async fn run_on_thread(&self, state: &mut State) -> Result<(), RequestError> {
-        let (&Self { db, began, .. }, &Caller { front, principal, context, .. }) =
-            (self, self.caller);
+        let (&Self { db, began, .. }, &Caller { front, context, .. }) = (self, self.caller);
+        let principal = &*self.caller.rights();
         let permit = Arc::clone(&db.shared.across.threads).acquire_owned().await;
         let ((dry_runs, mut asked), parts) = (mpsc::channel(1), std::mem::take(&mut state.parts));
         let mut remote =

@@ -3,8 +3,8 @@
 
 use std::borrow::Cow;
 use std::future::Future;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -90,6 +90,8 @@ pub(crate) struct Caller<'a> {
     pub(crate) context: CallContext,
     pub(crate) session: Option<&'a CausalSession>,
     has_written: AtomicBool,
+    /// A rate limit must not stop a command between two of its requests.
+    metered: OnceLock<Option<Arc<Principal>>>,
 }
 
 impl<'a> Caller<'a> {
@@ -99,12 +101,22 @@ impl<'a> Caller<'a> {
         context: CallContext,
         session: Option<&'a CausalSession>,
     ) -> Self {
-        Self { front, principal, context, session, has_written: AtomicBool::new(false) }
+        Self {
+            front,
+            principal,
+            context,
+            session,
+            has_written: AtomicBool::new(false),
+            metered: OnceLock::new(),
+        }
     }
 
     /// A caller for a command of a `MULTI` block that runs by itself.
     pub(crate) fn for_next_command(&self) -> Self {
-        Self::new(self.front, self.principal, self.context, self.session)
+        Self {
+            metered: self.metered().cloned().into(),
+            ..Self::new(self.front, self.principal, self.context, self.session)
+        }
     }
 
     /// Ends the command. After a write, every error has the effect `unknown`.
@@ -144,11 +156,16 @@ impl<'a> Caller<'a> {
         }
     }
 
+    fn metered(&self) -> Option<&Arc<Principal>> {
+        self.metered.get_or_init(|| self.front.meter_as_one(self.principal).map(Arc::new)).as_ref()
+    }
+
     /// A command that has written keeps its rights, so that it can complete or undo the write.
-    fn rights(&self) -> Cow<'a, Principal> {
+    pub(crate) fn rights(&self) -> Cow<'_, Principal> {
+        let principal = self.metered().map_or(self.principal, Arc::as_ref);
         match self.has_written.load(Ordering::Relaxed) {
-            true => Cow::Owned(self.principal.frozen()),
-            false => Cow::Borrowed(self.principal),
+            true => Cow::Owned(principal.frozen()),
+            false => Cow::Borrowed(principal),
         }
     }
 

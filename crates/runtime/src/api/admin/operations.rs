@@ -19,11 +19,12 @@ const MAX_RUNNING: u16 = 16;
 const MAX_BULK_BYTES: usize = 12 << 20;
 
 /// The operations that change replicated state outside the request path and the catalog.
-const REPLICATED_WRITES: [&str; 7] = [
+const REPLICATED_WRITES: [&str; 8] = [
     operations::ImportRowsRequest::NAME,
     operations::ImportUsersRequest::NAME,
     operations::CreateUserRequest::NAME,
     operations::AlterUserRequest::NAME,
+    operations::LimitUserRequest::NAME,
     operations::DropUserRequest::NAME,
     operations::CreateTokenRequest::NAME,
     operations::RevokeTokenRequest::NAME,

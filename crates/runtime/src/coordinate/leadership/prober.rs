@@ -148,8 +148,7 @@ impl Prober {
         let mut round =
             ProbeRound::start(&plan, |node| (asks_all || takes_over) && self.cluster.is_near(node));
         if asks_all {
-            let responds =
-                |node| self.cluster.peers().get(node).is_some_and(|it| !it.silence.is_stalled());
+            let responds = |node| node != self.env.id() && !self.cluster.is_stalled(node);
             round.wait_for(
                 round.awaited().filter(|it| self.cluster.is_near(*it) && responds(*it)).collect(),
             );

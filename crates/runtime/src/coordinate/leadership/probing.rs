@@ -92,14 +92,20 @@ impl Exchange for Probing {
     fn time_passed(&mut self, rpc: &Rpc, call: Call) {
         let (prober, now) = (Arc::clone(&self.prober), self.prober.env().now());
         let is_late = now >= self.deadline;
-        (self.scheduled, self.hedge_at) = (None, None);
+        let hedges = !is_late
+            && self
+                .pending
+                .as_ref()
+                .is_some_and(|(round, _)| prober.reads().may_hedge(round.awaited(), now));
+        (self.scheduled, self.hedge_at) =
+            (None, prober.reads().next_hedge(now).filter(|_| !hedges));
         self.step(rpc, call, |round| {
             round.wait_for(Vec::new());
             if is_late {
                 Vec::from_iter(round.awaited())
                     .into_iter()
                     .for_each(|node| round.failed(node, None));
-            } else if prober.reads().may_hedge(round.awaited(), now) {
+            } else if hedges {
                 round.hedge();
             }
         });

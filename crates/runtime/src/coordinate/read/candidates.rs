@@ -141,6 +141,8 @@ impl ReadCoordinator {
                     hedge_at = None;
                     if self.may_hedge(cover.awaited(), self.env.now()) {
                         cover.hedge();
+                    } else {
+                        hedge_at = self.next_hedge(self.env.now());
                     }
                     continue;
                 }

@@ -68,7 +68,8 @@ impl ReadCoordinator {
             is_isolated: false,
         });
         let timeout = millis(call.timeout);
-        match self.rpc.ask(node, Class::Foreground, Some(call.id), body, timeout).await {
+        let reply = Box::pin(self.rpc.ask(node, Class::Foreground, Some(call.id), body, timeout));
+        match self.rpc.unless_silent(node, reply).await? {
             Ok(PeerBody::Reply(ReplicaReply::Digest(digest))) => Some(digest),
             Ok(_) | Err(_) => None,
         }

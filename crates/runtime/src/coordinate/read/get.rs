@@ -272,7 +272,7 @@ impl ReadCoordinator {
     ) {
         let now = self.env.now();
         if get.machine.hedge_is_due(now) && !self.may_hedge(get.machine.awaited(), now) {
-            get.machine.forgo_hedge();
+            get.machine.postpone_hedge(self.next_hedge(now));
         }
         let mut actions = GetActions::new();
         get.machine.step(event, now, &mut actions);

@@ -36,7 +36,12 @@ impl ReadCoordinator {
     /// Credits the hedge budget with a read that starts now, and returns when its hedge is due.
     pub(crate) fn schedule_hedge(&self, now: Millis) -> Option<Millis> {
         self.load.hedges().read_began();
-        self.env.options().hedge_after.map(|after| now.plus(millis(after)))
+        self.next_hedge(now)
+    }
+
+    /// When a refused hedge is due again. Its replica may have been found impaired by then.
+    pub(crate) fn next_hedge(&self, now: Millis) -> Option<Millis> {
+        self.env.options().hedge_after.map(|after| now.plus(millis(after).max(1)))
     }
 
     /// Whether a read whose hedge is due may send it: one of the `awaited` replicas is stalled, or
@@ -45,7 +50,8 @@ impl ReadCoordinator {
         let waited_ms = self.env.options().hedge_after.map_or(0, millis);
         let mut is_stalled = false;
         for peer in awaited.filter_map(|node| self.cluster.peers().get(node)) {
-            is_stalled |= peer.silence.overdue(now, waited_ms);
+            self.cluster.impaired().doubt(peer.id);
+            is_stalled |= peer.silence.overdue(now, waited_ms) || self.cluster.is_stalled(peer.id);
         }
         is_stalled || self.load.hedges().take()
     }

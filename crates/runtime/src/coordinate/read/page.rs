@@ -129,7 +129,7 @@ impl ReadCoordinator {
     fn step_page_locked(self: &Arc<Self>, call: Call, page: &mut RunningPage, event: PageEvent) {
         let now = self.env.now();
         if page.machine.hedge_is_due(now) && !self.may_hedge(page.machine.awaited(), now) {
-            page.machine.forgo_hedge();
+            page.machine.postpone_hedge(self.next_hedge(now));
         }
         let mut actions = PageActions::new();
         page.machine.step(event, now, &mut actions);

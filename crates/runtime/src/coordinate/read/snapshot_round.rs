@@ -66,7 +66,7 @@ impl SnapshotExchange {
     fn handle(&mut self, call: Call, event: SnapshotEvent) {
         let (now, machine) = (self.reads.env.now(), &mut self.round.machine);
         if machine.hedge_is_due(now) && !self.reads.coordinator.may_hedge(machine.awaited(), now) {
-            machine.forgo_hedge();
+            machine.postpone_hedge(self.reads.coordinator.next_hedge(now));
         }
         let mut asks = SnapshotAsks::new();
         self.step(event, now, &mut asks);

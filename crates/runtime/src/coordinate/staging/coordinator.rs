@@ -24,7 +24,7 @@ use super::merge::{merge, split};
 use super::parts::{
     Earlier, Gate, Held, PartPlan, Revision, carry_over, check_replies, check_size, named_writes,
 };
-use super::{Stager, not_applied, unknown};
+use super::{Stager, WAIT_MS, not_applied, unknown};
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{
     BatchCoordinator, BatchRequest, LeaderRouter, ReplicaAttempt, RetryRule, Route, fail_over,
@@ -104,6 +104,13 @@ impl StagedBatches {
         let mut restarts = if precondition.is_some() { 0 } else { MAX_RESTARTS };
         let mut retry = RetryRule::new(budget);
         let (_running, held, logged) = loop {
+            // The clients of healthy nodes would wait for the keys that this one holds.
+            while self.cluster.impaired().is_slow(self.env.id()) {
+                if budget.deadline().since(self.env.now()) <= WAIT_MS {
+                    return Err(not_applied(level, "this node is impaired; use another one"));
+                }
+                self.env.pause(WAIT_MS).await;
+            }
             let running = self.batches.batchlog().coordinate(batch.plan.id, self.env.now());
             let Some(held) = self.hold_all(&budget, &batch, &mut parts, revisions.clone()).await?
             else {

@@ -172,6 +172,9 @@ impl HoldResolver {
     }
 
     async fn is_running(&self, batch: BatchId, coordinator: NodeId) -> bool {
+        if !self.can_finish(coordinator) {
+            return false;
+        }
         let answer = self.ask(coordinator, Inquiry { batch, part: None }).await;
         !matches!(answer, None | Some(ReplicaReply::Needed(false)))
     }
@@ -189,7 +192,7 @@ impl HoldResolver {
         // The coordinator logs a batch only after another node has, if there is one.
         let matters = |node: &&NodeId| {
             !self.cluster.is_dead(**node)
-                && (**node != coordinator || holders.len() == 1 || self.responds(**node))
+                && (**node != coordinator || holders.len() == 1 || self.can_finish(**node))
         };
         let mut answers: FuturesUnordered<_> =
             holders.iter().filter(matters).map(|node| self.ask(*node, inquiry)).collect();
@@ -210,6 +213,11 @@ impl HoldResolver {
     /// One late reply marks a peer as stalled, which is no reason to abort its transactions.
     fn responds(&self, node: NodeId) -> bool {
         self.is_alive(node) && !self.rpc.is_silent(node)
+    }
+
+    /// An impaired coordinator may answer inquiries, but would hold the keys until its deadline.
+    fn can_finish(&self, coordinator: NodeId) -> bool {
+        self.responds(coordinator) && !self.cluster.impaired().is_slow(coordinator)
     }
 
     async fn ask(&self, node: NodeId, inquiry: Inquiry) -> Option<ReplicaReply> {

@@ -55,6 +55,9 @@ const PART_FOR_WAITING: u64 = 2;
 /// The timer lag, in milliseconds, that counts as full load.
 const FULL_LAG_MS: u64 = 250;
 
+/// The expected wait above which the node is congested.
+const CONGESTED_WAIT_MS: u64 = 500;
+
 /// Why a request was refused. No work was done for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Overloaded {
@@ -138,6 +141,12 @@ impl Admission {
             per_second => before.saturating_mul(1_000) / per_second,
         };
         queued.saturating_add(STEPS * self.lag_ms(now))
+    }
+
+    /// Whether the heaviest users should be refused, so that nobody else has to be.
+    pub(crate) fn is_congested(&self, now: Millis) -> bool {
+        let waiting = self.waiting();
+        waiting > self.max_bytes() / 2 || self.wait_ms(waiting, now) > CONGESTED_WAIT_MS
     }
 
     /// Whether the queue is well below the size from which requests may be refused. The margin is

@@ -29,6 +29,9 @@ pub use bootstrap::{Bootstrap, DiscoverySettings, SeedError};
 /// The interval between two rounds of requests.
 const ROUND_MS: u64 = 1_000;
 
+/// The interval grows for each so many peers.
+const PEERS_AT_FULL_RATE: u64 = 12;
+
 /// Each answer lists all members, so a round asks fewer peers in a larger cluster.
 const RECORDS_PER_ROUND: usize = 100;
 
@@ -234,7 +237,7 @@ impl Discovery {
             let (address, answers): (String, Vec<_>) = tokio::select! {
                 biased;
                 () = self.env.sleep(round) => {
-                    round = self.env.now().plus(ROUND_MS);
+                    round = self.env.now().plus(self.round_ms());
                     let targets = self.targets(&bootstrap.seeds).into_iter();
                     let idle = targets.filter(|address| busy.insert(address.clone()));
                     running.extend(idle.map(|address| self.ask(bootstrap, address)));
@@ -284,6 +287,15 @@ impl Discovery {
             Err(error) => tracing::debug!(address = asked, "cannot exchange addresses: {error}"),
         }
         None
+    }
+
+    /// Each request costs a connection. A node that lacks an address, or any link, cannot wait long.
+    fn round_ms(&self) -> u64 {
+        let links = self.links();
+        let is_urgent =
+            links.values().any(|it| it.address.is_empty()) || !links.values().any(is_up);
+        let stretch = (links.len() as u64).div_ceil(PEERS_AT_FULL_RATE).max(1);
+        ROUND_MS * if is_urgent { stretch.isqrt() } else { stretch }
     }
 
     /// The addresses to ask in one round: some peers that are unreachable or unconfirmed and, while

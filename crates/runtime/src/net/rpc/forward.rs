@@ -27,6 +27,9 @@ const MIN_SILENCE_MS: u64 = 200;
 /// How long a silent peer gets to answer a ping, besides two round trips.
 const PING_MS: u64 = 300;
 
+/// An impaired node that a majority may need gets so many times the usual patience.
+const NEEDED_PATIENCE: u64 = 10;
+
 /// The reply to a forwarded request, with the merges that failed on the other node.
 struct Reported(PeerBody, Option<MergeFailure>);
 
@@ -96,7 +99,8 @@ impl Rpc {
         result.inspect_err(|error| self.note_refusal(node, error))
     }
 
-    /// Waits for something that depends on a node. Returns `None` if that node falls silent first.
+    /// Waits for something that depends on a node. Returns `None` if that node falls silent or is
+    /// impaired.
     pub(crate) async fn unless_silent<F: Future + Unpin>(
         &self,
         node: NodeId,
@@ -105,10 +109,28 @@ impl Rpc {
         if node == self.env.id() {
             return Some(reply.await);
         }
-        match select(reply, pin!(self.fallen_silent(node))).await {
+        match select(reply, pin!(self.given_up(node))).await {
             Either::Left((reply, _)) => Some(reply),
             Either::Right(_) => None,
         }
+    }
+
+    async fn given_up(&self, node: NodeId) {
+        let (impaired, patience) = (self.cluster.impaired(), self.patience_ms());
+        let is_missing = |other| !self.cluster.is_alive(other) || impaired.is_slow(other);
+        let topology = self.cluster.topology();
+        let may_be_needed = impaired.is_slow(node)
+            && topology.dc_of(node).is_some_and(|dc| {
+                topology.nodes_in(dc).any(|it| it.id != node && is_missing(it.id))
+            });
+        self.rounds.of(node.0.into()).timeout(self.env.now().plus(patience)).await;
+        let found_slow = Box::pin(async {
+            if may_be_needed {
+                self.env.pause((NEEDED_PATIENCE - 1) * patience).await;
+            }
+            impaired.until_slow(node).await;
+        });
+        select(found_slow, Box::pin(self.fallen_silent(node))).await;
     }
 
     /// Completes when a peer has sent nothing for a while, not even the reply to a ping. A peer that
@@ -116,19 +138,20 @@ impl Rpc {
     async fn fallen_silent(&self, node: NodeId) {
         let patience = self.patience_ms();
         loop {
-            self.rounds.of(node.0.into()).timeout(self.env.now().plus(patience)).await;
-            let Some(peer) = self.cluster.peers().get(node) else { continue };
-            if peer.silence.lasted_ms(self.env.now()) < patience {
-                continue;
+            self.cluster.impaired().doubt(node);
+            if let Some(peer) = self.cluster.peers().get(node)
+                && peer.silence.lasted_ms(self.env.now()) >= patience
+            {
+                let wait = PING_MS + 4 * peer.half_round_trip_ms();
+                let ping = PeerBody::Request(ReplicaRequest::ReadClock);
+                let pong = self.ask_now(node, Class::Foreground, None, ping, wait);
+                if pong.await.is_err()
+                    && peer.silence.overdue(self.env.now(), 2 * (patience + wait))
+                {
+                    return;
+                }
             }
-            let (wait, ping) = (
-                PING_MS + 4 * peer.half_round_trip_ms(),
-                PeerBody::Request(ReplicaRequest::ReadClock),
-            );
-            let pong = self.ask_now(node, Class::Foreground, None, ping, wait);
-            if pong.await.is_err() && peer.silence.overdue(self.env.now(), 2 * (patience + wait)) {
-                return;
-            }
+            self.env.pause(patience).await;
         }
     }
 
@@ -139,7 +162,7 @@ impl Rpc {
     }
 
     /// An operator who allows links a longer silence allows it to leaders too.
-    fn patience_ms(&self) -> u64 {
+    pub(in crate::net) fn patience_ms(&self) -> u64 {
         (millis(self.env.options().down_after) / 15).max(MIN_SILENCE_MS)
     }
 

@@ -133,7 +133,7 @@ impl Proposer {
     }
 
     /// Asks some nodes about a group. Once `enough` have answered, it waits only briefly for the
-    /// rest.
+    /// rest, and not at all for impaired ones.
     async fn ask_members(
         self: &Arc<Self>,
         context: &CallContext,
@@ -153,6 +153,10 @@ impl Proposer {
         let soon = now.plus(resend_ms(scope).min(deadline.since(now) / 4));
         let mut heard = Heard::new();
         while !asked.is_empty() {
+            let is_awaited = |it| !heard.contains_key(it) && !self.cluster.impaired().is_slow(*it);
+            if heard.len() >= enough.max(1) && !nodes.iter().any(is_awaited) {
+                break;
+            }
             let until = if heard.len() < enough { deadline } else { soon };
             match next_answer(&mut asked, self.env.sleep(until)).await {
                 Some((node, Some(RegisterReply::Founding(reply)))) => {

@@ -124,7 +124,7 @@ fn admin_rules() -> Vec<Rule> {
         (
             matching("[A-Za-z0-9_.@-]{1,64}"),
             "v1.CreateUserRequest/name! v1.AlterUserRequest/name! v1.DropUserRequest/name! \
-             v1.CreateTokenRequest/user!",
+             v1.CreateTokenRequest/user! v1.LimitUserRequest/name!",
         ),
         (
             matching(BASE64),

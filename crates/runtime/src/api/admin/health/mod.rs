@@ -34,6 +34,10 @@ const SAMPLE_EVERY_MS: u64 = 1_000;
 /// A larger ring is not surveyed with every sample.
 const VNODES_PER_SAMPLE: u32 = 4_096;
 
+/// On a busy machine, each skipped sample lasts so many times as long as the survey did, up to a limit.
+const SURVEY_REST: u64 = 20;
+const MAX_SURVEY_REST_MS: u64 = 20_000;
+
 /// Assesses the node for `/health`, `doctor` and the metrics.
 pub(crate) struct HealthMonitor {
     env: Arc<Env>,
@@ -102,6 +106,7 @@ impl HealthMonitor {
         }));
         findings.extend(self.env.clock().finding(self.cluster.name_of(me)));
         findings.extend(judge(&measurements, &thresholds, self.cluster.dc_name_of(me), level));
+        findings.extend(self.impaired_findings());
         findings.extend(self.cache_findings());
         findings.extend(self.lag_findings());
         findings.extend(
@@ -164,6 +169,22 @@ impl HealthMonitor {
         }
     }
 
+    /// Only the impaired node itself fails its check. An unreachable one has another finding.
+    fn impaired_findings(&self) -> impl Iterator<Item = Finding> {
+        let nodes = self.cluster.topology().nodes().iter();
+        let impaired = nodes
+            .filter(|it| self.cluster.impaired().contains(it.id) && self.cluster.is_alive(it.id));
+        impaired.map(|node| {
+            let (severity, aspect) = match node.id == self.env.id() {
+                true => (Severity::Failure, Aspect::Node),
+                false => (Severity::Warning, Aspect::Cluster),
+            };
+            let what = format!("{} is impaired: it is much slower than the other nodes of its datacenter", node.name);
+            let help = "check its disk, its CPU and the MTU of its links; it returns by itself once it keeps up".to_owned();
+            Finding { severity, aspect, what, help }
+        })
+    }
+
     /// The text has no figure, so that `doctor` can group the nodes of a datacenter.
     fn lag_findings(&self) -> Vec<Finding> {
         let limit_ms = self.lag_limit_ms.load(Ordering::Relaxed);
@@ -221,7 +242,7 @@ impl HealthMonitor {
             .start_time_seconds
             .set(self.env.wall().0.saturating_sub(uptime_ms) / 1_000);
         let (mut window, mut exported) = (Window::default(), BTreeSet::new());
-        let mut samples = 0_u32;
+        let mut survey_at = self.env.now();
         // Counting the file descriptors of many connections takes milliseconds.
         while let Ok(system) = self.off_thread(|this| this.read_system()).await {
             metrics.record_system(&system);
@@ -234,10 +255,13 @@ impl HealthMonitor {
             let recent = window.push(sample, thresholds.window_s.saturating_mul(1_000));
             *self.sampled.lock() = (thresholds, recent);
             let every = self.cluster.topology().vnode_count().get().div_ceil(VNODES_PER_SAMPLE);
-            if samples.is_multiple_of(every) {
+            let began = self.env.now();
+            if began >= survey_at {
                 self.survey_replicas().await;
+                let pause_ms = (SURVEY_REST * self.env.now().since(began))
+                    .clamp(SAMPLE_EVERY_MS, MAX_SURVEY_REST_MS);
+                survey_at = began.plus(u64::from(every - 1) * pause_ms);
             }
-            samples = samples.wrapping_add(1);
             exported = self.export(&exported);
             self.env.pause(SAMPLE_EVERY_MS).await;
         }
@@ -265,6 +289,13 @@ impl HealthMonitor {
         let Members { up, suspected, down } = &measurements.cluster;
         for (state, nodes) in [("up", up), ("suspected", suspected), ("down", down)] {
             metrics.set_nodes(state, nodes.len());
+        }
+        for peer in self.cluster.peers().iter() {
+            metrics.set_impaired(
+                &peer.labels.0,
+                &peer.labels.1,
+                self.cluster.impaired().contains(peer.id),
+            );
         }
         self.env.metrics().resources().cache_servers_down.set(self.cache_findings().len() as u64);
         let certificates = self.tls().into_iter().flat_map(|tls| tls.status().first_to_expire);

@@ -8,15 +8,20 @@ mod replica;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use meridian_auth::{Directory, PasswordHash, Role, Token, TokenInfo, UserError, UserInfo};
+use meridian_auth::{
+    Directory, PasswordHash, RateLimits, Role, Token, TokenInfo, UserError, UserInfo,
+};
 use meridian_service::{CallContext, RequestError};
 use meridian_wire::operations::{
     AlterUserRequest, CreateTokenRequest, CreateTokenResponse, CreateUserRequest, DropUserRequest,
-    ExportUsersRequest, ExportUsersResponse, ImportUsersRequest, ListUsersRequest,
-    ListUsersResponse, RevokeTokenRequest, User, UserToken, UsersChanged,
+    ExportUsersRequest, ExportUsersResponse, ImportUsersRequest, LimitUserRequest,
+    ListUserLimitsRequest, ListUserLimitsResponse, ListUsersRequest, ListUsersResponse,
+    RevokeTokenRequest, User, UserLimits, UserToken, UsersChanged,
 };
+use meridian_wire::replica::BATCH_PROTOCOL;
 use tokio::sync::Semaphore;
 
+use crate::cluster::ClusterView;
 use crate::env::{Env, Host, Spawner};
 pub(crate) use replica::UserReplica;
 
@@ -38,14 +43,15 @@ enum Growth {
 /// Validates and applies the changes that clients request.
 pub(crate) struct UserAdmin {
     env: Arc<Env>,
+    cluster: Arc<ClusterView>,
     replica: Arc<UserReplica>,
     /// Bounds the memory of password hashing.
     hashing: Semaphore,
 }
 
 impl UserAdmin {
-    pub(crate) fn new(env: Arc<Env>, replica: Arc<UserReplica>) -> Self {
-        Self { env, replica, hashing: Semaphore::new(1) }
+    pub(crate) fn new(env: Arc<Env>, cluster: Arc<ClusterView>, replica: Arc<UserReplica>) -> Self {
+        Self { env, cluster, replica, hashing: Semaphore::new(1) }
     }
 
     pub(crate) async fn create_user(
@@ -89,6 +95,35 @@ impl UserAdmin {
             revoke.into_iter().try_for_each(|role| directory.revoke(&name, role, revocation))
         };
         self.change(growth, alter).await
+    }
+
+    pub(crate) async fn limit_user(
+        self: Arc<Self>,
+        _context: CallContext,
+        request: LimitUserRequest,
+    ) -> Result<UsersChanged, RequestError> {
+        let LimitUserRequest { name, requests_per_second: requests, bytes_per_second: bytes } =
+            request;
+        if requests.or(bytes).is_none() {
+            return Err(refused("the request changes nothing"));
+        }
+        let now = self.env.wall();
+        self.change(Growth::Limited, move |it| it.set_limits(&name, requests, bytes, now)).await
+    }
+
+    pub(crate) async fn list_limits(
+        self: Arc<Self>,
+        _context: CallContext,
+        _request: ListUserLimitsRequest,
+    ) -> Result<ListUserLimitsResponse, RequestError> {
+        let current = self.replica.current();
+        let limited = current.directory.users().filter(|it| it.limits != RateLimits::default());
+        let users = limited.map(|UserInfo { name, limits, .. }| UserLimits {
+            name,
+            requests_per_second: limits.requests,
+            bytes_per_second: limits.bytes,
+        });
+        Ok(ListUserLimitsResponse { users: users.collect() })
     }
 
     pub(crate) async fn drop_user(
@@ -183,9 +218,14 @@ impl UserAdmin {
         let is_manageable = move |directory: &Directory| {
             has_password || directory.is_unused() || directory.has_admin()
         };
+        let is_upgraded = self.cluster.all_speak(BATCH_PROTOCOL);
         let checked = move |directory: &mut Directory| {
             let (was_manageable, bytes) = (is_manageable(directory), directory.encode().len());
+            let may_have_limits = is_upgraded || directory.has_limits();
             edit(directory).map_err(refused)?;
+            if directory.has_limits() && !may_have_limits {
+                return Err(refused("rate limits need every node to run 0.1.2 or later"));
+            }
             if was_manageable && !is_manageable(directory) {
                 return Err(refused(
                     "this node has no `listen.password`, so at least one user must have a password \

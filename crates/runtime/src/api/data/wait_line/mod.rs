@@ -22,7 +22,7 @@ pub(crate) use self::host::WaitLineHost;
 use crate::cluster::ClusterView;
 use crate::coordinate::LeaderRouter;
 use crate::env::Env;
-use crate::net::Rpc;
+use crate::net::{Rpc, operation_failed};
 
 /// The maximum number of waiters on one node. A client counts once for each of its keys.
 const MAX_WAITERS: usize = 65_536;
@@ -96,7 +96,14 @@ impl WaitLines {
         };
         let context = CallContext { timeout: Duration::from_millis(timeout), ..context };
         let call = AdminCall::new(WaitLineHost::OPERATION, request.encode_to_vec().into(), None);
-        let response = self.rpc.forward_operation(&context, node, &call, true).await?;
+        let impaired = self.cluster.impaired();
+        let response = tokio::select! {
+            biased;
+            response = self.rpc.forward_operation(&context, node, &call, true) => response?,
+            () = impaired.until_slow(node), if !impaired.contains(node) => {
+                return Err(operation_failed("the replica is impaired".to_owned(), false));
+            }
+        };
         WaitLineResponse::decode(response).map_err(|_malformed| self.rpc.unexpected_reply(node))
     }
 }

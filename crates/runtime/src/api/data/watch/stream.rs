@@ -34,6 +34,10 @@ const OPEN_MS: u64 = 4_000;
 /// How long a running watch waits for such a vnode.
 const STALL_MS: u64 = 10_000;
 
+/// How long a watch stays on an isolated node. A new one gets this time too, so a client that has no
+/// other node still receives every event.
+const ISOLATION_MS: u64 = 3_000;
+
 /// The silence after which a heartbeat is sent.
 const HEARTBEAT_MS: u64 = 4_000;
 
@@ -76,6 +80,7 @@ pub(super) struct Stream {
     alarm: Alarm,
     review_at: Millis,
     checkpoint_at: Millis,
+    isolated_since: Option<Millis>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -112,6 +117,7 @@ impl Stream {
             alarm: Alarm::new(Arc::clone(watches.env.host())),
             review_at: now,
             checkpoint_at: now,
+            isolated_since: None,
             _permit: permit,
         }
     }
@@ -186,6 +192,13 @@ impl Stream {
     fn review(&mut self) -> Result<(), RequestError> {
         let (table, now) = (self.current_table()?, self.watches.env.now());
         self.review_at = now.plus(REVIEW_MS);
+        let isolation = self.watches.cluster.isolation().filter(|_| self.progress.is_open());
+        self.isolated_since = isolation.as_ref().map(|_| self.isolated_since.unwrap_or(now));
+        if let Some((error, since)) = isolation.zip(self.isolated_since)
+            && now.since(since) >= ISOLATION_MS
+        {
+            return Err(error);
+        }
         let wall = self.watches.env.wall();
         if merge_digest(&self.watches.env, &self.watches.store, &table, wall)
             != self.annex.merge_digest

@@ -1,0 +1,65 @@
+//! The work with which a node answers a probe.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use tokio::sync::Mutex;
+
+use crate::env::{Env, Host, Spawner};
+
+const FILE: &str = "PROBE";
+
+/// Writes, syncs and reads one block. A hanging disk occupies at most one thread.
+pub(super) struct DiskProbe {
+    env: Arc<Env>,
+    /// Unset on a simulated disk, where any job takes the disk's time.
+    path: OnceLock<PathBuf>,
+    started: AtomicU64,
+    running: Arc<Mutex<()>>,
+}
+
+impl DiskProbe {
+    pub(super) fn new(env: Arc<Env>) -> Self {
+        Self { env, path: OnceLock::new(), started: AtomicU64::new(0), running: Arc::default() }
+    }
+
+    pub(super) fn use_data_dir(&self) {
+        self.path.get_or_init(|| self.env.options().data_dir.join(FILE));
+    }
+
+    /// Waits for the end of a probe that starts after this call.
+    pub(super) async fn run(self: &Arc<Self>) {
+        let earlier = self.started.load(Ordering::Relaxed);
+        let running = Arc::clone(&self.running).lock_owned().await;
+        if self.started.fetch_max(earlier + 1, Ordering::Relaxed) > earlier {
+            return;
+        }
+        let job = move |this: &Arc<Self>| {
+            // A disk that fails keeps nobody waiting, and the store reports it.
+            if let Some(Err(error)) = this.path.get().map(|path| rewrite(path)) {
+                tracing::debug!(%error, "cannot probe the disk");
+            }
+            drop(running);
+        };
+        let _stopping = self.off_thread(job).await;
+    }
+}
+
+/// In place, so that the file system has no metadata to commit.
+fn rewrite(path: &Path) -> io::Result<()> {
+    let file = File::options().read(true).write(true).create(true).truncate(false).open(path)?;
+    let mut block = [1; 512];
+    file.write_all_at(&block, 0)?;
+    file.sync_data()?;
+    file.read_exact_at(&mut block, 0)
+}
+
+impl Spawner for DiskProbe {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}
