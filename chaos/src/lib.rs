@@ -32,4 +32,4 @@ pub mod simulate;
 mod workload;
 pub mod world;
 
-pub use proxy::{Conditions, LinkProxies, ProxyError, ProxySpec, WayStatus};
+pub use proxy::{Bandwidth, Conditions, LinkProxies, ProxyError, ProxySpec, WayStatus};

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use meridian_types::{ConsistencyLevel as Level, DcId, NodeId};
 
-use super::reads::{Reads, Sight, sight};
+use super::reads::{Reads, miss};
 use super::{Invariant, Report, Violation};
 use crate::history::{Final, Observation, Oracle, What};
 use crate::sim::Micros;
@@ -71,26 +71,18 @@ impl Invariant for Completeness {
                 else {
                     continue;
                 };
-                report.checked += 1;
-                match sight(oracle, read, write, stamp) {
-                    Sight::Seen => {}
-                    Sight::Excused(why) => report.excuse(why),
-                    Sight::Missed(_) if oracle.write_may_be_lost(write) => {
-                        report.excuse("every replica that had the write lost it");
-                    }
-                    Sight::Missed(why) => {
-                        return Err(Violation {
-                            invariant: NAME,
-                            property: "a datacenter has the writes that are older than its lag",
-                            key: Some(read.key),
-                            writes: vec![write.name],
-                            at: read.returned,
-                            what: format!(
-                                "node {} claimed all writes up to {} at {}, but {why}",
-                                claim.node, claim.until, claim.at
-                            ),
-                        });
-                    }
+                if let Some(why) = miss(oracle, read, (write, stamp), &mut report) {
+                    return Err(Violation {
+                        invariant: NAME,
+                        property: "a datacenter has the writes that are older than its lag",
+                        key: Some(read.key),
+                        writes: vec![write.name],
+                        at: read.returned,
+                        what: format!(
+                            "node {} claimed all writes up to {} at {}, but {why}",
+                            claim.node, claim.until, claim.at
+                        ),
+                    });
                 }
             }
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use meridian_crdt::Dot;
 use meridian_types::{ConflictPolicy, ConsistencyLevel, DcId, Hlc, Millis, ReadClass};
 
+use super::Report;
 use crate::history::{
     Answer, Attempt, Key, Need, Observation, Oracle, Seen, Sure, What, Write, WriteKind, overlap,
 };
@@ -75,6 +76,25 @@ pub(super) fn sight(oracle: &Oracle, read: &Read, write: &Write, stamp: Hlc) -> 
         ConflictPolicy::Siblings | ConflictPolicy::Typed => sight_of_sibling(oracle, read, write),
         ConflictPolicy::Lww => sight_of_last(oracle, read, write, stamp),
     }
+}
+
+/// Counts a read that must see an acknowledged write, and says how it missed that without an excuse.
+pub(super) fn miss(
+    oracle: &Oracle,
+    read: &Read,
+    (write, stamp): (&Write, Hlc),
+    report: &mut Report,
+) -> Option<String> {
+    report.checked += 1;
+    match sight(oracle, read, write, stamp) {
+        Sight::Seen => {}
+        Sight::Excused(why) => report.excuse(why),
+        Sight::Missed(_) if oracle.write_may_be_lost(write) => {
+            report.excuse("every replica that had the write lost it")
+        }
+        Sight::Missed(why) => return Some(why),
+    }
+    None
 }
 
 fn sight_of_sibling(oracle: &Oracle, read: &Read, write: &Write) -> Sight {

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::{ConsistencyLevel, DcId, Hlc};
 
-use super::reads::{Read, Reads, Sight, reaches_majority, sight};
+use super::reads::{Read, Reads, Sight, miss, reaches_majority, sight};
 use super::{Invariant, Report, Treatment, Violation};
 use crate::history::{Final, Key, Need, Observation, Oracle, WriteName, overlap};
 use crate::sim::Micros;
@@ -138,17 +138,9 @@ impl Invariant for Regular {
                 {
                     continue;
                 }
-                report.checked += 1;
-                match sight(oracle, read, write, stamp) {
-                    Sight::Seen => {}
-                    Sight::Excused(why) => report.excuse(why),
-                    Sight::Missed(_) if oracle.write_may_be_lost(write) => {
-                        report.excuse("every replica that had the write lost it");
-                    }
-                    Sight::Missed(why) => {
-                        let property = "a read sees earlier acknowledged writes";
-                        return Err(missed(self.name(), property, read, write.name, &why));
-                    }
+                if let Some(why) = miss(oracle, read, (write, stamp), &mut report) {
+                    let property = "a read sees earlier acknowledged writes";
+                    return Err(missed(self.name(), property, read, write.name, &why));
                 }
             }
             overlaps.count(oracle, self.scope, read, &earlier, &mut report);

@@ -10,11 +10,15 @@
 #[cfg(test)]
 mod tests;
 mod text;
+mod truncate;
+
+use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
 
 use meridian_types::NodeId;
 
+pub use self::truncate::DataFile;
 use crate::sim::{Datagrams, Micros, Way};
 
 /// Something that goes wrong.
@@ -105,6 +109,8 @@ impl Ways {
 /// | `lose-row` | one of its rows is gone, and nothing notices: no checksum is wrong | |
 /// | `full-disk` | nothing more can be written | there is room again |
 /// | `slow-disk` | every sync and read takes longer | as before |
+/// | `stall-disk` | no write, sync or read returns | they return |
+/// | `truncate` | the process ends, and a file loses its second half | it starts, after `lsm repair` if it refuses |
 /// | `clock-step` | the wall clock jumps | it jumps back, if asked |
 /// | `clock-drift` | the wall clock gains or loses | it keeps what it gained and runs true |
 ///
@@ -190,6 +196,13 @@ pub enum NodeFault {
     /// An operator doubles the vnodes of the cluster through this node, or through another one if
     /// that fails.
     Split {},
+    /// The disk hangs, while the process and its links work.
+    StallDisk {},
+    /// The process ends, and its newest file of a kind loses its second half.
+    Truncate {
+        /// Which kind.
+        file: DataFile,
+    },
 }
 
 /// What a power cut leaves of what was written and not synced.
@@ -259,6 +272,11 @@ pub enum WayFault {
     },
     /// Open connections are closed when the window begins. Only real processes have this fault.
     Reset {},
+    /// All links from one datacenter to another share one line.
+    Bottleneck {
+        /// Its capacity in each direction.
+        bytes_per_second: NonZeroU64,
+    },
 }
 
 impl WayFault {
@@ -269,6 +287,14 @@ impl WayFault {
         match *self {
             Self::Cut {} => Way { cut: true, ..way },
             Self::Reset {} => way,
+            Self::Bottleneck { bytes_per_second } => Way {
+                shared_bytes_per_second: way
+                    .shared_bytes_per_second
+                    .into_iter()
+                    .chain([bytes_per_second])
+                    .min(),
+                ..way
+            },
             Self::Slow { by, jitter } => {
                 Way { latency: way.latency + by, jitter: way.jitter + jitter, ..way }
             }

@@ -40,6 +40,7 @@ fn faults_of_a_way_add_up_in_any_order() {
         bytes_per_second: 1_000,
         cut: true,
         datagrams,
+        ..Way::default()
     };
     assert_eq!(there, expected);
 }

@@ -77,6 +77,8 @@ impl NodeFault {
             Self::ClockStep { .. } => "clock-step",
             Self::ClockDrift { .. } => "clock-drift",
             Self::Split {} => "split",
+            Self::StallDisk {} => "stall-disk",
+            Self::Truncate { .. } => "truncate",
         }
     }
 }
@@ -97,7 +99,9 @@ impl fmt::Display for NodeFault {
                 write!(f, " (by {by_ms:+} ms{})", if *returns { ", temporarily" } else { "" })
             }
             Self::ClockDrift { ppm } => write!(f, " ({ppm:+} ppm)"),
+            Self::Truncate { file } => write!(f, " ({file})"),
             Self::Kill {}
+            | Self::StallDisk {}
             | Self::Stop {}
             | Self::Leave {}
             | Self::Remove {}
@@ -141,6 +145,7 @@ impl WayFault {
             Self::Slow { .. } => "slow",
             Self::Lossy { .. } => "lossy",
             Self::Narrow { .. } => "narrow",
+            Self::Bottleneck { .. } => "bottleneck",
             Self::Datagrams { .. } => "datagrams",
         }
     }
@@ -154,6 +159,7 @@ impl fmt::Display for WayFault {
             Self::Slow { by, jitter } => write!(f, " (by {by}, ± {jitter})"),
             Self::Lossy { ppm } => write!(f, " ({ppm} ppm)"),
             Self::Narrow { bytes_per_second } => write!(f, " ({bytes_per_second} B/s)"),
+            Self::Bottleneck { bytes_per_second } => write!(f, " ({bytes_per_second} B/s)"),
             Self::Datagrams { lost_ppm, doubled_ppm, late_ppm, late_by } => write!(
                 f,
                 " (ppm: {lost_ppm} lost, {doubled_ppm} duplicated, {late_ppm} delayed by up to {late_by})"

@@ -22,7 +22,8 @@ pub(crate) mod testing;
 pub use call::{Call, Command, DataType, Object, Op, Reply};
 pub(crate) use client::Recorder;
 pub use client::{
-    Expectation, ExpectationError, FaultEffect, FaultWindow, History, LagSample, ReadError, Request,
+    Expectation, ExpectationError, FaultEffect, FaultWindow, History, LagSample, ReadError,
+    Request, WanSample,
 };
 pub use end::{Final, ReplicaState, VnodeState};
 pub use key::{Key, KeyRow};

@@ -130,6 +130,8 @@ pub enum What {
         /// Its own words.
         why: String,
     },
+    /// The bytes that each node has sent to each other one since this was last told.
+    Sent(BTreeMap<(NodeId, NodeId), u64>),
     /// All nodes of its datacenter have forgotten a node.
     Forgotten {
         /// The node.

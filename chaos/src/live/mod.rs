@@ -22,7 +22,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use meridian_client::{ClientError, Password, Security};
 use meridian_tls::{TlsError, TlsOptions};
-use meridian_types::{Millis, NodeId, TableId, TableName, TableNameError};
+use meridian_types::{DcId, Millis, NodeId, TableId, TableName, TableNameError};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -92,6 +92,11 @@ pub trait Injector: Sync {
     /// each fault, and keeps the fault active until it has seen it or given up.
     fn needs_verification(&self) -> bool {
         false
+    }
+
+    /// The bytes that have arrived so far from one datacenter in another, if that can be measured.
+    fn wan_bytes(&self) -> BTreeMap<(DcId, DcId), u64> {
+        BTreeMap::new()
     }
 }
 

@@ -17,7 +17,7 @@ use super::remote::Remote;
 use super::{Event, Experiment, Injector, Start, client, converge, lag};
 use crate::check::TableFacts;
 use crate::fault::{Edge, Fault, NodeFault};
-use crate::history::{Call, FaultEffect, FaultId, FaultWindow, History};
+use crate::history::{Call, FaultEffect, FaultId, FaultWindow, History, WanSample};
 use crate::scenario::Scenario;
 use crate::schedule::{Planned, newcomers};
 use crate::sim::{Micros, Purpose, Streams};
@@ -32,6 +32,8 @@ const KILL_AFTER_WRITE_WITHIN: Duration = Duration::from_millis(250);
 /// How long after its injection a fault may take to show. Links count as down after 3 s by default.
 const SHOWS_WITHIN: Micros = Micros::from_secs(10);
 
+const WAN_SAMPLE_EVERY: Duration = Duration::from_millis(500);
+
 type Report<'a> = &'a (dyn Fn(Micros, Event) + Sync);
 
 /// What the tasks of a run share.
@@ -44,7 +46,7 @@ pub(super) struct Run {
     nodes: Vec<Arc<Remote>>,
     /// Present if the injector's faults must be verified.
     observer: Option<Observer>,
-    /// Nodes that have not joined yet or have left for good.
+    /// Nodes that have not joined yet, have left for good, or will be lost with their datacenter.
     absent: Mutex<BTreeSet<NodeId>>,
     /// True once clients must stop and active faults must end.
     stop: watch::Sender<bool>,
@@ -69,6 +71,13 @@ impl Run {
             let facts = TableFacts::new(table.spec.policy, replicas.clone(), *skew);
             history.tables.insert(table.id, (table.spec.name.clone(), facts));
         }
+        let topology = scenario.shape.topology();
+        let lost = experiment
+            .schedule
+            .lost_dcs(topology)
+            .into_iter()
+            .flat_map(|dc| topology.nodes_in(dc))
+            .map(|it| it.id);
         Self {
             scenario: Arc::clone(scenario),
             objects: Mutex::new(Objects::new(tables.clone(), start.wall)),
@@ -77,7 +86,7 @@ impl Run {
             start,
             nodes: experiment.nodes.clone(),
             observer,
-            absent: Mutex::new(newcomers(scenario, *seed)),
+            absent: Mutex::new(lost.chain(newcomers(scenario, *seed)).collect()),
             stop: watch::Sender::new(false),
             pending: watch::Sender::new(planned.map(|it| (it.id, (it.at, it.until))).collect()),
             delay: Mutex::default(),
@@ -223,6 +232,18 @@ impl Run {
         }
     }
 
+    async fn sample_wan(&self, injector: &dyn Injector) {
+        let (mut ticks, mut before) = (interval(WAN_SAMPLE_EVERY), injector.wan_bytes());
+        loop {
+            ticks.tick().await;
+            let at = self.now();
+            for ((from, to), total) in injector.wan_bytes() {
+                let bytes = total.saturating_sub(before.insert((from, to), total).unwrap_or(0));
+                self.history.lock().wan.push(WanSample { at, from, to, bytes });
+            }
+        }
+    }
+
     fn calls(&self) -> Event {
         let [succeeded, failed] =
             [&self.succeeded, &self.failed].map(|it| it.load(Ordering::Relaxed));
@@ -232,7 +253,8 @@ impl Run {
     /// Starts the clients, spread over the datacenters, and the lag probes.
     fn start_clients(self: &Arc<Self>, seed: u64) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
-        let dcs = self.scenario.shape.topology().dcs();
+        let dcs = self.scenario.shape.topology().dcs().iter();
+        let dcs = Vec::from_iter(dcs.filter(|dc| !self.members(Some(dc.id)).is_empty()));
         for (number, dc) in (0..self.scenario.workload.clients).zip(dcs.iter().cycle()) {
             let draw = Streams::new(seed).draw(Purpose::Client(number));
             tasks.spawn(client::run(Arc::clone(self), dc.id, draw));
@@ -293,6 +315,7 @@ pub(super) async fn run(
     tokio::select! {
         () = phases => {}
         () = interrupted => {}
+        () = run.sample_wan(injector) => {}
     }
     let mut history = std::mem::take(&mut *run.history.lock());
     history.faults.sort_by_key(|fault| fault.id);

@@ -180,18 +180,22 @@ impl Connection {
             if chunk.arrives > Instant::now() {
                 sleep_until(chunk.arrives).await;
             }
-            direction.way.transmit(chunk.bytes.len() as u64).await;
-            if !self.opened(direction, 2).await {
-                return;
+            let mut rest = &chunk.bytes[..];
+            loop {
+                let part;
+                (part, rest) = rest.split_at(direction.way.transmit(rest.len()).await);
+                // If the target is gone, its own direction ends as well and says so to the client.
+                if !self.opened(direction, 2).await || to.write_all(part).await.is_err() {
+                    return;
+                }
+                direction.way.passed(part.len() as u64);
+                if rest.is_empty() {
+                    break;
+                }
             }
             if chunk.bytes.is_empty() {
                 break;
             }
-            // The target is gone: its own direction ends as well and says so to the client.
-            if to.write_all(&chunk.bytes).await.is_err() {
-                return;
-            }
-            direction.way.passed(chunk.bytes.len() as u64);
         }
         // A socket that is closed already has the end.
         let _ = to.shutdown().await;

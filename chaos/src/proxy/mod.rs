@@ -4,6 +4,7 @@
 //! A way is directed: what travels from `us` to `eu` is under the conditions of the way us → eu,
 //! whoever dialled. So a one-way cut also stops the answers on connections dialled the other way.
 
+mod bandwidth;
 mod connection;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
+pub use bandwidth::Bandwidth;
 pub use way::{Conditions, WayStatus};
 
 use connection::Connection;
@@ -178,6 +180,20 @@ impl LinkProxies {
     /// There is no such link.
     pub fn limit(&self, from: &str, to: &str, bytes_per_second: u64) -> Result<(), ProxyError> {
         self.way(from, to)?.limit(bytes_per_second);
+        Ok(())
+    }
+
+    /// Sends what travels from one end to the other over a line that other ways use too.
+    ///
+    /// # Errors
+    /// There is no such link.
+    pub fn share(
+        &self,
+        from: &str,
+        to: &str,
+        line: Option<Arc<Bandwidth>>,
+    ) -> Result<(), ProxyError> {
+        self.way(from, to)?.share(line);
         Ok(())
     }
 

@@ -1,5 +1,6 @@
 //! One direction between two datacenters: its conditions, live, and what it carries.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -9,7 +10,9 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
+
+use super::Bandwidth;
 
 /// What one direction of a link is like.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -50,10 +53,9 @@ pub struct WayStatus {
 #[derive(Debug)]
 pub(super) struct Way {
     conditions: watch::Sender<Conditions>,
-    /// Bytes per second, or 0.
-    bandwidth: watch::Sender<u64>,
-    /// When the bytes that were admitted under the bandwidth limit have been sent.
-    busy_until: Mutex<Option<Instant>>,
+    bandwidth: Bandwidth,
+    /// A limit that this way shares with others.
+    line: Mutex<Option<Arc<Bandwidth>>>,
     resets: watch::Sender<()>,
     passed: AtomicU64,
     held: AtomicU64,
@@ -63,8 +65,8 @@ impl Way {
     pub(super) fn new(conditions: Conditions) -> Self {
         Self {
             conditions: watch::Sender::new(conditions),
-            bandwidth: watch::Sender::new(0),
-            busy_until: Mutex::new(None),
+            bandwidth: Bandwidth::default(),
+            line: Mutex::new(None),
             resets: watch::Sender::new(()),
             passed: AtomicU64::new(0),
             held: AtomicU64::new(0),
@@ -72,27 +74,22 @@ impl Way {
     }
 
     pub(super) fn limit(&self, bytes_per_second: u64) {
-        if *self.bandwidth.borrow() != bytes_per_second {
-            *self.busy_until.lock() = None;
-            self.bandwidth.send_replace(bytes_per_second);
-        }
+        self.bandwidth.limit(bytes_per_second);
     }
 
-    /// Waits for as long as the bandwidth limit needs to send these bytes after the earlier ones.
-    pub(super) async fn transmit(&self, bytes: u64) {
-        let mut bandwidth = self.bandwidth.subscribe();
-        loop {
-            let rate = *bandwidth.borrow_and_update();
-            let Some(micros) = (bytes * 1_000_000).checked_div(rate) else { return };
-            let sent = {
-                let (mut busy_until, now) = (self.busy_until.lock(), Instant::now());
-                let begins = busy_until.map_or(now, |until| until.max(now));
-                *busy_until.insert(begins + Duration::from_micros(micros))
-            };
-            if timeout_at(sent, bandwidth.changed()).await.is_err() {
-                return;
-            }
+    pub(super) fn share(&self, line: Option<Arc<Bandwidth>>) {
+        *self.line.lock() = line;
+    }
+
+    /// Waits until the limits allow the first of these bytes, and returns how many.
+    pub(super) async fn transmit(&self, mut bytes: usize) -> usize {
+        let line = self.line.lock().clone();
+        if let Some(line) = line {
+            bytes = bytes.min(line.turn_bytes());
+            line.transmit(bytes as u64).await;
         }
+        self.bandwidth.transmit(bytes as u64).await;
+        bytes
     }
 
     pub(super) fn reset(&self) {

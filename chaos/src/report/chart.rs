@@ -8,10 +8,13 @@ use crate::history::History;
 use crate::sim::Micros;
 
 const WIDTH: f64 = 540.0;
-const HEIGHT: f64 = 170.0;
+const HEIGHT: f64 = 182.0;
 const LEFT: f64 = 54.0;
 const RIGHT: f64 = WIDTH - 14.0;
-const TOP: f64 = 8.0;
+const TOP: f64 = 20.0;
+
+/// About the width of a character of a label.
+const CHARACTER: f64 = 6.0;
 const BOTTOM: f64 = HEIGHT - 22.0;
 
 /// The number of `.s0`, `.s1`, ... classes in the style sheet.
@@ -21,6 +24,7 @@ const COLORS: usize = 6;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Scale {
     Percent,
+    Count,
     Time,
     LogTime,
 }
@@ -45,7 +49,11 @@ impl<'a> Timeline<'a> {
     pub(super) fn of(history: &'a History) -> Self {
         let requests = history.traffic().map(|request| request.ended);
         let faults = history.faults.iter().map(|fault| fault.ended);
-        let lag = history.lag.iter().map(|sample| sample.at);
+        let lag = history
+            .lag
+            .iter()
+            .map(|sample| sample.at)
+            .chain(history.wan.iter().map(|sample| sample.at));
         let end = requests.chain(faults).chain(lag).chain(history.converged).max();
         Self { history, end: end.unwrap_or_default().max(history.healed).max(Micros::from_secs(1)) }
     }
@@ -96,6 +104,7 @@ impl<'a> Timeline<'a> {
             write!(out, r#"<rect class="fault" x="{x:.1}" y="{TOP}" width="{width:.1}" "#)?;
             write!(out, r#"height="{height}"><title>{text}</title></rect>"#)?;
         }
+        self.label_faults(out)?;
         if let Some(x) = self.history.converged.map(|at| self.x(at)) {
             write!(out, r#"<path class="converged" d="M{x:.1} {TOP}V{BOTTOM}"/>"#)?;
         }
@@ -103,6 +112,21 @@ impl<'a> Timeline<'a> {
         for at in (0..=self.end.0 / step).map(|tick| Micros(tick * step)) {
             let (x, y, label) = (self.x(at), HEIGHT - 6.0, seconds(at));
             write!(out, r#"<text x="{x:.1}" y="{y}" text-anchor="middle">{label} s</text>"#)?;
+        }
+        Ok(())
+    }
+
+    /// Gives each fault the longest label that fits before the next one.
+    fn label_faults(&self, out: &mut dyn Write) -> io::Result<()> {
+        let (mut faults, mut next) = (Vec::from_iter(&self.history.faults), WIDTH);
+        faults.sort_by_key(|it| it.began);
+        for fault in faults.into_iter().rev() {
+            let (x, y) = (self.x(fault.began), TOP - 5.0);
+            let labels = [&*fault.text, &fault.kind, ""].map(|it| format!("{} {it}", fault.id.0));
+            if let Some(label) = labels.iter().find(|it| x + CHARACTER * it.len() as f64 <= next) {
+                write!(out, r#"<text x="{x:.1}" y="{y}">{}</text>"#, Escaped(label))?;
+                next = x;
+            }
         }
         Ok(())
     }
@@ -131,12 +155,13 @@ struct Axis {
 
 impl Axis {
     fn new(scale: Scale, values: impl Iterator<Item = f64>) -> Self {
+        let least: f64 = if matches!(scale, Scale::Count) { 1.0 } else { 1_000.0 };
         let (low, high) =
-            values.fold((f64::MAX, 1_000.0_f64), |(low, high), it| (low.min(it), high.max(it)));
+            values.fold((f64::MAX, least), |(low, high), it| (low.min(it), high.max(it)));
         let powers = (1..=18).map(|exponent| 10_u64.pow(exponent));
         let ticks = match scale {
             Scale::Percent => vec![0, 25, 50, 75, 100],
-            Scale::Time => {
+            Scale::Time | Scale::Count => {
                 let mut steps = powers.flat_map(|power| [power / 4, power / 2, power]);
                 let step = steps.find(|step| *step as f64 * 4.0 >= high).unwrap_or(u64::MAX / 4);
                 (0..=4).map(|tick| tick * step).collect()
@@ -152,7 +177,7 @@ impl Axis {
     fn y(&self, value: f64) -> f64 {
         let position = |value: f64| match self.scale {
             Scale::LogTime => value.max(1.0).log10(),
-            Scale::Percent | Scale::Time => value,
+            Scale::Percent | Scale::Count | Scale::Time => value,
         };
         let end = |tick: Option<&u64>| position(tick.copied().unwrap_or_default() as f64);
         let (low, high) = (end(self.ticks.first()), end(self.ticks.last()));
@@ -163,6 +188,9 @@ impl Axis {
     fn label(&self, tick: u64) -> String {
         match self.scale {
             Scale::Percent => format!("{tick}%"),
+            Scale::Count if tick < 10_000 => tick.to_string(),
+            Scale::Count if tick < 1_000_000 => format!("{} k", tick as f64 / 1e3),
+            Scale::Count => format!("{} M", tick as f64 / 1e6),
             Scale::Time | Scale::LogTime => duration(Micros(tick)),
         }
     }

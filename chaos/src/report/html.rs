@@ -7,7 +7,7 @@ use meridian_types::DcId;
 
 use super::chart::{Line, Scale, Timeline};
 use super::traffic::{Stream, Tally, Traffic, round_up};
-use super::{Escaped, duration, seconds, verdict_name};
+use super::{Escaped, dips, duration, seconds, verdict_name};
 use crate::check::{CheckResult, Judgement, ProofLine};
 use crate::history::History;
 use crate::run::Verdict;
@@ -15,6 +15,9 @@ use crate::sim::Micros;
 
 /// The most points of a line of replication lag.
 const MAX_LAG_POINTS: u64 = 240;
+
+/// The most points of a line of rates. Shorter intervals would show noise.
+const MAX_RATE_POINTS: u64 = 100;
 
 /// Writes the report.
 ///
@@ -38,6 +41,7 @@ pub fn write_html(history: &History, judgement: &Judgement, out: &mut dyn Write)
     for (check, violation) in judgement.violations() {
         page.violation(check, &violation.what)?;
     }
+    page.dips()?;
     page.traffic_charts(&traffic)?;
     page.lag()?;
     page.checks(judgement)?;
@@ -131,6 +135,33 @@ impl Page<'_> {
 
     fn color(&self, dc: DcId) -> usize {
         self.history.dcs.keys().position(|it| *it == dc).unwrap_or_default()
+    }
+
+    fn dips(&mut self) -> io::Result<()> {
+        let (history, interval) =
+            (self.history, Micros(round_up(self.timeline.end().0 / MAX_RATE_POINTS)));
+        writeln!(
+            self.out,
+            "<h2>Throughput and errors</h2><p class=\"note\">By the time of the reply, in intervals of {}. \
+             Faults have their numbers from the last table.</p><div class=\"charts\">",
+            duration(interval)
+        )?;
+        for (title, scale, lines) in [
+            ("Successful requests per second", Scale::Count, dips::throughput(history, interval)),
+            ("WAN bytes per second", Scale::Count, dips::wan(history, interval)),
+            ("Errors per second", Scale::Count, dips::errors(history, interval)),
+            ("Longest failed request", Scale::LogTime, dips::failed_latency(history, interval)),
+        ] {
+            if !lines.is_empty() {
+                self.timeline.chart(self.out, title, scale, &lines)?;
+            }
+        }
+        writeln!(self.out, "</div>")?;
+        let rows = dips::error_rows(history);
+        if rows.is_empty() {
+            return writeln!(self.out, "<p>No request failed.</p>");
+        }
+        self.table(dips::ERROR_COLUMNS, rows.into_iter().map(|cells| ("", cells)))
     }
 
     fn traffic_charts(&mut self, traffic: &Traffic) -> io::Result<()> {

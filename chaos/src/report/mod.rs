@@ -1,6 +1,7 @@
 //! Reports on a history and its [`Judgement`](crate::check::Judgement), as HTML and JUnit XML.
 
 mod chart;
+mod dips;
 mod html;
 mod junit;
 mod traffic;

@@ -6,6 +6,7 @@ use meridian_types::ConsistencyLevel;
 
 use super::{InvariantName, OpKind, Refusal, Scenario};
 use crate::check::Contract;
+use crate::history::Expectation;
 
 impl Scenario {
     pub(super) fn check_expectations(&self) -> Result<(), Refusal> {
@@ -39,9 +40,11 @@ impl Scenario {
             return Err((self.invalid("invariants", names(self.invariants.clone()), &allowed), 0));
         }
         possible.push(InvariantName::Liveness);
-        possible.extend(self.expect.that.iter().map(|it| match it.level() {
-            Some(_) => InvariantName::Availability,
-            None => InvariantName::Convergence,
+        possible.extend(self.expect.that.iter().map(|it| match it {
+            Expectation::Converges(_) | Expectation::Lag(_) | Expectation::WanBytes(_) => {
+                InvariantName::Convergence
+            }
+            _ => InvariantName::Availability,
         }));
         match self.expect.violation.filter(|it| !possible.contains(it)) {
             Some(violation) => {

@@ -68,7 +68,7 @@ pub enum FaultKind {
 }
 
 /// The kinds of faults of nodes.
-const NODE_KINDS: [&str; 19] = [
+const NODE_KINDS: [&str; 21] = [
     "crash",
     "kill",
     "crash-at-sync",
@@ -88,10 +88,12 @@ const NODE_KINDS: [&str; 19] = [
     "clock-step",
     "clock-drift",
     "split",
+    "stall-disk",
+    "truncate",
 ];
 
 /// The kinds of faults of ways.
-const WAY_KINDS: [&str; 6] = ["cut", "slow", "lossy", "narrow", "datagrams", "reset"];
+const WAY_KINDS: [&str; 7] = ["cut", "slow", "lossy", "narrow", "datagrams", "reset", "bottleneck"];
 
 impl FaultKind {
     /// The names of all kinds.

@@ -84,7 +84,9 @@ const SHIPPED: &[(&str, &str)] = &[
 const EXPERIMENTS: &[(&str, &str)] = &[
     ("damage", include_str!("../../experiments/damage.toml")),
     ("failover", include_str!("../../experiments/failover.toml")),
+    ("half-dead", include_str!("../../experiments/half-dead.toml")),
     ("kills", include_str!("../../experiments/kills.toml")),
+    ("lost-datacenter", include_str!("../../experiments/lost-datacenter.toml")),
     ("lost-updates", include_str!("../../experiments/lost-updates.toml")),
     ("network", include_str!("../../experiments/network.toml")),
     ("partition", include_str!("../../experiments/partition.toml")),
@@ -95,8 +97,10 @@ const EXPERIMENTS: &[(&str, &str)] = &[
     ("smoke", include_str!("../../experiments/smoke.toml")),
     ("soak", include_str!("../../experiments/soak.toml")),
     ("splits", include_str!("../../experiments/splits.toml")),
+    ("thin-wan", include_str!("../../experiments/thin-wan.toml")),
     ("topology", include_str!("../../experiments/topology.toml")),
     ("transactions", include_str!("../../experiments/transactions.toml")),
+    ("truncated-files", include_str!("../../experiments/truncated-files.toml")),
     ("upgrade", include_str!("../../experiments/upgrade.toml")),
 ];
 

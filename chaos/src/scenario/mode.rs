@@ -6,16 +6,8 @@ use super::{FaultKind, OpKind, Refusal, Scenario};
 use crate::schedule::ASKED_FOR;
 
 /// Faults that need simulated disks or links.
-const SIMULATED_ONLY: [&str; 8] = [
-    "crash",
-    "crash-at-sync",
-    "restore",
-    "lose-row",
-    "full-disk",
-    "slow-disk",
-    "datagrams",
-    "fewer-replicas",
-];
+const SIMULATED_ONLY: [&str; 7] =
+    ["crash", "crash-at-sync", "restore", "lose-row", "full-disk", "datagrams", "fewer-replicas"];
 
 /// Where a scenario runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +57,10 @@ impl Mode {
             return Ok(());
         }
         if let Some(nemesis) = scenario.nemesis.as_mut().filter(|it| it.kinds.is_empty()) {
-            let unasked = possible.iter().filter(|kind| !ASKED_FOR.contains(kind));
+            // A local `slow-disk` needs a C compiler.
+            let needs_tool = |kind: &str| *self == Self::Local && kind == "slow-disk";
+            let unasked =
+                possible.iter().filter(|kind| !ASKED_FOR.contains(kind) && !needs_tool(kind));
             nemesis.kinds = unasked.map(|kind| (*kind).to_owned()).collect();
             if nemesis.kinds.is_empty() {
                 return Err((scenario.invalid("nemesis.kinds", "empty", &allowed), 0));

@@ -118,11 +118,13 @@ fn every_kind_of_fault_reads_back_as_it_was_written() {
         "hand-over",
         "split",
         "lose-row",
+        "stall-disk",
         "wipe\"\npart = \"both",
         "restore\"\npart = \"metadata",
     ];
     let more = [
         ("rot", "bits = 3"),
+        ("truncate", "file = \"wal\""),
         ("full-disk", "bytes_left = 100"),
         ("slow-disk", "by = \"2s\""),
         ("clock-step", "by_ms = -50000\nreturns = true"),
@@ -140,6 +142,7 @@ fn every_kind_of_fault_reads_back_as_it_was_written() {
         ("reset", ""),
         ("slow", "by = \"400ms\"\njitter = \"300ms\""),
         ("lossy", "ppm = 50000"),
+        ("bottleneck", "bytes_per_second = 1000"),
         ("narrow", "bytes_per_second = 1000"),
         ("datagrams", "lost_ppm = 1\ndoubled_ppm = 2\nlate_ppm = 3\nlate_by = \"1s\""),
     ];

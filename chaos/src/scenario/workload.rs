@@ -292,7 +292,7 @@ impl Workload {
         within("workload.clients", self.clients, MAX_CLIENTS, "at most 1000")?;
         within("workload.retry_percent", self.retry_percent, 100, "0 to 100")?;
         within("workload.hop_percent", self.hop_percent, 100, "0 to 100")?;
-        within("workload.value_bytes", self.value_bytes, 1 << 16, "at most 65536")?;
+        within("workload.value_bytes", self.value_bytes, 8 << 20, "at most 8388608")?;
         within("workload.batch", self.batch, 100, "at most 100")?;
         if self.keys == 0 {
             return Err(("workload.keys", "0".to_owned(), "at least 1"));

@@ -112,14 +112,16 @@ impl<'a> Budget<'a> {
             | NodeFault::Kill {}
             | NodeFault::Remove {}
             | NodeFault::Wipe { .. }
+            | NodeFault::Truncate { .. }
             | NodeFault::FullDisk { .. } => (at, until + self.sound_after),
             NodeFault::Restore { .. } => (until, until + self.sound_after),
             NodeFault::LoseRow {} => (at, at + self.sound_after),
             // Nobody knows when a rotten block is read.
             NodeFault::Rot { .. } | NodeFault::Leave {} => (at, EVER),
-            NodeFault::Stop {} | NodeFault::Pause {} | NodeFault::SlowDisk { .. } => {
-                (at, until + BACK_AFTER)
-            }
+            NodeFault::Stop {}
+            | NodeFault::Pause {}
+            | NodeFault::StallDisk {}
+            | NodeFault::SlowDisk { .. } => (at, until + BACK_AFTER),
             NodeFault::HandOver {}
             | NodeFault::Join {}
             | NodeFault::FewerReplicas {}

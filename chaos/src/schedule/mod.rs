@@ -13,7 +13,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use meridian_topology::Topology;
-use meridian_types::NodeId;
+use meridian_types::{DcId, NodeId};
 
 use crate::fault::{Edge, Fault, NodeFault, Ways};
 use crate::history::FaultId;
@@ -86,6 +86,19 @@ impl Schedule {
     #[must_use]
     pub fn planned(&self) -> &[Planned] {
         &self.planned
+    }
+
+    /// The datacenters whose nodes are all removed. They get no clients, because the checks cannot tell
+    /// which of their last writes had to survive.
+    #[must_use]
+    pub fn lost_dcs(&self, topology: &Topology) -> BTreeSet<DcId> {
+        let is_removed = |node| {
+            self.planned
+                .iter()
+                .any(|it| it.fault == Fault::Node { node, what: NodeFault::Remove {} })
+        };
+        let dcs = topology.dcs().iter().map(|dc| dc.id);
+        dcs.filter(|dc| topology.nodes_in(*dc).all(|node| is_removed(node.id))).collect()
     }
 
     /// Only some of the faults, and what of them is left where the time is over at `end`.

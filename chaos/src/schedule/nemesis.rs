@@ -5,14 +5,25 @@ use meridian_types::NodeId;
 
 use super::Planned;
 use super::budget::Budget;
-use crate::fault::{DiskPart, Fault, Loss, NodeFault, WayFault, Ways};
+use crate::fault::{DataFile, DiskPart, Fault, Loss, NodeFault, WayFault, Ways};
 use crate::history::FaultId;
 use crate::scenario::{FaultKind, NemesisBudget, Scenario};
 use crate::sim::{Draw, Micros};
 
-/// What happens only in scenarios that ask for it: nodes and replicas that come and go, and rows that are lost unseen.
-pub(crate) const ASKED_FOR: [&str; 8] =
-    ["leave", "remove", "join", "fewer-replicas", "hand-over", "lose-row", "reset", "split"];
+/// The faults that a nemesis draws only if it names them.
+pub(crate) const ASKED_FOR: [&str; 11] = [
+    "leave",
+    "remove",
+    "join",
+    "fewer-replicas",
+    "hand-over",
+    "lose-row",
+    "reset",
+    "split",
+    "stall-disk",
+    "truncate",
+    "bottleneck",
+];
 
 /// How often a fault is drawn again that the budget has no room for, before it is given up.
 const TRIES: u32 = 20;
@@ -103,6 +114,10 @@ fn node_fault(kind: &str, draw: &mut Draw) -> Option<NodeFault> {
         "wipe" => NodeFault::Wipe { part: part(draw)? },
         "restore" => NodeFault::Restore { part: part(draw)? },
         "rot" => NodeFault::Rot { bits: u32::try_from(draw.between(1, 4)).unwrap_or(1) },
+        "stall-disk" => NodeFault::StallDisk {},
+        "truncate" => NodeFault::Truncate {
+            file: *draw.pick(&[DataFile::Manifest, DataFile::Sstable, DataFile::Wal])?,
+        },
         "lose-row" => NodeFault::LoseRow {},
         "full-disk" => NodeFault::FullDisk { bytes_left: draw.below(32 << 10) },
         "slow-disk" => NodeFault::SlowDisk { by: Micros::from_millis(draw.between(10, 2_000)) },
@@ -134,6 +149,9 @@ fn way_fault(kind: &str, draw: &mut Draw) -> Option<WayFault> {
         }
         "lossy" => WayFault::Lossy { ppm: ppm(draw, 200_000) },
         "narrow" => WayFault::Narrow { bytes_per_second: draw.between(20_000, 1_000_000) },
+        "bottleneck" => WayFault::Bottleneck {
+            bytes_per_second: draw.between(100_000, 2_000_000).try_into().ok()?,
+        },
         "datagrams" => WayFault::Datagrams {
             lost_ppm: ppm(draw, 50_000),
             doubled_ppm: ppm(draw, 50_000),

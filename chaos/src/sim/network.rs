@@ -134,6 +134,12 @@ impl NodeLinks {
         self.network.spawner.is_dead(self.owner)
     }
 
+    /// As in the transport, about a second of messages is a backlog.
+    fn has_backlog(&self, from: NodeId, to: NodeId, class: Class) -> bool {
+        self.network.tell(|fabric, now, _| fabric.backlog(now, StreamId { from, to, class }))
+            >= Micros::from_secs(1)
+    }
+
     fn stats_of(&self, peer: NodeId) -> PeerStats {
         let Inner { fabric, ups, .. } = &*self.network.inner.lock();
         let stats = |class| {
@@ -201,6 +207,17 @@ impl meridian_runtime::Network for NodeLinks {
             protocol: Some(meridian_wire::replica::PROTOCOL),
         };
         self.peers.lock().iter().map(state).collect()
+    }
+
+    /// Any number will do that changes while the link works off a backlog.
+    fn fragments_moved(&self, peer: NodeId, class: Class) -> u64 {
+        let is_moving =
+            self.has_backlog(self.node, peer, class) || self.has_backlog(peer, self.node, class);
+        if is_moving { self.network.agenda.now().0 } else { 0 }
+    }
+
+    fn is_backlogged(&self, peer: NodeId) -> bool {
+        self.has_backlog(self.node, peer, Class::Foreground)
     }
 
     fn local_addr(&self) -> Option<SocketAddr> {

@@ -193,7 +193,9 @@ impl Client {
     /// Goes to any node.
     fn hop(&mut self) {
         let nodes = self.all.cluster.topology.nodes();
-        if let Some(node) = self.draw.pick(nodes) {
+        if let Some(node) =
+            self.draw.pick(nodes).filter(|it| !self.all.cluster.lost.contains(&it.dc))
+        {
             (self.node, self.dc) = (node.id, node.dc);
         }
     }

@@ -80,7 +80,9 @@ impl Clients {
     /// Starts every client of a scenario, spread over the datacenters.
     pub(crate) fn start(&self, scenario: &Scenario, streams: Streams, begin: Micros) {
         let workload = Arc::new(scenario.workload.clone());
-        let dcs = self.cluster.topology.dcs();
+        let dcs = Vec::from_iter(
+            self.cluster.topology.dcs().iter().filter(|dc| !self.cluster.lost.contains(&dc.id)),
+        );
         for number in 0..workload.clients {
             let at = usize::try_from(number).unwrap_or(0) % dcs.len().max(1);
             let Some(dc) = dcs.get(at) else { return };

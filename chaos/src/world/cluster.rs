@@ -89,6 +89,8 @@ pub(crate) struct Cluster {
     pub(crate) topology: Topology,
     /// Those that the cluster begins with.
     founders: Topology,
+    /// See [`Schedule::lost_dcs`](crate::schedule::Schedule::lost_dcs).
+    pub(crate) lost: BTreeSet<DcId>,
     pub(crate) tables: Vec<Table>,
     pub(crate) keys: u32,
     pub(crate) token_key: TokenKey,
@@ -132,6 +134,7 @@ impl Cluster {
             ..defaults
         };
         Ok(Self {
+            lost: BTreeSet::new(),
             tables,
             keys: scenario.workload.keys,
             token_key: TokenKey::derive(SECRET),
@@ -271,7 +274,12 @@ impl Cluster {
 
     fn way(&self, from: DcId, to: DcId) -> Way {
         let Some(link) = self.topology.link(from, to) else {
-            return Way { latency: NEAR.0, jitter: NEAR.1, ..Way::default() };
+            return Way {
+                latency: NEAR.0,
+                jitter: NEAR.1,
+                line: Some((from, to)),
+                ..Way::default()
+            };
         };
         #[expect(
             clippy::cast_possible_truncation,
@@ -283,6 +291,7 @@ impl Cluster {
             latency: micros(link.latency),
             jitter: micros(link.jitter),
             loss_ppm,
+            line: Some((from, to)),
             ..Way::default()
         }
     }

@@ -1,17 +1,21 @@
 //! Doing harm: what begins and ends with the window of each fault.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use meridian_crdt::Row;
 use meridian_types::{Mutation, NodeId, RowKey, broken};
 use meridian_vfs::SyncMoment;
 
 use super::{Machine, World};
-use crate::fault::{self, DiskPart, Edge, Fault, NodeFault, WayFault, Ways};
+use crate::fault::{self, DataFile, DiskPart, Edge, Fault, NodeFault, WayFault, Ways};
 use crate::history::{FaultId, KeyRow, LossCause, What};
 use crate::scenario::Scenario;
 use crate::schedule::Schedule;
 use crate::sim::{Death, Loss, Micros, NodeClock, Owner, Part, Rot, StreamId, Way};
+
+/// The directory of a node's storage engine.
+const ENGINE_DIR: &str = "/node/data";
 
 /// The faults that last now.
 pub(super) struct Active {
@@ -20,11 +24,34 @@ pub(super) struct Active {
     ways: BTreeMap<FaultId, (Vec<(NodeId, NodeId)>, WayFault)>,
     /// What was counted when they began.
     began: BTreeMap<FaultId, (Micros, u64)>,
+    stalled_disks: BTreeMap<FaultId, NodeId>,
+    /// The nodes with a truncated file that no repair has seen.
+    truncated: BTreeSet<NodeId>,
 }
 
 impl Active {
     pub(super) fn new(base: BTreeMap<(NodeId, NodeId), Way>) -> Self {
-        Self { base, ways: BTreeMap::new(), began: BTreeMap::new() }
+        Self {
+            base,
+            ways: BTreeMap::new(),
+            began: BTreeMap::new(),
+            stalled_disks: BTreeMap::new(),
+            truncated: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn stalls(&self, owner: Owner) -> bool {
+        self.stalled_disks
+            .values()
+            .any(|node| matches!(owner, Owner::Node { id, .. } if id == *node))
+    }
+
+    /// Does what the manual tells the operator of a node that refuses to start on a damaged file.
+    pub(super) fn repair(&mut self, id: NodeId, machine: &Machine) {
+        if self.truncated.remove(&id) {
+            // After a failure the node stays down, which violates `liveness`.
+            drop(meridian_lsm::repair(machine.disk.fs(), Path::new(ENGINE_DIR), &[], true));
+        }
     }
 
     /// A way with everything that is wrong with it now.
@@ -101,9 +128,10 @@ impl World {
             WayFault::Lossy { .. } | WayFault::Datagrams { .. } => {
                 counts.map(|count| count.disturbed).sum()
             }
-            WayFault::Cut {} | WayFault::Slow { .. } | WayFault::Narrow { .. } => {
-                counts.map(|count| count.tried).sum()
-            }
+            WayFault::Cut {}
+            | WayFault::Slow { .. }
+            | WayFault::Narrow { .. }
+            | WayFault::Bottleneck { .. } => counts.map(|count| count.tried).sum(),
             // The simulator cannot inject it, so a run that has one is inconclusive.
             WayFault::Reset {} => 0,
         }
@@ -168,6 +196,8 @@ impl World {
                     machine.disk.wipe(disk_part(*part));
                 }
             }
+            NodeFault::StallDisk {} => drop(self.faults.stalled_disks.insert(fault, id)),
+            NodeFault::Truncate { file } => self.truncate(id, *file),
             NodeFault::Restore { .. } => {
                 let snapshot = machine.disk.snapshot();
                 machine.snapshots.insert(fault, snapshot);
@@ -210,6 +240,14 @@ impl World {
                 self.release(id);
             }
             NodeFault::Leave {} => {}
+            NodeFault::StallDisk {} => {
+                self.faults.stalled_disks.remove(&fault);
+                self.stalled.drain(..).for_each(|event| self.queue.push(now, event));
+            }
+            NodeFault::Truncate { .. } => {
+                effect = u64::from(self.faults.truncated.contains(&id));
+                self.release(id);
+            }
             NodeFault::Split {} => effect = if self.has_split(fault) { lasted } else { 0 },
             NodeFault::Join {} => effect = if self.has_joined(id) { lasted } else { 0 },
             NodeFault::FewerReplicas {} => {
@@ -276,6 +314,18 @@ impl World {
         };
         self.record.tell(What::RowLost { node: id, key });
         store.forge(&row, &Row::default()).is_ok()
+    }
+
+    fn truncate(&mut self, id: NodeId, file: DataFile) {
+        self.machines.entry(id).and_modify(|machine| machine.held += 1);
+        self.end_life(id, Death::Power, Loss::Unsynced);
+        self.disk_changes(id, LossCause::Damage);
+        if let Some(machine) = self.machines.get_mut(&id)
+            && file.truncate(machine.disk.data(), Path::new(ENGINE_DIR)).unwrap_or(false)
+        {
+            machine.rotten = true;
+            self.faults.truncated.insert(id);
+        }
     }
 
     fn disk_changes(&mut self, id: NodeId, cause: LossCause) {

@@ -119,6 +119,7 @@ impl World {
                 machine.life = None;
                 self.executor.kill(owner);
                 self.carrier.end(id, Death::Process);
+                self.faults.repair(id, machine);
                 self.queue.push(self.agenda.now() + START_AGAIN, Event::Start(id));
                 return;
             }

@@ -37,7 +37,7 @@ use parking_lot::Mutex;
 
 use crate::history::{Observation, Setting, What};
 use crate::scenario::Scenario;
-use crate::schedule::newcomers;
+use crate::schedule::{Schedule, newcomers};
 use crate::sim::{
     Agenda, Carrier, Disk, DiskTiming, Draw, Executor, Fabric, HostEvent, LinkActions, LinkEvent,
     LinkTiming, Livelock, Micros, Network, NodeClock, Order, Owner, Purpose, Queue, Spawner,
@@ -114,6 +114,8 @@ pub struct World {
     wishes: Wishes,
     /// What became due for processes that are paused.
     held_back: Vec<(Owner, Due)>,
+    /// What waits for a stalled disk.
+    stalled: Vec<Event>,
     /// The clocks that were seen at the last look, of all vnodes.
     looked: BTreeMap<NodeId, Vec<Arc<VnodeClock>>>,
     healing: bool,
@@ -159,6 +161,8 @@ impl World {
         let mut cluster =
             Cluster::new(scenario, &newcomers(scenario, seed), splits::planned(scenario, seed))?;
         cluster.setting.skew_ms += skew_ms(scenario, seed);
+        cluster.lost =
+            Schedule::drawn(scenario, seed).unwrap_or_default().lost_dcs(&cluster.topology);
         let cluster = Arc::new(cluster);
         let (streams, agenda) = (Streams::new(seed), Arc::<Agenda>::default());
         let (executor, doors) = (Executor::new(order), Arc::<Doors>::default());
@@ -188,6 +192,7 @@ impl World {
             faults: faults::Active::new(ways),
             wishes: Wishes::default(),
             held_back: Vec::new(),
+            stalled: Vec::new(),
             looked: BTreeMap::new(),
             healing: false,
             cluster,
@@ -255,6 +260,11 @@ impl World {
             let Some((at, event)) = self.queue.pop() else { break };
             self.agenda.set_now(at);
             match event {
+                Event::Disk { owner, .. } | Event::Host(HostEvent::Work { owner, .. })
+                    if self.faults.stalls(owner) =>
+                {
+                    self.stalled.push(event)
+                }
                 Event::Host(event) => event.happen(&self.executor.spawner()),
                 Event::Link(event) => {
                     self.carrier.happen(event);

@@ -71,6 +71,9 @@ impl World {
         let topology = &self.cluster.topology;
         let settled = |up: &Up| {
             topology.dcs().iter().all(|dc| {
+                if self.is_dead(dc.id) {
+                    return is_removed(dc, up);
+                }
                 let moves = up.node.layouts(dc.id).is_some_and(|known| {
                     known.layouts.keyspaces().values().any(|layout| !layout.is_settled())
                 });
@@ -88,7 +91,8 @@ impl World {
     pub(super) fn change_owners(&self) {
         let turn = self.agenda.now().0 / SAMPLE_EVERY.0;
         for dc in self.cluster.topology.dcs() {
-            let there = self.cluster.topology.nodes_in(dc.id).filter_map(|node| {
+            let (is_dead, nodes) = (self.is_dead(dc.id), self.cluster.topology.nodes().iter());
+            let there = nodes.filter(|it| is_dead || it.dc == dc.id).filter_map(|node| {
                 let machine = self.machines.get(&node.id)?;
                 Some((machine.owner()?, machine.up()?))
             });
@@ -96,19 +100,7 @@ impl World {
             let turn = turn.checked_rem(there.len() as u64).unwrap_or(0);
             let asked = usize::try_from(turn).ok().and_then(|turn| there.get(turn));
             let Some((owner, up)) = asked else { continue };
-            let mut edits = self.wanted(dc, up);
-            if edits.is_empty() {
-                edits.extend(self.wanted_replicas(dc, up));
-            }
-            if edits.is_empty() {
-                continue;
-            }
-            let gone = self.cluster.topology.nodes_in(dc.id);
-            let is_gone = |node: &&NodeInfo| self.wishes.removed.contains_key(&node.id);
-            let gone = gone.filter(|node| is_gone(node) && knows(up, node));
-            let gone = gone.map(|node| node.name.clone()).collect();
-            let (datacenter, step) = (Some(dc.name.clone()), LayoutStep::Commit);
-            let change = ChangeLayout { datacenter, edits, gone, step };
+            let Some(change) = self.next_change(dc, up) else { continue };
             let id = RequestId::from_bytes([0; 16]);
             let context = CallContext { id, timeout: DECIDED_WITHIN };
             let node = Arc::clone(&up.node);
@@ -118,9 +110,35 @@ impl World {
         }
     }
 
+    /// The next change of a datacenter, by what a node knows.
+    fn next_change(&self, dc: &DcInfo, up: &Up) -> Option<ChangeLayout> {
+        let (topology, datacenter, step) =
+            (&self.cluster.topology, Some(dc.name.clone()), LayoutStep::Commit);
+        if self.is_dead(dc.id) {
+            let dead =
+                topology.dcs().iter().filter(|it| self.is_dead(it.id) && !is_removed(it, up));
+            let (edits, gone) =
+                (vec![LayoutEdit::Remove], dead.map(|it| it.name.clone()).collect());
+            return (!is_removed(dc, up)).then_some(ChangeLayout { datacenter, edits, gone, step });
+        }
+        let mut edits = self.wanted(dc, up);
+        if edits.is_empty() {
+            edits.push(self.wanted_replicas(dc, up)?);
+        }
+        let is_gone =
+            |node: &&NodeInfo| self.wishes.removed.contains_key(&node.id) && knows(up, node);
+        let gone = topology.nodes_in(dc.id).filter(is_gone).map(|node| node.name.clone()).collect();
+        Some(ChangeLayout { datacenter, edits, gone, step })
+    }
+
+    fn is_dead(&self, dc: DcId) -> bool {
+        self.cluster.topology.nodes_in(dc).all(|node| self.wishes.removed.contains_key(&node.id))
+    }
+
     /// Whether anybody knows that a node is to give its vnodes away.
     pub(super) fn has_left(&self, id: NodeId) -> bool {
         self.says_anybody(id, |leaves| leaves != Some(false))
+            || self.cluster.topology.dc_of(id).is_some_and(|dc| self.is_dead(dc))
     }
 
     /// Whether anybody knows that a node is to have its share.
@@ -236,6 +254,10 @@ fn has_as_many_as_wanted(dc: &DcInfo, up: &Up) -> bool {
         let began = keyspace.replication.get(&dc.name).copied();
         layout.map_or(began, |layout| layout.replicas()) == wanted
     })
+}
+
+fn is_removed(dc: &DcInfo, up: &Up) -> bool {
+    up.node.store().catalog().datacenters().any(|it| it.name == dc.name && it.removed)
 }
 
 /// Whether a node has yet to forget another one.

@@ -34,10 +34,13 @@ struct Inner {
     /// Once somebody wants to know.
     traffic: Option<Traffic>,
     told: Vec<Observation>,
+    sent: BTreeMap<(NodeId, NodeId), u64>,
     /// Dots that were told.
     minted: BTreeSet<(Key, Dot, bool)>,
     /// Deltas that were proposed. They count as minted once a replica is seen to have applied them.
     proposed: BTreeMap<(Key, Dot), (Option<WriteName>, Delta)>,
+    /// The dots that were proposed for each write.
+    proposed_for: BTreeMap<WriteName, BTreeSet<(Key, Dot)>>,
     /// Deltas by who collects their acknowledgements, and under which call.
     pending: BTreeMap<(NodeId, u64), Copied>,
     /// The same, oldest first.
@@ -65,6 +68,8 @@ struct Copied {
     /// Its deltas, without those of rows that the checks do not know.
     rows: Vec<(Key, Dot)>,
     hinted: bool,
+    /// The sender has them by the first acknowledgement, also if an earlier leader minted them.
+    is_decisive: bool,
 }
 
 impl Record {
@@ -88,6 +93,11 @@ impl Record {
     pub(crate) fn tell(&self, what: What) {
         let at = self.agenda.now();
         self.inner.lock().told.push(Observation { at, what });
+    }
+
+    pub(crate) fn tell_sent(&self) {
+        let sent = std::mem::take(&mut self.inner.lock().sent);
+        self.tell(What::Sent(sent));
     }
 
     /// What was told since this was last asked.
@@ -211,7 +221,7 @@ impl Inner {
             let context = Some(delta.context.clone());
             self.mint(at, key, name, &delta.entry, context);
         }
-        self.await_ack((*reply_to, call), Copied { rows, hinted: *hinted });
+        self.await_ack((*reply_to, call), Copied { rows, is_decisive: false, hinted: *hinted });
     }
 
     /// Notes a delta that counts as minted only once a replica has stored it.
@@ -224,6 +234,9 @@ impl Inner {
         let key = Key::parse(row.table, &row.key)?;
         let name = name_of(id, delta.entry.value.as_deref());
         let name = if key.row == KeyRow::Only { name } else { name.map(WriteName::whole) };
+        if let Some(name) = name {
+            self.proposed_for.entry(name).or_default().insert((key, delta.entry.dot));
+        }
         self.proposed.insert((key, delta.entry.dot), (name, delta.clone()));
         Some((key, delta.entry.dot))
     }
@@ -238,7 +251,8 @@ impl Inner {
         if proposal.standing == Standing::Committed {
             rows.iter().for_each(|(key, dot)| self.committed(at, *key, *dot));
         }
-        self.await_ack(call, Copied { rows, hinted: false });
+        let is_decisive = proposal.standing == Standing::Decisive;
+        self.await_ack(call, Copied { rows, is_decisive, hinted: false });
     }
 
     fn committed(&mut self, at: Micros, key: Key, dot: Dot) {
@@ -281,19 +295,56 @@ impl Inner {
             PeerBody::Request(ReplicaRequest::Offer(offer)) => {
                 let WriteDelta { row, delta, write_id, .. } = &offer.0;
                 let rows = Vec::from_iter(self.saw_proposed(row, delta, *write_id));
-                self.await_ack((stream.from, message.call), Copied { rows, hinted: false });
+                self.await_ack(
+                    (stream.from, message.call),
+                    Copied { rows, is_decisive: false, hinted: false },
+                );
             }
             PeerBody::Request(ReplicaRequest::Propose(proposal)) => {
                 self.saw_proposal(at, (stream.from, message.call), &proposal);
             }
+            // A new leader finds and confirms an earlier attempt with probes.
+            PeerBody::Request(ReplicaRequest::Probe(probe)) => {
+                let write = message.trace.and_then(|request| self.requests.get(&request));
+                let dots = write.and_then(|write| self.proposed_for.get(write));
+                if let Some(dots) = dots {
+                    let needs = probe.needs.as_ref();
+                    let rows = dots
+                        .iter()
+                        .copied()
+                        .filter(|it| needs.is_none_or(|needs| needs.contains(it.1)))
+                        .collect();
+                    let copied = Copied { rows, is_decisive: needs.is_some(), hinted: false };
+                    self.await_ack((stream.from, message.call), copied);
+                }
+            }
+            PeerBody::Reply(ReplicaReply::Probed(reply)) => {
+                let Some(asked) = self.pending.get(&(stream.to, message.call)).cloned() else {
+                    return;
+                };
+                for (key, dot) in asked.rows.into_iter().filter(|it| reply.clock.contains(it.1)) {
+                    let has =
+                        |node| Observation { at, what: What::ReplicaAcked { node, key, dot } };
+                    if asked.is_decisive {
+                        self.committed(at, key, dot);
+                        self.told.push(has(stream.to));
+                    }
+                    if !self.proposed.contains_key(&(key, dot)) {
+                        self.told.push(has(stream.from));
+                    }
+                }
+            }
             PeerBody::Reply(ReplicaReply::Written(Written { known, .. })) => {
                 let (holder, target) = (stream.to, stream.from);
                 let copied = self.pending.get(&(holder, message.call)).cloned();
-                let Some(Copied { rows, hinted }) = copied else { return };
+                let Some(Copied { rows, hinted, is_decisive }) = copied else { return };
                 rows.iter().for_each(|(key, dot)| self.committed(at, *key, *dot));
                 let mut tell = |what| self.told.push(Observation { at, what });
                 for (key, dot) in rows {
                     tell(What::ReplicaAcked { node: target, key, dot });
+                    if is_decisive && dot.actor.node != holder {
+                        tell(What::ReplicaAcked { node: holder, key, dot });
+                    }
                 }
                 if hinted {
                     tell(What::HintTaken { holder, target, known });
@@ -319,6 +370,7 @@ impl Tap for Record {
         let at = self.agenda.now();
         let mut inner = self.inner.lock();
         inner.trace.note_message(at, owner, "sent", message);
+        *inner.sent.entry((stream.from, stream.to)).or_default() += message.len() as u64;
         let RingFrame::Message { ref message, .. } = RingFrame::decode(message.clone()) else {
             return;
         };

@@ -153,6 +153,7 @@ impl World {
             let vnodes = vnodes.collect();
             self.record.tell(What::Sampled(Sample { wall, vnodes }));
         }
+        self.record.tell_sent();
         self.change_owners();
         self.repeat_split();
         self.note_forgotten();

@@ -74,7 +74,7 @@ fn an_increment_that_a_retry_applied_twice_is_counted_twice() {
     let scenario = Search::aimed("additions").scenario;
     let verdicts = Vec::from_iter((1..=12).map(|seed| run(&case(&scenario, seed)).verdict));
     assert_eq!(verdicts[0], Verdict::Pass);
-    assert!(!verdicts.iter().any(|it| is_by(it, InvariantName::Numbers)), "{verdicts:?}");
+    assert!(!verdicts.iter().any(|it| matches!(it, Verdict::Fail(_))), "{verdicts:?}");
 }
 
 /// A test for each scenario, so that its mutations share their intact runs.
@@ -234,4 +234,23 @@ fn without_its_budget_the_nemesis_impairs_more_than_a_minority() {
     let most = hurt::most_hurt(&mixed);
     leave_out(None);
     assert!(most > 1, "{most}");
+}
+
+#[test]
+fn the_checks_of_progress_fail_without_their_safeguards() {
+    for (name, rule, expectation) in [
+        ("half-dead", Mutation::TrustPings, "throughput stays"),
+        ("thin-wan", Mutation::FloodFullLinks, "WAN traffic stays"),
+    ] {
+        let mut scenario = named(name).unwrap();
+        assert_eq!(run(&case(&scenario, 1)).verdict, Verdict::Pass, "{name}");
+        scenario.expect.that.retain(|it| it.to_string().starts_with(expectation));
+        leave_out(Some(rule));
+        let verdict = run(&case(&scenario, 1)).verdict;
+        leave_out(None);
+        assert!(
+            matches!(&verdict, Verdict::Fail(it) if it.what.contains(expectation)),
+            "{verdict:?}"
+        );
+    }
 }

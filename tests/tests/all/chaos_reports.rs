@@ -192,7 +192,7 @@ fn a_simulated_run_is_reported_and_its_saved_history_passes() {
         assert!(page.contains(part), "{part}");
     }
     let charts = page.matches("<svg").count();
-    assert_eq!((charts, page.matches(r#"<rect class="fault""#).count()), (7, 7));
+    assert_eq!((charts, page.matches(r#"<rect class="fault""#).count()), (11, 11));
     assert!(!["NaN", "src=", "href=", "url("].iter().any(|it| page.contains(it)), "{page}");
 }
 

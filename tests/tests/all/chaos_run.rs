@@ -95,6 +95,21 @@ fn three_nodes_pass_a_partition_a_kill_and_a_pause() {
     assert_eq!((again.code, again.check("order", "typed")), (0, ended.check("order", "typed")));
 }
 
+#[test]
+fn clients_of_healthy_nodes_get_no_error_while_a_disk_hangs() {
+    let stall = "[[fault]]\nat = '1s'\nfor = '7s'\nnode = 'local-2'\nkind = 'stall-disk'\n\
+                 [expect]\nthat = ['LOCAL_QUORUM succeeds within 30s on healthy nodes']\n";
+    let scenario =
+        format!("{ONE_NODE}reads.LOCAL_QUORUM = 1\nwrites.LOCAL_QUORUM = 1\n{STRINGS}{stall}");
+    let workspace = Workspace::with_scenario("");
+    let scenario = scenario.replace("one-node", "three-node").replace("4s", "8s");
+    workspace
+        .write("test.toml", &scenario.replace("10ms", "100ms").replace("keys = 1", "keys = 8"));
+    let ended = workspace.chaos(&["run", "test.toml", "--report", "r.html"]);
+    assert_eq!(ended.code, 0, "{}", ended.text);
+    assert!(workspace.read("r.html").contains(">1 local-2 stall-disk</text>"));
+}
+
 /// Each takes over a minute on nine nodes, so it is in one sample of eight.
 #[test]
 fn sampled_experiments_that_cannot_be_simulated_pass() {
@@ -179,11 +194,11 @@ fn a_node_is_upgraded_at_its_first_stop_while_transactions_run() {
 fn a_fault_that_a_mode_cannot_inject_is_refused_with_its_line() {
     let workspace = Workspace::with_scenario(&format!(
         "{STRINGS}[[fault]]\nat = '1s'\nnode = '*'\nkind = 'kill'\n\
-         [[fault]]\nat = '2s'\nnode = '*'\nkind = 'slow-disk'\nby = '1s'\n"
+         [[fault]]\nat = '2s'\nnode = '*'\nkind = 'crash'\n"
     ));
     let ended = workspace.chaos(&["run", "test.toml"]);
     assert_eq!(ended.code, 1);
-    assert!(ended.text.contains("test.toml: line 23") && ended.text.contains("is slow-disk"));
+    assert!(ended.text.contains("test.toml: line 23") && ended.text.contains("is crash"));
     let ended = workspace.chaos(&["sim", "--scenario", "network"]);
     assert!(ended.code == 1 && ended.text.contains("is reset"), "{}", ended.text);
 }

@@ -8,8 +8,10 @@
 //!   that each other local replica is plainly down or paused. A replica that is slow, or fails in
 //!   the middle of the request, may cause a timeout.
 //!
-//! Unjudged: requests after the first topology change, and sessions that have used another level
-//! than `LOCAL_QUORUM` or another datacenter, which may depend on any single replica.
+//! From the first topology change on, any member may be a replica of any key.
+//!
+//! Unjudged: sessions that have used another level than
+//! `LOCAL_QUORUM` or another datacenter, which may depend on any single replica.
 
 mod outages;
 #[cfg(test)]
@@ -151,7 +153,11 @@ impl Invariant for Availability {
         report.coverage.count(roaming, self.skipped);
         for request in &self.answered {
             let Request { invocation, began, ended, error } = request;
-            let outages = self.outages.during(*began, *ended);
+            let mut outages = self.outages.during(*began, *ended);
+            outages.retain(|it| {
+                !matches!(it.what, Impairment::Outside(_))
+                    || it.from <= *began && *ended <= it.until
+            });
             let view = View::of(oracle, invocation, outages);
             report.coverage.count(view.as_ref().err().copied().unwrap_or(Treatment::Judged), 1);
             let Ok(view) = view else { continue };
@@ -189,7 +195,7 @@ struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// Fails if the replicas are unknown, or the coordinator or too many of them were impaired.
+    /// Fails if the coordinator or too many replicas were impaired.
     fn of(
         oracle: &'a Oracle,
         invocation: &Invocation,
@@ -199,14 +205,13 @@ impl<'a> View<'a> {
         let mut healthy: BTreeSet<NodeId> = setting.nodes.keys().copied().collect();
         for outage in &outages {
             let impaired = match outage.what {
-                Impairment::Topology => {
-                    return Err(Treatment::Unjudged("during or after a topology change"));
-                }
+                Impairment::Topology | Impairment::FewerReplicas(_) => continue,
                 Impairment::Silent(node) | Impairment::Degraded(node) if node == coordinator => {
                     return Err(Treatment::Exempt);
                 }
                 Impairment::Silent(node)
                 | Impairment::Degraded(node)
+                | Impairment::Outside(node)
                 | Impairment::Recovering(node) => node,
                 Impairment::Link(from, to) if from == coordinator => to,
                 Impairment::Link(from, to) if to == coordinator => from,
@@ -232,20 +237,33 @@ impl<'a> View<'a> {
         if view.has_quorum(invocation) { Ok(view) } else { Err(Treatment::Exempt) }
     }
 
+    fn has(&self, what: Impairment) -> bool {
+        self.outages.iter().any(|it| it.what == what)
+    }
+
     fn has_quorum(&self, invocation: &Invocation) -> bool {
         let Invocation { level, dc, ask, .. } = invocation;
+        let has_moved = self
+            .outages
+            .iter()
+            .any(|it| matches!(it.what, Impairment::Topology | Impairment::FewerReplicas(_)));
         let meets = |level, key| {
             let by_dc = self.setting.replicas_by_dc(key);
             let need = Need::of(level, *dc, &by_dc);
             // A scan also reads vnodes without keys, whose replicas may be any nodes.
-            let replicas = self.setting.keys.get(&key).filter(|_| !matches!(ask, Ask::Scan { .. }));
+            let replicas = self
+                .setting
+                .keys
+                .get(&key)
+                .filter(|_| !has_moved && !matches!(ask, Ask::Scan { .. }));
             let mut have = by_dc;
             for (node, dc) in &self.setting.nodes {
-                if !self.healthy.contains(node)
-                    && replicas.is_none_or(|place| place.replicas.contains(node))
-                {
-                    have.entry(*dc).and_modify(|count| *count = count.saturating_sub(1));
-                }
+                let is_missing = !self.healthy.contains(node)
+                    && !self.has(Impairment::Outside(*node))
+                    && replicas.is_none_or(|place| place.replicas.contains(node));
+                let missing = usize::from(is_missing)
+                    + usize::from(self.has(Impairment::FewerReplicas(*node)));
+                have.entry(*dc).and_modify(|count| *count = count.saturating_sub(missing));
             }
             have.values().sum::<usize>() >= need.total
                 && need.in_dc.iter().all(|(dc, need)| have.get(dc).is_some_and(|n| n >= need))

@@ -31,6 +31,10 @@ pub(super) enum Impairment {
     Link(NodeId, NodeId),
     /// Replicas may not be where the run began with them.
     Topology,
+    /// The node holds no replicas, because it has yet to join or has been forgotten.
+    Outside(NodeId),
+    /// The datacenter of this node may have one replica less.
+    FewerReplicas(NodeId),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -79,19 +83,24 @@ impl Outages {
         let (what, until) = match fault {
             NodeFault::Pause {} => (Impairment::Silent(node), until),
             NodeFault::SlowDisk { by } => (Impairment::Degraded(node), until + *by),
-            NodeFault::FullDisk { .. } | NodeFault::ClockStep { returns: true, .. } => {
-                (Impairment::Degraded(node), until)
-            }
+            NodeFault::FullDisk { .. }
+            | NodeFault::StallDisk {}
+            | NodeFault::ClockStep { returns: true, .. } => (Impairment::Degraded(node), until),
             // The node may notice these at any later time.
             NodeFault::Rot { .. } | NodeFault::LoseRow {} | NodeFault::ClockStep { .. } => {
                 (Impairment::Degraded(node), FOREVER)
             }
-            NodeFault::Join {}
-            | NodeFault::Remove {}
-            | NodeFault::HandOver {}
-            | NodeFault::FewerReplicas {} => (Impairment::Topology, FOREVER),
-            // Requests wait while the nodes change rings.
-            NodeFault::Split {} => (Impairment::Topology, until),
+            NodeFault::Join {} => {
+                self.all.push(Outage {
+                    what: Impairment::Outside(node),
+                    from: Micros::ZERO,
+                    until: from,
+                    grace: Micros::ZERO,
+                });
+                (Impairment::Topology, FOREVER)
+            }
+            NodeFault::Remove {} | NodeFault::HandOver {} => (Impairment::Topology, FOREVER),
+            NodeFault::FewerReplicas {} => (Impairment::FewerReplicas(node), FOREVER),
             // A stopping node refuses requests before its process ends.
             NodeFault::Stop {} => (Impairment::Degraded(node), until),
             // `observe` sees these take effect.
@@ -100,7 +109,9 @@ impl Outages {
             | NodeFault::Kill {}
             | NodeFault::Leave {}
             | NodeFault::Wipe { .. }
+            | NodeFault::Truncate { .. }
             | NodeFault::Restore { .. }
+            | NodeFault::Split {}
             | NodeFault::ClockDrift { .. } => return,
         };
         let grace = if matches!(fault, NodeFault::Stop {}) { NOTICE } else { DRAIN };
@@ -122,6 +133,7 @@ impl Outages {
                 self.process_ended(node, at);
                 self.begin(Impairment::Recovering(node), at);
             }
+            What::Forgotten { node } => self.begin(Impairment::Outside(node), at),
             What::Started { node, .. } => self.end(Impairment::Silent(node), at),
             What::Recovered { node } => self.end(Impairment::Recovering(node), at),
             What::LinkChanged { from, to, up: false } => self.begin(Impairment::Link(from, to), at),

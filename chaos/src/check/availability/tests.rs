@@ -2,7 +2,7 @@ use meridian_service::Effect;
 use meridian_types::{ConsistencyLevel as L, Incarnation};
 
 use super::*;
-use crate::fault::{Fault, WayFault, Ways};
+use crate::fault::{Fault, NodeFault, WayFault, Ways};
 use crate::history::testing::{History, PUT, SIBLINGS};
 use crate::history::{Failure, FaultId};
 
@@ -121,4 +121,19 @@ fn only_a_session_that_stays_at_local_quorum_is_checked() {
     assert_eq!(read_fails(&history, L::LocalQuorum, "session_behind"), REFUSED);
     history.read(L::One, &[], None);
     assert_eq!(read_fails(&history, L::LocalQuorum, "session_behind"), Ok(0));
+}
+
+#[test]
+fn a_topology_change_excuses_no_refusal_while_a_quorum_is_healthy() {
+    let refused = |history: &History, what| {
+        let (fault, at) = (Fault::Node { node: NodeId(2), what }, Micros::ZERO);
+        let change = Planned { id: FaultId(1), at, until: Micros::from_secs(9), fault, chance: 0 };
+        judge(&with_failed_read(history, L::LocalQuorum, "unavailable"), &[change])
+    };
+    let mut history = healthy();
+    assert_eq!(refused(&history, NodeFault::FewerReplicas {}), REFUSED);
+    history.tell(What::Killed { node: NodeId(3) });
+    assert_eq!(refused(&history, NodeFault::FewerReplicas {}), Ok(0));
+    assert_eq!(refused(&history, NodeFault::HandOver {}), REFUSED);
+    assert_eq!(refused(&history, NodeFault::Split {}), REFUSED);
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use meridian_types::{ConsistencyLevel, DcId};
 
-use super::{CheckResult, failed, worst};
+use super::{CheckResult, failed, progress, worst};
 use crate::history::{Expectation, FaultWindow, History, Request};
 use crate::report::duration;
 use crate::run::Verdict;
@@ -36,6 +36,11 @@ pub(super) fn check(history: &History) -> Vec<CheckResult> {
     };
     let one = |expectation: &Expectation| match expectation {
         Expectation::Converges(within) => converged(expectation, history, Some(*within)),
+        Expectation::Throughput { ppm, during } => {
+            progress::throughput(expectation, history, *ppm, during.as_deref())
+        }
+        Expectation::Lag(under) => progress::lag(expectation, history, *under),
+        Expectation::WanBytes(under) => progress::wan_bytes(expectation, history, *under),
         Expectation::Available { level, ppm, dc } => {
             in_each_dc(expectation, history, (*level, dc.as_deref()), |served| {
                 let (succeeded, sent) = (served.latencies.len() as u64, served.sent);

@@ -6,6 +6,7 @@
 mod contracts;
 mod expectations;
 mod faults;
+mod progress;
 #[cfg(test)]
 mod tests;
 

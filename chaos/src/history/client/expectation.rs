@@ -48,6 +48,17 @@ pub enum Expectation {
     },
     /// `converges within 10s`, counted from the end of the workload and of the last fault.
     Converges(Micros),
+    /// `throughput stays above 80% on healthy nodes during stall-disk`.
+    Throughput {
+        /// The share of those nodes' throughput before the first fault, in millionths.
+        ppm: u32,
+        /// The kind of fault; `None` for all.
+        during: Option<String>,
+    },
+    /// `lag stays under 20s`, between any two datacenters.
+    Lag(Micros),
+    /// `WAN traffic stays under 2000 bytes per write`, into each datacenter.
+    WanBytes(u64),
 }
 
 impl Expectation {
@@ -58,13 +69,17 @@ impl Expectation {
             Self::Available { dc, .. } | Self::Latency { dc, .. } | Self::Succeeds { dc, .. } => {
                 dc.as_deref()
             }
-            Self::Converges(_) => None,
+            _ => None,
         }
     }
 
     /// The kind of fault that it names.
     pub(crate) fn fault_kind(&self) -> Option<&str> {
-        if let Self::Succeeds { during, .. } = self { during.as_deref() } else { None }
+        if let Self::Succeeds { during, .. } | Self::Throughput { during, .. } = self {
+            during.as_deref()
+        } else {
+            None
+        }
     }
 
     pub(crate) fn level(&self) -> Option<ConsistencyLevel> {
@@ -72,7 +87,7 @@ impl Expectation {
             Self::Available { level, .. }
             | Self::Latency { level, .. }
             | Self::Succeeds { level, .. } => Some(*level),
-            Self::Converges(_) => None,
+            _ => None,
         }
     }
 }
@@ -82,7 +97,8 @@ impl Expectation {
 #[error(
     "invalid expectation `{text}`: {why}; write it like `LOCAL_QUORUM stays 99.9% available in \
      every DC`, `QUORUM p99 stays under 300ms in eu`, `LOCAL_QUORUM succeeds within 1s on \
-     healthy nodes during pause` or `converges within 10s`"
+     healthy nodes during pause`, `throughput stays above 80% on healthy nodes`, `lag stays under \
+     20s`, `WAN traffic stays under 2000 bytes per write` or `converges within 10s`"
 )]
 pub struct ExpectationError {
     text: String,
@@ -114,13 +130,24 @@ fn parse(words: &[&str]) -> Result<Expectation, String> {
     let level = |word: &str| word.parse::<ConsistencyLevel>().map_err(|error| error.to_string());
     // A unit may be a word of its own.
     let span = |words: &[&str]| words.concat().parse::<Micros>().map_err(|error| error.to_string());
+    let share =
+        |words: &[&str]| percent(words.concat().strip_suffix('%').ok_or("the share has no `%`")?);
     match words {
         ["converges", "within", time @ ..] if dc.is_none() => {
             Ok(Expectation::Converges(span(time)?))
         }
-        [name, "stays", share @ .., "available"] => {
-            let share = share.concat();
-            let ppm = percent(share.strip_suffix('%').ok_or("the share has no `%`")?)?;
+        ["lag", "stays", "under", time @ ..] if dc.is_none() => Ok(Expectation::Lag(span(time)?)),
+        ["WAN", "traffic", "stays", "under", bytes, "bytes", "per", "write"] if dc.is_none() => {
+            bytes
+                .parse()
+                .map(Expectation::WanBytes)
+                .map_err(|_invalid| format!("`{bytes}` is not a number"))
+        }
+        ["throughput", "stays", "above", words @ .., "on", "healthy", "nodes"] if dc.is_none() => {
+            Ok(Expectation::Throughput { ppm: share(words)?, during })
+        }
+        [name, "stays", words @ .., "available"] => {
+            let ppm = share(words)?;
             Ok(Expectation::Available { level: level(name)?, ppm, dc })
         }
         [name, rank, "stays", "under", time @ ..] => {
@@ -147,6 +174,14 @@ impl fmt::Display for Expectation {
         let percent = |ppm: &u32| f64::from(*ppm) / 10_000.0;
         let dc = match self {
             Self::Converges(within) => return write!(f, "converges within {within}"),
+            Self::Lag(under) => return write!(f, "lag stays under {under}"),
+            Self::WanBytes(under) => {
+                return write!(f, "WAN traffic stays under {under} bytes per write");
+            }
+            Self::Throughput { ppm, during } => {
+                write!(f, "throughput stays above {}% on healthy nodes", percent(ppm))?;
+                return during.iter().try_for_each(|kind| write!(f, " during {kind}"));
+            }
             Self::Available { level, ppm, dc } => {
                 write!(f, "{level} stays {}% available", percent(ppm))?;
                 dc
@@ -193,6 +228,15 @@ mod tests {
             (
                 "ONE succeeds within 1 s on healthy nodes during kill",
                 "ONE succeeds within 1s on healthy nodes during kill in every DC",
+            ),
+            ("lag stays under 2 s", "lag stays under 2s"),
+            (
+                "WAN traffic stays under 9 bytes per write",
+                "WAN traffic stays under 9 bytes per write",
+            ),
+            (
+                "throughput stays above 80 % on healthy nodes during cut",
+                "throughput stays above 80% on healthy nodes during cut",
             ),
             ("converges within 10 s", "converges within 10s"),
         ] {

@@ -7,7 +7,9 @@ use meridian_service::Effect;
 use meridian_types::{ConflictPolicy, ConsistencyLevel, DcId, NodeId, TableId};
 use serde::{Deserialize, Serialize};
 
-use super::{Expectation, FaultEffect, FaultWindow, History, LagSample, Request, intern};
+use super::{
+    Expectation, FaultEffect, FaultWindow, History, LagSample, Request, WanSample, intern,
+};
 use crate::check::TableFacts;
 use crate::history::{
     Call, Command, DataType, Failure, FaultId, Object, Op, OpId, Reply, SessionId,
@@ -41,6 +43,7 @@ enum Line {
     Call(CallLine),
     Request(RequestLine),
     Lag { at_us: u64, from: String, to: String, lag_us: u64 },
+    Wan { at_us: u64, from: String, to: String, bytes: u64 },
     Crash { at_us: u64, what: String },
     End { healed_us: u64, converged_us: Option<u64>, incomplete: Option<String> },
 }
@@ -192,6 +195,14 @@ impl History {
             let (from, to) = (self.dc_name(sample.from), self.dc_name(sample.to));
             write(Line::Lag { at_us: sample.at.0, from, to, lag_us: sample.lag.0 })?;
         }
+        for &WanSample { at, from, to, bytes } in &self.wan {
+            write(Line::Wan {
+                at_us: at.0,
+                from: self.dc_name(from),
+                to: self.dc_name(to),
+                bytes,
+            })?;
+        }
         for (at, what) in &self.crashes {
             write(Line::Crash { at_us: at.0, what: what.clone() })?;
         }
@@ -315,6 +326,15 @@ impl Reader {
                 let dc = |name: &str| find(&self.dcs, "datacenter", name);
                 let (at, lag) = (Micros(at_us), Micros(lag_us));
                 self.history.lag.push(LagSample { at, from: dc(&from)?, to: dc(&to)?, lag });
+            }
+            Line::Wan { at_us, from, to, bytes } => {
+                let dc = |name: &str| find(&self.dcs, "datacenter", name);
+                self.history.wan.push(WanSample {
+                    at: Micros(at_us),
+                    from: dc(&from)?,
+                    to: dc(&to)?,
+                    bytes,
+                });
             }
             Line::Crash { at_us, what } => self.history.crashes.push((Micros(at_us), what)),
             Line::End { healed_us, converged_us, incomplete } => {

@@ -55,6 +55,8 @@ pub struct History {
     pub faults: Vec<FaultWindow>,
     /// Measurements of the replication lag.
     pub lag: Vec<LagSample>,
+    /// Measurements of the traffic between datacenters, in the order of their times.
+    pub wan: Vec<WanSample>,
     /// When the cluster had started. Earlier requests are checked, but not measured.
     pub ready: Micros,
     /// When the clients had stopped and the last fault had ended.
@@ -186,6 +188,20 @@ pub struct LagSample {
     pub to: DcId,
     /// The age of the oldest write that had not arrived.
     pub lag: Micros,
+}
+
+/// The traffic from one datacenter to another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WanSample {
+    /// When it was measured.
+    pub at: Micros,
+    /// The sender.
+    pub from: DcId,
+    /// The receiver.
+    pub to: DcId,
+    /// The bytes since the previous sample.
+    pub bytes: u64,
 }
 
 /// Returns a static copy of a short name. Memory is bounded: further names become `other`.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use meridian_crdt::VnodeClock;
 use meridian_types::{DcId, KeyspaceId, VnodeId};
 
-use super::{FaultWindow, History, LagSample, Request};
+use super::{FaultWindow, History, LagSample, Request, WanSample};
 use crate::check::TableFacts;
 use crate::history::{
     Answer, Ask, Attempt, Failure, Invocation, Object, Observation, Sample, What, WriteAnswer,
@@ -86,6 +86,22 @@ impl Recorder {
             What::Recovered { .. } if self.history.faults.iter().all(|it| at < it.began) => {
                 self.history.ready = at;
             }
+            What::Sent(sent) => {
+                let (mut sums, nodes) = (BTreeMap::<_, u64>::new(), &self.history.nodes);
+                for ((from, to), bytes) in sent {
+                    if let Some(((_, from), (_, to))) =
+                        nodes.get(&from).zip(nodes.get(&to)).filter(|(a, b)| a.1 != b.1)
+                    {
+                        *sums.entry((*from, *to)).or_default() += bytes;
+                    }
+                }
+                self.history.wan.extend(sums.into_iter().map(|((from, to), bytes)| WanSample {
+                    at,
+                    from,
+                    to,
+                    bytes,
+                }));
+            }
             What::Sampled(sample) => {
                 self.compare_replicas(at, &sample);
                 self.measure_lag(at, &sample);
@@ -99,6 +115,7 @@ impl Recorder {
             self.diverged.is_empty().then(|| self.agreed.max(self.history.healed));
         if let Some(converged) = self.history.converged {
             self.history.lag.retain(|sample| sample.at <= converged);
+            self.history.wan.retain(|sample| sample.at <= converged);
         }
         self.history
     }

@@ -24,9 +24,11 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
+use std::num::NonZeroU64;
+
 use bytes::Bytes;
 use meridian_transport::{Class, LinkOptions, LinkState};
-use meridian_types::NodeId;
+use meridian_types::{DcId, NodeId};
 
 use super::{Draw, Micros};
 
@@ -50,6 +52,10 @@ pub struct Way {
     pub loss_ppm: u32,
     /// What each stream carries in a second; 0 for as much as its window allows.
     pub bytes_per_second: u64,
+    /// What all ways with the same `line` carry together, if they have such a limit.
+    pub shared_bytes_per_second: Option<NonZeroU64>,
+    /// The datacenters of the sender and the receiver.
+    pub line: Option<(DcId, DcId)>,
     /// Nothing passes.
     pub cut: bool,
     /// What happens to single messages.

@@ -70,6 +70,16 @@ impl Pipe {
         full && !self.queued.is_empty()
     }
 
+    /// Keeps the next item in the queue until a shared line has carried it.
+    pub(super) fn hold_until(&mut self, at: Micros) {
+        self.busy = self.busy.max(at);
+    }
+
+    /// How long the stream needs for what it has taken; zero while it is cut.
+    pub(super) fn backlog(&self, now: Micros) -> Micros {
+        if self.stalled { Micros::ZERO } else { self.busy - now }
+    }
+
     /// Takes an item.
     pub(super) fn push(&mut self, now: Micros, item: Item, on: &On<'_>, draw: &mut Draw) {
         let bytes = item.bytes();

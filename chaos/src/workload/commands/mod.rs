@@ -9,6 +9,7 @@ mod items;
 mod list;
 mod mix;
 mod objects;
+mod padding;
 pub(crate) mod request;
 mod update;
 

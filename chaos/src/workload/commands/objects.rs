@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_service::CallContext;
-use meridian_types::{ConsistencyLevel, DcId, Millis, NodeId, RequestId, TableId, TableName};
+use meridian_types::{
+    ConflictPolicy, ConsistencyLevel, DcId, Millis, NodeId, RequestId, TableId, TableName,
+};
 
 use super::mix::Choice;
 use super::request::{FOREIGN, Session, Target};
@@ -141,6 +143,8 @@ impl Objects {
         };
         let (mut call, mut target) =
             self.begin(object, (node, dc), level, commands, (now, workload.deadline))?;
+        // Other commands read a typed string as a number.
+        target.value_bytes = if policy == ConflictPolicy::Typed { 0 } else { workload.value_bytes };
         if kind == OpKind::SessionCommands {
             let session = self.resume(session);
             (call.session, target.session) = (Some(session.id), Some(session));
@@ -191,6 +195,7 @@ impl Objects {
             object,
             consistency,
             epoch: self.epoch,
+            value_bytes: 0,
             session: None,
             revision: known.revision.clone(),
         };

@@ -16,6 +16,7 @@ use meridian_wire::client::{Defaults, consistency};
 
 use super::Table;
 use super::accounts::{Balances, unsent};
+use super::padding::{padded, unpadded};
 use crate::history::{Command, DataType, Failure, Object, Op, Reply, SessionId};
 use crate::scenario::OpKind;
 use crate::sim::Micros;
@@ -131,6 +132,8 @@ pub(crate) struct Target {
     pub(crate) consistency: ConsistencyLevel,
     /// The wall time at which the run began.
     pub(crate) epoch: Millis,
+    /// The size to which assigned strings are padded.
+    pub(super) value_bytes: u32,
     pub(super) session: Option<Session>,
     /// A value of a compare-and-set object and its causal context.
     pub(super) revision: Option<(i64, Bytes)>,
@@ -320,7 +323,8 @@ impl Target {
         let expected =
             self.revision.as_ref().filter(|_| matches!(group[0].op, Op::CompareAndSet(..)));
         let context = expected.map(|(_, context)| context.clone());
-        let item = PutItem { key, value: Some(text(value)), expiry, context, write_id: None };
+        let value = Some(padded(value, self.object, self.value_bytes));
+        let item = PutItem { key, value, expiry, context, write_id: None };
         Request::Put(Put { table, item, condition, consistency, with_context })
     }
 
@@ -358,7 +362,7 @@ impl Target {
         let shown = |step: &StepOutcome| Some(element(None, step.element.as_ref()?));
         Some(match (op, outcome) {
             (_, Outcome::Got(got)) => {
-                sorted(got.values.iter().map(|read| (0, number(&read.value))).collect())
+                sorted(got.values.iter().map(|read| (0, number(unpadded(&read.value)))).collect())
             }
             (_, Outcome::Key(page)) => sorted(
                 page.elements.iter().map(|it| element(it.field.as_ref(), &it.element)).collect(),
@@ -383,7 +387,9 @@ impl Target {
 /// The value that a key has after an operation, and its context, if the outcome tells them.
 fn revision(op: Op, outcome: &Outcome) -> Option<(i64, Bytes)> {
     match (op, outcome) {
-        (_, Outcome::Got(got)) => Some((number(&got.values.first()?.value), got.context.clone()?)),
+        (_, Outcome::Got(got)) => {
+            Some((number(unpadded(&got.values.first()?.value)), got.context.clone()?))
+        }
         (
             Op::Assign(_, value) | Op::AssignIfAbsent(value) | Op::CompareAndSet(_, value),
             Outcome::Put(put),

@@ -94,6 +94,14 @@ pub(super) enum DevCommand {
         #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
         bytes_per_second: u64,
     },
+    /// Make all links between two datacenters share one line.
+    Bottleneck {
+        #[command(flatten)]
+        link: LinkArgs,
+        /// Capacity of the line in each direction.
+        #[arg(long, value_name = "BYTES")]
+        bytes_per_second: std::num::NonZeroU64,
+    },
     /// Close the open connections between datacenters, racks or nodes.
     Reset {
         /// A datacenter, a node, DATACENTER/@RACK or `*`.
@@ -165,6 +173,9 @@ impl From<DevCommand> for Command {
             DevCommand::Slow { link, by, jitter } => link.impair(WayFault::Slow { by, jitter }),
             DevCommand::Lossy { link, percent } => {
                 link.impair(WayFault::Lossy { ppm: percent * 10_000 })
+            }
+            DevCommand::Bottleneck { link, bytes_per_second } => {
+                link.impair(WayFault::Bottleneck { bytes_per_second })
             }
             DevCommand::Narrow { link, bytes_per_second } => {
                 link.impair(WayFault::Narrow { bytes_per_second })

@@ -8,9 +8,9 @@ use anyhow::{Result, ensure};
 use meridian_chaos::fault::{Fault, WayFault, Ways};
 use meridian_chaos::scenario::Place;
 use meridian_chaos::sim::Way;
-use meridian_chaos::{Conditions, LinkProxies, ProxySpec, WayStatus};
+use meridian_chaos::{Bandwidth, Conditions, LinkProxies, ProxySpec, WayStatus};
 use meridian_topology::Topology;
-use meridian_types::NodeId;
+use meridian_types::{DcId, NodeId};
 use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 
@@ -69,6 +69,8 @@ struct Active {
 struct Faults {
     active: BTreeMap<Handle, Active>,
     last: Handle,
+    /// The lines of bottlenecks, by the datacenters at their ends.
+    lines: BTreeMap<[Option<DcId>; 2], Arc<Bandwidth>>,
 }
 
 /// See the module. Dropping it closes all links.
@@ -113,7 +115,7 @@ impl Network {
         let proxies = LinkProxies::start(specs, |_, _| Conditions::default(), LINK_SEED).await?;
         let network =
             Self { topology: topology.clone(), proxies, base, faults: Mutex::default(), shortage };
-        network.apply(&Faults::default());
+        network.apply(&mut Faults::default());
         Ok(Arc::new(network))
     }
 
@@ -183,7 +185,7 @@ impl Network {
         let text = Fault::Ways { ways: ways.clone(), what: what.clone() }.text(&self.topology);
         let (pairs, what) = (ways.pairs().collect(), what.clone());
         faults.active.insert(handle, Active { pairs, what, text, suspended: false });
-        self.apply(&faults);
+        self.apply(&mut faults);
         Ok(handle)
     }
 
@@ -200,7 +202,7 @@ impl Network {
                 let mut faults = network.faults.lock();
                 let Some(fault) = faults.active.get_mut(&handle) else { return };
                 fault.suspended = !fault.suspended;
-                network.apply(&faults);
+                network.apply(&mut faults);
             }
         });
     }
@@ -209,7 +211,7 @@ impl Network {
     pub(super) fn end(&self, handle: Handle) {
         let mut faults = self.faults.lock();
         faults.active.remove(&handle);
-        self.apply(&faults);
+        self.apply(&mut faults);
     }
 
     /// Ends the faults of some links, or of all.
@@ -224,7 +226,7 @@ impl Network {
             }
             !fault.pairs.is_empty()
         });
-        self.apply(&faults);
+        self.apply(&mut faults);
     }
 
     /// The active faults, one line each.
@@ -267,7 +269,8 @@ impl Network {
     }
 
     /// Gives every proxy the conditions that follow from the active faults.
-    fn apply(&self, faults: &Faults) {
+    fn apply(&self, faults: &mut Faults) {
+        let mut unused = faults.lines.clone();
         for (pair, base) in &self.base {
             let active =
                 faults.active.values().filter(|it| !it.suspended && it.pairs.contains(pair));
@@ -283,7 +286,16 @@ impl Network {
             // Every pair in `base` has a proxy.
             let _ = self.proxies.set(from, to, conditions);
             let _ = self.proxies.limit(from, to, way.bytes_per_second);
+            let line = way.shared_bytes_per_second.map(|rate| {
+                let ends = [pair.0, pair.1].map(|node| self.topology.dc_of(node));
+                let line = faults.lines.entry(ends).or_default();
+                line.limit(rate.get());
+                unused.remove(&ends);
+                Arc::clone(line)
+            });
+            let _ = self.proxies.share(from, to, line);
         }
+        unused.values().for_each(|line| line.limit(0));
     }
 }
 

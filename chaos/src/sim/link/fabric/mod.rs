@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use meridian_transport::{Class, ClassStats, LinkState, SendRefused};
-use meridian_types::{Incarnation, NodeId};
+use meridian_types::{DcId, Incarnation, NodeId};
 
 use super::super::{Draw, Micros};
 use super::pipe::On;
@@ -25,6 +25,8 @@ pub struct Fabric {
     hosts: BTreeMap<NodeId, Host>,
     ways: BTreeMap<(NodeId, NodeId), Way>,
     streams: BTreeMap<StreamId, Stream>,
+    /// Until when each shared line is busy.
+    lines: BTreeMap<(DcId, DcId), Micros>,
     /// Whom a node talks to; everybody, if it has not said.
     known: BTreeMap<NodeId, BTreeSet<NodeId>>,
     /// By the node that was told, and its peer.
@@ -71,6 +73,7 @@ impl Fabric {
             hosts,
             ways,
             streams,
+            lines: BTreeMap::new(),
             known: BTreeMap::new(),
             told: BTreeMap::new(),
             #[cfg(test)]
@@ -214,6 +217,16 @@ impl Fabric {
         }
         stream.stats.sent_messages += 1;
         stream.stats.sent_bytes += bytes as u64;
+        if let Some((line, rate)) =
+            on.way.line.zip(on.way.shared_bytes_per_second).filter(|_| !on.way.cut)
+        {
+            let busy = self.lines.entry(line).or_default();
+            *busy = now.max(*busy) + Micros(bytes as u64 * 1_000_000 / rate);
+            // TCP lets a connection with little traffic pass the backlog of the others.
+            if id.class != Class::Control {
+                stream.pipe.hold_until(*busy);
+            }
+        }
         // Nobody reads any more, which the sender does not know yet.
         let passes = stream.accepted.is_some()
             && stream.pipe.push_datagram(now, message, &on, &mut self.draw);
@@ -258,6 +271,11 @@ impl Fabric {
     #[must_use]
     pub fn stats(&self, id: StreamId) -> Option<ClassStats> {
         self.streams.get(&id).map(|stream| stream.stats)
+    }
+
+    /// How long a stream needs for the messages that it has taken.
+    pub(crate) fn backlog(&self, now: Micros, id: StreamId) -> Micros {
+        self.streams.get(&id).map_or(Micros::ZERO, |stream| stream.pipe.backlog(now))
     }
 
     /// How many messages of a stream chance has made late, lost or double.

@@ -1,17 +1,20 @@
 //! Injects each kind of fault into local processes.
 
+use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::future::BoxFuture;
-use meridian_chaos::fault::{DiskPart, Edge, Fault, NodeFault};
+use meridian_chaos::fault::{DataFile, DiskPart, Edge, Fault, NodeFault};
 use meridian_chaos::live::Injector;
 use meridian_chaos::schedule::Planned;
 use meridian_chaos::sim::{Purpose, Streams};
 use meridian_client::operations::FlushRequest;
+use meridian_types::DcId;
+use meridian_vfs::StdFs;
 
 use super::{Node, Testbed, Undo};
 use crate::dev::process::Order;
@@ -19,6 +22,13 @@ use crate::dev::process::Order;
 impl Injector for Testbed {
     fn inject<'a>(&'a self, fault: &'a Planned, edge: Edge) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move { self.apply(fault, edge).await.map_err(|error| format!("{error:#}")) })
+    }
+
+    fn wan_bytes(&self) -> BTreeMap<(DcId, DcId), u64> {
+        let dcs = self.scenario.shape.topology().dcs();
+        let dc = |name: &str| dcs.iter().find(|it| it.name == name).map(|it| it.id);
+        let ways = self.network.status().into_iter();
+        ways.filter_map(|it| Some(((dc(&it.from)?, dc(&it.to)?), it.passed_bytes))).collect()
     }
 }
 
@@ -40,6 +50,11 @@ impl Testbed {
             (Fault::Ways { .. }, Edge::End) => Ok(()),
             (Fault::Node { node, what }, _) => {
                 let node = self.nodes.get(node).context("the node is not in the topology")?;
+                if let (NodeFault::SlowDisk { .. } | NodeFault::StallDisk {}, Some(disk)) =
+                    (what, &node.disk)
+                {
+                    return disk.apply(what, edge);
+                }
                 match edge {
                     Edge::Begin => self.begin(node, what, planned).await,
                     Edge::End => self.end(node, what).await,
@@ -61,6 +76,7 @@ impl Testbed {
                 self.hold(node, Order::Kill).await?;
                 wipe(&self.data(node), *part)
             }
+            NodeFault::Truncate { file } => self.truncate(node, *file).await,
             NodeFault::Rot { bits } => self.rot(node, *bits, planned.chance).await,
             NodeFault::ClockStep { by_ms, .. } => clock()?.step(by_ms.saturating_mul(1_000)),
             NodeFault::ClockDrift { ppm } => {
@@ -88,6 +104,7 @@ impl Testbed {
             (NodeFault::Kill {} | NodeFault::Stop {} | NodeFault::Wipe { .. }, _) => {
                 self.release(node).await
             }
+            (NodeFault::Truncate { .. }, _) => self.start_damaged(node).await,
             (NodeFault::Pause {}, _) => pause(node, false).await,
             (NodeFault::ClockStep { by_ms, returns: true }, Some(clock)) => {
                 clock.step(by_ms.saturating_mul(-1_000))
@@ -96,6 +113,41 @@ impl Testbed {
             (NodeFault::Remove {}, _) => self.remove(node).await,
             _ => Ok(()),
         }
+    }
+
+    async fn truncate(&self, node: &Node, file: DataFile) -> Result<()> {
+        if file != DataFile::Wal {
+            // A short run has no SSTable otherwise. A node that is down keeps those that it has.
+            drop(self.client(node)?.admin(&FlushRequest::default()).await);
+        }
+        self.hold(node, Order::Kill).await?;
+        ensure!(
+            file.truncate(&StdFs::new(), &self.data(node).join("data"))?,
+            "the node has no {file}"
+        );
+        Ok(())
+    }
+
+    /// A node may refuse to start on a damaged file. The manual's repair must then help.
+    async fn start_damaged(&self, node: &Node) -> Result<()> {
+        self.exits.lock().expected.insert(node.info.name.clone());
+        self.release(node).await?;
+        if node.state.lock().await.process.take_if(|it| *it.ended.borrow()).is_none() {
+            self.exits.lock().expected.remove(&node.info.name);
+            return Ok(());
+        }
+        let mut repair = tokio::process::Command::new(&node.plan.program);
+        let repair = repair
+            .args(["lsm", "repair", "--apply"])
+            .arg(self.data(node).join("data"))
+            .output()
+            .await?;
+        ensure!(
+            repair.status.success(),
+            "`lsm repair` failed: {}",
+            String::from_utf8_lossy(&repair.stderr)
+        );
+        self.start_node(node).await.map(drop)
     }
 
     /// Flips bits in SSTables. A short run has none, so the node flushes first.

@@ -6,6 +6,7 @@ use anyhow::{Result, bail};
 use meridian_client::operations::{GetVnodesRequest, SplitVnodesRequest};
 use meridian_client::{Client, ClientError, ClientOptions};
 use meridian_service::{ChangeLayout, LayoutEdit, LayoutStep, NewNode, NodeShare};
+use meridian_topology::DcInfo;
 use tokio::time::{Instant, sleep};
 
 use super::config::joining_id;
@@ -46,9 +47,31 @@ impl Testbed {
 
     /// Gives a dead node's vnodes to others and removes it.
     pub(super) async fn remove(&self, node: &Node) -> Result<()> {
+        let topology = self.scenario.shape.topology();
+        let is_dead =
+            |dc: &&DcInfo| topology.nodes_in(dc.id).all(|it| self.dead.lock().contains(&it.name));
+        let dead = Vec::from_iter(topology.dcs().iter().filter(is_dead));
+        if dead.iter().any(|dc| dc.id == node.info.dc) {
+            return self.remove_datacenters(&dead).await;
+        }
         self.decommission(node).await?;
         self.change_layout(node, |share| share.map(|_| LayoutEdit::Forget(node.info.name.clone())))
             .await
+    }
+
+    /// Asks the survivors in turn until one lists no node of these datacenters.
+    async fn remove_datacenters(&self, dead: &[&DcInfo]) -> Result<()> {
+        let survivors = self.nodes.values().filter(|it| dead.iter().all(|dc| dc.id != it.info.dc));
+        let clients = survivors.map(|it| self.client(it)).collect::<Result<Vec<_>>>()?;
+        let deadline = Instant::now() + CHANGE_PATIENCE;
+        for client in clients.iter().cycle() {
+            let Err(error) = remove_listed(client, dead).await else { break };
+            if *self.interrupt.borrow() || Instant::now() >= deadline {
+                bail!("the removal of the datacenter was refused: {error}");
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Doubles the vnodes through this node or, if it fails, through the others in turn.
@@ -116,6 +139,22 @@ impl Testbed {
         let change = ChangeLayout { datacenter, edits: vec![edit], gone, step: LayoutStep::Commit };
         client.change_layout(change).await.map(|_| false)
     }
+}
+
+async fn remove_listed(client: &Client, dead: &[&DcInfo]) -> Result<(), ClientError> {
+    let nodes = client.cluster().await?.nodes;
+    let listed = dead
+        .iter()
+        .filter(|dc| nodes.iter().any(|it| it.datacenter == dc.name))
+        .map(|dc| dc.name.clone());
+    let Some(first) = listed.clone().next() else { return Ok(()) };
+    let change = ChangeLayout {
+        datacenter: Some(first),
+        edits: vec![LayoutEdit::Remove],
+        gone: listed.collect(),
+        step: LayoutStep::Commit,
+    };
+    client.change_layout(change).await.map(drop)
 }
 
 /// Asks for twice the present vnodes. `target` keeps that number, so that a retry splits only once.

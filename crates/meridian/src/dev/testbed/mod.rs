@@ -3,6 +3,7 @@
 
 mod clock;
 mod config;
+mod disk;
 mod faults;
 mod layout;
 
@@ -32,6 +33,7 @@ use super::supervisor::wait_for_life;
 use crate::allocator::use_small_pages;
 use crate::cli::SourceArgs;
 use clock::Clock;
+use disk::Disk;
 
 /// How long a node may take to exit after a signal.
 const EXIT_PATIENCE: Duration = Duration::from_secs(60);
@@ -69,6 +71,8 @@ struct Node {
     plan: Plan,
     /// Only for nodes that a clock fault affects.
     clock: Option<Arc<Clock>>,
+    /// Only for nodes whose disk is slowed or stalled.
+    disk: Option<Disk>,
     state: tokio::sync::Mutex<State>,
 }
 
@@ -153,10 +157,14 @@ impl Testbed {
             let clock = Clock::of(scenario, schedule, info.id, &folder.node(name))?;
             (plan.environment, plan.quiet) =
                 (clock.iter().flat_map(|it| it.environment()).collect(), true);
+            let disk = Disk::of(schedule, info.id, &folder.node(name))?;
+            disk.iter().for_each(|it| it.preload(&mut plan.environment));
             let old_program = settings.upgrade_from.map(Path::to_owned);
             let state = State { held: u32::from(is_new), old_program, ..State::default() }.into();
-            nodes
-                .insert(info.id, Node { info: info.clone(), ports: all[name], plan, clock, state });
+            nodes.insert(
+                info.id,
+                Node { info: info.clone(), ports: all[name], plan, clock, disk, state },
+            );
         }
         let (ended, receiver) = mpsc::channel(WAITING_ENDS);
         let exits = Arc::<Mutex<Exits>>::default();
