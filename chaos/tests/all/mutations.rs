@@ -238,12 +238,11 @@ fn without_its_budget_the_nemesis_impairs_more_than_a_minority() {
 
 #[test]
 fn the_checks_of_progress_fail_without_their_safeguards() {
-    for (name, rule, expectation) in [
-        ("half-dead", Mutation::TrustPings, "throughput stays"),
-        ("thin-wan", Mutation::FloodFullLinks, "WAN traffic stays"),
+    for (mut scenario, rule, expectation) in [
+        (named("half-dead").unwrap(), Mutation::TrustPings, "throughput stays"),
+        (Search::aimed("full_line").scenario, Mutation::FloodFullLinks, "WAN traffic stays"),
     ] {
-        let mut scenario = named(name).unwrap();
-        assert_eq!(run(&case(&scenario, 1)).verdict, Verdict::Pass, "{name}");
+        assert_eq!(run(&case(&scenario, 1)).verdict, Verdict::Pass, "{}", scenario.name);
         scenario.expect.that.retain(|it| it.to_string().starts_with(expectation));
         leave_out(Some(rule));
         let verdict = run(&case(&scenario, 1)).verdict;
