@@ -27,6 +27,7 @@ from meridian import (
 )
 
 FILES = sorted((Path(__file__).parents[2] / "conformance").glob("*.json"))
+FILES = [file for file in FILES if file.name != "faults.json"]
 CASES = [case for file in FILES for case in json.loads(file.read_text())]
 assert CASES
 

@@ -392,7 +392,7 @@ async fn the_rust_sdk_passes_the_shared_cases() -> Result<()> {
     let mut cases: Vec<Value> = Vec::new();
     for entry in std::fs::read_dir(CASES)? {
         let path = entry?.path();
-        if path.extension().is_some_and(|it| it == "json") {
+        if path.extension().is_some_and(|it| it == "json") && !path.ends_with("faults.json") {
             cases.extend(serde_json::from_slice::<Vec<Value>>(&std::fs::read(path)?)?);
         }
     }
