@@ -14,9 +14,9 @@ from either import done
 from google.protobuf.message import Message
 
 import meridian
-from meridian import Client, Effect
+from meridian import Client, Consistency, Effect
 from meridian._ring import PARTITIONERS
-from meridian.v1 import bounded_pb2, items_pb2, operations_pb2
+from meridian.v1 import bounded_pb2, items_pb2, lists_pb2, operations_pb2
 from meridian.v1 import client_pb2 as pb
 from meridian.v1.conditional_pb2 import VersionsResponse
 from meridian.v1.operations_pb2 import GetRoutesResponse, RouteNode, RouteRing
@@ -85,7 +85,7 @@ def test_an_update_repeats_the_same_write_after_a_lost_response(start: Start) ->
     assert node.requests[3] == node.requests[4] != node.requests[1]
 
 
-@pytest.mark.parametrize("script", [(read(b"a"), LOST, CONFLICT), (read(), LOST)])
+@pytest.mark.parametrize("script", [(read(b"a"), LOST, CONFLICT), (read(), LOST, CONFLICT)])
 def test_an_update_that_may_have_been_applied_is_not_run_again(
     start: Start, script: tuple[Message | None, ...]
 ) -> None:
@@ -95,11 +95,11 @@ def test_an_update_that_may_have_been_applied_is_not_run_again(
     assert (raised.value.effect, len(node.requests)) == (Effect.UNKNOWN, len(script))
 
 
-def test_a_put_is_repeated_and_an_increment_is_not(start: Start) -> None:
+def test_below_a_quorum_a_put_is_repeated_and_an_increment_is_not(start: Start) -> None:
     node = start(LOST, APPLIED, LOST)
-    table(node).put("k", "v")
+    table(node).at(Consistency.ONE).put("k", "v")
     with pytest.raises(meridian.NoAnswerError) as raised:
-        table(node).increment("k")
+        table(node).at(Consistency.ONE).increment("k")
     assert node.requests[0] == node.requests[1]
     assert (raised.value.effect, len(node.requests)) == (Effect.UNKNOWN, 3)
 
@@ -118,11 +118,13 @@ def test_a_put_is_repeated_and_an_increment_is_not(start: Start) -> None:
         lambda it: it.index("i").create("field"),
     ],
 )
-def test_a_write_that_depends_on_the_key_is_sent_once(start: Start, api: Any, write: Any) -> None:
+def test_below_a_quorum_a_write_that_depends_on_the_key_is_sent_once(
+    start: Start, api: Any, write: Any
+) -> None:
     node = start(LOST)
 
     async def run() -> None:
-        await done(write(table(node, api)))
+        await done(write(table(node, api).at(Consistency.ONE)))
 
     with pytest.raises(meridian.NoAnswerError) as raised:
         asyncio.run(run())
@@ -224,6 +226,54 @@ def test_an_advertised_address_of_another_cluster_gets_no_request(start: Start) 
         assert kv.put("k", "v")
         assert "another node or cluster" in client.nodes()[1].failure
     assert nodes["us-2"].requests == []
+
+
+def members(**nodes: ScriptedNode) -> list[str]:
+    """Puts each node in the datacenter that its name starts with. Returns the addresses."""
+    for name, node in nodes.items():
+        node.routes = GetRoutesResponse(node=name, datacenter=name[:2])
+    return [it.address for it in nodes.values()]
+
+
+def test_a_list_move_is_repeated_with_its_id_only_in_its_datacenter(start: Start) -> None:
+    first, remote, second = start(LOST, LOST, LOST), start(), start(LOST, LOST, LOST)
+    with (
+        Client(members(us1=first, eu1=remote, us2=second), connect_timeout=10) as client,
+        pytest.raises(meridian.NoAnswerError),
+    ):
+        client.table("app.kv").list("a").move("b")
+    sent = first.requests + second.requests
+    assert (sent, remote.requests) == (sent[:1] * 3, [])
+    assert len(lists_pb2.ListRequest.FromString(sent[0]).write_id) == 16
+
+
+def test_a_refusal_after_a_lost_decrement_is_unknown(start: Start) -> None:
+    node = start(LOST, bounded_pb2.BoundedResponse(refusal="BOUNDED_REFUSAL_SOLD_OUT"))
+    with pytest.raises(meridian.NoAnswerError) as raised:
+        table(node).bounded_counter("k").decrement()
+    assert (raised.value.effect, len(node.requests)) == (Effect.UNKNOWN, 2)
+
+
+def test_a_batch_leaves_a_datacenter_without_a_quorum_and_waits_for_it_to_catch_up(
+    start: Start,
+) -> None:
+    error = pb.ErrorDetail(effect=pb.EFFECT_NOT_APPLIED, retryable=True)
+    error.unavailable.level = pb.CONSISTENCY_LOCAL_QUORUM
+    behind, complete = (
+        operations_pb2.AwaitReplicationResponse(complete=it) for it in (False, True)
+    )
+    home = start(pb.BatchResponse(results=[{"error": error}]), behind, complete)
+    remote, moves = start(pb.BatchResponse(results=[{"ok": APPLIED}])), []
+    with Client(
+        members(us1=home, eu1=remote),
+        connect_timeout=10,
+        on_datacenter_change=lambda *move: moves.append((*move, len(home.script))),
+    ) as client:
+        kv = client.table("app.kv")
+        assert kv.batch([meridian.Put("k", "v")]) == [True]
+        assert (client.datacenter, client.current_datacenter) == ("us", "eu")
+        eventually("the client is back", lambda: kv.put("k", "v") and len(moves) == 2)
+    assert moves == [("us", "eu", 2), ("eu", "us", 0)]
 
 
 def test_tokens_match_published_vectors() -> None:

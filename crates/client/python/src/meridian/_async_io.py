@@ -8,12 +8,13 @@ import grpc
 import grpc.aio
 from google.protobuf.message import Message
 
-from meridian._dialer import Dialer, Metadata, Response
+from meridian._dialer import CHECK_AFTER, CHECK_EVERY, Check, Dialer, Metadata, Response
 
 First = TypeVar("First")
 Second = TypeVar("Second")
 Result = TypeVar("Result")
 Function = Callable[[First, Second], Awaitable[Result]]
+Send = Callable[[First, float, Check | None], Awaitable[Result]]
 Work = Callable[[], Coroutine[object, None, object]]
 
 Semaphore = asyncio.Semaphore
@@ -31,9 +32,9 @@ class Job:
     def is_done(self) -> bool:
         return self._task.done()
 
-    async def wait(self) -> None:
+    async def wait(self, timeout: float) -> None:
         # Unlike a plain await, this lets the job outlive a cancelled caller.
-        await asyncio.wait([self._task])
+        await asyncio.wait([self._task], timeout=timeout)
 
 
 class Background:
@@ -58,15 +59,25 @@ def _closed() -> grpc.RpcError:
     return grpc.aio.AioRpcError(grpc.StatusCode.CANCELLED, empty, empty, "closed by the client")
 
 
+async def _wait(task: asyncio.Future[Result], timeout: float | None, check: Check | None) -> Result:
+    """Leaves the task running if the wait ends early."""
+    async with asyncio.timeout(timeout):
+        await asyncio.wait([task], timeout=CHECK_AFTER if check else None)
+        while check and not task.done():
+            check()
+            await asyncio.wait([task], timeout=CHECK_EVERY)
+    return task.result()
+
+
 class Stream(Generic[Response]):
     def __init__(self, call: "grpc.aio.UnaryStreamCall[Message, Response]") -> None:
         self._call = call
         self._reading: asyncio.Task[Response | grpc.RpcError | None] | None = None
 
-    async def read(self) -> Response | None:
+    async def read(self, timeout: float, check: Check | None) -> Response | None:
         # Cancelling gRPC's read would end the stream, so a cancelled caller leaves it to the next.
         self._reading = self._reading or asyncio.create_task(self._read())
-        result = await asyncio.shield(self._reading)
+        result = await _wait(self._reading, timeout, check)
         self._reading = None
         if isinstance(result, grpc.RpcError):
             raise result
@@ -109,17 +120,24 @@ class Channel:
         response: type[Response],
         timeout: float,
         metadata: Metadata,
+        check: Check | None,
     ) -> tuple[Response, Metadata]:
         stub: grpc.aio.UnaryUnaryMultiCallable[Message, Response]
         stub = self._open().unary_unary(path, type(request).SerializeToString, response.FromString)
         call = stub(request, timeout=timeout, metadata=tuple(metadata))
         try:
+            if check is not None:
+                ended: asyncio.Future[None] = asyncio.Future()
+                call.add_done_callback(lambda _: ended.set_result(None))
+                await _wait(ended, None, check)
             return await call, cast(Metadata, tuple(await call.initial_metadata()))
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if self._is_closed and task is not None and not task.cancelling():
                 raise _closed() from None
             raise
+        finally:
+            call.cancel()
 
     def stream(
         self, path: str, request: Message, response: type[Response], metadata: Metadata

@@ -10,6 +10,11 @@ from google.protobuf.message import Message
 Opened = TypeVar("Opened")
 Response = TypeVar("Response", bound=Message)
 Metadata = Sequence[tuple[str, str | bytes]]
+Check = Callable[[], None]
+"""Runs repeatedly during a long wait for a node, and raises to end the wait."""
+
+CHECK_AFTER = 0.1
+CHECK_EVERY = 0.025
 
 
 @dataclass(frozen=True)

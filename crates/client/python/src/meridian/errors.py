@@ -23,6 +23,8 @@ class Effect(enum.Enum):
 class MeridianError(Exception):
     """A failed call. `code` is the `MER-nnnn` of docs/reference/errors.md, if a node sent one."""
 
+    _detail: client_pb2.ErrorDetail | None = None
+
     def __init__(
         self,
         message: str,
@@ -113,6 +115,12 @@ _BY_CODE: dict[str, type[MeridianError]] = {
     "MER-2004": OverloadedError,
 }
 
+_LOCAL_LEVELS = (
+    client_pb2.CONSISTENCY_LOCAL_ONE,
+    client_pb2.CONSISTENCY_LOCAL_QUORUM,
+    client_pb2.CONSISTENCY_LOCAL_SERIAL,
+)
+
 # A listener refuses a request without details, in this form.
 _REFUSAL = re.compile(r"(MER-\d{4}) not_applied: ")
 
@@ -134,10 +142,15 @@ def _from_rpc(error: grpc.RpcError, address: str, *, writes: bool) -> MeridianEr
         return AuthenticationError(f"{address} refused the login: {message}")
     if status == grpc.StatusCode.UNAVAILABLE and message.startswith(_NOT_SENT):
         return NotReachedError(f"{address}: {message}", retryable=True)
+    too_large = (grpc.StatusCode.OUT_OF_RANGE, grpc.StatusCode.RESOURCE_EXHAUSTED)
+    return _no_answer(address, message, writes=writes, retryable=status not in too_large)
+
+
+def _no_answer(address: str, message: str, *, writes: bool, retryable: bool) -> MeridianError:
     return NoAnswerError(
         f"{address} did not answer: {message}" + ("; the write may have been applied" * writes),
         effect=Effect.UNKNOWN if writes else Effect.NOT_APPLIED,
-        retryable=status not in (grpc.StatusCode.OUT_OF_RANGE, grpc.StatusCode.RESOURCE_EXHAUSTED),
+        retryable=retryable,
     )
 
 
@@ -147,12 +160,26 @@ def _from_detail(
     """`earlier` is the effect of previous attempts, which the node knows nothing about."""
     is_clean = detail.effect == client_pb2.EFFECT_NOT_APPLIED and earlier is Effect.NOT_APPLIED
     effect = Effect.NOT_APPLIED if is_clean else Effect.UNKNOWN
-    return _BY_CODE.get(detail.code, MeridianError)(
+    error = _BY_CODE.get(detail.code, MeridianError)(
         f"{detail.code} {effect.value}: {detail.message}",
         effect=effect,
         code=detail.code,
         retryable=detail.retryable,
     )
+    error._detail = detail
+    return error
+
+
+def _lacks_quorum(error: MeridianError) -> bool:
+    """Whether the node reaches too few of the replicas in its own datacenter."""
+    if error._detail is None:
+        return False
+    cause = error._detail.unavailable
+    return cause.level in _LOCAL_LEVELS and all(it.replicas for it in cause.missing)
+
+
+def _refuses_write_id(error: MeridianError) -> bool:
+    return error._detail is not None and error._detail.argument.what == "write_id"
 
 
 def _detail(error: grpc.RpcError) -> client_pb2.ErrorDetail | None:

@@ -1,35 +1,30 @@
 """Sends a call with retries, failover and its session."""
 
 import threading
-import time
 import uuid
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from google.protobuf.message import Message
 
 from meridian import _async_io as io
-from meridian._dialer import Metadata, Response
+from meridian._dialer import Check, Metadata, Response
+from meridian._repeat import Repeat, is_declined
+from meridian.aio._attempts import Attempts, Kind
 from meridian.aio._node import Node
 from meridian.aio._router import Router
 from meridian.errors import (
     Effect,
     MeridianError,
-    NoAnswerError,
-    NotReachedError,
-    UnavailableError,
+    _from_detail,
+    _lacks_quorum,
 )
 from meridian.merge_fault import MergeFault, _parse, _warn
+from meridian.v1.client_pb2 import BatchResponse, MultiGetResponse
 
-Result = TypeVar("Result")
-
-PAUSE_SECONDS = 0.02
 _SESSION = "meridian-session-bin"
 _MERGE_FAULT = "meridian-merge-fault"
 _MAX_SESSION_TOKENS = 8
-# After `timeout` and `failed`, the same node is asked again, because it knows the write id.
-_SAME_NODE = ("MER-2002", "MER-2003")
 
 
 class SessionState:
@@ -57,8 +52,6 @@ class Report:
 @dataclass(frozen=True)
 class Caller:
     router: Router
-    timeout: float
-    attempts: int
     session: SessionState | None = None
 
     async def call(
@@ -70,17 +63,19 @@ class Caller:
         table: str = "",
         key: bytes | None = None,
         writes: bool = False,
-        repeatable: bool = True,
+        repeat: Repeat = Repeat.ANYWHERE,
         report: Report | None = None,
     ) -> Response:
-        """`repeatable` says that a second attempt is harmless even if the first took effect."""
+        kind = Kind.ADMIN if method.startswith(("Admin/", "Operations/")) else Kind.DATA
+        refused: Response | None = None
         request_id, session = ("meridian-request-id", str(uuid.uuid4())), self.session
 
-        async def attempt(node: Node, timeout: float) -> Response:
+        async def attempt(node: Node, timeout: float, check: Check | None) -> Response:
+            nonlocal refused
             sent = [] if session is None else session.tokens or [b""]
             metadata: Metadata = [request_id, *((_SESSION, token) for token in sent)]
             result, headers = await node.call(
-                method, request, response, timeout, writes=writes, metadata=metadata
+                method, request, response, timeout, writes=writes, metadata=metadata, check=check
             )
             for name, value in headers:
                 if session is not None and name == _SESSION and isinstance(value, bytes):
@@ -90,71 +85,42 @@ class Caller:
                     _warn(fault)
                     if report is not None:
                         report.merge_fault = fault
+            if error := _without_quorum(result):
+                refused = result
+                raise error
+            return result
+
+        async def run() -> Response:
+            attempts = Attempts(self.router, kind, table, key, writes=writes, repeat=repeat)
+            if writes:
+                await self.router.location.begin_write()
+            try:
+                result = await attempts.run(attempt)
+            except MeridianError:
+                if refused is None:
+                    raise
+                result = refused
+            finally:
+                if writes:
+                    self.router.location.end_write()
+            if unknown := attempts.unknown:
+                if is_declined(result):
+                    raise unknown
+                if report is not None:
+                    report.earlier_effect = Effect.UNKNOWN
             return result
 
         if session is None:
-            return await self.retry(attempt, table, key, repeatable=repeatable, report=report)
+            return await run()
         async with session.room:
-            return await self.retry(attempt, table, key, repeatable=repeatable, report=report)
-
-    async def retry(
-        self,
-        attempt: io.Function[Node, float, Result],
-        table: str,
-        key: bytes | None,
-        *,
-        repeatable: bool,
-        report: Report | None = None,
-    ) -> Result:
-        await self.router.connect()
-        keyspace = "" if key is None else table.partition(".")[0]
-        deadline, pause, attempts = time.monotonic() + self.timeout, PAUSE_SECONDS, 0
-        tried: dict[Node, MeridianError] = {}
-        errors: list[MeridianError] = []
-
-        def choose(*, remote_first: bool = False) -> Node | None:
-            # An advertised address that failed may be unroutable, so a call that can reach another
-            # node does not wait for it.
-            has_answer = any(it.code and node.failure is None for node, it in tried.items())
-            for node in self.router.order(keyspace, key, remote_first=remote_first):
-                if node not in tried and not (has_answer and node.expected and node.failure):
-                    return node
-            return None
-
-        node = choose()
-        if node is None:
-            why = f"no node of datacenter `{self.router.datacenter}` advertises a gRPC address"
-            raise NotReachedError(why, retryable=True)
-        while True:
-            try:
-                await self.router.verify(node)
-                return await attempt(node, max(deadline - time.monotonic(), 0.001))
-            except MeridianError as error:
-                errors.append(error)
-            last, other = errors[-1], None
-            if report is not None and last.effect is Effect.UNKNOWN:
-                report.earlier_effect = Effect.UNKNOWN
-            if isinstance(last, NotReachedError | NoAnswerError):
-                self.router.failed()
-            if not last.retryable or (last.effect is Effect.UNKNOWN and not repeatable):
-                break
-            if last.code not in _SAME_NODE:
-                tried[node] = last
-                is_last_retry = attempts + 2 == self.attempts
-                other = choose(remote_first=is_last_retry and isinstance(last, UnavailableError))
-            # An unreachable node costs no attempt, as long as there are others.
-            attempts += other is None or not isinstance(last, NotReachedError)
-            if attempts >= self.attempts or time.monotonic() + pause >= deadline:
-                break
-            if other is None:
-                tried.clear()
-                await io.sleep(pause)
-                pause *= 2
-                other = node if last.code in _SAME_NODE else choose()
-            node = other or node
-        raise max(reversed(errors), key=_importance)
+            return await run()
 
 
-def _importance(error: MeridianError) -> tuple[bool, bool]:
-    """An unknown outcome comes first, and an answer says more than an unreachable node."""
-    return error.effect is Effect.UNKNOWN, not isinstance(error, NotReachedError)
+def _without_quorum(response: Message) -> MeridianError | None:
+    """The error of a request for several keys, if the node had a local quorum for none."""
+    error = None
+    if isinstance(response, BatchResponse | MultiGetResponse):
+        for result in response.results:
+            if not _lacks_quorum(error := _from_detail(result.error)):
+                return None
+    return error

@@ -4,6 +4,7 @@ import dataclasses
 import uuid
 from collections.abc import Iterable, Sequence
 
+from meridian._repeat import Repeat
 from meridian.aio._caller import Caller
 from meridian.errors import WrongTypeError
 from meridian.v1 import client_pb2 as pb
@@ -56,7 +57,7 @@ class Key:
             table=self.table,
             key=self.name,
             writes=True,
-            repeatable=False,
+            repeat=Repeat.by_write_id(request.consistency),
         )
         return done.steps
 

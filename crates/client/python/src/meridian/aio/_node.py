@@ -7,11 +7,13 @@ import grpc
 from google.protobuf.message import Message
 
 from meridian import _async_io as io
-from meridian._dialer import Dialer, Metadata, Response
-from meridian.errors import MeridianError, NoAnswerError, NotReachedError, _from_rpc
+from meridian._dialer import Check, Dialer, Metadata, Response
+from meridian.errors import MeridianError, NoAnswerError, NotReachedError, _from_rpc, _no_answer
 
 AVOID_SECONDS = 10.0
-_STOPPING = "MER-2005"
+POLL_SECONDS = 0.01
+_SILENCE_SECONDS = 0.2
+STOPPING = "MER-2005"
 
 
 class Identity(NamedTuple):
@@ -34,6 +36,16 @@ def is_address(text: str) -> bool:
     return is_port and bool(host) and not any(it.isspace() or it in "/?#" for it in host)
 
 
+class Probe:
+    """One request for a node's identity, which any answer shows to be alive."""
+
+    job: io.Job
+
+    def __init__(self) -> None:
+        self.started = time.monotonic()
+        self.is_answered = False
+
+
 class Node:
     """A given endpoint, or an advertised address that must report the `expected` identity."""
 
@@ -44,26 +56,42 @@ class Node:
         self.datacenter = expected.datacenter if expected else None
         self.is_up = True
         self.failure: str | None = None
-        self.failed_at = -AVOID_SECONDS - 1
-        self.identifying: io.Job | None = None
+        self.is_alive = False
+        """Whether it has answered a probe since it last failed."""
+        self.fastest_probe: float | None = None
+        self.probe: Probe | None = None
+        self._avoided_until = 0.0
         self.login = dialer.login
         # The channel connects on its first call.
         self.channel = io.Channel(address, dialer)
 
     def is_avoided(self) -> bool:
-        return self.failure is not None and time.monotonic() < self.failed_at + AVOID_SECONDS
+        return time.monotonic() < self._avoided_until
+
+    def avoid(self) -> None:
+        self._avoided_until = time.monotonic() + AVOID_SECONDS
+
+    def patience(self, at_least: float = 0.0) -> float:
+        """How long a probe may take before the node counts as silent."""
+        return max(at_least, _SILENCE_SECONDS + 2 * (self.fastest_probe or 0.0))
 
     def is_ready(self) -> bool:
         """Whether a request need not wait for a connection that may never come."""
-        return self.expected.matches(self.identity) if self.expected else not self.is_avoided()
+        return not self.is_avoided() and (not self.expected or self.expected.matches(self.identity))
 
     def fail(self, why: str) -> None:
-        self.identity, self.failure, self.failed_at = None, why, time.monotonic()
+        self.identity, self.failure, self.is_alive = None, why, False
+        self.avoid()
+
+    def silent(self, *, writes: bool) -> MeridianError:
+        """Avoids the node, and returns the error of a request that it has left unanswered."""
+        self.fail(f"{self.address} is silent")
+        return _no_answer(self.address, "the node is silent", writes=writes, retryable=True)
 
     def error(self, cause: grpc.RpcError, *, writes: bool) -> MeridianError:
         """Translates a gRPC error, and avoids the node if it is gone."""
         error = _from_rpc(cause, self.address, writes=writes)
-        if isinstance(error, NotReachedError | NoAnswerError) or error.code == _STOPPING:
+        if isinstance(error, NotReachedError | NoAnswerError) or error.code == STOPPING:
             self.fail(str(error))
         return error
 
@@ -76,9 +104,10 @@ class Node:
         *,
         writes: bool = False,
         metadata: Metadata = (),
+        check: Check | None = None,
     ) -> tuple[Response, Metadata]:
         path, metadata = f"/meridian.v1.{method}", (*self.login, *metadata)
         try:
-            return await self.channel.call(path, request, response, timeout, metadata)
+            return await self.channel.call(path, request, response, timeout, metadata, check)
         except grpc.RpcError as cause:
             raise self.error(cause, writes=writes) from None

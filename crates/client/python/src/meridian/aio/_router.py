@@ -1,16 +1,24 @@
 """Discovers the nodes and orders them for each call, as the Rust SDK does (ADR 0057)."""
 
 import contextlib
+import itertools
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from meridian import _async_io as io
 from meridian import _ring
 from meridian._dialer import Dialer
-from meridian.aio._node import Identity, Node, is_address
-from meridian.errors import InvalidRequestError, MeridianError, NotReachedError, UnsupportedError
+from meridian.aio._location import Location
+from meridian.aio._node import POLL_SECONDS, Identity, Node, Probe, is_address
+from meridian.errors import (
+    InvalidRequestError,
+    MeridianError,
+    NoAnswerError,
+    NotReachedError,
+    UnsupportedError,
+)
 from meridian.v1.operations_pb2 import GetRoutesRequest, GetRoutesResponse
 from meridian.values import KnownNode
 
@@ -25,6 +33,9 @@ class Policy:
     failover: tuple[str, ...]
     refresh_interval: float
     timeout: float
+    connect_timeout: float
+    attempts: int
+    on_datacenter_change: Callable[[str, str], object] | None
 
 
 @dataclass
@@ -38,7 +49,7 @@ class Router:
 
     def __init__(self, endpoints: Sequence[str], dialer: Dialer, policy: Policy) -> None:
         self._dialer = dialer
-        self._policy = policy
+        self.policy = policy
         self._given = [Node(address, dialer) for address in endpoints]
         self._lock = threading.Lock()
         # Replaced as a whole, so that calls read it without the lock.
@@ -47,19 +58,54 @@ class Router:
         self._cluster_id = ""
         self._failed_at = float("-inf")
         self._background = io.Background()
-        self._is_connected = not policy.discovers
+        self._is_connected = False
         self.is_closed = False
         self.datacenter: str | None = None
+        """The home datacenter."""
+        self.location = Location(policy.on_datacenter_change, policy.timeout)
 
-    async def connect(self) -> None:
+    async def connect(self, deadline: float) -> None:
         if self._is_connected or self.is_closed:
             return
-        names = {node.datacenter for node in (await self._refresh("")).nodes}
-        for name in filter(None, (self._policy.datacenter, *self._policy.failover)):
+        if len(self._given) > 1:
+            await self._find_home(deadline)
+        members = (await self._refresh("", deadline)).nodes if self.policy.discovers else ()
+        names = {node.datacenter for node in members}
+        for name in filter(None, (self.policy.datacenter, *self.policy.failover)):
             if names and name not in names:
                 known = ", ".join(sorted(names))
                 raise InvalidRequestError(f"the cluster has no datacenter `{name}`; it has {known}")
         self._is_connected = True
+
+    async def _find_home(self, deadline: float) -> None:
+        silent = []
+        for node in self._given:
+            with contextlib.suppress(NotReachedError):
+                await self.verify(node, 0.0, deadline)
+                break
+            silent.append(node)
+        else:
+            await self.first_alive(silent, None, self.policy.timeout, deadline)
+        if self.policy.datacenter is None:
+            # A first endpoint that is only slow must still decide where home is.
+            unplaced = itertools.takewhile(lambda it: it.datacenter is None, silent)
+            await self.first_alive(unplaced, None, self.policy.connect_timeout, deadline)
+
+    def start_call(self) -> str | None:
+        """The datacenter in which a call starts. Checks in the background whether home is back."""
+        location, home = self.location, self.datacenter
+        if location.current is None:
+            location.current = home
+        current = location.current
+        if home and current and current != home and location.claim_check():
+
+            async def check() -> None:
+                nodes, limit = self.order(home, "", None), self.policy.connect_timeout
+                node = await self.first_alive(nodes, home, limit, float("inf"))
+                await location.try_return(node, current, home)
+
+            self._start(check)
+        return current
 
     async def close(self) -> None:
         with self._lock:
@@ -78,71 +124,92 @@ class Router:
         """Brings the next refresh forward."""
         self._failed_at = time.monotonic()
 
-    def order(self, keyspace: str, key: bytes | None, *, remote_first: bool) -> Iterator[Node]:
-        """The nodes that a call may use, best first. A node can appear more than once."""
+    def is_alone(self) -> bool:
+        """Whether the client knows only one address."""
+        return len(self._given) == 1 and all(not it.expected for it in self._members.values())
+
+    def datacenters(self) -> Iterator[str]:
+        """The datacenters that calls may use, best first."""
+        # Without a named datacenter, listing an endpoint is the choice to fail over to it.
+        listed = () if self.policy.datacenter else (it.datacenter for it in self._given)
+        return filter(None, (self.datacenter, *listed, *self.policy.failover))
+
+    def order(self, datacenter: str | None, keyspace: str, key: bytes | None) -> Iterator[Node]:
+        """The nodes that may be in a datacenter, best first. A node can appear more than once."""
         if self.is_closed:
             raise ValueError("the client is closed")
-        routes, local = self._routes(keyspace), self.datacenter
-        if local is None:
+        routes = self._routes(keyspace)
+        if datacenter is None:
             yield from sorted(self._given, key=Node.is_avoided)
             return
-        if not remote_first:
-            yield from self._best(self._nodes_in(local, routes, key))
-        # Without a named datacenter, listing an endpoint is the choice to fail over to it.
-        is_named = self._policy.datacenter is not None
-        endpoints = [it for it in self._given if not is_named or it.datacenter is None]
-        yield from (it for it in endpoints if it.datacenter != local and it.is_ready())
-        for datacenter in (*self._policy.failover, local):
-            yield from self._best(self._nodes_in(datacenter, routes, key))
-        yield from endpoints
-        for datacenter in (local, *self._policy.failover):
-            yield from self._nodes_in(datacenter, routes, key)
-
-    def _nodes_in(
-        self, datacenter: str, routes: GetRoutesResponse, key: bytes | None
-    ) -> list[Node]:
-        members = self._members
+        members = self._members if datacenter in (self.datacenter, *self.policy.failover) else {}
         names = [] if key is None else _ring.replicas(routes, key, datacenter)
-        nodes = (*(members[it] for it in names if it in members), *self._given, *members.values())
-        return [node for node in nodes if node.datacenter == datacenter]
-
-    def _best(self, nodes: list[Node]) -> Iterator[Node]:
-        nodes = [node for node in nodes if node.is_up]
+        known = (*(members[it] for it in names if it in members), *self._given, *members.values())
+        nodes = [node for node in known if node.datacenter == datacenter]
         for node in nodes:
-            if node.is_ready():
+            if node.is_up and node.is_ready():
                 yield node
-            elif node.expected and not node.is_avoided():
-                self._identify(node)
-        yield from (node for node in nodes if node.expected and node.failure is None)
+            elif node.is_up and not node.is_avoided():
+                self.probe(node)
+        nodes += (node for node in self._given if node.datacenter is None)
+        yield from sorted(nodes, key=lambda it: (not it.is_up, bool(it.failure), it.is_avoided()))
 
-    async def verify(self, node: Node) -> None:
-        """Raises `NotReachedError` unless the address leads to a node that calls may use."""
-        is_restricted = self._policy.datacenter is not None and self.datacenter is not None
-        if node.expected is None and not is_restricted:
+    def _needs_identity(self, node: Node) -> bool:
+        return bool(node.expected or (self.policy.datacenter and self.datacenter))
+
+    def _is_verified(self, node: Node) -> bool:
+        return node.identity is not None or (node.is_alive and not self._needs_identity(node))
+
+    async def verify(self, node: Node, patience: float, deadline: float) -> None:
+        """Raises `NotReachedError` unless the expected node has answered since it last failed."""
+        if self._is_verified(node) or (self.is_alone() and not self._needs_identity(node)):
             return
-        if node.identity is None:
-            await self._identify(node).wait()
-        identity = node.identity
-        if identity is None or not identity.matches(node.expected or identity):
-            raise NotReachedError(node.failure or f"{node.address} is unusable", retryable=True)
-        allowed = (self._policy.datacenter, *self._policy.failover)
-        if node.expected is None and identity.datacenter not in allowed:
-            why = f"{node.address}: the client may not fail over to `{identity.datacenter}`"
+        probe = self.probe(node)
+        if not self.is_alone():
+            deadline = min(deadline, probe.started + node.patience(patience))
+        await probe.job.wait(max(deadline - time.monotonic(), 0.0))
+        if not self._is_verified(node):
+            why = node.failure or f"{node.address} is silent"
+            node.fail(why)
             raise NotReachedError(why, retryable=True)
 
-    def _identify(self, node: Node) -> io.Job:
-        """Asks a node who it is. Concurrent calls share one request."""
+    async def first_alive(
+        self, nodes: Iterable[Node], datacenter: str | None, limit: float, deadline: float
+    ) -> Node | None:
+        """Probes all nodes at once, each for `limit` seconds."""
+        probes = {node: self.probe(node) for node in dict.fromkeys(nodes)}
+        while probes and time.monotonic() < deadline:
+            await io.sleep(POLL_SECONDS)
+            for node, probe in list(probes.items()):
+                if probe.job.is_done() or time.monotonic() >= probe.started + limit:
+                    del probes[node]
+                is_there = datacenter is None or node.datacenter in (None, datacenter)
+                if probe.is_answered and is_there and self._is_verified(node):
+                    return node
+        return None
 
-        async def identify() -> None:
+    def probe(self, node: Node) -> Probe:
+        """Asks a node who it is. Concurrent calls share one request."""
+        probe = Probe()
+
+        async def ask() -> None:
             try:
-                await self._ask(node, GetRoutesRequest())
+                await self._ask(node, GetRoutesRequest(), self.policy.timeout)
+            except (NotReachedError, NoAnswerError):
+                return
             except MeridianError as error:
-                node.fail(str(error))
+                if node.identity is None and self._needs_identity(node):
+                    node.fail(str(error))
+            took = time.monotonic() - probe.started
+            # A slower answer comes from a node that was hung, and says nothing about its distance.
+            if took < (node.fastest_probe or self.policy.connect_timeout):
+                node.fastest_probe = took
+            node.is_alive = probe.is_answered = True
 
         with self._lock:
-            if node.identifying is None or node.identifying.is_done():
-                node.identifying = self._start(identify)
-            return node.identifying
+            if node.probe is None or node.probe.job.is_done():
+                probe.job, node.probe = self._start(ask), probe
+            return node.probe
 
     def _start(self, work: io.Work) -> io.Job:
         async def run() -> None:
@@ -152,9 +219,9 @@ class Router:
 
         return self._background.start(run)
 
-    async def _ask(self, node: Node, request: GetRoutesRequest) -> GetRoutesResponse:
-        # A hung node must leave time for the next.
-        timeout = self._policy.timeout / 3
+    async def _ask(
+        self, node: Node, request: GetRoutesRequest, timeout: float
+    ) -> GetRoutesResponse:
         routes, _ = await node.call("Operations/GetRoutes", request, GetRoutesResponse, timeout)
         identity = Identity(routes.cluster_id, routes.node, routes.datacenter)
         # Behind a tunnel or NAT, an advertised address can lead to another node or cluster.
@@ -163,17 +230,22 @@ class Router:
             node.fail(why)
             raise NotReachedError(why, retryable=True)
         node.identity, node.datacenter, node.failure = identity, identity.datacenter, None
+        for given in self._given:
+            listed = (it.datacenter for it in routes.nodes if it.grpc == given.address)
+            given.datacenter = given.datacenter or next(listed, None)
+        of_endpoints = next(filter(None, (it.datacenter for it in self._given)), None)
+        self.datacenter = self.policy.datacenter or of_endpoints
         return routes
 
     def _routes(self, name: str) -> GetRoutesResponse:
         """The known routes of a keyspace. Starts a refresh if one is due."""
-        now, interval = time.monotonic(), self._policy.refresh_interval
+        now, interval = time.monotonic(), self.policy.refresh_interval
         with self._lock:
             if name not in self._keyspaces and len(self._keyspaces) >= _MAX_KEYSPACES:
                 known = self._keyspaces.items()
                 self._keyspaces = {k: it for k, it in known if now < it.asked_at + 2 * interval}
             has_room = name in self._keyspaces or len(self._keyspaces) < _MAX_KEYSPACES
-            if not (self._policy.discovers and has_room):
+            if not (self.policy.discovers and has_room):
                 return GetRoutesResponse()
             keyspace = self._keyspaces.get(name) or _Keyspace(float("-inf"))
             self._keyspaces[name] = keyspace
@@ -184,13 +256,15 @@ class Router:
                 self._start(lambda: self._refresh(name))
             return keyspace.routes
 
-    async def _refresh(self, name: str) -> GetRoutesResponse:
+    async def _refresh(self, name: str, deadline: float = float("inf")) -> GetRoutesResponse:
         keyspace = self._keyspaces.get(name) or _Keyspace(0)
         request = GetRoutesRequest(keyspace=name, known_version=keyspace.routes.version)
         reasons = []
         for node in self._sources():
+            # A hung node must leave time for the next.
+            timeout = min(self.policy.timeout / 3, max(deadline - time.monotonic(), 0.001))
             try:
-                routes = await self._ask(node, request)
+                routes = await self._ask(node, request, timeout)
             except MeridianError as error:
                 if isinstance(error, UnsupportedError) and self.datacenter is None:
                     return GetRoutesResponse()
@@ -209,9 +283,13 @@ class Router:
         """A named datacenter knows best which of its nodes are up. Otherwise the endpoints come
         first, because the first one defines the preferred datacenter."""
 
-        def rank(node: Node) -> tuple[bool, bool]:
+        def rank(node: Node) -> tuple[bool, bool, bool]:
             is_remote = node.datacenter != self.datacenter
-            return not node.is_ready(), is_remote and bool(self._policy.datacenter or node.expected)
+            return (
+                not node.is_ready(),
+                node.identity is None and not self._is_connected,
+                is_remote and bool(self.policy.datacenter or node.expected),
+            )
 
         advertised = (node for node in self._members.values() if node.expected)
         return sorted((*self._given, *advertised), key=rank)
@@ -234,5 +312,3 @@ class Router:
             if self._cluster_id not in ("", routes.cluster_id):
                 self._keyspaces = {}
             self._members, self._cluster_id = members, routes.cluster_id
-            of_endpoints = next(filter(None, (node.datacenter for node in self._given)), None)
-            self.datacenter = self._policy.datacenter or of_endpoints or routes.datacenter

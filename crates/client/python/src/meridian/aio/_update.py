@@ -7,8 +7,10 @@ import uuid
 from collections.abc import Callable
 
 from meridian import _async_io as io
-from meridian.aio._caller import PAUSE_SECONDS, Caller
-from meridian.errors import ConflictError, Effect, MeridianError, SiblingsError
+from meridian._repeat import Repeat
+from meridian.aio._attempts import PAUSE_SECONDS
+from meridian.aio._caller import Caller
+from meridian.errors import ConflictError, SiblingsError
 from meridian.v1 import client_pb2 as pb
 from meridian.v1.conditional_pb2 import PutIfRequest, VersionsResponse
 from meridian.values import Action, Data, _encode
@@ -19,7 +21,7 @@ _MAX_PAUSE_SECONDS = 0.25
 async def update(
     caller: Caller, get: pb.GetRequest, change: Callable[[list[bytes]], Data | Action]
 ) -> bytes | Action:
-    deadline, pause = time.monotonic() + caller.timeout, PAUSE_SECONDS
+    deadline, pause = time.monotonic() + caller.router.policy.timeout, PAUSE_SECONDS
     while True:
         read = await caller.call(
             "Conditional/GetVersions", get, VersionsResponse, table=get.table, key=get.key
@@ -62,32 +64,14 @@ async def _replace(
 
 
 async def _put_once(caller: Caller, request: PutIfRequest) -> bool:
-    """Repeats the write with its write id while its outcome is unknown. Returns false only if no
-    attempt can have taken effect."""
-
-    async def send() -> bool:
-        done = await caller.call(
-            "Conditional/PutIf",
-            request,
-            pb.WriteResponse,
-            table=request.put.table,
-            key=request.put.item.key,
-            writes=True,
-            repeatable=False,
-        )
-        return done.applied
-
-    try:
-        return await send()
-    except MeridianError as error:
-        # A replaced version never returns, but a created key can be absent again. Only a condition
-        # on versions is therefore safe to repeat at a replica that does not know the write id.
-        if error.effect is Effect.UNKNOWN and request.HasField("if_match"):
-            for _ in range(1, caller.attempts):
-                await io.sleep(PAUSE_SECONDS)
-                with contextlib.suppress(MeridianError):
-                    if await send():
-                        return True
-                    # The first attempt may be the write that changed the key.
-                    break
-        raise
+    """Returns false only if no attempt can have taken effect."""
+    done = await caller.call(
+        "Conditional/PutIf",
+        request,
+        pb.WriteResponse,
+        table=request.put.table,
+        key=request.put.item.key,
+        writes=True,
+        repeat=Repeat.by_write_id(request.put.consistency),
+    )
+    return done.applied

@@ -3,6 +3,7 @@
 import uuid
 from dataclasses import dataclass
 
+from meridian._repeat import Repeat
 from meridian.aio._key import Key
 from meridian.v1 import bounded_pb2 as pb
 from meridian.values import BoundedResult, BoundedState, Refusal
@@ -16,10 +17,7 @@ _REFUSALS = {
 
 @dataclass(frozen=True)
 class BoundedCounter:
-    """A counter of which each datacenter spends only its share.
-
-    A change is not repeated if its outcome is unknown.
-    """
+    """A counter of which each datacenter spends only its share."""
 
     _key: Key
 
@@ -64,6 +62,6 @@ class BoundedCounter:
             table=key.table,
             key=key.name,
             writes=True,
-            repeatable=False,
+            repeat=Repeat.by_write_id(request.consistency),
         )
         return BoundedResult(_REFUSALS[done.refusal], done.value, done.available)

@@ -1,11 +1,13 @@
 """The client and its sessions."""
 
 import dataclasses
-from collections.abc import Iterable, Mapping, Sequence
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Literal, Self
 
 from meridian import _async_io as io
 from meridian._dialer import Dialer
+from meridian._repeat import Repeat
 from meridian.aio._caller import Caller, SessionState
 from meridian.aio._node import is_address
 from meridian.aio._router import Policy, Router
@@ -36,6 +38,8 @@ class Client:
         connect_timeout: The time limit of one connection attempt.
         attempts: The maximum number of attempts per call.
         refresh_interval: The age at which a call fetches the routes again, in the background.
+        on_datacenter_change: Gets the old and the new datacenter when the client fails over or
+            returns. It must not block, and may run on another thread.
     """
 
     def __init__(
@@ -54,6 +58,7 @@ class Client:
         connect_timeout: float = 1.0,
         attempts: int = 3,
         refresh_interval: float = 10.0,
+        on_datacenter_change: Callable[[str, str], object] | None = None,
     ) -> None:
         addresses = _strings(endpoints)
         if not addresses or not all(map(is_address, addresses)):
@@ -69,16 +74,30 @@ class Client:
             connect_timeout=connect_timeout,
             login=() if authorization is None else (("authorization", authorization),),
         )
-        policy = Policy(discover, datacenter, _strings(failover), refresh_interval, timeout)
+        policy = Policy(
+            discover,
+            datacenter,
+            _strings(failover),
+            refresh_interval,
+            timeout,
+            connect_timeout,
+            attempts,
+            on_datacenter_change,
+        )
         self._router = Router(addresses, dialer, policy)
-        self._caller = Caller(self._router, timeout, attempts)
+        self._caller = Caller(self._router)
         self._consistency = consistency
         io.run_if_blocking(self.__aenter__)
 
     @property
     def datacenter(self) -> str | None:
         """The preferred datacenter, or None without discovery."""
-        return self._router.datacenter
+        return self._router.datacenter if self._router.policy.discovers else None
+
+    @property
+    def current_datacenter(self) -> str | None:
+        """The datacenter in which calls start, if known. It changes with a failover."""
+        return self._router.location.current or self._router.datacenter
 
     def nodes(self) -> list[KnownNode]:
         """The discovered nodes that advertise a gRPC address, in all datacenters."""
@@ -150,14 +169,18 @@ class Client:
                 new_sorted,
                 operations_pb2.SchemaChanged,
                 writes=True,
-                repeatable=if_not_exists,
+                repeat=Repeat.ANYWHERE if if_not_exists else Repeat.NEVER,
             )
         else:
             new = client_pb2.CreateTableRequest(
                 name=name, options=options, if_not_exists=if_not_exists
             )
             await self._caller.call(
-                "Admin/CreateTable", new, created, writes=True, repeatable=if_not_exists
+                "Admin/CreateTable",
+                new,
+                created,
+                writes=True,
+                repeat=Repeat.ANYWHERE if if_not_exists else Repeat.NEVER,
             )
         if settings:
             altered = operations_pb2.TableSettingsResponse
@@ -174,7 +197,8 @@ class Client:
 
     async def __aenter__(self) -> Self:
         try:
-            await self._router.connect()
+            if self._router.policy.discovers:
+                await self._router.connect(time.monotonic() + self._router.policy.timeout)
         except BaseException:
             await self.close()
             raise

@@ -1,6 +1,6 @@
 """Handles for the data types of docs/data-types.md.
 
-A missing key reads as empty. Each update is atomic, and is not repeated if its outcome is unknown.
+A missing key reads as empty. Each update is atomic.
 """
 
 import math

@@ -7,7 +7,9 @@ from collections.abc import AsyncIterator
 from typing import TypedDict, Unpack
 
 from meridian import _async_io as io
-from meridian.aio._caller import PAUSE_SECONDS, Caller
+from meridian._repeat import Repeat
+from meridian.aio._attempts import PAUSE_SECONDS
+from meridian.aio._caller import Caller
 from meridian.aio._pages import entries
 from meridian.errors import InvalidRequestError, RequestTimeoutError
 from meridian.v1 import operations_pb2 as admin
@@ -48,7 +50,7 @@ class Index:
             request,
             admin.SchemaChanged,
             writes=True,
-            repeatable=if_not_exists,
+            repeat=Repeat.ANYWHERE if if_not_exists else Repeat.NEVER,
         )
         return done.changed
 
@@ -56,7 +58,11 @@ class Index:
         """Returns whether the index existed."""
         request = admin.DropIndexRequest(table=self.table, name=self.name, if_exists=if_exists)
         done = await self._caller.call(
-            "Operations/DropIndex", request, admin.SchemaChanged, writes=True, repeatable=if_exists
+            "Operations/DropIndex",
+            request,
+            admin.SchemaChanged,
+            writes=True,
+            repeat=Repeat.ANYWHERE if if_exists else Repeat.NEVER,
         )
         return done.changed
 

@@ -4,7 +4,9 @@ import uuid
 from dataclasses import dataclass
 from typing import Literal
 
+from meridian._repeat import Repeat
 from meridian.aio._key import Key
+from meridian.errors import InvalidRequestError, _refuses_write_id
 from meridian.v1.lists_pb2 import (
     LIST_SIDE_LEFT,
     LIST_SIDE_RIGHT,
@@ -84,9 +86,22 @@ class List:
         key = self._key
         command.key = key.name
         request = ListRequest(table=key.table, command=command, consistency=key.consistency.value)
-        # A move between slots refuses a write id.
-        if writes and not command.HasField("move"):
-            request.write_id = uuid.uuid4().bytes
+        if not writes:
+            return await self._send(request, Repeat.ANYWHERE, writes=False)
+        request.write_id = uuid.uuid4().bytes
+        try:
+            return await self._send(request, Repeat.by_write_id(request.consistency))
+        except InvalidRequestError as error:
+            if not _refuses_write_id(error):
+                raise
+        # Only the node knows whether a move is between slots, and so takes no write id.
+        request.ClearField("write_id")
+        return await self._send(request, Repeat.NEVER)
+
+    async def _send(
+        self, request: ListRequest, repeat: Repeat, *, writes: bool = True
+    ) -> ListResponse:
+        key = self._key
         return await key.caller.call(
             "Lists/Run",
             request,
@@ -94,7 +109,7 @@ class List:
             table=key.table,
             key=key.name,
             writes=writes,
-            repeatable=not writes,
+            repeat=repeat,
         )
 
 

@@ -4,6 +4,7 @@ import uuid
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass
 
+from meridian._repeat import Repeat
 from meridian.aio._key import Key
 from meridian.aio._pages import entries
 from meridian.items import (
@@ -98,7 +99,9 @@ class Partition:
             table=key.table,
             key=key.name,
             writes=True,
-            repeatable=all(map(_is_repeatable, request.writes)),
+            repeat=Repeat.ANYWHERE
+            if all(map(_is_plain, request.writes))
+            else Repeat.by_write_id(request.consistency),
         )
         return BatchResult(done.applied, tuple(done.failed))
 
@@ -154,7 +157,7 @@ class Partition:
         return Page(tuple(map(_item, page.items)), page.next if page.HasField("next") else None)
 
 
-def _is_repeatable(write: pb.ItemWrite) -> bool:
+def _is_plain(write: pb.ItemWrite) -> bool:
     # At a replica without the write id, a condition could fail on the first attempt's own write,
     # and the delete of a range would take newer items too.
     return not (write.condition or write.HasField("if_version") or write.HasField("delete_range"))

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass, field, replace
 from typing import Self
 
+from meridian._repeat import Repeat
 from meridian.aio import _update, datatypes
 from meridian.aio._caller import Caller, Report
 from meridian.aio._key import Key
@@ -83,7 +84,7 @@ class Table:
             table=self.name,
             key=item.key,
             writes=True,
-            repeatable=not if_absent,
+            repeat=Repeat.by_write_id(request.consistency) if if_absent else Repeat.ANYWHERE,
         )
         return done.applied
 
@@ -150,7 +151,7 @@ class Table:
             table=self.name,
             key=request.key,
             writes=True,
-            repeatable=False,
+            repeat=Repeat.NEVER,
         )
         return done.existed
 
@@ -212,6 +213,7 @@ class Table:
                 table=self.name,
                 key=items[0].item.key,
                 writes=True,
+                repeat=Repeat.IN_DATACENTER,
             )
 
     def partition(self, key: Data) -> Partition:

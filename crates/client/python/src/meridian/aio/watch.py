@@ -1,16 +1,22 @@
 """Streams the changes of a key, a prefix or a table."""
 
+import time
 from typing import Self
 
 import grpc
 
 from meridian import _async_io as io
-from meridian.aio._caller import PAUSE_SECONDS, Caller
+from meridian._dialer import Check
+from meridian.aio._attempts import PAUSE_SECONDS, Attempts, Kind
+from meridian.aio._caller import Caller
 from meridian.aio._node import Node
 from meridian.errors import MeridianError, NoAnswerError
 from meridian.events import Change, Checkpoint, _change
 from meridian.v1.watch_pb2 import WatchEvent, WatchRequest
 from meridian.values import Data, _encode
+
+# A node sends an event at least every 5 s.
+_SILENCE_SECONDS = 6.0
 
 
 class Watch:
@@ -39,6 +45,8 @@ class Watch:
         self._caller = caller
         self._is_closed = False
         self._stream: tuple[Node, io.Stream[WatchEvent]] | None = None
+        self._failed_node: Node | None = None
+        self._waited = 0.0
         self._is_started = False
         self._first: WatchEvent | None = None
         io.run_if_blocking(self._start)
@@ -50,41 +58,56 @@ class Watch:
             self._is_started = True
 
     async def _open(self) -> WatchEvent:
-        async def attempt(node: Node, _timeout: float) -> WatchEvent:
+        async def attempt(node: Node, timeout: float, check: Check | None) -> WatchEvent:
             self._cancel()
             path = "/meridian.v1.Watcher/Watch"
             self._stream = node, node.channel.stream(path, self._request, WatchEvent, node.login)
-            return await self._receive(*self._stream)
+            self._waited = 0.0
+            return await self._receive(*self._stream, timeout, check)
 
         key = self._request.key if self._request.HasField("key") else None
-        return await self._caller.retry(attempt, self._request.table, key, repeatable=True)
+        attempts = Attempts(self._caller.router, Kind.WATCH, self._request.table, key)
+        return await attempts.run(attempt, self._failed_node)
 
-    async def _receive(self, node: Node, stream: io.Stream[WatchEvent]) -> WatchEvent:
+    async def _receive(
+        self, node: Node, stream: io.Stream[WatchEvent], timeout: float, check: Check | None
+    ) -> WatchEvent:
+        started, event = time.monotonic(), None
         try:
             if self._is_closed:
                 stream.cancel()
-            event = await stream.read()
-        except grpc.RpcError as cause:
+            if (event := await stream.read(timeout, check)) is not None:
+                return event
+            raise NoAnswerError(f"{node.address} ended the watch", retryable=True)
+        except (grpc.RpcError, TimeoutError, MeridianError) as cause:
+            stream.cancel()
             self._stream = None
             if self._is_closed or self._caller.router.is_closed:
                 self._is_closed = True
                 return WatchEvent()
-            raise node.error(cause, writes=False) from None
-        if event is None:
-            self._stream = None
-            raise NoAnswerError(f"{node.address} ended the watch", retryable=True)
-        return event
+            if isinstance(cause, grpc.RpcError):
+                raise node.error(cause, writes=False) from None
+            if isinstance(cause, TimeoutError):
+                raise node.silent(writes=False) from None
+            raise
+        finally:
+            # Cancelled reads add up, so that a reader that polls also notices silence.
+            self._waited = self._waited + time.monotonic() - started if event is None else 0.0
 
     async def _next_event(self) -> WatchEvent:
         if self._first is not None:
             event, self._first = self._first, None
             return event
         if self._stream is not None:
+            node, stream = self._stream
             try:
-                return await self._receive(*self._stream)
+                timeout = max(_SILENCE_SECONDS - self._waited, 0.001)
+                return await self._receive(node, stream, timeout, None)
             except MeridianError as error:
                 if not error.retryable:
                     raise
+            node.avoid()
+            self._failed_node = node
             await io.sleep(PAUSE_SECONDS)
         return await self._open()
 
