@@ -1,6 +1,7 @@
 import { type Schemas, splitName } from "./encoding.js";
 import type { ClientOptions, Consistency } from "./options.js";
 import { Scope } from "./scope.js";
+import { Session } from "./session.js";
 import { Table } from "./table.js";
 import { json, post, type Request, Transport } from "./transport.js";
 
@@ -34,6 +35,11 @@ export class Client {
   /** A handle for `keyspace.table`. This does not check that the table exists. */
   table(name: string): Table {
     return new Table(new Scope(this.#transport, name, this.#consistency));
+  }
+
+  /** Starts a session, or resumes one from its `Session.tokens`. */
+  session(tokens: readonly string[] = []): Session {
+    return new Session(this.#transport, this.#consistency, tokens);
   }
 
   /** Creates `keyspace.table`, and its keyspace if that is missing. */

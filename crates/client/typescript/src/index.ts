@@ -10,6 +10,7 @@ export type { ClientOptions, Consistency, MergeFault } from "./options.js";
 export type { Limits, Page, PageOptions } from "./pages.js";
 export type { BatchResult, ItemConditions, ItemOptions, ItemWrite, Partition, RangeOptions, SortKeyRange } from "./partition.js";
 export { Item, Row, type Value } from "./row.js";
+export type { Session } from "./session.js";
 export { decodeSortKey, encodeSortKey, type Float, type SortKey, type SortKeyPart } from "./sort-key.js";
 export type { PutOptions, Table, Write } from "./table.js";
 export { DELETE, KEEP, type Update } from "./update.js";

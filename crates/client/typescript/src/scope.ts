@@ -1,5 +1,6 @@
 import { type Data, keySegment, splitName } from "./encoding.js";
 import type { Consistency } from "./options.js";
+import type { SessionTokens } from "./session-tokens.js";
 import type { Reply, Request, Transport } from "./transport.js";
 
 /** Addresses requests to one table at one consistency level. */
@@ -11,6 +12,7 @@ export class Scope {
     readonly transport: Transport,
     readonly name: string,
     readonly consistency: Consistency,
+    readonly session?: SessionTokens,
   ) {
     [this.keyspace, this.#table] = splitName(name);
   }
@@ -24,7 +26,9 @@ export class Scope {
   }
 
   call<T>(request: Request, decode: (reply: Reply) => T): Promise<T> {
-    return this.transport.call({ ...request, query: { ...request.query, consistency: this.consistency } }, decode);
+    const { session, consistency } = this;
+    const call = (): Promise<T> => this.transport.call({ ...request, session, query: { ...request.query, consistency } }, decode);
+    return session ? session.admit(call) : call();
   }
 
   async *pages<T extends { next?: string | null }>(request: Request, decode: (reply: Reply) => T): AsyncGenerator<T> {

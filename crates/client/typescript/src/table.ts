@@ -46,7 +46,7 @@ export class Table {
 
   /** The same table at another level. */
   at(consistency: Consistency): Table {
-    return new Table(new Scope(this.#scope.transport, this.name, consistency));
+    return new Table(new Scope(this.#scope.transport, this.name, consistency, this.#scope.session));
   }
 
   /** Reads a key's values and the causal context that replaces them. */

@@ -5,6 +5,7 @@ import { stringify } from "lossless-json";
 import { bytes, type Data, percentEncode, positive, type Schemas, text } from "./encoding.js";
 import { type Effect, fromFailure, fromProblem, MeridianError } from "./errors.js";
 import type { ClientOptions, MergeFault } from "./options.js";
+import type { SessionTokens } from "./session-tokens.js";
 
 export const PAUSE_MS = 20;
 const MAX_TIMER_MS = 2 ** 31 - 1;
@@ -22,6 +23,7 @@ export interface Request {
   body?: string | Uint8Array<ArrayBuffer>;
   /** Unset for a read. A `repeatable` write is harmless even if an earlier attempt took effect. */
   write?: "repeatable" | "once";
+  session?: SessionTokens;
 }
 
 export interface Reply {
@@ -143,7 +145,7 @@ export class Transport {
 
   /** Encodes the request first, so that a bad argument is not taken for a network failure. */
   #prepare(request: Request): (attempt: Attempt) => Promise<Response> {
-    const { method, path, body } = request;
+    const { method, path, body, session } = request;
     const headers = new Headers(typeof body === "string" ? { "content-type": "application/json" } : {});
     for (const [name, value] of Object.entries({ ...request.headers, authorization: this.#authorization })) {
       if (value !== undefined) headers.set(name, value);
@@ -155,7 +157,8 @@ export class Transport {
     return async ({ endpoint, timeoutMs, controller: { signal } }) => {
       // The node gives up first, so that its error can state the effect.
       const url = `${endpoint}/v1/${path}?timeout=${Math.ceil(timeoutMs * 0.9)}ms${query}`;
-      const response = await this.#fetch(url, { method, headers, body, signal, cache: "no-store", redirect: "manual" });
+      const send = (): Promise<Response> => this.#fetch(url, { method, headers, body, signal, cache: "no-store", redirect: "manual" });
+      const response = await (session?.exchange(headers, send) ?? send());
       const code = response.headers.get("meridian-error");
       // Siblings and a missing key are results of a read.
       if (response.ok || response.status === 300 || code === "MER-0006") return response;

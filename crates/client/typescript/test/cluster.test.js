@@ -20,6 +20,35 @@ const increment = (siblings) => String(siblings.reduce((sum, it) => sum + Number
 
 for (const it of CASES) test(`conformance: ${it.name}`, () => runCase(client, it));
 
+test("every request of a session carries the token of the one before", async () => {
+  const exchanges = [];
+  const recording = async (url, init) => {
+    const response = await fetch(url, init);
+    if (url.includes("consistency=")) exchanges.push([init.headers, response.headers].map((it) => it.get("meridian-session")));
+    if (url.includes("consistency=") && response.ok) assert.ok(exchanges.at(-1)[1], url);
+    return response;
+  };
+  const session = connect(endpoint, { fetch: recording }).session();
+  const createTable = async (name, options) => session.table((await client.createTable(`${name}-s`, options)).name).at("QUORUM");
+  for (const it of CASES) await runCase({ createTable }, it);
+  let latest = "new";
+  for (const [sent, received] of exchanges) {
+    assert.equal(sent, latest);
+    latest = received ?? latest;
+  }
+  assert.deepEqual(session.tokens, [latest]);
+});
+
+test("a session with many parallel requests can be resumed", async () => {
+  const { name } = await client.createTable("app.parallel");
+  const [session, keys] = [client.session(), Array.from({ length: 200 }, (_, number) => String(number))];
+  await Promise.all(keys.map((key) => session.table(name).put(key, key)));
+  const resumed = connect(endpoint).session(session.tokens);
+  assert.deepEqual((await resumed.table(name).multiGet(keys)).map((it) => it.text), keys);
+  assert.deepEqual([session.tokens.length > 1, resumed.tokens.length], [true, 1]);
+  await assert.rejects(client.session(["AAAA"]).table(name).get("k"), { reason: "session_refused" });
+});
+
 test("src/openapi.ts is current; if not, run `npm run generate`", async () => {
   assert.equal(await readFile(TYPES_FILE, "utf8"), await generateTypes(endpoint));
 });
@@ -132,6 +161,13 @@ test("the package works in a browser, but only through a proxy on the page's ori
     for await (const { key, values } of watch) if (values?.length === 1) return [key, values[0].data].map(text);
   }, [site.url, PATIENCE_MS]);
   assert.deepEqual(seen, ["é/../k", "a,b"]);
+  const tokens = await page.evaluate(async ([url, timeoutMs]) => {
+    const { Client } = await import("/client.js");
+    const session = new Client(url, { timeoutMs }).session();
+    await session.table("app.browser").put("s", "mine");
+    return session.tokens;
+  }, [site.url, PATIENCE_MS]);
+  assert.deepEqual([tokens.length, (await client.session(tokens).table("app.browser").get("s")).text], [1, "mine"]);
   const direct = await page.evaluate(async (url) => {
     const { Client } = await import("/client.js");
     return new Client(url, { token: "any" }).table("app.browser").get("k").catch((error) => error.reason);

@@ -4,10 +4,10 @@ import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
 import { decodeSortKey, DELETE, encodeSortKey, Item, Row } from "./installed.js";
 
-const FOLDER = new URL("../../conformance/", import.meta.url);
+export const FOLDER = new URL("../../conformance/", import.meta.url);
 
 export const CASES = readdirSync(FOLDER)
-  .filter((name) => name.endsWith(".json"))
+  .filter((name) => name.endsWith(".json") && name !== "faults.json")
   .flatMap((name) => JSON.parse(readFileSync(new URL(name, FOLDER))));
 assert.ok(CASES.length > 0);
 
@@ -131,12 +131,18 @@ function jsonOperations(table) {
 
 export async function runCase(client, { name, policy, sort_key, steps }) {
   const table = await client.createTable(`conformance.${name}`, { policy, sortKey: sort_key });
+  const run = stepRunner(table);
+  for (const step of steps) await run(step);
+}
+
+export function stepRunner(table) {
   const [plain, json] = [operations(table), jsonOperations(table)];
-  for (const step of steps) {
+  return async (step) => {
     const [operation, ...args] = step.call;
     const result = json[operation]?.(...args) ?? plain[operation]?.(...fromJson(args)) ?? typed(table, operation, ...fromJson(args));
     if ("error" in step) await assert.rejects(result, { code: step.error, effect: "not_applied" });
+    else if ("fails" in step) await assert.rejects(result, { effect: step.fails });
     else if ("expect" in step) assert.deepEqual({ ...step, expect: toJson(await result) }, step);
     else await result;
-  }
+  };
 }

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
+import { setTimeout as sleep } from "node:timers/promises";
 
 const application = process.env.MERIDIAN_APPLICATION ?? assert.fail("run the tests through `check`");
 
@@ -10,3 +11,8 @@ export const { Client, decodeSortKey, DELETE, encodeSortKey, Item, KEEP, Row, te
 
 /** Fails a test that hangs; no result depends on it. */
 export const PATIENCE_MS = 60_000;
+
+export async function until(holds) {
+  const patience = AbortSignal.timeout(PATIENCE_MS);
+  while (!(await holds())) await sleep(20, undefined, { signal: patience });
+}

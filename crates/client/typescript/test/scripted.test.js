@@ -112,6 +112,7 @@ test("bad arguments send nothing", async (t) => {
   for (const call of [
     () => new Client("localhost:8001"),
     () => new Client(node.url).table("app.kv/.."),
+    ...["token", ["a,b"], [1], [..."123456789"]].map((tokens) => () => new Client(node.url).session(tokens)),
     () => kv.get(""),
     () => kv.get("\ud800"),
     () => kv.put(".", null),
