@@ -2,8 +2,9 @@
 
 import { parse } from "lossless-json";
 import { int64, text } from "./encoding.js";
+import { refusedRepeat } from "./errors.js";
 import type { Key } from "./key.js";
-import type { Reply } from "./transport.js";
+import type { Reply } from "./request.js";
 
 /** A bounded counter, as one datacenter knows it. */
 export interface BoundedState {
@@ -21,7 +22,7 @@ export interface BoundedResult extends Pick<BoundedState, "value" | "available">
   refusal?: "sold_out" | "none_left_here";
 }
 
-/** A counter of which each datacenter spends only its share. A change is not repeated if its outcome is unknown. */
+/** A counter of which each datacenter spends only its share. */
 export class BoundedCounter {
   readonly #key: Key;
 
@@ -53,5 +54,6 @@ function exact<T>(reply: Reply): T {
 
 function result(reply: Reply): BoundedResult {
   const { applied, refusal, value, available } = exact<BoundedResult>(reply);
+  if (reply.isRepeat && !applied) throw refusedRepeat();
   return { applied, refusal: refusal ?? undefined, value, available };
 }

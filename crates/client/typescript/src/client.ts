@@ -1,9 +1,10 @@
 import { type Schemas, splitName } from "./encoding.js";
 import type { ClientOptions, Consistency } from "./options.js";
+import { json, post, type Request } from "./request.js";
 import { Scope } from "./scope.js";
 import { Session } from "./session.js";
 import { Table } from "./table.js";
-import { json, post, type Request, Transport } from "./transport.js";
+import { Transport } from "./transport.js";
 
 export interface TableOptions extends Pick<Schemas["TableOptions"], "policy" | "compression" | "compaction"> {
   ifNotExists?: boolean;
@@ -21,7 +22,7 @@ export interface TableOptions extends Pick<Schemas["TableOptions"], "policy" | "
   settings?: Record<string, string>;
 }
 
-/** A client of the REST API. It uses one endpoint until that fails, and needs no closing. */
+/** A client of the REST API. It fails over as docs/failover.md describes, and needs no closing. */
 export class Client {
   readonly #transport: Transport;
   readonly #consistency: Consistency;
@@ -30,6 +31,11 @@ export class Client {
   constructor(endpoints: string | readonly string[], options: ClientOptions = {}) {
     this.#transport = new Transport([endpoints].flat(), options);
     this.#consistency = options.consistency ?? "LOCAL_QUORUM";
+  }
+
+  /** The datacenter in which calls start, if it is known. A single endpoint is not asked for it. */
+  get datacenter(): string | undefined {
+    return this.#transport.datacenters.current;
   }
 
   /** A handle for `keyspace.table`. This does not check that the table exists. */
@@ -50,11 +56,11 @@ export class Client {
     else if (onMergeFault !== undefined) throw new RangeError("onMergeFault needs a merge function");
     const keyspace = post<"NewKeyspace">("keyspaces", { name: splitName(name)[0], replication, if_not_exists: true });
     const table = sortKey ? sortedTable(name, options, ifNotExists) : post<"NewTable">("tables", { name, options, if_not_exists: ifNotExists });
-    await this.#transport.call({ ...keyspace, write: "repeatable" }, json);
-    await this.#transport.call({ ...table, write: ifNotExists ? "repeatable" : "once" }, json);
+    await this.#transport.call({ ...keyspace, write: "plain" }, json);
+    await this.#transport.call({ ...table, write: ifNotExists ? "plain" : "once" }, json);
     if (Object.keys(settings ?? {}).length > 0) {
       const alter = post<"v1.AlterTableSettingsRequest">("table-settings/alter", { table: name, set: settings });
-      await this.#transport.call({ ...alter, write: "repeatable" }, json);
+      await this.#transport.call({ ...alter, write: "plain" }, json);
     }
     return this.table(name);
   }

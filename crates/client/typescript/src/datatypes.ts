@@ -1,11 +1,11 @@
 // Handles for the data types of docs/data-types.md. A missing key reads as empty. Each update is
-// atomic, and is not repeated if its outcome is unknown.
+// atomic, and applies at most once.
 
 import { parse } from "lossless-json";
 import { bytes, type Data, fromJson, int64, type Schemas, text, toJson } from "./encoding.js";
 import { MeridianError } from "./errors.js";
 import type { Key } from "./key.js";
-import { json, type Reply } from "./transport.js";
+import { json, type Reply } from "./request.js";
 
 /** An object, or pairs such as a `Map`, whose names can also be bytes. */
 export type Entries<T> = Record<string, T> | Iterable<readonly [Data, T]>;

@@ -31,11 +31,26 @@ export class MeridianError extends Error {
   }
 }
 
+const withoutLocalQuorum = new WeakSet<MeridianError>();
+
 /** `isRepeat` says that an earlier attempt, which the node may not know of, had an unknown effect. */
 export function fromProblem(problem: Schemas["Problem"], isRepeat = false): MeridianError {
   const { code, title, detail, retryable } = problem;
   const effect = problem.effect === "not_applied" && !isRepeat ? "not_applied" : "unknown";
-  return new MeridianError(title, `${code} ${effect}: ${detail}`, { code, effect, retryable });
+  const error = new MeridianError(title, `${code} ${effect}: ${detail}`, { code, effect, retryable });
+  const hasReplicas = !problem.missing?.some((it) => it.replicas === 0);
+  if (title === "unavailable" && problem.level?.startsWith("LOCAL_") && hasReplicas) withoutLocalQuorum.add(error);
+  return error;
+}
+
+export function lacksLocalQuorum(error: unknown): boolean {
+  return error instanceof MeridianError && withoutLocalQuorum.has(error);
+}
+
+/** The refusal of a repeated write proves nothing about the first attempt. */
+export function refusedRepeat(): MeridianError {
+  const message = "a repeated write was refused, but its first attempt may have been applied";
+  return new MeridianError("no_answer", message, { effect: "unknown" });
 }
 
 export function hasReason(error: unknown, reason: string): boolean {

@@ -3,9 +3,10 @@
 import { fromJson, positive } from "./encoding.js";
 import { MeridianError } from "./errors.js";
 import { entries, type Limits, type Page, type PageOptions } from "./pages.js";
+import { json, post, type Query, type Request } from "./request.js";
 import { Row, valuesOf } from "./row.js";
 import type { Scope } from "./scope.js";
-import { json, PAUSE_MS, post, type Query, type Request, sleep } from "./transport.js";
+import { PAUSE_MS, sleep } from "./time.js";
 
 const MAX_PAUSE_MS = 1000;
 
@@ -47,7 +48,7 @@ export class Index {
   }
 
   async #change(request: Request, isRepeatable: boolean): Promise<boolean> {
-    const write = isRepeatable ? "repeatable" : "once";
+    const write = isRepeatable ? "plain" : "once";
     return (await this.#scope.transport.call({ ...request, write }, json<"v1.SchemaChanged">)).changed ?? false;
   }
 

@@ -1,7 +1,8 @@
 import { v4 as uuid } from "uuid";
 import { bytes, type Data, type Schemas } from "./encoding.js";
+import { MeridianError } from "./errors.js";
+import { json, post, type Query, type Reply } from "./request.js";
 import type { Scope } from "./scope.js";
-import { json, post, type Query, type Reply } from "./transport.js";
 
 /** The requests that all data types are built on, for a key or a field of its map. */
 export class Key {
@@ -30,10 +31,18 @@ export class Key {
     return found;
   }
 
-  change<T>(body: Schemas[(keyof Schemas & `${string}Update`) | "Flag"], decode: (reply: Reply) => T): Promise<T> {
-    // A browser itself resends a request if a reused connection breaks, which the write id makes
-    // harmless. A move between slots refuses one.
-    const headers = { "idempotency-key": "move" in body ? undefined : uuid() };
-    return this.#scope.call({ ...post(this.#path, body), query: this.#query, headers, write: "once" }, decode);
+  async change<T>(body: Schemas[(keyof Schemas & `${string}Update`) | "Flag"], decode: (reply: Reply) => T): Promise<T> {
+    const request = { ...post(this.#path, body), query: this.#query };
+    try {
+      return await this.#scope.call({ ...request, headers: { "idempotency-key": uuid() }, write: "command" }, decode);
+    } catch (error) {
+      // Only the node knows whether a move is between slots, where it takes no write id.
+      if (!("move" in body && refusesWriteId(error))) throw error;
+      return this.#scope.call({ ...request, write: "once" }, decode);
+    }
   }
+}
+
+function refusesWriteId(error: unknown): boolean {
+  return error instanceof MeridianError && error.reason === "invalid_argument" && error.message.includes("write_id");
 }

@@ -401,6 +401,15 @@ export interface components {
             };
             table: string;
         };
+        "v1.AwaitReplicationRequest": {
+            age_ms?: number;
+            datacenters?: string[];
+            sources?: string[];
+        };
+        "v1.AwaitReplicationResponse": {
+            complete: boolean;
+            pending: components["schemas"]["v1.PendingReplication"][];
+        };
         "v1.CreateIndexRequest": {
             field: string;
             if_not_exists?: boolean;
@@ -421,6 +430,19 @@ export interface components {
             name: string;
             table: string;
         };
+        "v1.GetRoutesRequest": {
+            keyspace?: string;
+            known_version?: string;
+        };
+        "v1.GetRoutesResponse": {
+            cluster_id: string;
+            datacenter: string;
+            node: string;
+            nodes: components["schemas"]["v1.RouteNode"][];
+            partitioner: string;
+            rings: components["schemas"]["v1.RouteRing"][];
+            version: string;
+        };
         "v1.IndexStatus": {
             building: string[];
             field: string;
@@ -436,6 +458,23 @@ export interface components {
         "v1.ListIndexesResponse": {
             indexes: components["schemas"]["v1.IndexStatus"][];
             unreachable: string[];
+        };
+        "v1.PendingReplication": {
+            datacenter: string;
+            lag_ms: number | null;
+            source: string;
+        };
+        "v1.RouteNode": {
+            datacenter: string;
+            grpc: string;
+            name: string;
+            up: boolean;
+        };
+        "v1.RouteRing": {
+            datacenter: string;
+            nodes: string[];
+            replicas: number[];
+            width: number;
         };
         "v1.SchemaChanged": {
             changed: boolean;

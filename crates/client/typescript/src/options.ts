@@ -9,7 +9,19 @@ export interface MergeFault {
   reason: string;
 }
 
+/** The client's calls now go to another datacenter. */
+export interface DatacenterChange {
+  from: string;
+  to: string;
+}
+
 export interface ClientOptions {
+  /** The home datacenter. Default: that of the first endpoint, with failover to all other endpoints. */
+  datacenter?: string;
+  /** The datacenters to use, in order, while home cannot serve. Each needs an endpoint. */
+  failover?: readonly string[];
+  /** Called when the client leaves a datacenter or returns. Default: a warning on the console. */
+  onDatacenterChange?: (change: DatacenterChange) => void;
   /** Logs in with `password`. */
   user?: string;
   /** The password of `user`, or else the node's `listen.password`. */
@@ -20,6 +32,8 @@ export interface ClientOptions {
   consistency?: Consistency;
   /** The time limit of a request with its retries. Default: 5,000. */
   timeoutMs?: number;
+  /** How long a call waits for any node of a datacenter before it leaves. Default: 1,000. */
+  connectTimeoutMs?: number;
   /** The maximum number of attempts per request. Default: 3. */
   attempts?: number;
   /** The size limit of a response or a watch event. Default: 256 MiB. */

@@ -3,11 +3,12 @@
 import { hex } from "@scure/base";
 import { v4 as uuid } from "uuid";
 import { type Data, positive, type Schemas, toJson } from "./encoding.js";
+import { refusedRepeat } from "./errors.js";
 import { entries, type Limits, type Page, type PageOptions } from "./pages.js";
+import { json, post, type Query } from "./request.js";
 import { Item } from "./row.js";
 import type { Scope } from "./scope.js";
 import { encodeSortKey, type SortKey } from "./sort-key.js";
-import { json, post, type Query } from "./transport.js";
 
 /** The sort keys from `start`, before `end` and with `prefix`, in either direction. */
 export interface SortKeyRange {
@@ -83,9 +84,13 @@ export class Partition {
     const writes = given.map(encodeWrite);
     // At a replica without the write id, a condition could fail on the first attempt's own write,
     // and the delete of a range would take newer items too.
-    const isRepeatable = writes.every((it) => (it.condition ?? it.if_version ?? it.delete_range) === undefined);
+    const isPlain = writes.every((it) => (it.condition ?? it.if_version ?? it.delete_range) === undefined);
     const request = { ...post<"ItemBatch">(this.#path, { writes }), headers: { "idempotency-key": uuid() } };
-    return this.#scope.call({ ...request, write: isRepeatable ? "repeatable" : "once" }, json<"ItemsWritten">);
+    return this.#scope.call({ ...request, write: isPlain ? "plain" : "command" }, (reply) => {
+      const result = json<"ItemsWritten">(reply);
+      if (reply.isRepeat && !result.applied) throw refusedRepeat();
+      return result;
+    });
   }
 
   /** One page of a range. Pass its `next` as `cursor`, with the same range and direction. */

@@ -3,7 +3,7 @@
 import { getMultipartBoundary, parseMultipart } from "@remix-run/multipart-parser";
 import { fromJson, type Schemas, text } from "./encoding.js";
 import { MeridianError } from "./errors.js";
-import type { Reply } from "./transport.js";
+import type { Reply } from "./request.js";
 
 export interface Value {
   data: Uint8Array;

@@ -1,7 +1,9 @@
 import { type Data, keySegment, splitName } from "./encoding.js";
+import { lacksLocalQuorum, MeridianError } from "./errors.js";
 import type { Consistency } from "./options.js";
+import type { Reply, Request } from "./request.js";
 import type { SessionTokens } from "./session-tokens.js";
-import type { Reply, Request, Transport } from "./transport.js";
+import type { Transport } from "./transport.js";
 
 /** Addresses requests to one table at one consistency level. */
 export class Scope {
@@ -17,6 +19,11 @@ export class Scope {
     [this.keyspace, this.#table] = splitName(name);
   }
 
+  /** At the serial levels, a causal context is a condition. */
+  isCondition(context: string | undefined): boolean {
+    return context !== undefined && this.consistency.endsWith("SERIAL");
+  }
+
   path(route: string): string {
     return `${route}/${this.keyspace}/${this.#table}`;
   }
@@ -27,8 +34,23 @@ export class Scope {
 
   call<T>(request: Request, decode: (reply: Reply) => T): Promise<T> {
     const { session, consistency } = this;
-    const call = (): Promise<T> => this.transport.call({ ...request, session, query: { ...request.query, consistency } }, decode);
+    const call = (): Promise<T> => this.transport.call({ ...request, session, consistency }, decode);
     return session ? session.admit(call) : call();
+  }
+
+  /** For a reply with a result per key. A node that has a local quorum for none of them is left. */
+  async callMany<T>(request: Request, decode: (reply: Reply) => (T | MeridianError)[]): Promise<(T | MeridianError)[]> {
+    let results: (T | MeridianError)[] = [];
+    try {
+      return await this.call(request, (reply) => {
+        results = decode(reply);
+        if (results[0] instanceof MeridianError && results.every(lacksLocalQuorum)) throw results[0];
+        return results;
+      });
+    } catch (error) {
+      if (error === results[0]) return results;
+      throw error;
+    }
   }
 
   async *pages<T extends { next?: string | null }>(request: Request, decode: (reply: Reply) => T): AsyncGenerator<T> {

@@ -4,14 +4,14 @@ import { v4 as uuid } from "uuid";
 import { BoundedCounter } from "./bounded.js";
 import { Counter, FieldMap, Flag, GrowOnlyCounter, type GrowOnlySet, HyperLogLog, List, MemberSet, Register, SortedSet } from "./datatypes.js";
 import { bytes, type Data, fromJson, isDotSegment, positive, type Schemas, splitName, toJson } from "./encoding.js";
-import { fromProblem, hasReason, MeridianError } from "./errors.js";
+import { fromProblem, hasReason, MeridianError, refusedRepeat } from "./errors.js";
 import { Index, type IndexStatus, listIndexes } from "./indexes.js";
 import { Key } from "./key.js";
 import type { Consistency } from "./options.js";
 import { Partition } from "./partition.js";
+import { json, post } from "./request.js";
 import { Row, valuesOf, versioned } from "./row.js";
 import { Scope } from "./scope.js";
-import { json, post } from "./transport.js";
 import { DELETE, type Update, update, write } from "./update.js";
 import { Watch, type WatchOptions } from "./watch.js";
 
@@ -92,9 +92,9 @@ export class Table {
     if (keys.length === 0) return [];
     const names = keys.map(bytes);
     const request = post<"MultiGet">(`${this.#scope.path("kv")}:mget`, { keys: keys.map(toJson) });
-    const rows = (await this.#scope.call(request, json<"EnvelopeResults">)).results.map((it, index) =>
+    const rows = await this.#scope.callMany(request, (reply) => json<"EnvelopeResults">(reply).results.map((it, index) =>
       "ok" in it ? new Row(names[index]!, valuesOf(it.ok.values), it.ok.context ?? undefined) : fromProblem(it.error),
-    );
+    ));
     const unread = names.filter((_, index) => hasReason(rows[index], "answer_full"));
     if (unread.length === names.length) return rows;
     const rest = await this.multiGet(unread);
@@ -126,8 +126,12 @@ export class Table {
       };
     });
     const request = post<"Batch">(`${this.#scope.path("kv")}:batch`, { items, atomic });
-    return this.#scope.call({ ...request, write: "repeatable" }, (reply) =>
-      json<"WrittenResults">(reply).results.map((it) => ("ok" in it ? it.ok.applied : fromProblem(it.error, reply.isRepeat))),
+    const kind = atomic ? "atomic" : items.some((it) => this.#scope.isCondition(it.context ?? undefined)) ? "command" : "plain";
+    return this.#scope.callMany({ ...request, write: kind }, (reply) =>
+      json<"WrittenResults">(reply).results.map((it) => {
+        if (!("ok" in it)) return fromProblem(it.error, reply.isRepeat);
+        return reply.isRepeat && !it.ok.applied ? refusedRepeat() : it.ok.applied;
+      }),
     );
   }
 

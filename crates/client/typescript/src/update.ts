@@ -3,9 +3,10 @@
 import { v4 as uuid } from "uuid";
 import { bytes, type Data } from "./encoding.js";
 import { hasReason, MeridianError } from "./errors.js";
+import type { Request } from "./request.js";
 import { type Versioned, versioned } from "./row.js";
 import type { Scope } from "./scope.js";
-import { PAUSE_MS, type Request, sleep } from "./transport.js";
+import { PAUSE_MS, sleep } from "./time.js";
 
 const MAX_PAUSE_MS = 250;
 
@@ -22,12 +23,12 @@ export async function write(
   value: Data | typeof DELETE,
   { headers, query }: Pick<Request, "headers" | "query">,
 ): Promise<boolean> {
+  const isConditional = headers?.["if-match"] ?? headers?.["if-none-match"] ?? scope.isCondition(headers?.["meridian-context"]);
   const request: Request = {
     ...(value === DELETE ? { method: "DELETE" } : { method: "PUT", body: bytes(value), query }),
     path: scope.keyPath("kv", key),
     headers: { ...headers, "idempotency-key": uuid() },
-    // A replaced version never returns, but a created key can be absent again.
-    write: headers?.["if-none-match"] ? "once" : "repeatable",
+    write: isConditional ? "command" : "plain",
   };
   try {
     return await scope.call(request, ({ status }) => {

@@ -4,14 +4,17 @@ import { createParser, type EventSourceMessage } from "eventsource-parser";
 import { parse } from "lossless-json";
 import type { BoundedState } from "./bounded.js";
 import { type Data, fromJson, type Schemas } from "./encoding.js";
+import type { Endpoint } from "./endpoint.js";
 import { fromFailure, fromProblem, MeridianError } from "./errors.js";
 import type { MergeFault } from "./options.js";
+import type { Request } from "./request.js";
 import { Item, type Value, valuesOf } from "./row.js";
 import type { Scope } from "./scope.js";
-import { PAUSE_MS, type Request, sleep, type Transport } from "./transport.js";
+import { PAUSE_MS, sleep } from "./time.js";
+import type { Transport } from "./transport.js";
 
-/** Several missed heartbeats. */
-const SILENCE_MS = 15_000;
+/** A node sends a heartbeat every 4 s. */
+const SILENCE_MS = 6000;
 
 export interface WatchOptions {
   key?: Data;
@@ -82,9 +85,9 @@ class Connection {
   readonly #parser;
   readonly #reader;
 
-  constructor(response: Response, readonly endpoint: string, maxBufferSize: number) {
+  constructor(response: Response, readonly endpoint: Endpoint, maxBufferSize: number) {
     if (!response.body || !response.headers.get("content-type")?.startsWith("text/event-stream")) {
-      throw new MeridianError("bad_response", `${endpoint} sent no event stream`);
+      throw new MeridianError("bad_response", `${endpoint.url} sent no event stream`);
     }
     this.#reader = response.body.getReader();
     this.#parser = createParser({
@@ -120,6 +123,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent> {
   readonly #request: Request;
   #cursor: string | undefined;
   #connection: Connection | undefined;
+  #failedAt: Endpoint | undefined;
   #previous: Promise<unknown> = Promise.resolve();
 
   private constructor(scope: Scope, { key, prefix, cursor, initial, expiries }: WatchOptions) {
@@ -140,13 +144,13 @@ export class Watch implements AsyncIterableIterator<WatchEvent> {
     return this.#transport.retry(
       { ...this.#request, headers: { "last-event-id": this.#cursor } },
       async (response, { endpoint }) => {
-        const connection = new Connection(response, endpoint, this.#transport.maxResponseBytes);
+        const connection = new Connection(response, endpoint, this.#transport.http.maxResponseBytes);
         // A new watch reports the writes after its first checkpoint.
         while (this.#cursor === undefined && connection.messages.length === 0) await connection.read();
         this.#connection = connection;
         return connection;
       },
-      this.#closed.signal,
+      { closed: this.#closed.signal, failedAt: this.#failedAt },
     );
   }
 
@@ -179,9 +183,10 @@ export class Watch implements AsyncIterableIterator<WatchEvent> {
       } catch (cause) {
         connection.close();
         this.#connection = undefined;
-        const error = fromFailure(cause, connection.endpoint, "not_applied");
+        const error = fromFailure(cause, connection.endpoint.url, "not_applied");
         if (!error.retryable || this.#closed.signal.aborted) throw error;
-        this.#transport.avoid(connection.endpoint);
+        this.#failedAt = connection.endpoint;
+        this.#failedAt.avoid();
         if (++failures > this.#transport.attempts) throw error;
         await sleep(PAUSE_MS * failures);
       }

@@ -109,8 +109,16 @@ test("a write whose response is lost applies once", async (t) => {
   await table.atomicBatch([{ key: "n", value: "40" }, { key: "n", value: "5", table: typed.name }]);
   await table.update("n", increment);
   assert.deepEqual([(await table.get("n")).text, writes], ["71", 8]);
-  await assert.rejects(connect(proxy.url).table(typed.name).counter("n").increment(), { effect: "unknown" });
-  assert.deepEqual([await typed.counter("n").get(), writes], [6n, 9]);
+  const lossy = connect(proxy.url).table(typed.name);
+  await lossy.boundedCounter("stock").increment(10);
+  assert.equal((await lossy.boundedCounter("stock").decrement(3)).value, 7n);
+  await lossy.list("{q}todo").push(["a", "b"]);
+  assert.equal(text(await lossy.list("{q}todo").move("{q}done")), "a");
+  assert.equal(await lossy.put("new", "v", { ifAbsent: true }), true);
+  assert.deepEqual([(await typed.boundedCounter("stock").get()).value, await typed.list("{q}todo").count()], [7n, 1]);
+  assert.equal(text(await typed.list("{q}todo").move("another slot")), "b");
+  await assert.rejects(lossy.at("ONE").counter("n").increment(), { effect: "unknown" });
+  assert.deepEqual([await typed.counter("n").get(), writes], [6n, 19]);
 });
 
 test("a watch resumes at the next endpoint without a gap", async (t) => {
@@ -144,6 +152,7 @@ test("a watch delivers merged and deleted items", async () => {
 test("the package works in a browser, but only through a proxy on the page's origin", async (t) => {
   const bundle = await build({ entryPoints: [ENTRY], bundle: true, format: "esm", platform: "browser", write: false });
   const site = await serve(t, (request, response) => {
+    if (request.url.startsWith("/mute/")) return;
     if (request.url.startsWith("/v1/")) forwardTo(endpoint)(request, response);
     else if (request.url === "/") response.setHeader("content-type", "text/html").end("<!doctype html>");
     else response.setHeader("content-type", "text/javascript").end(bundle.outputFiles[0].text);
@@ -163,7 +172,7 @@ test("the package works in a browser, but only through a proxy on the page's ori
   assert.deepEqual(seen, ["é/../k", "a,b"]);
   const tokens = await page.evaluate(async ([url, timeoutMs]) => {
     const { Client } = await import("/client.js");
-    const session = new Client(url, { timeoutMs }).session();
+    const session = new Client([`${url}/mute`, url], { timeoutMs }).session();
     await session.table("app.browser").put("s", "mine");
     return session.tokens;
   }, [site.url, PATIENCE_MS]);

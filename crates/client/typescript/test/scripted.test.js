@@ -20,20 +20,21 @@ async function start(t, ...script) {
   return { ...server, requests };
 }
 
-const table = (nodes, options) => new Client(nodes.map((it) => it.url), { timeoutMs: PATIENCE_MS, ...options }).table("app.kv");
+const answerProbes = async (url, init) => (url.includes("/v1/routes") ? Response.json({ datacenter: "us" }) : fetch(url, init));
+const table = (nodes, options) => new Client(nodes.map((it) => it.url), { timeoutMs: PATIENCE_MS, fetch: answerProbes, ...options }).table("app.kv");
 
 test("an update that may have been applied is not run again", async (t) => {
-  for (const script of [[FOUND, LOST, refuse("condition_failed", "not_applied", false)], [MISSING, LOST]]) {
+  for (const script of [FOUND, MISSING].map((read) => [read, LOST, refuse("condition_failed", "not_applied", false)])) {
     const node = await start(t, ...script);
     await assert.rejects(table([node]).update("k", () => "v"), { effect: "unknown" });
     assert.equal(node.requests.length, script.length);
   }
 });
 
-test("an increment moves on only while nothing can have been applied", async (t) => {
+test("below the quorum levels, an increment moves on only while nothing can have been applied", async (t) => {
   const nodes = [await start(t), await start(t, refuse("stopping")), await start(t, answer("", 502)), await start(t)];
   nodes[0].stop();
-  await assert.rejects(table(nodes).counter("n").increment(), { reason: "bad_response", effect: "unknown" });
+  await assert.rejects(table(nodes).at("ONE").counter("n").increment(), { reason: "bad_response", effect: "unknown" });
   assert.deepEqual(nodes.map((it) => it.requests.length), [0, 1, 1, 0]);
 });
 
@@ -58,9 +59,9 @@ test("a multi-get asks again for keys that did not fit", async (t) => {
   assert.deepEqual((await table([node]).multiGet(["a", "b"])).map((it) => it.text), ["1", "2"]);
 });
 
-test("the put of an item is repeated, but not a condition, a range delete or a decrement", async (t) => {
+test("below the quorum levels, the put of an item is repeated, but not a condition, a range delete or a decrement", async (t) => {
   const node = await start(t, LOST, answer({ applied: true }), LOST, LOST, LOST, LOST);
-  const [items, counter] = [table([node]).partition("p"), table([node]).boundedCounter("n")];
+  const [items, counter] = [table([node]).at("ONE").partition("p"), table([node]).at("ONE").boundedCounter("n")];
   assert.equal(await items.put(1, "v"), true);
   for (const call of [
     () => items.put(1, "v", { ifAbsent: true }),
@@ -72,6 +73,21 @@ test("the put of an item is repeated, but not a condition, a range delete or a d
   }
   const ids = node.requests.map((it) => it.headers["idempotency-key"] ?? assert.fail("no write id"));
   assert.deepEqual(ids.map((id) => ids.indexOf(id)), [0, 0, 2, 3, 4, 5]);
+});
+
+test("a repeated write that is refused may have been applied", async (t) => {
+  for (const call of [(kv) => kv.boundedCounter("n").decrement(), (kv) => kv.partition("p").put(1, "v", { ifAbsent: true })]) {
+    const node = await start(t, LOST, answer({ applied: false }));
+    await assert.rejects(call(table([node])), { effect: "unknown" });
+    assert.equal(node.requests.length, 2);
+  }
+});
+
+test("a move whose write id is refused is sent once without it", async (t) => {
+  const refusal = { ...problem("invalid_argument", "not_applied", false), detail: "invalid write_id" };
+  const node = await start(t, answer(refusal, 400, { "meridian-error": "MER-1001" }), LOST);
+  await assert.rejects(table([node]).list("a").move("b"), { effect: "unknown" });
+  assert.deepEqual(node.requests.map((it) => "idempotency-key" in it.headers), [true, false]);
 });
 
 test("a query goes on after an empty page", async (t) => {
