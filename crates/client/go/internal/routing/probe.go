@@ -1,0 +1,138 @@
+package routing
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	pb "meridian.example/meridian/meridianpb"
+)
+
+const (
+	probeInterval = 100 * time.Millisecond
+	silentAfter   = 200 * time.Millisecond
+)
+
+// ErrSilent reports a node that did not answer a probe in time.
+var ErrSilent = errors.New("the node is silent")
+
+type probe struct {
+	silentAt time.Time
+	done     chan struct{} // Closed once routes or err is set.
+	routes   *pb.GetRoutesResponse
+	err      error
+}
+
+// probe starts a probe, or joins the running one.
+func (n *Node) probe() *probe {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.runningProbe == nil {
+		n.runningProbe = &probe{silentAt: time.Now().Add(silentAfter + 2*n.fastestProbe), done: make(chan struct{})}
+		go n.runProbe(n.runningProbe)
+	}
+	return n.runningProbe
+}
+
+func (n *Node) runProbe(p *probe) {
+	defer close(p.done)
+	start, config := time.Now(), n.router.config
+	p.routes, p.err = n.getRoutes(&pb.GetRoutesRequest{}, max(config.Timeout, config.ConnectTimeout))
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.runningProbe = nil
+	if p.err == nil {
+		// The limit keeps a first probe that spanned a hang from hiding the next hang.
+		n.fastestProbe = min(time.Since(start), cmp.Or(n.fastestProbe, config.ConnectTimeout))
+	}
+}
+
+// getRoutes also verifies the node's identity.
+func (n *Node) getRoutes(request *pb.GetRoutesRequest, timeout time.Duration) (*pb.GetRoutesResponse, error) {
+	ctx, cancel := context.WithTimeout(n.router.lifetime, timeout)
+	defer cancel()
+	routes, err := pb.NewOperationsClient(n.Conn).GetRoutes(ctx, request)
+	if err == nil {
+		err = n.verify(routes)
+	} else if !n.isEndpoint && request.Keyspace == "" && isFinal(err) {
+		// The answer may come from another cluster, so it must not end a call.
+		err = fmt.Errorf("cannot identify the node: %s", Detail(err).Message)
+	}
+	if err != nil && Detail(err) == nil {
+		n.Avoid()
+	}
+	return routes, err
+}
+
+func (n *Node) verify(routes *pb.GetRoutesResponse) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.isEndpoint {
+		n.identity = identity{routes.ClusterId, routes.Node, routes.Datacenter}
+	} else if !n.identity.matches(routes) {
+		// This happens behind a tunnel or NAT.
+		return fmt.Errorf("the address leads to another node or cluster than %s", n.identity.name)
+	}
+	n.isVerified, n.isDown = true, false
+	return nil
+}
+
+func (p *probe) wait(ctx context.Context) error {
+	select {
+	case <-p.done:
+		return p.err
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// waitBriefly gives up with ErrSilent, but leaves the probe running.
+func (p *probe) waitBriefly(ctx context.Context) error {
+	ctx, cancel := context.WithDeadlineCause(ctx, p.silentAt, ErrSilent)
+	defer cancel()
+	return p.wait(ctx)
+}
+
+// monitor probes the node while a request is unanswered. It calls onSilence at most once, and ends
+// with ctx. The timer saves quick requests a goroutine.
+func (n *Node) monitor(ctx context.Context, onSilence func()) *time.Timer {
+	return time.AfterFunc(probeInterval, func() {
+		for ctx.Err() == nil {
+			if errors.Is(n.probe().waitBriefly(ctx), ErrSilent) {
+				n.Avoid()
+				onSilence()
+				return
+			}
+			select {
+			case <-ctx.Done():
+			case <-time.After(probeInterval):
+			}
+		}
+	})
+}
+
+// firstToAnswer probes all nodes at once. It returns the first that answers and is wanted, or nil.
+func firstToAnswer(ctx context.Context, nodes []*Node, isWanted func(*Node) bool) *Node {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	answers := make(chan *Node, len(nodes))
+	for _, node := range nodes {
+		go func() {
+			if err := node.probe().wait(ctx); err == nil || Detail(err) != nil {
+				answers <- node
+			} else {
+				answers <- nil
+			}
+		}()
+	}
+	for range nodes {
+		if node := <-answers; node != nil && isWanted(node) {
+			return node
+		}
+	}
+	return nil
+}
+
+func anyNode(*Node) bool { return true }

@@ -1,0 +1,104 @@
+package meridian
+
+import (
+	"cmp"
+	"fmt"
+
+	pb "meridian.example/meridian/meridianpb"
+	"meridian.example/meridian/sortkey"
+)
+
+// An Item is a sort key with its value, or several siblings.
+type Item struct {
+	SortKey sortkey.Raw
+	Values  []Value
+	Version string // For [IfVersion]. It changes whenever the values do.
+	Context CausalContext
+}
+
+// Value returns the only value, or fails with [ErrNotFound] or [ErrSiblings].
+func (i Item) Value() ([]byte, error) { return onlyValue(i.Values) }
+
+func newItem(i *pb.Item) Item {
+	return Item{SortKey: sortkey.Raw(i.SortKey), Values: convert(i.Values, newValue), Version: i.Version, Context: i.Context}
+}
+
+// A Range holds the sort keys from Start, before End and with Prefix. A nil field sets no limit.
+type Range struct{ Start, End, Prefix sortkey.Key }
+
+func (r Range) encode() (*pb.SortKeyRange, error) {
+	var bounds [3][]byte
+	for i, key := range []sortkey.Key{r.Start, r.End, r.Prefix} {
+		if key == nil {
+			continue
+		}
+		var err error
+		if bounds[i], err = encodeSortKey(key); err != nil {
+			return nil, err
+		}
+	}
+	out := &pb.SortKeyRange{Start: bounds[0], End: bounds[1], Prefix: bounds[2]}
+	if tuple, _ := r.Prefix.(sortkey.Tuple); len(tuple) > 0 {
+		// Otherwise {"a"} would match {"a\x00b"}, whose zero byte is escaped as 00 ff.
+		if end := string(out.Prefix) + "\xff"; out.End == nil || end < string(out.End) {
+			out.End = []byte(end)
+		}
+	}
+	return out, nil
+}
+
+func encodeSortKey(key sortkey.Key) ([]byte, error) {
+	if key == nil {
+		return nil, newError(ErrInvalid, "the sort key is nil")
+	}
+	raw, err := key.Encode()
+	if err != nil {
+		return nil, newError(ErrInvalid, "%v", err)
+	}
+	return []byte(raw), nil
+}
+
+// An ItemWrite is a step of [Partition.Batch].
+type ItemWrite struct {
+	message *pb.ItemWrite
+	err     error
+}
+
+// PutItem is [Partition.Put] in a batch.
+func PutItem(key sortkey.Key, value []byte, options ...WriteOption) ItemWrite {
+	return newItemWrite(&pb.ItemWrite{Action: &pb.ItemWrite_Put{Put: nonNil(value)}}, key, options)
+}
+
+// DeleteItem is [Partition.Delete] in a batch.
+func DeleteItem(key sortkey.Key, options ...WriteOption) ItemWrite {
+	return newItemWrite(&pb.ItemWrite{Action: &pb.ItemWrite_Delete{Delete: true}}, key, options)
+}
+
+// CheckItem makes a batch depend on an item that it does not write.
+func CheckItem(key sortkey.Key, conditions ...WriteOption) ItemWrite {
+	return newItemWrite(&pb.ItemWrite{}, key, conditions)
+}
+
+// DeleteRange is [Partition.DeleteRange] in a batch.
+func DeleteRange(r Range) ItemWrite {
+	bounds, err := r.encode()
+	return ItemWrite{&pb.ItemWrite{Action: &pb.ItemWrite_DeleteRange{DeleteRange: bounds}}, err}
+}
+
+func newItemWrite(m *pb.ItemWrite, key sortkey.Key, options []WriteOption) ItemWrite {
+	encoded, keyErr := encodeSortKey(key)
+	o, err := applyOptions(options, m.GetPut() != nil)
+	m.SortKey, m.Context, m.Expiry, m.Condition, m.IfVersion = encoded, o.context, o.expiry, o.condition, o.version
+	return ItemWrite{m, cmp.Or(keyErr, err)}
+}
+
+// A ConditionError is the [ErrConditionFailed] of a write to a partition.
+type ConditionError struct {
+	Failed []int // The positions of the writes whose conditions did not hold.
+}
+
+func (e *ConditionError) Error() string {
+	return fmt.Sprintf("%v for the writes %v", ErrConditionFailed, e.Failed)
+}
+
+func (e *ConditionError) Unwrap() error { return ErrConditionFailed }

@@ -1,0 +1,54 @@
+package meridian
+
+import (
+	"time"
+
+	pb "meridian.example/meridian/meridianpb"
+)
+
+// A CausalContext identifies the values that a read returned. See [Replacing].
+type CausalContext []byte
+
+// A Value is one stored value.
+type Value struct {
+	Data    []byte
+	Stamp   uint64    // The hybrid logical clock timestamp of its write.
+	Expires time.Time // Zero if it does not expire.
+}
+
+// A Row is a key with its values: none, one, or several siblings.
+type Row struct {
+	Key     string
+	Values  []Value
+	Context CausalContext // Nil in a scan.
+	// MergeFault is set by [Table.Get] if the table's merge function failed.
+	MergeFault *MergeFault
+}
+
+// Value returns the only value, or fails with [ErrNotFound] or [ErrSiblings].
+func (r Row) Value() ([]byte, error) { return onlyValue(r.Values) }
+
+func onlyValue(values []Value) ([]byte, error) {
+	switch len(values) {
+	case 0:
+		return nil, ErrNotFound
+	case 1:
+		return values[0].Data, nil
+	}
+	return nil, newError(ErrSiblings, "the key has %d siblings", len(values))
+}
+
+func newRow(key string, values []*pb.Value, context []byte) Row {
+	return Row{Key: key, Values: convert(values, newValue), Context: context}
+}
+
+func newValue(v *pb.Value) Value {
+	return Value{Data: v.Value, Stamp: v.Stamp, Expires: expiryTime(v.ExpiresMs)}
+}
+
+func expiryTime(millis *uint64) time.Time {
+	if millis == nil {
+		return time.Time{}
+	}
+	return time.UnixMilli(int64(*millis))
+}

@@ -1,0 +1,142 @@
+package meridian_test
+
+import (
+	"context"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/test/bufconn"
+	"google.golang.org/protobuf/types/known/emptypb"
+
+	"meridian.example/meridian"
+	pb "meridian.example/meridian/meridianpb"
+)
+
+// The steps of a script are responses, errors, and these.
+type (
+	hang  struct{} // The node answers nothing from now on.
+	stall struct{} // The node does not answer this request.
+)
+
+var (
+	applied     = &pb.WriteResponse{Applied: true}
+	notApplied  = &pb.WriteResponse{}
+	lost        = status.Error(codes.Unavailable, "connection lost")
+	overloaded  = refusal(&pb.ErrorDetail{Code: "MER-2004", Effect: pb.Effect_EFFECT_NOT_APPLIED})
+	timeout     = refusal(&pb.ErrorDetail{Code: "MER-2002", Cause: &pb.ErrorDetail_Timeout_{}})
+	noQuorum    = unavailable(meridian.LocalQuorum, 3)
+	scriptNodes = []string{"us-1", "us-2", "us-3", "eu-1"}
+)
+
+func refusal(detail *pb.ErrorDetail) error {
+	detail.Retryable = true
+	s, _ := status.New(codes.Unavailable, "").WithDetails(detail)
+	return s.Err()
+}
+
+func unavailable(level meridian.Consistency, replicas uint32) error {
+	cause := &pb.ErrorDetail_Unavailable{Level: pb.Consistency(level), Missing: []*pb.ErrorDetail_Shortfall{{Replicas: replicas}}}
+	return refusal(&pb.ErrorDetail{
+		Code: "MER-2001", Effect: pb.Effect_EFFECT_NOT_APPLIED, Cause: &pb.ErrorDetail_Unavailable_{Unavailable: cause},
+	})
+}
+
+// scripted is a cluster in memory, for tests in virtual time. Its nodes share one script, after
+// which they apply every write.
+type scripted struct {
+	script   []any
+	hung     []string
+	impostor string     // This node belongs to another cluster.
+	await    func() any // Answers AwaitReplication.
+
+	mu            sync.Mutex
+	asked, bodies []string
+}
+
+func (s *scripted) connect(t *testing.T, config meridian.Config) *meridian.Client {
+	listeners := map[string]*bufconn.Listener{}
+	for _, name := range scriptNodes {
+		server := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
+			return s.serve(name, stream)
+		}))
+		listeners[name+":1"] = bufconn.Listen(1 << 16)
+		go server.Serve(listeners[name+":1"])
+		t.Cleanup(server.Stop)
+	}
+	config.Endpoints, config.OnMove = []string{"us-1:1", "eu-1:1"}, func(_, _ string) {}
+	config.DialOptions = []grpc.DialOption{grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
+		return listeners[address].DialContext(ctx)
+	})}
+	client, err := meridian.Connect(t.Context(), config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { client.Close() })
+	return client
+}
+
+func (s *scripted) serve(node string, stream grpc.ServerStream) error {
+	var request emptypb.Empty
+	if err := stream.RecvMsg(&request); err != nil {
+		return err
+	}
+	var step any
+	if method, _ := grpc.MethodFromServerStream(stream); method == pb.Operations_AwaitReplication_FullMethodName {
+		step = s.await()
+	} else {
+		step = s.step(node, method, string(request.ProtoReflect().GetUnknown()))
+	}
+	switch step := step.(type) {
+	case error:
+		return step
+	case hang, stall:
+		<-stream.Context().Done()
+		return stream.Context().Err()
+	}
+	return stream.SendMsg(step)
+}
+
+func (s *scripted) step(node, method, body string) (step any) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if slices.Contains(s.hung, node) {
+		return hang{}
+	}
+	if method == pb.Operations_GetRoutes_FullMethodName {
+		routes := &pb.GetRoutesResponse{ClusterId: "ours", Node: node, Datacenter: node[:2]}
+		for _, name := range scriptNodes {
+			routes.Nodes = append(routes.Nodes, &pb.RouteNode{Name: name, Datacenter: name[:2], Grpc: name + ":1", Up: true})
+		}
+		if node == s.impostor {
+			routes.ClusterId = "theirs"
+		}
+		return routes
+	}
+	s.asked, s.bodies = append(s.asked, node), append(s.bodies, body)
+	if len(s.script) == 0 {
+		return applied
+	}
+	if step, s.script = s.script[0], s.script[1:]; step == (hang{}) {
+		s.hung = append(s.hung, node)
+	}
+	return step
+}
+
+// expect compares the nodes that got requests, in any order, and returns the requests.
+func (s *scripted) expect(t *testing.T, nodes string) []string {
+	t.Helper()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !slices.Equal(slices.Sorted(slices.Values(s.asked)), slices.Sorted(strings.FieldsSeq(nodes))) {
+		t.Errorf("asked %v, want %s", s.asked, nodes)
+	}
+	bodies := s.bodies
+	s.asked, s.bodies = nil, nil
+	return bodies
+}
