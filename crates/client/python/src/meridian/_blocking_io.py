@@ -1,10 +1,10 @@
 """How the blocking client waits. `_async_io` has the same names."""
 
 import contextlib
-import queue
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 import grpc
@@ -48,55 +48,84 @@ class Background:
         """The threads end by themselves once their channels are closed."""
 
 
-def _wait(results: queue.SimpleQueue[Result], timeout: float, check: Check | None) -> Result:
-    deadline, pause = time.monotonic() + timeout, CHECK_AFTER if check else timeout
-    while True:
-        with contextlib.suppress(queue.Empty):
-            return results.get(timeout=pause)
-        if check is None or time.monotonic() >= deadline:
-            raise TimeoutError
-        check()
-        pause = CHECK_EVERY
+@dataclass(eq=False)
+class _Wait:
+    cancel: Callable[[], object]
+    check: Check | None
+    check_at: float
+    deadline: float
+    error: Exception | None = None
+
+    def inspect(self, now: float) -> None:
+        try:
+            if now >= self.deadline:
+                raise TimeoutError
+            if self.check is not None and now >= self.check_at:
+                self.check_at = now + CHECK_EVERY
+                self.check()
+        except Exception as error:
+            self.error, self.check = error, None
+            self.cancel()
+
+
+class _Watchdog:
+    """Cancels blocked reads from one thread, which runs only while there are any."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._waits: set[_Wait] = set()
+        self._is_running = False
+
+    @contextlib.contextmanager
+    def guard(
+        self, cancel: Callable[[], object], timeout: float, check: Check | None
+    ) -> Iterator[None]:
+        now = time.monotonic()
+        wait = _Wait(cancel, check, now + CHECK_AFTER, now + timeout)
+        with self._lock:
+            if not self._is_running:
+                threading.Thread(target=self._run, name="meridian-watchdog", daemon=True).start()
+                self._is_running = True
+            self._waits.add(wait)
+        try:
+            yield
+        except grpc.RpcError as error:
+            raise wait.error or error from None
+        finally:
+            with self._lock:
+                self._waits.remove(wait)
+
+    def _run(self) -> None:
+        pause = CHECK_AFTER
+        while True:
+            time.sleep(pause)
+            with self._lock:
+                if not (waits := list(self._waits)):
+                    self._is_running = False
+                    return
+            now = time.monotonic()
+            for wait in waits:
+                wait.inspect(now)
+            pause = min((it.check_at - now for it in waits if it.check), default=CHECK_AFTER)
 
 
 class Stream(Generic[Response]):
-    """Reads on a thread, because gRPC cannot limit the wait for one message."""
-
-    def __init__(self, call: "grpc._CallIterator[Response]") -> None:
-        wanted = queue.SimpleQueue[bool]()
-        results: queue.SimpleQueue[Response | grpc.RpcError | None] = queue.SimpleQueue()
-        self._call, self._wanted, self._results = call, wanted, results
-
-        # It must not refer to the stream, so that dropping the stream ends it.
-        def read() -> None:
-            try:
-                while wanted.get():
-                    results.put(next(call, None))
-            except grpc.RpcError as error:
-                results.put(error)
-            finally:
-                results.put(None)
-
-        threading.Thread(target=read, name="meridian-watch", daemon=True).start()
+    def __init__(self, call: "grpc._CallIterator[Response]", watchdog: _Watchdog) -> None:
+        self._call = call
+        self._watchdog = watchdog
 
     def read(self, timeout: float, check: Check | None) -> Response | None:
-        self._wanted.put(True)
-        result = _wait(self._results, timeout, check)
-        if isinstance(result, grpc.RpcError):
-            raise result
-        return result
+        with self._watchdog.guard(self.cancel, timeout, check):
+            return next(self._call, None)
 
     def cancel(self) -> None:
         self._call.cancel()
-        self._wanted.put(False)
-
-    def __del__(self) -> None:
-        self._wanted.put(False)
 
 
 class Channel:
     def __init__(self, address: str, dialer: Dialer) -> None:
         self._channel = dialer.open(address, grpc.insecure_channel, grpc.secure_channel)
+        self._watchdog = _Watchdog()
 
     def call(
         self,
@@ -107,19 +136,20 @@ class Channel:
         metadata: Metadata,
         check: Check | None,
     ) -> tuple[Response, Metadata]:
-        stub: grpc.UnaryUnaryMultiCallable[Message, Response]
-        stub = self._channel.unary_unary(path, type(request).SerializeToString, response.FromString)
+        codec = type(request).SerializeToString, response.FromString
         if check is None:
-            result, call = stub.with_call(request, timeout, metadata=tuple(metadata))
-            return result, call.initial_metadata() or ()
-        future = stub.future(request, timeout, metadata=tuple(metadata))
-        try:
-            ended = queue.SimpleQueue[object]()
-            future.add_done_callback(ended.put)
-            _wait(ended, float("inf"), check)
-            return future.result(), future.initial_metadata() or ()
-        finally:
-            future.cancel()
+            unary: grpc.UnaryUnaryMultiCallable[Message, Response]
+            unary = self._channel.unary_unary(path, *codec)
+            result, ended = unary.with_call(request, timeout, metadata=tuple(metadata))
+            return result, ended.initial_metadata() or ()
+        # A blocking unary call cannot be cancelled, and a future costs a thread. On the wire, a
+        # stream of one response is the same.
+        stub: grpc.UnaryStreamMultiCallable[Message, Response]
+        stub = self._channel.unary_stream(path, *codec)
+        call = stub(request, timeout, metadata=tuple(metadata))
+        with self._watchdog.guard(call.cancel, float("inf"), check):
+            [result] = call
+        return result, call.initial_metadata() or ()
 
     def stream(
         self, path: str, request: Message, response: type[Response], metadata: Metadata
@@ -128,7 +158,7 @@ class Channel:
         stub = self._channel.unary_stream(
             path, type(request).SerializeToString, response.FromString
         )
-        return Stream(stub(request, metadata=tuple(metadata)))
+        return Stream(stub(request, metadata=tuple(metadata)), self._watchdog)
 
     def close(self) -> None:
         self._channel.close()

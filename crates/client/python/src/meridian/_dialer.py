@@ -41,6 +41,8 @@ class Dialer:
             ("grpc.http2.max_pings_without_data", 0),
             ("grpc.use_local_subchannel_pool", 1),
             ("grpc.enable_http_proxy", 0),
+            # The blocking client reads a stream on the caller's thread.
+            ("SingleThreadedUnaryStream", 1),
         ]
         # The scheme keeps an advertised address such as `unix:1` from choosing another resolver.
         target = f"dns:///{address}"
