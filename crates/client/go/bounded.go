@@ -12,13 +12,14 @@ type BoundedCounter struct {
 	table *Table
 	key   string
 	bound *int64
+	local bool
 }
 
 // BoundedState is a bounded counter as one datacenter knows it.
 type BoundedState struct {
 	Value, Bound int64
 	Available    uint64            // How much this datacenter can take without the others.
-	Shares       map[string]uint64 // The same for each datacenter. Only Get sets it.
+	Shares       map[string]uint64 // The same for each datacenter. Set by Get and with ErrNoneLeftHere.
 }
 
 // BoundedCounter returns the bounded counter at a key of a typed table.
@@ -28,6 +29,13 @@ func (t *Table) BoundedCounter(key string) BoundedCounter { return BoundedCounte
 // existing counter only if it has this bound.
 func (b BoundedCounter) WithBound(bound int64) BoundedCounter {
 	b.bound = &bound
+	return b
+}
+
+// Local returns a handle whose decrements fail at once with [ErrNoneLeftHere] if this datacenter's
+// share is too small, without waiting for more.
+func (b BoundedCounter) Local() BoundedCounter {
+	b.local = true
 	return b
 }
 
@@ -61,7 +69,7 @@ func (b BoundedCounter) add(ctx context.Context, amount int64) (BoundedState, er
 	c := b.table.call(pb.BoundedCounters_Add_FullMethodName, b.key, identified)
 	done, err := send[pb.BoundedResponse](ctx, c, &pb.AddBoundedRequest{
 		Table: b.table.name, Key: []byte(b.key), Consistency: b.table.level,
-		Amount: amount, Bound: b.bound, WriteId: newWriteID(),
+		Amount: amount, Bound: b.bound, Local: b.local, WriteId: newWriteID(),
 	})
 	switch done.GetRefusal() {
 	case pb.BoundedRefusal_BOUNDED_REFUSAL_NONE:

@@ -79,7 +79,8 @@ func (i Index) Wait(ctx context.Context) error {
 }
 
 // An IndexQuery selects the rows whose field equals Eq, or lies within the other bounds. A bound is
-// a string, number or boolean, or nil for none.
+// a string, number or boolean, or nil for none. For an index on several fields it can be a slice of
+// them, in which all but the last must match exactly.
 type IndexQuery struct {
 	Eq, Gt, Gte, Lt, Lte any
 	PageSize             uint32 // Zero means 100.

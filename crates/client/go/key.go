@@ -29,9 +29,6 @@ func (k typedKey) change(ctx context.Context, request *pb.ChangeRequest) ([]*pb.
 	request.Table, request.Consistency = k.table.name, k.table.level
 	request.Key, request.WriteId = []byte(k.name), newWriteID()
 	c := k.table.call(pb.Kv_Change_FullMethodName, k.name, identified)
-	if request.Pop != nil {
-		c.safety = atMostOnce
-	}
 	done, err := send[pb.ChangeResponse](ctx, c, request)
 	if err == nil && len(done.Steps) < len(request.Steps) {
 		return nil, c.malformed()
