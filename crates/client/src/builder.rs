@@ -87,8 +87,8 @@ impl ClientBuilder {
         let Self { options, security, policy } = self;
         let authorization = authorization(&security.or_password(options.password.as_ref()))?;
         let tls = security.connector()?;
-        let router = Router::new(options.clone(), policy, tls, authorization.clone())?;
-        Ok(Client::new(options, router, authorization))
+        let router = Router::new(options.clone(), policy, tls, authorization)?;
+        Ok(Client::new(options, router))
     }
 }
 

@@ -14,7 +14,8 @@ use meridian_client_wire::v1::conditional_client::ConditionalClient;
 use meridian_client_wire::v1::kv_client::KvClient;
 use meridian_client_wire::{v1, why};
 use meridian_service::{
-    AdminCall, Effect, InSession, MergeFailure, Outcome, Precondition, Request, SessionOutcome,
+    AdminCall, Effect, InSession, MergeFailure, Outcome, Precondition, Request, RequestError,
+    SessionOutcome,
 };
 use meridian_types::RequestId;
 use tonic::metadata::{Ascii, BinaryMetadataValue, MetadataValue};
@@ -22,7 +23,7 @@ use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Status};
 
 use crate::ClientError;
-use crate::retry::{is_repeatable, mark_unknown, writes};
+use crate::retry::{Repeat, repeat, settles_unknown, without_quorum, writes};
 use crate::routing::Destination;
 
 const UNKNOWN_METHOD: &str = "unknown gRPC method; the address is not a client listener \
@@ -51,6 +52,15 @@ impl From<Malformed> for Failure {
 pub(crate) type Asking<'a, T = Outcome> =
     Pin<Box<dyn Future<Output = Result<T, Failure>> + Send + 'a>>;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Data,
+    /// One attempt may need the whole timeout.
+    Admin,
+    /// It never changes the client's datacenter.
+    Watch,
+}
+
 /// A call that the client sends with retries and failover.
 pub(crate) trait Sendable: Sync {
     type Response;
@@ -58,16 +68,27 @@ pub(crate) trait Sendable: Sync {
     /// Whether the call can change something.
     fn writes(&self) -> bool;
 
-    /// Whether the call may be repeated after an attempt whose effect is unknown.
-    fn is_repeatable(&self) -> bool;
+    fn repeat(&self) -> Repeat;
+
+    fn kind(&self) -> Kind {
+        Kind::Data
+    }
 
     /// Which nodes may serve the call.
     fn destination(&self) -> Destination<'_> {
         Destination::Datacenter
     }
 
-    /// Corrects a response that follows an attempt whose effect is unknown.
-    fn mark_unknown(&self, _response: &mut Self::Response) {}
+    /// Corrects a response that follows an attempt whose effect is unknown. Returns false if it
+    /// declines the write, which says nothing about that attempt.
+    fn settles_unknown(&self, _response: &mut Self::Response) -> bool {
+        true
+    }
+
+    /// The error of a request for several keys, if the node had a local quorum for none.
+    fn without_quorum(&self, _response: &Self::Response) -> Option<RequestError> {
+        None
+    }
 
     /// Makes one attempt.
     fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a, Self::Response>;
@@ -80,16 +101,25 @@ impl Sendable for Request {
         writes(self)
     }
 
-    fn is_repeatable(&self) -> bool {
-        is_repeatable(self)
+    fn repeat(&self) -> Repeat {
+        repeat(self)
+    }
+
+    fn kind(&self) -> Kind {
+        let is_data = matches!(self, Self::InSession(_)) || self.may_be_in_session();
+        if is_data { Kind::Data } else { Kind::Admin }
     }
 
     fn destination(&self) -> Destination<'_> {
         Destination::of(self)
     }
 
-    fn mark_unknown(&self, outcome: &mut Outcome) {
-        mark_unknown(self, outcome);
+    fn settles_unknown(&self, outcome: &mut Outcome) -> bool {
+        settles_unknown(self, outcome)
+    }
+
+    fn without_quorum(&self, outcome: &Outcome) -> Option<RequestError> {
+        without_quorum(outcome).cloned()
     }
 
     fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a> {
@@ -107,9 +137,15 @@ impl Sendable for ConditionalCall<'_> {
         true
     }
 
-    /// A replica that has forgotten the write ID would find the write's own value.
-    fn is_repeatable(&self) -> bool {
-        false
+    fn repeat(&self) -> Repeat {
+        let request =
+            if let Request::InSession(inside) = &self.0 { &inside.request } else { &self.0 };
+        let Request::Put(put) = request else { return Repeat::Never };
+        Repeat::by_write_id(put.consistency)
+    }
+
+    fn settles_unknown(&self, outcome: &mut Outcome) -> bool {
+        settles_unknown(&self.0, outcome)
     }
 
     fn destination(&self) -> Destination<'_> {
@@ -134,8 +170,12 @@ impl Sendable for OperationCall {
         !self.read_only
     }
 
-    fn is_repeatable(&self) -> bool {
-        self.read_only
+    fn repeat(&self) -> Repeat {
+        if self.read_only { Repeat::Anywhere } else { Repeat::Never }
+    }
+
+    fn kind(&self) -> Kind {
+        Kind::Admin
     }
 
     fn destination(&self) -> Destination<'_> {

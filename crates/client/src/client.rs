@@ -1,7 +1,6 @@
 //! The client: calls, attempts, failover.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_client_wire::operations::AdminOperation;
@@ -12,15 +11,12 @@ use meridian_service::{
     Outcome, Precondition, Put, PutOutcome, ReadKey, ReplicaRow, Request, RequestError, Scan,
     ScanOutcome, SessionOutcome, TableView, Touch, TouchOutcome, Verified, Verify,
 };
-use meridian_types::{ConsistencyLevel, KeyspaceDef, RequestId, TableDef, TableName, WriteId};
-use tokio::time::{Instant, sleep, timeout};
-use tonic::metadata::{Ascii, MetadataValue};
+use meridian_types::{ConsistencyLevel, KeyspaceDef, TableDef, TableName, WriteId};
 use uuid::Uuid;
 
-use crate::call::{ConditionalCall, Envelope, MergeObserver, OperationCall, Sendable, error_from};
+use crate::call::{ConditionalCall, MergeObserver, OperationCall, Sendable};
 use crate::list::ListCall;
-use crate::retry::{Next, after};
-use crate::routing::{Router, Target, Tried};
+use crate::routing::Router;
 use crate::session::{Kept, Session};
 use crate::{ClientBuilder, ClientError, ClientOptions, KnownNode, Security, Table};
 
@@ -36,7 +32,6 @@ pub struct Client {
 struct Inner {
     options: ClientOptions,
     router: Arc<Router>,
-    authorization: Option<MetadataValue<Ascii>>,
 }
 
 macro_rules! calls {
@@ -60,12 +55,8 @@ impl Client {
         ClientBuilder::new(options)
     }
 
-    pub(crate) fn new(
-        options: ClientOptions,
-        router: Router,
-        authorization: Option<MetadataValue<Ascii>>,
-    ) -> Self {
-        let inner = Arc::new(Inner { options, router: Arc::new(router), authorization });
+    pub(crate) fn new(options: ClientOptions, router: Router) -> Self {
+        let inner = Arc::new(Inner { options, router: Arc::new(router) });
         Self { inner, session: None, merge_observer: None }
     }
 
@@ -114,6 +105,18 @@ impl Client {
         self.inner.router.datacenter()
     }
 
+    /// The datacenter in which calls start, if known. It changes with a failover.
+    #[must_use]
+    pub fn current_datacenter(&self) -> Option<String> {
+        self.inner.router.current_datacenter()
+    }
+
+    /// Calls `observer` with the old and the new datacenter when the client fails over or returns.
+    /// It must not block. It replaces any earlier observer, for all clones of the client.
+    pub fn on_datacenter_change(&self, observer: impl Fn(&str, &str) + Send + Sync + 'static) {
+        self.inner.router.location.observe(Arc::new(observer));
+    }
+
     /// The discovered nodes that advertise a gRPC address, in all datacenters.
     #[must_use]
     pub fn nodes(&self) -> Vec<KnownNode> {
@@ -124,7 +127,7 @@ impl Client {
         &self.inner.options
     }
 
-    pub(crate) fn router(&self) -> &Router {
+    pub(crate) fn router(&self) -> &Arc<Router> {
         &self.inner.router
     }
 
@@ -143,7 +146,7 @@ impl Client {
     /// those values.
     ///
     /// # Errors
-    /// See [`ClientError`]. The write is not retried after an unknown outcome.
+    /// See [`ClientError`].
     pub async fn put_if(
         &self,
         put: Put,
@@ -158,14 +161,25 @@ impl Client {
     /// Runs one command on a list. [`Table::list`] is more convenient.
     ///
     /// # Errors
-    /// See [`ClientError`]. A write is not retried after an unknown outcome.
+    /// See [`ClientError`].
     pub async fn list(
         &self,
         table: &TableName,
         command: crate::ListCommand,
         level: ConsistencyLevel,
     ) -> Result<crate::ListOutcome, ClientError> {
-        self.send_in_session(|tokens| ListCall { table, command, level, tokens }).await
+        let command = &command;
+        let send = |write_id| {
+            self.send_in_session(move |tokens| ListCall { table, command, write_id, level, tokens })
+        };
+        let new_id = || Bytes::copy_from_slice(Uuid::now_v7().as_bytes());
+        match send(command.operation.writes().then(new_id)).await {
+            // Only the node knows whether a move is between slots, and so takes no write id.
+            Err(ClientError::Request(RequestError::InvalidArgument {
+                what: "write_id", ..
+            })) => send(None).await,
+            result => result,
+        }
     }
 
     /// Sends the call that `with` makes from the session's tokens, and keeps the next token.
@@ -279,90 +293,7 @@ impl Client {
     }
 
     pub(crate) async fn send<R: Sendable>(&self, request: &R) -> Result<R::Response, ClientError> {
-        let id = RequestId(Uuid::now_v7());
-        let Inner { options, router, .. } = &*self.inner;
-        let (deadline, destination) = (Instant::now() + options.timeout, request.destination());
-        Box::pin(router.prepare(destination, deadline)).await?;
-        let (mut tried, mut attempts, mut pause) = (Tried::default(), 0, options.pause);
-        let mut target = router.choose(destination, &tried).ok_or_else(|| router.no_node())?;
-        let mut earlier = None;
-        loop {
-            let error = match self.attempt(&target, id, request, deadline).await {
-                Ok(mut outcome) => {
-                    if earlier.as_ref().map(ClientError::effect) == Some(Effect::Unknown) {
-                        request.mark_unknown(&mut outcome);
-                    }
-                    return Ok(outcome);
-                }
-                Err(error) => error,
-            };
-            let next = after(request.is_repeatable(), &error);
-            let mut other = None;
-            if next == Next::OtherNode {
-                tried.note(&target, &error, attempts + 2 == options.attempts);
-                other = router.choose(destination, &tried);
-            }
-            let again = other.is_none();
-            // A node that cannot be reached costs nothing, as long as there are others.
-            attempts += u32::from(again || !matches!(error, ClientError::NotReached { .. }));
-            let late = Instant::now() + if again { pause } else { Duration::ZERO } >= deadline;
-            if next == Next::GiveUp || attempts >= options.attempts || late {
-                return Err(worst(earlier, error));
-            }
-            earlier = Some(worst(earlier, error));
-            if again {
-                tried = Tried::default();
-                sleep(pause).await;
-                pause *= 2;
-            }
-            if next == Next::OtherNode {
-                target = other.or_else(|| router.choose(destination, &tried)).unwrap_or(target);
-            }
-        }
-    }
-
-    async fn attempt<R: Sendable>(
-        &self,
-        target: &Target,
-        id: RequestId,
-        request: &R,
-        deadline: Instant,
-    ) -> Result<R::Response, ClientError> {
-        let Inner { options, router, authorization } = &*self.inner;
-        let address = target.node.address();
-        let left = || deadline.saturating_duration_since(Instant::now());
-        let connected = timeout(left(), Box::pin(router.open(target, request.destination()))).await;
-        let channel = connected.unwrap_or_else(|_elapsed| {
-            Err(ClientError::NotReached { why: format!("{address}: connection timed out") })
-        })?;
-        let time: Duration = left();
-        let envelope = Envelope {
-            id,
-            timeout: time,
-            authorization: authorization.as_ref(),
-            answer_bytes: options.answer_bytes,
-            session: None,
-            merge_observer: self.merge_observer.as_deref(),
-        };
-        let call = timeout(time, request.send(&envelope, channel)).await;
-        let failed = match call {
-            Ok(Ok(outcome)) => return Ok(outcome),
-            Ok(Err(failure)) => error_from(failure, request.writes(), address),
-            Err(_elapsed) => {
-                let status = tonic::Status::deadline_exceeded("the request timed out");
-                error_from(status.into(), request.writes(), address)
-            }
-        };
-        let gone = matches!(
-            failed,
-            ClientError::NoAnswer { .. }
-                | ClientError::NotReached { .. }
-                | ClientError::Request(RequestError::Stopping)
-        );
-        if gone {
-            router.failed(target, &failed);
-        }
-        Err(failed)
+        Ok(Box::pin(self.router().send(request, self.merge_observer.as_deref(), None)).await?.0)
     }
 
     /// Returns a handle for `keyspace.table` that uses the client's default consistency level.
@@ -458,15 +389,6 @@ impl Client {
             effect: Effect::Unknown,
         }
     }
-}
-
-/// The error to report after several attempts. An unknown outcome comes first, and a node's answer
-/// says more than a node that could not be reached.
-fn worst(earlier: Option<ClientError>, last: ClientError) -> ClientError {
-    let rank = |error: &ClientError| {
-        (error.effect() == Effect::Unknown, !matches!(error, ClientError::NotReached { .. }))
-    };
-    earlier.filter(|earlier| rank(earlier) > rank(&last)).unwrap_or(last)
 }
 
 /// Names every write that has no name yet.

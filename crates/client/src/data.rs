@@ -1,13 +1,14 @@
 //! Sends the requests on items, indexes and bounded counters.
 
 use bytes::Bytes;
-use meridian_client_wire::client::DataOperation;
+use meridian_client_wire::client::{DataOperation, level_of};
 use meridian_client_wire::v1;
 use meridian_types::TableName;
 use tonic::transport::Channel;
 use uuid::Uuid;
 
 use crate::call::{Asking, Envelope, Sendable, add_session, session_token};
+use crate::retry::Repeat;
 use crate::routing::Destination;
 use crate::{Client, ClientError};
 
@@ -26,6 +27,11 @@ pub trait DataRequest: DataOperation {
     fn is_repeatable(&self) -> bool {
         !Self::WRITES
     }
+
+    /// Whether a response reports a false condition or a refusal.
+    fn is_declined(_response: &Self::Response) -> bool {
+        false
+    }
 }
 
 impl DataRequest for v1::ReadItemsRequest {
@@ -35,6 +41,10 @@ impl DataRequest for v1::ReadItemsRequest {
 }
 
 impl DataRequest for v1::WriteItemsRequest {
+    fn is_declined(response: &Self::Response) -> bool {
+        !response.applied
+    }
+
     fn routing_key(&self) -> Option<&[u8]> {
         Some(&self.partition)
     }
@@ -67,6 +77,10 @@ impl DataRequest for v1::GetBoundedRequest {
 }
 
 impl DataRequest for v1::AddBoundedRequest {
+    fn is_declined(response: &Self::Response) -> bool {
+        response.refusal != i32::from(v1::BoundedRefusal::None)
+    }
+
     fn routing_key(&self) -> Option<&[u8]> {
         Some(&self.key)
     }
@@ -86,14 +100,17 @@ impl Client {
         if let Some(id) = request.write_id_mut() {
             id.get_or_insert_with(|| Bytes::copy_from_slice(Uuid::now_v7().as_bytes()));
         }
-        let table: TableName = request.common_fields().0.parse()?;
+        let (table, level, id) = request.common_fields();
+        let table: TableName = table.parse()?;
+        let by_write_id = id.and(level_of(level)).map_or(Repeat::Never, Repeat::by_write_id);
         let of_key = |key| Destination::Key { keyspace: table.keyspace(), key };
         let call = EncodedCall {
             path: format!("/meridian.v1.{}", O::NAME),
             request: request.encode_to_vec().into(),
             destination: request.routing_key().map_or(Destination::Datacenter, of_key),
             writes: O::WRITES,
-            is_repeatable: request.is_repeatable(),
+            repeat: if request.is_repeatable() { Repeat::Anywhere } else { by_write_id },
+            is_declined: |bytes| O::decode_response(bytes).is_ok_and(|it| O::is_declined(&it)),
             tokens: None,
         };
         let response = self.send_in_session(|tokens| EncodedCall { tokens, ..call }).await?;
@@ -106,7 +123,8 @@ struct EncodedCall<'a> {
     request: Bytes,
     destination: Destination<'a>,
     writes: bool,
-    is_repeatable: bool,
+    repeat: Repeat,
+    is_declined: fn(Bytes) -> bool,
     tokens: Option<Vec<Bytes>>,
 }
 
@@ -118,8 +136,12 @@ impl Sendable for EncodedCall<'_> {
         self.writes
     }
 
-    fn is_repeatable(&self) -> bool {
-        self.is_repeatable
+    fn repeat(&self) -> Repeat {
+        self.repeat
+    }
+
+    fn settles_unknown(&self, (response, _): &mut Self::Response) -> bool {
+        !(self.is_declined)(response.clone())
     }
 
     fn destination(&self) -> Destination<'_> {

@@ -97,6 +97,9 @@
 //! errors within [`ClientOptions::attempts`] and [`ClientOptions::timeout`]. It retries a write
 //! only if that cannot apply it twice; all attempts carry the same write id.
 //! [`ClientError::effect`] tells whether a failed call may have changed data.
+//!
+//! It leaves its datacenter only if that cannot serve, and returns once that has its writes;
+//! [`Client::on_datacenter_change`] reports both. The manual's "Client failover" has the rules.
 #![deny(missing_docs)]
 
 mod bounded;

@@ -10,13 +10,13 @@ use meridian_types::{ConsistencyLevel, TableName};
 use tonic::transport::Channel;
 
 use crate::call::{Asking, Envelope, Sendable};
+use crate::retry::Repeat;
 use crate::routing::Destination;
 use crate::{Client, ClientError};
 
 /// A handle for a list in a typed table. A missing key is an empty list. Cloning is cheap.
 ///
-/// An index counts from 0 at the left, or from -1 at the right. A write whose outcome is unknown is
-/// not retried.
+/// An index counts from 0 at the left, or from -1 at the right.
 ///
 /// ```no_run
 /// # async fn example(client: meridian_client::Client) -> Result<(), meridian_client::ClientError> {
@@ -110,7 +110,8 @@ impl List {
 /// A list command, and the tokens of its session if it has one.
 pub(crate) struct ListCall<'a> {
     pub(crate) table: &'a TableName,
-    pub(crate) command: ListCommand,
+    pub(crate) command: &'a ListCommand,
+    pub(crate) write_id: Option<Bytes>,
     pub(crate) level: ConsistencyLevel,
     pub(crate) tokens: Option<Vec<Bytes>>,
 }
@@ -123,8 +124,12 @@ impl Sendable for ListCall<'_> {
         self.command.operation.writes()
     }
 
-    fn is_repeatable(&self) -> bool {
-        !self.writes()
+    fn repeat(&self) -> Repeat {
+        match self.write_id {
+            Some(_) => Repeat::by_write_id(self.level),
+            None if self.writes() => Repeat::Never,
+            None => Repeat::Anywhere,
+        }
     }
 
     fn destination(&self) -> Destination<'_> {
@@ -137,7 +142,7 @@ impl Sendable for ListCall<'_> {
                 table: self.table.to_string(),
                 command: Some(self.command.clone().into()),
                 consistency: consistency(self.level).into(),
-                write_id: None,
+                write_id: self.write_id.clone(),
             };
             let mut request = envelope.around::<v1::ListRequest>(request);
             if let Some(tokens) = &self.tokens {

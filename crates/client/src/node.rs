@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use meridian_client_wire::causes;
 use meridian_tls::Connector;
-use tokio::time::Instant;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::dial::TlsDialer;
@@ -20,6 +21,35 @@ const CONNECTION_WINDOW_BYTES: u32 = 256 * WINDOW_BYTES;
 /// Time between keep-alives on a connection that carries something.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
+/// How long a probe of a nearby node may take.
+const SILENCE: Duration = Duration::from_millis(200);
+
+/// One request for a node's identity. Any answer shows that the node is alive.
+#[derive(Clone)]
+pub(crate) struct Probe {
+    pub(crate) started: Instant,
+    /// Closed when the request has ended.
+    answered: watch::Receiver<bool>,
+}
+
+impl Probe {
+    pub(crate) fn is_running(&self) -> bool {
+        self.answered.has_changed().is_ok() && !self.is_answered()
+    }
+
+    pub(crate) fn is_answered(&self) -> bool {
+        *self.answered.borrow()
+    }
+
+    /// The limit counts from the probe's start, so a known silence delays no further call.
+    pub(crate) async fn answered_within(mut self, limit: Duration) -> bool {
+        matches!(
+            timeout_at(self.started + limit, self.answered.wait_for(|it| *it)).await,
+            Ok(Ok(_))
+        )
+    }
+}
+
 /// A given endpoint or an advertised address.
 pub(crate) struct Node {
     address: String,
@@ -27,8 +57,6 @@ pub(crate) struct Node {
     tls: Option<Connector>,
     avoid: Duration,
     state: Mutex<State>,
-    /// Held while a call asks the node for its identity, so that concurrent calls share the answer.
-    pub(crate) identifying: tokio::sync::Mutex<()>,
 }
 
 /// What the process at the other end of a connection says about itself.
@@ -58,8 +86,10 @@ struct State {
     /// Why the last connection failed, until another one succeeds.
     failure: Option<String>,
     avoided_until: Option<Instant>,
-    /// Until when no further background connection starts.
-    claimed_until: Option<Instant>,
+    /// Whether it has answered a probe since it last failed.
+    is_alive: bool,
+    probe: Option<Probe>,
+    fastest_probe: Option<Duration>,
 }
 
 impl Node {
@@ -82,8 +112,7 @@ impl Node {
             .keep_alive_timeout(KEEP_ALIVE)
             .tcp_nodelay(true);
         let (address, tls) = (address.to_owned(), tls.cloned());
-        let (state, identifying) = Default::default();
-        Ok(Self { address, endpoint, tls, avoid: options.avoid, state, identifying })
+        Ok(Self { address, endpoint, tls, avoid: options.avoid, state: Mutex::default() })
     }
 
     pub(crate) fn address(&self) -> &str {
@@ -103,21 +132,30 @@ impl Node {
             None => self.endpoint.connect().await,
         };
         let channel = connected.map_err(|why| self.unreachable(causes(&why)))?;
-        let mut state = self.state();
-        (state.channel, state.avoided_until) = (Some(channel.clone()), None);
+        self.state().channel = Some(channel.clone());
         Ok(channel)
     }
 
     /// Drops the connection and avoids the address for a while.
     pub(crate) fn fail(&self, why: impl ToString) {
-        let (failure, avoided_until) = (Some(why.to_string()), Some(Instant::now() + self.avoid));
-        *self.state() = State { failure, avoided_until, ..State::default() };
+        self.avoid();
+        let mut state = self.state();
+        (state.channel, state.identity, state.is_alive) = (None, None, false);
+        state.failure = Some(why.to_string());
+    }
+
+    pub(crate) fn avoid(&self) {
+        self.state().avoided_until = Some(Instant::now() + self.avoid);
     }
 
     /// As [`Self::fail`], and returns the error of a request that was therefore not sent.
     pub(crate) fn unreachable(&self, why: impl ToString) -> ClientError {
         let why = why.to_string();
         self.fail(&why);
+        self.not_reached(&why)
+    }
+
+    pub(crate) fn not_reached(&self, why: &str) -> ClientError {
         ClientError::NotReached { why: format!("{}: {why}", self.address) }
     }
 
@@ -125,20 +163,29 @@ impl Node {
         self.state().avoided_until.is_some_and(|until| now < until)
     }
 
-    /// Returns true at most once per avoidance period, to the caller that should connect.
-    pub(crate) fn claim_connect(&self, now: Instant) -> bool {
+    /// The running probe, or a new one with the sender on which the caller must report it.
+    pub(crate) fn join_probe(&self) -> (Probe, Option<watch::Sender<bool>>) {
         let mut state = self.state();
-        let is_due = state.avoided_until.max(state.claimed_until).is_none_or(|until| now >= until);
-        if is_due {
-            state.claimed_until = Some(now + self.avoid);
+        if let Some(probe) = state.probe.clone().filter(Probe::is_running) {
+            return (probe, None);
         }
-        is_due
+        let (sender, answered) = watch::channel(false);
+        (state.probe.insert(Probe { started: Instant::now(), answered }).clone(), Some(sender))
     }
 
-    /// The cause of a failure at or after `start`.
-    pub(crate) fn failure_since(&self, start: Instant) -> Option<String> {
-        let state = self.state();
-        state.failure.clone().filter(|_| state.avoided_until >= Some(start + self.avoid))
+    pub(crate) fn answered(&self, took: Option<Duration>) {
+        let mut state = self.state();
+        state.is_alive = true;
+        state.fastest_probe = state.fastest_probe.into_iter().chain(took).min();
+    }
+
+    pub(crate) fn is_alive(&self) -> bool {
+        self.state().is_alive
+    }
+
+    /// How long a probe may take before the node counts as silent.
+    pub(crate) fn patience(&self, at_least: Duration) -> Duration {
+        at_least.max(SILENCE + 2 * self.state().fastest_probe.unwrap_or_default())
     }
 
     pub(crate) fn failure(&self) -> Option<String> {
@@ -152,7 +199,7 @@ impl Node {
 
     pub(crate) fn identified(&self, identity: Identity) {
         let mut state = self.state();
-        (state.identity, state.failure, state.avoided_until) = (Some(identity), None, None);
+        (state.identity, state.failure) = (Some(identity), None);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -127,7 +127,7 @@ impl Partition {
     }
 
     /// Checks all conditions, and then applies all writes in order or none. A batch with a
-    /// condition or the delete of a range is not retried after an unknown outcome.
+    /// condition or the delete of a range is retried only at quorum levels.
     ///
     /// # Errors
     /// See [`ClientError`].

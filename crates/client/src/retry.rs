@@ -1,18 +1,27 @@
 //! What may be tried again, and where.
 
 use meridian_service::{Effect, LayoutStep, MergeFunctions, Outcome, Request, RequestError};
+use meridian_types::ConsistencyLevel;
 
 use crate::ClientError;
 
-/// What to do after a failed attempt.
+/// Where a request may be sent again after an attempt whose effect is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
-    /// Give the error to the caller.
-    GiveUp,
-    /// Ask the same node again: it knows the write id (design rule 11).
-    SameNode,
-    /// Ask another node.
-    OtherNode,
+pub(crate) enum Repeat {
+    Never,
+    InDatacenter,
+    Anywhere,
+}
+
+impl Repeat {
+    /// For a write that is safe to repeat only if it meets a replica that knows its id.
+    pub(crate) fn by_write_id(level: ConsistencyLevel) -> Self {
+        use ConsistencyLevel::{All, EachQuorum, LocalQuorum, LocalSerial, Quorum, Serial};
+        match level {
+            LocalQuorum | Quorum | EachQuorum | All | LocalSerial | Serial => Self::InDatacenter,
+            _ => Self::Never,
+        }
+    }
 }
 
 /// Whether a request can change something.
@@ -46,28 +55,29 @@ pub(crate) fn writes(request: &Request) -> bool {
     }
 }
 
-/// Whether a request may be repeated although it may have been done already: its second answer is
-/// then as good as its first, and what is stored the same.
-///
-/// A conditional put would find its own value; a delete that reports would find nothing; a touch
-/// has no write id; a creation would say that the name is taken; a number that was counted where a
-/// replica has died since may be counted twice.
-pub(crate) fn is_repeatable(request: &Request) -> bool {
+/// A repeated delete that reports would find nothing, a touch has no write id, and a creation would
+/// say that the name is taken.
+pub(crate) fn repeat(request: &Request) -> Repeat {
     match request {
-        Request::Put(put) => put.condition.is_none(),
-        Request::Delete(delete) => !delete.report_existed,
-        Request::Batch(_) | Request::AtomicBatch(_) => true,
-        Request::InSession(inside) => is_repeatable(&inside.request),
-        other => !writes(other),
+        Request::Put(put) if put.condition.is_some() => Repeat::by_write_id(put.consistency),
+        Request::Change(change) => Repeat::by_write_id(change.consistency),
+        Request::Delete(delete) if delete.report_existed => Repeat::Never,
+        Request::Put(_) | Request::Delete(_) | Request::Batch(_) => Repeat::Anywhere,
+        Request::AtomicBatch(_) => Repeat::InDatacenter,
+        Request::InSession(inside) => repeat(&inside.request),
+        other if writes(other) => Repeat::Never,
+        _ => Repeat::Anywhere,
     }
 }
 
-/// Corrects the outcome of a retry: an earlier attempt may have applied the items that it refused.
-pub(crate) fn mark_unknown(request: &Request, outcome: &mut Outcome) {
+/// See [`crate::call::Sendable::settles_unknown`].
+pub(crate) fn settles_unknown(request: &Request, outcome: &mut Outcome) -> bool {
     match (request, outcome) {
         (Request::InSession(request), Outcome::InSession(inside)) => {
-            mark_unknown(&request.request, &mut inside.outcome);
+            settles_unknown(&request.request, &mut inside.outcome)
         }
+        (_, Outcome::Put(done)) => done.applied,
+        (_, Outcome::Changed(done)) => done.applied,
         (Request::Batch(batch), Outcome::Batch(done)) => {
             let errors = done.results.iter_mut().filter_map(|result| result.as_mut().err());
             for error in errors.filter(|error| error.effect() == Effect::NotApplied) {
@@ -76,26 +86,42 @@ pub(crate) fn mark_unknown(request: &Request, outcome: &mut Outcome) {
                 let (level, acks) = (batch.consistency, Vec::new());
                 *error = RequestError::Failed { level, acks, why, write: true };
             }
+            true
         }
-        _ => {}
+        _ => true,
     }
 }
 
-/// What an error allows.
-pub(crate) fn after(is_repeatable: bool, error: &ClientError) -> Next {
-    let repeatable = error.effect() == Effect::NotApplied || is_repeatable;
+/// Whether the node reaches too few of the replicas in its own datacenter.
+pub(crate) fn lacks_quorum(error: &RequestError) -> bool {
+    use ConsistencyLevel::{LocalOne, LocalQuorum, LocalSerial};
+    let RequestError::Unavailable { level, missing, .. } = error else { return false };
+    matches!(level, LocalOne | LocalQuorum | LocalSerial)
+        && missing.iter().all(|it| it.replicas > 0)
+}
+
+/// See [`crate::call::Sendable::without_quorum`].
+pub(crate) fn without_quorum(outcome: &Outcome) -> Option<&RequestError> {
+    fn of<T>(results: &[Result<T, RequestError>]) -> Option<&RequestError> {
+        let all_lack = results.iter().all(|it| it.as_ref().is_err_and(lacks_quorum));
+        results.first().filter(|_| all_lack)?.as_ref().err()
+    }
+    match outcome {
+        Outcome::InSession(inside) => without_quorum(&inside.outcome),
+        Outcome::Batch(batch) => of(&batch.results),
+        Outcome::MultiGot(results) => of(results),
+        _ => None,
+    }
+}
+
+/// Whether the same request may succeed later or elsewhere.
+pub(crate) fn is_retryable(error: &ClientError) -> bool {
     match error {
-        _ if !repeatable => Next::GiveUp,
-        ClientError::Request(error) if !error.is_retryable() => Next::GiveUp,
-        ClientError::Request(RequestError::Timeout { .. } | RequestError::Failed { .. }) => {
-            Next::SameNode
-        }
-        ClientError::Request(_) | ClientError::NotReached { .. } | ClientError::NoAnswer { .. } => {
-            Next::OtherNode
-        }
+        ClientError::Request(error) => error.is_retryable(),
+        ClientError::NotReached { .. } | ClientError::NoAnswer { .. } => true,
         ClientError::Refused { .. }
         | ClientError::Malformed { .. }
         | ClientError::Endpoint { .. }
-        | ClientError::TableName(_) => Next::GiveUp,
+        | ClientError::TableName(_) => false,
     }
 }

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_service::{
-    Effect, Expiry, GetOutcome, Precondition, Put, PutItem, ReadValue, RequestError, Versions,
+    Expiry, GetOutcome, Precondition, Put, PutItem, ReadValue, RequestError, Versions,
 };
 use meridian_types::{ConflictPolicy, ConsistencyLevel, WriteId};
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use crate::call::is_unknown_method;
-use crate::{Client, ClientError, Table};
+use crate::{ClientError, Table};
 
 /// The longest backoff after a conflict.
 const MAX_PAUSE: Duration = Duration::from_millis(250);
@@ -59,7 +59,7 @@ impl Table {
     /// ```
     ///
     /// # Errors
-    /// With [`Effect::Unknown`], the change was applied once or not at all. `overloaded` reports
+    /// With [`crate::Effect::Unknown`], the change was applied once or not at all. `overloaded` reports
     /// conflicts that lasted for [`crate::ClientOptions::timeout`].
     pub async fn update(
         &self,
@@ -120,11 +120,11 @@ impl Table {
         if read.values.len() > 1 {
             put.item.expiry = latest_expiry(&read.values);
         }
-        let mut result = put_once(self.client(), &put, &precondition).await;
+        let mut result = self.client().put_if(put.clone(), &precondition).await;
         if let Err(ClientError::Request(RequestError::Siblings { .. })) = result {
             // A merge function showed several stored values as one, or a sibling has just arrived.
             put.item.expiry = latest_expiry(&read.values);
-            result = put_once(self.client(), &put, &precondition).await;
+            result = self.client().put_if(put.clone(), &precondition).await;
         }
         match result {
             Err(error) if is_unknown_method(&error) && self.keeps_siblings(&put).await? => {
@@ -134,7 +134,7 @@ impl Table {
                 put.item.expiry = latest_expiry(&read.values);
                 Ok(self.client().put(put).await?.applied)
             }
-            result => result,
+            result => result.map(|done| done.applied),
         }
     }
 
@@ -146,32 +146,6 @@ impl Table {
         let table = self.client().describe_table(put.table.clone()).await?;
         Ok(table.def.options.policy == ConflictPolicy::Siblings)
     }
-}
-
-/// Sends a conditional write, and repeats it with its write id while its outcome is unknown.
-/// Returns false only if no attempt can have taken effect.
-async fn put_once(
-    client: &Client,
-    put: &Put,
-    precondition: &Precondition,
-) -> Result<bool, ClientError> {
-    let unknown = match client.put_if(put.clone(), precondition).await {
-        Err(error) if error.effect() == Effect::Unknown => error,
-        result => return result.map(|done| done.applied),
-    };
-    // A replaced version never returns, but a created key can be absent again. Only a condition on
-    // versions is therefore safe to repeat at a replica that does not know the write id.
-    let repeats = if precondition.if_match.is_some() { client.options().attempts } else { 0 };
-    for _ in 1..repeats {
-        sleep(client.options().pause).await;
-        match client.put_if(put.clone(), precondition).await {
-            Ok(done) if done.applied => return Ok(true),
-            // The first attempt may be the write that changed the key.
-            Ok(_) => break,
-            Err(_) => {}
-        }
-    }
-    Err(unknown)
 }
 
 fn latest_expiry(values: &[ReadValue]) -> Expiry {

@@ -1,20 +1,22 @@
 //! Watches that resume by themselves.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_client_wire::v1;
 use meridian_client_wire::v1::watcher_client::WatcherClient;
 use meridian_service::{Effect, Watch, WatchEvent};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use crate::call::{Asking, Envelope, Failure, Sendable, error_from};
-use crate::retry::{Next, after};
+use crate::call::{Asking, Envelope, Failure, Kind, Sendable, error_from};
+use crate::retry::{Repeat, is_retryable};
+use crate::routing::Target;
 use crate::{Client, ClientError};
 
-/// How long a stream may be silent: three missed heartbeats.
-const SILENCE: Duration = Duration::from_secs(15);
+/// How long a stream may be silent. A node sends an event at least every 5 s.
+const SILENCE: Duration = Duration::from_secs(6);
 
 /// How long [`Watcher::next`] tries to resume.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -28,6 +30,8 @@ pub struct Watcher {
     /// Holds the cursor of the last checkpoint that was returned.
     watch: Watch,
     connection: Option<Connection>,
+    /// The node of the connection, or of the last one.
+    target: Arc<Target>,
     observer: Option<Box<InterruptionObserver>>,
     /// Whether the stream has broken and has delivered nothing since.
     is_interrupted: bool,
@@ -40,6 +44,8 @@ struct Connection {
     /// The first checkpoint, until it is returned.
     first: Option<WatchEvent>,
     events: Streaming<v1::WatchEvent>,
+    /// It outlasts a dropped future, so that a reader that polls also notices silence.
+    waiting_since: Option<Instant>,
 }
 
 impl Client {
@@ -62,11 +68,12 @@ impl Client {
     /// # Errors
     /// See [`ClientError`] and [`Watcher::next`].
     pub async fn watch(&self, watch: Watch) -> Result<Watcher, ClientError> {
-        let connection = Some(self.send(&Open(&watch)).await?);
+        let (connection, target) = Box::pin(self.router().send(&Open(&watch), None, None)).await?;
         Ok(Watcher {
             client: self.clone(),
             watch,
-            connection,
+            connection: Some(connection),
+            target,
             observer: None,
             is_interrupted: false,
         })
@@ -92,7 +99,7 @@ impl Watcher {
     }
 
     /// Waits for the next change or checkpoint; the first event is a checkpoint. If the stream
-    /// breaks, it resumes on any node from the last checkpoint, which can repeat changes. Dropping
+    /// breaks, it resumes on another node from the last checkpoint, which can repeat changes. Dropping
     /// the future loses no event.
     ///
     /// # Errors
@@ -120,9 +127,11 @@ impl Watcher {
                 }
                 Err(error) => error,
             };
-            self.connection = None;
+            if self.connection.take().is_some() && is_retryable(&error) {
+                self.client.router().failed(&self.target, &error);
+            }
             let since = *failing_since.get_or_insert_with(Instant::now);
-            if after(true, &error) == Next::GiveUp || since.elapsed() >= PATIENCE {
+            if !is_retryable(&error) || since.elapsed() >= PATIENCE {
                 return Err(error);
             }
             self.set_interrupted(Some(&error));
@@ -134,13 +143,22 @@ impl Watcher {
     async fn receive(&mut self) -> Result<WatchEvent, ClientError> {
         let connection = match &mut self.connection {
             Some(connection) => connection,
-            none => none.insert(self.client.send(&Open(&self.watch)).await?),
+            none => {
+                let (open, failed) = (Open(&self.watch), Some(Arc::clone(&self.target)));
+                let (connection, target) =
+                    Box::pin(self.client.router().send(&open, None, failed)).await?;
+                self.target = target;
+                none.insert(connection)
+            }
         };
         if let Some(first) = connection.first.take() {
             return Ok(first);
         }
         let endpoint = "the watched node";
-        match timeout(SILENCE, read(&mut connection.events)).await {
+        let since = *connection.waiting_since.get_or_insert_with(Instant::now);
+        let received = timeout_at(since + SILENCE, read(&mut connection.events)).await;
+        connection.waiting_since = None;
+        match received {
             Ok(event) => event.map_err(|failure| error_from(failure, false, endpoint)),
             Err(_elapsed) => Err(ClientError::NoAnswer {
                 endpoint: endpoint.to_owned(),
@@ -166,8 +184,12 @@ impl Sendable for Open<'_> {
         false
     }
 
-    fn is_repeatable(&self) -> bool {
-        true
+    fn repeat(&self) -> Repeat {
+        Repeat::Anywhere
+    }
+
+    fn kind(&self) -> Kind {
+        Kind::Watch
     }
 
     fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a, Connection> {
@@ -178,7 +200,7 @@ impl Sendable for Open<'_> {
             let mut client =
                 WatcherClient::new(to).max_decoding_message_size(envelope.answer_bytes);
             let mut events = client.watch(request).await?.into_inner();
-            Ok(Connection { first: Some(read(&mut events).await?), events })
+            Ok(Connection { first: Some(read(&mut events).await?), events, waiting_since: None })
         })
     }
 }

@@ -1,19 +1,18 @@
 //! Fetches the members and the rings with `GetRoutes`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use meridian_client_wire::operations::{AdminOperation, GetRoutesRequest, GetRoutesResponse};
-use meridian_types::RequestId;
 use tokio::time::{Instant, timeout};
-use uuid::Uuid;
 
 use super::ring::Rings;
 use super::view::{Target, View};
 use super::{Router, State};
 use crate::ClientError;
-use crate::call::{Envelope, OperationCall, Sendable, error_from, is_unknown_method};
+use crate::call::{OperationCall, Sendable, error_from, is_unknown_method};
 use crate::node::{Identity, Node, is_same_cluster};
-use crate::retry::{Next, after};
+use crate::retry::is_retryable;
 
 impl Router {
     /// Asks one node after another until one returns the routes.
@@ -25,7 +24,8 @@ impl Router {
         };
         let (view, mut reasons) = (self.view(), Vec::new());
         for target in self.sources(&view) {
-            match self.ask(&target.node, &request).await {
+            // A hung node must leave time for the next.
+            match self.ask(&target.node, &request, self.options.timeout / 3).await {
                 Ok(routes)
                     if target.expected.is_none()
                         || is_same_cluster(&routes.cluster_id, &view.cluster_id) =>
@@ -39,7 +39,7 @@ impl Router {
                     self.state().is_unsupported = true;
                     return Ok(());
                 }
-                Err(error) if after(true, &error) == Next::GiveUp && !is_unknown_method(&error) => {
+                Err(error) if !is_retryable(&error) && !is_unknown_method(&error) => {
                     return Err(error);
                 }
                 Err(ClientError::NotReached { why }) => reasons.push(why),
@@ -63,7 +63,7 @@ impl Router {
         sources
     }
 
-    fn apply(&self, request: &GetRoutesRequest, routes: GetRoutesResponse) {
+    pub(super) fn apply(&self, request: &GetRoutesRequest, routes: GetRoutesResponse) {
         let new_node = |address: &str| Node::new(address, &self.options, self.tls.as_ref()).ok();
         let State { view, is_unsupported, keyspaces, .. } = &mut *self.state();
         let is_replaced =
@@ -78,54 +78,35 @@ impl Router {
         }
     }
 
-    /// Asks a node who it is.
-    pub(super) async fn identify(&self, node: &Node) -> Result<Identity, ClientError> {
-        let start = Instant::now();
-        let _turn = node.identifying.lock().await;
-        if let Some(identity) = node.with_identity(Identity::clone) {
-            return Ok(identity);
-        }
-        if let Some(why) = node.failure_since(start) {
-            return Err(ClientError::NotReached { why: format!("{}: {why}", node.address()) });
-        }
-        match self.ask(node, &GetRoutesRequest::default()).await {
-            Ok(routes) => Ok(identity_of(&routes)),
-            Err(error @ ClientError::NotReached { .. }) => Err(error),
-            Err(error) => Err(node.unreachable(error)),
-        }
-    }
-
-    async fn ask(
+    pub(super) async fn ask(
         &self,
         node: &Node,
         request: &GetRoutesRequest,
+        limit: Duration,
     ) -> Result<GetRoutesResponse, ClientError> {
-        let channel = node.channel().await?;
-        let envelope = Envelope {
-            id: RequestId(Uuid::now_v7()),
-            // A hung node must leave time for the next.
-            timeout: self.options.timeout / 3,
-            authorization: self.authorization.as_ref(),
-            answer_bytes: self.options.answer_bytes,
-            session: None,
-            merge_observer: None,
-        };
+        self.operate(node, request, limit).await.inspect(|it| node.identified(identity_of(it)))
+    }
+
+    /// Makes one attempt at a read-only operation.
+    pub(super) async fn operate<O: AdminOperation>(
+        &self,
+        node: &Node,
+        request: &O,
+        limit: Duration,
+    ) -> Result<O::Response, ClientError> {
+        let (channel, envelope) = (node.channel().await?, self.envelope(limit));
         let call = OperationCall { call: request.to_call(None), read_only: true };
-        let Ok(result) = timeout(envelope.timeout, call.send(&envelope, channel)).await else {
+        let Ok(result) = timeout(limit, call.send(&envelope, channel)).await else {
             return Err(node.unreachable("node discovery timed out"));
         };
-        let routes = result.and_then(|bytes| Ok(GetRoutesRequest::decode_response(bytes)?));
-        match routes.map_err(|failure| error_from(failure, false, node.address())) {
-            Ok(routes) => {
-                node.identified(identity_of(&routes));
-                Ok(routes)
-            }
-            Err(error @ (ClientError::NoAnswer { .. } | ClientError::NotReached { .. })) => {
-                node.fail(&error);
-                Err(error)
-            }
-            Err(error) => Err(error),
-        }
+        let response = result.and_then(|bytes| Ok(O::decode_response(bytes)?));
+        response.map_err(|failure| error_from(failure, false, node.address())).inspect_err(
+            |error| {
+                if matches!(error, ClientError::NoAnswer { .. } | ClientError::NotReached { .. }) {
+                    node.fail(error);
+                }
+            },
+        )
     }
 }
 

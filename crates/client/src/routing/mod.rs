@@ -3,8 +3,11 @@
 //! Calls start all background work, so an idle client sends nothing and a dropped one leaves no
 //! task behind.
 
+mod attempts;
 mod destination;
 mod discovery;
+mod location;
+mod probe;
 mod ring;
 mod view;
 
@@ -15,15 +18,15 @@ use std::time::Duration;
 use meridian_tls::Connector;
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::Channel;
 
-use crate::node::{Identity, Node, is_same_cluster};
+use crate::node::Node;
 use crate::security::invalid;
 use crate::{ClientError, ClientOptions};
 pub(crate) use destination::Destination;
+use location::Location;
 use ring::Rings;
+pub(crate) use view::Target;
 use view::View;
-pub(crate) use view::{Target, Tried};
 
 /// The number of keyspaces whose rings are kept. Calls to others are not routed by token.
 const MAX_KEYSPACES: usize = 256;
@@ -69,6 +72,8 @@ pub(crate) struct Router {
     state: Mutex<State>,
     /// Held during a discovery that calls wait for, so that concurrent calls share it.
     discovering: tokio::sync::Mutex<()>,
+    home_search: tokio::sync::OnceCell<()>,
+    pub(crate) location: Location,
 }
 
 #[derive(Default)]
@@ -133,13 +138,15 @@ impl Router {
         let given = options.endpoints.iter().map(node).collect::<Result<Vec<_>, _>>()?;
         let state = State { view: Arc::new(View::of_endpoints(given)), ..State::default() };
         let (state, discovering) = (Mutex::new(state), tokio::sync::Mutex::default());
-        Ok(Self { options, policy, tls, authorization, state, discovering })
+        let (home_search, location) = Default::default();
+        Ok(Self { options, policy, tls, authorization, state, discovering, home_search, location })
     }
 
     /// Connects to the first reachable endpoint and discovers the cluster.
-    pub(crate) async fn connect(&self) -> Result<(), ClientError> {
-        let (view, mut reasons) = (self.view(), Vec::new());
-        for target in &view.given {
+    pub(crate) async fn connect(self: &Arc<Self>) -> Result<(), ClientError> {
+        self.find_home(Instant::now() + self.options.timeout).await;
+        let mut reasons = Vec::new();
+        for target in self.order(None, Destination::Endpoint, |_| true, usize::MAX) {
             match target.node.channel().await {
                 Ok(_) => return self.discover_at_start().await,
                 Err(ClientError::NotReached { why }) => reasons.push(why),
@@ -166,11 +173,12 @@ impl Router {
 
     /// Starts a refresh if one is due. With a named datacenter it waits for the first discovery,
     /// because the endpoints may be elsewhere.
-    pub(crate) async fn prepare(
+    async fn prepare(
         self: &Arc<Self>,
         destination: Destination<'_>,
         deadline: Instant,
     ) -> Result<(), ClientError> {
+        self.find_home(deadline).await;
         let Some(keyspace) = destination.keyspace().filter(|_| self.policy.discovers) else {
             return Ok(());
         };
@@ -198,12 +206,14 @@ impl Router {
         refreshed.unwrap_or(Err(ClientError::NotReached { why }))
     }
 
-    /// The node for the next attempt, or `None` if the call has tried all that it may use.
-    pub(crate) fn choose(
+    /// The best `limit` wanted nodes that may be in a datacenter, or else of the endpoints.
+    fn order(
         self: &Arc<Self>,
+        datacenter: Option<&str>,
         destination: Destination<'_>,
-        tried: &Tried,
-    ) -> Option<Arc<Target>> {
+        wanted: impl Fn(&Target) -> bool,
+        limit: usize,
+    ) -> Vec<Arc<Target>> {
         let now = Instant::now();
         let (view, keyed) = {
             let state = self.state();
@@ -212,21 +222,22 @@ impl Router {
             });
             (Arc::clone(&state.view), keyed)
         };
-        if destination == Destination::Endpoint {
-            return view.choose_endpoint(tried, now).cloned();
-        }
-        let connect = |target: &Arc<Target>| {
-            if target.node.claim_connect(now) {
-                let (this, target) = (Arc::clone(self), Arc::clone(target));
-                tokio::spawn(async move { this.open(&target, Destination::Datacenter).await });
-            }
-        };
         let keyed = keyed.as_ref().map(|(key, rings)| (*key, &**rings));
-        view.choose(keyed, (&self.policy, tried), now, connect).cloned()
+        let mut found: Vec<Arc<Target>> = Vec::new();
+        for target in view.order((datacenter, keyed), &self.policy, now, |it| drop(self.probe(it)))
+        {
+            if wanted(target) && !found.iter().any(|it| it.is(target)) {
+                found.push(Arc::clone(target));
+                if found.len() == limit {
+                    break;
+                }
+            }
+        }
+        found
     }
 
-    /// The error of a call for which [`Self::choose`] has no node at all.
-    pub(crate) fn no_node(&self) -> ClientError {
+    /// The error of a call for which [`Self::order`] has no node at all.
+    fn no_node(&self) -> ClientError {
         let view = self.view();
         let local = view.local.as_deref().unwrap_or_default();
         if !view.datacenters.iter().any(|name| name == local) {
@@ -236,47 +247,6 @@ impl Router {
         ClientError::NotReached { why }
     }
 
-    /// A connection to the target, provided that it leads to a node that the call may use.
-    pub(crate) async fn open(
-        &self,
-        target: &Target,
-        destination: Destination<'_>,
-    ) -> Result<Channel, ClientError> {
-        let node = &target.node;
-        let is_restricted = self.policy.datacenter.is_some()
-            && destination != Destination::Endpoint
-            && !self.state().is_unsupported;
-        if target.expected.is_none() && !is_restricted {
-            return node.channel().await;
-        }
-        let objection = |identity: &Identity| self.objection(target, identity);
-        let objection = match node.with_identity(objection) {
-            Some(known) => known,
-            None => objection(&self.identify(node).await?),
-        };
-        match objection {
-            None => node.channel().await,
-            Some(why) if target.expected.is_some() => Err(node.unreachable(why)),
-            // The endpoint still serves discovery, so its connection stays.
-            Some(why) => Err(ClientError::NotReached { why: format!("{}: {why}", node.address()) }),
-        }
-    }
-
-    /// Why a target must not get requests, given what it says about itself.
-    fn objection(&self, target: &Target, identity: &Identity) -> Option<String> {
-        let Identity { cluster_id, name, datacenter } = identity;
-        let mut allowed = self.policy.datacenter.iter().chain(&self.policy.failover);
-        match &target.expected {
-            Some(expected) if expected.matches(identity) => None,
-            Some(expected) if !is_same_cluster(&expected.cluster_id, cluster_id) => {
-                Some("the address leads to another cluster".to_owned())
-            }
-            Some(expected) => Some(format!("the address leads to {name}, not {}", expected.name)),
-            None if allowed.any(|it| it == datacenter) => None,
-            None => Some(format!("the client may not fail over to datacenter `{datacenter}`")),
-        }
-    }
-
     /// Avoids a node that did not answer, and brings the next refresh forward.
     pub(crate) fn failed(&self, target: &Target, why: impl ToString) {
         target.node.fail(why);
@@ -284,7 +254,7 @@ impl Router {
     }
 
     pub(crate) fn datacenter(&self) -> Option<String> {
-        self.view().local.clone()
+        self.view().local.clone().filter(|_| self.policy.discovers)
     }
 
     pub(crate) fn nodes(&self) -> Vec<KnownNode> {

@@ -4,12 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use meridian_client_wire::v1::{GetRoutesResponse, RouteNode};
-use meridian_service::RequestError;
 use tokio::time::Instant;
 
 use super::Policy;
 use super::ring::Rings;
-use crate::ClientError;
 use crate::node::{Identity, Node};
 
 /// A node that a call may try.
@@ -26,43 +24,37 @@ pub(crate) struct Target {
 impl Target {
     /// Whether a request need not wait for a connection that may never come.
     pub(super) fn is_ready(&self, now: Instant) -> bool {
-        match &self.expected {
-            Some(expected) => self.node.with_identity(|it| it.matches(expected)) == Some(true),
-            None => !self.node.is_avoided(now),
-        }
+        let is_there = |expected| self.node.with_identity(|it| it.matches(expected)) == Some(true);
+        !self.node.is_avoided(now) && self.expected.as_ref().is_none_or(is_there)
     }
 
-    fn is_in(&self, datacenter: &str) -> bool {
+    pub(super) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.node, &other.node)
+    }
+
+    pub(super) fn is_in(&self, datacenter: &str) -> bool {
         self.datacenter.as_deref() == Some(datacenter)
     }
 
-    /// Whether it is an advertised address that has not failed.
-    fn is_promising(&self) -> bool {
-        self.expected.is_some() && self.node.failure().is_none()
-    }
-}
-
-/// The attempts of one call since its last backoff.
-#[derive(Default)]
-pub(crate) struct Tried {
-    nodes: Vec<Arc<Node>>,
-    has_answer: bool,
-    /// Whether the next attempt should go to another datacenter, if the policy allows one.
-    leaves_datacenter: bool,
-}
-
-impl Tried {
-    /// Records a failed attempt. `is_last_retry` says that only one attempt remains.
-    pub(crate) fn note(&mut self, target: &Target, error: &ClientError, is_last_retry: bool) {
-        self.nodes.push(Arc::clone(&target.node));
-        let answer = error.as_request_error();
-        self.has_answer |= answer.is_some_and(|it| *it != RequestError::Stopping);
-        self.leaves_datacenter =
-            is_last_retry && matches!(answer, Some(RequestError::Unavailable { .. }));
+    /// Also considers what the node has said since this view was made.
+    pub(super) fn may_be_in(&self, datacenter: Option<&str>) -> bool {
+        datacenter.is_none_or(|name| {
+            let reported = self.node.with_identity(|it| it.datacenter == name);
+            reported.unwrap_or_else(|| self.datacenter.is_none() || self.is_in(name))
+        })
     }
 
-    fn lacks(&self, target: &Target) -> bool {
-        !self.nodes.iter().any(|node| Arc::ptr_eq(node, &target.node))
+    /// Whether it has answered without naming its datacenter, and so could be in any.
+    pub(super) fn is_anonymous(&self) -> bool {
+        self.datacenter.is_none()
+            && self.node.is_alive()
+            && self.node.with_identity(|_| ()).is_none()
+    }
+
+    /// An advertised address that failed may be unroutable, so a call that has an answer from
+    /// another node does not wait for it.
+    pub(super) fn is_worth_trying(&self, has_answer: bool) -> bool {
+        !has_answer || self.expected.is_none() || self.node.failure().is_none()
     }
 }
 
@@ -95,8 +87,11 @@ impl View {
         policy: &Policy,
         new_node: impl Fn(&str) -> Option<Node>,
     ) -> Self {
-        // A node in a partitioned datacenter sees healthy nodes elsewhere as down.
-        let is_up = |member: &RouteNode| member.up || member.datacenter != routes.datacenter;
+        // A node in a partitioned datacenter sees healthy nodes elsewhere as down. Without
+        // discovery, no refresh would correct a report.
+        let is_up = |member: &RouteNode| {
+            member.up || !policy.discovers || member.datacenter != routes.datacenter
+        };
         let given = self.given.iter().map(|old| {
             let member = routes.nodes.iter().find(|member| member.grpc == old.node.address());
             let datacenter = (old.node.with_identity(|it| it.datacenter.clone()))
@@ -121,7 +116,7 @@ impl View {
             let (datacenter, is_up) = (Some(member.datacenter.clone()), is_up(member));
             Some((name, Arc::new(Target { node, expected: Some(expected), datacenter, is_up })))
         };
-        let members = routes.nodes.iter().filter_map(target).collect();
+        let members = routes.nodes.iter().filter(|_| policy.discovers).filter_map(target).collect();
         let mut datacenters: Vec<_> = routes.nodes.iter().map(|it| it.datacenter.clone()).collect();
         datacenters.sort();
         datacenters.dedup();
@@ -131,73 +126,65 @@ impl View {
         Self { cluster_id: routes.cluster_id.clone(), local, datacenters, given, members }
     }
 
-    /// The first given endpoint that the call has not tried, preferring those that work.
-    pub(super) fn choose_endpoint(&self, tried: &Tried, now: Instant) -> Option<&Arc<Target>> {
-        let untried = || self.given.iter().filter(|it| tried.lacks(it));
-        untried().find(|it| it.is_ready(now)).or_else(|| untried().next())
+    /// Whether the client knows only one address.
+    pub(super) fn is_alone(&self) -> bool {
+        self.given.len() == 1 && self.members.values().all(|it| it.expected.is_none())
     }
 
-    /// The best node that the call has not tried. `connect` gets the better ones that were passed
-    /// over because they have no verified connection.
-    pub(super) fn choose<'a>(
+    /// The datacenters that calls may use, best first. One can appear more than once.
+    pub(super) fn allowed<'a>(&'a self, policy: &'a Policy) -> impl Iterator<Item = &'a String> {
+        // Without a named datacenter, listing an endpoint is the choice to fail over to it.
+        let listed = self.given.iter().filter(|_| policy.datacenter.is_none());
+        self.local
+            .iter()
+            .chain(listed.filter_map(|it| it.datacenter.as_ref()))
+            .chain(&policy.failover)
+    }
+
+    /// The nodes that may be in a datacenter, or else the endpoints, best first. One can appear more
+    /// than once. `connect` gets those that were passed over for lack of a verified connection.
+    pub(super) fn order<'a>(
         &'a self,
-        keyed: Keyed<'a>,
-        (policy, tried): (&'a Policy, &Tried),
+        (datacenter, keyed): (Option<&'a str>, Keyed<'a>),
+        policy: &Policy,
         now: Instant,
         mut connect: impl FnMut(&Arc<Target>),
-    ) -> Option<&'a Arc<Target>> {
-        let Some(local) = &self.local else { return self.choose_endpoint(tried, now) };
-        let mut best_in = |datacenter: &'a str| {
-            let usable =
-                || self.nodes_in(datacenter, keyed).filter(|it| it.is_up && tried.lacks(it));
-            let ready = usable().find(|it| {
-                let is_ready = it.is_ready(now);
-                if !is_ready && it.expected.is_some() {
-                    connect(it);
-                }
-                is_ready
-            });
-            ready.or_else(|| usable().find(|it| it.is_promising()))
-        };
-        if !tried.leaves_datacenter
-            && let Some(target) = best_in(local)
-        {
-            return Some(target);
-        }
-        // Without a named datacenter, listing an endpoint is the choice to fail over to it.
-        let is_allowed = |it: &&Arc<Target>| policy.datacenter.is_none() || it.datacenter.is_none();
-        let endpoints = || self.given.iter().filter(is_allowed).filter(|it| tried.lacks(it));
-        // An advertised address that failed may be unroutable, so a call that can reach another
-        // node does not wait for it.
-        let is_worth_trying = |it: &&Arc<Target>| {
-            tried.lacks(it) && (!tried.has_answer || it.expected.is_none() || it.is_promising())
-        };
-        let allowed = std::iter::once(local).chain(&policy.failover);
-        let mut last_resort = allowed.flat_map(|datacenter| self.nodes_in(datacenter, keyed));
-        (endpoints().find(|it| !it.is_in(local) && it.is_ready(now)))
-            .or_else(|| policy.failover.iter().find_map(|datacenter| best_in(datacenter)))
-            .or_else(|| best_in(local))
-            .or_else(|| endpoints().next())
-            .or_else(|| last_resort.find(is_worth_trying))
-    }
-
-    /// The key's replicas in a datacenter, then its given endpoints, then all its nodes.
-    fn nodes_in<'a>(
-        &'a self,
-        datacenter: &'a str,
-        keyed: Keyed<'a>,
     ) -> impl Iterator<Item = &'a Arc<Target>> {
-        let replicas = keyed.into_iter().flat_map(|(key, rings)| rings.replicas(key, datacenter));
-        let replicas = replicas.filter_map(|name| self.members.get(name));
-        let all = replicas.chain(&self.given).chain(self.members.values());
-        all.filter(|it| it.is_in(datacenter))
+        let is_chosen =
+            |name: &&str| self.local.iter().chain(&policy.failover).any(|it| it == name);
+        let chosen = datacenter.filter(is_chosen);
+        let nodes = move || {
+            let names = keyed
+                .zip(chosen)
+                .into_iter()
+                .flat_map(|((key, rings), it)| rings.replicas(key, it));
+            let members = self.members.values().filter(move |_| chosen.is_some());
+            let all =
+                names.filter_map(|name| self.members.get(name)).chain(&self.given).chain(members);
+            all.filter(move |it| datacenter.is_none_or(|name| it.is_in(name)))
+        };
+        let ready = nodes().filter(move |it| it.is_up || datacenter.is_none()).filter(move |it| {
+            let is_ready = it.is_ready(now);
+            if !is_ready && !it.node.is_avoided(now) {
+                connect(it);
+            }
+            is_ready
+        });
+        let rest = std::iter::once_with(move || {
+            let unplaced = self.given.iter().filter(|it| it.datacenter.is_none());
+            let mut rest = Vec::from_iter(nodes().chain(unplaced));
+            rest.sort_by_cached_key(|it| {
+                (!it.is_up, it.node.failure().is_some(), it.node.is_avoided(now))
+            });
+            rest
+        });
+        ready.chain(rest.flatten())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use meridian_client_wire::v1::RouteRing;
-    use meridian_types::ConsistencyLevel;
 
     use super::*;
     use crate::ClientOptions;
@@ -230,11 +217,6 @@ mod tests {
         }
     }
 
-    fn unavailable() -> ClientError {
-        let (level, missing, rebuilding) = (ConsistencyLevel::LocalQuorum, vec![], vec![]);
-        RequestError::Unavailable { level, missing, rebuilding }.into()
-    }
-
     impl World {
         fn new(given: &[&str], datacenter: Option<&str>, failover: &[&str]) -> Self {
             let policy = Policy {
@@ -254,22 +236,24 @@ mod tests {
             self
         }
 
-        /// The nodes that a call tries if each attempt fails with `error`.
-        fn order(&self, error: &ClientError, attempts: usize) -> String {
-            let (mut tried, mut names) = (Tried::default(), Vec::new());
-            let keyed = Some((&b"key"[..], &self.rings));
-            while names.len() < attempts
-                && let Some(target) =
-                    self.view.choose(keyed, (&self.policy, &tried), Instant::now(), |_| {})
-            {
-                names.push(&target.node.address()[..3]);
-                tried.note(target, error, names.len() + 1 == attempts);
+        /// The nodes that a call tries if each attempt fails.
+        fn order(&self, has_answer: bool) -> String {
+            let (keyed, mut names) = (Some((&b"key"[..], &self.rings)), Vec::new());
+            let allowed = self.view.allowed(&self.policy).map(|it| Some(it.as_str()));
+            for datacenter in allowed.chain(self.view.local.is_none().then_some(None)) {
+                for it in self.view.order((datacenter, keyed), &self.policy, Instant::now(), |_| {})
+                {
+                    let name = &it.node.address()[..3];
+                    if it.is_worth_trying(has_answer) && !names.contains(&name) {
+                        names.push(name);
+                    }
+                }
             }
             names.join(" ")
         }
 
         fn unreachable_order(&self) -> String {
-            self.order(&ClientError::NotReached { why: String::new() }, 100)
+            self.order(false)
         }
     }
 
@@ -286,21 +270,12 @@ mod tests {
     }
 
     #[test]
-    fn the_last_attempt_leaves_a_datacenter_without_a_quorum_if_it_may() {
-        let order = |failover| {
-            World::new(&["us1"], Some("us"), failover).connected().order(&unavailable(), 3)
-        };
-        assert_eq!(order(&["eu"]), "us3 us2 eu1");
-        assert_eq!(order(&[]), "us3 us2 us1");
-    }
-
-    #[test]
     fn a_call_uses_its_endpoint_while_the_replicas_are_being_connected() {
         let world = World::new(&["us1"], None, &[]);
         let (keyed, mut connecting) = (Some((&b"key"[..], &world.rings)), Vec::new());
         let connect = |it: &Arc<Target>| connecting.push(it.node.address().to_owned());
-        let tried = Tried::default();
-        let chosen = world.view.choose(keyed, (&world.policy, &tried), Instant::now(), connect);
+        let chosen =
+            world.view.order((Some("us"), keyed), &world.policy, Instant::now(), connect).next();
         assert_eq!(chosen.unwrap().node.address(), "us1:1");
         assert_eq!(connecting, ["us3:1", "us2:1"]);
     }
@@ -309,7 +284,7 @@ mod tests {
     fn failed_advertised_addresses_are_tried_only_if_no_node_answers() {
         let world = World::new(&["us1"], None, &[]);
         ["us2", "us3", "us4"].iter().for_each(|it| world.view.members[*it].node.fail("no route"));
-        assert_eq!(world.order(&unavailable(), 100), "us1");
+        assert_eq!(world.order(true), "us1");
         assert_eq!(world.unreachable_order(), "us1 us3 us2 us4");
     }
 
@@ -317,7 +292,7 @@ mod tests {
     fn only_its_own_datacenter_can_report_a_node_as_down() {
         let mut world = World::new(&["us1"], Some("us"), &["eu"]).connected();
         world.view = world.view.updated(&routes(&["us3", "eu1"]), &world.policy, node);
-        assert_eq!(world.unreachable_order(), "us2 us1 us4 eu1 us3");
+        assert_eq!(world.unreachable_order(), "us2 us1 us4 us3 eu1");
     }
 
     #[test]
@@ -327,7 +302,7 @@ mod tests {
         world.view.given[0].node.fail("refused");
         assert_eq!(world.unreachable_order(), "us2 us3 us1");
         let later = Instant::now() + ClientOptions::new([""]).avoid;
-        let first = world.view.choose_endpoint(&Tried::default(), later);
+        let first = world.view.order((None, None), &world.policy, later, |_| {}).next();
         assert_eq!(first.unwrap().node.address(), "us1:1");
     }
 }

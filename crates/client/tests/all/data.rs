@@ -3,7 +3,9 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use meridian_client::{Client, Condition, Effect, ItemWrite, SortKeyRange, Table};
+use meridian_client::{
+    Client, Condition, ConsistencyLevel, Effect, ItemWrite, SortKeyRange, Table,
+};
 use meridian_client_wire::client::status_of;
 use meridian_client_wire::v1;
 use meridian_client_wire::v1::bounded_counters_server::{BoundedCounters, BoundedCountersServer};
@@ -77,8 +79,11 @@ impl BoundedCounters for Slow {
 }
 
 #[tokio::test]
-async fn only_harmless_writes_follow_an_unknown_outcome() {
+async fn below_a_quorum_only_harmless_writes_follow_an_unknown_outcome() {
     let (node, table) = Slow::start().await;
+    let error = table.bounded("k").take(1).await.unwrap_err();
+    assert_eq!((error.effect(), node.take_attempts()), (Effect::Unknown, 3));
+    let table = table.at(ConsistencyLevel::One);
     for (write, attempts) in [
         (ItemWrite::delete("b"), 3),
         (ItemWrite::check("b").condition(Condition::Absent), 1),

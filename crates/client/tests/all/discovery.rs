@@ -3,10 +3,13 @@
 use std::net::SocketAddr;
 
 use meridian_client::operations::{GetRoutesResponse, RouteNode, RouteRing};
-use meridian_client::{Client, ClientError, Effect, Expiry, Outcome, TouchOutcome};
+use meridian_client::{
+    BatchOutcome, Client, ClientError, ConsistencyLevel, Effect, Expiry, Outcome, RequestError,
+    TouchOutcome,
+};
 
-use crate::failures::done;
-use crate::fake::{Node, nobody, options};
+use crate::failures::{done, timeout};
+use crate::fake::{Answer, Node, nobody, options};
 
 /// The answer of the member `name`. The last member stores every key.
 fn routes(cluster_id: &str, name: &str, members: &[(&str, SocketAddr)]) -> GetRoutesResponse {
@@ -125,4 +128,50 @@ async fn a_node_that_also_accepts_another_secret_belongs_to_the_cluster() {
         put(&client).await.unwrap();
         assert_eq!(client.nodes().into_iter().find_map(|node| node.failure), None);
     }
+}
+
+/// A client of `us-1`, `eu-1` and `us-2`, which tries them in this order.
+fn client_of(nodes: [&Node; 3]) -> Client {
+    let members = [("us-1", nodes[0].addr), ("eu-1", nodes[1].addr), ("us-2", nodes[2].addr)];
+    for (node, (name, _)) in nodes.iter().zip(members) {
+        node.routes.set(routes("a", name, &members));
+    }
+    Client::builder(options(nodes.map(|it| &it.addr))).endpoints_only().build().unwrap()
+}
+
+#[tokio::test]
+async fn a_node_that_answers_only_probes_leaves_time_for_another() {
+    let stuck = Node::start(|_| Answer::Silence).await;
+    let (remote, local) = (Node::start(|_| done()).await, Node::start(|_| done()).await);
+    put(&client_of([&stuck, &remote, &local])).await.unwrap();
+    assert!(remote.asked().is_empty());
+}
+
+fn no_quorum() -> RequestError {
+    let (level, missing, rebuilding) = (ConsistencyLevel::LocalQuorum, vec![], vec![]);
+    RequestError::Unavailable { level, missing, rebuilding }
+}
+
+#[tokio::test]
+async fn an_increment_that_may_have_counted_stays_in_its_datacenter() {
+    let mut unknown = Some(timeout(true));
+    let first = Node::start(move |_| unknown.take().unwrap_or_else(no_quorum).into()).await;
+    let (remote, local) =
+        (Node::start(|_| done()).await, Node::start(|_| no_quorum().into()).await);
+    let table = client_of([&first, &remote, &local]).table("geo.cities").unwrap();
+    assert_eq!(table.key("k").add(1).await.unwrap_err().effect(), Effect::Unknown);
+    assert_eq!(first.asked()[0].0, local.asked()[0].0);
+    assert!(remote.asked().is_empty());
+}
+
+#[tokio::test]
+async fn a_batch_leaves_a_datacenter_without_a_quorum() {
+    let node =
+        |result| Node::with(vec![Outcome::Batch(BatchOutcome { results: vec![result] }).into()]);
+    let (first, second) = (node(Err(no_quorum())).await, node(Err(no_quorum())).await);
+    let remote = node(Ok(meridian_client::PutOutcome::default())).await;
+    let client = client_of([&first, &remote, &second]);
+    let items = vec![crate::failures::put(None).item];
+    assert!(client.table("geo.cities").unwrap().batch(items).await.unwrap().results[0].is_ok());
+    assert_eq!((client.current_datacenter().as_deref(), second.asked().len()), (Some("eu"), 1));
 }

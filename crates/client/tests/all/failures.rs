@@ -28,7 +28,7 @@ fn unavailable() -> RequestError {
     RequestError::Unavailable { level: ConsistencyLevel::Quorum, missing, rebuilding }
 }
 
-fn put(condition: Option<Condition>) -> Put {
+pub(crate) fn put(condition: Option<Condition>) -> Put {
     let item = PutItem {
         key: "k".into(),
         value: Some("v".into()),
@@ -105,11 +105,11 @@ async fn an_error_of_the_node_is_the_callers() {
 }
 
 #[tokio::test]
-async fn a_write_whose_end_is_unknown_is_repeated_at_the_same_node_under_its_name() {
-    let first = Node::with(vec![timeout(true).into(), timeout(true).into(), done()]).await;
-    let second = Node::with(Vec::new()).await;
+async fn a_write_whose_end_is_unknown_is_repeated_at_the_same_node_and_then_another() {
+    let first = Node::with(vec![timeout(true).into(), timeout(true).into()]).await;
+    let second = Node::with(vec![done()]).await;
     client(&[&first, &second]).await.put(put(None)).await.unwrap();
-    let ids = write_ids(&[&first]);
+    let ids = write_ids(&[&first, &second]);
     assert_eq!(ids.len(), 3);
     assert!(ids[0].is_some() && ids.iter().all(|id| *id == ids[0]));
     let request_ids: Vec<_> =
@@ -142,7 +142,8 @@ async fn an_unreachable_node_does_not_hide_the_answer_of_another() {
 async fn a_write_that_could_not_be_repeated_truthfully_is_not() {
     let node = Node::with(vec![timeout(true).into(), timeout(true).into()]).await;
     let client = client(&[&node]).await;
-    let error = client.put(put(Some(Condition::Absent))).await.unwrap_err();
+    let below_quorum = Put { consistency: ConsistencyLevel::One, ..put(Some(Condition::Absent)) };
+    let error = client.put(below_quorum).await.unwrap_err();
     assert_eq!(error, timeout(true).into());
     let delete = Delete {
         table: "geo.cities".parse().unwrap(),

@@ -63,9 +63,10 @@ async fn a_conflict_after_an_unknown_outcome_may_be_the_update_itself() {
 }
 
 #[tokio::test]
-async fn a_creation_with_an_unknown_outcome_is_not_repeated() {
-    let (result, puts) = run(vec![read(&[]), timeout(true).into()]).await;
-    assert_eq!((result, puts.len()), (Err(timeout(true).into()), 1));
+async fn a_creation_with_an_unknown_outcome_is_not_run_again() {
+    let (result, puts) = run(vec![read(&[]), timeout(true).into(), conflict()]).await;
+    assert_eq!(result, Err(timeout(true).into()));
+    assert!(puts.len() == 2 && puts[0] == puts[1]);
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ use meridian_types::duration::ParseDurationError;
 
 use super::credentials::{CredentialArgs, Credentials};
 use super::merge::MergeWarning;
-use super::output::Failure;
+use super::output::{Failure, say};
 use super::probe::obstacle;
 use super::session::{SessionArgs, SessionFile};
 use crate::dev::{DEFAULT_FOLDER, FOLDER_VARIABLE, client_tls, running_nodes};
@@ -154,6 +154,9 @@ impl ConnectArgs {
         let client = routing(builder).connect().await;
         let client = client.map_err(|error| failure(error, &addresses));
         let client = explain(client, &addresses, &credentials).await?;
+        client.on_datacenter_change(|old, new| {
+            say(format_args!("warning: moved from datacenter {old} to {new}"));
+        });
         let merge_warning = MergeWarning::default();
         let client = merge_warning.observe(&client);
         Ok(Session { client, addresses, credentials, kept: None, merge_warning })

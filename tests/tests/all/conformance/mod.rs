@@ -1,5 +1,6 @@
 //! Runs the clients' shared cases, `crates/client/conformance`, through the Rust SDK.
 
+mod faults;
 mod features;
 
 use std::collections::BTreeMap;
