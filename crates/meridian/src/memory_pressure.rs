@@ -11,6 +11,8 @@ use meridian_store::Store;
 use meridian_telemetry::resident_bytes;
 
 const INTERVAL: Duration = Duration::from_millis(100);
+/// The interval while the resident memory is steady and the caches have their full size.
+const STEADY_INTERVAL: Duration = Duration::from_millis(300);
 /// The caches shrink above the first percentage of the budget, and grow below the second.
 const HIGH_PERCENT: u64 = 95;
 const LOW_PERCENT: u64 = 90;
@@ -32,9 +34,11 @@ fn next_percent(percent: u64, resident: u64, budget: u64, caches: u64) -> u64 {
 pub(crate) async fn relieve(store: &Store, doors: &Doors, options: &StorageOptions) {
     let (budget, mut percent) = (options.resident_limit_bytes(), 100);
     let caches = options.row_cache_bytes + options.block_cache_bytes;
+    let (mut previous, mut resident) = (0, 0);
     loop {
-        tokio::time::sleep(INTERVAL).await;
-        let mut resident = resident_bytes().unwrap_or(0);
+        let is_steady = percent == 100 && resident == previous;
+        tokio::time::sleep(if is_steady { STEADY_INTERVAL } else { INTERVAL }).await;
+        previous = std::mem::replace(&mut resident, resident_bytes().unwrap_or(0));
         if resident > budget / 100 * HIGH_PERCENT {
             tokio::task::block_in_place(crate::allocator::release_free_pages);
             resident = resident_bytes().unwrap_or(0);

@@ -34,6 +34,9 @@ pub const COMPARE_INTERVAL_MS: u64 = 3_000;
 /// keyspaces makes at most 50 a second.
 pub const COMPARE_GAP_MS: u64 = 20;
 
+/// What each step of a node's pacing adds to that pause.
+pub(crate) const PACED_GAP_MS: u64 = 150;
+
 /// The least time between two comparisons that tell a peer of gaps. A slow link has new ones all the time.
 pub(crate) const GAPS_AGAIN_MS: u64 = 2_000;
 

@@ -119,6 +119,7 @@ impl Heartbeat<'_> {
 
     fn silence(&self, since: Instant) -> Silence {
         Silence::new(self.options.patience(self.class), self.options.keep_alive, since)
+            .when_starved(self.peer.starved_slack(self.options))
             .sharing(self.peer.heard_on_dialed.clone())
     }
 }

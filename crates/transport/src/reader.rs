@@ -49,6 +49,7 @@ impl Reader {
         let patience = options.patience(self.accepted.class);
         let mut silence =
             Silence::new(patience, options.keep_alive, Instant::now() + peer.slack(&options))
+                .when_starved(peer.starved_slack(&options))
                 .sharing(peer.heard_on_accepted.clone());
         let mut timer = pin!(sleep_until(silence.due()));
         let replaced = self.accepted.replaced.clone();

@@ -9,6 +9,9 @@ use tokio::time::Instant;
 /// A stream may be silent for this many times its limit while its siblings are heard.
 const SHARED_PATIENCE: u32 = 4;
 
+/// A timer that is later than this has waited for a CPU.
+const STARVED: Duration = Duration::from_millis(20);
+
 /// When any of the streams in one direction of a link was last heard. On a full line, TCP can stall one
 /// connection for seconds while the others move.
 pub(crate) type Heard = Arc<Mutex<Instant>>;
@@ -20,6 +23,8 @@ pub(crate) struct Silence {
     /// How late this process's own timer may be before its silence proves nothing: what was heard
     /// meanwhile waits unread. Also how long it then gets to read it.
     grace: Duration,
+    /// Added to the limit while this process waits for a CPU, as its pings and pongs then do.
+    starved_slack: Duration,
     due: Instant,
     heard: Instant,
     siblings: Option<Heard>,
@@ -27,11 +32,22 @@ pub(crate) struct Silence {
 
 impl Silence {
     pub(crate) fn new(limit: Duration, keep_alive: Duration, now: Instant) -> Self {
-        Self { limit, grace: keep_alive, due: now + limit, heard: now, siblings: None }
+        Self {
+            limit,
+            grace: keep_alive,
+            starved_slack: Duration::ZERO,
+            due: now + limit,
+            heard: now,
+            siblings: None,
+        }
     }
 
     pub(crate) fn sharing(self, siblings: Option<Heard>) -> Self {
         Self { siblings, ..self }
+    }
+
+    pub(crate) fn when_starved(self, starved_slack: Duration) -> Self {
+        Self { starved_slack, ..self }
     }
 
     /// Counts the silence from this time, unless it counts from a later one.
@@ -61,6 +77,10 @@ impl Silence {
         if now < self.due {
             return false;
         }
+        if now - self.due > STARVED && now < self.heard + self.limit + self.starved_slack {
+            self.due = now + self.limit;
+            return false;
+        }
         if now - self.due > self.grace {
             self.due = now + self.grace;
             return false;
@@ -75,6 +95,14 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_secs(3);
     const KEEP_ALIVE: Duration = Duration::from_millis(500);
+
+    #[test]
+    fn a_starved_process_waits_longer_but_not_for_ever() {
+        let mut silence = Silence::new(LIMIT, KEEP_ALIVE, Instant::now()).when_starved(2 * LIMIT);
+        assert!(silence.clone().is_too_long(silence.due()));
+        let verdicts = [(); 3].map(|()| silence.is_too_long(silence.due() + 2 * STARVED));
+        assert_eq!(verdicts, [false, false, true]);
+    }
 
     #[test]
     fn silence_lasts_from_what_was_heard_last() {

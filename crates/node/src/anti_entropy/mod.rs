@@ -17,7 +17,7 @@ use meridian_types::{KeyspaceId, Millis, Mutation, NodeId, VnodeId, broken};
 use crate::jitter::Jitter;
 use crate::limits::{
     COMPARE_GAP_MS, COMPARE_INTERVAL_MS, COMPARE_TIMEOUT_MS, GAPS_AGAIN_MS, IDLE_STRETCH,
-    PULLS_AT_ONCE, SLOW_COMPARE_MS, SLOW_COMPARE_STRETCH,
+    PACED_GAP_MS, PULLS_AT_ONCE, SLOW_COMPARE_MS, SLOW_COMPARE_STRETCH,
 };
 
 use pulls::{Priority, Pulls};
@@ -121,6 +121,11 @@ pub enum AntiEntropyEvent {
         /// The vnodes of [`AntiEntropyAction::Pull`].
         vnodes: Vec<VnodeId>,
     },
+    /// The node lacks CPU time, or has it again.
+    Paced {
+        /// The factor by which it stretches routine intervals.
+        stretch: u64,
+    },
     /// Time has passed: [`AntiEntropy::next_wakeup`] is due. Too early does no harm.
     TimePassed,
 }
@@ -158,6 +163,8 @@ pub struct AntiEntropy {
     shares: Vec<Share>,
     /// The earliest time of the next comparison, whatever is due.
     gap_until: Millis,
+    /// Added to each gap.
+    pacing_ms: u64,
     pulls: Pulls,
     jitter: Jitter,
 }
@@ -171,6 +178,7 @@ impl AntiEntropy {
             up: BTreeSet::new(),
             shares: Vec::new(),
             gap_until: now,
+            pacing_ms: 0,
             pulls: Pulls::default(),
             jitter: Jitter::new(options.seed),
         }
@@ -211,6 +219,9 @@ impl AntiEntropy {
                 }
             }
             AntiEntropyEvent::PullEnded { keyspace, vnodes } => self.pulls.ended(keyspace, &vnodes),
+            AntiEntropyEvent::Paced { stretch } => {
+                self.pacing_ms = PACED_GAP_MS * stretch.saturating_sub(1);
+            }
             AntiEntropyEvent::TimePassed => {}
         }
         self.compare(now, out);
@@ -354,7 +365,7 @@ impl AntiEntropy {
         share.due = now.plus(COMPARE_TIMEOUT_MS);
         let Share { peer, keyspace, gaps, .. } = *share;
         out.push(AntiEntropyAction::Compare { peer, keyspace, gaps });
-        self.gap_until = self.soon(now);
+        self.gap_until = self.soon(now).plus(self.pacing_ms);
     }
 
     fn pull(&mut self, out: &mut Vec<AntiEntropyAction>) {

@@ -162,6 +162,8 @@ pub struct Rebuild {
     end_again: Option<Millis>,
     /// What is being compared with whom, in its order.
     comparing: BTreeMap<(KeyspaceId, NodeId), Vec<VnodeId>>,
+    /// How often each peer has been compared with during this rebuild.
+    turns: BTreeMap<NodeId, u64>,
     /// Pulls that run, by peer.
     pulling: BTreeMap<NodeId, usize>,
     /// Peers that failed lately: how often, and until when they are left alone.
@@ -208,6 +210,7 @@ impl Rebuild {
         }
         if self.lacking.is_empty() {
             self.end_again = None;
+            self.turns.clear();
             return;
         }
         self.end(now, out);
@@ -436,16 +439,22 @@ impl Rebuild {
     }
 
     fn compare(&mut self, out: &mut Vec<RebuildAction>) {
-        let is_ready =
-            |at: &(KeyspaceId, NodeId)| self.is_ready(at.1) && !self.comparing.contains_key(at);
-        let mut ready: Vec<_> = self.to_compare.keys().copied().filter(is_ready).collect();
         let mut peers = BTreeSet::from_iter(self.comparing.keys().map(|(_, peer)| *peer));
-        ready.sort_by_key(|(_, peer)| !self.near.contains(peer));
+        let has_room = |peer| peers.len() < COMPARED_PEERS || peers.contains(&peer);
+        let is_ready = |at: &(KeyspaceId, NodeId)| {
+            has_room(at.1) && self.is_ready(at.1) && !self.comparing.contains_key(at)
+        };
+        let mut ready: Vec<_> = self.to_compare.keys().copied().filter(is_ready).collect();
+        // Each answer readies a few vnodes for their second round. A comparison costs as much for
+        // those as for all, so they gather while the other peers have their turn.
+        ready.sort_by_cached_key(|(_, peer)| {
+            (self.turns.get(peer).copied(), !self.near.contains(peer))
+        });
         for (keyspace, peer) in ready {
             if peers.len() >= COMPARED_PEERS && !peers.contains(&peer) {
                 continue;
             }
-            peers.insert(peer);
+            *self.turns.entry(peer).or_default() += u64::from(peers.insert(peer));
             let vnodes = self.to_compare.remove(&(keyspace, peer)).unwrap_or_default();
             let vnodes: Vec<VnodeId> = vnodes.into_iter().collect();
             self.comparing.insert((keyspace, peer), vnodes.clone());

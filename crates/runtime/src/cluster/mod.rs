@@ -13,6 +13,7 @@ mod labels;
 mod layouts;
 mod members;
 mod ownership;
+mod pacing;
 mod peers;
 mod planned;
 mod protocol;
@@ -36,6 +37,7 @@ use crate::env::Env;
 use impaired::ImpairedNodes;
 use layouts::AllLayouts;
 use ownership::Sealed;
+use pacing::Pacing;
 use planned::Planned;
 use shards::RespListeners;
 
@@ -63,6 +65,7 @@ pub(crate) struct ClusterView {
     /// The reachable nodes, as published by the control plane.
     alive: ArcSwap<AliveView>,
     impaired: ImpairedNodes,
+    pacing: Pacing,
     sealed: Sealed,
     has_fenced_each: AtomicBool,
     resp_listeners: RespListeners,
@@ -88,6 +91,7 @@ impl ClusterView {
             peers,
             alive: ArcSwap::default(),
             impaired: ImpairedNodes::default(),
+            pacing: Pacing::default(),
             sealed: Sealed::default(),
             has_fenced_each: AtomicBool::new(false),
             resp_listeners: RespListeners::default(),
@@ -112,6 +116,19 @@ impl ClusterView {
 
     pub(crate) fn impaired(&self) -> &ImpairedNodes {
         &self.impaired
+    }
+
+    pub(crate) fn pacing(&self) -> &Pacing {
+        &self.pacing
+    }
+
+    /// Waits for the next turn of routine work. A stretch that ends meanwhile ends the wait.
+    pub(crate) async fn pause_routine(&self, interval_ms: u64) {
+        let mut waited = 0;
+        while waited < self.pacing.stretch() {
+            self.env.pause(interval_ms).await;
+            waited += 1;
+        }
     }
 
     /// Why this node may miss changes that the rest of its datacenter sees, if it may.
@@ -149,6 +166,11 @@ impl ClusterView {
     /// Whether messages to a node can be expected to arrive.
     pub(crate) fn is_alive(&self, node: NodeId) -> bool {
         node == self.env.id() || self.alive.load().is_alive(node)
+    }
+
+    /// Whether a node can be expected to answer in time.
+    pub(crate) fn is_responsive(&self, node: NodeId) -> bool {
+        self.is_alive(node) && !self.impaired.is_slow(node)
     }
 
     /// Whether no node of a datacenter can be reached.

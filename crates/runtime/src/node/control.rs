@@ -292,11 +292,17 @@ impl ControlLoop {
 
     /// Passes what gossip has learned to the components that follow it.
     fn share_gossip(&mut self, is_gossip: bool, regrouped: bool) {
-        if is_gossip {
+        let round = self.node.gossip().next_wakeup();
+        // Each of these passes over all members, so a starved node makes them once per round.
+        let (is_paced, is_new_round) =
+            (self.plane.cluster.pacing().stretch() > 1, round != self.round);
+        if is_paced && !is_new_round {
+            return;
+        }
+        if is_gossip || is_paced {
             self.plane.modes.gossip_changed(self.node.gossip());
         }
-        let round = self.node.gossip().next_wakeup();
-        if regrouped || round != self.round {
+        if regrouped || is_new_round {
             self.round = round;
             self.plane.advance_protocol();
             self.plane.gossiper.publish_members(&self.node);

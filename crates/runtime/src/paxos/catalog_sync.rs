@@ -43,7 +43,7 @@ impl CatalogSync {
         // Nodes that start together begin with different peers.
         let mut last = self.env.id();
         loop {
-            self.env.pause(CATALOG_EVERY_MS).await;
+            self.cluster.pause_routine(CATALOG_EVERY_MS).await;
             let nodes = self.cluster.topology().nodes();
             let next = nodes.iter().find(|node| node.id > last).or_else(|| nodes.first());
             let Some(peer) = next.map(|node| node.id) else { continue };

@@ -18,9 +18,6 @@ use super::rebuild_state::RebuildState;
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner};
 
-/// The longest pause between two comparisons with one peer.
-const MAX_REST_MS: u64 = 30_000;
-
 /// How often a replica asks whether its neighbour is still pulling.
 const TURN_POLL_MS: u64 = 200;
 
@@ -56,15 +53,7 @@ impl Rebuilder {
             match action {
                 RebuildAction::Compare { peer, keyspace, vnodes } => {
                     self.spawn(move |this| async move {
-                        let begun = this.env.now();
                         let unsettled = this.compare_with(peer, keyspace, vnodes).await;
-                        // Each answer of many peers readies a few vnodes for their second round. A
-                        // comparison costs as much for those as for all, so they get time to gather.
-                        if this.crowding() > 0 && unsettled.as_ref().is_some_and(BTreeSet::is_empty)
-                        {
-                            let rest_ms = this.env.now().since(begun) * this.crowding();
-                            this.env.pause(rest_ms.min(MAX_REST_MS)).await;
-                        }
                         this.env.control().tell_rebuild(RebuildEvent::Compared {
                             peer,
                             keyspace,

@@ -197,7 +197,8 @@ impl Reporter {
             it.request != *request
                 || !it.catalog.ptr_eq(&catalog)
                 || it.rebuilding < rebuilding
-                || self.now().since(it.coverage.moment.time) >= self.survey_interval_ms() / 2
+                || self.now().since(it.coverage.moment.time)
+                    >= self.survey_interval_ms() * self.cluster.pacing().stretch() / 2
         });
         let new = || Answer {
             request: request.clone(),

@@ -187,6 +187,12 @@ impl PeerLink {
         options.down_after * (self.slowdown().min(MAX_PATIENCE) - 1)
     }
 
+    /// The further time that a stream gets from a node that lacks CPU time. In a large cluster, new
+    /// handshakes would use up the rest.
+    pub(crate) fn starved_slack(&self, options: &LinkOptions) -> Duration {
+        options.down_after * self.slowdown().saturating_sub(2)
+    }
+
     pub(crate) fn set_peer_count(&self, count: usize) {
         self.peer_count.store(count, Ordering::Relaxed);
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use meridian_lsm::TreeStats;
+use meridian_node::{AntiEntropyEvent, NodeEvent};
 use meridian_store::{Store, StoreStats};
 use meridian_telemetry::{HintFate, StorageGauge};
 use meridian_transport::ClassStats;
@@ -10,7 +11,7 @@ use prometheus_client::metrics::counter::Counter;
 
 use super::Streams;
 use crate::cluster::{ClusterView, PeerStatus};
-use crate::env::Env;
+use crate::env::{ControlEvent, Env};
 use crate::hints::Hints;
 use crate::load::{Load, StorageLoad};
 use crate::net::Rpc;
@@ -20,7 +21,7 @@ use crate::repair::{Completeness, RebuildState, Reporter, Verifier};
 const SAMPLE_EVERY_MS: u64 = 1_000;
 
 /// The number of samples between two detailed ones.
-const SAMPLES_PER_DETAIL: u32 = 5;
+const SAMPLES_PER_DETAIL: u64 = 5;
 
 /// Samples the subsystems for the metrics and for load control.
 pub(crate) struct Gauges {
@@ -226,9 +227,15 @@ impl Gauges {
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             self.sample_details();
-            for _ in 0..SAMPLES_PER_DETAIL {
+            let pacing = self.cluster.pacing();
+            for _ in (0..).take_while(|it| *it < SAMPLES_PER_DETAIL * pacing.stretch()) {
                 self.sample();
-                self.env.pause(SAMPLE_EVERY_MS).await;
+                let due = self.env.now().plus(SAMPLE_EVERY_MS);
+                self.env.sleep(due).await;
+                if pacing.sample(self.env.now().since(due), self.cluster.topology().nodes().len()) {
+                    let paced = AntiEntropyEvent::Paced { stretch: pacing.stretch() };
+                    self.env.control().tell(ControlEvent::Node(NodeEvent::AntiEntropy(paced)));
+                }
             }
         }
     }

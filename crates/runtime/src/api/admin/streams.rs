@@ -67,6 +67,12 @@ impl Streams {
         let mut streams = Vec::new();
         for keyspace in self.cluster.catalog().keyspaces() {
             let (id, vnodes) = (keyspace.def.id, keyspace.placement.vnode_count().vnodes());
+            // Finding this node's vnodes takes a pass over the whole ring.
+            if self.rebuild_state.status().vnodes == 0
+                && keyspace.decided.values().all(|it| it.is_settled())
+            {
+                continue;
+            }
             let own = Vec::from_iter(vnodes.filter(|it| keyspace.is_owner(*it, self.env.id())));
             let mut left = self.store.unsound(id, &own);
             let unsound = left.len() as u64;

@@ -167,8 +167,7 @@ impl LeaderRouter {
         node: NodeId,
         reply: impl Future<Output = Result<T, RequestError>> + Unpin,
     ) -> Result<T, RequestError> {
-        let remains =
-            |it| it != node && self.cluster.is_alive(it) && !self.cluster.impaired().is_slow(it);
+        let remains = |it| it != node && self.cluster.is_responsive(it);
         let others_suffice = || match self.acceptors(table, vnode, level) {
             Some(all) => 2 * all.iter().filter(|it| remains(**it)).count() > all.len(),
             None => self.electorate(table, vnode, node).is_majority(remains),

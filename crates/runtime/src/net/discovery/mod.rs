@@ -295,7 +295,12 @@ impl Discovery {
         let is_urgent =
             links.values().any(|it| it.address.is_empty()) || !links.values().any(is_up);
         let stretch = (links.len() as u64).div_ceil(PEERS_AT_FULL_RATE).max(1);
-        ROUND_MS * if is_urgent { stretch.isqrt() } else { stretch }
+        ROUND_MS
+            * if is_urgent {
+                stretch.isqrt()
+            } else {
+                stretch * self.cluster.pacing().stretch().isqrt()
+            }
     }
 
     /// The addresses to ask in one round: some peers that are unreachable or unconfirmed and, while

@@ -98,7 +98,7 @@ impl ProgressChecks {
     pub(crate) async fn probe_routinely(self: Arc<Self>) {
         self.disk.use_data_dir();
         loop {
-            self.env.pause(ROUTINE_EVERY_MS).await;
+            self.cluster.pause_routine(ROUTINE_EVERY_MS).await;
             let next = self.successors(self.env.id()).next().filter(|it| self.may_judge(*it));
             if let Some(node) = next
                 && !self.probe(node, self.limit_ms()).await
@@ -221,9 +221,7 @@ impl ProgressChecks {
     fn successors(&self, node: NodeId) -> impl Iterator<Item = NodeId> + use<> {
         let mut nodes =
             Vec::from_iter(self.cluster.topology().nodes_in(self.env.dc()).map(|it| it.id));
-        nodes.retain(|it| {
-            *it != node && self.cluster.is_alive(*it) && !self.cluster.impaired().is_slow(*it)
-        });
+        nodes.retain(|it| *it != node && self.cluster.is_responsive(*it));
         nodes.sort_unstable_by_key(|it| (*it < node, *it));
         nodes.into_iter()
     }

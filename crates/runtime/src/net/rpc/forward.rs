@@ -117,11 +117,10 @@ impl Rpc {
 
     async fn given_up(&self, node: NodeId) {
         let (impaired, patience) = (self.cluster.impaired(), self.patience_ms());
-        let is_missing = |other| !self.cluster.is_alive(other) || impaired.is_slow(other);
         let topology = self.cluster.topology();
         let may_be_needed = impaired.is_slow(node)
             && topology.dc_of(node).is_some_and(|dc| {
-                topology.nodes_in(dc).any(|it| it.id != node && is_missing(it.id))
+                topology.nodes_in(dc).any(|it| it.id != node && !self.cluster.is_responsive(it.id))
             });
         self.rounds.of(node.0.into()).timeout(self.env.now().plus(patience)).await;
         let found_slow = Box::pin(async {

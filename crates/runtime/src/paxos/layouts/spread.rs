@@ -105,7 +105,7 @@ impl LayoutChain {
             if self.cluster.remembers() && self.env.now() >= until {
                 self.cluster.mark_informed();
             }
-            self.env.pause(ASK_AGAIN_MS).await;
+            self.env.pause(ASK_AGAIN_MS * self.cluster.pacing().stretch()).await;
         }
     }
 

@@ -177,7 +177,7 @@ impl Proposer {
             self.acceptor.ask_acceptor(Some(context.id), *to, request, until)
         };
         let mut asked: FuturesUnordered<_> =
-            key.acceptors.iter().filter(|it| !self.is_slow(**it)).map(ask).collect();
+            key.acceptors.iter().filter(|it| self.cluster.is_responsive(**it)).map(ask).collect();
         let mut seen = Vec::new();
         while seen.len() + asked.len() >= quorum {
             match next_answer(&mut asked, self.env.sleep(until)).await?.1 {
@@ -218,7 +218,9 @@ impl Proposer {
         let now = self.env.now();
         let mut proposer =
             KeyProposer::start(operation, (key.epoch, group), attempt, now, &mut out);
-        proposer.expect_slow(key.acceptors.iter().copied().filter(|it| self.is_slow(*it)));
+        proposer.expect_slow(
+            key.acceptors.iter().copied().filter(|it| !self.cluster.is_responsive(*it)),
+        );
         let mut asked: FuturesUnordered<BoxFuture<'static, Answer>> = FuturesUnordered::new();
         let (mut not_ready, mut down, mut proposed) = (BTreeSet::new(), BTreeSet::new(), false);
         loop {
@@ -278,10 +280,6 @@ impl Proposer {
             }
             proposer.step(event, self.env.now(), &mut out);
         }
-    }
-
-    fn is_slow(&self, acceptor: NodeId) -> bool {
-        self.cluster.impaired().is_slow(acceptor) || !self.cluster.is_alive(acceptor)
     }
 
     /// A unique attempt. `resend_ms` is how long an acceptor may be silent before a resend.

@@ -63,7 +63,7 @@ impl Completeness {
     /// Runs until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
-            self.env.pause(self.reporter.survey_interval_ms()).await;
+            self.cluster.pause_routine(self.reporter.survey_interval_ms()).await;
             self.refresh().await;
         }
     }

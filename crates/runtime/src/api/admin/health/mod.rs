@@ -34,10 +34,6 @@ const SAMPLE_EVERY_MS: u64 = 1_000;
 /// A larger ring is not surveyed with every sample.
 const VNODES_PER_SAMPLE: u32 = 4_096;
 
-/// On a busy machine, each skipped sample lasts so many times as long as the survey did, up to a limit.
-const SURVEY_REST: u64 = 20;
-const MAX_SURVEY_REST_MS: u64 = 20_000;
-
 /// Assesses the node for `/health`, `doctor` and the metrics.
 pub(crate) struct HealthMonitor {
     env: Arc<Env>,
@@ -242,7 +238,7 @@ impl HealthMonitor {
             .start_time_seconds
             .set(self.env.wall().0.saturating_sub(uptime_ms) / 1_000);
         let (mut window, mut exported) = (Window::default(), BTreeSet::new());
-        let mut survey_at = self.env.now();
+        let mut samples = 0_u32;
         // Counting the file descriptors of many connections takes milliseconds.
         while let Ok(system) = self.off_thread(|this| this.read_system()).await {
             metrics.record_system(&system);
@@ -255,15 +251,12 @@ impl HealthMonitor {
             let recent = window.push(sample, thresholds.window_s.saturating_mul(1_000));
             *self.sampled.lock() = (thresholds, recent);
             let every = self.cluster.topology().vnode_count().get().div_ceil(VNODES_PER_SAMPLE);
-            let began = self.env.now();
-            if began >= survey_at {
+            if samples.is_multiple_of(every) {
                 self.survey_replicas().await;
-                let pause_ms = (SURVEY_REST * self.env.now().since(began))
-                    .clamp(SAMPLE_EVERY_MS, MAX_SURVEY_REST_MS);
-                survey_at = began.plus(u64::from(every - 1) * pause_ms);
             }
+            samples = samples.wrapping_add(1);
             exported = self.export(&exported);
-            self.env.pause(SAMPLE_EVERY_MS).await;
+            self.cluster.pause_routine(SAMPLE_EVERY_MS).await;
         }
     }
 
