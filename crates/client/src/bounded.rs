@@ -8,8 +8,7 @@ use meridian_client_wire::v1;
 use crate::security::invalid;
 use crate::{ClientError, Table};
 
-/// A handle for a counter that never goes below its bound. A write whose outcome is unknown is not
-/// retried. Cloning is cheap.
+/// A handle for a counter that never goes below its bound. Cloning is cheap.
 ///
 /// ```no_run
 /// # async fn example(client: meridian_client::Client) -> Result<(), meridian_client::ClientError> {
@@ -26,13 +25,14 @@ pub struct BoundedCounter {
     table: Table,
     key: Bytes,
     bound: Option<i64>,
+    is_local: bool,
 }
 
 impl Table {
     /// Returns a handle for a bounded counter in a typed table.
     #[must_use]
     pub fn bounded(&self, key: impl Into<Bytes>) -> BoundedCounter {
-        BoundedCounter { table: self.clone(), key: key.into(), bound: None }
+        BoundedCounter { table: self.clone(), key: key.into(), bound: None, is_local: false }
     }
 }
 
@@ -73,6 +73,13 @@ impl BoundedCounter {
     #[must_use]
     pub fn with_bound(self, bound: i64) -> Self {
         Self { bound: Some(bound), ..self }
+    }
+
+    /// Makes [`Self::take`] refuse at once if this datacenter's share is too small, instead of
+    /// waiting for other datacenters to share theirs.
+    #[must_use]
+    pub fn local(self) -> Self {
+        Self { is_local: true, ..self }
     }
 
     /// Reads the counter.
@@ -119,7 +126,7 @@ impl BoundedCounter {
         let too_large = |_range| invalid("amount", format!("must be at most {}", i64::MAX));
         let mut request = v1::AddBoundedRequest::default();
         (request.table, request.consistency) = self.table.target();
-        (request.key, request.bound) = (self.key.clone(), self.bound);
+        (request.key, request.bound, request.local) = (self.key.clone(), self.bound, self.is_local);
         request.amount = i64::try_from(amount).map_err(too_large)?;
         self.table.client().data(request).await
     }

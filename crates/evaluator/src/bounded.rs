@@ -65,13 +65,7 @@ impl<'c, 'a, S: Snapshot> Bounded<'c, 'a, S> {
         let (dcs, mut outcome) = (self.overlay.snapshot.datacenters(), BoundedOutcome::default());
         let (own, counter) = (dcs.own(), &mut self.counter);
         match operation {
-            BoundedOperation::Get => {
-                let empty =
-                    dcs.holders().into_iter().filter(|_| counter.exists()).map(|dc| (dc, 0));
-                for (dc, share) in empty.chain(counter.shares()) {
-                    outcome.shares.insert(dcs.name(dc), share);
-                }
-            }
+            BoundedOperation::Get => {}
             BoundedOperation::Add { bound: Some(bound), .. }
                 if counter.exists() && bound != counter.bound() =>
             {
@@ -101,6 +95,13 @@ impl<'c, 'a, S: Snapshot> Bounded<'c, 'a, S> {
         }
         if outcome.moved > 0 {
             self.save()?;
+        }
+        if operation == BoundedOperation::Get || outcome.refusal == Some(Refusal::NoneLeftHere) {
+            let (dcs, counter) = (self.overlay.snapshot.datacenters(), &self.counter);
+            let empty = dcs.holders().into_iter().filter(|_| counter.exists()).map(|dc| (dc, 0));
+            for (dc, share) in empty.chain(counter.shares()) {
+                outcome.shares.insert(dcs.name(dc), share);
+            }
         }
         (outcome.exists, outcome.available) = (self.counter.exists(), self.counter.share(own));
         (outcome.value, outcome.bound) = (self.counter.value(), self.counter.bound());

@@ -51,7 +51,7 @@ pub struct BoundedOutcome {
     pub bound: i64,
     /// This datacenter's share.
     pub available: u64,
-    /// After a read, each datacenter's share by name.
+    /// After a read or [`Refusal::NoneLeftHere`], each datacenter's share by name.
     pub shares: BTreeMap<String, u64>,
     /// The amount that was given or reclaimed.
     pub moved: u64,

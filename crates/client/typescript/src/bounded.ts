@@ -41,10 +41,13 @@ export class BoundedCounter {
     return this.#key.change({ amount, bound: bound === undefined ? undefined : int64(bound) }, result);
   }
 
-  /** Takes the whole amount or nothing. A refusal is not an error, so check `applied`. */
-  async decrement(amount: number | bigint = 1): Promise<BoundedResult> {
+  /**
+   * Takes the whole amount or nothing. A refusal is not an error, so check `applied`.
+   * If this datacenter's share is too small, it waits for more, unless `local` is set.
+   */
+  async decrement(amount: number | bigint = 1, { local }: { local?: boolean } = {}): Promise<BoundedResult> {
     if (int64(amount) < 1) throw new RangeError("amount must be positive");
-    return this.#key.change({ amount: -amount }, result);
+    return this.#key.change({ amount: -amount, local }, result);
   }
 }
 

@@ -110,7 +110,6 @@ fn a_datacenter_joins_gets_a_share_and_leaves_it_behind() {
     assert_eq!(stock.add_at(FAR, -1, Quorum).unwrap().available, 100);
     stock.replicate_far(1);
     stock.0.world.pass(120_000);
-    assert_eq!(stock.add(FAR, -1), (BoundedRefusal::NoneLeftHere, 100));
     assert_eq!(stock.add(FAR, -1), (BoundedRefusal::None, 99));
     assert_eq!(stock.reclaim(1), Ok(0));
     stock.replicate_far(0);
@@ -121,7 +120,7 @@ fn a_datacenter_joins_gets_a_share_and_leaves_it_behind() {
 }
 
 #[test]
-fn steady_demand_is_not_refused_before_the_last_unit_although_replicas_restart() {
+fn steady_demand_is_not_refused_although_replicas_restart() {
     let mut stock = Stock::new(&[("dc", 3), ("far", 1)]);
     stock.add(1, 91);
     for value in (1..91).rev() {
@@ -131,12 +130,8 @@ fn steady_demand_is_not_refused_before_the_last_unit_although_replicas_restart()
         }
         assert_eq!(stock.add(2, -1), (BoundedRefusal::None, value));
     }
-    let last = [
-        (BoundedRefusal::NoneLeftHere, 1),
-        (BoundedRefusal::None, 0),
-        (BoundedRefusal::SoldOut, 0),
-    ];
-    assert_eq!([2, 2, FAR].map(|node| stock.add(node, -1)), last);
+    let last = [(BoundedRefusal::None, 0), (BoundedRefusal::SoldOut, 0)];
+    assert_eq!([2, FAR].map(|node| stock.add(node, -1)), last);
 }
 
 #[test]

@@ -54,6 +54,9 @@ pub(in crate::cli) struct Take {
     /// Amount to take, all or nothing.
     #[arg(default_value_t = 1, value_parser = value_parser!(i64).range(1..))]
     amount: i64,
+    /// Do not wait for other datacenters if this one's share is too small.
+    #[arg(long)]
+    local: bool,
 }
 
 #[derive(Debug, Args)]
@@ -67,10 +70,10 @@ pub(in crate::cli) async fn bounded(
     output: Output,
 ) -> Result<(), Failure> {
     match command {
-        BoundedCommand::Add(on) => add(&on, &on.args, output).await,
+        BoundedCommand::Add(on) => add(&on, &on.args, false, output).await,
         BoundedCommand::Take(on) => {
             let change = Add { key: on.args.key.clone(), amount: -on.args.amount, bound: None };
-            add(&on, &change, output).await
+            add(&on, &change, on.args.local, output).await
         }
         BoundedCommand::Get(on) => get(&on, output).await,
         BoundedCommand::Reclaim { table, connect } => reclaim(table, &connect, output).await,
@@ -81,10 +84,15 @@ fn state(it: &BoundedResponse) -> Value {
     json!({ "exists": it.exists, "value": it.value, "bound": it.bound, "available": it.available })
 }
 
-async fn add(on: &OnTable<impl Args>, change: &Add, output: Output) -> Result<(), Failure> {
+async fn add(
+    on: &OnTable<impl Args>,
+    change: &Add,
+    local: bool,
+    output: Output,
+) -> Result<(), Failure> {
     let mut request = AddBoundedRequest::default();
     (request.table, request.key) = (on.table.to_string(), change.key.clone().into());
-    (request.amount, request.bound) = (change.amount, change.bound);
+    (request.amount, request.bound, request.local) = (change.amount, change.bound, local);
     request.set_consistency(consistency(on.level.consistency));
     let done = on.connect.open_in(&on.session).await?.data(request).await?;
     let (key, BoundedResponse { value, bound, available, .. }) = (&change.key, &done);

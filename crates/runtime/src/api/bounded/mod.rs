@@ -13,19 +13,22 @@ use meridian_types::{ConsistencyLevel, TableName};
 use meridian_wire::client::DataOperation;
 use meridian_wire::operations::{ReclaimBoundedRequest, ReclaimBoundedResponse};
 use meridian_wire::records::{from_base64, to_base64};
-use meridian_wire::v1::{AddBoundedRequest, GetBoundedRequest};
+use meridian_wire::v1::{AddBoundedRequest, BoundedRefusal, BoundedResponse, GetBoundedRequest};
 
 pub(crate) use self::sharing::Sharing;
 use super::adapter::transact_data;
 use super::data::{Origin, RequestPath, Scans};
 use crate::cluster::{ClusterView, TableRef};
-use crate::env::Env;
+use crate::env::{Env, millis};
 use crate::load::Budget;
 use crate::net::operation_failed;
 use crate::replica::{has_settled_datacenters, reclaim_program};
 
 /// The number of keys that one call of `ReclaimBounded` examines, all at once.
 const PAGE_KEYS: usize = 64;
+
+/// The first and the longest pause of a decrement that waits for a share.
+const RETRY_MS: (u64, u64) = (30, 60);
 
 /// Runs each call as a transaction on its key.
 pub(crate) struct BoundedCounters {
@@ -64,11 +67,40 @@ impl BoundedCounters {
         call: DataCall,
     ) -> Result<DataReply, RequestError> {
         Self::check(&*self.cluster.known_table(&call.table)?)?;
-        let key = match call.operation {
-            AddBoundedRequest::NAME => AddBoundedRequest::decode_request(call.request.clone())?.key,
-            _ => GetBoundedRequest::decode_request(call.request.clone())?.key,
-        };
+        if call.operation == AddBoundedRequest::NAME {
+            return self.add(context, call).await;
+        }
+        let key = GetBoundedRequest::decode_request(call.request.clone())?.key;
         transact_data(&self.path, context, call, key).await
+    }
+
+    /// A refused decrement writes nothing and asks the other datacenters, so it is repeated until
+    /// their gift has arrived.
+    async fn add(&self, context: CallContext, call: DataCall) -> Result<DataReply, RequestError> {
+        let request = AddBoundedRequest::decode_request(call.request.clone())?;
+        let (budget, mut pause_ms) = (Budget::new(&context, self.env.now()), RETRY_MS.0);
+        // The last attempt needs time to end with a known outcome.
+        let last_attempt = self.env.now().plus(millis(context.timeout) / 4 * 3);
+        loop {
+            let left = budget.left(self.env.now());
+            let reply = transact_data(&self.path, left, call.clone(), request.key.clone()).await?;
+            let done = AddBoundedRequest::decode_response(reply.response.clone())?;
+            if done.refusal() != BoundedRefusal::NoneLeftHere
+                || request.local
+                || self.env.now().plus(pause_ms) >= last_attempt
+                || self.within_reach(&done) < request.amount.unsigned_abs()
+            {
+                return Ok(reply);
+            }
+            self.env.pause(pause_ms).await;
+            pause_ms = RETRY_MS.1.min(2 * pause_ms);
+        }
+    }
+
+    /// The sum of the reachable datacenters' shares.
+    fn within_reach(&self, counter: &BoundedResponse) -> u64 {
+        let dcs = self.cluster.topology().dcs().iter().filter(|dc| !self.cluster.is_dc_down(dc.id));
+        dcs.filter_map(|dc| counter.shares.get(&dc.name)).fold(0, |sum, it| sum.saturating_add(*it))
     }
 
     pub(crate) async fn reclaim(

@@ -1,9 +1,12 @@
 //! Asks other datacenters for a part of their shares. A gift arrives as an ordinary replicated write.
 
+use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::{self, StreamExt};
+use futures::FutureExt;
+use futures::stream::{self, FuturesUnordered, StreamExt};
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_service::{CallContext, Transaction};
 use meridian_store::Store;
@@ -16,7 +19,8 @@ use crate::replica::{Evaluator, ShareRequest, give_program};
 
 /// Lets the decrement that caused a request reach the donor first, and limits the rate of requests.
 const PAUSE_MS: u64 = 20;
-const MAX_IN_FLIGHT: usize = 64;
+/// For each donor.
+const MAX_IN_FLIGHT: usize = 256;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends the evaluator's requests.
@@ -41,11 +45,28 @@ impl Sharing {
 
     pub(crate) async fn run(self: Arc<Self>) {
         let requests = self.evaluator.share_requests();
-        loop {
+        let (mut running, mut asked) = (FuturesUnordered::new(), BTreeSet::<ShareRequest>::new());
+        let mut batches = pin!(stream::repeat(()).then(|()| async {
             requests.added().await;
             self.env.pause(PAUSE_MS).await;
-            let ask = |(request, needed)| self.ask(request, needed);
-            stream::iter(requests.take()).for_each_concurrent(MAX_IN_FLIGHT, ask).await;
+            requests.take()
+        }));
+        loop {
+            let batch = tokio::select! {
+                biased;
+                Some(request) = running.next() => {
+                    asked.remove(&request);
+                    continue;
+                }
+                batch = batches.next() => batch.unwrap_or_default(),
+            };
+            // A slow donor must not hold up the others. The next decrement repeats a dropped request.
+            for (request, needed) in batch {
+                let pending = asked.iter().filter(|it| it.2 == request.2).count();
+                if pending < MAX_IN_FLIGHT && asked.insert(request.clone()) {
+                    running.push(self.ask(request.clone(), needed).map(|()| request));
+                }
+            }
         }
     }
 

@@ -66,6 +66,8 @@ struct BoundedUpdate {
     amount: i64,
     /// The bound of a new counter, 0 by default. If it is given, an existing counter must have it.
     bound: Option<i64>,
+    /// Refuses a decrement at once if this datacenter's share is too small, without waiting for more.
+    local: Option<bool>,
 }
 
 /// With `none_left_here`, other datacenters hold the rest, and a later attempt can succeed.
@@ -93,6 +95,7 @@ impl Endpoint for v1::AddBoundedRequest {
         (request.table, request.consistency) = target(call)?;
         (request.key, request.write_id) = (call.key()?, write_id(call)?);
         (request.amount, request.bound) = (update.amount, update.bound);
+        request.local = update.local.unwrap_or_default();
         Ok(request)
     }
 

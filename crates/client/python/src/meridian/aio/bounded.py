@@ -39,13 +39,16 @@ class BoundedCounter:
             raise ValueError("amount cannot be negative; use decrement")
         return await self._add(amount, bound)
 
-    async def decrement(self, amount: int = 1) -> BoundedResult:
-        """Takes the whole amount or nothing. A refusal is a false result, not an error."""
+    async def decrement(self, amount: int = 1, *, local: bool = False) -> BoundedResult:
+        """Takes the whole amount or nothing. A refusal is a false result, not an error.
+
+        If this datacenter's share is too small, it waits for more, unless `local` is set.
+        """
         if amount < 1:
             raise ValueError("amount must be positive")
-        return await self._add(-amount, None)
+        return await self._add(-amount, None, local=local)
 
-    async def _add(self, amount: int, bound: int | None) -> BoundedResult:
+    async def _add(self, amount: int, bound: int | None, *, local: bool = False) -> BoundedResult:
         key = self._key
         request = pb.AddBoundedRequest(
             table=key.table,
@@ -53,6 +56,7 @@ class BoundedCounter:
             consistency=key.consistency.value,
             amount=amount,
             bound=bound,
+            local=local,
             write_id=uuid.uuid4().bytes,
         )
         done = await key.caller.call(
