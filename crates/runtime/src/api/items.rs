@@ -42,15 +42,20 @@ impl Items {
         call: DataCall,
     ) -> Result<DataReply, RequestError> {
         let table = self.cluster.known_table(&call.table)?;
-        let partition = ReadItemsRequest::decode_request(call.request.clone())?.partition;
+        let ReadItemsRequest { partition, range, .. } =
+            ReadItemsRequest::decode_request(call.request.clone())?;
+        let is_range = range.is_none_or(|it| it.equals.is_none());
         let mut reply = transact_data(&self.path, context, call, partition.clone()).await?;
         // A merge function may take long, so it runs here and not under the vnode lock.
         if table.def.options.merge.is_some() {
             let mut page = ReadItemsRequest::decode_response(reply.response)?;
             for item in page.items.iter_mut().filter(|item| item.values.len() > 1) {
-                let siblings = item.values.drain(..).map(Into::into).collect();
-                let merged = self.rows.merge_values(&table, &partition, siblings).await?;
-                item.values.extend(merged.into_iter().map(meridian_wire::v1::Value::from));
+                let siblings = item.values.iter().cloned().map(Into::into).collect();
+                match self.rows.merge_values(&table, &partition, siblings).await {
+                    // As in a scan, one item must not block the others, so it shows its siblings.
+                    Err(RequestError::NotMerged { .. }) if is_range => {}
+                    merged => item.values = merged?.into_iter().map(Into::into).collect(),
+                }
             }
             reply.response = page.encode_to_vec().into();
         }
