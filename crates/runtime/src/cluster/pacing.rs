@@ -12,29 +12,31 @@ const DELAY_MS_PER_STEP: u64 = 4;
 const NODES_PER_STEP: u64 = 4;
 const MIN_NODES: u64 = 16;
 
-/// With each sample the stretch rises by at most so many half steps, or falls by one. A single late
-/// timer therefore changes little.
-const MAX_RISE: u64 = 6;
+/// A sample adds at most so many steps, so a single late timer changes little.
+const MAX_RISE: u64 = 2;
+
+/// The samples in which it falls by one step. If that is quick, all nodes resume their work together.
+const SAMPLES_PER_STEP: u64 = 8;
 
 #[derive(Default)]
 pub(crate) struct Pacing {
-    half_steps: AtomicU64,
+    level: AtomicU64,
 }
 
 impl Pacing {
     /// The factor for routine intervals.
     pub(crate) fn stretch(&self) -> u64 {
-        1 + self.half_steps.load(Ordering::Relaxed) / 2
+        1 + self.level.load(Ordering::Relaxed) / SAMPLES_PER_STEP
     }
 
     /// Records how late a timer was. Returns whether the stretch has changed. Calls must not overlap.
     pub(crate) fn sample(&self, delay_ms: u64, nodes: usize) -> bool {
         let most = (nodes as u64).saturating_sub(MIN_NODES) / NODES_PER_STEP;
-        let before = self.half_steps.load(Ordering::Relaxed);
-        let wanted = 2 * most.min(delay_ms / DELAY_MS_PER_STEP);
-        let after = wanted.clamp(before.saturating_sub(1), before + MAX_RISE);
-        self.half_steps.store(after, Ordering::Relaxed);
-        after / 2 != before / 2
+        let before = self.level.load(Ordering::Relaxed);
+        let wanted = SAMPLES_PER_STEP * most.min(delay_ms / DELAY_MS_PER_STEP);
+        let after = wanted.clamp(before.saturating_sub(1), before + MAX_RISE * SAMPLES_PER_STEP);
+        self.level.store(after, Ordering::Relaxed);
+        after / SAMPLES_PER_STEP != before / SAMPLES_PER_STEP
     }
 }
 
@@ -47,7 +49,7 @@ mod tests {
         let pacing = Pacing::default();
         assert!(!pacing.sample(5_000, 19) && !pacing.sample(2, 100));
         for (delay_ms, samples, stretch) in
-            [(5_000, 1, 4), (5_000, 20, 22), (1, 20, 12), (1, 30, 1)]
+            [(5_000, 1, 3), (5_000, 20, 22), (1, 80, 12), (1, 90, 1)]
         {
             for _ in 0..samples {
                 pacing.sample(delay_ms, 100);
