@@ -141,6 +141,19 @@ impl From<String> for IndexValue {
     }
 }
 
+macro_rules! from_tuples {
+    ($(($($type:ident $at:tt),*)),*) => {
+        $(/// The leading fields of an index on several. All but the last must match exactly.
+        impl<$($type: Into<Self>),*> From<($($type),*)> for IndexValue {
+            fn from(values: ($($type),*)) -> Self {
+                Self(format!("[{}]", [$(values.$at.into().0),*].join(",")))
+            }
+        })*
+    };
+}
+
+from_tuples!((A 0, B 1), (A 0, B 1, C 2), (A 0, B 1, C 2, D 3));
+
 macro_rules! from_literals {
     ($($type:ty),*) => {
         $(impl From<$type> for IndexValue {

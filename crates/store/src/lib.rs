@@ -90,7 +90,7 @@ pub use collections::cache_build::Counted;
 pub use collections::single_key::{Field, Look, TypedError, TypedWrite};
 pub use collections::slot::{SlotKey, SlotTransaction, SlotWrite, StagedFor};
 pub use error::{CorruptRow, ForeignDirectory, StoreError};
-pub use format::index::IndexRange;
+pub use format::index_range::{IndexBound, IndexRange};
 pub use format::key::PagePosition;
 pub use format::term::IndexTerm;
 pub use gc::peer_reports::{Asked, MAX_EVIDENCE_VNODES};

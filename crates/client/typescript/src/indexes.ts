@@ -10,8 +10,10 @@ import { PAUSE_MS, sleep } from "./time.js";
 
 const MAX_PAUSE_MS = 1000;
 
-/** What the field must be: equal to `eq`, or within the other bounds. */
-export type Bounds = Partial<Record<"eq" | "gt" | "gte" | "lt" | "lte", string | number | bigint | boolean>>;
+type Scalar = string | number | bigint | boolean;
+
+/** What the field must be: equal to `eq`, or within the other bounds. An array is for the leading fields of an index on several. */
+export type Bounds = Partial<Record<"eq" | "gt" | "gte" | "lt" | "lte", Scalar | readonly Scalar[]>>;
 
 export interface IndexStatus {
   name: string;
@@ -91,6 +93,7 @@ export async function listIndexes(scope: Scope): Promise<IndexStatus[]> {
 
 function encodeBound(name: string, bound: unknown): string {
   if (!/^(eq|[gl]te?)$/.test(name)) throw new TypeError(`unknown bound "${name}"; use eq, gt, gte, lt or lte`);
+  if (Array.isArray(bound)) return `[${bound.map((part) => encodeBound(name, part)).join(",")}]`;
   if (typeof bound === "bigint") return String(bound);
   if (typeof bound === "string" || typeof bound === "boolean" || Number.isFinite(bound)) return JSON.stringify(bound);
   // Taking undefined for no bound would turn the lookup of a missing value into a full scan.

@@ -236,6 +236,21 @@ impl Session {
         self.vnodes[0].dots.seen.union_with(&dots.dots().counted());
     }
 
+    /// Notes that the session has seen the state of these vnodes, without knowing their dots.
+    #[doc(hidden)]
+    pub fn note_unlisted(
+        &mut self,
+        keyspace: KeyspaceId,
+        vnodes: impl IntoIterator<Item = VnodeId>,
+        quorums: Quorums,
+    ) {
+        self.restrict_to(quorums);
+        vnodes.into_iter().for_each(|vnode| self.fold.insert(keyspace, vnode));
+        for seen in self.vnodes.iter_mut().filter(|seen| seen.keyspace == keyspace) {
+            seen.partial |= self.fold.has(keyspace, seen.vnode);
+        }
+    }
+
     /// Call before adding dots that only `quorums` are certain to find.
     fn restrict_to(&mut self, quorums: Quorums) {
         self.quorums = if self.is_empty() { quorums } else { self.quorums.intersection(quorums) };

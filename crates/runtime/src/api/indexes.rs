@@ -3,12 +3,12 @@
 use std::ops::Bound;
 
 use meridian_service::{CallContext, DataCall, DataReply, RequestError};
-use meridian_store::{IndexRange, IndexTerm};
+use meridian_store::{IndexBound, IndexTerm};
 use meridian_wire::client::DataOperation;
 use meridian_wire::v1::QueryIndexRequest;
 use prost::Message;
 
-use super::data::{Batch, Command, IndexQuery, Origin, QueryCursor, Reply, RequestPath};
+use super::data::{Batch, Command, IndexQuery, Origin, Reply, RequestPath};
 use crate::net::operation_failed;
 
 const DEFAULT_LIMIT: usize = 100;
@@ -22,19 +22,14 @@ pub(crate) async fn query_index(
     call: DataCall,
 ) -> Result<DataReply, RequestError> {
     let request = QueryIndexRequest::decode_request(call.request)?;
-    let range = range_of(&request)?;
-    let cursor = match &request.cursor {
-        None => QueryCursor::default(),
-        Some(bytes) => QueryCursor::decode(bytes, &range)
-            .ok_or_else(|| invalid("cursor", "use that of the previous page of the same query"))?,
-    };
+    let bounds = bounds_of(&request)?;
     let mut batch = Batch::new(Origin::CLIENT);
     batch.session = call.session;
     batch.commands.push(Command::Query(Box::new(IndexQuery {
         table: call.table,
         index: request.index,
-        range,
-        cursor,
+        bounds,
+        cursor: request.cursor,
         limit: if request.limit == 0 { DEFAULT_LIMIT } else { request.limit as usize },
         level: call.consistency,
         with_context: request.with_context,
@@ -46,12 +41,12 @@ pub(crate) async fn query_index(
     Ok(DataReply { response: page.encode_to_vec().into(), session: replies.session })
 }
 
-fn range_of(request: &QueryIndexRequest) -> Result<IndexRange, RequestError> {
+fn bounds_of(request: &QueryIndexRequest) -> Result<(IndexBound, IndexBound), RequestError> {
     let term = |what, json: &String| {
-        let why =
-            "use a string, number or boolean as JSON of at most 64 KiB, such as `\"ann\"` or `42`";
+        let why = "use a string, number or boolean as JSON of at most 64 KiB, such as `\"ann\"` or `42`, \
+             or an array of them";
         let json = Some(json).filter(|json| json.len() <= MAX_BOUND_BYTES);
-        json.and_then(|json| IndexTerm::parse(json)).ok_or_else(|| invalid(what, why))
+        json.and_then(|json| IndexTerm::parse_bound(json)).ok_or_else(|| invalid(what, why))
     };
     let bound =
         |(open, excluded), (closed, included)| match (request.eq.as_ref(), excluded, included) {
@@ -63,8 +58,7 @@ fn range_of(request: &QueryIndexRequest) -> Result<IndexRange, RequestError> {
         };
     let lower = bound(("gt", request.gt.as_ref()), ("gte", request.gte.as_ref()))?;
     let upper = bound(("lt", request.lt.as_ref()), ("lte", request.lte.as_ref()))?;
-    IndexRange::new(lower, upper)
-        .ok_or_else(|| invalid("bounds", "both must have the same JSON type"))
+    Ok((lower, upper))
 }
 
 fn invalid(what: &'static str, why: &str) -> RequestError {

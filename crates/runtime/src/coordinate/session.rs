@@ -19,6 +19,7 @@ use meridian_types::{
 use parking_lot::Mutex;
 
 use super::positions::Positions;
+use crate::cluster::KeyspaceView;
 use crate::env::Env;
 use crate::repair::Completeness;
 
@@ -221,6 +222,12 @@ impl OpenSession {
         let vnode = self.name(vnode).tagged();
         seen.note_all(keyspace, vnode, &clock.to_context(), self.served_at(level));
         self.bound(&mut seen);
+    }
+
+    /// Notes an answer that also depends on rows that it does not show.
+    pub(crate) fn note_keyspace(&self, keyspace: &KeyspaceView, level: ConsistencyLevel) {
+        let vnodes = keyspace.placement.vnode_count().vnodes().map(|it| self.name(it).tagged());
+        self.seen.lock().note_unlisted(keyspace.def.id, vnodes, self.served_at(level));
     }
 
     /// Notes that the session has seen something at `level`, and returns the quorums that find it.

@@ -457,3 +457,52 @@ fn invalid_definitions_and_queries_are_refused() {
     says(drop_index(&cluster).unwrap_err(), "has no index `i`");
     says(page(&cluster, (1, One), &query(""), None).unwrap_err(), "has no index `i`");
 }
+
+#[test]
+fn an_expression_finds_each_key_once_and_in_its_order() {
+    let mut random = meridian_base::random::SplitMix64::new(7);
+    for (order, sign) in [("asc", 1), ("desc", -1)] {
+        let cluster = Cluster::of(3);
+        cluster.world.pass(10_000);
+        assert_eq!(create(&cluster, "geo.cities", "i", &format!(".g, .n[] {order}")), Ok(true));
+        let mut rows = Vec::new();
+        for key in 10..40 {
+            // The longest arrays get no entries of their own.
+            let length = if key % 9 == 0 { 1_200 } else { random.below(4) };
+            let numbers = Vec::from_iter((0..length).map(|_| random.below(20).cast_signed() - 10));
+            cluster.put(
+                1,
+                &key.to_string(),
+                &format!(r#"{{"g":{},"n":{numbers:?}}}"#, key % 2),
+                All,
+            );
+            rows.extend((key % 2 == 1).then_some((key.to_string(), numbers)));
+        }
+        for (bounds, range) in [
+            ("eq=[1,0]", 0..1),
+            ("gt=[1,-3] lte=[1,4]", -2..5),
+            ("gte=[1,-1]", -1..10),
+            ("lt=[1,2]", -10..2),
+        ] {
+            let first =
+                |all: &[i64]| all.iter().filter(|it| range.contains(*it)).map(|it| sign * it).min();
+            let mut found = Vec::from_iter(
+                rows.iter().filter_map(|(key, all)| Some((first(all)?, key.clone()))),
+            );
+            found.sort();
+            let expected = Vec::from_iter(found.into_iter().map(|(_, key)| key));
+            assert_eq!(
+                keys(&cluster, (2, Quorum), &format!("{bounds} limit=2")),
+                expected,
+                "{order} {bounds}"
+            );
+        }
+        assert_eq!(keys(&cluster, (2, Quorum), "eq=1 limit=4").len(), rows.len());
+        for bad in ["eq=[]", "eq=[1,2,3]", "gt=[0,1] lt=[1,1]", "gt=1 lt=[1,1]"] {
+            assert!(page(&cluster, (2, Quorum), &query(bad), None).is_err(), "{bad}");
+        }
+        for bad in [".", ".a,b", ".a[],.b[]", ".a[0]", ".a down", ".a,.b,.c,.d,.e"] {
+            assert!(create(&cluster, "geo.cities", "j", bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,16 +1,21 @@
 //! The tree of a secondary index: its name, its entries and its progress record.
 
-use std::ops::{Bound, Range, RangeBounds};
+use std::ops::Range;
 
 use bytes::Bytes;
+use meridian_types::catalog::IndexDefinition;
 use meridian_types::{RowName, TableId};
+use smallvec::{SmallVec, smallvec};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::key::StoredKey;
-use super::term::{BOOLEAN, IndexTerm, STRING};
+use super::key::{StoredKey, concat};
+use super::term::{BOOLEAN, IndexTerm, MAX_TERM_BYTES, NotJson};
 
-/// An entry holds only the type and the first KiB of a term.
-const MAX_TERM_BYTES: usize = 1 + (1 << 10);
+pub(crate) type Entries = SmallVec<[StoredKey; 1]>;
+
+/// A value with more elements has one entry in [`OVERFLOWS`], and every query reads it.
+const MAX_ENTRIES: usize = 1_000;
+pub(crate) const OVERFLOWS: Range<Bytes> = Bytes::from_static(&[0xf0])..Bytes::from_static(&[0xf1]);
 
 /// It sorts before all entries.
 pub(crate) const PROGRESS_KEY: &[u8] = &[0];
@@ -56,63 +61,24 @@ pub(crate) fn entry(term: &IndexTerm, key: &[u8]) -> StoredKey {
     entry
 }
 
-/// The terms that a query asks for.
-#[derive(Clone, Debug)]
-pub struct IndexRange {
-    terms: (Bound<IndexTerm>, Bound<IndexTerm>),
-    kind: Option<u8>,
-}
-
-impl IndexRange {
-    /// The terms within the bounds and of their type. Returns `None` if they have different types.
-    #[must_use]
-    pub fn new(lower: Bound<IndexTerm>, upper: Bound<IndexTerm>) -> Option<Self> {
-        let [first, last] = [&lower, &upper].map(|bound| match bound {
-            Bound::Included(term) | Bound::Excluded(term) => Some(term.kind()),
-            Bound::Unbounded => None,
-        });
-        let kind = first.or(last);
-        (kind == last.or(first)).then_some(Self { terms: (lower, upper), kind })
+/// The entries of a value in ascending order, or the one that stands for too many.
+pub(crate) fn entries(
+    definition: &IndexDefinition,
+    key: &[u8],
+    value: &[u8],
+) -> Result<Entries, NotJson> {
+    let mut entries = Entries::new();
+    IndexTerm::each(definition, value, &mut |term| {
+        if entries.len() <= MAX_ENTRIES {
+            entries.push(entry(&term, key));
+        }
+    })?;
+    if entries.len() > MAX_ENTRIES {
+        return Ok(smallvec![entry(&IndexTerm(concat([&OVERFLOWS.start])), key)]);
     }
-
-    /// The entries that can match.
-    #[must_use]
-    pub fn entries(&self) -> Range<Bytes> {
-        let edge = |term: &IndexTerm, is_after: bool| {
-            let mut edge = entry(term, b"").to_vec();
-            if let Some(terminator) = edge.last_mut() {
-                *terminator += u8::from(is_after);
-            }
-            edge
-        };
-        // A shortened term also stands for its neighbours.
-        let is_exact = |term: &IndexTerm| term.0.len() < MAX_TERM_BYTES;
-        let start = match &self.terms.0 {
-            Bound::Included(term) => edge(term, false),
-            Bound::Excluded(term) => edge(term, is_exact(term)),
-            Bound::Unbounded => vec![self.kind.unwrap_or(BOOLEAN)],
-        };
-        let end = match &self.terms.1 {
-            Bound::Included(term) => edge(term, true),
-            Bound::Excluded(term) => edge(term, !is_exact(term)),
-            Bound::Unbounded => vec![self.kind.unwrap_or(STRING) + 1],
-        };
-        start.into()..end.into()
-    }
-
-    /// The entry of a key's value, if the value's field is in the range.
-    #[must_use]
-    pub fn matching_entry(&self, field: &str, key: &[u8], value: &[u8]) -> Option<Bytes> {
-        let term = IndexTerm::of_field(value, field).ok()??;
-        let matches = self.kind.is_none_or(|it| it == term.kind()) && self.terms.contains(&term);
-        matches.then(|| Bytes::copy_from_slice(&entry(&term, key)))
-    }
-
-    /// The key that an entry refers to; `None` for other bytes.
-    #[must_use]
-    pub fn key_of(entry: &Bytes) -> Option<Bytes> {
-        RowName::split(entry).map(|(_, key)| key)
-    }
+    entries.sort_unstable();
+    entries.dedup();
+    Ok(entries)
 }
 
 /// How far the background work on an index has got.

@@ -7,6 +7,7 @@
 //! - `saved_cache`: the header of the caches that outlive a clean shutdown.
 
 pub(crate) mod index;
+pub(crate) mod index_range;
 pub(crate) mod key;
 pub(crate) mod merge_operators;
 pub(crate) mod records;

@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, Visitor};
+use meridian_types::RowName;
+use meridian_types::catalog::{IndexColumn, IndexDefinition};
+use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::key::{StoredKey, concat};
@@ -11,6 +13,10 @@ use super::key::{StoredKey, concat};
 pub(super) const BOOLEAN: u8 = 1;
 const NUMBER: u8 = 2;
 pub(super) const STRING: u8 = 3;
+const TUPLE: u8 = 4;
+
+/// An entry holds only the type and the first KiB of a term.
+pub(super) const MAX_TERM_BYTES: usize = 1 + (1 << 10);
 
 /// The second byte of a number.
 const NEGATIVE: u8 = 1;
@@ -31,20 +37,53 @@ impl IndexTerm {
         Self::of_valid(serde_json::from_str::<&RawValue>(json).ok()?.get())
     }
 
-    /// The term at a dotted path in a value, if there is one.
-    pub(crate) fn of_field(value: &[u8], field: &str) -> Result<Option<Self>, NotJson> {
-        let mut json = std::str::from_utf8(value).or(Err(NotJson))?.trim_ascii_start();
-        for name in field.split('.') {
-            if !json.starts_with('{') {
-                return serde_json::from_str(json).map(|IgnoredAny| None).or(Err(NotJson));
-            }
-            let mut parser = serde_json::Deserializer::from_str(json);
-            let member = parser.deserialize_map(Member(name)).or(Err(NotJson))?;
-            parser.end().or(Err(NotJson))?;
-            let Some(member) = member else { return Ok(None) };
-            json = member.get();
+    /// Parses a query's bound: one such value, or an array with one for each leading column.
+    #[must_use]
+    pub fn parse_bound(json: &str) -> Option<Vec<Self>> {
+        match serde_json::from_str::<Vec<&RawValue>>(json) {
+            Ok(parts) if parts.is_empty() => None,
+            Ok(parts) => parts.iter().map(|it| Self::of_valid(it.get())).collect(),
+            Err(_) => Some(vec![Self::parse(json)?]),
         }
-        Ok(Self::of_valid(json))
+    }
+
+    /// Visits the terms of a value, which may repeat. A value that is not JSON has none.
+    pub(crate) fn each(
+        definition: &IndexDefinition,
+        value: &[u8],
+        visit: &mut dyn FnMut(Self),
+    ) -> Result<(), NotJson> {
+        let json = std::str::from_utf8(value).or(Err(NotJson))?.trim_ascii_start();
+        let columns = &definition.columns;
+        let varying = columns.iter().position(IndexColumn::has_elements).unwrap_or(0);
+        let Some(IndexColumn { path, .. }) = columns.get(varying) else { return Ok(()) };
+        if !definition.is_expression {
+            return find(json, path, visit);
+        }
+        if path.first() == Some(&None) {
+            // Elements are visited while they are parsed.
+            serde_json::from_str::<IgnoredAny>(json).or(Err(NotJson))?;
+        }
+        let mut parts = vec![StoredKey::new(); columns.len()];
+        for (at, column) in columns.iter().enumerate().filter(|(at, _)| *at != varying) {
+            find(json, &column.path, &mut |term| parts[at] = term.0)?;
+        }
+        let mut emit = |term: Self| {
+            parts[varying] = term.0;
+            if !parts[0].is_empty() {
+                visit(Self(tuple(columns, parts.iter().map(|it| &it[..]))));
+            }
+        };
+        let mut is_missing = true;
+        find(json, path, &mut |term| {
+            is_missing = false;
+            emit(term);
+        })?;
+        // A query on the earlier columns must find the value too.
+        if is_missing {
+            emit(Self(StoredKey::new()));
+        }
+        Ok(())
     }
 
     fn of_valid(json: &str) -> Option<Self> {
@@ -62,6 +101,66 @@ impl IndexTerm {
 
     pub(super) fn kind(&self) -> u8 {
         self.0[0]
+    }
+}
+
+/// The term of an expression, or its start. No encoded part is a prefix of another, so inverting one
+/// reverses its order.
+pub(super) fn tuple<'a>(
+    columns: &[IndexColumn],
+    parts: impl Iterator<Item = &'a [u8]>,
+) -> StoredKey {
+    let mut term = concat([&[TUPLE]]);
+    for (column, part) in columns.iter().zip(parts) {
+        // One byte more than a bound has is enough for every comparison.
+        RowName::put_key(&part[..part.len().min(MAX_TERM_BYTES + 1)], |bytes| {
+            term.extend(bytes.iter().map(|byte| ordered(column, *byte)));
+        });
+    }
+    term
+}
+
+pub(super) const fn ordered(column: &IndexColumn, byte: u8) -> u8 {
+    if column.is_descending { !byte } else { byte }
+}
+
+/// Visits the strings, numbers and booleans at a path.
+fn find(
+    json: &str,
+    path: &[Option<String>],
+    visit: &mut dyn FnMut(IndexTerm),
+) -> Result<(), NotJson> {
+    let mut parser = serde_json::Deserializer::from_str(json);
+    match path {
+        [] => IndexTerm::of_valid(json).into_iter().for_each(visit),
+        [Some(name), rest @ ..] if json.starts_with('{') => {
+            let member = parser.deserialize_map(Member(name)).or(Err(NotJson))?;
+            parser.end().or(Err(NotJson))?;
+            member.map_or(Ok(()), |it| find(it.get(), rest, visit))?;
+        }
+        [None, rest @ ..] if json.starts_with('[') => {
+            parser.deserialize_seq(Elements(rest, visit)).or(Err(NotJson))?;
+        }
+        _ => serde_json::from_str(json).map(|IgnoredAny| ()).or(Err(NotJson))?,
+    }
+    Ok(())
+}
+
+/// Follows a path from each element of an array, without collecting them.
+struct Elements<'a>(&'a [Option<String>], &'a mut dyn FnMut(IndexTerm));
+
+impl<'de> Visitor<'de> for Elements<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<(), A::Error> {
+        while let Some(element) = elements.next_element::<&RawValue>()? {
+            let _has_no_term = find(element.get(), self.0, self.1);
+        }
+        Ok(())
     }
 }
 

@@ -15,7 +15,6 @@ use meridian_types::Millis;
 use super::{IndexPage, IndexScan, Indexer};
 use crate::error::StoreError;
 use crate::format::index::{self, MARKS};
-use crate::format::term::IndexTerm;
 
 /// A step ends after this many rows, or bytes of siblings.
 const STEP_ROWS: usize = 256;
@@ -50,22 +49,9 @@ impl Indexer<'_> {
             }
             (backlog.marks().clone(), self.view(wanted))
         };
-        let IndexPage { entries, mut last } = self.page_at(wanted, &view)?;
-        let mut entries = BTreeSet::from_iter(entries);
-        for key in marks.iter().map(|mark| index::marked_key(mark)) {
-            let row = self.table.row_at(&self.locate(key).1, &view.0)?;
-            for entry in self.merged_entries(key, &row, merge, &mut 0) {
-                if wanted.range.contains(&entry) && last.as_ref().is_none_or(|last| entry <= *last)
-                {
-                    entries.insert(entry);
-                }
-                if entries.len() > wanted.limit.max(1) {
-                    entries.pop_last();
-                    last = entries.last().cloned();
-                }
-            }
-        }
-        Ok((!merge.is_cancelled()).then(|| IndexPage { entries: Vec::from_iter(entries), last }))
+        let keys = marks.iter().map(|mark| mark.slice_ref(index::marked_key(mark)));
+        let page = self.complete_page(wanted, &view, keys, Some(merge))?;
+        Ok((!merge.is_cancelled()).then_some(page))
     }
 
     /// Merges some rows, unless at most `tolerated` wait. Returns whether to continue.
@@ -138,11 +124,15 @@ impl Indexer<'_> {
         let row = self.table.row_at(&stored_key, &self.engine.snapshot())?;
         let (mut batch, current) = (WriteBatch::new(), index::mark(merge.id().get(), key));
         batch.delete(tree, mark);
-        let mut entries = Vec::new();
+        let mut entries = BTreeSet::new();
         if row.entries().len() > 1 {
             batch.put(tree, current, b"");
             let digest = row.digest().to_be_bytes();
-            entries = self.merged_entries(key, &row, merge, bytes);
+            for value in merged_values(&row, merge, bytes) {
+                entries.extend(
+                    index::entries(&self.index.definition, key, &value).unwrap_or_default(),
+                );
+            }
             for entry in &entries {
                 batch.put(tree, entry, digest);
             }
@@ -158,25 +148,20 @@ impl Indexer<'_> {
         self.index.backlog.lock().remove(mark);
         Ok(true)
     }
+}
 
-    /// The entries of a row's merged value now and after each expiry of a sibling, which no write
-    /// announces. Adds the size of the function's inputs to `bytes`.
-    fn merged_entries(
-        &self,
-        key: &[u8],
-        row: &Row,
-        merge: &dyn IndexMerge,
-        bytes: &mut usize,
-    ) -> Vec<Bytes> {
-        let (row, past) = (row.renewed(), merge.past());
-        let times = BTreeSet::from_iter(row.live(past).filter_map(|it| it.expires).chain([past]));
-        let entry_at = |time| {
-            let siblings = Vec::from_iter(row.visible(time).filter_map(|it| it.value.clone()));
-            *bytes += siblings.iter().map(Bytes::len).sum::<usize>();
-            let merged = (siblings.len() > 1).then(|| merge.merge(&siblings))??;
-            let term = IndexTerm::of_field(&merged, &self.index.field).ok()??;
-            Some(Bytes::copy_from_slice(&index::entry(&term, key)))
-        };
-        times.into_iter().filter_map(entry_at).collect()
-    }
+/// A row's merged value now and after each expiry of a sibling, which no write announces. Adds the
+/// size of the function's inputs to `bytes`.
+pub(super) fn merged_values(
+    row: &Row,
+    merge: &dyn IndexMerge,
+    bytes: &mut usize,
+) -> impl Iterator<Item = Bytes> {
+    let (row, past) = (row.renewed(), merge.past());
+    let times = BTreeSet::from_iter(row.live(past).filter_map(|it| it.expires).chain([past]));
+    times.into_iter().filter_map(move |time| {
+        let siblings = Vec::from_iter(row.visible(time).filter_map(|it| it.value.clone()));
+        *bytes += siblings.iter().map(Bytes::len).sum::<usize>();
+        (siblings.len() > 1).then(|| merge.merge(&siblings))?
+    })
 }

@@ -2,8 +2,11 @@
 
 mod merged;
 mod page;
+mod parsed;
+mod unlisted;
 mod upkeep;
 
+use std::cell::RefCell;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -13,7 +16,8 @@ use meridian_types::{Millis, VnodeId, VnodeKind};
 
 use crate::engine::Engine;
 use crate::error::StoreError;
-use crate::format::index::{self, EARLY_RENEWALS, IndexRange};
+use crate::format::index::EARLY_RENEWALS;
+use crate::format::index_range::IndexRange;
 use crate::format::key::{self, StoredKey};
 use crate::tables::Tables;
 use crate::tables::indexes::{Index, absent_versions};
@@ -51,6 +55,7 @@ pub(crate) struct Indexer<'a> {
     pub(crate) writer: &'a Writer,
     pub(crate) table: &'a Table,
     pub(crate) index: &'a Index,
+    pub(crate) parsed: RefCell<parsed::ParsedArrays>,
 }
 
 impl Indexer<'_> {
@@ -73,6 +78,7 @@ impl Indexer<'_> {
         let (vnode, stored_key) = self.locate(&key);
         let row = self.table.row_at(&stored_key, at)?;
         *bytes += row.entries().iter().flat_map(|it| &it.value).map(Bytes::len).sum::<usize>();
+        *bytes += self.parsed.borrow_mut().take_cost_bytes();
         // The renewal that ends a value may be an orphan, which a rebuild discards.
         let is_rebuilding = self.table.vnodes.standing(vnode).kind() == VnodeKind::Rebuilding;
         Ok(self
@@ -88,10 +94,9 @@ impl Indexer<'_> {
         }
         // The entry of a merged value holds the digest of the row that it was computed from.
         let is_merged = !digest.is_empty() && digest == row.digest().to_be_bytes();
-        let has_entry = |value: &&Entry| match self.index.term(value) {
-            _ if is_merged => value.value.is_some() && value.expires != Some(Renewal::EXPIRES),
-            Ok(Some(term)) => index::entry(&term, key)[..] == *entry,
-            _ => false,
+        let has_entry = |value: &&Entry| match is_merged {
+            true => value.value.is_some() && value.expires != Some(Renewal::EXPIRES),
+            false => self.parsed.borrow_mut().has_entry(self.index, (key, value), entry),
         };
         // A superseded fold has no deadline to rely on: a write that does not index it can reveal it.
         let deadline =

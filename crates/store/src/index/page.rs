@@ -1,5 +1,6 @@
 //! Reads a page of an index, past its known dead ranges, and records new ones.
 
+use std::collections::BTreeSet;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use meridian_types::Millis;
 
 use super::{IndexPage, Indexer};
 use crate::error::StoreError;
+use crate::format::index_range::IndexRange;
 use crate::format::key::successor;
 use crate::tables::dead_entries::DeadRun;
 use crate::tables::dead_ranges::{DeadRanges, ROWS_PER_SEEK};
@@ -42,12 +44,14 @@ impl IndexScan {
 }
 
 /// A snapshot and its dead ranges.
-type View = (Snapshot, Arc<DeadRanges>);
+pub(super) type View = (Snapshot, Arc<DeadRanges>);
 
 /// The progress of a scan.
 #[derive(Default)]
 struct Scanned {
     page: IndexPage,
+    /// The keys in the page, if the index has arrays.
+    keys: BTreeSet<Bytes>,
     long_runs: Vec<DeadRun>,
     /// It ends where the scan stands.
     run: DeadRun,
@@ -76,7 +80,7 @@ impl Scanned {
 impl Indexer<'_> {
     pub(crate) fn page(&self, wanted: &IndexScan) -> Result<Option<IndexPage>, StoreError> {
         let is_built = self.index.progress.lock().is_built;
-        is_built.then(|| self.page_at(wanted, &self.view(wanted))).transpose()
+        is_built.then(|| self.complete_page(wanted, &self.view(wanted), [], None)).transpose()
     }
 
     pub(super) fn view(&self, wanted: &IndexScan) -> View {
@@ -120,6 +124,13 @@ impl Indexer<'_> {
                     done.start_run(entry);
                     return Ok(done);
                 }
+                // One entry makes a key a candidate. Its other elements must not fill the page.
+                if IndexRange::key_of(&entry).is_some_and(|key| done.keys.contains(&key)) {
+                    done.start_run(successor(&entry));
+                    done.entry_bytes += entry.len();
+                    done.page.last = Some(entry);
+                    continue;
+                }
                 let deadline =
                     self.deadline_at((&entry, &digest), snapshot, &mut done.value_bytes)?;
                 self.take(&mut done, entry, deadline, wanted.now);
@@ -143,6 +154,9 @@ impl Indexer<'_> {
         if deadline.is_some_and(|at| now.is_none_or(|now| now < at)) {
             done.start_run(successor(&entry));
             done.entry_bytes += entry.len();
+            if self.index.has_arrays() {
+                done.keys.extend(IndexRange::key_of(&entry));
+            }
             done.page.entries.push(entry);
             return;
         }

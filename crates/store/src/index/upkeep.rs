@@ -9,7 +9,8 @@ use meridian_lsm::WriteBatch;
 
 use super::Indexer;
 use crate::error::StoreError;
-use crate::format::index::{IndexRange, MARKS, PROGRESS_KEY, Progress};
+use crate::format::index::{MARKS, PROGRESS_KEY, Progress};
+use crate::format::index_range::IndexRange;
 use crate::tables::indexes::Pace;
 
 /// The rows of a build step, the entries of a cleanup step, and the bytes of values of either.

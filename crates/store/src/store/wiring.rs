@@ -44,7 +44,7 @@ impl Store {
         let Owners { engine, tables, writer, .. } = &*self.owners;
         let table = &tables.get(table).ok()?;
         let index = &table.indexes.on(field)?;
-        Some(work(Indexer { engine, tables, writer, table, index }))
+        Some(work(Indexer { engine, tables, writer, table, index, parsed: <_>::default() }))
     }
 
     pub(super) fn reader(&self) -> RowReader<'_> {

@@ -12,15 +12,16 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use meridian_crdt::{Dot, Entry, Renewal, VnodeClock};
 use meridian_lsm::{Db, Tree, TreeConfig, WriteBatch};
+use meridian_types::catalog::{IndexColumn, IndexDefinition};
 use parking_lot::Mutex;
 
 use super::dead_entries::DeadEntries;
 use super::merge_backlog::MergeBacklog;
 use super::table::Table;
 use crate::error::StoreError;
-use crate::format::index::{self, PROGRESS_KEY, Progress, UNMERGED};
+use crate::format::index::{self, Entries, PROGRESS_KEY, Progress, UNMERGED};
 use crate::format::key;
-use crate::format::term::{IndexTerm, NotJson};
+use crate::format::term::NotJson;
 
 /// Inserts into a small memtable are faster, and entries are short.
 const MAX_MEMTABLE_BYTES: usize = 8 << 20;
@@ -28,6 +29,7 @@ const MAX_MEMTABLE_BYTES: usize = 8 << 20;
 /// The index on one field. Definitions with the same field share it.
 pub(crate) struct Index {
     pub(crate) field: String,
+    pub(crate) definition: IndexDefinition,
     pub(crate) tree: Tree,
     /// Whether the table has a merge function, so that writes mark their rows.
     pub(crate) is_merged: bool,
@@ -65,6 +67,7 @@ impl Index {
         let progress = stored.and_then(|it| Progress::from_bytes(&it)).unwrap_or_default();
         Ok(Self {
             field: field.to_owned(),
+            definition: IndexDefinition::parse(field).unwrap_or_default(),
             tree,
             is_merged,
             backlog: Mutex::default(),
@@ -78,10 +81,14 @@ impl Index {
         })
     }
 
-    /// The term of a client's value. Renewals and fold records have none.
-    pub(crate) fn term(&self, entry: &Entry) -> Result<Option<IndexTerm>, NotJson> {
+    pub(crate) fn has_arrays(&self) -> bool {
+        self.definition.columns.iter().any(IndexColumn::has_elements)
+    }
+
+    /// The entries of a client's value. Renewals and fold records have none.
+    pub(crate) fn entries(&self, key: &[u8], entry: &Entry) -> Result<Entries, NotJson> {
         let value = entry.value.as_ref().filter(|_| entry.expires != Some(Renewal::EXPIRES));
-        value.map_or(Ok(None), |value| IndexTerm::of_field(value, &self.field))
+        value.map_or(Ok(Entries::new()), |value| index::entries(&self.definition, key, value))
     }
 
     /// Adds the mark that has a row merged again.
@@ -104,15 +111,15 @@ impl Index {
     ) {
         let Some(key) = key::plain_key(stored_key) else { return };
         for entry in entries {
-            match self.term(entry) {
-                Ok(Some(term)) => self.put(batch, &index::entry(&term, &key)),
-                Ok(None) if absent_versions(entry, entries).any(|dot| !counted.contains(dot)) => {
+            match self.entries(&key, entry) {
+                Ok(found) if !found.is_empty() => found.iter().for_each(|it| self.put(batch, it)),
+                Ok(_) if absent_versions(entry, entries).any(|dot| !counted.contains(dot)) => {
                     self.put(batch, &index::early_renewal(&key));
                 }
                 Err(NotJson) if !counted.contains(entry.dot) => {
                     self.not_json.fetch_add(1, Ordering::Relaxed);
                 }
-                Ok(None) | Err(NotJson) => {}
+                Ok(_) | Err(NotJson) => {}
             }
         }
     }
@@ -169,8 +176,8 @@ impl Indexes {
                 index.dead.clear();
                 continue;
             };
-            for term in row.entries().iter().filter_map(|entry| index.term(entry).ok()?) {
-                index.dead.revive(&index::entry(&term, &key));
+            for entry in row.entries().iter().flat_map(|it| index.entries(&key, it)).flatten() {
+                index.dead.revive(&entry);
             }
         }
     }

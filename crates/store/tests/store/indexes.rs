@@ -23,7 +23,7 @@ pub(super) fn define(node: &Node, table: &str, field: Option<&str>) {
 }
 
 fn everything() -> IndexRange {
-    IndexRange::new(Unbounded, Unbounded).unwrap()
+    IndexRange::new("f", &Unbounded, &Unbounded).unwrap()
 }
 
 /// The keys in the index on `f`, if it is built.
@@ -83,15 +83,15 @@ fn entries_sort_as_their_values() {
 #[test]
 fn a_range_tells_long_strings_apart() {
     let json = |end| format!("\"{}{end}\"", "x".repeat(2_000));
-    let term = |end| IndexTerm::parse(&json(end)).unwrap();
+    let term = |end| IndexTerm::parse_bound(&json(end)).unwrap();
     for (lower, upper, expected) in [
         (Excluded(term(1)), Excluded(term(3)), [false, true, false]),
         (Included(term(2)), Unbounded, [false, true, true]),
     ] {
-        let range = IndexRange::new(lower, upper).unwrap();
+        let range = IndexRange::new("a.b", &lower, &upper).unwrap();
         let is_found = |end| {
             let value = format!(r#" {{"b":1,"a":{{"b":{}}}}}"#, json(end));
-            let entry = range.matching_entry("a.b", b"key", value.as_bytes());
+            let entry = range.matching_entry(b"key", value.as_bytes());
             entry.is_some_and(|entry| range.entries().contains(&entry))
         };
         assert_eq!([1, 2, 3].map(is_found), expected);
@@ -373,4 +373,34 @@ fn the_format_of_merged_entries_is_unchanged_and_stale_ones_are_removed() {
     ];
     let stored = stored(node);
     assert_eq!(Vec::from_iter(stored.iter().map(|(key, value)| (&key[..], value.len()))), fixture);
+}
+
+#[test]
+fn the_entries_of_an_expression_are_unchanged() {
+    let node = Node::new(1);
+    define(&node, LWW, Some(".f.tags[], .f.name desc"));
+    set(&node, "a", r#"{"tags":["x",true,"x",null],"name":"n"}"#);
+    set(&node, "b", r#"{"tags":["x"]}"#);
+    set(&node, "c", r#"{"tags":[],"name":"n"}"#);
+    set(&node, "d", format!(r#"{{"tags":{:?}}}"#, [0; 1_001]));
+    let fixture: [&[u8]; 5] = [
+        b"\0",
+        b"\x04\x01\x01\0\xff\x01\xfc\x91\xff\xfe\0\x01a",
+        b"\x04\x03x\0\xff\x01\xfc\x91\xff\xfe\0\x01a",
+        b"\x04\x03x\0\xff\x01\xff\xfe\0\x01b",
+        b"\xf0\0\x01d",
+    ];
+    assert_eq!(Vec::from_iter(stored(node).into_iter().map(|(key, _)| key)), fixture);
+}
+
+#[test]
+fn the_elements_of_one_key_do_not_fill_a_page() {
+    let node = Node::new(1);
+    define(&node, LWW, Some(".f[]"));
+    set(&node, "long", format!("{:?}", Vec::from_iter(0..1_000)));
+    set(&node, "short", "[5000]");
+    let range = IndexRange::new(".f[]", &Unbounded, &Unbounded).unwrap().entries();
+    let page = node.store.index_page(table(LWW), ".f[]", &IndexScan::new(range, 10, None), None);
+    let entries = page.unwrap().unwrap().entries;
+    assert_eq!(Vec::from_iter(entries.iter().filter_map(IndexRange::key_of)), ["long", "short"]);
 }

@@ -29,6 +29,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Hlc, KeyspaceId, NodeId, TableId, TableName};
 
+#[doc(hidden)]
+pub use self::index::{IndexColumn, IndexDefinition};
 pub use datacenter::{DatacenterDef, FirstNode, number_of_datacenter};
 pub use function::{ActiveModule, FunctionDef, ModuleDef, ModuleId, NoModuleId, Strength};
 pub use merge::{OnMergeFault, TableMerge};

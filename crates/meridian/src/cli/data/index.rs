@@ -29,7 +29,8 @@ pub(in crate::cli) enum IndexCommand {
         table: TableName,
         /// Index name, such as by_email.
         name: String,
-        /// Path of the field in each JSON value, such as email or address.city.
+        /// Path of the field in each JSON value, such as email or address.city; or an expression,
+        /// such as `.tags[]` or `.city, .age desc`.
         #[arg(long, value_name = "PATH")]
         field: String,
         /// Succeed if the index already exists on the same field.
@@ -63,7 +64,8 @@ pub(in crate::cli) enum IndexCommand {
     /// List the keys whose field has a value or lies in a range.
     ///
     /// A value is a number, `true`, `false` or text. Put text that looks like one of the others in
-    /// double quotes, as in `--eq '"8001"'`.
+    /// double quotes, as in `--eq '"8001"'`. For an index on several fields, a JSON array has one
+    /// value for each leading field.
     #[command(allow_negative_numbers = true)]
     Query(Box<OnTable<Query>>),
 }
@@ -95,6 +97,9 @@ pub(in crate::cli) async fn index(command: IndexCommand, output: Output) -> Resu
     match command {
         IndexCommand::Create { table, name, field, if_not_exists, no_wait, connect } => {
             let (session, what) = (connect.open().await?, format!("index {name} on {table}"));
+            if !field.starts_with('.') && field.contains(['[', ',', ' ']) {
+                output.warn("the field is taken as a plain path; an expression starts with a dot");
+            }
             let request =
                 CreateIndexRequest { table: table.to_string(), name, field, if_not_exists };
             let is_new = session.admin(None, &request).await?.changed;
@@ -171,9 +176,10 @@ fn list(all: &ListIndexesResponse, output: Output) -> Result<(), Failure> {
     output.answer(&json!(all), rows)
 }
 
-fn value(text: &str) -> IndexValue {
+fn value(text: &str, has_columns: bool) -> IndexValue {
     match serde_json::from_str(text) {
         Ok(Value::Number(_) | Value::Bool(_) | Value::String(_)) => IndexValue::json(text),
+        _ if has_columns && text.starts_with('[') => IndexValue::json(text),
         _ => text.into(),
     }
 }
@@ -181,11 +187,18 @@ fn value(text: &str) -> IndexValue {
 async fn query(on: &OnTable<Query>, output: Output) -> Result<(), Failure> {
     let (Query { name, eq, gt, gte, lt, lte, page }, (session, table)) =
         (&on.args, on.open().await?);
+    // On other indexes, text that looks like an array is a string.
+    let mut has_columns = false;
+    if [eq, gt, gte, lt, lte].into_iter().flatten().any(|it| it.starts_with('[')) {
+        let request = ListIndexesRequest { table: on.table.to_string(), local: true };
+        let all = session.admin(None, &request).await?.indexes;
+        has_columns = all.iter().any(|it| it.name == *name && it.field.starts_with('.'));
+    }
     let mut query = table.index(name).limit(page.limit.get());
     let setters: [fn(IndexQuery, IndexValue) -> IndexQuery; 5] =
         [IndexQuery::eq, IndexQuery::gt, IndexQuery::gte, IndexQuery::lt, IndexQuery::lte];
     for (bound, set) in [eq, gt, gte, lt, lte].into_iter().zip(setters) {
-        query = bound.as_deref().map(value).into_iter().fold(query, set);
+        query = bound.as_deref().map(|it| value(it, has_columns)).into_iter().fold(query, set);
     }
     let query = page.cursor.clone().into_iter().fold(query, IndexQuery::after);
     let found = session.finish(query.fetch().await).await?;

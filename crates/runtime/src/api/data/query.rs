@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_service::RequestError;
-use meridian_store::IndexRange;
+use meridian_store::{IndexBound, IndexRange};
 use meridian_types::{ConsistencyLevel, Millis, TableName};
 use meridian_wire::v1::index_cursor::Sweep;
 use meridian_wire::v1::{IndexMatch, QueryIndexResponse};
@@ -39,11 +39,36 @@ const MIN_SWEPT: usize = 32;
 pub(crate) struct IndexQuery {
     pub(crate) table: TableName,
     pub(crate) index: String,
-    pub(crate) range: IndexRange,
-    pub(crate) cursor: QueryCursor,
+    pub(crate) bounds: (IndexBound, IndexBound),
+    pub(crate) cursor: Option<Bytes>,
     pub(crate) limit: usize,
     pub(crate) level: ConsistencyLevel,
     pub(crate) with_context: bool,
+}
+
+/// An [`IndexQuery`] that fits the definition of its index.
+struct Query {
+    range: IndexRange,
+    cursor: QueryCursor,
+    limit: usize,
+    level: ConsistencyLevel,
+    with_context: bool,
+}
+
+impl Query {
+    fn new(request: &IndexQuery, field: &str) -> Result<Self, RequestError> {
+        let invalid = |what, why: &str| RequestError::InvalidArgument { what, why: why.to_owned() };
+        let IndexQuery { bounds: (ref lower, ref upper), limit, level, with_context, .. } =
+            *request;
+        let range = IndexRange::new(field, lower, upper).map_err(|why| invalid("bounds", why))?;
+        let cursor = match &request.cursor {
+            None => QueryCursor::default(),
+            Some(bytes) => QueryCursor::decode(bytes, &range).ok_or_else(|| {
+                invalid("cursor", "use that of the previous page of the same query")
+            })?,
+        };
+        Ok(Self { range, cursor, limit, level, with_context })
+    }
 }
 
 /// A matching key, with the lowest and the highest entry of its values.
@@ -60,10 +85,26 @@ impl Scans {
         &self,
         budget: &Budget,
         table: &Arc<TableRef>,
-        query: &IndexQuery,
+        request: &IndexQuery,
         session: MaybeSession<'_>,
     ) -> Result<QueryIndexResponse, RequestError> {
-        let index = (&**table, table.indexed_field(&query.index)?);
+        let field = table.indexed_field(&request.index)?;
+        let page =
+            self.matches(budget, (table, field), &Query::new(request, field)?, session).await?;
+        // The writes that made other keys stop matching are in no entry.
+        if let Some(session) = session {
+            session.note_keyspace(&table.keyspace, request.level);
+        }
+        Ok(page)
+    }
+
+    async fn matches(
+        &self,
+        budget: &Budget,
+        index @ (table, _): (&TableRef, &str),
+        query: &Query,
+        session: MaybeSession<'_>,
+    ) -> Result<QueryIndexResponse, RequestError> {
         let pause_at = budget.half(self.env.now()).deadline();
         let (mut hits, mut keys) = (Vec::<Hit>::new(), BTreeSet::new());
         let (mut after, mut sweep) = (query.cursor.after.clone(), query.cursor.sweep.clone());
@@ -77,7 +118,7 @@ impl Scans {
             let mut candidates =
                 reads.index_candidates(budget, index, wanted, query.level, session).await?;
             let diverged = (std::mem::take(&mut candidates.diverged), pause_at);
-            let (mut positions, next) = self.sweep(budget, index, query, diverged, session).await?;
+            let (mut positions, next) = self.sweep(budget, table, query, diverged, session).await?;
             positions.retain(|entry| range.contains(entry));
             positions.extend(swept.entries);
             candidates.add(positions, swept.last, limit);
@@ -95,7 +136,7 @@ impl Scans {
                 }
             }
             let reads =
-                new_keys.into_iter().map(|key| self.validate(budget, index, query, key, session));
+                new_keys.into_iter().map(|key| self.validate(budget, table, query, key, session));
             let results = read_in_order(reads, room, size).await;
             let is_full = results.len() < entries.len();
             let last =
@@ -119,14 +160,14 @@ impl Scans {
     async fn sweep(
         &self,
         budget: &Budget,
-        index: (&TableRef, &str),
-        query: &IndexQuery,
+        table: &TableRef,
+        query: &Query,
         (diverged, pause_at): (DivergedKeys, Millis),
         session: MaybeSession<'_>,
     ) -> Result<(Vec<Bytes>, Option<Bytes>), RequestError> {
         let reads = diverged.keys().into_iter().enumerate().map_while(|(count, key)| {
             (count < MIN_SWEPT || self.env.now() <= pause_at).then_some(async move {
-                let hit = self.validate(budget, index, query, key, session).await;
+                let hit = self.validate(budget, table, query, key, session).await;
                 hit.map(|hit| hit.map(|hit| hit.position))
             })
         });
@@ -139,15 +180,15 @@ impl Scans {
     async fn validate(
         &self,
         budget: &Budget,
-        (table, field): (&TableRef, &str),
-        query: &IndexQuery,
+        table: &TableRef,
+        query: &Query,
         key: Bytes,
         session: MaybeSession<'_>,
     ) -> Validated {
         if query.cursor.has_returned(&key) {
             return Ok(None);
         }
-        let (call, &IndexQuery { level, with_context, .. }) = (budget.left(self.env.now()), query);
+        let (call, &Query { level, with_context, .. }) = (budget.left(self.env.now()), query);
         let done =
             self.row_reader.read(&call, table, key.clone(), level, with_context, session).await?;
         let values = match self.row_reader.shown_values(table, &key, &done.row).await {
@@ -155,8 +196,7 @@ impl Scans {
             Err(RequestError::NotMerged { .. }) => self.resolver.visible_values(&done.row),
             shown => shown?,
         };
-        let entries =
-            values.iter().filter_map(|it| query.range.matching_entry(field, &key, &it.value));
+        let entries = values.iter().filter_map(|it| query.range.matching_entry(&key, &it.value));
         let mut entries = BTreeSet::from_iter(entries.filter(|it| *it > query.cursor.after));
         let Some((position, highest)) = entries.first().cloned().zip(entries.pop_last()) else {
             return Ok(None);
@@ -173,7 +213,7 @@ impl Scans {
 /// Cuts the hits, which are complete up to `last`, to one page. A sweep starts at `last`, and only
 /// if the hits up to there do not fill the page.
 fn page_of(
-    query: &IndexQuery,
+    query: &Query,
     mut hits: Vec<Hit>,
     mut last: Option<Bytes>,
     sweep: Option<Sweep>,

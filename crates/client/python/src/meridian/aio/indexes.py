@@ -19,16 +19,18 @@ from meridian.values import Consistency, IndexStatus, Page, Row, _values
 _MAX_PAUSE_SECONDS = 1.0
 
 Scalar = str | int | float | bool
+# Several values are for the leading fields of an index on several.
+Bound = Scalar | tuple[Scalar, ...] | list[Scalar]
 
 
 class Bounds(TypedDict, total=False):
     """What the field must be: equal to `eq`, or within the other bounds."""
 
-    eq: Scalar
-    gt: Scalar
-    gte: Scalar
-    lt: Scalar
-    lte: Scalar
+    eq: Bound
+    gt: Bound
+    gte: Bound
+    lt: Bound
+    lte: Bound
 
 
 @dataclasses.dataclass(frozen=True)
@@ -100,8 +102,9 @@ class Index:
             if name not in Bounds.__annotations__:
                 raise TypeError(f"unknown bound {name!r}; use eq, gt, gte, lt or lte")
             # Taking None for no bound would turn the lookup of a missing value into a full scan.
-            if not isinstance(bound, Scalar):
-                raise TypeError(f"{name} must be a string, number or boolean")
+            parts = bound if isinstance(bound, tuple | list) else [bound]
+            if not all(isinstance(part, Scalar) for part in parts):
+                raise TypeError(f"{name} must be a string, number or boolean, or a tuple of them")
             setattr(request, name, json.dumps(bound, allow_nan=False))
         page = await self._caller.call("Indexes/Query", request, QueryIndexResponse)
         rows = (Row(it.key, _values(it.values), it.context or None) for it in page.matches)
