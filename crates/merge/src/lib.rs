@@ -38,7 +38,7 @@ use bytes::Bytes;
 pub use breaker::{Admission, Breaker};
 #[cfg(feature = "documents")]
 #[doc(hidden)]
-pub use builtin::automerge::compact_automerge;
+pub use builtin::automerge::{compact_automerge, compact_automerge_within};
 pub use builtin::{BUILTINS, Builtin, builtin, builtins};
 #[cfg(feature = "crdts")]
 pub use cvrdt::StateMerge;

@@ -272,6 +272,7 @@ pub(crate) fn start_settings(options: &Options) -> StartSettings {
     settings.uncompressed_links = !options.links.compression;
     settings.row_cache_bytes = Some(storage.row_cache_bytes);
     settings.request_bytes = Some(storage.request_memory_bytes());
+    settings.merge_memory_bytes = Some(storage.memory_bytes);
     settings.merge_cache_bytes = Some(storage.merge_cache_bytes);
     settings.compaction_limit =
         storage.compaction_rate.map_or(RateLimit::None, RateLimit::BytesPerSecond);

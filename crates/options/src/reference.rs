@@ -61,7 +61,7 @@ unless it is one that the node advertised earlier. A node ignores its own entry,
 - Two WAL buffers, each an eighth of the memtables (4 to 32 MiB) plus one write, and internode messages in flight
 - 128 MiB if `SPOP`, `ZPOPMIN` or similar commands are used on large sets
 - 68 MiB for cached merge results above 64 KiB
-- Running merge functions
+- Running merges, each counted as 16 times its input, and an Automerge compaction: together up to the budget
 
 ## Aliases
 

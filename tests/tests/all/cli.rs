@@ -32,11 +32,15 @@ async fn a_rest_or_resp_address_is_reported_as_the_wrong_port() {
 }
 
 #[tokio::test]
-async fn a_write_that_may_have_reached_another_address_stays_unknown() {
+async fn a_write_is_unknown_only_if_it_was_sent() {
     let cluster = Cluster::start("one-node").await.unwrap();
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let both = format!("{},{}", silent.local_addr().unwrap(), cluster.nodes().unwrap()[0].resp);
     let (code, text) = run(&["put", "redis.db0", "k", "v", "--address", &both, "--timeout", "2s"]);
+    assert!(code == 3 && text.contains("was not sent"), "{text}");
+    // A client's only node gets the write without a probe.
+    let only = silent.local_addr().unwrap().to_string();
+    let (code, text) = run(&["put", "redis.db0", "k", "v", "--address", &only, "--timeout", "2s"]);
     assert_eq!(code, 4, "{text}");
 }
 

@@ -2878,7 +2878,7 @@ func (x *Step) GetOnly() *Only {
 }
 
 // Removes members and returns one step result for each. The leading replica chooses them, so two
-// clients in one datacenter get different members. Not idempotent: a retry removes more members.
+// clients in one datacenter get different members. A retry without the same write id removes more.
 type Pop struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	End   Pop_End                `protobuf:"varint,1,opt,name=end,proto3,enum=meridian.v1.Pop_End" json:"end,omitempty"`

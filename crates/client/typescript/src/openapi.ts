@@ -42,6 +42,7 @@ export interface components {
         BoundedUpdate: {
             amount: number | bigint;
             bound?: number | bigint | null;
+            local?: boolean | null;
         };
         ByName_Bytes: {
             [key: string]: components["schemas"]["Bytes"];

@@ -31,12 +31,16 @@ pub(super) fn check_new(
     set: &[(String, String)],
 ) -> Result<(), Failure> {
     let (mut catalog, version) = (Catalog::default(), Version::default());
+    let merges = options.merge.is_some();
     let options = TableOptions { policy: options.policy, ..TableOptions::default() };
     let replication = [("any".to_owned(), 1)].into();
     catalog.create_keyspace(name.keyspace(), replication, version).context("invalid keyspace")?;
     let table = catalog.create_table(name, options, version).context("invalid table")?;
     let settings = TableSettings::new(set.iter().cloned().collect(), version);
     let refused = |why| Failure::Refused(format!("{why}; nothing was created"));
+    if settings.validates() && !merges {
+        return Err(refused("`validate` needs the policy merge:NAME".to_owned()));
+    }
     Policy::of(table, &settings).map(drop).map_err(refused)
 }
 

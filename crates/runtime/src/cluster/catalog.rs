@@ -161,6 +161,14 @@ pub(crate) struct TableRef {
     pub(crate) restriction: Option<Restriction>,
 }
 
+impl TableRef {
+    /// The merge function, if it validates writes.
+    pub(crate) fn validator(&self) -> Option<&str> {
+        let merge = self.def.options.merge.as_ref().filter(|_| self.settings.validates())?;
+        Some(&merge.function)
+    }
+}
+
 /// Everything that a request needs to know of the catalog.
 #[derive(Debug, Default)]
 pub(crate) struct CatalogView {

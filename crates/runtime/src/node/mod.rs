@@ -89,7 +89,7 @@ impl Node {
     ) -> Result<Self, StartError> {
         options.own_node().ok_or(StartError::NoSuchNode(options.node))?;
         let reserve = DiskReserve::new(&options.data_dir);
-        let StartSettings { row_cache_bytes, merge_cache_bytes, .. } = settings;
+        let StartSettings { row_cache_bytes, merge_cache_bytes, merge_memory_bytes, .. } = settings;
         let lag_limit = settings.lag_limit;
         let (thresholds, request_bytes) = (settings.health, settings.request_bytes);
         let start = async {
@@ -106,6 +106,9 @@ impl Node {
             if let Some(bytes) = merge_cache_bytes {
                 generation.merger.cache().resize(bytes);
             }
+            if let Some(bytes) = merge_memory_bytes {
+                generation.merger.queue().set_budget(bytes);
+            }
             if let Some(bytes) = request_bytes {
                 generation.load.admission().limit_to(bytes as u64);
                 generation.rpc.in_flight().limit_to(bytes);
@@ -114,6 +117,7 @@ impl Node {
             let (mut tasks, host) = (generation.tasks.lock(), generation.env.host().as_ref());
             tasks.spawn(host, monitor);
             tasks.spawn(host, Arc::clone(&generation.progress).probe_routinely());
+            tasks.spawn(host, Arc::clone(&generation.late_writes).watch_for_pauses());
         });
         Ok(node)
     }

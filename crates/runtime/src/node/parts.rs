@@ -33,6 +33,8 @@ pub struct StartSettings {
     pub row_cache_bytes: Option<u64>,
     /// The size of the cache of merge results. The default is 1 MiB.
     pub merge_cache_bytes: Option<u64>,
+    /// The memory that running merges and Automerge compactions share. The default is 4 GiB.
+    pub merge_memory_bytes: Option<u64>,
     /// The size limit of admitted requests, and of writes that wait for replicas. The default is 256 MiB.
     pub request_bytes: Option<usize>,
     /// The limit on how fast compactions write.

@@ -16,16 +16,16 @@ use crate::api::admin::{
 use crate::api::data::{
     AtomicBatches, ChangeLister, Claims, Committer, Dispatcher, Drain, Exporter, Folder, Importer,
     Planner, Reads, RequestPath, Resolver, RowEvaluator, RowReader, Scans, SerialBatches,
-    SerialOps, SerialUpkeep, SiblingCaps, TableActivity, TypedReads, WaitLineHost, WaitLines,
-    WatchSource, Watches,
+    SerialOps, SerialUpkeep, SiblingCaps, TableActivity, TypedReads, Validator, WaitLineHost,
+    WaitLines, WatchSource, Watches,
 };
 use crate::api::{BoundedCounters, Items, ListMoves, Router, Sharing};
 use crate::cache::L2;
 use crate::cluster::{ClusterProtocol, ClusterView, KnownTopology, Peers, Removals};
 use crate::coordinate::{
-    BatchCoordinator, Batchlog, Follower, HoldResolver, IntentCalls, Intents, LeaderRouter,
-    Leadership, Merger, Offers, PendingWrites, Prober, ReadCoordinator, ReplicatedParts, Sequencer,
-    SnapshotReads, StagedBatches, Stager, WriteCoordinator,
+    BatchCoordinator, Batchlog, Follower, HoldResolver, IntentCalls, Intents, LateWrites,
+    LeaderRouter, Leadership, Merger, Offers, PendingWrites, Prober, ReadCoordinator,
+    ReplicatedParts, Sequencer, SnapshotReads, StagedBatches, Stager, WriteCoordinator,
 };
 use crate::env::{Env, Health, StartError};
 use crate::hints::{Handoff, HandoffPause, Hints};
@@ -94,6 +94,7 @@ pub(super) struct Subsystems {
     pub(super) batches: Arc<BatchCoordinator>,
     pub(super) stager: Arc<Stager>,
     pub(super) hold_resolver: Arc<HoldResolver>,
+    pub(super) late_writes: Arc<LateWrites>,
     pub(super) merger: Arc<Merger>,
     pub(super) l2: Arc<L2>,
     pub(super) topology_changes: Arc<TopologyChanges>,
@@ -206,6 +207,7 @@ impl Subsystems {
             write_coordinator);
         let leadership = build!(Leadership: env cluster load rpc replica evaluator write_coordinator
             votes prober sequencer);
+        let late_writes = build!(LateWrites: env store cluster rpc);
         let offers = build!(Offers: env store cluster rpc load replica write_coordinator);
         let leaders = build!(LeaderRouter: env cluster rpc replica);
         let snapshots = build!(SnapshotReads: env store cluster rpc load replica evaluator catch_up
@@ -235,11 +237,11 @@ impl Subsystems {
 
         let resolver = build!(Resolver: env);
         let folder = build!(Folder: env store cluster replica read_coordinator write_coordinator
-            merger);
+            merger completeness);
         let row_reader = build!(RowReader: env store read_coordinator merger resolver folder);
         let claims = build!(Claims: env proposer hold_resolver);
         let serial = build!(SerialOps: env store cluster rpc replica evaluator modes proposer
-            read_coordinator write_coordinator leadership resolver row_reader claims);
+            read_coordinator write_coordinator leadership resolver merger row_reader claims);
         let sibling_caps = build!(SiblingCaps: env store hints read_coordinator folder);
         let typed_reads = build!(TypedReads: env store cluster read_coordinator snapshots
             row_reader);
@@ -248,14 +250,15 @@ impl Subsystems {
         let planner = build!(Planner: env store cluster resolver);
         let rows = build!(RowEvaluator: env store replica resolver row_reader sibling_caps);
         let drain = build!(Drain: env);
-        let committer = build!(Committer: env load replica evaluator write_coordinator offers
+        let committer = build!(Committer: env load replica evaluator write_coordinator offers late_writes
             leadership intents l2 resolver row_reader sibling_caps serial rows drain);
         let dispatcher = build!(Dispatcher: env cluster rpc leaders offers l2 resolver reads scans
             serial committer);
         let serial_batches = build!(SerialBatches: env claims serial planner dispatcher);
         let atomic = build!(AtomicBatches: env store cluster batches staged l2 resolver row_reader
             sibling_caps planner rows serial_batches);
-        let path = build!(RequestPath: env cluster load resolver planner dispatcher atomic
+        let validator = build!(Validator: env cluster merger);
+        let path = build!(RequestPath: env cluster load resolver planner validator dispatcher atomic
             completeness);
         let serial_upkeep = build!(SerialUpkeep: registers health reconfiguration serial reads
             dispatcher);
@@ -401,6 +404,7 @@ impl Subsystems {
             batches,
             stager,
             hold_resolver,
+            late_writes,
             merger,
             l2,
             topology_changes,

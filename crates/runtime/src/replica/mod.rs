@@ -38,6 +38,7 @@ pub(crate) use evaluate::{
     Attempt, Evaluated, Evaluator, Footprint, Hold, LocalRead, Observed, RESTORE_ITEMS,
     ShareRequest, data_program, give_program, has_settled_datacenters, held_unit, is_on_items,
     is_ordered, keys_of, merged_items, merged_program, reclaim_program, reply_lost, trial_of,
+    written_items,
 };
 pub(crate) use read::Reading;
 pub(crate) use server::ReplicaServer;

@@ -28,6 +28,7 @@ const KNOWN: &[(&str, Check)] = &[
     (TableSettings::L2_TTL, check_cache_time),
     (TableSettings::MEMTABLE_SIZE, |value| check_size(value, 1 << 20..=1 << 30)),
     (TableSettings::SORT_KEY, |value| check_word(value, &["siblings", "lww"])),
+    (TableSettings::VALIDATE, |value| check_word(value, &["true", "false"])),
     (TableSettings::WATCH_RETENTION, check_cache_time),
 ];
 
@@ -66,6 +67,8 @@ impl TableSettings {
     pub const MEMTABLE_SIZE: &'static str = "memtable_size";
     /// The policy of the items in a table with sort keys. It is fixed when the table is created.
     pub const SORT_KEY: &'static str = "sort_key";
+    /// Whether the table's merge function must accept each written value.
+    pub const VALIDATE: &'static str = "validate";
     /// How long replicas remember collected keys for the cursors of watches.
     pub const WATCH_RETENTION: &'static str = "watch_retention";
 
@@ -108,6 +111,12 @@ impl TableSettings {
     #[must_use]
     pub fn item_policy(&self) -> Option<crate::ConflictPolicy> {
         self.get(Self::SORT_KEY)?.parse().ok()
+    }
+
+    /// Whether [`Self::VALIDATE`] is on.
+    #[must_use]
+    pub fn validates(&self) -> bool {
+        self.get(Self::VALIDATE) == Some("true")
     }
 
     /// The value of a size setting, in bytes.

@@ -20,7 +20,19 @@ const MIN_LOOSE_BYTES: usize = 32 << 10;
 /// # Errors
 /// The value is malformed or too large to load, or `resave` fails.
 pub fn compact_automerge(
+    value: Bytes,
+    resave: &impl Fn(&[u8]) -> Result<Vec<u8>, String>,
+) -> Result<Bytes, MergeFault> {
+    compact_automerge_within(value, u64::MAX, resave)
+}
+
+/// As [`compact_automerge`], with a lower limit on the memory of one load.
+///
+/// # Errors
+/// As [`compact_automerge`].
+pub fn compact_automerge_within(
     mut value: Bytes,
+    max_bytes: u64,
     resave: &impl Fn(&[u8]) -> Result<Vec<u8>, String>,
 ) -> Result<Bytes, MergeFault> {
     let mut previous_rest = usize::MAX;
@@ -31,7 +43,7 @@ pub fn compact_automerge(
         if value.len() - document.map_or(0, |chunk| chunk.encoded.len()) < MIN_LOOSE_BYTES {
             return Ok(value);
         }
-        let (batch, rest) = match first_unloadable(&chunks) {
+        let (batch, rest) = match first_unloadable(&chunks, max_bytes) {
             None => (&chunks[..], &[][..]),
             Some((at, _)) if at > 1 && chunks.len() - at < previous_rest => chunks.split_at(at),
             Some((_, why)) => return Err(MergeFault::NotUnderstood(why.to_owned())),
@@ -42,7 +54,7 @@ pub fn compact_automerge(
         let saved = Bytes::from(saved);
         // A document does not store its changes' bytes. Only loading it proves that their hashes
         // can be reproduced, which fails for columns that this version of the library lacks.
-        if let Some((_, why)) = first_unloadable(&union(slice::from_ref(&saved))?) {
+        if let Some((_, why)) = first_unloadable(&union(slice::from_ref(&saved))?, max_bytes) {
             return Err(MergeFault::NotUnderstood(why.to_owned()));
         }
         resave(&saved).map_err(MergeFault::BadAnswer)?;
@@ -54,7 +66,7 @@ pub fn compact_automerge(
     }
 }
 
-fn first_unloadable(chunks: &[Chunk<'_>]) -> Option<(usize, &'static str)> {
-    let mut cost = Cost::new();
+fn first_unloadable(chunks: &[Chunk<'_>], max_bytes: u64) -> Option<(usize, &'static str)> {
+    let mut cost = Cost::new(max_bytes);
     chunks.iter().enumerate().find_map(|(at, chunk)| Some((at, cost.add(chunk).err()?)))
 }

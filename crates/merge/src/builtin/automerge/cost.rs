@@ -10,7 +10,8 @@ use super::chunk::{Chunk, Inflater, Kind, change_header, skip_hashes};
 use crate::builtin::reader::{Parsed, Reader};
 
 const MAX_BYTES: u64 = 1 << 30;
-const TOO_LARGE: &str = "loading it would take more than 1 GiB of memory";
+const TOO_LARGE: &str =
+    "loading it would take more than 1 GiB, or more than `storage.memory_mb` allows";
 
 const BYTES_PER_CHANGE: u64 = 1_500;
 const BYTES_PER_OPERATION: u64 = 400;
@@ -37,14 +38,21 @@ type Column<'a> = (u64, Cow<'a, [u8]>);
 /// The cost of the chunks that were added so far.
 pub(super) struct Cost<'a> {
     bytes: u64,
+    max_bytes: u64,
     changes: u64,
     actors: BTreeSet<&'a [u8]>,
     inflater: Inflater,
 }
 
 impl<'a> Cost<'a> {
-    pub(super) fn new() -> Self {
-        Self { bytes: 0, changes: 0, actors: BTreeSet::new(), inflater: Inflater::new() }
+    pub(super) fn new(max_bytes: u64) -> Self {
+        Self {
+            bytes: 0,
+            max_bytes: max_bytes.min(MAX_BYTES),
+            changes: 0,
+            actors: BTreeSet::new(),
+            inflater: Inflater::new(),
+        }
     }
 
     /// Fails if the chunk is malformed or the total exceeds the limit.
@@ -81,7 +89,7 @@ impl<'a> Cost<'a> {
         self.bytes = self.bytes.saturating_add(count.saturating_mul(bytes_each));
         // The library caches a vector clock, of 4 bytes per actor, for every 16th change.
         let clocks = self.changes.saturating_mul(self.actors.len() as u64) / 4;
-        if self.bytes.saturating_add(clocks) > MAX_BYTES { Err(TOO_LARGE) } else { Ok(()) }
+        if self.bytes.saturating_add(clocks) > self.max_bytes { Err(TOO_LARGE) } else { Ok(()) }
     }
 
     fn add_actors(&mut self, input: &mut Reader<'a>) -> Parsed<()> {

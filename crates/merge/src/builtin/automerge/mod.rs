@@ -13,7 +13,7 @@ mod tests;
 use bytes::Bytes;
 
 use self::chunk::{Chunk, Inflater};
-pub use self::compact::compact_automerge;
+pub use self::compact::{compact_automerge, compact_automerge_within};
 use super::Builtin;
 use super::reader::Reader;
 use crate::{MergeFault, Strength};

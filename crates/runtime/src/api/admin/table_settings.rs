@@ -16,6 +16,7 @@ use meridian_wire::operations::{
     AlterTableSettingsRequest, CreateSortedTableRequest, GetTableSettingsRequest, SchemaChanged,
     TableSettingsResponse,
 };
+use meridian_wire::replica::BATCH_PROTOCOL;
 
 use super::Schema;
 use crate::cluster::ClusterView;
@@ -23,6 +24,8 @@ use crate::cluster::ClusterView;
 /// Each index slows the table's writes, and takes one of the storage engine's trees.
 const MAX_TABLE_INDEXES: usize = 8;
 const MAX_INDEXES: usize = 1_000;
+
+const NEEDS_UPGRADE: &str = "needs all nodes to have been upgraded and reached once";
 
 /// Validates table settings and commits them to the catalog.
 pub(crate) struct SettingsAdmin {
@@ -66,6 +69,9 @@ impl SettingsAdmin {
             return Err(invalid(why.to_owned()));
         }
         check_indexes(&self.cluster, &name, &altered)?;
+        if set.contains_key(TableSettings::VALIDATE) && !self.cluster.all_speak(BATCH_PROTOCOL) {
+            return Err(invalid(format!("`validate` {NEEDS_UPGRADE}")));
+        }
         if let Some(def) = altered.table(&name) {
             Policy::of(def, &altered.table_settings(&name)).map_err(invalid)?;
         }
@@ -154,6 +160,10 @@ pub(super) fn check_indexes(
         format!("{name} {kind}; indexes need a siblings, lww or merge table without a sort key")
     } else if settings.indexes().count() > MAX_TABLE_INDEXES || in_cluster > MAX_INDEXES {
         format!("a table can have {MAX_TABLE_INDEXES} indexes, and a cluster {MAX_INDEXES}")
+    } else if !cluster.all_speak(BATCH_PROTOCOL)
+        && settings.indexes().any(|it| it.1.starts_with('.'))
+    {
+        format!("an index expression {NEEDS_UPGRADE}")
     } else {
         return Ok(());
     };

@@ -30,10 +30,9 @@ pub(crate) use command::{Action, Command, Reply, ValueCommand, ValueReply};
 pub(crate) use folding::Folder;
 pub(crate) use path::{
     AtomicBatches, Batch, Committer, Dispatcher, Drain, Mode, Origin, Planner, Replies,
-    RequestPath, RowEvaluator, SerialBatches, is_serial_assignment, only_command,
+    RequestPath, RowEvaluator, SerialBatches, Validator, is_serial_assignment, only_command,
 };
 pub(crate) use query::IndexQuery;
-pub(crate) use query_cursor::QueryCursor;
 pub(crate) use read::Reads;
 pub(crate) use resolve::Resolver;
 pub(crate) use rows::RowReader;

@@ -139,6 +139,10 @@ impl Merger {
         }
     }
 
+    pub(crate) fn queue(&self) -> &MergeQueue {
+        &self.queue
+    }
+
     pub(crate) fn cache(&self) -> &MergeCache {
         &self.cache
     }

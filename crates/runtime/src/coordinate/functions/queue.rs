@@ -3,6 +3,7 @@
 //! Only admitted requests and background tasks wait here, which bounds the queues.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -11,11 +12,28 @@ use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, OwnedSemaphorePermit, Se
 use super::Merged;
 use super::cache::Key;
 
-/// The largest input and the concurrent merges of each size class. A merge's time and memory grow
-/// with its input, so the classes bound the memory and keep small keys from waiting for large ones.
+/// The largest input and the concurrent merges of each size class. A merge's time grows
+/// with its input, so the classes keep small keys from waiting for large ones.
 const CLASSES: [(usize, usize); 3] = [(64 << 10, 16), (2 << 20, 4), (usize::MAX, 2)];
 
-pub(super) struct MergeQueue {
+/// A merge of JSON needs about so many times its input.
+const MEMORY_PER_BYTE: u64 = 16;
+
+/// The node's memory budget is divided into so many parts. A compaction takes most, and leaves the
+/// largest share of one merge, so that readers do not wait for it.
+const PARTS: u32 = 256;
+const MAX_MERGE_PARTS: u32 = PARTS / 4;
+
+/// The budget of a node that was given none.
+const DEFAULT_BUDGET_BYTES: u64 = 4 << 30;
+
+/// A turn and its memory.
+type Slot = (OwnedSemaphorePermit, OwnedSemaphorePermit);
+
+pub(crate) struct MergeQueue {
+    memory: Arc<Semaphore>,
+    part_bytes: AtomicU64,
+    compaction: Arc<Semaphore>,
     pending: Mutex<BTreeMap<Key, Weak<AsyncMutex<Option<Merged>>>>>,
     classes: [(usize, Arc<Semaphore>); CLASSES.len()],
 }
@@ -23,7 +41,17 @@ pub(super) struct MergeQueue {
 impl MergeQueue {
     pub(super) fn new() -> Self {
         let classes = CLASSES.map(|(bytes, slots)| (bytes, Arc::new(Semaphore::new(slots))));
-        Self { pending: Mutex::default(), classes }
+        Self {
+            memory: Arc::new(Semaphore::new(PARTS as usize)),
+            part_bytes: AtomicU64::new(DEFAULT_BUDGET_BYTES / u64::from(PARTS)),
+            compaction: Arc::new(Semaphore::new(1)),
+            pending: Mutex::default(),
+            classes,
+        }
+    }
+
+    pub(crate) fn set_budget(&self, bytes: u64) {
+        self.part_bytes.store((bytes / u64::from(PARTS)).max(1), Ordering::Relaxed);
     }
 
     /// Locks the result that concurrent callers with this key share. A caller that finds it empty
@@ -40,9 +68,22 @@ impl MergeQueue {
     }
 
     /// Waits for a slot in the size class of an input.
-    pub(super) async fn slot(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+    pub(super) async fn slot(&self, bytes: usize) -> Option<Slot> {
         let (_, slots) = self.classes.iter().find(|(max_bytes, _)| bytes <= *max_bytes)?;
-        Arc::clone(slots).acquire_owned().await.ok()
+        let parts = bytes as u64 * MEMORY_PER_BYTE / self.part_bytes.load(Ordering::Relaxed);
+        self.reserve(slots, u32::try_from(parts).unwrap_or(u32::MAX).min(MAX_MERGE_PARTS)).await
+    }
+
+    /// Waits for the turn of a compaction, and returns the bytes that it may use.
+    pub(crate) async fn compaction(&self) -> (Option<Slot>, u64) {
+        let parts = PARTS - MAX_MERGE_PARTS;
+        let bytes = u64::from(parts) * self.part_bytes.load(Ordering::Relaxed);
+        (self.reserve(&self.compaction, parts).await, bytes)
+    }
+
+    async fn reserve(&self, turns: &Arc<Semaphore>, parts: u32) -> Option<Slot> {
+        let turn = Arc::clone(turns).acquire_owned().await.ok()?;
+        Some((turn, Arc::clone(&self.memory).acquire_many_owned(parts).await.ok()?))
     }
 }
 
@@ -61,6 +102,19 @@ mod tests {
         assert!(slot(5_000).is_some() && slot(1 << 20).is_some());
         drop(running);
         assert!(slot(8 << 20).is_some());
+    }
+
+    #[test]
+    fn merges_and_a_compaction_share_the_budget() {
+        let queue = MergeQueue::new();
+        queue.set_budget(256 << 20);
+        let slot = |bytes| queue.slot(bytes).now_or_never().flatten();
+        let (compaction, bytes) = queue.compaction().now_or_never().unwrap();
+        assert_eq!(bytes, 192 << 20);
+        let _running = slot(8 << 20).unwrap();
+        assert!(slot(1 << 20).is_none() && slot(5_000).is_some());
+        drop(compaction);
+        assert!(slot(1 << 20).is_some());
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use meridian_merge::{Builtin, MergeFault, MergeFn, resolve};
+use meridian_merge::{Builtin, MergeFault, MergeFn};
 use meridian_merge_wasm::{Limits, MergeModule};
 use meridian_telemetry::{MergeCosts, MergeMetrics, Merges};
 use tokio::sync::oneshot;
@@ -40,6 +40,10 @@ impl Loaded {
         Arc::new(Self { name: name.to_owned(), code, metrics, costs })
     }
 
+    const fn runs_inline(&self, bytes: usize) -> bool {
+        bytes <= MAX_INLINE_BYTES && matches!(self.code, Code::Builtin(_))
+    }
+
     pub(super) fn key(&self, siblings: &[Bytes]) -> Key {
         match &self.code {
             Code::Module(module) => MergeCache::key(&self.name, &module.id().0, siblings),
@@ -73,20 +77,47 @@ impl Merger {
         if let Some(merged) = self.cache.get(&key) {
             return merged;
         }
-        if bytes <= MAX_INLINE_BYTES && matches!(function.code, Code::Builtin(_)) {
+        if function.runs_inline(bytes) {
             return self.run(&function, key, &siblings);
         }
         let mut shared = self.queue.lock(key).await;
         if let Some(merged) = self.cache.get(&key).or_else(|| shared.clone()) {
             return merged;
         }
+        self.in_turn(bytes, move |this| {
+            let merged = this.run(&function, key, &siblings);
+            *shared = Some(merged.clone());
+            merged
+        })
+        .await
+    }
+
+    /// Calls a function with one value. Values rarely repeat, so the result is not cached.
+    pub(crate) async fn validate(
+        self: &Arc<Self>,
+        function: &str,
+        value: Bytes,
+    ) -> Result<(), MergeFault> {
+        let (function, bytes) = (self.functions.serving(function, self.env.wall())?, value.len());
+        let result = match function.runs_inline(bytes) {
+            true => self.call(&function, &[value]).0,
+            false => self.in_turn(bytes, move |this| this.call(&function, &[value]).0).await,
+        };
+        result.map(drop)
+    }
+
+    /// Runs a merge of so many bytes on a blocking thread, once the queue lets it.
+    async fn in_turn(
+        self: &Arc<Self>,
+        bytes: usize,
+        merge: impl FnOnce(&Self) -> Merged + Send + 'static,
+    ) -> Merged {
         let slot = self.queue.slot(bytes).await;
         let (sender, receiver) = oneshot::channel();
         // The job outlives a reader that gives up, so that a retry finds the result.
         let mut job = Some(move |this: &Arc<Self>| {
-            let merged = this.run(&function, key, &siblings);
-            *shared = Some(merged.clone());
-            drop((shared, slot));
+            let merged = merge(this);
+            drop(slot);
             drop(sender.send(merged));
         });
         // Readers may wait for a merge that background work began, so it must not be throttled.
@@ -100,17 +131,9 @@ impl Merger {
 
     /// Calls the function on this thread and caches the result.
     pub(super) fn run(&self, function: &Loaded, key: Key, siblings: &[Bytes]) -> Merged {
-        let Loaded { code, metrics, costs, .. } = function;
-        let (bytes, most) = (total_bytes(siblings), Limits::default().input_bytes);
-        let began = self.host().nanos();
-        let (merged, fuel) = match code {
-            Code::Builtin(_) if bytes > most => {
-                (Err(MergeFault::TooLarge { what: "siblings", bytes, most }), 0)
-            }
-            Code::Builtin(builtin) => (resolve(*builtin, siblings), 0),
-            Code::Own(own) => (own.merge(siblings), 0),
-            Code::Module(module) => module.run(siblings, &|| self.env.is_stopping()),
-        };
+        let Loaded { metrics, costs, .. } = function;
+        let (bytes, began) = (total_bytes(siblings), self.host().nanos());
+        let (merged, fuel) = self.call(function, siblings);
         let time = Duration::from_nanos(self.host().nanos().saturating_sub(began));
         costs.observe(time, fuel, bytes);
         metrics.time.inc_by(time.as_secs_f64());
@@ -118,6 +141,19 @@ impl Merger {
         metrics.merged.inc_by(merged.is_ok().into());
         self.cache.insert(key, &merged);
         merged
+    }
+
+    /// Returns the result and the fuel that it took.
+    fn call(&self, function: &Loaded, siblings: &[Bytes]) -> (Merged, u64) {
+        let (bytes, most) = (total_bytes(siblings), Limits::default().input_bytes);
+        match &function.code {
+            Code::Builtin(_) if bytes > most => {
+                (Err(MergeFault::TooLarge { what: "siblings", bytes, most }), 0)
+            }
+            Code::Builtin(builtin) => (builtin.merge(siblings), 0),
+            Code::Own(own) => (own.merge(siblings), 0),
+            Code::Module(module) => module.run(siblings, &|| self.env.is_stopping()),
+        }
     }
 }
 

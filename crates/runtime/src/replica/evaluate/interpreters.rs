@@ -6,6 +6,7 @@ use bytes::Bytes;
 use meridian_service::{Interpreter, Program, RequestError, Slot};
 use meridian_types::TableName;
 use meridian_wire::client::DataOperation;
+use meridian_wire::v1::item_write::Action;
 use meridian_wire::v1::{
     AddBoundedRequest, GetBoundedRequest, ReadItemsRequest, WriteItemsRequest,
 };
@@ -40,6 +41,20 @@ pub(crate) fn is_on_items(program: &Program) -> bool {
         split(commands),
         Some((ReadItemsRequest::NAME | WriteItemsRequest::NAME | RESTORE_ITEMS, _))
     )
+}
+
+/// The sort keys and values of the puts, if a program is a client's write of items.
+pub(crate) fn written_items(
+    program: &Program,
+) -> Result<Option<Vec<(Bytes, Bytes)>>, RequestError> {
+    let Program::Commands(commands) = program else { return Ok(None) };
+    let Some((WriteItemsRequest::NAME, request)) = split(commands) else { return Ok(None) };
+    let writes = WriteItemsRequest::decode_request(request)?.writes.into_iter();
+    let puts = writes.filter_map(|write| match write.action? {
+        Action::Put(value) => Some((write.sort_key, value)),
+        _ => None,
+    });
+    Ok(Some(puts.collect()))
 }
 
 pub(super) struct Interpreters {

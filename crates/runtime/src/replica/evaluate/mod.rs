@@ -35,7 +35,7 @@ pub(crate) use self::footprint::{Footprint, keys_of};
 use self::holds::KeyHolds;
 pub(crate) use self::holds::{Hold, Release, held_unit};
 use self::interpreters::Interpreters;
-pub(crate) use self::interpreters::{RESTORE_ITEMS, data_program, is_on_items};
+pub(crate) use self::interpreters::{RESTORE_ITEMS, data_program, is_on_items, written_items};
 pub(crate) use self::merged::{merged_items, merged_program};
 pub(crate) use self::observed::Observed;
 pub(crate) use self::retry::{reply_lost, saved_reply};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use automerge::Automerge;
 use bytes::Bytes;
-use meridian_merge::{MergeFault, compact_automerge};
+use meridian_merge::{MergeFault, compact_automerge_within};
 
 use super::Folder;
 use crate::cluster::TableRef;
@@ -24,11 +24,11 @@ impl Folder {
         {
             return merged;
         }
-        // The job holds the lock, because it outlives a writer that gives up.
-        let (exclusive, value) = (Arc::clone(&self.compaction).lock_owned().await, merged.clone());
+        // The job holds the memory, because it outlives a writer that gives up.
+        let ((memory, max_bytes), value) = (self.merger.queue().compaction().await, merged.clone());
         let job = self.off_thread(move |_| {
-            let _exclusive = exclusive;
-            compact_automerge(value, &resave)
+            let _memory = memory;
+            compact_automerge_within(value, max_bytes, &resave)
         });
         let aborted = |_| Err(MergeFault::Crashed("the node is stopping".to_owned()));
         job.await.unwrap_or_else(aborted).unwrap_or_else(|fault| {

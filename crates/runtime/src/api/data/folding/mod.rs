@@ -13,12 +13,15 @@ use meridian_coordinator::WritePlan;
 use meridian_crdt::{Context, Delta, Fold, Row, RowVersion};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::Store;
-use meridian_types::{ConflictPolicy, ConsistencyLevel, RowKey, Strength, TableId, murmur3};
+use meridian_types::{
+    ConflictPolicy, ConsistencyLevel, Millis, RowKey, Strength, TableId, murmur3,
+};
 use parking_lot::Mutex;
 
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{Group, Merger, ReadCoordinator, WriteCoordinator};
 use crate::env::{Env, Host, Spawner};
+use crate::repair::Completeness;
 use crate::replica::Replica;
 
 /// How long a replica holds a value before it folds it in the background.
@@ -29,6 +32,9 @@ const JITTER_MS: u64 = 4_000;
 
 /// How far a background fold may postpone the expiry of a write.
 const BACKGROUND_DELAY_MS: u64 = 1_000;
+
+/// Allows for the writes that were on their way to another datacenter at a cut.
+const CUT_MARGIN_MS: u64 = 500;
 
 /// The most keys with a task. Others are found again by a later read or write.
 const MAX_TASKS: usize = 4_096;
@@ -57,16 +63,16 @@ pub(crate) struct Folder {
     reads: Arc<ReadCoordinator>,
     writes: Arc<WriteCoordinator>,
     merger: Arc<Merger>,
+    completeness: Arc<Completeness>,
     tasks: Mutex<BTreeSet<(Task, TableId, Bytes)>>,
     /// A writer holds one from the read of a row to its fold.
     locks: [tokio::sync::Mutex<()>; LOCKS],
     /// Background folds run one at a time.
     background: tokio::sync::Mutex<()>,
-    /// So do compactions, which bounds their memory.
-    compaction: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Folder {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
     pub(crate) fn new(
         env: Arc<Env>,
         store: Store,
@@ -75,8 +81,9 @@ impl Folder {
         reads: Arc<ReadCoordinator>,
         writes: Arc<WriteCoordinator>,
         merger: Arc<Merger>,
+        completeness: Arc<Completeness>,
     ) -> Self {
-        let (tasks, background, compaction) = Default::default();
+        let (tasks, background) = Default::default();
         let locks = std::array::from_fn(|_| tokio::sync::Mutex::default());
         Self {
             env,
@@ -86,10 +93,10 @@ impl Folder {
             reads,
             writes,
             merger,
+            completeness,
             tasks,
             locks,
             background,
-            compaction,
         }
     }
 
@@ -121,6 +128,14 @@ impl Folder {
 
     fn end(&self, task: Task, name: RowKey) {
         self.tasks.lock().remove(&(task, name.table, name.key));
+    }
+
+    /// For each other datacenter of a table, the time since which its writes may be missing here.
+    fn cuts(&self, table: &TableRef) -> Vec<Millis> {
+        let (lags, now) = (self.completeness.lags(), self.env.wall());
+        let since = |lag: u64| Millis(now.0.saturating_sub(lag + CUT_MARGIN_MS));
+        let lags = table.keyspace.placement.dcs().filter_map(|dc| lags.get(&dc));
+        lags.map(|lag| lag.map(since).unwrap_or_default()).collect()
     }
 
     fn new_call(&self) -> CallContext {
@@ -171,18 +186,19 @@ impl Folder {
     /// Folds the values that the previous pass saw. Returns those for the next pass, if one is needed.
     async fn fold_settled(self: &Arc<Self>, name: &RowKey, settled: &Context) -> Option<Context> {
         let table = self.table_of(name)?;
-        let mut settled = settled.clone();
+        let mut groups = Vec::new();
         if !settled.is_empty() {
             // Another replica may hold a write that removes only some of these values.
             let (key, all) = (name.key.clone(), ConsistencyLevel::All);
             let read = self.reads.get_row(&self.new_call(), &table, key, all, false, None);
             match async { read.ok()?.answer().await.ok() }.await {
                 Some(read) => {
-                    let live = read.row.live(self.env.wall());
-                    settled.intersect_with(&live.map(|entry| entry.dot).collect());
+                    let live = read.row.live(self.env.wall()).map(|entry| entry.dot);
+                    groups.push(live.filter(|dot| settled.contains(*dot)).collect());
                 }
                 None => {
-                    settled = select::backlog(&self.store.read(name).ok()?.row, self.env.wall())?
+                    let row = self.store.read(name).ok()?.row;
+                    groups = select::backlog(&row, &self.cuts(&table), self.env.wall())?;
                 }
             }
         }
@@ -192,7 +208,7 @@ impl Folder {
         if stored.row.live(now).count() < select::MIN_VALUES {
             return None;
         }
-        self.fold((&table, name), &mut stored, &settled, Task::Background).await;
+        self.fold((&table, name), &mut stored, &groups, Task::Background).await;
         // Writers may have added values during the fold.
         let row = self.store.read(name).ok()?.row;
         Some(row.live(self.env.wall()).map(|entry| entry.dot).collect())
@@ -210,7 +226,7 @@ impl Folder {
         loop {
             let (mut stored, now) = (self.store.read(name).ok()?, self.env.wall());
             self.note_siblings(&table, &name.key, stored.row.live(now).count());
-            let chosen = select::overflow(&stored.row, replaced, now);
+            let chosen = select::overflow(&stored.row, replaced, || self.cuts(&table), now);
             if chosen.is_empty() || attempts == ATTEMPTS {
                 return Some(stored.row);
             }
@@ -225,16 +241,18 @@ impl Folder {
         }
     }
 
-    /// Folds the chosen values, also in `stored`. Returns false if that version was outdated.
+    /// Folds each chosen group, also in `stored`. Returns false if that version was outdated.
     async fn fold(
         self: &Arc<Self>,
         (table, name): (&TableRef, &RowKey),
         stored: &mut RowVersion,
-        chosen: &Context,
+        chosen: &[Context],
         task: Task,
     ) -> bool {
         let max_delay_ms = if task == Task::Background { BACKGROUND_DELAY_MS } else { u64::MAX };
-        for fold in stored.plan_folds(chosen, max_delay_ms, self.env.wall()) {
+        let plan = |group: &Context| stored.plan_folds(group, max_delay_ms, self.env.wall());
+        let folds = Vec::from_iter(chosen.iter().flat_map(plan));
+        for fold in folds {
             match self.write(table, name, fold, task).await {
                 Ok(deltas) if deltas.is_empty() => return false,
                 Ok(deltas) => {

@@ -20,6 +20,13 @@ const FULL_BYTES: usize = 16 << 20;
 const RECENT_VALUES: usize = 50;
 const RECENT_BYTES: usize = 4 << 20;
 
+/// How much stays separate after the cuts. One cut gets at most a third.
+const UNCERTAIN_VALUES: usize = 300;
+const UNCERTAIN_BYTES: usize = 3 << 20;
+
+/// A row of this size is folded across its cuts, because it would soon refuse writes.
+const UNDIVIDED_BYTES: usize = 24 << 20;
+
 /// A writer leaves a folded value of this size to the background, so that a burst of small changes
 /// does not merge and replicate the whole document every 50 writes.
 const LARGE_FOLD_BYTES: usize = 64 << 10;
@@ -33,29 +40,70 @@ fn large_folds(row: &Row) -> impl Fn(&Entry) -> bool {
     move |entry| size(entry) >= LARGE_FOLD_BYTES && folded.contains(entry.dot)
 }
 
-/// The values that writers left to the background, if there are many. They are folded even while a
-/// replica is unreachable, because every read and every checked write loads them.
-pub(super) fn backlog(row: &Row, now: Millis) -> Option<Context> {
-    let is_large_fold = large_folds(row);
-    let values = Vec::from_iter(row.live(now).filter(|entry| is_large_fold(entry)));
-    (values.len() >= MIN_VALUES).then(|| values.iter().map(|entry| entry.dot).collect())
+/// Divides values into the groups that may be folded, oldest first, and leaves out the others.
+///
+/// Each cut is a time since which another datacenter's writes may be missing here. A delete there
+/// covers the values up to some time soon after the cut, so no fold may span that time.
+fn divide<'r>(mut values: Vec<&'r Entry>, cuts: &[Millis]) -> Vec<Vec<&'r Entry>> {
+    values.sort_by_key(|entry| entry.stamp);
+    let passed = |entry: &Entry| cuts.iter().filter(|cut| **cut <= entry.stamp.millis()).count();
+    let shares = cuts.len().max(3);
+    let foldable = |run: &[&'r Entry]| {
+        let limits = (UNCERTAIN_VALUES / shares, UNCERTAIN_BYTES / shares);
+        let kept = if passed(run[0]) == 0 { 0 } else { count_within(run.iter().copied(), limits) };
+        run[kept..].to_vec()
+    };
+    values.chunk_by(|one, other| passed(one) == passed(other)).map(foldable).collect()
 }
 
-/// The values to fold before a write with the context `replaced`; none unless the row is full.
-pub(super) fn overflow(row: &Row, replaced: &Context, now: Millis) -> Context {
+/// How many of the first values stay within a number and a size.
+fn count_within<'r>(
+    values: impl Iterator<Item = &'r Entry>,
+    (count, bytes): (usize, usize),
+) -> usize {
+    let rooms = values.take(count).scan(bytes, |room, entry| {
+        *room = room.checked_sub(size(entry))?;
+        Some(())
+    });
+    rooms.count()
+}
+
+fn contexts(groups: Vec<Vec<&Entry>>) -> Vec<Context> {
+    let groups = groups.into_iter().filter(|group| group.len() > 1);
+    groups.map(|group| group.iter().map(|entry| entry.dot).collect()).collect()
+}
+
+/// The values that writers left to the background, if there are many. They are folded even while a
+/// replica is unreachable, because every read and every checked write loads them.
+pub(super) fn backlog(row: &Row, cuts: &[Millis], now: Millis) -> Option<Vec<Context>> {
+    let is_large_fold = large_folds(row);
+    let values = Vec::from_iter(row.live(now).filter(|entry| is_large_fold(entry)));
+    (values.len() >= MIN_VALUES).then(|| contexts(divide(values, cuts)))
+}
+
+/// The groups to fold before a write with the context `replaced`; none unless the row is full.
+pub(super) fn overflow(
+    row: &Row,
+    replaced: &Context,
+    cuts: impl FnOnce() -> Vec<Millis>,
+    now: Millis,
+) -> Vec<Context> {
     let mut values = Vec::from_iter(row.live(now).filter(|entry| !replaced.contains(entry.dot)));
-    if values.iter().copied().map(size).sum::<usize>() < FULL_BYTES {
+    let bytes: usize = values.iter().copied().map(size).sum();
+    let is_small = bytes < FULL_BYTES;
+    if is_small {
         let is_large_fold = large_folds(row);
         values.retain(|entry| !is_large_fold(entry));
         if values.len() < FULL_VALUES {
-            return Context::default();
+            return Vec::new();
         }
     }
     values.sort_by_key(|entry| Reverse(entry.stamp));
-    let mut bytes = 0;
-    let older = values.into_iter().enumerate().skip_while(|(newer, entry)| {
-        bytes += size(entry);
-        *newer < RECENT_VALUES && bytes <= RECENT_BYTES
-    });
-    older.map(|(_, entry)| entry.dot).collect()
+    let recent = count_within(values.iter().copied(), (RECENT_VALUES, RECENT_BYTES));
+    let cuts = if bytes < UNDIVIDED_BYTES { cuts() } else { Vec::new() };
+    let groups = divide(values.split_off(recent), &cuts);
+    if is_small && recent + groups.iter().map(Vec::len).sum::<usize>() < FULL_VALUES {
+        return Vec::new();
+    }
+    contexts(groups)
 }

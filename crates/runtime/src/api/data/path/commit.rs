@@ -20,7 +20,8 @@ use crate::api::data::sibling_caps::SiblingCaps;
 use crate::cache::L2;
 use crate::cluster::TableRef;
 use crate::coordinate::{
-    Group, Intents, Leadership, Led, Offers, Turn, Work, WriteCoordinator, read_level, unreplicated,
+    Group, Intents, LateWrites, Leadership, Led, Offers, Turn, Work, WriteCoordinator, read_level,
+    unreplicated,
 };
 use crate::env::Env;
 use crate::load::Load;
@@ -44,6 +45,7 @@ pub(crate) struct Committer {
     typed: Arc<Evaluator>,
     quorum: Arc<WriteCoordinator>,
     offers: Arc<Offers>,
+    late_writes: Arc<LateWrites>,
     leadership: Arc<Leadership>,
     intents: Arc<Intents>,
     l2: Arc<L2>,
@@ -64,6 +66,7 @@ impl Committer {
         typed: Arc<Evaluator>,
         quorum: Arc<WriteCoordinator>,
         offers: Arc<Offers>,
+        late_writes: Arc<LateWrites>,
         leadership: Arc<Leadership>,
         intents: Arc<Intents>,
         l2: Arc<L2>,
@@ -81,6 +84,7 @@ impl Committer {
             typed,
             quorum,
             offers,
+            late_writes,
             leadership,
             intents,
             l2,
@@ -141,6 +145,9 @@ impl Committer {
         let (budget, row) = (&scope.budget, row_of(table, vnode, command));
         let mut claim = None;
         if let Some(id) = command.write_id {
+            if self.late_writes.are_possible() {
+                Box::pin(self.late_writes.check(budget, (table, &row), (id, level))).await?;
+            }
             let name = (id, command.key.clone());
             claim = Some(self.offers.claim((budget, level), name, command.bytes()).await?);
         }

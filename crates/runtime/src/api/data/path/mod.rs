@@ -1,7 +1,7 @@
 //! The path of every read and write. Its unit is a [`Batch`] of commands.
 //!
 //! 1. **Admit** the batch and open its session (this file).
-//! 2. **Plan** each command, or refuse it (`plan`).
+//! 2. **Plan** each command, or refuse it (`plan`, `validate`).
 //! 3. **Dispatch** it: read here, or find the replica that executes it (`dispatch`).
 //! 4. **Evaluate** it on that replica (`evaluate` for plain rows, the evaluator for typed ones).
 //! 5. **Commit** the result by the plan's strategy (`commit`), or through the batchlog (`atomic`).
@@ -16,6 +16,7 @@ mod evaluate;
 mod plan;
 mod scope;
 mod serial_batch;
+mod validate;
 
 use std::sync::Arc;
 
@@ -35,6 +36,7 @@ pub(crate) use plan::{Planner, is_serial_assignment, only_command};
 pub(crate) use scope::Origin;
 use scope::Scope;
 pub(crate) use serial_batch::SerialBatches;
+pub(crate) use validate::Validator;
 
 use super::command::{Command, Reply};
 use super::many::{MAX_ANSWER_BYTES, run_steps};
@@ -95,6 +97,7 @@ pub(crate) struct RequestPath {
     load: Arc<Load>,
     resolver: Arc<Resolver>,
     planner: Arc<Planner>,
+    validator: Arc<Validator>,
     dispatcher: Arc<Dispatcher>,
     atomic: Arc<AtomicBatches>,
     completeness: Arc<Completeness>,
@@ -108,11 +111,12 @@ impl RequestPath {
         load: Arc<Load>,
         resolver: Arc<Resolver>,
         planner: Arc<Planner>,
+        validator: Arc<Validator>,
         dispatcher: Arc<Dispatcher>,
         atomic: Arc<AtomicBatches>,
         completeness: Arc<Completeness>,
     ) -> Self {
-        Self { env, cluster, load, resolver, planner, dispatcher, atomic, completeness }
+        Self { env, cluster, load, resolver, planner, validator, dispatcher, atomic, completeness }
     }
 
     /// Runs a batch, or refuses it without any work if it cannot finish in time.
@@ -182,10 +186,15 @@ impl RequestPath {
         command: &mut Command,
     ) -> Result<Reply, RequestError> {
         let (id, is_repeatable) = self.assign_write_id(command, false);
-        let mut retry = RetryRule::new(scope.budget);
+        let (mut retry, mut is_unchecked) = (RetryRule::new(scope.budget), !scope.is_forwarded());
         loop {
             let result = match self.planner.plan(command, scope.session.is_some()) {
-                Ok(mut plan) => self.dispatcher.dispatch(scope, &mut plan, id).await,
+                Ok(mut plan) => {
+                    if std::mem::take(&mut is_unchecked) && plan.table.validator().is_some() {
+                        Box::pin(self.validator.check(command)).await?;
+                    }
+                    self.dispatcher.dispatch(scope, &mut plan, id).await
+                }
                 Err(error) => Err(error),
             };
             match result {
@@ -206,6 +215,7 @@ impl RequestPath {
     ) -> Result<Results, RequestError> {
         let (mut retry, mut is_repeatable) = (RetryRule::new(scope.budget), true);
         for command in commands.iter_mut() {
+            self.validator.check(command).await?;
             is_repeatable &= self.assign_write_id(command, true).1;
         }
         let has_commands = |it: &Command| {

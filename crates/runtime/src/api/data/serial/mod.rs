@@ -5,6 +5,7 @@
 
 mod claims;
 mod convert;
+mod merging;
 mod plan;
 mod queue;
 mod retries;
@@ -24,7 +25,7 @@ use meridian_store::Store;
 use super::resolve::Resolver;
 use super::rows::RowReader;
 use crate::cluster::ClusterView;
-use crate::coordinate::{Leadership, ReadCoordinator, WriteCoordinator};
+use crate::coordinate::{Leadership, Merger, ReadCoordinator, WriteCoordinator};
 use crate::env::{Env, Host, Spawner};
 use crate::net::Rpc;
 use crate::paxos::{Proposer, TableModes};
@@ -49,6 +50,7 @@ pub(crate) struct SerialOps {
     write_coordinator: Arc<WriteCoordinator>,
     leadership: Arc<Leadership>,
     resolver: Arc<Resolver>,
+    merger: Arc<Merger>,
     row_reader: Arc<RowReader>,
     claims: Arc<Claims>,
     queues: queue::Queues,
@@ -70,6 +72,7 @@ impl SerialOps {
         write_coordinator: Arc<WriteCoordinator>,
         leadership: Arc<Leadership>,
         resolver: Arc<Resolver>,
+        merger: Arc<Merger>,
         row_reader: Arc<RowReader>,
         claims: Arc<Claims>,
     ) -> Self {
@@ -88,6 +91,7 @@ impl SerialOps {
             write_coordinator,
             leadership,
             resolver,
+            merger,
             row_reader,
             claims,
         }

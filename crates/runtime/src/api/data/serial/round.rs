@@ -14,6 +14,7 @@ use meridian_service::{CallContext, Effect, RequestError};
 use meridian_types::{BatchId, Hlc, Millis, RequestId, WriteId};
 
 use super::SerialOps;
+use super::merging::merge_into;
 use super::plan::{Changed, Plan, Step};
 use super::queue::{Answer, Job};
 use super::retries::{Barred, Submitted, remember};
@@ -115,7 +116,7 @@ impl SerialOps {
         let mut snapshot = self.snapshot(&context, target).await?;
         snapshot.covered.union_with(&batch.committed);
         snapshot.after_claim = batch.ended_claim;
-        let proposal = self.evaluate(target, &batch.jobs, snapshot)?;
+        let proposal = self.evaluate(target, &batch.jobs, snapshot).await?;
         let proposal = cell.get_or_init(|| proposal);
         let outcome = match early {
             Some(outcome) => outcome,
@@ -233,7 +234,7 @@ impl SerialOps {
     }
 
     /// Evaluates the writes, and reserves dots if they change anything.
-    fn evaluate(
+    async fn evaluate(
         &self,
         target: &Target,
         jobs: &[Job],
@@ -250,7 +251,12 @@ impl SerialOps {
             {
                 write.expected = Some(Expected::Nothing);
             }
-            steps.push(plan.step(&write, stamp.map_err(|it| self.store_error(target, &it))?));
+            let (stamp, mut merged) = (stamp.map_err(|it| self.store_error(target, &it))?, Ok(()));
+            if let Some(function) = target.table.validator() {
+                let (merger, limits) = ((&self.merger, function), &self.env.options().limits);
+                merged = Box::pin(merge_into(&mut write, &plan.state.values, merger, limits)).await;
+            }
+            steps.push(merged.and_then(|()| plan.step(&write, stamp)));
             ids.push(write.id);
         }
         let mut write = DecidedWrite::default();
