@@ -205,7 +205,7 @@ impl Folder {
         // Writers do not wait for this fold. The store discards it if they fold an input first.
         let _one_at_a_time = self.background.lock().await;
         let (mut stored, now) = (self.store.read(name).ok()?, self.env.wall());
-        if stored.row.live(now).count() < select::MIN_VALUES {
+        if !select::is_due(&stored.row, now) {
             return None;
         }
         self.fold((&table, name), &mut stored, &groups, Task::Background).await;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use meridian_crdt::{Context, Entry, Row};
 use meridian_types::Millis;
 
-/// A row with fewer values is not folded in the background.
+/// A row with fewer values starts no background folds.
 pub(super) const MIN_VALUES: usize = 8;
 
 /// A row with this many values, or bytes, is folded before the next write.
@@ -38,6 +38,14 @@ fn size(entry: &Entry) -> usize {
 fn large_folds(row: &Row) -> impl Fn(&Entry) -> bool {
     let folded: Context = row.entries().iter().filter_map(Entry::describes_fold).collect();
     move |entry| size(entry) >= LARGE_FOLD_BYTES && folded.contains(entry.dot)
+}
+
+/// Whether background folds continue. Those of two replicas can each hold a part of a document's
+/// history, and only the whole can be compacted.
+pub(super) fn is_due(row: &Row, now: Millis) -> bool {
+    let folded: Context = row.entries().iter().filter_map(Entry::describes_fold).collect();
+    row.live(now).count() >= MIN_VALUES
+        || row.live(now).filter(|entry| folded.contains(entry.dot)).count() > 1
 }
 
 /// Divides values into the groups that may be folded, oldest first, and leaves out the others.
