@@ -5,12 +5,14 @@
 //! write whose context covers them all. Joins know nothing of this: see
 //! `docs/internals/folding.md`.
 
+mod additions;
 mod plan;
 mod record;
 
 use meridian_types::Hlc;
 
 use crate::{Dot, DotSet, Entry, Row};
+pub use additions::Baseline;
 pub use plan::Fold;
 pub(crate) use record::Record;
 

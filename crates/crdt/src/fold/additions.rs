@@ -1,0 +1,76 @@
+//! Finds the values that a watcher must merge into its copy of a lattice to get the row's value.
+
+use meridian_types::Millis;
+
+use super::{Record, Records};
+use crate::{Context, DotSet, Entry, Row, VnodeClock};
+
+/// What a watcher has of a row, and the removals that the row does not show.
+#[derive(Clone, Copy, Debug)]
+pub struct Baseline<'a> {
+    /// The watcher has the row's value as of this clock.
+    pub seen: &'a VnodeClock,
+    /// For an item, the writes that range deletes have hidden. The watcher has had those deletes.
+    pub hidden: Option<&'a DotSet>,
+    /// A fold of writes up to this time may be concurrent with a delete that has been collected.
+    pub collected_until: Millis,
+    /// The wall clock.
+    pub now: Millis,
+}
+
+impl Row {
+    /// Those of the `visible` entries that a watcher lacks. `None` if an unseen write may have
+    /// removed data or changed a TTL, so that the watcher needs the whole value.
+    #[must_use]
+    pub fn additions<'r>(
+        &self,
+        visible: &[&'r Entry],
+        baseline: &Baseline<'_>,
+    ) -> Option<Vec<&'r Entry>> {
+        let (records, seen) = (Records::of(self), baseline.seen.dots());
+        let is_known = |fold: &Record| fold.inputs.is_subset(seen) || fold.sources.is_subset(seen);
+        let mut added = Vec::new();
+        for entry in self.entries().iter().filter(|it| !seen.contains(it.dot)) {
+            if entry.describes_fold().is_some() {
+                continue;
+            }
+            let value = *visible.iter().find(|it| it.dot == entry.dot)?;
+            match records.get(entry.dot) {
+                Some(fold) if is_known(fold) => {
+                    added.extend(baseline.may_revive(self, &records, entry, fold).then_some(value));
+                }
+                Some(fold) if baseline.replaced_by(fold)?.is_empty() => added.push(value),
+                None if self.write_contexts.get(entry.dot)?.is_empty() => added.push(value),
+                _ => return None,
+            }
+        }
+        Some(added)
+    }
+}
+
+impl Baseline<'_> {
+    /// What the writes in a fold had replaced. Items do not keep the context of every write.
+    fn replaced_by<'f>(&self, fold: &'f Record) -> Option<&'f DotSet> {
+        self.hidden.is_none().then_some(&fold.replaced)
+    }
+
+    /// Whether a folded value may bring back a write that the watcher has seen removed or expired.
+    fn may_revive(&self, row: &Row, records: &Records, value: &Entry, fold: &Record) -> bool {
+        let overlaps = |dots: &DotSet| fold.sources.difference(dots) != fold.sources;
+        let may_remove = |other: &Entry| match records.get(other.dot) {
+            // A missed fold among the inputs can have revived what another input replaced.
+            Some(_) if other.dot == value.dot => {
+                !fold.inputs.is_subset(self.seen.dots())
+                    && self.replaced_by(fold).is_none_or(overlaps)
+            }
+            Some(other) => overlaps(&other.replaced),
+            None if other.is_renewal() => !fold.renewals.contains(other.dot),
+            None if other.describes_fold().is_some() => false,
+            None => row.write_contexts.get(other.dot).map(Context::dots).is_none_or(overlaps),
+        };
+        value.stamp.millis() <= self.collected_until
+            || value.expires.is_some() && fold.lifetime.first_deadline <= self.now
+            || self.hidden.is_some_and(overlaps)
+            || row.entries().iter().any(may_remove)
+    }
+}
