@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use meridian_client::operations::{GetRoutesRequest, PingRequest};
+use meridian_client::operations::{AwaitReplicationRequest, GetRoutesRequest, PingRequest};
 use meridian_client::{
     Client, ClientBuilder, ClientError, ClientOptions, ConsistencyLevel, Effect, Expiry, Millis,
     ReadValue, RequestError, Security, Table, TlsOptions, Update,
@@ -129,6 +129,7 @@ async fn a_user_with_one_table_reaches_discovered_nodes_over_tls() -> Result<()>
     assert!(client.admin(&known).await?.rings.is_empty());
     let denied = client.admin(&routes("redis")).await.unwrap_err();
     assert!(denied.to_string().contains("needs the role read:redis"), "{denied}");
+    assert!(client.admin(&AwaitReplicationRequest::default()).await?.complete);
 
     let wrong = through(&grpc).security(&login("wrong horse")).datacenter(&shop.datacenter);
     let refused = wrong.connect().await?.table("shop.kv")?.get("key").await.unwrap_err();

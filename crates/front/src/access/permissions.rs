@@ -20,7 +20,8 @@ use super::Principal;
 const OPERATIONS: &[(&str, Permission<'static>)] = &[
     ("AlterTableSettings", Permission::CLUSTER_ADMIN),
     ("AlterUser", Permission::CLUSTER_ADMIN),
-    ("AwaitReplication", Permission::Monitor),
+    // Every client asks this before it returns to its datacenter.
+    ("AwaitReplication", Permission::Login),
     ("CacheStats", Permission::Monitor),
     ("Compact", Permission::CLUSTER_ADMIN),
     ("ConvertSerial", Permission::CLUSTER_ADMIN),
