@@ -247,6 +247,20 @@ def test_a_list_move_is_repeated_with_its_id_only_in_its_datacenter(start: Start
     assert len(lists_pb2.ListRequest.FromString(sent[0]).write_id) == 16
 
 
+def test_a_context_at_a_serial_level_is_a_condition(start: Start) -> None:
+    error = pb.ErrorDetail(effect=pb.EFFECT_NOT_APPLIED, retryable=True)
+    error.unavailable.level = pb.CONSISTENCY_LOCAL_SERIAL
+    no_quorum, declined = (
+        pb.BatchResponse(results=[it]) for it in ({"error": error}, {"ok": CONFLICT})
+    )
+    home, remote = start(LOST, no_quorum, declined), start(declined)
+    with Client(members(us1=home, eu1=remote), connect_timeout=10) as client:
+        kv = client.table("app.kv").at(Consistency.LOCAL_SERIAL)
+        [result] = kv.batch([meridian.Put("k", "v", context=b"c")])
+    assert (remote.requests, home.script) == ([], [])
+    assert result.effect is Effect.UNKNOWN
+
+
 def test_a_refusal_after_a_lost_decrement_is_unknown(start: Start) -> None:
     node = start(LOST, bounded_pb2.BoundedResponse(refusal="BOUNDED_REFUSAL_SOLD_OUT"))
     with pytest.raises(meridian.NoAnswerError) as raised:

@@ -13,12 +13,7 @@ from meridian._repeat import Repeat, is_declined
 from meridian.aio._attempts import Attempts, Kind
 from meridian.aio._node import Node
 from meridian.aio._router import Router
-from meridian.errors import (
-    Effect,
-    MeridianError,
-    _from_detail,
-    _lacks_quorum,
-)
+from meridian.errors import MeridianError, _from_detail, _lacks_quorum
 from meridian.merge_fault import MergeFault, _parse, _warn
 from meridian.v1.client_pb2 import BatchResponse, MultiGetResponse
 
@@ -45,8 +40,8 @@ class Report:
     """What a call found out besides its response."""
 
     merge_fault: MergeFault | None = None
-    earlier_effect: Effect = Effect.NOT_APPLIED
-    """The effect of the attempts that failed."""
+    unknown: MeridianError | None = None
+    """The error of an earlier attempt that may have taken effect."""
 
 
 @dataclass(frozen=True)
@@ -107,7 +102,7 @@ class Caller:
                 if is_declined(result):
                     raise unknown
                 if report is not None:
-                    report.earlier_effect = Effect.UNKNOWN
+                    report.unknown = unknown
             return result
 
         if session is None:

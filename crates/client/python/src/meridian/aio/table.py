@@ -15,7 +15,7 @@ from meridian.aio.indexes import Index, list_indexes
 from meridian.aio.lists import List
 from meridian.aio.partition import Partition
 from meridian.aio.watch import Watch
-from meridian.errors import MeridianError, _from_detail
+from meridian.errors import Effect, MeridianError, _from_detail
 from meridian.v1 import client_pb2 as pb
 from meridian.values import (
     Action,
@@ -75,8 +75,10 @@ class Table:
         """
         item = _write(Put(key, value, context=context, ttl=ttl))
         request = pb.PutRequest(table=self.name, item=item, consistency=self.consistency.value)
+        repeat = Repeat.by_context(request.consistency, item)
         if if_absent:
             request.condition = pb.CONDITION_ABSENT
+            repeat = Repeat.by_write_id(request.consistency)
         done = await self._caller.call(
             "Kv/Put",
             request,
@@ -84,7 +86,7 @@ class Table:
             table=self.name,
             key=item.key,
             writes=True,
-            repeat=Repeat.by_write_id(request.consistency) if if_absent else Repeat.ANYWHERE,
+            repeat=repeat,
         )
         return done.applied
 
@@ -101,7 +103,13 @@ class Table:
             consistency=self.consistency.value,
         )
         done = await self._caller.call(
-            "Kv/Delete", request, pb.WriteResponse, table=self.name, key=request.key, writes=True
+            "Kv/Delete",
+            request,
+            pb.WriteResponse,
+            table=self.name,
+            key=request.key,
+            writes=True,
+            repeat=Repeat.by_context(request.consistency, request),
         )
         return done.applied
 
@@ -194,10 +202,14 @@ class Table:
             table=self.name,
             key=request.items[0].key,
             writes=True,
+            repeat=Repeat.by_context(request.consistency, *request.items),
             report=report,
         )
+        # A false condition says nothing about an earlier attempt.
+        declined = report.unknown or False
+        earlier = Effect.UNKNOWN if report.unknown else Effect.NOT_APPLIED
         return [
-            it.ok.applied if it.HasField("ok") else _from_detail(it.error, report.earlier_effect)
+            (it.ok.applied or declined) if it.HasField("ok") else _from_detail(it.error, earlier)
             for it in done.results
         ]
 
@@ -302,10 +314,12 @@ class Table:
         cursor: bytes | None = None,
         initial: bool = False,
         expiries: bool = False,
+        deltas: bool = False,
     ) -> Watch:
         """Watches a key, a prefix or the whole table, from now or from a `Checkpoint.cursor`.
 
         With `initial`, the existing keys are delivered too. With `expiries`, a key is delivered
-        again when it expires.
+        again when it expires. `deltas` implies both, and delivers only what was added to a
+        lattice: see `Change.delta`.
         """
-        return Watch(self._caller, self.name, key, prefix, cursor, initial, expiries)
+        return Watch(self._caller, self.name, key, prefix, cursor, initial, expiries, deltas)
