@@ -64,7 +64,7 @@ export class Call<T> {
       if (!error.retryable) break;
       const fault = faultOf(error) ?? (watch ? "refused" : undefined);
       route.failed(endpoint, fault);
-      if (error.code === undefined) endpoint.isAlive = false;
+      if (error.code === undefined) endpoint.avoid();
       if (error.effect === "unknown" && this.#scope === "nowhere") break;
       if (error.effect === "unknown" && this.#scope === "datacenter") route.isPinned = true;
 

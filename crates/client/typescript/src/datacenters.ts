@@ -37,7 +37,7 @@ export class Datacenters {
   /** In the order in which a call tries them. */
   get allowed(): string[] {
     const others = this.#configured === undefined ? this.#endpoints.map((it) => it.datacenter) : [];
-    return [...new Set([this.#current, this.home, ...this.#failover, ...others])].filter((it) => it !== undefined);
+    return [...new Set([this.#current, this.home, ...others, ...this.#failover])].filter((it) => it !== undefined);
   }
 
   /** The endpoints that are in a datacenter, or may turn out to be. */

@@ -17,6 +17,7 @@ export class Failback {
   readonly #http: Http;
   readonly #holdMs: number;
   readonly #writes = new Set<Promise<unknown>>();
+  readonly #asked = new Set<Endpoint>();
   #hasWritten = false;
   #hold: Promise<number> | undefined;
   #nextCheck = 0;
@@ -51,7 +52,7 @@ export class Failback {
   /** Returns the pause before the next check. */
   async #check(away: string, home: string): Promise<number> {
     const datacenters = this.#datacenters;
-    const node = await firstAlive(datacenters.candidates(home), datacenters.connectTimeoutMs, (it) => it.datacenter === home);
+    const node = await this.#nextNode(home);
     this.#hasWritten = this.#writes.size > 0;
     if (!node) this.#refusedSince = undefined;
     if (!node || !(await this.#mayReturn(node, away, home))) return INTERVAL_MS;
@@ -63,6 +64,16 @@ export class Failback {
     if (!this.#hasWritten) return finish(true);
     const confirmation = Promise.allSettled(this.#writes).then(() => this.#mayReturn(node, away, home));
     return (this.#hold = within(this.#holdMs, confirmation).then(finish));
+  }
+
+  /** The live nodes take turns, so that an isolated one cannot keep the client away. */
+  async #nextNode(home: string): Promise<Endpoint | undefined> {
+    const others = this.#datacenters.candidates(home).filter((it) => !this.#asked.has(it));
+    const node = await firstAlive(others, this.#datacenters.connectTimeoutMs, (it) => it.datacenter === home);
+    if (node) this.#asked.add(node);
+    if (node || this.#asked.size === 0) return node;
+    this.#asked.clear();
+    return this.#nextNode(home);
   }
 
   async #mayReturn(node: Endpoint, away: string, home: string): Promise<boolean> {

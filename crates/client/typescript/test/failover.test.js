@@ -82,8 +82,11 @@ test("a command or atomic batch with an unknown effect stays in its datacenter",
   }
 });
 
-test("a node that answers only probes does not get the whole timeout", async () => {
-  assert.equal(await connect({ us1: { data: HUNG }, us2: {} }, { timeoutMs: 4000 }).kv.put("k", "v"), true);
+test("a node that answers only probes does not get the whole timeout, or the next call", async () => {
+  const { kv, sent } = connect({ us1: { data: HUNG }, us2: {} }, { timeoutMs: 4000 });
+  await kv.put("k", "v");
+  await kv.put("k", "v");
+  assert.deepEqual(sent, ["us1", "us2", "us2"]);
 });
 
 test("a batch leaves a node that has a quorum for none of its keys", async () => {
@@ -108,6 +111,15 @@ test("a client returns only with the writes that it made while it asked", async 
   questions[1]();
   await held;
   assert.deepEqual([sent.at(-1), moves], ["us1", ["us>eu", "eu>us"]]);
+});
+
+test("an isolated home node that answers probes first does not keep a client away", async () => {
+  const us2 = { data: NO_QUORUM, lag: answer({ complete: true }) };
+  const { kv, moves } = connect({ us1: { data: NO_QUORUM }, us2, eu1: {} });
+  await kv.put("k", "v");
+  us2.data = STORED;
+  await until(async () => (await kv.put("k", "v")) && moves.length === 2);
+  assert.deepEqual(moves, ["us>eu", "eu>us"]);
 });
 
 test("a watch that a node ends resumes on another, and on the same only as a last resort", async () => {
