@@ -51,7 +51,7 @@ func (c *call) retry(ctx context.Context, plan *routing.Plan, request attemptFun
 	scope, left, pause := c.repeatScope(), c.client.config.Attempts, firstPause
 	mayAskAgain := c.safety != readOnly
 	for node := plan.Next(ctx); node != nil && c.client.ended(ctx) == nil; {
-		failure, err := c.attempt(ctx, plan, node, request)
+		failure, err := c.attempt(ctx, plan, node, left == 1, request)
 		if err == nil {
 			plan.Served()
 			return nil
@@ -63,6 +63,9 @@ func (c *call) retry(ctx context.Context, plan *routing.Plan, request attemptFun
 			break
 		}
 		plan.Failed(node, failure)
+		if err.reason == ErrNoAnswer {
+			node.Avoid() // It may answer probes, but have a hung disk.
+		}
 		// A watch tries every node.
 		isCounted := failure == routing.Other && c.method != pb.Watcher_Watch_FullMethodName
 		if isCounted {
@@ -94,12 +97,12 @@ func (c *call) retry(ctx context.Context, plan *routing.Plan, request attemptFun
 	return c.giveUp(ctx)
 }
 
-func (c *call) attempt(ctx context.Context, plan *routing.Plan, node *routing.Node, request attemptFunc) (routing.Failure, *Error) {
+func (c *call) attempt(ctx context.Context, plan *routing.Plan, node *routing.Node, isLast bool, request attemptFunc) (routing.Failure, *Error) {
 	if cause := plan.Reach(ctx, node); cause != nil {
 		err := c.translate(ctx, node, nil, cause, false)
 		return classify(err, cause), err
 	}
-	ctx, end := plan.Attempt(ctx, node, c.repeatScope(), c.table == "")
+	ctx, end := plan.Attempt(ctx, node, c.repeatScope(), isLast || c.table == "")
 	defer end()
 	if err := request(ctx, node); err != nil {
 		return classify(err, context.Cause(ctx)), err

@@ -34,6 +34,7 @@ func TestRetries(t *testing.T) {
 		"hung disk":           {script: []any{stall{}}, asked: "us-1 us-2"},
 		"hung first endpoint": {hung: []string{"us-1", "us-2"}, asked: "us-3"},
 		"hung datacenter":     {script: thrice(hang{}), asked: us + "eu-1", endsUpIn: "eu"},
+		"slow request":        {script: thrice(stall{}), asked: us, want: unknown},
 		"timeouts":            {script: []any{timeout, timeout}, asked: "us-1 us-1 us-2"},
 		"another cluster":     {script: []any{lost}, impostor: "us-2", asked: "us-1 us-3"},
 		"no local quorum":     {script: thrice(noQuorum), asked: us + "eu-1", endsUpIn: "eu"},
@@ -87,6 +88,18 @@ func TestBatchLeavesANodeWithoutQuorum(t *testing.T) {
 		}
 		s.expect(t, "us-1 us-2")
 	})
+}
+
+func TestOnlyAnIdempotentSchemaChangeIsRepeated(t *testing.T) {
+	for ifNotExists, want := range map[bool]error{true: nil, false: meridian.ErrOutcomeUnknown} {
+		synctest.Test(t, func(t *testing.T) {
+			client := (&scripted{script: []any{applied, lost}}).connect(t, meridian.Config{})
+			_, err := client.CreateTable(t.Context(), "app.kv", meridian.TableOptions{IfNotExists: ifNotExists})
+			if !errors.Is(err, want) {
+				t.Errorf("got %v, want %v", err, want)
+			}
+		})
+	}
 }
 
 func expectDatacenter(t *testing.T, client *meridian.Client, want string) {

@@ -73,7 +73,12 @@ func (c *Client) CreateTable(ctx context.Context, name string, options TableOpti
 }
 
 func (c *Client) changeSchema(ctx context.Context, method string, request proto.Message) error {
-	_, err := send[emptypb.Empty](ctx, c.call(method, atMostOnce), request)
+	call := c.call(method, idempotent)
+	// A repeated creation would report that the name is taken.
+	if creation, ok := request.(interface{ GetIfNotExists() bool }); ok && !creation.GetIfNotExists() {
+		call.safety = atMostOnce
+	}
+	_, err := send[emptypb.Empty](ctx, call, request)
 	return err
 }
 

@@ -35,12 +35,12 @@ func (p *Plan) Reach(ctx context.Context, node *Node) (err error) {
 }
 
 // Attempt returns the context of one request. If the call could repeat the request elsewhere, the
-// context ends with the cause ErrSilent when the node is silent or, unless the request takes long,
-// after half of the remaining time.
-func (p *Plan) Attempt(ctx context.Context, node *Node, scope Scope, takesLong bool) (context.Context, context.CancelFunc) {
+// context ends with the cause ErrSilent when the node is silent. Unless the attempt gets all of the
+// remaining time, it also ends after half of that.
+func (p *Plan) Attempt(ctx context.Context, node *Node, scope Scope, getsAllTime bool) (context.Context, context.CancelFunc) {
 	canLeave, stopDeadline := p.hasAlternative(node, scope), func() {}
-	if deadline, ok := ctx.Deadline(); ok && canLeave && !takesLong {
-		ctx, stopDeadline = context.WithTimeoutCause(ctx, time.Until(deadline)/2, ErrSilent)
+	if deadline, ok := ctx.Deadline(); ok && canLeave && !getsAllTime {
+		ctx, stopDeadline = context.WithTimeout(ctx, time.Until(deadline)/2)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	monitor := node.monitor(ctx, func() {

@@ -150,11 +150,11 @@ func (r *Router) move(from, to string) {
 
 // datacenters lists those that the client may use, in order. A name can repeat.
 func (r *Router) datacenters() []string {
-	names := append([]string{r.home}, r.config.Failover...)
+	names := []string{r.home}
 	for _, node := range r.endpoints {
 		if name := node.datacenter(); name != "" && r.config.Datacenter == "" {
 			names = append(names, name)
 		}
 	}
-	return names
+	return append(names, r.config.Failover...)
 }
