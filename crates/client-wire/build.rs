@@ -37,6 +37,9 @@ const EXTENSIBLE: &[&str] = &[
     "WriteItemsRequest",
     "ItemWrite",
     "WriteItemsResponse",
+    "CommitBatchRequest",
+    "BatchStep",
+    "CommitBatchResponse",
     "QueryIndexRequest",
     "QueryIndexResponse",
     "IndexMatch",
@@ -49,6 +52,14 @@ const EXTENSIBLE: &[&str] = &[
     "ListIndexesResponse",
     "IndexStatus",
     "ReclaimBoundedResponse",
+    "ListConflictsRequest",
+    "ListConflictsResponse",
+    "Conflict",
+    "ConflictVersion",
+    "ResolveConflictRequest",
+    "ResolveConflictResponse",
+    "NodeConflictsRequest",
+    "NodeConflictsResponse",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -81,7 +92,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     for name in EXTENSIBLE {
         builder = builder.message_attribute(format!(".meridian.v1.{name}"), "#[non_exhaustive]");
     }
-    for name in ["ItemWrite.action", "BoundedRefusal"] {
+    for name in ["ItemWrite.action", "BatchStep.action", "BoundedRefusal"] {
         builder = builder.enum_attribute(format!(".meridian.v1.{name}"), "#[non_exhaustive]");
     }
     builder.bytes(".").btree_map(".").emit_rerun_if_changed(false).compile_fds(generated)?;

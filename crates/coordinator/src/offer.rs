@@ -1,8 +1,9 @@
-//! Lets a coordinator retry a plain write that it has forwarded, without a leader.
+//! Lets a coordinator or a client retry a plain write, without a leader.
 //!
 //! The replica that mints the dot *offers* the delta to its *witnesses*, the other replicas of its
 //! datacenter, and stores it only once one of them has. After a failure the attempt is *withdrawn*:
 //! each witness refuses it from then on, and says whether it has the write.
+//! A witness that knows the write ID answers an offer with that delta, so a late copy gets no second dot.
 //!
 //! INVARIANT: if every witness has withdrawn an attempt without having its write, no replica ever
 //! stores that delta.

@@ -9,23 +9,26 @@ use meridian_crdt::{Context, DotSet, Entry, Row};
 use meridian_service::items::{
     ItemAccess, ItemAction, ItemOperation, ItemOutcome, ItemRead, ItemWrite, StoredItem,
 };
-use meridian_service::{Condition, Expiry, ReadValue, RequestError};
+use meridian_service::{ReadValue, RequestError};
 use meridian_types::{ConflictPolicy, KeyError, Limits, Millis};
 
+use crate::edit::{Edit, NewEntry, Update};
 use crate::overlay::{KeyId, Overlay};
+use crate::siblings::Siblings;
 use crate::{Snapshot, Stop, check_count, distinct_values, later_deadline, new_deadline};
 
 /// A page ends at this size, or after this many rows without a value.
 const PAGE_BYTES: usize = 1 << 20;
 const PAGE_DEAD_ROWS: usize = 10_000;
+/// A page of a count ends after this many items or bytes.
+const COUNTED: (usize, usize) = (10_000, 16 << 20);
 
 /// The delete of a range gives so many items a tombstone, and hides the rest with a range tombstone.
 const ITEM_TOMBSTONES: usize = 16;
 /// Every command reads the range tombstones. Beyond this number, all items get a tombstone.
 const RANGE_TOMBSTONES: usize = 64;
 
-/// A put that would leave an item with more siblings, or more bytes in siblings, is refused.
-const MAX_SIBLINGS: usize = 100;
+/// The cap on siblings that are not folded. It is lower than that of a key, because a page has many.
 const MAX_SIBLING_BYTES: usize = 8 << 20;
 
 pub(crate) fn run<S: Snapshot>(
@@ -34,7 +37,7 @@ pub(crate) fn run<S: Snapshot>(
 ) -> Result<ItemOutcome, Stop> {
     let key = overlay.key(&access.partition)?;
     let deleted = Deleted::of(overlay.row(key, &Position::Deleted.subkey())?)?;
-    let mut partition = Partition { overlay, key, policy: access.policy, deleted };
+    let mut partition = Partition { overlay, key, policy: access.policy, access, deleted };
     match &access.operation {
         ItemOperation::Read(read) => partition.read(read),
         ItemOperation::Write(writes) => partition.write(writes),
@@ -45,6 +48,7 @@ struct Partition<'c, 'a, S: Snapshot> {
     overlay: &'c mut Overlay<'a, S>,
     key: KeyId,
     policy: ConflictPolicy,
+    access: &'c ItemAccess,
     deleted: Deleted,
 }
 
@@ -56,7 +60,13 @@ impl<S: Snapshot> Partition<'_, '_, S> {
             let seen = row.reader_context(clock.as_ref()?);
             Some(settings.is_unconfirmed.then(|| row.lineage(&seen)).flatten().unwrap_or(seen))
         };
-        let mut parts = self.deleted.divide(&read.range);
+        let listed = read.sort_keys.iter().filter(|it| read.range.contains(it));
+        let mut parts = match read.sort_keys.is_empty() {
+            true => self.deleted.divide(&read.range),
+            false => listed.cloned().map(SortRange::only).collect(),
+        };
+        let (limit, max_bytes) = if read.count_only { COUNTED } else { (read.limit, PAGE_BYTES) };
+        let mut live = 0;
         if read.reverse {
             parts.reverse();
         }
@@ -65,25 +75,31 @@ impl<S: Snapshot> Partition<'_, '_, S> {
             let (hidden, subkeys) = (self.deleted.at(&part.start), items::subkeys(policy, &part));
             let omitted = (hidden.clone().into(), DeadRows::ExpiredItems(settings.now));
             for found in self.overlay.rows_in(self.key, &subkeys, omitted, read.reverse) {
-                if page.items.len() >= read.limit || bytes >= PAGE_BYTES || dead >= PAGE_DEAD_ROWS {
+                if live >= limit || bytes >= max_bytes || dead >= PAGE_DEAD_ROWS {
                     page.last = passed;
                     break 'page;
                 }
                 let (subkey, row) = found?;
                 let Some(Position::Item(_, name)) = Position::of_encoded(&subkey) else { continue };
                 let sort_key = passed.insert(subkey.slice_ref(name)).clone();
-                let visible = || items::visible(policy, &row, &hidden, settings.now);
-                let values = distinct_values(visible());
+                let visible =
+                    items::renewed(&row, items::visible(policy, &row, &hidden, settings.now));
+                let values = distinct_values(visible.iter());
                 if values.is_empty() {
                     dead += 1;
                     continue;
                 }
                 bytes += sort_key.len() + size_of_values(&values);
-                let (version, context) = (items::version(visible()), context(&row));
+                live += 1;
+                if read.count_only {
+                    page.count += 1;
+                    continue;
+                }
+                let (version, context) = (items::version(visible.iter()), context(&row));
                 page.items.push(StoredItem { sort_key, values, version, context });
             }
         }
-        self.overlay.budget.charge(page.items.len() + dead, bytes);
+        self.overlay.budget.charge(live + dead, bytes);
         self.overlay.budget.check().map(|()| page)
     }
 
@@ -96,32 +112,53 @@ impl<S: Snapshot> Partition<'_, '_, S> {
             }
         }
         for write in writes.iter().filter(|_| outcome.failed.is_empty()) {
-            match &write.action {
-                ItemAction::Check => {}
-                ItemAction::Put(value, expiry) | ItemAction::Restore(value, expiry) => {
-                    self.put(write, value, *expiry)?;
-                }
-                // A plain tombstone would lose to an earlier write from another datacenter.
-                ItemAction::Delete if self.policy == ConflictPolicy::Lww => {
-                    self.store(
-                        &write.sort_key,
-                        (Some(Bytes::new()), Some(TOMBSTONE_EXPIRY)),
-                        None,
-                    )?;
-                }
-                ItemAction::Delete => {
-                    self.store(&write.sort_key, (None, None), write.context.clone())?
-                }
-                ItemAction::DeleteRange(range) => self.delete_range(range)?,
-            }
+            self.apply(write)?;
         }
         Ok(outcome)
+    }
+
+    fn apply(&mut self, write: &ItemWrite) -> Result<(), Stop> {
+        let (sort_key, settings) = (&write.sort_key, self.overlay.settings);
+        let edit = match &write.action {
+            ItemAction::Check => return Ok(()),
+            ItemAction::DeleteRange(range) => return self.delete_range(range),
+            ItemAction::Put(value, expiry) | ItemAction::Restore(value, expiry) => Edit::Put {
+                value: value.clone(),
+                expires: new_deadline(*expiry, settings.default_expiry),
+            },
+            ItemAction::Touch(expiry) => Edit::Touch(new_deadline(*expiry, None).flatten()),
+            ItemAction::Delete => Edit::Delete,
+        };
+        let visible = self.visible(sort_key)?;
+        let current =
+            Vec::from_iter(visible.iter().map(|&Entry { stamp, expires, ref value, .. }| {
+                ReadValue { value: value.clone().unwrap_or_default(), stamp, expires }
+            }));
+        // Siblings count as one value with their last deadline, as those of a merged key do.
+        match edit.evaluate(None, (&current, true), settings.now).map_err(Stop::Failed)? {
+            None => Ok(()),
+            Some(Update::Put { value, expires }) => self.put(write, (&value, expires), visible),
+            // A plain tombstone would lose to an earlier write from another datacenter.
+            Some(Update::Delete) if self.policy == ConflictPolicy::Lww => {
+                self.store(sort_key, (Some(Bytes::new()), Some(TOMBSTONE_EXPIRY)), None)
+            }
+            Some(update) => {
+                let row =
+                    self.overlay.row(self.key, &Position::Item(self.policy, sort_key).subkey())?;
+                let Some(NewEntry { value, expires, context }) =
+                    update.into_entry(row, settings.now)
+                else {
+                    return Ok(());
+                };
+                self.store(sort_key, (value, expires), context.or_else(|| write.context.clone()))
+            }
+        }
     }
 
     fn visible(&mut self, sort_key: &[u8]) -> Result<Vec<Entry>, Stop> {
         let (hidden, now) = (self.deleted.at(sort_key), self.overlay.settings.now);
         let row = self.overlay.row(self.key, &Position::Item(self.policy, sort_key).subkey())?;
-        Ok(items::visible(self.policy, row, &hidden, now).cloned().collect())
+        Ok(items::renewed(row, items::visible(self.policy, row, &hidden, now)))
     }
 
     fn holds(&mut self, write: &ItemWrite) -> Result<bool, Stop> {
@@ -129,16 +166,18 @@ impl<S: Snapshot> Partition<'_, '_, S> {
             return Ok(true);
         }
         let entries = self.visible(&write.sort_key)?;
-        Ok(write.condition.is_none_or(|it| entries.is_empty() == (it == Condition::Absent))
+        Ok(write.condition.is_none_or(|it| it.holds(!entries.is_empty()))
             && write.if_version.is_none_or(|it| it == items::version(entries.iter())))
     }
 
-    fn put(&mut self, write: &ItemWrite, value: &Bytes, expiry: Expiry) -> Result<(), Stop> {
+    fn put(
+        &mut self,
+        write: &ItemWrite,
+        (value, expires): (&Bytes, Option<Millis>),
+        mut left: Vec<Entry>,
+    ) -> Result<(), Stop> {
         let settings = self.overlay.settings;
         settings.limits.check_value(value.len()).map_err(|error| Stop::Failed(error.into()))?;
-        let mut left = self.visible(&write.sort_key)?;
-        let kept = || left.iter().map(|entry| entry.expires).reduce(later_deadline).flatten();
-        let expires = new_deadline(expiry, settings.default_expiry).unwrap_or_else(kept);
         let entry = (Some(value.clone()), expires.map(|at| at.max(TOMBSTONE_EXPIRY)));
         let is_blind = write.context.is_none();
         if self.policy == ConflictPolicy::Lww || is_blind && write.if_version.is_some() {
@@ -155,9 +194,14 @@ impl<S: Snapshot> Partition<'_, '_, S> {
         if is_blind && !is_new && left.iter().all(repeats) {
             return self.store(&write.sort_key, entry, None);
         }
-        let bytes: usize = left.iter().flat_map(|old| &old.value).map(Bytes::len).sum();
-        let is_full =
-            left.len() >= MAX_SIBLINGS || bytes > 0 && bytes + value.len() > MAX_SIBLING_BYTES;
+        let (siblings, added) = (Siblings::of(&left), value.len());
+        let is_full = match self.access.is_folded {
+            true => !siblings.lattice_has_room_for(added),
+            false => {
+                !siblings.has_room_for(0)
+                    || siblings.bytes > 0 && siblings.bytes + added > MAX_SIBLING_BYTES
+            }
+        };
         match write.action {
             ItemAction::Put(..) if is_full => Err(Stop::Failed(RequestError::Siblings { count })),
             ItemAction::Restore(..)
@@ -187,12 +231,12 @@ impl<S: Snapshot> Partition<'_, '_, S> {
     fn delete_range(&mut self, range: &SortRange) -> Result<(), Stop> {
         let (mut deleted, cleared) = (self.deleted.clone(), self.overlay.clock().dots().clone());
         deleted.add(RangeTombstone { range: range.clone(), cleared, swept: None });
-        let has_room = deleted.tombstones().len() <= RANGE_TOMBSTONES;
+        let has_room =
+            deleted.tombstones().len() <= RANGE_TOMBSTONES && !self.access.deletes_each_item;
         let limit = if has_room { ITEM_TOMBSTONES } else { usize::MAX };
         let mut rest = range.clone();
         loop {
-            let page =
-                self.read(&ItemRead { range: rest, reverse: false, limit, with_context: false })?;
+            let page = self.read(&ItemRead { range: rest, limit, ..ItemRead::default() })?;
             // These tombstones also make the collector visit the vnode.
             for item in page.items {
                 self.store(&item.sort_key, (None, None), None)?;

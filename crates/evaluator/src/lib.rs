@@ -8,6 +8,7 @@
 //! - `change`, `field`, `expiry`: what the steps of a change write.
 //! - `bounded`: bounded counters.
 //! - `items`: partitions of tables with sort keys.
+//! - `edit`, `siblings`: the rules that items share with the keys of plain tables.
 //! - `list`: commands on lists.
 //! - `stream`: the rows of Redis streams.
 //! - `read`: the parts of a key.
@@ -22,6 +23,8 @@ mod budget;
 mod cardinality;
 mod change;
 mod check;
+#[doc(hidden)]
+pub mod edit;
 mod expiry;
 mod field;
 mod items;
@@ -32,6 +35,8 @@ mod overlay;
 mod program;
 mod read;
 mod retry;
+#[doc(hidden)]
+pub mod siblings;
 mod snapshot;
 mod stop;
 mod stream;

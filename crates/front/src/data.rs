@@ -4,8 +4,8 @@ use bytes::Bytes;
 use meridian_service::{CallContext, DataCall, DataReply, MergeFailure, RequestError};
 use meridian_telemetry::{Level, Operation};
 use meridian_types::{ConflictPolicy, TableName};
-use meridian_wire::client::{DataOperation, Defaults};
-use meridian_wire::v1::{self, item_write::Action};
+use meridian_wire::client::{DataOperation, Defaults, batches};
+use meridian_wire::v1::{self, batch_step, item_write::Action};
 
 use crate::access::{Principal, permissions};
 use crate::validate::{check_context, check_cursor, check_session, invalid};
@@ -25,6 +25,14 @@ pub trait DataRequest: DataOperation {
     /// The number of elements that it writes, if that can be more than one.
     fn elements(&self) -> usize {
         1
+    }
+
+    /// The tables that it uses besides that of its common fields.
+    ///
+    /// # Errors
+    /// They are invalid.
+    fn other_tables(&self) -> Result<Vec<TableName>, RequestError> {
+        Ok(Vec::new())
     }
 }
 
@@ -60,7 +68,8 @@ impl Front {
         session: Option<Vec<Bytes>>,
         request: &O,
     ) -> Result<DataOutcome<O::Response>, RequestError> {
-        let call = request.to_call(&self.defaults(), session)?;
+        let others = request.other_tables()?;
+        let call = (request.to_call(&self.defaults(), session)?, others);
         let elements = request.check(self.limits()).map(|()| request.elements());
         let serving =
             self.clone().serve_data(caller.clone(), context, O::OPERATION, call, elements);
@@ -73,13 +82,15 @@ impl Front {
         caller: Principal,
         context: CallContext,
         operation: Operation,
-        call: DataCall,
+        (call, other_tables): (DataCall, Vec<TableName>),
         elements: Result<usize, RequestError>,
     ) -> Result<(DataReply, Option<MergeFailure>), RequestError> {
         let (level, writes) = (Level::from_number(call.consistency as u8), call.writes);
         let run = async {
             let permission = if writes { permissions::write } else { permissions::read };
-            self.authorize(&caller, permission(&call.table))?;
+            for table in [&call.table].into_iter().chain(&other_tables) {
+                self.authorize(&caller, permission(table))?;
+            }
             let weight = weight::of(call.request.len(), elements?);
             check_session(call.session.as_deref().unwrap_or_default())?;
             self.meter(&caller, (1, call.request.len()))?;
@@ -129,18 +140,68 @@ impl DataRequest for v1::WriteItemsRequest {
 
     fn check(&self, limits: &DoorLimits) -> Result<(), RequestError> {
         limits.data.check_key(&self.partition)?;
-        let (count, most) = (self.writes.len(), limits.data.batch_keys);
-        if !(1..=most).contains(&count) {
-            let why = format!("{count} in one request; 1 to {most} are allowed");
-            return Err(invalid("writes", why));
+        check_count(limits, "writes", self.writes.len())?;
+        self.writes.iter().try_for_each(|write| check_item(limits, write))
+    }
+}
+
+fn check_count(limits: &DoorLimits, what: &'static str, count: usize) -> Result<(), RequestError> {
+    let most = limits.data.batch_keys;
+    if !(1..=most).contains(&count) {
+        return Err(invalid(what, format!("{count} in one request; 1 to {most} are allowed")));
+    }
+    Ok(())
+}
+
+fn is_set(expiry: Option<v1::Expiry>) -> bool {
+    expiry.is_some_and(|it| it != v1::Expiry::default())
+}
+
+fn check_item(limits: &DoorLimits, write: &v1::ItemWrite) -> Result<(), RequestError> {
+    match &write.action {
+        Some(Action::Put(value)) => limits.data.check_value(value.len())?,
+        Some(Action::Touch(_)) => {}
+        _ if is_set(write.expiry) => {
+            return Err(invalid("writes", "only a put or a touch takes an expiry".to_owned()));
         }
-        for write in &self.writes {
-            if let Some(Action::Put(value)) = &write.action {
-                limits.data.check_value(value.len())?;
-            } else if write.expiry.is_some_and(|it| it != v1::Expiry::default()) {
-                return Err(invalid("writes", "only a put takes an expiry".to_owned()));
+        _ => {}
+    }
+    check_context(write.context.as_deref())
+}
+
+impl DataRequest for v1::CommitBatchRequest {
+    const OPERATION: Operation = Operation::Put;
+
+    fn elements(&self) -> usize {
+        self.steps.len()
+    }
+
+    fn other_tables(&self) -> Result<Vec<TableName>, RequestError> {
+        if self.steps.is_empty() {
+            return Err(invalid("steps", "a batch needs at least one".to_owned()));
+        }
+        self.steps
+            .chunk_by(|a, b| a.table == b.table)
+            .map(|run| batches::table_of(&run[0]))
+            .collect()
+    }
+
+    fn check(&self, limits: &DoorLimits) -> Result<(), RequestError> {
+        check_count(limits, "steps", self.steps.len())?;
+        for step in &self.steps {
+            limits.data.check_key(&step.key)?;
+            check_context(step.context.as_deref())?;
+            match &step.action {
+                Some(batch_step::Action::Put(value)) => limits.data.check_value(value.len())?,
+                Some(batch_step::Action::Delete(_)) => {}
+                _ if is_set(step.expiry) || step.context.is_some() => {
+                    let why =
+                        "only `put` and `delete` take an expiry or a context; `item` has its own";
+                    return Err(invalid("steps", why.to_owned()));
+                }
+                Some(batch_step::Action::Item(write)) => check_item(limits, write)?,
+                _ => {}
             }
-            check_context(write.context.as_deref())?;
         }
         Ok(())
     }

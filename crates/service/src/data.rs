@@ -10,7 +10,7 @@ pub struct DataCall {
     pub operation: &'static str,
     /// The encoded request message. The other fields take precedence over its own.
     pub request: Bytes,
-    /// The only table that it uses.
+    /// Its table, or the first of a batch.
     pub table: TableName,
     /// Whether it can change data.
     pub writes: bool,

@@ -14,6 +14,10 @@ pub struct ItemAccess {
     pub partition: Bytes,
     /// The policy of each item.
     pub policy: ConflictPolicy,
+    /// Whether replicas fold the siblings of an item, so that it may have more.
+    pub is_folded: bool,
+    /// Whether the delete of a range must write to each of its items.
+    pub deletes_each_item: bool,
     /// What to do.
     pub operation: ItemOperation,
 }
@@ -28,10 +32,14 @@ pub enum ItemOperation {
 }
 
 /// The read of a page.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ItemRead {
     /// The sort keys.
     pub range: SortRange,
+    /// If not empty, only these of them, which are ascending.
+    pub sort_keys: Vec<Bytes>,
+    /// Whether the items are only counted.
+    pub count_only: bool,
     /// Whether to start at the highest one.
     pub reverse: bool,
     /// The maximum number of items.
@@ -64,6 +72,8 @@ pub enum ItemAction {
     Put(Bytes, Expiry),
     /// As `Put`, without the cap on siblings, which concurrent writes in a backup can exceed.
     Restore(Bytes, Expiry),
+    /// Changes the deadline of its values.
+    Touch(Expiry),
     /// Deletes the item.
     Delete,
     /// Deletes other items.
@@ -88,6 +98,8 @@ pub struct StoredItem {
 pub struct ItemOutcome {
     /// The items that were read.
     pub items: Vec<StoredItem>,
+    /// The number of items that were only counted.
+    pub count: u64,
     /// The last sort key that a read passed, unless it reached the end of its range.
     pub last: Option<Bytes>,
     /// The positions of the writes whose conditions did not hold.

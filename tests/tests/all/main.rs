@@ -26,6 +26,7 @@ mod hint_pause;
 mod house;
 mod indexes;
 mod internode;
+mod items;
 mod keyspaces;
 mod l2;
 mod late_writes;

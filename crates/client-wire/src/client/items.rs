@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use meridian_crdt::Context;
 use meridian_crdt::typed::items::{MAX_SORT_KEY_BYTES, SortRange};
-use meridian_service::RequestError;
 use meridian_service::items::{ItemAction, ItemOutcome, ItemRead, ItemWrite, StoredItem};
+use meridian_service::{Expiry, RequestError};
 use meridian_types::{Limits, Millis};
 
 use super::request::{condition, expiry_at, invalid};
@@ -48,13 +48,20 @@ pub fn read(request: v1::ReadItemsRequest, limits: &Limits) -> Result<ItemRead, 
         }
         Some(_) => return Err(invalid("cursor", "not from a page of items in this direction")),
     };
+    let (mut sort_keys, count_only) = (request.sort_keys, request.count_only);
+    if sort_keys.len() > limits.batch_keys {
+        return Err(invalid("sort_keys", format!("use at most {}", limits.batch_keys)));
+    }
+    sort_keys.iter().try_for_each(|it| check_size("sort_keys", it.len()))?;
+    sort_keys.sort_unstable();
+    sort_keys.dedup();
     let limit = match (request.limit as usize, limits.page_rows) {
-        (0, most) => most.min(DEFAULT_LIMIT),
+        (0, most) => most.min(DEFAULT_LIMIT.max(sort_keys.len())),
         (limit, most) if limit <= most => limit,
         (_, most) => return Err(invalid("limit", format!("use 1 to {most} items"))),
     };
     let range = range(request.range.unwrap_or_default())?.within(&rest);
-    Ok(ItemRead { range, reverse, limit, with_context })
+    Ok(ItemRead { range, sort_keys, count_only, reverse, limit, with_context })
 }
 
 /// Decodes a write. `open` authenticates the context of a sort key.
@@ -72,6 +79,10 @@ pub fn write(
     let is_conditional = condition.is_some() || if_version.is_some();
     let action = match action {
         Some(Action::Put(value)) => ItemAction::Put(value, expiry_at(expiry, now)?),
+        Some(Action::Touch(true)) => match expiry_at(expiry, now)? {
+            Expiry::Keep => return Err(invalid("expiry", "a touch cannot keep the expiry")),
+            expiry => ItemAction::Touch(expiry),
+        },
         Some(Action::Delete(true)) => ItemAction::Delete,
         Some(Action::DeleteRange(deleted)) => {
             if is_conditional || context.is_some() || !sort_key.is_empty() {
@@ -81,7 +92,7 @@ pub fn write(
             ItemAction::DeleteRange(range(deleted)?)
         }
         None if is_conditional => ItemAction::Check,
-        _ => return Err(invalid("writes", "each needs a put, a delete or a condition")),
+        _ => return Err(invalid("writes", "each needs a put, a delete, a touch or a condition")),
     };
     let if_version = if_version.map(|text| u64::from_str_radix(&text, 16)).transpose();
     let if_version =
@@ -104,7 +115,11 @@ pub fn page(
         sort_key,
     };
     let next = outcome.last.map(|last| [&[cursor_tag(reverse)], &last[..]].concat().into());
-    v1::ReadItemsResponse { items: outcome.items.into_iter().map(item).collect(), next }
+    v1::ReadItemsResponse {
+        items: outcome.items.into_iter().map(item).collect(),
+        next,
+        count: outcome.count,
+    }
 }
 
 /// The response to a batch.

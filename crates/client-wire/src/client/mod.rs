@@ -5,6 +5,8 @@
 //! becomes an outcome, or [`Malformed`]. Errors travel whole: a client has the same error that the
 //! node had.
 
+#[doc(hidden)]
+pub mod batches;
 mod catalog;
 mod conditional;
 mod data;

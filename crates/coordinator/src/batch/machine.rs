@@ -298,7 +298,14 @@ impl BatchMachine {
         let ours = self.plan.writes.iter().map(|write| (Some(write.write_id), &write.row));
         let ours = self.staged.iter().map(|write| (write.write_id, &write.row)).chain(ours);
         let is_ours = ours.eq(earlier.writes.iter().map(|write| (write.write_id, &write.row)));
-        if !is_ours || self.logged.as_ref().is_none_or(|batch| batch.id < earlier.id) {
+        if !is_ours {
+            return self.kept(by, Keeping::No, out);
+        }
+        if self.plan.id < earlier.id {
+            // A retry has overtaken this attempt. Further nodes would log it as a second copy.
+            return self.fail(self.unknown(), out);
+        }
+        if self.logged.as_ref().is_none_or(|batch| batch.id < earlier.id) {
             return self.kept(by, Keeping::No, out);
         }
         let before = std::mem::replace(&mut self.plan.candidates, vec![by]);

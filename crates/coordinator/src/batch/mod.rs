@@ -14,17 +14,18 @@
 //! other, and rule 4 applies each once. So nobody need know who lives. A holder begins when the
 //! coordinator has been silent, and forgets the batch when it is whole: [`is_whole`].
 //!
-//! A client may try again with the same names while the first try is in a log only. Of two tries a node keeps the one with
-//! the lower name: asked to keep the other, it says so, and the batch goes on as the first one, under its dots. Where no node
-//! is asked that keeps it, the writes are stored twice, and shown once (rule 11).
+//! A client's retry reaches the same batchlog nodes, which answer with the attempt that they know
+//! ([`Attempts`]). The retry continues as that attempt, and an attempt that meets its own retry ends.
 //!
 //! INVARIANT: nothing is sent before the batch is durable where it is kept, and the client is told
 //! of success after that only.
 
+mod attempts;
 mod machine;
 #[cfg(test)]
 mod tests;
 
+pub use attempts::{Attempts, BatchDigest};
 pub use machine::BatchMachine;
 
 use std::collections::BTreeSet;
@@ -124,7 +125,7 @@ pub enum BatchEvent {
         /// Which.
         id: BatchId,
     },
-    /// A node durably keeps another try of the same writes, with a lower name, and not what it was asked to.
+    /// A node durably keeps another try of the same writes, and not what it was asked to.
     KeptBefore {
         /// Who.
         by: NodeId,
@@ -242,9 +243,10 @@ pub fn is_whole(write: &NamedWrite, replicas: Replicas<'_>, durable: &BTreeSet<N
     reserver_has && 2 * have > replicas.len()
 }
 
-/// Who may keep a batch, those first that are asked first, and how many must: living nodes of this
-/// datacenter in other racks than this node's and than each other's, then in any, then this node
-/// itself. `turn` spreads batches over nodes that are as good.
+/// The batchlog nodes in the order in which they are asked, and how many must log the batch.
+///
+/// `turn` alone ranks the datacenter's nodes, different racks first, so that a retry through another
+/// coordinator meets the first attempt. Dead nodes are then skipped, and the coordinator comes last.
 #[must_use]
 pub fn keepers(
     topology: &Topology,
@@ -253,17 +255,13 @@ pub fn keepers(
     turn: u64,
     alive: impl Fn(NodeId) -> bool,
 ) -> (Vec<NodeId>, usize) {
-    let rack = |id| topology.node(id).map(|node| node.rack.as_str());
-    let nodes: Vec<NodeId> = topology.nodes_in(dc).map(|node| node.id).collect();
-    let mut others: Vec<NodeId> =
-        nodes.iter().copied().filter(|&id| id != self_id && alive(id)).collect();
-    let by = usize::try_from(turn % others.len().max(1) as u64).unwrap_or(0);
-    others.rotate_left(by);
-    let mut racks = BTreeSet::from([rack(self_id)]);
-    let (mut apart, beside): (Vec<NodeId>, Vec<NodeId>) =
-        others.into_iter().partition(|&id| racks.insert(rack(id)));
-    apart.extend(beside);
-    apart.truncate(MAX_KEEPERS - 1);
-    apart.push(self_id);
-    (apart, COPIES.min(nodes.len()))
+    let mut nodes = Vec::from_iter(topology.nodes_in(dc));
+    let count = nodes.len();
+    nodes.rotate_left(usize::try_from(turn % count.max(1) as u64).unwrap_or(0));
+    let mut racks = BTreeSet::new();
+    let (apart, beside): (Vec<_>, Vec<_>) =
+        nodes.into_iter().partition(|it| racks.insert(&it.rack));
+    let others = apart.into_iter().chain(beside).map(|node| node.id);
+    let others = others.filter(|id| *id != self_id && alive(*id)).take(MAX_KEEPERS - 1);
+    (others.chain([self_id]).collect(), COPIES.min(count))
 }

@@ -516,3 +516,35 @@ fn a_write_is_whole_when_its_reserver_and_a_majority_have_it() {
     assert!(!whole(1, &[2, 3]), "the first would take its dot for unused");
     assert!(whole(9, &[2, 3]), "it is no replica any more");
 }
+
+#[test]
+fn a_retry_through_any_node_asks_the_same_batchlog_nodes() {
+    let cluster = Cluster::new(&[9]);
+    for (turn, first, second) in
+        (0..9 * 81).map(|n| (n / 81, NodeId(n % 9 + 1), NodeId(n / 9 % 9 + 1)))
+    {
+        let asked = keepers(&cluster.topology, HOME, first, turn.into(), |_| true).0;
+        let again = keepers(&cluster.topology, HOME, second, turn.into(), |it| it != first).0;
+        assert!(
+            asked[..2].iter().all(|it| *it == second || again[..2].contains(it)),
+            "{asked:?} {again:?}"
+        );
+    }
+}
+
+#[test]
+fn only_its_own_coordinator_exchanges_an_attempt() {
+    let attempt = |number: u8| {
+        let delta = crate::testing::delta(dot(NodeId(1), number.into()), "v", Context::default());
+        let writes = vec![NamedWrite { row: row_key(), delta, write_id: None }];
+        LoggedBatch { id: BatchId::from_bytes([number; 16]), holders: Vec::new(), writes }
+    };
+    let (mut known, digest) = (super::Attempts::default(), super::BatchDigest::of(&attempt(1)));
+    known.note((digest, &attempt(2)), Some(NodeId(2)), Millis(0));
+    let mut rival =
+        |number, sender, now| known.rival((digest, &attempt(number)), NodeId(sender), Millis(now));
+    assert_eq!(rival(3, 2, 0), Some(attempt(2)));
+    assert_eq!(rival(1, 1, 0), Some(attempt(2)));
+    assert_eq!(rival(1, 2, 0), None);
+    assert_eq!(rival(3, 3, 600_000), None);
+}

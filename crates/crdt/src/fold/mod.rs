@@ -67,6 +67,12 @@ impl Entry {
 }
 
 impl Row {
+    /// The dots of the folded values that consist only of these writes, and of their records.
+    pub(crate) fn folds_of(&self, writes: &DotSet) -> impl Iterator<Item = Dot> {
+        let records = Records::of(self).0.into_iter();
+        records.filter(|(_, it)| it.sources.is_subset(writes)).flat_map(|(dot, it)| [dot, it.value])
+    }
+
     /// The dots of the superseded folded values, their records and the writes that supersede them.
     /// Collecting only some of these entries could make a value visible again.
     #[must_use]

@@ -29,8 +29,10 @@ impl DeadRows {
     /// Whether the row at an encoded subkey is dead. It must not be a head row.
     #[must_use]
     pub fn contains(&self, subkey: &[u8], row: &Row) -> bool {
+        if let Self::ExpiredItems(now) = self {
+            return row.live(*now).next().is_none();
+        }
         let is_dead = |entry: &Entry| match self {
-            Self::ExpiredItems(now) => !entry.is_visible(*now),
             _ if is_tombstone(entry) => {
                 entry.value.is_none() || Position::of_encoded(subkey).is_none()
             }
@@ -38,7 +40,7 @@ impl DeadRows {
             Self::ExpiredElements(expired) => {
                 subkey != [Kind::Value as u8] && expired.covers(entry)
             }
-            Self::Tombstones => false,
+            Self::Tombstones | Self::ExpiredItems(_) => false,
         };
         row.entries().iter().all(is_dead)
     }

@@ -21,7 +21,13 @@ fn name(n: u16) -> Bytes {
 }
 
 fn run(replica: &Replica, operation: ItemOperation) -> (ItemOutcome, Group) {
-    let access = ItemAccess { partition: key("room"), policy: ConflictPolicy::Lww, operation };
+    let access = ItemAccess {
+        partition: key("room"),
+        policy: ConflictPolicy::Lww,
+        is_folded: false,
+        deletes_each_item: false,
+        operation,
+    };
     replica.transact(|evaluation| evaluation.items(&access).map_err(Stop::Failed)).unwrap()
 }
 
@@ -46,7 +52,7 @@ fn delete(replica: &Replica, start: u16, end: u16) -> Group {
 }
 
 fn first(replica: &Replica, limit: usize, reverse: bool) -> Vec<Bytes> {
-    let read = ItemRead { range: SortRange::default(), reverse, limit, with_context: false };
+    let read = ItemRead { range: SortRange::default(), reverse, limit, ..ItemRead::default() };
     run(replica, ItemOperation::Read(read)).0.items.into_iter().map(|it| it.sort_key).collect()
 }
 
@@ -100,13 +106,18 @@ fn a_queue_passes_its_history_once_from_either_end() {
 #[test]
 fn skipped_items_return_after_a_write_an_aborted_delete_or_a_step_back_of_the_clock() {
     let (replica, mut random, mut model) = (Replica::new(1), SplitMix64::new(1), BTreeMap::new());
-    let access =
-        |operation| ItemAccess { partition: key("room"), policy: ConflictPolicy::Lww, operation };
+    let access = |operation| ItemAccess {
+        partition: key("room"),
+        policy: ConflictPolicy::Lww,
+        is_folded: false,
+        deletes_each_item: false,
+        operation,
+    };
     for step in 0..400 {
         let [start, length] = [150, 60].map(|most| u16::try_from(random.below(most)).unwrap());
         let (end, now, reverse) = (start + length, replica.now.get(), random.below(2) == 0);
         let range = SortRange { start: name(start), end: Some(name(end)) };
-        let read = ItemRead { range: range.clone(), reverse, limit: 99, with_context: false };
+        let read = ItemRead { range: range.clone(), reverse, limit: 99, ..ItemRead::default() };
         let mut put = |n, until| {
             write(&replica, n, ItemAction::Put("v".into(), Expiry::At(until)));
             model.insert(n, Some(until));

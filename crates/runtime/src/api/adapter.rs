@@ -16,7 +16,7 @@ use super::data::{
 };
 use crate::coordinate::refused;
 use crate::net::operation_failed;
-use crate::replica::data_program;
+use crate::replica::{data_program, is_on_items};
 
 /// How the replies to a request's commands become its outcome.
 #[derive(Clone, Copy)]
@@ -97,7 +97,9 @@ pub(crate) async fn transact(
     let mut batch = Batch::new(origin);
     batch.session = transaction.session.take();
     // A coordinator submits a serial write as a transaction.
-    let is_serial = origin.submission.is_some() && scope_of(transaction.consistency).is_some();
+    let is_serial = origin.submission.is_some()
+        && scope_of(transaction.consistency).is_some()
+        && !is_on_items(&transaction.program);
     let write = if is_serial { only_command(&transaction)? } else { None };
     let outcome = write.as_ref().map(|write| write.action.outcome());
     batch.commands.push(write.map_or(Command::Program(transaction), Command::Value));

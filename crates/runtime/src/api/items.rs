@@ -2,63 +2,123 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use meridian_service::{CallContext, DataCall, DataReply, RequestError};
+use meridian_types::ConsistencyLevel;
 use meridian_wire::client::DataOperation;
+use meridian_wire::replica::BATCH_PROTOCOL;
+use meridian_wire::v1::item_write::Action;
 use meridian_wire::v1::{ReadItemsRequest, WriteItemsRequest};
 use prost::Message;
 
 use super::adapter::transact_data;
-use super::data::{RequestPath, RowReader};
+use super::data::{RequestPath, RowReader, quorum_of, scope_of};
 use crate::cluster::ClusterView;
+use crate::coordinate::undecided;
+use crate::env::Env;
+use crate::load::Budget;
 
 /// Runs each call as a transaction on its partition.
 pub(crate) struct Items {
+    env: Arc<Env>,
     cluster: Arc<ClusterView>,
     path: Arc<RequestPath>,
     rows: Arc<RowReader>,
 }
 
+/// Refuses a feature that a node of the previous release would misread.
+pub(super) fn check_upgraded(cluster: &ClusterView, feature: &str) -> Result<(), RequestError> {
+    if cluster.all_speak(BATCH_PROTOCOL) {
+        return Ok(());
+    }
+    let why = format!("{feature} needs all nodes to have been upgraded and reached once");
+    Err(RequestError::InvalidArgument { what: "request", why })
+}
+
 impl Items {
     pub(crate) const fn new(
+        env: Arc<Env>,
         cluster: Arc<ClusterView>,
         path: Arc<RequestPath>,
         rows: Arc<RowReader>,
     ) -> Self {
-        Self { cluster, path, rows }
+        Self { env, cluster, path, rows }
     }
 
     pub(crate) async fn write(
         &self,
         context: CallContext,
-        call: DataCall,
+        mut call: DataCall,
     ) -> Result<DataReply, RequestError> {
-        let partition = WriteItemsRequest::decode_request(call.request.clone())?.partition;
-        transact_data(&self.path, context, call, partition).await
+        let WriteItemsRequest { partition, writes, .. } =
+            WriteItemsRequest::decode_request(call.request.clone())?;
+        if writes.iter().any(|it| matches!(it.action, Some(Action::Touch(_)))) {
+            check_upgraded(&self.cluster, "the touch of an item")?;
+        }
+        let Some(quorum) = self.quorum_below(&call)?.filter(|_| call.session.is_some()) else {
+            return transact_data(&self.path, context, call, partition).await;
+        };
+        // Paxos knows no sessions, so quorum reads surround it, as they do for a key.
+        let (budget, level) = (Budget::new(&context, self.env.now()), call.consistency);
+        let mut read = ReadItemsRequest::default();
+        (read.partition, read.sort_keys) = (partition.clone(), vec![Bytes::new()]);
+        let read = DataCall {
+            operation: ReadItemsRequest::NAME,
+            request: read.encode_to_vec().into(),
+            table: call.table.clone(),
+            writes: false,
+            consistency: quorum,
+            write_id: None,
+            session: call.session.take(),
+        };
+        let run = |call| {
+            Box::pin(transact_data(
+                &self.path,
+                budget.left(self.env.now()),
+                call,
+                partition.clone(),
+            ))
+        };
+        run(read.clone()).await?;
+        let reply = run(call).await?;
+        let session = run(read).await.map_err(|error| undecided(level, error))?.session;
+        Ok(DataReply { session, ..reply })
     }
 
     pub(crate) async fn read(
         &self,
-        context: CallContext,
-        call: DataCall,
+        mut context: CallContext,
+        mut call: DataCall,
     ) -> Result<DataReply, RequestError> {
         let table = self.cluster.known_table(&call.table)?;
-        let ReadItemsRequest { partition, range, .. } =
+        let ReadItemsRequest { partition, range, sort_keys, count_only, .. } =
             ReadItemsRequest::decode_request(call.request.clone())?;
+        if count_only || !sort_keys.is_empty() {
+            check_upgraded(&self.cluster, "a count or multi-get of items")?;
+        }
+        if let Some(quorum) = self.quorum_below(&call)? {
+            // This only brings the partition's last decision to a quorum.
+            let (budget, barrier) =
+                (Budget::new(&context, self.env.now()), DataCall { session: None, ..call.clone() });
+            Box::pin(transact_data(&self.path, context, barrier, partition.clone())).await?;
+            (context, call.consistency) = (budget.left(self.env.now()), quorum);
+        }
         let is_range = range.is_none_or(|it| it.equals.is_none());
         let mut reply = transact_data(&self.path, context, call, partition.clone()).await?;
         // A merge function may take long, so it runs here and not under the vnode lock.
         if table.def.options.merge.is_some() {
             let mut page = ReadItemsRequest::decode_response(reply.response)?;
-            for item in page.items.iter_mut().filter(|item| item.values.len() > 1) {
-                let siblings = item.values.iter().cloned().map(Into::into).collect();
-                match self.rows.merge_values(&table, &partition, siblings).await {
-                    // As in a scan, one item must not block the others, so it shows its siblings.
-                    Err(RequestError::NotMerged { .. }) if is_range => {}
-                    merged => item.values = merged?.into_iter().map(Into::into).collect(),
-                }
+            for item in &mut page.items {
+                self.rows.merge_item(&table, (&partition, item), is_range).await?;
             }
             reply.response = page.encode_to_vec().into();
         }
         Ok(reply)
+    }
+
+    /// The level at which a serial call reads and writes its rows.
+    fn quorum_below(&self, call: &DataCall) -> Result<Option<ConsistencyLevel>, RequestError> {
+        let Some(scope) = scope_of(call.consistency) else { return Ok(None) };
+        check_upgraded(&self.cluster, "a serial request on items").map(|()| Some(quorum_of(scope)))
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Such a move reads the source's end, and then commits two parts through the batchlog: a pop that
 //! expects this value, and the push. Both are applied or neither, even if a node crashes.
+//! Both carry the write ID, so their leaders answer a retry whatever element it has read.
 
 use std::sync::Arc;
 
@@ -9,8 +10,8 @@ use bytes::Bytes;
 use futures::future::{Either, select};
 use meridian_crdt::typed::list::Side;
 use meridian_service::{
-    CallContext, ListCommand, ListOperation, ListOutcome, Program, RequestError, Transaction,
-    TransactionOutcome,
+    CallContext, ListCommand, ListOperation, ListOutcome, Program, RequestError, Results,
+    Transaction, TransactionOutcome,
 };
 use meridian_store::Store;
 use tokio::sync::Mutex;
@@ -58,10 +59,9 @@ impl ListMoves {
         request: &Transaction,
         (source, from, destination, to): Move<'_>,
     ) -> Result<TransactionOutcome, RequestError> {
-        // A retry would read another element, and could not tell whether the first one was moved.
-        if request.write_id.is_some() || !request.watched.is_empty() {
-            let why = "a move between slots takes no write ID or watched keys".to_owned();
-            return Err(RequestError::InvalidArgument { what: "write_id", why });
+        if !request.watched.is_empty() {
+            let why = "a move between slots takes no watched keys".to_owned();
+            return Err(RequestError::InvalidArgument { what: "watched", why });
         }
         let (level, now) = (request.consistency, self.env.now());
         let part = |command: ListCommand| {
@@ -81,21 +81,39 @@ impl ListMoves {
             let read = part(ListCommand::new(source.key.clone(), end));
             let read =
                 transact(&self.path, budget.left(self.env.now()), read, Origin::CLIENT).await?;
-            let Some(value) = ListOutcome::try_from(read.clone())?.values.pop() else {
+            let found = ListOutcome::try_from(read.clone())?.values.pop();
+            let (is_empty, value) = (found.is_none(), found.unwrap_or_default());
+            // The first attempt may have taken the last element.
+            if is_empty && request.write_id.is_none() {
                 return Ok(read);
-            };
+            }
             let mut pop = source.clone();
             pop.operation = ListOperation::PopExpected { side: from, value: value.clone() };
             let push = ListOperation::Push { side: to, values: vec![value], only_existing: false };
-            let parts = vec![part(pop), part(ListCommand::new(destination.clone(), push))];
+            let mut parts = vec![part(pop), part(ListCommand::new(destination.clone(), push))];
+            parts.iter_mut().for_each(|it| it.write_id = request.write_id);
             match transact_all(&self.path, budget.left(self.env.now()), parts, None).await {
+                Err(error)
+                    if is_empty
+                        && (error == RequestError::list_changed()
+                            || matches!(error, RequestError::Mistyped(_))) =>
+                {
+                    return Ok(read);
+                }
                 Err(error) if error == RequestError::list_changed() => {
                     self.env.pause(self.env.random() % MAX_PAUSE_MS).await;
                 }
                 outcomes => {
                     let mut outcomes = outcomes?.into_iter();
-                    let popped = outcomes.next().unwrap_or_default();
-                    let session = outcomes.next().and_then(|pushed| pushed.session);
+                    let mut popped = outcomes.next().unwrap_or_default();
+                    let TransactionOutcome { results, session, .. } =
+                        outcomes.next().unwrap_or_default();
+                    if let (Some(Results::List(popped)), Some(Results::List(pushed))) =
+                        (&mut popped.results, results)
+                        && popped.values.is_empty()
+                    {
+                        popped.values = pushed.values;
+                    }
                     return Ok(TransactionOutcome { session, ..popped });
                 }
             }

@@ -11,7 +11,6 @@ mod failover;
 mod functions;
 mod group;
 mod intents;
-mod late_writes;
 mod leadership;
 mod offers;
 mod pending;
@@ -29,7 +28,6 @@ pub(crate) use failover::{
 pub(crate) use functions::Merger;
 pub(crate) use group::Group;
 pub(crate) use intents::{IntentCalls, Intents};
-pub(crate) use late_writes::LateWrites;
 pub(crate) use leadership::{
     Follower, KEYS_HELD, LeaderPermit, LeaderRouter, Leadership, Led, Ordering, Prober, Sequencer,
     Turn, Work, refused, undecided, unreplicated,

@@ -1,4 +1,4 @@
-//! The coordinator's and the minter's side of a forwarded plain write that can be retried
+//! The coordinator's and the minter's side of a plain write that can be retried
 //! ([`meridian_coordinator::offer`]).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use meridian_coordinator::message::{
     NamedWrite, Refusal, ReplicaReply, ReplicaRequest, WriteDelta,
 };
 use meridian_coordinator::offer::{Fate, OfferedWrite, Withdrawal, Withdrawn, WriteAttempt};
-use meridian_coordinator::{Cause, Failure, PutEvent, WritePlan};
+use meridian_coordinator::{Cause, Failure, WritePlan};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{Commit, LocalWrite, Store};
 use meridian_types::{ConsistencyLevel, Epoch, Millis, NodeId, RowKey, WriteId};
@@ -82,7 +82,7 @@ struct Offer {
     attempt: WriteAttempt,
     epoch: Epoch,
     call: CallContext,
-    _claim: WriteClaim,
+    claim: Option<WriteClaim>,
 }
 
 /// Offers writes to their witnesses, and withdraws them.
@@ -174,19 +174,20 @@ impl Offers {
         if minted.retried {
             return Ok(self.writes.start_row(&call, plan, (write, minted.commit), &[]).1);
         }
-        let offer = Offer { write, attempt: attempt.clone(), epoch, call, _claim: claim };
+        let offer = Offer { write, attempt: attempt.clone(), epoch, call, claim: Some(claim) };
         // The held dot must be settled even if the request ends first.
         let (budget, (reply, answer)) = (*budget, oneshot::channel());
         self.spawn(move |this| async move { this.run(budget, plan, offer, reply).await });
         answer.await.unwrap_or_else(|_ended| Err(undecided(level, "the node stopped")))
     }
 
-    /// Sends an offer, and starts its replication when the first witness has stored it.
+    /// Sends an offer, and starts its replication when the first witness has stored it. If that one
+    /// has another attempt of the write, its delta is replicated instead.
     async fn run(
         &self,
         budget: Budget,
         plan: WritePlan,
-        offer: Offer,
+        mut offer: Offer,
         reply: oneshot::Sender<Result<Waiting<PutAnswer>, RequestError>>,
     ) {
         let NamedWrite { row, delta, write_id } = offer.write.clone();
@@ -199,24 +200,23 @@ impl Offers {
             let request = ReplicaRequest::Offer(Box::new((copy.clone(), offer.attempt.clone())));
             self.rpc.ask_replica(&offer.call, *node, request)
         };
-        let replies = FuturesUnordered::from_iter(asked.iter().map(ask));
-        let mut replies = replies.map(|(from, reply)| event_of(from, reply));
+        let mut replies = FuturesUnordered::from_iter(asked.iter().map(ask));
         let (mut events, mut stored) = (Vec::new(), Err(Cause::Silence));
-        while let Some(event) = replies.next().await {
-            events.push(event.clone());
-            match event {
-                PutEvent::ReplicaAcked { .. } => {
-                    stored = self
-                        .store_here(&offer)
-                        .await
-                        .map_err(|refusal| Cause::Refused { node: reply_to, refusal });
-                    break;
+        let mut write = offer.write.clone();
+        while let Some((from, reply)) = replies.next().await {
+            events.push(event_of(from, reply.clone()));
+            match reply {
+                Some(ReplicaReply::Written(_)) => {}
+                Some(ReplicaReply::Named(rival)) => write.delta = rival,
+                Some(ReplicaReply::Refused(refusal)) => {
+                    stored = Err(Cause::Refused { node: from, refusal });
+                    continue;
                 }
-                PutEvent::ReplicaRefused { from: node, refusal } => {
-                    stored = Err(Cause::Refused { node, refusal });
-                }
-                _ => {}
+                _ => continue,
             }
+            let commit = self.store_here(&write, epoch).await;
+            stored = commit.map_err(|refusal| Cause::Refused { node: reply_to, refusal });
+            break;
         }
         let commit = match stored {
             Ok(commit) => commit,
@@ -226,23 +226,28 @@ impl Offers {
                 return Box::pin(self.settle(&offer)).await;
             }
         };
-        let (call, write) = (budget.left(self.env.now()), offer.write.clone());
-        drop(offer);
+        let call = budget.left(self.env.now());
+        drop(offer.claim.take());
+        if write.dot() != offer.write.dot() {
+            drop(reply.send(Ok(self.writes.start_row(&call, plan, (write, commit), &[]).1)));
+            return Box::pin(self.settle(&offer)).await;
+        }
         let (put, waiting) = self.writes.start_row(&call, plan, (write, commit), &asked);
         drop(reply.send(Ok(waiting)));
-        let mut events = futures::stream::iter(events).chain(replies);
+        let mut events =
+            futures::stream::iter(events).chain(replies.map(|(from, it)| event_of(from, it)));
         while let Some(event) = events.next().await {
             self.writes.step_put(put, event);
         }
     }
 
     /// Waits for the commit, because a put counts no answer before that.
-    async fn store_here(&self, offer: &Offer) -> Result<Commit, Refusal> {
-        let (NamedWrite { row, delta, write_id }, now) = (&offer.write, self.env.wall());
+    async fn store_here(&self, write: &NamedWrite, epoch: Epoch) -> Result<Commit, Refusal> {
+        let (NamedWrite { row, delta, write_id }, now) = (write, self.env.wall());
         let applied = self.replica.timed(row, |store| store.apply(row, delta, *write_id, now));
         let commit = applied.map_err(|error| self.replica.refusal(&error))?.commit;
         self.replica.committed(&commit).await?;
-        self.replica.check_epoch(row.keyspace, row.vnode, offer.epoch).map(|()| commit)
+        self.replica.check_epoch(row.keyspace, row.vnode, epoch).map(|()| commit)
     }
 
     /// Stores an unanswered offer if any replica has, and otherwise counts its dot as unused. The dot

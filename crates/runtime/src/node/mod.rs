@@ -117,7 +117,6 @@ impl Node {
             let (mut tasks, host) = (generation.tasks.lock(), generation.env.host().as_ref());
             tasks.spawn(host, monitor);
             tasks.spawn(host, Arc::clone(&generation.progress).probe_routinely());
-            tasks.spawn(host, Arc::clone(&generation.late_writes).watch_for_pauses());
         });
         Ok(node)
     }

@@ -288,7 +288,12 @@ impl PeerHandler {
             return self.watch_source.serve_peer(caller, operation.request);
         }
         self.serve_forwarded(caller, move |this, context| async move {
-            let result = this.operations.call(context, operation).await;
+            let result = if operation.operation == PendingWrites::AWAIT_QUEUE {
+                let delivered = this.pending.await_own_queue(&context, &operation.request).await;
+                delivered.map(|()| Bytes::new())
+            } else {
+                this.operations.call(context, operation).await
+            };
             this.rpc.answer_operation(caller, result);
         });
     }
@@ -321,6 +326,10 @@ impl PeerHandler {
     fn serve_peer(self: &Arc<Self>, caller: Caller, request: ReplicaRequest) {
         if let ReplicaRequest::Reserve(write) | ReplicaRequest::ReserveLate(write, _) = &request {
             self.folder.note_logged_write(&write.row);
+        } else if let ReplicaRequest::Stage(part) = &request {
+            for (row, _) in self.folder.written_items(&part.transaction) {
+                self.folder.note_logged_write(&row);
+            }
         }
         match request {
             ReplicaRequest::Write(write) => self.replica_server.serve_write(caller, write, None),

@@ -158,6 +158,7 @@ impl Service for Node {
             let result = match call.operation {
                 v1::QueryIndexRequest::NAME => query_index(&node.path, context, call).await,
                 v1::ReadItemsRequest::NAME => node.items.read(context, call).await,
+                v1::CommitBatchRequest::NAME => node.mixed_batches.commit(context, call).await,
                 v1::WriteItemsRequest::NAME => node.items.write(context, call).await,
                 v1::GetBoundedRequest::NAME | v1::AddBoundedRequest::NAME => {
                     node.bounded.call(context, call).await

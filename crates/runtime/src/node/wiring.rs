@@ -19,13 +19,13 @@ use crate::api::data::{
     SerialOps, SerialUpkeep, SiblingCaps, TableActivity, TypedReads, Validator, WaitLineHost,
     WaitLines, WatchSource, Watches,
 };
-use crate::api::{BoundedCounters, Items, ListMoves, Router, Sharing};
+use crate::api::{BoundedCounters, Conflicts, Items, ListMoves, MixedBatches, Router, Sharing};
 use crate::cache::L2;
 use crate::cluster::{ClusterProtocol, ClusterView, KnownTopology, Peers, Removals};
 use crate::coordinate::{
-    BatchCoordinator, Batchlog, Follower, HoldResolver, IntentCalls, Intents, LateWrites,
-    LeaderRouter, Leadership, Merger, Offers, PendingWrites, Prober, ReadCoordinator,
-    ReplicatedParts, Sequencer, SnapshotReads, StagedBatches, Stager, WriteCoordinator,
+    BatchCoordinator, Batchlog, Follower, HoldResolver, IntentCalls, Intents, LeaderRouter,
+    Leadership, Merger, Offers, PendingWrites, Prober, ReadCoordinator, ReplicatedParts, Sequencer,
+    SnapshotReads, StagedBatches, Stager, WriteCoordinator,
 };
 use crate::env::{Env, Health, StartError};
 use crate::hints::{Handoff, HandoffPause, Hints};
@@ -94,7 +94,6 @@ pub(super) struct Subsystems {
     pub(super) batches: Arc<BatchCoordinator>,
     pub(super) stager: Arc<Stager>,
     pub(super) hold_resolver: Arc<HoldResolver>,
-    pub(super) late_writes: Arc<LateWrites>,
     pub(super) merger: Arc<Merger>,
     pub(super) l2: Arc<L2>,
     pub(super) topology_changes: Arc<TopologyChanges>,
@@ -113,6 +112,7 @@ pub(super) struct Subsystems {
     pub(super) drain: Arc<Drain>,
     pub(super) path: Arc<RequestPath>,
     pub(super) items: Arc<Items>,
+    pub(super) mixed_batches: Arc<MixedBatches>,
     pub(super) bounded: Arc<BoundedCounters>,
     pub(super) sharing: Arc<Sharing>,
     pub(super) lists: Arc<ListMoves>,
@@ -207,7 +207,6 @@ impl Subsystems {
             write_coordinator);
         let leadership = build!(Leadership: env cluster load rpc replica evaluator write_coordinator
             votes prober sequencer);
-        let late_writes = build!(LateWrites: env store cluster rpc);
         let offers = build!(Offers: env store cluster rpc load replica write_coordinator);
         let leaders = build!(LeaderRouter: env cluster rpc replica);
         let snapshots = build!(SnapshotReads: env store cluster rpc load replica evaluator catch_up
@@ -237,7 +236,7 @@ impl Subsystems {
 
         let resolver = build!(Resolver: env);
         let folder = build!(Folder: env store cluster replica read_coordinator write_coordinator
-            merger completeness);
+            leadership resolver merger completeness);
         let row_reader = build!(RowReader: env store read_coordinator merger resolver folder);
         let claims = build!(Claims: env proposer hold_resolver);
         let serial = build!(SerialOps: env store cluster rpc replica evaluator modes proposer
@@ -250,8 +249,8 @@ impl Subsystems {
         let planner = build!(Planner: env store cluster resolver);
         let rows = build!(RowEvaluator: env store replica resolver row_reader sibling_caps);
         let drain = build!(Drain: env);
-        let committer = build!(Committer: env load replica evaluator write_coordinator offers late_writes
-            leadership intents l2 resolver row_reader sibling_caps serial rows drain);
+        let committer = build!(Committer: env load replica evaluator write_coordinator offers leaders
+            leadership intents l2 resolver row_reader sibling_caps folder serial rows drain);
         let dispatcher = build!(Dispatcher: env cluster rpc leaders offers l2 resolver reads scans
             serial committer);
         let serial_batches = build!(SerialBatches: env claims serial planner dispatcher);
@@ -259,7 +258,7 @@ impl Subsystems {
             sibling_caps planner rows serial_batches);
         let validator = build!(Validator: env cluster merger);
         let path = build!(RequestPath: env cluster load resolver planner validator dispatcher atomic
-            completeness);
+            completeness pending);
         let serial_upkeep = build!(SerialUpkeep: registers health reconfiguration serial reads
             dispatcher);
         let importer = build!(Importer: env store cluster rpc load replica modes write_coordinator
@@ -307,6 +306,9 @@ impl Subsystems {
         let vnode_admin = build!(VnodeAdmin: env store cluster rpc ring load hot_spots);
         let bounded = build!(BoundedCounters: env cluster path scans);
         let sharing = build!(Sharing: env store cluster rpc evaluator);
+        let items = build!(Items: env cluster path row_reader);
+        let mixed_batches = build!(MixedBatches: env store cluster path folder bounded);
+        let conflicts = build!(Conflicts: env store cluster rpc merger scans path items);
         let handlers = Handlers::default()
             .with(&maintenance, Maintenance::ping)
             .with(&node_list, NodeList::list)
@@ -348,6 +350,9 @@ impl Subsystems {
             .with_bulk(&cache_admin, CacheAdmin::invalidate)
             .with_bulk(&cache_admin, CacheAdmin::warm)
             .with_bulk(&bounded, BoundedCounters::reclaim)
+            .with(&conflicts, Conflicts::list)
+            .with(&conflicts, Conflicts::resolve)
+            .with_bulk(&conflicts, Conflicts::serve_node)
             .with(&exporter, Exporter::prepare)
             .with_bulk(&exporter, Exporter::rows)
             .with_bulk(&changes, ChangeLister::list)
@@ -360,7 +365,6 @@ impl Subsystems {
         let operations = build!(Operations: env cluster rpc; handlers);
         let router = build!(Router: path status schema function_admin hot_spots layout_admin
             repair_admin diagnostics);
-        let items = build!(Items: cluster path row_reader);
         let lists = build!(ListMoves: env store path);
         let wait_line_host = build!(WaitLineHost: env store cluster rpc replica evaluator);
         let wait_lines = build!(WaitLines: env store cluster rpc leaders wait_line_host);
@@ -404,7 +408,6 @@ impl Subsystems {
             batches,
             stager,
             hold_resolver,
-            late_writes,
             merger,
             l2,
             topology_changes,
@@ -423,6 +426,7 @@ impl Subsystems {
             drain,
             path,
             items,
+            mixed_batches,
             bounded,
             sharing,
             lists,

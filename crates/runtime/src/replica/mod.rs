@@ -11,10 +11,10 @@ mod evaluate;
 mod fence;
 mod index;
 mod index_upkeep;
+mod lattices;
 mod read;
 mod server;
 mod session;
-mod siblings;
 mod sync_group;
 mod votes;
 mod witness;
@@ -33,16 +33,18 @@ use crate::env::{Env, Health, Host, Spawner};
 use crate::net::Rounds;
 use votes::UnappliedParts;
 
-pub(crate) use edit::{Edit, Update, last_deadline};
+pub(crate) use edit::row_write;
 pub(crate) use evaluate::{
     Attempt, Evaluated, Evaluator, Footprint, Hold, LocalRead, Observed, RESTORE_ITEMS,
-    ShareRequest, data_program, give_program, has_settled_datacenters, held_unit, is_on_items,
-    is_ordered, keys_of, merged_items, merged_program, reclaim_program, reply_lost, trial_of,
-    written_items,
+    ShareRequest, batch_program, data_program, give_program, has_settled_datacenters, held_unit,
+    is_on_items, is_ordered, keys_of, merged_items, merged_program, open_item_context,
+    reclaim_program, reply_lost, trial_of, written_items,
 };
+pub(crate) use lattices::is_lattice;
+pub(crate) use meridian_evaluator::edit::{Edit, Update, last_deadline};
+pub(crate) use meridian_evaluator::siblings::Siblings;
 pub(crate) use read::Reading;
 pub(crate) use server::ReplicaServer;
-pub(crate) use siblings::Siblings;
 pub(crate) use sync_group::SyncGroup;
 pub(crate) use votes::{EarlierParts, Place, Voter, Votes};
 pub(crate) use witness::Witness;

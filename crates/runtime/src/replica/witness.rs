@@ -37,12 +37,9 @@ impl Witness {
 
     pub(super) fn withdraw(&self, Withdrawal { attempt, row, write }: &Withdrawal) -> Withdrawn {
         let (&RowKey { keyspace, vnode, table, .. }, wall) = (row, self.env.wall());
-        // An attempt without witnesses only asks.
-        if !attempt.witnesses.is_empty() {
-            // The fence is not stored, so a restart must refuse the offer by its incarnation.
-            self.store.note_unsaved_promise();
-            self.fences.write().withdraw(attempt);
-        }
+        // The fence is not stored, so a restart must refuse the offer by its incarnation.
+        self.store.note_unsaved_promise();
+        self.fences.write().withdraw(attempt);
         match *write {
             OfferedWrite::Id(id) => {
                 let (known, forgotten) = self.store.recall_command((table, &row.key, id), wall);

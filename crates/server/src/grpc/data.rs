@@ -1,4 +1,4 @@
-//! The services `Items`, `Indexes` and `BoundedCounters`.
+//! The services `Items`, `Batches`, `Indexes` and `BoundedCounters`.
 
 use axum::Router;
 use axum::routing::post;
@@ -21,6 +21,7 @@ pub(super) fn add_routes(router: Router, front: &Front) -> Router {
     let methods = [
         Method::of::<v1::ReadItemsRequest>(front),
         Method::of::<v1::WriteItemsRequest>(front),
+        Method::of::<v1::CommitBatchRequest>(front),
         Method::of::<v1::QueryIndexRequest>(front),
         Method::of::<v1::GetBoundedRequest>(front),
         Method::of::<v1::AddBoundedRequest>(front),
@@ -48,6 +49,12 @@ impl Rpc for v1::QueryIndexRequest {}
 impl Rpc for v1::GetBoundedRequest {}
 
 impl Rpc for v1::WriteItemsRequest {
+    fn write_id_mut(&mut self) -> Option<&mut Option<Bytes>> {
+        Some(&mut self.write_id)
+    }
+}
+
+impl Rpc for v1::CommitBatchRequest {
     fn write_id_mut(&mut self) -> Option<&mut Option<Bytes>> {
         Some(&mut self.write_id)
     }

@@ -55,10 +55,11 @@ const WATCHER: &str = "meridian.v1.Watcher";
 const LISTS: &str = "meridian.v1.Lists";
 const STREAMS: &str = "meridian.v1.Streams";
 const ITEMS: &str = "meridian.v1.Items";
+const BATCHES: &str = "meridian.v1.Batches";
 const INDEXES: &str = "meridian.v1.Indexes";
 const BOUNDED: &str = "meridian.v1.BoundedCounters";
 const KEY_TYPES: &str = "meridian.v1.KeyTypes";
-const SERVICES: [&str; 12] = [
+const SERVICES: [&str; 13] = [
     "",
     KV,
     "meridian.v1.Admin",
@@ -68,6 +69,7 @@ const SERVICES: [&str; 12] = [
     STREAMS,
     WATCHER,
     ITEMS,
+    BATCHES,
     INDEXES,
     BOUNDED,
     KEY_TYPES,

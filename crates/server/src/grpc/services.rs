@@ -194,11 +194,7 @@ impl Lists for Desk {
         let key = idempotency_key(request.metadata());
         let mut list = request.into_inner().into_transaction(&self.defaults()).map_err(failed)?;
         list.session = session;
-        // A move between slots refuses a write ID.
-        let slot = |key: &bytes::Bytes| self.front.slot_of(key).ok_or_else(|| key.clone());
-        if let Some(key) = key
-            && list.keys.first().map(slot) == list.keys.last().map(slot)
-        {
+        if let Some(key) = key {
             list.write_id.get_or_insert(key.write_id());
         }
         let done = self.front.transact_to_the_end(caller, context, list).await;

@@ -318,6 +318,7 @@ async fn reflection_shows_the_clients_services() {
             "meridian.v1.Streams",
             "meridian.v1.Watcher",
             "meridian.v1.Items",
+            "meridian.v1.Batches",
             "meridian.v1.Indexes",
             "meridian.v1.BoundedCounters",
             "meridian.v1.KeyTypes",

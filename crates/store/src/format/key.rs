@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 /// A stored key; keys of up to about 50 bytes stay on the stack.
 pub(crate) type StoredKey = SmallVec<[u8; 64]>;
 
-const TOKEN_BYTES: usize = 8;
+pub(crate) const TOKEN_BYTES: usize = 8;
 /// See [`RowName`].
 const END_OF_KEY: [u8; 2] = [0, 1];
 

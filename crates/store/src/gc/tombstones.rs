@@ -355,6 +355,8 @@ impl Collector<'_> {
             Some(subkey) if entry.value.is_some() => {
                 cleared.removes(entry) && !goes_with_row(subkey, entry)
             }
+            // The folded item that this tombstone supersedes must go first.
+            Some(_) if row.superseded_folds().contains(&entry.dot) => false,
             _ => judged.is_dead(table.policy(), row, entry) || cleared.removes(entry),
         };
         self.forget(pass, key, &is_dead, done)

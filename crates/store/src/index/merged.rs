@@ -120,7 +120,7 @@ impl Indexer<'_> {
         bytes: &mut usize,
     ) -> Result<bool, StoreError> {
         let (key, tree) = (index::marked_key(mark), &self.index.tree);
-        let (vnode, stored_key) = self.locate(key);
+        let (vnode, stored_key) = self.locate(&mark.slice_ref(key));
         let row = self.table.row_at(&stored_key, &self.engine.snapshot())?;
         let (mut batch, current) = (WriteBatch::new(), index::mark(merge.id().get(), key));
         batch.delete(tree, mark);

@@ -18,7 +18,7 @@ use crate::engine::Engine;
 use crate::error::StoreError;
 use crate::format::index::EARLY_RENEWALS;
 use crate::format::index_range::IndexRange;
-use crate::format::key::{self, StoredKey};
+use crate::format::key::StoredKey;
 use crate::tables::Tables;
 use crate::tables::indexes::{Index, absent_versions};
 use crate::tables::table::Table;
@@ -104,8 +104,8 @@ impl Indexer<'_> {
         row.entries().iter().filter(has_entry).map(deadline).max()
     }
 
-    fn locate(&self, key: &[u8]) -> (VnodeId, StoredKey) {
-        let token = self.tables.token(key);
-        (self.tables.count().vnode_of(token), key::encode(token.high(), key))
+    fn locate(&self, key: &Bytes) -> (VnodeId, StoredKey) {
+        let token = self.tables.token_of(&self.table.def, key).unwrap_or_default();
+        (self.tables.count().vnode_of(token), self.table.stored_key(token.high(), key))
     }
 }

@@ -53,7 +53,7 @@ impl Indexer<'_> {
     /// The first wanted entry of each merged value of a row, and of its own values if they overflow.
     fn first_entries(
         &self,
-        (key, is_overflow): (&[u8], bool),
+        (key, is_overflow): (&Bytes, bool),
         wanted: &IndexScan,
         snapshot: &Snapshot,
         merge: Option<&dyn IndexMerge>,

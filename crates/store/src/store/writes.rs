@@ -50,6 +50,21 @@ impl Store {
             .map(|delta| Delta::clone(&delta))
     }
 
+    /// The delta that another attempt of the same write has stored here instead of `delta`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rival_delta(
+        &self,
+        row: &RowKey,
+        delta: &Delta,
+        id: WriteId,
+        now: Millis,
+    ) -> Option<Delta> {
+        let (place, value) = (self.owners.tables.locate(row).ok()?, delta.entry.value.as_ref());
+        let known = self.owners.minter.earlier_delta(Some(id), &place, value, now)?;
+        (known.entry.dot != delta.entry.dot).then_some(known)
+    }
+
     /// Applies another replica's delta, unless its dot is known. For a dropped table only the dot
     /// is recorded.
     ///

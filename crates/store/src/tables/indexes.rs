@@ -3,6 +3,7 @@
 //! INVARIANT: a built index has an entry for every value in the table's rows, visible or not. So a
 //! tree that may have missed a write is dropped, never used again.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -10,6 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use meridian_crdt::typed::is_tombstone;
+use meridian_crdt::typed::items::Position;
 use meridian_crdt::{Dot, Entry, Renewal, VnodeClock};
 use meridian_lsm::{Db, Tree, TreeConfig, WriteBatch};
 use meridian_types::catalog::{IndexColumn, IndexDefinition};
@@ -33,6 +36,8 @@ pub(crate) struct Index {
     pub(crate) tree: Tree,
     /// Whether the table has a merge function, so that writes mark their rows.
     pub(crate) is_merged: bool,
+    /// Whether the table has sort keys.
+    has_items: bool,
     pub(crate) backlog: Mutex<MergeBacklog>,
     /// As stored.
     pub(crate) progress: Mutex<Progress>,
@@ -70,6 +75,7 @@ impl Index {
             definition: IndexDefinition::parse(field).unwrap_or_default(),
             tree,
             is_merged,
+            has_items: table.is_typed(),
             backlog: Mutex::default(),
             not_json: AtomicU64::new(progress.not_json),
             progress: Mutex::new(progress),
@@ -81,20 +87,30 @@ impl Index {
         })
     }
 
+    /// The key by which entries refer to a row. That of an item is the name of its row.
+    fn key_of<'k>(&self, stored: &'k [u8]) -> Option<Cow<'k, [u8]>> {
+        if !self.has_items {
+            return key::plain_key(stored);
+        }
+        let position = Position::of_encoded(&stored[key::head_len(stored)?..])?;
+        (position != Position::Deleted).then(|| stored[key::TOKEN_BYTES..].into())
+    }
+
     pub(crate) fn has_arrays(&self) -> bool {
         self.definition.columns.iter().any(IndexColumn::has_elements)
     }
 
-    /// The entries of a client's value. Renewals and fold records have none.
+    /// The entries of a client's value. Renewals, fold records and the deletes of items have none.
     pub(crate) fn entries(&self, key: &[u8], entry: &Entry) -> Result<Entries, NotJson> {
         let value = entry.value.as_ref().filter(|_| entry.expires != Some(Renewal::EXPIRES));
+        let value = value.filter(|_| !(self.has_items && is_tombstone(entry)));
         value.map_or(Ok(Entries::new()), |value| index::entries(&self.definition, key, value))
     }
 
     /// Adds the mark that has a row merged again.
     pub(crate) fn mark(&self, batch: &mut WriteBatch, stored_key: &[u8]) {
         if self.is_merged
-            && let Some(key) = key::plain_key(stored_key)
+            && let Some(key) = self.key_of(stored_key)
         {
             let mark = index::mark(UNMERGED, &key);
             batch.put(&self.tree, &mark, b"");
@@ -109,7 +125,7 @@ impl Index {
         (stored_key, entries): (&[u8], &[Entry]),
         counted: &VnodeClock,
     ) {
-        let Some(key) = key::plain_key(stored_key) else { return };
+        let Some(key) = self.key_of(stored_key) else { return };
         for entry in entries {
             match self.entries(&key, entry) {
                 Ok(found) if !found.is_empty() => found.iter().for_each(|it| self.put(batch, it)),
@@ -171,8 +187,7 @@ impl Indexes {
     /// Announces a write that may extend the lifetime of a row's stored values without indexing them.
     pub(crate) fn revive_row(&self, table: &Table, stored_key: &[u8]) {
         for index in self.list.load().iter().filter(|index| index.dead.is_used()) {
-            let (Some(key), Ok(row)) = (key::plain_key(stored_key), table.row_now(stored_key))
-            else {
+            let (Some(key), Ok(row)) = (index.key_of(stored_key), table.row_now(stored_key)) else {
                 index.dead.clear();
                 continue;
             };
@@ -185,7 +200,8 @@ impl Indexes {
 
 /// Makes a table's writes maintain exactly the indexes of its settings.
 pub(super) fn open(db: &Db, table: &Table, memtable_bytes: usize) -> Result<(), StoreError> {
-    let defined = table.settings.indexes().filter(|_| !table.is_typed());
+    let has_values = !table.is_typed() || table.settings.item_policy().is_some();
+    let defined = table.settings.indexes().filter(|_| has_values);
     let fields = BTreeSet::from_iter(defined.map(|(_, field)| field));
     let is_merged = table.def.options.merge.is_some();
     let wanted = fields.iter().map(|field| (*field, is_merged));

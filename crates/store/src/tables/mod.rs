@@ -2,6 +2,7 @@
 
 pub(crate) mod catalog;
 mod catalog_copy;
+mod conflicts;
 pub(crate) mod dead_entries;
 pub(crate) mod dead_ranges;
 pub(crate) mod dropped;
@@ -31,6 +32,7 @@ use meridian_vfs::Fs;
 use parking_lot::{Mutex, MutexGuard};
 
 use self::catalog::compaction_of;
+use self::conflicts::TableConflicts;
 use self::table::{Place, Table};
 use crate::engine::Engine;
 use crate::error::StoreError;
@@ -189,7 +191,7 @@ impl Tables {
     }
 
     /// Where a key lies on the ring. In a typed table all rows of a key lie together.
-    fn token_of(&self, table: &TableDef, key: &Bytes) -> Result<Token, StoreError> {
+    pub(crate) fn token_of(&self, table: &TableDef, key: &Bytes) -> Result<Token, StoreError> {
         if table.options.policy == ConflictPolicy::Typed {
             let (key, _) = RowName::split(key).ok_or(StoreError::NoRowName(table.id))?;
             return Ok(self.token(&key));
@@ -346,7 +348,8 @@ impl Tables {
         tree.set_partition_bits(self.count().get().ilog2());
         policy.set(def.options.policy);
         let indexes = before.map(|table| table.indexes.clone()).unwrap_or_default();
-        Ok(Table { def: Arc::new(def.clone()), settings, tree, indexes, policy, vnodes })
+        let conflicts = TableConflicts::new(def, &settings, before.map(|it| &it.conflicts));
+        Ok(Table { def: Arc::new(def.clone()), settings, conflicts, tree, indexes, policy, vnodes })
     }
 
     /// Deletes the vnode records of dropped keyspaces. This runs at startup, when no background

@@ -62,10 +62,10 @@ pub(super) struct NewlyHidden {
 
 impl NewlyHidden {
     pub(super) fn changes(&self, row: &Row) -> bool {
-        let values = || {
-            row.entries().iter().filter(|it| it.value.is_some() && !self.before.contains(it.dot))
-        };
-        values().any(|it| self.now.contains(it.dot)) && !values().all(is_tombstone)
+        let [before, now] = [&self.before, &self.now].map(|it| items::hidden_in(row, it));
+        let values =
+            || row.entries().iter().filter(|it| it.value.is_some() && !before.contains(it.dot));
+        values().any(|it| now.contains(it.dot)) && !values().all(is_tombstone)
     }
 }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
+use meridian_crdt::discards::Discard;
 use meridian_crdt::{ConflictPolicy, Context, Delta, DotSet, Renewal, Row, VnodeClock};
 use meridian_lsm::{Commit, WriteBatch};
 use meridian_types::{Hlc, TableId};
@@ -31,6 +32,7 @@ struct StagedRow {
     dots: DotSet,
     value_bytes: usize,
     is_modified: bool,
+    discarded: Vec<Discard>,
 }
 
 /// The deltas of a transaction before they are stored. The vnode must stay locked until then.
@@ -77,6 +79,7 @@ impl StagedGroup {
                     dots,
                     value_bytes: 0,
                     is_modified: false,
+                    discarded: Vec::new(),
                 }))
             }
         };
@@ -86,7 +89,22 @@ impl StagedGroup {
         row.is_modified |= changes_watched_key(vnode, &row.place, &delta, staged);
         row.dots.insert(delta.entry.dot);
         row.value_bytes += value_bytes;
-        row.after.apply_keeping_lineage(row.place.table.policy(), delta);
+        let (StagedRow { place, after, discarded, .. }, conflicts) =
+            (&mut **row, vnode.writer().conflicts());
+        match place.table.policy() {
+            ConflictPolicy::Lww => discarded.extend(conflicts.apply_lww(place, after, &delta)),
+            policy if place.table.conflicts.policy == ConflictPolicy::Typed => {
+                after.apply_keeping_lineage(policy, delta);
+            }
+            policy => {
+                // Write contexts supersede folded values.
+                match place.table.def.options.merge {
+                    Some(_) => after.apply_keeping_context(policy, delta.clone()),
+                    None => after.apply_keeping_lineage(policy, delta.clone()),
+                }
+                discarded.extend(conflicts.note_applied(place, after, &delta));
+            }
+        }
         Ok(())
     }
 
@@ -99,12 +117,13 @@ impl StagedGroup {
         if rows.is_empty() {
             return Ok(vnode.commit());
         }
-        let Derived { counter_history, counters, .. } = &vnode.writer().derived;
+        let Derived { counter_history, counters, conflicts, .. } = &vnode.writer().derived;
         let (mut clock, dots) = (VnodeClock::clone(vnode.clock()), VnodeClock::from(dots));
         let mut batch = WriteBatch::with_capacity(bytes);
         clock.join(&dots);
         for row in rows.values_mut() {
-            let StagedRow { place, after, dots: new, .. } = &mut **row;
+            let StagedRow { place, after, dots: new, discarded, .. } = &mut **row;
+            conflicts.keep(&mut batch, place, std::mem::take(discarded))?;
             counter_history.record_checkpoints((&mut batch, vnode), (place, after), new)?;
             after.strip(&clock);
             vnode.put_row(&mut batch, place, after)?;
@@ -135,16 +154,25 @@ pub(crate) fn store_delta(
     let (writer, table, dot) = (vnode.writer(), &*place.table, delta.entry.dot);
     let value_bytes = delta.entry.value.as_ref().map_or(0, Bytes::len);
     let mut batch = WriteBatch::with_capacity(ROW_OVERHEAD + place.key.len() + value_bytes);
-    let is_blind = table.policy() == ConflictPolicy::Lww || delta.context.is_empty();
+    let (conflicts, is_lww) = (writer.conflicts(), table.policy() == ConflictPolicy::Lww);
+    let is_blind = (is_lww || delta.context.is_empty()) && !table.conflicts.keeps();
     let has_caches = table.is_typed() && vnode.has_caches();
     let (mut before, mut after, mut clock) = (None, None, NewClock::With(dot));
     if has_caches || !is_blind {
         let row = after.insert(stored.map_or_else(|| table.row_now(&place.key), Ok)?);
         before = has_caches.then(|| row.clone());
-        match table.is_typed() {
-            false => row.apply_keeping_context(table.policy(), delta.clone()),
-            true => row.apply_stripped(delta, vnode.clock()),
-        }
+        let discarded = if is_lww {
+            conflicts.apply_lww(place, row, delta)
+        } else {
+            match table.is_typed() && table.def.options.merge.is_none() {
+                false => row.apply_keeping_context(table.policy(), delta.clone()),
+                true => row.apply_stripped(delta, vnode.clock()),
+            }
+            conflicts.note_applied(place, row, delta)
+        };
+        conflicts.keep(&mut batch, place, discarded)?;
+    } else {
+        conflicts.note_blind(place, &delta.entry);
     }
     let (mut has_context, dots) = (None, &DotSet::from_iter([dot]));
     if let Some(row) = after.as_mut().filter(|_| !is_blind) {

@@ -7,14 +7,16 @@ mod deleted;
 mod range;
 mod trims;
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
-use meridian_types::{ConflictPolicy, Millis};
+use meridian_types::{ConflictPolicy, Millis, RowName};
 
 pub use self::deleted::{Deleted, RangeTombstone};
 pub use self::range::SortRange;
 pub use self::trims::{Trim, TrimLog};
 use super::{Kind, Subkey, TOMBSTONE_EXPIRY};
-use crate::{DotSet, Entry, Row};
+use crate::{DotSet, Entry, Renewal, Row};
 
 /// The maximum size of a sort key.
 pub const MAX_SORT_KEY_BYTES: usize = 1_024;
@@ -77,8 +79,40 @@ pub fn subkeys(policy: ConflictPolicy, range: &SortRange) -> std::ops::Range<Byt
     encode(section, &range.start)..end
 }
 
+/// The name of an item's row.
+#[must_use]
+pub fn row_name(policy: ConflictPolicy, partition: &[u8], sort_key: &[u8]) -> Bytes {
+    RowName::join(partition, &Position::Item(policy, sort_key).encoded())
+}
+
+/// The partition key and sort key in a [`row_name`].
+#[must_use]
+pub fn split_name(name: &Bytes) -> Option<(Bytes, Bytes)> {
+    let (partition, subkey) = RowName::split(name)?;
+    let Position::Item(_, sort_key) = Position::of_encoded(&subkey)? else { return None };
+    Some((partition, subkey.slice_ref(sort_key)))
+}
+
+/// What range tombstones hide of a row: the `deleted` writes, and concurrent folds of only those.
+#[must_use]
+pub fn hidden_in<'d>(row: &Row, deleted: &'d DotSet) -> Cow<'d, DotSet> {
+    let mut hidden = Cow::Borrowed(deleted);
+    if !deleted.is_empty() {
+        for dot in row.folds_of(deleted) {
+            hidden.to_mut().insert(dot);
+        }
+    }
+    hidden
+}
+
+/// Copies some of a row's values, with the deadlines that its renewals give them.
+pub fn renewed<'r>(row: &Row, values: impl IntoIterator<Item = &'r Entry>) -> Vec<Entry> {
+    let row = row.renewed();
+    values.into_iter().filter_map(|it| row.entry(it.dot).cloned()).collect()
+}
+
 /// The entries whose values a reader sees at `now`, equal ones included. `hidden` is what
-/// [`Deleted::at`] gives for the item.
+/// [`Deleted::at`] gives for the item. Their deadlines are not yet [renewed].
 ///
 /// The last write wins even if it has expired, and an LWW delete is such a write.
 pub fn visible<'r>(
@@ -87,11 +121,16 @@ pub fn visible<'r>(
     hidden: &'r DotSet,
     now: Millis,
 ) -> impl Iterator<Item = &'r Entry> {
-    let values =
-        || row.entries().iter().filter(|it| it.value.is_some() && !hidden.contains(it.dot));
-    let last =
-        values().map(|it| (it.stamp, it.dot)).max().filter(|_| policy == ConflictPolicy::Lww);
-    values().filter(move |it| it.is_visible(now) && last.is_none_or(|(_, dot)| it.dot == dot))
+    let hidden = hidden_in(row, hidden);
+    let competes = |it: &&Entry| {
+        policy == ConflictPolicy::Lww
+            && it.value.is_some()
+            && it.expires != Some(Renewal::EXPIRES)
+            && !hidden.contains(it.dot)
+    };
+    let last = row.entries().iter().filter(competes).map(|it| (it.stamp, it.dot)).max();
+    row.live(now)
+        .filter(move |it| !hidden.contains(it.dot) && last.is_none_or(|(_, dot)| it.dot == dot))
 }
 
 /// Whether an entry is the tombstone of a [sweep](super::Rewrite::sweeping).

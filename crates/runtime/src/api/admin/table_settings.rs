@@ -73,6 +73,9 @@ impl SettingsAdmin {
             return Err(invalid(format!("`validate` {NEEDS_UPGRADE}")));
         }
         if let Some(def) = altered.table(&name) {
+            if set.contains_key(TableSettings::KEEP_DISCARDED) {
+                self.check_keep_discarded(item_policy.unwrap_or(def.options.policy))?;
+            }
             Policy::of(def, &altered.table_settings(&name)).map_err(invalid)?;
         }
         // Also without a change, because this node's catalog may be out of date.
@@ -85,6 +88,15 @@ impl SettingsAdmin {
         let needs = if invalidates { Datacenters::All } else { Datacenters::Most };
         self.schema.define(&context, false, needs, define).await?;
         self.response(&name, changed)
+    }
+
+    fn check_keep_discarded(&self, policy: ConflictPolicy) -> Result<(), RequestError> {
+        let why = match policy {
+            ConflictPolicy::Lww if self.cluster.all_speak(BATCH_PROTOCOL) => return Ok(()),
+            ConflictPolicy::Lww => NEEDS_UPGRADE,
+            _ => "needs the policy lww",
+        };
+        Err(invalid(format!("`keep_discarded` {why}")))
     }
 
     /// Creates a typed table together with the setting that gives it sort keys.
@@ -155,9 +167,10 @@ pub(super) fn check_indexes(
         return Ok(());
     }
     let in_cluster = altered.all_table_settings().flat_map(|(_, it)| it.indexes()).count();
-    let why = if table.is_typed() {
-        let kind = if table.item_policy.is_some() { "has a sort key" } else { "is a typed table" };
-        format!("{name} {kind}; indexes need a siblings, lww or merge table without a sort key")
+    let why = if table.is_typed() && table.item_policy.is_none() {
+        format!("{name} is a typed table; indexes need a siblings, lww or merge table")
+    } else if table.is_typed() && !cluster.all_speak(BATCH_PROTOCOL) {
+        format!("an index on a table with sort keys {NEEDS_UPGRADE}")
     } else if settings.indexes().count() > MAX_TABLE_INDEXES || in_cluster > MAX_INDEXES {
         format!("a table can have {MAX_TABLE_INDEXES} indexes, and a cluster {MAX_INDEXES}")
     } else if !cluster.all_speak(BATCH_PROTOCOL)

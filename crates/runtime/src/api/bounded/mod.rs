@@ -52,7 +52,7 @@ impl BoundedCounters {
         Self { env, cluster, path, scans }
     }
 
-    fn check(table: &TableRef) -> Result<(), RequestError> {
+    pub(super) fn check(table: &TableRef) -> Result<(), RequestError> {
         if !table.is_typed() || table.item_policy.is_some() {
             let why = "cannot hold bounded counters; use a table with the policy `typed`";
             return Err(invalid("table", format!("{} {why}", table.def.name)));
@@ -74,27 +74,41 @@ impl BoundedCounters {
         transact_data(&self.path, context, call, key).await
     }
 
-    /// A refused decrement writes nothing and asks the other datacenters, so it is repeated until
-    /// their gift has arrived.
     async fn add(&self, context: CallContext, call: DataCall) -> Result<DataReply, RequestError> {
-        let request = AddBoundedRequest::decode_request(call.request.clone())?;
+        let (request, call) = (&AddBoundedRequest::decode_request(call.request.clone())?, &call);
+        let attempt = |left| async move {
+            let reply = transact_data(&self.path, left, call.clone(), request.key.clone()).await?;
+            let done = AddBoundedRequest::decode_response(reply.response.clone())?;
+            Ok((reply, !request.local && self.expects_share(&done, request.amount)))
+        };
+        self.until_shared(context, attempt).await
+    }
+
+    /// A refused decrement writes nothing and asks the other datacenters. So `attempt` is repeated
+    /// while it says that it expects their gift.
+    pub(super) async fn until_shared<
+        F: Future<Output = Result<(DataReply, bool), RequestError>>,
+    >(
+        &self,
+        context: CallContext,
+        attempt: impl Fn(CallContext) -> F,
+    ) -> Result<DataReply, RequestError> {
         let (budget, mut pause_ms) = (Budget::new(&context, self.env.now()), RETRY_MS.0);
         // The last attempt needs time to end with a known outcome.
         let last_attempt = self.env.now().plus(millis(context.timeout) / 4 * 3);
         loop {
-            let left = budget.left(self.env.now());
-            let reply = transact_data(&self.path, left, call.clone(), request.key.clone()).await?;
-            let done = AddBoundedRequest::decode_response(reply.response.clone())?;
-            if done.refusal() != BoundedRefusal::NoneLeftHere
-                || request.local
-                || self.env.now().plus(pause_ms) >= last_attempt
-                || self.within_reach(&done) < request.amount.unsigned_abs()
-            {
+            let (reply, expects_share) = attempt(budget.left(self.env.now())).await?;
+            if !expects_share || self.env.now().plus(pause_ms) >= last_attempt {
                 return Ok(reply);
             }
             self.env.pause(pause_ms).await;
             pause_ms = RETRY_MS.1.min(2 * pause_ms);
         }
+    }
+
+    pub(super) fn expects_share(&self, done: &BoundedResponse, amount: i64) -> bool {
+        done.refusal() == BoundedRefusal::NoneLeftHere
+            && self.within_reach(done) >= amount.unsigned_abs()
     }
 
     /// The sum of the reachable datacenters' shares.

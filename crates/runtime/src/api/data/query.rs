@@ -10,20 +10,25 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_service::RequestError;
+use meridian_crdt::typed::items::split_name;
+use meridian_service::{RequestError, Results, Transacting, Transaction};
 use meridian_store::{IndexBound, IndexRange};
-use meridian_types::{ConsistencyLevel, Millis, TableName};
+use meridian_types::{ConsistencyLevel, Millis, TableName, VnodeId};
+use meridian_wire::client::DataOperation;
 use meridian_wire::v1::index_cursor::Sweep;
-use meridian_wire::v1::{IndexMatch, QueryIndexResponse};
+use meridian_wire::v1::{IndexMatch, QueryIndexResponse, ReadItemsRequest};
 use prost::Message;
 
+use super::command::Reply;
 use super::many::{MAX_ANSWER_BYTES, read_in_order};
 use super::query_cursor::QueryCursor;
+use super::released::unexpected_reply;
 use super::resolve::confirmed_context;
 use super::scan::Scans;
 use crate::cluster::TableRef;
 use crate::coordinate::{DivergedKeys, MaybeSession};
 use crate::load::Budget;
+use crate::replica::data_program;
 
 /// How often a page asks for candidates before it ends short.
 const MAX_ROUNDS: usize = 8;
@@ -46,8 +51,12 @@ pub(crate) struct IndexQuery {
     pub(crate) with_context: bool,
 }
 
+/// Runs a read-only transaction on a vnode of the query's table, within its session.
+type ReadItems<'a> = &'a (dyn Fn((VnodeId, Transaction)) -> Transacting<'a, Reply> + Sync);
+
 /// An [`IndexQuery`] that fits the definition of its index.
-struct Query {
+struct Query<'a> {
+    read_items: ReadItems<'a>,
     range: IndexRange,
     cursor: QueryCursor,
     limit: usize,
@@ -55,8 +64,11 @@ struct Query {
     with_context: bool,
 }
 
-impl Query {
-    fn new(request: &IndexQuery, field: &str) -> Result<Self, RequestError> {
+impl<'a> Query<'a> {
+    fn new(
+        (request, read_items): (&IndexQuery, ReadItems<'a>),
+        field: &str,
+    ) -> Result<Self, RequestError> {
         let invalid = |what, why: &str| RequestError::InvalidArgument { what, why: why.to_owned() };
         let IndexQuery { bounds: (ref lower, ref upper), limit, level, with_context, .. } =
             *request;
@@ -67,7 +79,7 @@ impl Query {
                 invalid("cursor", "use that of the previous page of the same query")
             })?,
         };
-        Ok(Self { range, cursor, limit, level, with_context })
+        Ok(Self { read_items, range, cursor, limit, level, with_context })
     }
 }
 
@@ -85,15 +97,15 @@ impl Scans {
         &self,
         budget: &Budget,
         table: &Arc<TableRef>,
-        request: &IndexQuery,
+        request: (&IndexQuery, ReadItems<'_>),
         session: MaybeSession<'_>,
     ) -> Result<QueryIndexResponse, RequestError> {
-        let field = table.indexed_field(&request.index)?;
+        let field = table.indexed_field(&request.0.index)?;
         let page =
             self.matches(budget, (table, field), &Query::new(request, field)?, session).await?;
         // The writes that made other keys stop matching are in no entry.
         if let Some(session) = session {
-            session.note_keyspace(&table.keyspace, request.level);
+            session.note_keyspace(&table.keyspace, request.0.level);
         }
         Ok(page)
     }
@@ -102,7 +114,7 @@ impl Scans {
         &self,
         budget: &Budget,
         index @ (table, _): (&TableRef, &str),
-        query: &Query,
+        query: &Query<'_>,
         session: MaybeSession<'_>,
     ) -> Result<QueryIndexResponse, RequestError> {
         let pause_at = budget.half(self.env.now()).deadline();
@@ -161,7 +173,7 @@ impl Scans {
         &self,
         budget: &Budget,
         table: &TableRef,
-        query: &Query,
+        query: &Query<'_>,
         (diverged, pause_at): (DivergedKeys, Millis),
         session: MaybeSession<'_>,
     ) -> Result<(Vec<Bytes>, Option<Bytes>), RequestError> {
@@ -181,13 +193,56 @@ impl Scans {
         &self,
         budget: &Budget,
         table: &TableRef,
-        query: &Query,
+        query: &Query<'_>,
         key: Bytes,
         session: MaybeSession<'_>,
     ) -> Validated {
         if query.cursor.has_returned(&key) {
             return Ok(None);
         }
+        let found = match table.item_policy {
+            Some(_) => Box::pin(self.read_item(table, query, &key)).await?,
+            None => self.read_key(budget, table, query, key.clone(), session).await?,
+        };
+        let entries =
+            found.values.iter().filter_map(|it| query.range.matching_entry(&key, &it.value));
+        let mut entries = BTreeSet::from_iter(entries.filter(|it| *it > query.cursor.after));
+        let bounds = entries.first().cloned().zip(entries.pop_last());
+        Ok(bounds.map(|(position, highest)| Hit { position, highest, found }))
+    }
+
+    async fn read_item(
+        &self,
+        table: &TableRef,
+        query: &Query<'_>,
+        name: &Bytes,
+    ) -> Result<IndexMatch, RequestError> {
+        let (mut found, mut read) = (IndexMatch::default(), ReadItemsRequest::default());
+        let Some((key, sort_key)) = split_name(name) else { return Ok(found) };
+        (read.partition, read.sort_keys, read.with_context) =
+            (key.clone(), vec![sort_key], query.with_context);
+        let program = data_program(ReadItemsRequest::NAME, &read.encode_to_vec());
+        let mut read =
+            Transaction::new(table.def.name.clone(), vec![key.clone()], program, query.level);
+        read.read_only = true;
+        let reply = (query.read_items)((self.store.vnode_of(&key), read)).await?.into_program()?;
+        let Some(Results::Replies(page)) = reply.results else { return Err(unexpected_reply()) };
+        if let Some(mut item) = ReadItemsRequest::decode_response(page)?.items.pop() {
+            self.row_reader.merge_item(table, (&key, &mut item), true).await?;
+            (found.key, found.sort_key, found.version) = (key, Some(item.sort_key), item.version);
+            (found.values, found.context) = (item.values, item.context);
+        }
+        Ok(found)
+    }
+
+    async fn read_key(
+        &self,
+        budget: &Budget,
+        table: &TableRef,
+        query: &Query<'_>,
+        key: Bytes,
+        session: MaybeSession<'_>,
+    ) -> Result<IndexMatch, RequestError> {
         let (call, &Query { level, with_context, .. }) = (budget.left(self.env.now()), query);
         let done =
             self.row_reader.read(&call, table, key.clone(), level, with_context, session).await?;
@@ -196,24 +251,19 @@ impl Scans {
             Err(RequestError::NotMerged { .. }) => self.resolver.visible_values(&done.row),
             shown => shown?,
         };
-        let entries = values.iter().filter_map(|it| query.range.matching_entry(&key, &it.value));
-        let mut entries = BTreeSet::from_iter(entries.filter(|it| *it > query.cursor.after));
-        let Some((position, highest)) = entries.first().cloned().zip(entries.pop_last()) else {
-            return Ok(None);
-        };
         let seen = done.reader.filter(|_| with_context);
         let seen = seen.map(|seen| confirmed_context(table, level, &done.row, seen));
         let mut found = IndexMatch::default();
         found.context = seen.map(|seen| self.resolver.seal(table, &key, &seen));
         (found.key, found.values) = (key, values.into_iter().map(Into::into).collect());
-        Ok(Some(Hit { position, highest, found }))
+        Ok(found)
     }
 }
 
 /// Cuts the hits, which are complete up to `last`, to one page. A sweep starts at `last`, and only
 /// if the hits up to there do not fill the page.
 fn page_of(
-    query: &Query,
+    query: &Query<'_>,
     mut hits: Vec<Hit>,
     mut last: Option<Bytes>,
     sweep: Option<Sweep>,

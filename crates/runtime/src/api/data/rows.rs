@@ -9,10 +9,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_coordinator::GetDone;
 use meridian_crdt::Row;
+use meridian_crdt::typed::items::row_name;
 use meridian_service::{CallContext, ReadValue, RequestError};
 use meridian_store::Store;
 use meridian_telemetry::span::MERGE;
 use meridian_types::{ConsistencyLevel, Mutation, OnMergeFault, TableMerge, TableName, broken};
+use meridian_wire::v1::Item;
 use tracing::Instrument;
 
 use super::command::ValueCommand;
@@ -80,11 +82,37 @@ impl RowReader {
     ) -> Result<Vec<ReadValue>, RequestError> {
         match &table.def.options.merge {
             Some(merge) if values.len() > 1 && !broken(Mutation::ShowSiblings) => {
-                self.folder.note_siblings(table, key, values.len());
+                if !table.is_typed() {
+                    self.folder.note_siblings(table, key, values.len());
+                }
                 Box::pin(self.merged((&table.def.name, key), merge, values)).await
             }
             _ => Ok(values),
         }
+    }
+
+    /// Merges the siblings of an item. One `among_many` must not block the others, so it keeps its
+    /// siblings if the merge fails.
+    pub(crate) async fn merge_item(
+        self: &Arc<Self>,
+        table: &TableRef,
+        (partition, item): (&[u8], &mut Item),
+        among_many: bool,
+    ) -> Result<(), RequestError> {
+        let Some(policy) = table.item_policy.filter(|_| item.values.len() > 1) else {
+            return Ok(());
+        };
+        self.folder.note_siblings(
+            table,
+            &row_name(policy, partition, &item.sort_key),
+            item.values.len(),
+        );
+        let siblings = item.values.iter().cloned().map(Into::into).collect();
+        match self.merge_values(table, partition, siblings).await {
+            Err(RequestError::NotMerged { .. }) if among_many => {}
+            merged => item.values = merged?.into_iter().map(Into::into).collect(),
+        }
+        Ok(())
     }
 
     async fn merged(

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
-use meridian_coordinator::batch::is_whole;
+use meridian_coordinator::batch::{BatchDigest, is_whole};
 use meridian_coordinator::leadership::Electorate;
 use meridian_coordinator::message::{
     LoggedBatch, NamedWrite, Refusal, ReplicaReply, ReplicaRequest,
@@ -147,7 +147,14 @@ impl BatchCoordinator {
                 }
             }
             BatchAction::Keep { at: by, batch } => {
-                let id = batch.id;
+                let (id, me) = (batch.id, self.env.id());
+                // This node may have the only record of another attempt, but is asked last.
+                let attempt = (BatchDigest::of(&batch), &batch);
+                if let Some(earlier) =
+                    self.batchlog.attempts.lock().rival(attempt, me, self.env.wall())
+                {
+                    return BatchEvent::KeptBefore { by: me, earlier };
+                }
                 // A node that has restarted no longer knows which transactions it has aborted.
                 let began = self.batchlog.transactions.lock().get(&id).copied();
                 if began
@@ -329,6 +336,8 @@ impl BatchCoordinator {
                     }
                     BatchAction::Done(batch) => {
                         if let Some(batch) = batch {
+                            let attempt = (BatchDigest::of(&batch), &batch);
+                            self.batchlog.attempts.lock().note(attempt, None, self.env.wall());
                             self.batchlog.finish_later(batch, self.env.now());
                         }
                         return;

@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use meridian_coordinator::BatchMachine;
+use meridian_coordinator::batch::{Attempts, BatchDigest};
 use meridian_coordinator::message::{LoggedBatch, NamedWrite, ReplicaReply, VnodeDot};
 use meridian_coordinator::stage::Inquiry;
 use meridian_store::{BatchError, Batches, KeptBatch, KeptWrite};
-use meridian_types::{BatchId, Millis, Mutation, broken};
+use meridian_types::{BatchId, Millis, Mutation, NodeId, broken};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -34,6 +35,7 @@ pub(crate) struct Batchlog {
     /// Notified when a batch is left to be completed.
     left: Notify,
     given_up: Mutex<ReleasedDots>,
+    attempts: Mutex<Attempts>,
 }
 
 #[derive(Debug, Default)]
@@ -65,6 +67,7 @@ impl Batchlog {
             left,
             transactions: Mutex::default(),
             given_up: Mutex::default(),
+            attempts: Mutex::default(),
         }
     }
 
@@ -104,20 +107,29 @@ impl Batchlog {
     pub(crate) fn keep(
         &self,
         batch: &LoggedBatch,
+        sender: NodeId,
         now: Millis,
     ) -> Result<Option<LoggedBatch>, BatchlogError> {
         if broken(Mutation::ForgetBatchLog) {
             return Ok(None);
         }
+        let attempt = (BatchDigest::of(batch), batch);
         let earlier = {
             let given_up = self.given_up.lock();
             if batch.writes.iter().any(|write| given_up.dots.contains(&(batch.id, write.dot()))) {
                 return Err(BatchlogError::Released);
             }
-            self.log.keep(&stored(batch, now))?
+            let mut earlier = self.attempts.lock().rival(attempt, sender, now);
+            if earlier.is_none() {
+                earlier = self.log.keep(&stored(batch, now))?.map(logged);
+            }
+            if earlier.is_none() {
+                self.attempts.lock().note(attempt, Some(sender), now);
+            }
+            earlier
         };
         self.log.flush()?;
-        Ok(earlier.map(logged))
+        Ok(earlier)
     }
 
     /// Whether a batch has this dot or may still get it. If not, this node will never log the batch

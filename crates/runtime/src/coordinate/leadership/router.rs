@@ -129,7 +129,8 @@ impl LeaderRouter {
         self.cluster.topology().dc_of(node).unwrap_or(self.env.dc())
     }
 
-    /// An attempt at a plain write, if the other replicas could do without its minter.
+    /// An attempt at a plain write, if it can have witnesses. Those of a forwarded one must be able to
+    /// do without its minter.
     pub(crate) fn write_attempt(
         &self,
         (table, vnode, level): (&TableRef, VnodeId, ConsistencyLevel),
@@ -140,11 +141,15 @@ impl LeaderRouter {
         }
         let (coordinator, electorate) = (self.env.id(), self.electorate(table, vnode, minter));
         let others = electorate.nodes().filter(|node| ![minter, coordinator].contains(node));
+        let is_own = minter == coordinator;
         let witnesses: Vec<Actor> = others
-            .filter(|node| self.cluster.is_alive(*node) && !self.cluster.is_stalled(*node))
+            .filter(|node| {
+                self.cluster.is_alive(*node) && (is_own || !self.cluster.is_stalled(*node))
+            })
             .filter_map(|node| Some(Actor { node, incarnation: self.rpc.incarnation_of(node)? }))
             .collect();
-        let suffice = electorate.is_majority(|node| witnesses.iter().any(|it| it.node == node));
+        let counts = |node| is_own && node == minter || witnesses.iter().any(|it| it.node == node);
+        let suffice = electorate.is_majority(counts) && !electorate.is_majority(|it| it == minter);
         suffice.then(|| WriteAttempt { coordinator, minter, sent: self.next_sent(), witnesses })
     }
 

@@ -47,7 +47,7 @@ impl PendingWrites {
             }
             ReplicaRequest::Inquire(inquiry) => self.inquire(inquiry).await,
             ReplicaRequest::Holds(dots) => self.held(dots).await,
-            ReplicaRequest::KeepBatch(batch) => self.log_batch(batch).await,
+            ReplicaRequest::KeepBatch(batch) => self.log_batch(from, batch).await,
             other => {
                 Err(Refusal::Malformed(format!("{other:?} is not a request about a pending write")))
             }
@@ -119,8 +119,12 @@ impl PendingWrites {
         held.map(ReplicaReply::Held)
     }
 
-    async fn log_batch(self: &Arc<Self>, batch: LoggedBatch) -> Result<ReplicaReply, Refusal> {
-        let kept = self.off_thread(move |this| this.batchlog.keep(&batch, this.env.wall()));
+    async fn log_batch(
+        self: &Arc<Self>,
+        from: NodeId,
+        batch: LoggedBatch,
+    ) -> Result<ReplicaReply, Refusal> {
+        let kept = self.off_thread(move |this| this.batchlog.keep(&batch, from, this.env.wall()));
         match kept.await.map_err(|aborted| Refusal::Storage(aborted.to_string()))? {
             Ok(None) => Ok(ReplicaReply::BatchKept),
             Ok(Some(earlier)) => Ok(ReplicaReply::KeptBefore(earlier)),

@@ -22,7 +22,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::merge::{merge, split};
 use super::parts::{
-    Earlier, Gate, Held, PartPlan, Revision, carry_over, check_replies, check_size, named_writes,
+    Earlier, Gate, Held, PartPlan, Revision, carry_over, check_replies, check_size,
+    is_partly_forgotten, named_writes,
 };
 use super::{Stager, WAIT_MS, not_applied, unknown};
 use crate::cluster::{ClusterView, TableRef};
@@ -191,7 +192,11 @@ impl StagedBatches {
                     Err(error) => ready = Err(error),
                 }
             }
-            let fits = check_size(&held);
+            let fits = if is_partly_forgotten(&held) {
+                Err(reply_lost(batch.level))
+            } else {
+                check_size(&held)
+            };
             let ready = ready.and_then(|is_unchanged| fits.map(|()| is_unchanged));
             if ready == Ok(true) {
                 let readers = held.iter().filter(|it| it.is_replicated && it.part.group.is_empty());

@@ -120,6 +120,16 @@ pub(super) fn check_replies(total: &AtomicUsize, bytes: usize) -> Result<(), Req
     Ok(())
 }
 
+/// Whether some parts with one write ID were applied before, and the leaders of others have forgotten
+/// it. Those would apply twice.
+pub(super) fn is_partly_forgotten(held: &[Held]) -> bool {
+    let mut was_applied = BTreeMap::new();
+    held.iter().any(|Held { write_id, part, .. }| {
+        let applied = part.group.first().map(|(_, delta)| part.clock.contains(delta.entry.dot));
+        write_id.zip(applied).is_some_and(|(id, it)| was_applied.insert(id, it) == Some(!it))
+    })
+}
+
 pub(super) fn check_size(held: &[Held]) -> Result<(), RequestError> {
     let deltas = || held.iter().flat_map(|held| &held.part.group);
     let bytes = deltas().map(|(row, delta)| {

@@ -48,7 +48,7 @@ pub(super) fn reclaim(key: &Bytes, slot: &mut dyn Slot) -> Result<Bytes, Request
     Ok(Bytes::copy_from_slice(&moved.to_be_bytes()))
 }
 
-fn response(outcome: BoundedOutcome) -> Bytes {
+pub(super) fn response(outcome: BoundedOutcome) -> Bytes {
     let mut response = BoundedResponse::default();
     response.set_refusal(match outcome.refusal {
         None => BoundedRefusal::None,

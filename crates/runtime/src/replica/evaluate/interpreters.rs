@@ -6,22 +6,40 @@ use bytes::Bytes;
 use meridian_service::{Interpreter, Program, RequestError, Slot};
 use meridian_types::TableName;
 use meridian_wire::client::DataOperation;
-use meridian_wire::v1::item_write::Action;
+use meridian_wire::v1::batch_step::Action;
 use meridian_wire::v1::{
-    AddBoundedRequest, GetBoundedRequest, ReadItemsRequest, WriteItemsRequest,
+    AddBoundedRequest, BatchStep, CommitBatchRequest, GetBoundedRequest, ItemWrite,
+    ReadItemsRequest, WriteItemsRequest,
 };
 use parking_lot::RwLock;
+use prost::Message;
 
 use super::items::ItemPrograms;
-use super::{bounded, merged};
-use crate::cluster::ClusterView;
-use crate::env::Env;
+use super::{batch, bounded, merged};
+use crate::replica::Replica;
 
 /// Precedes the name of a data operation. A zero byte and its request follow.
 const MARK: &[u8] = b"\xff\0op";
 
 /// As `Items/Write`, for the records of a backup. No client can call it.
 pub(crate) const RESTORE_ITEMS: &str = "Items/Restore";
+
+/// The steps of a `Batches/Commit` on one vnode of a table with or without sort keys.
+const BATCH_ITEMS: &str = "Batches/Items";
+const BATCH_KEYS: &str = "Batches/Keys";
+
+/// The program that runs such steps. It replies with a [`meridian_wire::v1::BatchPartReply`], or with
+/// nothing if an earlier attempt has applied them.
+pub(crate) fn batch_program(steps: Vec<BatchStep>, on_items: bool) -> Program {
+    let mut part = CommitBatchRequest::default();
+    part.steps = steps;
+    data_program(if on_items { BATCH_ITEMS } else { BATCH_KEYS }, &part.encode_to_vec())
+}
+
+pub(super) fn is_batch_part(program: &Program) -> bool {
+    let Program::Commands(commands) = program else { return false };
+    matches!(split(commands), Some((BATCH_ITEMS | BATCH_KEYS, _)))
+}
 
 /// The program that runs a data operation with this encoded request.
 pub(crate) fn data_program(operation: &str, request: &[u8]) -> Program {
@@ -39,22 +57,32 @@ pub(crate) fn is_on_items(program: &Program) -> bool {
     let Program::Commands(commands) = program else { return false };
     matches!(
         split(commands),
-        Some((ReadItemsRequest::NAME | WriteItemsRequest::NAME | RESTORE_ITEMS, _))
+        Some((ReadItemsRequest::NAME | WriteItemsRequest::NAME | RESTORE_ITEMS | BATCH_ITEMS, _))
     )
 }
 
-/// The sort keys and values of the puts, if a program is a client's write of items.
-pub(crate) fn written_items(
-    program: &Program,
-) -> Result<Option<Vec<(Bytes, Bytes)>>, RequestError> {
-    let Program::Commands(commands) = program else { return Ok(None) };
-    let Some((WriteItemsRequest::NAME, request)) = split(commands) else { return Ok(None) };
-    let writes = WriteItemsRequest::decode_request(request)?.writes.into_iter();
-    let puts = writes.filter_map(|write| match write.action? {
-        Action::Put(value) => Some((write.sort_key, value)),
-        _ => None,
-    });
-    Ok(Some(puts.collect()))
+/// A client's writes of items in a program, each with its partition key.
+pub(crate) fn written_items(program: &Program) -> Result<Vec<(Bytes, ItemWrite)>, RequestError> {
+    let Program::Commands(commands) = program else { return Ok(Vec::new()) };
+    Ok(match split(commands) {
+        Some((WriteItemsRequest::NAME, request)) => {
+            let WriteItemsRequest { partition, writes, .. } =
+                WriteItemsRequest::decode_request(request)?;
+            writes.into_iter().map(|write| (partition.clone(), write)).collect()
+        }
+        Some((BATCH_ITEMS, request)) => {
+            let item = |step: BatchStep| match step.action? {
+                Action::Item(write) => Some((step.key, write)),
+                _ => None,
+            };
+            CommitBatchRequest::decode_request(request)?
+                .steps
+                .into_iter()
+                .filter_map(item)
+                .collect()
+        }
+        _ => Vec::new(),
+    })
 }
 
 pub(super) struct Interpreters {
@@ -63,8 +91,8 @@ pub(super) struct Interpreters {
 }
 
 impl Interpreters {
-    pub(super) fn new(env: &Env, cluster: &Arc<ClusterView>) -> Self {
-        Self { items: ItemPrograms::new(env, Arc::clone(cluster)), listener: RwLock::default() }
+    pub(super) fn new(replica: &Arc<Replica>) -> Self {
+        Self { items: ItemPrograms::new(Arc::clone(replica)), listener: RwLock::default() }
     }
 
     pub(super) fn set_listener(&self, interpreter: Arc<dyn Interpreter>) {
@@ -102,7 +130,14 @@ impl Interpreter for Interpreters {
         match split(commands) {
             Some((ReadItemsRequest::NAME, request)) => self.items.read(table, request, slot),
             Some((name @ (WriteItemsRequest::NAME | RESTORE_ITEMS), request)) => {
-                self.items.write(table, request, name == RESTORE_ITEMS, slot)
+                let WriteItemsRequest { partition, writes, .. } =
+                    WriteItemsRequest::decode_request(request)?;
+                let done =
+                    self.items.write(table, (partition, writes), name == RESTORE_ITEMS, slot)?;
+                Ok(done.encode_to_vec().into())
+            }
+            Some((BATCH_ITEMS | BATCH_KEYS, request)) => {
+                batch::run(&self.items, table, request, slot)
             }
             Some((GetBoundedRequest::NAME, request)) => bounded::get(request, slot),
             Some((AddBoundedRequest::NAME, request)) => bounded::add(request, slot),

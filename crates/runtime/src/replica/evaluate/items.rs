@@ -3,33 +3,43 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::{ContextToken, TokenKey, TokenScope};
+use meridian_crdt::{Context, ContextToken, TokenKey, TokenScope};
 use meridian_service::items::{ItemAccess, ItemAction, ItemOperation};
 use meridian_service::{RequestError, Slot};
-use meridian_types::{ConflictPolicy, Limits, RowName, TableId, TableName};
+use meridian_types::{ConflictPolicy, RowName, TableId, TableName};
 use meridian_wire::client::{DataOperation, items};
-use meridian_wire::v1::{ReadItemsRequest, WriteItemsRequest};
+use meridian_wire::v1::{ItemWrite, ReadItemsRequest, WriteItemsResponse};
 use prost::Message;
 
-use crate::cluster::ClusterView;
-use crate::env::Env;
+use crate::cluster::TableRef;
+use crate::replica::{Replica, is_lattice};
 
 /// Converts the messages, and binds each context to its item.
 pub(super) struct ItemPrograms {
-    cluster: Arc<ClusterView>,
-    limits: Limits,
+    replica: Arc<Replica>,
     token_key: TokenKey,
 }
 
+/// Authenticates the context of an item.
+pub(crate) fn open_item_context(
+    key: &TokenKey,
+    (table, partition, sort_key): (TableId, &[u8], &[u8]),
+    token: &[u8],
+) -> Result<Context, RequestError> {
+    let scope = TokenScope { table, key: &RowName::join(partition, sort_key) };
+    Ok(ContextToken::open(key, scope, token)?)
+}
+
 impl ItemPrograms {
-    pub(super) fn new(env: &Env, cluster: Arc<ClusterView>) -> Self {
+    pub(super) fn new(replica: Arc<Replica>) -> Self {
+        let env = &replica.env;
         let token_key = TokenKey::derive(&env.options().secret).accepting(env.accepted_secret());
-        Self { cluster, limits: env.options().limits, token_key }
+        Self { replica, token_key }
     }
 
-    fn table(&self, name: &TableName) -> Result<(TableId, ConflictPolicy), RequestError> {
-        let catalog = self.cluster.catalog();
-        let found = catalog.table(name).and_then(|it| Some((it.def.id, it.item_policy?)));
+    fn table(&self, name: &TableName) -> Result<(Arc<TableRef>, ConflictPolicy), RequestError> {
+        let catalog = self.replica.cluster.catalog();
+        let found = catalog.table(name).and_then(|it| Some((Arc::clone(it), it.item_policy?)));
         found.ok_or_else(|| RequestError::UnknownTable(name.clone()))
     }
 
@@ -42,14 +52,19 @@ impl ItemPrograms {
         let ((table, policy), request) =
             (self.table(name)?, ReadItemsRequest::decode_request(request)?);
         let (partition, reverse) = (request.partition.clone(), request.reverse);
-        let operation = ItemOperation::Read(items::read(request, &self.limits)?);
-        let access = ItemAccess { partition, policy, operation };
+        let operation =
+            ItemOperation::Read(items::read(request, &self.replica.env.options().limits)?);
+        let access =
+            ItemAccess { partition, policy, is_folded: false, deletes_each_item: false, operation };
         let outcome = slot.items(&access)?;
         if slot.is_trial() {
             return Ok(Bytes::new());
         }
         let page = items::page(outcome, reverse, &|sort_key, context| {
-            let scope = TokenScope { table, key: &RowName::join(&access.partition, sort_key) };
+            let scope = TokenScope {
+                table: table.def.id,
+                key: &RowName::join(&access.partition, sort_key),
+            };
             ContextToken::seal(&self.token_key, scope, context).into_bytes().into()
         });
         Ok(page.encode_to_vec().into())
@@ -58,16 +73,13 @@ impl ItemPrograms {
     pub(super) fn write(
         &self,
         name: &TableName,
-        request: Bytes,
+        (partition, writes): (Bytes, Vec<ItemWrite>),
         is_restore: bool,
         slot: &mut dyn Slot,
-    ) -> Result<Bytes, RequestError> {
+    ) -> Result<WriteItemsResponse, RequestError> {
         let (table, policy) = self.table(name)?;
-        let WriteItemsRequest { partition, writes, .. } =
-            WriteItemsRequest::decode_request(request)?;
         let open = |sort_key: &[u8], token: &[u8]| {
-            let scope = TokenScope { table, key: &RowName::join(&partition, sort_key) };
-            Ok(ContextToken::open(&self.token_key, scope, token)?)
+            open_item_context(&self.token_key, (table.def.id, &partition, sort_key), token)
         };
         let writes = writes.into_iter().map(|write| items::write(write, slot.time(), &open));
         let mut writes = writes.collect::<Result<Vec<_>, _>>()?;
@@ -76,8 +88,15 @@ impl ItemPrograms {
                 write.action = ItemAction::Restore(value.clone(), *expiry);
             }
         }
-        let operation = ItemOperation::Write(writes);
-        let outcome = slot.items(&ItemAccess { partition, policy, operation })?;
-        Ok(items::written(outcome).encode_to_vec().into())
+        let access = ItemAccess {
+            partition,
+            policy,
+            is_folded: is_lattice(&self.replica.env, &self.replica.store, &table.def),
+            // An index merges a row's siblings without looking at range tombstones.
+            deletes_each_item: table.def.options.merge.is_some()
+                && table.settings.indexes().next().is_some(),
+            operation: ItemOperation::Write(writes),
+        };
+        slot.items(&access).map(items::written)
     }
 }

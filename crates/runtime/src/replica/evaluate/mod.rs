@@ -2,6 +2,7 @@
 //!
 //! The pure evaluator runs on a slot transaction of the store, under the vnode lock.
 
+mod batch;
 mod bounded;
 mod footprint;
 mod holds;
@@ -35,7 +36,10 @@ pub(crate) use self::footprint::{Footprint, keys_of};
 use self::holds::KeyHolds;
 pub(crate) use self::holds::{Hold, Release, held_unit};
 use self::interpreters::Interpreters;
-pub(crate) use self::interpreters::{RESTORE_ITEMS, data_program, is_on_items, written_items};
+pub(crate) use self::interpreters::{
+    RESTORE_ITEMS, batch_program, data_program, is_on_items, written_items,
+};
+pub(crate) use self::items::open_item_context;
 pub(crate) use self::merged::{merged_items, merged_program};
 pub(crate) use self::observed::Observed;
 pub(crate) use self::retry::{reply_lost, saved_reply};
@@ -120,7 +124,7 @@ pub(crate) struct Evaluator {
 
 impl Evaluator {
     pub(crate) fn new(env: Arc<Env>, store: Store, replica: Arc<Replica>) -> Self {
-        let interpreters = Arc::new(Interpreters::new(&env, &replica.cluster));
+        let interpreters = Arc::new(Interpreters::new(&replica));
         let partitioner = replica.cluster.topology().partitioner();
         let holds =
             Arc::new(KeyHolds::new(Arc::clone(&env), partitioner, Arc::clone(&interpreters)));

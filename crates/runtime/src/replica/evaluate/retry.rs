@@ -1,11 +1,17 @@
 //! Answers a retried transaction from what its first attempt wrote.
 
-use meridian_evaluator::{Snapshot, Stop, replay, saved_results};
-use meridian_service::{RequestError, Transaction, TransactionOutcome};
+use bytes::Bytes;
+use meridian_crdt::typed::{Element, Subkey};
+use meridian_crdt::{Context, Delta, Row};
+use meridian_evaluator::{Evaluation, Settings, Snapshot, Stop, replay, saved_results};
+use meridian_service::{
+    ListCommand, ListOperation, Program, RequestError, Results, Transaction, TransactionOutcome,
+};
 use meridian_store::{KnownWrite, SavedReply};
-use meridian_types::ConsistencyLevel;
+use meridian_types::{ConsistencyLevel, RowKey, RowName};
 
 use super::Evaluated;
+use super::interpreters::is_batch_part;
 use super::snapshot::SlotSnapshot;
 
 pub(crate) fn saved_reply(outcome: &TransactionOutcome) -> SavedReply {
@@ -44,6 +50,52 @@ pub(super) fn earlier_attempt(
     let outcome = saved.or_else(replayed).ok_or_else(|| reply_lost(transaction.consistency));
     let (commit, clock) = (slot.last_commit(true), slot.clock().clone());
     Ok(Some(Evaluated { outcome, group, commit, clock, retried: true }))
+}
+
+/// As [`earlier_attempt`], for a part of a transaction across slots. Its reply is never saved.
+pub(super) fn earlier_part(
+    snapshot: &mut SlotSnapshot<'_, '_>,
+    settings: Settings<'_>,
+    transaction: &Transaction,
+) -> Result<Option<Evaluated>, Stop> {
+    let mut earlier = match earlier_attempt(snapshot, transaction)? {
+        Some(earlier) if earlier.outcome.is_err() && !earlier.group.is_empty() => earlier,
+        other => return Ok(other),
+    };
+    let results = match &transaction.program {
+        program if is_batch_part(program) => Results::Replies(Bytes::new()),
+        // The halves of a move report the present length, and the element that was pushed.
+        Program::List(list)
+            if matches!(
+                list.operation,
+                ListOperation::PopExpected { .. } | ListOperation::Push { .. }
+            ) =>
+        {
+            let nothing =
+                ListCommand::new(list.key.clone(), ListOperation::Range { start: 1, stop: 0 });
+            let mut results =
+                Evaluation::new(snapshot, settings).run_program(&Program::List(nothing), None)?;
+            if let Results::List(outcome) = &mut results {
+                outcome.values = earlier.group.iter().filter_map(pushed_element).collect();
+                outcome.changed = outcome.values.len().max(1) as u64;
+            }
+            results
+        }
+        _ => return Ok(Some(earlier)),
+    };
+    let stamp = earlier.group.iter().map(|(_, delta)| delta.entry.stamp).max().unwrap_or_default();
+    earlier.outcome =
+        Ok(TransactionOutcome { results: Some(results), stamp, ..TransactionOutcome::default() });
+    Ok(Some(earlier))
+}
+
+fn pushed_element((row, delta): &(RowKey, Delta)) -> Option<Bytes> {
+    let subkey = Subkey::from_bytes(&RowName::split(&row.key)?.1).ok()?;
+    subkey.list_position()?;
+    match Element::of(&subkey, &Row::new([delta.entry.clone()], Context::default())) {
+        Ok(Some(Element::Value(value))) => Some(value),
+        _ => None,
+    }
 }
 
 /// The error of a retry that must not run, and whose first reply is unknown.

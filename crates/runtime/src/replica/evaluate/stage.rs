@@ -43,10 +43,10 @@ impl Evaluator {
             Some(epoch),
             now,
             |snapshot| {
-                if let Some(retried) = retry::earlier_attempt(snapshot, transaction)? {
+                let mut settings = self.settings((table, &transaction.table), level, now);
+                if let Some(retried) = retry::earlier_part(snapshot, settings, transaction)? {
                     return Ok(Attempt::Done(retried));
                 }
-                let mut settings = self.settings((table, &transaction.table), level, now);
                 settings.read_only = transaction.read_only;
                 settings.format = Format::InLane(lane);
                 let Uncommitted { results, writes, .. } =

@@ -6,9 +6,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_coordinator::message::Refusal;
 use meridian_crdt::{Context, VnodeClock};
-use meridian_store::{ChangePage, ChangesSince, IndexMerge, IndexScan, Listing};
+use meridian_store::{
+    ChangePage, ChangesSince, IndexMerge, IndexScan, Listing, StoreError, VnodeView,
+};
 use meridian_topology::Gate;
-use meridian_types::{Epoch, KeyspaceId, Millis, ReadClass, TableId, VnodeId, VnodeKind};
+use meridian_types::{
+    ConflictPolicy, Epoch, KeyspaceId, Millis, ReadClass, RingPosition, RowName, TableId, VnodeId,
+    VnodeKind,
+};
 use meridian_wire::v1::read_index_response::ChangedKey;
 use meridian_wire::v1::{self, ReadIndexRequest, ReadIndexResponse};
 use prost::Message;
@@ -215,7 +220,11 @@ impl Replica {
             view = self.store.view_changes(&current, Listing::Backup).map_err(failed)?;
         }
         let Ok(view) = view else { return Err(Refusal::Rebuilding) };
-        self.store.changed_keys(&view, &wanted).map_err(failed)
+        let page = self.store.changed_keys(&view, &wanted).map_err(failed)?;
+        match self.store.table(table).is_some_and(|it| it.options.policy == ConflictPolicy::Typed) {
+            true => changed_items(&view, page, &wanted).map_err(failed),
+            false => Ok(page),
+        }
     }
 
     fn check_runs(
@@ -247,6 +256,34 @@ impl Replica {
             }
         }
     }
+}
+
+/// Replaces the partitions in a page with the names of their changed items.
+fn changed_items(
+    view: &VnodeView,
+    mut page: ChangePage,
+    wanted: &ChangesSince<'_>,
+) -> Result<ChangePage, StoreError> {
+    for (key, after) in std::mem::take(&mut page.keys) {
+        let partition = RingPosition {
+            token: after.first_chunk().map_or(0, |it| u64::from_be_bytes(*it)),
+            key,
+        };
+        let (head, mut subkeys) = (VnodeView::position(&partition), VnodeView::SUBKEYS);
+        if let Some(from) = wanted.from.filter(|it| it.starts_with(&head)) {
+            subkeys.start = from.slice(head.len()..);
+        }
+        let found = view.rows(&partition, &subkeys, wanted.initial, CHANGED_BYTES)?;
+        for row in found.rows {
+            let after = [&head[..], &row.subkey, &[0]].concat().into();
+            page.keys.push((RowName::join(&partition.key, &row.subkey), after));
+        }
+        if found.next.is_some() || page.keys.len() >= CHANGED_KEYS {
+            page.next = Some(found.next.map_or(after, |next| [head, next].concat().into()));
+            break;
+        }
+    }
+    Ok(page)
 }
 
 fn malformed(why: impl std::fmt::Display) -> Refusal {

@@ -25,6 +25,15 @@ impl ReplicaServer {
         if self.replica.has_left(row.keyspace, row.vnode, write.epoch) {
             return self.write_applied(caller, write, Err(None));
         }
+        if let Some(id) = write_id.filter(|_| offer.is_some())
+            && let Some(rival) = self.store.rival_delta(row, delta, id, now)
+        {
+            return self.answer_when_committed(
+                caller,
+                ReplicaReply::Named(rival),
+                &self.store.latest(),
+            );
+        }
         let withdrawn = || ReplicaReply::Refused(Refusal::GivenUp);
         let apply = || self.replica.timed(row, |it| it.apply_at_once(row, delta, *write_id, now));
         match self.witness.admit(offer.as_ref(), apply) {

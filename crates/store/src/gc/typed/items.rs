@@ -58,9 +58,13 @@ impl<'a> ItemJudge<'a> {
     fn item(&self, policy: ConflictPolicy, sort_key: &[u8], row: &Row) -> Reclaim {
         let (hidden, closed) =
             (self.deleted.at(sort_key), self.judged.closed.max(TOMBSTONE_EXPIRY));
+        let hidden = items::hidden_in(row, &hidden);
+        let visible = Vec::from_iter(items::visible(policy, row, &hidden, closed));
+        // Renewals and fold records stay as long as their values.
         let is_dead = |entry: &&Entry| {
+            let value = entry.describes_fold().unwrap_or(entry.dot);
             entry.value.is_some()
-                && !items::visible(policy, row, &hidden, closed).any(|it| it.dot == entry.dot)
+                && !visible.iter().any(|it| it.dot == value || row.is_renewed_by(it, entry))
         };
         let mut dead = row.entries().iter().filter(is_dead).peekable();
         if dead.peek().is_none() {
@@ -107,9 +111,9 @@ impl<'a> ItemJudge<'a> {
             let range = (Bound::Included(start), Bound::Excluded(end));
             for found in self.table.tree.scan(range, self.snapshot) {
                 let (stored, value) = found.map_err(|it| self.table.failed(&self.partition, it))?;
-                let is_hidden =
-                    |it: &Entry| it.value.is_some() && tombstone.cleared.contains(it.dot);
-                if self.table.decode(&stored, Some(value))?.entries().iter().any(is_hidden) {
+                let row = self.table.decode(&stored, Some(value))?;
+                let hidden = items::hidden_in(&row, &tombstone.cleared);
+                if row.entries().iter().any(|it| it.value.is_some() && hidden.contains(it.dot)) {
                     return Ok(true);
                 }
             }

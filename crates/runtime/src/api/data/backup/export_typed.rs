@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::bounded::Counter;
-use meridian_crdt::typed::items::Position;
+use meridian_crdt::typed::items::{Position, renewed};
 use meridian_crdt::typed::stream::HEADER;
 use meridian_crdt::typed::{Forecast, Head, Hiding, Mask, Part, Subkey, label};
 use meridian_crdt::{DecodeError, Row};
@@ -77,7 +77,7 @@ impl KeyExport {
             encode_removal(&self.key, encoded, out);
         } else {
             let record = Record { key: self.key.clone(), subkey: encoded, ..Record::default() };
-            encode_values(record, visible.into_iter(), out);
+            encode_values(record, renewed(row, visible).iter(), out);
         }
         Ok(())
     }

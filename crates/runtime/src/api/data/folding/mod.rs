@@ -3,6 +3,7 @@
 //! Any replica may fold without coordination (`docs/internals/folding.md`).
 
 mod compact;
+mod cuts;
 mod select;
 
 use std::collections::BTreeSet;
@@ -10,19 +11,24 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use meridian_coordinator::WritePlan;
+use meridian_crdt::typed::items::{self, Deleted, Position};
 use meridian_crdt::{Context, Delta, Fold, Row, RowVersion};
-use meridian_service::{CallContext, RequestError};
+use meridian_service::{CallContext, RequestError, Transaction};
 use meridian_store::Store;
-use meridian_types::{
-    ConflictPolicy, ConsistencyLevel, Millis, RowKey, Strength, TableId, murmur3,
-};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, RowKey, RowName, TableId, murmur3};
+use meridian_wire::replica::BATCH_PROTOCOL;
+use meridian_wire::v1::item_write::Action;
 use parking_lot::Mutex;
 
+use super::resolve::Resolver;
 use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::{Group, Merger, ReadCoordinator, WriteCoordinator};
+use crate::coordinate::{
+    Group, Leadership, Merger, Ordering, ReadCoordinator, Turn, WriteCoordinator,
+};
 use crate::env::{Env, Host, Spawner};
+use crate::load::Budget;
 use crate::repair::Completeness;
-use crate::replica::Replica;
+use crate::replica::{Replica, is_lattice, open_item_context, written_items};
 
 /// How long a replica holds a value before it folds it in the background.
 const SETTLE_MS: u64 = 10_000;
@@ -32,9 +38,6 @@ const JITTER_MS: u64 = 4_000;
 
 /// How far a background fold may postpone the expiry of a write.
 const BACKGROUND_DELAY_MS: u64 = 1_000;
-
-/// Allows for the writes that were on their way to another datacenter at a cut.
-const CUT_MARGIN_MS: u64 = 500;
 
 /// The most keys with a task. Others are found again by a later read or write.
 const MAX_TASKS: usize = 4_096;
@@ -62,8 +65,10 @@ pub(crate) struct Folder {
     replica: Arc<Replica>,
     reads: Arc<ReadCoordinator>,
     writes: Arc<WriteCoordinator>,
+    leadership: Arc<Leadership>,
+    resolver: Arc<Resolver>,
     merger: Arc<Merger>,
-    completeness: Arc<Completeness>,
+    cuts: cuts::Cuts,
     tasks: Mutex<BTreeSet<(Task, TableId, Bytes)>>,
     /// A writer holds one from the read of a row to its fold.
     locks: [tokio::sync::Mutex<()>; LOCKS],
@@ -80,9 +85,12 @@ impl Folder {
         replica: Arc<Replica>,
         reads: Arc<ReadCoordinator>,
         writes: Arc<WriteCoordinator>,
+        leadership: Arc<Leadership>,
+        resolver: Arc<Resolver>,
         merger: Arc<Merger>,
         completeness: Arc<Completeness>,
     ) -> Self {
+        let cuts = cuts::Cuts::new(Arc::clone(&env), Arc::clone(&cluster), completeness);
         let (tasks, background) = Default::default();
         let locks = std::array::from_fn(|_| tokio::sync::Mutex::default());
         Self {
@@ -92,8 +100,10 @@ impl Folder {
             replica,
             reads,
             writes,
+            leadership,
+            resolver,
             merger,
-            completeness,
+            cuts,
             tasks,
             locks,
             background,
@@ -102,8 +112,10 @@ impl Folder {
 
     /// The table's merge function, if it is a lattice.
     pub(super) fn lattice<'t>(&self, table: &'t TableRef) -> Option<&'t str> {
-        let function = &table.def.options.merge.as_ref().filter(|_| !table.is_typed())?.function;
-        (self.merger.strength_of(function)? == Strength::Lattice).then_some(function)
+        let function = &table.def.options.merge.as_ref()?.function;
+        // The previous release ignores the fold records of items.
+        let is_supported = !table.is_typed() || self.cluster.all_speak(BATCH_PROTOCOL);
+        (is_supported && is_lattice(&self.env, &self.store, &table.def)).then_some(function)
     }
 
     /// The current definition of a row's table, if this node can fold the row.
@@ -130,14 +142,6 @@ impl Folder {
         self.tasks.lock().remove(&(task, name.table, name.key));
     }
 
-    /// For each other datacenter of a table, the time since which its writes may be missing here.
-    fn cuts(&self, table: &TableRef) -> Vec<Millis> {
-        let (lags, now) = (self.completeness.lags(), self.env.wall());
-        let since = |lag: u64| Millis(now.0.saturating_sub(lag + CUT_MARGIN_MS));
-        let lags = table.keyspace.placement.dcs().filter_map(|dc| lags.get(&dc));
-        lags.map(|lag| lag.map(since).unwrap_or_default()).collect()
-    }
-
     fn new_call(&self) -> CallContext {
         CallContext { id: self.env.fresh_request_id(), timeout: self.env.options().request_timeout }
     }
@@ -146,9 +150,9 @@ impl Folder {
         &self.locks[murmur3::x64_128(&name.key) as usize % LOCKS]
     }
 
-    /// Schedules background folds for a key that was seen with this many values.
+    /// Schedules background folds for a row that was seen with this many values.
     pub(super) fn note_siblings(self: &Arc<Self>, table: &TableRef, key: &[u8], values: usize) {
-        if values < select::MIN_VALUES || table.is_typed() {
+        if values < select::MIN_VALUES {
             return;
         }
         let name = self.store.row_key(&table.def, Bytes::copy_from_slice(key));
@@ -166,6 +170,59 @@ impl Folder {
                 this.end(Task::MakeRoom, name);
             });
         }
+    }
+
+    /// The rows of a lattice to which a transaction adds items' values, with what each write replaces.
+    pub(crate) fn written_items(&self, transaction: &Transaction) -> Vec<(RowKey, Context)> {
+        let table = self.cluster.catalog().table(&transaction.table).cloned();
+        let Some(table) = table.filter(|it| self.lattice(it).is_some()) else { return Vec::new() };
+        // The evaluation reports invalid writes.
+        let writes = written_items(&transaction.program).unwrap_or_default().into_iter();
+        let puts = writes
+            .filter(|(_, it)| matches!(it.action, Some(Action::Put(_))) && it.if_version.is_none());
+        let rows = puts.filter_map(|(partition, put)| {
+            let item = (table.def.id, &partition[..], &put.sort_key[..]);
+            let replaced =
+                put.context.map(|it| open_item_context(self.resolver.token_key(), item, &it));
+            let name = items::row_name(table.item_policy?, &partition, &put.sort_key);
+            Some((
+                self.store.row_key(&table.def, name),
+                replaced.transpose().ok()?.unwrap_or_default(),
+            ))
+        });
+        rows.collect()
+    }
+
+    pub(crate) async fn make_room_for_items(self: &Arc<Self>, transaction: &Transaction) {
+        for (name, replaced) in self.written_items(transaction) {
+            self.make_room(&name, &replaced).await;
+        }
+    }
+
+    /// The entries of an item that range tombstones hide. They must not be folded with the others.
+    fn hidden(&self, (table, name): (&TableRef, &RowKey), row: &Row) -> Option<Context> {
+        if table.item_policy.is_none() || row.entries().len() < 2 {
+            return Some(Context::default());
+        }
+        let (partition, sort_key) = items::split_name(&name.key)?;
+        let first =
+            RowKey { key: RowName::join(&partition, &Position::Deleted.encoded()), ..*name };
+        let deleted = Deleted::of(&self.store.read(&first).ok()?.row).ok()?.at(&sort_key);
+        Some(items::hidden_in(row, &deleted).into_owned().into())
+    }
+
+    /// Reads a row at `ALL`. For an item the whole vnode catches up, because read repair would split
+    /// batches and miss range tombstones.
+    async fn read_everywhere(&self, table: &Arc<TableRef>, name: &RowKey) -> Option<Row> {
+        let (call, all) = (self.new_call(), ConsistencyLevel::All);
+        if table.item_policy.is_none() {
+            let read = self.reads.get_row(&call, table, name.key.clone(), all, false, None).ok()?;
+            return Some(read.answer().await.ok()?.row);
+        }
+        let (budget, turn) =
+            (Budget::new(&call, self.env.now()), Turn::new(table, name.vnode, all));
+        self.leadership.prepare(&budget, &turn, Ordering::Unordered).await.ok()?;
+        Some(self.store.read(name).ok()?.row)
     }
 
     /// The reference is weak so that a waiting task does not keep a stopped node's store open.
@@ -189,16 +246,14 @@ impl Folder {
         let mut groups = Vec::new();
         if !settled.is_empty() {
             // Another replica may hold a write that removes only some of these values.
-            let (key, all) = (name.key.clone(), ConsistencyLevel::All);
-            let read = self.reads.get_row(&self.new_call(), &table, key, all, false, None);
-            match async { read.ok()?.answer().await.ok() }.await {
-                Some(read) => {
-                    let live = read.row.live(self.env.wall()).map(|entry| entry.dot);
+            match self.read_everywhere(&table, name).await {
+                Some(row) => {
+                    let live = row.live(self.env.wall()).map(|entry| entry.dot);
                     groups.push(live.filter(|dot| settled.contains(*dot)).collect());
                 }
                 None => {
                     let row = self.store.read(name).ok()?.row;
-                    groups = select::backlog(&row, &self.cuts(&table), self.env.wall())?;
+                    groups = select::backlog(&row, &self.cuts.of(&table), self.env.wall())?;
                 }
             }
         }
@@ -226,7 +281,7 @@ impl Folder {
         loop {
             let (mut stored, now) = (self.store.read(name).ok()?, self.env.wall());
             self.note_siblings(&table, &name.key, stored.row.live(now).count());
-            let chosen = select::overflow(&stored.row, replaced, || self.cuts(&table), now);
+            let chosen = select::overflow(&stored.row, replaced, || self.cuts.of(&table), now);
             if chosen.is_empty() || attempts == ATTEMPTS {
                 return Some(stored.row);
             }
@@ -250,7 +305,14 @@ impl Folder {
         task: Task,
     ) -> bool {
         let max_delay_ms = if task == Task::Background { BACKGROUND_DELAY_MS } else { u64::MAX };
-        let plan = |group: &Context| stored.plan_folds(group, max_delay_ms, self.env.wall());
+        let Some(hidden) = self.hidden((table, name), &stored.row) else { return true };
+        let plan = |group: &Context| {
+            stored.plan_folds(
+                &group.dots().difference(hidden.dots()).into(),
+                max_delay_ms,
+                self.env.wall(),
+            )
+        };
         let folds = Vec::from_iter(chosen.iter().flat_map(plan));
         for fold in folds {
             match self.write(table, name, fold, task).await {

@@ -35,23 +35,27 @@ fn size(entry: &Entry) -> usize {
     entry.value.as_ref().map_or(0, Bytes::len)
 }
 
+fn folded_values(row: &Row) -> Context {
+    row.entries().iter().filter_map(Entry::describes_fold).collect()
+}
+
 fn large_folds(row: &Row) -> impl Fn(&Entry) -> bool {
-    let folded: Context = row.entries().iter().filter_map(Entry::describes_fold).collect();
+    let folded = folded_values(row);
     move |entry| size(entry) >= LARGE_FOLD_BYTES && folded.contains(entry.dot)
 }
 
 /// Whether background folds continue. Those of two replicas can each hold a part of a document's
 /// history, and only the whole can be compacted.
 pub(super) fn is_due(row: &Row, now: Millis) -> bool {
-    let folded: Context = row.entries().iter().filter_map(Entry::describes_fold).collect();
+    let folded = folded_values(row);
     row.live(now).count() >= MIN_VALUES
         || row.live(now).filter(|entry| folded.contains(entry.dot)).count() > 1
 }
 
 /// Divides values into the groups that may be folded, oldest first, and leaves out the others.
 ///
-/// Each cut is a time since which another datacenter's writes may be missing here. A delete there
-/// covers the values up to some time soon after the cut, so no fold may span that time.
+/// A delete in another datacenter covers the values up to some time soon after one of the cuts, so no
+/// fold may span that time.
 fn divide<'r>(mut values: Vec<&'r Entry>, cuts: &[Millis]) -> Vec<Vec<&'r Entry>> {
     values.sort_by_key(|entry| entry.stamp);
     let passed = |entry: &Entry| cuts.iter().filter(|cut| **cut <= entry.stamp.millis()).count();

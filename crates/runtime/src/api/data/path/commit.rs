@@ -13,15 +13,16 @@ use super::evaluate::{Mint, RowEvaluator};
 use super::plan::Strategy;
 use super::scope::Scope;
 use crate::api::data::command::{Reply, ValueCommand, ValueReply};
+use crate::api::data::folding::Folder;
 use crate::api::data::resolve::{Resolver, RowEdit};
 use crate::api::data::rows::RowReader;
-use crate::api::data::serial::SerialOps;
+use crate::api::data::serial::{SerialOps, scope_of};
 use crate::api::data::sibling_caps::SiblingCaps;
 use crate::cache::L2;
 use crate::cluster::TableRef;
 use crate::coordinate::{
-    Group, Intents, LateWrites, Leadership, Led, Offers, Turn, Work, WriteCoordinator, read_level,
-    unreplicated,
+    Group, Intents, LeaderRouter, Leadership, Led, Offers, Turn, Work, WriteCoordinator,
+    read_level, unreplicated,
 };
 use crate::env::Env;
 use crate::load::Load;
@@ -45,13 +46,14 @@ pub(crate) struct Committer {
     typed: Arc<Evaluator>,
     quorum: Arc<WriteCoordinator>,
     offers: Arc<Offers>,
-    late_writes: Arc<LateWrites>,
+    leaders: Arc<LeaderRouter>,
     leadership: Arc<Leadership>,
     intents: Arc<Intents>,
     l2: Arc<L2>,
     resolver: Arc<Resolver>,
     row_reader: Arc<RowReader>,
     sibling_caps: Arc<SiblingCaps>,
+    folder: Arc<Folder>,
     paxos: Arc<SerialOps>,
     rows: Arc<RowEvaluator>,
     drain: Arc<Drain>,
@@ -66,13 +68,14 @@ impl Committer {
         typed: Arc<Evaluator>,
         quorum: Arc<WriteCoordinator>,
         offers: Arc<Offers>,
-        late_writes: Arc<LateWrites>,
+        leaders: Arc<LeaderRouter>,
         leadership: Arc<Leadership>,
         intents: Arc<Intents>,
         l2: Arc<L2>,
         resolver: Arc<Resolver>,
         row_reader: Arc<RowReader>,
         sibling_caps: Arc<SiblingCaps>,
+        folder: Arc<Folder>,
         paxos: Arc<SerialOps>,
         rows: Arc<RowEvaluator>,
         drain: Arc<Drain>,
@@ -84,13 +87,14 @@ impl Committer {
             typed,
             quorum,
             offers,
-            late_writes,
+            leaders,
             leadership,
             intents,
             l2,
             resolver,
             row_reader,
             sibling_caps,
+            folder,
             paxos,
             rows,
             drain,
@@ -109,7 +113,19 @@ impl Committer {
                 Reply::Value(Box::pin(self.by_log(scope, task, command)).await?)
             }
             Strategy::Leader { transaction, .. } => {
-                Reply::Program(self.as_leader(scope, task, transaction).await?)
+                if task.table.def.options.merge.is_some() {
+                    Box::pin(self.folder.make_room_for_items(transaction)).await;
+                }
+                Reply::Program(match scope_of(transaction.consistency) {
+                    None => self.as_leader(scope, task, transaction).await?,
+                    Some(_) => {
+                        let work = (task.table, &**transaction);
+                        pin_with(|| {
+                            self.paxos.propose_program(&scope.budget, work, scope.origin.submission)
+                        })
+                        .await?
+                    }
+                })
             }
             Strategy::Paxos(command) => Reply::Value(
                 Box::pin(self.paxos.propose(
@@ -145,14 +161,15 @@ impl Committer {
         let (budget, row) = (&scope.budget, row_of(table, vnode, command));
         let mut claim = None;
         if let Some(id) = command.write_id {
-            if self.late_writes.are_possible() {
-                Box::pin(self.late_writes.check(budget, (table, &row), (id, level))).await?;
-            }
             let name = (id, command.key.clone());
             claim = Some(self.offers.claim((budget, level), name, command.bytes()).await?);
         }
+        let mut own = None;
+        if scope.origin.may_repeat && scope.origin.attempt.is_none() {
+            own = self.leaders.write_attempt((table, vnode, level), self.env.id());
+        }
         let put = if let Some(attempt) =
-            scope.origin.attempt.and_then(|it| Some((it, claim.take()?)))
+            scope.origin.attempt.or(own.as_ref()).and_then(|it| Some((it, claim.take()?)))
         {
             pin_with(|| self.offers.put_row(budget, (table, row), (write, level), attempt)).await?
         } else {

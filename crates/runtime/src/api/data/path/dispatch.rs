@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use futures::FutureExt;
 use meridian_base::boxed::pin_with;
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_coordinator::may_coordinate;
@@ -90,7 +91,9 @@ impl Dispatcher {
                 return read.await.map(Reply::Elements);
             }
             Step::Query(query) => {
-                let query = pin_with(|| self.scans.query(budget, table, query, *session));
+                let read_items = |read| self.read_items(scope, table, read).boxed();
+                let query =
+                    pin_with(|| self.scans.query(budget, table, (query, &read_items), *session));
                 return query.await.map(Reply::Matches);
             }
             Step::Scan(scan) => {
@@ -120,6 +123,21 @@ impl Dispatcher {
             put.context = Some(self.resolver.nothing_seen(table, &command.key));
         }
         Ok(reply)
+    }
+
+    /// Runs a read of items for an index query.
+    async fn read_items(
+        &self,
+        scope: Scope<'_>,
+        table: &Arc<TableRef>,
+        (vnode, read): (VnodeId, Transaction),
+    ) -> Replied {
+        let strategy = &Strategy::Leader { transaction: Cow::Owned(read), command: None };
+        let task = Task { table, vnode, strategy, write_id: None };
+        match scope.session {
+            Some(session) => self.in_session(scope, task, session).await,
+            None => self.execute(scope, task).await,
+        }
     }
 
     /// Orders a write after everything that its session has seen of the vnode.
@@ -199,11 +217,11 @@ impl Dispatcher {
     ) -> bool {
         match strategy {
             _ if scope.is_forwarded() || !strategy.writes() => false,
-            Strategy::Leader { .. } => {
+            Strategy::Leader { .. } if !strategy.is_serial() => {
                 let replicas = table.keyspace.placement.replicas(vnode);
                 replicas.in_dc(self.env.dc()).len() != 1 && is_ordered(strategy.level())
             }
-            Strategy::Paxos(_) => true,
+            Strategy::Leader { .. } | Strategy::Paxos(_) => true,
             Strategy::Quorum(_) | Strategy::Log(_) => false,
         }
     }
@@ -333,7 +351,8 @@ impl Dispatcher {
             Strategy::Leader { transaction, .. } => {
                 let Transaction { read_only, with_versions, watched, .. } = &**transaction;
                 // Key versions are valid only on the replica that issued them.
-                let runs_anywhere = *read_only && !with_versions && watched.is_empty();
+                let runs_anywhere =
+                    *read_only && !with_versions && watched.is_empty() && !strategy.is_serial();
                 route.candidates = if runs_anywhere {
                     with_first(leaders()?, me)
                 } else {

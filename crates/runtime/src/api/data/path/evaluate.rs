@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use meridian_crdt::{Context, Row};
+use meridian_crdt::{Context, Row, discards};
 use meridian_service::{Condition, RequestError, Results, Transaction, TransactionOutcome};
 use meridian_store::{LocalWrite, Minted, Store, StoreError, WriteContext};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, Hlc};
@@ -15,7 +15,7 @@ use crate::api::data::sibling_caps::SiblingCaps;
 use crate::cluster::TableRef;
 use crate::coordinate::read_level;
 use crate::env::Env;
-use crate::replica::{Evaluated, Replica};
+use crate::replica::{Evaluated, Replica, row_write};
 
 /// What a leader does with the delta that it mints under an epoch.
 #[derive(Clone, Copy)]
@@ -70,11 +70,18 @@ impl RowEvaluator {
     /// The replica that mints a tombstone may have missed a write. On a siblings table the read
     /// supplies a missing context. On an LWW table it makes the tombstone newer than the value,
     /// whatever the clocks say. A delete at ANY must not depend on a read.
+    ///
+    /// Where discarded writes are kept, a missed write would otherwise look concurrent with a put.
     pub(super) fn must_read(table: &TableRef, command: &ValueCommand) -> bool {
         let is_covered =
             command.context.is_some() && table.def.options.policy != ConflictPolicy::Lww;
         match command.action {
             Action::Delete { .. } => !is_covered && command.level != ConsistencyLevel::Any,
+            Action::Put { .. }
+                if keeps_discarded(table) && command.level != ConsistencyLevel::Any =>
+            {
+                true
+            }
             _ => command.action.reads_expiry(),
         }
     }
@@ -128,11 +135,18 @@ impl RowEvaluator {
         if let (WriteContext::WhatIsHere, Some((_, seen))) = (&context, found) {
             context = WriteContext::Seen(seen.clone());
         }
+        if let Some((row, seen)) = found.filter(|_| keeps_discarded(table)) {
+            let mut seen = seen.clone();
+            if let WriteContext::Seen(given) = &context {
+                seen.union_with(given);
+            }
+            context = WriteContext::Seen(discards::context_over(row, seen));
+        }
         let (unread, now) = (Row::default(), self.env.wall());
         let row = found.map_or(&unread, |(row, _)| row);
         let merges = table.def.options.merge.is_some();
         let update = edit.evaluate(command.condition, (&values, merges), now)?;
-        let write = update.and_then(|update| update.into_write(row, context, now));
+        let write = update.and_then(|update| row_write(update, row, context, now));
         let (applied, existed) = (write.is_some(), found.map(|_| !values.is_empty()));
         let write = write.map(|write| LocalWrite { write_id: command.write_id, ..write });
         Ok((ValueReply { applied, existed, ..ValueReply::default() }, write))
@@ -198,6 +212,10 @@ impl RowEvaluator {
         outcome.versions.extend(current.filter(|_| transaction.with_versions));
         Ok(Evaluated { outcome: Ok(outcome), group, commit, clock, retried })
     }
+}
+
+fn keeps_discarded(table: &TableRef) -> bool {
+    table.def.options.policy == ConflictPolicy::Lww && table.settings.keep_discarded().is_some()
 }
 
 /// The reply to a command whose earlier attempt has written a delta.

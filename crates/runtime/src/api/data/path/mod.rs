@@ -44,7 +44,7 @@ use super::released::unexpected_reply;
 use super::resolve::Resolver;
 use super::serial::scope_of;
 use crate::cluster::ClusterView;
-use crate::coordinate::{OpenSession, RetryRule};
+use crate::coordinate::{OpenSession, PendingWrites, RetryRule};
 use crate::env::Env;
 use crate::load::{Budget, Load};
 use crate::repair::Completeness;
@@ -101,6 +101,7 @@ pub(crate) struct RequestPath {
     dispatcher: Arc<Dispatcher>,
     atomic: Arc<AtomicBatches>,
     completeness: Arc<Completeness>,
+    pending: Arc<PendingWrites>,
 }
 
 impl RequestPath {
@@ -115,8 +116,20 @@ impl RequestPath {
         dispatcher: Arc<Dispatcher>,
         atomic: Arc<AtomicBatches>,
         completeness: Arc<Completeness>,
+        pending: Arc<PendingWrites>,
     ) -> Self {
-        Self { env, cluster, load, resolver, planner, validator, dispatcher, atomic, completeness }
+        Self {
+            env,
+            cluster,
+            load,
+            resolver,
+            planner,
+            validator,
+            dispatcher,
+            atomic,
+            completeness,
+            pending,
+        }
     }
 
     /// Runs a batch, or refuses it without any work if it cannot finish in time.
@@ -145,6 +158,13 @@ impl RequestPath {
             all => Box::pin(self.run_separately(scope, all, *mode)).await,
         };
         Ok(Replies { results, session: session.map(|session| session.seal(key)) })
+    }
+
+    /// The token of a session that has seen nothing new.
+    pub(crate) fn resealed(&self, tokens: Option<&[Bytes]>) -> Result<Option<Bytes>, RequestError> {
+        let key = self.resolver.token_key();
+        let open = |tokens| OpenSession::open(key, tokens, &self.env, &self.completeness);
+        Ok(tokens.map(open).transpose()?.map(|session| session.seal(key)))
     }
 
     /// Runs a transaction for an operation that has been admitted already.
@@ -185,13 +205,19 @@ impl RequestPath {
         scope: Scope<'_>,
         command: &mut Command,
     ) -> Result<Reply, RequestError> {
+        let may_repeat = matches!(command, Command::Value(it) if it.write_id.is_some());
+        let scope = Scope { origin: &Origin { may_repeat, ..*scope.origin }, ..scope };
         let (id, is_repeatable) = self.assign_write_id(command, false);
         let (mut retry, mut is_unchecked) = (RetryRule::new(scope.budget), !scope.is_forwarded());
         loop {
             let result = match self.planner.plan(command, scope.session.is_some()) {
                 Ok(mut plan) => {
-                    if std::mem::take(&mut is_unchecked) && plan.table.validator().is_some() {
+                    let is_first = std::mem::take(&mut is_unchecked);
+                    if is_first && plan.table.validator().is_some() {
                         Box::pin(self.validator.check(command)).await?;
+                    }
+                    if is_first && plan.table.is_write_behind() {
+                        Box::pin(self.await_queued_writes(scope, command)).await?;
                     }
                     self.dispatcher.dispatch(scope, &mut plan, id).await
                 }
@@ -216,6 +242,7 @@ impl RequestPath {
         let (mut retry, mut is_repeatable) = (RetryRule::new(scope.budget), true);
         for command in commands.iter_mut() {
             self.validator.check(command).await?;
+            self.await_queued_writes(scope, command).await?;
             is_repeatable &= self.assign_write_id(command, true).1;
         }
         let has_commands = |it: &Command| {
@@ -237,6 +264,28 @@ impl RequestPath {
                 }
             }
         }
+    }
+
+    /// A TTL change or a transaction acts on what the replicas hold, so it must not overtake the
+    /// write-behind queue. Timestamps order blind writes.
+    async fn await_queued_writes(
+        &self,
+        scope: Scope<'_>,
+        command: &Command,
+    ) -> Result<(), RequestError> {
+        let key = match command {
+            Command::Value(it) if it.action.reads_expiry() => Some(&it.key),
+            Command::Program(it) => it.keys.first(),
+            _ => None,
+        };
+        if let Some(key) = key
+            && let Ok(table) = self.cluster.table(command.table())
+            && table.is_write_behind()
+        {
+            let call = scope.budget.left(self.env.now());
+            self.pending.await_queues(&call, &table, key.clone()).await?;
+        }
+        Ok(())
     }
 
     /// Whether a new plan may succeed: the owners were unknown, or replicas lag behind the session.

@@ -47,7 +47,8 @@ pub(super) enum Strategy<'c> {
     Quorum(Cow<'c, ValueCommand>),
     /// No replica can take the write now, so a node of this datacenter logs it.
     Log(Cow<'c, ValueCommand>),
-    /// The vnode's leading replica orders the transaction within its datacenter.
+    /// The vnode's leading replica orders the transaction within its datacenter. At a serial level it
+    /// proposes it to the register of its partition.
     Leader {
         transaction: Cow<'c, Transaction>,
         /// The value command that the transaction runs or stands for.
@@ -62,6 +63,10 @@ impl Strategy<'_> {
             Self::Quorum(command) | Self::Log(command) | Self::Paxos(command) => command.level,
             Self::Leader { transaction, .. } => transaction.consistency,
         }
+    }
+
+    pub(super) fn is_serial(&self) -> bool {
+        scope_of(self.level()).is_some()
     }
 
     pub(super) fn command(&self) -> Option<&ValueCommand> {
@@ -121,10 +126,9 @@ fn check_support(
         Feature::Collection if is_serial => {
             "is not supported on typed tables, except to get, put and delete strings"
         }
-        Feature::Transaction if is_serial && table.item_policy.is_some() => {
-            "is not supported with sort keys; a condition at LOCAL_QUORUM has one winner per datacenter"
+        Feature::Transaction if is_serial && table.item_policy.is_none() => {
+            "is not supported in transactions"
         }
-        Feature::Transaction if is_serial => "is not supported in transactions",
         Feature::ManyKeys if is_serial => {
             "is for single keys; use QUORUM, LOCAL_QUORUM or EACH_QUORUM"
         }
@@ -176,7 +180,9 @@ impl Planner {
         }
         let table = self.cluster.table_to_relay(command.table())?;
         let on_items = matches!(command, Command::Program(it) if is_on_items(&it.program));
-        if on_items == table.item_policy.is_some() || matches!(command, Command::Scan(_)) {
+        if on_items == table.item_policy.is_some()
+            || matches!(command, Command::Scan(_) | Command::Query(_))
+        {
             return Ok(table);
         }
         let why = match on_items {
@@ -203,7 +209,8 @@ impl Planner {
                 self.check_page(&table, query.limit, query.level).map(|()| Step::Query(query))
             }
         }?;
-        if matches!(step, Step::Execute(_, Strategy::Log(_) | Strategy::Paxos(_))) {
+        if matches!(&step, Step::Execute(_, it) if it.is_serial() || matches!(it, Strategy::Log(_)))
+        {
             table.check_inside()?;
         }
         Ok(Plan { table, step })

@@ -18,6 +18,8 @@ pub(crate) struct Origin<'a> {
     pub(crate) submission: Option<Submission>,
     /// Set if the coordinator may withdraw a plain write.
     pub(crate) attempt: Option<&'a WriteAttempt>,
+    /// Whether the sender chose the write ID, and so may have repeated the write elsewhere.
+    pub(crate) may_repeat: bool,
     /// Set if the sender may replace the parts of an atomic batch once it knows their outcomes.
     pub(crate) reviser: Option<&'a dyn Reviser>,
 }
@@ -28,6 +30,7 @@ impl Origin<'_> {
         read_at: None,
         submission: None,
         attempt: None,
+        may_repeat: false,
         reviser: None,
     };
     /// A coordinator that has chosen this replica.

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_merge::MergeFault;
 use meridian_service::RequestError;
+use meridian_wire::v1::item_write::Action;
 
 use super::plan::{invalid, only_command};
 use crate::api::data::command::Command;
 use crate::cluster::ClusterView;
 use crate::coordinate::Merger;
 use crate::env::Env;
-use crate::replica::written_items;
+use crate::replica::{is_on_items, written_items};
 
 /// Runs on the coordinator, before anything is written and outside all locks.
 pub(crate) struct Validator {
@@ -53,10 +54,15 @@ const MAX_SHOWN_BYTES: usize = 200;
 fn puts_of(command: &Command) -> Result<Vec<(Bytes, Bytes)>, RequestError> {
     let command = match command {
         Command::Value(command) => Some(command.clone()),
-        Command::Program(transaction) => match written_items(&transaction.program)? {
-            Some(items) => return Ok(items),
-            None => only_command(transaction).unwrap_or_default(),
-        },
+        Command::Program(transaction) if is_on_items(&transaction.program) => {
+            let writes = written_items(&transaction.program)?.into_iter();
+            let puts = writes.filter_map(|(_, write)| match write.action? {
+                Action::Put(value) => Some((write.sort_key, value)),
+                _ => None,
+            });
+            return Ok(puts.collect());
+        }
+        Command::Program(transaction) => only_command(transaction).unwrap_or_default(),
         Command::Elements(_) | Command::Scan(_) | Command::Query(_) => None,
     };
     Ok(Vec::from_iter(command.and_then(|it| Some((it.key.clone(), it.value()?.clone())))))

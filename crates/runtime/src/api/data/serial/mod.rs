@@ -7,6 +7,7 @@ mod claims;
 mod convert;
 mod merging;
 mod plan;
+mod programs;
 mod queue;
 mod retries;
 mod round;
@@ -33,7 +34,7 @@ use crate::replica::{Evaluator, Replica, SyncGroup};
 
 pub(crate) use claims::Claims;
 pub(super) use target::Target;
-pub(crate) use target::scope_of;
+pub(crate) use target::{quorum_of, scope_of};
 pub(crate) use upkeep::SerialUpkeep;
 
 /// Serves requests at `SERIAL` and `LOCAL_SERIAL`.

@@ -11,14 +11,15 @@ use futures::FutureExt;
 use futures::future::{Either, Shared, select};
 use meridian_crdt::Context;
 use meridian_register::Scope;
-use meridian_service::{CallContext, RequestError};
-use meridian_types::{Hlc, Millis, RequestId, TableId};
+use meridian_service::{CallContext, RequestError, TransactionOutcome};
+use meridian_types::{Hlc, Millis, RequestId, TableId, WriteId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::SerialOps;
 use super::plan::{Step, Write};
+use super::programs::ItemsWrite;
 use super::retries::Submitted;
 use super::round::Batch;
 use super::rows::Snapshot;
@@ -42,10 +43,36 @@ pub(super) enum Answer {
     Read(Arc<Snapshot>),
     /// With the causal context that covers the state after the step.
     Written(Step, Context),
+    Items(TransactionOutcome),
     /// An earlier attempt had applied the write with this timestamp.
     Repeated(Hlc, Arc<Snapshot>),
     /// The register holds a value separate from the rows. Nothing was changed.
     Separate,
+}
+
+/// What a request wants of a round.
+pub(super) enum Work {
+    Read,
+    Value(Box<Write>),
+    Items(Box<ItemsWrite>),
+}
+
+impl Work {
+    pub(super) fn value(&self) -> Option<&Write> {
+        if let Self::Value(write) = self { Some(write) } else { None }
+    }
+
+    pub(super) fn items(&self) -> Option<&ItemsWrite> {
+        if let Self::Items(write) = self { Some(write) } else { None }
+    }
+
+    pub(super) fn write_id(&self) -> Option<WriteId> {
+        self.value().map(|it| it.id).or(self.items().map(|it| it.id))
+    }
+
+    fn submitted(&self) -> Option<Submitted> {
+        self.value().map(|it| it.submitted).or(self.items().map(|it| it.submitted))?
+    }
 }
 
 /// A waiting request.
@@ -53,8 +80,7 @@ pub(super) struct Job {
     number: u64,
     pub(super) trace: RequestId,
     pub(super) deadline: Millis,
-    /// `None` is a read.
-    pub(super) write: Option<Write>,
+    pub(super) work: Work,
     /// Whether a round with an unknown outcome proposed the write.
     pub(super) is_proposed: bool,
     /// Set for a retry until its earlier attempts are fenced.
@@ -64,7 +90,7 @@ pub(super) struct Job {
 
 impl Job {
     pub(super) fn submitted(&self) -> Option<Submitted> {
-        self.write.as_ref()?.submitted
+        self.work.submitted()
     }
 
     pub(super) fn answer(self, answer: Result<Answer, RequestError>) {
@@ -125,7 +151,7 @@ impl Queues {
     fn fill(&self, name: &Name, batch: &mut Batch) -> bool {
         let mut waiting = self.stripe(name);
         let Some(queue) = waiting.get_mut(name) else { return false };
-        let id = |job: &Job| job.write.as_ref().map(|write| write.id);
+        let id = |job: &Job| job.work.write_id();
         // A retry waits for the round of its first attempt.
         let is_retry =
             |job: &Job, jobs: &[Job]| id(job).is_some() && jobs.iter().any(|it| id(it) == id(job));
@@ -148,16 +174,16 @@ impl SerialOps {
         self: &Arc<Self>,
         context: &CallContext,
         target: &Target,
-        write: Option<Write>,
+        work: Work,
     ) -> Result<Answer, RequestError> {
         let name = (target.table.def.id, target.key.scope, target.name().clone());
         let deadline = self.env.now().plus(millis(context.timeout).min(LONGEST_MS));
         let (number, writes) =
-            (self.queues.numbers.fetch_add(1, Ordering::Relaxed), write.is_some());
+            (self.queues.numbers.fetch_add(1, Ordering::Relaxed), work.write_id().is_some());
         let (reply, answer) = oneshot::channel();
-        let unfenced = write.as_ref().and_then(|it| it.submitted).filter(|it| it.0.retry.is_some());
+        let unfenced = work.submitted().filter(|it| it.0.retry.is_some());
         let job =
-            Job { number, unfenced, trace: context.id, deadline, write, is_proposed: false, reply };
+            Job { number, unfenced, trace: context.id, deadline, work, is_proposed: false, reply };
         if self.queues.push(name.clone(), job) {
             let (name, target) = (name.clone(), target.clone());
             self.spawn(|this| this.run_until_closed(name, target));

@@ -10,13 +10,14 @@ use bytes::Bytes;
 use futures::FutureExt;
 use meridian_crdt::Context;
 use meridian_register::{Change, KeyError, Next, Operation, Outcome};
-use meridian_service::{CallContext, Effect, RequestError};
+use meridian_service::{CallContext, Effect, RequestError, TransactionOutcome};
 use meridian_types::{BatchId, Hlc, Millis, RequestId, WriteId};
 
 use super::SerialOps;
 use super::merging::merge_into;
 use super::plan::{Changed, Plan, Step};
-use super::queue::{Answer, Job};
+use super::programs;
+use super::queue::{Answer, Job, Work};
 use super::retries::{Barred, Submitted, remember};
 use super::rows::{Deltas, Snapshot};
 use super::state::{Expected, State};
@@ -47,8 +48,10 @@ pub(super) struct Batch {
 /// A round's evaluated requests.
 struct Proposal {
     snapshot: Arc<Snapshot>,
-    /// One per write, in order.
+    /// One per write of a value, in order.
     steps: Vec<Result<Step, RequestError>>,
+    /// Those of the first writes of items. The others wait for the next round.
+    outcomes: Vec<Result<TransactionOutcome, RequestError>>,
     /// The IDs of all writes.
     ids: Vec<WriteId>,
     submitted: Vec<Submitted>,
@@ -164,7 +167,7 @@ impl SerialOps {
         let Some((snapshot, Some(last))) = self.read_at_rest(context, target).await? else {
             return Ok(());
         };
-        let mut writes = batch.jobs.iter().filter_map(|job| job.write.as_ref());
+        let mut writes = batch.jobs.iter().filter_map(|job| job.work.value());
         let has_retry = writes.any(|write| last.stamp_of(write.id).is_some());
         if !has_retry
             && !batch.refuse_barred(target, &last, snapshot.now)
@@ -174,6 +177,7 @@ impl SerialOps {
             batch.answer(&Proposal {
                 snapshot,
                 steps,
+                outcomes: Vec::new(),
                 ids: Vec::new(),
                 submitted: Vec::new(),
                 write,
@@ -198,7 +202,7 @@ impl SerialOps {
             return Ok(());
         };
         // From here on, an error must not tell the retry of a decided write that it had no effect.
-        let stamp_of = |job: &Job| last.stamp_of(job.write.as_ref()?.id);
+        let stamp_of = |job: &Job| last.stamp_of(job.work.write_id()?);
         batch.jobs.iter_mut().for_each(|job| job.is_proposed |= stamp_of(job).is_some());
         if !snapshot.covers(&last) {
             self.commit(budget, target, &last.deltas).await?;
@@ -242,7 +246,7 @@ impl SerialOps {
     ) -> Result<Proposal, RequestError> {
         let mut plan = Plan::new(snapshot.state.clone(), snapshot.now);
         let (mut steps, mut ids) = (Vec::new(), Vec::new());
-        for write in jobs.iter().filter_map(|job| job.write.as_ref()) {
+        for write in jobs.iter().filter_map(|job| job.work.value()) {
             let stamp = self.store.tick(self.env.wall());
             let mut write = write.clone();
             if let Some(seen) = write.expected.as_ref().and_then(Expected::absent_at)
@@ -273,8 +277,16 @@ impl SerialOps {
             step.as_ref().ok().filter(|step| step.applied).map(|step| (*id, step.after.stamp))
         });
         write.recent = applied.collect();
+        let items = Vec::from_iter(jobs.iter().filter_map(|job| job.work.items()));
+        ids.extend(items.iter().map(|it| it.id));
+        let outcomes = programs::evaluate(
+            (&self.evaluator, self.epoch_here(target)),
+            target,
+            &items,
+            &mut write,
+        );
         let submitted = jobs.iter().filter_map(Job::submitted).collect();
-        Ok(Proposal { snapshot: Arc::new(snapshot), steps, ids, submitted, write })
+        Ok(Proposal { snapshot: Arc::new(snapshot), steps, outcomes, ids, submitted, write })
     }
 
     /// Frees the dots of earlier rounds. `snapshot` must cover a decision with a higher ballot.
@@ -310,13 +322,14 @@ impl Batch {
     /// that once, so a ballot follows a wrong guess.
     fn expects_no_change(&mut self, now: Millis) -> bool {
         let latest = self.latest.take().filter(|_| self.unsettled.is_empty());
-        latest.is_some_and(|state| self.refusals(state, now).is_some())
+        self.jobs.iter().all(|job| job.work.items().is_none())
+            && latest.is_some_and(|state| self.refusals(state, now).is_some())
     }
 
     /// The results of the writes, if none of them changes this state.
     fn refusals(&self, state: State, now: Millis) -> Option<Vec<Result<Step, RequestError>>> {
         let mut plan = Plan::new(state, now);
-        let writes = self.jobs.iter().filter_map(|job| job.write.as_ref());
+        let writes = self.jobs.iter().filter_map(|job| job.work.value());
         let steps = writes.map(|write| plan.step(write, Hlc::ZERO)).collect();
         (plan.changed == Changed::Nothing).then_some(steps)
     }
@@ -325,7 +338,7 @@ impl Batch {
         self.unsettled.push(proposal.write.deltas.clone());
         for job in &mut self.jobs {
             job.is_proposed |=
-                job.write.as_ref().and_then(|it| proposal.write.stamp_of(it.id)).is_some();
+                job.work.write_id().and_then(|id| proposal.write.stamp_of(id)).is_some();
         }
     }
 
@@ -335,8 +348,16 @@ impl Batch {
         let after = proposal.steps.iter().flatten().last().map(|step| &step.after);
         let stored = after.map(|state| state.stamp);
         self.latest = Some(after.unwrap_or(&proposal.snapshot.state).clone());
-        for job in self.jobs.drain(..) {
-            let step = job.write.as_ref().and_then(|_| steps.next());
+        let mut outcomes = proposal.outcomes.iter().cloned();
+        for job in std::mem::take(&mut self.jobs) {
+            if let Work::Items(_) = job.work {
+                match outcomes.next() {
+                    Some(outcome) => job.answer(outcome.map(Answer::Items)),
+                    None => self.jobs.push(job),
+                }
+                continue;
+            }
+            let step = job.work.value().and_then(|_| steps.next());
             let written = |step: Step| {
                 let mut context = proposal.snapshot.context.clone();
                 if Some(step.after.stamp) == stored {

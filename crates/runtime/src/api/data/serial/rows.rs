@@ -16,7 +16,7 @@ use super::target::Target;
 use crate::coordinate::Group;
 use crate::load::Budget;
 use crate::paxos::DecidedWrite;
-use crate::replica::Update;
+use crate::replica::{Update, row_write};
 
 /// Deltas with the names of their rows.
 pub(super) type Deltas = Vec<(Bytes, Delta)>;
@@ -120,7 +120,7 @@ impl SerialOps {
             return self.stage_typed(target, update);
         }
         let context = WriteContext::Seen(snapshot.context.clone());
-        let Some(write) = update.into_write(&snapshot.row, context, snapshot.now) else {
+        let Some(write) = row_write(update, &snapshot.row, context, snapshot.now) else {
             return Ok(Vec::new());
         };
         let write = LocalWrite { epoch: Some(self.epoch_here(target)), ..write };

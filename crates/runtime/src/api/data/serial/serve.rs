@@ -6,17 +6,21 @@ use bytes::Bytes;
 use futures::future::try_join;
 use meridian_coordinator::leadership::Submission;
 use meridian_crdt::{Context, ContextToken, TokenScope};
-use meridian_service::{CallContext, Condition, Mistyped, RequestError};
+use meridian_service::{
+    CallContext, Condition, Mistyped, RequestError, Transaction, TransactionOutcome,
+};
 use meridian_types::{Hlc, WriteId};
 
 use super::SerialOps;
 use super::plan::{Step, Write};
-use super::queue::Answer;
+use super::programs::{self, ItemsWrite};
+use super::queue::{Answer, Work};
 use super::retries::Submitted;
 use super::rows::Snapshot;
 use super::state::{Expected, State};
-use super::target::Target;
+use super::target::{Target, scope_of};
 use crate::api::data::command::{Action, ValueCommand, ValueReply};
+use crate::api::data::released::unexpected_reply;
 use crate::cluster::TableRef;
 use crate::coordinate::another_may_accept;
 use crate::load::{Budget, Forwarded};
@@ -69,10 +73,43 @@ impl SerialOps {
             submitted: submission.map(|it| Submitted(it, self.env.wall())),
         });
         loop {
-            let answer = self.enqueue(&budget.left(self.env.now()), target, write.clone()).await?;
+            let work = write.clone().map(Box::new).map_or(Work::Read, Work::Value);
+            let answer = self.enqueue(&budget.left(self.env.now()), target, work).await?;
             if let Some(reply) = self.reply(budget, target, command, answer).await? {
                 return Ok(reply);
             }
+        }
+    }
+
+    /// Runs a write of items in a round of this node. A read only completes the last decision.
+    pub(in crate::api::data) async fn propose_program(
+        self: &Arc<Self>,
+        budget: &Budget,
+        (table, transaction): (&Arc<TableRef>, &Transaction),
+        submission: Option<Submission>,
+    ) -> Result<TransactionOutcome, RequestError> {
+        let register = transaction.keys.first().zip(scope_of(transaction.consistency));
+        let (partition, scope) = register.ok_or_else(unexpected_reply)?;
+        let target = &self.target(Arc::clone(table), partition.clone(), scope)?;
+        self.check_majority(target)?;
+        let left = || budget.left(self.env.now());
+        let work = if !transaction.read_only {
+            self.replica.check_writable()?;
+            let mut transaction = transaction.clone();
+            transaction.consistency = target.quorum();
+            let id = transaction.write_id.take().unwrap_or_else(|| WriteId(self.env.fresh_uuid()));
+            let submitted = submission.map(|it| Submitted(it, self.env.wall()));
+            Work::Items(Box::new(ItemsWrite { id, transaction, submitted }))
+        } else if self.read_at_rest(&left(), target).await?.is_none() {
+            Work::Read
+        } else {
+            return Ok(programs::replying(Bytes::new()));
+        };
+        match self.enqueue(&left(), target, work).await? {
+            Answer::Items(outcome) => Ok(outcome),
+            Answer::Repeated(stamp, _) => Ok(programs::repeated(stamp)),
+            Answer::Read(_) => Ok(programs::replying(Bytes::new())),
+            Answer::Written(..) | Answer::Separate => Err(unexpected_reply()),
         }
     }
 
@@ -154,6 +191,7 @@ impl SerialOps {
                 let values = self.row_reader.merge_values(table, target.name(), stored).await?;
                 return Ok(Some(ValueReply::read(values, seal(state, context))));
             }
+            Answer::Items(_) => return Err(unexpected_reply()),
             Answer::Written(step, context) => (step, context),
             Answer::Repeated(stamp, snapshot) => {
                 let (after, context) = match snapshot.state.stamp == stamp {

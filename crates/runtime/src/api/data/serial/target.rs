@@ -23,6 +23,14 @@ pub(crate) fn scope_of(level: ConsistencyLevel) -> Option<Scope> {
     }
 }
 
+/// The level at which the rows of a register's key are read and written.
+pub(crate) const fn quorum_of(scope: Scope) -> ConsistencyLevel {
+    match scope {
+        Scope::Cluster => ConsistencyLevel::Quorum,
+        Scope::Datacenter => ConsistencyLevel::LocalQuorum,
+    }
+}
+
 /// The target of a serial request.
 #[derive(Clone)]
 pub(in crate::api::data) struct Target {
@@ -46,12 +54,8 @@ impl Target {
         level_of(self.key.scope)
     }
 
-    /// The level at which the key's rows are read and written.
     pub(in crate::api::data) const fn quorum(&self) -> ConsistencyLevel {
-        match self.key.scope {
-            Scope::Cluster => ConsistencyLevel::Quorum,
-            Scope::Datacenter => ConsistencyLevel::LocalQuorum,
-        }
+        quorum_of(self.key.scope)
     }
 
     pub(super) const fn timeout(&self, write: bool) -> RequestError {

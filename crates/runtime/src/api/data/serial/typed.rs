@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use meridian_crdt::Row;
-use meridian_service::{CallContext, Program, Request, RequestError, Transaction};
+use meridian_service::{CallContext, KeyOutcome, Program, Request, RequestError, Transaction};
 
 use super::SerialOps;
 use super::rows::{Deltas, Snapshot};
@@ -30,8 +30,17 @@ impl SerialOps {
         let turn = Turn { transaction: Some(&checked), ..Turn::new(&target.table, vnode, level) };
         let turn = self.leadership.prepare(&budget, &turn, Ordering::Unordered).await?;
         let now = self.env.wall();
-        let LocalRead { outcome, commit, clock, .. } =
-            without_index(target, self.evaluator.read(table, &read, now)?)?;
+        let (outcome, (clock, commit)) = if table.item_policy.is_some() {
+            // A partition has no value of its own; programs read its items.
+            (
+                Ok(KeyOutcome::default()),
+                self.store.clock_with_commit(table.def.keyspace, vnode).unwrap_or_default(),
+            )
+        } else {
+            let LocalRead { outcome, commit, clock, .. } =
+                without_index(target, self.evaluator.read(table, &read, now)?)?;
+            (outcome, (clock, commit))
+        };
         self.leadership.confirm(&budget, table, &turn, (&commit, &clock)).await?;
         let state = match outcome.map(string_values) {
             Ok(values) => {
@@ -59,7 +68,7 @@ impl SerialOps {
 }
 
 /// No request on a whole key needs an index of its members.
-fn without_index<T>(target: &Target, attempt: Attempt<T>) -> Result<T, RequestError> {
+pub(super) fn without_index<T>(target: &Target, attempt: Attempt<T>) -> Result<T, RequestError> {
     match attempt {
         Attempt::Done(done) => Ok(done),
         Attempt::NeedsIndex(_) => Err(RequestError::Level {

@@ -11,7 +11,7 @@ use meridian_store::{KeptVotes, RegisterError, Registers};
 use meridian_types::TableId;
 
 use super::SerialOps;
-use super::queue::LONGEST_MS;
+use super::queue::{LONGEST_MS, Work};
 use crate::api::data::{Dispatcher, Reads};
 use crate::env::{Health, Host, Spawner, millis};
 use crate::paxos::{DecidedWrite, Mode, Reconfiguration, RegisterGroup, SCAN_BYTES};
@@ -135,7 +135,7 @@ impl SerialUpkeep {
             }
         }
         let context = CallContext { id: env.fresh_request_id(), timeout };
-        if let Err(error) = self.serial.enqueue(&context, &target, None).await {
+        if let Err(error) = self.serial.enqueue(&context, &target, Work::Read).await {
             tracing::debug!(%error, "cannot finish an interrupted Paxos round");
         }
         None

@@ -12,16 +12,6 @@ use parking_lot::Mutex;
 
 use crate::replica::Siblings;
 
-/// The number of siblings above which a write is refused.
-const MAX_SIBLINGS: usize = 100;
-
-/// The cap on a lattice table. It leaves room for values whose deadlines are too far apart to fold,
-/// and for logged writes, which do not wait for a fold.
-const MAX_LATTICE_SIBLINGS: usize = 500;
-
-/// The cap on the total size of a key's siblings.
-const MAX_SIBLING_BYTES: usize = 32 << 20;
-
 /// Values of at least this size are always checked.
 const LARGE_VALUE_BYTES: usize = 64 << 10;
 
@@ -34,16 +24,6 @@ const LOOK_EVERY: u128 = 16;
 /// The number of keys at a cap that are remembered. Beyond it, those with the lowest hashes are
 /// forgotten and found again later.
 const REMEMBERED: usize = 1_024;
-
-impl Siblings {
-    pub(crate) fn has_room_for(self, value_bytes: usize) -> bool {
-        self.count < MAX_SIBLINGS && self.bytes + value_bytes <= MAX_SIBLING_BYTES
-    }
-
-    pub(crate) fn lattice_has_room_for(self, value_bytes: usize) -> bool {
-        self.count < MAX_LATTICE_SIBLINGS && self.bytes + value_bytes <= MAX_SIBLING_BYTES
-    }
-}
 
 /// The keys that this node found at a cap.
 #[derive(Debug, Default)]
