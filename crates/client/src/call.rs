@@ -23,7 +23,7 @@ use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Status};
 
 use crate::ClientError;
-use crate::retry::{Repeat, repeat, settles_unknown, without_quorum, writes};
+use crate::retry::{Repeat, is_idempotent, repeat, settles_unknown, without_quorum, writes};
 use crate::routing::Destination;
 
 const UNKNOWN_METHOD: &str = "unknown gRPC method; the address is not a client listener \
@@ -171,7 +171,7 @@ impl Sendable for OperationCall {
     }
 
     fn repeat(&self) -> Repeat {
-        if self.read_only { Repeat::Anywhere } else { Repeat::Never }
+        if self.read_only || is_idempotent(&self.call) { Repeat::Anywhere } else { Repeat::Never }
     }
 
     fn kind(&self) -> Kind {

@@ -266,7 +266,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// See [`ClientError`]. Only read-only operations are retried after an unknown outcome.
+    /// See [`ClientError`]. After an unknown outcome, only read-only operations and idempotent
+    /// changes of tables and indexes are retried.
     pub async fn admin<O: AdminOperation>(&self, request: &O) -> Result<O::Response, ClientError> {
         self.operate(request, None).await
     }

@@ -1,6 +1,12 @@
 //! What may be tried again, and where.
 
-use meridian_service::{Effect, LayoutStep, MergeFunctions, Outcome, Request, RequestError};
+use meridian_client_wire::operations::{
+    AdminOperation, AlterTableSettingsRequest, CreateIndexRequest, CreateSortedTableRequest,
+    DropIndexRequest,
+};
+use meridian_service::{
+    AdminCall, Effect, LayoutStep, MergeFunctions, Outcome, Request, RequestError,
+};
 use meridian_types::ConsistencyLevel;
 
 use crate::ClientError;
@@ -21,6 +27,12 @@ impl Repeat {
             LocalQuorum | Quorum | EachQuorum | All | LocalSerial | Serial => Self::InDatacenter,
             _ => Self::Never,
         }
+    }
+
+    /// For puts and deletes, whose causal context is a condition at the serial levels.
+    fn by_context(level: ConsistencyLevel, has_context: bool) -> Self {
+        let is_serial = matches!(level, ConsistencyLevel::LocalSerial | ConsistencyLevel::Serial);
+        if is_serial && has_context { Self::InDatacenter } else { Self::Anywhere }
     }
 }
 
@@ -55,19 +67,36 @@ pub(crate) fn writes(request: &Request) -> bool {
     }
 }
 
-/// A repeated delete that reports would find nothing, a touch has no write id, and a creation would
-/// say that the name is taken.
+/// A repeated delete that reports would find nothing, a touch has no write id, and a plain creation
+/// would say that the name is taken.
 pub(crate) fn repeat(request: &Request) -> Repeat {
     match request {
         Request::Put(put) if put.condition.is_some() => Repeat::by_write_id(put.consistency),
         Request::Change(change) => Repeat::by_write_id(change.consistency),
         Request::Delete(delete) if delete.report_existed => Repeat::Never,
-        Request::Put(_) | Request::Delete(_) | Request::Batch(_) => Repeat::Anywhere,
+        Request::Put(put) => Repeat::by_context(put.consistency, put.item.context.is_some()),
+        Request::Delete(delete) => Repeat::by_context(delete.consistency, delete.context.is_some()),
+        Request::Batch(batch) => {
+            Repeat::by_context(batch.consistency, batch.items.iter().any(|it| it.context.is_some()))
+        }
+        Request::CreateKeyspace(create) if create.if_not_exists => Repeat::Anywhere,
+        Request::CreateTable(create) if create.if_not_exists => Repeat::Anywhere,
         Request::AtomicBatch(_) => Repeat::InDatacenter,
         Request::InSession(inside) => repeat(&inside.request),
         other if writes(other) => Repeat::Never,
         _ => Repeat::Anywhere,
     }
+}
+
+/// Whether an admin operation is a schema change that succeeds again without changing more.
+pub(crate) fn is_idempotent(call: &AdminCall) -> bool {
+    fn has<O: AdminOperation>(call: &AdminCall, flag: fn(O) -> bool) -> bool {
+        call.operation == O::NAME && O::decode_request(call.request.clone()).is_ok_and(flag)
+    }
+    call.operation == AlterTableSettingsRequest::NAME
+        || has(call, |it: CreateSortedTableRequest| it.if_not_exists)
+        || has(call, |it: CreateIndexRequest| it.if_not_exists)
+        || has(call, |it: DropIndexRequest| it.if_exists)
 }
 
 /// See [`crate::call::Sendable::settles_unknown`].
@@ -79,12 +108,16 @@ pub(crate) fn settles_unknown(request: &Request, outcome: &mut Outcome) -> bool 
         (_, Outcome::Put(done)) => done.applied,
         (_, Outcome::Changed(done)) => done.applied,
         (Request::Batch(batch), Outcome::Batch(done)) => {
-            let errors = done.results.iter_mut().filter_map(|result| result.as_mut().err());
-            for error in errors.filter(|error| error.effect() == Effect::NotApplied) {
+            for result in &mut done.results {
+                let error = match result {
+                    Ok(put) if !put.applied => "the condition is false".to_owned(),
+                    Err(error) if error.effect() == Effect::NotApplied => error.to_string(),
+                    _ => continue,
+                };
                 let why =
                     format!("an attempt had an unknown outcome, and its retry failed: {error}");
                 let (level, acks) = (batch.consistency, Vec::new());
-                *error = RequestError::Failed { level, acks, why, write: true };
+                *result = Err(RequestError::Failed { level, acks, why, write: true });
             }
             true
         }

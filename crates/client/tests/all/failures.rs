@@ -159,6 +159,18 @@ async fn a_write_that_could_not_be_repeated_truthfully_is_not() {
 }
 
 #[tokio::test]
+async fn a_false_condition_in_a_repeated_batch_is_unknown() {
+    let declined = Outcome::Batch(BatchOutcome { results: vec![Ok(PutOutcome::default())] });
+    let node = Node::with(vec![timeout(true).into(), declined.into()]).await;
+    let Put { table, item, .. } = put(None);
+    let items = vec![PutItem { context: Some("c".into()), ..item }];
+    let batch = meridian_client::Batch { table, items, consistency: ConsistencyLevel::Serial };
+    let outcome = client(&[&node]).await.call(Request::Batch(batch)).await.unwrap();
+    let Outcome::Batch(done) = outcome else { panic!("{outcome:?}") };
+    assert_eq!(done.results[0].as_ref().unwrap_err().effect(), Effect::Unknown);
+}
+
+#[tokio::test]
 async fn attempts_have_an_end() {
     let node = Node::start(|_| unavailable().into()).await;
     let error = client(&[&node]).await.put(put(None)).await.unwrap_err();

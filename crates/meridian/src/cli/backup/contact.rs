@@ -1,6 +1,7 @@
 //! Keeps a command at the given node that reaches the most others.
 //!
-//! The client leaves only a node that does not answer, but one that is cut off still does.
+//! The client leaves only a node that does not answer, but one that is cut off still does. It also
+//! takes the next endpoint in any datacenter, while a backup must stay in its source.
 
 use std::sync::Arc;
 use std::time::Duration;
