@@ -177,6 +177,17 @@ test("an index shows the progress of its build and answers queries", () =>
     await showsValues(region(page, "Client in us"), ['{"age":"30"}']);
   }));
 
+test("a failing merge is found, and resolved without its bad value", () =>
+  withPage(browser, cluster.url, { prepare: () => cluster.meridian("table", "create", "app.spoiled", "--policy", "merge:union-json") }, async (page) => {
+    for (const value of ["[1]", "<b>bad</b>", "[2]"]) await cluster.meridian("put", "app.spoiled", "k", value, "--consistency", "all");
+    await page.goto(`${cluster.url}#keys/app.spoiled`);
+    const conflicts = region(page, "Conflicts");
+    await button(conflicts, "Find conflicts").click();
+    await button(conflicts.getByRole("row", { name: "[2] -> <b>bad</b>" }), "Merge the others").click();
+    await shows(conflicts, "No conflicts found.");
+    assert.equal((await cluster.meridian("get", "app.spoiled", "k", "--consistency", "all")).trim(), "[1,2]");
+  }));
+
 test("a bounded counter is created, shared and spent, with all its digits", () =>
   withPage(browser, `${cluster.url}#keys/redis.db0/stock`, {}, async (page) => {
     const [us, eu] = ["us", "eu"].map((name) => region(page, `Client in ${name}`));

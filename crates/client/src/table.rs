@@ -47,6 +47,11 @@ impl Table {
         (self.name.to_string(), meridian_client_wire::client::consistency(self.consistency).into())
     }
 
+    /// As [`Self::target`], for an admin operation.
+    pub(crate) fn named_target(&self) -> (String, String) {
+        (self.name.to_string(), self.consistency.name().to_owned())
+    }
+
     /// Sets the consistency level of this handle.
     #[must_use]
     pub fn at(mut self, consistency: ConsistencyLevel) -> Self {

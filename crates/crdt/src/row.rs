@@ -378,6 +378,7 @@ impl Row {
             sweep_place(place, clock, theirs.renewals.remove(node).flatten(), peer_clock);
         }
         self.entries = mine.into_entries();
+        self.write_contexts.join(&peer.write_contexts, &self.entries);
     }
 
     /// Whether a pull must bring this row to a replica with this clock: it has a dot that the
@@ -421,7 +422,8 @@ impl Row {
             }
             ConflictPolicy::Lww => {
                 self.join_lww(other.entries, identity);
-                // Causality decides nothing here, so nothing of it is kept: whichever way deltas
+                self.write_contexts.join(&other.write_contexts, &self.entries);
+                // Causality decides nothing here, so the row covers nothing: whichever way deltas
                 // were grouped, the bytes are the same.
                 self.context = Context::default();
             }

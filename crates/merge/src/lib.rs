@@ -27,6 +27,7 @@ mod breaker;
 mod builtin;
 #[cfg(feature = "crdts")]
 mod cvrdt;
+mod difference;
 mod fault;
 mod json;
 pub mod laws;
@@ -42,6 +43,8 @@ pub use builtin::automerge::{compact_automerge, compact_automerge_within};
 pub use builtin::{BUILTINS, Builtin, builtin, builtins};
 #[cfg(feature = "crdts")]
 pub use cvrdt::StateMerge;
+#[doc(hidden)]
+pub use difference::difference;
 pub use fault::MergeFault;
 pub use meridian_types::Strength;
 pub use rules::{Rules, RulesError};

@@ -9,6 +9,12 @@ const PAGE_ROWS = 50;
 /** A response can be short or empty, so one click may take several requests. */
 const MAX_REQUESTS_PER_PAGE = 20;
 
+/** @typedef {{ limit: number, cursor: string | null }} PageQuery */
+
+/** @param {string} url */
+const fromUrl = (url) => (/** @type {PageQuery} */ { limit, cursor }) =>
+  request(`${url}&${new URLSearchParams({ limit: String(limit), ...(cursor && { cursor }) })}`);
+
 /** @template T */
 export class Pager {
   /** @type {T[]} */
@@ -18,12 +24,15 @@ export class Pager {
   /** @type {string | null} */
   #next = null;
   #task = new Task();
-  #url;
+  #fetch;
   #field;
 
-  /** @param {string} url with a query @param {string} field where a response has its rows */
-  constructor(url, field) {
-    this.#url = url;
+  /**
+   * @param {string | ((page: PageQuery) => ReturnType<typeof request>)} source a URL with a query, or what fetches a page
+   * @param {string} field where a response has its rows
+   */
+  constructor(source, field) {
+    this.#fetch = typeof source === "string" ? fromUrl(source) : source;
     this.#field = field;
   }
 
@@ -34,8 +43,7 @@ export class Pager {
       const rows = [];
       let cursor = start;
       for (let requests = 0; requests < MAX_REQUESTS_PER_PAGE && rows.length < PAGE_ROWS; requests++) {
-        const query = new URLSearchParams({ limit: String(PAGE_ROWS - rows.length), ...(cursor && { cursor }) });
-        const page = await request(`${this.#url}&${query}`);
+        const page = await this.#fetch({ limit: PAGE_ROWS - rows.length, cursor });
         rows.push(...page[this.#field]);
         cursor = page.next;
         if (!cursor) break;

@@ -13,6 +13,7 @@
 
 mod admission;
 mod caches;
+mod conflicts;
 mod doors;
 mod health;
 mod hints;

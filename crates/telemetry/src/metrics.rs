@@ -6,6 +6,7 @@ use std::sync::Arc;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use crate::conflicts::ConflictMetrics;
 use crate::doors::Doors;
 use crate::names::{COMPACTION_LIMIT, PREFIX};
 use crate::{
@@ -21,6 +22,7 @@ pub struct Metrics {
     process: ProcessMetrics,
     resources: ResourceMetrics,
     health: HealthMetrics,
+    conflicts: ConflictMetrics,
     requests: Arc<Requests>,
     admission: AdmissionMetrics,
     caches: Caches,
@@ -53,6 +55,8 @@ impl Metrics {
         resources.register(registry);
         let health = HealthMetrics::default();
         health.register(registry);
+        let conflicts = ConflictMetrics::default();
+        conflicts.register(registry);
         let requests = Arc::new(Requests::default());
         requests.register(registry);
         registry.register_collector(Box::new(requests.clone()));
@@ -80,6 +84,7 @@ impl Metrics {
             process,
             resources,
             health,
+            conflicts,
             requests,
             admission,
             caches,
@@ -151,6 +156,12 @@ impl Metrics {
     /// Copies a reading of the system into the process and resource metrics.
     pub fn record_system(&self, sample: &SystemSample) {
         crate::sampled::record(sample, &self.process, &self.resources);
+    }
+
+    /// Sets the numbers of concurrent and of discarded writes, for each table that has any.
+    #[doc(hidden)]
+    pub fn set_conflicts(&self, tables: &[(String, [u64; 2])]) {
+        self.conflicts.set(tables);
     }
 
     /// The results of the health checks.

@@ -28,6 +28,7 @@ fn scrape() -> String {
     metrics.merges().costs("max").observe(Duration::ZERO, 1, 1);
     metrics.storage().set(StorageGauge::WalBytes, 1);
     metrics.hints().set(HintFate::Superseded, 1);
+    metrics.set_conflicts(&[("app.kv".to_owned(), [1, 1])]);
     metrics.set_connection_limit(Door::Resp, 1);
     metrics.health().set_status("node", 0);
     metrics.health().set_certificate_expiry("ca_file", 1);

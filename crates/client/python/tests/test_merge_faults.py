@@ -22,3 +22,8 @@ def test_every_read_reports_a_failed_merge(cluster: Cluster, client: meridian.Cl
     assert (caught[0].message.fault, caught[0].filename) == (fault, __file__)
     with table.watch(key=key, initial=True) as watch:
         assert next(it for it in watch if isinstance(it, meridian.Change)).merge_fault == fault
+
+    (conflict,) = table.conflicts().conflicts
+    assert (conflict.key, conflict.kind, conflict.reason) == (key, "merge_failed", reason)
+    table.resolve_conflict(conflict.id, *(it.number for it in conflict.versions if it.size == 3))
+    assert (table.get(key).value, table.conflicts().conflicts) == (b"[1]", ())

@@ -49,6 +49,15 @@ test("a session with many parallel requests can be resumed", async () => {
   await assert.rejects(client.session(["AAAA"]).table(name).get("k"), { reason: "session_refused" });
 });
 
+test("a conflict is listed and resolved", async () => {
+  const table = await client.createTable("app.conflicts");
+  for (const value of ["old", "new"]) await table.put("k", value);
+  const { conflicts: [{ id, key, versions }], concurrentWrites } = await table.conflicts();
+  assert.deepEqual([text(key), versions.map((it) => text(it.value)), concurrentWrites], ["k", ["new", "old"], 1]);
+  await table.resolveConflict(id, 2);
+  assert.equal((await table.get("k")).text, "old");
+});
+
 test("src/openapi.ts is current; if not, run `npm run generate`", async () => {
   assert.equal(await readFile(TYPES_FILE, "utf8"), await generateTypes(endpoint));
 });
@@ -135,6 +144,18 @@ test("a watch resumes at the next endpoint without a gap", async (t) => {
   }
   assert.equal(seen[0], "missed");
   await assert.rejects(client.table("app.none").watch(), { reason: "unknown_table" });
+});
+
+test("a watch of a lattice delivers deltas", async () => {
+  const [table, seen] = [await client.createTable("app.deltas", { merge: "union-json" }), []];
+  await table.put("k", "[1]");
+  for await (const { type, delta = false, values } of await table.watch({ key: "k", deltas: true })) {
+    if (type !== "change") continue;
+    if (seen.push([delta, text(values[0].data)]) === 2) break;
+    await table.put("k", "[2]");
+  }
+  assert.deepEqual(seen, [[false, "[1]"], [true, "[2]"]]);
+  await assert.rejects(client.table("app.watched").watch({ deltas: true }), /lattice/);
 });
 
 test("a watch delivers merged and deleted items", async () => {

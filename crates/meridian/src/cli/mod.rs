@@ -129,6 +129,10 @@ enum Command {
     /// Manage and query secondary indexes on fields of JSON values.
     #[command(subcommand)]
     Index(data::IndexCommand),
+    /// List the keys that have siblings, a failing merge or discarded values, or resolve one.
+    ///
+    /// An lww table lists its discarded values only with the setting `keep_discarded`.
+    Conflicts(data::ConflictsArgs),
     /// Write several keys of one keyspace as an atomic batch.
     Batch(batch::BatchArgs),
     /// List the rows of a table in token order.
@@ -265,6 +269,7 @@ fn dispatch(command: Command, output: Output) -> Result<(), Failure> {
         Command::List(command) => wait(collections::list(command, output)),
         Command::Bounded(command) => wait(data::bounded(command, output)),
         Command::Item(command) => wait(data::item(command, output)),
+        Command::Conflicts(args) => wait(data::conflicts(&args, output)),
         Command::Index(command) => wait(data::index(command, output)),
         Command::Batch(args) => wait(batch::batch(&args, output)),
         Command::Scan(args) => wait(scan::scan(&args, output)),

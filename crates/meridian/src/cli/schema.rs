@@ -140,11 +140,7 @@ pub(super) async fn tables(args: TableArgs, output: Output) -> Result<(), Failur
             };
             let policy = policy_text(&options, sort_key.then(|| options.policy.name()));
             if !set.is_empty() {
-                let stored = if sort_key { ConflictPolicy::Typed } else { options.policy };
-                table_settings::check_new(
-                    (&name, &TableOptions { policy: stored, ..options.clone() }),
-                    &set,
-                )?;
+                table_settings::check_new((&name, &options), sort_key, &set)?;
             }
             let new = match sort_key {
                 true => create_sorted(&session, &name, options, if_not_exists, output).await?,

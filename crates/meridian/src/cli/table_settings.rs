@@ -7,7 +7,7 @@ use meridian_cache::Policy;
 use meridian_client::operations::{AlterTableSettingsRequest, GetTableSettingsRequest};
 use meridian_service::{ErrorCode, RequestError};
 use meridian_types::catalog::Version;
-use meridian_types::{Catalog, TableName, TableOptions, TableSettings};
+use meridian_types::{Catalog, ConflictPolicy, TableName, TableOptions, TableSettings};
 
 use super::connect::Session;
 use super::output::Failure;
@@ -28,11 +28,14 @@ pub(super) fn setting(text: &str) -> Result<(String, String), String> {
 /// Refuses settings that do not fit a table with these options, before the table is created.
 pub(super) fn check_new(
     (name, options): (&TableName, &TableOptions),
+    has_sort_key: bool,
     set: &[(String, String)],
 ) -> Result<(), Failure> {
     let (mut catalog, version) = (Catalog::default(), Version::default());
     let merges = options.merge.is_some();
-    let options = TableOptions { policy: options.policy, ..TableOptions::default() };
+    let given = options.policy;
+    let policy = if has_sort_key { ConflictPolicy::Typed } else { given };
+    let options = TableOptions { policy, ..TableOptions::default() };
     let replication = [("any".to_owned(), 1)].into();
     catalog.create_keyspace(name.keyspace(), replication, version).context("invalid keyspace")?;
     let table = catalog.create_table(name, options, version).context("invalid table")?;
@@ -40,6 +43,9 @@ pub(super) fn check_new(
     let refused = |why| Failure::Refused(format!("{why}; nothing was created"));
     if settings.validates() && !merges {
         return Err(refused("`validate` needs the policy merge:NAME".to_owned()));
+    }
+    if settings.keep_discarded().is_some() && given != ConflictPolicy::Lww {
+        return Err(refused("`keep_discarded` needs the policy lww".to_owned()));
     }
     Policy::of(table, &settings).map(drop).map_err(refused)
 }

@@ -39,6 +39,7 @@ macro_rules! files {
 /// Name, media type and content.
 const FILES: &[(&str, &str, &str)] = files! {
     SCRIPT: "api.js" "app.js" "bounded.js" "charts.js" "cluster.js" "dom.js" "editor.js" "faults.js"
+        "conflicts.js"
         "format.js" "guide.js" "history.js" "indexes.js" "key.js" "keys.js" "nodes.js" "overview.js"
         "pager.js" "partition.js" "replicas.js" "ring.js" "route.js" "sort-key.js" "topology.js"
         "widgets.js";

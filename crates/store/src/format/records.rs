@@ -36,6 +36,7 @@ const VOTE: u8 = 0x14;
 const STREAM: u8 = 0x15;
 pub(crate) const COLLECTED_KEY: u8 = 0x16;
 pub(crate) const COLLECTED_DOTS: u8 = 0x17;
+pub(crate) const DISCARDED: u8 = 0x18;
 
 pub(crate) const MARK_KEY: [u8; 1] = [MARK];
 pub(crate) const LIFE_KEY: [u8; 1] = [LIFE];

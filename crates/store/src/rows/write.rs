@@ -1,7 +1,7 @@
 //! Writes of plain values that this replica leads.
 
 use bytes::Bytes;
-use meridian_crdt::{ConflictPolicy, Context, Delta, Entry, Fold, Renewal, Row};
+use meridian_crdt::{ConflictPolicy, Context, Delta, Entry, Fold, Renewal, Row, discards};
 use meridian_lsm::Commit;
 use meridian_types::{Epoch, Hlc, Limits, Millis, RowKey, WriteId};
 
@@ -28,8 +28,8 @@ pub enum WriteContext {
     WhatIsHere,
 }
 
-/// A write that this replica is the leading one for. On LWW tables the context is of no use and is
-/// left out.
+/// A write that this replica is the leading one for. An LWW table ignores the context, unless it
+/// keeps discarded writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LocalWrite {
     /// The value; `None` deletes.
@@ -215,6 +215,14 @@ pub(crate) fn context_of(
     context: WriteContext,
 ) -> Result<(Context, Option<Row>), StoreError> {
     match (place.table.policy(), context) {
+        (ConflictPolicy::Lww, context) if place.table.conflicts.keeps() => {
+            let row = place.table.row_now(&place.key)?;
+            let mut seen = row.reader_context(vnode.clock());
+            if let WriteContext::Seen(context) = context {
+                seen.union_with(&context);
+            }
+            Ok((discards::context_over(&row, seen), None))
+        }
         (ConflictPolicy::Lww, _) | (_, WriteContext::None) => Ok((Context::default(), None)),
         (_, WriteContext::Seen(context)) => Ok((context, None)),
         (_, WriteContext::WhatIsHere) => {

@@ -2,6 +2,7 @@
 
 mod catalog;
 mod collections;
+mod conflicts;
 mod engine;
 mod gc;
 mod indexes;

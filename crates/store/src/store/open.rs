@@ -36,6 +36,7 @@ use crate::tables::{Tables, TablesConfig, dropped};
 use crate::vnode::recent_dots::RecentDots;
 use crate::vnode::retired::RetiredActors;
 use crate::vnode::session_waiters::WaitingRoom;
+use crate::write::conflicts::ConflictTracker;
 use crate::write::counter_history::CounterHistory;
 use crate::write::{Derived, Writer};
 
@@ -228,6 +229,7 @@ impl Start<'_> {
             caches: Arc::new(CollectionCaches::new(engine.clone(), options.counted_anew)),
             recent: Arc::new(RecentDots::new(options.recent_dots)),
             counter_history: Arc::new(CounterHistory::new(clocks.clone(), tables.clone())),
+            conflicts: ConflictTracker::new(node.actor().node, clocks.clone(), self.now),
             hot_keys: Arc::default(),
             counters: Arc::default(),
             clocks_apart: self.clocks_apart(),

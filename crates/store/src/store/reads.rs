@@ -11,6 +11,7 @@ use meridian_types::{
 
 use super::Store;
 use crate::error::StoreError;
+use crate::format::records::DISCARDED;
 use crate::rows::read::{KeyPage, Read, StorePage};
 use crate::vnode::feed::NextChanges;
 use crate::vnode::session_waiters::Awaited;
@@ -117,7 +118,7 @@ impl Store {
     }
 
     /// Forgets one page of the collected keys whose retention has passed, and returns the start of
-    /// the next page.
+    /// the next page. The last pages remove the discarded writes whose time has passed.
     ///
     /// # Errors
     /// The list cannot be read or written. The call can be repeated.
@@ -128,7 +129,11 @@ impl Store {
     ) -> Result<Option<Bytes>, StoreError> {
         let super::Owners { db, engine, tables, writer, .. } = &*self.owners;
         engine.check_open()?;
-        Retention { db, tables, writer, list: CollectedKeys(engine.records()), now }.trim(from)
+        if from.as_ref().is_some_and(|key| key.starts_with(&[DISCARDED])) {
+            return self.trim_discarded(from, now);
+        }
+        let list = Retention { db, tables, writer, list: CollectedKeys(engine.records()), now };
+        list.trim(from)?.map_or_else(|| self.trim_discarded(None, now), |next| Ok(Some(next)))
     }
 
     /// Records that a pull is about to add the peer's clock to a copy of the vnode. The peer may

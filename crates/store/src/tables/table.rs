@@ -10,6 +10,7 @@ use meridian_lsm::{Snapshot, Tree, WriteBatch};
 use meridian_types::varint::Reader;
 use meridian_types::{Millis, RingPosition, TableDef, TableSettings, Token, VnodeId};
 
+use super::conflicts::TableConflicts;
 use super::indexes::Indexes;
 use super::masks::Cleared;
 use crate::error::{CorruptRow, StoreError};
@@ -21,6 +22,7 @@ use crate::vnode::locks::Vnodes;
 pub(crate) struct Table {
     pub(crate) def: Arc<TableDef>,
     pub(crate) settings: TableSettings,
+    pub(crate) conflicts: TableConflicts,
     pub(crate) tree: Tree,
     pub(crate) indexes: Arc<Indexes>,
     pub(crate) policy: SharedPolicy,

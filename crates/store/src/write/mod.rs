@@ -2,6 +2,7 @@
 //! to change the vnode's rows, clock or records.
 
 pub(crate) mod boundaries;
+pub(crate) mod conflicts;
 pub(crate) mod counter_history;
 pub(crate) mod group;
 pub(crate) mod guard;
@@ -15,6 +16,7 @@ use meridian_crdt::Dot;
 use meridian_lsm::{Commit, Db, WriteBatch};
 use meridian_types::{Epoch, TableId, TableSettings, VnodeId};
 
+use self::conflicts::ConflictTracker;
 use self::counter_history::{CounterHistory, Trimmed};
 use self::guard::VnodeGuard;
 use crate::cache::CollectionCaches;
@@ -51,6 +53,7 @@ pub(crate) struct Derived {
     pub(crate) caches: Arc<CollectionCaches>,
     pub(crate) recent: Arc<RecentDots>,
     pub(crate) counter_history: Arc<CounterHistory>,
+    pub(crate) conflicts: ConflictTracker,
     pub(crate) hot_keys: Arc<HotKeys>,
     pub(crate) counters: Arc<Counters>,
     /// The number of writes between two remembered clocks of a vnode.
@@ -74,6 +77,10 @@ impl Writer {
     ) -> Self {
         let retired = RetiredActors::new(engine.records().clone());
         Self { db, engine, minter, retired, derived, observer: OnceLock::new() }
+    }
+
+    pub(crate) const fn conflicts(&self) -> &ConflictTracker {
+        &self.derived.conflicts
     }
 
     /// Locks a vnode of the ring for writing. Fails if the store is closed.

@@ -17,6 +17,7 @@ type Check = fn(&str) -> Result<(), String>;
 const KNOWN: &[(&str, Check)] = &[
     (TableSettings::BLOB_THRESHOLD, |value| check_size(value, 1 << 10..=64 << 20)),
     (TableSettings::BLOCK_SIZE, |value| check_size(value, 1 << 10..=64 << 10)),
+    (TableSettings::KEEP_DISCARDED, check_cache_time),
     (TableSettings::L2, |value| check_word(value, &["redis", "memcached"])),
     (TableSettings::L2_GENERATION, |value| {
         value.parse::<u64>().map(drop).map_err(|_invalid| "use a whole number".to_owned())
@@ -53,6 +54,8 @@ impl TableSettings {
     pub const BLOB_THRESHOLD: &'static str = "blob_threshold";
     /// The uncompressed size of an SSTable block.
     pub const BLOCK_SIZE: &'static str = "block_size";
+    /// How long replicas keep the concurrent writes that last-write-wins has discarded.
+    pub const KEEP_DISCARDED: &'static str = "keep_discarded";
     /// The kind of server that holds the table's L2 cache.
     pub const L2: &'static str = "l2";
     /// Changed to invalidate all L2 entries of the table.
@@ -117,6 +120,12 @@ impl TableSettings {
     #[must_use]
     pub fn validates(&self) -> bool {
         self.get(Self::VALIDATE) == Some("true")
+    }
+
+    /// The value of [`Self::KEEP_DISCARDED`].
+    #[must_use]
+    pub fn keep_discarded(&self) -> Option<std::time::Duration> {
+        crate::duration::parse(self.get(Self::KEEP_DISCARDED)?).ok()
     }
 
     /// The value of a size setting, in bytes.

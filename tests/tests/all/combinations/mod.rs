@@ -7,8 +7,10 @@
 //! `MERIDIAN_COMBINATIONS=index,retry` runs the full product of the scenarios whose name contains
 //! one of these words.
 
+mod conflicts;
 mod fixture;
 mod grpc;
+mod mirror;
 mod model;
 mod operation;
 mod refusals;
@@ -30,7 +32,7 @@ use setting::Setting;
 /// Concurrent requests share internode frames and WAL writes, which saves CPU time.
 const CLIENTS: usize = 24;
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[allow(clippy::print_stdout, reason = "a client that panics must not hide the seed")]
 async fn every_combination_follows_the_model_or_is_refused() {
     let filter = std::env::var_os("MERIDIAN_COMBINATIONS").map(|it| it.into_string().unwrap());
@@ -65,4 +67,5 @@ async fn every_combination_follows_the_model_or_is_refused() {
         clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
     });
     assert!(mismatches.is_empty(), "{}", report::report(&mismatches));
+    conflicts::check(&fixture).await.unwrap();
 }

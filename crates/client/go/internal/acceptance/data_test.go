@@ -37,6 +37,11 @@ func (c *cluster) testUpdate(t *testing.T) {
 	check(t, table.Put(ctx, "n", []byte("not JSON")))
 	equal(t, errorOf(meridian.Update(ctx, table, "n", codec, increment)) != nil, true)
 	failsWith(t, errorOf(must(table.Get(ctx, "n"))(t).Value()), meridian.ErrSiblings)
+
+	conflict := must(table.Conflicts(ctx, ""))(t).Conflicts[0]
+	equal(t, conflict.Key+" "+string(conflict.Versions[0].Value), "n not JSON")
+	check(t, table.ResolveConflict(ctx, conflict.ID, 2))
+	equal(t, string(must(must(table.Get(ctx, "n"))(t).Value())(t)), "13")
 }
 
 func (c *cluster) testSession(t *testing.T) {

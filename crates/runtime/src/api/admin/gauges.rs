@@ -107,6 +107,15 @@ impl Gauges {
         }
     }
 
+    fn sample_conflicts(&self, storage: &StoreStats) {
+        self.store.date_discards(self.env.wall());
+        let tables = storage.tables.iter().filter_map(|it| {
+            let (concurrent, discarded) = self.store.conflict_counts(it.table);
+            (concurrent > 0).then(|| (it.name.to_string(), [concurrent, discarded]))
+        });
+        self.env.metrics().set_conflicts(&Vec::from_iter(tables));
+    }
+
     fn sample(&self) {
         let hints = self.hints.counts();
         for peer in self.cluster.peers().iter() {
@@ -128,6 +137,7 @@ impl Gauges {
         let storage = self.store.stats();
         self.sample_storage(&storage);
         self.sample_caches(&storage);
+        self.sample_conflicts(&storage);
         self.env.metrics().compaction_limit().set(gauge(storage.engine.rate_limit));
         let verified = self.verifier.results().get();
         self.env.metrics().verification().differing.set(gauge(verified.left));

@@ -95,6 +95,25 @@ impl Scans {
         Self { env, store, read_coordinator, resolver, row_reader, reads }
     }
 
+    pub(super) fn begin<'a>(
+        &self,
+        budget: &Budget,
+        start: RingPosition,
+        session: MaybeSession<'a>,
+    ) -> Progress<'a> {
+        let context = budget.left(self.env.now());
+        let (at, pause_at) = (At::After(start), self.env.now().plus(millis(context.timeout) / 2));
+        Progress {
+            session,
+            rows: Vec::new(),
+            bytes: 0,
+            examined: 0,
+            at,
+            pause_at,
+            has_advanced: false,
+        }
+    }
+
     pub(crate) async fn scan(
         self: &Arc<Self>,
         budget: &Budget,
@@ -103,17 +122,7 @@ impl Scans {
         session: MaybeSession<'_>,
     ) -> Result<ScanOutcome, RequestError> {
         let start = scan.cursor.as_ref().map_or(Ok(RingPosition::default()), position_of)?;
-        let context = budget.left(self.env.now());
-        let (at, pause_at) = (At::After(start), self.env.now().plus(millis(context.timeout) / 2));
-        let mut progress = Progress {
-            session,
-            rows: Vec::new(),
-            bytes: 0,
-            examined: 0,
-            at,
-            pause_at,
-            has_advanced: false,
-        };
+        let mut progress = self.begin(budget, start, session);
         if table.item_policy.is_some() {
             return Box::pin(self.scan_partitions(budget, table, scan, progress)).await;
         }
@@ -288,13 +297,13 @@ fn before(next: &RingPosition, last: Option<&RingPosition>) -> RingPosition {
     }
 }
 
-pub(super) fn cursor_of(position: &RingPosition) -> Bytes {
+pub(crate) fn cursor_of(position: &RingPosition) -> Bytes {
     let mut cursor = position.token.to_be_bytes().to_vec();
     cursor.extend_from_slice(&position.key);
     cursor.into()
 }
 
-fn position_of(cursor: &Bytes) -> Result<RingPosition, RequestError> {
+pub(crate) fn position_of(cursor: &Bytes) -> Result<RingPosition, RequestError> {
     match cursor.split_first_chunk::<8>() {
         Some((token, _)) => {
             Ok(RingPosition { token: u64::from_be_bytes(*token), key: cursor.slice(8..) })

@@ -217,6 +217,9 @@ impl<'a> JoinBatch<'a> {
         let has_dots = !news.is_empty();
         if after != before || has_dots {
             joiner.retired.refuse_fenced(vnode, &news)?;
+            let conflicts = joiner.writer.conflicts();
+            let discarded = conflicts.note_joined(&place, [&before, other, &after], &news);
+            conflicts.keep(batch, &place, discarded)?;
             if after != before {
                 vnode.put_row(batch, &place, &after)?;
                 if place.table.may_clear(&place.key)? || holds_range_tombstones(&place.key) {

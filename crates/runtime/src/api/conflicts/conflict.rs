@@ -1,0 +1,113 @@
+//! Decides whether a row has a conflict, and describes it.
+
+use bytes::Bytes;
+use meridian_crdt::discards::Discards;
+use meridian_crdt::typed::TOMBSTONE_EXPIRY;
+use meridian_crdt::{DotSet, Entry, Row};
+use meridian_merge::difference;
+use meridian_service::RequestError;
+use meridian_wire::operations::{Conflict, ConflictVersion};
+use meridian_wire::records::to_base64;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{Call, Conflicts};
+use crate::api::data::{Versions, key_and_sort_key};
+
+/// A reply has at most this much of one value, and of all values of a conflict.
+const VALUE_BYTES: usize = 64 << 10;
+const CONFLICT_BYTES: usize = 2 << 20;
+
+/// An id is this many bytes of a hash of the versions, followed by the name of the row.
+pub(super) const HASH_BYTES: usize = 6;
+
+/// The competing versions of a key or item.
+pub(super) struct Found {
+    pub(super) id: String,
+    pub(super) key: Bytes,
+    pub(super) sort_key: Option<Bytes>,
+    /// `None` is the current version of an LWW key without a value.
+    pub(super) versions: Vec<Option<Entry>>,
+    merge_fault: Option<String>,
+    /// The delete that left such a key without one, until its tombstone is collected.
+    delete: Option<Entry>,
+}
+
+impl Conflicts {
+    pub(super) async fn examine(
+        &self,
+        call: &Call<'_>,
+        (name, row): (&Bytes, &Row),
+        discarded: &Discards,
+    ) -> Result<Option<Found>, RequestError> {
+        let Some((key, sort_key)) = key_and_sort_key(&call.table, name) else { return Ok(None) };
+        let left = call.budget.left(self.env.now());
+        let live: Versions =
+            self.scans.versions((&left, call.level), &call.table, (name, row)).await?;
+        let mut versions = Vec::from_iter(live.into_iter().map(Some));
+        if call.is_lww {
+            versions.resize(1, None);
+            versions.extend(discarded.unresolved().cloned().map(Some));
+        }
+        if versions.len() < 2 {
+            return Ok(None);
+        }
+        let mut merge_fault = None;
+        if let Some(merge) = &call.table.def.options.merge {
+            let values = in_dot_order(versions.iter().flatten());
+            let Err(fault) = self.merger.merge(&merge.function, values).await else {
+                return Ok(None);
+            };
+            // A shutdown cancels merges.
+            if self.env.is_stopping() {
+                return Err(RequestError::Stopping);
+            }
+            merge_fault = Some(fault.to_string());
+        }
+        let dots = |it: &Option<Entry>| DotSet::from_iter(it.as_ref().map(|it| it.dot)).to_bytes();
+        let hash = xxh3_64(&Vec::from_iter(versions.iter().flat_map(dots))).to_be_bytes();
+        let id = to_base64(&[&hash[..HASH_BYTES], name].concat());
+        let last = row.entries().iter().max_by_key(|it| (it.stamp, it.dot));
+        let delete = last.filter(|it| it.value.is_none() || it.expires == Some(TOMBSTONE_EXPIRY));
+        let delete = delete.map(|it| Entry { value: None, expires: None, ..*it });
+        Ok(Some(Found { id, key, sort_key, versions, merge_fault, delete }))
+    }
+
+    pub(super) fn describe(&self, call: &Call<'_>, found: Found) -> Conflict {
+        let (mut conflict, Found { id, key, sort_key, versions, merge_fault, delete }) =
+            (Conflict::default(), found);
+        let kind = match merge_fault {
+            Some(_) => "merge_failed",
+            None if call.is_lww => "discarded",
+            None => "siblings",
+        };
+        (conflict.id, conflict.kind) = (id, kind.to_owned());
+        conflict.key_base64 = to_base64(&key);
+        conflict.sort_key_base64 = sort_key.map(|it| to_base64(&it));
+        conflict.reason = merge_fault.unwrap_or_default();
+        let first = versions.first().and_then(|it| it.as_ref()?.value.as_deref());
+        let room = VALUE_BYTES.min(CONFLICT_BYTES / versions.len());
+        for (number, entry) in (1..).zip(&versions) {
+            let mut version = ConflictVersion::default();
+            version.number = number;
+            if let Some(Entry { dot, stamp, expires, value }) = entry.as_ref().or(delete.as_ref()) {
+                self.cluster.dc_name_of(dot.actor.node).clone_into(&mut version.datacenter);
+                self.cluster.name_of(dot.actor.node).clone_into(&mut version.node);
+                version.written_ms = Some(stamp.millis().0);
+                version.expires_ms = expires.map(|it| it.0);
+                version.value_base64 =
+                    value.as_ref().map(|it| to_base64(&it[..it.len().min(room)]));
+                version.value_bytes = value.as_ref().map_or(0, Bytes::len) as u64;
+                version.difference = difference(first, value.as_deref());
+            }
+            conflict.versions.push(version);
+        }
+        conflict
+    }
+}
+
+/// The values in the order in which a read passes them to a merge function.
+pub(super) fn in_dot_order<'a>(entries: impl Iterator<Item = &'a Entry>) -> Vec<Bytes> {
+    let mut entries = Vec::from_iter(entries);
+    entries.sort_by_key(|it| it.dot);
+    entries.into_iter().filter_map(|it| it.value.clone()).collect()
+}

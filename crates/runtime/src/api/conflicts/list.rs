@@ -1,0 +1,131 @@
+//! Fills a page of conflicts, from a scan or from the nodes' discarded writes.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_crdt::Row;
+use meridian_crdt::discards::Discards;
+use meridian_service::{CallContext, RequestError, Scan};
+use meridian_types::{Millis, RingPosition, RowName};
+use meridian_wire::operations::{Conflict, ListConflictsRequest, ListConflictsResponse};
+use meridian_wire::records::to_base64;
+use prost::Message;
+
+use super::nodes::Wanted;
+use super::{Call, Conflicts, decode, invalid};
+use crate::api::data::{cursor_of, position_of};
+
+const DEFAULT_LIMIT: usize = 100;
+const PAGE_BYTES: usize = 1 << 20;
+
+/// The number of rows that the scan asks for at once.
+const SCAN_ROWS: usize = 1_000;
+
+struct Page {
+    conflicts: Vec<Conflict>,
+    limit: usize,
+    bytes: usize,
+    pause_at: Millis,
+}
+
+impl Page {
+    fn must_end(&self, now: Millis) -> bool {
+        self.conflicts.len() >= self.limit || self.bytes >= PAGE_BYTES || now > self.pause_at
+    }
+}
+
+impl Conflicts {
+    pub(crate) async fn list(
+        self: Arc<Self>,
+        context: CallContext,
+        request: ListConflictsRequest,
+    ) -> Result<ListConflictsResponse, RequestError> {
+        let call = self.admit(&context, &request.table, &request.consistency)?;
+        let most = self.env.options().limits.page_rows;
+        let limit = match request.limit as usize {
+            0 => DEFAULT_LIMIT,
+            limit if limit <= most => limit,
+            _ => {
+                return Err(invalid(
+                    "limit",
+                    format!("the page size is too large; use 1 to {most}"),
+                ));
+            }
+        };
+        let after = request.cursor.map(|it| position_of(&decode("cursor", &it)?));
+        let after = after.transpose()?.unwrap_or_default();
+        let mut prefix = decode("prefix_base64", &request.prefix_base64)?;
+        if call.table.is_typed() {
+            // The escaped key without its terminator.
+            prefix = RowName::join(&prefix, b"");
+            prefix.truncate(prefix.len() - 2);
+        }
+        let pause_at = call.budget.half(self.env.now()).deadline();
+        let mut page = Page { conflicts: Vec::new(), limit, bytes: 0, pause_at };
+        let keeps = call.is_lww && call.table.settings.keep_discarded().is_some();
+        let wanted = if keeps { Wanted::After(&after) } else { Wanted::Counts };
+        let gathered = self.gather(&call, wanted).await?;
+        let next = if call.is_lww {
+            let mut rows = gathered.rows;
+            rows.retain(|(at, kept)| at.key.starts_with(&prefix) && kept.unresolved().count() > 0);
+            let rows = rows.into_iter().map(|(at, kept)| (at, None, kept)).collect();
+            self.fill(&call, &mut page, rows).await?.or(gathered.next)
+        } else {
+            self.scan(&call, &mut page, prefix, after).await?
+        };
+        let mut response = gathered.summary;
+        response.next = next.map(|at| to_base64(&cursor_of(&at)));
+        (response.conflicts, response.counts_only) = (page.conflicts, call.is_lww && !keeps);
+        Ok(response)
+    }
+
+    async fn scan(
+        &self,
+        call: &Call<'_>,
+        page: &mut Page,
+        prefix: Bytes,
+        mut after: RingPosition,
+    ) -> Result<Option<RingPosition>, RequestError> {
+        let (table, consistency) = (call.table.def.name.clone(), call.level);
+        let scan =
+            Scan { table, cursor: None, limit: SCAN_ROWS, prefix, with_values: true, consistency };
+        loop {
+            let (rows, next) =
+                self.scans.rows_with_siblings(&call.budget, (&call.table, &scan), after).await?;
+            let rows = rows.into_iter().map(|(at, row)| (at, row, Discards::default())).collect();
+            match self.fill(call, page, rows).await?.or(next) {
+                Some(next) if !page.must_end(self.env.now()) => after = next,
+                next => return Ok(next),
+            }
+        }
+    }
+
+    /// Adds the conflicts of these rows. Returns the last one examined if the page ends among them.
+    async fn fill(
+        &self,
+        call: &Call<'_>,
+        page: &mut Page,
+        rows: Vec<(RingPosition, Option<Row>, Discards)>,
+    ) -> Result<Option<RingPosition>, RequestError> {
+        let mut last = None;
+        for (at, row, discarded) in rows {
+            if last.is_some() && page.must_end(self.env.now()) {
+                return Ok(last);
+            }
+            let left = call.budget.left(self.env.now());
+            let row = match row {
+                Some(row) => row,
+                None => {
+                    self.scans.read_unmerged((&left, call.level), &call.table, &at.key).await?.0
+                }
+            };
+            if let Some(found) = self.examine(call, (&at.key, &row), &discarded).await? {
+                let conflict = self.describe(call, found);
+                page.bytes += conflict.encoded_len();
+                page.conflicts.push(conflict);
+            }
+            last = Some(at);
+        }
+        Ok(None)
+    }
+}

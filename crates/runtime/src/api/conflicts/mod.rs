@@ -1,0 +1,107 @@
+//! Lists and resolves the conflicts of a table (`docs/conflicts.md`).
+
+mod conflict;
+mod list;
+mod nodes;
+mod resolve;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_service::{CallContext, RequestError};
+use meridian_store::Store;
+use meridian_types::{ConflictPolicy, ConsistencyLevel, TableName};
+use meridian_wire::records::from_base64;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::Items;
+use super::data::{RequestPath, Scans, scope_of};
+use crate::cluster::{ClusterView, TableRef};
+use crate::coordinate::Merger;
+use crate::env::{Env, Host, Spawner};
+use crate::load::Budget;
+use crate::net::Rpc;
+
+/// Any reader of a table can call these operations, and must leave room for the others.
+const MAX_RUNNING: usize = 6;
+
+pub(crate) struct Conflicts {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    merger: Arc<Merger>,
+    scans: Arc<Scans>,
+    path: Arc<RequestPath>,
+    items: Arc<Items>,
+    running: Semaphore,
+}
+
+/// An admitted request.
+struct Call<'a> {
+    table: Arc<TableRef>,
+    level: ConsistencyLevel,
+    budget: Budget,
+    /// Whether the table's keys or items have that policy.
+    is_lww: bool,
+    _permit: SemaphorePermit<'a>,
+}
+
+impl Spawner for Conflicts {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}
+
+impl Conflicts {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        merger: Arc<Merger>,
+        scans: Arc<Scans>,
+        path: Arc<RequestPath>,
+        items: Arc<Items>,
+    ) -> Self {
+        let running = Semaphore::new(MAX_RUNNING);
+        Self { env, store, cluster, rpc, merger, scans, path, items, running }
+    }
+
+    fn admit(
+        &self,
+        context: &CallContext,
+        table: &str,
+        level: &str,
+    ) -> Result<Call<'_>, RequestError> {
+        let name: TableName = table.parse().map_err(|why| invalid("table", why))?;
+        let table = self.cluster.table(&name)?;
+        let level = match level {
+            "" => self.env.options().default_consistency,
+            name => name.parse().map_err(|why| invalid("consistency", why))?,
+        };
+        if scope_of(level).is_some() || level == ConsistencyLevel::Any {
+            let why = "is not supported for conflicts; use a level such as QUORUM";
+            return Err(RequestError::Level { level, why });
+        }
+        let policy = table.item_policy.unwrap_or(table.def.options.policy);
+        if policy == ConflictPolicy::Typed {
+            let why = "is a typed table, whose data types resolve concurrent writes themselves";
+            return Err(invalid("table", format!("{name} {why}")));
+        }
+        let full = RequestError::Overloaded { queue: "admin operations", limit: MAX_RUNNING };
+        let permit = self.running.try_acquire().ok().ok_or(full)?;
+        let (budget, is_lww) =
+            (Budget::new(context, self.env.now()), policy == ConflictPolicy::Lww);
+        Ok(Call { table, level, budget, is_lww, _permit: permit })
+    }
+}
+
+fn invalid(what: &'static str, why: impl std::fmt::Display) -> RequestError {
+    RequestError::InvalidArgument { what, why: why.to_string() }
+}
+
+fn decode(what: &'static str, base64: &str) -> Result<Bytes, RequestError> {
+    from_base64(base64).ok_or_else(|| invalid(what, "invalid base64"))
+}
