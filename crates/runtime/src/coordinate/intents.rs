@@ -144,7 +144,12 @@ impl Intents {
         let kept = self.off_thread(move |this| {
             let appended = this.hints.log().append_intent(&intent);
             this.floor.logged(stamp);
-            appended?;
+            let id = appended?;
+            this.pending.queued.insert(&intent.row, id);
+            // A delivery round may have finished it already.
+            if this.hints.log().intent(id)?.is_none() {
+                this.pending.queued.remove(&intent.row, id);
+            }
             this.hints.log().flush()
         });
         match kept.await {
@@ -162,6 +167,11 @@ impl Intents {
 
     /// Delivers intents to replicas, for the node's lifetime.
     pub(crate) async fn deliver(self: Arc<Self>) {
+        if self.hints.log().counters().intents > 0 {
+            // The first round meets the same error, and reports it.
+            drop(self.off_thread(|this| this.load_queued_rows()).await);
+        }
+        self.pending.queued.mark_complete();
         loop {
             let began = self.floor.begin_scan();
             let oldest = match self.hints.log().counters().intents {
@@ -175,7 +185,21 @@ impl Intents {
                     self.health.note_storage_failure(&error);
                 }
             }
-            self.env.pause(TRY_EVERY_MS).await;
+            tokio::select! {
+                biased;
+                () = self.env.pause(TRY_EVERY_MS) => {}
+                () = self.pending.queued.awaited.notified() => {}
+            }
+        }
+    }
+
+    fn load_queued_rows(&self) -> Result<(), HintError> {
+        let mut after = None;
+        loop {
+            let page = self.hints.log().intents(after, PAGE, PAGE_BYTES)?;
+            let Some((last, _)) = page.last() else { return Ok(()) };
+            after = Some(*last);
+            page.iter().for_each(|(id, intent)| self.pending.queued.insert(&intent.row, *id));
         }
     }
 
@@ -189,10 +213,7 @@ impl Intents {
             oldest = page.iter().map(|(_, it)| it.stamp.millis()).fold(oldest, Millis::min);
             let is_gone = |(_, intent): &(HintId, Intent)| self.store.is_dropped(intent.row.table);
             let (gone, page): (Vec<_>, Vec<_>) = page.into_iter().partition(is_gone);
-            if !gone.is_empty() {
-                let gone: Vec<HintId> = gone.into_iter().map(|(id, _)| id).collect();
-                self.hints.log().remove_intents(&gone)?;
-            }
+            self.remove(&Vec::from_iter(gone.iter().map(|(id, intent)| (*id, &intent.row))))?;
             let named: Vec<_> = page.into_iter().map(|(id, it)| self.name(id, it)).collect();
             let named: Vec<_> = stream::iter(named).buffered(PAGE).collect().await;
             // The dots must be durable before the first delta leaves, because a forgotten dot would
@@ -211,11 +232,16 @@ impl Intents {
             let done = ids.iter().zip(writes.iter().zip(&delivery));
             let done = done
                 .filter(|(_, (write, delivery))| self.pending.is_done(write, &delivery.holders));
-            let done: Vec<HintId> = done.map(|(id, _)| *id).collect();
-            if !done.is_empty() {
-                self.hints.log().remove_intents(&done)?;
-            }
+            self.remove(&Vec::from_iter(done.map(|(id, (write, _))| (*id, &write.row))))?;
         }
+    }
+
+    fn remove(&self, intents: &[(HintId, &RowKey)]) -> Result<(), HintError> {
+        if !intents.is_empty() {
+            self.hints.log().remove_intents(&Vec::from_iter(intents.iter().map(|it| it.0)))?;
+            intents.iter().for_each(|(id, row)| self.pending.queued.remove(row, *id));
+        }
+        Ok(())
     }
 
     /// The intent as a write with a dot. If it has none, a replica reserves one.

@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 use meridian_cache::Backend;
-use meridian_client::Client;
 use meridian_client::ConsistencyLevel::{All, Any, LocalOne, LocalQuorum, One};
+use meridian_client::{Client, Expiry, Millis};
 use meridian_tests::{Cluster, eventually};
 
 use super::servers::CacheServer;
@@ -27,8 +27,23 @@ async fn remote_writes_invalidate_and_queued_writes_survive_in_order() -> Result
     cli(&cluster, &format!("table create app.kv {L2}"))?;
     await_settings(&clients, "far.kv").await?;
     await_settings(&clients, "app.kv").await?;
+    commands_see_queued_writes(&cluster, &clients).await?;
     write_behind(&cluster, &clients).await?;
     remote_writes(&cluster, &clients[0]).await
+}
+
+async fn commands_see_queued_writes(cluster: &Cluster, clients: &[Client]) -> Result<()> {
+    let deadline = Millis(4_102_444_800_000);
+    // One of the two nodes holds the key's queue.
+    for (client, node) in clients.iter().zip(cluster.nodes()?).skip(2) {
+        let table = client.table("far.kv")?.at(Any);
+        table.put("touched", node.name.clone()).await?;
+        table.touch("touched", Expiry::At(deadline)).await?;
+        let found = table.at(All).get("touched").await?.values;
+        let found = Vec::from_iter(found.iter().map(|it| (&it.value[..], it.expires)));
+        assert_eq!(found, [(node.name.as_bytes(), Some(deadline))]);
+    }
+    Ok(())
 }
 
 async fn write_behind(cluster: &Cluster, clients: &[Client]) -> Result<()> {

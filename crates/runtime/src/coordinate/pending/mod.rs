@@ -6,6 +6,7 @@
 //! reserving replica has it durably. In the other direction, a replica asks the holders about
 //! reserved dots that have not arrived ([`PendingWrites::release_unused_reservations`]).
 
+mod queued;
 mod serve;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,7 @@ use meridian_transport::Class;
 use meridian_types::{BatchId, ConflictPolicy, KeptAs, NodeId, RowName, WriteId};
 use meridian_wire::replica::PeerBody;
 
+use self::queued::QueuedRows;
 use super::batchlog::Batchlog;
 use super::intents::IntentCalls;
 use crate::cluster::ClusterView;
@@ -81,6 +83,7 @@ pub(crate) struct PendingWrites {
     replica: Arc<Replica>,
     hints: Arc<Hints>,
     votes: Arc<Votes>,
+    pub(super) queued: QueuedRows,
 }
 
 impl PendingWrites {
@@ -110,6 +113,7 @@ impl PendingWrites {
             replica,
             hints,
             votes,
+            queued: QueuedRows::default(),
         }
     }
 
