@@ -200,6 +200,9 @@ async fn logins_survive_a_partition_and_revocations_survive_the_merge() -> Resul
     assert!(tell(&mut writer, "PUBLISH news 2").starts_with("-NOPERM"));
     cli(&cluster, "user grant ann write:redis monitor --dc eu")?;
     assert_eq!(tell(&mut writer, "PUBLISH news 3"), ":1");
+    cli(&cluster, "user create twin --no-password --role admin:* --dc us")?;
+    let earlier = secret(&cluster, "token create twin --dc us", "token")?;
+    cli(&cluster, "user create twin --no-password --role monitor --dc eu")?;
 
     cluster.meridian(&["dev", "heal"])?;
     for mut subscriber in subscribers {
@@ -212,6 +215,8 @@ async fn logins_survive_a_partition_and_revocations_survive_the_merge() -> Resul
         assert_eq!(rest(node, bot, "GET /v1/tables", "").0, 401);
         let users = cli(&cluster, &format!("user list --dc {}", node.datacenter))?;
         assert_eq!(users["users"][0]["roles"], json!(["monitor"]));
+        assert_eq!(users["users"][2]["roles"], json!(["monitor"]), "only the later twin remains");
+        assert_eq!(rest(node, ("twin", &earlier), "GET /v1/tables", "").0, 401);
     }
     cli(&cluster, "user password ann --dc us")?;
     assert_eq!(tell(&mut writer, "PING"), "");

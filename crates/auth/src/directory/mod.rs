@@ -12,7 +12,7 @@ use crate::{PasswordHash, Permission, RateLimits, Role, Token, UserError};
 /// The name under which clients log in with the node's single password.
 pub const DEFAULT_USER: &str = "default";
 
-/// Version 2 adds rate limits. A directory without any stays readable by older releases.
+/// Version 2 adds rate limits and creation ids. A directory without them stays readable by older releases.
 const VERSION: u32 = 2;
 const MAX_NAME_BYTES: usize = 64;
 const MAX_LABEL_BYTES: usize = 128;
@@ -43,6 +43,9 @@ struct User {
     /// With a version like that of the password.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     limits: Option<(u64, RateLimits)>,
+    /// The time of creation and a random number, which tell two users of one name apart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    creation: Option<(u64, u64)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +62,13 @@ struct StoredToken {
 
 impl Merge for User {
     fn merge(&mut self, other: &Self) {
+        // The credentials of one user must not get the roles of another.
+        if self.creation != other.creation {
+            if self.creation < other.creation {
+                self.clone_from(other);
+            }
+            return;
+        }
         (self.password_version, self.password) =
             (self.password_version, self.password).max((other.password_version, other.password));
         self.limits = self.limits.max(other.limits);
@@ -181,10 +191,10 @@ impl Directory {
         self.users.is_empty()
     }
 
-    /// Whether the encoding needs format version 2.
+    /// Whether the encoding is one that 0.1.1 cannot read.
     #[must_use]
-    pub fn has_limits(&self) -> bool {
-        self.live().any(|(_, user)| user.limits.is_some())
+    pub fn needs_version_2(&self) -> bool {
+        self.live().any(|(_, user)| user.limits.is_some() || user.creation.is_some())
     }
 
     /// Adds the changes that only `other` has.
@@ -198,7 +208,7 @@ impl Directory {
         if self.is_unused() {
             return String::new();
         }
-        let version = if self.has_limits() { VERSION } else { 1 };
+        let version = if self.needs_version_2() { VERSION } else { 1 };
         // Serialization fails only for map keys that are not strings.
         serde_json::to_string(&Encoded { version, users: &self.users }).unwrap_or_default()
     }
@@ -341,6 +351,16 @@ impl Directory {
             return Err(UserError::Exists(name.to_owned()));
         }
         self.users.entry(name.to_owned()).or_default().value = Some(User::default());
+        Ok(())
+    }
+
+    /// Identifies a user that was just created. Of two users of one name, a merge keeps only the
+    /// later, and one without an id counts as the earlier.
+    ///
+    /// # Errors
+    /// The user does not exist.
+    pub fn set_creation(&mut self, name: &str, now: Millis, random: u64) -> Result<(), UserError> {
+        self.user_mut(name)?.creation = Some((now.0, random));
         Ok(())
     }
 

@@ -47,7 +47,7 @@ fn merges_obey_the_lattice_laws() {
             let (other, now) = (copies[pick(3)].clone(), Millis(pick(250) as u64));
             let copy = &mut copies[pick(3)];
             // A refused change leaves the copy as it was.
-            let _refused = match pick(9) {
+            let _refused = match pick(10) {
                 0 => copy.create_user(name),
                 1 => copy.drop_user(name, unique),
                 2 => copy.set_password(name, Some(hash(unique)), now),
@@ -55,6 +55,7 @@ fn merges_obey_the_lattice_laws() {
                 4 => copy.revoke(name, granted, unique),
                 5 => copy.add_token(name, &token(unique), "", (now, None)),
                 6 => copy.revoke_token(&token(unique / 2).id()),
+                7 => copy.create_user(name).and_then(|()| copy.set_creation(name, now, unique)),
                 _ => {
                     copy.merge(&other);
                     Ok(())
@@ -148,4 +149,15 @@ fn limits_need_version_2_and_the_later_change_wins() {
     later.set_limits("ann", Some(100), None, Millis(0)).unwrap();
     assert_eq!(merged(&earlier, &later).encode(), fixture);
     assert_eq!(Directory::decode(fixture), Ok(merged(&later, &earlier)));
+}
+
+#[test]
+fn the_later_of_two_creations_wins_whole() {
+    let fixture = include_str!("../../fixtures/users-2-creation.json").trim_end();
+    let (later, mut earlier) = (Directory::decode(fixture).unwrap(), ann());
+    earlier.set_creation("ann", Millis(7), 2).unwrap();
+    for other in [earlier, ann()] {
+        assert_eq!(merged(&other, &later).encode(), fixture);
+        assert_eq!(merged(&later, &other), later);
+    }
 }

@@ -62,8 +62,13 @@ impl UserAdmin {
         let CreateUserRequest { name, password, roles } = request;
         let roles = parse_roles(&roles)?;
         let (password, now) = (self.hash(password).await?, self.env.wall());
+        // Older nodes could not read the directory.
+        let creation = self.cluster.all_speak(BATCH_PROTOCOL).then(|| self.env.random());
         let create = move |directory: &mut Directory| {
             directory.create_user(&name)?;
+            if let Some(random) = creation {
+                directory.set_creation(&name, now, random)?;
+            }
             directory.set_password(&name, password, now)?;
             roles.into_iter().try_for_each(|role| directory.grant(&name, role))
         };
@@ -221,10 +226,12 @@ impl UserAdmin {
         let is_upgraded = self.cluster.all_speak(BATCH_PROTOCOL);
         let checked = move |directory: &mut Directory| {
             let (was_manageable, bytes) = (is_manageable(directory), directory.encode().len());
-            let may_have_limits = is_upgraded || directory.has_limits();
+            let allows_version_2 = is_upgraded || directory.needs_version_2();
             edit(directory).map_err(refused)?;
-            if directory.has_limits() && !may_have_limits {
-                return Err(refused("rate limits need every node to run 0.1.2 or later"));
+            if directory.needs_version_2() && !allows_version_2 {
+                return Err(refused(
+                    "users exported by 0.1.2 and rate limits need every node to run 0.1.2 or later",
+                ));
             }
             if was_manageable && !is_manageable(directory) {
                 return Err(refused(
