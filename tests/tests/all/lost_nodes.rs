@@ -25,6 +25,12 @@ async fn two_of_three_nodes_are_lost_and_two_new_ones_take_their_places() -> Res
     })
     .await?;
 
+    for node in ["local-1", "local-3"] {
+        let result = cluster.meridian(&["layout", "rebalance", "--dead", node, "--commit"]);
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("is listed in --dead but is still reachable"), "{error}");
+    }
+
     let lost = [("local-2", "b", "12"), ("local-3", "c", "13")];
     for (node, ..) in lost {
         cluster.meridian(&["dev", "kill", node])?;

@@ -55,6 +55,19 @@ impl LayoutChain {
         Recovery::quorum_survives(&acceptors, &reported)
     }
 
+    /// Refuses to treat a node as dead if it answers. The failure detector cannot decide this,
+    /// because it still lists a node that has just died.
+    pub(crate) async fn check_dead(
+        self: &Arc<Self>,
+        dead: &BTreeSet<NodeId>,
+    ) -> Result<(), RecoveryError> {
+        let answers = self.incarnations(dead.iter().copied().collect(), &BTreeSet::new()).await;
+        match answers.into_iter().find(|(_, incarnation)| incarnation.is_some()) {
+            Some((node, _)) => Err(RecoveryError::NotGone(self.cluster.name_of(node).to_owned())),
+            None => Ok(()),
+        }
+    }
+
     /// The only node of this datacenter that may replace the acceptors.
     pub(crate) fn who_recovers(&self, dead: &BTreeSet<NodeId>) -> Option<NodeId> {
         Recovery::leader(self.local_nodes(), dead)

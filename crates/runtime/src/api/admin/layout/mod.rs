@@ -113,6 +113,10 @@ impl LayoutAdmin {
             return changed;
         }
         let mut wanted = self.owners_change(&change)?;
+        if change.step != LayoutStep::Stop {
+            let checked = self.layout_chain.check_dead(&wanted.known.gone).await;
+            checked.map_err(|error| refused("layout", error.to_string()))?;
+        }
         if wanted.edits.contains(&Edit::Rebalance) {
             wanted.known.loads = self.hot_spots.loads(context).await;
         }
