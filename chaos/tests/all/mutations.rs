@@ -1,5 +1,5 @@
 //! With one safeguard disabled, a history that otherwise passes must violate the invariant that
-//! depends on it (`docs/chaos.md`, *Mutations*).
+//! depends on it (`docs/internals/simulator.md`, *Mutations*).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;

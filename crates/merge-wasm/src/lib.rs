@@ -23,7 +23,7 @@
 //! assert_eq!(merged, b"\x02\0\0\0\x01\0\0\0a\x02\0\0\0bc"[..]);
 //! ```
 //!
-//! `docs/merge-functions.md` describes the interface for those who write modules ([`ABI_VERSION`]).
+//! `docs/formats/merge-package.md` describes the interface of a module ([`ABI_VERSION`]).
 //!
 //! With the feature `compiled-merges`, modules are compiled to machine code instead of interpreted.
 //!

@@ -45,7 +45,7 @@ pub(super) struct AlterArgs {
     /// Table setting that returns to its default. May be repeated.
     #[arg(long, value_name = "NAME")]
     reset: Vec<String>,
-    /// Move the SERIAL values that release 1497e2f stored separately into the table's rows. Lists
+    /// Move the SERIAL values that early 0.1.0 stored separately into the table's rows. Lists
     /// the keys that have two values, and stops if there are any.
     #[arg(long, conflicts_with_all = ["ttl", "compression", "compaction", "merge", "set", "reset"])]
     convert_serial: bool,

@@ -86,7 +86,7 @@ fn options() -> StoreOptions {
     }
 }
 
-/// With each of these rules left out its test fails. In a build for that: `docs/chaos.md`, *Mutations*.
+/// Disabling any of these rules fails its test (`docs/internals/simulator.md`, *Mutations*).
 #[cfg(debug_assertions)]
 fn is_missed(cases: &[(meridian_types::Mutation, fn())]) {
     for (rule, test) in cases {

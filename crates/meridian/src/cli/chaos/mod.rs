@@ -107,7 +107,7 @@ pub(super) fn run(args: ChaosArgs, output: Output) -> Result<(), Failure> {
 
 fn list(output: Output) -> Result<(), Failure> {
     let scenarios = shipped().collect::<Result<Vec<_>, _>>().map_err(anyhow::Error::new)?;
-    let mut rows = table(["scenario", "description", "simulated time", "seeds in CI"]);
+    let mut rows = table(["scenario", "description", "simulated time", "default seeds"]);
     for Scenario { name, about, sim, heal, seeds_ci, .. } in &scenarios {
         rows.add_row([name, about, &format!("{sim} + {heal}"), &seeds_ci.to_string()]);
     }

@@ -51,7 +51,7 @@ pub(super) fn check_converted(modes: &TableModes, table: &TableRef) -> Result<()
     }
     let name = &table.def.name;
     let why = format!(
-        "{name} keeps SERIAL values outside its rows, as release 1497e2f did; run `meridian \
+        "{name} keeps SERIAL values outside its rows, as early 0.1.0 did; run `meridian \
          table alter {name} --convert-serial` first"
     );
     Err(invalid("table", why))
