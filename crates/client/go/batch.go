@@ -97,8 +97,13 @@ func (t *Table) Batch(ctx context.Context, writes ...Write) error {
 	}))
 }
 
-// AtomicBatch applies all writes or none. Readers may see some before the others.
+// AtomicBatch applies all writes or none. Readers may see some before the others. If an item's
+// condition does not hold or a decrement is refused, it returns a [*ConditionError].
 func (t *Table) AtomicBatch(ctx context.Context, writes ...Write) error {
+	if slices.ContainsFunc(writes, Write.needsCommit) {
+		return t.commit(ctx, writes)
+	}
+	// Older nodes have only this request, and it is repeatable at every level.
 	items, err := t.encodeWrites(writes)
 	if err != nil || len(items) == 0 {
 		return err
@@ -111,6 +116,9 @@ func (t *Table) AtomicBatch(ctx context.Context, writes ...Write) error {
 func (t *Table) encodeWrites(writes []Write) ([]*pb.TableWrite, error) {
 	items := make([]*pb.TableWrite, len(writes))
 	for i, write := range writes {
+		if write.needsCommit() {
+			return nil, newError(ErrInvalid, "only an atomic batch takes items and bounded counters")
+		}
 		item, err := write.encodeUnconditional()
 		if err != nil {
 			return nil, err

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	pb "meridian.example/meridian/meridianpb"
+	"meridian.example/meridian/sortkey"
 )
 
 // An Index is a secondary index on a field of JSON values.
@@ -108,6 +109,10 @@ func (i Index) QueryPage(ctx context.Context, q IndexQuery, cursor []byte) (Page
 		Table: i.table.name, Index: i.name, Consistency: i.table.level, WithContext: true, Limit: q.PageSize, Cursor: cursor,
 		Eq: bounds[0], Gt: bounds[1], Gte: bounds[2], Lt: bounds[3], Lte: bounds[4],
 	})
-	rows := convert(page.GetMatches(), func(m *pb.IndexMatch) Row { return newRow(string(m.Key), m.Values, m.Context) })
+	rows := convert(page.GetMatches(), func(m *pb.IndexMatch) Row {
+		row := newRow(string(m.Key), m.Values, m.Context)
+		row.SortKey, row.Version = sortkey.Raw(m.SortKey), m.Version
+		return row
+	})
 	return Page[Row]{rows, page.GetNext()}, err
 }

@@ -64,6 +64,13 @@ type ItemWrite struct {
 	err     error
 }
 
+func (w ItemWrite) check() error {
+	if w.message == nil {
+		return newError(ErrInvalid, "the batch has a zero ItemWrite")
+	}
+	return w.err
+}
+
 // PutItem is [Partition.Put] in a batch.
 func PutItem(key sortkey.Key, value []byte, options ...WriteOption) ItemWrite {
 	return newItemWrite(&pb.ItemWrite{Action: &pb.ItemWrite_Put{Put: nonNil(value)}}, key, options)
@@ -72,6 +79,14 @@ func PutItem(key sortkey.Key, value []byte, options ...WriteOption) ItemWrite {
 // DeleteItem is [Partition.Delete] in a batch.
 func DeleteItem(key sortkey.Key, options ...WriteOption) ItemWrite {
 	return newItemWrite(&pb.ItemWrite{Action: &pb.ItemWrite_Delete{Delete: true}}, key, options)
+}
+
+// TouchItem gives an item the [TTL] in its options, or else removes its expiry.
+func TouchItem(key sortkey.Key, options ...WriteOption) ItemWrite {
+	w := newItemWrite(&pb.ItemWrite{Action: &pb.ItemWrite_Touch{Touch: true}}, key, options)
+	// Without an expiry, release 0.1.1 would take a conditional touch for a check.
+	w.message.Expiry = cmp.Or(w.message.Expiry, &pb.Expiry{Kind: pb.Expiry_KIND_NEVER})
+	return w
 }
 
 // CheckItem makes a batch depend on an item that it does not write.
@@ -87,18 +102,24 @@ func DeleteRange(r Range) ItemWrite {
 
 func newItemWrite(m *pb.ItemWrite, key sortkey.Key, options []WriteOption) ItemWrite {
 	encoded, keyErr := encodeSortKey(key)
-	o, err := applyOptions(options, m.GetPut() != nil)
+	o, err := applyOptions(options, m.GetPut() != nil || m.GetTouch())
 	m.SortKey, m.Context, m.Expiry, m.Condition, m.IfVersion = encoded, o.context, o.expiry, o.condition, o.version
 	return ItemWrite{m, cmp.Or(keyErr, err)}
 }
 
-// A ConditionError is the [ErrConditionFailed] of a write to a partition.
+// A ConditionError is the [ErrConditionFailed] of a write to a partition. If an atomic batch has a
+// refused decrement, it is [ErrSoldOut] or [ErrNoneLeftHere] instead.
 type ConditionError struct {
-	Failed []int // The positions of the writes whose conditions did not hold.
+	Failed  []int // The positions of the writes whose conditions did not hold, and of refused decrements.
+	refusal error
+}
+
+func newConditionError(failed []uint32) *ConditionError {
+	return &ConditionError{Failed: convert(failed, func(i uint32) int { return int(i) })}
 }
 
 func (e *ConditionError) Error() string {
-	return fmt.Sprintf("%v for the writes %v", ErrConditionFailed, e.Failed)
+	return fmt.Sprintf("%v for the writes %v", e.Unwrap(), e.Failed)
 }
 
-func (e *ConditionError) Unwrap() error { return ErrConditionFailed }
+func (e *ConditionError) Unwrap() error { return cmp.Or(e.refusal, ErrConditionFailed) }

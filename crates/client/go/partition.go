@@ -1,9 +1,13 @@
 package meridian
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"iter"
+	"slices"
+	"time"
 
 	pb "meridian.example/meridian/meridianpb"
 	"meridian.example/meridian/sortkey"
@@ -31,6 +35,50 @@ func (p Partition) Get(ctx context.Context, key sortkey.Key) (Item, error) {
 	return page.Items[0], nil
 }
 
+// GetMany reads several items. It returns those that exist, in the order of their sort keys.
+func (p Partition) GetMany(ctx context.Context, keys ...sortkey.Key) (_ []Item, err error) {
+	if len(keys) == 0 {
+		return nil, nil
+	}
+	wanted := make([][]byte, len(keys))
+	for i, key := range keys {
+		if wanted[i], err = encodeSortKey(key); err != nil {
+			return nil, err
+		}
+	}
+	slices.SortFunc(wanted, bytes.Compare)
+	// Release 0.1.1 ignores SortKeys, and returns the whole range.
+	bounds := &pb.SortKeyRange{Start: wanted[0], End: slices.Concat(wanted[len(wanted)-1], []byte{0})}
+	return Collect(paged(func(cursor []byte) (Page[Item], error) {
+		page, err := p.read(ctx, &pb.ReadItemsRequest{Range: bounds, SortKeys: wanted, Cursor: cursor})
+		page.Items = slices.DeleteFunc(page.Items, func(item Item) bool {
+			_, isWanted := slices.BinarySearchFunc(wanted, []byte(item.SortKey), bytes.Compare)
+			return !isWanted
+		})
+		return page, err
+	}))
+}
+
+// Count returns the number of items in a range.
+func (p Partition) Count(ctx context.Context, r Range) (count uint64, _ error) {
+	bounds, err := r.encode()
+	if err != nil {
+		return 0, err
+	}
+	var cursor []byte
+	for {
+		page, err := p.send(ctx, &pb.ReadItemsRequest{Range: bounds, CountOnly: true, Cursor: cursor})
+		if err != nil {
+			return 0, err
+		}
+		// Release 0.1.1 returns the items instead.
+		count += page.Count + uint64(len(page.Items))
+		if cursor = page.Next; cursor == nil {
+			return count, nil
+		}
+	}
+}
+
 // Put writes an item. In a siblings table it adds a sibling, unless it has the option [Replacing]
 // or [IfVersion].
 func (p Partition) Put(ctx context.Context, key sortkey.Key, value []byte, options ...WriteOption) error {
@@ -40,6 +88,23 @@ func (p Partition) Put(ctx context.Context, key sortkey.Key, value []byte, optio
 // Delete deletes the values given by [Replacing], or else all values of an item.
 func (p Partition) Delete(ctx context.Context, key sortkey.Key, options ...WriteOption) error {
 	return p.Batch(ctx, DeleteItem(key, options...))
+}
+
+// Expire makes an item expire after ttl, and reports whether it exists.
+func (p Partition) Expire(ctx context.Context, key sortkey.Key, ttl time.Duration) (bool, error) {
+	return existed(p.Batch(ctx, TouchItem(key, IfPresent(), TTL(ttl))))
+}
+
+// Persist removes the expiry of an item, and reports whether it exists.
+func (p Partition) Persist(ctx context.Context, key sortkey.Key) (bool, error) {
+	return existed(p.Batch(ctx, TouchItem(key, IfPresent())))
+}
+
+func existed(err error) (bool, error) {
+	if errors.Is(err, ErrConditionFailed) && !errors.Is(err, ErrOutcomeUnknown) {
+		return false, nil
+	}
+	return err == nil, err
 }
 
 // DeleteRange deletes the items in a range. Concurrently written items remain.
@@ -57,19 +122,19 @@ func (p Partition) Batch(ctx context.Context, writes ...ItemWrite) error {
 	request := &pb.WriteItemsRequest{Table: p.table.name, Partition: []byte(p.key), Consistency: p.table.level, WriteId: newWriteID()}
 	for _, write := range writes {
 		m := write.message
-		if write.err != nil || m == nil {
-			return cmp.Or[error](write.err, newError(ErrInvalid, "the batch has a zero ItemWrite"))
+		if err := write.check(); err != nil {
+			return err
 		}
 		// At a replica without the write id, a condition could fail on the first attempt's own
-		// write, and the delete of a range would take newer items too.
-		if m.Condition != pb.Condition_CONDITION_NONE || m.IfVersion != nil || m.GetDeleteRange() != nil {
+		// write, and a touch or the delete of a range would affect newer items too.
+		if m.Condition != pb.Condition_CONDITION_NONE || m.IfVersion != nil || m.GetTouch() || m.GetDeleteRange() != nil {
 			c.safety = identified
 		}
 		request.Writes = append(request.Writes, m)
 	}
 	done, err := send[pb.WriteItemsResponse](ctx, c, request)
 	if err == nil && !done.Applied {
-		return c.refused(&ConditionError{convert(done.Failed, func(i uint32) int { return int(i) })})
+		return c.refused(newConditionError(done.Failed))
 	}
 	return err
 }
@@ -96,8 +161,12 @@ func (p Partition) QueryPage(ctx context.Context, q ItemQuery, cursor []byte) (P
 }
 
 func (p Partition) read(ctx context.Context, request *pb.ReadItemsRequest) (Page[Item], error) {
+	page, err := p.send(ctx, request)
+	return Page[Item]{convert(page.GetItems(), newItem), page.GetNext()}, err
+}
+
+func (p Partition) send(ctx context.Context, request *pb.ReadItemsRequest) (*pb.ReadItemsResponse, error) {
 	request.Table, request.Consistency = p.table.name, p.table.level
 	request.Partition, request.WithContext = []byte(p.key), true
-	page, err := send[pb.ReadItemsResponse](ctx, p.table.call(pb.Items_Read_FullMethodName, p.key, readOnly), request)
-	return Page[Item]{convert(page.GetItems(), newItem), page.GetNext()}, err
+	return send[pb.ReadItemsResponse](ctx, p.table.call(pb.Items_Read_FullMethodName, p.key, readOnly), request)
 }

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	pb "meridian.example/meridian/meridianpb"
+	"meridian.example/meridian/sortkey"
 )
 
 // A CausalContext identifies the values that a read returned. See [Replacing].
@@ -23,6 +24,9 @@ type Row struct {
 	Context CausalContext // Nil in a scan.
 	// MergeFault is set by [Table.Get] if the table's merge function failed.
 	MergeFault *MergeFault
+	// An index query on a table with sort keys sets these as in an [Item]. Key is then the partition key.
+	SortKey sortkey.Raw
+	Version string
 }
 
 // Value returns the only value, or fails with [ErrNotFound] or [ErrSiblings].

@@ -59,15 +59,15 @@ func withCondition(condition pb.Condition) WriteOption {
 	}
 }
 
-func applyOptions(options []WriteOption, isPut bool) (writeOptions, error) {
+func applyOptions(options []WriteOption, takesTTL bool) (writeOptions, error) {
 	var o writeOptions
 	for _, option := range options {
 		if err := option(&o); err != nil {
 			return o, err
 		}
 	}
-	if o.expiry != nil && !isPut {
-		return o, newError(ErrInvalid, "only a put takes a TTL")
+	if o.expiry != nil && !takesTTL {
+		return o, newError(ErrInvalid, "only a put or touch takes a TTL")
 	}
 	return o, nil
 }
@@ -79,11 +79,15 @@ func expiryAfter(ttl time.Duration) (*pb.Expiry, error) {
 	return &pb.Expiry{Kind: pb.Expiry_KIND_AFTER, Millis: uint64((ttl-1)/time.Millisecond) + 1}, nil
 }
 
-// A Write is a [Put] or a [Delete] in a batch.
+// A Write is a [Put] or a [Delete] in a batch. An atomic batch also takes [AddBounded] and
+// [ItemWrite.InPartition].
 type Write struct {
 	table, key string
 	value      []byte // Nil deletes.
 	options    []WriteOption
+	item       *ItemWrite
+	amount     *int64
+	local      bool
 }
 
 // Put is [Table.Put] in a batch. It takes no condition.

@@ -68,6 +68,17 @@ pub enum BoundedRefusal {
     NoneLeftHere,
 }
 
+impl BoundedRefusal {
+    pub(crate) fn of(field: i32) -> Option<Self> {
+        match field.try_into() {
+            Ok(v1::BoundedRefusal::None) => None,
+            Ok(v1::BoundedRefusal::SoldOut) => Some(Self::SoldOut),
+            // The unknown reason of a newer node must not count as a success.
+            _ => Some(Self::NoneLeftHere),
+        }
+    }
+}
+
 impl BoundedCounter {
     /// Sets the bound of a new counter instead of 0. Writes fail if the counter has another.
     #[must_use]
@@ -114,12 +125,7 @@ impl BoundedCounter {
             return Err(invalid("amount", "must be at least 1"));
         }
         let done = self.change(-i128::from(amount)).await?;
-        Ok(match done.refusal.try_into() {
-            Ok(v1::BoundedRefusal::None) => Ok(BoundedState::of(done)),
-            Ok(v1::BoundedRefusal::SoldOut) => Err(BoundedRefusal::SoldOut),
-            // The unknown reason of a newer node must not count as a success.
-            _ => Err(BoundedRefusal::NoneLeftHere),
-        })
+        Ok(BoundedRefusal::of(done.refusal).map_or_else(|| Ok(BoundedState::of(done)), Err))
     }
 
     async fn change(&self, amount: i128) -> Result<v1::BoundedResponse, ClientError> {

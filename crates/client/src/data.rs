@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use meridian_client_wire::client::{DataOperation, level_of};
-use meridian_client_wire::v1;
+use meridian_client_wire::v1::{self, item_write::Action};
 use meridian_types::TableName;
 use tonic::transport::Channel;
 use uuid::Uuid;
@@ -53,14 +53,28 @@ impl DataRequest for v1::WriteItemsRequest {
         Some(&mut self.write_id)
     }
 
-    /// A condition could fail because of the batch's own first attempt, and the delete of a range
-    /// could remove newer items.
+    /// A condition could fail because of the batch's own first attempt, and a touch or the delete
+    /// of a range could affect newer items.
     fn is_repeatable(&self) -> bool {
         self.writes.iter().all(|it| {
             it.condition() == v1::Condition::None
                 && it.if_version.is_none()
-                && !matches!(it.action, Some(v1::item_write::Action::DeleteRange(_)))
+                && !matches!(it.action, Some(Action::DeleteRange(_) | Action::Touch(_)))
         })
+    }
+}
+
+impl DataRequest for v1::CommitBatchRequest {
+    fn is_declined(response: &Self::Response) -> bool {
+        !response.applied
+    }
+
+    fn routing_key(&self) -> Option<&[u8]> {
+        Some(&self.steps.first()?.key)
+    }
+
+    fn write_id_mut(&mut self) -> Option<&mut Option<Bytes>> {
+        Some(&mut self.write_id)
     }
 }
 

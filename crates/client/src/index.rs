@@ -32,12 +32,16 @@ impl Table {
     }
 }
 
-/// A key whose field matches.
+/// A key or item whose field matches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct IndexMatch {
-    /// The key.
+    /// The key, or the partition key of an item.
     pub key: Bytes,
+    /// Set for an item.
+    pub sort_key: Option<Bytes>,
+    /// Set for an item; see [`crate::ItemWrite::if_version`].
+    pub version: Option<String>,
     /// One value, or several siblings.
     pub values: Vec<ReadValue>,
     /// The causal context. A write with it replaces exactly these values.
@@ -104,6 +108,8 @@ impl IndexQuery {
         let page = self.table.client().data(request).await?;
         let items = page.matches.into_iter().map(|found| IndexMatch {
             key: found.key,
+            version: found.sort_key.is_some().then_some(found.version),
+            sort_key: found.sort_key,
             values: found.values.into_iter().map(Into::into).collect(),
             context: found.context,
         });

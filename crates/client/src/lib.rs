@@ -48,7 +48,8 @@
 //!
 //! # Sort keys, indexes and bounded counters
 //!
-//! See [`Partition`], [`IndexQuery`] and [`BoundedCounter`].
+//! See [`Partition`], [`IndexQuery`] and [`BoundedCounter`]. [`BatchBuilder`] changes keys, items and
+//! counters atomically.
 //!
 //! # Scans
 //!
@@ -102,10 +103,12 @@
 //! [`Client::on_datacenter_change`] reports both. The manual's "Client failover" has the rules.
 #![deny(missing_docs)]
 
+mod batch;
 mod bounded;
 mod builder;
 mod call;
 mod client;
+mod conflicts;
 mod data;
 mod data_type;
 mod dial;
@@ -126,6 +129,7 @@ mod table;
 mod update;
 mod watch;
 
+pub use batch::{BatchBuilder, BatchResult};
 pub use bounded::{BoundedCounter, BoundedRefusal, BoundedState};
 pub use builder::ClientBuilder;
 pub use client::Client;

@@ -1,5 +1,6 @@
 //! Tables with sort keys.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -89,6 +90,47 @@ impl Partition {
         Ok(self.range(range).limit(1).fetch().await?.items.pop())
     }
 
+    /// Reads several items. Returns those that exist, in the order of their sort keys.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn get_many(
+        &self,
+        sort_keys: impl IntoIterator<Item = impl Into<Bytes>>,
+    ) -> Result<Vec<Item>, ClientError> {
+        let wanted: BTreeSet<Bytes> = sort_keys.into_iter().map(Into::into).collect();
+        let Some((first, last)) = wanted.first().zip(wanted.last()) else { return Ok(Vec::new()) };
+        // Release 0.1.1 ignores `sort_keys`, and returns the whole range.
+        let range = SortKeyRange::all().start(first.clone()).end([&last[..], &[0]].concat());
+        let (mut query, mut items) = (self.range(range), Vec::new());
+        query.request.sort_keys = wanted.iter().cloned().collect();
+        query.limit = query.limit.max(wanted.len());
+        loop {
+            let page = query.fetch().await?;
+            items.extend(page.items.into_iter().filter(|it| wanted.contains(&it.sort_key)));
+            let Some(next) = page.next else { return Ok(items) };
+            query = query.after(next);
+        }
+    }
+
+    /// Counts the items of a range, in as many requests as that takes.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn count(&self, range: SortKeyRange) -> Result<u64, ClientError> {
+        let (mut request, mut count) = (self.range(range).request, 0);
+        (request.count_only, request.with_context) = (true, false);
+        loop {
+            let page = self.table.client().data(request.clone()).await?;
+            // Release 0.1.1 returns the items instead.
+            count += page.count + page.items.len() as u64;
+            request.cursor = page.next;
+            if request.cursor.is_none() {
+                return Ok(count);
+            }
+        }
+    }
+
     /// Starts building the read of a range.
     pub fn range(&self, range: SortKeyRange) -> ItemQuery {
         let mut request = v1::ReadItemsRequest::default();
@@ -118,6 +160,19 @@ impl Partition {
         self.write([ItemWrite::delete(sort_key)]).await.map(drop)
     }
 
+    /// Expires an item after `ttl`, or never. Returns whether it exists.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn touch(
+        &self,
+        sort_key: impl Into<Bytes>,
+        ttl: Option<Duration>,
+    ) -> Result<bool, ClientError> {
+        let touch = ttl.into_iter().fold(ItemWrite::touch(sort_key), ItemWrite::ttl);
+        Ok(self.write([touch.condition(Condition::Present)]).await?.applied)
+    }
+
     /// Deletes the items of a range, except those that are written concurrently.
     ///
     /// # Errors
@@ -127,7 +182,7 @@ impl Partition {
     }
 
     /// Checks all conditions, and then applies all writes in order or none. A batch with a
-    /// condition or the delete of a range is retried only at quorum levels.
+    /// condition, a touch or the delete of a range is retried only at quorum levels.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -258,7 +313,7 @@ impl ItemQuery {
 /// One write of [`Partition::write`].
 #[derive(Clone, Debug)]
 #[must_use]
-pub struct ItemWrite(v1::ItemWrite);
+pub struct ItemWrite(pub(crate) v1::ItemWrite);
 
 impl ItemWrite {
     fn new(sort_key: Bytes, action: Option<Action>) -> Self {
@@ -277,6 +332,12 @@ impl ItemWrite {
         Self::new(sort_key.into(), Some(Action::Delete(true)))
     }
 
+    /// Removes an item's expiry, or changes it to [`Self::ttl`] or [`Self::expiry`].
+    pub fn touch(sort_key: impl Into<Bytes>) -> Self {
+        // Without an expiry, release 0.1.1 would take a conditional touch for a check.
+        Self::new(sort_key.into(), Some(Action::Touch(true))).expiry(Expiry::Never)
+    }
+
     /// Only checks [`Self::condition`] or [`Self::if_version`].
     pub fn check(sort_key: impl Into<Bytes>) -> Self {
         Self::new(sort_key.into(), None)
@@ -287,13 +348,13 @@ impl ItemWrite {
         Self::new(Bytes::new(), Some(Action::DeleteRange(range.0)))
     }
 
-    /// Sets the expiry of a put.
+    /// Sets the expiry of a put or touch.
     pub fn expiry(mut self, expiry: Expiry) -> Self {
         self.0.expiry = Some(expiry.into());
         self
     }
 
-    /// Sets the time to live of a put.
+    /// Sets the time to live of a put or touch.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         let millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         self.0.expiry = Some(v1::Expiry { kind: v1::expiry::Kind::After.into(), millis });

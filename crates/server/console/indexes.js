@@ -2,9 +2,10 @@
 
 import { Poll, request } from "./api.js";
 import { h } from "./dom.js";
-import { number, toBytes } from "./format.js";
+import { number, toBytes, utf8 } from "./format.js";
 import { Pager } from "./pager.js";
 import { keyLink, tablePath } from "./route.js";
+import { guessNotation, tupleParts } from "./sort-key.js";
 import { badge, card, data, form, input, note, problem, select, storedValue, table } from "./widgets.js";
 
 const EVERY_MS = 5_000;
@@ -25,6 +26,12 @@ function statusRow({ name, field, ready, percent, building, not_json: skipped })
     note(`${percent}%, building on ${building.join(", ")}`),
   ];
   return [h("b", {}, name), h("span", { class: "data" }, field), ready ? badge("good", "ready") : progress, number(skipped)];
+}
+
+/** @param {Uint8Array} key */
+function sortKey(key) {
+  const parts = guessNotation([key]) === "tuple" && tupleParts(key);
+  return h("div", {}, "Item ", data(parts ? utf8(parts.join(", ")) : key, 120));
 }
 
 export class Indexes {
@@ -55,8 +62,8 @@ export class Indexes {
   /** @param {string[]} names */
   #queryCard(names) {
     const [bounds, index] = [this.#bounds, names.includes(this.#chosen) ? this.#chosen : names[0]];
-    const row = (/** @type {IndexMatch} */ { key, values }) => [
-      h("a", { href: keyLink(this.#table, toBytes(key)) }, data(toBytes(key), 120)),
+    const row = (/** @type {IndexMatch} */ { key, sort_key: item, values }) => [
+      [h("a", { href: keyLink(this.#table, toBytes(key)) }, data(toBytes(key), 120)), item !== undefined && sortKey(toBytes(item))],
       h("ul", { class: "values" }, values.map((value) => h("li", {}, storedValue(value, 400)))),
     ];
     return card("Query", note('42 is a number and "42" is text. A query asks many nodes.'),

@@ -1,6 +1,7 @@
 // The key browser: tables, their keys, and the open key.
 
 import { Poll, Task, request } from "./api.js";
+import { Conflicts } from "./conflicts.js";
 import { h } from "./dom.js";
 import { naturalOrder, percentEncode, toBytes, utf8 } from "./format.js";
 import { guide } from "./guide.js";
@@ -32,7 +33,7 @@ export class KeysPage {
     const { tables } = await request("v1/tables");
     return { tables: tables.sort((a, b) => naturalOrder(a.name, b.name)) };
   });
-  /** @type {{ table: Table, rights: Poll<Caller>, indexes: Indexes, list?: KeyList } | undefined} */
+  /** @type {{ table: Table, rights: Poll<Caller>, indexes: Indexes, conflicts: Conflicts, list?: KeyList } | undefined} */
   #open;
   /** @type {{ link: string, view: OpenKey | OpenPartition } | undefined} */
   #key;
@@ -57,6 +58,7 @@ export class KeysPage {
         table,
         rights: new Poll(10_000, () => request(`v1/whoami?table=${table.name}`)),
         indexes: new Indexes(table.name),
+        conflicts: new Conflicts(table),
       };
     }
     this.#open?.rights.tick();
@@ -70,7 +72,7 @@ export class KeysPage {
     if (route.key.length === 0) this.#key = undefined;
     else if (this.#key?.link !== link) this.#key = { link, view: new View(this.#cluster, open.table, route.key, () => open.list?.load()) };
     this.#key?.view.tick();
-    if (route.key.length === 0 && open.table.options.policy !== "typed") open.indexes.tick();
+    if (route.key.length === 0 && (open.table.sort_key || open.table.options.policy !== "typed")) open.indexes.tick();
   }
 
   /** Creates a table and, if needed, its keyspace. @param {string} name @param {string} policy @param {string} [key] */
@@ -104,7 +106,7 @@ export class KeysPage {
         guide(this.#cluster, openExample),
         problem(this.#creating.error),
         h("div", { class: "stack", "data-key": this.#key?.link },
-          this.#key ? this.#key.view.render(rights?.write ?? false) : [h("div", { class: "card empty" }, note(hint)), rights?.read && this.#open?.indexes.render()])));
+          this.#key ? this.#key.view.render(rights?.write ?? false) : [h("div", { class: "card empty" }, note(hint)), rights?.read && [this.#open?.indexes.render(), this.#open?.conflicts.render(rights.write)]])));
   }
 
   #sidebar() {
@@ -115,7 +117,8 @@ export class KeysPage {
     return card("Keys", note(options?.merge ? `merged by ${options.merge.function}` : (items ?? options?.policy), items && SORTED),
       problem(this.#tables.error || (open?.rights.error ?? "")),
       select("Table", names, open?.table.name ?? "", (name) => (location.hash = keyLink(name))),
-      open && this.#key && options?.policy !== "typed" && h("a", { href: keyLink(open.table.name) }, "Indexes"),
+      open && this.#key && (items || options?.policy !== "typed") && h("a", { href: keyLink(open.table.name) }, "Indexes"),
+      open && this.#key && (items || options?.policy !== "typed") && h("a", { href: keyLink(open.table.name) }, "Conflicts"),
       open?.list && this.#list(open, open.list));
   }
 

@@ -165,6 +165,7 @@ interface IndexStatus {
 
 interface IndexMatch {
   key: JsonBytes;
+  sort_key?: JsonBytes;
   values: StoredValue[];
 }
 
@@ -199,6 +200,24 @@ interface Replica {
   entries: ReplicaEntry[];
   entry_count: number;
   version_vector: VectorEntry[];
+}
+
+interface ConflictVersion {
+  number: number;
+  datacenter: string;
+  written_ms: number | null;
+  value_base64: string | null;
+  value_bytes: number;
+  difference: string;
+}
+
+interface Conflict {
+  id: string;
+  key_base64: string;
+  sort_key_base64: string | null;
+  kind: string;
+  reason: string;
+  versions: ConflictVersion[];
 }
 
 interface Inspection {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_types::{Limits, TableName, duration};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use crate::error::{Result, at_line};
@@ -37,12 +37,16 @@ pub struct BatchWrite {
     pub table: TableName,
     /// The key.
     pub key: Bytes,
-    /// The value; `None` deletes the key.
+    /// The value; `None` deletes the key, unless `item` or `add` is set.
     pub value: Option<Bytes>,
     /// The value's TTL.
     pub lifetime: Lifetime,
     /// The causal context as `get` prints it, or empty.
     pub context: String,
+    /// The JSON text of a write to an item, whose partition is the key.
+    pub item: Option<String>,
+    /// The amount to add to a bounded counter.
+    pub add: Option<i64>,
 }
 
 #[derive(Deserialize)]
@@ -58,6 +62,17 @@ struct Line<'a> {
     #[serde(borrow)]
     ttl: Option<&'a RawValue>,
     context: Option<String>,
+    #[serde(borrow, default, deserialize_with = "present")]
+    item: Option<&'a RawValue>,
+    #[serde(default, deserialize_with = "present")]
+    add: Option<i64>,
+}
+
+/// Tells null from a missing property, which would make the line a delete.
+fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    input: D,
+) -> std::result::Result<Option<T>, D::Error> {
+    T::deserialize(input).map(Some)
 }
 
 /// Reads JSON Lines or a JSON array.
@@ -96,6 +111,11 @@ fn parse(line: u64, text: &str) -> std::result::Result<BatchWrite, String> {
         false => Ok(value.get().to_owned()),
     });
     let value = decode("value", value.transpose()?, fields.value_base64)?;
+    let (item, add) = (fields.item.map(|it| it.get().to_owned()), fields.add);
+    let is_plain = value.is_some() || fields.ttl.is_some() || fields.context.is_some();
+    if u8::from(is_plain) + u8::from(item.is_some()) + u8::from(add.is_some()) > 1 {
+        return Err("a write with `item` or `add` takes only `table` and `key` besides".to_owned());
+    }
     let lifetime = match fields.ttl {
         None => Lifetime::TableDefault,
         Some(_) if value.is_none() => {
@@ -105,7 +125,7 @@ fn parse(line: u64, text: &str) -> std::result::Result<BatchWrite, String> {
             .ok_or("`ttl` must be a duration such as \"90s\", whole seconds, or \"never\"")?,
     };
     let context = fields.context.unwrap_or_default();
-    Ok(BatchWrite { line, table: fields.table, key, value, lifetime, context })
+    Ok(BatchWrite { line, table: fields.table, key, value, lifetime, context, item, add })
 }
 
 fn lifetime(ttl: &RawValue) -> Option<Lifetime> {

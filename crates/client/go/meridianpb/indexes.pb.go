@@ -213,8 +213,11 @@ type IndexMatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// What a get of the key returns.
-	Values        []*Value `protobuf:"bytes,2,rep,name=values,proto3" json:"values,omitempty"`
-	Context       []byte   `protobuf:"bytes,3,opt,name=context,proto3,oneof" json:"context,omitempty"`
+	Values  []*Value `protobuf:"bytes,2,rep,name=values,proto3" json:"values,omitempty"`
+	Context []byte   `protobuf:"bytes,3,opt,name=context,proto3,oneof" json:"context,omitempty"`
+	// In a table with sort keys, `key` is the partition key, and these are as in an Item.
+	SortKey       []byte `protobuf:"bytes,4,opt,name=sort_key,json=sortKey,proto3,oneof" json:"sort_key,omitempty"`
+	Version       string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -270,6 +273,20 @@ func (x *IndexMatch) GetContext() []byte {
 	return nil
 }
 
+func (x *IndexMatch) GetSortKey() []byte {
+	if x != nil {
+		return x.SortKey
+	}
+	return nil
+}
+
+func (x *IndexMatch) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
 var File_meridian_v1_indexes_proto protoreflect.FileDescriptor
 
 const file_meridian_v1_indexes_proto_rawDesc = "" +
@@ -297,14 +314,17 @@ const file_meridian_v1_indexes_proto_rawDesc = "" +
 	"\x12QueryIndexResponse\x121\n" +
 	"\amatches\x18\x01 \x03(\v2\x17.meridian.v1.IndexMatchR\amatches\x12\x17\n" +
 	"\x04next\x18\x02 \x01(\fH\x00R\x04next\x88\x01\x01B\a\n" +
-	"\x05_next\"u\n" +
+	"\x05_next\"\xbc\x01\n" +
 	"\n" +
 	"IndexMatch\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12*\n" +
 	"\x06values\x18\x02 \x03(\v2\x12.meridian.v1.ValueR\x06values\x12\x1d\n" +
-	"\acontext\x18\x03 \x01(\fH\x00R\acontext\x88\x01\x01B\n" +
+	"\acontext\x18\x03 \x01(\fH\x00R\acontext\x88\x01\x01\x12\x1e\n" +
+	"\bsort_key\x18\x04 \x01(\fH\x01R\asortKey\x88\x01\x01\x12\x18\n" +
+	"\aversion\x18\x05 \x01(\tR\aversionB\n" +
 	"\n" +
-	"\b_context2S\n" +
+	"\b_contextB\v\n" +
+	"\t_sort_key2S\n" +
 	"\aIndexes\x12H\n" +
 	"\x05Query\x12\x1e.meridian.v1.QueryIndexRequest\x1a\x1f.meridian.v1.QueryIndexResponseB5\n" +
 	"\vmeridian.v1P\x01Z$meridian.example/meridian/meridianpbb\x06proto3"

@@ -109,7 +109,11 @@ type ReadItemsRequest struct {
 	// ReadItemsResponse.next of the previous page.
 	Cursor []byte `protobuf:"bytes,7,opt,name=cursor,proto3,oneof" json:"cursor,omitempty"`
 	// Whether to return the causal contexts.
-	WithContext   bool `protobuf:"varint,8,opt,name=with_context,json=withContext,proto3" json:"with_context,omitempty"`
+	WithContext bool `protobuf:"varint,8,opt,name=with_context,json=withContext,proto3" json:"with_context,omitempty"`
+	// If not empty, only these sort keys of the range; at most 1,000. Missing items are left out.
+	SortKeys [][]byte `protobuf:"bytes,9,rep,name=sort_keys,json=sortKeys,proto3" json:"sort_keys,omitempty"`
+	// Whether to return `count` instead of items. `limit` then does not apply.
+	CountOnly     bool `protobuf:"varint,10,opt,name=count_only,json=countOnly,proto3" json:"count_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -200,11 +204,27 @@ func (x *ReadItemsRequest) GetWithContext() bool {
 	return false
 }
 
+func (x *ReadItemsRequest) GetSortKeys() [][]byte {
+	if x != nil {
+		return x.SortKeys
+	}
+	return nil
+}
+
+func (x *ReadItemsRequest) GetCountOnly() bool {
+	if x != nil {
+		return x.CountOnly
+	}
+	return false
+}
+
 type ReadItemsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Items []*Item                `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
 	// Unset on the last page. Any page can be short or empty.
-	Next          []byte `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"`
+	Next []byte `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"`
+	// With `count_only`, the number of items in this page. Release 0.1.1 returns the items instead.
+	Count         uint64 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -251,6 +271,13 @@ func (x *ReadItemsResponse) GetNext() []byte {
 		return x.Next
 	}
 	return nil
+}
+
+func (x *ReadItemsResponse) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
 }
 
 type Item struct {
@@ -410,8 +437,9 @@ type ItemWrite struct {
 	//	*ItemWrite_Put
 	//	*ItemWrite_Delete
 	//	*ItemWrite_DeleteRange
+	//	*ItemWrite_Touch
 	Action isItemWrite_Action `protobuf_oneof:"action"`
-	// The expiry of a put.
+	// The expiry of a put or touch. A touch without one removes the TTL.
 	Expiry *Expiry `protobuf:"bytes,5,opt,name=expiry,proto3" json:"expiry,omitempty"`
 	// The context of a read of this item. On a siblings table, a put with neither a context nor
 	// `if_version` adds a sibling.
@@ -494,6 +522,15 @@ func (x *ItemWrite) GetDeleteRange() *SortKeyRange {
 	return nil
 }
 
+func (x *ItemWrite) GetTouch() bool {
+	if x != nil {
+		if x, ok := x.Action.(*ItemWrite_Touch); ok {
+			return x.Touch
+		}
+	}
+	return false
+}
+
 func (x *ItemWrite) GetExpiry() *Expiry {
 	if x != nil {
 		return x.Expiry
@@ -540,11 +577,18 @@ type ItemWrite_DeleteRange struct {
 	DeleteRange *SortKeyRange `protobuf:"bytes,4,opt,name=delete_range,json=deleteRange,proto3,oneof"`
 }
 
+type ItemWrite_Touch struct {
+	// Gives the item's values `expiry`, without rewriting them. Must be true.
+	Touch bool `protobuf:"varint,9,opt,name=touch,proto3,oneof"`
+}
+
 func (*ItemWrite_Put) isItemWrite_Action() {}
 
 func (*ItemWrite_Delete) isItemWrite_Action() {}
 
 func (*ItemWrite_DeleteRange) isItemWrite_Action() {}
+
+func (*ItemWrite_Touch) isItemWrite_Action() {}
 
 type WriteItemsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -611,7 +655,7 @@ const file_meridian_v1_items_proto_rawDesc = "" +
 	"\x06prefix\x18\x03 \x01(\fR\x06prefix\x12\x1b\n" +
 	"\x06equals\x18\x04 \x01(\fH\x01R\x06equals\x88\x01\x01B\x06\n" +
 	"\x04_endB\t\n" +
-	"\a_equals\"\xae\x02\n" +
+	"\a_equals\"\xea\x02\n" +
 	"\x10ReadItemsRequest\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\tR\x05table\x12:\n" +
 	"\vconsistency\x18\x02 \x01(\x0e2\x18.meridian.v1.ConsistencyR\vconsistency\x12\x1c\n" +
@@ -620,11 +664,16 @@ const file_meridian_v1_items_proto_rawDesc = "" +
 	"\areverse\x18\x05 \x01(\bR\areverse\x12\x14\n" +
 	"\x05limit\x18\x06 \x01(\rR\x05limit\x12\x1b\n" +
 	"\x06cursor\x18\a \x01(\fH\x00R\x06cursor\x88\x01\x01\x12!\n" +
-	"\fwith_context\x18\b \x01(\bR\vwithContextB\t\n" +
-	"\a_cursor\"^\n" +
+	"\fwith_context\x18\b \x01(\bR\vwithContext\x12\x1b\n" +
+	"\tsort_keys\x18\t \x03(\fR\bsortKeys\x12\x1d\n" +
+	"\n" +
+	"count_only\x18\n" +
+	" \x01(\bR\tcountOnlyB\t\n" +
+	"\a_cursor\"t\n" +
 	"\x11ReadItemsResponse\x12'\n" +
 	"\x05items\x18\x01 \x03(\v2\x11.meridian.v1.ItemR\x05items\x12\x17\n" +
-	"\x04next\x18\x02 \x01(\fH\x00R\x04next\x88\x01\x01B\a\n" +
+	"\x04next\x18\x02 \x01(\fH\x00R\x04next\x88\x01\x01\x12\x14\n" +
+	"\x05count\x18\x03 \x01(\x04R\x05countB\a\n" +
 	"\x05_next\"\x92\x01\n" +
 	"\x04Item\x12\x19\n" +
 	"\bsort_key\x18\x01 \x01(\fR\asortKey\x12*\n" +
@@ -639,12 +688,13 @@ const file_meridian_v1_items_proto_rawDesc = "" +
 	"\tpartition\x18\x03 \x01(\fR\tpartition\x12.\n" +
 	"\x06writes\x18\x04 \x03(\v2\x16.meridian.v1.ItemWriteR\x06writes\x12\x1e\n" +
 	"\bwrite_id\x18\x05 \x01(\fH\x00R\awriteId\x88\x01\x01B\v\n" +
-	"\t_write_id\"\xdf\x02\n" +
+	"\t_write_id\"\xf7\x02\n" +
 	"\tItemWrite\x12\x19\n" +
 	"\bsort_key\x18\x01 \x01(\fR\asortKey\x12\x12\n" +
 	"\x03put\x18\x02 \x01(\fH\x00R\x03put\x12\x18\n" +
 	"\x06delete\x18\x03 \x01(\bH\x00R\x06delete\x12>\n" +
-	"\fdelete_range\x18\x04 \x01(\v2\x19.meridian.v1.SortKeyRangeH\x00R\vdeleteRange\x12+\n" +
+	"\fdelete_range\x18\x04 \x01(\v2\x19.meridian.v1.SortKeyRangeH\x00R\vdeleteRange\x12\x16\n" +
+	"\x05touch\x18\t \x01(\bH\x00R\x05touch\x12+\n" +
 	"\x06expiry\x18\x05 \x01(\v2\x13.meridian.v1.ExpiryR\x06expiry\x12\x1d\n" +
 	"\acontext\x18\x06 \x01(\fH\x01R\acontext\x88\x01\x01\x124\n" +
 	"\tcondition\x18\a \x01(\x0e2\x16.meridian.v1.ConditionR\tcondition\x12\"\n" +
@@ -724,6 +774,7 @@ func file_meridian_v1_items_proto_init() {
 		(*ItemWrite_Put)(nil),
 		(*ItemWrite_Delete)(nil),
 		(*ItemWrite_DeleteRange)(nil),
+		(*ItemWrite_Touch)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

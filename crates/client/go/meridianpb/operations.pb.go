@@ -6825,6 +6825,629 @@ func (x *ReclaimBoundedResponse) GetNext() string {
 	return ""
 }
 
+type ListConflictsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// `keyspace.table`.
+	Table string `protobuf:"bytes,1,opt,name=table,proto3" json:"table,omitempty"`
+	// The level of the reads, such as `QUORUM`; empty for the node's default.
+	Consistency string `protobuf:"bytes,2,opt,name=consistency,proto3" json:"consistency,omitempty"`
+	// The maximum number of conflicts; 0 for 100.
+	Limit uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	// ListConflictsResponse.next of the previous page.
+	Cursor *string `protobuf:"bytes,4,opt,name=cursor,proto3,oneof" json:"cursor,omitempty"`
+	// Only keys, or partition keys, with this prefix.
+	PrefixBase64  string `protobuf:"bytes,5,opt,name=prefix_base64,json=prefixBase64,proto3" json:"prefix_base64,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListConflictsRequest) Reset() {
+	*x = ListConflictsRequest{}
+	mi := &file_meridian_v1_operations_proto_msgTypes[109]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListConflictsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListConflictsRequest) ProtoMessage() {}
+
+func (x *ListConflictsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_meridian_v1_operations_proto_msgTypes[109]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListConflictsRequest.ProtoReflect.Descriptor instead.
+func (*ListConflictsRequest) Descriptor() ([]byte, []int) {
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{109}
+}
+
+func (x *ListConflictsRequest) GetTable() string {
+	if x != nil {
+		return x.Table
+	}
+	return ""
+}
+
+func (x *ListConflictsRequest) GetConsistency() string {
+	if x != nil {
+		return x.Consistency
+	}
+	return ""
+}
+
+func (x *ListConflictsRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *ListConflictsRequest) GetCursor() string {
+	if x != nil && x.Cursor != nil {
+		return *x.Cursor
+	}
+	return ""
+}
+
+func (x *ListConflictsRequest) GetPrefixBase64() string {
+	if x != nil {
+		return x.PrefixBase64
+	}
+	return ""
+}
+
+type ListConflictsResponse struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Conflicts []*Conflict            `protobuf:"bytes,1,rep,name=conflicts,proto3" json:"conflicts,omitempty"`
+	// Unset on the last page. Any page can be short or empty.
+	Next *string `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"`
+	// An estimate of the table's concurrent writes since the nodes started.
+	ConcurrentWrites uint64 `protobuf:"varint,3,opt,name=concurrent_writes,json=concurrentWrites,proto3" json:"concurrent_writes,omitempty"`
+	// Those of them that last-write-wins discarded.
+	DiscardedWrites uint64 `protobuf:"varint,4,opt,name=discarded_writes,json=discardedWrites,proto3" json:"discarded_writes,omitempty"`
+	// The nodes that did not answer. Their counts and discarded values are missing.
+	Unreachable []string `protobuf:"bytes,5,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
+	// Whether this is an `lww` table without the setting `keep_discarded`, which lists nothing.
+	CountsOnly    bool `protobuf:"varint,6,opt,name=counts_only,json=countsOnly,proto3" json:"counts_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListConflictsResponse) Reset() {
+	*x = ListConflictsResponse{}
+	mi := &file_meridian_v1_operations_proto_msgTypes[110]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListConflictsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListConflictsResponse) ProtoMessage() {}
+
+func (x *ListConflictsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_meridian_v1_operations_proto_msgTypes[110]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListConflictsResponse.ProtoReflect.Descriptor instead.
+func (*ListConflictsResponse) Descriptor() ([]byte, []int) {
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{110}
+}
+
+func (x *ListConflictsResponse) GetConflicts() []*Conflict {
+	if x != nil {
+		return x.Conflicts
+	}
+	return nil
+}
+
+func (x *ListConflictsResponse) GetNext() string {
+	if x != nil && x.Next != nil {
+		return *x.Next
+	}
+	return ""
+}
+
+func (x *ListConflictsResponse) GetConcurrentWrites() uint64 {
+	if x != nil {
+		return x.ConcurrentWrites
+	}
+	return 0
+}
+
+func (x *ListConflictsResponse) GetDiscardedWrites() uint64 {
+	if x != nil {
+		return x.DiscardedWrites
+	}
+	return 0
+}
+
+func (x *ListConflictsResponse) GetUnreachable() []string {
+	if x != nil {
+		return x.Unreachable
+	}
+	return nil
+}
+
+func (x *ListConflictsResponse) GetCountsOnly() bool {
+	if x != nil {
+		return x.CountsOnly
+	}
+	return false
+}
+
+type Conflict struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Names the key with exactly these versions.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The key, or the partition key of an item.
+	KeyBase64     string  `protobuf:"bytes,2,opt,name=key_base64,json=keyBase64,proto3" json:"key_base64,omitempty"`
+	SortKeyBase64 *string `protobuf:"bytes,3,opt,name=sort_key_base64,json=sortKeyBase64,proto3,oneof" json:"sort_key_base64,omitempty"`
+	// `siblings`, `merge_failed` or `discarded`.
+	Kind string `protobuf:"bytes,4,opt,name=kind,proto3" json:"kind,omitempty"`
+	// Why the merge failed.
+	Reason string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
+	// The latest first. With `discarded`, the first is what the key holds now.
+	Versions      []*ConflictVersion `protobuf:"bytes,6,rep,name=versions,proto3" json:"versions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Conflict) Reset() {
+	*x = Conflict{}
+	mi := &file_meridian_v1_operations_proto_msgTypes[111]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Conflict) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Conflict) ProtoMessage() {}
+
+func (x *Conflict) ProtoReflect() protoreflect.Message {
+	mi := &file_meridian_v1_operations_proto_msgTypes[111]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
+func (*Conflict) Descriptor() ([]byte, []int) {
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{111}
+}
+
+func (x *Conflict) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Conflict) GetKeyBase64() string {
+	if x != nil {
+		return x.KeyBase64
+	}
+	return ""
+}
+
+func (x *Conflict) GetSortKeyBase64() string {
+	if x != nil && x.SortKeyBase64 != nil {
+		return *x.SortKeyBase64
+	}
+	return ""
+}
+
+func (x *Conflict) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Conflict) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Conflict) GetVersions() []*ConflictVersion {
+	if x != nil {
+		return x.Versions
+	}
+	return nil
+}
+
+type ConflictVersion struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Its position, from 1.
+	Number uint32 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	// Where and when it was written. Unset for the current version of a key without a value.
+	Datacenter string  `protobuf:"bytes,2,opt,name=datacenter,proto3" json:"datacenter,omitempty"`
+	Node       string  `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
+	WrittenMs  *uint64 `protobuf:"varint,4,opt,name=written_ms,json=writtenMs,proto3,oneof" json:"written_ms,omitempty"`
+	ExpiresMs  *uint64 `protobuf:"varint,5,opt,name=expires_ms,json=expiresMs,proto3,oneof" json:"expires_ms,omitempty"`
+	// At most the first 64 KiB, and 2 MiB for all versions. Unset for a delete.
+	ValueBase64 *string `protobuf:"bytes,6,opt,name=value_base64,json=valueBase64,proto3,oneof" json:"value_base64,omitempty"`
+	// The size of the whole value.
+	ValueBytes uint64 `protobuf:"varint,7,opt,name=value_bytes,json=valueBytes,proto3" json:"value_bytes,omitempty"`
+	// What changes from the first version to this one, for people.
+	Difference    string `protobuf:"bytes,8,opt,name=difference,proto3" json:"difference,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConflictVersion) Reset() {
+	*x = ConflictVersion{}
+	mi := &file_meridian_v1_operations_proto_msgTypes[112]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConflictVersion) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConflictVersion) ProtoMessage() {}
+
+func (x *ConflictVersion) ProtoReflect() protoreflect.Message {
+	mi := &file_meridian_v1_operations_proto_msgTypes[112]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConflictVersion.ProtoReflect.Descriptor instead.
+func (*ConflictVersion) Descriptor() ([]byte, []int) {
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{112}
+}
+
+func (x *ConflictVersion) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *ConflictVersion) GetDatacenter() string {
+	if x != nil {
+		return x.Datacenter
+	}
+	return ""
+}
+
+func (x *ConflictVersion) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *ConflictVersion) GetWrittenMs() uint64 {
+	if x != nil && x.WrittenMs != nil {
+		return *x.WrittenMs
+	}
+	return 0
+}
+
+func (x *ConflictVersion) GetExpiresMs() uint64 {
+	if x != nil && x.ExpiresMs != nil {
+		return *x.ExpiresMs
+	}
+	return 0
+}
+
+func (x *ConflictVersion) GetValueBase64() string {
+	if x != nil && x.ValueBase64 != nil {
+		return *x.ValueBase64
+	}
+	return ""
+}
+
+func (x *ConflictVersion) GetValueBytes() uint64 {
+	if x != nil {
+		return x.ValueBytes
+	}
+	return 0
+}
+
+func (x *ConflictVersion) GetDifference() string {
+	if x != nil {
+		return x.Difference
+	}
+	return ""
+}
+
+type ResolveConflictRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// `keyspace.table`.
+	Table string `protobuf:"bytes,1,opt,name=table,proto3" json:"table,omitempty"`
+	// The level of the read and the write; empty for the node's default.
+	Consistency string `protobuf:"bytes,2,opt,name=consistency,proto3" json:"consistency,omitempty"`
+	// Conflict.id.
+	Id string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
+	// The number of the version to keep. A table with a merge function takes several, and merges them.
+	Keep          []uint32 `protobuf:"varint,4,rep,packed,name=keep,proto3" json:"keep,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResolveConflictRequest) Reset() {
+	*x = ResolveConflictRequest{}
+	mi := &file_meridian_v1_operations_proto_msgTypes[113]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResolveConflictRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResolveConflictRequest) ProtoMessage() {}
+
+func (x *ResolveConflictRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_meridian_v1_operations_proto_msgTypes[113]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResolveConflictRequest.ProtoReflect.Descriptor instead.
+func (*ResolveConflictRequest) Descriptor() ([]byte, []int) {
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{113}
+}
+
+func (x *ResolveConflictRequest) GetTable() string {
+	if x != nil {
+		return x.Table
+	}
+	return ""
+}
+
+func (x *ResolveConflictRequest) GetConsistency() string {
+	if x != nil {
+		return x.Consistency
+	}
+	return ""
+}
+
+func (x *ResolveConflictRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ResolveConflictRequest) GetKeep() []uint32 {
+	if x != nil {
+		return x.Keep
+	}
+	return nil
+}
+
+type ResolveConflictResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// False if the current value of an `lww` key was kept.
+	Written       bool `protobuf:"varint,1,opt,name=written,proto3" json:"written,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResolveConflictResponse) Reset() {
+	*x = ResolveConflictResponse{}
+	mi := &file_meridian_v1_operations_proto_msgTypes[114]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResolveConflictResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResolveConflictResponse) ProtoMessage() {}
+
+func (x *ResolveConflictResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_meridian_v1_operations_proto_msgTypes[114]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResolveConflictResponse.ProtoReflect.Descriptor instead.
+func (*ResolveConflictResponse) Descriptor() ([]byte, []int) {
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{114}
+}
+
+func (x *ResolveConflictResponse) GetWritten() bool {
+	if x != nil {
+		return x.Written
+	}
+	return false
+}
+
+// Without `after_base64` and `row_base64` it asks only for the counts.
+type NodeConflictsRequest struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	TableId uint32                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
+	// Asks for the discarded writes of the rows after this scan cursor.
+	AfterBase64 *string `protobuf:"bytes,2,opt,name=after_base64,json=afterBase64,proto3,oneof" json:"after_base64,omitempty"`
+	// Asks for those of one row.
+	RowBase64 *string `protobuf:"bytes,3,opt,name=row_base64,json=rowBase64,proto3,oneof" json:"row_base64,omitempty"`
+	// The dots of that row to mark as resolved.
+	ResolvedBase64 *string `protobuf:"bytes,4,opt,name=resolved_base64,json=resolvedBase64,proto3,oneof" json:"resolved_base64,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *NodeConflictsRequest) Reset() {
+	*x = NodeConflictsRequest{}
+	mi := &file_meridian_v1_operations_proto_msgTypes[115]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeConflictsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeConflictsRequest) ProtoMessage() {}
+
+func (x *NodeConflictsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_meridian_v1_operations_proto_msgTypes[115]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeConflictsRequest.ProtoReflect.Descriptor instead.
+func (*NodeConflictsRequest) Descriptor() ([]byte, []int) {
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{115}
+}
+
+func (x *NodeConflictsRequest) GetTableId() uint32 {
+	if x != nil {
+		return x.TableId
+	}
+	return 0
+}
+
+func (x *NodeConflictsRequest) GetAfterBase64() string {
+	if x != nil && x.AfterBase64 != nil {
+		return *x.AfterBase64
+	}
+	return ""
+}
+
+func (x *NodeConflictsRequest) GetRowBase64() string {
+	if x != nil && x.RowBase64 != nil {
+		return *x.RowBase64
+	}
+	return ""
+}
+
+func (x *NodeConflictsRequest) GetResolvedBase64() string {
+	if x != nil && x.ResolvedBase64 != nil {
+		return *x.ResolvedBase64
+	}
+	return ""
+}
+
+type NodeConflictsResponse struct {
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	ConcurrentWrites uint64                 `protobuf:"varint,1,opt,name=concurrent_writes,json=concurrentWrites,proto3" json:"concurrent_writes,omitempty"`
+	DiscardedWrites  uint64                 `protobuf:"varint,2,opt,name=discarded_writes,json=discardedWrites,proto3" json:"discarded_writes,omitempty"`
+	// The stored records by the scan cursors of their rows, both in base64.
+	Records map[string]string `protobuf:"bytes,3,rep,name=records,proto3" json:"records,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Whether more rows follow.
+	HasMore       bool `protobuf:"varint,4,opt,name=has_more,json=hasMore,proto3" json:"has_more,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeConflictsResponse) Reset() {
+	*x = NodeConflictsResponse{}
+	mi := &file_meridian_v1_operations_proto_msgTypes[116]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeConflictsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeConflictsResponse) ProtoMessage() {}
+
+func (x *NodeConflictsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_meridian_v1_operations_proto_msgTypes[116]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeConflictsResponse.ProtoReflect.Descriptor instead.
+func (*NodeConflictsResponse) Descriptor() ([]byte, []int) {
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{116}
+}
+
+func (x *NodeConflictsResponse) GetConcurrentWrites() uint64 {
+	if x != nil {
+		return x.ConcurrentWrites
+	}
+	return 0
+}
+
+func (x *NodeConflictsResponse) GetDiscardedWrites() uint64 {
+	if x != nil {
+		return x.DiscardedWrites
+	}
+	return 0
+}
+
+func (x *NodeConflictsResponse) GetRecords() map[string]string {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
+func (x *NodeConflictsResponse) GetHasMore() bool {
+	if x != nil {
+		return x.HasMore
+	}
+	return false
+}
+
 var File_meridian_v1_operations_proto protoreflect.FileDescriptor
 
 const file_meridian_v1_operations_proto_rawDesc = "" +
@@ -7370,7 +7993,75 @@ const file_meridian_v1_operations_proto_rawDesc = "" +
 	"\bcounters\x18\x02 \x01(\x04R\bcounters\x12\x16\n" +
 	"\x06amount\x18\x03 \x01(\x04R\x06amount\x12\x17\n" +
 	"\x04next\x18\x04 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
-	"\x05_next2\xd7\x1f\n" +
+	"\x05_next\"\xb1\x01\n" +
+	"\x14ListConflictsRequest\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\tR\x05table\x12 \n" +
+	"\vconsistency\x18\x02 \x01(\tR\vconsistency\x12\x14\n" +
+	"\x05limit\x18\x03 \x01(\rR\x05limit\x12\x1b\n" +
+	"\x06cursor\x18\x04 \x01(\tH\x00R\x06cursor\x88\x01\x01\x12#\n" +
+	"\rprefix_base64\x18\x05 \x01(\tR\fprefixBase64B\t\n" +
+	"\a_cursor\"\x89\x02\n" +
+	"\x15ListConflictsResponse\x123\n" +
+	"\tconflicts\x18\x01 \x03(\v2\x15.meridian.v1.ConflictR\tconflicts\x12\x17\n" +
+	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01\x12+\n" +
+	"\x11concurrent_writes\x18\x03 \x01(\x04R\x10concurrentWrites\x12)\n" +
+	"\x10discarded_writes\x18\x04 \x01(\x04R\x0fdiscardedWrites\x12 \n" +
+	"\vunreachable\x18\x05 \x03(\tR\vunreachable\x12\x1f\n" +
+	"\vcounts_only\x18\x06 \x01(\bR\n" +
+	"countsOnlyB\a\n" +
+	"\x05_next\"\xe0\x01\n" +
+	"\bConflict\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
+	"\n" +
+	"key_base64\x18\x02 \x01(\tR\tkeyBase64\x12+\n" +
+	"\x0fsort_key_base64\x18\x03 \x01(\tH\x00R\rsortKeyBase64\x88\x01\x01\x12\x12\n" +
+	"\x04kind\x18\x04 \x01(\tR\x04kind\x12\x16\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\x128\n" +
+	"\bversions\x18\x06 \x03(\v2\x1c.meridian.v1.ConflictVersionR\bversionsB\x12\n" +
+	"\x10_sort_key_base64\"\xbd\x02\n" +
+	"\x0fConflictVersion\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\rR\x06number\x12\x1e\n" +
+	"\n" +
+	"datacenter\x18\x02 \x01(\tR\n" +
+	"datacenter\x12\x12\n" +
+	"\x04node\x18\x03 \x01(\tR\x04node\x12\"\n" +
+	"\n" +
+	"written_ms\x18\x04 \x01(\x04H\x00R\twrittenMs\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"expires_ms\x18\x05 \x01(\x04H\x01R\texpiresMs\x88\x01\x01\x12&\n" +
+	"\fvalue_base64\x18\x06 \x01(\tH\x02R\vvalueBase64\x88\x01\x01\x12\x1f\n" +
+	"\vvalue_bytes\x18\a \x01(\x04R\n" +
+	"valueBytes\x12\x1e\n" +
+	"\n" +
+	"difference\x18\b \x01(\tR\n" +
+	"differenceB\r\n" +
+	"\v_written_msB\r\n" +
+	"\v_expires_msB\x0f\n" +
+	"\r_value_base64\"t\n" +
+	"\x16ResolveConflictRequest\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\tR\x05table\x12 \n" +
+	"\vconsistency\x18\x02 \x01(\tR\vconsistency\x12\x0e\n" +
+	"\x02id\x18\x03 \x01(\tR\x02id\x12\x12\n" +
+	"\x04keep\x18\x04 \x03(\rR\x04keep\"3\n" +
+	"\x17ResolveConflictResponse\x12\x18\n" +
+	"\awritten\x18\x01 \x01(\bR\awritten\"\xdf\x01\n" +
+	"\x14NodeConflictsRequest\x12\x19\n" +
+	"\btable_id\x18\x01 \x01(\rR\atableId\x12&\n" +
+	"\fafter_base64\x18\x02 \x01(\tH\x00R\vafterBase64\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"row_base64\x18\x03 \x01(\tH\x01R\trowBase64\x88\x01\x01\x12,\n" +
+	"\x0fresolved_base64\x18\x04 \x01(\tH\x02R\x0eresolvedBase64\x88\x01\x01B\x0f\n" +
+	"\r_after_base64B\r\n" +
+	"\v_row_base64B\x12\n" +
+	"\x10_resolved_base64\"\x91\x02\n" +
+	"\x15NodeConflictsResponse\x12+\n" +
+	"\x11concurrent_writes\x18\x01 \x01(\x04R\x10concurrentWrites\x12)\n" +
+	"\x10discarded_writes\x18\x02 \x01(\x04R\x0fdiscardedWrites\x12I\n" +
+	"\arecords\x18\x03 \x03(\v2/.meridian.v1.NodeConflictsResponse.RecordsEntryR\arecords\x12\x19\n" +
+	"\bhas_more\x18\x04 \x01(\bR\ahasMore\x1a:\n" +
+	"\fRecordsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x012\xea!\n" +
 	"\n" +
 	"Operations\x12@\n" +
 	"\x04Ping\x12\x18.meridian.v1.PingRequest\x1a\x19.meridian.v1.PingResponse\"\x03\x90\x02\x01\x12O\n" +
@@ -7398,7 +8089,10 @@ const file_meridian_v1_operations_proto_rawDesc = "" +
 	"\vListIndexes\x12\x1f.meridian.v1.ListIndexesRequest\x1a .meridian.v1.ListIndexesResponse\"\x03\x90\x02\x01\x12Y\n" +
 	"\x0eReclaimBounded\x12\".meridian.v1.ReclaimBoundedRequest\x1a#.meridian.v1.ReclaimBoundedResponse\x12a\n" +
 	"\x10GetTableSettings\x12$.meridian.v1.GetTableSettingsRequest\x1a\".meridian.v1.TableSettingsResponse\"\x03\x90\x02\x01\x12`\n" +
-	"\x12AlterTableSettings\x12&.meridian.v1.AlterTableSettingsRequest\x1a\".meridian.v1.TableSettingsResponse\x12S\n" +
+	"\x12AlterTableSettings\x12&.meridian.v1.AlterTableSettingsRequest\x1a\".meridian.v1.TableSettingsResponse\x12[\n" +
+	"\rListConflicts\x12!.meridian.v1.ListConflictsRequest\x1a\".meridian.v1.ListConflictsResponse\"\x03\x90\x02\x01\x12\\\n" +
+	"\x0fResolveConflict\x12#.meridian.v1.ResolveConflictRequest\x1a$.meridian.v1.ResolveConflictResponse\x12V\n" +
+	"\rNodeConflicts\x12!.meridian.v1.NodeConflictsRequest\x1a\".meridian.v1.NodeConflictsResponse\x12S\n" +
 	"\fDropKeyspace\x12 .meridian.v1.DropKeyspaceRequest\x1a!.meridian.v1.DropKeyspaceResponse\x12P\n" +
 	"\fSetResidency\x12 .meridian.v1.SetResidencyRequest\x1a\x1e.meridian.v1.ResidencyResponse\x12U\n" +
 	"\fGetResidency\x12 .meridian.v1.GetResidencyRequest\x1a\x1e.meridian.v1.ResidencyResponse\"\x03\x90\x02\x01\x12d\n" +
@@ -7443,7 +8137,7 @@ func file_meridian_v1_operations_proto_rawDescGZIP() []byte {
 	return file_meridian_v1_operations_proto_rawDescData
 }
 
-var file_meridian_v1_operations_proto_msgTypes = make([]protoimpl.MessageInfo, 118)
+var file_meridian_v1_operations_proto_msgTypes = make([]protoimpl.MessageInfo, 127)
 var file_meridian_v1_operations_proto_goTypes = []any{
 	(*PingRequest)(nil),               // 0: meridian.v1.PingRequest
 	(*PingResponse)(nil),              // 1: meridian.v1.PingResponse
@@ -7554,15 +8248,24 @@ var file_meridian_v1_operations_proto_goTypes = []any{
 	(*IndexStatus)(nil),               // 106: meridian.v1.IndexStatus
 	(*ReclaimBoundedRequest)(nil),     // 107: meridian.v1.ReclaimBoundedRequest
 	(*ReclaimBoundedResponse)(nil),    // 108: meridian.v1.ReclaimBoundedResponse
-	nil,                               // 109: meridian.v1.NodeStats.LatencyEntry
-	nil,                               // 110: meridian.v1.AlterTableSettingsRequest.SetEntry
-	nil,                               // 111: meridian.v1.TableSettingsResponse.SettingsEntry
-	nil,                               // 112: meridian.v1.SetRatesRequest.SetEntry
-	nil,                               // 113: meridian.v1.RatesResponse.RatesEntry
-	nil,                               // 114: meridian.v1.HintsResponse.PendingEntry
-	nil,                               // 115: meridian.v1.GetVnodesResponse.NodesEntry
-	nil,                               // 116: meridian.v1.PrepareExportResponse.TablesEntry
-	nil,                               // 117: meridian.v1.GetTableActivityResponse.DigestsEntry
+	(*ListConflictsRequest)(nil),      // 109: meridian.v1.ListConflictsRequest
+	(*ListConflictsResponse)(nil),     // 110: meridian.v1.ListConflictsResponse
+	(*Conflict)(nil),                  // 111: meridian.v1.Conflict
+	(*ConflictVersion)(nil),           // 112: meridian.v1.ConflictVersion
+	(*ResolveConflictRequest)(nil),    // 113: meridian.v1.ResolveConflictRequest
+	(*ResolveConflictResponse)(nil),   // 114: meridian.v1.ResolveConflictResponse
+	(*NodeConflictsRequest)(nil),      // 115: meridian.v1.NodeConflictsRequest
+	(*NodeConflictsResponse)(nil),     // 116: meridian.v1.NodeConflictsResponse
+	nil,                               // 117: meridian.v1.NodeStats.LatencyEntry
+	nil,                               // 118: meridian.v1.AlterTableSettingsRequest.SetEntry
+	nil,                               // 119: meridian.v1.TableSettingsResponse.SettingsEntry
+	nil,                               // 120: meridian.v1.SetRatesRequest.SetEntry
+	nil,                               // 121: meridian.v1.RatesResponse.RatesEntry
+	nil,                               // 122: meridian.v1.HintsResponse.PendingEntry
+	nil,                               // 123: meridian.v1.GetVnodesResponse.NodesEntry
+	nil,                               // 124: meridian.v1.PrepareExportResponse.TablesEntry
+	nil,                               // 125: meridian.v1.GetTableActivityResponse.DigestsEntry
+	nil,                               // 126: meridian.v1.NodeConflictsResponse.RecordsEntry
 }
 var file_meridian_v1_operations_proto_depIdxs = []int32{
 	4,   // 0: meridian.v1.ListNodesResponse.nodes:type_name -> meridian.v1.ListedNode
@@ -7570,7 +8273,7 @@ var file_meridian_v1_operations_proto_depIdxs = []int32{
 	8,   // 2: meridian.v1.GetRoutesResponse.rings:type_name -> meridian.v1.RouteRing
 	11,  // 3: meridian.v1.GetOverviewResponse.nodes:type_name -> meridian.v1.NodeOverview
 	12,  // 4: meridian.v1.NodeOverview.stats:type_name -> meridian.v1.NodeStats
-	109, // 5: meridian.v1.NodeStats.latency:type_name -> meridian.v1.NodeStats.LatencyEntry
+	117, // 5: meridian.v1.NodeStats.latency:type_name -> meridian.v1.NodeStats.LatencyEntry
 	67,  // 6: meridian.v1.NodeStats.caches:type_name -> meridian.v1.CacheLevel
 	20,  // 7: meridian.v1.NodeStats.links:type_name -> meridian.v1.DatacenterLink
 	15,  // 8: meridian.v1.GetStreamsResponse.nodes:type_name -> meridian.v1.NodeStreams
@@ -7584,129 +8287,138 @@ var file_meridian_v1_operations_proto_depIdxs = []int32{
 	32,  // 16: meridian.v1.ListUsersResponse.users:type_name -> meridian.v1.User
 	33,  // 17: meridian.v1.User.tokens:type_name -> meridian.v1.UserToken
 	39,  // 18: meridian.v1.ListUserLimitsResponse.users:type_name -> meridian.v1.UserLimits
-	110, // 19: meridian.v1.AlterTableSettingsRequest.set:type_name -> meridian.v1.AlterTableSettingsRequest.SetEntry
-	111, // 20: meridian.v1.TableSettingsResponse.settings:type_name -> meridian.v1.TableSettingsResponse.SettingsEntry
-	112, // 21: meridian.v1.SetRatesRequest.set:type_name -> meridian.v1.SetRatesRequest.SetEntry
-	113, // 22: meridian.v1.RatesResponse.rates:type_name -> meridian.v1.RatesResponse.RatesEntry
+	118, // 19: meridian.v1.AlterTableSettingsRequest.set:type_name -> meridian.v1.AlterTableSettingsRequest.SetEntry
+	119, // 20: meridian.v1.TableSettingsResponse.settings:type_name -> meridian.v1.TableSettingsResponse.SettingsEntry
+	120, // 21: meridian.v1.SetRatesRequest.set:type_name -> meridian.v1.SetRatesRequest.SetEntry
+	121, // 22: meridian.v1.RatesResponse.rates:type_name -> meridian.v1.RatesResponse.RatesEntry
 	55,  // 23: meridian.v1.ResidencyResponse.keyspaces:type_name -> meridian.v1.Residency
 	58,  // 24: meridian.v1.AwaitReplicationResponse.pending:type_name -> meridian.v1.PendingReplication
-	114, // 25: meridian.v1.HintsResponse.pending:type_name -> meridian.v1.HintsResponse.PendingEntry
+	122, // 25: meridian.v1.HintsResponse.pending:type_name -> meridian.v1.HintsResponse.PendingEntry
 	67,  // 26: meridian.v1.CacheStatsResponse.levels:type_name -> meridian.v1.CacheLevel
 	68,  // 27: meridian.v1.CacheStatsResponse.servers:type_name -> meridian.v1.CacheServer
-	115, // 28: meridian.v1.GetVnodesResponse.nodes:type_name -> meridian.v1.GetVnodesResponse.NodesEntry
-	116, // 29: meridian.v1.PrepareExportResponse.tables:type_name -> meridian.v1.PrepareExportResponse.TablesEntry
+	123, // 28: meridian.v1.GetVnodesResponse.nodes:type_name -> meridian.v1.GetVnodesResponse.NodesEntry
+	124, // 29: meridian.v1.PrepareExportResponse.tables:type_name -> meridian.v1.PrepareExportResponse.TablesEntry
 	55,  // 30: meridian.v1.PrepareExportResponse.residencies:type_name -> meridian.v1.Residency
 	83,  // 31: meridian.v1.ListChangesRequest.range:type_name -> meridian.v1.ExportRowsRequest
 	84,  // 32: meridian.v1.ListChangesRequest.since:type_name -> meridian.v1.RangeMark
 	87,  // 33: meridian.v1.ListChangesResponse.ranges:type_name -> meridian.v1.ChangedRange
 	84,  // 34: meridian.v1.ChangedRange.now:type_name -> meridian.v1.RangeMark
-	117, // 35: meridian.v1.GetTableActivityResponse.digests:type_name -> meridian.v1.GetTableActivityResponse.DigestsEntry
+	125, // 35: meridian.v1.GetTableActivityResponse.digests:type_name -> meridian.v1.GetTableActivityResponse.DigestsEntry
 	55,  // 36: meridian.v1.GetTableActivityResponse.residencies:type_name -> meridian.v1.Residency
 	99,  // 37: meridian.v1.ConvertSerialResponse.conflicts:type_name -> meridian.v1.SerialConflict
 	106, // 38: meridian.v1.ListIndexesResponse.indexes:type_name -> meridian.v1.IndexStatus
-	0,   // 39: meridian.v1.Operations.Ping:input_type -> meridian.v1.PingRequest
-	2,   // 40: meridian.v1.Operations.ListNodes:input_type -> meridian.v1.ListNodesRequest
-	5,   // 41: meridian.v1.Operations.GetRoutes:input_type -> meridian.v1.GetRoutesRequest
-	9,   // 42: meridian.v1.Operations.GetOverview:input_type -> meridian.v1.GetOverviewRequest
-	13,  // 43: meridian.v1.Operations.GetStreams:input_type -> meridian.v1.GetStreamsRequest
-	21,  // 44: meridian.v1.Operations.InspectKey:input_type -> meridian.v1.InspectKeyRequest
-	26,  // 45: meridian.v1.Operations.CreateUser:input_type -> meridian.v1.CreateUserRequest
-	27,  // 46: meridian.v1.Operations.AlterUser:input_type -> meridian.v1.AlterUserRequest
-	36,  // 47: meridian.v1.Operations.LimitUser:input_type -> meridian.v1.LimitUserRequest
-	37,  // 48: meridian.v1.Operations.ListUserLimits:input_type -> meridian.v1.ListUserLimitsRequest
-	28,  // 49: meridian.v1.Operations.DropUser:input_type -> meridian.v1.DropUserRequest
-	30,  // 50: meridian.v1.Operations.ListUsers:input_type -> meridian.v1.ListUsersRequest
-	34,  // 51: meridian.v1.Operations.CreateToken:input_type -> meridian.v1.CreateTokenRequest
-	40,  // 52: meridian.v1.Operations.RevokeToken:input_type -> meridian.v1.RevokeTokenRequest
-	41,  // 53: meridian.v1.Operations.ExportUsers:input_type -> meridian.v1.ExportUsersRequest
-	43,  // 54: meridian.v1.Operations.ImportUsers:input_type -> meridian.v1.ImportUsersRequest
-	100, // 55: meridian.v1.Operations.CreateSortedTable:input_type -> meridian.v1.CreateSortedTableRequest
-	102, // 56: meridian.v1.Operations.CreateIndex:input_type -> meridian.v1.CreateIndexRequest
-	103, // 57: meridian.v1.Operations.DropIndex:input_type -> meridian.v1.DropIndexRequest
-	104, // 58: meridian.v1.Operations.ListIndexes:input_type -> meridian.v1.ListIndexesRequest
-	107, // 59: meridian.v1.Operations.ReclaimBounded:input_type -> meridian.v1.ReclaimBoundedRequest
-	44,  // 60: meridian.v1.Operations.GetTableSettings:input_type -> meridian.v1.GetTableSettingsRequest
-	45,  // 61: meridian.v1.Operations.AlterTableSettings:input_type -> meridian.v1.AlterTableSettingsRequest
-	47,  // 62: meridian.v1.Operations.DropKeyspace:input_type -> meridian.v1.DropKeyspaceRequest
-	52,  // 63: meridian.v1.Operations.SetResidency:input_type -> meridian.v1.SetResidencyRequest
-	53,  // 64: meridian.v1.Operations.GetResidency:input_type -> meridian.v1.GetResidencyRequest
-	56,  // 65: meridian.v1.Operations.AwaitReplication:input_type -> meridian.v1.AwaitReplicationRequest
-	59,  // 66: meridian.v1.Operations.GetReplicaLags:input_type -> meridian.v1.GetReplicaLagsRequest
-	61,  // 67: meridian.v1.Operations.GetHints:input_type -> meridian.v1.GetHintsRequest
-	62,  // 68: meridian.v1.Operations.PauseHints:input_type -> meridian.v1.PauseHintsRequest
-	63,  // 69: meridian.v1.Operations.ResumeHints:input_type -> meridian.v1.ResumeHintsRequest
-	49,  // 70: meridian.v1.Operations.GetRates:input_type -> meridian.v1.GetRatesRequest
-	50,  // 71: meridian.v1.Operations.SetRates:input_type -> meridian.v1.SetRatesRequest
-	75,  // 72: meridian.v1.Operations.GetVnodes:input_type -> meridian.v1.GetVnodesRequest
-	77,  // 73: meridian.v1.Operations.SplitVnodes:input_type -> meridian.v1.SplitVnodesRequest
-	73,  // 74: meridian.v1.Operations.Flush:input_type -> meridian.v1.FlushRequest
-	79,  // 75: meridian.v1.Operations.Compact:input_type -> meridian.v1.CompactRequest
-	65,  // 76: meridian.v1.Operations.CacheStats:input_type -> meridian.v1.CacheStatsRequest
-	69,  // 77: meridian.v1.Operations.InvalidateCache:input_type -> meridian.v1.InvalidateCacheRequest
-	71,  // 78: meridian.v1.Operations.WarmCache:input_type -> meridian.v1.WarmCacheRequest
-	81,  // 79: meridian.v1.Operations.PrepareExport:input_type -> meridian.v1.PrepareExportRequest
-	83,  // 80: meridian.v1.Operations.ExportRows:input_type -> meridian.v1.ExportRowsRequest
-	85,  // 81: meridian.v1.Operations.ListChanges:input_type -> meridian.v1.ListChangesRequest
-	88,  // 82: meridian.v1.Operations.GetTableActivity:input_type -> meridian.v1.GetTableActivityRequest
-	90,  // 83: meridian.v1.Operations.RunBackupTask:input_type -> meridian.v1.RunBackupTaskRequest
-	17,  // 84: meridian.v1.Operations.ReportBackup:input_type -> meridian.v1.ReportBackupRequest
-	93,  // 85: meridian.v1.Operations.ExportModule:input_type -> meridian.v1.ExportModuleRequest
-	95,  // 86: meridian.v1.Operations.ImportRows:input_type -> meridian.v1.ImportRowsRequest
-	97,  // 87: meridian.v1.Operations.ConvertSerial:input_type -> meridian.v1.ConvertSerialRequest
-	1,   // 88: meridian.v1.Operations.Ping:output_type -> meridian.v1.PingResponse
-	3,   // 89: meridian.v1.Operations.ListNodes:output_type -> meridian.v1.ListNodesResponse
-	6,   // 90: meridian.v1.Operations.GetRoutes:output_type -> meridian.v1.GetRoutesResponse
-	10,  // 91: meridian.v1.Operations.GetOverview:output_type -> meridian.v1.GetOverviewResponse
-	14,  // 92: meridian.v1.Operations.GetStreams:output_type -> meridian.v1.GetStreamsResponse
-	22,  // 93: meridian.v1.Operations.InspectKey:output_type -> meridian.v1.InspectKeyResponse
-	29,  // 94: meridian.v1.Operations.CreateUser:output_type -> meridian.v1.UsersChanged
-	29,  // 95: meridian.v1.Operations.AlterUser:output_type -> meridian.v1.UsersChanged
-	29,  // 96: meridian.v1.Operations.LimitUser:output_type -> meridian.v1.UsersChanged
-	38,  // 97: meridian.v1.Operations.ListUserLimits:output_type -> meridian.v1.ListUserLimitsResponse
-	29,  // 98: meridian.v1.Operations.DropUser:output_type -> meridian.v1.UsersChanged
-	31,  // 99: meridian.v1.Operations.ListUsers:output_type -> meridian.v1.ListUsersResponse
-	35,  // 100: meridian.v1.Operations.CreateToken:output_type -> meridian.v1.CreateTokenResponse
-	29,  // 101: meridian.v1.Operations.RevokeToken:output_type -> meridian.v1.UsersChanged
-	42,  // 102: meridian.v1.Operations.ExportUsers:output_type -> meridian.v1.ExportUsersResponse
-	29,  // 103: meridian.v1.Operations.ImportUsers:output_type -> meridian.v1.UsersChanged
-	101, // 104: meridian.v1.Operations.CreateSortedTable:output_type -> meridian.v1.SchemaChanged
-	101, // 105: meridian.v1.Operations.CreateIndex:output_type -> meridian.v1.SchemaChanged
-	101, // 106: meridian.v1.Operations.DropIndex:output_type -> meridian.v1.SchemaChanged
-	105, // 107: meridian.v1.Operations.ListIndexes:output_type -> meridian.v1.ListIndexesResponse
-	108, // 108: meridian.v1.Operations.ReclaimBounded:output_type -> meridian.v1.ReclaimBoundedResponse
-	46,  // 109: meridian.v1.Operations.GetTableSettings:output_type -> meridian.v1.TableSettingsResponse
-	46,  // 110: meridian.v1.Operations.AlterTableSettings:output_type -> meridian.v1.TableSettingsResponse
-	48,  // 111: meridian.v1.Operations.DropKeyspace:output_type -> meridian.v1.DropKeyspaceResponse
-	54,  // 112: meridian.v1.Operations.SetResidency:output_type -> meridian.v1.ResidencyResponse
-	54,  // 113: meridian.v1.Operations.GetResidency:output_type -> meridian.v1.ResidencyResponse
-	57,  // 114: meridian.v1.Operations.AwaitReplication:output_type -> meridian.v1.AwaitReplicationResponse
-	60,  // 115: meridian.v1.Operations.GetReplicaLags:output_type -> meridian.v1.GetReplicaLagsResponse
-	64,  // 116: meridian.v1.Operations.GetHints:output_type -> meridian.v1.HintsResponse
-	64,  // 117: meridian.v1.Operations.PauseHints:output_type -> meridian.v1.HintsResponse
-	64,  // 118: meridian.v1.Operations.ResumeHints:output_type -> meridian.v1.HintsResponse
-	51,  // 119: meridian.v1.Operations.GetRates:output_type -> meridian.v1.RatesResponse
-	51,  // 120: meridian.v1.Operations.SetRates:output_type -> meridian.v1.RatesResponse
-	76,  // 121: meridian.v1.Operations.GetVnodes:output_type -> meridian.v1.GetVnodesResponse
-	78,  // 122: meridian.v1.Operations.SplitVnodes:output_type -> meridian.v1.SplitVnodesResponse
-	74,  // 123: meridian.v1.Operations.Flush:output_type -> meridian.v1.FlushResponse
-	80,  // 124: meridian.v1.Operations.Compact:output_type -> meridian.v1.CompactResponse
-	66,  // 125: meridian.v1.Operations.CacheStats:output_type -> meridian.v1.CacheStatsResponse
-	70,  // 126: meridian.v1.Operations.InvalidateCache:output_type -> meridian.v1.InvalidateCacheResponse
-	72,  // 127: meridian.v1.Operations.WarmCache:output_type -> meridian.v1.WarmCacheResponse
-	82,  // 128: meridian.v1.Operations.PrepareExport:output_type -> meridian.v1.PrepareExportResponse
-	92,  // 129: meridian.v1.Operations.ExportRows:output_type -> meridian.v1.ExportRowsResponse
-	86,  // 130: meridian.v1.Operations.ListChanges:output_type -> meridian.v1.ListChangesResponse
-	89,  // 131: meridian.v1.Operations.GetTableActivity:output_type -> meridian.v1.GetTableActivityResponse
-	91,  // 132: meridian.v1.Operations.RunBackupTask:output_type -> meridian.v1.RunBackupTaskResponse
-	18,  // 133: meridian.v1.Operations.ReportBackup:output_type -> meridian.v1.ReportBackupResponse
-	94,  // 134: meridian.v1.Operations.ExportModule:output_type -> meridian.v1.ExportModuleResponse
-	96,  // 135: meridian.v1.Operations.ImportRows:output_type -> meridian.v1.ImportRowsResponse
-	98,  // 136: meridian.v1.Operations.ConvertSerial:output_type -> meridian.v1.ConvertSerialResponse
-	88,  // [88:137] is the sub-list for method output_type
-	39,  // [39:88] is the sub-list for method input_type
-	39,  // [39:39] is the sub-list for extension type_name
-	39,  // [39:39] is the sub-list for extension extendee
-	0,   // [0:39] is the sub-list for field type_name
+	111, // 39: meridian.v1.ListConflictsResponse.conflicts:type_name -> meridian.v1.Conflict
+	112, // 40: meridian.v1.Conflict.versions:type_name -> meridian.v1.ConflictVersion
+	126, // 41: meridian.v1.NodeConflictsResponse.records:type_name -> meridian.v1.NodeConflictsResponse.RecordsEntry
+	0,   // 42: meridian.v1.Operations.Ping:input_type -> meridian.v1.PingRequest
+	2,   // 43: meridian.v1.Operations.ListNodes:input_type -> meridian.v1.ListNodesRequest
+	5,   // 44: meridian.v1.Operations.GetRoutes:input_type -> meridian.v1.GetRoutesRequest
+	9,   // 45: meridian.v1.Operations.GetOverview:input_type -> meridian.v1.GetOverviewRequest
+	13,  // 46: meridian.v1.Operations.GetStreams:input_type -> meridian.v1.GetStreamsRequest
+	21,  // 47: meridian.v1.Operations.InspectKey:input_type -> meridian.v1.InspectKeyRequest
+	26,  // 48: meridian.v1.Operations.CreateUser:input_type -> meridian.v1.CreateUserRequest
+	27,  // 49: meridian.v1.Operations.AlterUser:input_type -> meridian.v1.AlterUserRequest
+	36,  // 50: meridian.v1.Operations.LimitUser:input_type -> meridian.v1.LimitUserRequest
+	37,  // 51: meridian.v1.Operations.ListUserLimits:input_type -> meridian.v1.ListUserLimitsRequest
+	28,  // 52: meridian.v1.Operations.DropUser:input_type -> meridian.v1.DropUserRequest
+	30,  // 53: meridian.v1.Operations.ListUsers:input_type -> meridian.v1.ListUsersRequest
+	34,  // 54: meridian.v1.Operations.CreateToken:input_type -> meridian.v1.CreateTokenRequest
+	40,  // 55: meridian.v1.Operations.RevokeToken:input_type -> meridian.v1.RevokeTokenRequest
+	41,  // 56: meridian.v1.Operations.ExportUsers:input_type -> meridian.v1.ExportUsersRequest
+	43,  // 57: meridian.v1.Operations.ImportUsers:input_type -> meridian.v1.ImportUsersRequest
+	100, // 58: meridian.v1.Operations.CreateSortedTable:input_type -> meridian.v1.CreateSortedTableRequest
+	102, // 59: meridian.v1.Operations.CreateIndex:input_type -> meridian.v1.CreateIndexRequest
+	103, // 60: meridian.v1.Operations.DropIndex:input_type -> meridian.v1.DropIndexRequest
+	104, // 61: meridian.v1.Operations.ListIndexes:input_type -> meridian.v1.ListIndexesRequest
+	107, // 62: meridian.v1.Operations.ReclaimBounded:input_type -> meridian.v1.ReclaimBoundedRequest
+	44,  // 63: meridian.v1.Operations.GetTableSettings:input_type -> meridian.v1.GetTableSettingsRequest
+	45,  // 64: meridian.v1.Operations.AlterTableSettings:input_type -> meridian.v1.AlterTableSettingsRequest
+	109, // 65: meridian.v1.Operations.ListConflicts:input_type -> meridian.v1.ListConflictsRequest
+	113, // 66: meridian.v1.Operations.ResolveConflict:input_type -> meridian.v1.ResolveConflictRequest
+	115, // 67: meridian.v1.Operations.NodeConflicts:input_type -> meridian.v1.NodeConflictsRequest
+	47,  // 68: meridian.v1.Operations.DropKeyspace:input_type -> meridian.v1.DropKeyspaceRequest
+	52,  // 69: meridian.v1.Operations.SetResidency:input_type -> meridian.v1.SetResidencyRequest
+	53,  // 70: meridian.v1.Operations.GetResidency:input_type -> meridian.v1.GetResidencyRequest
+	56,  // 71: meridian.v1.Operations.AwaitReplication:input_type -> meridian.v1.AwaitReplicationRequest
+	59,  // 72: meridian.v1.Operations.GetReplicaLags:input_type -> meridian.v1.GetReplicaLagsRequest
+	61,  // 73: meridian.v1.Operations.GetHints:input_type -> meridian.v1.GetHintsRequest
+	62,  // 74: meridian.v1.Operations.PauseHints:input_type -> meridian.v1.PauseHintsRequest
+	63,  // 75: meridian.v1.Operations.ResumeHints:input_type -> meridian.v1.ResumeHintsRequest
+	49,  // 76: meridian.v1.Operations.GetRates:input_type -> meridian.v1.GetRatesRequest
+	50,  // 77: meridian.v1.Operations.SetRates:input_type -> meridian.v1.SetRatesRequest
+	75,  // 78: meridian.v1.Operations.GetVnodes:input_type -> meridian.v1.GetVnodesRequest
+	77,  // 79: meridian.v1.Operations.SplitVnodes:input_type -> meridian.v1.SplitVnodesRequest
+	73,  // 80: meridian.v1.Operations.Flush:input_type -> meridian.v1.FlushRequest
+	79,  // 81: meridian.v1.Operations.Compact:input_type -> meridian.v1.CompactRequest
+	65,  // 82: meridian.v1.Operations.CacheStats:input_type -> meridian.v1.CacheStatsRequest
+	69,  // 83: meridian.v1.Operations.InvalidateCache:input_type -> meridian.v1.InvalidateCacheRequest
+	71,  // 84: meridian.v1.Operations.WarmCache:input_type -> meridian.v1.WarmCacheRequest
+	81,  // 85: meridian.v1.Operations.PrepareExport:input_type -> meridian.v1.PrepareExportRequest
+	83,  // 86: meridian.v1.Operations.ExportRows:input_type -> meridian.v1.ExportRowsRequest
+	85,  // 87: meridian.v1.Operations.ListChanges:input_type -> meridian.v1.ListChangesRequest
+	88,  // 88: meridian.v1.Operations.GetTableActivity:input_type -> meridian.v1.GetTableActivityRequest
+	90,  // 89: meridian.v1.Operations.RunBackupTask:input_type -> meridian.v1.RunBackupTaskRequest
+	17,  // 90: meridian.v1.Operations.ReportBackup:input_type -> meridian.v1.ReportBackupRequest
+	93,  // 91: meridian.v1.Operations.ExportModule:input_type -> meridian.v1.ExportModuleRequest
+	95,  // 92: meridian.v1.Operations.ImportRows:input_type -> meridian.v1.ImportRowsRequest
+	97,  // 93: meridian.v1.Operations.ConvertSerial:input_type -> meridian.v1.ConvertSerialRequest
+	1,   // 94: meridian.v1.Operations.Ping:output_type -> meridian.v1.PingResponse
+	3,   // 95: meridian.v1.Operations.ListNodes:output_type -> meridian.v1.ListNodesResponse
+	6,   // 96: meridian.v1.Operations.GetRoutes:output_type -> meridian.v1.GetRoutesResponse
+	10,  // 97: meridian.v1.Operations.GetOverview:output_type -> meridian.v1.GetOverviewResponse
+	14,  // 98: meridian.v1.Operations.GetStreams:output_type -> meridian.v1.GetStreamsResponse
+	22,  // 99: meridian.v1.Operations.InspectKey:output_type -> meridian.v1.InspectKeyResponse
+	29,  // 100: meridian.v1.Operations.CreateUser:output_type -> meridian.v1.UsersChanged
+	29,  // 101: meridian.v1.Operations.AlterUser:output_type -> meridian.v1.UsersChanged
+	29,  // 102: meridian.v1.Operations.LimitUser:output_type -> meridian.v1.UsersChanged
+	38,  // 103: meridian.v1.Operations.ListUserLimits:output_type -> meridian.v1.ListUserLimitsResponse
+	29,  // 104: meridian.v1.Operations.DropUser:output_type -> meridian.v1.UsersChanged
+	31,  // 105: meridian.v1.Operations.ListUsers:output_type -> meridian.v1.ListUsersResponse
+	35,  // 106: meridian.v1.Operations.CreateToken:output_type -> meridian.v1.CreateTokenResponse
+	29,  // 107: meridian.v1.Operations.RevokeToken:output_type -> meridian.v1.UsersChanged
+	42,  // 108: meridian.v1.Operations.ExportUsers:output_type -> meridian.v1.ExportUsersResponse
+	29,  // 109: meridian.v1.Operations.ImportUsers:output_type -> meridian.v1.UsersChanged
+	101, // 110: meridian.v1.Operations.CreateSortedTable:output_type -> meridian.v1.SchemaChanged
+	101, // 111: meridian.v1.Operations.CreateIndex:output_type -> meridian.v1.SchemaChanged
+	101, // 112: meridian.v1.Operations.DropIndex:output_type -> meridian.v1.SchemaChanged
+	105, // 113: meridian.v1.Operations.ListIndexes:output_type -> meridian.v1.ListIndexesResponse
+	108, // 114: meridian.v1.Operations.ReclaimBounded:output_type -> meridian.v1.ReclaimBoundedResponse
+	46,  // 115: meridian.v1.Operations.GetTableSettings:output_type -> meridian.v1.TableSettingsResponse
+	46,  // 116: meridian.v1.Operations.AlterTableSettings:output_type -> meridian.v1.TableSettingsResponse
+	110, // 117: meridian.v1.Operations.ListConflicts:output_type -> meridian.v1.ListConflictsResponse
+	114, // 118: meridian.v1.Operations.ResolveConflict:output_type -> meridian.v1.ResolveConflictResponse
+	116, // 119: meridian.v1.Operations.NodeConflicts:output_type -> meridian.v1.NodeConflictsResponse
+	48,  // 120: meridian.v1.Operations.DropKeyspace:output_type -> meridian.v1.DropKeyspaceResponse
+	54,  // 121: meridian.v1.Operations.SetResidency:output_type -> meridian.v1.ResidencyResponse
+	54,  // 122: meridian.v1.Operations.GetResidency:output_type -> meridian.v1.ResidencyResponse
+	57,  // 123: meridian.v1.Operations.AwaitReplication:output_type -> meridian.v1.AwaitReplicationResponse
+	60,  // 124: meridian.v1.Operations.GetReplicaLags:output_type -> meridian.v1.GetReplicaLagsResponse
+	64,  // 125: meridian.v1.Operations.GetHints:output_type -> meridian.v1.HintsResponse
+	64,  // 126: meridian.v1.Operations.PauseHints:output_type -> meridian.v1.HintsResponse
+	64,  // 127: meridian.v1.Operations.ResumeHints:output_type -> meridian.v1.HintsResponse
+	51,  // 128: meridian.v1.Operations.GetRates:output_type -> meridian.v1.RatesResponse
+	51,  // 129: meridian.v1.Operations.SetRates:output_type -> meridian.v1.RatesResponse
+	76,  // 130: meridian.v1.Operations.GetVnodes:output_type -> meridian.v1.GetVnodesResponse
+	78,  // 131: meridian.v1.Operations.SplitVnodes:output_type -> meridian.v1.SplitVnodesResponse
+	74,  // 132: meridian.v1.Operations.Flush:output_type -> meridian.v1.FlushResponse
+	80,  // 133: meridian.v1.Operations.Compact:output_type -> meridian.v1.CompactResponse
+	66,  // 134: meridian.v1.Operations.CacheStats:output_type -> meridian.v1.CacheStatsResponse
+	70,  // 135: meridian.v1.Operations.InvalidateCache:output_type -> meridian.v1.InvalidateCacheResponse
+	72,  // 136: meridian.v1.Operations.WarmCache:output_type -> meridian.v1.WarmCacheResponse
+	82,  // 137: meridian.v1.Operations.PrepareExport:output_type -> meridian.v1.PrepareExportResponse
+	92,  // 138: meridian.v1.Operations.ExportRows:output_type -> meridian.v1.ExportRowsResponse
+	86,  // 139: meridian.v1.Operations.ListChanges:output_type -> meridian.v1.ListChangesResponse
+	89,  // 140: meridian.v1.Operations.GetTableActivity:output_type -> meridian.v1.GetTableActivityResponse
+	91,  // 141: meridian.v1.Operations.RunBackupTask:output_type -> meridian.v1.RunBackupTaskResponse
+	18,  // 142: meridian.v1.Operations.ReportBackup:output_type -> meridian.v1.ReportBackupResponse
+	94,  // 143: meridian.v1.Operations.ExportModule:output_type -> meridian.v1.ExportModuleResponse
+	96,  // 144: meridian.v1.Operations.ImportRows:output_type -> meridian.v1.ImportRowsResponse
+	98,  // 145: meridian.v1.Operations.ConvertSerial:output_type -> meridian.v1.ConvertSerialResponse
+	94,  // [94:146] is the sub-list for method output_type
+	42,  // [42:94] is the sub-list for method input_type
+	42,  // [42:42] is the sub-list for extension type_name
+	42,  // [42:42] is the sub-list for extension extendee
+	0,   // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_meridian_v1_operations_proto_init() }
@@ -7723,13 +8435,18 @@ func file_meridian_v1_operations_proto_init() {
 	file_meridian_v1_operations_proto_msgTypes[100].OneofWrappers = []any{}
 	file_meridian_v1_operations_proto_msgTypes[107].OneofWrappers = []any{}
 	file_meridian_v1_operations_proto_msgTypes[108].OneofWrappers = []any{}
+	file_meridian_v1_operations_proto_msgTypes[109].OneofWrappers = []any{}
+	file_meridian_v1_operations_proto_msgTypes[110].OneofWrappers = []any{}
+	file_meridian_v1_operations_proto_msgTypes[111].OneofWrappers = []any{}
+	file_meridian_v1_operations_proto_msgTypes[112].OneofWrappers = []any{}
+	file_meridian_v1_operations_proto_msgTypes[115].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meridian_v1_operations_proto_rawDesc), len(file_meridian_v1_operations_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   118,
+			NumMessages:   127,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -46,6 +46,9 @@ const (
 	Operations_ReclaimBounded_FullMethodName     = "/meridian.v1.Operations/ReclaimBounded"
 	Operations_GetTableSettings_FullMethodName   = "/meridian.v1.Operations/GetTableSettings"
 	Operations_AlterTableSettings_FullMethodName = "/meridian.v1.Operations/AlterTableSettings"
+	Operations_ListConflicts_FullMethodName      = "/meridian.v1.Operations/ListConflicts"
+	Operations_ResolveConflict_FullMethodName    = "/meridian.v1.Operations/ResolveConflict"
+	Operations_NodeConflicts_FullMethodName      = "/meridian.v1.Operations/NodeConflicts"
 	Operations_DropKeyspace_FullMethodName       = "/meridian.v1.Operations/DropKeyspace"
 	Operations_SetResidency_FullMethodName       = "/meridian.v1.Operations/SetResidency"
 	Operations_GetResidency_FullMethodName       = "/meridian.v1.Operations/GetResidency"
@@ -127,6 +130,14 @@ type OperationsClient interface {
 	GetTableSettings(ctx context.Context, in *GetTableSettingsRequest, opts ...grpc.CallOption) (*TableSettingsResponse, error)
 	// Changes the settings of a table in the whole cluster: all of them, or none.
 	AlterTableSettings(ctx context.Context, in *AlterTableSettingsRequest, opts ...grpc.CallOption) (*TableSettingsResponse, error)
+	// Counts a table's concurrent writes, and returns one page of the keys and items that have
+	// siblings, a failing merge, or values that last-write-wins discarded.
+	ListConflicts(ctx context.Context, in *ListConflictsRequest, opts ...grpc.CallOption) (*ListConflictsResponse, error)
+	// Keeps some versions of a listed conflict and drops the others. It fails with `invalid_argument`
+	// if the versions have changed since.
+	ResolveConflict(ctx context.Context, in *ResolveConflictRequest, opts ...grpc.CallOption) (*ResolveConflictResponse, error)
+	// One node's part in ListConflicts and ResolveConflict. Only nodes call it.
+	NodeConflicts(ctx context.Context, in *NodeConflictsRequest, opts ...grpc.CallOption) (*NodeConflictsResponse, error)
 	// Deletes a keyspace with all its tables in the whole cluster.
 	DropKeyspace(ctx context.Context, in *DropKeyspaceRequest, opts ...grpc.CallOption) (*DropKeyspaceResponse, error)
 	// Restricts a keyspace's keys and values to some datacenters, or lifts that restriction.
@@ -415,6 +426,36 @@ func (c *operationsClient) AlterTableSettings(ctx context.Context, in *AlterTabl
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TableSettingsResponse)
 	err := c.cc.Invoke(ctx, Operations_AlterTableSettings_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *operationsClient) ListConflicts(ctx context.Context, in *ListConflictsRequest, opts ...grpc.CallOption) (*ListConflictsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListConflictsResponse)
+	err := c.cc.Invoke(ctx, Operations_ListConflicts_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *operationsClient) ResolveConflict(ctx context.Context, in *ResolveConflictRequest, opts ...grpc.CallOption) (*ResolveConflictResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ResolveConflictResponse)
+	err := c.cc.Invoke(ctx, Operations_ResolveConflict_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *operationsClient) NodeConflicts(ctx context.Context, in *NodeConflictsRequest, opts ...grpc.CallOption) (*NodeConflictsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(NodeConflictsResponse)
+	err := c.cc.Invoke(ctx, Operations_NodeConflicts_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -734,6 +775,14 @@ type OperationsServer interface {
 	GetTableSettings(context.Context, *GetTableSettingsRequest) (*TableSettingsResponse, error)
 	// Changes the settings of a table in the whole cluster: all of them, or none.
 	AlterTableSettings(context.Context, *AlterTableSettingsRequest) (*TableSettingsResponse, error)
+	// Counts a table's concurrent writes, and returns one page of the keys and items that have
+	// siblings, a failing merge, or values that last-write-wins discarded.
+	ListConflicts(context.Context, *ListConflictsRequest) (*ListConflictsResponse, error)
+	// Keeps some versions of a listed conflict and drops the others. It fails with `invalid_argument`
+	// if the versions have changed since.
+	ResolveConflict(context.Context, *ResolveConflictRequest) (*ResolveConflictResponse, error)
+	// One node's part in ListConflicts and ResolveConflict. Only nodes call it.
+	NodeConflicts(context.Context, *NodeConflictsRequest) (*NodeConflictsResponse, error)
 	// Deletes a keyspace with all its tables in the whole cluster.
 	DropKeyspace(context.Context, *DropKeyspaceRequest) (*DropKeyspaceResponse, error)
 	// Restricts a keyspace's keys and values to some datacenters, or lifts that restriction.
@@ -866,6 +915,15 @@ func (UnimplementedOperationsServer) GetTableSettings(context.Context, *GetTable
 }
 func (UnimplementedOperationsServer) AlterTableSettings(context.Context, *AlterTableSettingsRequest) (*TableSettingsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method AlterTableSettings not implemented")
+}
+func (UnimplementedOperationsServer) ListConflicts(context.Context, *ListConflictsRequest) (*ListConflictsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListConflicts not implemented")
+}
+func (UnimplementedOperationsServer) ResolveConflict(context.Context, *ResolveConflictRequest) (*ResolveConflictResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ResolveConflict not implemented")
+}
+func (UnimplementedOperationsServer) NodeConflicts(context.Context, *NodeConflictsRequest) (*NodeConflictsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method NodeConflicts not implemented")
 }
 func (UnimplementedOperationsServer) DropKeyspace(context.Context, *DropKeyspaceRequest) (*DropKeyspaceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DropKeyspace not implemented")
@@ -1376,6 +1434,60 @@ func _Operations_AlterTableSettings_Handler(srv interface{}, ctx context.Context
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(OperationsServer).AlterTableSettings(ctx, req.(*AlterTableSettingsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Operations_ListConflicts_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListConflictsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperationsServer).ListConflicts(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operations_ListConflicts_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperationsServer).ListConflicts(ctx, req.(*ListConflictsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Operations_ResolveConflict_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ResolveConflictRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperationsServer).ResolveConflict(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operations_ResolveConflict_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperationsServer).ResolveConflict(ctx, req.(*ResolveConflictRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Operations_NodeConflicts_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(NodeConflictsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperationsServer).NodeConflicts(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operations_NodeConflicts_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperationsServer).NodeConflicts(ctx, req.(*NodeConflictsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1946,6 +2058,18 @@ var Operations_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "AlterTableSettings",
 			Handler:    _Operations_AlterTableSettings_Handler,
+		},
+		{
+			MethodName: "ListConflicts",
+			Handler:    _Operations_ListConflicts_Handler,
+		},
+		{
+			MethodName: "ResolveConflict",
+			Handler:    _Operations_ResolveConflict_Handler,
+		},
+		{
+			MethodName: "NodeConflicts",
+			Handler:    _Operations_NodeConflicts_Handler,
 		},
 		{
 			MethodName: "DropKeyspace",

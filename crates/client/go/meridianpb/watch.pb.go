@@ -354,7 +354,8 @@ type KeyChange_Deleted struct {
 }
 
 type KeyChange_Plain struct {
-	// The value or siblings of a key of a plain table, without a causal context.
+	// The value or siblings of a key of a plain table, without a causal context. In a delta,
+	// `context` is the text `delta`.
 	Plain *GetResponse `protobuf:"bytes,3,opt,name=plain,proto3,oneof"`
 }
 
@@ -368,7 +369,8 @@ type KeyChange_Typed struct {
 	// A Redis stream has its header row and then the rows of the changed entries, each with its
 	// position as `field` (docs/formats/typed-rows.md). An entry without fields was deleted.
 	//
-	// For both, `count` holds flags (docs/watch.md): 1 `partial`, 2 `continued`, 4 `reset`.
+	// For both, `count` holds flags (docs/watch.md): 1 `partial`, 2 `continued`, 4 `reset`,
+	// 8 `delta`.
 	Typed *ReadKeyResponse `protobuf:"bytes,4,opt,name=typed,proto3,oneof"`
 }
 

@@ -38,6 +38,9 @@ const (
 type WatcherClient interface {
 	// Needs the `read` role on the table. Without a cursor, the first event is a Checkpoint, and every
 	// write that starts after it is reported. The node sends an event at least every 5 seconds.
+	//
+	// The metadata `meridian-watch-deltas: true` asks a table whose merge function is a lattice for
+	// deltas: values to merge into the client's copy. It implies `initial` and `expiries`.
 	Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchEvent], error)
 }
 
@@ -76,6 +79,9 @@ type Watcher_WatchClient = grpc.ServerStreamingClient[WatchEvent]
 type WatcherServer interface {
 	// Needs the `read` role on the table. Without a cursor, the first event is a Checkpoint, and every
 	// write that starts after it is reported. The node sends an event at least every 5 seconds.
+	//
+	// The metadata `meridian-watch-deltas: true` asks a table whose merge function is a lattice for
+	// deltas: values to merge into the client's copy. It implies `initial` and `expiries`.
 	Watch(*WatchRequest, grpc.ServerStreamingServer[WatchEvent]) error
 	mustEmbedUnimplementedWatcherServer()
 }

@@ -11,6 +11,7 @@ from either import done, each
 
 from meridian import (
     Action,
+    AddBounded,
     Change,
     CheckItem,
     Consistency,
@@ -18,6 +19,7 @@ from meridian import (
     DeleteItem,
     DeleteRange,
     Effect,
+    InPartition,
     Item,
     MeridianError,
     Put,
@@ -95,6 +97,10 @@ class Runner:
         self.item: Any = None
 
     async def run(self, name: str, *arguments: Any) -> Any:
+        if name == "commit":
+            result = await done(self.table.atomic_batch(map(self.step, arguments)))
+            assert bool(result) == (not result.failed)
+            return [result.failed, result.refusal and result.refusal.value]
         family, _, method = name.partition(".")
         if family in ("sort_key", "items", "index", "bounded"):
             return await getattr(self, family)(method, *arguments)
@@ -129,6 +135,14 @@ class Runner:
             return PutItem(value=from_json(options.pop("put")), **options)
         return DeleteItem(**options) if options.pop("delete", False) else CheckItem(**options)
 
+    def step(self, step: dict[str, Any]) -> Any:
+        key = from_json(step["key"])
+        if "add" in step:
+            return AddBounded(key, step["add"], table=f"{self.table.name}-stock")
+        if "item" in step:
+            return InPartition(key, self.item_write(step["item"]))
+        return Put(key, from_json(step["put"])) if "put" in step else Delete(key)
+
     async def items(self, method: str, name: str, *arguments: Any) -> Any:
         partition = self.table.partition(from_json(name))
         match method, *arguments:
@@ -138,10 +152,12 @@ class Runner:
             case "expires", key:
                 item = await done(partition.get(sort_key(key)))
                 return [it.expires_ms is not None for it in item.values]
-            case "put" | "delete", key, *value:
+            case "get_many", keys:
+                return await done(partition.get_many(map(sort_key, keys)))
+            case "put" | "delete" | "touch", key, *value:
                 return await done(getattr(partition, method)(sort_key(key), *from_json(value)))
-            case "delete_range", options:
-                return await done(partition.delete_range(**bounds(options)))
+            case "delete_range" | "count", options:
+                return await done(getattr(partition, method)(**bounds(options)))
             case "range", options:
                 found = partition.range(**bounds(options), page_rows=2)
                 return [it.value async for it in each(found)]
@@ -159,6 +175,9 @@ class Runner:
         index = self.table.index(name)
         if method == "list":
             return [(it.name, it.field) for it in await done(self.table.indexes())]
+        if method == "items":
+            rows = each(index.query(eq=arguments[0]))
+            return [(it.key, it.sort_key, bool(it.version)) async for it in rows]
         if method == "query":
             return [row.key async for row in each(index.query(**arguments[0], page_rows=2))]
         return await done(getattr(index, method)(*arguments))
@@ -213,6 +232,8 @@ def test_case(cluster: Cluster, api: Any, case: dict[str, Any]) -> None:
         table = await done(
             client.create_table(name, policy=case["policy"], sort_key="sort_key" in case)
         )
+        if "stock" in case:
+            await done(client.create_table(f"{name}-stock", policy="typed"))
         # A watch reads one replica, which must have every write.
         runner = Runner(table.at(Consistency.ALL))
         for step in case["steps"]:

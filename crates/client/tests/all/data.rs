@@ -20,6 +20,7 @@ use crate::fake::options;
 type Reply<T> = Result<Response<T>, Status>;
 
 /// A node on which every write times out, and two pages in three are empty.
+/// It reads like release 0.1.1.
 #[derive(Clone, Default)]
 struct Slow {
     write_ids: Arc<Mutex<Vec<Bytes>>>,
@@ -54,7 +55,7 @@ impl Items for Slow {
         let position = request.into_inner().cursor.map_or(1, |it| it[0] + 1);
         let (mut page, mut item) = (v1::ReadItemsResponse::default(), v1::Item::default());
         item.sort_key = vec![position].into();
-        page.next = Some(item.sort_key.clone());
+        page.next = (position < 9).then(|| item.sort_key.clone());
         page.items.extend(position.is_multiple_of(3).then_some(item));
         Ok(Response::new(page))
     }
@@ -88,6 +89,7 @@ async fn below_a_quorum_only_harmless_writes_follow_an_unknown_outcome() {
         (ItemWrite::delete("b"), 3),
         (ItemWrite::check("b").condition(Condition::Absent), 1),
         (ItemWrite::delete("b").if_version("1"), 1),
+        (ItemWrite::touch("b"), 1),
         (ItemWrite::delete_range(SortKeyRange::all()), 1),
     ] {
         let error =
@@ -104,4 +106,12 @@ async fn a_query_fills_its_limit_across_empty_pages() {
     let page = table.partition("p").range(SortKeyRange::all()).limit(2).fetch().await.unwrap();
     assert_eq!(Vec::from_iter(page.items.iter().map(|it| it.sort_key[0])), [3, 6]);
     assert_eq!(page.next.unwrap(), vec![6]);
+}
+
+#[tokio::test]
+async fn results_stay_right_if_a_node_ignores_sort_keys_and_counts() {
+    let partition = Slow::start().await.1.partition("p");
+    let items = partition.get_many([vec![9], vec![4], vec![3]]).await.unwrap();
+    assert_eq!(Vec::from_iter(items.iter().map(|it| it.sort_key[0])), [3, 9]);
+    assert_eq!(partition.count(SortKeyRange::all()).await.unwrap(), 3);
 }

@@ -41,8 +41,9 @@ export class Http {
       if (value !== undefined) headers.set(name, value);
     }
     let query = "";
-    for (const [name, value] of Object.entries({ ...request.query, consistency } as Query)) {
-      if (value !== undefined) query += `&${name}=${percentEncode(typeof value === "object" ? value : String(value))}`;
+    for (const [name, given] of Object.entries({ ...request.query, consistency } as Query)) {
+      if (given === undefined) continue;
+      for (const value of [given].flat()) query += `&${name}=${percentEncode(typeof value === "object" ? value : String(value))}`;
     }
     return async (endpoint, timeoutMs, signal) => {
       // The node gives up first, so that its error can state the effect.

@@ -1,6 +1,6 @@
 // Secondary indexes on fields of JSON values.
 
-import { fromJson, positive } from "./encoding.js";
+import { fromJson, positive, type Schemas } from "./encoding.js";
 import { MeridianError } from "./errors.js";
 import { entries, type Limits, type Page, type PageOptions } from "./pages.js";
 import { json, post, type Query, type Request } from "./request.js";
@@ -74,7 +74,7 @@ export class Index {
     for (const [name, bound] of Object.entries(bounds)) query[name] = encodeBound(name, bound);
     const path = this.#scope.keyPath("indexes", this.name);
     const { matches, next } = await this.#scope.call({ method: "GET", path, query }, json<"IndexPage">);
-    return { items: matches.map((it) => new Row(fromJson(it.key), valuesOf(it.values), it.context ?? undefined)), next: next ?? undefined };
+    return { items: matches.map(rowOf), next: next ?? undefined };
   }
 
   /** All matching rows, or the first `limit`, fetched page by page. */
@@ -89,6 +89,11 @@ export async function listIndexes(scope: Scope): Promise<IndexStatus[]> {
   return indexes.map(({ name = "", field = "", ready = false, percent = 0, building = [], not_json: notJson = 0 }) => (
     { name, field, ready, percent, building, notJson, unreachable }
   ));
+}
+
+function rowOf({ key, values, context, sort_key: encoded = null, version }: Schemas["IndexMatch"]): Row {
+  const sortKey = encoded === null ? undefined : fromJson(encoded);
+  return new Row(fromJson(key), valuesOf(values), context ?? undefined, undefined, sortKey, version ?? undefined);
 }
 
 function encodeBound(name: string, bound: unknown): string {

@@ -5,6 +5,10 @@ export type webhooks = Record<string, never>;
 export interface components {
     schemas: {
         Applied: Record<string, never>;
+        AtomicBatch: {
+            local?: boolean | null;
+            steps: components["schemas"]["BatchStep"][];
+        };
         Base64: {
             base64: string;
         };
@@ -20,6 +24,23 @@ export interface components {
             ttl_ms?: number | null;
             value?: components["schemas"]["Bytes"] | null;
             write_id?: string | null;
+        };
+        BatchResult: {
+            applied: boolean;
+            failed: number[];
+            refusal?: components["schemas"]["BoundedRefusal"] | null;
+        };
+        BatchStep: {
+            add?: number | bigint | null;
+            context?: string | null;
+            delete?: boolean | null;
+            expires?: number | null;
+            item?: components["schemas"]["ItemWrite"] | null;
+            key: components["schemas"]["Bytes"];
+            put?: components["schemas"]["Bytes"];
+            table: string;
+            ttl?: string | null;
+            ttl_ms?: number | null;
         };
         BoundedCounter: {
             available: number;
@@ -113,7 +134,9 @@ export interface components {
         IndexMatch: {
             context?: string | null;
             key: components["schemas"]["Bytes"];
+            sort_key?: components["schemas"]["Bytes"] | null;
             values: components["schemas"]["Value"][];
+            version?: string | null;
         };
         IndexPage: {
             matches: components["schemas"]["IndexMatch"][];
@@ -131,6 +154,7 @@ export interface components {
         };
         ItemCondition: "absent" | "present";
         ItemPage: {
+            count: number;
             items: components["schemas"]["Item"][];
             next?: string | null;
         };
@@ -147,6 +171,7 @@ export interface components {
             if_version?: string | null;
             put?: components["schemas"]["Bytes"];
             sort_key?: components["schemas"]["Bytes"] | null;
+            touch?: boolean | null;
             ttl?: string | null;
             ttl_ms?: number | null;
         };
@@ -411,6 +436,24 @@ export interface components {
             complete: boolean;
             pending: components["schemas"]["v1.PendingReplication"][];
         };
+        "v1.Conflict": {
+            id: string;
+            key_base64: string;
+            kind: string;
+            reason: string;
+            sort_key_base64: string | null;
+            versions: components["schemas"]["v1.ConflictVersion"][];
+        };
+        "v1.ConflictVersion": {
+            datacenter: string;
+            difference: string;
+            expires_ms: number | null;
+            node: string;
+            number: number;
+            value_base64: string | null;
+            value_bytes: number;
+            written_ms: number | null;
+        };
         "v1.CreateIndexRequest": {
             field: string;
             if_not_exists?: boolean;
@@ -452,6 +495,21 @@ export interface components {
             percent: number;
             ready: boolean;
         };
+        "v1.ListConflictsRequest": {
+            consistency?: string;
+            cursor?: string | null;
+            limit?: number;
+            prefix_base64?: string;
+            table: string;
+        };
+        "v1.ListConflictsResponse": {
+            concurrent_writes: number;
+            conflicts: components["schemas"]["v1.Conflict"][];
+            counts_only: boolean;
+            discarded_writes: number;
+            next: string | null;
+            unreachable: string[];
+        };
         "v1.ListIndexesRequest": {
             local?: boolean;
             table: string;
@@ -464,6 +522,15 @@ export interface components {
             datacenter: string;
             lag_ms: number | null;
             source: string;
+        };
+        "v1.ResolveConflictRequest": {
+            consistency?: string;
+            id?: string;
+            keep?: number[];
+            table: string;
+        };
+        "v1.ResolveConflictResponse": {
+            written: boolean;
         };
         "v1.RouteNode": {
             datacenter: string;

@@ -36,9 +36,10 @@ export interface ItemOptions extends ItemConditions {
   ttlMs?: number;
 }
 
-/** A write in a batch. A null value deletes, and `check` only tests its conditions. */
+/** A write in a batch. A null value deletes, `touch` changes only the TTL, and `check` only tests its conditions. */
 export type ItemWrite =
   | ({ sortKey: SortKey; value: Data | null } & ItemOptions)
+  | ({ touch: SortKey; ttlMs: number | null } & ItemConditions)
   | ({ check: SortKey } & ItemConditions)
   | { deleteRange: SortKeyRange };
 
@@ -62,6 +63,21 @@ export class Partition {
     return (await this.#read({ equals: encodeSortKey(sortKey) })).items[0];
   }
 
+  /** Reads several items. Returns those that exist, in the order of their sort keys. */
+  async getMany(sortKeys: readonly SortKey[]): Promise<Item[]> {
+    const found: Item[] = [];
+    if (sortKeys.length === 0) return found;
+    for await (const page of this.#pages({ sort_key: sortKeys.map(encodeSortKey) })) found.push(...page.items.map((it) => new Item(it)));
+    return found;
+  }
+
+  /** The number of items in a range, by default in the whole partition. */
+  async count(range: SortKeyRange = {}): Promise<number> {
+    let count = 0;
+    for await (const page of this.#pages({ ...encodeRange(range), count: true })) count += page.count;
+    return count;
+  }
+
   /** Returns false if a condition fails. */
   async put(sortKey: SortKey, value: Data, options: ItemOptions = {}): Promise<boolean> {
     if (value === null) throw new TypeError("expected a string or Uint8Array, not null");
@@ -71,6 +87,11 @@ export class Partition {
   /** Deletes the values that `context` covers, or else all. Returns false if a condition fails. */
   async delete(sortKey: SortKey, options: Omit<ItemOptions, "ttlMs" | "ifAbsent"> = {}): Promise<boolean> {
     return (await this.batch([{ ...options, sortKey, value: null }])).applied;
+  }
+
+  /** Expires an item after `ttlMs`, or never. Returns whether it exists. */
+  async touch(sortKey: SortKey, ttlMs: number | null): Promise<boolean> {
+    return (await this.batch([{ touch: sortKey, ttlMs, ifPresent: true }])).applied;
   }
 
   /** Deletes a range; `{}` is the whole partition. Concurrently written items remain. */
@@ -83,8 +104,8 @@ export class Partition {
     if (given.length === 0) return { applied: true, failed: [] };
     const writes = given.map(encodeWrite);
     // At a replica without the write id, a condition could fail on the first attempt's own write,
-    // and the delete of a range would take newer items too.
-    const isPlain = writes.every((it) => (it.condition ?? it.if_version ?? it.delete_range) === undefined);
+    // and a touch or the delete of a range would affect newer items too.
+    const isPlain = writes.every((it) => (it.condition ?? it.if_version ?? it.touch ?? it.delete_range) === undefined);
     const request = { ...post<"ItemBatch">(this.#path, { writes }), headers: { "idempotency-key": uuid() } };
     return this.#scope.call({ ...request, write: isPlain ? "plain" : "command" }, (reply) => {
       const result = json<"ItemsWritten">(reply);
@@ -101,6 +122,10 @@ export class Partition {
   /** All items of a range, or the first `limit`, fetched page by page. */
   range({ limit, pageRows, ...range }: RangeOptions & Limits = {}): AsyncGenerator<Item> {
     return entries((page) => this.page({ ...range, ...page }), { limit, pageRows });
+  }
+
+  #pages(query: Query): AsyncGenerator<Schemas["ItemPage"]> {
+    return this.#scope.pages({ method: "GET", path: this.#path, query }, json<"ItemPage">);
   }
 
   async #read(query: Query): Promise<Page<Item>> {
@@ -122,7 +147,7 @@ function encodeRange(range: SortKeyRange): Partial<Record<keyof SortKeyRange, Ui
   return { start, end: end && hex.encode(end) < hex.encode(limit) ? end : limit, prefix };
 }
 
-function encodeWrite(write: ItemWrite): Schemas["ItemWrite"] {
+export function encodeWrite(write: ItemWrite): Schemas["ItemWrite"] {
   if ("deleteRange" in write) {
     if (Object.keys(write).length > 1) throw new RangeError("the delete of a range takes no other field; add a check");
     if (Object.values(write.deleteRange).includes(undefined)) throw new TypeError("a bound of the range to delete is undefined");
@@ -131,11 +156,12 @@ function encodeWrite(write: ItemWrite): Schemas["ItemWrite"] {
   }
   if (write.ifAbsent && write.ifPresent) throw new RangeError("give ifAbsent or ifPresent, not both");
   const check: Schemas["ItemWrite"] = {
-    sort_key: toJson(encodeSortKey("check" in write ? write.check : write.sortKey)),
+    sort_key: toJson(encodeSortKey("check" in write ? write.check : "touch" in write ? write.touch : write.sortKey)),
     condition: write.ifAbsent ? "absent" : write.ifPresent ? "present" : undefined,
     if_version: write.ifVersion,
   };
   if ("check" in write) return check;
+  if ("touch" in write) return { ...check, touch: true, ttl_ms: write.ttlMs === null ? undefined : positive("ttlMs", write.ttlMs) };
   const { value, context, ttlMs } = write;
   if (value === null) return { ...check, context, delete: true };
   return { ...check, context, put: toJson(value), ttl_ms: ttlMs === undefined ? undefined : positive("ttlMs", ttlMs) };

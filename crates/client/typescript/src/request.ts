@@ -6,7 +6,7 @@ import type { Effect } from "./errors.js";
 import type { Consistency } from "./options.js";
 import type { SessionTokens } from "./session-tokens.js";
 
-export type Query = Record<string, Data | number | boolean | undefined>;
+export type Query = Record<string, Data | Data[] | number | boolean | undefined>;
 
 export interface Request {
   method: "GET" | "POST" | "PUT" | "DELETE";

@@ -22,6 +22,10 @@ export class Row {
     readonly context?: string,
     /** In a scan, the first elements of a collection. */
     readonly contents?: Schemas["Preview"],
+    /** In an index query on a table with sort keys. `key` is then the partition key. */
+    readonly sortKey?: Uint8Array,
+    /** With `sortKey`, the item's `Item.version`. */
+    readonly version?: string,
   ) {}
 
   /** The only value, or undefined for a missing key. Throws if there are siblings. */

@@ -1,7 +1,9 @@
 // Reads and writes of one table.
 
 import { v4 as uuid } from "uuid";
+import { type AtomicBatchResult, type BatchStep, commit, isKeyWrite } from "./batch.js";
 import { BoundedCounter } from "./bounded.js";
+import { type ConflictPage, listConflicts, resolveConflict } from "./conflicts.js";
 import { Counter, FieldMap, Flag, GrowOnlyCounter, type GrowOnlySet, HyperLogLog, List, MemberSet, Register, SortedSet } from "./datatypes.js";
 import { bytes, type Data, fromJson, isDotSegment, positive, type Schemas, splitName, toJson } from "./encoding.js";
 import { fromProblem, hasReason, MeridianError, refusedRepeat } from "./errors.js";
@@ -107,8 +109,14 @@ export class Table {
   }
 
   /** Applies all writes or none. Readers may see some before the others. */
-  async atomicBatch(writes: readonly Write[]): Promise<void> {
-    await this.#batch(writes, true);
+  atomicBatch(writes: readonly Write[]): Promise<void>;
+  /** With items and bounded counters. A failed condition or a refusal is not an error, so check `applied`. */
+  atomicBatch(steps: readonly BatchStep[], options?: { local?: boolean }): Promise<AtomicBatchResult>;
+  async atomicBatch(steps: readonly BatchStep[], { local }: { local?: boolean } = {}): Promise<unknown> {
+    if (!steps.every(isKeyWrite)) return commit(this.#scope, steps, local);
+    // Older nodes have only this request, and it is repeatable at every level.
+    await this.#batch(steps, true);
+    return { applied: true, failed: [] };
   }
 
   async #batch(writes: readonly Write[], atomic: boolean): Promise<(boolean | MeridianError)[]> {
@@ -161,6 +169,16 @@ export class Table {
   /** The table's secondary indexes, with the progress of their builds. */
   indexes(): Promise<IndexStatus[]> {
     return listIndexes(this.#scope);
+  }
+
+  /** One page of the table's conflicts. Pass its `next` as `cursor`. */
+  conflicts({ cursor }: { cursor?: string } = {}): Promise<ConflictPage> {
+    return listConflicts(this.#scope, cursor);
+  }
+
+  /** Keeps the version with this number. A table with a merge function takes several. */
+  resolveConflict(id: string, ...keep: number[]): Promise<void> {
+    return resolveConflict(this.#scope, id, keep);
   }
 
   /** The bounded counter at a key of a typed table. */

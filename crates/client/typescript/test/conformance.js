@@ -72,9 +72,9 @@ async function initial(table, keys) {
 /** The last state of each key, in the order of the keys. */
 const latest = (pairs) => [...new Map(pairs.map(([key, state]) => [toJson(key), state]))].sort(([a], [b]) => (a < b ? -1 : 1));
 
-async function collect(rows, field) {
+async function collect(rows, select) {
   const found = [];
-  for await (const row of rows) found.push(row[field]);
+  for await (const row of rows) found.push(select(row));
   return found;
 }
 
@@ -88,7 +88,7 @@ const sortKey = (value) => (Array.isArray(value) ? value.map(part) : typeof valu
 const bounds = (options) => Object.fromEntries(Object.entries(options).map(([name, it]) => [name, sortKey(it)]));
 
 /** These take their arguments as JSON. */
-function jsonOperations(table) {
+function jsonOperations(table, stock) {
   let item;
   const [items, counter] = [(key) => table.partition(fromJson(key)), (key) => table.boundedCounter(fromJson(key))];
   const outcome = ({ applied, value, refusal }) => (applied ? value : refusal);
@@ -99,7 +99,9 @@ function jsonOperations(table) {
     const options = { context: it.context && item.context, ttlMs: it.ttl && it.ttl * 1000 };
     return { sortKey: sortKey(it.sort_key), value: fromJson(it.put ?? null), ...options, ...conditions };
   };
+  const action = (it) => (it.add ? { table: stock.name, add: it.add } : it.item ? { item: write(it.item) } : { value: fromJson(it.put ?? null) });
   return {
+    commit: (...steps) => table.atomicBatch(steps.map((it) => ({ key: fromJson(it.key), ...action(it) }))).then((it) => [it.failed, it.refusal]),
     "sort_key.encode"(key) {
       const data = encodeSortKey(sortKey(key));
       assert.deepEqual(encodeSortKey(decodeSortKey(data)), data);
@@ -108,10 +110,13 @@ function jsonOperations(table) {
     "sort_key.is_tuple": (key) => Promise.resolve(sortKey(key)).then(decodeSortKey).then(() => true, () => false),
     "items.get": async (name, key) => (item = await items(name).get(sortKey(key))),
     "items.expires": async (name, key) => (await items(name).get(sortKey(key))).values.map((it) => it.expiresMs !== undefined),
+    "items.get_many": (name, keys) => items(name).getMany(keys.map(sortKey)),
+    "items.count": (name, range) => items(name).count(bounds(range)),
+    "items.touch": (name, key, seconds) => items(name).touch(sortKey(key), seconds && seconds * 1000),
     "items.put": (name, key, value) => items(name).put(sortKey(key), fromJson(value)),
     "items.delete": (name, key) => items(name).delete(sortKey(key)),
     "items.delete_range": (name, range) => items(name).deleteRange(bounds(range)),
-    "items.range": (name, options) => collect(items(name).range({ ...bounds(options), pageRows: 2 }), "value"),
+    "items.range": (name, options) => collect(items(name).range({ ...bounds(options), pageRows: 2 }), (it) => it.value),
     "items.batch": async (name, writes) => (await items(name).batch(writes.map(write))).failed,
     async "items.watch"(name) {
       const all = (await initial(table, { key: fromJson(name) })).flatMap((it) => it.items);
@@ -121,7 +126,8 @@ function jsonOperations(table) {
     "index.wait": (name) => table.index(name).wait(),
     "index.drop": (name) => table.index(name).drop(),
     "index.list": async () => (await table.indexes()).map((it) => [it.name, it.field]),
-    "index.query": (name, options) => collect(table.index(name).query({ ...options, pageRows: 2 }), "key"),
+    "index.items": (name, eq) => collect(table.index(name).query({ eq }), (it) => [it.key, it.sortKey, Boolean(it.version)]),
+    "index.query": (name, options) => collect(table.index(name).query({ ...options, pageRows: 2 }), (it) => it.key),
     "bounded.increment": (key, amount, bound) => counter(key).increment(BigInt(amount), { bound: bound && BigInt(bound) }).then(outcome),
     "bounded.decrement": (key, amount) => counter(key).decrement(BigInt(amount)).then(outcome),
     "bounded.get": (key) => counter(key).get().then((it) => it && [it.value, it.bound, Object.values(it.shares).reduce((a, b) => a + b, 0n)]),
@@ -129,14 +135,14 @@ function jsonOperations(table) {
   };
 }
 
-export async function runCase(client, { name, policy, sort_key, steps }) {
+export async function runCase(client, { name, policy, sort_key, stock, steps }) {
   const table = await client.createTable(`conformance.${name}`, { policy, sortKey: sort_key });
-  const run = stepRunner(table);
+  const run = stepRunner(table, stock && (await client.createTable(`conformance.${name}-stock`, { policy: "typed" })));
   for (const step of steps) await run(step);
 }
 
-export function stepRunner(table) {
-  const [plain, json] = [operations(table), jsonOperations(table)];
+export function stepRunner(table, stock) {
+  const [plain, json] = [operations(table), jsonOperations(table, stock)];
   return async (step) => {
     const [operation, ...args] = step.call;
     const result = json[operation]?.(...args) ?? plain[operation]?.(...fromJson(args)) ?? typed(table, operation, ...fromJson(args));

@@ -15,7 +15,8 @@ use tonic::{Code, Status};
 
 use super::elements::Schema;
 use super::{
-    BOUNDED, CONDITIONAL, INDEXES, ITEMS, KEY_TYPES, KV, LISTS, OPERATIONS, STREAMS, WATCHER,
+    BATCHES, BOUNDED, CONDITIONAL, INDEXES, ITEMS, KEY_TYPES, KV, LISTS, OPERATIONS, STREAMS,
+    WATCHER,
 };
 use crate::access::http::{Gate, Refusal};
 use crate::codes;
@@ -45,14 +46,14 @@ fn filter_metadata(request: &mut Request) -> Result<(), RequestError> {
     let (service, method) = uri.path().trim_start_matches('/').split_once('/').unwrap_or_default();
     let is_data = matches!(
         service,
-        KV | CONDITIONAL | LISTS | STREAMS | ITEMS | INDEXES | BOUNDED | KEY_TYPES
+        KV | CONDITIONAL | LISTS | STREAMS | ITEMS | BATCHES | INDEXES | BOUNDED | KEY_TYPES
     );
     let supported: &[&str] = match service {
         _ if is_data => &[REQUEST_ID, SESSION, IDEMPOTENCY_KEY],
         OPERATIONS => &[REQUEST_ID, NODE],
         _ => &[REQUEST_ID],
     };
-    let stores = matches!(method, "Put" | "PutIf" | "Batch" | "AtomicBatch" | "Write");
+    let stores = matches!(method, "Put" | "PutIf" | "Batch" | "AtomicBatch" | "Write" | "Commit");
     let writes = stores || matches!(method, "Delete" | "Touch" | "Change" | "Run" | "Add");
     option_headers::filter(request.headers_mut(), supported, |name| match name {
         "content-range" | "meridian-expires" => stores,

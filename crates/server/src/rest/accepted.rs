@@ -64,6 +64,9 @@ fn ignored(route: &Route) -> Option<&'static [&'static str]> {
 fn refused(route: &Route) -> Vec<&'static str> {
     let mut refused = match route.name {
         "Put" | "Batch" => vec!["if_exists", "meridian-context", "meridian-expires"],
+        "CommitBatch" => {
+            vec!["if_exists", "ttl", "expires", "meridian-context", "meridian-expires"]
+        }
         "UpdateMap" | "UpdateList" => vec!["if_exists"],
         "DropTable" | "TruncateTable" => vec!["prefix"],
         "CreateTable" | "AlterTable" => vec!["ttl", "expires"],

@@ -249,6 +249,11 @@ const INVALID: &str = r#"
 /v1/items/app/sorted/p {"writes":[{"sort_key":"","delete_range":{}}]}
 /v1/items/app/sorted/p {"writes":[{"delete_range":{},"condition":"present"}]}
 /v1/items/app/sorted/p {"writes":[{"delete_range":{"from":"a"}}]}
+/v1/items/app/sorted/p {"writes":[{"sort_key":"k","put":"v","touch":true}]}
+/v1/batches {"steps":[]}
+/v1/batches {"steps":[{"table":"app.typed","key":"k"}]}
+/v1/batches {"steps":[{"table":"app.typed","key":"k","put":"v","add":1}]}
+/v1/batches {"steps":[{"table":"app.typed","key":"k","add":1,"ttl":"1h"}]}
 /v1/bounded-counters/app/typed/k {"amount":0.5}
 /v1/keyspaces {"name":"Shop"}
 /v1/keyspaces {"name":"shop","replication":{"local":17}}

@@ -1,12 +1,14 @@
 //! The cluster, its tables, and keys with a known placement.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_tests::{Cluster, Node, eventually};
 use meridian_types::{ConsistencyLevel as Level, WriteId};
 
+use super::mirror::Mirror;
 use super::model::SCANNED;
-use super::operation::{Call, Client, INDEX, If, Op, Ttl};
+use super::operation::{Call, Client, EXPRESSION, INDEX, If, Op, Ttl};
 use super::rest::Rest;
 use super::scenarios::Table;
 use super::setting::Policy;
@@ -24,9 +26,10 @@ const SETTINGS: &[&str] = &[
 ];
 
 pub(super) struct Fixture {
-    _cluster: Cluster,
+    pub(super) cluster: Cluster,
     /// The node that all clients contact.
     pub(super) node: Node,
+    pub(super) mirror: Arc<Mirror>,
     /// The hash tags that the node does not store, and those that it does.
     tags: [Vec<String>; 2],
     next: AtomicU64,
@@ -37,18 +40,22 @@ impl Fixture {
         let cluster = Cluster::start_with(TOPOLOGY, SETTINGS).await?;
         let node = cluster.nodes()?.into_iter().find(|it| it.name == "us-1").unwrap();
         for policy in Policy::ALL {
-            for table in Table::ALL {
+            for table in Table::ALL.into_iter().filter(|it| it.exists_with(policy)) {
                 create(&cluster, &node, policy, table).await?;
             }
         }
-        let table = cluster.client("us").await?.table(&table_name(Policy::Lww, Table::Plain))?;
+        let (client, mirror) = (cluster.client("us").await?, Arc::<Mirror>::default());
+        for table in Table::ALL.into_iter().filter(|it| *it != Table::Scanned) {
+            Arc::clone(&mirror).follow(&client, &table_name(Policy::Merge, table)).await?;
+        }
+        let table = client.table(&table_name(Policy::Lww, Table::Plain))?;
         let mut tags = [Vec::new(), Vec::new()];
         for tag in (0..32).map(|number| format!("{{{number}}}")) {
             let replicas = table.replicas(tag.clone()).await?;
             tags[usize::from(replicas.iter().any(|it| it.node == node.name))].push(tag);
         }
         anyhow::ensure!(tags.iter().all(|it| !it.is_empty()), "one placement is missing: {tags:?}");
-        Ok(Self { _cluster: cluster, node, tags, next: AtomicU64::new(1) })
+        Ok(Self { cluster, node, mirror, tags, next: AtomicU64::new(1) })
     }
 
     /// An unused key. Equal values of `choice` give equal slots, so that a run can be repeated.
@@ -80,6 +87,9 @@ async fn create(
     let mut arguments = vec!["table", "create", &name, "--policy", &policy];
     arguments.extend(table.has_default_ttl().then_some(ttl.as_str()));
     arguments.extend((table.is_sorted() && !is_typed).then_some("--sort-key"));
+    let keeps = policy == "lww" && table.has_default_ttl();
+    arguments.extend(keeps.then_some("--set=keep_discarded=1h"));
+    arguments.extend((table == Table::Validated).then_some("--set=validate=true"));
     cluster.meridian(&arguments)?;
     let run = |op, key: u64| {
         let key = key.to_string();
@@ -93,8 +103,9 @@ async fn create(
         Rest::new(&node.rest, false).run(op, call)
     };
     eventually("every replica serves the table", async || run(Op::Scan, 0).is_ok()).await?;
-    if table == Table::Indexed && !is_typed {
+    if table.is_indexed() && !is_typed {
         cluster.meridian(&["index", "create", &name, INDEX, "--field", INDEX])?;
+        cluster.meridian(&["index", "create", &name, EXPRESSION, "--field", ".tags[], .n desc"])?;
     }
     if table == Table::Scanned {
         let put = |ttl| Op::Put(1, ttl, If::Always);

@@ -135,27 +135,37 @@ impl Grpc {
         rows.into_iter().map(|row| number(row.key)).collect::<Reply<_>>().map(sorted)
     }
 
-    fn query(&mut self, bounds: [u64; 2], call: Call<'_>) -> Reply {
+    fn query(&mut self, index: &str, bounds: [u64; 2], call: Call<'_>) -> Reply {
         let matches = pages(|cursor| {
-            let (index, [gte, lte]) = (INDEX.to_owned(), bounds.map(|it| Some(call.term(it))));
+            let (index, [gte, lte]) = (index.to_owned(), bounds.map(|it| Some(call.term(it))));
             let query = request!(call, QueryIndexRequest { index, gte, lte, limit: 1, cursor });
             let page: v1::QueryIndexResponse = self.send("Indexes/Query", query)?;
             Ok((page.matches, page.next))
         })?;
-        found(matches.into_iter().map(|it| (it.key, it.values)), call.keys)
+        let has_items = matches.iter().all(|it| it.sort_key.is_some() && it.key == call.keys[0]);
+        let rows = matches.into_iter().map(|it| (it.sort_key.unwrap_or(it.key), it.values));
+        found(rows, if has_items { SORT_KEYS } else { call.keys })
     }
 
     fn read_items(&mut self, op: Op, call: Call<'_>) -> Reply {
+        let mut count = 0;
         let mut items = pages(|cursor| {
-            let equals = (op != Op::MultiGet).then(|| bytes(SORT_KEYS[0]));
+            let is_single = matches!(op, Op::Get | Op::GetContext | Op::GetVersion);
+            let equals = is_single.then(|| bytes(SORT_KEYS[0]));
             let (partition, range) = (bytes(call.keys[0]), Some(message!(SortKeyRange { equals })));
             let mut read = request!(call, ReadItemsRequest { partition, range, limit: 1, cursor });
             read.with_context = op == Op::GetContext;
+            read.count_only = op == Op::CountItems;
+            if op == Op::GetItems {
+                read.sort_keys = ["missing", SORT_KEYS[1]].map(bytes).into();
+            }
             let page: v1::ReadItemsResponse = self.send("Items/Read", read)?;
+            count += page.count;
             Ok((page.items, page.next))
         })?;
         match op {
             Op::Get => return values(items.pop().unwrap_or_default().values).map(Answer::Values),
+            Op::CountItems => return Ok(Answer::Numbers(vec![count])),
             Op::GetContext => self.context = items.pop().and_then(|it| it.context),
             Op::GetVersion => self.versions = items.into_iter().map(|it| it.version).collect(),
             _ => return found(items.into_iter().map(|it| (it.sort_key, it.values)), SORT_KEYS),
@@ -163,10 +173,18 @@ impl Grpc {
         Ok(DONE)
     }
 
-    fn item_write(&self, index: usize, value: Option<u64>, op: Op) -> v1::ItemWrite {
+    fn item_write(
+        &self,
+        index: usize,
+        value: Option<u64>,
+        op: Op,
+        call: Call<'_>,
+    ) -> v1::ItemWrite {
         message!(ItemWrite {
             sort_key: bytes(SORT_KEYS[index]),
-            action: Some(value.map(bytes).map_or(Action::Delete(true), Action::Put)),
+            action: Some(
+                value.map_or(Action::Delete(true), |it| Action::Put(call.value(it).into()))
+            ),
             expiry: value.and(expiry(op.ttl())),
             context: self.context.clone().filter(|_| op.condition() == If::Context),
             condition: condition(op).into(),
@@ -176,10 +194,14 @@ impl Grpc {
 
     fn items(&mut self, op: Op, call: Call<'_>) -> Reply {
         let writes = match op {
-            Op::Put(value, ..) => vec![self.item_write(0, Some(value), op)],
-            Op::Delete(_) => vec![self.item_write(0, None, op)],
+            Op::Put(value, ..) => vec![self.item_write(0, Some(value), op, call)],
+            Op::Delete(_) => vec![self.item_write(0, None, op, call)],
             Op::AtomicBatch(values, _) => {
-                [0, 1].map(|at| self.item_write(at, values[at], op)).into()
+                [0, 1].map(|at| self.item_write(at, values[at], op, call)).into()
+            }
+            Op::Touch(ttl) => {
+                let (sort_key, action) = (bytes(SORT_KEYS[0]), Some(Action::Touch(true)));
+                vec![message!(ItemWrite { sort_key, action, expiry: expiry(ttl) })]
             }
             Op::DeleteRange(start) => {
                 let range = message!(SortKeyRange { start: bytes(SORT_KEYS[start]) });
@@ -190,6 +212,32 @@ impl Grpc {
         let v1::Write { key, write_id, .. } = item(0, None, Ttl::Unset, call);
         let request = request!(call, WriteItemsRequest { partition: key, writes, write_id });
         Ok(Answer::Applied(self.send::<v1::WriteItemsResponse>("Items/Write", request)?.applied))
+    }
+
+    fn commit(&mut self, op: Op, call: Call<'_>) -> Reply {
+        use v1::batch_step::Action as Step;
+        let step = |key: usize, action, expiry| {
+            let (table, key) = (call.table.to_owned(), bytes(call.keys[key]));
+            message!(BatchStep { table, key, action: Some(action), expiry })
+        };
+        let plain = |key, value| {
+            let v1::Write { value, expiry, .. } = item(key, value, op.ttl(), call);
+            step(key, value.map_or(Step::Delete(true), Step::Put), expiry)
+        };
+        let steps = match op {
+            Op::Commit(values, ..) => [0, 1].map(|at| plain(at, values[at])),
+            Op::Order(amount, value) => [step(0, Step::Add(amount), None), plain(1, Some(value))],
+            Op::Item(&Op::Commit(values, ttl, _)) => [(0, op), (1, Op::AtomicBatch(values, ttl))]
+                .map(|(at, op)| {
+                    step(0, Step::Item(self.item_write(at, values[at], op, call)), None)
+                }),
+            _ => unreachable!("{op:?} is no batch"),
+        };
+        let write_id = item(0, None, Ttl::Unset, call).write_id;
+        let mut request = message!(CommitBatchRequest { steps: steps.into(), write_id });
+        request.set_consistency(consistency(call.level));
+        let done: v1::CommitBatchResponse = self.send("Batches/Commit", request)?;
+        Ok(Answer::Applied(done.applied))
     }
 
     fn bounded(&mut self, op: Op, call: Call<'_>) -> Reply {
@@ -317,8 +365,11 @@ impl Client for Grpc {
                 Ok(Answer::Applied(self.send::<v1::TouchResponse>("Kv/Touch", touch)?.changed))
             }
             Op::Batch(values, _) | Op::AtomicBatch(values, _) => self.batch(values, op, call),
-            Op::Item(_) | Op::DeleteRange(_) => self.items(op.inner(), call),
-            Op::Query(low, high) => self.query([low, high], call),
+            Op::Query(index, low, high) | Op::Item(&Op::Query(index, low, high)) => {
+                self.query(index, [low, high], call)
+            }
+            Op::Commit(..) | Op::Item(Op::Commit(..)) | Op::Order(..) => self.commit(op, call),
+            _ if op.is_on_items() => self.items(op.inner(), call),
             Op::AddBounded(_) | Op::Elements(Bounded) => self.bounded(op, call),
             _ => self.numbers(op, call).map(Answer::Numbers),
         }

@@ -35,6 +35,7 @@ struct Key {
 pub(super) struct Model {
     policy: Policy,
     default_hours: Option<u64>,
+    validates: bool,
     keys: [Key; 2],
     step: u32,
     /// The first key when its version or context was read.
@@ -44,12 +45,23 @@ pub(super) struct Model {
 }
 
 impl Model {
-    pub(super) fn new(policy: Policy, default_hours: Option<u64>) -> Self {
+    pub(super) fn new(policy: Policy, default_hours: Option<u64>, validates: bool) -> Self {
         let (keys, seen) = Default::default();
-        Self { policy, default_hours, keys, step: 0, seen, protocol: Protocol::Rest, serial: false }
+        Self {
+            policy,
+            default_hours,
+            validates,
+            keys,
+            step: 0,
+            seen,
+            protocol: Protocol::Rest,
+            serial: false,
+        }
     }
 
     pub(super) fn run(&mut self, op: Op, protocol: Protocol, serial: bool) -> Expected {
+        // At the serial levels, items keep their siblings, and their context is no condition.
+        let serial = serial && !op.is_on_items();
         let mut next = Self { protocol, serial, step: self.step + 1, ..self.clone() };
         let answer = next.evaluate(op)?;
         for (key, before) in next.keys.iter_mut().zip(&self.keys) {
@@ -92,7 +104,7 @@ impl Model {
             Op::GetContext | Op::GetVersion | Op::Watch => self.seen = self.keys[0].clone(),
             Op::Put(value, ttl, condition) => self.write(0, Some(value), ttl, condition)?,
             Op::Delete(condition) => self.write(0, None, Ttl::Unset, condition)?,
-            Op::Batch(values, ttl) | Op::AtomicBatch(values, ttl) => {
+            Op::Batch(values, ttl) | Op::AtomicBatch(values, ttl) | Op::Commit(values, ttl, _) => {
                 (0..2).try_for_each(|key| self.write(key, values[key], ttl, If::Always))?;
             }
             Op::Touch(ttl) => {
@@ -107,9 +119,19 @@ impl Model {
             Op::Item(Op::MultiGet) => {
                 return Ok(self.found(|key| self.keys[key].entries.first().map(|_| 0)));
             }
+            Op::Item(&Op::Touch(ttl)) => _ = self.keys[0].expire(hours(ttl)),
+            Op::GetItems => {
+                return Ok(
+                    self.found(|key| (key == 1 && !self.visible(key).is_empty()).then_some(0))
+                );
+            }
+            Op::Order(amount, value) => match self.add_bounded(amount)? {
+                Answer::Numbers(_) => self.write(1, Some(value), Ttl::Unset, If::Always)?,
+                refused => return Ok(refused),
+            },
             Op::Item(op) => return self.evaluate(*op),
             Op::DeleteRange(start) => self.keys[start..].fill(Key::default()),
-            Op::Query(low, high) => {
+            Op::Query(_, low, high) => {
                 let values = |key| self.visible(key).into_iter().map(|it| it.0);
                 return Ok(self.found(|key| values(key).find(|it| (low..=high).contains(it))));
             }
@@ -129,6 +151,9 @@ impl Model {
 
     fn numbers(&mut self, op: Op) -> Expected<Vec<u64>> {
         Ok(match op {
+            Op::CountItems => {
+                vec![self.keys.iter().filter(|it| !it.entries.is_empty()).count() as u64]
+            }
             Op::Scan => SCANNED.into(),
             Op::Increment(_) | Op::Script => vec![self.increment(0)?],
             Op::Multi(second, _) => vec![self.increment(0)?, self.increment(second)?],
@@ -216,7 +241,8 @@ impl Model {
             Ttl::Keep => self.only_ttl(key)?,
             _ => hours(ttl).or(self.default_hours),
         };
-        let has_siblings = matches!(self.policy, Policy::Siblings | Policy::Merge) && !self.serial;
+        let has_siblings = matches!(self.policy, Policy::Siblings | Policy::Merge)
+            && (!self.serial || self.validates);
         let key = &mut self.keys[key];
         key.collection = None;
         key.entries.retain(|entry| match condition {

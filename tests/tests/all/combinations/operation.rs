@@ -14,6 +14,9 @@ pub(super) const HOUR_MS: u64 = 3_600_000;
 /// The name of the index, and of its field.
 pub(super) const INDEX: &str = "n";
 
+/// The name of an index on an expression, which gives the same results.
+pub(super) const EXPRESSION: &str = "tags";
+
 /// An operation on the first of a scenario's two keys, unless it says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Op {
@@ -34,6 +37,10 @@ pub(super) enum Op {
     /// Writes both keys; `None` deletes.
     Batch([Option<u64>; 2], Ttl),
     AtomicBatch([Option<u64>; 2], Ttl),
+    /// The same through `Batches`. The condition applies to the first item.
+    Commit([Option<u64>; 2], Ttl, If),
+    /// [`Op::AddBounded`] and a put of the second key, in one atomic batch.
+    Order(i64, u64),
     Increment(Ttl),
     Add(Collection, u64, Ttl),
     Remove(Collection, u64),
@@ -52,10 +59,13 @@ pub(super) enum Op {
     Script,
     /// Runs the operation on the items `0` and `1` of one partition, in place of the two keys.
     Item(&'static Self),
+    /// Reads the second item and a missing one by their sort keys.
+    GetItems,
+    CountItems,
     /// Deletes the items from this sort key on.
     DeleteRange(usize),
     /// Finds the keys with a value in this inclusive range, one on each page.
-    Query(u64, u64),
+    Query(&'static str, u64, u64),
     /// Adds to a bounded counter. It must not take more than the local share, unless that is more
     /// than the whole value.
     AddBounded(i64),
@@ -104,7 +114,7 @@ impl Op {
     }
 
     pub(super) fn is_on_items(self) -> bool {
-        matches!(self, Self::Item(_) | Self::DeleteRange(_))
+        matches!(self, Self::Item(_) | Self::DeleteRange(_) | Self::GetItems | Self::CountItems)
     }
 
     pub(super) fn writes_stream(self) -> bool {
@@ -115,21 +125,21 @@ impl Op {
 
     pub(super) fn is_read(self) -> bool {
         use Op::*;
-        matches!(self.inner(), Get | GetContext | GetVersion | MultiGet)
-            || matches!(self, Scan | Elements(_) | Count(_) | Query(..))
+        matches!(self.inner(), Get | GetContext | GetVersion | MultiGet | Query(..))
+            || matches!(self, Scan | Elements(_) | Count(_) | GetItems | CountItems)
     }
 
     pub(super) fn uses_both_keys(self) -> bool {
         use Op::*;
-        matches!(self, MultiGet | Batch(..) | AtomicBatch(..) | Move | Rename | Multi(1, _))
-            || matches!(self, Item(AtomicBatch(..)) | DeleteRange(_))
+        matches!(self, MultiGet | Batch(..) | Move | Rename | Multi(1, _))
+            || matches!(self.inner(), AtomicBatch(..) | Commit(..) | Order(..) | DeleteRange(_))
     }
 
     pub(super) fn ttl(self) -> Ttl {
         use Op::*;
         match self.inner() {
             Put(_, ttl, _) | Touch(ttl) | Batch(_, ttl) | AtomicBatch(_, ttl) => ttl,
-            Increment(ttl) | Add(_, _, ttl) => ttl,
+            Increment(ttl) | Commit(_, ttl, _) | Add(_, _, ttl) => ttl,
             _ => Ttl::Unset,
         }
     }
@@ -139,6 +149,7 @@ impl Op {
             Self::Put(_, _, condition) | Self::Delete(condition) | Self::Multi(_, condition) => {
                 condition
             }
+            Self::Commit(.., condition) => condition,
             _ => If::Always,
         }
     }
@@ -150,7 +161,8 @@ impl Op {
         match self {
             Watch | Rename | GetSet(_) | Multi(..) | Script => is_resp,
             _ if self.writes_stream() || self == Count(Collection::Stream) => is_resp,
-            GetVersion | Item(_) | DeleteRange(_) | Query(..) => !is_resp,
+            GetVersion | Query(..) | Commit(..) | Order(..) => !is_resp,
+            _ if self.is_on_items() => !is_resp,
             Delete(If::Absent | If::Present) | Batch([Some(_), None] | [None, Some(_)], _) => {
                 !is_resp
             }
@@ -264,7 +276,7 @@ impl Call<'_> {
     /// The text that a put stores.
     pub(super) fn value(self, number: u64) -> String {
         match self.is_indexed {
-            true => format!(r#"{{"{INDEX}":{}}}"#, self.term(number)),
+            true => format!(r#"{{"tags":[true,{0}],"{INDEX}":{0}}}"#, self.term(number)),
             false => number.to_string(),
         }
     }

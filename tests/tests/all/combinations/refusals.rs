@@ -30,15 +30,18 @@ pub(super) const RULES: &[Rule] = &[
         reason: "A script runs like a `MULTI` block",
     },
     Rule {
+        applies: |op, _, level| spans_keys(op) && is_serial(level),
+        code: LEVEL_REFUSED,
+        reason: "Paxos decides each key or partition separately",
+    },
+    Rule {
         applies: |op, policy, _| needs_types(op) && policy != Policy::Typed,
         code: INVALID_ARGUMENT,
         reason: "Only a typed table interprets its values; the others store opaque bytes",
     },
     Rule {
-        applies: |op, policy, level| {
-            // A serial query is refused before its index is looked up.
-            (op.is_on_items() || matches!(op, Query(..)) && !is_serial(level))
-                && policy == Policy::Typed
+        applies: |op, policy, _| {
+            (op.is_on_items() || matches!(op, Query(..))) && policy == Policy::Typed
         },
         code: INVALID_ARGUMENT,
         reason: "A typed table has neither sort keys nor indexes",
@@ -56,19 +59,7 @@ pub(super) const RULES: &[Rule] = &[
         reason: "Paxos decides a whole value, not a command on a typed key",
     },
     Rule {
-        applies: |op, _, level| {
-            matches!(op, Scan | Query(..) | AtomicBatch(..)) && is_serial(level)
-        },
-        code: LEVEL_REFUSED,
-        reason: "Paxos decides each key separately",
-    },
-    Rule {
-        applies: |op, _, level| op.is_on_items() && is_serial(level),
-        code: LEVEL_REFUSED,
-        reason: "Paxos decides a whole value, not the items of a partition",
-    },
-    Rule {
-        applies: |op, _, level| matches!(op, AddBounded(_)) && !is_quorum(level),
+        applies: |op, _, level| matches!(op, AddBounded(_) | Order(..)) && !is_quorum(level),
         code: INVALID_ARGUMENT,
         reason: "Without a quorum, two replicas could spend the same share",
     },
@@ -77,16 +68,22 @@ pub(super) const RULES: &[Rule] = &[
 /// The rule that the leading replica checks, after the key's type.
 pub(super) const AFTER_TYPE_CHECK: usize = RULES.len() - 1;
 
+fn spans_keys(op: Op) -> bool {
+    matches!(op, Scan | AtomicBatch(..)) || matches!(op.inner(), Query(..) | Commit(..) | Order(..))
+}
+
 fn needs_types(op: Op) -> bool {
     matches!(op, Add(..) | Remove(..) | Pop(_) | Elements(_) | Count(_) | Move)
-        || matches!(op, Increment(_) | GetSet(_) | AddBounded(_))
+        || matches!(op, Increment(_) | GetSet(_) | AddBounded(_) | Order(..))
         || op.writes_stream()
 }
 
 /// Whether the coordinator reads at the request's level. A command reads on its leading replica.
 fn reads_replicas(op: Op, policy: Policy) -> bool {
     match op {
-        Elements(List | Stream | Bounded) | Count(List | Stream) | Item(_) => false,
+        Item(Query(..)) => true,
+        Item(_) | GetItems | CountItems => false,
+        Elements(List | Stream | Bounded) | Count(List | Stream) => false,
         Rename => policy != Policy::Typed,
         _ => op.is_read(),
     }

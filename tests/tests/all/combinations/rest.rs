@@ -137,11 +137,15 @@ impl Rest {
         each(&rows, |row| scalar(&row["key"])).map(sorted).map(Answer::Numbers)
     }
 
-    fn query(&mut self, bounds: [u64; 2], call: Call<'_>) -> Reply {
+    fn query(&mut self, index: &str, bounds: [u64; 2], call: Call<'_>) -> Reply {
         let [low, high] = bounds.map(|it| escaped(&call.term(it)));
-        let url = url("indexes", &format!("/{INDEX}"), call);
+        let url = url("indexes", &format!("/{index}"), call);
         let matches = self.pages(&format!("{url}&gte={low}&lte={high}&limit=1"), "matches")?;
-        found(&matches, "key", call.keys)
+        let is_item = |it: &Value| Ok(it["sort_key"].is_string() && it["key"] == call.keys[0]);
+        match each(&matches, is_item)?.contains(&false) {
+            true => found(&matches, "key", call.keys),
+            false => found(&matches, "sort_key", SORT_KEYS),
+        }
     }
 
     /// Null if the item is absent.
@@ -160,21 +164,21 @@ impl Rest {
             Op::Get => return self.item_values(0, call),
             Op::GetContext => self.context = text(&self.item(0, call)?["context"])?.to_owned(),
             Op::GetVersion => self.etags = text(&self.item(0, call)?["version"])?.to_owned(),
+            Op::CountItems => {
+                let page = self.get(&(key_url("items", call) + "&count=true"))?;
+                return Ok(Answer::Numbers(vec![scalar(&page["count"])?]));
+            }
             _ => {
-                let items = self.pages(&(key_url("items", call) + "&limit=1"), "items")?;
+                let only = if op == Op::GetItems { "&sort_key=missing&sort_key=1" } else { "" };
+                let items = self.pages(&(key_url("items", call) + "&limit=1" + only), "items")?;
                 return found(&items, "sort_key", SORT_KEYS);
             }
         }
         Ok(DONE)
     }
 
-    fn item_write(&self, index: usize, value: Option<u64>, op: Op) -> Value {
-        let mut write = match (value.map(|it| it.to_string()), op.ttl()) {
-            (None, _) => json!({"delete": true}),
-            (value, Ttl::Keep) => json!({"put": value, "ttl": "keep"}),
-            (value, Ttl::Hours(hours)) => json!({"put": value, "ttl_ms": hours * HOUR_MS}),
-            (value, ttl) => json!({"put": value, "expires": ttl.deadline()}),
-        };
+    fn item_write(&self, index: usize, value: Option<u64>, op: Op, call: Call<'_>) -> Value {
+        let mut write = action(value, op.ttl(), call);
         write["sort_key"] = json!(SORT_KEYS[index]);
         match op.condition() {
             If::Always => {}
@@ -188,16 +192,39 @@ impl Rest {
 
     fn items(&mut self, op: Op, call: Call<'_>) -> Reply {
         let writes = match op {
-            Op::Put(value, ..) => vec![self.item_write(0, Some(value), op)],
-            Op::Delete(_) => vec![self.item_write(0, None, op)],
+            Op::Put(value, ..) => vec![self.item_write(0, Some(value), op, call)],
+            Op::Delete(_) => vec![self.item_write(0, None, op, call)],
             Op::AtomicBatch(values, _) => {
-                [0, 1].map(|at| self.item_write(at, values[at], op)).into()
+                [0, 1].map(|at| self.item_write(at, values[at], op, call)).into()
+            }
+            Op::Touch(ttl) => {
+                vec![json!({"sort_key": SORT_KEYS[0], "touch": true, "expires": ttl.deadline()})]
             }
             Op::DeleteRange(start) => vec![json!({"delete_range": {"start": SORT_KEYS[start]}})],
             _ => return self.read_items(op, call),
         };
         let done =
             self.post(&key_url("items", call), &write_id(call), &json!({"writes": writes}))?;
+        Ok(Answer::Applied(done["applied"] == true))
+    }
+
+    fn commit(&mut self, op: Op, call: Call<'_>) -> Reply {
+        let step = |key: usize, mut step: Value| {
+            (step["table"], step["key"]) = (call.table.into(), call.keys[key].into());
+            step
+        };
+        let plain = |key, value| step(key, action(value, op.ttl(), call));
+        let steps = match op {
+            Op::Commit(values, ..) => [0, 1].map(|at| plain(at, values[at])),
+            Op::Order(amount, value) => [step(0, json!({"add": amount})), plain(1, Some(value))],
+            Op::Item(&Op::Commit(values, ttl, _)) => [(0, op), (1, Op::AtomicBatch(values, ttl))]
+                .map(|(at, op)| {
+                    step(0, json!({"item": self.item_write(at, values[at], op, call)}))
+                }),
+            _ => unreachable!("{op:?} is no batch"),
+        };
+        let url = format!("/v1/batches?consistency={}", call.level.name());
+        let done = self.post(&url, &write_id(call), &json!({"steps": steps}))?;
         Ok(Answer::Applied(done["applied"] == true))
     }
 
@@ -289,11 +316,24 @@ impl Client for Rest {
                 Ok(Answer::Applied(done["changed"] == true))
             }
             Op::Batch(values, _) | Op::AtomicBatch(values, _) => self.batch(values, op, call),
-            Op::Item(_) | Op::DeleteRange(_) => self.items(op.inner(), call),
-            Op::Query(low, high) => self.query([low, high], call),
+            Op::Query(index, low, high) | Op::Item(&Op::Query(index, low, high)) => {
+                self.query(index, [low, high], call)
+            }
+            Op::Commit(..) | Op::Item(Op::Commit(..)) | Op::Order(..) => self.commit(op, call),
+            _ if op.is_on_items() => self.items(op.inner(), call),
             Op::AddBounded(amount) => self.add_bounded(amount, call),
             _ => self.typed(op, call).map(Answer::Numbers),
         }
+    }
+}
+
+/// The put or delete of an item, or of a key in a batch.
+fn action(value: Option<u64>, ttl: Ttl, call: Call<'_>) -> Value {
+    match (value.map(|it| call.value(it)), ttl) {
+        (None, _) => json!({"delete": true}),
+        (value, Ttl::Keep) => json!({"put": value, "ttl": "keep"}),
+        (value, Ttl::Hours(hours)) => json!({"put": value, "ttl_ms": hours * HOUR_MS}),
+        (value, ttl) => json!({"put": value, "expires": ttl.deadline()}),
     }
 }
 

@@ -5,7 +5,7 @@ use meridian_types::ConsistencyLevel as Level;
 use super::fixture::{DEFAULT_TTL_HOURS, Fixture, table_name};
 use super::grpc::Grpc;
 use super::model::{Expected, Model};
-use super::operation::{Call, Client, If, Op, Reply};
+use super::operation::{Answer, Call, Client, Op, Reply, SORT_KEYS};
 use super::refusals::{AFTER_TYPE_CHECK, RULES, refusal};
 use super::report::Mismatch;
 use super::resp::Resp;
@@ -37,7 +37,8 @@ impl<'a> Runner<'a> {
             Protocol::Rest => Box::new(Rest::new(&node.rest, setting.session)),
             Protocol::Grpc => Box::new(Grpc::connect(&node.grpc, setting.session)),
         };
-        let (other, model) = (Rest::new(&node.rest, false), Model::new(setting.policy, None));
+        let (other, model) =
+            (Rest::new(&node.rest, false), Model::new(setting.policy, None, false));
         Self {
             fixture,
             setting,
@@ -56,12 +57,12 @@ impl<'a> Runner<'a> {
         let Setting { policy, level, protocol, on_replica, .. } = self.setting;
         let table = table_name(policy, scenario.table);
         let [first, second] = [on_replica, !on_replica].map(|it| self.fixture.key(it, slot));
-        let is_indexed = scenario.table == Table::Indexed;
+        let is_indexed = scenario.table.is_indexed();
         let call =
             Call { table: &table, keys: [&first, &second], level, write_ids: None, is_indexed };
         let write_ids = Some([self.fixture.write_id(), self.fixture.write_id()]);
         let default_ttl = scenario.table.has_default_ttl().then_some(DEFAULT_TTL_HOURS);
-        self.model = Model::new(policy, default_ttl);
+        self.model = Model::new(policy, default_ttl, scenario.table == Table::Validated);
         self.has_items = scenario.table.is_sorted() && policy != Policy::Typed;
         let mut first_attempt = None;
         for (index, &step) in scenario.steps.iter().enumerate() {
@@ -94,10 +95,6 @@ impl<'a> Runner<'a> {
         match op.inner() {
             _ if refusal(op, self.setting.policy, call.level).is_none() => true,
             Op::GetContext | Op::GetVersion => self.step(op, Call { level: Level::All, ..call }),
-            // Only this client has the version or context.
-            _ if op.is_on_items() && matches!(op.condition(), If::Version | If::Context) => {
-                self.step(op, Call { level: Level::All, ..call })
-            }
             _ => op.is_read() || self.prepare(op, call),
         }
     }
@@ -135,7 +132,23 @@ impl<'a> Runner<'a> {
                 false => self.other.contents(Call { keys: [call.keys[key]; 2], ..call }),
             };
             self.compare(["first key", "second key"][key], &Ok(self.model.contents(key)), seen)
+                && self.check_mirror(key, call)
         })
+    }
+
+    /// Checks that a watcher that merges deltas gets the model's value.
+    fn check_mirror(&mut self, key: usize, call: Call<'_>) -> bool {
+        let (Policy::Merge, Answer::Values(values)) =
+            (self.setting.policy, self.model.contents(key))
+        else {
+            return true;
+        };
+        let name =
+            if self.has_items { (call.keys[0], SORT_KEYS[key]) } else { (call.keys[key], "") };
+        let expected = values.first().map(|it| it.0);
+        let [expected, seen] = [expected, self.fixture.mirror.wait_for(name, expected)]
+            .map(|it| Answer::Numbers(Vec::from_iter(it)));
+        self.compare("watched copy", &Ok(expected), Ok(seen))
     }
 
     /// Has the other client run an operation, if it can.

@@ -4,6 +4,7 @@ use super::operation::Collection::*;
 use super::operation::If::*;
 use super::operation::Op::{self, *};
 use super::operation::Ttl::*;
+use super::operation::{EXPRESSION, INDEX};
 use super::setting::{Policy, Protocol, Setting, is_serial};
 use Step::*;
 
@@ -24,7 +25,7 @@ impl Step {
     }
 }
 
-/// Each policy has one table of each kind.
+/// The kinds of tables.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Table {
     Plain,
@@ -33,24 +34,36 @@ pub(super) enum Table {
     Sorted,
     SortedDefaultTtl,
     Indexed,
+    SortedIndexed,
+    Validated,
 }
 
 impl Table {
-    pub(super) const ALL: [Self; 6] = [
+    pub(super) const ALL: [Self; 8] = [
         Self::Plain,
         Self::DefaultTtl,
         Self::Scanned,
         Self::Sorted,
         Self::SortedDefaultTtl,
         Self::Indexed,
+        Self::SortedIndexed,
+        Self::Validated,
     ];
+
+    pub(super) fn exists_with(self, policy: Policy) -> bool {
+        self != Self::Validated || policy == Policy::Merge
+    }
+
+    pub(super) fn is_indexed(self) -> bool {
+        matches!(self, Self::Indexed | Self::SortedIndexed)
+    }
 
     pub(super) fn has_default_ttl(self) -> bool {
         matches!(self, Self::DefaultTtl | Self::SortedDefaultTtl)
     }
 
     pub(super) fn is_sorted(self) -> bool {
-        matches!(self, Self::Sorted | Self::SortedDefaultTtl)
+        matches!(self, Self::Sorted | Self::SortedDefaultTtl | Self::SortedIndexed)
     }
 }
 
@@ -103,6 +116,7 @@ pub(super) fn all() -> Vec<Scenario> {
         indexes(),
         bounded_counters(),
         streams(),
+        commits(),
     ]
     .into_iter()
     .flatten()
@@ -149,6 +163,17 @@ fn values() -> Vec<Scenario> {
             "atomic batch",
             &[AtomicBatch([Some(1), Some(2)], Hours(1)), AtomicBatch([None, Some(3)], Unset)],
         ),
+        ops(
+            "validated",
+            &[
+                Put(2, Hours(1), Always),
+                Put(1, Hours(2), Always),
+                GetContext,
+                Put(0, Unset, Context),
+            ],
+        )
+        .on(Table::Validated)
+        .only(|it| it.policy == Policy::Merge),
         ops("scan", &[Scan]).on(Table::Scanned),
         steps("rename", &[Other(Batch([Some(1), Some(2)], Hours(1))), Run(Rename)]).only(is_resp),
         on_siblings("TTL of siblings", &[Touch(Hours(3)), Put(3, Keep, Present)]),
@@ -284,7 +309,10 @@ fn items() -> Vec<Scenario> {
                     Item(&Put(1, Hours(2), Always)),
                     Item(&Put(3, Keep, Always)),
                     Item(&Get),
+                    Item(&Touch(Hours(3))),
+                    Item(&Touch(Unset)),
                     Item(&Put(4, Past, Always)),
+                    Item(&Touch(Past)),
                 ],
             ),
             ops(
@@ -322,7 +350,7 @@ fn items() -> Vec<Scenario> {
     );
     let mixed = Item(&AtomicBatch([None, Some(1)], Unset));
     all.push(
-        ops("item ranges", &[both, range, DeleteRange(1), mixed, range])
+        ops("item ranges", &[both, range, GetItems, DeleteRange(1), CountItems, mixed, range])
             .on(Table::SortedDefaultTtl)
             .only(|it| !is_resp(it)),
     );
@@ -331,9 +359,9 @@ fn items() -> Vec<Scenario> {
 
 /// RESP has no queries, but its writes must reach the index. The two keys never hold equal values.
 fn indexes() -> Vec<Scenario> {
-    let (both, all) = ([Some(4), Some(2)], Query(0, 9));
+    let (both, all) = ([Some(4), Some(2)], Query(INDEX, 0, 9));
     let scenarios = [
-        ops("index", &[Batch(both, Unset), all, Put(1, Hours(1), Always), Query(1, 3)]),
+        ops("index", &[Batch(both, Unset), all, Put(1, Hours(1), Always), Query(EXPRESSION, 1, 3)]),
         ops(
             "index of removed values",
             &[AtomicBatch(both, Hours(1)), Touch(Past), all, Batch([None, None], Unset), all],
@@ -342,7 +370,38 @@ fn indexes() -> Vec<Scenario> {
         steps("index retry", &[WithId(put(1)), Run(Delete(Always)), WithId(put(1)), Run(all)])
             .only(|it| !is_resp(it) && !is_typed(it)),
     ];
-    scenarios.map(|it| it.on(Table::Indexed)).into()
+    let of_items = ops(
+        "index of items",
+        &[
+            Item(&AtomicBatch([Some(4), Some(2)], Unset)),
+            Item(&Query(INDEX, 0, 9)),
+            Item(&Put(1, Hours(1), Always)),
+            DeleteRange(1),
+            Item(&Query(EXPRESSION, 1, 3)),
+        ],
+    );
+    let of_items = of_items.on(Table::SortedIndexed).only(|it| !is_resp(it));
+    scenarios.into_iter().map(|it| it.on(Table::Indexed)).chain([of_items]).collect()
+}
+
+fn commits() -> Vec<Scenario> {
+    let keys = Commit([Some(1), Some(2)], Hours(1), Always);
+    let items = Item(&Commit([Some(1), Some(2)], Hours(1), Absent));
+    let (fill, order) = (Other(AddBounded(20)), WithId(Order(-1, 1)));
+    let scenarios = [
+        steps(
+            "commit of keys",
+            &[WithId(keys), Run(Commit([None, Some(3)], Unset, Always)), WithId(keys)],
+        )
+        .on(Table::DefaultTtl),
+        steps(
+            "commit of items",
+            &[WithId(items), Run(Item(&Commit([Some(3), None], Unset, Absent))), WithId(items)],
+        )
+        .on(Table::Sorted),
+        steps("commit of an order", &[fill, order, Run(Order(-20, 2)), order]),
+    ];
+    scenarios.map(|it| it.only(|it| !is_resp(it))).into()
 }
 
 fn bounded_counters() -> Vec<Scenario> {

@@ -32,7 +32,7 @@ A refused request changes nothing. If several rules apply, the first gives the [
 
 const OTHER_LIMITS: &str = "
 A key's contents can also cause an error: `wrong_type`, which precedes the last rule, or `siblings` if the operation needs a single value or TTL.
-A put that keeps the TTL of an item with siblings takes the longest.
+A put that keeps the TTL of an item with siblings takes the longest, and a touch changes all of them.
 At the serial levels a collection can be replaced or deleted, also by a past deadline, but another touch or a `WATCH` of it gives `wrong_type`.
 Tables with a write-behind [L2 cache](../l2-cache.md) have further rules.
 ";
@@ -50,7 +50,7 @@ fn row(op: Op) -> (u8, &'static str) {
         Delete(_) => (5, "Delete, delete if unchanged"),
         Touch(_) => (7, "Touch, `EXPIRE`, `PERSIST`"),
         Batch(..) => (8, "Batch, `MSET`"),
-        AtomicBatch(..) => (9, "Atomic batch, `MULTI` of `SET` and `DEL`"),
+        AtomicBatch(..) | Commit(..) => (9, "Atomic batch, `MULTI` of `SET` and `DEL`"),
         Increment(_) => (10, "Increment a counter"),
         Elements(Stream) | Count(Stream) => (17, "Read a [stream](../redis-streams.md)"),
         Add(Stream, ..) | Remove(Stream, _) | CreateGroup | ReadGroup | Acknowledge(_) => {
@@ -58,9 +58,13 @@ fn row(op: Op) -> (u8, &'static str) {
         }
         Elements(Bounded) => (19, "Read a [bounded counter](../bounded-counters.md)"),
         AddBounded(_) => (20, "Update a bounded counter"),
-        Item(_) if op.is_read() => (21, "Read items by [sort key](../sort-keys.md)"),
-        Item(_) | DeleteRange(_) => (22, "Write items, delete a range"),
-        Query(..) => (23, "Query an [index](../indexes.md)"),
+        Query(..) | Item(Query(..)) => (23, "Query an [index](../indexes.md) of keys or items"),
+        Item(Commit(..)) => (24, "Atomic batch across tables, with items"),
+        Order(..) => (25, "Atomic batch across tables, with a bounded counter"),
+        Item(Get | GetVersion | GetContext | MultiGet) | GetItems | CountItems => {
+            (21, "Read or count items by [sort key](../sort-keys.md)")
+        }
+        Item(_) | DeleteRange(_) => (22, "Write or touch items, delete a range"),
         Elements(List) | Count(List) => (11, "Read a list"),
         Elements(_) | Count(_) => (11, "Read a set, map or sorted set"),
         Add(..) | Remove(..) | Pop(_) | Move => (12, "Update a set, map, sorted set or list"),

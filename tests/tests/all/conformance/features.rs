@@ -143,6 +143,22 @@ impl Runner {
         })
     }
 
+    pub(super) async fn commit(&self, call: &Value) -> Result<Value> {
+        let (table, mut batch) = (&self.table, self.table.atomic_batch());
+        let stock = self.client.table(&format!("{}-stock", table.name()))?;
+        for step in &call.as_array().unwrap()[1..] {
+            let key = data(&step["key"]);
+            batch = match (step["add"].as_i64(), step.get("item"), step.get("put")) {
+                (Some(amount), ..) => batch.add_bounded(&stock, key, amount),
+                (_, Some(write), _) => batch.item(table, key, self.item_write(write)),
+                (.., Some(value)) => batch.put(table, key, data(value)),
+                _ => batch.delete(table, key),
+            };
+        }
+        let done = batch.commit().await?;
+        Ok(json!([done.failed, done.refusal.map(|it| it.to_string().replace(' ', "_"))]))
+    }
+
     pub(super) async fn items(&mut self, method: &str, call: &Value) -> Result<Value> {
         let (partition, first) = (self.table.partition(data(&call[1])), &call[2]);
         Ok(match method {
@@ -153,6 +169,15 @@ impl Runner {
             "expires" => {
                 let item = partition.get(sort_key(first)).await?.context("no item")?;
                 item.values.iter().map(|it| it.expires.is_some()).collect()
+            }
+            "get_many" => {
+                let items = partition.get_many(each(first, sort_key)).await?;
+                items.iter().map(|it| texts(&sorted(&it.values))).collect()
+            }
+            "count" => partition.count(range(first)).await?.into(),
+            "touch" => {
+                let ttl = call[3].as_u64().map(Duration::from_secs);
+                partition.touch(sort_key(first), ttl).await?.into()
             }
             "put" => partition.put(sort_key(first), data(&call[3])).await?.into(),
             "delete" => partition.delete(sort_key(first)).await?.into(),
@@ -193,6 +218,13 @@ impl Runner {
                     listed.indexes.iter().any(|it| it.name == name && it.ready)
                 };
                 meridian_tests::eventually("the index is built", is_ready).await?.into()
+            }
+            "items" => {
+                let query = self.table.index(name).eq(IndexValue::json(call[2].to_string()));
+                let rows = query.fetch().await?.items.into_iter().map(|it| {
+                    json!([text(&it.key), it.sort_key.as_deref().map(text), it.version.is_some()])
+                });
+                rows.collect()
             }
             "query" => Box::pin(matching_keys(self.table.index(name), &call[2])).await?,
             _ => bail!("unknown operation"),

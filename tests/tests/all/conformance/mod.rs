@@ -77,6 +77,7 @@ impl Runner {
     async fn call(&mut self, call: &Value) -> Result<Value> {
         let (name, key) = (call[0].as_str().unwrap(), &call[1]);
         match name.split_once('.') {
+            None if name == "commit" => Box::pin(self.commit(call)).await,
             None => Box::pin(self.plain(name, key, &call[2])).await,
             Some(("list", method)) => Box::pin(self.list(method, key, &call[2], &call[3])).await,
             Some(("sort_key", method)) => features::encoding(method, key),
@@ -406,6 +407,15 @@ async fn the_rust_sdk_passes_the_shared_cases() -> Result<()> {
         let mut create = vec!["table", "create", &name, "--policy", policy];
         create.extend(case.get("sort_key").map(|_| "--sort-key"));
         cluster.meridian(&create)?;
+        if case["stock"] == true {
+            cluster.meridian(&[
+                "table",
+                "create",
+                &format!("{name}-stock"),
+                "--policy",
+                "typed",
+            ])?;
+        }
         let mut runner = Runner {
             client: client.clone(),
             table: client.table(&name)?,

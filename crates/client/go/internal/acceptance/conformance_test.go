@@ -17,6 +17,7 @@ type testCase struct {
 	Name    string
 	Policy  meridian.Policy
 	SortKey bool `json:"sort_key"`
+	Stock   bool
 	Steps   []step
 	Client  struct {
 		Endpoints []string
@@ -56,6 +57,9 @@ func (c *cluster) testConformance(t *testing.T) {
 	for _, tc := range cases {
 		t.Run(tc.Name, func(t *testing.T) {
 			ctx, options := patiently(t), meridian.TableOptions{Policy: tc.Policy, SortKey: tc.SortKey}
+			if tc.Stock {
+				must(client.CreateTable(ctx, "cases."+tc.Name+"-stock", meridian.TableOptions{Policy: "typed"}))(t)
+			}
 			// A watch reads one replica, which must have every write.
 			r := runner{table: must(client.CreateTable(ctx, "cases."+tc.Name, options))(t).At(meridian.All)}
 			for _, s := range tc.Steps {

@@ -33,6 +33,16 @@ func (r *runner) items(ctx context.Context, method, key string, a []any) (_ any,
 	case "expires":
 		item, err := p.Get(ctx, sortKey(a[0]))
 		return each(item.Values, expires), err
+	case "get_many":
+		items, err := p.GetMany(ctx, each(a[0].([]any), sortKey)...)
+		return each(items, func(i meridian.Item) []string { return siblings(i.Values) }), err
+	case "count":
+		return p.Count(ctx, itemRange(a[0].(object)))
+	case "touch":
+		if a[1] == nil {
+			return p.Persist(ctx, sortKey(a[0]))
+		}
+		return p.Expire(ctx, sortKey(a[0]), time.Duration(integer(a[1]))*time.Second)
 	case "put":
 		return true, p.Put(ctx, sortKey(a[0]), data(a[1]))
 	case "delete":
@@ -60,6 +70,27 @@ func (r *runner) items(ctx context.Context, method, key string, a []any) (_ any,
 		})
 	}
 	return nil, unknown(method)
+}
+
+func (r *runner) commit(ctx context.Context, steps []any) (any, error) {
+	err := r.table.AtomicBatch(ctx, each(steps, func(v any) meridian.Write {
+		switch o := v.(object); {
+		case o["add"] != nil:
+			return meridian.AddBounded(text(o["key"]), int64(integer(o["add"]))).In(r.table.Name() + "-stock")
+		case o["item"] != nil:
+			return r.itemWrite(o["item"]).InPartition(text(o["key"]))
+		default:
+			return write([]any{o["key"], o["put"]})
+		}
+	})...)
+	var declined *meridian.ConditionError
+	switch isDeclined := errors.As(err, &declined); {
+	case isDeclined && errors.Is(err, meridian.ErrSoldOut):
+		return []any{declined.Failed, "sold_out"}, nil
+	case isDeclined && errors.Is(err, meridian.ErrConditionFailed):
+		return []any{declined.Failed, nil}, nil
+	}
+	return []any{[]int{}, nil}, err
 }
 
 func itemRange(o object) meridian.Range {

@@ -86,6 +86,8 @@ func (r *runner) plain(ctx context.Context, name string, a []any) (_ any, err er
 		return slices.Repeat([]bool{true}, len(writes)), t.Batch(ctx, writes...)
 	case "atomic_batch":
 		return nil, t.AtomicBatch(ctx, each(a[0].([]any), write)...)
+	case "commit":
+		return r.commit(ctx, a)
 	case "scan":
 		rows, err := meridian.Collect(t.Scan(ctx, meridian.ScanOptions{Prefix: text(a[0]), PageSize: 2}))
 		return slices.Sorted(slices.Values(each(rows, keyOf))), err
@@ -139,6 +141,9 @@ func (r *runner) index(ctx context.Context, method string, a []any) (any, error)
 		return nil, index.Wait(ctx)
 	case "drop":
 		return nil, index.Drop(ctx)
+	case "items":
+		rows, err := meridian.Collect(index.Query(ctx, meridian.IndexQuery{Eq: a[1]}))
+		return each(rows, func(row meridian.Row) []any { return []any{row.Key, string(row.SortKey), row.Version != ""} }), err
 	case "query":
 		o := a[1].(object)
 		q := meridian.IndexQuery{Eq: o["eq"], Gt: o["gt"], Gte: o["gte"], Lt: o["lt"], Lte: o["lte"], PageSize: 2}

@@ -16,7 +16,9 @@ from meridian._sync.datatypes import (
 from meridian._sync.indexes import Index
 from meridian._sync.lists import List
 from meridian._sync.partition import Partition
+from meridian.batches import AddBounded, BatchStep, InPartition
 from meridian.client import Client, Session
+from meridian.conflicts import Conflict, ConflictPage, ConflictVersion
 from meridian.errors import (
     AuthenticationError,
     ConflictError,
@@ -36,7 +38,16 @@ from meridian.errors import (
     WrongTypeError,
 )
 from meridian.events import BoundedValue
-from meridian.items import BatchResult, CheckItem, DeleteItem, DeleteRange, Item, ItemWrite, PutItem
+from meridian.items import (
+    BatchResult,
+    CheckItem,
+    DeleteItem,
+    DeleteRange,
+    Item,
+    ItemWrite,
+    PutItem,
+    TouchItem,
+)
 from meridian.merge_fault import MergeFault, MergeFaultWarning
 from meridian.security import Tls
 from meridian.table import Table
@@ -58,8 +69,10 @@ from meridian.watch import Change, Checkpoint, Watch
 
 __all__ = [
     "Action",
+    "AddBounded",
     "AuthenticationError",
     "BatchResult",
+    "BatchStep",
     "BoundedCounter",
     "BoundedResult",
     "BoundedState",
@@ -68,7 +81,10 @@ __all__ = [
     "CheckItem",
     "Checkpoint",
     "Client",
+    "Conflict",
     "ConflictError",
+    "ConflictPage",
+    "ConflictVersion",
     "Consistency",
     "Counter",
     "CursorExpiredError",
@@ -81,6 +97,7 @@ __all__ = [
     "GrowOnlyCounter",
     "GrowOnlySet",
     "HyperLogLog",
+    "InPartition",
     "Index",
     "IndexStatus",
     "InvalidRequestError",
@@ -109,6 +126,7 @@ __all__ = [
     "SortedSet",
     "Table",
     "Tls",
+    "TouchItem",
     "UnavailableError",
     "UnknownTableError",
     "UnsupportedError",

@@ -5,6 +5,7 @@ import enum
 from google.protobuf.message import Message
 
 from meridian.v1 import client_pb2 as pb
+from meridian.v1.batches_pb2 import CommitBatchResponse
 from meridian.v1.bounded_pb2 import BOUNDED_REFUSAL_NONE, BoundedResponse
 from meridian.v1.items_pb2 import WriteItemsResponse
 
@@ -37,6 +38,8 @@ class Repeat(enum.Enum):
 
 def is_declined(response: Message) -> bool:
     """Whether a write's condition was false, which says nothing about its earlier attempts."""
+    if isinstance(response, CommitBatchResponse):
+        return not response.applied
     if isinstance(response, BoundedResponse):
         return response.refusal != BOUNDED_REFUSAL_NONE
     return isinstance(response, pb.WriteResponse | WriteItemsResponse) and not response.applied

@@ -5,7 +5,7 @@ from dataclasses import KW_ONLY, dataclass
 from meridian.sort_keys import SortKey, encode
 from meridian.v1 import client_pb2
 from meridian.v1 import items_pb2 as pb
-from meridian.values import Data, Row, Value, _after, _encode, _values
+from meridian.values import Data, Refusal, Row, Value, _after, _encode, _values
 
 
 @dataclass(frozen=True)
@@ -50,6 +50,13 @@ class PutItem(_Conditional):
     ttl: float | None = None
 
 
+@dataclass(frozen=True)
+class TouchItem(_Conditional):
+    """A change of expiry in a batch, with the arguments of `Partition.touch`."""
+
+    ttl: float | None
+
+
 @dataclass(frozen=True, kw_only=True)
 class DeleteItem(_Conditional):
     """A delete in a batch, with the arguments of `Partition.delete`."""
@@ -66,7 +73,7 @@ class DeleteRange:
     prefix: SortKey = b""
 
 
-ItemWrite = PutItem | DeleteItem | DeleteRange | CheckItem
+ItemWrite = PutItem | DeleteItem | DeleteRange | CheckItem | TouchItem
 
 
 @dataclass(frozen=True)
@@ -75,7 +82,9 @@ class BatchResult:
 
     applied: bool
     failed: tuple[int, ...]
-    """The positions of the writes whose conditions did not hold."""
+    """The positions of the writes whose conditions did not hold, and of refused decrements."""
+    refusal: Refusal | None = None
+    """Why a decrement of `Table.atomic_batch` was refused."""
 
     def __bool__(self) -> bool:
         return self.applied
@@ -102,6 +111,10 @@ def _item_write(write: ItemWrite) -> pb.ItemWrite:
         message = pb.ItemWrite(put=_encode(write.value), expiry=expiry, context=write.context)
     elif isinstance(write, DeleteItem):
         message = pb.ItemWrite(delete=True, context=write.context)
+    elif isinstance(write, TouchItem):
+        # Without an expiry, release 0.1.1 would take a conditional touch for a check.
+        never = client_pb2.Expiry(kind=client_pb2.Expiry.KIND_NEVER)
+        message = pb.ItemWrite(touch=True, expiry=never if write.ttl is None else _after(write.ttl))
     elif isinstance(write, CheckItem):
         message = pb.ItemWrite()
     else:

@@ -61,6 +61,10 @@ class Row:
     """The causal context of `Table.get`. A write with it replaces exactly these values."""
     merge_fault: MergeFault | None = None
     """Set by `Table.get` if the table's merge function failed, so that `values` is the fallback."""
+    sort_key: bytes | None = None
+    """Set by an index query on a table with sort keys. `key` is then the partition key."""
+    version: str | None = None
+    """With `sort_key`, the item's `Item.version`."""
 
     @property
     def value(self) -> bytes | None:

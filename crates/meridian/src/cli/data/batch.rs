@@ -31,6 +31,8 @@ struct Write {
     put: Json,
     #[serde(default)]
     delete: bool,
+    #[serde(default)]
+    touch: bool,
     delete_range: Option<Range>,
     ttl: Option<String>,
     context: Option<String>,
@@ -78,6 +80,11 @@ fn parse(path: &Path) -> Result<Vec<Parsed>> {
         .collect()
 }
 
+/// Parses the property `item` in the input of `batch`.
+pub(in crate::cli) fn item_write(json: &str) -> Result<Parsed> {
+    serde_json::from_str::<Write>(json).context("invalid `item`")?.convert()
+}
+
 impl Write {
     fn convert(self) -> Result<Parsed> {
         let key = |json: Json| {
@@ -85,6 +92,8 @@ impl Write {
         };
         let mut bounds = Bounds::default();
         let write = match (key(self.sort_key)?, self.put, self.delete, self.delete_range) {
+            (Some(key), None, false, None) if self.touch => ItemWrite::touch(key),
+            _ if self.touch => bail!("`touch` needs `sort_key`, and excludes the other actions"),
             (Some(key), Some(value), false, None) => match value.get() {
                 "null" => bail!("`put` is null; to delete, use `\"delete\": true`"),
                 json if json.starts_with('"') => {

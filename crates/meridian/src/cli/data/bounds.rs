@@ -17,7 +17,7 @@ const EARLIEST_TIME: i64 = 100_000_000_000;
 
 /// A range as the user wrote it.
 #[derive(Default)]
-pub(super) struct Bounds {
+pub(in crate::cli) struct Bounds {
     pub(super) start: Option<Given>,
     pub(super) end: Option<Given>,
     pub(super) prefix: Option<Given>,

@@ -10,6 +10,8 @@ use meridian_client::{IndexMatch, IndexQuery, IndexValue};
 use meridian_types::TableName;
 use serde_json::{Map, Value, json};
 
+use super::item::{KeyArgs, put_sort_key};
+use super::sort_key::Format;
 use super::{OnTable, PageArgs, print_page};
 use crate::cli::connect::{ConnectArgs, Session};
 use crate::cli::meter::Meter;
@@ -61,7 +63,7 @@ pub(in crate::cli) enum IndexCommand {
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// List the keys whose field has a value or lies in a range.
+    /// List the keys or items whose field has a value or lies in a range.
     ///
     /// A value is a number, `true`, `false` or text. Put text that looks like one of the others in
     /// double quotes, as in `--eq '"8001"'`. For an index on several fields, a JSON array has one
@@ -91,6 +93,8 @@ pub(in crate::cli) struct Query {
     lte: Option<String>,
     #[command(flatten)]
     page: PageArgs,
+    #[command(flatten)]
+    keys: KeyArgs,
 }
 
 pub(in crate::cli) async fn index(command: IndexCommand, output: Output) -> Result<(), Failure> {
@@ -185,7 +189,7 @@ fn value(text: &str, has_columns: bool) -> IndexValue {
 }
 
 async fn query(on: &OnTable<Query>, output: Output) -> Result<(), Failure> {
-    let (Query { name, eq, gt, gte, lt, lte, page }, (session, table)) =
+    let (Query { name, eq, gt, gte, lt, lte, page, keys: KeyArgs { format } }, (session, table)) =
         (&on.args, on.open().await?);
     // On other indexes, text that looks like an array is a string.
     let mut has_columns = false;
@@ -203,18 +207,27 @@ async fn query(on: &OnTable<Query>, output: Output) -> Result<(), Failure> {
     let query = page.cursor.clone().into_iter().fold(query, IndexQuery::after);
     let found = session.finish(query.fetch().await).await?;
     session.merge_warning.print(output);
+    let has_items = found.items.iter().any(|it| it.sort_key.is_some());
+    let names = |it: &IndexMatch| {
+        let sort_key = it.sort_key.as_ref().map(|key| format.show(key));
+        [show::text(&it.key)].into_iter().chain(sort_key).collect()
+    };
     print_page(
-        &found,
-        ("matches", match_json),
-        "key",
-        |it| (show::text(&it.key), &it.values),
+        (&found.items, found.next.as_ref()),
+        ("matches", |it: &IndexMatch| match_json(it, *format)),
+        if has_items { &["partition", "sort key"] } else { &["key"] },
+        |it| (names(it), &it.values),
         output,
     )
 }
 
-fn match_json(found: &IndexMatch) -> Value {
+fn match_json(found: &IndexMatch, format: Format) -> Value {
     let mut object = Map::new();
     show::put_bytes(&mut object, "key", &found.key);
+    if let Some(sort_key) = &found.sort_key {
+        put_sort_key(&mut object, sort_key, format);
+        object.insert("version".to_owned(), found.version.clone().into());
+    }
     object.insert("values".to_owned(), show::values(&found.values).into());
     object.insert("context".to_owned(), found.context.as_ref().map(show::context).into());
     object.into()

@@ -21,11 +21,19 @@ pub(in crate::cli) enum ItemCommand {
     #[command(allow_negative_numbers = true)]
     Put(OnPartition<Put>),
     /// Read an item and print its value (or siblings), version and causal context.
+    ///
+    /// With several sort keys, list the items that exist.
     #[command(allow_negative_numbers = true)]
-    Get(OnPartition<One>),
+    Get(OnPartition<Get>),
     /// List the items of a partition in the order of their sort keys.
     #[command(allow_negative_numbers = true)]
     List(OnPartition<List>),
+    /// Count the items of a partition or a range.
+    #[command(allow_negative_numbers = true)]
+    Count(OnPartition<Count>),
+    /// Set or remove the expiry of an item.
+    #[command(allow_negative_numbers = true)]
+    Touch(OnPartition<Touch>),
     /// Delete an item, a range or a whole partition.
     #[command(allow_negative_numbers = true)]
     Delete(OnPartition<Delete>),
@@ -44,14 +52,23 @@ pub(in crate::cli) struct InPartition<A: Args> {
 }
 
 #[derive(Debug, Args)]
-struct KeyArgs {
+pub(super) struct KeyArgs {
     /// How sort keys are given and printed.
     #[arg(long = "as", value_name = "TYPE", default_value = "text")]
-    format: Format,
+    pub(super) format: Format,
 }
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct One {
+pub(in crate::cli) struct Get {
+    /// One or more sort keys.
+    #[arg(required = true)]
+    sort_key: Vec<String>,
+    #[command(flatten)]
+    keys: KeyArgs,
+}
+
+#[derive(Debug, Args)]
+struct One {
     /// Sort key.
     sort_key: String,
     #[command(flatten)]
@@ -138,16 +155,37 @@ pub(in crate::cli) struct List {
 }
 
 #[derive(Debug, Args)]
-struct TypeCheck {
+pub(in crate::cli) struct Count {
+    #[command(flatten)]
+    range: RangeArgs,
+    #[command(flatten)]
+    keys: KeyArgs,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Touch {
+    #[command(flatten)]
+    item: One,
+    /// New time to live, such as 500ms, 2s, 1m, 3h or 1d.
+    #[arg(long, value_parser = duration, required_unless_present = "persist")]
+    ttl: Option<Duration>,
+    /// Remove the expiry.
+    #[arg(long, conflicts_with = "ttl")]
+    persist: bool,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct TypeCheck {
     /// Delete a range even if it holds sort keys of another type than its bounds.
     #[arg(long)]
     any_type: bool,
 }
 
 impl TypeCheck {
-    async fn run(
+    pub(in crate::cli) async fn run(
         &self,
-        (session, partition): &(Session, Partition),
+        session: &Session,
+        partition: &Partition,
         bounds: &Bounds,
         which: &str,
     ) -> Result<(), Failure> {
@@ -201,7 +239,8 @@ pub(in crate::cli) struct Batch {
     /// JSON Lines file or JSON array, or `-` for standard input. Each write is `{"sort_key": K,
     /// "put": VALUE}`, `{"sort_key": K, "delete": true}` or `{"delete_range": {"start": K, "end": K,
     /// "prefix": K}}`. K is a tuple as for --as, or one of its parts. Optional: `ttl`, `context`,
-    /// `if_version` and `condition` (`absent` or `present`).
+    /// `if_version` and `condition` (`absent` or `present`). `"touch": true` in place of `put`
+    /// changes only the TTL.
     file: PathBuf,
     #[command(flatten)]
     check: TypeCheck,
@@ -212,6 +251,20 @@ impl<A: Args> OnPartition<A> {
         let (session, table) = self.open().await?;
         Ok((session, table.partition(self.args.partition.clone())))
     }
+
+    async fn not_found(
+        &self,
+        (text, given): (&str, &Given),
+        partition: &Partition,
+        output: Output,
+    ) -> Failure {
+        // With --json, standard error holds only the error.
+        if !output.json {
+            warn_of_type([given], partition, output).await;
+        }
+        let (name, table) = (&self.args.partition, &self.table);
+        Failure::No(format!("item `{text}` not found in partition `{name}` of {table}"))
+    }
 }
 
 pub(in crate::cli) async fn item(command: ItemCommand, output: Output) -> Result<(), Failure> {
@@ -219,13 +272,15 @@ pub(in crate::cli) async fn item(command: ItemCommand, output: Output) -> Result
         ItemCommand::Put(on) => put(&on, output).await,
         ItemCommand::Get(on) => get(&on, output).await,
         ItemCommand::List(on) => list(&on, output).await,
+        ItemCommand::Count(on) => count(&on, output).await,
+        ItemCommand::Touch(on) => touch(&on, output).await,
         ItemCommand::Delete(on) => delete(&on, output).await,
         ItemCommand::Batch(on) => {
             let Batch { file, check } = &on.args.own;
             let (writes, ranges): (Vec<_>, Vec<_>) = batch::read(file)?.into_iter().unzip();
             let target = on.partition().await?;
             for (bounds, number) in ranges.iter().zip(1..) {
-                check.run(&target, bounds, &format!("write {number}")).await?;
+                check.run(&target.0, &target.1, bounds, &format!("write {number}")).await?;
             }
             let done = format!("applied {}", show::count(writes.len(), "write"));
             apply(target, writes, &done, output).await
@@ -263,7 +318,7 @@ async fn delete(on: &OnPartition<Delete>, output: Output) -> Result<(), Failure>
         None => ItemWrite::delete_range(bounds.range()),
     })?;
     let target = on.partition().await?;
-    check.run(&target, &bounds, "the range").await?;
+    check.run(&target.0, &target.1, &bounds, "the range").await?;
     if !check.any_type {
         warn_of_type(sort_key.iter().chain(bounds.keys()), &target.1, output).await;
     }
@@ -289,16 +344,42 @@ async fn apply(
     Err(Failure::No(format!("nothing was written: the condition{which} does not hold")))
 }
 
-async fn get(on: &OnPartition<One>, output: Output) -> Result<(), Failure> {
-    let InPartition { partition: name, own: One { sort_key, keys } } = &on.args;
+async fn touch(on: &OnPartition<Touch>, output: Output) -> Result<(), Failure> {
+    let Touch { item: One { sort_key, keys }, ttl, persist } = &on.args.own;
+    let (given, (session, partition)) = (keys.format.parse(sort_key)?, on.partition().await?);
+    if !session.finish(partition.touch(given.clone(), *ttl).await).await? {
+        return Err(on.not_found((sort_key, &given), &partition, output).await);
+    }
+    output
+        .answer(&json!({ "applied": true }), if *persist { "expiry removed" } else { "expiry set" })
+}
+
+async fn count(on: &OnPartition<Count>, output: Output) -> Result<(), Failure> {
+    let Count { range, keys } = &on.args.own;
+    let (bounds, (session, partition)) = (range.parse(keys.format)?, on.partition().await?);
+    let count = session.finish(partition.count(bounds.range()).await).await?;
+    warn_of_type(bounds.keys(), &partition, output).await;
+    output.answer(&json!({ "count": count }), count)
+}
+
+async fn get_many(on: &OnPartition<Get>, output: Output) -> Result<(), Failure> {
+    let Get { sort_key, keys: KeyArgs { format } } = &on.args.own;
+    let given = sort_key.iter().map(|it| format.parse(it)).collect::<Result<Vec<_>, _>>()?;
+    let (session, partition) = on.partition().await?;
+    let items = session.finish(partition.get_many(given.clone()).await).await?;
+    session.merge_warning.print(output);
+    if items.is_empty() {
+        warn_of_type(given.first(), &partition, output).await;
+    }
+    print_items((&items, None), *format, output)
+}
+
+async fn get(on: &OnPartition<Get>, output: Output) -> Result<(), Failure> {
+    let Get { sort_key, keys } = &on.args.own;
+    let [sort_key] = &sort_key[..] else { return get_many(on, output).await };
     let (given, (session, partition)) = (keys.format.parse(sort_key)?, on.partition().await?);
     let Some(item) = session.finish(partition.get(given.clone()).await).await? else {
-        // With --json, standard error holds only the error.
-        if !output.json {
-            warn_of_type([&given], &partition, output).await;
-        }
-        let why = format!("item `{sort_key}` not found in partition `{name}` of {}", on.table);
-        return Err(Failure::No(why));
+        return Err(on.not_found((sort_key, &given), &partition, output).await);
     };
     session.merge_warning.print(output);
     if output.json {
@@ -323,14 +404,37 @@ async fn list(on: &OnPartition<List>, output: Output) -> Result<(), Failure> {
     if page.cursor.is_none() {
         warn_of_type(bounds.keys(), &partition, output).await;
     }
-    let as_json = ("items", |item: &Item| item_json(item, *format));
-    print_page(&found, as_json, "sort key", |it| (format.show(&it.sort_key), &it.values), output)
+    print_items((&found.items, found.next.as_ref()), *format, output)
+}
+
+fn print_items(
+    page: (&[Item], Option<&Bytes>),
+    format: Format,
+    output: Output,
+) -> Result<(), Failure> {
+    let as_json = ("items", |item: &Item| item_json(item, format));
+    print_page(
+        page,
+        as_json,
+        &["sort key"],
+        |it| (vec![format.show(&it.sort_key)], &it.values),
+        output,
+    )
+}
+
+/// A sort key for a command without `--as`.
+pub(in crate::cli) fn show_sort_key(sort_key: &[u8]) -> String {
+    Format::Text.show(sort_key)
+}
+
+pub(super) fn put_sort_key(object: &mut Map<String, Value>, sort_key: &[u8], format: Format) {
+    show::put_bytes(object, "sort_key", sort_key);
+    object.extend(format.decode(sort_key).map(|it| ("decoded".to_owned(), it)));
 }
 
 fn item_json(item: &Item, format: Format) -> Value {
     let mut object = Map::new();
-    show::put_bytes(&mut object, "sort_key", &item.sort_key);
-    object.extend(format.decode(&item.sort_key).map(|it| ("decoded".to_owned(), it)));
+    put_sort_key(&mut object, &item.sort_key, format);
     object.insert("values".to_owned(), show::values(&item.values).into());
     object.insert("version".to_owned(), item.version.clone().into());
     object.insert("context".to_owned(), item.context.as_ref().map(show::context).into());
@@ -342,7 +446,7 @@ pub(in crate::cli) fn describe_changes(partition: &[u8], items: &[Item]) -> (Val
     let lines = items.iter().map(|item| {
         let values = Vec::from_iter(item.values.iter().map(|read| show::text(&read.value)));
         let state = if values.is_empty() { "(deleted)".to_owned() } else { values.join(" | ") };
-        format!("{}  {}  {state}", show::text(partition), Format::Text.show(&item.sort_key))
+        format!("{}  {}  {state}", show::text(partition), show_sort_key(&item.sort_key))
     });
     (items.iter().map(|it| item_json(it, Format::Text)).collect(), Vec::from_iter(lines).join("\n"))
 }

@@ -1,8 +1,9 @@
-//! `item`, `index` and `bounded`, and the arguments that they share.
+//! `item`, `index`, `conflicts` and `bounded`, and the arguments that they share.
 
 mod batch;
 mod bounded;
 mod bounds;
+mod conflicts;
 mod index;
 mod item;
 mod sort_key;
@@ -11,7 +12,7 @@ use std::num::NonZeroUsize;
 
 use bytes::Bytes;
 use clap::Args;
-use meridian_client::{Page, ReadValue, Table};
+use meridian_client::{ReadValue, Table};
 use meridian_types::TableName;
 use serde_json::{Value, json};
 
@@ -20,9 +21,11 @@ use super::output::{Failure, Output, table};
 use super::session::SessionArgs;
 use super::show;
 use crate::shell;
+pub(super) use batch::item_write;
 pub(super) use bounded::{BoundedCommand, bounded};
+pub(super) use conflicts::{ConflictsArgs, conflicts};
 pub(super) use index::{IndexCommand, index};
-pub(super) use item::{ItemCommand, describe_changes, item};
+pub(super) use item::{ItemCommand, TypeCheck, describe_changes, item, show_sort_key};
 
 /// The arguments of a request on a table's data.
 #[derive(Debug, Args)]
@@ -64,33 +67,34 @@ fn cursor(text: &str) -> Result<Bytes, &'static str> {
 
 /// Prints a page as `{property: [..], "next"}`, or as a table with one row for each sibling.
 fn print_page<T>(
-    page: &Page<T>,
+    (results, next): (&[T], Option<&Bytes>),
     (property, to_json): (&str, impl Fn(&T) -> Value),
-    heading: &str,
-    to_row: impl Fn(&T) -> (String, &[ReadValue]),
+    headings: &[&str],
+    to_row: impl Fn(&T) -> (Vec<String>, &[ReadValue]),
     output: Output,
 ) -> Result<(), Failure> {
-    let next = page.next.as_ref().map(show::context);
+    let next = next.map(show::context);
     if output.json {
-        let results = Vec::from_iter(page.items.iter().map(to_json));
+        let results = Vec::from_iter(results.iter().map(to_json));
         return output.line(json!({ property: results, "next": next }));
     }
-    let mut rows = table([heading, "value", "expires"]);
-    for (name, values) in page.items.iter().map(to_row) {
+    let mut rows = table([]);
+    rows.set_header([headings, &["value", "expires"]].concat());
+    for (names, values) in results.iter().map(to_row) {
         for (read, number) in values.iter().zip(1..) {
-            let name = match values.len() {
-                1 => name.clone(),
-                siblings => format!("{name} ({number} of {siblings})"),
-            };
+            let mut names = names.clone();
+            if let (Some(name), siblings @ 2..) = (names.last_mut(), values.len()) {
+                *name += &format!(" ({number} of {siblings})");
+            }
             let expires = read.expires.map_or_else(|| "-".to_owned(), show::time);
-            rows.add_row([name, show::text(&read.value), expires]);
+            rows.add_row(names.into_iter().chain([show::text(&read.value), expires]));
         }
     }
-    if !page.items.is_empty() {
+    if !results.is_empty() {
         output.line(rows)?;
     }
     let more = next.map(|next| format!("; for more, add --cursor {}", shell::quote(next)));
     let more = more.unwrap_or_default();
-    output.note(format_args!("{}{more}", show::count(page.items.len(), "result")));
+    output.note(format_args!("{}{more}", show::count(results.len(), "result")));
     Ok(())
 }

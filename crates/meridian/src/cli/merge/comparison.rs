@@ -9,6 +9,7 @@ use meridian_types::TableName;
 use serde_json::{Map, Value, json};
 
 use super::{bytes_json, outcome_json};
+use crate::cli::data::show_sort_key;
 use crate::cli::output::table;
 use crate::cli::show;
 
@@ -48,6 +49,7 @@ impl Effect {
 
 struct Example {
     key: Bytes,
+    sort_key: Option<Bytes>,
     siblings: Vec<Bytes>,
     /// `None` if no function runs for this key now.
     current: Option<Merged>,
@@ -85,7 +87,7 @@ impl<'a> Comparison<'a> {
         self.singles + self.conflicts
     }
 
-    pub(super) fn add(&mut self, key: &[u8], siblings: &[Bytes]) {
+    pub(super) fn add(&mut self, (key, sort_key): &(Bytes, Option<Bytes>), siblings: &[Bytes]) {
         let is_single = match siblings.len() {
             0 => return,
             count => count == 1,
@@ -113,7 +115,8 @@ impl<'a> Comparison<'a> {
             // A copy does not keep the whole page in memory.
             let siblings = siblings.iter().map(|value| Bytes::copy_from_slice(value)).collect();
             let key = Bytes::copy_from_slice(key);
-            tally.examples.push(Example { key, siblings, current, candidate });
+            let sort_key = sort_key.as_deref().map(Bytes::copy_from_slice);
+            tally.examples.push(Example { key, sort_key, siblings, current, candidate });
         }
     }
 
@@ -176,6 +179,9 @@ impl Example {
     fn json(&self, effect: &str) -> Value {
         let mut object = Map::new();
         show::put_bytes(&mut object, "key", &self.key);
+        if let Some(sort_key) = &self.sort_key {
+            show::put_bytes(&mut object, "sort_key", sort_key);
+        }
         let mut example = Value::from(object);
         example["effect"] = effect.into();
         example["siblings"] = self.siblings.iter().map(bytes_json).collect();
@@ -196,7 +202,8 @@ impl Example {
         }
         lines.extend(self.current.as_ref().map(|current| ("current", result(current))));
         lines.push(("candidate", result(&self.candidate)));
-        let mut text = format!("\n\n{}: {about}", one_line(&self.key));
+        let item = self.sort_key.as_ref().map(|it| format!(", item {}", show_sort_key(it)));
+        let mut text = format!("\n\n{}{}: {about}", one_line(&self.key), item.unwrap_or_default());
         for (label, line) in lines {
             // Writing to a string cannot fail.
             let _ = write!(text, "\n  {label:9}  {line}");

@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 use anyhow::anyhow;
 use bytes::Bytes;
 use clap::Args;
+use meridian_backup::sorted::item_policy;
 use meridian_client::operations::{ExportModuleRequest, ExportRowsRequest};
 use meridian_merge::builtin;
 use meridian_merge::laws::Golden;
 use meridian_merge_wasm::{Budget, Package};
 use meridian_service::{FunctionView, ModuleState, ModuleView, Outcome, Request};
+use meridian_transfer::sort_key_of;
 use meridian_types::{ConflictPolicy, TableDef, TableName};
 use meridian_wire::records::{Records, from_base64};
 
@@ -18,6 +20,7 @@ use super::comparison::Comparison;
 use super::{Function, TestArgs, Verdict, registered};
 use crate::cli::connect::{ConnectArgs, Session};
 use crate::cli::output::{Failure, Output};
+use crate::cli::table_settings;
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 
@@ -27,7 +30,7 @@ pub(super) struct PreviewArgs {
     /// may then be a registered name: NAME for its newest version, or NAME@HASH.
     #[arg(long)]
     pub(super) table: Option<TableName>,
-    /// Stop after this many keys of the table. Default: read all keys.
+    /// Stop after this many keys or items of the table. Default: read all keys.
     #[arg(long, value_name = "KEYS", requires = "table", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
     /// Number of keys to show for each kind of difference.
@@ -86,7 +89,8 @@ async fn describe(session: &Session, table: &TableName) -> Result<TableDef, Fail
         _ => None,
     });
     let def = def.await?;
-    match def.options.policy {
+    let settings = table_settings::get(session, table).await?.unwrap_or_default();
+    match item_policy(&settings).unwrap_or(def.options.policy) {
         ConflictPolicy::Siblings => Ok(def),
         policy => Err(Failure::No(format!(
             "{table} has the policy `{}`, so it has no siblings to merge",
@@ -170,14 +174,15 @@ async fn read_table(
         last_token: u64::MAX,
         ..ExportRowsRequest::default()
     };
-    let (mut key, mut siblings, mut shown) = (Bytes::new(), Vec::new(), Instant::now());
+    let (mut key, mut siblings, mut shown) = ((Bytes::new(), None), Vec::new(), Instant::now());
     loop {
         let page = session.admin(None, &request).await?;
         let records = from_base64(&page.records).ok_or_else(malformed)?;
         for record in Records::new(&records) {
             let (record, _) = record.map_err(|_truncated| malformed())?;
-            if record.key != key {
-                comparison.add(&std::mem::replace(&mut key, record.key), &siblings);
+            let next = (record.key.clone(), sort_key_of(&record));
+            if next != key {
+                comparison.add(&std::mem::replace(&mut key, next), &siblings);
                 siblings.clear();
             }
             if comparison.keys() == limit {

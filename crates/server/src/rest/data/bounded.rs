@@ -73,9 +73,19 @@ struct BoundedUpdate {
 /// With `none_left_here`, other datacenters hold the rest, and a later attempt can succeed.
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-enum BoundedRefusal {
+pub(super) enum BoundedRefusal {
     SoldOut,
     NoneLeftHere,
+}
+
+impl BoundedRefusal {
+    pub(super) fn of(field: i32) -> Option<Self> {
+        match field.try_into() {
+            Ok(v1::BoundedRefusal::None) => None,
+            Ok(v1::BoundedRefusal::SoldOut) => Some(Self::SoldOut),
+            _ => Some(Self::NoneLeftHere),
+        }
+    }
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -100,11 +110,7 @@ impl Endpoint for v1::AddBoundedRequest {
     }
 
     fn reply(done: v1::BoundedResponse) -> BoundedResult {
-        let refusal = match done.refusal.try_into() {
-            Ok(v1::BoundedRefusal::None) => None,
-            Ok(v1::BoundedRefusal::SoldOut) => Some(BoundedRefusal::SoldOut),
-            _ => Some(BoundedRefusal::NoneLeftHere),
-        };
+        let refusal = BoundedRefusal::of(done.refusal);
         BoundedResult { applied: refusal.is_none(), refusal, state: (&done).into() }
     }
 }

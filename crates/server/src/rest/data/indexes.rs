@@ -41,7 +41,14 @@ pub(super) struct IndexPage {
 
 #[derive(Serialize, JsonSchema)]
 struct IndexMatch {
+    /// The key, or the partition key of an item.
     key: JsonBytes,
+    /// Only for an item.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sort_key: Option<JsonBytes>,
+    /// Only for an item.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<String>,
     /// One value, or several siblings.
     values: Vec<JsonValue>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -65,6 +72,8 @@ impl Endpoint for v1::QueryIndexRequest {
     fn reply(page: v1::QueryIndexResponse) -> IndexPage {
         let matches = page.matches.into_iter().map(|found| IndexMatch {
             key: found.key[..].into(),
+            sort_key: found.sort_key.as_deref().map(Into::into),
+            version: found.sort_key.map(|_| found.version),
             values: values(found.values),
             context: found.context.as_deref().map(token),
         });

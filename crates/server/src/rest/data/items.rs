@@ -22,13 +22,16 @@ const START: Parameter = Parameter::own::<String>("start", "The lowest sort key.
 const END: Parameter = Parameter::own::<String>("end", "The range ends before this sort key.");
 const PREFIX: Parameter = Parameter::own::<String>("prefix", "Only sort keys with this prefix.");
 const EQUALS: Parameter = Parameter::own::<String>("equals", "Only this sort key.");
+const SORT_KEYS: Parameter = Parameter::own::<Vec<String>>("sort_key", "Only these sort keys.");
+const COUNT: Parameter =
+    Parameter::own::<bool>("count", "Return each page's count without its items.");
 const REVERSE: Parameter = Parameter::own::<bool>("reverse", "Start at the highest sort key.");
 
 pub(super) fn routes() -> Vec<Route> {
     const PATH: &str = "/v1/items/{keyspace}/{table}/{*key}";
     vec![
         route::<v1::ReadItemsRequest>(PATH, "ReadItems", "Reads a range of a partition's items.")
-            .with(&[START, END, PREFIX, EQUALS, REVERSE, LIMIT, CURSOR])
+            .with(&[START, END, PREFIX, EQUALS, SORT_KEYS, COUNT, REVERSE, LIMIT, CURSOR])
             .returns_headers(&[MERGE_FAULT]),
         route::<v1::WriteItemsRequest>(
             PATH,
@@ -43,6 +46,8 @@ pub(super) fn routes() -> Vec<Route> {
 #[derive(Serialize, JsonSchema)]
 pub(super) struct ItemPage {
     items: Vec<Item>,
+    /// The number of items in this page, also if `count=true` leaves them out.
+    count: u64,
     /// The cursor of the next page; null on the last page.
     next: Option<String>,
 }
@@ -82,18 +87,21 @@ impl Endpoint for v1::ReadItemsRequest {
         (request.limit, request.cursor) = page(call)?;
         (request.partition, request.range) = (call.key()?, Some(range));
         request.reverse = call.own_parsed(&REVERSE)?.unwrap_or(false);
+        request.sort_keys = call.own_all(&SORT_KEYS);
+        request.count_only = call.own_parsed(&COUNT)?.unwrap_or(false);
         request.with_context = true;
         Ok(request)
     }
 
     fn reply(page: v1::ReadItemsResponse) -> ItemPage {
+        let count = page.count + page.items.len() as u64;
         let items = page.items.into_iter().map(|item| Item {
             sort_key: item.sort_key[..].into(),
             values: values(item.values),
             version: item.version,
             context: item.context.as_deref().map(token),
         });
-        ItemPage { items: items.collect(), next: page.next.as_deref().map(token) }
+        ItemPage { items: items.collect(), count, next: page.next.as_deref().map(token) }
     }
 }
 
@@ -104,10 +112,10 @@ struct ItemBatch {
     writes: Vec<ItemWrite>,
 }
 
-/// One of `put`, `delete` and `delete_range`. Without any, it only checks its conditions.
+/// One of `put`, `delete`, `touch` and `delete_range`. Without any, it only checks its conditions.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct ItemWrite {
+pub(super) struct ItemWrite {
     /// Required, except with `delete_range`.
     sort_key: Option<JsonBytes>,
     /// The new value.
@@ -115,13 +123,15 @@ struct ItemWrite {
     #[schemars(with = "JsonBytes")]
     put: Option<JsonBytes>,
     delete: Option<bool>,
+    /// Changes only the item's expiry. Without one, it removes the TTL.
+    touch: Option<bool>,
     /// It takes no other property.
     delete_range: Option<SortKeyRange>,
-    /// The time to live of a put: a duration such as `7d`, `never` or `keep`.
+    /// The time to live of a put or touch: a duration such as `7d`, `never` or `keep`.
     ttl: Option<String>,
     /// The same in milliseconds.
     ttl_ms: Option<u64>,
-    /// The expiry of a put in Unix milliseconds.
+    /// The expiry of a put or touch in Unix milliseconds.
     expires: Option<u64>,
     /// The context of a read of this item. The write replaces the values of that read.
     context: Option<String>,
@@ -131,7 +141,7 @@ struct ItemWrite {
 }
 
 /// A null value deletes in other batches, so it must not pass for a mere check here.
-fn not_null<'de, D: Deserializer<'de>>(input: D) -> Result<Option<JsonBytes>, D::Error> {
+pub(super) fn not_null<'de, D: Deserializer<'de>>(input: D) -> Result<Option<JsonBytes>, D::Error> {
     JsonBytes::deserialize(input).map(Some)
 }
 
@@ -163,8 +173,23 @@ impl SortKeyRange {
     }
 }
 
+/// Converts the properties `ttl`, `ttl_ms` and `expires` of an element of the array `what`.
+pub(super) fn expiry(
+    what: &'static str,
+    properties: (Option<String>, Option<u64>, Option<u64>),
+    now: Millis,
+) -> Result<Option<v1::Expiry>, RequestError> {
+    match properties {
+        (None, None, None) => Ok(None),
+        (Some(text), None, None) => Ok(Some(parse_ttl(&text, now)?.into())),
+        (None, Some(millis), None) => Ok(Some(Expiry::At(now.plus(millis)).into())),
+        (None, None, Some(at)) => Ok(Some(Expiry::At(Millis(at)).into())),
+        _ => Err(invalid(what, "each takes only one of `ttl`, `ttl_ms` and `expires`".to_owned())),
+    }
+}
+
 impl ItemWrite {
-    fn into_message(self, now: Millis) -> Result<v1::ItemWrite, RequestError> {
+    pub(super) fn into_message(self, now: Millis) -> Result<v1::ItemWrite, RequestError> {
         let refuse = |why: &str| Err(invalid("writes", why.to_owned()));
         let mut write = v1::ItemWrite::default();
         match (self.sort_key, &self.delete_range) {
@@ -172,20 +197,18 @@ impl ItemWrite {
             (None, Some(_)) => {}
             _ => return refuse("each needs either `sort_key` or `delete_range`"),
         }
-        write.action = match (self.put, self.delete.unwrap_or(false), self.delete_range) {
-            (None, false, None) => None,
-            (Some(value), false, None) => Some(Action::Put(value.into_bytes("put")?)),
-            (None, true, None) => Some(Action::Delete(true)),
-            (None, false, Some(range)) => Some(Action::DeleteRange(range.into_message()?)),
-            _ => return refuse("each takes only one of `put`, `delete` and `delete_range`"),
+        let [delete, touch] = [self.delete, self.touch].map(Option::unwrap_or_default);
+        write.action = match (self.put, delete, touch, self.delete_range) {
+            (None, false, false, None) => None,
+            (Some(value), false, false, None) => Some(Action::Put(value.into_bytes("put")?)),
+            (None, true, false, None) => Some(Action::Delete(true)),
+            (None, false, true, None) => Some(Action::Touch(true)),
+            (None, false, false, Some(range)) => Some(Action::DeleteRange(range.into_message()?)),
+            _ => {
+                return refuse("each takes only one of `put`, `delete`, `touch` and `delete_range`");
+            }
         };
-        write.expiry = match (self.ttl, self.ttl_ms, self.expires) {
-            (None, None, None) => None,
-            (Some(text), None, None) => Some(parse_ttl(&text, now)?.into()),
-            (None, Some(millis), None) => Some(Expiry::At(now.plus(millis)).into()),
-            (None, None, Some(at)) => Some(Expiry::At(Millis(at)).into()),
-            _ => return refuse("each takes only one of `ttl`, `ttl_ms` and `expires`"),
-        };
+        write.expiry = expiry("writes", (self.ttl, self.ttl_ms, self.expires), now)?;
         write.context = self.context.map(|it| parse_token("context", it.as_bytes())).transpose()?;
         write.set_condition(match self.condition {
             None => v1::Condition::None,

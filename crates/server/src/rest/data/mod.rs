@@ -1,5 +1,6 @@
 //! Items, indexes and bounded counters. Each route converts between JSON and the messages of one RPC.
 
+mod batches;
 mod bounded;
 mod indexes;
 mod items;
@@ -27,7 +28,10 @@ use crate::front::DataRequest;
 pub(super) use items::Item;
 
 pub(super) fn routes() -> Vec<Route> {
-    [items::routes(), indexes::routes(), bounded::routes()].into_iter().flatten().collect()
+    [items::routes(), indexes::routes(), bounded::routes(), batches::routes()]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// The REST form of an RPC.

@@ -79,22 +79,39 @@ fn item_rules(limits: &Limits) -> Vec<Rule> {
     let set = |name: &str| json!({ "required": [name], "properties": { name: { "not": { "enum": [null, false] } } } });
     let any = |names: &[&str]| json!({ "anyOf": Vec::from_iter(names.iter().map(|it| set(it))) });
     let expiries = ["ttl", "ttl_ms", "expires"];
-    let actions = any(&["put", "delete", "condition", "if_version"]);
+    let expiry_needs = |action: Value| {
+        let only_one = json!({ "oneOf": expiries.map(set) });
+        json!({ "if": any(&expiries), "then": { "allOf": [action, only_one] } })
+    };
+    let changes = ["put", "delete", "touch"];
+    let actions = any(&["put", "delete", "touch", "condition", "if_version"]);
     let rules = [
         json!({ "oneOf": [set("sort_key"), set("delete_range")] }),
         json!({ "oneOf": [actions, set("delete_range")] }),
         json!({ "if": set("context"), "then": set("sort_key") }),
-        json!({ "not": { "allOf": [set("put"), set("delete")] } }),
-        json!({ "if": any(&expiries), "then": { "required": ["put"], "oneOf": expiries.map(set) } }),
+        json!({ "if": any(&changes), "then": { "oneOf": changes.map(set) } }),
+        expiry_needs(any(&["put", "touch"])),
+    ];
+    let step_actions = ["put", "delete", "item", "add"].map(set);
+    let step_rules = [
+        json!({ "oneOf": step_actions }),
+        json!({ "if": set("context"), "then": any(&["put", "delete"]) }),
+        expiry_needs(set("put")),
     ];
     vec![
-        (json!({ "minItems": 1, "maxItems": limits.batch_keys }), "ItemBatch/writes"),
+        (
+            json!({ "minItems": 1, "maxItems": limits.batch_keys }),
+            "ItemBatch/writes AtomicBatch/steps",
+        ),
         (json!({ "maxLength": MAX_SORT_KEY_BYTES }), "ItemWrite/sort_key"),
-        (json!({ "maxLength": limits.value_bytes }), "ItemWrite/put"),
-        (matching(TOKEN), "ItemWrite/context"),
+        (json!({ "maxLength": limits.value_bytes }), "ItemWrite/put BatchStep/put"),
+        (matching(TOKEN), "ItemWrite/context BatchStep/context"),
         (matching("[0-9a-fA-F]{1,16}"), "ItemWrite/if_version"),
-        (json!({ "pattern": TTL_PATTERN }), "ItemWrite/ttl"),
+        (json!({ "pattern": TTL_PATTERN }), "ItemWrite/ttl BatchStep/ttl"),
         (satisfying(&json!({ "allOf": rules })), "ItemWrite"),
+        (table(), "BatchStep/table"),
+        (key(limits), "BatchStep/key"),
+        (satisfying(&json!({ "allOf": step_rules })), "BatchStep"),
     ]
 }
 
@@ -119,7 +136,8 @@ fn admin_rules() -> Vec<Rule> {
              v1.CreateSortedTableRequest/table! v1.CreateIndexRequest/table! \
              v1.DropIndexRequest/table! v1.ListIndexesRequest/table! v1.ReclaimBoundedRequest/table! \
              v1.ExportRowsRequest/table! v1.ImportRowsRequest/table! v1.ConvertSerialRequest/table! \
-             v1.GetReplicaLagsRequest/table!",
+             v1.GetReplicaLagsRequest/table! v1.ListConflictsRequest/table! \
+             v1.ResolveConflictRequest/table!",
         ),
         (
             matching("[A-Za-z0-9_.@-]{1,64}"),

@@ -21,12 +21,15 @@ const REQUESTS: &str = r#"
 1 GET /v1/indexes/list/users/zip?eq=1
 1 GET /v1/bounded-counters/app/typed/tea
 1 POST /v1/indexes/list {"table":"list.users"}
+1 POST /v1/conflicts/list {"table":"app.items"}
 1 POST /v1/table-settings {"table":"app.items"}
 2 POST /v1/items/app/items/p {"writes":[{"delete_range":{}}]}
 2 POST /v1/bounded-counters/app/typed/tea {"amount":-1}
+2 POST /v1/batches {"steps":[{"table":"app.chat","key":"p","item":{"delete_range":{}}},{"table":"app.typed","key":"tea","add":1}]}
 4 POST /v1/sorted-tables {"table":"app.new"}
 4 POST /v1/indexes {"table":"list.users","name":"new","field":"a.b"}
 4 POST /v1/indexes/drop {"table":"list.users","name":"new"}
+5 POST /v1/conflicts/node {}
 5 POST /v1/bounded-counters/reclaim {"table":"app.typed"}
 "#;
 
@@ -48,6 +51,11 @@ pub(super) async fn check(cluster: &Cluster, node: &Node) {
             let (status, _, reply) = http(&node.rest, &request, body).unwrap();
             assert_eq!(status, if user < first { 403 } else { 200 }, "u{user} {line}: {reply}");
         }
+    }
+    for (user, expected) in [(1, 403), (2, 400)] {
+        let request =
+            format!("POST /v1/conflicts/resolve\r\nAuthorization: Bearer {}", tokens[user]);
+        assert_eq!(http(&node.rest, &request, r#"{"table":"app.items"}"#).unwrap().0, expected);
     }
     for (command, is_allowed) in
         [("item list app.items p", true), ("item put app.items p k v", false)]

@@ -16,6 +16,10 @@ const WRITES: &str = r#"
 200 POST @ {"writes":[{"sort_key":"a","put":"1"},{"sort_key":"b1","put":"","expires":4102444800000},{"sort_key":"b2","put":"3","ttl":"1h"},{"sort_key":{"base64":"/w=="},"put":"4"}]} => {"applied":true}
 200 GET @?prefix=b&reverse=true => {"items":[{"sort_key":"b2"},{"values":[{"value":"","expires":4102444800000}]}],"next":null}
 200 GET @?start=b2&end=%FF => {"items":[{"sort_key":"b2"}]}
+200 GET @?sort_key=b2&sort_key=z&sort_key=a => {"items":[{"sort_key":"a"},{"sort_key":"b2"}],"count":2}
+200 GET @?prefix=b&count=true => {"items":[],"count":2}
+200 POST @ {"writes":[{"sort_key":"b2","touch":true,"expires":4102444800000}]}
+200 GET @?equals=b2 => {"items":[{"values":[{"value":"3","expires":4102444800000}]}]}
 200 GET @?equals=%FF => {"items":[{"sort_key":{"base64":"/w=="}}]}
 200 POST @ {"writes":[{"sort_key":"c","put":"5"},{"sort_key":"a","condition":"absent"}]} => {"applied":false,"failed":[1]}
 200 POST @ {"writes":[{"delete_range":{"prefix":"b"}}]}
@@ -30,6 +34,8 @@ const WRITES: &str = r#"
 200 GET /v1/bounded-counters/app/typed/tea => {"exists":false}
 200 POST /v1/bounded-counters/app/typed/tea {"amount":10,"bound":-2} => {"applied":true,"refusal":null,"value":8}
 200 POST /v1/bounded-counters/app/typed/tea {"amount":-11} => {"applied":false,"refusal":"sold_out","value":8}
+200 POST /v1/batches {"steps":[{"table":"app.items","key":"o","item":{"sort_key":"a","put":"1"}},{"table":"app.typed","key":"tea","add":-11}]} => {"applied":false,"failed":[1],"refusal":"sold_out"}
+400 POST /v1/batches?ttl=1h {"steps":[{"table":"app.typed","key":"k","put":"v"}]}
 400 POST /v1/bounded-counters/app/typed/tea {"amount":1,"bound":0}
 200 GET /v1/bounded-counters/app/typed/tea => {"value":8,"bound":-2,"available":10,"shares":{"local":10}}
 200 GET /v1/kv/app/typed?values=true => {"rows":[{"contents":{"type":"bounded","value":"8","bound":-2}}]}

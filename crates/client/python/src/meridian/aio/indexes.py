@@ -13,7 +13,7 @@ from meridian.aio._caller import Caller
 from meridian.aio._pages import entries
 from meridian.errors import InvalidRequestError, RequestTimeoutError
 from meridian.v1 import operations_pb2 as admin
-from meridian.v1.indexes_pb2 import QueryIndexRequest, QueryIndexResponse
+from meridian.v1.indexes_pb2 import IndexMatch, QueryIndexRequest, QueryIndexResponse
 from meridian.values import Consistency, IndexStatus, Page, Row, _values
 
 _MAX_PAUSE_SECONDS = 1.0
@@ -107,7 +107,7 @@ class Index:
                 raise TypeError(f"{name} must be a string, number or boolean, or a tuple of them")
             setattr(request, name, json.dumps(bound, allow_nan=False))
         page = await self._caller.call("Indexes/Query", request, QueryIndexResponse)
-        rows = (Row(it.key, _values(it.values), it.context or None) for it in page.matches)
+        rows = map(_match, page.matches)
         return Page(tuple(rows), page.next if page.HasField("next") else None)
 
     def query(
@@ -119,6 +119,12 @@ class Index:
             return await self.page(limit=size, cursor=cursor, **bounds)
 
         return entries(page, limit, page_rows)
+
+
+def _match(found: IndexMatch) -> Row:
+    sort_key = found.sort_key if found.HasField("sort_key") else None
+    values, context = _values(found.values), found.context or None
+    return Row(found.key, values, context, sort_key=sort_key, version=found.version or None)
 
 
 async def list_indexes(caller: Caller, table: str) -> list[IndexStatus]:

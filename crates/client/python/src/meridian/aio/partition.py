@@ -14,6 +14,7 @@ from meridian.items import (
     Item,
     ItemWrite,
     PutItem,
+    TouchItem,
     _item,
     _item_write,
     _range,
@@ -35,6 +36,26 @@ class Partition:
     async def get(self, sort_key: SortKey) -> Item | None:
         page = await self._read(pb.ReadItemsRequest(range=pb.SortKeyRange(equals=encode(sort_key))))
         return page.items[0] if page.items else None
+
+    async def get_many(self, sort_keys: Iterable[SortKey]) -> list[Item]:
+        """Reads several items. Returns those that exist, in the order of their sort keys."""
+        if isinstance(sort_keys, str | bytes):
+            raise TypeError("expected several sort keys, not one")
+        wanted = set(map(encode, sort_keys))
+        if not wanted:
+            return []
+        # Release 0.1.1 ignores `sort_keys`, and returns the whole range.
+        bounds = pb.SortKeyRange(start=min(wanted), end=max(wanted) + b"\0")
+        pages = self._pages(pb.ReadItemsRequest(range=bounds, sort_keys=wanted))
+        return [_item(it) async for page in pages for it in page.items if it.sort_key in wanted]
+
+    async def count(
+        self, *, start: SortKey = b"", end: SortKey | None = None, prefix: SortKey = b""
+    ) -> int:
+        """The number of items in a range, by default in the whole partition."""
+        request = pb.ReadItemsRequest(range=_range(start, end, prefix), count_only=True)
+        # Release 0.1.1 returns the items instead.
+        return sum([page.count + len(page.items) async for page in self._pages(request)])
 
     async def put(
         self,
@@ -73,6 +94,10 @@ class Partition:
         """Deletes the values that `context` covers, or else all. The result is that of `put`."""
         write = DeleteItem(sort_key, context=context, if_present=if_present, if_version=if_version)
         return bool(await self.batch([write]))
+
+    async def touch(self, sort_key: SortKey, ttl: float | None) -> bool:
+        """Expires an item after `ttl` seconds, or never. Returns whether it exists."""
+        return bool(await self.batch([TouchItem(sort_key, ttl, if_present=True)]))
 
     async def delete_range(
         self, *, start: SortKey = b"", end: SortKey | None = None, prefix: SortKey = b""
@@ -142,6 +167,17 @@ class Partition:
         return entries(page, limit, page_rows)
 
     async def _read(self, request: pb.ReadItemsRequest) -> Page[Item]:
+        page = await self._send(request)
+        return Page(tuple(map(_item, page.items)), page.next if page.HasField("next") else None)
+
+    async def _pages(self, request: pb.ReadItemsRequest) -> AsyncIterator[pb.ReadItemsResponse]:
+        while True:
+            yield (page := await self._send(request))
+            if not page.HasField("next"):
+                return
+            request.cursor = page.next
+
+    async def _send(self, request: pb.ReadItemsRequest) -> pb.ReadItemsResponse:
         key = self._key
         request.MergeFrom(
             pb.ReadItemsRequest(
@@ -151,13 +187,13 @@ class Partition:
                 with_context=True,
             )
         )
-        page = await key.caller.call(
+        return await key.caller.call(
             "Items/Read", request, pb.ReadItemsResponse, table=key.table, key=key.name
         )
-        return Page(tuple(map(_item, page.items)), page.next if page.HasField("next") else None)
 
 
 def _is_plain(write: pb.ItemWrite) -> bool:
     # At a replica without the write id, a condition could fail on the first attempt's own write,
-    # and the delete of a range would take newer items too.
-    return not (write.condition or write.HasField("if_version") or write.HasField("delete_range"))
+    # and a touch or the delete of a range would affect newer items too.
+    depends = write.condition or write.HasField("if_version") or write.touch
+    return not (depends or write.HasField("delete_range"))

@@ -7,15 +7,19 @@ from dataclasses import dataclass, field, replace
 from typing import Self
 
 from meridian._repeat import Repeat
-from meridian.aio import _update, datatypes
+from meridian.aio import _batch, _update, datatypes
 from meridian.aio._caller import Caller, Report
+from meridian.aio._conflicts import list_conflicts, resolve_conflict
 from meridian.aio._key import Key
 from meridian.aio.bounded import BoundedCounter
 from meridian.aio.indexes import Index, list_indexes
 from meridian.aio.lists import List
 from meridian.aio.partition import Partition
 from meridian.aio.watch import Watch
+from meridian.batches import BatchStep
+from meridian.conflicts import ConflictPage
 from meridian.errors import Effect, MeridianError, _from_detail
+from meridian.items import BatchResult
 from meridian.v1 import client_pb2 as pb
 from meridian.values import (
     Action,
@@ -213,20 +217,16 @@ class Table:
             for it in done.results
         ]
 
-    async def atomic_batch(self, writes: Iterable[Put | Delete]) -> None:
-        """Applies all writes or none. Readers may see some before the others."""
-        items = [pb.TableWrite(item=_write(it), table=it.table or self.name) for it in writes]
-        if items:
-            request = pb.AtomicBatchRequest(writes=items, consistency=self.consistency.value)
-            await self._caller.call(
-                "Kv/AtomicBatch",
-                request,
-                pb.BatchResponse,
-                table=self.name,
-                key=items[0].item.key,
-                writes=True,
-                repeat=Repeat.IN_DATACENTER,
-            )
+    async def atomic_batch(
+        self, writes: Iterable[BatchStep], *, local: bool = False
+    ) -> BatchResult:
+        """Applies all writes or none. Readers may see some before the others.
+
+        The result is false if an item's condition fails or a decrement is refused. `local` is as
+        in `BoundedCounter.decrement`.
+        """
+        steps = tuple(writes)
+        return await _batch.commit(self._caller, self.name, self.consistency, steps, local=local)
 
     def partition(self, key: Data) -> Partition:
         """The items with this partition key, in a table with sort keys."""
@@ -239,6 +239,14 @@ class Table:
     async def indexes(self) -> builtins.list[IndexStatus]:
         """The table's secondary indexes, with the progress of their builds."""
         return await list_indexes(self._caller, self.name)
+
+    async def conflicts(self, *, cursor: str | None = None) -> ConflictPage:
+        """One page of the table's conflicts. Pass its `next` as `cursor`."""
+        return await list_conflicts(self._caller, self.name, self.consistency, cursor)
+
+    async def resolve_conflict(self, conflict_id: str, *keep: int) -> None:
+        """Keeps the version with this number. A table with a merge function takes several."""
+        await resolve_conflict(self._caller, self.name, self.consistency, conflict_id, keep)
 
     def bounded_counter(self, key: Data) -> BoundedCounter:
         """The bounded counter at a key of a typed table."""
