@@ -5,6 +5,7 @@ import { EventSourceParserStream } from "eventsource-parser/stream";
 import * as Y from "yjs";
 
 const RETRY_MS = 1000;
+const CURSOR_EXPIRED = 410;
 
 /**
  * Like `fetch`, but throws on an error status.
@@ -37,12 +38,21 @@ export function sync(doc, node, path, signal) {
     }
   }
 
-  // Each event holds the whole document, so a new watch needs no cursor.
+  let cursor = "";
+
+  // The first event holds the document, and later ones the new updates. A Yjs document cannot drop
+  // updates, so an application that replaces or deletes keys needs a new one unless `delta` is set.
   async function watch() {
-    const { body } = await request(`${node}/v1/watch/${path}?initial=true`, { signal });
-    const events = body?.pipeThrough(new TextDecoderStream()).pipeThrough(new EventSourceParserStream());
-    for await (const { event, data } of events ?? []) {
-      if (event === "failure") throw new Error(data);
+    const response = await fetch(`${node}/v1/watch/${path}?deltas=true`, { headers: { "last-event-id": cursor }, signal });
+    if (response.status === CURSOR_EXPIRED) cursor = "";
+    if (!response.ok) throw new Error(await response.text());
+    const events = response.body?.pipeThrough(new TextDecoderStream()).pipeThrough(new EventSourceParserStream());
+    for await (const { event, id, data } of events ?? []) {
+      cursor = id ?? cursor;
+      if (event === "failure") {
+        if (!JSON.parse(data).retryable) cursor = "";
+        throw new Error(data);
+      }
       if (event !== "change") continue;
       for (const { value } of JSON.parse(data).values ?? []) {
         Y.applyUpdate(doc, typeof value === "string" ? Buffer.from(value) : Buffer.from(value.base64, "base64"), node);

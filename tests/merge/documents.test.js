@@ -12,6 +12,8 @@ import { startCluster } from "../console/cluster.js";
 import { keystrokes, open, seeded } from "./libraries.js";
 
 const UPDATES = Number(process.env.UPDATES);
+/** Paces the watched keystrokes for a measurement. From 100 ms on, each has its own checkpoint. */
+const KEYSTROKE_MS = Number(process.env.KEYSTROKE_MS ?? 0);
 const LIBRARIES = ["yjs", "automerge"];
 
 /** Fails a test that hangs; no result depends on it. */
@@ -52,6 +54,18 @@ async function putAll(node, path, updates) {
 async function siblings(node, key) {
   const { replicas } = await (await call(`${node}/v1/replicas/docs/${key}`)).json();
   return Math.max(...replicas.map((replica) => replica.values?.length ?? 0));
+}
+
+/** Yields the changes of a watch with deltas, and counts the bytes of all its events. */
+async function* deltas(node, key, received) {
+  const { body } = await call(`${node}/v1/watch/docs/${key}?deltas=true`, { signal: AbortSignal.timeout(PATIENCE_MS) });
+  let rest = "";
+  for await (const text of body.pipeThrough(new TextDecoderStream())) {
+    received.bytes += Buffer.byteLength(text);
+    const events = (rest + text).split("\n\n");
+    rest = events.pop();
+    yield* events.filter((event) => event.startsWith("event: change")).map((event) => JSON.parse(event.slice(event.indexOf("{"))));
+  }
 }
 
 async function timed(t, what, work) {
@@ -166,6 +180,37 @@ describe("shared documents", () => {
         assert.deepEqual(open(library, [await get(us, key)]).state(), editor.state());
       });
     }
+
+    test("yjs: a watched keystroke costs under 1 KB, and a removal resets the copy", async (t) => {
+      const [key, editor, received, count] = ["yjs/watched", open("yjs", []), { bytes: 0 }, 300];
+      await put(us, `${key}?consistency=ALL`, editor.splice(0, 0, "x".repeat(900_000)));
+      const changes = deltas(eu, key, received);
+      t.after(() => changes.return());
+      let copy;
+      async function receive() {
+        const { delta, values = [] } = (await changes.next()).value;
+        if (!delta) copy = open("yjs", []);
+        for (const value of values) copy.apply(bytesOf(value));
+      }
+      const shows = async (text) => {
+        while (copy.state().text !== text) await receive();
+      };
+      await receive();
+      received.bytes = 0;
+      for (const [index, update] of keystrokes(editor, count, seeded(6)).entries()) {
+        if (index === count - 1) await folded(key);
+        await Promise.all([put(us, key, update), receive(), sleep(KEYSTROKE_MS)]);
+      }
+      await shows(editor.state().text);
+      t.diagnostic(`bytes per keystroke: ${Math.round(received.bytes / count)}`);
+      assert.ok(received.bytes < count * 1000);
+
+      const { context } = await (await call(`${us}/v1/kv/docs/${key}?consistency=ALL`, { headers: { accept: "application/json" } })).json();
+      await put(us, key, open("yjs", []).create(), { "meridian-context": context });
+      await shows("start");
+      await call(`${us}/v1/kv/docs/${key}`, { method: "DELETE" });
+      await shows("");
+    });
 
     test("automerge: changes that contradict each other are reported and kept", async () => {
       const key = "automerge/shared-actor";

@@ -26,6 +26,7 @@ type Change struct {
 	Partial   bool // More changes of the partition or stream follow, possibly of the same batch.
 	Continued bool // This continues the key's last partial change, instead of replacing it.
 	Reset     bool // The stream is delivered from its start, so drop its earlier entries.
+	Delta     bool // Merge the values into your copy of the key or items, instead of replacing it.
 }
 
 // A Checkpoint is a position from which a watch can resume, on any node.
@@ -43,6 +44,7 @@ func decodeChange(m *pb.KeyChange) (change Change, ok bool) {
 		Key: string(m.Key), Deleted: m.GetDeleted(), Typed: m.GetTyped(),
 		Values:  convert(m.GetPlain().GetValues(), newValue),
 		Partial: flags&1 != 0, Continued: flags&2 != 0, Reset: flags&4 != 0,
+		Delta: flags&8 != 0 || string(m.GetPlain().GetContext()) == "delta",
 	}
 	if fault := m.MergeFault; fault != nil {
 		change.MergeFault = &MergeFault{Function: fault.Function, Reason: fault.Reason, Key: change.Key, Keys: 1}

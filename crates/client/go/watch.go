@@ -7,6 +7,8 @@ import (
 	"iter"
 	"time"
 
+	"google.golang.org/grpc/metadata"
+
 	"meridian.example/meridian/internal/routing"
 	pb "meridian.example/meridian/meridianpb"
 )
@@ -22,6 +24,7 @@ type WatchOptions struct {
 	Cursor      []byte // Resumes at a [Checkpoint] of a watch of the same keys.
 	Initial     bool   // Delivers the existing keys too. Ignored with a cursor.
 	Expiries    bool   // Delivers a key again when it expires.
+	Deltas      bool   // Delivers only what was added to a lattice: see [Change.Delta]. Implies Initial and Expiries.
 }
 
 // A Watch delivers the latest state of each changed key at least once. It resumes on another node
@@ -42,7 +45,8 @@ type Watch struct {
 // until ctx ends or it is closed.
 func (t *Table) Watch(ctx context.Context, options WatchOptions) (*Watch, error) {
 	w := &Watch{table: t, request: &pb.WatchRequest{
-		Table: t.name, Cursor: bytes.Clone(options.Cursor), Initial: options.Initial, Expiries: options.Expiries,
+		Table: t.name, Cursor: bytes.Clone(options.Cursor),
+		Initial: options.Initial || options.Deltas, Expiries: options.Expiries || options.Deltas,
 	}}
 	switch {
 	case options.Key != "" && options.Prefix != "":
@@ -51,6 +55,9 @@ func (t *Table) Watch(ctx context.Context, options WatchOptions) (*Watch, error)
 		w.request.Keys = &pb.WatchRequest_Key{Key: []byte(options.Key)}
 	case options.Prefix != "":
 		w.request.Keys = &pb.WatchRequest_Prefix{Prefix: []byte(options.Prefix)}
+	}
+	if options.Deltas {
+		ctx = metadata.AppendToOutgoingContext(ctx, "meridian-watch-deltas", "true")
 	}
 	w.ctx, w.cancel = context.WithCancelCause(ctx)
 	if err := w.open(); err != nil {

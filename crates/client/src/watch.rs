@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use meridian_client_wire::v1;
 use meridian_client_wire::v1::watcher_client::WatcherClient;
-use meridian_service::{Effect, Watch, WatchEvent};
+use meridian_service::{Effect, RequestError, Watch, WatchEvent};
 use tokio::time::{Instant, sleep, timeout_at};
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
@@ -24,6 +25,9 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// The first and the longest pause between attempts to resume.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 
+/// An isolated node accepts a watch, but ends it within this time.
+const PROBATION: Duration = Duration::from_secs(5);
+
 /// An open watch. Dropping it ends the watch.
 pub struct Watcher {
     client: Client,
@@ -33,14 +37,17 @@ pub struct Watcher {
     /// The node of the connection, or of the last one.
     target: Arc<Target>,
     observer: Option<Box<InterruptionObserver>>,
-    /// Whether the stream has broken and has delivered nothing since.
+    /// Whether the stream has broken and has not resumed.
     is_interrupted: bool,
+    /// Whether the last stream ended as on an isolated node, so that the next may not last either.
+    was_unavailable: bool,
 }
 
 /// See [`Watcher::on_interruption`].
 type InterruptionObserver = dyn Fn(Option<&ClientError>) + Send + Sync;
 
 struct Connection {
+    opened: Instant,
     /// The first checkpoint, until it is returned.
     first: Option<WatchEvent>,
     events: Streaming<v1::WatchEvent>,
@@ -76,6 +83,7 @@ impl Client {
             target,
             observer: None,
             is_interrupted: false,
+            was_unavailable: false,
         })
     }
 }
@@ -111,7 +119,9 @@ impl Watcher {
         let (mut pause, mut failing_since) = (PAUSES.0, None);
         loop {
             let received = self.receive().await;
-            if received.is_ok() {
+            let has_lasted =
+                self.connection.as_ref().is_some_and(|it| it.opened.elapsed() >= PROBATION);
+            if received.is_ok() && (has_lasted || !self.was_unavailable) {
                 self.set_interrupted(None);
             }
             let error = match received {
@@ -129,6 +139,8 @@ impl Watcher {
             };
             if self.connection.take().is_some() && is_retryable(&error) {
                 self.client.router().failed(&self.target, &error);
+                self.was_unavailable =
+                    matches!(error.as_request_error(), Some(RequestError::Unavailable { .. }));
             }
             let since = *failing_since.get_or_insert_with(Instant::now);
             if !is_retryable(&error) || since.elapsed() >= PATIENCE {
@@ -197,10 +209,16 @@ impl Sendable for Open<'_> {
             let mut request = envelope.around::<v1::WatchRequest>(self.0.clone());
             // The timeout is for opening; a proxy would apply it to the whole stream.
             request.metadata_mut().remove("grpc-timeout");
+            if self.0.deltas {
+                request
+                    .metadata_mut()
+                    .insert(v1::WatchRequest::DELTAS, MetadataValue::from_static("true"));
+            }
             let mut client =
                 WatcherClient::new(to).max_decoding_message_size(envelope.answer_bytes);
             let mut events = client.watch(request).await?.into_inner();
-            Ok(Connection { first: Some(read(&mut events).await?), events, waiting_since: None })
+            let first = Some(read(&mut events).await?);
+            Ok(Connection { opened: Instant::now(), first, events, waiting_since: None })
         })
     }
 }

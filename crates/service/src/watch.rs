@@ -24,6 +24,9 @@ pub struct Watch {
     pub initial: bool,
     /// Whether a key is delivered again when it expires. A cursor keeps this choice.
     pub expiries: bool,
+    /// Whether a table whose merge function is a lattice delivers a [`WatchEvent::Delta`] where it
+    /// can. It implies `initial` and `expiries`.
+    pub deltas: bool,
     /// Whether cursors must fit in an HTTP header. The nodes then keep long ones in memory, and the
     /// client gets a reference.
     pub short_cursors: bool,
@@ -44,6 +47,7 @@ impl Watch {
             cursor: None,
             initial: false,
             expiries: false,
+            deltas: false,
             short_cursors: false,
             summaries: false,
         }
@@ -74,6 +78,9 @@ pub enum WatchEvent {
     Checkpoint(Checkpoint),
     /// The stream is idle and alive.
     Heartbeat,
+    /// Values to merge into the watcher's copy of a key or of its items, whereas a `Change`
+    /// replaces that copy. Only a watch with [`Watch::deltas`] gets it.
+    Delta(KeyChange),
 }
 
 /// The state of a key after one or more writes.

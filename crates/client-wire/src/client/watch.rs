@@ -12,6 +12,40 @@ use crate::v1::key_change::State;
 use crate::v1::watch_event::Event;
 use crate::v1::watch_request::Keys;
 
+/// How `watch.proto` marks a delta of a key, and one of items.
+const DELTA_CONTEXT: &[u8] = b"delta";
+const DELTA_FLAG: u64 = 8;
+
+impl v1::WatchRequest {
+    /// The metadata that asks for deltas, with the value `true`.
+    pub const DELTAS: &str = "meridian-watch-deltas";
+}
+
+impl v1::KeyChange {
+    /// Encodes the change of a [`WatchEvent::Delta`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn delta(change: KeyChange) -> Self {
+        let mut change = Self::from(change);
+        match &mut change.state {
+            Some(State::Plain(plain)) => plain.context = Some(DELTA_CONTEXT.into()),
+            Some(State::Typed(items)) => items.count |= DELTA_FLAG,
+            Some(State::Deleted(_)) | None => {}
+        }
+        change
+    }
+
+    /// Whether the values must be merged into the watcher's copy, instead of replacing it.
+    #[must_use]
+    pub fn is_delta(&self) -> bool {
+        match &self.state {
+            Some(State::Plain(plain)) => plain.context.as_deref() == Some(DELTA_CONTEXT),
+            Some(State::Typed(items)) => items.count & DELTA_FLAG != 0,
+            Some(State::Deleted(_)) | None => false,
+        }
+    }
+}
+
 impl From<Watch> for v1::WatchRequest {
     fn from(watch: Watch) -> Self {
         let keys = Some(match watch.keys {
@@ -22,8 +56,9 @@ impl From<Watch> for v1::WatchRequest {
             table: watch.table.into(),
             keys,
             cursor: watch.cursor,
-            initial: watch.initial,
-            expiries: watch.expiries,
+            // A node of an earlier release ignores the request for deltas, and sends whole values.
+            initial: watch.initial || watch.deltas,
+            expiries: watch.expiries || watch.deltas,
         }
     }
 }
@@ -81,6 +116,7 @@ impl From<WatchEvent> for v1::WatchEvent {
     fn from(event: WatchEvent) -> Self {
         let event = Some(match event {
             WatchEvent::Change(change) => Event::Change(change.into()),
+            WatchEvent::Delta(change) => Event::Change(v1::KeyChange::delta(change)),
             WatchEvent::Checkpoint(Checkpoint { cursor, initial_done }) => {
                 Event::Checkpoint(v1::Checkpoint { cursor, initial_done })
             }
@@ -96,6 +132,7 @@ impl TryFrom<v1::WatchEvent> for WatchEvent {
 
     fn try_from(event: v1::WatchEvent) -> Result<Self, Malformed> {
         Ok(match event.event {
+            Some(Event::Change(change)) if change.is_delta() => Self::Delta(change.try_into()?),
             Some(Event::Change(change)) => Self::Change(change.try_into()?),
             Some(Event::Checkpoint(v1::Checkpoint { cursor, initial_done })) => {
                 Self::Checkpoint(Checkpoint { cursor, initial_done })

@@ -24,6 +24,16 @@ def change_of(key: bytes, watch: Watch) -> Change:
     return next(it for it in events(watch) if isinstance(it, Change) and it.key == key)
 
 
+def test_a_watch_of_a_lattice_delivers_deltas(client: Client) -> None:
+    table = client.create_table("app.deltas", merge="union-json", sort_key=True).at("ALL")
+    table.partition("room").put("a", "[1]")
+    with table.watch(key="room", deltas=True) as watch:
+        assert not change_of(b"room", watch).delta
+        table.partition("room").put("a", "[2]")
+        change = change_of(b"room", watch)
+    assert (change.delta, change.items[0].values[0].data) == (True, b"[2]")
+
+
 def test_a_watch_delivers_existing_keys_and_resumes_elsewhere(
     client: Client, cluster: Cluster
 ) -> None:

@@ -25,6 +25,8 @@ export interface WatchOptions {
   initial?: boolean;
   /** Deliver a key again when it expires. */
   expiries?: boolean;
+  /** Delivers only what was added to a lattice: see `Change.delta`. Implies `initial` and `expiries`. */
+  deltas?: boolean;
 }
 
 /** The state of a key after one or more writes. */
@@ -32,6 +34,8 @@ export interface Change {
   type: "change";
   key: Uint8Array;
   deleted: boolean;
+  /** Merge the values into your copy of the key or items, instead of replacing it. */
+  delta?: boolean;
   /** Its value or siblings, in a table that is not typed. */
   values: Value[];
   /** Its first 1,000 elements, in a typed table. */
@@ -73,6 +77,7 @@ interface ChangeJson {
   contents?: Schemas["KeyPage"];
   items?: Schemas["Item"][];
   stream?: Change["stream"];
+  delta?: boolean;
   partial?: boolean;
   continued?: boolean;
   merge_fault?: MergeFault;
@@ -126,11 +131,12 @@ export class Watch implements AsyncIterableIterator<WatchEvent> {
   #failedAt: Endpoint | undefined;
   #previous: Promise<unknown> = Promise.resolve();
 
-  private constructor(scope: Scope, { key, prefix, cursor, initial, expiries }: WatchOptions) {
+  private constructor(scope: Scope, { key, prefix, cursor, initial, expiries, deltas }: WatchOptions) {
     if (key !== undefined && prefix !== undefined) throw new RangeError("give a key or a prefix, not both");
     const path = key === undefined ? scope.path("watch") : scope.keyPath("watch", key);
     this.#transport = scope.transport;
-    this.#request = { method: "GET", path, query: { prefix, initial, expiries } };
+    const query = deltas ? { prefix, deltas, initial: true, expiries: true } : { prefix, initial, expiries };
+    this.#request = { method: "GET", path, query };
     this.#cursor = cursor;
   }
 
@@ -221,6 +227,7 @@ function decode({ event, id, data }: EventSourceMessage): WatchEvent | undefined
     type: event,
     key: fromJson(key),
     deleted,
+    delta: change.delta,
     values: valuesOf(values),
     contents,
     items: items.map((it) => new Item(it)),

@@ -36,12 +36,13 @@ impl Row {
             }
             let value = *visible.iter().find(|it| it.dot == entry.dot)?;
             match records.get(entry.dot) {
+                Some(fold) if baseline.may_supersede(&records, entry, fold) => return None,
                 Some(fold) if is_known(fold) => {
                     added.extend(baseline.may_revive(self, &records, entry, fold).then_some(value));
                 }
-                Some(fold) if baseline.replaced_by(fold)?.is_empty() => added.push(value),
+                Some(_) => added.push(value),
                 None if self.write_contexts.get(entry.dot)?.is_empty() => added.push(value),
-                _ => return None,
+                None => return None,
             }
         }
         Some(added)
@@ -49,20 +50,20 @@ impl Row {
 }
 
 impl Baseline<'_> {
-    /// What the writes in a fold had replaced. Items do not keep the context of every write.
-    fn replaced_by<'f>(&self, fold: &'f Record) -> Option<&'f DotSet> {
-        self.hidden.is_none().then_some(&fold.replaced)
+    /// Whether a fold may end a value that the watcher has. It can hold an unseen replacement, or
+    /// several that together supersede another fold.
+    fn may_supersede(&self, records: &Records, value: &Entry, fold: &Record) -> bool {
+        !fold.replaced.is_empty()
+            && (!fold.inputs.is_subset(self.seen.dots())
+                || value.stamp.millis() <= self.collected_until
+                || records.0.iter().any(|(_, other)| other.sources.is_subset(&fold.replaced)))
     }
 
     /// Whether a folded value may bring back a write that the watcher has seen removed or expired.
     fn may_revive(&self, row: &Row, records: &Records, value: &Entry, fold: &Record) -> bool {
         let overlaps = |dots: &DotSet| fold.sources.difference(dots) != fold.sources;
         let may_remove = |other: &Entry| match records.get(other.dot) {
-            // A missed fold among the inputs can have revived what another input replaced.
-            Some(_) if other.dot == value.dot => {
-                !fold.inputs.is_subset(self.seen.dots())
-                    && self.replaced_by(fold).is_none_or(overlaps)
-            }
+            Some(_) if other.dot == value.dot => false,
             Some(other) => overlaps(&other.replaced),
             None if other.is_renewal() => !fold.renewals.contains(other.dot),
             None if other.describes_fold().is_some() => false,

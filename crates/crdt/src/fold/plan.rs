@@ -137,11 +137,14 @@ impl Fold {
         }
     }
 
-    /// The inputs, the folded values that they supersede, and the records of both.
+    /// The inputs, the folded values that one of them supersedes, and the records of both. A value
+    /// that they only supersede together stays until the next fold, so that watchers notice its end.
     fn removed(&self, row: &Row, records: &Records) -> DotSet {
-        let mut removed = self.input_dots();
+        let (inputs, mut removed) = (self.input_dots(), self.input_dots());
+        let is_input =
+            |dot| inputs.contains(row.entry(dot).and_then(Entry::describes_fold).unwrap_or(dot));
         for (dot, record) in &records.0 {
-            let is_superseded = record.sources.is_subset(&self.replaced);
+            let is_superseded = records.superseding(row, record).any(is_input);
             if row.entry(record.value).is_some()
                 && (removed.contains(record.value) || is_superseded)
             {

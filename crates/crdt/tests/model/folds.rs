@@ -8,7 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_base::random::SplitMix64;
-use meridian_crdt::{Actor, ConflictPolicy, Context, Delta, Dot, Entry, Renewal, Row, RowVersion};
+use meridian_crdt::{
+    Actor, Baseline, ConflictPolicy, Context, Delta, Dot, Entry, Renewal, Row, RowVersion,
+    VnodeClock,
+};
 use meridian_types::{Hlc, Incarnation, Millis, NodeId};
 
 const POLICY: ConflictPolicy = ConflictPolicy::Siblings;
@@ -106,12 +109,57 @@ impl World {
     }
 }
 
+/// Keeps a copy of the row from deltas.
+#[derive(Default)]
+struct Watcher {
+    seen: Arc<VnodeClock>,
+    copy: Numbers,
+}
+
+impl Watcher {
+    /// Catches up with a replica, and returns the numbers that it was sent.
+    fn follow(&mut self, world: &World, at: usize) -> Numbers {
+        let (RowVersion { row, clock }, now) = (&world.replicas[at], world.now);
+        let baseline = Baseline { seen: &self.seen, hidden: None, collected_until: Millis(0), now };
+        let visible = Vec::from_iter(row.live(now));
+        let sent = row.additions(&visible, &baseline).unwrap_or_else(|| {
+            self.copy.clear();
+            visible
+        });
+        let sent = numbers(sent.iter().filter_map(|it| it.value.as_ref()));
+        self.copy.extend(&sent);
+        self.seen = Arc::clone(clock);
+        sent
+    }
+}
+
+#[test]
+fn a_watcher_gets_no_fold_of_writes_that_it_has() {
+    let (mut world, mut watcher) =
+        (World { now: Millis(1), ..World::default() }, Watcher::default());
+    for number in 0..6 {
+        world.put(0, number, None);
+        world.write_other_key(0);
+        assert_eq!(watcher.follow(&world, 0), Numbers::from([number]));
+        world.fold_all(0);
+    }
+}
+
 #[test]
 fn random_histories_converge_and_lose_nothing_that_no_client_replaced() {
     for seed in 0..500 {
         let (mut world, mut random) = (World::default(), SplitMix64::new(seed));
         let (mut kept, mut reads) = (Numbers::new(), vec![(Numbers::new(), Context::default())]);
+        let mut watchers: [Watcher; 6] = Default::default();
+        world.now = Millis(1);
         for step in 0..80 {
+            // Each replica has a prompt watcher and a slow one.
+            for (index, watcher) in watchers.iter_mut().enumerate() {
+                if index < 3 || step % 13 == 0 {
+                    watcher.follow(&world, index % 3);
+                    assert_eq!(watcher.copy, world.read(index % 3, 1), "seed {seed}, step {step}");
+                }
+            }
             let at = random.index(3);
             match random.index(16) {
                 0..4 => {

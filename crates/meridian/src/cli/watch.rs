@@ -36,6 +36,9 @@ pub(super) struct WatchArgs {
     /// Print a key as deleted when it expires.
     #[arg(long)]
     expiries: bool,
+    /// Print only what was added to a lattice, after a `+`. Implies --initial and --expiries.
+    #[arg(long)]
+    deltas: bool,
     /// Resume from the cursor in this file if it exists, and keep it up to date.
     #[arg(long, value_name = "FILE")]
     cursor_file: Option<PathBuf>,
@@ -52,7 +55,7 @@ pub(super) async fn watch(args: &WatchArgs, output: Output) -> Result<(), Failur
         None => WatchedKeys::Prefix(args.prefix.clone().unwrap_or_default().into()),
     };
     let mut watch = Watch::new(args.table.clone(), keys);
-    (watch.initial, watch.expiries) = (args.initial, args.expiries);
+    (watch.initial, watch.expiries, watch.deltas) = (args.initial, args.expiries, args.deltas);
     watch.cursor = args.cursor_file.as_deref().map(load).transpose()?.flatten();
     let session = args.connect.open().await?;
     let mut watcher = session.watch(watch).await?;
@@ -60,9 +63,10 @@ pub(super) async fn watch(args: &WatchArgs, output: Output) -> Result<(), Failur
     output.note(format_args!("watching {}; press Ctrl-C to stop", args.table));
     let (mut changes, mut is_partial) = (0, false);
     loop {
-        match watcher.next().await.map_err(|error| session.failure(error))? {
-            WatchEvent::Change(change) => {
-                print(&change, output)?;
+        let event = watcher.next().await.map_err(|error| session.failure(error))?;
+        match &event {
+            WatchEvent::Change(change) | WatchEvent::Delta(change) => {
+                print(change, matches!(event, WatchEvent::Delta(_)), output)?;
                 (changes, is_partial) = (changes + 1, change.is_partial());
             }
             WatchEvent::Checkpoint(checkpoint) => {
@@ -92,20 +96,27 @@ fn note_interruption(error: Option<&ClientError>, output: Output) {
     }
 }
 
-fn print(change: &KeyChange, output: Output) -> Result<(), Failure> {
+fn print(change: &KeyChange, is_delta: bool, output: Output) -> Result<(), Failure> {
     let mut object = Map::new();
     show::put_bytes(&mut object, "key", &change.key);
     object.insert("deleted".to_owned(), (change.state == WatchedState::Deleted).into());
     if let Some(failure) = change.merge_fault.clone() {
         object.insert("merge_fault".to_owned(), warn_of_failure(failure, output));
     }
-    for (name, is_set) in [("partial", change.is_partial()), ("continued", change.is_continued())] {
+    let flags = [
+        ("delta", is_delta),
+        ("partial", change.is_partial()),
+        ("continued", change.is_continued()),
+    ];
+    for (name, is_set) in flags {
         object.extend(is_set.then(|| (name.to_owned(), true.into())));
     }
+    let mark = if is_delta { "+ " } else { "" };
     if let Some(items) = Item::changed(change) {
         let (items, lines) = describe_changes(&change.key, &items);
         object.insert("items".to_owned(), items);
-        return output.answer(&object.into(), lines);
+        let lines = Vec::from_iter(lines.lines().map(|line| format!("{mark}{line}")));
+        return output.answer(&object.into(), lines.join("\n"));
     }
     let text = match &change.state {
         WatchedState::Deleted => "(deleted)".to_owned(),
@@ -122,7 +133,7 @@ fn print(change: &KeyChange, output: Output) -> Result<(), Failure> {
             if change.is_reset() { format!("(reset) {summary}") } else { summary }
         }
     };
-    output.answer(&object.into(), format_args!("{}  {text}", show::text(&change.key)))
+    output.answer(&object.into(), format_args!("{mark}{}  {text}", show::text(&change.key)))
 }
 
 fn load(path: &Path) -> anyhow::Result<Option<Bytes>> {

@@ -28,6 +28,10 @@ const PREFIX: Parameter = Parameter::own::<String>("prefix", "Watch only keys wi
 const INITIAL: Parameter = Parameter::own::<bool>("initial", "Deliver the existing keys too.");
 const EXPIRIES: Parameter =
     Parameter::own::<bool>("expiries", "Deliver a key again when it expires.");
+const DELTAS: Parameter = Parameter::own::<bool>(
+    "deltas",
+    "Deliver only what was added to a lattice. Implies `initial` and `expiries`.",
+);
 const CURSOR: Parameter = Parameter::query::<String>("cursor", "Resume after this checkpoint.");
 const LAST_EVENT_ID: Parameter =
     Parameter::header("Last-Event-ID", "As `cursor`, which it overrides.");
@@ -41,7 +45,11 @@ pub(super) fn routes() -> Vec<Route> {
     ];
     let (events, content) = ("`change`, `checkpoint` and `failure`", Content::opaque(EVENT_STREAM));
     let describe = |route: Route| {
-        route.with(&[INITIAL, EXPIRIES, CURSOR, LAST_EVENT_ID]).reply(200, events, Some(content))
+        route.with(&[INITIAL, EXPIRIES, DELTAS, CURSOR, LAST_EVENT_ID]).reply(
+            200,
+            events,
+            Some(content),
+        )
     };
     routes.map(describe).into()
 }
@@ -51,6 +59,8 @@ pub(super) fn routes() -> Vec<Route> {
 struct Change {
     key: JsonBytes,
     deleted: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    delta: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     values: Option<Vec<JsonValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -84,6 +94,7 @@ impl From<KeyChange> for Change {
         Self {
             key,
             deleted,
+            delta: false,
             values,
             contents,
             items: Item::changed(&state),
@@ -142,6 +153,7 @@ fn request(call: &Call) -> Result<Watch, RequestError> {
     };
     watch.initial = call.own_parsed(&INITIAL)?.unwrap_or(false);
     watch.expiries = call.own_parsed(&EXPIRIES)?.unwrap_or(false);
+    watch.deltas = call.own_parsed(&DELTAS)?.unwrap_or(false);
     watch.short_cursors = true;
     Ok(watch)
 }
@@ -150,6 +162,7 @@ fn request(call: &Call) -> Result<Watch, RequestError> {
 fn encode(event: Result<WatchEvent, RequestError>) -> String {
     match event {
         Ok(WatchEvent::Change(change)) => frame("change", &Change::from(change)),
+        Ok(WatchEvent::Delta(change)) => frame("change", &Change { delta: true, ..change.into() }),
         Ok(WatchEvent::Checkpoint(checkpoint)) => {
             let data = json!({ "initial_done": checkpoint.initial_done });
             format!("id: {}\n{}", token(&checkpoint.cursor), frame("checkpoint", &data))

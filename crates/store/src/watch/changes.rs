@@ -6,13 +6,14 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_crdt::{DotSet, Entry, Row, VnodeClock};
 use meridian_lsm::{Looked, Seqno, Snapshot, Tree, WriteBatch};
-use meridian_types::{KeyspaceId, Millis, TableId, VnodeId};
+use meridian_types::{KeyspaceId, Millis, RingPosition, TableId, TableSettings, VnodeId};
 
-use super::history::{CollectedKeys, Listed, Missed, UNDATED, overlap, up_to_highest};
+use super::history::{CollectedKeys, Listed, Missed, UNDATED, listed_key, overlap, up_to_highest};
 use super::retention::{has_passed, retention_of};
 use super::traces::is_label;
 use crate::engine::Engine;
@@ -101,6 +102,8 @@ pub struct VnodeView {
     pub(super) written_after: Option<Seqno>,
     /// The tree with the list of collected keys, if some of them may be news.
     pub(super) collected: Option<Tree>,
+    /// That tree in any case.
+    records: Tree,
     pub(super) collected_since: Option<Millis>,
 }
 
@@ -109,6 +112,35 @@ impl VnodeView {
     #[must_use]
     pub const fn clock(&self) -> &Arc<VnodeClock> {
         &self.clock
+    }
+
+    /// The clock since which it knows the changes.
+    #[must_use]
+    pub const fn seen(&self) -> &VnodeClock {
+        &self.seen
+    }
+
+    /// The latest time at which entries of a plain key or an item may have been collected. `None`
+    /// if one of them may have been written since the clock.
+    ///
+    /// # Errors
+    /// The list of collected keys cannot be read.
+    pub fn last_collection(
+        &self,
+        (key, subkey): (&RingPosition, &[u8]),
+        settings: &TableSettings,
+        now: Millis,
+    ) -> Result<Option<Millis>, StoreError> {
+        let stored = key::concat([&key::encode(key.token, &key.key), subkey]);
+        Ok(match CollectedKeys(&self.records).get(&listed_key(self.table.def.id, &stored))? {
+            Some(listed) if self.is_news(&listed) => None,
+            Some(listed) if listed.at == UNDATED => Some(now),
+            Some(listed) => Some(listed.at),
+            None => {
+                let forgotten = Duration::from_millis(now.0).saturating_sub(retention_of(settings));
+                Some(forgotten.as_millis().try_into().map_or(now, Millis))
+            }
+        })
     }
 
     /// Bounds the memory of a view that is kept between requests.
@@ -210,6 +242,7 @@ impl ChangeFinder<'_> {
             recent: recent.map(|rows| rows.into_iter().filter_map(in_table).collect()),
             written_after,
             collected: has_collected.then(|| list.0.clone()),
+            records: list.0.clone(),
             collected_since,
         }))
     }

@@ -178,7 +178,7 @@ impl CollectedKeys<'_> {
     }
 }
 
-fn listed_key(table: TableId, head: &[u8]) -> Bytes {
+pub(super) fn listed_key(table: TableId, head: &[u8]) -> Bytes {
     [&[COLLECTED_KEY][..], &table.0.to_be_bytes(), head].concat().into()
 }
 

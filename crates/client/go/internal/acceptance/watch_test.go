@@ -43,6 +43,17 @@ func (c *cluster) testWatch(t *testing.T) {
 	failsWith(t, other.Table(table.Name()).Put(ctx, "k", nil), meridian.ErrClosed)
 }
 
+func (c *cluster) testDeltas(t *testing.T) {
+	ctx, table := patiently(t), c.table(t, meridian.TableOptions{Merge: "union-json"}).At(meridian.All)
+	check(t, table.Put(ctx, "k", []byte("[1]")))
+	watch := must(table.Watch(ctx, meridian.WatchOptions{Key: "k", Deltas: true}))(t)
+	equal(t, next[meridian.Change](t, watch).Delta, false)
+	check(t, table.Put(ctx, "k", []byte("[2]")))
+	change := next[meridian.Change](t, watch)
+	equal(t, change.Delta, true)
+	equal(t, string(change.Values[0].Data), "[2]")
+}
+
 func (c *cluster) testStream(t *testing.T) {
 	ctx, table := patiently(t), c.table(t, meridian.TableOptions{Policy: meridian.Typed}).At(meridian.All)
 	watch := must(table.Watch(ctx, meridian.WatchOptions{}))(t)

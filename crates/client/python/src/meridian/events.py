@@ -43,6 +43,8 @@ class Change:
     """More changes of the partition or stream follow, which can belong to the same batch."""
     continued: bool = False
     """This continues the key's last partial event. Otherwise it replaces such events."""
+    delta: bool = False
+    """Merge the values into your copy of the key or items, instead of replacing it."""
 
 
 @dataclass(frozen=True)
@@ -62,6 +64,7 @@ def _change(change: KeyChange) -> Change:
         partial=bool(flags & 1),
         continued=bool(flags & 2),
         reset=bool(flags & 4),
+        delta=bool(flags & 8) or change.plain.context == b"delta",
     )
 
 

@@ -34,7 +34,10 @@ class Watch:
         cursor: bytes | None,
         initial: bool,
         expiries: bool = False,
+        deltas: bool = False,
     ) -> None:
+        initial, expiries = initial or deltas, expiries or deltas
+        self._metadata = [("meridian-watch-deltas", "true")] if deltas else []
         self._request = WatchRequest(table=table, cursor=cursor, initial=initial, expiries=expiries)
         if key is not None and prefix is not None:
             raise ValueError("give a key or a prefix, not both")
@@ -60,8 +63,8 @@ class Watch:
     async def _open(self) -> WatchEvent:
         async def attempt(node: Node, timeout: float, check: Check | None) -> WatchEvent:
             self._cancel()
-            path = "/meridian.v1.Watcher/Watch"
-            self._stream = node, node.channel.stream(path, self._request, WatchEvent, node.login)
+            path, metadata = "/meridian.v1.Watcher/Watch", (*node.login, *self._metadata)
+            self._stream = node, node.channel.stream(path, self._request, WatchEvent, metadata)
             self._waited = 0.0
             return await self._receive(*self._stream, timeout, check)
 

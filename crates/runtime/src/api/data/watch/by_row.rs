@@ -69,13 +69,13 @@ impl Delivery {
         self.left.is_empty()
     }
 
-    /// Reads the next page. Returns its event, and when one of its items expires next.
+    /// Reads the next page. Returns its events, and when one of its items expires next.
     pub(super) fn next(
         &mut self,
         view: &VnodeView,
-    ) -> Result<(Option<Changed>, Option<Millis>), RowError> {
+    ) -> Result<(Vec<Changed>, Option<Millis>), RowError> {
         if self.is_done() {
-            return Ok((None, None));
+            return Ok((Vec::new(), None));
         }
         let all = match &self.rows {
             Rows::Items(items) => items.initial,
@@ -86,14 +86,24 @@ impl Delivery {
         let (key, is_done, has_begun) = (self.key.key.clone(), self.is_done(), self.has_begun);
         let flag = |is_set: bool, flag| if is_set { flag } else { 0 };
         let flags = flag(!is_done, KeyChange::PARTIAL) | flag(has_begun, KeyChange::CONTINUED);
-        let (event, next_expiry) = match &mut self.rows {
+        let (events, next_expiry) = match &mut self.rows {
             Rows::Items(items) => {
-                let (items, next_expiry) = items.read(&page.rows)?;
-                let is_needed = !items.is_empty() || is_done && has_begun;
-                (
-                    is_needed.then_some(Changed::Items(ChangedItems { key, items, flags })),
-                    next_expiry,
-                )
+                let ([whole, deltas], next_expiry) = items.read((view, &self.key), &page.rows)?;
+                let has_deltas = !deltas.is_empty();
+                let has_whole = !whole.is_empty() || is_done && has_begun && !has_deltas;
+                let event = |items, is_delta, more: u64| {
+                    Changed::Items(ChangedItems {
+                        key: key.clone(),
+                        items,
+                        flags: flags | more,
+                        is_delta,
+                    })
+                };
+                let whole =
+                    has_whole.then(|| event(whole, false, flag(has_deltas, KeyChange::PARTIAL)));
+                let deltas =
+                    has_deltas.then(|| event(deltas, true, flag(has_whole, KeyChange::CONTINUED)));
+                (Vec::from_iter(whole.into_iter().chain(deltas)), next_expiry)
             }
             Rows::Entries(entries) => {
                 let mut state = entries.read(&page.rows)?;
@@ -101,10 +111,10 @@ impl Delivery {
                 let is_needed = state.elements.len() > 1 || is_done;
                 let change =
                     KeyChange { key, state: WatchedState::Typed(state), merge_fault: None };
-                (is_needed.then_some(Changed::Key(change)), None)
+                (Vec::from_iter(is_needed.then_some(Changed::Key(change))), None)
             }
         };
-        self.has_begun |= event.is_some();
-        Ok((event, next_expiry))
+        self.has_begun |= !events.is_empty();
+        Ok((events, next_expiry))
     }
 }

@@ -1,11 +1,35 @@
-//! Identifies how a table's siblings are shown, which can change without a write.
+//! Merges siblings for events, and identifies how that is done, which can change without a write.
 
+use std::sync::Arc;
+
+use meridian_service::{MergeFailure, ReadValue};
 use meridian_store::Store;
 use meridian_types::{Millis, ModuleId};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::api::data::rows::RowReader;
 use crate::cluster::TableRef;
-use crate::env::Env;
+use crate::env::{Env, with_merge_report};
+
+/// Merges values in place. A faulty merge function must not block other keys, so the siblings stay
+/// if it has no fallback. They also stay in a delta, where the fallback would drop writes for good.
+pub(super) async fn merge(
+    rows: &Arc<RowReader>,
+    (table, key): (&TableRef, &[u8]),
+    values: &mut Vec<ReadValue>,
+    is_delta: bool,
+) -> Option<MergeFailure> {
+    if values.len() < 2 {
+        return None;
+    }
+    let (merged, fault) = with_merge_report(rows.merge_values(table, key, values.clone())).await;
+    if let Ok(merged) = merged
+        && !(is_delta && fault.is_some())
+    {
+        *values = merged;
+    }
+    fault
+}
 
 /// The module of the table's merge function by the catalog, if that is a registered function.
 pub(super) fn active_module(store: &Store, table: &TableRef, now: Millis) -> Option<ModuleId> {

@@ -6,11 +6,13 @@
 //! - `stream`: runs that machine for one client.
 //! - `source`: answers the machine's requests from this replica's rows.
 //! - `by_row`, `items`, `entries`: partitions and Redis streams, whose events have the changed rows.
+//! - `deltas`: lattices, whose events can have only the added values.
 //! - `leases`, `key_rows`: snapshots that outlast a request, and the pages that backups read of them.
 //! - `parked`: cursors that are too long for an HTTP header.
 
 mod by_row;
 mod cursor;
+mod deltas;
 mod entries;
 mod events;
 mod expiry;
@@ -115,6 +117,11 @@ impl Watches {
     ) -> Result<Box<dyn WatchStream>, RequestError> {
         let table = self.cluster.table(&watch.table)?;
         check_converted(&self.modes, &table)?;
+        if watch.deltas {
+            self.source.check_lattice(&table)?;
+            // A delta is of use only to a watcher whose copy is complete and has not expired.
+            (watch.initial, watch.expiries) = (true, true);
+        }
         let vnodes = self.vnodes_of(&watch.keys)?;
         let weight = (vnodes.end - vnodes.start).div_ceil(VNODES_PER_WATCH);
         let Ok(permit) = Arc::clone(&self.open).try_acquire_many_owned(weight) else {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use meridian_crdt::{DotSet, VnodeClock};
 use meridian_service::{
-    CallContext, Checkpoint, DcShortfall, KeyChange, RequestError, Watch, WatchEvent, WatchStream,
+    CallContext, Checkpoint, DcShortfall, RequestError, Watch, WatchEvent, WatchStream,
     WatchedKeys, Watching,
 };
 use meridian_types::{ConsistencyLevel, Millis, NodeId, TableId, VnodeId};
@@ -69,7 +69,7 @@ pub(super) struct Stream {
     has_new_start: bool,
     surroundings: Surroundings,
     /// Fetched changes that the client has not taken yet.
-    changes: VecDeque<KeyChange>,
+    changes: VecDeque<WatchEvent>,
     /// Holds at most one poll per source and the fetches that `progress` allows.
     replies: mpsc::UnboundedReceiver<(NodeId, Reply)>,
     reply_to: mpsc::UnboundedSender<(NodeId, Reply)>,
@@ -139,7 +139,7 @@ impl Stream {
         let heartbeat_at = self.watches.env.now().plus(HEARTBEAT_MS);
         loop {
             if let Some(change) = self.changes.pop_front() {
-                return Ok(WatchEvent::Change(change));
+                return Ok(change);
             }
             let (now, has_moved) = (self.watches.env.now(), self.progress.has_moved);
             if self.progress.was_lowered
@@ -254,6 +254,7 @@ impl Stream {
                 check_only: !self.progress.is_open(),
                 keys_only: false,
                 summaries: self.watch.summaries,
+                deltas: self.watch.deltas,
                 vnodes: wanted.into_iter().map(encode_wanted).collect(),
             }),
         };
@@ -417,7 +418,7 @@ fn encode_wanted(wanted: Wanted) -> v1::watch_fetch::Vnode {
 }
 
 /// Appends the answer's changes to `changes`.
-fn decode_answer(answer: v1::watch_fetched::Vnode, changes: &mut VecDeque<KeyChange>) -> Fetched {
+fn decode_answer(answer: v1::watch_fetched::Vnode, changes: &mut VecDeque<WatchEvent>) -> Fetched {
     let clock = VnodeClock::from_bytes(&answer.clock).or(Err(Refusal::Unavailable))?;
     match answer.status() {
         Status::Ok => {}
@@ -430,7 +431,8 @@ fn decode_answer(answer: v1::watch_fetched::Vnode, changes: &mut VecDeque<KeyCha
         None => clock.dots().clone(),
     };
     for change in answer.changes {
-        changes.push_back(change.try_into().or(Err(Refusal::Unavailable))?);
+        let event = if change.is_delta() { WatchEvent::Delta } else { WatchEvent::Change };
+        changes.push_back(event(change.try_into().or(Err(Refusal::Unavailable))?));
     }
     Ok(Page { clock, applied, next: answer.next, next_expiry: answer.next_expiry_ms.map(Millis) })
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_service::{KeyChange, RequestError, Watch, WatchedState};
 use meridian_store::{Store, VnodeView};
-use meridian_types::{Epoch, KeyspaceId, ReadClass, VnodeId};
+use meridian_types::{Epoch, KeyspaceId, ReadClass, Strength, VnodeId};
 use meridian_wire::v1;
 use meridian_wire::v1::watch_replica_request::Request;
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ use self::vnode::VnodeReader;
 use super::items::ChangedItems;
 use super::key_rows::KeyRows;
 use super::leases::Leases;
-use super::merging::{active_module, merge_digest};
+use super::merging::{active_module, merge, merge_digest};
 use super::parked::Parked;
 use super::starts::Starts;
 use crate::api::data::resolve::Resolver;
@@ -52,6 +52,8 @@ const TRIM_PAUSE_FACTOR: u64 = 20;
 
 pub(super) enum Changed {
     Key(KeyChange),
+    /// Values to merge into those that the watcher has of a key.
+    Delta(KeyChange),
     Items(ChangedItems),
 }
 
@@ -227,6 +229,7 @@ impl WatchSource {
     ) -> Result<v1::WatchFetched, RequestError> {
         let mut watch = Watch::try_from(fetch.watch.take().unwrap_or_default())?;
         watch.summaries = fetch.summaries;
+        watch.deltas = fetch.deltas;
         let table = self.cluster.table(&watch.table)?;
         if table.def.id.0 != fetch.table_id {
             return Err(failed("the nodes have different versions of the table"));
@@ -246,22 +249,7 @@ impl WatchSource {
         let mut vnodes = Vec::with_capacity(read.len());
         for (mut answer, changes) in read {
             for change in changes {
-                let mut change = match change {
-                    Changed::Key(change) => change,
-                    Changed::Items(items) => items.merged(&table, &self.row_reader).await,
-                };
-                if let WatchedState::Plain(values) = &mut change.state
-                    && values.len() > 1
-                {
-                    let merging = self.row_reader.merge_values(&table, &change.key, values.clone());
-                    let (merged, report) = crate::env::with_merge_report(merging).await;
-                    change.merge_fault = report;
-                    // A faulty merge function must not block the other keys, so siblings stay.
-                    if let Ok(merged) = merged {
-                        *values = merged;
-                    }
-                }
-                answer.changes.push(change.into());
+                answer.changes.push(self.encode(&table, change).await);
             }
             vnodes.push(answer);
         }
@@ -294,6 +282,29 @@ impl WatchSource {
         check()?;
         self.replica.committed(&self.store.latest()).await.map_err(failed)?;
         page.map_err(|error| self.reader.row_error(error))
+    }
+
+    /// Merges the siblings of a change, and encodes it.
+    async fn encode(&self, table: &TableRef, change: Changed) -> v1::KeyChange {
+        let (is_delta, mut change) = match change {
+            Changed::Key(change) => (false, change),
+            Changed::Delta(change) => (true, change),
+            Changed::Items(items) => (items.is_delta, items.merged(table, &self.row_reader).await),
+        };
+        if let WatchedState::Plain(values) = &mut change.state {
+            change.merge_fault =
+                merge(&self.row_reader, (table, &change.key), values, is_delta).await;
+        }
+        if is_delta { v1::KeyChange::delta(change) } else { change.into() }
+    }
+
+    pub(super) fn check_lattice(&self, table: &TableRef) -> Result<(), RequestError> {
+        let merge = table.def.options.merge.as_ref();
+        if merge.and_then(|it| self.merger.strength_of(&it.function)) == Some(Strength::Lattice) {
+            return Ok(());
+        }
+        let why = format!("{} has no merge function that is a lattice", table.def.name);
+        Err(RequestError::InvalidArgument { what: "deltas", why })
     }
 
     /// Refuses to merge differently than the watcher expects, because no later event would correct

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_crdt::VnodeClock;
-use meridian_crdt::typed::items::Position;
+use meridian_crdt::typed::items::{Deleted, Position};
 use meridian_crdt::typed::{Element, Hiding};
 use meridian_service::{
     KeyChange, KeyElement, KeyOutcome, KeyPart, ReadKey, RequestError, Watch, WatchedKeys,
@@ -20,6 +20,7 @@ use super::{CHANGE_BYTES, Changed, RESPONSE_BYTES, failed};
 use crate::api::data::backup::RowError;
 use crate::api::data::resolve::Resolver;
 use crate::api::data::watch::by_row::{Delivery, Rows, Within};
+use crate::api::data::watch::deltas::{Deltas, ItemDeltas};
 use crate::api::data::watch::entries::Entries;
 use crate::api::data::watch::events::{Events, Summary};
 use crate::api::data::watch::expiry::{ELEMENTS, PartialExpiry, earlier};
@@ -43,6 +44,8 @@ struct Query<'a> {
     initial: bool,
     expired_since: Option<Millis>,
     keys_only: bool,
+    /// Set if the watcher wants deltas and has the values that they add to.
+    deltas: Option<Deltas>,
 }
 
 /// A key that the next fetch continues.
@@ -63,13 +66,16 @@ struct Page<'a> {
 }
 
 impl Page<'_> {
-    fn add(&mut self, (change, expiry): (Option<Changed>, Option<Millis>)) {
-        *self.bytes += match &change {
-            Some(Changed::Key(it)) => CHANGE_BYTES + it.key.len() + size_of_state(&it.state),
-            Some(Changed::Items(items)) => items.bytes(),
-            None => 0,
-        };
-        self.changes.extend(change);
+    fn add(&mut self, (changes, expiry): (impl IntoIterator<Item = Changed>, Option<Millis>)) {
+        for change in changes {
+            *self.bytes += match &change {
+                Changed::Key(it) | Changed::Delta(it) => {
+                    CHANGE_BYTES + it.key.len() + size_of_state(&it.state)
+                }
+                Changed::Items(items) => items.bytes(),
+            };
+            self.changes.push(change);
+        }
         self.next_expiry = earlier(self.next_expiry, expiry);
     }
 
@@ -235,6 +241,8 @@ impl VnodeReader {
             initial: asked.initial,
             expired_since,
             keys_only: fetch.keys_only,
+            deltas: (watch.deltas && (!asked.initial || expired_since.is_some()))
+                .then(|| self.deltas(table)),
         };
         let mut page =
             Page { changes: Vec::new(), next: found.next.clone(), next_expiry: None, bytes };
@@ -334,7 +342,7 @@ impl VnodeReader {
                     self.suspend(Unfinished { delivery, view, after }, page);
                     break;
                 }
-            } else {
+            } else if !self.add_delta(query, &view, &key, page).map_err(|it| self.row_error(it))? {
                 let (state, expiry) = match query.keys_only {
                     true => (Some(WatchedState::Deleted), None),
                     false => self.examine(query.table, &key, query.expired_since, query.watch)?,
@@ -354,6 +362,39 @@ impl VnodeReader {
         Ok(())
     }
 
+    fn deltas(&self, table: &TableRef) -> Deltas {
+        Deltas {
+            settings: self.store.catalog().table_settings(&table.def.name),
+            max_skew_ms: millis(self.env.options().forgetting.max_skew),
+            now: self.env.wall(),
+        }
+    }
+
+    /// Adds what the watcher lacks of a plain key. Returns false if it needs the whole value.
+    fn add_delta(
+        &self,
+        query: &Query<'_>,
+        view: &VnodeView,
+        key: &Bytes,
+        page: &mut Page<'_>,
+    ) -> Result<bool, RowError> {
+        let Some(deltas) = query.deltas.as_ref().filter(|_| !query.initial) else {
+            return Ok(false);
+        };
+        let position = self.locate(key);
+        let row = view.row(&position, b"")?;
+        let renewed = row.renewed();
+        let visible = Vec::from_iter(renewed.live(deltas.now));
+        let Some(added) = deltas.of_row(view, (&position, b""), (&row, &visible), None)? else {
+            return Ok(false);
+        };
+        let state = (!added.is_empty()).then_some(WatchedState::Plain(added));
+        let delta =
+            |state| Changed::Delta(KeyChange { key: key.clone(), state, merge_fault: None });
+        page.add((state.map(delta), visible.iter().filter_map(|it| it.expires).min()));
+        Ok(true)
+    }
+
     /// Starts the delivery of a partition or stream; `None` for any other key.
     fn by_row(
         &self,
@@ -362,17 +403,25 @@ impl VnodeReader {
         key: &Bytes,
         page: &mut Page<'_>,
     ) -> Result<Option<Delivery>, RowError> {
-        let &Query { table, watch: &Watch { expiries, .. }, initial, expired_since, keys_only } =
-            query;
+        let &Query {
+            table, watch: &Watch { expiries, .. }, initial, expired_since, keys_only, ..
+        } = query;
         if keys_only || !table.is_typed() {
             return Ok(None);
         }
         let (key, now) = (self.locate(key), self.env.wall());
         if table.item_policy.is_some() {
             let (mut hiding, first) = (Hiding::default(), Position::Deleted.encoded());
-            hiding.item(&first, &view.row(&key, &first)?, now)?;
+            let tombstones = view.row(&key, &first)?;
+            hiding.item(&first, &tombstones, now)?;
+            let has_new_range = view.is_written(&tombstones);
+            let of_partition = |deltas| {
+                Deleted::of(&tombstones)
+                    .map(|ranges| Box::new(ItemDeltas { deltas, ranges, has_new_range }))
+            };
+            let deltas = query.deltas.clone().map(of_partition).transpose()?;
             let is_merged = table.def.options.merge.is_some();
-            let items = Items { hiding, now, expiries, is_merged, initial, expired_since };
+            let items = Items { hiding, now, expiries, is_merged, initial, expired_since, deltas };
             return Ok(Some(Delivery::new(key, Rows::Items(items))));
         }
         let Some(entries) = Entries::open(view, &key, initial, now)? else { return Ok(None) };
