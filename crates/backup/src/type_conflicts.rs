@@ -80,6 +80,10 @@ impl SavedTypes {
         let continues = |last: &SavedType| {
             last.key == own.key && (last.field.is_none() || last.field_name() == own.field_name())
         };
+        // A map hides the types that follow its last field.
+        if let Some(last) = self.0.as_mut().filter(|_| own.field.is_none()) {
+            last.field = None;
+        }
         let shown = self.0.take().filter(continues);
         self.0.insert(shown.unwrap_or(own)).clone()
     }

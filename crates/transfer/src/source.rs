@@ -60,6 +60,7 @@ pub struct Source {
     input: Input,
     content: Content,
     key_fields: KeyFields,
+    exact_sort_key: Option<(EncodeSortKey, String)>,
 }
 
 /// A file that was read to its end.
@@ -113,7 +114,7 @@ impl Source {
                 }
             }
         };
-        Ok(Self { input, content, key_fields: KeyFields::default() })
+        Ok(Self { input, content, key_fields: KeyFields::default(), exact_sort_key: None })
     }
 
     /// Makes each row an item, whose sort key `encode` makes of these fields or columns.
@@ -123,6 +124,13 @@ impl Source {
     pub fn with_sort_key(mut self, names: Vec<String>, encode: EncodeSortKey) -> Result<Self> {
         self.key_fields.sort = Some((self.field_names(names)?, encode));
         Ok(self)
+    }
+
+    /// Refuses the file, for the reason `why`, if rows have the same sort key although `exact` tells
+    /// them apart.
+    #[must_use]
+    pub fn with_exact_sort_key(self, exact: EncodeSortKey, why: String) -> Self {
+        Self { exact_sort_key: Some((exact, why)), ..self }
     }
 
     /// Appends these fields or columns to each key, with colons between them.
@@ -208,6 +216,9 @@ impl Source {
             return Err(at_line(line, format!("{why}; the file has no valid row")));
         }
         let replaced = names.finish().map_err(ReadError::Temporary)?;
+        if replaced.count > 0 {
+            self.check_collisions(policy, valid - replaced.count, &mut progress)?;
+        }
         self.input.check_unchanged()?;
         let mut notes = Vec::from_iter((count == 0).then(|| "the file has no rows".to_owned()));
         match &self.content {
@@ -229,6 +240,32 @@ impl Source {
         let items =
             Items { reader, replaced, position: 0, input: self.input, key_fields: self.key_fields };
         Ok(Checked { count: count - duplicates, duplicates, notes, items })
+    }
+
+    /// Reads the file again, to see if its exact sort keys name more than `items` items.
+    fn check_collisions(
+        &self,
+        policy: ConflictPolicy,
+        items: u64,
+        mut progress: impl FnMut(u64),
+    ) -> Result<()> {
+        let Some((exact, why)) = self.exact_sort_key.clone() else { return Ok(()) };
+        let sort = self.key_fields.sort.clone().map(|(names, _)| (names, exact));
+        let fields = KeyFields { more: self.key_fields.more.clone(), sort };
+        let (mut reader, mut names, mut valid) = (self.reader(policy)?, Names::default(), 0);
+        while let Some(item) = reader.next(&fields)? {
+            let Ok(record) = item.record else { continue };
+            names.add(&record.key, &record.subkey, valid).map_err(ReadError::Temporary)?;
+            valid += 1;
+            if valid % REPORT_EVERY == 0 {
+                progress(self.input.position());
+            }
+        }
+        let distinct = valid - names.finish().map_err(ReadError::Temporary)?.count;
+        match distinct.saturating_sub(items) {
+            0 => Ok(()),
+            lost => Err(ReadError::Invalid(format!("{lost} of {valid} rows would be lost: {why}"))),
+        }
     }
 
     fn reader(&self, policy: ConflictPolicy) -> Result<Reader> {

@@ -109,6 +109,21 @@ async fn elements_that_outlive_their_key_keep_their_lifetimes() -> Result<()> {
     run(&cluster, "export t.sets @after")?;
     let after = fs::read_to_string(cluster.folder().join("after"))?;
     assert!(after.ends_with(records), "{after}");
+
+    // The first line stands for a client that creates `s` meanwhile. `h` was saved with two types.
+    let raced = r#"
+{"key":"s","value":"live"}
+{"key":"h","field":"f","value":"shown"}
+{"key":"h","type":"sorted-set","member":"hidden","timeline_base64":"AAAIP/AAAAAAAAA="}
+{"key":"s","type":"set","member":"stays","timeline_base64":"gLCP5rJ3AAA="}
+{"end":true}
+"#;
+    fs::write(cluster.folder().join("raced"), [header, raced].concat())?;
+    let error = run(&cluster, "import @raced --table t.new").unwrap_err().to_string();
+    assert!(
+        error.contains("1 row failed to import, first on line 5: key `s` has another"),
+        "{error}"
+    );
     Ok(())
 }
 
@@ -123,6 +138,8 @@ async fn options_that_an_existing_table_or_the_file_overrules_are_reported() -> 
     for (line, warning) in [
         ("import rows --table t.a --create-table siblings", "t.a exists with the policy lww"),
         ("import rows --table t.a --format csv", "--format has no effect on an export"),
+        ("backup create saved --keyspace t", "only some keys of a transaction"),
+        ("restore saved --keyspace t --as u", "only some keys of a transaction"),
         ("restore saved --replication local=0", "no effect on the existing keyspace t"),
     ] {
         crate::tls::expect(cluster.folder(), &format!("{line} --data ."), 0, warning);
@@ -189,6 +206,13 @@ async fn imported_keys_keep_their_identity_and_order() -> Result<()> {
     assert_eq!(ids(&format!(r#"timeuuid --start [{{"timeuuid":"{last}"}}] --as tuple"#))?, last);
     import(&csv("text", TIMEUUIDS), "--sort-key id", 0, "--sort-key id:timeuuid");
     assert_eq!(ids(&format!("text --prefix {last}"))?, last);
+
+    let close = "2026-01-02T00:00:00.0001Z 2026-01-02T00:00:00.0002Z";
+    import(&csv("close", close), "--sort-key id:time", 1, "1 of 2 rows would be lost");
+    import(&csv("close", close), "--sort-key id:time --sort-key id:text", 0, "2 rows");
+    assert_eq!(ids("close")?, close);
+    let equal = csv("equal", "2026-01-02T00:00:00.0001Z 2026-01-02T01:00:00.000100+0100");
+    import(&equal, "--sort-key id:time", 0, "`id` is cut to milliseconds");
 
     let rows = "k,Day,id\na:b,c,w\na,b:c,x\na\\,b:c,y\na,b,z\n";
     import(rows, "--key day --sort-key id", 0, "4 rows");

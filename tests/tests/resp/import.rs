@@ -1,5 +1,8 @@
 //! `meridian import` from a `redis-server`.
 
+use std::io::Write;
+use std::net::{TcpListener, TcpStream};
+
 use anyhow::Result;
 use meridian_tests::{Cluster, eventually};
 
@@ -109,6 +112,45 @@ fn an_oversized_element_fails_only_its_key(cluster: &Cluster, source: &Reference
     assert_eq!(Client::of_each(cluster)[0].tell("SELECT 5;DBSIZE"), Integer(300));
 }
 
+/// Answers as Redis 7.4 does for a hash of two pages. The installed server may be older.
+fn serve_expiring_fields(mut stream: TcpStream) -> Result<()> {
+    let mut commands = Client::over(stream.try_clone()?);
+    while !commands.is_closed() {
+        let command = commands.read();
+        let reply = match Vec::from_iter(command.items().iter().filter_map(Value::text))[..] {
+            ["DBSIZE" | "MEMORY", ..] => ":1",
+            ["SCAN", ..] => "*2 $1 0 *1 $1 h",
+            ["TYPE", _] => "+hash",
+            ["PTTL", _] => ":-1",
+            ["HSCAN", _, "0", ..] => "*2 $1 7 *6 $1 a $1 1 $1 b $1 2 $1 c $1 3",
+            ["HPTTL", _, "FIELDS", "3", "a", "b", "c"] => "*3 :-1 :1000 :5000000",
+            ["HSCAN", ..] => "*2 $1 0 *4 $1 d $1 4 $1 e $1 5",
+            ["HPTTL", _, "FIELDS", "2", "d", "e"] => "*2 :-1 :-1",
+            _ => "+OK",
+        };
+        write!(stream, "{}\r\n", reply.replace(' ', "\r\n"))?;
+    }
+    Ok(())
+}
+
+#[expect(clippy::disallowed_methods, reason = "the server outlives the function")]
+fn dropped_field_ttls_are_reported(cluster: &Cluster) -> Result<()> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let url = format!("redis://{}/9", listener.local_addr()?);
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            std::thread::spawn(move || serve_expiring_fields(stream));
+        }
+    });
+    let error = cluster.meridian(&["import", &url]).unwrap_err().to_string();
+    assert!(
+        error.contains("1 key failed to import, first key `h`: copied without the TTLs"),
+        "{error}"
+    );
+    assert_eq!(Client::of_each(cluster)[0].tell("SELECT 9;HLEN h"), Integer(5));
+    Ok(())
+}
+
 async fn presents_a_client_certificate(cluster: &Cluster) -> Result<()> {
     let folder = tempfile::tempdir()?;
     for words in [&["ca"][..], &["node", "redis"], &["client", "me"]] {
@@ -169,6 +211,7 @@ async fn a_running_redis_is_imported() -> Result<()> {
     copies_a_database_twice(&cluster, &source)?;
     stale_keys_are_reported_or_deleted(&cluster, &source)?;
     an_oversized_element_fails_only_its_key(&cluster, &source);
+    dropped_field_ttls_are_reported(&cluster)?;
     presents_a_client_certificate(&cluster).await?;
     copies_every_primary(&cluster).await
 }

@@ -221,7 +221,7 @@ impl RestorePart {
     }
 
     /// Makes one attempt to write a batch. Returns the number of sent records that had expired, and
-    /// the verdicts if the table may have held keys of other types.
+    /// the verdicts if the table is typed.
     async fn send(
         &self,
         cluster: &impl Connection,
@@ -231,14 +231,11 @@ impl RestorePart {
     ) -> std::result::Result<(u64, Vec<Verdict>), CallError> {
         let call = |request| cluster.call(request);
         let table = LiveTable { name: &self.table.name, level: self.consistency, call };
-        let (mut verdicts, mut checks_again) = (Vec::new(), false);
+        let mut verdicts = Vec::from_iter(saved.iter().map(|_| Verdict::Write));
         if request.is_repeat && !saved.is_empty() {
             verdicts = table.check(saved).await?;
             let (records, mut left) = (Records::new(&batch.encoded).flatten(), Vec::new());
-            for ((record, encoded), _) in
-                records.zip(&verdicts).filter(|it| *it.1 == Verdict::Write)
-            {
-                checks_again |= may_be_hidden(&record);
+            for ((_, encoded), _) in records.zip(&verdicts).filter(|it| *it.1 == Verdict::Write) {
                 left.extend_from_slice(encoded);
             }
             request.records = to_base64(&left);
@@ -250,8 +247,16 @@ impl RestorePart {
         }
         request.at_most_once = batch.was_sent.swap(true, Ordering::Relaxed) && self.is_live;
         let expired = cluster.admin(&request).await?.expired;
-        if checks_again {
-            for (verdict, later) in verdicts.iter_mut().zip(table.check(saved).await?) {
+        // Even a table that was empty may have got a key that hides records.
+        let records = verdicts.iter_mut().zip(saved).zip(Records::new(&batch.encoded).flatten());
+        let (doubtful, types): (Vec<_>, Vec<_>) = records
+            .filter(|((verdict, _), (record, _))| {
+                **verdict == Verdict::Write && may_be_hidden(record)
+            })
+            .map(|((verdict, saved), _)| (verdict, saved.clone()))
+            .unzip();
+        if !types.is_empty() {
+            for (verdict, later) in doubtful.into_iter().zip(table.check(&types).await?) {
                 if matches!(later, Verdict::Conflict(_)) {
                     *verdict = later;
                 }

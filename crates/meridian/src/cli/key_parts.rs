@@ -20,11 +20,19 @@ pub(super) fn integer(text: &str) -> Option<SortKeyPart> {
 
 /// The Unix milliseconds of a time with its zone, or of a date's start in UTC.
 pub(super) fn time(text: &str) -> Option<i64> {
+    Some(exact_time(text)?.timestamp_millis())
+}
+
+/// The nanoseconds that [`time`] cuts off.
+pub(super) fn cut_nanos(text: &str) -> u32 {
+    exact_time(text).map_or(0, |time| time.timestamp_subsec_nanos() % 1_000_000)
+}
+
+fn exact_time(text: &str) -> Option<DateTime<FixedOffset>> {
     // Unlike RFC 3339, this also takes the `+0000` of cqlsh.
     let time = text.parse::<DateTime<FixedOffset>>();
     // A date needs all its digits, because `01-02-03` is ambiguous.
-    let time = time.or_else(|_| DateTime::parse_from_rfc3339(&format!("{text}T00:00:00Z")));
-    Some(time.ok()?.timestamp_millis())
+    time.or_else(|_| DateTime::parse_from_rfc3339(&format!("{text}T00:00:00Z"))).ok()
 }
 
 pub(super) fn base64(text: &str) -> Option<Bytes> {

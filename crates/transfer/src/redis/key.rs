@@ -51,6 +51,8 @@ pub(super) struct Page {
     pub(super) records: Vec<Record>,
     pub(super) is_last: bool,
     pub(super) is_sketch: bool,
+    /// The field of each record of a hash.
+    fields: Vec<Bytes>,
 }
 
 /// A key that is being read.
@@ -64,6 +66,8 @@ pub(super) struct Key {
     cursor: u64,
     count: usize,
     stream: StreamCopy,
+    /// What the copy lacks, which is reported after the last page.
+    pub(super) omission: Option<String>,
 }
 
 /// The value of a reply, or the error that Redis has sent.
@@ -81,7 +85,16 @@ impl Key {
         now: fn() -> Millis,
     ) -> Self {
         let count = if bytes < PAGE_BYTES { PAGE_ELEMENTS } else { FIRST_ELEMENTS };
-        Self { name, kind, bytes, expires, cursor: 0, count, stream: StreamCopy::new(now) }
+        Self {
+            name,
+            kind,
+            bytes,
+            expires,
+            cursor: 0,
+            count,
+            stream: StreamCopy::new(now),
+            omission: None,
+        }
     }
 
     pub(super) fn rewind(&mut self) {
@@ -135,12 +148,32 @@ impl Key {
         let mut words = words.into_iter().map(Bytes::from);
         while let Some(word) = words.next() {
             let index = start.saturating_add(page.records.len() as u64);
+            page.fields.extend((self.kind == Type::Hash).then(|| word.clone()));
             page.records.push(self.element(index, word, &mut words)?);
         }
         if !page.records.is_empty() {
             self.count = (PAGE_BYTES / (bytes / page.records.len() + 1)).clamp(1, PAGE_ELEMENTS);
         }
         Ok(page)
+    }
+
+    /// Asks for the TTLs of a page's hash fields.
+    pub(super) fn ttl_command(&self, Page { fields, .. }: &Page) -> Cmd {
+        let mut command = cmd("HPTTL");
+        command.arg(&self.name[..]).arg("FIELDS").arg(fields.len());
+        command.arg(Vec::from_iter(fields.iter().map(|field| &field[..])));
+        command
+    }
+
+    /// Takes the reply to [`Self::ttl_command`]. Timeline records could keep the TTLs, but a key
+    /// with hundreds of deadlines takes minutes to write.
+    pub(super) fn note_ttls(&mut self, reply: Value) {
+        let why = match parse::<Vec<i64>>(reply) {
+            Ok(ttls) if ttls.iter().all(|ttl| *ttl < 0) => return,
+            Ok(_) => "only whole keys expire in Meridian".to_owned(),
+            Err(why) => why,
+        };
+        self.omission = Some(format!("copied without the TTLs of its fields: {why}"));
     }
 
     /// The record of the element that starts with `word`.
@@ -181,7 +214,7 @@ impl Key {
                 .map(|value| self.element(0, value.into(), &mut std::iter::empty()))
                 .collect(),
         };
-        Ok(Page { records: records?, is_last: true, is_sketch })
+        Ok(Page { records: records?, is_last: true, is_sketch, ..Page::default() })
     }
 
     fn record(

@@ -34,7 +34,7 @@ pub enum RedisEvent {
         /// Its type, as Redis names it.
         kind: String,
     },
-    /// A key could not be read, or exceeds a limit.
+    /// A key could not be read, exceeds a limit, or has lost the TTLs of its fields.
     Failed {
         /// The key.
         key: Bytes,

@@ -7,13 +7,16 @@ use meridian_types::{Limits, Millis};
 use redis::{Connection, ConnectionLike, Pipeline, RedisResult, Value, cmd, pipe};
 
 use super::RedisEvent;
-use super::key::{Key, PAGE_BYTES, Type, parse};
+use super::key::{Key, PAGE_BYTES, Page, Type, parse};
 
 /// The number of keys that one `SCAN` asks for.
 const SCAN_KEYS: usize = 500;
 
 /// The size of the keys whose first pages are read together.
 const GROUP_BYTES: usize = 4 * PAGE_BYTES;
+
+/// A key with its next page, or with the reason why that cannot be read.
+type Fetched = (Key, Result<Page, String>);
 
 pub(super) struct NodeScan {
     connection: Connection,
@@ -23,23 +26,35 @@ pub(super) struct NodeScan {
     /// Keys whose type is known.
     described: VecDeque<Key>,
     /// Keys with their first page.
-    fetched: VecDeque<(Key, Value)>,
+    fetched: VecDeque<Fetched>,
     /// The key whose further pages come next.
     open: Option<Key>,
+    /// Cleared once the server turns out to lack `HPTTL`, as Redis does before 7.4.
+    has_field_ttls: bool,
 }
 
 impl NodeScan {
     pub(super) fn new(connection: Connection, now: fn() -> Millis) -> Self {
         let (described, fetched) = (VecDeque::new(), VecDeque::new());
-        Self { connection, now, cursor: Some(0), described, fetched, open: None }
+        Self {
+            connection,
+            now,
+            cursor: Some(0),
+            described,
+            fetched,
+            open: None,
+            has_field_ttls: true,
+        }
     }
 
     /// Does one step, and returns `false` at the end.
     pub(super) fn advance(&mut self, out: &mut VecDeque<RedisEvent>) -> RedisResult<bool> {
         if let Some(key) = self.open.take() {
-            self.next_page(key, out)?;
-        } else if let Some((key, reply)) = self.fetched.pop_front() {
-            self.first_page(key, reply, out)?;
+            for fetched in self.read_pages(vec![key])? {
+                self.next_page(fetched, out)?;
+            }
+        } else if let Some(fetched) = self.fetched.pop_front() {
+            self.first_page(fetched, out)?;
         } else if !self.described.is_empty() {
             self.fetch()?;
         } else if let Some(cursor) = self.cursor {
@@ -109,26 +124,57 @@ impl NodeScan {
     }
 
     fn fetch(&mut self) -> RedisResult<()> {
-        let (mut keys, mut commands, mut bytes) = (Vec::new(), pipe(), 0);
+        let (mut keys, mut bytes) = (Vec::new(), 0);
         while bytes < GROUP_BYTES
             && let Some(key) = self.described.pop_front()
         {
             bytes += key.bytes;
-            commands.add_command(key.command());
             keys.push(key);
         }
-        let replies = self.replies(&commands)?;
-        self.fetched.extend(keys.into_iter().zip(replies));
+        self.fetched = self.read_pages(keys)?.into();
         Ok(())
+    }
+
+    /// Reads the next page of each key in one round trip, and the TTLs of hash fields in another.
+    fn read_pages(&mut self, keys: Vec<Key>) -> RedisResult<Vec<Fetched>> {
+        let (mut commands, mut ttl_commands) = (pipe(), pipe());
+        for key in &keys {
+            commands.add_command(key.command());
+        }
+        let (mut fetched, mut hashes) = (Vec::new(), Vec::new());
+        for (mut key, reply) in keys.into_iter().zip(self.replies(&commands)?) {
+            match key.page(reply) {
+                Ok(page)
+                    if self.has_field_ttls
+                        && key.kind == Type::Hash
+                        && !page.records.is_empty() =>
+                {
+                    ttl_commands.add_command(key.ttl_command(&page));
+                    hashes.push((key, page));
+                }
+                page => fetched.push((key, page)),
+            }
+        }
+        if hashes.is_empty() {
+            return Ok(fetched);
+        }
+        for ((mut key, page), reply) in hashes.into_iter().zip(self.replies(&ttl_commands)?) {
+            // Servers word an unknown command differently. Other refusals have their own codes.
+            self.has_field_ttls &= !matches!(&reply, Value::ServerError(it) if it.code() == "ERR");
+            if self.has_field_ttls {
+                key.note_ttls(reply);
+            }
+            fetched.push((key, Ok(page)));
+        }
+        Ok(fetched)
     }
 
     fn first_page(
         &mut self,
-        mut key: Key,
-        reply: Value,
+        (mut key, page): Fetched,
         out: &mut VecDeque<RedisEvent>,
     ) -> RedisResult<()> {
-        match key.page(reply) {
+        match page {
             Err(why) => out.push_back(RedisEvent::Failed { key: key.name, why }),
             // A list is paged by index, so a concurrent pop would shift elements past the reader.
             Ok(page) if key.kind == Type::List && !page.is_last => {
@@ -139,15 +185,23 @@ impl NodeScan {
             Ok(page) => {
                 out.extend(page.is_sketch.then_some(RedisEvent::ConvertedSketch));
                 out.extend(page.records.into_iter().map(RedisEvent::Record));
-                self.open = (!page.is_last).then_some(key);
+                if page.is_last {
+                    out.extend(key.omission.map(|why| RedisEvent::Failed { key: key.name, why }));
+                } else {
+                    self.open = Some(key);
+                }
             }
         }
         Ok(())
     }
 
-    fn next_page(&mut self, mut key: Key, out: &mut VecDeque<RedisEvent>) -> RedisResult<()> {
+    fn next_page(
+        &mut self,
+        (key, page): Fetched,
+        out: &mut VecDeque<RedisEvent>,
+    ) -> RedisResult<()> {
         let mut failure = None;
-        match key.page(self.connection.req_command(&key.command())?) {
+        match page {
             Ok(page) => {
                 out.extend(page.records.into_iter().map(RedisEvent::Record));
                 if !page.is_last {
@@ -164,7 +218,7 @@ impl NodeScan {
                 failure.get_or_insert_with(|| why.to_owned());
             }
         }
-        out.extend(failure.map(|why| RedisEvent::Failed { key: key.name, why }));
+        out.extend(failure.or(key.omission).map(|why| RedisEvent::Failed { key: key.name, why }));
         Ok(())
     }
 }

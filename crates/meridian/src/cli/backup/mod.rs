@@ -260,6 +260,9 @@ async fn follow(FollowArgs { source, every }: FollowArgs, output: Output) -> Res
     .await
 }
 
+const NOT_A_SNAPSHOT: &str = "note: a backup reads keys at different times, so it can hold only some \
+    keys of a transaction that ran meanwhile";
+
 async fn create(
     CreateArgs { source, allow_unreachable }: CreateArgs,
     output: Output,
@@ -284,6 +287,7 @@ async fn create(
     let (described, seconds) = (described.unwrap_or_default(), begun.elapsed().as_secs_f64());
     let text = format_args!("created backup {} in {seconds:.1} s: {described}", created.id);
     output.answer(&json!(created), text)?;
+    output.note(NOT_A_SNAPSHOT);
     match shortfall(&created) {
         Some(why) if !allow_unreachable => Err(Failure::Partial(format!(
             "{why}; it can be restored. Take another when the cluster is whole, or pass \

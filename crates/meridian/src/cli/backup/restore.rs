@@ -137,6 +137,7 @@ async fn restore_backup(args: RestoreArgs, output: Output) -> Result<(), Failure
         "restored backup {id} in {seconds:.1} s: {tables}, {records} written, {expired} expired"
     );
     output.answer(&json!(restored), text)?;
+    output.note(super::NOT_A_SNAPSHOT);
     if restored.conflicts == 0 {
         return Ok(());
     }

@@ -274,20 +274,15 @@ impl Loader<'_> {
                 }),
                 Method::Records { is_repeat } => {
                     let at_most_once = std::mem::replace(&mut was_sent, true) && is_repeat;
-                    let mut restored = self.restore(left, may_conflict, at_most_once).await;
-                    if may_conflict
-                        && left.iter().any(|row| may_be_hidden(&row.record))
-                        && restored.is_ok()
-                    {
-                        restored =
-                            Box::pin(self.resolve_conflicts(left, stored)).await.and(restored);
-                    }
+                    let restored = self.restore(left, (may_conflict, at_most_once), stored).await;
                     restored.map(|expired| stored.restored(left, expired))
                 }
-                Method::Keys { .. } => self.restore(left, true, false).await.map(|expired| {
-                    stored.keys += first_rows(left, continued).count() as u64;
-                    stored.restored(left, expired);
-                }),
+                Method::Keys { .. } => {
+                    self.restore(left, (true, false), stored).await.map(|expired| {
+                        stored.keys += first_rows(left, continued).count() as u64;
+                        stored.restored(left, expired);
+                    })
+                }
             };
             match result {
                 Err(failure) if is_last || !is_retryable(&failure) => return Err(failure),
@@ -462,12 +457,13 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// Returns the number of records that had expired.
+    /// Returns the number of records that had expired. Removes and counts the rows that a new key of
+    /// another type hides.
     async fn restore(
         &self,
-        rows: &[Sending],
-        is_repeat: bool,
-        at_most_once: bool,
+        rows: &mut Vec<Sending>,
+        (is_repeat, at_most_once): (bool, bool),
+        stored: &mut Stored,
     ) -> Result<u64, Failure> {
         let mut records = Vec::new();
         rows.iter().for_each(|row| row.record.encode(&mut records));
@@ -481,7 +477,11 @@ impl Loader<'_> {
             batch_id: rows[0].batch_id.0.to_string(),
             ..ImportRowsRequest::default()
         };
-        Ok(self.session.admin(None, &request).await?.expired)
+        let expired = self.session.admin(None, &request).await?.expired;
+        if rows.iter().any(|row| may_be_hidden(&row.record)) {
+            Box::pin(self.resolve_conflicts(rows, stored)).await?;
+        }
+        Ok(expired)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use clap::ValueEnum;
@@ -85,6 +86,8 @@ struct Column {
     kind: FieldType,
     /// If neither the user nor the file names a type: the types that fit every value so far.
     candidates: Mutex<Vec<FieldType>>,
+    /// Whether a time had digits beyond milliseconds.
+    is_cut: AtomicBool,
 }
 
 impl Column {
@@ -94,7 +97,12 @@ impl Column {
             DeclaredType::Binary => FieldType::Base64,
         }));
         let candidates = if kind.is_none() { FieldType::MISORDERED_AS_TEXT.into() } else { vec![] };
-        Ok(Self { name, kind: kind.unwrap_or(FieldType::Text), candidates: Mutex::new(candidates) })
+        Ok(Self {
+            name,
+            kind: kind.unwrap_or(FieldType::Text),
+            candidates: Mutex::new(candidates),
+            is_cut: false.into(),
+        })
     }
 
     fn parse(&self, text: &str) -> Result<Vec<SortKeyPart>, String> {
@@ -103,7 +111,12 @@ impl Column {
             format!("`{}` must be {expected}, but is `{shown}`", self.name)
         })?;
         self.candidates.lock().retain(|kind| kind.parse(text).is_some());
+        self.is_cut.fetch_or(self.cut_nanos(text) > 0, Ordering::Relaxed);
         Ok(parts)
+    }
+
+    fn cut_nanos(&self, text: &str) -> u32 {
+        if self.kind == FieldType::Time { key_parts::cut_nanos(text) } else { 0 }
     }
 }
 
@@ -122,7 +135,26 @@ impl SortColumns {
             return Ok(source);
         }
         let (names, columns) = (self.0.iter().map(|it| it.name.clone()).collect(), self.clone());
-        source.with_sort_key(names, Arc::new(move |texts| columns.encode(texts)))
+        let source = source.with_sort_key(names, Arc::new(move |texts| columns.encode(texts)))?;
+        let times = self.0.iter().filter(|it| it.kind == FieldType::Time);
+        let options = Vec::from_iter(
+            times.map(|it| shell::option("--sort-key", format!("{}:text", it.name))),
+        );
+        if options.is_empty() {
+            return Ok(source);
+        }
+        let why = format!(
+            "a sort key holds whole milliseconds, and their times differ by less; append {}",
+            options.join(" ")
+        );
+        let columns = self.clone();
+        Ok(source.with_exact_sort_key(Arc::new(move |texts| columns.encode_exactly(texts)), why))
+    }
+
+    /// The sort key, followed by what it cuts off.
+    fn encode_exactly(&self, texts: &[String]) -> Result<Bytes, String> {
+        let cut = self.0.iter().zip(texts).flat_map(|(it, text)| it.cut_nanos(text).to_be_bytes());
+        Ok(self.encode(texts)?.into_iter().chain(cut).collect())
     }
 
     fn encode(&self, texts: &[String]) -> Result<Bytes, String> {
@@ -137,10 +169,17 @@ impl SortColumns {
         })
     }
 
-    /// Reports the columns without a type that text would put out of order. The type is not
-    /// guessed, because the application may look the items up by their text.
+    /// Reports cut times, and columns without a type that text would put out of order. The type is
+    /// not guessed, because the application may look the items up by their text.
     pub(super) fn check_types(&self, output: Output) -> Result<(), ReadError> {
-        for Column { name, candidates, .. } in self.0.iter() {
+        for Column { name, candidates, is_cut, .. } in self.0.iter() {
+            let keeps_text = |it: &Column| it.name == *name && it.kind == FieldType::Text;
+            if is_cut.load(Ordering::Relaxed) && !self.0.iter().any(keeps_text) {
+                output.warn(format_args!(
+                    "`{name}` is cut to milliseconds in the sort key, so a row can replace a stored \
+                     item of the same millisecond"
+                ));
+            }
             let option = |kind| shell::option("--sort-key", format!("{name}:{kind}"));
             let (values, order, kind) = match candidates.lock().first() {
                 None => continue,
