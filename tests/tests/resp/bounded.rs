@@ -1,7 +1,9 @@
 //! Bounded counters: their commands, a partition, and a datacenter that is lost.
 
+use std::process::Command;
+
 use anyhow::Result;
-use meridian_tests::{Cluster, eventually};
+use meridian_tests::{Cluster, binary, eventually};
 
 use crate::client::{Client, Value};
 
@@ -103,9 +105,17 @@ async fn stock_is_sold_once_through_a_partition_and_the_loss_of_a_datacenter() -
     let remove = || cluster.meridian(&["layout", "remove-datacenter", "eu", "--dead", "--commit"]);
     eventually("eu is removed", || std::future::ready(remove().is_ok())).await?;
     assert_eq!(run(&mut us[1], ".BDECRBY rice 17"), "NONEHERE");
-    let mut reclaims =
-        || reclaim().is_ok() && run(&mut us[1], ".BINFO rice").ends_with("shares us 17");
+    let (mut command, mut warnings) = (Command::new(binary()?), Vec::new());
+    command
+        .args(["bounded", "reclaim", "redis.db0", "--timeout", "1m", "--data"])
+        .arg(cluster.folder());
+    let mut reclaims = || {
+        let output = command.output().unwrap();
+        warnings.extend(output.stderr);
+        output.status.success() && run(&mut us[1], ".BINFO rice").ends_with("shares us 17")
+    };
     eventually("the share is reclaimed", || std::future::ready(reclaims())).await?;
+    assert!(String::from_utf8(warnings)?.contains("spent but had not replicated"));
     assert_eq!(reclaim()?["amount"], 0);
     assert_eq!(run(&mut us[2], ".BDECRBY rice 17;.BDECRBY rice 1"), "0 SOLDOUT");
     Ok(())

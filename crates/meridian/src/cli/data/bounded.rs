@@ -151,6 +151,12 @@ async fn reclaim(table: TableName, connect: &ConnectArgs, output: Output) -> Res
         meter.show(keys, format!("examined {}", show::count(keys, "key")));
     }
     drop(meter);
+    if amount > 0 {
+        output.warn(
+            "if a datacenter was removed with --dead, the reclaimed amount includes what it spent \
+             but had not replicated; compare the counters with your records and subtract that",
+        );
+    }
     let answer = json!({ "keys": keys, "counters": counters, "amount": amount });
     let (counters, keys) = (show::count(counters, "counter"), show::count(keys, "key"));
     output.answer(&answer, format_args!("reclaimed {amount} in {counters}; examined {keys}"))
