@@ -93,8 +93,7 @@ impl LayoutAdmin {
         if change.step == LayoutStep::Stop {
             change.edits.clear();
         }
-        let edits = change.edits.as_slice();
-        if let [LayoutEdit::Found { .. } | LayoutEdit::Remove] = edits
+        if let [LayoutEdit::Found { .. } | LayoutEdit::Remove] = change.edits[..]
             && let Some(changed) = self.change_datacenter(context, &change).await
         {
             return changed;
