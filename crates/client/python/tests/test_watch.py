@@ -9,7 +9,7 @@ import pytest
 from cluster import PATIENCE, Cluster
 
 import meridian
-from meridian import Change, Checkpoint, Client, Watch
+from meridian import Change, Checkpoint, Client, Consistency, Watch
 
 
 def events(watch: Watch) -> Iterator[Change | Checkpoint]:
@@ -25,7 +25,7 @@ def change_of(key: bytes, watch: Watch) -> Change:
 
 
 def test_a_watch_of_a_lattice_delivers_deltas(client: Client) -> None:
-    table = client.create_table("app.deltas", merge="union-json", sort_key=True).at("ALL")
+    table = client.create_table("app.deltas", merge="union-json", sort_key=True).at(Consistency.ALL)
     table.partition("room").put("a", "[1]")
     with table.watch(key="room", deltas=True) as watch:
         assert not change_of(b"room", watch).delta

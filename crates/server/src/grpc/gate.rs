@@ -11,6 +11,7 @@ use meridian_auth::Permission;
 use meridian_service::RequestError;
 use meridian_wire::client::{REQUEST_ID, SESSION, status_of};
 use meridian_wire::operations::NODE;
+use meridian_wire::v1::WatchRequest;
 use tonic::{Code, Status};
 
 use super::elements::Schema;
@@ -51,6 +52,7 @@ fn filter_metadata(request: &mut Request) -> Result<(), RequestError> {
     let supported: &[&str] = match service {
         _ if is_data => &[REQUEST_ID, SESSION, IDEMPOTENCY_KEY],
         OPERATIONS => &[REQUEST_ID, NODE],
+        WATCHER => &[REQUEST_ID, WatchRequest::DELTAS],
         _ => &[REQUEST_ID],
     };
     let stores = matches!(method, "Put" | "PutIf" | "Batch" | "AtomicBatch" | "Write" | "Commit");

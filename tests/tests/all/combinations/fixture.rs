@@ -71,7 +71,9 @@ impl Fixture {
 }
 
 pub(super) fn table_name(policy: Policy, table: Table) -> String {
-    format!("app.{policy:?}_{table:?}").to_lowercase()
+    // Every write wakes the watches of its keyspace.
+    let keyspace = if policy == Policy::Merge { "watched" } else { "app" };
+    format!("{keyspace}.{policy:?}_{table:?}").to_lowercase()
 }
 
 async fn create(

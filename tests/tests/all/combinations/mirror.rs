@@ -1,6 +1,7 @@
 //! A copy of the lattice tables that is built only from the events of watches with deltas.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 
 use bytes::Bytes;
@@ -17,6 +18,7 @@ type Values = BTreeMap<(Bytes, Bytes), Option<u64>>;
 pub(super) struct Mirror {
     values: Mutex<Values>,
     changed: Condvar,
+    pub(super) has_deltas: AtomicBool,
 }
 
 impl Mirror {
@@ -53,6 +55,7 @@ impl Mirror {
             (WatchedState::Plain(values), _) => store(Bytes::new(), values),
             _ => store(Bytes::new(), &[]),
         }
+        self.has_deltas.fetch_or(is_delta, Ordering::Relaxed);
         self.changed.notify_all();
     }
 

@@ -67,5 +67,9 @@ async fn every_combination_follows_the_model_or_is_refused() {
         clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
     });
     assert!(mismatches.is_empty(), "{}", report::report(&mismatches));
+    assert!(
+        filter.is_some() || fixture.mirror.has_deltas.load(Ordering::Relaxed),
+        "no delta arrived"
+    );
     conflicts::check(&fixture).await.unwrap();
 }
