@@ -51,7 +51,7 @@ func (l List) Move(ctx context.Context, from Side, destination string, to Side) 
 	move := &pb.ListCommand_Move{From: pb.ListSide(from), Destination: []byte(destination), To: pb.ListSide(to)}
 	command := &pb.ListCommand{Operation: &pb.ListCommand_Move_{Move: move}}
 	done, err := l.run(ctx, identified, command)
-	// A move between slots takes no write id.
+	// Release 0.1.1 refuses the write id of a move between slots.
 	var refusal *Error
 	if errors.As(err, &refusal) && refusal.detail.GetArgument().GetWhat() == "write_id" {
 		done, err = l.run(ctx, atMostOnce, command)

@@ -174,7 +174,7 @@ impl Client {
         };
         let new_id = || Bytes::copy_from_slice(Uuid::now_v7().as_bytes());
         match send(command.operation.writes().then(new_id)).await {
-            // Only the node knows whether a move is between slots, and so takes no write id.
+            // Release 0.1.1 refuses the write id of a move between slots.
             Err(ClientError::Request(RequestError::InvalidArgument {
                 what: "write_id", ..
             })) => send(None).await,

@@ -58,6 +58,8 @@ mod codec;
 mod context;
 mod contradiction;
 mod counters;
+#[doc(hidden)]
+pub mod discards;
 mod dot;
 mod dot_sets;
 mod dotset;

@@ -17,7 +17,7 @@ fn with_id(request: &str, id: u32) -> String {
 
 /// A put or an atomic batch, and its body.
 fn first_write(key: u32) -> (String, String) {
-    if key % 4 > 0 {
+    if !key.is_multiple_of(4) {
         return (with_id(&format!("PUT /v1/kv/app/users/{key}"), key), "first".to_owned());
     }
     let batch = json!({ "atomic": true, "items": [{ "key": key.to_string(), "value": "first" }] });

@@ -110,7 +110,7 @@ type ReadItemsRequest struct {
 	Cursor []byte `protobuf:"bytes,7,opt,name=cursor,proto3,oneof" json:"cursor,omitempty"`
 	// Whether to return the causal contexts.
 	WithContext bool `protobuf:"varint,8,opt,name=with_context,json=withContext,proto3" json:"with_context,omitempty"`
-	// If not empty, only these sort keys of the range; at most 1,000. Missing items are left out.
+	// If not empty, only these sort keys of the range. Missing items are left out.
 	SortKeys [][]byte `protobuf:"bytes,9,rep,name=sort_keys,json=sortKeys,proto3" json:"sort_keys,omitempty"`
 	// Whether to return `count` instead of items. `limit` then does not apply.
 	CountOnly     bool `protobuf:"varint,10,opt,name=count_only,json=countOnly,proto3" json:"count_only,omitempty"`

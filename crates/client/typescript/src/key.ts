@@ -36,7 +36,7 @@ export class Key {
     try {
       return await this.#scope.call({ ...request, headers: { "idempotency-key": uuid() }, write: "command" }, decode);
     } catch (error) {
-      // Only the node knows whether a move is between slots, where it takes no write id.
+      // Release 0.1.1 refuses the write id of a move between slots.
       if (!("move" in body && refusesWriteId(error))) throw error;
       return this.#scope.call({ ...request, write: "once" }, decode);
     }

@@ -10,7 +10,8 @@ use meridian_types::key::check_keyspace_name;
 use meridian_wire::operations::{
     AdminOperation, CreateIndexRequest, CreateSortedTableRequest, DropIndexRequest,
     GetReplicaLagsRequest, GetRoutesRequest, GetTableSettingsRequest, InspectKeyRequest,
-    InvalidateCacheRequest, ListIndexesRequest, WarmCacheRequest,
+    InvalidateCacheRequest, ListConflictsRequest, ListIndexesRequest, ResolveConflictRequest,
+    WarmCacheRequest,
 };
 
 use super::Principal;
@@ -52,15 +53,18 @@ const OPERATIONS: &[(&str, Permission<'static>)] = &[
     ("InvalidateCache", Permission::CLUSTER_ADMIN),
     ("LimitUser", Permission::CLUSTER_ADMIN),
     ("ListChanges", Permission::CLUSTER_ADMIN),
+    ("ListConflicts", Permission::CLUSTER_ADMIN),
     ("ListIndexes", Permission::CLUSTER_ADMIN),
     ("ListNodes", Permission::Monitor),
     ("ListUserLimits", Permission::CLUSTER_ADMIN),
     ("ListUsers", Permission::CLUSTER_ADMIN),
+    ("NodeConflicts", Permission::CLUSTER_ADMIN),
     ("PauseHints", Permission::CLUSTER_ADMIN),
     ("Ping", Permission::Monitor),
     ("PrepareExport", Permission::CLUSTER_ADMIN),
     ("ReclaimBounded", Permission::CLUSTER_ADMIN),
     ("ReportBackup", Permission::CLUSTER_ADMIN),
+    ("ResolveConflict", Permission::CLUSTER_ADMIN),
     ("ResumeHints", Permission::CLUSTER_ADMIN),
     ("RevokeToken", Permission::CLUSTER_ADMIN),
     ("RunBackupTask", Permission::CLUSTER_ADMIN),
@@ -96,6 +100,8 @@ pub(crate) fn table_of_operation(call: &AdminCall) -> Option<(OnTable, TableName
         }
         GetReplicaLagsRequest::NAME => (describe, decode::<GetReplicaLagsRequest>(call)?.table),
         InspectKeyRequest::NAME => (read, decode::<InspectKeyRequest>(call)?.table),
+        ListConflictsRequest::NAME => (read, decode::<ListConflictsRequest>(call)?.table),
+        ResolveConflictRequest::NAME => (write, decode::<ResolveConflictRequest>(call)?.table),
         ListIndexesRequest::NAME => (read, decode::<ListIndexesRequest>(call)?.table),
         GetTableSettingsRequest::NAME => (describe, decode::<GetTableSettingsRequest>(call)?.table),
         CreateSortedTableRequest::NAME => (create, decode::<CreateSortedTableRequest>(call)?.table),

@@ -36,6 +36,7 @@ func TestCluster(t *testing.T) {
 	t.Run("arguments", c.testArguments)
 	t.Run("merge", c.testMergeFault)
 	t.Run("watch", c.testWatch)
+	t.Run("deltas", c.testDeltas)
 	t.Run("stream", c.testStream)
 	t.Run("manual", c.testManual)
 	t.Run("faults", c.testFaults)

@@ -15,11 +15,11 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use meridian_merge::{MergeFault, builtin, builtins};
+use meridian_merge::{MergeFault, builtins};
 use meridian_merge_wasm::{Limits, MergeModule, Package};
 use meridian_store::{Store, StoreError};
 use meridian_telemetry::Merges;
-use meridian_types::{Millis, ModuleId, Strength};
+use meridian_types::{Millis, ModuleId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -196,17 +196,6 @@ impl Merger {
             package.ok_or_else(|| "the module has not reached this node yet".to_owned())?;
         let package = Package::from_bytes(&package).map_err(|error| error.to_string())?;
         package.prove(Limits::default()).map_err(|error| error.to_string())
-    }
-
-    /// The strength that a function was checked for; `None` if this node lacks the function.
-    pub(crate) fn strength_of(&self, function: &str) -> Option<Strength> {
-        match self.store.catalog().function(function) {
-            Some(registered) => Some(registered.active.at(self.env.wall()).strength),
-            None => match self.env.options().merge_functions.get(function) {
-                Some(own) => Some(own.strength),
-                None => builtin(function).map(|builtin| builtin.strength),
-            },
-        }
     }
 
     /// The module with which a function merges now, if it is a usable one.

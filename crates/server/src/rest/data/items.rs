@@ -205,7 +205,9 @@ impl ItemWrite {
             (None, false, true, None) => Some(Action::Touch(true)),
             (None, false, false, Some(range)) => Some(Action::DeleteRange(range.into_message()?)),
             _ => {
-                return refuse("each takes only one of `put`, `delete`, `touch` and `delete_range`");
+                return refuse(
+                    "each takes only one of `put`, `delete`, `touch` and `delete_range`",
+                );
             }
         };
         write.expiry = expiry("writes", (self.ttl, self.ttl_ms, self.expires), now)?;

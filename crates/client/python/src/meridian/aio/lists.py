@@ -94,7 +94,7 @@ class List:
         except InvalidRequestError as error:
             if not _refuses_write_id(error):
                 raise
-        # Only the node knows whether a move is between slots, and so takes no write id.
+        # Release 0.1.1 refuses the write id of a move between slots.
         request.ClearField("write_id")
         return await self._send(request, Repeat.NEVER)
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_service::{KeyChange, RequestError, Watch, WatchedState};
 use meridian_store::{Store, VnodeView};
-use meridian_types::{Epoch, KeyspaceId, ReadClass, Strength, VnodeId};
+use meridian_types::{Epoch, KeyspaceId, ReadClass, VnodeId};
 use meridian_wire::v1;
 use meridian_wire::v1::watch_replica_request::Request;
 use parking_lot::Mutex;
@@ -29,7 +29,7 @@ use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{Merger, Prober};
 use crate::env::{Env, Host, Spawner};
 use crate::net::{Caller, Rpc, operation_failed};
-use crate::replica::{Evaluator, Replica};
+use crate::replica::{Evaluator, Replica, is_lattice};
 
 /// How long a poll waits for a change.
 pub(super) const POLL_MS: u64 = 5_000;
@@ -299,8 +299,7 @@ impl WatchSource {
     }
 
     pub(super) fn check_lattice(&self, table: &TableRef) -> Result<(), RequestError> {
-        let merge = table.def.options.merge.as_ref();
-        if merge.and_then(|it| self.merger.strength_of(&it.function)) == Some(Strength::Lattice) {
+        if is_lattice(&self.env, &self.store, &table.def) {
             return Ok(());
         }
         let why = format!("{} has no merge function that is a lattice", table.def.name);
