@@ -539,7 +539,7 @@ fn only_its_own_coordinator_exchanges_an_attempt() {
         let writes = vec![NamedWrite { row: row_key(), delta, write_id: None }];
         LoggedBatch { id: BatchId::from_bytes([number; 16]), holders: Vec::new(), writes }
     };
-    let (mut known, digest) = (super::Attempts::default(), super::BatchDigest::of(&attempt(1)));
+    let (mut known, digest) = (Attempts::default(), BatchDigest::of(&attempt(1)));
     known.note((digest, &attempt(2)), Some(NodeId(2)), Millis(0));
     let mut rival =
         |number, sender, now| known.rival((digest, &attempt(number)), NodeId(sender), Millis(now));
