@@ -53,6 +53,13 @@ pub enum What {
         /// What it deletes of the other rows of a typed key.
         cleared: Context,
     },
+    /// A minter sent a delta to its witnesses without having stored it.
+    Offered {
+        /// The row.
+        key: Key,
+        /// The write.
+        dot: Dot,
+    },
     /// A replica told a coordinator that it has applied a write.
     ReplicaAcked {
         /// The replica.

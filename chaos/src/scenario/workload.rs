@@ -28,6 +28,10 @@ pub struct Workload {
     /// Of a hundred operations that failed, how many are tried again, with the same write id.
     #[serde(default)]
     pub retry_percent: u32,
+    /// How many clients, the first ones, put without a write id and never retry a put, as Redis
+    /// clients do. A minter stores such a write before it sends it.
+    #[serde(default)]
+    pub without_write_ids: u32,
     /// Of a hundred operations, after how many the client goes to another node.
     #[serde(default)]
     pub hop_percent: u32,

@@ -380,7 +380,9 @@ impl Client {
                     return said.next;
                 }
             }
-            if self.draw.below(100) >= u64::from(self.workload.retry_percent) {
+            if self.draw.below(100) >= u64::from(self.workload.retry_percent)
+                || self.omits_write_id(doing)
+            {
                 return None;
             }
             self.move_within();
@@ -388,6 +390,12 @@ impl Client {
             self.all.agenda.sleep(self.now() + pause).await;
         }
         None
+    }
+
+    /// The checks recognise such a write by its value, which a delete lacks.
+    fn omits_write_id(&self, doing: &Doing) -> bool {
+        self.number < self.workload.without_write_ids
+            && matches!(doing, Doing::Write(it) if it.key.row == KeyRow::Only && it.kind != WriteKind::Delete)
     }
 
     /// Asks a node once; `None` where no answer came.
@@ -401,7 +409,10 @@ impl Client {
         id[..8].copy_from_slice(&self.draw.bits().to_be_bytes());
         let (owner, node) = self.all.doors.of(self.node)?;
         let bytes = usize::try_from(self.workload.value_bytes).unwrap_or(0);
-        let request = doing.request(level, bytes, &self.all.cluster)?;
+        let mut request = doing.request(level, bytes, &self.all.cluster)?;
+        if let Request::Put(put) = &mut request {
+            put.item.write_id.take_if(|_| self.omits_write_id(doing));
+        }
         let session = self.session.as_ref().filter(|_| !matches!(doing, Doing::Register(_)));
         let request = match session {
             None => request,

@@ -241,6 +241,13 @@ impl Inner {
         Some((key, delta.entry.dot))
     }
 
+    fn saw_offer(&mut self, at: Micros, call: (NodeId, u64), offer: &WriteDelta) {
+        let rows = Vec::from_iter(self.saw_proposed(&offer.row, &offer.delta, offer.write_id));
+        let offered = rows.iter().map(|&(key, dot)| What::Offered { key, dot });
+        self.told.extend(offered.map(|what| Observation { at, what }));
+        self.await_ack(call, Copied { rows, is_decisive: false, hinted: false });
+    }
+
     fn saw_proposal(&mut self, at: Micros, call: (NodeId, u64), proposal: &Proposal) {
         let mut rows = Vec::new();
         for group in proposal.vote.pending.iter().flat_map(|groups| groups.iter()) {
@@ -293,12 +300,7 @@ impl Inner {
                 self.saw_write(at, (message.call, message.trace), &group.earlier, &group.last);
             }
             PeerBody::Request(ReplicaRequest::Offer(offer)) => {
-                let WriteDelta { row, delta, write_id, .. } = &offer.0;
-                let rows = Vec::from_iter(self.saw_proposed(row, delta, *write_id));
-                self.await_ack(
-                    (stream.from, message.call),
-                    Copied { rows, is_decisive: false, hinted: false },
-                );
+                self.saw_offer(at, (stream.from, message.call), &offer.0);
             }
             PeerBody::Request(ReplicaRequest::Propose(proposal)) => {
                 self.saw_proposal(at, (stream.from, message.call), &proposal);

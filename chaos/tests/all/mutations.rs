@@ -171,7 +171,7 @@ caught! {
         QuorumsApart by Registers within 10, first 1;
     }
     aimed retries {
-        ForgetWriteIds by Counters within 15, first 1;
+        ForgetWriteIds by Counters within 15, first 2;
         HintCountsAsAck by Answers within 5, first 1;
         SuccessWithoutQuorum by Answers within 5, first 1;
     }
@@ -223,7 +223,7 @@ caught! {
         FreshAfterWipe by Local within 10, first 1;
     }
     shipped read_before_sync {
-        AnswerUnsynced by Monotonic within 60, first 11;
+        AnswerUnsynced by Monotonic within 60, first 3;
     }
 }
 

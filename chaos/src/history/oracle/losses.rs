@@ -45,11 +45,16 @@ impl Oracle {
         });
         let told = self.mint(key, dot).and_then(|mint| {
             let write = mint.write.and_then(|name| self.write(name));
-            if !write.is_some_and(may_have_reserved_dot) {
+            let is_offered = self.offered.contains(&(key, dot));
+            if !is_offered && !write.is_some_and(may_have_reserved_dot) {
                 return mint.told_by(loss.node, before);
             }
             // Another node sends a reserved dot, which says nothing about the replica it names.
-            let acks = mint.acks.get(&loss.node)?.iter().copied();
+            let acks = mint.acks.get(&loss.node).into_iter().flatten().copied();
+            // A minter stores its offer later, and promises it only by its reply to the client.
+            let reply = write.filter(|it| is_offered && it.tries.len() == 1).and_then(Write::acked);
+            let reply = reply.filter(|(by, ..)| by.node == loss.node && by.node == dot.actor.node);
+            let acks = acks.chain(reply.map(|(_, at, _)| at));
             acks.filter(|ack| before.is_none_or(|before| *ack > before)).min()
         });
         let Some(told) = told else { return true };

@@ -36,6 +36,7 @@ pub struct Oracle {
     writes_of: BTreeMap<Key, BTreeSet<WriteName>>,
     /// The dots that typed commands minted for other rows than their own.
     auxiliary: BTreeMap<WriteName, BTreeSet<Dot>>,
+    offered: BTreeSet<(Key, Dot)>,
     losses: Vec<Loss>,
     replaced: BTreeMap<NodeId, BTreeSet<LossCause>>,
     acks_are_told: bool,
@@ -58,6 +59,7 @@ impl Oracle {
             mints_of: BTreeMap::new(),
             writes_of: BTreeMap::new(),
             auxiliary: BTreeMap::new(),
+            offered: BTreeSet::new(),
             losses: Vec::new(),
             replaced: BTreeMap::new(),
             acks_are_told: false,
@@ -81,6 +83,7 @@ impl Oracle {
                 self.minted(Mint { dot, write, key, stamp, context, cleared, on_wire, acks });
             }
             What::ReplicaAcked { node, key, dot } => self.acked(at, *node, *key, *dot),
+            What::Offered { key, dot } => _ = self.offered.insert((*key, *dot)),
             What::Lost(loss) => self.losses.push(loss.clone()),
             What::Shown { node, key, shown: Some(shown) } => {
                 self.shown.insert((*key, *node), shown.clone());
@@ -203,8 +206,16 @@ impl Oracle {
     /// Whether a sound replica has this dot in the end.
     #[must_use]
     pub fn is_alive(&self, key: Key, dot: Dot) -> bool {
-        let Some(VnodeDot { keyspace, vnode, .. }) = self.place(key, dot) else { return false };
-        self.alive.get(&(keyspace, vnode)).is_some_and(|alive| alive.contains(dot))
+        let Some(place) = self.place(key, dot) else { return false };
+        // The clocks count such a dot as unused: its only witness lost the offer before it answered.
+        let is_void = self.offered.contains(&(key, dot))
+            && self.mint(key, dot).is_some_and(|mint| mint.acks.is_empty())
+            && self.losses_of(place).any(|loss| loss.gone.contains(dot));
+        !is_void
+            && self
+                .alive
+                .get(&(place.keyspace, place.vnode))
+                .is_some_and(|alive| alive.contains(dot))
     }
 
     /// Whether one dot covers another.

@@ -225,8 +225,8 @@ async fn a_refused_batch_item_stays_unknown_after_an_unknown_attempt() {
     for (first, in_session) in
         [(unavailable(), false), (timeout(true), false), (timeout(true), true)]
     {
-        let (effect, results) =
-            (first.effect(), vec![Ok(PutOutcome::default()), Err(unavailable())]);
+        let applied = PutOutcome { applied: true, ..PutOutcome::default() };
+        let (effect, results) = (first.effect(), vec![Ok(applied), Err(unavailable())]);
         let node =
             Node::with(vec![first.into(), Outcome::Batch(BatchOutcome { results }).into()]).await;
         let client = client(&[&node]).await;

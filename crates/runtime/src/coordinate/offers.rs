@@ -7,25 +7,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
-use meridian_coordinator::message::{
-    NamedWrite, Refusal, ReplicaReply, ReplicaRequest, WriteDelta,
-};
+use meridian_coordinator::message::{NamedWrite, ReplicaReply, ReplicaRequest, WriteDelta};
 use meridian_coordinator::offer::{Fate, OfferedWrite, Withdrawal, Withdrawn, WriteAttempt};
-use meridian_coordinator::{Cause, Failure, WritePlan};
+use meridian_coordinator::{Cause, Failure, PutEvent};
+use meridian_crdt::Delta;
 use meridian_service::{CallContext, RequestError};
-use meridian_store::{Commit, LocalWrite, Store};
-use meridian_types::{ConsistencyLevel, Epoch, Millis, NodeId, RowKey, WriteId};
+use meridian_store::{Applied, LocalWrite, Store, StoreError};
+use meridian_types::{ConsistencyLevel, Epoch, Millis, Mutation, NodeId, RowKey, WriteId, broken};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
 
 use super::leadership::undecided;
-use super::put::{PutAnswer, WriteCoordinator, event_of};
+use super::put::{PutAnswer, WriteCoordinator};
 use super::running::Waiting;
 use super::{Candidates, Group};
 use crate::cluster::{ClusterView, TableRef};
 use crate::env::{Env, Host, Spawner};
 use crate::load::{Budget, Load};
-use crate::net::Rpc;
+use crate::net::{Call, Rpc};
 use crate::replica::Replica;
 
 /// The pause between two attempts to settle an offer, in milliseconds.
@@ -76,13 +74,87 @@ impl Drop for WriteClaim {
     }
 }
 
-/// A delta whose dot this replica holds without having stored it.
-struct Offer {
+/// A delta whose dot this replica holds without having stored it. It ends accepted or abandoned.
+pub(super) struct Offer {
+    offers: Arc<Offers>,
     write: NamedWrite,
     attempt: WriteAttempt,
     epoch: Epoch,
     call: CallContext,
+    /// Those that may still accept it.
+    witnesses: Candidates,
+    /// What the client learns if none does.
+    failure: Failure,
     claim: Option<WriteClaim>,
+}
+
+impl Offer {
+    pub(super) const fn write(&self) -> &NamedWrite {
+        &self.write
+    }
+
+    pub(super) fn witnesses(&self) -> &[NodeId] {
+        &self.witnesses
+    }
+
+    pub(super) fn request(&self) -> ReplicaRequest {
+        let NamedWrite { row, delta, write_id } = self.write.clone();
+        let (reply_to, epoch, forward_to) = (self.offers.env.id(), self.epoch, Vec::new());
+        let copy = WriteDelta { row, delta, write_id, forward_to, reply_to, hinted: false, epoch };
+        ReplicaRequest::Offer(Box::new((copy, self.attempt.clone())))
+    }
+
+    /// Whether no witness is left.
+    pub(super) fn is_refused_after(&mut self, event: &PutEvent) -> bool {
+        let node = match event {
+            PutEvent::ReplicaRefused { from, refusal } => {
+                self.failure.cause = Cause::Refused { node: *from, refusal: refusal.clone() };
+                from
+            }
+            PutEvent::NodeDown { node } | PutEvent::SendRefused { to: node } => node,
+            _ => return false,
+        };
+        self.witnesses.retain(|it| it != node);
+        self.witnesses.is_empty()
+    }
+
+    /// Leaves the held dot to a task that settles it.
+    pub(super) fn abandon(self: Box<Self>) -> Failure {
+        let (offers, failure) = (Arc::clone(&self.offers), self.failure.clone());
+        offers.spawn(|this| async move { this.settle(&self).await });
+        failure
+    }
+
+    /// Stores what a witness has: this delta, with which `put` continues, or that of another attempt.
+    pub(super) fn accept(self: Box<Self>, put: Call, rival: Option<Delta>) {
+        let (offers, NamedWrite { row, delta, write_id }) =
+            (Arc::clone(&self.offers), self.write.clone());
+        let (delta, now) = (rival.unwrap_or(delta), offers.env.wall());
+        match offers.replica.timed(&row, |it| it.apply_at_once(&row, &delta, write_id, now)) {
+            Some(applied) => self.stored(put, delta, applied),
+            None => offers.block(move |this| {
+                let applied = this.replica.timed(&row, |it| it.apply(&row, &delta, write_id, now));
+                self.stored(put, delta, applied);
+            }),
+        }
+    }
+
+    fn stored(mut self: Box<Self>, put: Call, delta: Delta, applied: Result<Applied, StoreError>) {
+        let (offers, RowKey { keyspace, vnode, .. }) = (Arc::clone(&self.offers), &self.write.row);
+        let Offers { env, replica, writes, .. } = &*offers;
+        let commit = applied
+            .map_err(|error| replica.refusal(&error))
+            .and_then(|it| replica.check_epoch(*keyspace, *vnode, self.epoch).map(|()| it.commit));
+        match commit {
+            Ok(_) if delta.entry.dot != self.write.delta.entry.dot => self.claim = None,
+            Ok(_) if broken(Mutation::AckBeforeSettled) => {
+                return writes.step_put(put, PutEvent::Minted(delta));
+            }
+            Ok(commit) => return writes.step_when_committed(put, PutEvent::Minted(delta), &commit),
+            Err(refusal) => self.failure.cause = Cause::Refused { node: env.id(), refusal },
+        }
+        writes.end_offer(put, self.abandon());
+    }
 }
 
 /// Offers writes to their witnesses, and withdraws them.
@@ -170,84 +242,47 @@ impl Offers {
             self.store.offer(&row, LocalWrite { epoch: Some(epoch), ..write }, self.env.wall());
         let minted = minted.map_err(|error| self.replica.request_error(&error, level))?;
         self.load.note_stored(table);
-        let write = NamedWrite { row, delta: minted.delta, write_id: Some(claim.name.0) };
+        let id = claim.name.0;
+        let write = NamedWrite { row, delta: minted.delta, write_id: Some(id) };
         if minted.retried {
-            return Ok(self.writes.start_row(&call, plan, (write, minted.commit), &[]).1);
+            return Ok(self.writes.start_row(&call, plan, (write, minted.commit)));
         }
-        let offer = Offer { write, attempt: attempt.clone(), epoch, call, claim: Some(claim) };
-        // The held dot must be settled even if the request ends first.
-        let (budget, (reply, answer)) = (*budget, oneshot::channel());
-        self.spawn(move |this| async move { this.run(budget, plan, offer, reply).await });
-        answer.await.unwrap_or_else(|_ended| Err(undecided(level, "the node stopped")))
-    }
-
-    /// Sends an offer, and starts its replication when the first witness has stored it. If that one
-    /// has another attempt of the write, its delta is replicated instead.
-    async fn run(
-        &self,
-        budget: Budget,
-        plan: WritePlan,
-        mut offer: Offer,
-        reply: oneshot::Sender<Result<Waiting<PutAnswer>, RequestError>>,
-    ) {
-        let NamedWrite { row, delta, write_id } = offer.write.clone();
-        let (reply_to, epoch, forward_to) = (self.env.id(), offer.epoch, Vec::new());
-        let copy = WriteDelta { row, delta, write_id, forward_to, reply_to, hinted: false, epoch };
-        let witnesses = offer.attempt.witnesses.iter().map(|it| it.node);
-        let asked: Candidates =
-            witnesses.filter(|node| plan.replicas.iter().any(|it| it.node == *node)).collect();
-        let ask = |node: &NodeId| {
-            let request = ReplicaRequest::Offer(Box::new((copy.clone(), offer.attempt.clone())));
-            self.rpc.ask_replica(&offer.call, *node, request)
+        let witnesses = attempt.witnesses.iter().map(|it| it.node);
+        let offer = Offer {
+            offers: Arc::clone(self),
+            write: write.clone(),
+            attempt: attempt.clone(),
+            epoch,
+            call,
+            witnesses: witnesses
+                .filter(|node| plan.replicas.iter().any(|it| it.node == *node))
+                .collect(),
+            failure: Failure {
+                level,
+                write: true,
+                cause: Cause::Silence,
+                tally: plan.tally.clone(),
+            },
+            claim: Some(claim),
         };
-        let mut replies = FuturesUnordered::from_iter(asked.iter().map(ask));
-        let (mut events, mut stored) = (Vec::new(), Err(Cause::Silence));
-        let mut write = offer.write.clone();
-        while let Some((from, reply)) = replies.next().await {
-            events.push(event_of(from, reply.clone()));
-            match reply {
-                Some(ReplicaReply::Written(_)) => {}
-                Some(ReplicaReply::Named(rival)) => write.delta = rival,
-                Some(ReplicaReply::Refused(refusal)) => {
-                    stored = Err(Cause::Refused { node: from, refusal });
-                    continue;
-                }
-                _ => continue,
-            }
-            let commit = self.store_here(&write, epoch).await;
-            stored = commit.map_err(|refusal| Cause::Refused { node: reply_to, refusal });
-            break;
+        if offer.witnesses.is_empty() {
+            return Err(Box::new(offer).abandon().into_error(self.cluster.topology()));
         }
-        let commit = match stored {
-            Ok(commit) => commit,
-            Err(cause) => {
-                let failure = Failure { level: plan.level, write: true, cause, tally: plan.tally };
-                drop(reply.send(Err(self.writes.error_of(&copy.row, failure))));
-                return Box::pin(self.settle(&offer)).await;
-            }
-        };
+        let answer = self.writes.start_offer(&call, plan, offer).written(level).await;
+        // If another attempt has been stored instead, its delta is brought to the level.
         let call = budget.left(self.env.now());
-        drop(offer.claim.take());
-        if write.dot() != offer.write.dot() {
-            drop(reply.send(Ok(self.writes.start_row(&call, plan, (write, commit), &[]).1)));
-            return Box::pin(self.settle(&offer)).await;
+        if answer.is_err()
+            && let Some(delta) =
+                self.store.rival_delta(&write.row, &write.delta, id, self.env.wall())
+            && let Ok(plan) = self.writes.plan(&call, table, write.row.vnode, level)
+        {
+            return Ok(self.writes.start_row(
+                &call,
+                plan,
+                (NamedWrite { delta, ..write }, self.store.latest()),
+            ));
         }
-        let (put, waiting) = self.writes.start_row(&call, plan, (write, commit), &asked);
-        drop(reply.send(Ok(waiting)));
-        let mut events =
-            futures::stream::iter(events).chain(replies.map(|(from, it)| event_of(from, it)));
-        while let Some(event) = events.next().await {
-            self.writes.step_put(put, event);
-        }
-    }
-
-    /// Waits for the commit, because a put counts no answer before that.
-    async fn store_here(&self, write: &NamedWrite, epoch: Epoch) -> Result<Commit, Refusal> {
-        let (NamedWrite { row, delta, write_id }, now) = (write, self.env.wall());
-        let applied = self.replica.timed(row, |store| store.apply(row, delta, *write_id, now));
-        let commit = applied.map_err(|error| self.replica.refusal(&error))?.commit;
-        self.replica.committed(&commit).await?;
-        self.replica.check_epoch(row.keyspace, row.vnode, epoch).map(|()| commit)
+        Ok(Waiting::Answered(answer))
     }
 
     /// Stores an unanswered offer if any replica has, and otherwise counts its dot as unused. The dot
@@ -274,6 +309,13 @@ impl Offers {
             if (is_used == Some(false) || is_seen())
                 && self.store.release_dot(keyspace, vnode, dot).is_ok()
             {
+                // No write brings the others an unused dot, so they would have a gap until repair.
+                if is_used == Some(false) {
+                    let replicas = self.cluster.live_replicas(&offer.write.row).into_iter();
+                    for peer in replicas.filter(|it| *it != self.env.id()) {
+                        self.writes.leave_to_repair(peer, keyspace);
+                    }
+                }
                 return;
             }
             self.env.pause(SETTLE_PAUSE_MS).await;

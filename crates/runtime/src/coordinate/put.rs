@@ -15,12 +15,14 @@ use meridian_service::{CallContext, RequestError};
 use meridian_store::{Commit, LocalWrite, Minted, Store};
 use meridian_transport::Class;
 use meridian_types::{
-    ConsistencyLevel, Epoch, Millis, Mutation, NodeId, RequestId, RowKey, VnodeId, WriteId, broken,
+    ConsistencyLevel, Epoch, KeyspaceId, Millis, Mutation, NodeId, RequestId, RowKey, VnodeId,
+    WriteId, broken,
 };
 use meridian_wire::replica::PeerBody;
 
 use super::Candidates;
 use super::group::{Attachment, Group};
+use super::offers::Offer;
 use super::running::{Running, Waiting};
 use crate::cluster::{ClusterView, TableRef};
 use crate::env::{Env, millis};
@@ -54,6 +56,9 @@ struct RunningPut {
     group: Option<Attachment>,
     /// The replicas that were sent the write as a proposal or an offer.
     asked: Candidates,
+    /// Set until a witness has stored the write. The machine meanwhile waits for its mint.
+    offer: Option<Box<Offer>>,
+    accepted: Option<Box<dyn FnOnce() + Send>>,
 }
 
 /// A put that waits for its replicas.
@@ -65,12 +70,27 @@ struct PutExchange {
 
 impl Exchange for PutExchange {
     fn replied(&mut self, rpc: &Rpc, call: Call, from: NodeId, reply: ReplicaReply) {
+        let mut accept = |rival| {
+            let offer = self.put.offer.take();
+            self.put.accepted = offer.map(|it| Box::new(move || it.accept(call, rival)) as _);
+        };
         let event = match reply {
-            ReplicaReply::Written(_) => PutEvent::ReplicaAcked { from },
+            ReplicaReply::Written(_) => {
+                accept(None);
+                PutEvent::ReplicaAcked { from }
+            }
+            ReplicaReply::Named(rival) => {
+                accept(Some(rival));
+                PutEvent::SendRefused { to: from }
+            }
             ReplicaReply::Refused(refusal) => PutEvent::ReplicaRefused { from, refusal },
             _ => return rpc.note_mismatched_reply(from),
         };
         self.coordinator.step_put_locked(call, &mut self.put, event);
+    }
+
+    fn take_unlocked_work(&mut self) -> Option<Box<dyn FnOnce() + Send>> {
+        self.put.accepted.take()
     }
 
     fn node_down(&mut self, _rpc: &Rpc, call: Call, node: NodeId) {
@@ -133,7 +153,7 @@ impl WriteCoordinator {
         let write = LocalWrite { epoch: Some(plan.epochs.of(self.env.dc())), ..write };
         let Minted { delta, commit, .. } = self.replica.mint(&row, write, level)?;
         self.load.note_stored(table);
-        Ok(self.start_row(call, plan, (NamedWrite { row, delta, write_id }, commit), &[]).1)
+        Ok(self.start_row(call, plan, (NamedWrite { row, delta, write_id }, commit)))
     }
 
     /// Plans a write that this node will mint, unless it cannot succeed.
@@ -152,22 +172,61 @@ impl WriteCoordinator {
         self.rpc.check_room().map(|()| plan)
     }
 
-    /// As [`Self::start_group`], for one row.
+    /// Starts to replicate a row that is stored here.
     pub(super) fn start_row(
         self: &Arc<Self>,
         call: &CallContext,
         plan: WritePlan,
         (NamedWrite { row, delta, write_id }, commit): (NamedWrite, Commit),
-        asked: &[NodeId],
-    ) -> (Call, Waiting<PutAnswer>) {
-        self.replicate(
-            call,
-            plan,
-            PutWrite { row, write_id },
-            Ok((delta, Some(commit))),
-            None,
-            asked,
-        )
+    ) -> Waiting<PutAnswer> {
+        self.replicate(call, plan, PutWrite { row, write_id }, Ok((delta, Some(commit))), None, &[])
+            .1
+    }
+
+    /// Starts a put that sends its delta to the witnesses before it is stored here.
+    pub(super) fn start_offer(
+        self: &Arc<Self>,
+        context: &CallContext,
+        plan: WritePlan,
+        offer: Offer,
+    ) -> Waiting<PutAnswer> {
+        let (NamedWrite { row, delta, write_id }, request) = (offer.write(), offer.request());
+        let what = PutWrite { row: row.clone(), write_id: *write_id };
+        let (call, mut put, bytes) =
+            self.prepare(context, plan, (what, Some(delta)), None, offer.witnesses());
+        let (waiting, witnesses) = (put.run.wait(), put.asked.clone());
+        put.offer = Some(Box::new(offer));
+        let message = encode(call, Some(context.id), PeerBody::Request(request));
+        let exchange =
+            self.rpc.register(call, PutExchange { coordinator: Arc::clone(self), put }, bytes);
+        let PutExchange { put, .. } = &mut *exchange.lock();
+        self.put_stepped(call, put);
+        for to in witnesses {
+            put.run.awaited.asked(&self.rpc, to);
+            if self.rpc.send(to, Class::Foreground, message.clone()).is_err() {
+                put.run.awaited.forget(to);
+                self.step_put_locked(call, put, PutEvent::SendRefused { to });
+            }
+        }
+        waiting
+    }
+
+    /// Ends a put whose offer is not stored here.
+    pub(super) fn end_offer(&self, call: Call, failure: Failure) {
+        self.rpc
+            .with_exchange(call, |PutExchange { put, .. }| self.fail_locked(call, put, failure));
+    }
+
+    /// Makes a replica pull what no put will send.
+    pub(super) fn leave_to_repair(&self, peer: NodeId, keyspace: KeyspaceId) {
+        self.hints.leave_to_repair(peer, keyspace);
+    }
+
+    fn fail_locked(&self, call: Call, put: &mut RunningPut, failure: Failure) {
+        if !put.run.is_answered() {
+            put.run.reply(Err(self.error_of(&put.run.machine.write().row, failure)));
+        }
+        self.rpc.after_step(call, true, None, &mut put.run.scheduled);
     }
 
     /// Writes one row whose dot is already reserved. This node need not be a replica.
@@ -279,8 +338,40 @@ impl WriteCoordinator {
         group: Option<Attachment>,
         asked: &[NodeId],
     ) -> (Call, Waiting<PutAnswer>) {
-        let level = plan.level;
-        let mut bytes = what.row.key.len() + group.as_ref().map_or(0, Attachment::bytes);
+        let (now, delta) = (self.env.now(), minted.as_ref().ok().map(|(delta, _)| delta));
+        let (call, mut put, bytes) = self.prepare(call, plan, (what, delta), group, asked);
+        let (event, unsettled) = match minted {
+            Ok((delta, commit)) => {
+                let settled = commit.as_ref().is_none_or(|commit| self.store.is_settled(commit));
+                let waits = !settled && !broken(Mutation::AckBeforeSettled);
+                (PutEvent::Minted(delta), commit.filter(|_| waits))
+            }
+            Err(refusal) => (PutEvent::MintFailed(refusal), None),
+        };
+        let waiting = match unsettled {
+            Some(commit) => self.wait_for_mint(call, put, bytes, event, &commit),
+            None => {
+                let mut actions = PutActions::new();
+                put.run.machine.step(event, now, &mut actions);
+                self.run_put(call, put, bytes, actions, now)
+            }
+        };
+        (call, waiting)
+    }
+
+    /// A put that waits for its mint, with its call and size.
+    fn prepare(
+        &self,
+        call: &CallContext,
+        plan: WritePlan,
+        (what, delta): (PutWrite, Option<&Delta>),
+        group: Option<Attachment>,
+        asked: &[NodeId],
+    ) -> (Call, RunningPut, usize) {
+        let (level, value) = (plan.level, delta.and_then(|it| it.entry.value.as_ref()));
+        let bytes = what.row.key.len()
+            + value.map_or(0, Bytes::len)
+            + group.as_ref().map_or(0, Attachment::bytes);
         let now = self.env.now();
         let timing = PutTiming {
             deadline: now.plus(millis(call.timeout)),
@@ -292,17 +383,10 @@ impl WriteCoordinator {
             run: Running::new(machine, call.id, timing.deadline),
             group,
             asked: asked.into(),
+            offer: None,
+            accepted: None,
         };
         put.run.counts_hints = level == ConsistencyLevel::Any;
-        let (event, unsettled) = match minted {
-            Ok((delta, commit)) => {
-                bytes += delta.entry.value.as_ref().map_or(0, Bytes::len);
-                let settled = commit.as_ref().is_none_or(|commit| self.store.is_settled(commit));
-                let waits = !settled && !broken(Mutation::AckBeforeSettled);
-                (PutEvent::Minted(delta), commit.filter(|_| waits))
-            }
-            Err(refusal) => (PutEvent::MintFailed(refusal), None),
-        };
         let is_bulk = bytes >= BULK_BYTES && put.group.iter().all(|it| it.earlier.is_empty());
         let links = self.rpc.links().filter(|_| !broken(Mutation::FloodFullLinks));
         let is_impaired = |node| self.cluster.impaired().contains(node);
@@ -318,15 +402,7 @@ impl WriteCoordinator {
         {
             call |= UNHURRIED;
         }
-        let waiting = match unsettled {
-            Some(commit) => self.wait_for_mint(call, put, bytes, event, &commit),
-            None => {
-                let mut actions = PutActions::new();
-                put.run.machine.step(event, now, &mut actions);
-                self.run_put(call, put, bytes, actions, now)
-            }
-        };
-        (call, waiting)
+        (call, put, bytes)
     }
 
     /// Runs a put whose dot is minted.
@@ -369,10 +445,19 @@ impl WriteCoordinator {
             let PutExchange { put, .. } = &mut *exchange.lock();
             self.put_stepped(call, put);
         }
+        self.step_when_committed(call, event, commit);
+        waiting
+    }
+
+    pub(super) fn step_when_committed(
+        self: &Arc<Self>,
+        call: Call,
+        event: PutEvent,
+        commit: &Commit,
+    ) {
         self.replica.when_committed((call, commit), self, move |this, settled| {
             this.step_put(call, settled.map_or_else(PutEvent::MintFailed, |()| event));
         });
-        waiting
     }
 
     /// Steps a waiting put. Events for finished puts are ignored.
@@ -385,9 +470,13 @@ impl WriteCoordinator {
     fn step_put_locked(self: &Arc<Self>, call: Call, put: &mut RunningPut, event: PutEvent) {
         let now = self.env.now();
         let mut actions = PutActions::new();
+        let is_refused = put.offer.as_mut().is_some_and(|offer| offer.is_refused_after(&event));
         put.run.machine.step(event, now, &mut actions);
         self.perform_put(call, put, actions, now);
-        self.put_stepped(call, put);
+        match put.offer.take_if(|_| is_refused || put.run.machine.is_done()) {
+            Some(offer) => self.fail_locked(call, put, offer.abandon()),
+            None => self.put_stepped(call, put),
+        }
     }
 
     fn put_stepped(&self, call: Call, put: &mut RunningPut) {
@@ -449,18 +538,9 @@ impl WriteCoordinator {
     }
 
     /// The client's error. If a replica knows newer owners, this node asks for them.
-    pub(super) fn error_of(&self, row: &RowKey, failure: Failure) -> RequestError {
+    fn error_of(&self, row: &RowKey, failure: Failure) -> RequestError {
         self.layout_chain.note_owners(row, &failure);
         failure.into_error(self.cluster.topology())
-    }
-}
-
-/// What the reply to an offer, or its absence, means to a put.
-pub(super) fn event_of(from: NodeId, reply: Option<ReplicaReply>) -> PutEvent {
-    match reply {
-        Some(ReplicaReply::Written(_)) => PutEvent::ReplicaAcked { from },
-        Some(ReplicaReply::Refused(refusal)) => PutEvent::ReplicaRefused { from, refusal },
-        _ => PutEvent::SendRefused { to: from },
     }
 }
 

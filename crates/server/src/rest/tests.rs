@@ -39,9 +39,12 @@ async fn every_route_checks_a_permission() {
             assert_eq!(anonymous.status(), StatusCode::UNAUTHORIZED, "{method} {path}");
             let request = request().header("authorization", &bearer).body(Body::from("{}"));
             let status = router.call(request.unwrap()).await.unwrap().status();
-            // Every user may list the nodes, itself, and the tables on which it has a role.
+            // Every user may list the nodes, itself, and the tables on which it has a role, and wait
+            // for replication, as a client does before it returns to its datacenter.
             let mut reached = std::mem::take(&mut *service.0.lock());
-            reached.retain(|request| !["ListTables", "Cluster", "GetRoutes"].contains(&&**request));
+            reached.retain(|request| {
+                !["ListTables", "Cluster", "GetRoutes", "AwaitReplication"].contains(&&**request)
+            });
             let is_refused =
                 !status.is_success() || ["/openapi.json", "/v1/whoami"].contains(&&*path);
             assert!(reached.is_empty() && is_refused, "{method} {path} needs no role");

@@ -65,7 +65,9 @@ fn sample(messages: &[DescriptorProto], type_name: &str) -> Vec<u8> {
             ("table" | "name", Type::String) => b"app.t".to_vec(),
             ("keyspace", Type::String) => b"app".to_vec(),
             ("item" | "put" | "writes" | "truncate" | "expiry", Type::Message)
-            | ("command" | "length", Type::Message) => sample(messages, field.type_name()),
+            | ("command" | "length" | "steps", Type::Message) => {
+                sample(messages, field.type_name())
+            }
             ("count" | "kind", _) => {
                 uint32::encode(number, &1, &mut out);
                 continue;
@@ -98,7 +100,9 @@ async fn every_rpc_checks_a_permission() {
             }
         }
     }
-    assert_eq!(not_denied, [("ListTables", Code::Ok), ("Cluster", Code::Ok)]);
+    // Every client may wait for replication; this service does not implement it.
+    let wait = ("AwaitReplication", Code::InvalidArgument);
+    assert_eq!(not_denied, [("ListTables", Code::Ok), ("Cluster", Code::Ok), wait]);
 }
 
 #[tokio::test]

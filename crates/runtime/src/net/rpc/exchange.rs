@@ -32,6 +32,11 @@ pub(crate) trait Exchange: Any + Send {
     /// A replica has replied.
     fn replied(&mut self, rpc: &Rpc, call: Call, from: NodeId, reply: ReplicaReply);
 
+    /// What the last reply has left to do outside the request's lock.
+    fn take_unlocked_work(&mut self) -> Option<Box<dyn FnOnce() + Send>> {
+        None
+    }
+
     /// A peer has become unreachable or has restarted.
     fn node_down(&mut self, rpc: &Rpc, call: Call, node: NodeId);
 
@@ -299,6 +304,10 @@ impl Rpc {
             awaited.replied(self, from);
         }
         exchange.replied(self, call, from, reply);
+        if let Some(work) = exchange.take_unlocked_work() {
+            drop(exchange);
+            work();
+        }
     }
 
     /// Logs a reply of a kind that the waiting request did not ask for.
