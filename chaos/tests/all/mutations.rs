@@ -97,7 +97,7 @@ caught! {
         ForgetWriteIds by Numbers within 30, first 4;
     }
     aimed clears {
-        ClearBase by Members within 30, first 4;
+        ClearBase by Members within 30, first 3;
     }
     aimed ends {
         SkipNewLife by Ends within 10, first 1;
@@ -112,7 +112,7 @@ caught! {
         HandoffNeverResumes by Liveness within 20, first 2;
     }
     aimed gaps {
-        CompleteOverGaps by Completeness within 20, first 3;
+        CompleteOverGaps by Completeness within 20, first 1;
     }
     aimed minority {
         CompleteFromOneReplica by Completeness within 15, first 3;
@@ -132,9 +132,9 @@ caught! {
         KeepEndedLives by Lives within 2, first 1;
     }
     aimed local {
-        LocalCountsRemote by Local within 20, first 2;
+        LocalCountsRemote by Local within 20, first 4;
         QuorumOfOne by Local within 5, first 1;
-        UnknownAsNotApplied by Answers within 10, first 3;
+        UnknownAsNotApplied by Answers within 10, first 1;
     }
     aimed lost {
         RemoveBeforeDelivered by Hints within 5, first 1;
@@ -150,7 +150,7 @@ caught! {
         RepairWithoutContext by Convergence within 10, first 1;
         RepairWithoutContext by Deletes within 15, first 1;
         StripToHighest by Convergence within 15, first 1;
-        TokenWithoutRowContext by Regular within 30, first 7;
+        TokenWithoutRowContext by Regular within 30, first 2;
     }
     aimed owners {
         AcceptStaleEpoch by Regular within 20, first 3;
@@ -186,14 +186,14 @@ caught! {
         SkipFaults by Vacuous within 1, first 1;
     }
     aimed transfers {
-        CommitPartsUnlogged by Atomicity within 20, first 1;
+        CommitPartsUnlogged by Atomicity within 20, first 2;
         IgnoreSlotHolds by Order within 5, first 2;
     }
     aimed types {
         DeleteWithoutCounts by Numbers within 10, first 1;
         EmptyAfterClear by Counts within 10, first 1;
         ShowSiblings by Merges within 5, first 1;
-        SkipKnownMember by Members within 50, first 12;
+        SkipKnownMember by Members within 50, first 19;
     }
     aimed votes {
         SledOnly by Registers within 15, first 4;
@@ -211,7 +211,7 @@ caught! {
         SkipVerification by Convergence within 5, first 1;
     }
     shipped power_cut_pending {
-        SledOnly by Acknowledged within 5, first 2;
+        SledOnly by Acknowledged within 5, first 1;
     }
     shipped read_after_crash {
         ServeAfterUnclean by Local within 10, first 2;

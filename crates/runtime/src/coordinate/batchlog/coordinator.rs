@@ -38,6 +38,10 @@ use crate::repair::{PendingFloor, PendingLog};
 /// so the check finds writes that are already durable.
 const FINISH_EVERY_MS: u64 = 250;
 
+/// The end of each wait, which a pause of this node does not shorten. It would otherwise resume by
+/// asking further batchlog nodes, which do not know that a retry has completed the batch.
+const GRACE_MS: u64 = 200;
+
 /// The number of batches checked or replayed at once.
 const AT_ONCE: usize = 256;
 
@@ -316,9 +320,11 @@ impl BatchCoordinator {
         let mut reply = Some(reply);
         let mut works: FuturesUnordered<BoxFuture<'static, BatchEvent>> = FuturesUnordered::new();
         let wake = |at: Millis| -> BoxFuture<'static, BatchEvent> {
-            let sleep = self.env.sleep(at);
+            let env = Arc::clone(&self.env);
+            let grace_ms = GRACE_MS.min(at.since(env.now()));
             Box::pin(async move {
-                sleep.await;
+                env.sleep(Millis(at.0 - grace_ms)).await;
+                env.pause(grace_ms).await;
                 BatchEvent::TimePassed
             })
         };
