@@ -65,7 +65,8 @@ fn sample(messages: &[DescriptorProto], type_name: &str) -> Vec<u8> {
             ("table" | "name", Type::String) => b"app.t".to_vec(),
             ("keyspace", Type::String) => b"app".to_vec(),
             ("item" | "put" | "writes" | "truncate" | "expiry", Type::Message)
-            | ("command" | "length" | "steps", Type::Message) => {
+            | ("command" | "length", Type::Message) => sample(messages, field.type_name()),
+            ("steps", _) if type_name.ends_with("CommitBatchRequest") => {
                 sample(messages, field.type_name())
             }
             ("count" | "kind", _) => {
