@@ -7,10 +7,12 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"maps"
 	"os"
 	"os/exec"
 	"os/signal"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -18,13 +20,14 @@ import (
 
 // A bench holds the settings of a run.
 type bench struct {
-	binary   string
-	rounds   int
-	duration time.Duration
-	requests int
-	keys     int
-	warmup   time.Duration
-	loads    regexp.Regexp
+	binary    string
+	rounds    int
+	duration  time.Duration
+	requests  int
+	keys      int
+	megabytes int
+	warmup    time.Duration
+	loads     regexp.Regexp
 	// settings holds the --set options of `meridian dev`.
 	settings []string
 	// runs counts the runs of `meridian bench`.
@@ -46,17 +49,27 @@ var suites = map[string]suite{
 	"growth":       measureGrowth,
 	"memory":       measureMemory,
 	"overload":     measureOverload,
+	"streams":      compareStreams,
+	"jobs":         compareJobs,
+	"routing":      compareRouting,
+	"topology":     measureTopology,
+	"large":        measureLarge,
+}
+
+func allSuites() string {
+	return strings.Join(slices.Sorted(maps.Keys(suites)), ",")
 }
 
 func main() {
 	log.SetFlags(log.Ltime)
 	var b bench
-	names := flag.String("suites", "node,instructions,lists,merges,growth,memory,overload,replicated,datacenters,wan,cluster", "the suites to run, separated by commas")
+	names := flag.String("suites", allSuites(), "the suites to run, separated by commas")
 	asJSON := flag.Bool("json", false, "print JSON instead of tables")
 	flag.IntVar(&b.rounds, "rounds", 3, "rounds per figure, of which the median is reported")
 	flag.DurationVar(&b.duration, "duration", 10*time.Second, "length of a timed round")
 	flag.IntVar(&b.requests, "requests", 100_000, "requests per round of redis-benchmark; three times as many with pipelining")
 	flag.IntVar(&b.keys, "keys", 100_000, "distinct keys; the growth suite uses 3 and 30 times as many, LOCAL_SERIAL and the datacenters suite a twentieth")
+	flag.IntVar(&b.megabytes, "megabytes", 1000, "data in the topology suite; the large suite loads this and ten times as much")
 	flag.IntVar(&clients, "clients", clients, "concurrent clients, in the suites that compare stores or datacenters")
 	flag.IntVar(&valueBytes, "value-bytes", valueBytes, "size of a value, in the suites that compare stores or datacenters")
 	flag.Func("set", "a node setting as `KEY=VALUE`, for the replicated, datacenters and wan suites; can be repeated", func(setting string) error {
@@ -70,7 +83,7 @@ func main() {
 		flag.PrintDefaults()
 	}
 	flag.Parse()
-	if flag.NArg() != 1 || b.rounds < 1 || b.requests < 1 || b.keys < 2 || b.duration <= 0 || clients < 1 || valueBytes < 1 {
+	if flag.NArg() != 1 || b.rounds < 1 || b.requests < 1 || b.keys < 2 || b.megabytes < 1 || b.duration <= 0 || clients < 1 || valueBytes < 1 {
 		flag.Usage()
 		os.Exit(2)
 	}
@@ -86,7 +99,7 @@ func (b *bench) run(names []string, asJSON bool) error {
 	}
 	for _, name := range names {
 		if suites[name] == nil {
-			return fmt.Errorf("unknown suite %q; the suites are node, instructions, lists, merges, growth, memory, overload, replicated, datacenters, wan and cluster", name)
+			return fmt.Errorf("unknown suite %q; the suites are %s", name, allSuites())
 		}
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

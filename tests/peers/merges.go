@@ -15,10 +15,8 @@ func measureMergedReads(b *bench, s *sandbox) ([]table, error) {
 		return nil, err
 	}
 	// redis-benchmark can select only a numbered database.
-	for _, words := range []string{"table drop redis.db1 --yes", "table create redis.db1 --policy merge:union-json"} {
-		if _, err := s.output(b.binary, append(strings.Fields(words), "--data", node.dir)...); err != nil {
-			return nil, err
-		}
+	if err := b.commands(s, node, "table drop redis.db1 --yes", "table create redis.db1 --policy merge:union-json"); err != nil {
+		return nil, err
 	}
 	address := node.Nodes[0].Resp
 	host, port, _ := net.SplitHostPort(address)

@@ -19,10 +19,12 @@ type meridian struct {
 	dir   string
 	Ready bool `json:"ready"`
 	Nodes []struct {
-		Name string `json:"name"`
-		Rest string `json:"rest"`
-		Resp string `json:"resp"`
-		Pid  int    `json:"pid"`
+		Name      string `json:"name"`
+		Rest      string `json:"rest"`
+		Resp      string `json:"resp"`
+		State     string `json:"state"`
+		Internode string `json:"links"`
+		Pid       int    `json:"pid"`
 	} `json:"nodes"`
 	Links []struct {
 		PassedBytes float64 `json:"passed_bytes"`
@@ -38,6 +40,42 @@ func (b *bench) startMeridian(s *sandbox, topology string, options ...string) (*
 	isReady := func() bool { return b.readStatus(s, m) == nil && m.Ready }
 	args := []string{"dev", "--topology", topology, "--ports", "auto", "--data", dir}
 	return m, s.start(isReady, b.binary, append(args, options...)...)
+}
+
+// startTopology starts a cluster from the text of a topology file.
+func (b *bench) startTopology(s *sandbox, text string, options ...string) (*meridian, error) {
+	file := filepath.Join(s.dir, "topology.toml")
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		return nil, err
+	}
+	return b.startMeridian(s, file, options...)
+}
+
+// startNodeAndPeers returns the RESP address of one node, and then that of each peer.
+func (b *bench) startNodeAndPeers(s *sandbox, peers ...func(*sandbox) (string, error)) ([]string, error) {
+	node, err := b.startMeridian(s, "one-node")
+	if err != nil {
+		return nil, err
+	}
+	addresses := node.addresses()
+	for _, start := range peers {
+		address, err := start(s)
+		if err != nil {
+			return nil, err
+		}
+		addresses = append(addresses, address)
+	}
+	return addresses, nil
+}
+
+// commands runs command lines on a cluster until one fails. Spaces separate the arguments.
+func (b *bench) commands(s *sandbox, m *meridian, lines ...string) error {
+	for _, line := range lines {
+		if _, err := s.output(b.binary, append(strings.Fields(line), "--data", m.dir)...); err != nil {
+			return fmt.Errorf("%s: %w", line, err)
+		}
+	}
+	return nil
 }
 
 func (b *bench) readStatus(s *sandbox, m *meridian) error {
@@ -56,10 +94,13 @@ func (m *meridian) addresses() []string {
 	return addresses
 }
 
+// pids returns the processes of the running nodes.
 func (m *meridian) pids() []int {
 	var pids []int
 	for _, node := range m.Nodes {
-		pids = append(pids, node.Pid)
+		if node.State == "running" {
+			pids = append(pids, node.Pid)
+		}
 	}
 	return pids
 }
@@ -84,17 +125,23 @@ func cpuTime(pids []int) (time.Duration, error) {
 	return sum, nil
 }
 
+// processCounter returns the number after a label in a process's file under /proc.
+func processCounter(pid int, file, label string) (value float64, err error) {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", pid, file))
+	if err != nil {
+		return 0, err
+	}
+	_, rest, _ := strings.Cut(string(text), label)
+	_, err = fmt.Sscan(rest, &value)
+	return value, err
+}
+
 // peakMemoryMiB returns the highest resident memory of any node so far.
 func (m *meridian) peakMemoryMiB() (float64, error) {
 	var peak float64
 	for _, node := range m.Nodes {
-		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", node.Pid))
+		kib, err := processCounter(node.Pid, "status", "VmHWM:")
 		if err != nil {
-			return 0, err
-		}
-		_, rest, _ := strings.Cut(string(status), "VmHWM:")
-		var kib float64
-		if _, err := fmt.Sscan(rest, &kib); err != nil {
 			return 0, err
 		}
 		peak = max(peak, kib/1024)

@@ -23,17 +23,9 @@ const countingScript = "local n = redis.call('INCR', KEYS[1]) return n <= 100 an
 
 // compareNode measures one node, Kvrocks and Redis with redis-benchmark.
 func compareNode(b *bench, s *sandbox) ([]table, error) {
-	node, err := b.startMeridian(s, "one-node")
+	addresses, err := b.startNodeAndPeers(s, startKvrocks, startRedis)
 	if err != nil {
 		return nil, err
-	}
-	addresses := node.addresses()
-	for _, start := range []func(*sandbox) (string, error){startKvrocks, startRedis} {
-		address, err := start(s)
-		if err != nil {
-			return nil, err
-		}
-		addresses = append(addresses, address)
 	}
 	t := table{Title: "One node, requests/s", Columns: []string{"Meridian", "Kvrocks", "Redis"}}
 	for round := range b.rounds {

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"log"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"sync"
 	"time"
 )
@@ -47,20 +45,12 @@ type wanMeter struct {
 
 // measureWAN reports the TCP payload in both directions between two datacenters of three nodes.
 func measureWAN(b *bench, s *sandbox) ([]table, error) {
-	dir, err := s.folder("topology")
-	if err != nil {
-		return nil, err
-	}
-	topology := filepath.Join(dir, "two-regions.toml")
-	if err := os.WriteFile(topology, []byte(twoRegions), 0o600); err != nil {
-		return nil, err
-	}
-	m, err := b.startMeridian(s, topology, append([]string{"--wan"}, b.settings...)...)
+	m, err := b.startTopology(s, twoRegions, append([]string{"--wan"}, b.settings...)...)
 	if err != nil {
 		return nil, err
 	}
 	w, t := wanMeter{b, s, m}, table{Title: "Bytes between two datacenters", Columns: []string{"Meridian"}}
-	if err := w.command("table", "create", "redis.lww", "--policy", "lww"); err != nil {
+	if err := b.commands(s, m, "table create redis.lww --policy lww"); err != nil {
 		return nil, err
 	}
 	log.Print("measuring the idle cluster")
@@ -92,11 +82,6 @@ func measureWAN(b *bench, s *sandbox) ([]table, error) {
 	return []table{t}, nil
 }
 
-func (w wanMeter) command(args ...string) error {
-	_, err := w.box.output(w.binary, append(args, "--data", w.cluster.dir)...)
-	return err
-}
-
 func (w wanMeter) passed() (sum float64, err error) {
 	err = w.readStatus(w.box, w.cluster)
 	for _, link := range w.cluster.Links {
@@ -120,7 +105,7 @@ func (w wanMeter) count(work func() error) (float64, error) {
 // write sends so many writes from each client, and waits until the other datacenter has them.
 func (w wanMeter) write(load wanLoad, each int) error {
 	if load.partitioned {
-		if err := w.command("dev", "partition", "us", "eu", "--wait"); err != nil {
+		if err := w.commands(w.box, w.cluster, "dev partition us eu --wait"); err != nil {
 			return err
 		}
 	}
@@ -140,7 +125,7 @@ func (w wanMeter) write(load wanLoad, each int) error {
 		}()
 	}
 	writers.Wait()
-	return errors.Join(append(failures, w.command("dev", "heal"), w.command("lag", "wait", "--wait-timeout", "5m"))...)
+	return errors.Join(append(failures, w.commands(w.box, w.cluster, "dev heal", "lag wait --wait-timeout 5m"))...)
 }
 
 func randomValue(size int) func() []byte {
