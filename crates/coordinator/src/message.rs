@@ -93,6 +93,9 @@ pub enum ReplicaRequest {
     },
     /// Which of these dots does the receiver's disk have?
     Holds(Vec<VnodeDot>),
+    /// Asks whether another attempt has stored this write, and changes nothing. The reply is
+    /// [`ReplicaReply::Named`] with its delta, or else that of [`Self::Holds`].
+    FindRival(WriteDelta),
     /// Keep this batch, durably, and bring it about if its coordinator does not.
     KeepBatch(LoggedBatch),
     /// These batches are whole. Not answered.

@@ -14,7 +14,7 @@ use meridian_transport::Class;
 use meridian_types::{Hlc, KeptAs, Millis, Mutation, RowKey, WriteId, broken};
 use parking_lot::Mutex;
 
-use super::pending::PendingWrites;
+use super::pending::{PendingWrites, Rivals};
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner};
 use crate::hints::Hints;
@@ -222,7 +222,7 @@ impl Intents {
                 flushed?;
             }
             let (ids, writes): (Vec<HintId>, Vec<NamedWrite>) = named.into_iter().flatten().unzip();
-            let delivery = self.pending.deliver(&writes).await;
+            let delivery = self.pending.deliver(&writes, Rivals::Ignore).await;
             for (id, _) in ids.iter().zip(&delivery).filter(|(_, delivery)| delivery.void) {
                 // The next round asks for another dot.
                 if let Some(intent) = self.hints.log().intent(*id)? {

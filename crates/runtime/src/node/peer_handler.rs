@@ -373,6 +373,7 @@ impl PeerHandler {
             | ReplicaRequest::StillNeeded { .. }
             | ReplicaRequest::Inquire(_)
             | ReplicaRequest::Holds(_)
+            | ReplicaRequest::FindRival(_)
             | ReplicaRequest::KeepBatch(_)) => self.pending.pending_asked(caller, request),
             ReplicaRequest::ForgetBatches(ids) => {
                 self.block(move |this| this.batches.forget_own_batches(&ids));

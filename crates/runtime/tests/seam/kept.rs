@@ -1,6 +1,6 @@
 //! Writes that are kept until they are done (rule 14): atomic batches, intents of ANY.
 
-use meridian_coordinator::message::ReplicaRequest;
+use meridian_coordinator::message::{ReplicaReply, ReplicaRequest};
 use meridian_service::{AtomicBatch, TableWrite};
 use meridian_types::WriteId;
 
@@ -109,4 +109,52 @@ fn a_batch_whose_coordinator_dies_at_any_time_is_written_whole_or_not_at_all() {
         assert!(cluster.nodes.values().all(|node| node.open_batches() == 0), "{after_ms} ms");
     }
     assert!(!whole[0] && whole[13], "{whole:?}");
+}
+
+#[test]
+fn an_attempt_that_its_retry_missed_revives_nothing() {
+    let keys = ["a", "b", "c", "d", "e", "f"];
+    let attempt = || {
+        let writes = (1..).zip(keys).map(|(id, key)| {
+            let mut write = write(key, "first");
+            write.item.write_id = Some(WriteId::from_bytes([id; 16]));
+            write
+        });
+        let consistency = ConsistencyLevel::Quorum;
+        Request::AtomicBatch(AtomicBatch { writes: writes.collect(), consistency })
+    };
+    // Seven replicas keep a quorum without the coordinator and both batchlog nodes.
+    let mut cluster = Cluster::replicated(&[(DcId(1), "dc", 7)], &[("dc", 7)], SyncPolicy::Always);
+    cluster.world.pass(30_000);
+    *cluster.world.lost.lock() = Some(|it| matches!(it, PeerBody::Reply(ReplicaReply::BatchKept)));
+    let first = Box::pin(cluster.call(1, attempt()));
+    drop(cluster.world.run(futures::future::select(first, cluster.world.sleep(100))));
+    cluster.nodes.remove(&NodeId(1));
+    *cluster.world.lost.lock() = None;
+    let logged = cluster.nodes.iter().filter(|(_, node)| node.open_batches() > 0);
+    cluster.world.island.lock().extend(logged.map(|(id, _)| *id));
+    assert_eq!(cluster.world.island.lock().len(), 2);
+    cluster.world.pass(40_000);
+
+    let node = (2..=7).find(|it| !cluster.world.island.lock().contains(&NodeId(*it))).unwrap();
+    cluster.world.run(cluster.call(node, attempt())).unwrap();
+    for key in keys {
+        let read = cluster.world.run(cluster.call(node, get(key, ConsistencyLevel::Quorum)));
+        let (Ok(Outcome::Got(got)), Request::Put(mut second)) =
+            (read, put(key, "second", ConsistencyLevel::Quorum))
+        else {
+            panic!("cannot read {key}")
+        };
+        second.item.context = got.context;
+        cluster.world.run(cluster.call(node, Request::Put(second))).unwrap();
+    }
+    cluster.world.island.lock().clear();
+    cluster.start(NodeId(1), 1);
+    cluster.world.pass(90_000);
+    for key in keys {
+        assert_eq!(cluster.get(2, key, ConsistencyLevel::All), ["second"], "{key}");
+    }
+    assert!(
+        cluster.nodes.values().all(|it| it.open_batches() == 0 && !it.store().has_reservations())
+    );
 }

@@ -67,6 +67,7 @@ impl From<&ReplicaRequest> for v1::ReplicaRequest {
                 Kind::Holds(v1::DotList { dots: dots.iter().map(|dot| (*dot).into()).collect() })
             }
             ReplicaRequest::ReadClock => Kind::ReadClock(v1::Nothing {}),
+            ReplicaRequest::FindRival(write) => Kind::FindRival(write.into()),
             ReplicaRequest::KeepBatch(batch) => Kind::KeepBatch(batch.into()),
             ReplicaRequest::ForgetBatches(ids) => {
                 let ids = ids.iter().map(|id| (*id).into()).collect();
@@ -135,6 +136,7 @@ impl TryFrom<v1::ReplicaRequest> for ReplicaRequest {
                 Self::Holds(dots.collect::<Result<_, _>>()?)
             }
             Kind::ReadClock(v1::Nothing {}) => Self::ReadClock,
+            Kind::FindRival(write) => Self::FindRival(write.try_into()?),
             Kind::KeepBatch(batch) => Self::KeepBatch(batch.try_into()?),
             Kind::ForgetBatches(list) => {
                 Self::ForgetBatches(list.ids.into_iter().map(Into::into).collect())

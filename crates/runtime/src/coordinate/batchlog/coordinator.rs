@@ -26,9 +26,9 @@ use meridian_wire::replica::PeerBody;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::{Batchlog, logged, stored};
+use super::{Batchlog, logged};
 use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::pending::{Delivery, PendingWrites};
+use crate::coordinate::pending::{Delivery, PendingWrites, Rivals};
 use crate::coordinate::put::WriteCoordinator;
 use crate::env::{Env, Health, Host, Spawner, millis};
 use crate::net::{Rpc, RpcError, encode};
@@ -244,9 +244,9 @@ impl BatchCoordinator {
     ) -> (Vec<LoggedBatch>, Vec<LoggedBatch>) {
         let writes: Vec<NamedWrite> =
             batches.iter().flat_map(|batch| batch.writes.iter().cloned()).collect();
-        let delivery = self.pending.deliver(&writes).await;
-        if delivery.iter().any(|delivery| delivery.void) {
-            self.reserve_batches_again(&batches, &delivery).await;
+        let delivery = self.pending.deliver(&writes, Rivals::Find).await;
+        if delivery.iter().any(|it| it.void || it.rival.is_some()) {
+            self.replace_deltas(&batches, &delivery).await;
         }
         let view = self.cluster.catalog();
         let mut whole = writes.iter().zip(&delivery).map(|(write, Delivery { holders, .. })| {
@@ -267,21 +267,19 @@ impl BatchCoordinator {
         })
     }
 
-    /// Gives new dots to logged writes whose dots are void; a later round delivers them. Several
-    /// nodes may do so with different dots, and readers see the duplicates once.
-    async fn reserve_batches_again(
-        self: &Arc<Self>,
-        batches: &[LoggedBatch],
-        delivery: &[Delivery],
-    ) {
+    /// Replaces the logged deltas that have a rival or a void dot; a later round delivers them.
+    /// Several nodes may reserve different new dots, and readers see the duplicates once.
+    async fn replace_deltas(self: &Arc<Self>, batches: &[LoggedBatch], delivery: &[Delivery]) {
         let mut delivery = delivery.iter();
         for batch in batches {
             let mut writes = batch.writes.clone();
-            for (write, _) in
-                writes.iter_mut().zip(delivery.by_ref()).filter(|(_, delivery)| delivery.void)
-            {
+            for (write, Delivery { void, rival, .. }) in writes.iter_mut().zip(delivery.by_ref()) {
                 let (kept_as, holders) = (KeptAs::Batch(batch.id), batch.holders.clone());
-                if let Some(delta) = self.pending.reserve_again(write, kept_as, holders).await {
+                if let Some(rival) = rival {
+                    write.delta = rival.clone();
+                } else if *void
+                    && let Some(delta) = self.pending.reserve_again(write, kept_as, holders).await
+                {
                     write.delta = delta;
                 }
             }
@@ -289,12 +287,8 @@ impl BatchCoordinator {
                 continue;
             }
             let id = batch.id;
-            let replaced = self.off_thread(move |this| {
-                let Some(kept) = this.batchlog.log.batch(id)? else { return Ok(()) };
-                let named = LoggedBatch { writes, ..logged(kept.clone()) };
-                this.batchlog.log.replace(&stored(&named, kept.created))?;
-                this.batchlog.log.flush()
-            });
+            let replaced =
+                self.off_thread(move |this| this.batchlog.replace(id, writes, this.env.wall()));
             if let Ok(Err(error)) = replaced.await {
                 self.health.note_storage_failure(&error);
             }

@@ -132,6 +132,17 @@ impl Batchlog {
         Ok(earlier)
     }
 
+    /// Replaces the writes of a batch, if it is still logged. Waits for the disk.
+    fn replace(&self, id: BatchId, writes: Vec<NamedWrite>, now: Millis) -> Result<(), BatchError> {
+        let Some(KeptBatch { holders, created, .. }) = self.log.batch(id)? else { return Ok(()) };
+        let batch = LoggedBatch { id, holders, writes };
+        self.log.replace(&stored(&batch, created))?;
+        // A later retry must not adopt the old dots.
+        let digest = BatchDigest::of(&batch);
+        self.attempts.lock().note((digest, &batch), None, now);
+        self.log.flush()
+    }
+
     /// Whether a batch has this dot or may still get it. If not, this node will never log the batch
     /// with it. Waits for the disk.
     pub(crate) fn needs(&self, id: BatchId, dot: VnodeDot) -> Result<bool, BatchError> {

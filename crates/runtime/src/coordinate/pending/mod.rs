@@ -14,9 +14,10 @@ use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 
-use futures::future::{Either, select};
+use futures::future::{Either, join_all, select};
 use futures::stream;
 use futures::stream::{FuturesUnordered, StreamExt};
+use meridian_coordinator::batch::Replay;
 use meridian_coordinator::leadership::GroupWrite;
 use meridian_coordinator::message::{
     NamedWrite, Refusal, ReplicaReply, ReplicaRequest, Reserve, VnodeDot, WriteDelta,
@@ -26,7 +27,7 @@ use meridian_crdt::{Delta, Entry};
 use meridian_store::{ReservedDot, Store};
 use meridian_transport::Class;
 use meridian_types::{BatchId, ConflictPolicy, KeptAs, NodeId, RowName, WriteId};
-use meridian_wire::replica::PeerBody;
+use meridian_wire::replica::{BATCH_PROTOCOL, PeerBody};
 
 use self::queued::QueuedRows;
 use super::batchlog::Batchlog;
@@ -61,13 +62,24 @@ const ASK_EVERY_MS: u64 = 10_000;
 const ASKED_AT_ONCE: usize = 64;
 
 /// The result of delivering a pending write.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Delivery {
     /// The replicas that have it durably.
     pub(crate) holders: BTreeSet<NodeId>,
     /// Its dot belongs to a retired incarnation and no replica had it then, so none ever will. The
     /// write needs a new dot.
     pub(crate) void: bool,
+    /// The delta of another attempt, which must replace this unsent one.
+    pub(crate) rival: Option<Delta>,
+}
+
+/// Whether a retry may have stored a pending write since its dot was reserved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rivals {
+    /// Ask the replicas before the write is first sent.
+    Find,
+    /// Send it at once.
+    Ignore,
 }
 
 /// Reserves dots for logged writes and delivers them until they are durable.
@@ -150,12 +162,26 @@ impl PendingWrites {
 
     /// Sends pending writes to the replicas that lack them, and returns which replicas then have
     /// each durably. Unreachable replicas get them through hints, anti-entropy or a later round.
-    pub(super) async fn deliver(self: &Arc<Self>, writes: &[NamedWrite]) -> Vec<Delivery> {
+    pub(super) async fn deliver(
+        self: &Arc<Self>,
+        writes: &[NamedWrite],
+        rivals: Rivals,
+    ) -> Vec<Delivery> {
         let targets = writes.iter().map(|write| self.cluster.live_replicas(&write.row));
         let targets: Vec<Vec<NodeId>> = targets.collect();
         let mut held = self.who_holds(writes, &targets).await;
+        let replays = writes.iter().zip(&held).map(|(write, held)| async move {
+            match rivals {
+                Rivals::Find if held.is_empty() => Box::pin(self.find_rival(write)).await,
+                Rivals::Find | Rivals::Ignore => Replay::Send,
+            }
+        });
+        let replays: Vec<_> =
+            stream::iter(Vec::from_iter(replays)).buffered(SENDS_AT_ONCE).collect().await;
         let mut sends = Vec::new();
-        for group in self.groups_of(writes) {
+        for group in
+            self.groups_of(writes).into_iter().filter(|it| replays[it.start] == Replay::Send)
+        {
             let lacks = |node: &&NodeId| held[group.clone()].iter().any(|it| !it.contains(node));
             let lacking = targets[group.start].iter().filter(lacks);
             sends.extend(lacking.map(|node| (group.clone(), *node)));
@@ -181,7 +207,40 @@ impl PendingWrites {
         for (held, more) in held.iter_mut().zip(self.who_holds(writes, &applied).await) {
             held.extend(more);
         }
-        held.into_iter().zip(void).map(|(holders, void)| Delivery { holders, void }).collect()
+        let delivery = |((holders, void), replay)| {
+            let rival = if let Replay::Adopt(delta) = replay { Some(delta) } else { None };
+            Delivery { holders, void, rival }
+        };
+        held.into_iter().zip(void).zip(replays).map(delivery).collect()
+    }
+
+    /// Asks the replicas in the datacenter of a write's dot for another attempt of it.
+    async fn find_rival(self: &Arc<Self>, write: &NamedWrite) -> Replay {
+        // The hold of a typed write keeps a retry out.
+        if write.write_id.is_none()
+            || self.is_typed(write)
+            || !self.cluster.all_speak(BATCH_PROTOCOL)
+        {
+            return Replay::Send;
+        }
+        let nodes =
+            self.cluster.catalog().keyspace(write.row.keyspace).map_or_else(Vec::new, |it| {
+                let replicas = it.placement.replicas(write.row.vnode);
+                let home = replicas.dc_of(write.delta.entry.dot.actor.node);
+                replicas.in_dc(home.unwrap_or_else(|| self.env.dc())).to_vec()
+            });
+        let asked = nodes.iter().filter(|node| self.cluster.is_alive(**node)).map(|&node| {
+            let request = ReplicaRequest::FindRival(self.write_delta(write, node));
+            self.ask_about_pending(node, Class::Background, request)
+        });
+        let replies = join_all(Vec::from_iter(asked)).await;
+        Replay::decide(nodes.len(), replies.into_iter().flatten())
+    }
+
+    fn is_typed(&self, write: &NamedWrite) -> bool {
+        self.store
+            .table(write.row.table)
+            .is_some_and(|it| it.options.policy == ConflictPolicy::Typed)
     }
 
     /// Returns the write's delta under a new dot, or under the dot with which another holder has
@@ -217,9 +276,7 @@ impl PendingWrites {
 
     /// The write as [`detach_increment`] changes it, if it is an increment.
     fn detached(&self, write: &NamedWrite) -> Option<Delta> {
-        let table = self.store.table(write.row.table)?;
-        let is_typed = table.options.policy == ConflictPolicy::Typed;
-        let (_, subkey) = RowName::split(&write.row.key).filter(|_| is_typed)?;
+        let (_, subkey) = RowName::split(&write.row.key).filter(|_| self.is_typed(write))?;
         detach_increment(&Subkey::from_bytes(&subkey).ok()?, &write.delta).ok()?
     }
 
@@ -227,10 +284,9 @@ impl PendingWrites {
     /// an ID continues the group before it.
     fn groups_of(&self, writes: &[NamedWrite]) -> Vec<Range<usize>> {
         let continues = |before: &NamedWrite, write: &NamedWrite| {
-            let policy = || self.store.table(write.row.table).map(|table| table.options.policy);
             write.write_id.is_none()
                 && (before.row.table, before.row.vnode) == (write.row.table, write.row.vnode)
-                && policy() == Some(ConflictPolicy::Typed)
+                && self.is_typed(write)
         };
         let mut end = 0;
         let range = |group: &[NamedWrite]| {
@@ -240,17 +296,16 @@ impl PendingWrites {
         writes.chunk_by(continues).map(range).collect()
     }
 
+    fn write_delta(&self, write: &NamedWrite, to: NodeId) -> WriteDelta {
+        let NamedWrite { row, delta, write_id } = write.clone();
+        let (reply_to, epoch) =
+            (self.env.id(), self.cluster.epoch_for(row.keyspace, row.vnode, to));
+        WriteDelta { row, delta, write_id, forward_to: Vec::new(), reply_to, hinted: false, epoch }
+    }
+
     fn replica_write(&self, group: &[NamedWrite], to: NodeId) -> Option<ReplicaRequest> {
-        let (NamedWrite { row, delta, .. }, earlier) = group.split_last()?;
-        let last = WriteDelta {
-            row: row.clone(),
-            delta: delta.clone(),
-            write_id: group[0].write_id,
-            forward_to: Vec::new(),
-            reply_to: self.env.id(),
-            hinted: false,
-            epoch: self.cluster.epoch_for(row.keyspace, row.vnode, to),
-        };
+        let (last, earlier) = group.split_last()?;
+        let last = WriteDelta { write_id: group[0].write_id, ..self.write_delta(last, to) };
         if earlier.is_empty() {
             return Some(ReplicaRequest::Write(last));
         }

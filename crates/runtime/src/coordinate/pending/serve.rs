@@ -47,6 +47,7 @@ impl PendingWrites {
             }
             ReplicaRequest::Inquire(inquiry) => self.inquire(inquiry).await,
             ReplicaRequest::Holds(dots) => self.held(dots).await,
+            ReplicaRequest::FindRival(write) => self.rival(write).await,
             ReplicaRequest::KeepBatch(batch) => self.log_batch(from, batch).await,
             other => {
                 Err(Refusal::Malformed(format!("{other:?} is not a request about a pending write")))
@@ -117,6 +118,17 @@ impl PendingWrites {
         });
         let held = held.await.map_err(|aborted| Refusal::Storage(aborted.to_string()))?;
         held.map(ReplicaReply::Held)
+    }
+
+    async fn rival(self: &Arc<Self>, write: WriteDelta) -> Result<ReplicaReply, Refusal> {
+        let (WriteDelta { row, delta, write_id, .. }, now) = (write, self.env.wall());
+        let rival = write_id.and_then(|id| self.store.rival_delta(&row, &delta, id, now));
+        // A client may have used the ID for another value.
+        let Some(rival) = rival.filter(|it| it.entry.value == delta.entry.value) else {
+            return self.held(vec![VnodeDot::of(&row, &delta)]).await;
+        };
+        self.replica.committed(&self.store.latest()).await?;
+        Ok(ReplicaReply::Named(rival))
     }
 
     async fn log_batch(

@@ -155,6 +155,7 @@ fn reserve() -> impl Strategy<Value = Reserve> {
 fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
     prop_oneof![
         write().prop_map(ReplicaRequest::Write),
+        write().prop_map(ReplicaRequest::FindRival),
         (row_key(), kind(), class(), any::<u64>(), option::of(context()), any::<bool>()).prop_map(
             |(row, kind, class, epoch, seen, is_isolated)| {
                 ReplicaRequest::Read { row, kind, class, epoch: Epoch(epoch), seen, is_isolated }
