@@ -33,7 +33,8 @@ pub trait Datacenters {
     fn name(&self, dc: DcId) -> String;
 
     /// Has `donor` run [`BoundedOperation::Give`] in the background. The request may get lost.
-    fn ask(&self, donor: DcId, key: &Bytes, needed: u64);
+    /// `needed` is a refused amount or 0, and `remaining` is the sum of all shares.
+    fn ask(&self, donor: DcId, key: &Bytes, needed: u64, remaining: u64);
 }
 
 /// A key that holds a bounded counter or nothing.
@@ -132,7 +133,12 @@ impl<'c, 'a, S: Snapshot> Bounded<'c, 'a, S> {
         if !self.overlay.settings.is_trial {
             let name = &self.overlay.keys[self.key].name;
             for donor in self.counter.donors(own, needed) {
-                self.overlay.snapshot.datacenters().ask(donor, name, needed);
+                self.overlay.snapshot.datacenters().ask(
+                    donor,
+                    name,
+                    needed,
+                    self.counter.remaining(),
+                );
             }
         }
         Ok(refusal)

@@ -121,15 +121,17 @@ async fn concurrent_buyers_get_all_units_unless_they_ask_for_local_latency() -> 
         let request = format!("POST /v1/bounded-counters/app/stock/{path}");
         rest(node, &request, &body.to_string()).unwrap()["refusal"].clone()
     };
-    add(&main, "tea?consistency=ALL", json!({ "amount": 30 }));
+    add(&main, "tea?consistency=ALL&timeout=30s", json!({ "amount": 30 }));
     std::thread::scope(|scope| {
         for _ in 0..30 {
-            scope.spawn(|| assert_eq!(add(&spare, "tea", json!({ "amount": -1 })), Value::Null));
+            scope.spawn(|| {
+                assert_eq!(add(&spare, "tea?timeout=30s", json!({ "amount": -1 })), Value::Null)
+            });
         }
     });
     assert_eq!(add(&spare, "tea", json!({ "amount": -1 })), "sold_out");
 
-    add(&main, "jam?consistency=ALL", json!({ "amount": 2 }));
+    add(&main, "jam?consistency=ALL&timeout=30s", json!({ "amount": 2 }));
     assert_eq!(add(&spare, "jam", json!({ "amount": -2, "local": true })), "none_left_here");
     Ok(())
 }

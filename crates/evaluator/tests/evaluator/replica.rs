@@ -278,5 +278,5 @@ impl Datacenters for Source<'_, '_> {
         dc.0.to_string()
     }
 
-    fn ask(&self, _: DcId, _: &Bytes, _: u64) {}
+    fn ask(&self, _: DcId, _: &Bytes, _: u64, _: u64) {}
 }

@@ -33,13 +33,21 @@ impl Stock {
         amount: i64,
         consistency: ConsistencyLevel,
     ) -> Result<BoundedResponse, RequestError> {
+        self.0.world.run(self.adding(node, amount, consistency))
+    }
+
+    fn adding(
+        &self,
+        node: u32,
+        amount: i64,
+        consistency: ConsistencyLevel,
+    ) -> impl Future<Output = Result<BoundedResponse, RequestError>> + Send + use<> {
         let mut request = AddBoundedRequest::default();
         (request.table, request.key, request.amount) = (sets().to_string(), "tea".into(), amount);
         let defaults = Defaults { consistency, page_rows: 1, now: self.0.world.wall() };
         let (node, call) =
-            (Arc::clone(&self.0.nodes[&NodeId(node)]), request.to_call(&defaults, None)?);
-        let reply = self.0.world.run(async move { node.data(context(), call).await })?;
-        AddBoundedRequest::decode_response(reply.response)
+            (Arc::clone(&self.0.nodes[&NodeId(node)]), request.to_call(&defaults, None));
+        async move { AddBoundedRequest::decode_response(node.data(context(), call?).await?.response) }
     }
 
     pub(super) fn add(&self, node: u32, amount: i64) -> (BoundedRefusal, i64) {
@@ -117,6 +125,21 @@ fn a_datacenter_joins_gets_a_share_and_leaves_it_behind() {
     stock.0.world.pass(120_000);
     assert_eq!([FAR, 2].map(|node| stock.reclaim(node)), [Ok(49), Ok(0)]);
     assert_eq!(stock.add(3, -99), (BoundedRefusal::None, 0));
+}
+
+#[test]
+fn one_gift_serves_all_waiting_buyers() {
+    let stock = Stock::new(&[("dc", 3), ("far", 1)]);
+    stock.add(1, 120);
+    stock.0.world.sent.lock().clear();
+    let buyers = (0..130).map(|_| stock.adding(FAR, -1, LocalQuorum));
+    let replies = stock.0.world.run(futures::future::join_all(buyers));
+    let refusals = Vec::from_iter(replies.into_iter().map(|it| it.unwrap().refusal()));
+    let count = |refusal| refusals.iter().filter(|it| **it == refusal).count();
+    assert_eq!([BoundedRefusal::None, BoundedRefusal::SoldOut].map(count), [120, 10]);
+    let sent = stock.0.world.sent.lock();
+    let asks = |message: &[u8]| String::from_utf8_lossy(message).contains("BoundedCounters/Give");
+    assert_eq!(sent.iter().filter(|it| it.0 == NodeId(FAR) && asks(&it.2)).count(), 1);
 }
 
 #[test]

@@ -165,7 +165,9 @@ impl Counter {
         sum.max(0).try_into().unwrap_or(u64::MAX)
     }
 
-    fn remaining(&self) -> u64 {
+    /// The sum of all shares.
+    #[must_use]
+    pub fn remaining(&self) -> u64 {
         self.balance(|account| account.dc().is_some())
     }
 

@@ -27,8 +27,8 @@ use crate::replica::{has_settled_datacenters, reclaim_program};
 /// The number of keys that one call of `ReclaimBounded` examines, all at once.
 const PAGE_KEYS: usize = 64;
 
-/// The first and the longest pause of a decrement that waits for a share.
-const RETRY_MS: (u64, u64) = (30, 60);
+/// The pause of a decrement that waits for a share. A request thus counts most buyers, and none twice.
+const RETRY_MS: u64 = sharing::PAUSE_MS + 10;
 
 /// Runs each call as a transaction on its key.
 pub(crate) struct BoundedCounters {
@@ -93,16 +93,15 @@ impl BoundedCounters {
         context: CallContext,
         attempt: impl Fn(CallContext) -> F,
     ) -> Result<DataReply, RequestError> {
-        let (budget, mut pause_ms) = (Budget::new(&context, self.env.now()), RETRY_MS.0);
+        let budget = Budget::new(&context, self.env.now());
         // The last attempt needs time to end with a known outcome.
         let last_attempt = self.env.now().plus(millis(context.timeout) / 4 * 3);
         loop {
             let (reply, expects_share) = attempt(budget.left(self.env.now())).await?;
-            if !expects_share || self.env.now().plus(pause_ms) >= last_attempt {
+            if !expects_share || self.env.now().plus(RETRY_MS) >= last_attempt {
                 return Ok(reply);
             }
-            self.env.pause(pause_ms).await;
-            pause_ms = RETRY_MS.1.min(2 * pause_ms);
+            self.env.pause(RETRY_MS).await;
         }
     }
 

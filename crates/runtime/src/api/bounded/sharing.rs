@@ -17,8 +17,8 @@ use crate::env::Env;
 use crate::net::Rpc;
 use crate::replica::{Evaluator, ShareRequest, give_program};
 
-/// Lets the decrement that caused a request reach the donor first, and limits the rate of requests.
-const PAUSE_MS: u64 = 20;
+/// How long refusals are summed for one request. Meanwhile the last decrement reaches the donor.
+pub(super) const PAUSE_MS: u64 = 40;
 /// For each donor.
 const MAX_IN_FLIGHT: usize = 256;
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -17,7 +17,8 @@ const MAX_WAITING: usize = 1_024;
 /// A counter's table and key, and the datacenter to ask.
 pub(crate) type ShareRequest = (TableName, Bytes, DcId);
 
-/// The requests that have not been sent yet, each with the highest amount that was refused.
+/// The requests that have not been sent yet, each with the sum of the refused amounts. One gift
+/// then serves all waiting buyers.
 #[derive(Default)]
 pub(crate) struct ShareRequests {
     waiting: Mutex<BTreeMap<ShareRequest, u64>>,
@@ -25,10 +26,10 @@ pub(crate) struct ShareRequests {
 }
 
 impl ShareRequests {
-    fn add(&self, request: ShareRequest, needed: u64) {
+    fn add(&self, request: ShareRequest, needed: u64, remaining: u64) {
         let mut waiting = self.waiting.lock();
-        if let Some(highest) = waiting.get_mut(&request) {
-            *highest = needed.max(*highest);
+        if let Some(sum) = waiting.get_mut(&request) {
+            *sum = sum.saturating_add(needed).min(remaining);
         } else if waiting.len() < MAX_WAITING {
             waiting.insert(request, needed);
             self.added.notify_one();
@@ -93,11 +94,11 @@ impl Datacenters for SlotSnapshot<'_, '_> {
             .map_or_else(|| dc.0.to_string(), str::to_owned)
     }
 
-    fn ask(&self, donor: DcId, key: &Bytes, needed: u64) {
+    fn ask(&self, donor: DcId, key: &Bytes, needed: u64, remaining: u64) {
         if self.is_reachable(donor) {
             // The key may be a slice of a large request.
             let request = (self.table.def.name.clone(), Bytes::copy_from_slice(key), donor);
-            self.evaluator.share_requests.add(request, needed);
+            self.evaluator.share_requests.add(request, needed, remaining);
         }
     }
 }
