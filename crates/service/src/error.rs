@@ -120,7 +120,7 @@ pub enum RequestError {
     Unavailable {
         /// The requested consistency level.
         level: ConsistencyLevel,
-        /// The datacenters that lack replicas.
+        /// The datacenters that lack replicas; none if the node was removed from the cluster.
         missing: Vec<DcShortfall>,
         /// The names of replicas that are up but still rebuilding.
         rebuilding: Vec<String>,
@@ -400,6 +400,9 @@ fn limit_unit(name: &str) -> &str {
 }
 
 fn shortfalls(missing: &[DcShortfall]) -> String {
+    if missing.is_empty() {
+        return "this node was removed from the cluster; connect to a member".to_owned();
+    }
     join(missing, |f, dc| {
         let DcShortfall { datacenter, required, alive, replicas } = dc;
         let place = if datacenter == "*" { "the cluster" } else { datacenter };
@@ -411,8 +414,8 @@ fn makers_good(nodes: &[String]) -> String {
     match nodes {
         [] => String::new(),
         some => format!(
-            "; still rebuilding: {} (start the replicas that are down; if they cannot return, run \
-             `meridian repair accept-loss` on a rebuilding node)",
+            "; still rebuilding: {} (wait, and start any replicas that are down; if they cannot \
+             return, run `meridian repair accept-loss` on a rebuilding node)",
             some.join(", ")
         ),
     }
@@ -492,7 +495,7 @@ mod tests {
         assert_eq!(
             error.to_string(),
             "LOCAL_QUORUM cannot be met: eu needs 2 of 3 replicas, 1 alive; still rebuilding: \
-             eu-1, eu-3 (start the replicas that are down; if they cannot return, run \
+             eu-1, eu-3 (wait, and start any replicas that are down; if they cannot return, run \
              `meridian repair accept-loss` on a rebuilding node)"
         );
     }

@@ -62,15 +62,23 @@ async fn removed_nodes_refuse_writes_and_export_their_data() -> Result<()> {
             .await?;
             assert_eq!(readiness(name), 503);
             assert_eq!(export(name, "remaining")?, keys, "{name}");
-            for write in ["put app.kv late v --consistency ANY", "layout rebalance --commit"] {
-                let error = on(name, write).unwrap_err().to_string();
+            for refused in
+                ["put app.kv late v --consistency ANY", "get app.kv 0", "layout rebalance --commit"]
+            {
+                let error = on(name, refused).unwrap_err().to_string();
                 assert!(error.contains("was removed from the cluster"), "{error}");
             }
         }
     }
     assert_eq!(export("eu-1", "local-quorum")?, KEYS);
+    on("eu-1", "get app.kv 0 --consistency LOCAL_ONE")?;
 
     run("dev start us-1")?;
+    // A client that prefers the removed datacenter fails over.
+    let both = format!("{} --address {}", node("eu-1").grpc, node("us-1").grpc);
+    until("us-1", "put app.kv 0 newer").await?;
+    assert!(run(&format!("get app.kv 0 --address {both}"))?.to_string().contains("newer"));
+    run(&format!("put app.kv 0 newest --address {both}"))?;
     until("us-1", "layout join us-2 --commit --wait --wait-timeout 1m").await?;
     eventually("the node is a member again", async || readiness("us-2") == 200).await?;
     until("us-2", "put app.kv late v").await

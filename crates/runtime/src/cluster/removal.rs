@@ -145,15 +145,16 @@ impl ClusterView {
         })
     }
 
-    /// Refuses a write on a removed node, from which it would never reach the cluster.
+    /// Refuses an administrative change on a removed node, from which it would never reach the cluster.
     pub(crate) fn check_member(&self) -> Result<(), RequestError> {
         self.check_member_for(self.env.options().default_consistency)
     }
 
-    /// As [`Self::check_member`], for a write that has a level.
+    /// Refuses a request on a removed node, with the error that makes clients fail over.
     pub(crate) fn check_member_for(&self, level: ConsistencyLevel) -> Result<(), RequestError> {
-        let Some(removal) = self.removal() else { return Ok(()) };
-        let why = format!("{removal}; connect to a member");
-        Err(RequestError::Failed { level, acks: Vec::new(), why, write: false })
+        if !self.is_removed() {
+            return Ok(());
+        }
+        Err(RequestError::Unavailable { level, missing: Vec::new(), rebuilding: Vec::new() })
     }
 }

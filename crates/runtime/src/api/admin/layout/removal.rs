@@ -40,6 +40,10 @@ impl LayoutAdmin {
             [dc] if !are_dead => self.check_removable(context, *dc, &label).await?,
             _ => self.check_dead(dcs, &label)?,
         };
+        risks.push(format!(
+            "{label} can never join again; afterwards, run `meridian bounded reclaim` on each table \
+             with bounded counters"
+        ));
         if change.step == LayoutStep::Commit {
             let needs = Datacenters::Except(dcs);
             if are_dead {

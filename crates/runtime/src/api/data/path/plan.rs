@@ -171,12 +171,16 @@ impl Planner {
 
     /// The table of a command. Both must have sort keys, or neither.
     fn table_of(&self, command: &Command) -> Result<Arc<TableRef>, RequestError> {
-        match command {
-            Command::Value(it) if it.action.writes() => self.cluster.check_member_for(it.level)?,
-            Command::Program(it) if !it.read_only => {
-                self.cluster.check_member_for(it.consistency)?
-            }
-            _ => {}
+        let (level, writes) = match command {
+            Command::Value(it) => (it.level, it.action.writes()),
+            Command::Program(it) => (it.consistency, !it.read_only),
+            Command::Elements(it) => (it.consistency, false),
+            Command::Scan(it) => (it.consistency, false),
+            Command::Query(it) => (it.level, false),
+        };
+        // Only these levels allow the outdated data of a removed node.
+        if writes || !matches!(level, ConsistencyLevel::One | ConsistencyLevel::LocalOne) {
+            self.cluster.check_member_for(level)?;
         }
         let table = self.cluster.table_to_relay(command.table())?;
         let on_items = matches!(command, Command::Program(it) if is_on_items(&it.program));
