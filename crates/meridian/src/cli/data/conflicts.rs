@@ -124,13 +124,15 @@ fn describe(conflict: &Conflict) -> String {
         "discarded" => "1 is current, lww discarded the rest".to_owned(),
         other => other.to_owned(),
     };
-    let mut rows = table(["version", "datacenter", "written", "value", "difference from 1"]);
+    let mut rows =
+        table(["version", "datacenter", "written", "expires", "value", "difference from 1"]);
+    let time = |at: Option<u64>| at.map(|at| show::time(Millis(at))).unwrap_or_default();
     for it in &conflict.versions {
-        let written = it.written_ms.map(|at| show::time(Millis(at))).unwrap_or_default();
         rows.add_row([
             &it.number.to_string(),
             &it.datacenter,
-            &written,
+            &time(it.written_ms),
+            &time(it.expires_ms),
             &value(it),
             &it.difference,
         ]);

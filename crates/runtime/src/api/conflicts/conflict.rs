@@ -90,8 +90,14 @@ impl Conflicts {
             let mut version = ConflictVersion::default();
             version.number = number;
             if let Some(Entry { dot, stamp, expires, value }) = entry.as_ref().or(delete.as_ref()) {
-                self.cluster.dc_name_of(dot.actor.node).clone_into(&mut version.datacenter);
-                self.cluster.name_of(dot.actor.node).clone_into(&mut version.node);
+                // The initial topology still names the founders of a removed datacenter.
+                let topologies = [self.cluster.topology(), self.cluster.initial_topology()];
+                let names = topologies.into_iter().find_map(|topology| {
+                    let node = topology.node(dot.actor.node)?;
+                    Some((topology.dc_name(node.dc)?, node.name.as_str()))
+                });
+                let (datacenter, node) = names.unwrap_or(("?", "?"));
+                (version.datacenter, version.node) = (datacenter.to_owned(), node.to_owned());
                 version.written_ms = Some(stamp.millis().0);
                 version.expires_ms = expires.map(|it| it.0);
                 version.value_base64 =
