@@ -8,7 +8,7 @@ import (
 )
 
 // ErrOutcomeUnknown matches the error of a write that may have been applied, or may still be. After
-// any other error, the write was not applied.
+// any other error, the write was not applied. A [BatchError] describes only the keys that failed.
 var ErrOutcomeUnknown = errors.New("meridian: the write may have been applied")
 
 // The reasons for which a call fails. Test for them with [errors.Is].

@@ -202,8 +202,8 @@ pub const KEYS: &[Key] = &[
         "listen.resp_transactions",
         Kind::Word(&["strict", "pipelined"]),
         Default::Text("strict"),
-        "Handling of a MULTI/EXEC block that cannot run atomically, such as one with a RENAME \
-         across slots. `strict` rejects it. `pipelined` runs its commands one by one: other \
+        "Handling of a MULTI/EXEC block that cannot run atomically, such as several reads of an \
+         untyped table. `strict` rejects it. `pipelined` runs its commands one by one: other \
          clients see partial results, and a crash loses the remaining commands.",
     ),
     key(
