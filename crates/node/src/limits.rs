@@ -40,6 +40,10 @@ pub(crate) const PACED_GAP_MS: u64 = 150;
 /// The least time between two comparisons that tell a peer of gaps. A slow link has new ones all the time.
 pub(crate) const GAPS_AGAIN_MS: u64 = 2_000;
 
+/// A comparison for which a client waits skips [`COMPARE_GAP_MS`], at most this often for one peer
+/// and keyspace. The wait would otherwise grow with the cluster, beyond the time limit of a failback.
+pub(crate) const AWAITED_COMPARE_MS: u64 = 400;
+
 /// A comparison that takes longer than this has met a full link.
 pub(crate) const SLOW_COMPARE_MS: u64 = 500;
 

@@ -161,7 +161,7 @@ pub struct AntiEntropy {
     options: AntiEntropyOptions,
     up: BTreeSet<NodeId>,
     shares: Vec<Share>,
-    /// The earliest time of the next comparison, whatever is due.
+    /// The earliest time of the next routine comparison, whatever is due.
     gap_until: Millis,
     /// Added to each gap.
     pacing_ms: u64,
@@ -206,6 +206,7 @@ impl AntiEntropy {
                     let pause_ms = self.jitter.around(self.options.interval_ms);
                     share.hurry(now.plus(if is_urgent { 0 } else { pause_ms }));
                     share.is_written = true;
+                    share.is_awaited |= is_urgent && !share.asked;
                 }
             }
             AntiEntropyEvent::HintsGivenUp { peer, keyspace } => {
@@ -224,7 +225,7 @@ impl AntiEntropy {
             }
             AntiEntropyEvent::TimePassed => {}
         }
-        self.compare(now, out);
+        out.extend(std::iter::from_fn(|| self.compare(now)));
         self.pull(out);
     }
 
@@ -239,7 +240,7 @@ impl AntiEntropy {
     #[must_use]
     pub fn next_wakeup(&self) -> Option<Millis> {
         let up = self.shares.iter().filter(|share| self.up.contains(&share.peer));
-        Some(up.map(Share::next).min()?.max(self.gap_until))
+        up.map(|share| share.next(self.gap_until)).min()
     }
 
     /// How many vnodes differed from a peer's at the last comparison, over all keyspaces.
@@ -348,13 +349,12 @@ impl AntiEntropy {
     }
 
     /// One comparison, if it is time for one.
-    fn compare(&mut self, now: Millis, out: &mut Vec<AntiEntropyAction>) {
-        if now < self.gap_until {
-            return;
-        }
-        let is_due = |share: &&mut Share| share.next() <= now && self.up.contains(&share.peer);
+    fn compare(&mut self, now: Millis) -> Option<AntiEntropyAction> {
+        let is_due =
+            |share: &&mut Share| share.next(self.gap_until) <= now && self.up.contains(&share.peer);
         let due = self.shares.iter_mut().filter(is_due);
-        let Some(share) = due.min_by_key(|share| (!share.is_urgent(), share.due)) else { return };
+        let share = due.min_by_key(|share| (!share.is_urgent(), share.due))?;
+        share.is_awaited = false;
         if !std::mem::replace(&mut share.asked, true) {
             share.asked_at = now;
         }
@@ -364,8 +364,11 @@ impl AntiEntropy {
         }
         share.due = now.plus(COMPARE_TIMEOUT_MS);
         let Share { peer, keyspace, gaps, .. } = *share;
-        out.push(AntiEntropyAction::Compare { peer, keyspace, gaps });
-        self.gap_until = self.soon(now).plus(self.pacing_ms);
+        // Those that skip the gap must not starve the rest.
+        if self.gap_until <= now {
+            self.gap_until = self.soon(now).plus(self.pacing_ms);
+        }
+        Some(AntiEntropyAction::Compare { peer, keyspace, gaps })
     }
 
     fn pull(&mut self, out: &mut Vec<AntiEntropyAction>) {

@@ -3,6 +3,7 @@
 use meridian_types::{KeyspaceId, Millis, NodeId, VnodeId};
 
 use super::pulls::Priority;
+use crate::limits::AWAITED_COMPARE_MS;
 
 /// See the module.
 #[derive(Clone, Debug)]
@@ -17,6 +18,8 @@ pub(super) struct Share {
     pub(super) pause_ms: u64,
     /// Whether this node's clocks have changed since the last comparison.
     pub(super) is_written: bool,
+    /// Whether a client waits for the next comparison.
+    pub(super) is_awaited: bool,
     /// The peer was out of reach: every difference counts at once.
     pub(super) returned: bool,
     /// The peer gave up hints for this node: every difference counts, before others.
@@ -45,6 +48,7 @@ impl Share {
             asked: false,
             pause_ms,
             is_written: false,
+            is_awaited: false,
             returned: true,
             dirty: false,
             gaps: false,
@@ -56,9 +60,13 @@ impl Share {
         }
     }
 
-    /// When the next comparison begins.
-    pub(super) fn next(&self) -> Millis {
-        self.due.max(self.rest_until)
+    /// When the next comparison begins, if routine ones pause until `gap_until`.
+    pub(super) fn next(&self, gap_until: Millis) -> Millis {
+        let turn = match self.is_awaited {
+            true => gap_until.min(self.asked_at.plus(AWAITED_COMPARE_MS)),
+            false => gap_until,
+        };
+        self.due.max(self.rest_until).max(turn)
     }
 
     /// Whether it is compared before those that are in no hurry.

@@ -462,3 +462,21 @@ fn a_return_is_caught_up_with_when_what_it_has_shown_is_pulled() {
     }
     assert_eq!((world.pulling.len(), world.machine.is_catching_up()), (1, false));
 }
+
+#[test]
+fn a_waiting_client_gets_all_comparisons_at_once_but_at_a_bounded_rate() {
+    let mut world = World::new(7, 60, 1);
+    (1..=60).for_each(|node| world.set_up(node, true));
+    world.step(AntiEntropyEvent::Paced { stretch: 4 });
+    for expected in [60, 0] {
+        world.compared.clear();
+        let peers = world.up.clone();
+        world.step(AntiEntropyEvent::Stale { keyspace: SPACE, peers, is_urgent: true });
+        assert_eq!(world.compared.len(), expected);
+        while !world.comparing.is_empty() {
+            world.compared(0, &[]);
+        }
+    }
+    world.pass_time();
+    assert_eq!(world.compared.len(), 60);
+}
