@@ -62,10 +62,14 @@ func (c *call) retry(ctx context.Context, plan *routing.Plan, request attemptFun
 		if !err.Retryable || c.client.ended(ctx) != nil {
 			break
 		}
-		plan.Failed(node, failure)
 		if err.reason == ErrNoAnswer {
 			node.Avoid() // It may answer probes, but have a hung disk.
+			// Dying nodes must not use up the attempts before the call can leave their datacenter.
+			if failure == routing.Other && scope != routing.Nowhere && plan.Reach(ctx, node) != nil {
+				failure = routing.Unreachable
+			}
 		}
+		plan.Failed(node, failure)
 		// A watch tries every node.
 		isCounted := failure == routing.Other && c.method != pb.Watcher_Watch_FullMethodName
 		if isCounted {

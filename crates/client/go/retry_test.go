@@ -34,6 +34,7 @@ func TestRetries(t *testing.T) {
 		"hung disk":           {script: []any{stall{}}, asked: "us-1 us-2"},
 		"hung first endpoint": {hung: []string{"us-1", "us-2"}, asked: "us-3"},
 		"hung datacenter":     {script: thrice(hang{}), asked: us + "eu-1", endsUpIn: "eu"},
+		"dying datacenter":    {script: thrice(crash{}), asked: us + "eu-1", endsUpIn: "eu"},
 		"slow request":        {script: thrice(stall{}), asked: us, want: unknown},
 		"timeouts":            {script: []any{timeout, timeout}, asked: "us-1 us-1 us-2"},
 		"another cluster":     {script: []any{lost}, impostor: "us-2", asked: "us-1 us-3"},

@@ -21,6 +21,7 @@ import (
 // The steps of a script are responses, errors, and these.
 type (
 	hang  struct{} // The node answers nothing from now on.
+	crash struct{} // The node loses the connection, and then hangs.
 	stall struct{} // The node does not answer this request.
 )
 
@@ -95,6 +96,8 @@ func (s *scripted) serve(node string, stream grpc.ServerStream) error {
 	switch step := step.(type) {
 	case error:
 		return step
+	case crash:
+		return lost
 	case hang, stall:
 		<-stream.Context().Done()
 		return stream.Context().Err()
@@ -122,7 +125,7 @@ func (s *scripted) step(node, method, body string) (step any) {
 	if len(s.script) == 0 {
 		return applied
 	}
-	if step, s.script = s.script[0], s.script[1:]; step == (hang{}) {
+	if step, s.script = s.script[0], s.script[1:]; step == (hang{}) || step == (crash{}) {
 		s.hung = append(s.hung, node)
 	}
 	return step

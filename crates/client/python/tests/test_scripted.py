@@ -32,9 +32,10 @@ class ScriptedNode(grpc.GenericRpcHandler):
         self.routes: GetRoutesResponse | None = None
         self.requests: list[bytes] = []
         self.address = ""
+        self.dies = False
 
     def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler | None:
-        if not details.method.endswith("GetRoutes"):
+        if not details.method.endswith("GetRoutes") or (self.dies and self.requests):
             return grpc.unary_unary_rpc_method_handler(self.answer)
         if self.routes is None:
             return None
@@ -43,7 +44,7 @@ class ScriptedNode(grpc.GenericRpcHandler):
     def answer(self, request: bytes, context: grpc.ServicerContext) -> bytes:
         self.requests.append(request)
         response = self.script.pop(0) if self.script else APPLIED
-        if response is LOST:
+        if response is LOST or self.dies:
             context.abort(grpc.StatusCode.UNAVAILABLE, "the connection was reset")
         return response.SerializeToString()
 
@@ -245,6 +246,15 @@ def test_a_list_move_is_repeated_with_its_id_only_in_its_datacenter(start: Start
     sent = first.requests + second.requests
     assert (sent, remote.requests) == (sent[:1] * 3, [])
     assert len(lists_pb2.ListRequest.FromString(sent[0]).write_id) == 16
+
+
+def test_dying_nodes_do_not_use_up_the_attempts(start: Start) -> None:
+    home, remote = {f"us{it}": start() for it in (1, 2, 3)}, start()
+    for node in home.values():
+        node.dies = True
+    with Client(members(**home, eu1=remote), connect_timeout=10) as client:
+        client.table("app.kv").put("k", "v")
+    assert len(remote.requests) == 1
 
 
 def test_a_context_at_a_serial_level_is_a_condition(start: Start) -> None:

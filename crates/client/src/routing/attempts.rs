@@ -203,7 +203,10 @@ impl<'a> Attempts<'a> {
             _ => {}
         }
         let is_free = std::mem::take(&mut self.was_silent)
-            || (verdict != Verdict::Serving && !matches!(error, ClientError::NoAnswer { .. }));
+            || match error {
+                ClientError::NoAnswer { .. } => self.has_died(target).await,
+                _ => verdict != Verdict::Serving,
+            };
         let answer = error.as_request_error();
         let insists =
             matches!(answer, Some(RequestError::Timeout { .. } | RequestError::Failed { .. }))
@@ -219,6 +222,14 @@ impl<'a> Attempts<'a> {
             self.pause *= 2;
         }
         if insists { Some(Arc::clone(target)) } else { other.or_else(|| self.start_over()) }
+    }
+
+    /// Dying nodes must not use up the attempts before the call can leave their datacenter.
+    async fn has_died(&self, target: &Arc<Target>) -> bool {
+        let opened = timeout_at(self.deadline, self.router.open(target, self.patience));
+        self.repeat != Repeat::Never
+            && !self.router.view().is_alone()
+            && matches!(opened.await, Ok(Err(_)))
     }
 
     /// The node for the next attempt, or `None` if the call must start over.

@@ -95,6 +95,23 @@ async fn a_node_that_dies_is_left_for_another() {
 }
 
 #[tokio::test]
+async fn nodes_that_die_during_a_call_do_not_use_up_its_attempts() {
+    let mut nodes = Vec::new();
+    for answer in [Answer::Silence, Answer::Silence, Answer::Silence, done()] {
+        nodes.push(Node::with(vec![answer]).await);
+    }
+    let client = client(&Vec::from_iter(&nodes)).await;
+    let survivor = nodes.pop().unwrap();
+    let call = tokio::spawn(async move { client.put(put(None)).await });
+    while !call.is_finished() {
+        nodes.retain(|it| it.asked().is_empty());
+        tokio::task::yield_now().await;
+    }
+    call.await.unwrap().unwrap();
+    assert_eq!(survivor.asked().len(), 1);
+}
+
+#[tokio::test]
 async fn an_error_of_the_node_is_the_callers() {
     let refusal = RequestError::UnknownTable("geo.cities".parse().unwrap());
     let node = Node::with(vec![refusal.clone().into()]).await;

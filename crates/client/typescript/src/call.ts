@@ -62,7 +62,7 @@ export class Call<T> {
       if (!this.#worst || importance(error) >= importance(this.#worst)) this.#worst = error;
       if (error.reason === "condition_failed") route.served(endpoint);
       if (!error.retryable) break;
-      const fault = faultOf(error) ?? (watch ? "refused" : undefined);
+      const fault = faultOf(error) ?? (watch ? "refused" : await this.#faultOfLoss(endpoint, error));
       route.failed(endpoint, fault);
       if (error.code === undefined) endpoint.avoid();
       if (error.effect === "unknown" && this.#scope === "nowhere") break;
@@ -101,6 +101,12 @@ export class Call<T> {
       }
     }
     return route.accepts(endpoint);
+  }
+
+  /** Dying nodes must not use up the attempts before the call can leave their datacenter. */
+  async #faultOfLoss(endpoint: Endpoint, error: MeridianError): Promise<Fault | undefined> {
+    if (error.reason !== "no_answer" || this.#scope === "nowhere" || !this.#plan.needsProbes || this.#remainingMs <= 0) return undefined;
+    return (await within(this.#remainingMs / 2, endpoint.check())) ? undefined : "down";
   }
 
   async #attempt(endpoint: Endpoint): Promise<T> {

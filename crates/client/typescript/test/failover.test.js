@@ -82,6 +82,16 @@ test("a command or atomic batch with an unknown effect stays in its datacenter",
   }
 });
 
+test("nodes that die one after another do not use up the attempts", async () => {
+  const dying = () => {
+    const node = { data: () => (node.routes = LOST)() };
+    return node;
+  };
+  const { kv, sent } = connect({ us1: dying(), us2: dying(), us3: dying(), eu1: {} });
+  await kv.put("k", "v");
+  assert.deepEqual(sent, ["us1", "us2", "us3", "eu1"]);
+});
+
 test("a node that answers only probes does not get the whole timeout, or the next call", async () => {
   const { kv, sent } = connect({ us1: { data: HUNG }, us2: {} }, { timeoutMs: 4000 });
   await kv.put("k", "v");

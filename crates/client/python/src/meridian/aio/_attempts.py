@@ -84,6 +84,7 @@ class Attempts:
             is_free = self._note(node, last)
             if not last.retryable or (self.unknown and self._repeat is Repeat.NEVER):
                 break
+            is_free = is_free or (isinstance(last, NoAnswerError) and await self._has_died(node))
             insists = may_insist and last.code in _TIMEOUT_OR_FAILED
             other = await self._next() if not insists and (is_free or self._left > 1) else None
             self._left -= other is None or not is_free
@@ -128,6 +129,16 @@ class Attempts:
                 raise node.silent(writes=self._writes)
 
         return check
+
+    async def _has_died(self, node: Node) -> bool:
+        """Dying nodes must not use up the attempts before the call can leave their datacenter."""
+        if self._repeat is Repeat.NEVER or self._router.is_alone():
+            return False
+        try:
+            await self._router.verify(node, self._patience, self._deadline)
+        except MeridianError:
+            return True
+        return False
 
     def _note(self, node: Node, error: MeridianError) -> bool:
         """Records a failure. Returns whether moving on costs no attempt."""
