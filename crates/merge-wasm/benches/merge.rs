@@ -1,5 +1,5 @@
 //! The Rust template as a module in each engine, beside the same code run natively.
-//! `docs/performance.md` has the commands.
+//! `docs/internals/benchmarks.md` has the commands.
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 #![allow(clippy::print_stdout, reason = "a benchmark prints its figures")]
 #![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
