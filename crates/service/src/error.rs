@@ -414,8 +414,8 @@ fn makers_good(nodes: &[String]) -> String {
     match nodes {
         [] => String::new(),
         some => format!(
-            "; still rebuilding: {} (wait, and start any replicas that are down; if they cannot \
-             return, run `meridian repair accept-loss` on a rebuilding node)",
+            "; still rebuilding: {} (start the replicas that are down; if they cannot return, run \
+             `meridian repair accept-loss` on a rebuilding node)",
             some.join(", ")
         ),
     }
@@ -495,7 +495,7 @@ mod tests {
         assert_eq!(
             error.to_string(),
             "LOCAL_QUORUM cannot be met: eu needs 2 of 3 replicas, 1 alive; still rebuilding: \
-             eu-1, eu-3 (wait, and start any replicas that are down; if they cannot return, run \
+             eu-1, eu-3 (start the replicas that are down; if they cannot return, run \
              `meridian repair accept-loss` on a rebuilding node)"
         );
     }
