@@ -16,5 +16,5 @@ export default [
   { files: ["crates/server/console/*.js"], languageOptions: { globals: globals.browser } },
   // The tests also pass functions to the page.
   { files: ["tests/console/*.js"], languageOptions: { globals: { ...globals.node, ...globals.browser } } },
-  { files: ["examples/editors/*.js", "tests/merge/*.js"], languageOptions: { globals: globals.node } },
+  { files: ["examples/editors/*.js", "tests/merge/*.js", "tests/peers/*.mjs"], languageOptions: { globals: globals.node } },
 ];

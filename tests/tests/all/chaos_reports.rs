@@ -57,7 +57,9 @@ impl Folder {
 
     /// The document as Chromium built it; `None` if Chromium is not installed.
     fn render(&self, name: &str) -> Option<String> {
-        let output = Command::new("chromium")
+        let shell = "chromium-headless-shell";
+        let has_shell = Command::new(shell).arg("--version").output().is_ok();
+        let output = Command::new(if has_shell { shell } else { "chromium" })
             .args([
                 "--headless",
                 "--no-sandbox",
