@@ -191,6 +191,14 @@ impl ClusterView {
         self.topology().node(node).is_some_and(|node| node.dc == self.env.dc())
     }
 
+    /// The names of a node's datacenter and of the node, also for the founders of a removed datacenter.
+    pub(crate) fn origin_of(&self, node: NodeId) -> Option<(&str, &str)> {
+        [self.topology(), self.initial_topology()].into_iter().find_map(|topology| {
+            let node = topology.node(node)?;
+            Some((topology.dc_name(node.dc)?, node.name.as_str()))
+        })
+    }
+
     pub(crate) fn dc_name_of(&self, node: NodeId) -> &str {
         let dc = self.topology().dc_of(node);
         dc.and_then(|dc| self.topology().dc_name(dc)).unwrap_or("?")

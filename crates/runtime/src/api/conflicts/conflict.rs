@@ -90,13 +90,8 @@ impl Conflicts {
             let mut version = ConflictVersion::default();
             version.number = number;
             if let Some(Entry { dot, stamp, expires, value }) = entry.as_ref().or(delete.as_ref()) {
-                // The initial topology still names the founders of a removed datacenter.
-                let topologies = [self.cluster.topology(), self.cluster.initial_topology()];
-                let names = topologies.into_iter().find_map(|topology| {
-                    let node = topology.node(dot.actor.node)?;
-                    Some((topology.dc_name(node.dc)?, node.name.as_str()))
-                });
-                let (datacenter, node) = names.unwrap_or(("?", "?"));
+                let (datacenter, node) =
+                    self.cluster.origin_of(dot.actor.node).unwrap_or(("?", "?"));
                 (version.datacenter, version.node) = (datacenter.to_owned(), node.to_owned());
                 version.written_ms = Some(stamp.millis().0);
                 version.expires_ms = expires.map(|it| it.0);
