@@ -111,6 +111,13 @@ impl Client {
         self.inner.router.current_datacenter()
     }
 
+    /// Continues in the `last` datacenter of an earlier client, unless home has the writes made there.
+    /// Call it before any request. Afterwards [`Self::current_datacenter`] is known, if a node answers.
+    #[doc(hidden)]
+    pub async fn resume(&self, last: Option<&str>) {
+        Box::pin(self.inner.router.resume(last)).await;
+    }
+
     /// Calls `observer` with the old and the new datacenter when the client fails over or returns.
     /// It must not block. It replaces any earlier observer, for all clones of the client.
     pub fn on_datacenter_change(&self, observer: impl Fn(&str, &str) + Send + Sync + 'static) {

@@ -99,15 +99,38 @@ impl Router {
         {
             let (this, away, home) = (Arc::clone(self), current.clone(), home.clone());
             tokio::spawn(async move {
-                let pause = this.try_return(&away, &home).await;
+                let pause = this.try_return(&away, &home, UNCHECKED_RETURN).await;
                 *next_check = Some(Instant::now() + pause);
             });
         }
         Some(current)
     }
 
+    /// Continues where an earlier client has written, unless home has those writes.
+    pub(crate) async fn resume(self: &Arc<Self>, last: Option<&str>) {
+        self.find_home(Instant::now() + self.options.timeout).await;
+        let view = self.view();
+        // Without a named datacenter, an endpoint that has not been probed may be there.
+        let is_usable = |name: &&str| match self.policy.datacenter {
+            Some(_) => self.policy.failover.iter().any(|it| it == name),
+            None => view.datacenters.iter().any(|it| it == name),
+        };
+        let places = last.filter(is_usable).zip(view.local.as_deref());
+        let Some((away, home)) = places.filter(|(away, home)| away != home) else { return };
+        let mut next_check = self.location.next_check.lock().await;
+        self.location.state().current = Some(away.to_owned());
+        // Short-lived clients would never outlast a home that refuses the question.
+        let pause = self.try_return(away, home, Duration::ZERO).await;
+        *next_check = Some(Instant::now() + pause);
+    }
+
     /// Moves home if that has this client's writes. Returns the pause before the next check.
-    async fn try_return(self: &Arc<Self>, away: &str, home: &str) -> Duration {
+    async fn try_return(
+        self: &Arc<Self>,
+        away: &str,
+        home: &str,
+        unchecked_after: Duration,
+    ) -> Duration {
         let location = &self.location;
         let refused_since = location.state().refused_since.take();
         let nodes = self.order(Some(home), Destination::Datacenter, |_| true, usize::MAX);
@@ -119,7 +142,7 @@ impl Router {
             Err(error) if !is_retryable(&error) => {
                 let since = refused_since.unwrap_or_else(Instant::now);
                 location.state().refused_since = Some(since);
-                if since.elapsed() >= UNCHECKED_RETURN {
+                if since.elapsed() >= unchecked_after {
                     location.change(away, home);
                 }
                 return CHECK_EVERY;

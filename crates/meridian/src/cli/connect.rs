@@ -14,8 +14,9 @@ use meridian_types::ConsistencyLevel;
 use meridian_types::duration::ParseDurationError;
 
 use super::credentials::{CredentialArgs, Credentials};
+use super::location;
 use super::merge::MergeWarning;
-use super::output::{Failure, say};
+use super::output::Failure;
 use super::probe::obstacle;
 use super::session::{SessionArgs, SessionFile};
 use crate::dev::{DEFAULT_FOLDER, FOLDER_VARIABLE, client_tls, running_nodes};
@@ -154,9 +155,8 @@ impl ConnectArgs {
         let client = routing(builder).connect().await;
         let client = client.map_err(|error| failure(error, &addresses));
         let client = explain(client, &addresses, &credentials).await?;
-        client.on_datacenter_change(|old, new| {
-            say(format_args!("warning: moved from datacenter {old} to {new}"));
-        });
+        // Only --address can name several datacenters.
+        location::follow(&client, if addresses == self.address { &addresses } else { &[] }).await;
         let merge_warning = MergeWarning::default();
         let client = merge_warning.observe(&client);
         Ok(Session { client, addresses, credentials, kept: None, merge_warning })

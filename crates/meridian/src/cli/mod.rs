@@ -30,6 +30,7 @@ mod keyspace;
 mod kv;
 mod lag;
 mod layout;
+mod location;
 mod lsm;
 mod maintenance;
 mod man;
