@@ -275,6 +275,9 @@ impl Front {
         &self,
         steps: impl Future<Output = Result<T, RequestError>> + Send + 'static,
     ) -> Result<T, RequestError> {
+        // A delayed request arrives together with its cancellation, and the server drops it here.
+        // Its client may have repeated it elsewhere, so it could undo later writes.
+        tokio::task::yield_now().await;
         match self.tasks.spawn(steps).await {
             Ok(result) => result,
             Err(ended) => match ended.try_into_panic() {

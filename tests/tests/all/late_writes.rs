@@ -2,13 +2,18 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Result;
+use meridian_client::{Client, ClientOptions};
 use meridian_tests::release::{rest, values};
-use meridian_tests::{Cluster, Node};
+use meridian_tests::{Cluster, Node, binary, eventually};
 use serde_json::json;
+use tokio::task::JoinSet;
 
+const TWO_NODES: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/backup/two-datacenters.toml");
 const KEYS: u32 = 40;
 
 fn with_id(request: &str, id: u32) -> String {
@@ -74,4 +79,55 @@ async fn a_repeated_write_applies_once() -> Result<()> {
         assert_eq!(values(&nodes[1], &get)?, "second", "key {key}");
     }
     a_move_between_slots_applies_once(&nodes)
+}
+
+/// Runs a CLI command with every node's address, and returns its output and its warnings.
+fn command(cluster: &Cluster, nodes: &[Node], words: &str) -> String {
+    let addresses = Vec::from_iter(nodes.iter().map(|node| node.grpc.as_str())).join(",");
+    let output = Command::new(binary().unwrap())
+        .args(words.split(' '))
+        .args(["--address", &addresses, "--timeout", "1m"])
+        .env("XDG_STATE_HOME", cluster.folder())
+        .output()
+        .unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_outlast_the_return_of_a_paused_datacenter() -> Result<()> {
+    let cluster = Cluster::start(TWO_NODES).await?;
+    let run = |line: &str| cluster.meridian(&Vec::from_iter(line.split(' ')));
+    run("table create app.users --policy lww")?;
+    cluster.wait_until_whole().await?;
+    let nodes = cluster.nodes()?;
+    let mut options = ClientOptions::new(nodes.iter().map(|node| node.grpc.clone()));
+    options.timeout = Duration::from_secs(60);
+    let users = Client::connect(options).await?.table("app.users")?;
+    let put_all = async |value: &'static str| {
+        let puts = (0..10).map(|key| {
+            let users = users.clone();
+            async move { users.put(key.to_string(), value).await.map(drop) }
+        });
+        JoinSet::from_iter(puts).join_all().await.into_iter().collect::<Result<(), _>>()
+    };
+    put_all("old").await?;
+
+    // Home must not learn the IDs of the repeats before it reads the first attempts.
+    run("dev partition us eu")?;
+    run("dev pause us-1")?;
+    put_all("first").await?;
+    put_all("second").await?;
+    command(&cluster, &nodes, "put app.users cli second");
+    run("dev resume us-1")?;
+    assert_eq!(command(&cluster, &nodes, "get app.users cli").lines().next(), Some("second"));
+
+    run("dev heal")?;
+    let has_returned = async || command(&cluster, &nodes, "get app.users cli").contains("eu to us");
+    eventually("the CLI returns home", has_returned).await?;
+    cluster.wait_until_whole().await?;
+    for key in 0..10 {
+        let get = format!("GET /v1/kv/app/users/{key}?consistency=ALL");
+        assert_eq!(values(&nodes[0], &get)?, "second", "key {key}");
+    }
+    Ok(())
 }
