@@ -126,6 +126,8 @@ pub struct AskReport {
     pub gaps: bool,
     /// How many of the receiver's writes are overdue at the sender.
     pub behind: u64,
+    /// How old they may be, in milliseconds.
+    pub behind_ms: u64,
     /// The sender's vnodes that are not intact.
     pub unsound: Vec<(VnodeId, PeerStanding)>,
 }

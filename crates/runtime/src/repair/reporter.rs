@@ -33,8 +33,9 @@ pub(crate) struct Lag {
     /// Those that this node lacks, and for how long it has.
     pub(crate) behind: u64,
     pub(crate) behind_ms: u64,
-    /// Those that the peer lacks.
+    /// Those that the peer lacks, and how old they may be.
     pub(crate) ahead: u64,
+    pub(crate) ahead_ms: Option<u64>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -42,6 +43,7 @@ struct ShareLag {
     behind: u64,
     since: Option<Millis>,
     ahead: u64,
+    ahead_since: Option<Millis>,
 }
 
 struct Keyspace {
@@ -121,6 +123,7 @@ impl Reporter {
         for share in shares.values() {
             lag.behind = lag.behind.saturating_add(share.behind);
             lag.ahead = lag.ahead.saturating_add(share.ahead);
+            lag.ahead_ms = lag.ahead_ms.max(share.ahead_since.map(|it| self.now().since(it)));
             lag.behind_ms = lag.behind_ms.max(share.since.map_or(0, |it| self.now().since(it)));
         }
         lag
@@ -134,12 +137,22 @@ impl Reporter {
         gaps: bool,
     ) -> Option<Differences> {
         let prepare = move |this: &Arc<Self>| {
-            let known =
-                this.keyspaces.lock().get(&keyspace).map(|Keyspace { reports, .. }| {
-                    (reports.cursor(peer), reports.missing(peer).dots)
-                });
-            let (since, behind) = known.unwrap_or_default();
-            AskReport { keyspace, since, gaps, behind, unsound: this.unsound(keyspace, peer) }
+            let known = this
+                .keyspaces
+                .lock()
+                .get(&keyspace)
+                .map(|Keyspace { reports, .. }| (reports.cursor(peer), reports.missing(peer)));
+            let (since, missing) = known.unwrap_or_default();
+            let (behind, behind_ms) =
+                (missing.dots, missing.since.map_or(0, |it| this.now().since(it)));
+            AskReport {
+                keyspace,
+                since,
+                gaps,
+                behind,
+                behind_ms,
+                unsound: this.unsound(keyspace, peer),
+            }
         };
         let request = self.off_thread(prepare).await.ok()?;
         let (since, at) = (request.since, self.now());
@@ -164,7 +177,7 @@ impl Reporter {
 
     /// Answers a peer. Blocks.
     pub(super) fn report(&self, peer: NodeId, request: &AskReport) -> RepairReply {
-        let AskReport { keyspace, since, behind, .. } = *request;
+        let AskReport { keyspace, since, behind, behind_ms, .. } = *request;
         let (unsound, keyspaces) =
             (self.unsound(keyspace, peer), self.cluster.catalog().keyspaces_digest);
         let changes = self.updated(keyspace, Some(peer), |reports, view| {
@@ -175,7 +188,8 @@ impl Reporter {
                 "keyspace {keyspace} is not yet known to this node"
             ));
         };
-        self.note_lag(peer, keyspace, |lag| lag.ahead = behind);
+        let oldest = (behind > 0).then(|| Millis(self.now().0.saturating_sub(behind_ms)));
+        self.note_lag(peer, keyspace, |lag| (lag.ahead, lag.ahead_since) = (behind, oldest));
         RepairReply::Report(ClockReport { changes, unsound, keyspaces, moment: self.moment() })
     }
 

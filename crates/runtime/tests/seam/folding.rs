@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use meridian_repair::message::RepairRequest;
 use meridian_service::{AtomicBatch, Batch, TableWrite};
 use meridian_types::ConsistencyLevel::{All, One};
 use meridian_types::OnMergeFault;
@@ -80,6 +81,29 @@ fn a_delete_wins_against_a_concurrent_fold_and_both_are_collected() {
         assert_eq!(texts(&table.get_from(2).unwrap()), [list(99..149)], "round {round}");
     }
     assert_eq!([1, 2, 3].map(|node| entries(&table, node)), [2; 3], "one value and its record");
+}
+
+#[test]
+fn a_delete_holds_in_a_datacenter_that_gets_reports_but_no_writes() {
+    let dcs = [(DcId(1), "us", 1), (DcId(2), "eu", 1)];
+    let cluster = Cluster::replicated(&dcs, &[("us", 1), ("eu", 1)], SyncPolicy::Always);
+    let table = tags(&cluster);
+    table.put(1, "[-1]", None);
+    let context = table.get_from(1).unwrap().context;
+    cluster.world.pass(QUIET_MS);
+    *cluster.world.lost.lock() = Some(|it| match it {
+        PeerBody::Repair(request) => !matches!(request, RepairRequest::Report(_)),
+        other => matches!(other, PeerBody::Request(_)),
+    });
+    for number in 0..450 {
+        write(&table, 2, item(number));
+        cluster.world.pass(200);
+    }
+    assert!(entries(&table, 2) < 450, "node 2 has folded");
+    write(&table, 1, PutItem { value: None, context, ..item(0) });
+    *cluster.world.lost.lock() = None;
+    cluster.world.pass(QUIET_MS);
+    assert_eq!(texts(&table.get_from(2).unwrap()), [list(0..450)]);
 }
 
 #[test]

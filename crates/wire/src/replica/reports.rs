@@ -35,12 +35,13 @@ fn vnodes_of(skips: Vec<u32>) -> Result<Vec<VnodeId>, WireFault> {
 }
 
 impl From<&AskReport> for v1::AskReport {
-    fn from(AskReport { keyspace, since, gaps, behind, unsound }: &AskReport) -> Self {
+    fn from(AskReport { keyspace, since, gaps, behind, behind_ms, unsound }: &AskReport) -> Self {
         Self {
             keyspace: keyspace.0,
             since: *since,
             gaps: *gaps,
             behind: *behind,
+            behind_ms: *behind_ms,
             unsound: unsound_of(unsound),
         }
     }
@@ -50,13 +51,14 @@ impl TryFrom<v1::AskReport> for AskReport {
     type Error = WireFault;
 
     fn try_from(
-        v1::AskReport { keyspace, since, gaps, behind, unsound }: v1::AskReport,
+        v1::AskReport { keyspace, since, gaps, behind, behind_ms, unsound }: v1::AskReport,
     ) -> Result<Self, WireFault> {
         Ok(Self {
             keyspace: KeyspaceId(keyspace),
             since,
             gaps,
             behind,
+            behind_ms,
             unsound: standings_of(unsound)?,
         })
     }

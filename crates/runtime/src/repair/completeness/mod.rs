@@ -160,6 +160,15 @@ impl Completeness {
         self.sources().into_iter().map(|source| (source, lag(source))).collect()
     }
 
+    /// The age of the oldest write that a datacenter last said it lacks of this node's.
+    pub(crate) fn lead_ms(&self, dc: DcId) -> Option<u64> {
+        let nodes = self.cluster.topology().nodes_in(dc).map(|node| node.id);
+        // The last report of a single dead node would hide those of the others.
+        let nodes =
+            nodes.filter(|node| self.cluster.is_alive(*node) || self.cluster.is_dc_down(dc));
+        nodes.filter_map(|node| self.reporter.lag(node).ahead_ms).max()
+    }
+
     fn until(&self, source: DcId) -> Option<Millis> {
         self.claims.lock().get(&source).filter(|it| self.holds(source, it)).map(|it| it.until)
     }

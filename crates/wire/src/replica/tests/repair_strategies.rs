@@ -125,6 +125,7 @@ pub(super) fn repair_request() -> impl Strategy<Value = RepairRequest> {
                     since,
                     gaps,
                     behind,
+                    behind_ms: behind / 2,
                     unsound,
                 })
             }

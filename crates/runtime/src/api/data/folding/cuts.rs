@@ -33,8 +33,8 @@ impl Cuts {
         Self { env, cluster, completeness, outages: Mutex::default() }
     }
 
-    /// For each other datacenter of a table: since when its writes may be missing here, and when it
-    /// fell silent. A congested link has delivered up to the first, and a healthy one up to the second.
+    /// For each other datacenter of a table: since when its writes may be missing here, when it fell
+    /// silent, and since when it lacks this node's writes. Each direction can be congested alone.
     pub(super) fn of(&self, table: &TableRef) -> Vec<Millis> {
         let (lags, now, mut cuts) = (self.completeness.lags(), self.env.wall(), Vec::new());
         let before = |ms: u64| Millis(now.0.saturating_sub(ms + MARGIN_MS));
@@ -48,14 +48,20 @@ impl Cuts {
                 .topology()
                 .nodes_in(dc)
                 .filter_map(|it| self.cluster.peers().get(it.id));
+            let peers = Vec::from_iter(peers);
             let silence_ms =
-                peers.map(|it| it.silence.lasted_ms(self.env.now())).min().unwrap_or(0);
+                peers.iter().map(|it| it.silence.lasted_ms(self.env.now())).min().unwrap_or(0);
+            // A delete that follows the last message has seen what left here a round trip before that.
+            let round_trip_ms =
+                peers.iter().map(|it| 2 * it.half_round_trip_ms()).max().unwrap_or(0);
+            let silent = before(silence_ms + round_trip_ms);
             let mut outages = self.outages.lock();
             if silence_ms > OUTAGE_MS {
-                outages.insert(dc, before(silence_ms));
+                outages.insert(dc, silent);
             }
             let outage = outages.get(&dc).copied().filter(|began| *began > complete);
-            cuts.extend([complete, outage.unwrap_or(before(silence_ms)).max(complete)]);
+            cuts.extend([complete, outage.unwrap_or(silent).max(complete)]);
+            cuts.extend(self.completeness.lead_ms(dc).map(before));
         }
         cuts
     }

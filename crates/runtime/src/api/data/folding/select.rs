@@ -20,12 +20,15 @@ const FULL_BYTES: usize = 16 << 20;
 const RECENT_VALUES: usize = 50;
 const RECENT_BYTES: usize = 4 << 20;
 
+/// Below this many values, none after the earliest cut is folded.
+const EXACT_VALUES: usize = 400;
+
 /// How much stays separate after the cuts. One cut gets at most a third.
 const UNCERTAIN_VALUES: usize = 300;
 const UNCERTAIN_BYTES: usize = 3 << 20;
 
-/// A row of this size is folded across its cuts, because it would soon refuse writes.
-const UNDIVIDED_BYTES: usize = 24 << 20;
+/// A row of this size keeps only its earliest cut, because it would soon refuse writes.
+const CROWDED_BYTES: usize = 24 << 20;
 
 /// A writer leaves a folded value of this size to the background, so that a burst of small changes
 /// does not merge and replicate the whole document every 50 writes.
@@ -112,10 +115,63 @@ pub(super) fn overflow(
     }
     values.sort_by_key(|entry| Reverse(entry.stamp));
     let recent = count_within(values.iter().copied(), (RECENT_VALUES, RECENT_BYTES));
-    let cuts = if bytes < UNDIVIDED_BYTES { cuts() } else { Vec::new() };
-    let groups = divide(values.split_off(recent), &cuts);
+    let mut cuts = cuts();
+    if bytes >= CROWDED_BYTES {
+        cuts = Vec::from_iter(cuts.into_iter().min());
+    }
+    let is_exact = is_small && row.live(now).count() < EXACT_VALUES;
+    let mut older = values.split_off(recent);
+    older.retain(|entry| !is_exact || cuts.iter().all(|cut| entry.stamp.millis() < *cut));
+    let groups = divide(older, &cuts);
     if is_small && recent + groups.iter().map(Vec::len).sum::<usize>() < FULL_VALUES {
         return Vec::new();
     }
     contexts(groups)
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_crdt::{Actor, Dot};
+    use meridian_types::{Hlc, Incarnation, NodeId};
+
+    use super::*;
+
+    fn dot(counter: u64) -> Dot {
+        Dot::new(Actor { node: NodeId(1), incarnation: Incarnation(1) }, counter)
+    }
+
+    /// The groups of a row with one value for each millisecond.
+    fn groups(values: u64, bytes: usize, cuts: &[u64]) -> Vec<Context> {
+        let value = Some(Bytes::from(vec![0; bytes]));
+        let entry = |n| Entry {
+            dot: dot(n),
+            stamp: Hlc::new(Millis(n), 0),
+            expires: None,
+            value: value.clone(),
+        };
+        let row = Row::new((1..=values).map(entry), Context::default());
+        overflow(
+            &row,
+            &Context::default(),
+            || cuts.iter().copied().map(Millis).collect(),
+            Millis(values),
+        )
+    }
+
+    #[test]
+    fn values_after_a_cut_are_folded_only_when_room_runs_out() {
+        assert_eq!(groups(399, 1, &[61]), [(1..=60).map(dot).collect()]);
+        assert_eq!(
+            groups(400, 1, &[61]),
+            [1..=60, 161..=350].map(|it| it.map(dot).collect::<Context>())
+        );
+    }
+
+    #[test]
+    fn a_crowded_row_is_not_folded_across_its_earliest_cut() {
+        assert_eq!(
+            groups(5, 5 << 20, &[5, 3]),
+            [1..=2, 3..=5].map(|it| it.map(dot).collect::<Context>())
+        );
+    }
 }
