@@ -94,7 +94,8 @@ pub enum ReplicaRequest {
     /// Which of these dots does the receiver's disk have?
     Holds(Vec<VnodeDot>),
     /// Asks whether another attempt has stored this write, and changes nothing. The reply is
-    /// [`ReplicaReply::Named`] with its delta, or else that of [`Self::Holds`].
+    /// [`ReplicaReply::Named`] with its delta, or else [`ReplicaReply::Held`]. Both deltas have a
+    /// fingerprint in place of the value.
     FindRival(WriteDelta),
     /// Keep this batch, durably, and bring it about if its coordinator does not.
     KeepBatch(LoggedBatch),
@@ -121,6 +122,8 @@ pub struct Reserve {
     /// What the writer's session has seen of the vnode, if it is one's: the write comes after that.
     /// Who lacks some of it waits a little, and then refuses.
     pub seen: Option<Context>,
+    /// That of the value. [`ReplicaReply::Named`] may have it in place of the value.
+    pub fingerprint: Option<Bytes>,
 }
 
 /// Names a write: a dot is counted per vnode.

@@ -64,6 +64,8 @@ mod dot;
 mod dot_sets;
 mod dotset;
 mod evidence;
+#[doc(hidden)]
+pub mod fingerprint;
 mod fold;
 #[doc(hidden)]
 pub mod fuzzing;

@@ -43,8 +43,8 @@ pub struct StoreOptions {
     /// Bytes of recent writes remembered by their names, so that a retry gets the dot of the first
     /// try. Default 16 MiB.
     pub write_id_table_bytes: usize,
-    /// How long a write is remembered by its name, in milliseconds. Default five minutes: longer
-    /// than clients go on trying.
+    /// How long a write stays in that table, in milliseconds. Default five minutes. The stored
+    /// receipt of a client's write lasts longer.
     pub write_id_ttl_ms: u64,
     /// Writes whose rows are remembered: a replica that lacks some of them is served without a look through
     /// their vnodes. Default 65,536.

@@ -139,6 +139,28 @@ uuid_id! {
     /// (design rule 11).
     WriteId
 }
+
+impl WriteId {
+    /// Replaces the version, the variant and some random bits of a UUID. Its version is 8.
+    const INTERNAL: [u8; 4] = [0x8d, 0x3e, 0xa7, 0x51];
+
+    /// Marks an ID that a node has chosen. No client can repeat it, so replicas need not store it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn internal(unique: Uuid) -> Self {
+        let mut bytes = unique.into_bytes();
+        bytes[6..10].copy_from_slice(&Self::INTERNAL);
+        Self::from_bytes(bytes)
+    }
+
+    /// Whether the ID comes from [`Self::internal`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_internal(self) -> bool {
+        self.to_bytes()[6..10] == Self::INTERNAL
+    }
+}
+
 uuid_id! {
     /// One atomic batch, over all nodes that keep it until it is whole.
     BatchId

@@ -1,6 +1,6 @@
 //! The batch machine. States in the order in which a batch meets them.
 
-use meridian_crdt::{Context, Delta, Dot, Entry};
+use meridian_crdt::{Context, Delta, Dot, Entry, fingerprint};
 use meridian_types::{BatchId, Hlc, KeptAs, Millis, Mutation, NodeId, broken};
 
 use super::{BatchAction, BatchDone, BatchEvent, BatchFailure, BatchPlan, PATIENCE_MS};
@@ -201,6 +201,7 @@ impl BatchMachine {
             holders: self.plan.candidates.clone(),
             over_what_is_here: asked.over_what_is_here,
             seen: asked.seen.clone(),
+            fingerprint: fingerprint::of(asked.value.as_ref()),
         };
         out.push(BatchAction::Reserve { write, at: replica, request });
     }
@@ -250,7 +251,8 @@ impl BatchMachine {
                     let entry = Entry { dot: *dot, stamp, expires, value };
                     Delta { entry, context: over }
                 }
-                Naming::Named(delta) => delta.clone(),
+                Naming::Named(delta) => fingerprint::restore(delta, write.value.as_ref())
+                    .unwrap_or_else(|| delta.clone()),
                 Naming::Asked(_) => return None,
             };
             Some(NamedWrite { row: write.row.clone(), delta, write_id: Some(write.write_id) })

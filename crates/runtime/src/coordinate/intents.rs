@@ -7,11 +7,11 @@ use std::sync::Arc;
 use futures::stream;
 use futures::stream::StreamExt;
 use meridian_coordinator::message::{NamedWrite, ReplicaReply, ReplicaRequest, Reserve, VnodeDot};
-use meridian_crdt::{Context, Delta, Entry};
+use meridian_crdt::{Context, Delta, Entry, fingerprint};
 use meridian_service::{Effect, RequestError};
 use meridian_store::{HintError, HintId, HintLog, Intent, LocalWrite, Store, WriteContext};
 use meridian_transport::Class;
-use meridian_types::{Hlc, KeptAs, Millis, Mutation, RowKey, WriteId, broken};
+use meridian_types::{Hlc, KeptAs, Millis, Mutation, RowKey, broken};
 use parking_lot::Mutex;
 
 use super::pending::{PendingWrites, Rivals};
@@ -138,7 +138,7 @@ impl Intents {
             context,
             over_what_is_here,
             dot: None,
-            write_id: write_id.unwrap_or_else(|| WriteId(self.env.fresh_uuid())),
+            write_id: write_id.unwrap_or_else(|| self.env.fresh_write_id()),
             created: now,
         };
         let kept = self.off_thread(move |this| {
@@ -260,8 +260,7 @@ impl Intents {
         let call = self.intent_calls.begin(id);
         let (mut write_id, mut kept_as) = (intent.write_id, KeptAs::Intent(id.0));
         if broken(Mutation::ReplayMintsAnew) {
-            (write_id, kept_as) =
-                (WriteId(self.env.fresh_uuid()), KeptAs::Intent(self.env.random()));
+            (write_id, kept_as) = (self.env.fresh_write_id(), KeptAs::Intent(self.env.random()));
         }
         let request = ReplicaRequest::ReserveLate(
             Reserve {
@@ -271,6 +270,7 @@ impl Intents {
                 holders: Vec::new(),
                 over_what_is_here: intent.over_what_is_here,
                 seen: None,
+                fingerprint: fingerprint::of(intent.value.as_ref()),
             },
             intent.stamp,
         );
@@ -281,7 +281,9 @@ impl Intents {
                 let context = if intent.over_what_is_here { context } else { intent.context };
                 Intent { dot: Some(dot), context, stamp, ..intent }
             }
-            Ok(ReplicaReply::Named(Delta { entry, context })) => {
+            Ok(ReplicaReply::Named(delta)) => {
+                let Delta { entry, context } =
+                    fingerprint::restore(&delta, intent.value.as_ref()).unwrap_or(delta);
                 let Entry { dot, stamp, expires, value } = entry;
                 Intent { dot: Some(dot), stamp, expires, value, context, ..intent }
             }

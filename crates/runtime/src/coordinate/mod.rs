@@ -17,6 +17,7 @@ mod pending;
 mod positions;
 mod put;
 mod read;
+mod rivals;
 mod running;
 mod session;
 mod staging;

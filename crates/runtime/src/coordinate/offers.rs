@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{FutureExt, join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
+use meridian_coordinator::batch::Replay;
 use meridian_coordinator::message::{NamedWrite, ReplicaReply, ReplicaRequest, WriteDelta};
 use meridian_coordinator::offer::{Fate, OfferedWrite, Withdrawal, Withdrawn, WriteAttempt};
 use meridian_coordinator::{Cause, Failure, PutEvent};
-use meridian_crdt::Delta;
+use meridian_crdt::{Delta, fingerprint};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{Applied, LocalWrite, Store, StoreError};
 use meridian_types::{ConsistencyLevel, Epoch, Millis, Mutation, NodeId, RowKey, WriteId, broken};
@@ -19,7 +20,7 @@ use parking_lot::Mutex;
 use super::leadership::undecided;
 use super::put::{PutAnswer, WriteCoordinator};
 use super::running::Waiting;
-use super::{Candidates, Group};
+use super::{Candidates, Group, rivals};
 use crate::cluster::{ClusterView, TableRef};
 use crate::env::{Env, Host, Spawner};
 use crate::load::{Budget, Load};
@@ -97,11 +98,14 @@ impl Offer {
         &self.witnesses
     }
 
-    pub(super) fn request(&self) -> ReplicaRequest {
-        let NamedWrite { row, delta, write_id } = self.write.clone();
+    fn copy(&self, delta: Delta) -> WriteDelta {
+        let (row, write_id) = (self.write.row.clone(), self.write.write_id);
         let (reply_to, epoch, forward_to) = (self.offers.env.id(), self.epoch, Vec::new());
-        let copy = WriteDelta { row, delta, write_id, forward_to, reply_to, hinted: false, epoch };
-        ReplicaRequest::Offer(Box::new((copy, self.attempt.clone())))
+        WriteDelta { row, delta, write_id, forward_to, reply_to, hinted: false, epoch }
+    }
+
+    pub(super) fn request(&self) -> ReplicaRequest {
+        ReplicaRequest::Offer(Box::new((self.copy(self.write.delta.clone()), self.attempt.clone())))
     }
 
     /// Whether no witness is left.
@@ -154,6 +158,17 @@ impl Offer {
             Err(refusal) => self.failure.cause = Cause::Refused { node: env.id(), refusal },
         }
         writes.end_offer(put, self.abandon());
+    }
+}
+
+/// Abandons an offer whose request is dropped before it is sent.
+struct Unsent(Option<Offer>);
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        if let Some(offer) = self.0.take() {
+            Box::new(offer).abandon();
+        }
     }
 }
 
@@ -265,9 +280,16 @@ impl Offers {
             },
             claim: Some(claim),
         };
-        if offer.witnesses.is_empty() {
-            return Err(Box::new(offer).abandon().into_error(self.cluster.topology()));
-        }
+        let local = table.keyspace.placement.replicas(write.row.vnode).in_dc(self.env.dc());
+        let failure = offer.failure.clone();
+        let offer = match self.without_rival(offer, local).await {
+            Ok(offer) => offer,
+            Err(Replay::Adopt(delta)) => {
+                return self.writes.put_named(&call, table, NamedWrite { delta, ..write }, level);
+            }
+            Err(_) => return Err(failure.into_error(self.cluster.topology())),
+        };
+        let call = budget.left(self.env.now());
         let answer = self.writes.start_offer(&call, plan, offer).written(level).await;
         // If another attempt has been stored instead, its delta is brought to the level.
         let call = budget.left(self.env.now());
@@ -283,6 +305,29 @@ impl Offers {
             ));
         }
         Ok(Waiting::Answered(answer))
+    }
+
+    /// The first witness to answer decides an offer. If a client's repeat can have missed that one
+    /// as well as this minter, half of the local `replicas` must first deny knowing the write.
+    /// Any other verdict abandons the offer.
+    async fn without_rival(&self, offer: Offer, replicas: &[NodeId]) -> Result<Offer, Replay> {
+        let (mut unsent, outside_quorum) =
+            (Unsent(Some(offer)), replicas.len().saturating_sub(1) / 2);
+        let verdict = match unsent.0.as_ref().filter(|it| !it.witnesses.is_empty()) {
+            None => Replay::Wait,
+            Some(_) if outside_quorum < 2 => Replay::Send,
+            Some(offer) => {
+                let ask = |node| {
+                    let request = ReplicaRequest::FindRival(
+                        offer.copy(fingerprint::strip(&offer.write.delta)),
+                    );
+                    self.rpc.ask_replica(&offer.call, node, request).map(|(_, reply)| reply)
+                };
+                let verdict = rivals::find((&self.cluster, &self.rpc), &offer.write, replicas, ask);
+                rivals::restore(Box::pin(verdict).await, &offer.write.delta)
+            }
+        };
+        unsent.0.take_if(|_| verdict == Replay::Send).ok_or(verdict)
     }
 
     /// Stores an unanswered offer if any replica has, and otherwise counts its dot as unused. The dot

@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::BoxFuture;
 use meridian_telemetry::Metrics;
-use meridian_types::{DcId, Millis, NodeId, RequestId};
+use meridian_types::{DcId, Millis, NodeId, RequestId, WriteId};
 use tokio::sync::oneshot;
 use uuid::{Builder, Uuid};
 
@@ -221,6 +221,11 @@ impl Env {
         random[..8].copy_from_slice(&high);
         random[8..].copy_from_slice(&low[..2]);
         Builder::from_unix_timestamp_millis(self.host.wall().0, &random).into_uuid()
+    }
+
+    /// An ID for a write that came without one.
+    pub(crate) fn fresh_write_id(&self) -> WriteId {
+        WriteId::internal(self.fresh_uuid())
     }
 
     /// An ID for a request that came without one.

@@ -10,6 +10,7 @@ impl Subsystems {
     pub(super) fn start(&self, tasks: &mut Tasks) {
         let host = self.env.host().as_ref();
         tasks.spawn(host, Arc::clone(&self.load).watch());
+        tasks.spawn(host, Arc::clone(&self.load).watch_pauses());
         tasks.spawn(host, Arc::clone(&self.progress).run());
         tasks.spawn(host, Arc::clone(&self.discovery).run());
         tasks.spawn(host, Arc::clone(&self.clock_poller).run());
@@ -44,6 +45,7 @@ impl Subsystems {
         tasks.spawn(host, Arc::clone(&self.intents).deliver());
         tasks.spawn(host, Arc::clone(&self.pending).release_unused_reservations());
         tasks.spawn(host, Arc::clone(&self.gc).run());
+        tasks.spawn(host, Arc::clone(&self.receipt_expiry).run());
         tasks.spawn(host, Arc::clone(&self.serial_upkeep).run());
         tasks.spawn(host, Arc::clone(&self.verifier).run());
         tasks.spawn(host, Arc::clone(&self.verifier).look_again());

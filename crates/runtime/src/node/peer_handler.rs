@@ -334,6 +334,7 @@ impl PeerHandler {
         match request {
             ReplicaRequest::Write(write) => self.replica_server.serve_write(caller, write, None),
             ReplicaRequest::Offer(it) => self.replica_server.serve_write(caller, it.0, Some(it.1)),
+            ReplicaRequest::FindRival(write) => self.replica_server.serve_rival(caller, &write),
             ReplicaRequest::Withdraw(asked) => self.replica_server.serve_withdrawal(caller, &asked),
             ReplicaRequest::WriteGroup(group) => self.follower.serve_group(caller, *group),
             ReplicaRequest::Probe(probe) => self.follower.serve_probe(caller, probe),
@@ -373,7 +374,6 @@ impl PeerHandler {
             | ReplicaRequest::StillNeeded { .. }
             | ReplicaRequest::Inquire(_)
             | ReplicaRequest::Holds(_)
-            | ReplicaRequest::FindRival(_)
             | ReplicaRequest::KeepBatch(_)) => self.pending.pending_asked(caller, request),
             ReplicaRequest::ForgetBatches(ids) => {
                 self.block(move |this| this.batches.forget_own_batches(&ids));

@@ -42,7 +42,7 @@ use crate::paxos::{
 };
 use crate::repair::{
     ActorRetirement, AntiEntropy, CatchUp, Completeness, Gaps, PendingFloor, RebuildState,
-    Rebuilder, RepairServer, Reporter, TombstoneGc, Verifier,
+    Rebuilder, ReceiptExpiry, RepairServer, Reporter, TombstoneGc, Verifier,
 };
 use crate::replica::{Evaluator, Replica, ReplicaServer, Votes, Witness};
 
@@ -83,6 +83,7 @@ pub(super) struct Subsystems {
     pub(super) rebuild_state: Arc<RebuildState>,
     pub(super) completeness: Arc<Completeness>,
     pub(super) gc: Arc<TombstoneGc>,
+    pub(super) receipt_expiry: Arc<ReceiptExpiry>,
     pub(super) retirement: Arc<ActorRetirement>,
     pub(super) verifier: Arc<Verifier>,
     pub(super) catalog_sync: Arc<CatalogSync>,
@@ -177,6 +178,7 @@ impl Subsystems {
         let catch_up = build!(CatchUp: env store replica anti_entropy);
         let rebuilder = build!(Rebuilder: env store health cluster rebuild_state anti_entropy);
         let floor = build!(PendingFloor: env store);
+        let receipt_expiry = build!(ReceiptExpiry: env store health cluster rpc floor);
         let gc = build!(TombstoneGc: env store health cluster rpc replica floor);
         let retirement = build!(ActorRetirement: env store health cluster rpc votes);
         let verifier = build!(Verifier: env store health cluster rpc load gaps);
@@ -397,6 +399,7 @@ impl Subsystems {
             rebuild_state,
             completeness,
             gc,
+            receipt_expiry,
             retirement,
             verifier,
             catalog_sync,

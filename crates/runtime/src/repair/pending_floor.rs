@@ -6,11 +6,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use meridian_repair::message::{RepairReply, RepairRequest};
 use meridian_store::{Store, StoreError};
-use meridian_types::{Hlc, Millis};
+use meridian_transport::Class;
+use meridian_types::{Hlc, Millis, NodeId};
+use meridian_wire::replica::PeerBody;
 use parking_lot::Mutex;
 
 use crate::env::{Env, millis};
+use crate::net::Rpc;
+
+const ASK_TIMEOUT_MS: u64 = 10_000;
 
 /// A log of undelivered writes.
 #[derive(Clone, Copy, Debug)]
@@ -65,6 +71,15 @@ impl PendingFloor {
         match log {
             PendingLog::Intents => state.intents = oldest,
             PendingLog::Batches => state.batches = oldest,
+        }
+    }
+
+    /// The floor of another node.
+    pub(super) async fn ask(rpc: &Arc<Rpc>, node: NodeId) -> Option<Millis> {
+        let body = PeerBody::Repair(RepairRequest::PendingSince);
+        match rpc.ask(node, Class::Background, None, body, ASK_TIMEOUT_MS).await {
+            Ok(PeerBody::RepairReply(RepairReply::PendingSince(floor))) => Some(floor),
+            Ok(_) | Err(_) => None,
         }
     }
 

@@ -22,11 +22,12 @@ mod witness;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use meridian_coordinator::message::Refusal;
+use meridian_coordinator::message::{Refusal, ReplicaReply, WriteDelta};
+use meridian_crdt::Delta;
 use meridian_service::{Effect, RequestError};
 use meridian_store::{LocalWrite, Minted, Store, StoreError};
 use meridian_topology::Gate;
-use meridian_types::{ConsistencyLevel, Epoch, RowKey};
+use meridian_types::{ConsistencyLevel, Epoch, RowKey, WriteId};
 
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner};
@@ -36,9 +37,9 @@ use votes::UnappliedParts;
 pub(crate) use edit::row_write;
 pub(crate) use evaluate::{
     Attempt, Evaluated, Evaluator, Footprint, Hold, LocalRead, Observed, RESTORE_ITEMS,
-    ShareRequest, batch_program, data_program, give_program, has_settled_datacenters, held_unit,
-    is_on_items, is_ordered, keys_of, merged_items, merged_program, open_item_context,
-    reclaim_program, reply_lost, trial_of, written_items,
+    ShareRequest, batch_program, data_program, earlier_reply, give_program,
+    has_settled_datacenters, held_unit, is_on_items, is_ordered, keys_of, merged_items,
+    merged_program, open_item_context, reclaim_program, reply_lost, trial_of, written_items,
 };
 pub(crate) use lattices::is_lattice;
 pub(crate) use meridian_evaluator::edit::{Edit, Update, last_deadline};
@@ -108,6 +109,32 @@ impl Replica {
     ) -> Result<Minted, RequestError> {
         let minted = self.timed(row, |store| store.mint(row, write, self.env.wall()));
         minted.map_err(|error| self.request_error(&error, level))
+    }
+
+    /// The reply to `FindRival`.
+    pub(crate) fn find_rival(
+        &self,
+        WriteDelta { row, delta, write_id, .. }: &WriteDelta,
+    ) -> ReplicaReply {
+        let (dot, value, now) = (delta.entry.dot, delta.entry.value.as_ref(), self.env.wall());
+        let known = write_id.and_then(|id| self.store.earlier_stripped(row, (id, value), now));
+        match known.filter(|it| it.entry.dot != dot) {
+            Some(rival) => ReplicaReply::Named(rival),
+            None => {
+                ReplicaReply::Held(vec![self.store.clock(row.keyspace, row.vnode).contains(dot)])
+            }
+        }
+    }
+
+    /// Stores the receipt of a decided command, whose outcome a failure here cannot change.
+    pub(crate) fn store_receipt(
+        &self,
+        write: (&RowKey, WriteId),
+        content: (Option<&Delta>, &[u8]),
+    ) {
+        if let Err(error) = self.store.store_receipt(write, content, self.env.wall()) {
+            self.health.note_storage_error(&error);
+        }
     }
 
     /// Leaves a command to the other replicas while the disk is full, before this one starts a term

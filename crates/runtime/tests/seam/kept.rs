@@ -148,6 +148,9 @@ fn an_attempt_that_its_retry_missed_revives_nothing() {
         second.item.context = got.context;
         cluster.world.run(cluster.call(node, Request::Put(second))).unwrap();
     }
+    // Longer than receipts last while all nodes are there.
+    cluster.world.pass(21 * 60_000);
+    *cluster.world.lost.lock() = Some(retries::is_hint);
     cluster.world.island.lock().clear();
     cluster.start(NodeId(1), 1);
     cluster.world.pass(90_000);

@@ -32,6 +32,7 @@ mod pops;
 mod queued_writes;
 mod registered;
 mod replicas;
+mod retries;
 mod scans;
 mod selections;
 mod serial;

@@ -333,6 +333,24 @@ impl SlotTransaction<'_> {
         Ok(group)
     }
 
+    /// As [`Self::commit`], and stores the write's receipt with its encoded reply, which may be empty.
+    ///
+    /// # Errors
+    /// As [`Self::commit`].
+    #[doc(hidden)]
+    pub fn commit_with_receipt(
+        &mut self,
+        writes: Vec<SlotWrite>,
+        (id, key): (WriteId, &SlotKey),
+        reply: &[u8],
+    ) -> Result<Vec<(RowKey, Delta)>, StoreError> {
+        let name = (id, self.table.def.id, key.token);
+        self.vnode.receipt = self.store.minter.receipt(name, (None, reply), self.now);
+        let group = self.commit(writes);
+        self.vnode.receipt = None;
+        group
+    }
+
     /// Holds the dots of the deltas instead of storing them; see [`crate::Store::propose`].
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 pub(crate) mod dots;
 pub(crate) mod future_timestamps;
 pub(crate) mod hlc;
+pub(crate) mod receipts;
 pub(crate) mod reservations;
 pub(crate) mod write_ids;
 
@@ -20,6 +21,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use self::dots::Dots;
 use self::future_timestamps::{PERIOD, SKEW_MS, is_future, stamp_not_below, successor};
 use self::hlc::{HlcBounds, MARK_AHEAD_MS, NodeClock};
+use self::receipts::{Receipt, Receipts};
 use self::reservations::{MAX_RESERVED, Reservations};
 use self::write_ids::{KnownWrite, Name, WriteIds};
 use crate::engine::Engine;
@@ -41,6 +43,7 @@ pub(crate) struct Minter {
     promised_before: Hlc,
     reservations: Reservations,
     write_ids: WriteIds,
+    receipts: Receipts,
     retries: Count,
     has_unsaved_promise: AtomicBool,
 }
@@ -58,6 +61,7 @@ impl Minter {
         let write_ids = WriteIds::new(options.write_id_table_bytes, options.write_id_ttl_ms);
         let (reservations, retries, has_unsaved_promise) = Default::default();
         Self {
+            receipts: Receipts::new(db.clone(), options),
             db,
             engine,
             actor,
@@ -89,6 +93,10 @@ impl Minter {
 
     pub(crate) const fn write_ids(&self) -> &WriteIds {
         &self.write_ids
+    }
+
+    pub(crate) const fn receipts(&self) -> &Receipts {
+        &self.receipts
     }
 
     pub(crate) fn retries(&self) -> u64 {
@@ -145,10 +153,53 @@ impl Minter {
     /// key. The caller then returns that write instead of minting. It holds the vnode lock from this
     /// call until its own write is remembered.
     pub(crate) fn earlier_attempt(&self, name: Name, now: Millis) -> Option<KnownWrite> {
-        self.write_ids.find_any(name, now).inspect(|_| self.retries.add())
+        self.recall(name, now).inspect(|_| self.retries.add())
     }
 
-    /// As [`Self::earlier_attempt`], for a write of one row. A large one is found only with its `value`.
+    /// What this replica knows of a write, from memory or from its receipt.
+    pub(crate) fn recall(&self, name: Name, now: Millis) -> Option<KnownWrite> {
+        if broken(Mutation::ForgetWriteIds) {
+            return None;
+        }
+        let known = self.write_ids.find_any(name, now);
+        if known.is_some() || name.0.is_internal() {
+            return known;
+        }
+        let stored = self.receipts.find(name).unwrap_or_else(|error| {
+            // Like a lost disk, this leaves the ID to the other replicas.
+            let restarts = self.engine.note_damage(&error).unwrap_or(false);
+            tracing::error!(%error, restarts, "cannot read the receipt of a write");
+            None
+        });
+        stored.map(|group| KnownWrite::Group(Arc::new(group)))
+    }
+
+    /// The receipt of a client's write, unless it would add nothing. `reply` may be empty.
+    pub(crate) fn receipt(
+        &self,
+        name: Name,
+        (delta, reply): (Option<&Delta>, &[u8]),
+        now: Millis,
+    ) -> Option<Receipt> {
+        let is_complete = |known: KnownWrite| reply.is_empty() || known.reply().is_some();
+        if name.0.is_internal() || self.write_ids.find_any(name, now).is_some_and(is_complete) {
+            return None;
+        }
+        self.receipts.issue(name, delta, reply)
+    }
+
+    /// As [`Self::receipt`], for a write that starts with this row and has no reply.
+    pub(crate) fn row_receipt(
+        &self,
+        id: Option<WriteId>,
+        (place, delta): (&Place, &Delta),
+        now: Millis,
+    ) -> Option<Receipt> {
+        let delta = Some(delta).filter(|_| !place.table.is_typed());
+        self.receipt((id?, place.table.def.id, place.token), (delta, &[]), now)
+    }
+
+    /// As [`Self::earlier_attempt`], for a write of one row. An old or large one needs its `value`.
     pub(crate) fn earlier_delta(
         &self,
         id: Option<WriteId>,
@@ -156,8 +207,7 @@ impl Minter {
         value: Option<&Bytes>,
         now: Millis,
     ) -> Option<Delta> {
-        let known = self.earlier_attempt((id?, place.table.def.id, place.token), now)?;
-        known.large_delta(value).or_else(|| known.first_delta().map(Arc::unwrap_or_clone))
+        self.earlier_attempt((id?, place.table.def.id, place.token), now)?.delta_of(value)
     }
 
     /// Remembers a stored delta for [`Self::earlier_delta`].

@@ -11,10 +11,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hashbrown::HashTable;
-use meridian_crdt::{Delta, Entry};
-use meridian_types::{Millis, Mutation, RowKey, TableId, Token, WriteId, broken};
+use meridian_crdt::{Delta, Entry, fingerprint};
+use meridian_types::{Millis, RowKey, TableId, Token, WriteId};
 use parking_lot::Mutex;
-use xxhash_rust::xxh3::xxh3_128;
 
 /// Stripes of the table, each with its own lock and its part of the bytes.
 const STRIPES: usize = 16;
@@ -41,12 +40,21 @@ impl KnownWrite {
         if let Self::Group(group) = self { group.reply.as_ref() } else { None }
     }
 
-    /// The delta of a write whose value was too large to keep, if `value` is that value.
-    pub(crate) fn large_delta(&self, value: Option<&Bytes>) -> Option<Delta> {
-        let Self::Group(group) = self else { return None };
-        let (mut delta, digest) = *group.large.clone()?;
-        delta.entry.value = Some(value.filter(|it| xxh3_128(it) == digest)?.clone());
-        Some(delta)
+    /// The delta of a write of one row. If its value was not kept, `value` must be that value.
+    pub(crate) fn delta_of(self, value: Option<&Bytes>) -> Option<Delta> {
+        match self.stripped() {
+            Some(stripped) => fingerprint::restore(stripped, value),
+            None => self.first_delta().map(Arc::unwrap_or_clone),
+        }
+    }
+
+    /// The delta of a write of one row, with a fingerprint in place of its value.
+    pub(crate) fn into_stripped(self) -> Option<Delta> {
+        self.stripped().cloned().or_else(|| Some(fingerprint::strip(&*self.first_delta()?)))
+    }
+
+    fn stripped(&self) -> Option<&Delta> {
+        if let Self::Group(group) = self { group.stripped.as_deref() } else { None }
     }
 
     pub(crate) fn first_delta(self) -> Option<Arc<Delta>> {
@@ -65,14 +73,14 @@ pub struct KnownGroup {
     pub deltas: Vec<(RowKey, Delta)>,
     /// The reply, if this replica evaluated or voted for the transaction.
     pub reply: Option<SavedReply>,
-    /// A single delta without its oversized value, and the value's digest.
-    large: Option<Box<(Delta, u128)>>,
+    /// A single delta with a fingerprint in place of its value.
+    pub(super) stripped: Option<Box<Delta>>,
 }
 
 /// The reply to a transaction. The store does not interpret it.
 #[derive(Debug)]
 pub struct SavedReply {
-    /// The reply.
+    /// The reply. From a stored receipt, it is the [`Bytes`] of its encoding.
     pub value: Box<dyn Any + Send + Sync>,
     /// Its approximate size in memory.
     pub bytes: usize,
@@ -88,7 +96,7 @@ enum Remembered {
 
 impl Remembered {
     fn group(group: KnownGroup) -> Self {
-        match group.deltas.is_empty() && group.large.is_none() {
+        match group.deltas.is_empty() && group.stripped.is_none() {
             true => Self::Reply(group.reply),
             false => Self::Shared(KnownWrite::Group(Arc::new(group))),
         }
@@ -157,17 +165,6 @@ impl WriteIds {
         &self.stripes[usize::from(id.to_bytes()[15]) % STRIPES]
     }
 
-    /// The delta of an earlier try.
-    pub(crate) fn find(
-        &self,
-        id: WriteId,
-        table: TableId,
-        token: Token,
-        now: Millis,
-    ) -> Option<Arc<Delta>> {
-        self.find_any((id, table, token), now)?.first_delta()
-    }
-
     /// The delta or group of an earlier attempt.
     pub(crate) fn find_any(&self, name: Name, now: Millis) -> Option<KnownWrite> {
         let find = |stripe: &Mutex<Stripe>| {
@@ -176,7 +173,7 @@ impl WriteIds {
             let at = stripe.position(name, stripe.hasher.hash_one(name))?;
             Some(stripe.records[at].write.share())
         };
-        let known = find(self.stripe(name.0)).filter(|_| !broken(Mutation::ForgetWriteIds))?;
+        let known = find(self.stripe(name.0))?;
         let lacks_reply = matches!(&known, KnownWrite::Group(group) if group.reply.is_none());
         lacks_reply.then(|| find(&self.stripes[STRIPES])).flatten().or(Some(known))
     }
@@ -196,14 +193,8 @@ impl WriteIds {
     ) {
         let cost = cost(delta);
         if let Some(value) = delta.entry.value.as_ref().filter(|_| cost > self.stripe_bytes) {
-            let bare = Delta {
-                entry: Entry { value: None, ..delta.entry },
-                context: delta.context.clone(),
-            };
-            let known = KnownGroup {
-                large: Some(Box::new((bare, xxh3_128(value)))),
-                ..KnownGroup::default()
-            };
+            let stripped = Some(Box::new(fingerprint::strip(delta)));
+            let known = KnownGroup { stripped, ..KnownGroup::default() };
             return self.insert(
                 (id, table, token),
                 Remembered::group(known),
@@ -238,7 +229,7 @@ impl WriteIds {
         let capacity = STRIPES * self.stripe_bytes;
         if let Some(cost) = reply.as_ref().map(|reply| reply.bytes).filter(|it| *it <= capacity) {
             let deltas = known.deltas.clone();
-            let large = Remembered::group(KnownGroup { deltas, reply, large: None });
+            let large = Remembered::group(KnownGroup { deltas, reply, stripped: None });
             self.stripes[STRIPES].lock().insert(
                 name,
                 (large, (cost + total).min(capacity)),
@@ -271,7 +262,7 @@ impl WriteIds {
                 *group = Arc::new(KnownGroup {
                     deltas: deltas.unwrap_or_default(),
                     reply,
-                    large: group.large.clone(),
+                    stripped: group.stripped.clone(),
                 });
             }
             *stripe.lock() = old;
@@ -380,6 +371,18 @@ mod tests {
 
     const TABLE: TableId = TableId(1);
 
+    impl WriteIds {
+        fn find(
+            &self,
+            id: WriteId,
+            table: TableId,
+            token: Token,
+            now: Millis,
+        ) -> Option<Arc<Delta>> {
+            self.find_any((id, table, token), now)?.first_delta()
+        }
+    }
+
     #[test]
     fn finds_the_first_try_of_the_same_row_within_its_time() {
         let ids = WriteIds::new(1 << 20, 1000);
@@ -405,7 +408,7 @@ mod tests {
         ids.note(id(21), TABLE, Token(1), &delta(21, 5000), Millis(1));
         assert!(ids.find(id(21), TABLE, Token(1), Millis(1)).is_none(), "larger than its part");
         let known = ids.find_any((id(21), TABLE, Token(1)), Millis(1)).unwrap();
-        let retry = |bytes| known.large_delta(delta(0, bytes).entry.value.as_ref());
+        let retry = |bytes| known.clone().delta_of(delta(0, bytes).entry.value.as_ref());
         assert_eq!([5000, 5001].map(retry), [Some(delta(21, 5000)), None]);
         assert!(ids.find(id(20), TABLE, Token(1), Millis(1)).is_some());
     }

@@ -29,6 +29,7 @@ use crate::format::index::is_index_tree;
 use crate::format::key::{self, stored_range};
 use crate::format::merge_operators::{RowMerge, SharedPolicy};
 use crate::format::records::{self, AHEAD_KEY, CLOCKS_TREE, MARK_KEY};
+use crate::mint::receipts;
 use crate::tables::indexes;
 use crate::tables::table::put_stored;
 
@@ -80,7 +81,7 @@ impl Losses {
                 losses.records.push(range);
                 continue;
             }
-            if is_index_tree(&lost.tree) {
+            if is_index_tree(&lost.tree) || receipts::TREES.contains(&lost.tree.as_str()) {
                 continue;
             }
             let table = records::table_of_tree(&lost.tree);

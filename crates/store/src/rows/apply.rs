@@ -87,6 +87,7 @@ impl ReplicaWrites<'_> {
         let Some(place) = place else { return self.apply_to_dropped(row, dot) };
         let mut vnode = self.writer.lock_owned(&place.table.vnodes, place.vnode)?;
         let new = self.is_new(&vnode, &place, dot)?;
+        vnode.receipt = self.minter.row_receipt(write_id, (&place, delta), now);
         if new {
             if !vnode.closings.is_open() {
                 self.retired.refuse_fenced(&vnode, &DotSet::from_iter([dot]))?;
@@ -102,6 +103,7 @@ impl ReplicaWrites<'_> {
         }
         // A known dot may have come through a pull, which has no write ID and ends no reservation.
         self.minter.release(vnode.id(), dot);
+        vnode.store_receipt()?;
         // On a typed table the delta is a command's whole group.
         match write_id.filter(|_| place.table.is_typed()) {
             Some(id) => {
@@ -150,11 +152,13 @@ impl ReplicaWrites<'_> {
                 None => dropped.push((row, delta.entry.dot)),
             }
         }
-        if let Some((place, _)) = live.first() {
+        if let Some((place, delta)) = live.first() {
             let (table, token) = (place.table.clone(), place.token);
             let mut vnode = self.writer.lock_owned(&table.vnodes, first.vnode)?;
+            vnode.receipt = self.minter.row_receipt(write_id, (place, delta), now);
             applied = self.apply_locked(&mut vnode, live, now)?;
             // The dots may have arrived earlier through a pull, which carries no write ID.
+            vnode.store_receipt()?;
             if let Some(id) = write_id {
                 self.minter.write_ids().note_group((id, table.def.id, token), group, None, now);
             }

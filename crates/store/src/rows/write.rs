@@ -107,6 +107,7 @@ impl LocalWrites<'_> {
             self.minter.hold(&vnode, dot)?;
             return Ok(Minted { delta, retried: false, commit: vnode.commit() });
         }
+        vnode.receipt = self.minter.row_receipt(write.write_id, (&place, &delta), now);
         let commit = store_delta(&mut vnode, &place, &delta, stored, bounds)?;
         self.minter.remember(write.write_id, &place, &delta, now);
         Ok(Minted { delta, retried: false, commit })

@@ -10,6 +10,7 @@ mod node;
 mod open;
 mod reads;
 mod recovery;
+mod retries;
 mod split;
 pub(crate) mod stats;
 pub(crate) mod sync;

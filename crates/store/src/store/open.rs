@@ -23,7 +23,7 @@ use crate::format::records::{
 };
 use crate::gc::peer_reports::PeerReports;
 use crate::metadata::{Metadata, report_open};
-use crate::mint::Minter;
+use crate::mint::{Minter, receipts};
 use crate::node::LocalNode;
 use crate::node::identity::{self, Identity, Life, Record};
 use crate::options::{CLOCKS_MEMTABLE_BYTES, CLOCKS_PER_RECENT, StoreOptions};
@@ -129,7 +129,8 @@ impl Start<'_> {
             memtable_bytes: CLOCKS_MEMTABLE_BYTES.min(self.options.memtable_bytes),
             ..TreeConfig::new(CLOCKS_TREE).with_merge(Arc::new(RecordMerge))
         };
-        Ok(report_open(Db::open(self.fs.clone(), self.dir, self.options.db(), vec![clocks]))?)
+        let trees = [clocks].into_iter().chain(receipts::tree_configs(&self.options)).collect();
+        Ok(report_open(Db::open(self.fs.clone(), self.dir, self.options.db(), trees))?)
     }
 
     fn store(&mut self, db: Db, recovery: &Recovery) -> Result<(Store, Opened), StoreError> {

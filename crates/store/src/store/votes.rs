@@ -1,16 +1,15 @@
-//! What a replica stores to order commands: its votes, their dots and their replies.
+//! What a replica stores to order commands: its votes and their dots.
 
 use std::ops::Bound;
 
 use bytes::Bytes;
-use meridian_crdt::{Delta, Dot};
+use meridian_crdt::Dot;
 use meridian_lsm::{Commit, WriteBatch};
-use meridian_types::{Epoch, KeyspaceId, Millis, RowKey, TableId, VnodeId, WriteId};
+use meridian_types::{Epoch, KeyspaceId, VnodeId};
 
 use super::Store;
 use crate::error::StoreError;
 use crate::format::records::{self, VOTES};
-use crate::mint::write_ids::{KnownWrite, SavedReply};
 
 impl Store {
     /// The vote record of every vnode that has one. A split copies a record to each child.
@@ -53,29 +52,5 @@ impl Store {
             vnode.minted = vnode.minted.max(dot.counter);
         }
         self.owners.minter.release((keyspace, id), dot);
-    }
-
-    /// Remembers an applied command by its table, first key and write ID.
-    pub fn remember_command(
-        &self,
-        (table, key, id): (TableId, &[u8], WriteId),
-        deltas: &[(RowKey, Delta)],
-        reply: Option<SavedReply>,
-        now: Millis,
-    ) {
-        let name = (id, table, self.owners.tables.token(key));
-        self.owners.minter.write_ids().note_group(name, deltas, reply, now);
-    }
-
-    /// What is remembered of a command, and the time after which none like it has been forgotten.
-    #[must_use]
-    pub fn recall_command(
-        &self,
-        (table, key, id): (TableId, &[u8], WriteId),
-        now: Millis,
-    ) -> (Option<KnownWrite>, Millis) {
-        let (ids, name) =
-            (self.owners.minter.write_ids(), (id, table, self.owners.tables.token(key)));
-        (ids.find_any(name, now), ids.forgotten_until(id))
     }
 }

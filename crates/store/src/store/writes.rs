@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_crdt::{Delta, Dot, Fold};
 use meridian_lsm::Commit;
-use meridian_types::{Epoch, Hlc, KeyspaceId, Millis, RowKey, TableDef, VnodeId, WriteId};
+use meridian_types::{Epoch, Hlc, KeyspaceId, Millis, RowKey, VnodeId, WriteId};
 
 use super::Store;
 use crate::collections::slot::StagedFor;
@@ -37,32 +37,6 @@ impl Store {
     /// Installs the observer of the tables with the setting `l2`. Only the first call has an effect.
     pub fn observe_cached_rows(&self, observer: Arc<dyn RowObserver>) {
         self.owners.writer.observe_cached_rows(observer)
-    }
-
-    /// The delta that an earlier attempt with this write ID wrote to a row, if it is remembered.
-    #[must_use]
-    pub fn earlier_delta(&self, row: &RowKey, id: WriteId, now: Millis) -> Option<Delta> {
-        let token = self.owners.tables.locate(row).ok()?.token;
-        self.owners
-            .minter
-            .write_ids()
-            .find(id, row.table, token, now)
-            .map(|delta| Delta::clone(&delta))
-    }
-
-    /// The delta that another attempt of the same write has stored here instead of `delta`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn rival_delta(
-        &self,
-        row: &RowKey,
-        delta: &Delta,
-        id: WriteId,
-        now: Millis,
-    ) -> Option<Delta> {
-        let (place, value) = (self.owners.tables.locate(row).ok()?, delta.entry.value.as_ref());
-        let known = self.owners.minter.earlier_delta(Some(id), &place, value, now)?;
-        (known.entry.dot != delta.entry.dot).then_some(known)
     }
 
     /// Applies another replica's delta, unless its dot is known. For a dropped table only the dot
@@ -266,12 +240,5 @@ impl Store {
         _staged: StagedFor<'_>,
     ) -> Result<(), StoreError> {
         self.reserver().unreserve((keyspace, vnode), dots)
-    }
-
-    /// Whether this replica remembers a write to the key with this write ID.
-    #[must_use]
-    pub fn knows_write(&self, table: &TableDef, key: &[u8], id: WriteId, now: Millis) -> bool {
-        let token = self.owners.tables.token(key);
-        self.owners.minter.write_ids().find(id, table.id, token, now).is_some()
     }
 }

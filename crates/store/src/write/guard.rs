@@ -11,6 +11,7 @@ use crate::cache::ChangedRow;
 use crate::error::StoreError;
 use crate::format::records;
 use crate::mint::hlc::HlcBounds;
+use crate::mint::receipts::Receipt;
 use crate::replica_state::{VnodeKind, VnodeState};
 use crate::tables::table::{Place, Table, put_stored};
 use crate::vnode::locks::Vnode;
@@ -36,6 +37,8 @@ pub(crate) enum NewClock {
 pub(crate) struct VnodeGuard<'a> {
     writer: &'a Writer,
     vnode: MutexGuard<'a, Vnode>,
+    /// Goes into the WAL batch of the next group, so that no crash separates them.
+    pub(crate) receipt: Option<Receipt>,
 }
 
 impl std::ops::Deref for VnodeGuard<'_> {
@@ -58,7 +61,7 @@ impl<'a> VnodeGuard<'a> {
         writer: &'a Writer,
         vnode: MutexGuard<'a, Vnode>,
     ) -> Result<Self, StoreError> {
-        writer.engine.check_open().map(|()| Self { writer, vnode })
+        writer.engine.check_open().map(|()| Self { writer, vnode, receipt: None })
     }
 
     pub(super) const fn writer(&self) -> &'a Writer {
@@ -149,6 +152,9 @@ impl<'a> VnodeGuard<'a> {
             NewClock::With(dot) => self.put_clock(&mut batch, &self.clock_with(*dot)),
             NewClock::Whole(clock) => self.put_clock(&mut batch, clock),
         }
+        if let Some(receipt) = self.receipt.take() {
+            receipt.add_to(&mut batch);
+        }
         let before = self.overwritten.is_observing().then(|| self.writer.db.snapshot());
         let commit = self.write_batch(batch, bounds, None)?;
         let derived = &self.writer.derived;
@@ -168,6 +174,14 @@ impl<'a> VnodeGuard<'a> {
             self.remember(commit.seqno(), derived.clocks_apart);
         }
         Ok(commit)
+    }
+
+    /// Stores a receipt that no group has taken, because the rows were here already.
+    pub(crate) fn store_receipt(&mut self) -> Result<(), StoreError> {
+        let Some(receipt) = self.receipt.take() else { return Ok(()) };
+        let mut batch = WriteBatch::new();
+        receipt.add_to(&mut batch);
+        self.write(batch)
     }
 
     fn index_row(&mut self, row: ChangedRow<'_>, source: ChangeSource) {

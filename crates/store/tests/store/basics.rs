@@ -95,8 +95,12 @@ fn a_retry_gets_the_dot_of_the_first_try_here_and_at_a_replica() {
     // The same name for another row of the batch is another write.
     let other = a.store.mint(&a.row("ks.siblings", "l"), write(), NOW).unwrap();
     assert!(!other.retried);
-    let late = a.store.mint(&row, write(), NOW.plus(options().write_id_ttl_ms + 1)).unwrap();
-    assert!(!late.retried);
+    let late = |node: &Node| {
+        node.store.rotate_receipts().unwrap();
+        node.store.mint(&row, write(), NOW.plus(options().write_id_ttl_ms + 1)).unwrap()
+    };
+    assert_eq!([late(&a).delta, late(&b).delta], [first.delta.clone(), first.delta]);
+    assert!(!late(&a).retried, "the second rotation drops the receipt");
     assert_eq!(values(&a.read("ks.siblings", "k")), ["a"], "equal bytes are shown once");
 }
 

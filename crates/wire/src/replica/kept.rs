@@ -64,6 +64,7 @@ impl From<&Reserve> for v1::ReserveDot {
             over_what_is_here: reserve.over_what_is_here,
             seen: reserve.seen.as_ref().map(|seen| seen.to_bytes().into()),
             accepted: None,
+            fingerprint: reserve.fingerprint.clone(),
         }
     }
 }
@@ -79,6 +80,7 @@ impl TryFrom<v1::ReserveDot> for Reserve {
             holders: reserve.holders.into_iter().map(NodeId).collect(),
             over_what_is_here: reserve.over_what_is_here,
             seen: reserve.seen.as_deref().map(context).transpose()?,
+            fingerprint: reserve.fingerprint,
         })
     }
 }

@@ -40,7 +40,7 @@ pub use entry::EntryHeader;
 pub use guard::MAX_PARTS;
 pub use operation::{OperationBody, OperationMessage};
 pub use ring::{RingFrame, SplitNotice};
-pub use votes::{decode_vote_record, encode_vote_record};
+pub use votes::{decode_reply, decode_vote_record, encode_reply, encode_vote_record};
 
 use bytes::Bytes;
 use meridian_coordinator::message::{ReplicaReply, ReplicaRequest};

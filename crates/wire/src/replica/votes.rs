@@ -47,6 +47,18 @@ pub fn decode_vote_record(bytes: &Bytes) -> Result<VnodeAcceptor, WireFault> {
     })
 }
 
+/// The stored form of a command's reply, as in a vote.
+#[must_use]
+pub fn encode_reply(outcome: TransactionOutcome) -> Vec<u8> {
+    v1::TransactionResult::from(Ok(outcome)).encode_to_vec()
+}
+
+/// Reverses [`encode_reply`].
+#[must_use]
+pub fn decode_reply(bytes: Bytes) -> Option<TransactionOutcome> {
+    reply(v1::TransactionResult::decode(bytes).ok()?).ok()
+}
+
 fn vote(vote: Option<v1::GroupVote>) -> Result<VnodeVote, WireFault> {
     vote.ok_or(WireFault::Missing("vote"))?.try_into()
 }

@@ -18,13 +18,14 @@ use meridian_coordinator::message::{
 use meridian_coordinator::{
     BatchAction, BatchDone, BatchEvent, BatchFailure, BatchMachine, BatchPlan,
 };
+use meridian_crdt::{Context, Delta, Entry};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{BatchError, KeptBatch, MAX_BATCH_BYTES};
 use meridian_transport::Class;
 use meridian_types::{BatchId, ConsistencyLevel, KeptAs, Millis, NodeId};
 use meridian_wire::replica::PeerBody;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{OnceCell, oneshot};
 
 use super::{Batchlog, logged};
 use crate::cluster::{ClusterView, TableRef};
@@ -125,18 +126,42 @@ impl BatchCoordinator {
         })
     }
 
+    /// One write tells whether a batch repeats a completed one, because a majority then has each
+    /// write. The batchlog nodes recognise an incomplete one.
+    async fn missed_attempt(
+        &self,
+        write: &NamedWrite,
+        is_repeat: &OnceCell<bool>,
+    ) -> Option<Delta> {
+        let find = || self.pending.missed_attempt(write);
+        if *is_repeat.get_or_init(|| async { find().await.is_some() }).await {
+            find().await
+        } else {
+            None
+        }
+    }
+
     async fn batch_event(
         self: Arc<Self>,
         action: BatchAction,
         batching: Arc<BatchRequest>,
         reasons: Arc<Mutex<FailureReasons>>,
+        is_repeat: Arc<OnceCell<bool>>,
     ) -> BatchEvent {
         match action {
             BatchAction::Reserve { write, at: from, request } => {
+                let (row, id, value) =
+                    (request.row.clone(), request.write_id, request.fingerprint.clone());
                 let request = ReplicaRequest::Reserve(request);
                 match self.pending.ask_about_pending(from, Class::Foreground, request).await {
                     Ok(ReplicaReply::Reserved { dot, context, not_below }) => {
-                        BatchEvent::Reserved { write, from, dot, context, not_below }
+                        let entry = Entry { dot, stamp: not_below, expires: None, value };
+                        let delta = Delta { entry, context: Context::default() };
+                        let reserved = NamedWrite { row, delta, write_id: Some(id) };
+                        match Box::pin(self.missed_attempt(&reserved, &is_repeat)).await {
+                            Some(delta) => BatchEvent::Named { write, from, delta },
+                            None => BatchEvent::Reserved { write, from, dot, context, not_below },
+                        }
                     }
                     Ok(ReplicaReply::Named(delta)) => BatchEvent::Named { write, from, delta },
                     Ok(ReplicaReply::Refused(Refusal::Behind)) => {
@@ -311,6 +336,7 @@ impl BatchCoordinator {
         self.batchlog.running.lock().insert(id, Arc::clone(&machine));
         let run = Run { batches: Arc::clone(&self), id, machine };
         let reasons = Arc::new(Mutex::new(FailureReasons::default()));
+        let is_repeat = Arc::default();
         let mut reply = Some(reply);
         let mut works: FuturesUnordered<BoxFuture<'static, BatchEvent>> = FuturesUnordered::new();
         let wake = |at: Millis| -> BoxFuture<'static, BatchEvent> {
@@ -344,7 +370,12 @@ impl BatchCoordinator {
                     }
                     action => {
                         let (batching, reasons) = (Arc::clone(&batching), Arc::clone(&reasons));
-                        let event = Arc::clone(&self).batch_event(action, batching, reasons);
+                        let event = Arc::clone(&self).batch_event(
+                            action,
+                            batching,
+                            reasons,
+                            Arc::clone(&is_repeat),
+                        );
                         works.push(Box::pin(event));
                     }
                 }

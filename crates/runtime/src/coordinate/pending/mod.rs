@@ -23,15 +23,16 @@ use meridian_coordinator::message::{
     NamedWrite, Refusal, ReplicaReply, ReplicaRequest, Reserve, VnodeDot, WriteDelta,
 };
 use meridian_crdt::typed::{Subkey, detach_increment};
-use meridian_crdt::{Delta, Entry};
+use meridian_crdt::{Delta, Entry, fingerprint};
 use meridian_store::{ReservedDot, Store};
 use meridian_transport::Class;
-use meridian_types::{BatchId, ConflictPolicy, KeptAs, NodeId, RowName, WriteId};
+use meridian_types::{BatchId, ConflictPolicy, KeptAs, NodeId, RowName};
 use meridian_wire::replica::{BATCH_PROTOCOL, PeerBody};
 
 use self::queued::QueuedRows;
 use super::batchlog::Batchlog;
 use super::intents::IntentCalls;
+use super::rivals;
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner};
 use crate::hints::Hints;
@@ -78,7 +79,7 @@ pub(crate) struct Delivery {
 pub(super) enum Rivals {
     /// Ask the replicas before the write is first sent.
     Find,
-    /// Send it at once.
+    /// Send it at once: an ANY write must not wait for half of the replicas.
     Ignore,
 }
 
@@ -223,18 +224,28 @@ impl PendingWrites {
         {
             return Replay::Send;
         }
-        let nodes =
-            self.cluster.catalog().keyspace(write.row.keyspace).map_or_else(Vec::new, |it| {
-                let replicas = it.placement.replicas(write.row.vnode);
-                let home = replicas.dc_of(write.delta.entry.dot.actor.node);
-                replicas.in_dc(home.unwrap_or_else(|| self.env.dc())).to_vec()
-            });
+        let nodes = rivals::replicas_of(&self.cluster, write, self.env.dc());
+        let stripped = &NamedWrite { delta: fingerprint::strip(&write.delta), ..write.clone() };
         let asked = nodes.iter().filter(|node| self.cluster.is_alive(**node)).map(|&node| {
-            let request = ReplicaRequest::FindRival(self.write_delta(write, node));
+            let request = ReplicaRequest::FindRival(self.write_delta(stripped, node));
             self.ask_about_pending(node, Class::Background, request)
         });
         let replies = join_all(Vec::from_iter(asked)).await;
-        Replay::decide(nodes.len(), replies.into_iter().flatten())
+        rivals::restore(Replay::decide(nodes.len(), replies.into_iter().flatten()), &write.delta)
+    }
+
+    /// An attempt that the reserving replica has missed. Both deltas have a fingerprint for a value.
+    /// If too few replicas answer, the write reaches no quorum either.
+    pub(super) async fn missed_attempt(self: &Arc<Self>, write: &NamedWrite) -> Option<Delta> {
+        let ask = |node| async move {
+            let request = ReplicaRequest::FindRival(self.write_delta(write, node));
+            self.ask_about_pending(node, Class::Foreground, request).await.ok()
+        };
+        let replicas = rivals::replicas_of(&self.cluster, write, self.env.dc());
+        match rivals::find((&self.cluster, &self.rpc), write, &replicas, ask).await {
+            Replay::Adopt(delta) => Some(delta),
+            _ => None,
+        }
     }
 
     fn is_typed(&self, write: &NamedWrite) -> bool {
@@ -255,11 +266,12 @@ impl PendingWrites {
         let request = ReplicaRequest::ReserveLate(
             Reserve {
                 row: write.row.clone(),
-                write_id: write.write_id.unwrap_or_else(|| WriteId(self.env.fresh_uuid())),
+                write_id: write.write_id.unwrap_or_else(|| self.env.fresh_write_id()),
                 kept_as,
                 holders,
                 over_what_is_here: false,
                 seen: None,
+                fingerprint: fingerprint::of(write.delta.entry.value.as_ref()),
             },
             write.delta.entry.stamp,
         );
@@ -269,7 +281,9 @@ impl PendingWrites {
                 let stamp = entry.stamp.max(not_below);
                 Some(Delta { entry: Entry { dot, stamp, ..entry }, context })
             }
-            Ok(ReplicaReply::Named(delta)) => Some(delta),
+            Ok(ReplicaReply::Named(delta)) => {
+                fingerprint::restore(&delta, write.delta.entry.value.as_ref()).or(Some(delta))
+            }
             Ok(_) | Err(_) => None,
         }
     }

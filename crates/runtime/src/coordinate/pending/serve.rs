@@ -47,7 +47,10 @@ impl PendingWrites {
             }
             ReplicaRequest::Inquire(inquiry) => self.inquire(inquiry).await,
             ReplicaRequest::Holds(dots) => self.held(dots).await,
-            ReplicaRequest::FindRival(write) => self.rival(write).await,
+            ReplicaRequest::FindRival(write) => match self.replica.find_rival(&write) {
+                ReplicaReply::Named(rival) => self.named(rival).await,
+                denial => Ok(denial),
+            },
             ReplicaRequest::KeepBatch(batch) => self.log_batch(from, batch).await,
             other => {
                 Err(Refusal::Malformed(format!("{other:?} is not a request about a pending write")))
@@ -62,12 +65,17 @@ impl PendingWrites {
         reserve: Reserve,
         accepted: Option<Hlc>,
     ) -> Result<ReplicaReply, Refusal> {
-        let Reserve { row, write_id, kept_as, holders, over_what_is_here, seen } = reserve;
+        let Reserve { row, write_id, kept_as, holders, over_what_is_here, seen, fingerprint } =
+            reserve;
         if let Some(seen) = &seen {
             let until = self.replica.session_wait();
             if !self.replica.wait_for_seen(row.keyspace, row.vnode, seen, until).await {
                 return Err(Refusal::Behind);
             }
+        }
+        let earlier = (write_id, fingerprint.as_ref());
+        if let Some(delta) = self.store.earlier_stripped(&row, earlier, self.env.wall()) {
+            return self.named(delta).await;
         }
         let (row, must_win) = (&row, seen.is_some());
         let asked =
@@ -77,10 +85,7 @@ impl PendingWrites {
             Reserved::Dot { dot, context, not_below } => {
                 Ok(ReplicaReply::Reserved { dot, context, not_below })
             }
-            Reserved::Written { delta, commit } => {
-                self.replica.committed(&commit).await?;
-                Ok(ReplicaReply::Named(delta))
-            }
+            Reserved::Written { delta, .. } => self.named(delta).await,
         }
     }
 
@@ -120,15 +125,10 @@ impl PendingWrites {
         held.map(ReplicaReply::Held)
     }
 
-    async fn rival(self: &Arc<Self>, write: WriteDelta) -> Result<ReplicaReply, Refusal> {
-        let (WriteDelta { row, delta, write_id, .. }, now) = (write, self.env.wall());
-        let rival = write_id.and_then(|id| self.store.rival_delta(&row, &delta, id, now));
-        // A client may have used the ID for another value.
-        let Some(rival) = rival.filter(|it| it.entry.value == delta.entry.value) else {
-            return self.held(vec![VnodeDot::of(&row, &delta)]).await;
-        };
+    /// The delta of an earlier attempt may leave this node once it is in the WAL.
+    async fn named(&self, delta: Delta) -> Result<ReplicaReply, Refusal> {
         self.replica.committed(&self.store.latest()).await?;
-        Ok(ReplicaReply::Named(rival))
+        Ok(ReplicaReply::Named(delta))
     }
 
     async fn log_batch(

@@ -160,15 +160,9 @@ impl Round {
         }
         let members: Vec<NodeId> = gc.cluster.others().map(|peer| peer.id).collect();
         let live = members.iter().filter(|node| gc.cluster.is_alive(**node));
-        let asks = live.map(|&node| {
-            let (gc, body) = (Arc::clone(&gc), PeerBody::Repair(RepairRequest::PendingSince));
-            async move {
-                match gc.rpc.ask(node, Class::Background, None, body, TELL_TIMEOUT_MS).await {
-                    Ok(PeerBody::RepairReply(RepairReply::PendingSince(at))) => Some((node, at)),
-                    Ok(_) | Err(_) => None,
-                }
-            }
-        });
+        let rpc = &gc.rpc;
+        let asks =
+            live.map(|&node| async move { Some((node, PendingFloor::ask(rpc, node).await?)) });
         let asks: Vec<_> = asks.collect();
         self.floors.extend(join_all(asks).await.into_iter().flatten());
         self.floors.retain(|node, _| members.contains(node));

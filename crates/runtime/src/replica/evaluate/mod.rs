@@ -30,6 +30,7 @@ use meridian_store::{Commit, SlotKey, SlotWrite, Store};
 use meridian_types::{
     ConsistencyLevel, Epoch, Millis, ReadClass, RowKey, TableId, TableName, VnodeId,
 };
+use meridian_wire::replica::encode_reply;
 
 pub(crate) use self::bounded::{give_program, reclaim_program};
 pub(crate) use self::footprint::{Footprint, keys_of};
@@ -42,7 +43,7 @@ pub(crate) use self::interpreters::{
 pub(crate) use self::items::open_item_context;
 pub(crate) use self::merged::{merged_items, merged_program};
 pub(crate) use self::observed::Observed;
-pub(crate) use self::retry::{reply_lost, saved_reply};
+pub(crate) use self::retry::{earlier_reply, reply_lost, saved_reply};
 use self::shares::ShareRequests;
 pub(crate) use self::shares::{ShareRequest, has_settled_datacenters};
 use self::snapshot::SlotSnapshot;
@@ -363,13 +364,23 @@ fn commit(
     first: &[u8],
     Uncommitted { results, writes, exist }: Uncommitted,
 ) -> Result<Evaluated, RequestError> {
-    let group = snapshot.slot.commit(writes).map_err(|error| snapshot.error(&error))?;
+    let stamp = writes.iter().map(|it| it.delta.entry.stamp).max().unwrap_or_default();
+    let mut outcome = TransactionOutcome { results, stamp, ..TransactionOutcome::default() };
+    let group = match transaction.write_id.filter(|id| !id.is_internal()) {
+        Some(id) => {
+            // The keys get their versions only with the commit, so a retry gets outdated ones.
+            let versions = vec![KeyVersion(0); exist.len()];
+            let reply = encode_reply(TransactionOutcome { versions, ..outcome.clone() });
+            let first = snapshot.locate(first)?;
+            snapshot.slot.commit_with_receipt(writes, (id, &first), &reply)
+        }
+        None => snapshot.slot.commit(writes),
+    };
+    let group = group.map_err(|error| snapshot.error(&error))?;
     // These keys were located before the commit, so this cannot fail.
     let versions = transaction.keys.iter().zip(exist);
     let versions = versions.map(|(key, exists)| snapshot.version(key, exists));
-    let versions: Vec<KeyVersion> = versions.collect::<Result<_, _>>()?;
-    let stamp = group.iter().map(|(_, delta)| delta.entry.stamp).max().unwrap_or_default();
-    let outcome = TransactionOutcome { results, versions, stamp, session: None };
+    outcome.versions = versions.collect::<Result<_, _>>()?;
     match transaction.write_id {
         _ if group.is_empty() => snapshot.slot.count_read(first),
         Some(id) => {

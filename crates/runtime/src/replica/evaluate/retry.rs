@@ -9,6 +9,7 @@ use meridian_service::{
 };
 use meridian_store::{KnownWrite, SavedReply};
 use meridian_types::{ConsistencyLevel, RowKey, RowName};
+use meridian_wire::replica::decode_reply;
 
 use super::Evaluated;
 use super::interpreters::is_batch_part;
@@ -20,6 +21,15 @@ pub(crate) fn saved_reply(outcome: &TransactionOutcome) -> SavedReply {
     let bytes = bytes.unwrap_or(0) + size_of_val(&versions[..]);
     let saved = TransactionOutcome { results, versions, stamp: outcome.stamp, session: None };
     SavedReply { value: Box::new(saved), bytes }
+}
+
+/// The reply to an earlier attempt, from memory or from its receipt.
+pub(crate) fn earlier_reply(known: &KnownWrite) -> Option<TransactionOutcome> {
+    let saved = &known.reply()?.value;
+    match saved.downcast_ref::<Bytes>() {
+        Some(encoded) => decode_reply(encoded.clone()),
+        None => saved.downcast_ref().cloned(),
+    }
 }
 
 /// The result of an earlier attempt with the same write ID, if this replica has its deltas.
@@ -35,12 +45,12 @@ pub(super) fn earlier_attempt(
         let key = snapshot.locate(key).map_err(Stop::Failed)?;
         known = known.or_else(|| slot.known_write(id, &key));
     }
-    let (group, saved) = match &known {
+    let group = match &known {
         None => return Ok(None),
-        Some(KnownWrite::Delta(_)) => (Vec::new(), None),
-        Some(KnownWrite::Group(known)) => (known.deltas.clone(), known.reply.as_ref()),
+        Some(KnownWrite::Delta(_)) => Vec::new(),
+        Some(KnownWrite::Group(known)) => known.deltas.clone(),
     };
-    let saved = saved.and_then(|reply| reply.value.downcast_ref::<TransactionOutcome>()).cloned();
+    let saved = known.as_ref().and_then(earlier_reply);
     let replayed = || {
         let results =
             replay(&transaction.program, &group).filter(|_| !transaction.with_versions)?;

@@ -9,7 +9,7 @@ use meridian_service::{
     TransactionOutcome,
 };
 use meridian_store::{Reserved, Reserving, StagedFor, StoreError};
-use meridian_types::{ConflictPolicy, Epoch, Hlc, KeptAs, WriteId};
+use meridian_types::{ConflictPolicy, Epoch, Hlc, KeptAs};
 
 use super::{Attempt, Evaluated, Evaluator, Uncommitted, retry, unstored};
 use crate::cluster::TableRef;
@@ -70,8 +70,10 @@ impl Evaluator {
         let refused = |it: StoreError| self.replica.request_error(&it, transaction.consistency);
         let (item, is_watched) = (put_of(transaction), !transaction.watched.is_empty());
         let adds_sibling = item.is_some_and(|it| it.context.is_some());
-        let is_new =
-            transaction.write_id.is_none_or(|id| !self.store.knows_write(&table.def, key, id, now));
+        let value = item.and_then(|it| it.value.as_ref());
+        let earlier =
+            transaction.write_id.and_then(|id| self.store.earlier_write(&row, (id, value), now));
+        let is_new = earlier.is_none();
         if is_new && adds_sibling && table.def.options.policy == ConflictPolicy::Siblings {
             let Siblings { count, bytes } =
                 Siblings::of(self.store.read(&row).map_err(refused)?.row.entries());
@@ -89,7 +91,7 @@ impl Evaluator {
         }
         let asked = Reserving {
             row: &row,
-            write_id: transaction.write_id.unwrap_or_else(|| WriteId(self.env.fresh_uuid())),
+            write_id: transaction.write_id.unwrap_or_else(|| self.env.fresh_write_id()),
             keeper: staged.coordinator,
             kept_as: KeptAs::Batch(staged.batch),
             holders: staged.holders.to_vec(),
@@ -101,20 +103,23 @@ impl Evaluator {
         let follows_version =
             table.def.options.policy == ConflictPolicy::Lww && item.is_none() && is_watched;
         let accepted = follows_version.then_some(Hlc::ZERO);
-        let (delta, retried) =
-            match self.store.reserve_as_of(asked, accepted, now).map_err(refused)? {
-                Reserved::Written { delta, .. } => (delta, true),
-                Reserved::Dot { dot, context, not_below } => {
-                    let default = table.def.options.default_end(now);
-                    let expires = item.and_then(|it| new_deadline(it.expiry, default)?);
-                    let value = item.and_then(|it| it.value.clone());
-                    let stamp = match follows_version {
-                        true => not_below,
-                        false => self.store.tick(now).map_err(refused)?.max(not_below),
-                    };
-                    (Delta { entry: Entry { dot, stamp, expires, value }, context }, false)
-                }
-            };
+        let reserved = match earlier {
+            Some(delta) => Reserved::Written { delta, commit: self.store.latest() },
+            None => self.store.reserve_as_of(asked, accepted, now).map_err(refused)?,
+        };
+        let (delta, retried) = match reserved {
+            Reserved::Written { delta, .. } => (delta, true),
+            Reserved::Dot { dot, context, not_below } => {
+                let default = table.def.options.default_end(now);
+                let expires = item.and_then(|it| new_deadline(it.expiry, default)?);
+                let value = value.cloned();
+                let stamp = match follows_version {
+                    true => not_below,
+                    false => self.store.tick(now).map_err(refused)?.max(not_below),
+                };
+                (Delta { entry: Entry { dot, stamp, expires, value }, context }, false)
+            }
+        };
         // Checked after the reservation, whose context covers any plain put that came in between.
         let runs = retried || !is_watched || {
             let version = self.replica.row_version(&row, now).map_err(refused)?;

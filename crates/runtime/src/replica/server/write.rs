@@ -50,6 +50,15 @@ impl ReplicaServer {
         }
     }
 
+    pub(crate) fn serve_rival(self: &Arc<Self>, caller: Caller, write: &WriteDelta) {
+        match self.replica.find_rival(write) {
+            rival @ ReplicaReply::Named(_) => {
+                self.answer_when_committed(caller, rival, &self.store.latest())
+            }
+            denial => self.rpc.answer(caller, denial),
+        }
+    }
+
     pub(crate) fn serve_withdrawal(&self, caller: Caller, asked: &Withdrawal) {
         self.rpc.answer(caller, ReplicaReply::Withdrawn(self.witness.withdraw(asked)));
     }

@@ -6,13 +6,12 @@ use meridian_coordinator::leadership::{
 };
 use meridian_coordinator::message::Refusal;
 use meridian_crdt::VnodeClock;
-use meridian_service::TransactionOutcome;
 use meridian_store::{Commit, StoreError};
-use meridian_types::{ConflictPolicy, Epoch, Millis, TableId, WriteId};
-use meridian_wire::replica::encode_vote_record;
+use meridian_types::{ConflictPolicy, Epoch, Millis, RowKey, TableId, WriteId};
+use meridian_wire::replica::{encode_reply, encode_vote_record};
 
 use super::{Place, Votes};
-use crate::replica::evaluate::{Release, saved_reply};
+use crate::replica::evaluate::{Release, earlier_reply, saved_reply};
 
 /// How long a deposed leader lets its rival work, in milliseconds. It doubles while they compete.
 const YIELD_MS: std::ops::Range<u64> = 4..256;
@@ -118,11 +117,8 @@ impl<'a> Voter<'a> {
         if let Some(command @ (_, key, id)) = command {
             let (known, forgotten) = self.votes.store.recall_command(command, env.wall());
             memory_ms = memory_ms.min(env.wall().since(forgotten));
-            let applied = known.map(|known| {
-                let reply =
-                    known.reply().and_then(|it| it.value.downcast_ref::<TransactionOutcome>());
-                reply.cloned().map_or(Earlier::Unanswered, Earlier::Replied)
-            });
+            let applied =
+                known.map(|it| earlier_reply(&it).map_or(Earlier::Unanswered, Earlier::Replied));
             let pending =
                 groups_of(vote).iter().find(|it| it.write_id == Some(id) && it.key == key);
             earlier =
@@ -240,6 +236,12 @@ impl<'a> Voter<'a> {
             store.table(row.table).is_some_and(|it| it.options.policy == ConflictPolicy::Typed);
         let needs_deltas = is_applied && !(is_typed && reply.is_some());
         let deltas = if needs_deltas { &group.writes[..] } else { &[] };
+        if !id.is_internal() {
+            let encoded = group.reply.clone().filter(|_| is_applied).map(encode_reply);
+            let delta = deltas.first().filter(|_| !is_typed).map(|(_, delta)| delta);
+            let key = RowKey { key: group.key.clone(), ..*row };
+            self.votes.replica.store_receipt((&key, id), (delta, &encoded.unwrap_or_default()));
+        }
         store.remember_command((row.table, &group.key, id), deltas, reply, self.votes.env.wall());
     }
 

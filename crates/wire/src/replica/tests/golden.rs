@@ -286,6 +286,7 @@ fn a_write_that_somebody_keeps() {
         kept_as,
         holders,
         over_what_is_here: true,
+        fingerprint: None,
         seen: None,
     };
     let request = |request| PeerBody::Request(request);

@@ -147,6 +147,7 @@ fn reserve() -> impl Strategy<Value = Reserve> {
             kept_as,
             holders: holders.into_iter().map(NodeId).collect(),
             over_what_is_here,
+            fingerprint: over_what_is_here.then(|| write_id.to_vec().into()),
             seen,
         },
     )

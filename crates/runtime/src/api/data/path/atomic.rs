@@ -251,7 +251,7 @@ impl AtomicBatches {
             self.sort(&Vec::from_iter(revised.into_iter().map(Command::Program)))?.parts;
         for (rank, part) in &mut revised {
             let earlier = parts.get(rank).and_then(|part| part.transaction.write_id);
-            part.transaction.write_id = earlier.or_else(|| Some(WriteId(self.env.fresh_uuid())));
+            part.transaction.write_id = earlier.or_else(|| Some(self.env.fresh_write_id()));
         }
         *parts = revised;
         Ok(())

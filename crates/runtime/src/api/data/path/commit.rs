@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use meridian_base::boxed::pin_with;
 use meridian_service::{
-    KeyVersion, Outcome, Program, RequestError, Results, Transaction, TransactionOutcome,
+    KeyVersion, ListOperation, Outcome, Program, Request, RequestError, Results, Transaction,
+    TransactionOutcome,
 };
 use meridian_types::{Epoch, RowKey, VnodeId, WriteId};
+use meridian_wire::replica::encode_reply;
 
 use super::drain::Drain;
 use super::evaluate::{Mint, RowEvaluator};
@@ -22,7 +24,7 @@ use crate::cache::L2;
 use crate::cluster::TableRef;
 use crate::coordinate::{
     Group, Intents, LeaderRouter, Leadership, Led, Offers, Turn, Work, WriteCoordinator,
-    read_level, unreplicated,
+    read_level, refused, unreplicated,
 };
 use crate::env::Env;
 use crate::load::Load;
@@ -107,6 +109,16 @@ impl Committer {
         task: Task<'_>,
     ) -> Result<Reply, RequestError> {
         let _running = self.drain.enter(scope.is_forwarded())?;
+        // Its client may have repeated it since the coordinator gave up, and then written again.
+        if scope.is_forwarded()
+            && task.strategy.writes()
+            && self.load.may_have_expired(&scope.budget)
+        {
+            return Err(refused(
+                task.strategy.level(),
+                "the write may have expired while its replica was paused",
+            ));
+        }
         Ok(match task.strategy {
             Strategy::Quorum(command) => Reply::Value(self.by_quorum(scope, task, command).await?),
             Strategy::Log(command) => {
@@ -250,6 +262,11 @@ impl Committer {
             let confirmed =
                 self.leadership.confirm(&budget, table, &permit, (&commit, &clock)).await;
             confirmed.map_err(|error| if retried { unreplicated(level, &error) } else { error })?;
+            if let Ok(outcome) = &outcome
+                && !retried
+            {
+                self.note_empty_removal((table, vnode), transaction, outcome);
+            }
         } else {
             // The vnode's next write would have to copy a shared clock.
             drop(clock);
@@ -268,6 +285,22 @@ impl Committer {
             got.values = self.row_reader.merge_values(table, &command.key, stored).await?;
         }
         outcome
+    }
+
+    /// A removal that found nothing has no group to carry its ID, but a repeat could find newer data.
+    fn note_empty_removal(
+        &self,
+        (table, vnode): (&TableRef, VnodeId),
+        transaction: &Transaction,
+        outcome: &TransactionOutcome,
+    ) {
+        if let Some(id) = transaction.write_id.filter(|id| !id.is_internal())
+            && let Some(key) = transaction.keys.first().cloned()
+            && is_final(transaction, outcome)
+        {
+            let row = RowKey { keyspace: table.def.keyspace, table: table.def.id, vnode, key };
+            self.replica.store_receipt((&row, id), (None, &encode_reply(outcome.clone())));
+        }
     }
 
     /// A transaction in the form in which it can wait for a vote.
@@ -308,6 +341,29 @@ impl Committer {
             }) as _
         });
         Work::Command { transaction: transaction.clone(), row, versions }
+    }
+}
+
+/// Whether a command that wrote nothing must not run again. Clients repeat a false condition or an
+/// empty pop until it succeeds, and may keep their ID for that.
+fn is_final(transaction: &Transaction, outcome: &TransactionOutcome) -> bool {
+    match (&transaction.program, &outcome.results) {
+        (Program::Requests(requests), Some(Results::Outcomes(outcomes))) => {
+            match (&requests[..], &outcomes[..]) {
+                ([Request::Delete(_)], _) => true,
+                ([Request::Put(put)], _) => put.condition.is_none(),
+                ([Request::Change(change)], [Outcome::Changed(done)]) => {
+                    change.pop.is_none()
+                        && done.applied
+                        && done.steps.iter().all(|step| step.applied)
+                }
+                _ => false,
+            }
+        }
+        (Program::List(list), Some(_)) => {
+            matches!(list.operation, ListOperation::Remove { .. } | ListOperation::Trim { .. })
+        }
+        _ => false,
     }
 }
 

@@ -171,7 +171,8 @@ impl RowEvaluator {
         let read = self.store.read_with_commit(&name).map_err(refused)?;
         let (row, mut clock, mut commit) = (read.version.row, read.version.clock, read.commit);
         let write_id = transaction.write_id.filter(|_| edit.is_some());
-        let earlier = write_id.and_then(|id| self.store.earlier_delta(&name, id, now));
+        let value = command.and_then(ValueCommand::value);
+        let earlier = write_id.and_then(|id| self.store.earlier_write(&name, (id, value), now));
         let runs = earlier.is_some() || transaction.watched.iter().all(|it| Some(it.1) == current);
         let (mut outcome, mut group, mut retried) = (TransactionOutcome::default(), vec![], false);
         let mut outcomes = Vec::new();

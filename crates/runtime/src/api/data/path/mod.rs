@@ -322,7 +322,7 @@ impl RequestPath {
             Command::Program(part) => (&mut part.write_id, false, is_atomic),
             _ => return (None, false),
         };
-        let id = Some(given.unwrap_or_else(|| WriteId(self.env.fresh_uuid())));
+        let id = Some(given.unwrap_or_else(|| self.env.fresh_write_id()));
         if is_needed {
             *given = id;
         }

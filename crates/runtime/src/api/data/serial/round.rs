@@ -11,7 +11,9 @@ use futures::FutureExt;
 use meridian_crdt::Context;
 use meridian_register::{Change, KeyError, Next, Operation, Outcome};
 use meridian_service::{CallContext, Effect, RequestError, TransactionOutcome};
-use meridian_types::{BatchId, Hlc, Millis, RequestId, WriteId};
+use meridian_types::{BatchId, Hlc, Millis, RequestId, RowKey, WriteId};
+use meridian_wire::replica::encode_reply;
+use parking_lot::Mutex;
 
 use super::SerialOps;
 use super::merging::merge_into;
@@ -25,7 +27,7 @@ use super::target::Target;
 use crate::coordinate::refused;
 use crate::load::Budget;
 use crate::paxos::{DecidedWrite, Needs, SerialError};
-use crate::replica::reply_lost;
+use crate::replica::{earlier_reply, reply_lost};
 
 /// The pause between two rounds while a transaction that has claimed the key is undecided.
 const CLAIM_PAUSE_MS: u64 = 20;
@@ -57,6 +59,8 @@ struct Proposal {
     submitted: Vec<Submitted>,
     /// The applied writes and their deltas.
     write: DecidedWrite,
+    /// The earlier writes whose IDs make room for these in the register.
+    dropped: Mutex<Vec<(WriteId, Hlc)>>,
 }
 
 /// The change of the register, known once the rows have been read.
@@ -78,6 +82,8 @@ impl Change for Propose<'_> {
             return Next::Refuse;
         }
         let recent = remember(&last.recent, &proposal.write.recent, now);
+        let kept = recent.len() - proposal.write.recent.len();
+        *proposal.dropped.lock() = last.recent[..last.recent.len() - kept].to_vec();
         let next = DecidedWrite { recent, fences: last.fences, ..proposal.write.clone() };
         Next::Write(Some(next.to_bytes()))
     }
@@ -106,6 +112,9 @@ impl SerialOps {
             // The next round gets the time that is left.
             return Ok(());
         }
+        if batch.jobs.iter().any(|job| self.receipt_of(target, job).is_some()) {
+            return Box::pin(self.answer_from_receipts(&context, target, batch)).await;
+        }
         if batch.expects_no_change(self.env.wall()) {
             return self.answer_at_rest(&context, target, batch).await;
         }
@@ -130,12 +139,16 @@ impl SerialOps {
             Ok(Outcome::Written { .. }) => {
                 // Earlier proposals were either committed before this decision or never will be.
                 self.settle(target, batch, &proposal.snapshot);
+                self.store_receipts(target, &proposal.dropped.lock());
                 let committed = self.commit(&budget, target, deltas).await;
                 match committed {
                     Ok(()) => batch.committed = proposal.write.dots().collect(),
                     Err(_) => batch.leave_unsettled(proposal),
                 }
-                committed.map(|()| batch.answer(proposal))
+                committed?;
+                self.store_receipts(target, &proposal.write.recent);
+                batch.answer(proposal);
+                Ok(())
             }
             Ok(
                 Outcome::Refused { current: value, revision } | Outcome::Read { value, revision },
@@ -154,6 +167,39 @@ impl SerialOps {
                 Err(self.serial_error(target, error))
             }
         }
+    }
+
+    /// A busy register soon drops a write ID, so a proposer keeps those that it adds or drops.
+    fn store_receipts(&self, target: &Target, committed: &[(WriteId, Hlc)]) {
+        for &(id, stamp) in committed.iter().filter(|(id, _)| !id.is_internal()) {
+            let reply = encode_reply(programs::repeated(stamp));
+            let key = RowKey { key: target.name().clone(), ..target.key.row };
+            self.replica.store_receipt((&key, id), (None, &reply));
+        }
+    }
+
+    /// The timestamp with which a job's write was decided before.
+    fn receipt_of(&self, target: &Target, job: &Job) -> Option<Hlc> {
+        let command = (target.key.row.table, &target.name()[..], job.work.write_id()?);
+        Some(earlier_reply(&self.store.recall_command(command, self.env.wall()).0?)?.stamp)
+    }
+
+    async fn answer_from_receipts(
+        self: &Arc<Self>,
+        context: &CallContext,
+        target: &Target,
+        batch: &mut Batch,
+    ) -> Result<(), RequestError> {
+        let stamps = Vec::from_iter(batch.jobs.iter().map(|job| self.receipt_of(target, job)));
+        batch.jobs.iter_mut().zip(&stamps).for_each(|(job, it)| job.is_proposed |= it.is_some());
+        let snapshot = Arc::new(self.snapshot(context, target).await?);
+        for (job, stamp) in std::mem::take(&mut batch.jobs).into_iter().zip(stamps) {
+            match stamp {
+                Some(stamp) => job.answer(Ok(Answer::Repeated(stamp, Arc::clone(&snapshot)))),
+                None => batch.jobs.push(job),
+            }
+        }
+        Ok(())
     }
 
     /// Answers reads and failed conditions without a ballot, which would cost two syncs and send
@@ -181,6 +227,7 @@ impl SerialOps {
                 ids: Vec::new(),
                 submitted: Vec::new(),
                 write,
+                dropped: Mutex::default(),
             });
         }
         Ok(())
@@ -286,7 +333,15 @@ impl SerialOps {
             &mut write,
         );
         let submitted = jobs.iter().filter_map(Job::submitted).collect();
-        Ok(Proposal { snapshot: Arc::new(snapshot), steps, outcomes, ids, submitted, write })
+        Ok(Proposal {
+            snapshot: Arc::new(snapshot),
+            steps,
+            outcomes,
+            ids,
+            submitted,
+            write,
+            dropped: Mutex::default(),
+        })
     }
 
     /// Frees the dots of earlier rounds. `snapshot` must cover a decision with a higher ballot.

@@ -97,7 +97,7 @@ impl SerialOps {
             self.replica.check_writable()?;
             let mut transaction = transaction.clone();
             transaction.consistency = target.quorum();
-            let id = transaction.write_id.take().unwrap_or_else(|| WriteId(self.env.fresh_uuid()));
+            let id = transaction.write_id.take().unwrap_or_else(|| self.env.fresh_write_id());
             let submitted = submission.map(|it| Submitted(it, self.env.wall()));
             Work::Items(Box::new(ItemsWrite { id, transaction, submitted }))
         } else if self.read_at_rest(&left(), target).await?.is_none() {
@@ -114,7 +114,7 @@ impl SerialOps {
     }
 
     pub(super) fn write_id(&self, command: &ValueCommand) -> WriteId {
-        command.write_id.unwrap_or_else(|| WriteId(self.env.fresh_uuid()))
+        command.write_id.unwrap_or_else(|| self.env.fresh_write_id())
     }
 
     /// Reads the rows and, unless the value is separate, the last decision without a ballot. `None`

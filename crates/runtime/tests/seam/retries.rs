@@ -1,0 +1,171 @@
+//! A client's retry applies once, although no replica has its write ID in memory any more.
+
+use meridian_coordinator::message::ReplicaRequest;
+use meridian_service::{AtomicBatch, Condition, TableWrite};
+use meridian_types::ConsistencyLevel::{All, LocalQuorum, Serial};
+use meridian_types::WriteId;
+
+use super::across_slots::{context, increments, number, run_all};
+use super::*;
+
+fn id() -> Option<WriteId> {
+    Some(WriteId::from_bytes([7; 16]))
+}
+
+fn first(key: &str, level: ConsistencyLevel, condition: Option<Condition>) -> Put {
+    let Request::Put(put) = put(key, "first", level) else { panic!("not a put") };
+    Put { item: PutItem { write_id: id(), ..put.item }, condition, ..put }
+}
+
+fn batch() -> Request {
+    let Put { table, item, .. } = first("batch", LocalQuorum, None);
+    Request::AtomicBatch(AtomicBatch {
+        writes: vec![TableWrite { table, item }],
+        consistency: LocalQuorum,
+    })
+}
+
+/// Whether the write reports that it was applied.
+fn send(cluster: &Cluster, node: u32, request: Request) -> bool {
+    match cluster.world.run(cluster.call(node, request)).unwrap() {
+        Outcome::Put(done) => done.applied,
+        Outcome::Batch(done) => done.results.into_iter().all(|it| it.unwrap().applied),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn overwrite(cluster: &Cluster, node: u32, key: &str) {
+    let read = cluster.world.run(cluster.call(node, get(key, LocalQuorum)));
+    let (Ok(Outcome::Got(got)), Request::Put(mut second)) = (read, put(key, "second", LocalQuorum))
+    else {
+        panic!("cannot read {key}")
+    };
+    second.item.context = got.context;
+    assert!(send(cluster, node, Request::Put(second)));
+}
+
+/// Unlike a pull, a hint brings its write ID.
+pub(super) fn is_hint(body: &PeerBody) -> bool {
+    matches!(body, PeerBody::Request(ReplicaRequest::Write(write)) if write.hinted)
+}
+
+fn cut_power(cluster: &mut Cluster, size: u32) {
+    for node in 1..=size {
+        cluster.world.pass(6_000);
+        cluster.cut(NodeId(node), 1);
+    }
+    cluster.world.pass(6_000);
+}
+
+fn cluster(size: u8) -> Cluster {
+    Cluster::replicated(&[(DcId(1), "dc", size.into())], &[("dc", size)], SyncPolicy::Always)
+}
+
+#[test]
+fn a_retry_after_a_power_cut_succeeds_and_revives_nothing() {
+    let writes = [
+        ("put", Request::Put(first("put", LocalQuorum, None))),
+        ("absent", Request::Put(first("absent", LocalQuorum, Some(Condition::Absent)))),
+        ("batch", batch()),
+    ];
+    for size in [1, 3] {
+        let mut cluster = cluster(size);
+        for (key, request) in writes.clone() {
+            assert!(send(&cluster, 1, request));
+            overwrite(&cluster, 1, key);
+        }
+        cut_power(&mut cluster, size.into());
+        let retry =
+            |(key, request)| (send(&cluster, size.into(), request), cluster.get(1, key, All));
+        let results = writes.clone().map(retry);
+        assert!(results.iter().all(|it| it.0 && it.1 == ["second"]), "{size} nodes: {results:?}");
+    }
+}
+
+#[test]
+fn an_increment_that_is_retried_after_a_power_cut_gets_its_first_reply() {
+    for size in [1, 3] {
+        let mut cluster = cluster(size);
+        counts::create(&cluster);
+        let add = |cluster: &Cluster, write_id| {
+            let (node, mut command) =
+                (Arc::clone(&cluster.nodes[&NodeId(1)]), increments(&["a"], 1).remove(0));
+            command.write_id = write_id;
+            cluster
+                .world
+                .run(async move { node.transact(context(), command).await })
+                .unwrap()
+                .results
+        };
+        let reply = add(&cluster, id());
+        add(&cluster, None);
+        cut_power(&mut cluster, size.into());
+        assert_eq!((add(&cluster, id()), number(&cluster, 1, "a")), (reply, 2));
+    }
+}
+
+#[test]
+fn a_serial_retry_is_recognised_after_its_register_has_dropped_the_id() {
+    // One of them is the first proposer.
+    for dead in 1..=3 {
+        let (mut cluster, write) = (cluster(3), Request::Put(first("a", Serial, None)));
+        let node = dead % 3 + 1;
+        assert!(send(&cluster, node, write.clone()));
+        cluster.stop(NodeId(dead));
+        cluster.world.pass(6_000);
+        (0..40).for_each(|_| cluster.put(node, "a", "second", Serial));
+        assert!(send(&cluster, node, write));
+        assert_eq!(cluster.get(node, "a", Serial), ["second"], "without node {dead}");
+    }
+}
+
+#[test]
+fn a_receipt_lasts_between_ten_and_twenty_minutes() {
+    let (cluster, write) = (cluster(1), Request::Put(first("a", LocalQuorum, None)));
+    cluster.world.pass(590_000);
+    assert!(send(&cluster, 1, write.clone()));
+    overwrite(&cluster, 1, "a");
+    for siblings in [1, 2] {
+        cluster.world.pass(600_000);
+        assert!(send(&cluster, 1, write.clone()));
+        assert_eq!(cluster.get(1, "a", All).len(), siblings);
+    }
+}
+
+#[test]
+fn two_of_five_replicas_that_missed_a_repeat_store_no_late_attempt() {
+    let (cluster, write) = (cluster(5), Request::Put(first("a", LocalQuorum, None)));
+    cluster.world.pass(5_000);
+    cluster.world.island.lock().extend([NodeId(1), NodeId(2)]);
+    assert!(send(&cluster, 3, write.clone()));
+    overwrite(&cluster, 3, "a");
+    *cluster.world.lost.lock() = Some(is_hint);
+    cluster.world.island.lock().clear();
+    assert!(send(&cluster, 1, write));
+    assert_eq!(cluster.get(1, "a", All), ["second"]);
+}
+
+#[test]
+fn a_batch_is_recognised_through_a_replica_that_missed_it() {
+    let mut cluster = cluster(3);
+    cluster.world.pass(5_000);
+    *cluster.world.lost.lock() = Some(is_hint);
+    cluster.stop(NodeId(3));
+    assert!(send(&cluster, 1, batch()));
+    overwrite(&cluster, 1, "batch");
+    cluster.start(NodeId(3), 2);
+    cut_power(&mut cluster, 2);
+    assert!(send(&cluster, 3, batch()));
+    assert_eq!(cluster.get(1, "batch", All), ["second"]);
+}
+
+#[test]
+fn a_delete_that_found_nothing_removes_nothing_when_it_is_repeated() {
+    let (cluster, mut delete) = (cluster(3), first("a", LocalQuorum, None));
+    counts::create(&cluster);
+    (delete.table, delete.item.value) = (counts::sets(), None);
+    send(&cluster, 1, Request::Put(delete.clone()));
+    cluster.world.run(run_all(&cluster, 1, increments(&["a"], 1))).unwrap();
+    send(&cluster, 2, Request::Put(delete));
+    assert_eq!(number(&cluster, 3, "a"), 1);
+}

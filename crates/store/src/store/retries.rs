@@ -1,0 +1,125 @@
+//! What a replica knows of earlier attempts of a write.
+
+use bytes::Bytes;
+use meridian_crdt::Delta;
+use meridian_types::{Millis, RowKey, TableDef, TableId, WriteId};
+
+use super::Store;
+use crate::error::StoreError;
+use crate::mint::write_ids::{KnownWrite, SavedReply};
+
+impl Store {
+    fn recall_row(&self, row: &RowKey, id: WriteId, now: Millis) -> Option<KnownWrite> {
+        self.owners.minter.recall((id, row.table, self.owners.tables.locate(row).ok()?.token), now)
+    }
+
+    /// The delta that an earlier attempt with this write ID wrote to a row, if it is remembered.
+    #[must_use]
+    pub fn earlier_delta(&self, row: &RowKey, id: WriteId, now: Millis) -> Option<Delta> {
+        self.earlier_write(row, (id, None), now)
+    }
+
+    /// As [`Self::earlier_delta`]. With the write's value, it also finds an old or large one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn earlier_write(
+        &self,
+        row: &RowKey,
+        (id, value): (WriteId, Option<&Bytes>),
+        now: Millis,
+    ) -> Option<Delta> {
+        self.recall_row(row, id, now)?.delta_of(value)
+    }
+
+    /// As [`Self::earlier_write`], with the value's fingerprint in its place.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn earlier_stripped(
+        &self,
+        row: &RowKey,
+        (id, fingerprint): (WriteId, Option<&Bytes>),
+        now: Millis,
+    ) -> Option<Delta> {
+        // A client may have used the ID for another value.
+        let stripped = self.recall_row(row, id, now)?.into_stripped();
+        stripped.filter(|it| it.entry.value.as_ref() == fingerprint)
+    }
+
+    /// The delta that another attempt of the same write has stored here instead of `delta`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rival_delta(
+        &self,
+        row: &RowKey,
+        delta: &Delta,
+        id: WriteId,
+        now: Millis,
+    ) -> Option<Delta> {
+        let known = self.earlier_write(row, (id, delta.entry.value.as_ref()), now);
+        known.filter(|it| it.entry.dot != delta.entry.dot)
+    }
+
+    /// Whether this replica remembers a write to the key with this write ID.
+    #[must_use]
+    pub fn knows_write(&self, table: &TableDef, key: &[u8], id: WriteId, now: Millis) -> bool {
+        self.recall_command((table.id, key, id), now).0.is_some()
+    }
+
+    /// Remembers an applied command by its table, first key and write ID.
+    pub fn remember_command(
+        &self,
+        (table, key, id): (TableId, &[u8], WriteId),
+        deltas: &[(RowKey, Delta)],
+        reply: Option<SavedReply>,
+        now: Millis,
+    ) {
+        let name = (id, table, self.owners.tables.token(key));
+        self.owners.minter.write_ids().note_group(name, deltas, reply, now);
+    }
+
+    /// What is remembered of a command, and the time after which none like it has been forgotten.
+    #[must_use]
+    pub fn recall_command(
+        &self,
+        (table, key, id): (TableId, &[u8], WriteId),
+        now: Millis,
+    ) -> (Option<KnownWrite>, Millis) {
+        let (minter, name) = (&self.owners.minter, (id, table, self.owners.tables.token(key)));
+        (minter.recall(name, now), minter.write_ids().forgotten_until(id))
+    }
+
+    /// Stores the receipt of an applied command, before [`Self::remember_command`]. `reply` may be empty.
+    ///
+    /// # Errors
+    /// The storage engine refuses the write.
+    #[doc(hidden)]
+    pub fn store_receipt(
+        &self,
+        (row, id): (&RowKey, WriteId),
+        (delta, reply): (Option<&Delta>, &[u8]),
+        now: Millis,
+    ) -> Result<(), StoreError> {
+        let vnodes = self.owners.tables.vnodes_with(row.keyspace, &[row.vnode])?;
+        let mut vnode = self.owners.writer.lock_owned(&vnodes, row.vnode)?;
+        let name = (id, row.table, self.owners.tables.token(&row.key));
+        vnode.receipt = self.owners.minter.receipt(name, (delta, reply), now);
+        vnode.store_receipt()
+    }
+
+    /// About how many receipts were stored since the last rotation.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn recent_receipts(&self) -> u64 {
+        self.owners.minter.receipts().recent()
+    }
+
+    /// Drops the receipts from before the previous call, or from before the start. Calls must not overlap.
+    ///
+    /// # Errors
+    /// The storage engine cannot replace their tree.
+    #[doc(hidden)]
+    pub fn rotate_receipts(&self) -> Result<(), StoreError> {
+        self.owners.engine.check_open()?;
+        self.owners.minter.receipts().rotate()
+    }
+}
