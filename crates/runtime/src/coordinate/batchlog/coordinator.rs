@@ -13,7 +13,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_coordinator::batch::{BatchDigest, is_whole};
 use meridian_coordinator::leadership::Electorate;
 use meridian_coordinator::message::{
-    LoggedBatch, NamedWrite, Refusal, ReplicaReply, ReplicaRequest,
+    LoggedBatch, NamedWrite, Refusal, ReplicaReply, ReplicaRequest, Reserve,
 };
 use meridian_coordinator::{
     BatchAction, BatchDone, BatchEvent, BatchFailure, BatchMachine, BatchPlan,
@@ -126,19 +126,30 @@ impl BatchCoordinator {
         })
     }
 
-    /// One write tells whether a batch repeats a completed one, because a majority then has each
-    /// write. The batchlog nodes recognise an incomplete one.
-    async fn missed_attempt(
+    /// Reserves a dot, or finds an attempt that the replica has missed.
+    async fn reserve(
         &self,
-        write: &NamedWrite,
+        replica: NodeId,
+        request: Reserve,
         is_repeat: &OnceCell<bool>,
-    ) -> Option<Delta> {
-        let find = || self.pending.missed_attempt(write);
-        if *is_repeat.get_or_init(|| async { find().await.is_some() }).await {
-            find().await
-        } else {
-            None
+    ) -> Result<ReplicaReply, RpcError> {
+        let (row, id, value) = (request.row.clone(), request.write_id, request.fingerprint.clone());
+        let request = ReplicaRequest::Reserve(request);
+        let reply = self.pending.ask_about_pending(replica, Class::Foreground, request).await?;
+        let ReplicaReply::Reserved { dot, not_below, .. } = reply else { return Ok(reply) };
+        let entry = Entry { dot, stamp: not_below, expires: None, value };
+        let write = NamedWrite {
+            row,
+            delta: Delta { entry, context: Context::default() },
+            write_id: Some(id),
+        };
+        let find = || Box::pin(self.pending.missed_attempt(&write));
+        // One write tells whether the batch repeats a completed one, because a majority then has each
+        // write. The batchlog nodes recognise an incomplete one.
+        if !*is_repeat.get_or_init(|| async { find().await.is_some() }).await {
+            return Ok(reply);
         }
+        Ok(find().await.map_or(reply, ReplicaReply::Named))
     }
 
     async fn batch_event(
@@ -150,18 +161,9 @@ impl BatchCoordinator {
     ) -> BatchEvent {
         match action {
             BatchAction::Reserve { write, at: from, request } => {
-                let (row, id, value) =
-                    (request.row.clone(), request.write_id, request.fingerprint.clone());
-                let request = ReplicaRequest::Reserve(request);
-                match self.pending.ask_about_pending(from, Class::Foreground, request).await {
+                match self.reserve(from, request, &is_repeat).await {
                     Ok(ReplicaReply::Reserved { dot, context, not_below }) => {
-                        let entry = Entry { dot, stamp: not_below, expires: None, value };
-                        let delta = Delta { entry, context: Context::default() };
-                        let reserved = NamedWrite { row, delta, write_id: Some(id) };
-                        match Box::pin(self.missed_attempt(&reserved, &is_repeat)).await {
-                            Some(delta) => BatchEvent::Named { write, from, delta },
-                            None => BatchEvent::Reserved { write, from, dot, context, not_below },
-                        }
+                        BatchEvent::Reserved { write, from, dot, context, not_below }
                     }
                     Ok(ReplicaReply::Named(delta)) => BatchEvent::Named { write, from, delta },
                     Ok(ReplicaReply::Refused(Refusal::Behind)) => {
