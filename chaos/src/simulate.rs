@@ -117,10 +117,14 @@ fn run(
     advance(world, scenario.sim, observers)?;
     world.faults_over();
     heal(world, scenario, observers)?;
-    match world.read_everywhere() {
-        Some(until) => advance(world, until, observers),
-        None => Ok(()),
+    let was_at_rest = world.is_at_rest();
+    let Some(until) = world.read_everywhere() else { return Ok(()) };
+    advance(world, until, observers)?;
+    // A background fold can start during the reads, and needs time to cross the WAN.
+    if was_at_rest && !world.is_at_rest() {
+        advance(world, until + TELL_EVERY, observers)?;
     }
+    Ok(())
 }
 
 /// Gives everything its time to heal. What has come to rest before stays as it is, so there is

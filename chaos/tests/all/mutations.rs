@@ -97,7 +97,7 @@ caught! {
         ForgetWriteIds by Numbers within 30, first 4;
     }
     aimed clears {
-        ClearBase by Members within 30, first 3;
+        ClearBase by Members within 30, first 4;
     }
     aimed ends {
         SkipNewLife by Ends within 10, first 1;
@@ -112,10 +112,10 @@ caught! {
         HandoffNeverResumes by Liveness within 20, first 2;
     }
     aimed gaps {
-        CompleteOverGaps by Completeness within 20, first 1;
+        CompleteOverGaps by Completeness within 20, first 6;
     }
     aimed minority {
-        CompleteFromOneReplica by Completeness within 15, first 3;
+        CompleteFromOneReplica by Completeness within 15, first 2;
     }
     aimed halves {
         AckBatchBeforeLog by Batches within 5, first 1;
@@ -126,15 +126,15 @@ caught! {
         SessionWithoutWrites by Sessions within 5, first 1;
     }
     aimed intents {
-        ReplayMintsAnew by Counters within 100, first 4;
+        ReplayMintsAnew by Counters within 100, first 18;
     }
     aimed lives {
         KeepEndedLives by Lives within 2, first 1;
     }
     aimed local {
-        LocalCountsRemote by Local within 20, first 4;
+        LocalCountsRemote by Local within 20, first 2;
         QuorumOfOne by Local within 5, first 1;
-        UnknownAsNotApplied by Answers within 10, first 1;
+        UnknownAsNotApplied by Answers within 10, first 3;
     }
     aimed lost {
         RemoveBeforeDelivered by Hints within 5, first 1;
@@ -145,12 +145,12 @@ caught! {
     }
     aimed order {
         ApplyDespiteRowContext by Convergence within 10, first 1;
-        ApplyDespiteRowContext by Deletes within 15, first 1;
+        ApplyDespiteRowContext by Deletes within 15, first 2;
         ForgetRowContext by Convergence within 10, first 1;
         RepairWithoutContext by Convergence within 10, first 1;
         RepairWithoutContext by Deletes within 15, first 1;
         StripToHighest by Convergence within 15, first 1;
-        TokenWithoutRowContext by Regular within 30, first 2;
+        TokenWithoutRowContext by Regular within 30, first 3;
     }
     aimed owners {
         AcceptStaleEpoch by Regular within 20, first 3;
@@ -164,7 +164,7 @@ caught! {
         NoPull by Siblings within 20, first 1;
     }
     aimed rebuilding {
-        ReadWhileRebuilding by Local within 20, first 5;
+        ReadWhileRebuilding by Local within 20, first 9;
         RebuildWithoutFullPull by Liveness within 5, first 1;
     }
     aimed registers {
@@ -182,7 +182,7 @@ caught! {
     aimed tail {
         QuorumOfOne by Regular within 5, first 1;
         QuorumOfOne by Acknowledged within 5, first 1;
-        ReuseIncarnation by Counters within 15, first 1;
+        ReuseIncarnation by Counters within 15, first 2;
         SkipFaults by Vacuous within 1, first 1;
     }
     aimed transfers {
@@ -193,16 +193,16 @@ caught! {
         DeleteWithoutCounts by Numbers within 10, first 1;
         EmptyAfterClear by Counts within 10, first 1;
         ShowSiblings by Merges within 5, first 1;
-        SkipKnownMember by Members within 50, first 19;
+        SkipKnownMember by Members within 50, first 9;
     }
     aimed votes {
-        SledOnly by Registers within 15, first 4;
+        SledOnly by Registers within 15, first 6;
     }
     shipped commands_quorum {
         LeadWithoutCatchUp by Visibility within 5, first 1;
     }
     shipped kill_all {
-        AckBeforeSettled by Acknowledged within 20, first 2;
+        AckBeforeSettled by Acknowledged within 20, first 3;
     }
     shipped kill_one_down {
         KillDropsCache by Availability within 3, first 1;
@@ -214,16 +214,16 @@ caught! {
         SledOnly by Acknowledged within 5, first 1;
     }
     shipped read_after_crash {
-        ServeAfterUnclean by Local within 10, first 2;
+        ServeAfterUnclean by Local within 10, first 3;
     }
     shipped read_after_crash_global {
-        ServeAfterUnclean by Regular within 40, first 2;
+        ServeAfterUnclean by Regular within 40, first 1;
     }
     shipped read_after_wipe {
         FreshAfterWipe by Local within 10, first 1;
     }
     shipped read_before_sync {
-        AnswerUnsynced by Monotonic within 60, first 3;
+        AnswerUnsynced by Monotonic within 60, first 14;
     }
 }
 
