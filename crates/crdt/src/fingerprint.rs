@@ -24,6 +24,14 @@ pub fn restore(stripped: &Delta, value: Option<&Bytes>) -> Option<Delta> {
     (stripped.entry.value == of(value)).then(|| with_value(stripped, value.cloned()))
 }
 
-fn with_value(delta: &Delta, value: Option<Bytes>) -> Delta {
+/// The delta with which a replica answered a reservation. It is stripped if it came from a receipt.
+#[must_use]
+pub fn restore_or_keep(delta: Delta, value: Option<&Bytes>) -> Delta {
+    restore(&delta, value).unwrap_or(delta)
+}
+
+/// The delta with another value.
+#[must_use]
+pub fn with_value(delta: &Delta, value: Option<Bytes>) -> Delta {
     Delta { entry: Entry { value, ..delta.entry }, context: delta.context.clone() }
 }

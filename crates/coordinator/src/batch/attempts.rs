@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::Bytes;
-use meridian_crdt::{Delta, Entry};
+use meridian_crdt::Delta;
+use meridian_crdt::fingerprint::with_value;
 use meridian_types::{BatchId, Millis, NodeId, murmur3};
 
 use crate::message::{LoggedBatch, NamedWrite};
@@ -112,8 +112,4 @@ impl Attempts {
         }
         debug_assert_eq!(self.known.len(), self.order.len(), "each attempt is listed once");
     }
-}
-
-fn with_value(delta: &Delta, value: Option<Bytes>) -> Delta {
-    Delta { entry: Entry { value, ..delta.entry }, context: delta.context.clone() }
 }

@@ -251,8 +251,9 @@ impl BatchMachine {
                     let entry = Entry { dot: *dot, stamp, expires, value };
                     Delta { entry, context: over }
                 }
-                Naming::Named(delta) => fingerprint::restore(delta, write.value.as_ref())
-                    .unwrap_or_else(|| delta.clone()),
+                Naming::Named(delta) => {
+                    fingerprint::restore_or_keep(delta.clone(), write.value.as_ref())
+                }
                 Naming::Asked(_) => return None,
             };
             Some(NamedWrite { row: write.row.clone(), delta, write_id: Some(write.write_id) })

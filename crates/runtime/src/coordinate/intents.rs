@@ -283,7 +283,7 @@ impl Intents {
             }
             Ok(ReplicaReply::Named(delta)) => {
                 let Delta { entry, context } =
-                    fingerprint::restore(&delta, intent.value.as_ref()).unwrap_or(delta);
+                    fingerprint::restore_or_keep(delta, intent.value.as_ref());
                 let Entry { dot, stamp, expires, value } = entry;
                 Intent { dot: Some(dot), stamp, expires, value, context, ..intent }
             }

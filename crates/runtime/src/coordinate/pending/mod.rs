@@ -282,7 +282,7 @@ impl PendingWrites {
                 Some(Delta { entry: Entry { dot, stamp, ..entry }, context })
             }
             Ok(ReplicaReply::Named(delta)) => {
-                fingerprint::restore(&delta, write.delta.entry.value.as_ref()).or(Some(delta))
+                Some(fingerprint::restore_or_keep(delta, write.delta.entry.value.as_ref()))
             }
             Ok(_) | Err(_) => None,
         }
