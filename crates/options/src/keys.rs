@@ -135,7 +135,7 @@ pub const KEYS: &[Key] = &[
         "milliseconds",
         "Mark a peer down after its connection has been silent for this long. Writes for it then \
          become hints, and requests whose consistency level needs it fail. Use at least twice \
-         `keep_alive_ms`, and more than the longest round trip.",
+         `keep_alive_ms`, and six times the longest round trip.",
     ),
     number(
         "internode.gossip_interval_ms",

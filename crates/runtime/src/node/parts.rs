@@ -153,13 +153,15 @@ impl Linker for WithTls {
     ) -> BoxFuture<'static, Result<Arc<dyn Network>, StartError>> {
         let Self(Transport { listen, keep_alive, down_after, behind }, tls, shards, compresses) =
             *self;
+        let defaults = LinkOptions::new(listen, handshake);
         let options = LinkOptions {
+            dial_timeout: defaults.dial_timeout.max(down_after / 2),
             keep_alive,
             down_after,
             behind,
             shards,
             compresses,
-            ..LinkOptions::new(listen, handshake)
+            ..defaults
         };
         Box::pin(async move {
             let links = Links::start_with_tls(Arc::new(Tcp), tls.clone(), options, inbound).await?;
