@@ -12,6 +12,7 @@ use meridian_service::{
 };
 use meridian_telemetry::{Level, Operation, Requests};
 use meridian_types::{ConflictPolicy, Millis, RequestId, TableName};
+use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
@@ -278,17 +279,16 @@ impl Front {
         // A delayed request arrives together with its cancellation, and the server drops it here.
         // Its client may have repeated it elsewhere, so it could undo later writes.
         tokio::task::yield_now().await;
-        match self.tasks.spawn(steps).await {
-            Ok(result) => result,
-            Err(ended) => match ended.try_into_panic() {
-                Ok(panic) => std::panic::resume_unwind(panic),
-                // The tokio runtime is shutting down around us.
-                Err(_cancelled) => Err(RequestError::Storage {
-                    why: "the process is shutting down".to_owned(),
-                    effect: Effect::Unknown,
-                }),
-            },
+        let (caller, (reply, result)) = (Arc::new(()), oneshot::channel());
+        let steps = Box::pin(async move { drop(reply.send(steps.await)) });
+        let ended = self.tasks.spawn(self.service.for_caller(Arc::downgrade(&caller), steps)).await;
+        if let Some(panic) = ended.err().and_then(|it| it.try_into_panic().ok()) {
+            std::panic::resume_unwind(panic);
         }
+        result.await.unwrap_or_else(|_cancelled| {
+            let why = "the process is shutting down".to_owned();
+            Err(RequestError::Storage { why, effect: Effect::Unknown })
+        })
     }
 
     /// Checks, serves and measures one request.

@@ -77,7 +77,7 @@ pub use watch::{
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use meridian_types::{ConflictPolicy, Millis, TableName};
 
@@ -158,6 +158,12 @@ pub trait Service: Send + Sync + 'static {
     #[doc(hidden)]
     fn batches_ordered_writes(&self, _table: &TableName) -> bool {
         false
+    }
+
+    /// Runs `calls`, which calls this service for a client that waits as long as `caller` lives.
+    #[doc(hidden)]
+    fn for_caller<'a>(&self, _caller: Weak<()>, calls: Reporting<'a, ()>) -> Reporting<'a, ()> {
+        calls
     }
 
     /// Runs `calls`, which calls this service, and returns the report of the merges that failed in

@@ -17,6 +17,7 @@ mod host;
 mod merge_report;
 mod options;
 mod own_functions;
+mod pauses;
 mod placements;
 mod scope;
 mod tasks;
@@ -32,6 +33,7 @@ use tokio::sync::oneshot;
 use uuid::{Builder, Uuid};
 
 use control::ControlSender;
+use pauses::Pauses;
 
 pub(crate) use alarm::Alarm;
 pub(crate) use append_only::AppendOnly;
@@ -46,6 +48,7 @@ pub use host::{Host, Linker, Network};
 pub(crate) use merge_report::{report_merge_failure, with_merge_report};
 pub use options::{ForgettingSettings, NodeOptions, VerificationSettings};
 pub use own_functions::OwnFunctions;
+pub(crate) use pauses::watch_pauses;
 pub use placements::PlacementCache;
 pub(crate) use placements::{Placed, SharedVnodes};
 pub(crate) use scope::Scope;
@@ -100,6 +103,7 @@ pub(crate) struct Env {
     /// The queue of the control plane task.
     control: ControlSender,
     stopping: AtomicBool,
+    pauses: Pauses,
 }
 
 impl Env {
@@ -123,6 +127,7 @@ impl Env {
             metrics,
             control,
             stopping: AtomicBool::default(),
+            pauses: Pauses::default(),
         }
     }
 
@@ -169,6 +174,11 @@ impl Env {
     /// The monotonic time.
     pub(crate) fn now(&self) -> Millis {
         self.host.now()
+    }
+
+    /// The monotonic time at which the last pause of this process ended.
+    pub(crate) fn resumed(&self) -> Option<Millis> {
+        self.pauses.resumed(self.now())
     }
 
     /// The checked wall-clock time.

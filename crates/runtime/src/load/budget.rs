@@ -7,6 +7,8 @@ use meridian_types::Millis;
 
 use crate::env::millis;
 
+const ALWAYS: Millis = Millis(u64::MAX);
+
 /// Whether another node forwarded the request. A request is forwarded at most once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Forwarded {
@@ -19,11 +21,27 @@ pub(crate) enum Forwarded {
 pub(crate) struct Budget {
     context: CallContext,
     until: Millis,
+    /// A pause that ends after this time interrupts the request.
+    wanted_at: Millis,
 }
 
 impl Budget {
     pub(crate) fn new(context: &CallContext, now: Millis) -> Self {
-        Self { context: *context, until: now.plus(millis(context.timeout)) }
+        Self { context: *context, until: now.plus(millis(context.timeout)), wanted_at: ALWAYS }
+    }
+
+    pub(super) const fn wanted_at(self, wanted_at: Millis) -> Self {
+        Self { wanted_at, ..self }
+    }
+
+    /// `resumed` gives the end of the last pause; see [`super::interruption`].
+    pub(crate) fn is_interrupted(&self, resumed: impl FnOnce() -> Option<Millis>) -> bool {
+        self.wanted_at != ALWAYS && resumed() > Some(self.wanted_at)
+    }
+
+    /// At most the time at which the request began on this node.
+    pub(super) fn began(&self) -> Millis {
+        Millis(self.until.0.saturating_sub(millis(self.context.timeout)))
     }
 
     /// The budget of a step that must leave half of the remaining time to others.

@@ -9,7 +9,7 @@ mod admission;
 mod admit;
 mod budget;
 mod hint_credit;
-mod pauses;
+pub(crate) mod interruption;
 mod peer_limits;
 mod rate_limit;
 mod repair_budget;
@@ -29,7 +29,6 @@ use crate::cluster::ClusterView;
 use crate::env::Env;
 use admission::Admission;
 use hint_credit::HintCredit;
-use pauses::Pauses;
 use peer_limits::PeerLimits;
 use rate_limit::RateLimits;
 use repair_budget::RepairBudget;
@@ -52,7 +51,6 @@ pub(crate) struct Load {
     env: Arc<Env>,
     cluster: Arc<ClusterView>,
     admission: Admission,
-    pauses: Pauses,
     hedges: HedgeBudget,
     repair_budget: RepairBudget,
     peer_limits: PeerLimits,
@@ -70,7 +68,6 @@ impl Load {
     pub(crate) fn new(env: Arc<Env>, cluster: Arc<ClusterView>) -> Self {
         Self {
             admission: Admission::default(),
-            pauses: Pauses::default(),
             hedges: HedgeBudget::default(),
             repair_budget: RepairBudget::new(env.now()),
             peer_limits: PeerLimits::default(),
@@ -107,20 +104,6 @@ impl Load {
 
     pub(crate) fn rate_limits(&self) -> &RateLimits {
         &self.rate_limits
-    }
-
-    /// Runs until the node stops. Unlike [`Self::watch`], it must not rest on an idle node.
-    pub(crate) async fn watch_pauses(self: Arc<Self>) {
-        loop {
-            self.pauses.tick(self.env.now());
-            self.env.pause(pauses::TICK_MS).await;
-        }
-    }
-
-    /// Whether a peer's request may have spent all its time unread, while this process was paused.
-    pub(crate) fn may_have_expired(&self, budget: &Budget) -> bool {
-        let now = self.env.now();
-        self.pauses.recent_ms(now).is_some_and(|pause| now.plus(pause) >= budget.deadline())
     }
 
     /// Samples timer lag and throughput while the node has requests.

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use super::wiring::Subsystems;
-use crate::env::Tasks;
+use crate::env::{Tasks, watch_pauses};
 
 impl Subsystems {
     /// Starts the periodic tasks of every subsystem.
     pub(super) fn start(&self, tasks: &mut Tasks) {
         let host = self.env.host().as_ref();
         tasks.spawn(host, Arc::clone(&self.load).watch());
-        tasks.spawn(host, Arc::clone(&self.load).watch_pauses());
+        tasks.spawn(host, watch_pauses(Arc::clone(&self.env)));
         tasks.spawn(host, Arc::clone(&self.progress).run());
         tasks.spawn(host, Arc::clone(&self.discovery).run());
         tasks.spawn(host, Arc::clone(&self.clock_poller).run());

@@ -1,6 +1,6 @@
 //! The node as a [`Service`].
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use meridian_base::boxed::pin_with;
 use meridian_service::{
@@ -19,7 +19,7 @@ use crate::api::adapter;
 use crate::api::data::Origin;
 use crate::api::query_index;
 use crate::env::with_merge_report;
-use crate::load::{note_published, sequences_write};
+use crate::load::{interruption, note_published, sequences_write};
 use crate::net::MAX_IN_FLIGHT;
 
 /// Whether a request that fails halfway may have changed something.
@@ -116,6 +116,10 @@ impl Service for Node {
         let mut local = cluster.topology().nodes_in(self.subsystems.env.dc());
         // A hit in an L2 cache waits for no staged write.
         local.nth(1).is_some() && cluster.table(table).is_ok_and(|it| it.l2.is_none())
+    }
+
+    fn for_caller<'a>(&self, caller: Weak<()>, calls: Reporting<'a, ()>) -> Reporting<'a, ()> {
+        Box::pin(interruption::with_caller(caller, calls))
     }
 
     fn report_merges<'a>(&'a self, calls: Reporting<'a, ()>) -> Reporting<'a> {

@@ -114,6 +114,11 @@ impl World {
         self.run(Sleep { world: Arc::clone(self), until, waker: None });
     }
 
+    /// Lets time pass in which no node runs.
+    pub(crate) fn freeze(&self, millis: u64) {
+        self.now.fetch_add(millis, Ordering::Relaxed);
+    }
+
     /// Ends after so many milliseconds.
     pub(crate) fn sleep(self: &Arc<Self>, millis: u64) -> BoxFuture<'static, ()> {
         let until = Millis(self.now.load(Ordering::Relaxed) + millis);

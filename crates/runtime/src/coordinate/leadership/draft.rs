@@ -12,6 +12,7 @@ use meridian_store::{StagedFor, Store};
 use meridian_types::{ConflictPolicy, Mutation, Partitioner, RowKey, RowName, WriteId, broken};
 
 use super::job::{Job, Work, command_of, refused};
+use crate::env::Env;
 use crate::replica::{Attempt, Evaluated, Evaluator, Footprint, Voter, keys_of, reply_lost};
 
 /// The most commands in one proposal.
@@ -34,6 +35,7 @@ type Drafted = Result<Attempt<Vec<Evaluated>>, RequestError>;
 
 /// A proposal in the making, on a vnode without a pending vote.
 pub(super) struct Draft<'a, 'lock> {
+    pub(super) env: &'a Env,
     pub(super) store: &'a Store,
     pub(super) evaluator: &'a Evaluator,
     pub(super) partitioner: Partitioner,
@@ -141,6 +143,7 @@ impl Draft<'_, '_> {
             && self.earlier(next, transaction).next().is_none();
         let fits = std::sync::Arc::ptr_eq(&first.table, &next.table)
             && first.permit.term == next.permit.term
+            && !next.budget.is_interrupted(|| self.env.resumed())
             && transaction.watched.is_empty();
         (is_new && fits && self.blocker(next, transaction, None).is_none()).then_some(transaction)
     }

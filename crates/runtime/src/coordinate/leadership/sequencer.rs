@@ -162,11 +162,13 @@ impl Sequencer {
         let (plan, call) = (job.permit.plan.clone(), job.budget.left(self.env.now()));
         let electorate =
             Electorate::of(job.table.keyspace.placement.replicas(vnode), self.env.dc());
-        if voter.leads() != job.permit.term || call.timeout.is_zero() {
+        let is_late = call.timeout.is_zero() || job.budget.is_interrupted(|| self.env.resumed());
+        if voter.leads() != job.permit.term || is_late {
             job.answer(Ok(None));
             return None;
         }
         let mut draft = Draft {
+            env: &self.env,
             store: &self.store,
             evaluator: &self.evaluator,
             partitioner: self.cluster.topology().partitioner(),

@@ -24,10 +24,10 @@ use crate::cache::L2;
 use crate::cluster::TableRef;
 use crate::coordinate::{
     Group, Intents, LeaderRouter, Leadership, Led, Offers, Turn, Work, WriteCoordinator,
-    read_level, refused, unreplicated,
+    read_level, unreplicated,
 };
 use crate::env::Env;
-use crate::load::Load;
+use crate::load::{Load, interruption};
 use crate::replica::{Attempt, Evaluated, Evaluator, Replica};
 
 /// A planned command that one node executes.
@@ -109,16 +109,6 @@ impl Committer {
         task: Task<'_>,
     ) -> Result<Reply, RequestError> {
         let _running = self.drain.enter(scope.is_forwarded())?;
-        // Its client may have repeated it since the coordinator gave up, and then written again.
-        if scope.is_forwarded()
-            && task.strategy.writes()
-            && self.load.may_have_expired(&scope.budget)
-        {
-            return Err(refused(
-                task.strategy.level(),
-                "the write may have expired while its replica was paused",
-            ));
-        }
         Ok(match task.strategy {
             Strategy::Quorum(command) => Reply::Value(self.by_quorum(scope, task, command).await?),
             Strategy::Log(command) => {
@@ -180,6 +170,7 @@ impl Committer {
         if scope.origin.may_repeat && scope.origin.attempt.is_none() {
             own = self.leaders.write_attempt((table, vnode, level), self.env.id());
         }
+        interruption::check(&self.env, budget, level)?;
         let put = if let Some(attempt) =
             scope.origin.attempt.or(own.as_ref()).and_then(|it| Some((it, claim.take()?)))
         {

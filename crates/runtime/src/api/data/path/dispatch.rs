@@ -30,7 +30,7 @@ use crate::coordinate::{
     refused,
 };
 use crate::env::Env;
-use crate::load::Budget;
+use crate::load::{Budget, interruption};
 use crate::net::Rpc;
 use crate::replica::is_ordered;
 
@@ -316,6 +316,7 @@ impl Dispatcher {
     }
 
     async fn execute_on(&self, scope: Scope<'_>, task: Task<'_>, node: NodeId) -> Replied {
+        interruption::check(&self.env, &scope.budget, task.strategy.level())?;
         let reply = match node == self.env.id() {
             true => self.committer.execute(scope, task).await,
             false if task.strategy.writes() => pin_with(|| self.forward(scope, task, node)).await,

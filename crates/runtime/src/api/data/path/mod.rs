@@ -46,7 +46,7 @@ use super::serial::scope_of;
 use crate::cluster::ClusterView;
 use crate::coordinate::{OpenSession, PendingWrites, RetryRule};
 use crate::env::Env;
-use crate::load::{Budget, Load};
+use crate::load::{Budget, Load, interruption};
 use crate::repair::Completeness;
 
 /// How the commands of a batch relate to each other.
@@ -206,7 +206,19 @@ impl RequestPath {
         command: &mut Command,
     ) -> Result<Reply, RequestError> {
         let may_repeat = matches!(command, Command::Value(it) if it.write_id.is_some());
-        let scope = Scope { origin: &Origin { may_repeat, ..*scope.origin }, ..scope };
+        let (writes, given_id) = match command {
+            Command::Value(it) => (it.action.writes(), it.write_id),
+            Command::Program(it) => (!it.read_only, it.write_id),
+            _ => (false, None),
+        };
+        let budget = if writes && scope.is_forwarded() {
+            interruption::of_received(scope.budget)
+        } else if writes && given_id.is_some_and(|id| !id.is_internal()) {
+            interruption::of_repeatable(&self.env, scope.budget).await
+        } else {
+            scope.budget
+        };
+        let scope = Scope { budget, origin: &Origin { may_repeat, ..*scope.origin }, ..scope };
         let (id, is_repeatable) = self.assign_write_id(command, false);
         let (mut retry, mut is_unchecked) = (RetryRule::new(scope.budget), !scope.is_forwarded());
         loop {
@@ -288,7 +300,8 @@ impl RequestPath {
         Ok(())
     }
 
-    /// Whether a new plan may succeed: the owners were unknown, or replicas lag behind the session.
+    /// Whether a new plan may succeed: the owners were unknown, or replicas were paused or lag behind
+    /// the session.
     fn is_transient(
         &self,
         scope: Scope<'_>,
@@ -303,7 +316,7 @@ impl RequestPath {
             }
             // While nothing is written, the coordinator may have to choose another replica.
             RequestError::OwnersChanged { write, .. } => *write || !scope.is_forwarded(),
-            _ => false,
+            _ => interruption::may_resend(&self.env, &scope.budget, error),
         }
     }
 
