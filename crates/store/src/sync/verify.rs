@@ -222,25 +222,28 @@ impl Verifier<'_> {
         let Some((clock, at)) = self.proven_moment(keyspace, vnode)? else { return Ok(lost) };
         let applied = Coverage { clock: Some(holder), context: &Context::default() };
         let mut cleared = Cleared::new(|_| true);
-        for &LiveEntry { ref row, dot, stamp } in entries {
+        let is_expected = |LiveEntry { dot, .. }: &&LiveEntry| {
             // The holder may not know yet that its entry is void.
             let may_be_void =
                 clock.dots().is_closed(dot.actor) && !holder.dots().is_closed(dot.actor);
-            if !clock.contains(dot) || may_be_void {
-                continue;
-            }
-            let name = RowKey { keyspace, table, vnode, key: row.clone() };
+            clock.contains(*dot) && !may_be_void
+        };
+        for siblings in entries.chunk_by(|one, other| one.row == other.row) {
+            let mut expected = siblings.iter().filter(is_expected).peekable();
+            let Some(first) = expected.peek() else { continue };
+            let name = RowKey { keyspace, table, vnode, key: first.row.clone() };
             let place = self.tables.locate(&name)?;
             let own = place.table.row_at(&place.key, &at)?;
-            let entry = Entry { dot, stamp, expires: None, value: None };
-            if own.entry(dot).is_some()
-                || own.may_have_replaced(place.table.policy(), &entry, &applied)
-            {
-                continue;
-            }
-            cleared.go_to(&place.table, &Bytes::copy_from_slice(&place.key), &at)?;
-            if !cleared.hides(&entry) {
-                lost.push(name);
+            for &LiveEntry { dot, stamp, .. } in expected.filter(|it| own.entry(it.dot).is_none()) {
+                let entry = Entry { dot, stamp, expires: None, value: None };
+                if own.may_have_replaced(place.table.policy(), &entry, &applied) {
+                    continue;
+                }
+                cleared.go_to(&place.table, &Bytes::copy_from_slice(&place.key), &at)?;
+                if !cleared.hides(&entry) {
+                    lost.push(name);
+                    break;
+                }
             }
         }
         Ok(lost)
