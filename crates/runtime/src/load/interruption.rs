@@ -4,7 +4,7 @@
 use std::sync::Weak;
 
 use meridian_service::RequestError;
-use meridian_types::{ConsistencyLevel, Millis};
+use meridian_types::{ConsistencyLevel, Hlc, Millis};
 
 use super::Budget;
 use crate::env::Env;
@@ -27,14 +27,21 @@ pub(crate) fn with_caller<F: Future>(
     CALLER.scope(caller, request)
 }
 
-/// The budget of a write that may have waited in a socket. A coordinator sends it again if it is refused.
-pub(crate) fn of_received(budget: Budget) -> Budget {
-    budget.wanted_at(Millis(budget.began().0.saturating_sub(BACKLOG_MS)))
+/// The earliest time at which a request may have reached a socket of this node while it was running.
+fn arrived(budget: &Budget) -> Millis {
+    Millis(budget.began().0.saturating_sub(BACKLOG_MS))
+}
+
+/// The budget of a forwarded write, which its coordinator sends again if it is refused. `sent` exposes
+/// one that has waited in a coordinator which resumed later than this node.
+pub(crate) fn of_forwarded(env: &Env, budget: Budget, sent: Option<Hlc>) -> Budget {
+    let age_ms = sent.map_or(0, |it| env.wall().since(it.millis()));
+    budget.wanted_at(arrived(&budget).min(Millis(budget.began().0.saturating_sub(age_ms))))
 }
 
 /// The budget of a write that its client may repeat. After a pause, it first waits for a cancellation.
 pub(crate) async fn of_repeatable(env: &Env, budget: Budget) -> Budget {
-    let received = of_received(budget);
+    let received = budget.wanted_at(arrived(&budget));
     let Some(resumed) = env.resumed().filter(|it| received.is_interrupted(|| Some(*it))) else {
         return received;
     };

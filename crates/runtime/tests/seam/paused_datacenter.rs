@@ -83,3 +83,29 @@ fn a_write_that_is_read_after_a_pause_applies_only_if_its_client_stays() {
         assert_eq!(last_written(&cluster, &table).is_some(), stays);
     }
 }
+
+#[test]
+fn a_write_that_was_forwarded_before_a_pause_is_refused_however_late_it_arrives() {
+    let ((cluster, tables), mut ids) = (cluster(), 1..u8::MAX);
+    for (table, node) in tables.iter().flat_map(|it| (1..=4).map(move |node| (it, node))) {
+        let world = Arc::clone(&cluster.world);
+        world.sent.lock().clear();
+        world.cut.store(true, Ordering::Relaxed);
+        let deliver_late = async move {
+            world.sleep(1).await;
+            let delayed = std::mem::take(&mut *world.sent.lock());
+            world.cut.store(false, Ordering::Relaxed);
+            world.freeze(PAUSE_MS);
+            let resumed = world.wall();
+            world.sleep(700).await;
+            for (from, to, message) in delayed {
+                world.hand(from, to, meridian_transport::Class::Foreground, message);
+            }
+            world.sleep(1_000).await;
+            resumed
+        };
+        let call = cluster.call(node, write(table, LocalQuorum, ids.next()));
+        let (_, resumed) = cluster.world.run(join(call, deliver_late));
+        assert!(last_written(&cluster, table) < Some(resumed), "{table} through {node}");
+    }
+}

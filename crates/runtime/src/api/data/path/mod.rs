@@ -212,7 +212,9 @@ impl RequestPath {
             _ => (false, None),
         };
         let budget = if writes && scope.is_forwarded() {
-            interruption::of_received(scope.budget)
+            let Origin { submission, attempt, .. } = scope.origin;
+            let sent = submission.map(|it| it.sent).or(attempt.map(|it| it.sent));
+            interruption::of_forwarded(&self.env, scope.budget, sent)
         } else if writes && given_id.is_some_and(|id| !id.is_internal()) {
             interruption::of_repeatable(&self.env, scope.budget).await
         } else {
