@@ -27,7 +27,7 @@ pub(crate) fn with_caller<F: Future>(
     CALLER.scope(caller, request)
 }
 
-/// The earliest time at which a request may have reached a socket of this node while it was running.
+/// A request may have waited in a socket during any pause that ended after this time.
 fn arrived(budget: &Budget) -> Millis {
     Millis(budget.began().0.saturating_sub(BACKLOG_MS))
 }
