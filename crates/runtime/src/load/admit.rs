@@ -59,6 +59,16 @@ impl Load {
         }
     }
 
+    /// Refuses a step of a write that is out of time, or that a pause has interrupted.
+    pub(crate) fn check_step(
+        &self,
+        budget: &Budget,
+        level: ConsistencyLevel,
+    ) -> Result<(), RequestError> {
+        self.check_time(&budget.left(self.env.now()), level)?;
+        super::interruption::check(&self.env, budget, level)
+    }
+
     /// Refuses a step of a request whose deadline has passed.
     pub(crate) fn check_time(
         &self,

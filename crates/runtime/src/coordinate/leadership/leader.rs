@@ -23,7 +23,7 @@ use crate::coordinate::put::PutAnswer;
 use crate::coordinate::running::Waiting;
 use crate::coordinate::{Group, WriteCoordinator, raised_read_error, read_level};
 use crate::env::{Env, millis};
-use crate::load::{Budget, Load, interruption};
+use crate::load::{Budget, Load};
 use crate::net::Rpc;
 use crate::replica::{Attempt, Evaluated, Evaluator, Replica, Votes};
 
@@ -120,8 +120,7 @@ impl Leadership {
             }
             let permit = self.prepare(budget, turn, ordering).await?;
             loop {
-                self.load.check_time(&budget.left(self.env.now()), turn.level)?;
-                interruption::check(&self.env, budget, turn.level)?;
+                self.load.check_step(budget, turn.level)?;
                 let run = |overtakes| store(permit.epoch, overtakes);
                 match self.exclusively(&permit, run).transpose()? {
                     Some(Attempt::Done(evaluated)) => {
@@ -177,8 +176,7 @@ impl Leadership {
         permit: LeaderPermit,
     ) -> Verdict {
         let (&Turn { table, level, submission, .. }, (reply, verdict)) = (turn, oneshot::channel());
-        self.load.check_time(&budget.left(self.env.now()), level)?;
-        interruption::check(&self.env, budget, level)?;
+        self.load.check_step(budget, level)?;
         let (table, budget, tally) = (Arc::clone(table), *budget, permit.plan.tally.clone());
         self.sequencer.submit(Job {
             table,

@@ -205,11 +205,10 @@ impl RequestPath {
         scope: Scope<'_>,
         command: &mut Command,
     ) -> Result<Reply, RequestError> {
-        let may_repeat = matches!(command, Command::Value(it) if it.write_id.is_some());
-        let (writes, given_id) = match command {
-            Command::Value(it) => (it.action.writes(), it.write_id),
-            Command::Program(it) => (!it.read_only, it.write_id),
-            _ => (false, None),
+        let (writes, given_id, may_repeat) = match command {
+            Command::Value(it) => (it.action.writes(), it.write_id, it.write_id.is_some()),
+            Command::Program(it) => (!it.read_only, it.write_id, false),
+            _ => (false, None, false),
         };
         let budget = if writes && scope.is_forwarded() {
             let Origin { submission, attempt, .. } = scope.origin;
