@@ -87,7 +87,7 @@ pub use dot::{Actor, Dot};
 pub use dot_sets::{decode_dot_sets, encode_dot_sets};
 pub use dotset::DotSet;
 pub use evidence::{Evidence, Promise};
-pub use fold::{Baseline, Fold};
+pub use fold::{Baseline, Fold, FoldedValue};
 pub use quorums::Quorums;
 pub use renewal::Renewal;
 pub use row::{Coverage, Covers, Delta, Entry, Row, RowVersion};

@@ -176,7 +176,7 @@ impl<'r> Renewals<'r> {
         // Renewals and the records of folds share this deadline, and few rows have either.
         match row.entries().iter().any(|it| it.expires == Some(Renewal::EXPIRES)) {
             true => Self::decode(row),
-            false => Self { row, all: Vec::new(), folds: Records::NONE },
+            false => Self { row, all: Vec::new(), folds: Records::default() },
         }
     }
 
@@ -208,7 +208,7 @@ impl<'r> Renewals<'r> {
 
     fn renewed_expiry(&self, entry: &Entry) -> Option<Millis> {
         let fold = self.folds.get(entry.dot);
-        if fold.is_some_and(|fold| self.folds.superseding(self.row, fold).next().is_some()) {
+        if fold.is_some_and(|fold| self.folds.is_superseded(self.row, fold)) {
             return Some(Record::EXPIRES);
         }
         let longer = |one: Option<Millis>, other| one.zip(other).map(|(one, other)| one.max(other));

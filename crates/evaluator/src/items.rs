@@ -82,8 +82,7 @@ impl<S: Snapshot> Partition<'_, '_, S> {
                 let (subkey, row) = found?;
                 let Some(Position::Item(_, name)) = Position::of_encoded(&subkey) else { continue };
                 let sort_key = passed.insert(subkey.slice_ref(name)).clone();
-                let visible =
-                    items::renewed(&row, items::visible(policy, &row, &hidden, settings.now));
+                let visible = items::values(policy, &row, &hidden, settings.now);
                 let values = distinct_values(visible.iter());
                 if values.is_empty() {
                     dead += 1;
@@ -158,7 +157,7 @@ impl<S: Snapshot> Partition<'_, '_, S> {
     fn visible(&mut self, sort_key: &[u8]) -> Result<Vec<Entry>, Stop> {
         let (hidden, now) = (self.deleted.at(sort_key), self.overlay.settings.now);
         let row = self.overlay.row(self.key, &Position::Item(self.policy, sort_key).subkey())?;
-        Ok(items::renewed(row, items::visible(self.policy, row, &hidden, now)))
+        Ok(items::values(self.policy, row, &hidden, now))
     }
 
     fn holds(&mut self, write: &ItemWrite) -> Result<bool, Stop> {
@@ -190,11 +189,13 @@ impl<S: Snapshot> Partition<'_, '_, S> {
         let repeats =
             |old: &Entry| old.value == entry.0 && later_deadline(old.expires, expires) == expires;
         let subkey = Position::Item(self.policy, &write.sort_key).subkey();
-        let is_new = self.overlay.row(self.key, &subkey)?.entries().is_empty();
-        if is_blind && !is_new && left.iter().all(repeats) {
+        let row = self.overlay.row(self.key, &subkey)?;
+        if is_blind && !row.entries().is_empty() && left.iter().all(repeats) {
             return self.store(&write.sort_key, entry, None);
         }
-        let (siblings, added) = (Siblings::of(&left), value.len());
+        // The parts of a split fold are no stored siblings.
+        let stored = left.iter().filter(|old| row.entry(old.dot).is_some());
+        let (siblings, added) = (Siblings::of(stored), value.len());
         let is_full = match self.access.is_folded {
             true => !siblings.lattice_has_room_for(added),
             false => {

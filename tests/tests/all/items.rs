@@ -113,8 +113,11 @@ fn a_write_back_replaces_what_was_folded_since(node: &Node) {
     write(node, "posts/bob?timeout=30s", (0..450).map(|n| put("a", json!([n]))));
     let context = read(node, "posts/bob")[0]["context"].take();
     write(node, "posts/bob", [put("a", "[450]")]);
+    write(node, "posts/bob?timeout=30s", (451..600).map(|n| put("a", json!([n]))));
+    write(node, "posts/bob", [put("a", "[600]")]);
     write(node, "posts/bob", [json!({ "sort_key": "a", "delete": true, "context": context })]);
-    assert_eq!(read(node, "posts/bob?consistency=ALL")[0]["values"][0]["value"], "[450]");
+    let left = read(node, "posts/bob?consistency=ALL");
+    assert_eq!(left[0]["values"][0]["value"], Value::from_iter(450..=600).to_string());
 }
 
 #[tokio::test(flavor = "multi_thread")]

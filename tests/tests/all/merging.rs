@@ -94,7 +94,7 @@ async fn a_partition_undoes_no_delete_by_a_fold_or_in_a_session() -> Result<()> 
     };
     assert_eq!(query(&main)?["matches"][0]["key"], "k");
 
-    // More than stay unfolded, and all within the lag.
+    // The delete sees these, and some are folded with later ones.
     (0..150).for_each(|n| drop(put(&spare, "notes/k?consistency=ALL", &format!(r#"["{n}"]"#))));
     run(&cluster, "dev partition main spare --wait")?;
     http(&main.rest, "DELETE /v1/kv/app/notes/k", "")?;

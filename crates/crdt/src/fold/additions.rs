@@ -53,15 +53,16 @@ impl Baseline<'_> {
     /// Whether a fold may end a value that the watcher has. It can hold an unseen replacement, or
     /// several that together supersede another fold.
     fn may_supersede(&self, records: &Records, value: &Entry, fold: &Record) -> bool {
-        !fold.replaced.is_empty()
-            && (!fold.inputs.is_subset(self.seen.dots())
-                || value.stamp.millis() <= self.collected_until
-                || records.0.iter().any(|(_, other)| other.sources.is_subset(&fold.replaced)))
+        fold.inputs.contains(fold.value)
+            || !fold.replaced.is_empty()
+                && (!fold.inputs.is_subset(self.seen.dots())
+                    || value.stamp.millis() <= self.collected_until
+                    || records.all.iter().any(|(_, other)| other.sources.is_subset(&fold.replaced)))
     }
 
     /// Whether a folded value may bring back a write that the watcher has seen removed or expired.
     fn may_revive(&self, row: &Row, records: &Records, value: &Entry, fold: &Record) -> bool {
-        let overlaps = |dots: &DotSet| fold.sources.difference(dots) != fold.sources;
+        let overlaps = |dots: &DotSet| fold.overlaps(dots);
         let may_remove = |other: &Entry| match records.get(other.dot) {
             Some(_) if other.dot == value.dot => false,
             Some(other) => overlaps(&other.replaced),

@@ -1,59 +1,114 @@
 //! Replaces siblings by their merged value without changing what a client's context replaces.
 //!
 //! A folded value has a new dot, which earlier readers have not seen. Its record lists the client
-//! writes that went into it. The value is *superseded*, and counts as expired, once its row has a
-//! write whose context covers them all. Joins know nothing of this: see
+//! writes that went into it. The value is *superseded*, and counts as expired, once clients have
+//! replaced them all. A *provisional* fold also keeps those writes as *parts*. If clients replace
+//! only some, it is *split*, and readers get the others. Joins know nothing of this: see
 //! `docs/internals/folding.md`.
 
 mod additions;
 mod plan;
 mod record;
 
-use meridian_types::Hlc;
+use std::borrow::Cow;
 
-use crate::{Dot, DotSet, Entry, Row};
+use meridian_types::{Hlc, Millis};
+
+use crate::{Context, Dot, DotSet, Entry, Row};
 pub use additions::Baseline;
 pub use plan::Fold;
 pub(crate) use record::Record;
 
-/// The fold records of one row by their dots, decoded once.
-#[derive(Clone)]
-pub(crate) struct Records(Vec<(Dot, Record)>);
+/// What a row's record says about a folded value.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct FoldedValue {
+    /// The dot of the value.
+    pub dot: Dot,
+    /// Covers the client writes in it.
+    pub sources: DotSet,
+    /// The size of its parts; 0 for a final fold.
+    pub part_bytes: usize,
+    /// Whether some of its parts are replaced, and others are not.
+    pub is_split: bool,
+}
+
+/// The fold records of one row, decoded once.
+#[derive(Clone, Default)]
+pub(crate) struct Records {
+    /// With their dots.
+    all: Vec<(Dot, Record)>,
+    /// What clients have replaced. Only parts need it, so it is empty without them.
+    replaced: DotSet,
+}
 
 impl Records {
-    pub(crate) const NONE: Self = Self(Vec::new());
-
     pub(crate) fn of(row: &Row) -> Self {
-        Self(row.entries().iter().filter_map(|it| Some((it.dot, Record::of(it)?))).collect())
+        let all = row.entries().iter().filter_map(|it| Some((it.dot, Record::of(it)?))).collect();
+        let (records, mut replaced) = (Self { all, ..Self::default() }, DotSet::default());
+        if records.all.iter().any(|(_, it)| it.is_provisional()) {
+            records.replacements(row).for_each(|(_, dots)| replaced.union_with(dots));
+        }
+        Self { replaced, ..records }
+    }
+
+    /// Also counts the writes that range tombstones hide as replaced.
+    fn hiding(row: &Row, hidden: &DotSet) -> Self {
+        let mut records = Self::of(row);
+        if !records.is_empty() {
+            records.replaced.union_with(hidden);
+        }
+        records
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.all.is_empty()
     }
 
     /// The record of the folded value with this dot.
     pub(crate) fn get(&self, value: Dot) -> Option<&Record> {
-        self.0.iter().map(|(_, record)| record).find(|record| record.value == value)
+        self.all.iter().map(|(_, record)| record).find(|record| record.value == value)
     }
 
-    /// The entries that show that clients have replaced every source of a fold.
-    pub(crate) fn superseding<'a>(
-        &'a self,
-        row: &'a Row,
-        fold: &'a Record,
-    ) -> impl Iterator<Item = Dot> + 'a {
-        let writes = row.entries().iter().filter(|entry| self.get(entry.dot).is_none());
+    /// What the client writes in each entry have replaced.
+    fn replacements<'a>(&'a self, row: &'a Row) -> impl Iterator<Item = (Dot, &'a DotSet)> {
+        let writes = row.entries().iter();
         let writes = writes.filter_map(|it| Some((it.dot, row.write_contexts.get(it.dot)?.dots())));
-        let folded_writes = self.0.iter().map(|(dot, record)| (*dot, &record.replaced));
-        let all = writes.chain(folded_writes);
-        all.filter(|(_, replaced)| fold.sources.is_subset(replaced)).map(|(dot, _)| dot)
+        let writes = writes.filter(|(dot, it)| !it.is_empty() && self.get(*dot).is_none());
+        writes.chain(self.all.iter().map(|(dot, record)| (*dot, &record.replaced)))
     }
 
-    /// The sources of the folded values that include a write made after `stamp`.
+    /// The entries that show that clients have replaced a final fold, or parts of a provisional one.
+    fn replacing<'a>(&'a self, row: &'a Row, fold: &'a Record) -> impl Iterator<Item = Dot> {
+        let has_lost_parts = fold.remainder(&self.replaced).is_some();
+        self.replacements(row)
+            .filter(move |(_, it)| {
+                fold.sources.is_subset(it) || has_lost_parts && fold.overlaps(it)
+            })
+            .map(|(dot, _)| dot)
+    }
+
+    fn has_no_part_left(&self, fold: &Record) -> bool {
+        fold.remainder(&self.replaced).is_some_and(|parts| parts.is_empty())
+    }
+
+    pub(crate) fn is_superseded(&self, row: &Row, fold: &Record) -> bool {
+        match fold.is_provisional() {
+            true => self.has_no_part_left(fold),
+            false => self.replacing(row, fold).next().is_some(),
+        }
+    }
+
+    /// Covers the folded writes that were made after `stamp`, or are inseparable from such a write.
     pub(crate) fn sources_after(&self, row: &Row, stamp: Hlc) -> DotSet {
         let later = row.entries().iter().filter(|entry| entry.stamp > stamp);
         let mut sources = DotSet::default();
-        later.filter_map(|it| self.get(it.dot)).for_each(|it| sources.union_with(&it.sources));
+        for fold in later.filter_map(|it| self.get(it.dot)) {
+            let after = |parts: Vec<Entry>| {
+                parts.iter().filter(|it| it.stamp > stamp).map(|it| it.dot).collect()
+            };
+            sources.union_with(fold.parts().map(after).as_ref().unwrap_or(&fold.sources));
+        }
         sources
     }
 }
@@ -67,23 +122,90 @@ impl Entry {
 }
 
 impl Row {
-    /// The dots of the folded values that consist only of these writes, and of their records.
-    pub(crate) fn folds_of(&self, writes: &DotSet) -> impl Iterator<Item = Dot> {
-        let records = Records::of(self).0.into_iter();
-        records.filter(|(_, it)| it.sources.is_subset(writes)).flat_map(|(dot, it)| [dot, it.value])
+    /// The row's folded values, live or not. `hidden` is what range tombstones hide of an item.
+    #[must_use]
+    pub fn folded_values(&self, hidden: &DotSet) -> Vec<FoldedValue> {
+        let Records { all, replaced } = Records::hiding(self, hidden);
+        let describe = |(_, record): (Dot, Record)| FoldedValue {
+            dot: record.value,
+            part_bytes: record.parts.len(),
+            is_split: record.remainder(&replaced).is_some_and(|parts| !parts.is_empty()),
+            sources: record.sources,
+        };
+        all.into_iter().map(describe).collect()
     }
 
-    /// The dots of the superseded folded values, their records and the writes that supersede them.
+    /// Whether a live value is split. Whatever replaced its parts must stay until it is folded again.
+    #[must_use]
+    pub fn has_split_fold(&self, hidden: &DotSet, now: Millis) -> bool {
+        let mut folds = self.folded_values(hidden).into_iter();
+        folds.any(|fold| fold.is_split && self.live(now).any(|it| it.dot == fold.dot))
+    }
+
+    /// The view that readers take their values from: [`Self::renewed`], with the remaining parts of
+    /// each split fold in its place.
+    #[must_use]
+    pub fn for_readers(&self) -> Cow<'_, Self> {
+        match self.renewed() {
+            Cow::Owned(view) => {
+                let (entries, context) = view.into_parts();
+                Cow::Owned(Self::new(self.unfold(entries.into_vec(), &DotSet::default()), context))
+            }
+            plain @ Cow::Borrowed(_) => plain,
+        }
+    }
+
+    /// Replaces the split folds among some [renewed](Self::renewed) values with their remaining parts.
+    pub(crate) fn unfold(&self, mut values: Vec<Entry>, hidden: &DotSet) -> Vec<Entry> {
+        let (records, mut parts) = (Records::hiding(self, hidden), Vec::new());
+        values.retain(|&Entry { dot, expires, .. }| {
+            let left = records.get(dot).and_then(|fold| fold.remainder(&records.replaced));
+            let is_whole = left.is_none();
+            parts.extend(left.into_iter().flatten().map(|part| Entry { expires, ..part }));
+            is_whole
+        });
+        values.append(&mut parts);
+        // Concurrent folds share parts, and the longest deadline counts.
+        values.sort_by_key(|it| (it.dot, it.expires.map(std::cmp::Reverse)));
+        values.dedup_by_key(|it| it.dot);
+        values
+    }
+
+    /// The dots of the folded values of which nothing is left without these writes, and of their records.
+    pub(crate) fn folds_of(&self, writes: &DotSet) -> Vec<Dot> {
+        let records = Records::hiding(self, writes);
+        let is_gone = |it: &Record| {
+            it.sources.is_subset(writes) || it.overlaps(writes) && records.has_no_part_left(it)
+        };
+        let gone = records.all.iter().filter(|(_, it)| is_gone(it));
+        gone.flat_map(|(dot, it)| [*dot, it.value]).collect()
+    }
+
+    /// The dots of the superseded and split values, their records and the writes that made them so.
     /// Collecting only some of these entries could make a value visible again.
     #[must_use]
     pub fn superseded_folds(&self) -> Vec<Dot> {
         let (records, mut dots) = (Records::of(self), Vec::new());
-        for (dot, record) in records.0.iter().filter(|(_, it)| self.entry(it.value).is_some()) {
-            let mut writes = records.superseding(self, record).peekable();
+        for (dot, record) in records.all.iter().filter(|(_, it)| self.entry(it.value).is_some()) {
+            let mut writes = records.replacing(self, record).peekable();
             if writes.peek().is_some() {
                 dots.extend(writes.chain([*dot, record.value]));
             }
         }
         dots
+    }
+
+    /// A context that drops these values with their parts, and revives no part that they had replaced.
+    #[must_use]
+    pub fn context_dropping(&self, values: &DotSet) -> Context {
+        let (records, mut dots) = (Records::of(self), values.clone());
+        for (dot, record) in records.all.iter().filter(|(_, it)| it.is_provisional()) {
+            if values.contains(record.value) {
+                dots.insert(*dot);
+            } else if !values.is_empty() {
+                dots.union_with(&record.sources.intersection(&records.replaced));
+            }
+        }
+        dots.into()
     }
 }

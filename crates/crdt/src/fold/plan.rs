@@ -1,10 +1,12 @@
 //! Groups a row's values by deadline, and builds the deltas that fold each group.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use meridian_types::{Hlc, Millis};
 
 use super::Records;
-use super::record::{Lifetime, Record};
+use super::record::{Lifetime, Record, encode_parts};
 use crate::renewal::Renewals;
 use crate::write_contexts::{ranges, without_gaps};
 use crate::{Context, CounterSet, Delta, Dot, DotSet, Entry, Row, RowVersion};
@@ -25,10 +27,15 @@ pub struct Fold {
     sources: DotSet,
     replaced: DotSet,
     renewals: DotSet,
+    /// The records of the folded values that this one removes.
+    earlier: Vec<Record>,
+    /// Covers the parts of those that are left out.
+    omitted: DotSet,
+    is_provisional: bool,
 }
 
 impl RowVersion {
-    /// Plans folds of the live values that `chosen` covers. No write will expire earlier, or later
+    /// Plans final folds of the live values that `chosen` covers. No write will expire earlier, or later
     /// by more than `max_delay_ms` or a sixteenth of its TTL.
     #[must_use]
     pub fn plan_folds(&self, chosen: &Context, max_delay_ms: u64, now: Millis) -> Vec<Fold> {
@@ -55,11 +62,16 @@ impl RowVersion {
                 folds.push(alone);
             }
         }
-        folds.retain(|fold| fold.inputs.len() > 1);
+        let has_parts = |it: &Entry| records.get(it.dot).is_some_and(Record::is_provisional);
+        folds.retain(|fold| fold.inputs.len() > 1 || fold.inputs.iter().any(has_parts));
         for fold in &mut folds {
             fold.inputs.sort_by_key(|entry| entry.dot);
             fold.collect_sources(&self.row, &records);
-            fold.context = self.context_replacing(&fold.removed(&self.row, &records), &records);
+            let removed = fold.removed(&self.row, &records);
+            fold.context = self.context_replacing(&removed, &records);
+            let earlier = records.all.iter().filter(|(dot, _)| removed.contains(*dot));
+            fold.earlier = earlier.map(|(_, record)| record.clone()).collect();
+            fold.omitted.clone_from(&records.replaced);
         }
         folds
     }
@@ -90,7 +102,7 @@ impl RowVersion {
 
 impl Fold {
     fn of(entry: &Entry, expires: Option<Millis>, lifetime: Lifetime) -> Self {
-        let (context, sources, replaced, renewals) = Default::default();
+        let (context, sources, replaced, renewals, earlier, omitted) = Default::default();
         Self {
             inputs: vec![entry.clone()],
             expires,
@@ -99,7 +111,51 @@ impl Fold {
             sources,
             replaced,
             renewals,
+            earlier,
+            omitted,
+            is_provisional: false,
         }
+    }
+
+    /// Also leaves out the parts that range tombstones hide.
+    #[must_use]
+    pub fn hiding(mut self, hidden: &DotSet) -> Self {
+        self.omitted.union_with(hidden);
+        self
+    }
+
+    /// Keeps the client writes as parts. `None` if an input is a final fold, or nothing would change.
+    #[must_use]
+    pub fn provisional(self) -> Option<Self> {
+        let has_parts = |it: &Entry| self.record_of(it).is_none_or(|it| it.parts().is_some());
+        let is_change = self.inputs.len() > 1 || !self.parts_in(&self.omitted).is_empty();
+        (is_change && self.inputs.iter().all(has_parts))
+            .then_some(Self { is_provisional: true, ..self })
+    }
+
+    fn record_of(&self, input: &Entry) -> Option<&Record> {
+        self.earlier.iter().find(|record| record.value == input.dot)
+    }
+
+    /// The parts of the earlier folds that `dots` covers.
+    fn parts_in(&self, dots: &DotSet) -> DotSet {
+        let folds = self.earlier.iter().filter(|fold| fold.overlaps(dots));
+        let parts = folds.filter_map(Record::parts).flatten();
+        parts.map(|part| part.dot).filter(|dot| dots.contains(*dot)).collect()
+    }
+
+    /// The inputs in dot order, with the parts that `open` returns in place of a folded value.
+    fn opened(&self, open: impl Fn(&Record) -> Option<Vec<Entry>>) -> Vec<Entry> {
+        let open =
+            |it: &Entry| self.record_of(it).and_then(&open).unwrap_or_else(|| vec![it.clone()]);
+        let mut entries = Vec::from_iter(self.inputs.iter().flat_map(open));
+        entries.sort_by_key(|entry| entry.dot);
+        entries.dedup_by_key(|entry| entry.dot);
+        entries
+    }
+
+    fn merged_entries(&self) -> Vec<Entry> {
+        self.opened(|fold| fold.remainder(&self.omitted))
     }
 
     /// Adds values that expire no earlier, unless that postpones a deadline too far.
@@ -137,14 +193,17 @@ impl Fold {
         }
     }
 
-    /// The inputs, the folded values that one of them supersedes, and the records of both. A value
-    /// that they only supersede together stays until the next fold, so that watchers notice its end.
+    /// The inputs, the superseded values, and the records of both. A final fold stays unless one input
+    /// supersedes it, so that watchers notice its end.
     fn removed(&self, row: &Row, records: &Records) -> DotSet {
         let (inputs, mut removed) = (self.input_dots(), self.input_dots());
         let is_input =
             |dot| inputs.contains(row.entry(dot).and_then(Entry::describes_fold).unwrap_or(dot));
-        for (dot, record) in &records.0 {
-            let is_superseded = records.superseding(row, record).any(is_input);
+        for (dot, record) in &records.all {
+            let is_superseded = match record.is_provisional() {
+                true => records.has_no_part_left(record),
+                false => records.replacing(row, record).any(is_input),
+            };
             if row.entry(record.value).is_some()
                 && (removed.contains(record.value) || is_superseded)
             {
@@ -161,19 +220,15 @@ impl Fold {
 
     /// A fold keeps the timestamp that readers saw on the merged value.
     fn stamp(&self) -> Hlc {
-        self.inputs.iter().map(|entry| entry.stamp).max().unwrap_or_default()
+        self.merged_entries().iter().map(|entry| entry.stamp).max().unwrap_or_default()
     }
 
     /// The values to merge, as readers pass them: in dot order, and equal ones once.
     #[must_use]
     pub fn values(&self) -> Vec<Bytes> {
-        let mut values = Vec::new();
-        for value in self.inputs.iter().filter_map(|entry| entry.value.as_ref()) {
-            if !values.contains(value) {
-                values.push(value.clone());
-            }
-        }
-        values
+        let mut seen = BTreeSet::new();
+        let values = self.merged_entries().into_iter().filter_map(|entry| entry.value);
+        values.filter(|value| seen.insert(value.clone())).collect()
     }
 
     /// The context of the folded value.
@@ -182,22 +237,33 @@ impl Fold {
         &self.context
     }
 
-    /// Whether every input is still live in `row`. Otherwise the fold must not be stored.
+    /// Whether every input and part is still live in `row`. Otherwise the fold must not be stored.
     #[must_use]
     pub fn applies_to(&self, row: &Row, now: Millis) -> bool {
         self.input_dots().is_subset(&row.live(now).map(|entry| entry.dot).collect())
+            && self.parts_in(&Records::of(row).replaced).is_subset(&self.omitted)
     }
 
     /// The record of the folded value with the dot `value`. Replicas must apply both deltas
     /// atomically, the record first.
     #[must_use]
     pub fn record_delta(&self, dot: Dot, value: Dot) -> Delta {
-        let is_long = ranges(&self.replaced) > MAX_REPLACED_RANGES;
+        let mut replaced = self.replaced.clone();
+        let (mut inputs, omitted) = (self.input_dots(), self.parts_in(&self.omitted));
+        if !omitted.is_empty() {
+            inputs.insert(value);
+            replaced.union_with(&self.omitted);
+        }
+        let is_long = ranges(&replaced) > MAX_REPLACED_RANGES;
+        let parts = || self.opened(|fold| fold.remainder(&omitted).or_else(|| fold.parts()));
+        let sources = self.sources.difference(&omitted);
         let record = Record {
             value,
-            inputs: self.input_dots(),
-            sources: self.sources.clone(),
-            replaced: if is_long { self.replaced.base() } else { self.replaced.clone() },
+            inputs,
+            // Final folds may hold nothing but writes that another one has as parts.
+            sources: if sources.is_empty() { self.sources.clone() } else { sources },
+            parts: if self.is_provisional { encode_parts(&parts()) } else { Bytes::new() },
+            replaced: if is_long { replaced.base() } else { replaced },
             renewals: self.renewals.clone(),
             lifetime: self.lifetime,
         };

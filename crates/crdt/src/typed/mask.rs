@@ -174,7 +174,7 @@ impl Hiding {
     ) -> Result<Vec<&'r Entry>, DecodeError> {
         match Position::of_encoded(subkey) {
             Some(Position::Item(policy, sort_key)) => {
-                let hidden = self.ranges.as_ref().map(|it| it.at(sort_key)).unwrap_or_default();
+                let hidden = self.hidden_at(sort_key);
                 let visible = items::visible(policy, row, &hidden, now);
                 return Ok(visible.filter_map(|entry| row.entry(entry.dot)).collect());
             }
@@ -182,6 +182,28 @@ impl Hiding {
             None => {}
         }
         Ok(Vec::new())
+    }
+
+    /// As [`Self::item`], but returns the [values](items::values).
+    ///
+    /// # Errors
+    /// The range tombstones are malformed.
+    pub fn item_values(
+        &mut self,
+        subkey: &[u8],
+        row: &Row,
+        now: Millis,
+    ) -> Result<Vec<Entry>, DecodeError> {
+        match Position::of_encoded(subkey) {
+            Some(Position::Item(policy, sort_key)) => {
+                Ok(items::values(policy, row, &self.hidden_at(sort_key), now))
+            }
+            _ => self.item(subkey, row, now).map(|_| Vec::new()),
+        }
+    }
+
+    fn hidden_at(&self, sort_key: &[u8]) -> DotSet {
+        self.ranges.as_ref().map(|it| it.at(sort_key)).unwrap_or_default()
     }
 
     /// Goes to a row that holds this. The head row of a field lies before its others: who begins behind it

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_base::random::SplitMix64;
+use meridian_crdt::typed::items;
 use meridian_crdt::{
     Actor, Baseline, ConflictPolicy, Context, Delta, Dot, Entry, Renewal, Row, RowVersion,
     VnodeClock,
@@ -27,9 +28,10 @@ struct World {
     replicas: [RowVersion; 3],
     /// Every group of deltas. Any replica may receive any of them at any time.
     sent: Vec<Vec<Delta>>,
-    /// The contents of every folded value.
+    /// The contents of every final fold.
     folded: Vec<Numbers>,
     now: Millis,
+    keeps_parts: bool,
 }
 
 impl World {
@@ -91,16 +93,24 @@ impl World {
     }
 
     fn read(&self, at: usize, now: u64) -> Numbers {
-        numbers(self.replicas[at].row.live(Millis(now)).filter_map(|it| it.value.as_ref()))
+        numbers(
+            self.replicas[at]
+                .row
+                .for_readers()
+                .live(Millis(now))
+                .filter_map(|it| it.value.as_ref()),
+        )
     }
 
     fn fold(&mut self, at: usize, chosen: &Context) {
         for fold in self.replicas[at].plan_folds(chosen, u64::MAX, self.now) {
+            let fold = if self.keeps_parts { fold.provisional() } else { Some(fold) };
+            let Some(fold) = fold else { continue };
             let (merged, record) = (numbers(&fold.values()), self.next_dot(at));
             let bytes = merged.iter().flat_map(|it| it.to_be_bytes()).collect();
             let dot = Dot::new(record.actor, record.counter + 1);
             self.send(at, vec![fold.record_delta(record, dot), fold.value_delta(dot, bytes)]);
-            self.folded.push(merged);
+            self.folded.extend((!self.keeps_parts).then_some(merged));
         }
     }
 
@@ -121,7 +131,8 @@ impl Watcher {
     fn follow(&mut self, world: &World, at: usize) -> Numbers {
         let (RowVersion { row, clock }, now) = (&world.replicas[at], world.now);
         let baseline = Baseline { seen: &self.seen, hidden: None, collected_until: Millis(0), now };
-        let visible = Vec::from_iter(row.live(now));
+        let view = row.for_readers();
+        let visible = Vec::from_iter(view.live(now));
         let sent = row.additions(&visible, &baseline).unwrap_or_else(|| {
             self.copy.clear();
             visible
@@ -147,7 +158,7 @@ fn a_watcher_gets_no_fold_of_writes_that_it_has() {
 
 #[test]
 fn random_histories_converge_and_lose_nothing_that_no_client_replaced() {
-    for seed in 0..500 {
+    for seed in 0..1_100 {
         let (mut world, mut random) = (World::default(), SplitMix64::new(seed));
         let (mut kept, mut reads) = (Numbers::new(), vec![(Numbers::new(), Context::default())]);
         let mut watchers: [Watcher; 6] = Default::default();
@@ -170,6 +181,8 @@ fn random_histories_converge_and_lose_nothing_that_no_client_replaced() {
                     let dots = world.replicas[at].row.entries().iter().map(|entry| entry.dot);
                     let chosen = dots.filter(|_| random.index(4) > 0).collect();
                     let before = world.read(at, 0);
+                    world.keeps_parts =
+                        [false, true, step % 3 > 0][usize::try_from(seed % 3).unwrap()];
                     world.fold(at, &chosen);
                     assert!(world.read(at, 0).is_subset(&before), "seed {seed}");
                 }
@@ -274,16 +287,66 @@ fn repeated_folds_bound_the_delay_of_expiry_and_the_size_of_records() {
 
 #[test]
 fn a_record_has_a_fixed_encoding() {
-    let mut world = two_values(Some(100));
-    world.fold_all(0);
     let actor = b"\0\0\0\0\0\0\0\0\x01";
     let both = [&b"\x0e\x01\x01"[..], actor, b"\x01\0\x01"].concat();
-    let parts: [&[u8]; 6] =
-        [b"\xfffold\0\x01", actor, b"\x04", &both, &both, b"\x02\x01\0\x02\x01\0\x64\x64"];
-    let (record, bytes) = (&world.sent[2][0].entry, Bytes::from(parts.concat()));
-    assert_eq!(record.value.as_ref(), Some(&bytes));
-    for length in 0..bytes.len() {
-        let cut = Entry { value: Some(bytes.slice(..length)), ..record.clone() };
-        assert_eq!(cut.describes_fold(), None);
+    let fields = [&actor[..], b"\x04", &both, &both, b"\x02\x01\0\x02\x01\0\x64\x64"].concat();
+    let part = |number: u8| [&actor[..], &[number], &[0; 8], &[2, 0, number]].concat();
+    let version_1 = [&b"\xfffold\0\x01"[..], &fields].concat();
+    let version_2 = [&b"\xfffold\0\x02"[..], &fields, &[42], &part(1), &part(2)].concat();
+    for (keeps_parts, bytes) in [(false, Bytes::from(version_1)), (true, version_2.into())] {
+        let mut world = World { keeps_parts, ..two_values(Some(100)) };
+        world.fold_all(0);
+        let record = &world.sent[2][0].entry;
+        assert_eq!(record.value.as_ref(), Some(&bytes));
+        for length in 0..bytes.len() {
+            let cut = Entry { value: Some(bytes.slice(..length)), ..record.clone() };
+            assert_eq!(cut.describes_fold(), None);
+        }
     }
+}
+
+#[test]
+fn a_late_delete_removes_the_earlier_parts_of_a_provisional_fold() {
+    let mut world = World { keeps_parts: true, now: Millis(10), ..two_values(None) };
+    world.put(0, 3, None);
+    world.fold_all(0);
+    let context = world.replicas[0].row.context_as_of(&world.context(0), Hlc::new(Millis(5), 0));
+    world.write(0, None, None, context);
+    assert_eq!(world.read(0, 10), [3].into());
+}
+
+#[test]
+fn a_fold_is_discarded_if_a_part_is_replaced_during_its_merge() {
+    let mut world = World { keeps_parts: true, ..two_values(None) };
+    world.put(0, 3, None);
+    world.fold_all(0);
+    let fold = world.replicas[0].plan_folds(&world.context(0), 0, world.now).remove(0);
+    assert!(fold.applies_to(&world.replicas[0].row, world.now));
+    world.write(0, None, None, world.context(1));
+    assert!(!fold.applies_to(&world.replicas[0].row, world.now));
+}
+
+#[test]
+fn a_range_tombstone_splits_a_provisional_fold() {
+    let mut world = World { keeps_parts: true, ..two_values(None) };
+    world.put(0, 3, None);
+    world.fold_all(0);
+    let (stored, hidden) = (&world.replicas[0], world.replicas[1].clock.dots());
+    let values = items::values(POLICY, &stored.row, hidden, world.now);
+    assert_eq!(numbers(values.iter().flat_map(|it| &it.value)), [3].into());
+    assert!(stored.row.has_split_fold(hidden, world.now));
+    let fold = stored.plan_folds(&world.context(0), 0, world.now).remove(0);
+    assert_eq!(numbers(&fold.hiding(hidden).values()), [3].into());
+}
+
+#[test]
+fn dropping_an_expired_write_revives_no_part_that_it_replaced() {
+    let mut world = World { keeps_parts: true, ..two_values(None) };
+    world.put(0, 3, None);
+    world.fold_all(0);
+    let expired = world.next_dot(0);
+    world.write(0, Some(vec![0, 4].into()), Some(5), world.context(1));
+    let context = world.replicas[0].row.context_dropping(&[expired].into_iter().collect());
+    world.write(0, Some(vec![0, 5].into()), None, context);
+    assert_eq!(world.read(0, 0), [3, 5].into());
 }

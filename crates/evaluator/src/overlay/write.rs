@@ -4,7 +4,7 @@ use bytes::Bytes;
 use meridian_crdt::typed::label::{Label, ONLY_EXPIRY, expiry_text};
 use meridian_crdt::typed::{Element, Expiry, Kind, Mask, Operation, Part, Refused, Seen, Subkey};
 use meridian_crdt::{Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
-use meridian_types::{Hlc, Limits, Millis, RowName};
+use meridian_types::{ConflictPolicy, Hlc, Limits, Millis, RowName};
 
 use super::rows::{PendingRow, RowId};
 use super::{KeyId, Memo, Overlay};
@@ -202,6 +202,13 @@ impl<S: Snapshot> Overlay<'_, S> {
         let (entry, context) = (delta.entry.clone(), delta.context.stripped(clock));
         let row = match left.peek() {
             None => Delta { entry, context }.into_row(),
+            // Write contexts decide what later reads see of a folded item.
+            Some(_) if others().any(|it| it.describes_fold().is_some()) => {
+                let mut row = Row::new(left.cloned(), context);
+                row.copy_write_contexts(seen.row);
+                row.apply_keeping_context(ConflictPolicy::Siblings, delta.clone());
+                row
+            }
             Some(_) => Row::new(left.cloned().chain([entry]), context),
         };
         let row = Box::new(PendingRow { row, delta: reused.unwrap_or(self.group.len()) });

@@ -237,8 +237,8 @@ impl Subsystems {
         let catalog_server = build!(CatalogServer: env store rpc catalog_sync merger);
 
         let resolver = build!(Resolver: env);
-        let folder = build!(Folder: env store cluster replica read_coordinator write_coordinator
-            leadership resolver merger completeness);
+        let folder = build!(Folder: env store cluster replica rpc write_coordinator
+            resolver merger completeness);
         let row_reader = build!(RowReader: env store read_coordinator merger resolver folder);
         let claims = build!(Claims: env proposer hold_resolver);
         let serial = build!(SerialOps: env store cluster rpc replica evaluator modes proposer

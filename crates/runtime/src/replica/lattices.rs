@@ -8,7 +8,10 @@ use crate::env::Env;
 
 /// Whether a table's merge function is a lattice now.
 pub(crate) fn is_lattice(env: &Env, store: &Store, table: &TableDef) -> bool {
-    let Some(function) = table.options.merge.as_ref().map(|it| &it.function) else { return false };
+    table.options.merge.as_ref().is_some_and(|it| is_lattice_function(env, store, &it.function))
+}
+
+pub(crate) fn is_lattice_function(env: &Env, store: &Store, function: &str) -> bool {
     let registered = store.catalog().function(function).map(|it| it.active.at(env.wall()).strength);
     let strength = registered
         .or_else(|| env.options().merge_functions.get(function).map(|own| own.strength))

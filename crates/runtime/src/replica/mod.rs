@@ -41,7 +41,7 @@ pub(crate) use evaluate::{
     has_settled_datacenters, held_unit, is_on_items, is_ordered, keys_of, merged_items,
     merged_program, open_item_context, reclaim_program, reply_lost, trial_of, written_items,
 };
-pub(crate) use lattices::is_lattice;
+pub(crate) use lattices::{is_lattice, is_lattice_function};
 pub(crate) use meridian_evaluator::edit::{Edit, Update, last_deadline};
 pub(crate) use meridian_evaluator::siblings::Siblings;
 pub(crate) use read::Reading;

@@ -107,6 +107,35 @@ fn a_delete_holds_in_a_datacenter_that_gets_reports_but_no_writes() {
 }
 
 #[test]
+fn a_late_delete_removes_exactly_the_writes_that_it_saw() {
+    let cluster = collecting();
+    let table = tags(&cluster);
+    (0..433).for_each(|n| write(&table, 3, item(n)));
+    let context = table.get_from(1).unwrap().context;
+    cluster.world.island.lock().insert(NodeId(3));
+    write(&table, 1, PutItem { value: None, context, ..item(0) });
+    (433..1_000).for_each(|n| write(&table, 3, item(n)));
+    cluster.world.pass(QUIET_MS);
+    cluster.world.island.lock().clear();
+    for round in 0..30 {
+        cluster.world.pass(5_000);
+        assert_eq!(texts(&table.get_from(2).unwrap()), [list(433..1_000)], "round {round}");
+    }
+    assert_eq!([1, 2, 3].map(|node| entries(&table, node)), [2; 3], "one value and its record");
+}
+
+#[test]
+fn a_write_back_to_a_busy_key_replaces_exactly_what_it_read() {
+    let cluster = Cluster::of(3);
+    let table = tags(&cluster);
+    (0..7).for_each(|n| write(&table, 1, item(n)));
+    let context = table.get_from(1).unwrap().context;
+    (7..300).for_each(|n| write(&table, 1, item(n)));
+    table.put(1, "[300]", context);
+    assert_eq!(texts(&table.get_from(1).unwrap()), [list(7..301)]);
+}
+
+#[test]
 fn values_with_a_ttl_are_folded_and_expire() {
     let cluster = Cluster::of(3);
     let table = tags(&cluster);

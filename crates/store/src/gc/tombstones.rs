@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_crdt::typed::{Horizon, goes_with_row};
-use meridian_crdt::{Actor, ConflictPolicy, Dot, Entry, Evidence, Promise, Row, VnodeClock};
+use meridian_crdt::{
+    Actor, ConflictPolicy, Dot, DotSet, Entry, Evidence, Promise, Row, VnodeClock,
+};
 use meridian_lsm::Snapshot;
 use meridian_types::{Hlc, KeyspaceId, Millis, Mutation, NodeId, VnodeId, broken};
 
@@ -119,6 +121,7 @@ impl Judged {
     /// replica that folded before it received a tombstone has the fold in the same report.
     fn awaits_fold(&self, table: &Table, row: &Row) -> bool {
         table.def.options.merge.is_some() && !self.has_reported_writes
+            || row.has_split_fold(&DotSet::default(), self.closed)
             || row.superseded_folds().into_iter().any(|dot| {
                 let is_awaited = |entry| self.awaits_renewal(row, entry);
                 !self.is_known(dot) || row.entry(dot).is_some_and(is_awaited)
@@ -381,8 +384,10 @@ impl Collector<'_> {
         let (dead, kept): (Vec<Entry>, Vec<Entry>) =
             before.entries().iter().cloned().partition(|entry| !waits && is_dead(&before, entry));
         let mut after = Row::new(kept, before.context().clone());
-        if policy == ConflictPolicy::Siblings {
+        if policy == ConflictPolicy::Siblings || table.def.options.merge.is_some() {
             after.copy_write_contexts(&before);
+        }
+        if policy == ConflictPolicy::Siblings {
             // What goes stays covered until the base covers it.
             after.remember(&dead.iter().map(|entry| entry.dot).collect());
         }

@@ -157,11 +157,17 @@ pub(super) fn merged_values(
     merge: &dyn IndexMerge,
     bytes: &mut usize,
 ) -> impl Iterator<Item = Bytes> {
-    let (row, past) = (row.renewed(), merge.past());
-    let times = BTreeSet::from_iter(row.live(past).filter_map(|it| it.expires).chain([past]));
+    let (view, past) = (row.for_readers(), merge.past());
+    let times = BTreeSet::from_iter(view.live(past).filter_map(|it| it.expires).chain([past]));
     times.into_iter().filter_map(move |time| {
-        let siblings = Vec::from_iter(row.visible(time).filter_map(|it| it.value.clone()));
+        let (values, mut seen) =
+            (view.live(time).filter_map(|it| it.value.as_ref()), BTreeSet::new());
+        let mut siblings = Vec::from_iter(values.filter(|it| seen.insert(*it)).cloned());
         *bytes += siblings.iter().map(Bytes::len).sum::<usize>();
-        (siblings.len() > 1).then(|| merge.merge(&siblings))?
+        if siblings.len() > 1 {
+            return merge.merge(&siblings);
+        }
+        // A stored value has its own entries, but the last part of a split fold has none.
+        siblings.pop().filter(|_| view.live(time).all(|it| row.entry(it.dot).is_none()))
     })
 }

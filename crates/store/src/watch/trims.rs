@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use meridian_crdt::typed::is_tombstone;
 use meridian_crdt::typed::items::{self, Deleted, Position, SortRange, Trim, TrimLog};
+use meridian_crdt::typed::{TOMBSTONE_EXPIRY, is_tombstone};
 use meridian_crdt::{DecodeError, DotSet, Row};
 use meridian_types::ConflictPolicy;
 
@@ -66,6 +66,7 @@ impl NewlyHidden {
         let values =
             || row.entries().iter().filter(|it| it.value.is_some() && !before.contains(it.dot));
         values().any(|it| now.contains(it.dot)) && !values().all(is_tombstone)
+            || row.has_split_fold(&now, TOMBSTONE_EXPIRY)
     }
 }
 

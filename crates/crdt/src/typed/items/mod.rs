@@ -105,14 +105,16 @@ pub fn hidden_in<'d>(row: &Row, deleted: &'d DotSet) -> Cow<'d, DotSet> {
     hidden
 }
 
-/// Copies some of a row's values, with the deadlines that its renewals give them.
-pub fn renewed<'r>(row: &Row, values: impl IntoIterator<Item = &'r Entry>) -> Vec<Entry> {
-    let row = row.renewed();
-    values.into_iter().filter_map(|it| row.entry(it.dot).cloned()).collect()
+/// The values that a reader gets of the [visible] entries; see [`Row::for_readers`].
+#[must_use]
+pub fn values(policy: ConflictPolicy, row: &Row, hidden: &DotSet, now: Millis) -> Vec<Entry> {
+    let renewed = row.renewed();
+    let values = visible(policy, row, hidden, now).filter_map(|it| renewed.entry(it.dot).cloned());
+    row.unfold(values.collect(), hidden)
 }
 
 /// The entries whose values a reader sees at `now`, equal ones included. `hidden` is what
-/// [`Deleted::at`] gives for the item. Their deadlines are not yet [renewed].
+/// [`Deleted::at`] gives for the item. They are as stored; see [`values`].
 ///
 /// The last write wins even if it has expired, and an LWW delete is such a write.
 pub fn visible<'r>(

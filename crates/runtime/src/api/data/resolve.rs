@@ -41,7 +41,7 @@ impl Resolver {
 
     /// The live values of a row now. Equal siblings appear once, with the latest of their deadlines.
     pub(crate) fn visible_values(&self, row: &Row) -> Vec<ReadValue> {
-        distinct_values(row.renewed().live(self.env.wall()))
+        distinct_values(row.for_readers().live(self.env.wall()))
     }
 
     pub(super) fn seal(&self, table: &TableRef, key: &[u8], context: &Context) -> Bytes {

@@ -8,7 +8,7 @@ use meridian_coordinator::page::PageItem;
 use meridian_crdt::typed::Hiding;
 use meridian_crdt::typed::items::{Position, split_name};
 use meridian_crdt::{Entry, Row};
-use meridian_evaluator::later_deadline;
+use meridian_evaluator::distinct_entries;
 use meridian_service::{CallContext, RequestError, Scan};
 use meridian_types::{ConsistencyLevel, RingPosition, RowName};
 
@@ -71,28 +71,21 @@ impl Scans {
         table: &TableRef,
         (name, row): (&Bytes, &Row),
     ) -> Result<Versions, RequestError> {
-        let (row, now) = (row.renewed(), self.env.wall());
+        let now = self.env.wall();
         let mut live = match table.item_policy.and_then(|_| RowName::split(name)) {
-            None => Vec::from_iter(row.live(now)),
+            None => Vec::from_iter(row.for_readers().live(now).cloned()),
             Some((key, subkey)) => {
                 let (ranges, mut hiding) = (Position::Deleted.encoded(), Hiding::default());
                 let name = RowName::join(&key, &ranges);
                 let deleted = self.row_reader.read(call, table, name, level, false, None).await?;
                 let shown = hiding.item(&ranges, &deleted.row, now);
-                let shown = shown.and_then(|_| hiding.item(&subkey, &row, now));
+                let shown = shown.and_then(|_| hiding.item_values(&subkey, row, now));
                 shown.map_err(|why| {
                     operation_failed(format!("cannot decode an item: {why}"), false)
                 })?
             }
         };
         live.sort_by_key(|it| Reverse((it.stamp, it.dot)));
-        let mut versions = Versions::new();
-        for entry in live {
-            match versions.iter_mut().find(|it| it.value == entry.value) {
-                Some(equal) => equal.expires = later_deadline(equal.expires, entry.expires),
-                None => versions.push(entry.clone()),
-            }
-        }
-        Ok(versions)
+        Ok(distinct_entries(live.iter()))
     }
 }

@@ -1,5 +1,6 @@
 //! Runs a merge function once for each set of siblings, and measures it.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,12 +13,17 @@ use tokio::sync::oneshot;
 use super::cache::{Key, MergeCache};
 use super::{Merged, Merger};
 use crate::env::Spawner;
+use crate::replica::is_lattice_function;
 
 /// Larger siblings are merged off the request threads, because some built-ins take quadratic time.
 const MAX_INLINE_BYTES: usize = 16 << 10;
 
 /// Larger siblings are also hashed off the request threads.
 const MAX_INLINE_HASH_BYTES: usize = 256 << 10;
+
+/// A lattice gets more siblings in several calls. Registration tests it with this many, and a split
+/// fold can have thousands of parts.
+const SIBLINGS_PER_CALL: usize = 128;
 
 pub(super) enum Code {
     Builtin(&'static Builtin),
@@ -133,7 +139,7 @@ impl Merger {
     pub(super) fn run(&self, function: &Loaded, key: Key, siblings: &[Bytes]) -> Merged {
         let Loaded { metrics, costs, .. } = function;
         let (bytes, began) = (total_bytes(siblings), self.host().nanos());
-        let (merged, fuel) = self.call(function, siblings);
+        let (merged, fuel) = self.call_in_rounds(function, siblings);
         let time = Duration::from_nanos(self.host().nanos().saturating_sub(began));
         costs.observe(time, fuel, bytes);
         metrics.time.inc_by(time.as_secs_f64());
@@ -141,6 +147,26 @@ impl Merger {
         metrics.merged.inc_by(merged.is_ok().into());
         self.cache.insert(key, &merged);
         merged
+    }
+
+    fn call_in_rounds(&self, function: &Loaded, siblings: &[Bytes]) -> (Merged, u64) {
+        if siblings.len() <= SIBLINGS_PER_CALL
+            || !is_lattice_function(&self.env, &self.store, &function.name)
+        {
+            return self.call(function, siblings);
+        }
+        // Small siblings go first, so that a large document is rarely parsed twice.
+        let (mut queue, mut total_fuel) = (VecDeque::from(siblings.to_vec()), 0);
+        queue.make_contiguous().sort_by_key(Bytes::len);
+        loop {
+            let round = Vec::from_iter(queue.drain(..queue.len().min(SIBLINGS_PER_CALL)));
+            let (merged, fuel) = self.call(function, &round);
+            total_fuel += fuel;
+            match merged {
+                Ok(value) if !queue.is_empty() => queue.push_back(value),
+                last => return (last, total_fuel),
+            }
+        }
     }
 
     /// Returns the result and the fuel that it took.

@@ -69,7 +69,7 @@ impl<'a> ItemJudge<'a> {
         let mut dead = row.entries().iter().filter(is_dead).peekable();
         if dead.peek().is_none() {
             Reclaim::Keep
-        } else if !self.judged.horizon.covers(row) {
+        } else if !self.judged.horizon.covers(row) || row.has_split_fold(&hidden, closed) {
             Reclaim::Wait
         } else if row.live(closed).next().is_none() {
             Reclaim::Drop
@@ -113,7 +113,9 @@ impl<'a> ItemJudge<'a> {
                 let (stored, value) = found.map_err(|it| self.table.failed(&self.partition, it))?;
                 let row = self.table.decode(&stored, Some(value))?;
                 let hidden = items::hidden_in(&row, &tombstone.cleared);
-                if row.entries().iter().any(|it| it.value.is_some() && hidden.contains(it.dot)) {
+                if row.entries().iter().any(|it| it.value.is_some() && hidden.contains(it.dot))
+                    || row.has_split_fold(&hidden, TOMBSTONE_EXPIRY)
+                {
                     return Ok(true);
                 }
             }

@@ -45,7 +45,7 @@ impl RepairAdmin {
             Ok(version) => version,
             Err(error) => return InspectedReplica { error, ..replica },
         };
-        let (seen, renewed, now) = (row.full_context(&clock), row.renewed(), self.env.wall());
+        let (seen, renewed, now) = (row.full_context(&clock), row.for_readers(), self.env.wall());
         let entries = || renewed.entries().iter().filter(|entry| !entry.is_renewal());
         let vector = seen.dots().actors().map(|(actor, counters)| VectorEntry {
             missing: counters.highest().saturating_sub(counters.len()),

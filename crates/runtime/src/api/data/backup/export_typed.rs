@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::bounded::Counter;
-use meridian_crdt::typed::items::{Position, renewed};
+use meridian_crdt::typed::items::Position;
 use meridian_crdt::typed::stream::HEADER;
 use meridian_crdt::typed::{Forecast, Head, Hiding, Mask, Part, Subkey, label};
 use meridian_crdt::{DecodeError, Row};
@@ -72,12 +72,12 @@ impl KeyExport {
         let Some(position) = Position::of_encoded(&encoded) else {
             return self.take_element(&encoded, row, out);
         };
-        let visible = self.hiding.item(&encoded, row, self.forecast.present().now())?;
+        let visible = self.hiding.item_values(&encoded, row, self.forecast.present().now())?;
         if self.changes_only && visible.is_empty() && position != Position::Deleted {
             encode_removal(&self.key, encoded, out);
         } else {
             let record = Record { key: self.key.clone(), subkey: encoded, ..Record::default() };
-            encode_values(record, renewed(row, visible).iter(), out);
+            encode_values(record, visible.iter(), out);
         }
         Ok(())
     }

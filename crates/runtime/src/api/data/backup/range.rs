@@ -409,7 +409,7 @@ fn before(RingPosition { token, key }: &RingPosition) -> RingPosition {
 }
 
 fn encode_siblings(key: Bytes, row: &Row, now: Millis, out: &mut Vec<u8>) {
-    encode_values(Record { key, ..Record::default() }, row.renewed().live(now), out);
+    encode_values(Record { key, ..Record::default() }, row.for_readers().live(now), out);
 }
 
 /// Encodes the siblings of a key or item, oldest first.

@@ -289,7 +289,10 @@ impl<'a> KeyReader<'a> {
         let mut votes = stream::iter(votes).buffer_unordered(AT_ONCE);
         while let Some((at, dots, voted)) = votes.try_next().await? {
             let kept = dots.into_iter().filter_map(|dot| voted.entry(dot));
-            rows[at].1 = Row::new(rows[at].1.entries().iter().chain(kept).cloned(), <_>::default());
+            let mut row =
+                Row::new(rows[at].1.entries().iter().chain(kept).cloned(), <_>::default());
+            row.copy_write_contexts(&rows[at].1);
+            rows[at].1 = row;
         }
         Ok(rows)
     }

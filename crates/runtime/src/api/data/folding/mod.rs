@@ -3,8 +3,8 @@
 //! Any replica may fold without coordination (`docs/internals/folding.md`).
 
 mod compact;
-mod cuts;
 mod select;
+mod settle;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -12,7 +12,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use meridian_coordinator::WritePlan;
 use meridian_crdt::typed::items::{self, Deleted, Position};
-use meridian_crdt::{Context, Delta, Fold, Row, RowVersion};
+use meridian_crdt::{Context, Delta, DotSet, Fold, Row, RowVersion};
 use meridian_service::{CallContext, RequestError, Transaction};
 use meridian_store::Store;
 use meridian_types::{ConflictPolicy, ConsistencyLevel, RowKey, RowName, TableId, murmur3};
@@ -20,17 +20,17 @@ use meridian_wire::replica::BATCH_PROTOCOL;
 use meridian_wire::v1::item_write::Action;
 use parking_lot::Mutex;
 
+use self::select::{Choice, Values};
+use self::settle::{Settlement, Surveyor};
 use super::resolve::Resolver;
 use crate::cluster::{ClusterView, TableRef};
-use crate::coordinate::{
-    Group, Leadership, Merger, Ordering, ReadCoordinator, Turn, WriteCoordinator,
-};
+use crate::coordinate::{Group, Merger, WriteCoordinator};
 use crate::env::{Env, Host, Spawner};
-use crate::load::Budget;
+use crate::net::Rpc;
 use crate::repair::Completeness;
 use crate::replica::{Replica, is_lattice, open_item_context, written_items};
 
-/// How long a replica holds a value before it folds it in the background.
+/// How long every replica holds a write before its fold is final.
 const SETTLE_MS: u64 = 10_000;
 
 /// Added at random to each wait, so that replicas rarely fold the same values.
@@ -38,6 +38,9 @@ const JITTER_MS: u64 = 4_000;
 
 /// How far a background fold may postpone the expiry of a write.
 const BACKGROUND_DELAY_MS: u64 = 1_000;
+
+/// A task ends after this many passes without a change, unless parts wait to settle.
+const IDLE_PASSES: u32 = 3;
 
 /// The most keys with a task. Others are found again by a later read or write.
 const MAX_TASKS: usize = 4_096;
@@ -57,18 +60,23 @@ enum Task {
     MakeRoom,
 }
 
+/// A row as a fold needs it.
+struct Loaded {
+    stored: RowVersion,
+    /// What range tombstones hide of an item.
+    deleted: DotSet,
+}
+
 /// Replaces siblings by their merged value.
 pub(crate) struct Folder {
     env: Arc<Env>,
     store: Store,
     cluster: Arc<ClusterView>,
     replica: Arc<Replica>,
-    reads: Arc<ReadCoordinator>,
     writes: Arc<WriteCoordinator>,
-    leadership: Arc<Leadership>,
     resolver: Arc<Resolver>,
     merger: Arc<Merger>,
-    cuts: cuts::Cuts,
+    surveyor: Surveyor,
     tasks: Mutex<BTreeSet<(Task, TableId, Bytes)>>,
     /// A writer holds one from the read of a row to its fold.
     locks: [tokio::sync::Mutex<()>; LOCKS],
@@ -83,14 +91,14 @@ impl Folder {
         store: Store,
         cluster: Arc<ClusterView>,
         replica: Arc<Replica>,
-        reads: Arc<ReadCoordinator>,
+        rpc: Arc<Rpc>,
         writes: Arc<WriteCoordinator>,
-        leadership: Arc<Leadership>,
         resolver: Arc<Resolver>,
         merger: Arc<Merger>,
         completeness: Arc<Completeness>,
     ) -> Self {
-        let cuts = cuts::Cuts::new(Arc::clone(&env), Arc::clone(&cluster), completeness);
+        let surveyor =
+            Surveyor { env: Arc::clone(&env), cluster: Arc::clone(&cluster), rpc, completeness };
         let (tasks, background) = Default::default();
         let locks = std::array::from_fn(|_| tokio::sync::Mutex::default());
         Self {
@@ -98,12 +106,10 @@ impl Folder {
             store,
             cluster,
             replica,
-            reads,
             writes,
-            leadership,
             resolver,
             merger,
-            cuts,
+            surveyor,
             tasks,
             locks,
             background,
@@ -199,40 +205,29 @@ impl Folder {
         }
     }
 
-    /// The entries of an item that range tombstones hide. They must not be folded with the others.
-    fn hidden(&self, (table, name): (&TableRef, &RowKey), row: &Row) -> Option<Context> {
-        if table.item_policy.is_none() || row.entries().len() < 2 {
-            return Some(Context::default());
+    fn load(&self, table: &TableRef, name: &RowKey) -> Option<(Loaded, Values)> {
+        let (stored, mut deleted) = (self.store.read(name).ok()?, DotSet::default());
+        if table.item_policy.is_some() && stored.row.entries().len() > 1 {
+            let (partition, sort_key) = items::split_name(&name.key)?;
+            let first =
+                RowKey { key: RowName::join(&partition, &Position::Deleted.encoded()), ..*name };
+            deleted = Deleted::of(&self.store.read(&first).ok()?.row).ok()?.at(&sort_key);
         }
-        let (partition, sort_key) = items::split_name(&name.key)?;
-        let first =
-            RowKey { key: RowName::join(&partition, &Position::Deleted.encoded()), ..*name };
-        let deleted = Deleted::of(&self.store.read(&first).ok()?.row).ok()?.at(&sort_key);
-        Some(items::hidden_in(row, &deleted).into_owned().into())
-    }
-
-    /// Reads a row at `ALL`. For an item the whole vnode catches up, because read repair would split
-    /// batches and miss range tombstones.
-    async fn read_everywhere(&self, table: &Arc<TableRef>, name: &RowKey) -> Option<Row> {
-        let (call, all) = (self.new_call(), ConsistencyLevel::All);
-        if table.item_policy.is_none() {
-            let read = self.reads.get_row(&call, table, name.key.clone(), all, false, None).ok()?;
-            return Some(read.answer().await.ok()?.row);
-        }
-        let (budget, turn) =
-            (Budget::new(&call, self.env.now()), Turn::new(table, name.vnode, all));
-        self.leadership.prepare(&budget, &turn, Ordering::Unordered).await.ok()?;
-        Some(self.store.read(name).ok()?.row)
+        let values = Values::of(&stored.row, &deleted, self.env.wall());
+        Some((Loaded { stored, deleted }, values))
     }
 
     /// The reference is weak so that a waiting task does not keep a stopped node's store open.
     async fn fold_until_quiet(folder: Weak<Self>, name: RowKey) {
-        let mut settled = Context::default();
+        let (mut settlement, mut previous, mut idle) = (Settlement::default(), None, 0);
         while let Some(this) = folder.upgrade() {
-            match this.fold_settled(&name, &settled).await {
-                Some(values) if values != settled => settled = values,
-                _ => return this.end(Task::Background, name),
+            let values = this.fold_settled(&name, &mut settlement).await;
+            let dots = values.as_ref().map(Values::dots);
+            idle = if dots == previous { idle + 1 } else { 0 };
+            if values.is_none_or(|it| idle >= IDLE_PASSES && !it.has_parts()) {
+                return this.end(Task::Background, name);
             }
+            previous = dots;
             let delay = SETTLE_MS + this.env.random() % JITTER_MS;
             let wait = this.env.sleep(this.env.now().plus(delay));
             drop(this);
@@ -240,33 +235,25 @@ impl Folder {
         }
     }
 
-    /// Folds the values that the previous pass saw. Returns those for the next pass, if one is needed.
-    async fn fold_settled(self: &Arc<Self>, name: &RowKey, settled: &Context) -> Option<Context> {
+    /// Runs one background pass. Returns the remaining values, unless another pass would be useless.
+    async fn fold_settled(
+        self: &Arc<Self>,
+        name: &RowKey,
+        settlement: &mut Settlement,
+    ) -> Option<Values> {
         let table = self.table_of(name)?;
-        let mut groups = Vec::new();
-        if !settled.is_empty() {
-            // Another replica may hold a write that removes only some of these values.
-            match self.read_everywhere(&table, name).await {
-                Some(row) => {
-                    let live = row.live(self.env.wall()).map(|entry| entry.dot);
-                    groups.push(live.filter(|dot| settled.contains(*dot)).collect());
-                }
-                None => {
-                    let row = self.store.read(name).ok()?.row;
-                    groups = select::backlog(&row, &self.cuts.of(&table), self.env.wall())?;
-                }
-            }
-        }
+        let clock = self.store.clock(table.keyspace.def.id, name.vnode);
+        let survey = self.surveyor.survey(&table, name.vnode, clock.dots()).await;
         // Writers do not wait for this fold. The store discards it if they fold an input first.
         let _one_at_a_time = self.background.lock().await;
-        let (mut stored, now) = (self.store.read(name).ok()?, self.env.wall());
-        if !select::is_due(&stored.row, now) {
-            return None;
-        }
-        self.fold((&table, name), &mut stored, &groups, Task::Background).await;
+        let (mut row, before) = self.load(&table, name).filter(|(_, values)| values.is_due())?;
+        let settled = settlement.advance(survey, row.stored.clock.dots());
+        let is_current =
+            self.fold((&table, name), &mut row, &before.settle(settled), Task::Background).await;
         // Writers may have added values during the fold.
-        let row = self.store.read(name).ok()?.row;
-        Some(row.live(self.env.wall()).map(|entry| entry.dot).collect())
+        let (_, after) = self.load(&table, name)?;
+        let is_stuck = is_current && after.are_in(settled) && after.dots() == before.dots();
+        (!is_stuck).then_some(after)
     }
 
     /// Folds the older values of a full row, except those that the next write replaces. Returns the
@@ -278,18 +265,20 @@ impl Folder {
     ) -> Option<Row> {
         let table = self.table_of(name)?;
         let (mut exclusive, mut attempts) = (None, 0);
+        // The previous release cannot read parts.
+        let room = if self.cluster.all_speak(BATCH_PROTOCOL) { select::SEPARABLE_BYTES } else { 0 };
         loop {
-            let (mut stored, now) = (self.store.read(name).ok()?, self.env.wall());
-            self.note_siblings(&table, &name.key, stored.row.live(now).count());
-            let chosen = select::overflow(&stored.row, replaced, || self.cuts.of(&table), now);
+            let (mut row, values) = self.load(&table, name)?;
+            self.note_siblings(&table, &name.key, values.len());
+            let chosen = values.overflow(replaced, room, || self.surveyor.exchanged_until(&table));
             if chosen.is_empty() || attempts == ATTEMPTS {
-                return Some(stored.row);
+                return Some(row.stored.row);
             }
             if exclusive.is_none() {
                 // Another writer may fold the row meanwhile, so it is read again.
                 exclusive = Some(self.lock_of(name).lock().await);
-            } else if self.fold((&table, name), &mut stored, &chosen, Task::MakeRoom).await {
-                return Some(stored.row);
+            } else if self.fold((&table, name), &mut row, &chosen, Task::MakeRoom).await {
+                return Some(row.stored.row);
             } else {
                 attempts += 1;
             }
@@ -300,20 +289,18 @@ impl Folder {
     async fn fold(
         self: &Arc<Self>,
         (table, name): (&TableRef, &RowKey),
-        stored: &mut RowVersion,
-        chosen: &[Context],
+        Loaded { stored, deleted }: &mut Loaded,
+        chosen: &[Choice],
         task: Task,
     ) -> bool {
         let max_delay_ms = if task == Task::Background { BACKGROUND_DELAY_MS } else { u64::MAX };
-        let Some(hidden) = self.hidden((table, name), &stored.row) else { return true };
-        let plan = |group: &Context| {
-            stored.plan_folds(
-                &group.dots().difference(hidden.dots()).into(),
-                max_delay_ms,
-                self.env.wall(),
-            )
-        };
-        let folds = Vec::from_iter(chosen.iter().flat_map(plan));
+        let mut folds = Vec::new();
+        for Choice { dots, is_provisional } in chosen {
+            for fold in stored.plan_folds(dots, max_delay_ms, self.env.wall()) {
+                let fold = fold.hiding(deleted);
+                folds.extend(if *is_provisional { fold.provisional() } else { Some(fold) });
+            }
+        }
         for fold in folds {
             match self.write(table, name, fold, task).await {
                 Ok(deltas) if deltas.is_empty() => return false,

@@ -1,138 +1,233 @@
 //! Decides when a row is folded, and which of its values.
 //!
-//! A context that covers only a part of a folded value replaces none of it. Recent values therefore
-//! stay separate: a client may be about to write back what it read before they arrived.
+//! A context that covers only some writes of a final fold replaces none of them. Folds therefore stay
+//! provisional until their writes are settled, or the row runs out of room.
 
-use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use meridian_crdt::{Context, Entry, Row};
-use meridian_types::Millis;
+use meridian_crdt::typed::items;
+use meridian_crdt::{Context, Dot, DotSet, FoldedValue, Row};
+use meridian_types::{Hlc, Millis};
 
 /// A row with fewer values starts no background folds.
 pub(super) const MIN_VALUES: usize = 8;
 
-/// A row with this many values, or bytes, is folded before the next write.
+/// A row with this many unfolded writes, or bytes, is folded before the next write.
 const FULL_VALUES: usize = 100;
 const FULL_BYTES: usize = 16 << 20;
 
-/// How much of a full row stays separate.
+/// How much of a full row stays unfolded, because a client may be about to replace it.
 const RECENT_VALUES: usize = 50;
 const RECENT_BYTES: usize = 4 << 20;
 
-/// Below this many values, none after the earliest cut is folded.
-const EXACT_VALUES: usize = 400;
+/// The room in a row for older writes that stay separable.
+pub(super) const SEPARABLE_BYTES: usize = 8 << 20;
 
-/// How much stays separate after the cuts. One cut gets at most a third.
-const UNCERTAIN_VALUES: usize = 300;
-const UNCERTAIN_BYTES: usize = 3 << 20;
+/// The dot, timestamp and length of a part.
+const PART_OVERHEAD: usize = 22;
 
-/// A row of this size keeps only its earliest cut, because it would soon refuse writes.
+/// Such a row would soon refuse writes, so it has no room for parts.
+const CROWDED_FOLDS: usize = 250;
 const CROWDED_BYTES: usize = 24 << 20;
 
-/// A writer leaves a folded value of this size to the background, so that a burst of small changes
-/// does not merge and replicate the whole document every 50 writes.
-const LARGE_FOLD_BYTES: usize = 64 << 10;
+/// A separable value of this size is left as it is.
+const LARGE_BYTES: usize = 256 << 10;
 
-fn size(entry: &Entry) -> usize {
-    entry.value.as_ref().map_or(0, Bytes::len)
+/// Folded values wait until this many of a similar size can be merged, because each fold replicates
+/// its whole content again.
+const FAN_IN: usize = 8;
+
+/// A final fold of this size is not merged with small changes.
+const LARGE_FINAL_BYTES: usize = 64 << 10;
+
+/// A large document stays full, so a fold waits for this much new data.
+const WORTHWHILE_BYTES: usize = 1 << 20;
+
+/// Values to fold together.
+#[derive(Debug, PartialEq)]
+pub(super) struct Choice {
+    pub(super) dots: Context,
+    pub(super) is_provisional: bool,
 }
 
-fn folded_values(row: &Row) -> Context {
-    row.entries().iter().filter_map(Entry::describes_fold).collect()
+impl Choice {
+    /// `None` if the fold would change nothing.
+    fn of(values: &[&Value], is_provisional: bool) -> Option<Self> {
+        let is_change = values.len() > 1 || values.iter().any(|it| it.is_provisional());
+        is_change.then(|| Self { dots: values.iter().map(|it| it.dot).collect(), is_provisional })
+    }
 }
 
-fn large_folds(row: &Row) -> impl Fn(&Entry) -> bool {
-    let folded = folded_values(row);
-    move |entry| size(entry) >= LARGE_FOLD_BYTES && folded.contains(entry.dot)
+struct Value {
+    dot: Dot,
+    stamp: Hlc,
+    /// Including the parts.
+    bytes: usize,
+    fold: Option<FoldedValue>,
 }
 
-/// Whether background folds continue. Those of two replicas can each hold a part of a document's
-/// history, and only the whole can be compacted.
-pub(super) fn is_due(row: &Row, now: Millis) -> bool {
-    let folded = folded_values(row);
-    row.live(now).count() >= MIN_VALUES
-        || row.live(now).filter(|entry| folded.contains(entry.dot)).count() > 1
-}
+impl Value {
+    fn is_provisional(&self) -> bool {
+        self.fold.as_ref().is_some_and(|it| it.part_bytes > 0)
+    }
 
-/// Divides values into the groups that may be folded, oldest first, and leaves out the others.
-///
-/// A delete in another datacenter covers the values up to some time soon after one of the cuts, so no
-/// fold may span that time.
-fn divide<'r>(mut values: Vec<&'r Entry>, cuts: &[Millis]) -> Vec<Vec<&'r Entry>> {
-    values.sort_by_key(|entry| entry.stamp);
-    let passed = |entry: &Entry| cuts.iter().filter(|cut| **cut <= entry.stamp.millis()).count();
-    let shares = cuts.len().max(3);
-    let foldable = |run: &[&'r Entry]| {
-        let limits = (UNCERTAIN_VALUES / shares, UNCERTAIN_BYTES / shares);
-        let kept = if passed(run[0]) == 0 { 0 } else { count_within(run.iter().copied(), limits) };
-        run[kept..].to_vec()
-    };
-    values.chunk_by(|one, other| passed(one) == passed(other)).map(foldable).collect()
-}
+    fn is_final(&self) -> bool {
+        self.fold.is_some() && !self.is_provisional()
+    }
 
-/// How many of the first values stay within a number and a size.
-fn count_within<'r>(
-    values: impl Iterator<Item = &'r Entry>,
-    (count, bytes): (usize, usize),
-) -> usize {
-    let rooms = values.take(count).scan(bytes, |room, entry| {
-        *room = room.checked_sub(size(entry))?;
-        Some(())
-    });
-    rooms.count()
-}
+    fn is_split(&self) -> bool {
+        self.fold.as_ref().is_some_and(|it| it.is_split)
+    }
 
-fn contexts(groups: Vec<Vec<&Entry>>) -> Vec<Context> {
-    let groups = groups.into_iter().filter(|group| group.len() > 1);
-    groups.map(|group| group.iter().map(|entry| entry.dot).collect()).collect()
-}
+    /// A final fold counts by its own dot, or replicas behind a slow link would keep merging each other's.
+    fn is_in(&self, writes: &DotSet) -> bool {
+        let provisional = self.fold.as_ref().filter(|_| self.is_provisional());
+        writes.contains(self.dot) || provisional.is_some_and(|it| it.sources.is_subset(writes))
+    }
 
-/// The values that writers left to the background, if there are many. They are folded even while a
-/// replica is unreachable, because every read and every checked write loads them.
-pub(super) fn backlog(row: &Row, cuts: &[Millis], now: Millis) -> Option<Vec<Context>> {
-    let is_large_fold = large_folds(row);
-    let values = Vec::from_iter(row.live(now).filter(|entry| is_large_fold(entry)));
-    (values.len() >= MIN_VALUES).then(|| contexts(divide(values, cuts)))
-}
-
-/// The groups to fold before a write with the context `replaced`; none unless the row is full.
-pub(super) fn overflow(
-    row: &Row,
-    replaced: &Context,
-    cuts: impl FnOnce() -> Vec<Millis>,
-    now: Millis,
-) -> Vec<Context> {
-    let mut values = Vec::from_iter(row.live(now).filter(|entry| !replaced.contains(entry.dot)));
-    let bytes: usize = values.iter().copied().map(size).sum();
-    let is_small = bytes < FULL_BYTES;
-    if is_small {
-        let is_large_fold = large_folds(row);
-        values.retain(|entry| !is_large_fold(entry));
-        if values.len() < FULL_VALUES {
-            return Vec::new();
+    /// What it takes to keep this value's writes separable.
+    fn cost(&self) -> usize {
+        match self.fold {
+            None if self.bytes < LARGE_BYTES => 2 * self.bytes + PART_OVERHEAD,
+            _ if self.is_final() => 0,
+            _ => self.bytes,
         }
     }
-    values.sort_by_key(|entry| Reverse(entry.stamp));
-    let recent = count_within(values.iter().copied(), (RECENT_VALUES, RECENT_BYTES));
-    let mut cuts = cuts();
-    if bytes >= CROWDED_BYTES {
-        cuts = Vec::from_iter(cuts.into_iter().min());
+}
+
+/// The live values of a row, oldest first.
+pub(super) struct Values {
+    values: Vec<Value>,
+    /// The size of the parts that only wait for collection.
+    dead_bytes: usize,
+}
+
+impl Values {
+    /// `deleted` is what range tombstones hide of an item.
+    pub(super) fn of(row: &Row, deleted: &DotSet, now: Millis) -> Self {
+        let hidden = items::hidden_in(row, deleted);
+        let mut folds =
+            BTreeMap::from_iter(row.folded_values(deleted).into_iter().map(|it| (it.dot, it)));
+        let values = row.live(now).filter(|entry| !hidden.contains(entry.dot)).map(|entry| {
+            let fold = folds.remove(&entry.dot);
+            let bytes = entry.value.as_ref().map_or(0, Bytes::len)
+                + fold.as_ref().map_or(0, |it| it.part_bytes);
+            Value { dot: entry.dot, stamp: entry.stamp, bytes, fold }
+        });
+        let mut values = Vec::from_iter(values);
+        values.sort_by_key(|value| value.stamp);
+        Self { values, dead_bytes: folds.values().map(|it| it.part_bytes).sum() }
     }
-    let is_exact = is_small && row.live(now).count() < EXACT_VALUES;
-    let mut older = values.split_off(recent);
-    older.retain(|entry| !is_exact || cuts.iter().all(|cut| entry.stamp.millis() < *cut));
-    let groups = divide(older, &cuts);
-    if is_small && recent + groups.iter().map(Vec::len).sum::<usize>() < FULL_VALUES {
-        return Vec::new();
+
+    pub(super) const fn len(&self) -> usize {
+        self.values.len()
     }
-    contexts(groups)
+
+    pub(super) fn dots(&self) -> DotSet {
+        self.values.iter().map(|value| value.dot).collect()
+    }
+
+    pub(super) fn has_parts(&self) -> bool {
+        self.values.iter().any(Value::is_provisional)
+    }
+
+    pub(super) fn are_in(&self, writes: &DotSet) -> bool {
+        self.values.iter().all(|value| value.is_in(writes))
+    }
+
+    /// Whether background folds continue. Those of two replicas can each hold a part of a document's
+    /// history, and only the whole can be compacted.
+    pub(super) fn is_due(&self) -> bool {
+        let folds = self.values.iter().filter(|value| value.fold.is_some());
+        self.len() >= MIN_VALUES || self.has_parts() || folds.count() > 1
+    }
+
+    /// What to fold in the background. Every read of a split fold merges its parts, so it does not wait.
+    pub(super) fn settle(&self, settled: &DotSet) -> Vec<Choice> {
+        let (settled, others): (Vec<_>, Vec<_>) =
+            self.values.iter().partition(|it| it.is_in(settled));
+        Choice::of(&settled, false).into_iter().chain(split_folds(&others)).collect()
+    }
+
+    /// What to fold before a write with the context `replaced`; nothing unless the row is full.
+    ///
+    /// Without `room` for all separable writes, those from before `exchanged_until` are folded finally,
+    /// and then the newest ones, which the other side of a partition has not seen.
+    pub(super) fn overflow(
+        &self,
+        replaced: &Context,
+        room: usize,
+        exchanged_until: impl FnOnce() -> Millis,
+    ) -> Vec<Choice> {
+        let mut values = Vec::from_iter(self.values.iter().filter(|it| !replaced.contains(it.dot)));
+        let bytes = size(&values);
+        let folds = values.iter().filter(|it| it.fold.is_some()).count();
+        let is_crowded = folds >= CROWDED_FOLDS || bytes >= CROWDED_BYTES;
+        let is_urgent = is_crowded || values.len() - folds >= FULL_VALUES;
+        if !is_urgent && bytes < FULL_BYTES {
+            return Vec::new();
+        }
+        let recent = values.iter().rev().take(RECENT_VALUES).scan(RECENT_BYTES, |left, value| {
+            left.checked_sub(value.bytes).map(|rest| *left = rest)
+        });
+        values.truncate(values.len() - recent.count());
+
+        let mut room = if is_crowded { 0 } else { room.saturating_sub(self.dead_bytes) };
+        let is_short = values.iter().map(|it| it.cost()).sum::<usize>() >= room;
+        let cut = if is_short { exchanged_until() } else { Millis(0) };
+        let (old, newer) = values.split_at(values.partition_point(|it| it.stamp.millis() < cut));
+        let kept = newer.iter().take_while(|value| {
+            let has_room = room > 0;
+            room = room.saturating_sub(value.cost());
+            has_room
+        });
+        let (kept, newest) = newer.split_at(kept.count());
+        let mut choices = provisional_folds(kept);
+        choices.extend([old, newest].into_iter().flat_map(|it| final_folds(it, bytes)));
+        values.retain(|it| {
+            !it.is_final() && choices.iter().any(|choice| choice.dots.contains(it.dot))
+        });
+        if is_urgent || size(&values) >= WORTHWHILE_BYTES { choices } else { Vec::new() }
+    }
+}
+
+fn size(values: &[&Value]) -> usize {
+    values.iter().map(|value| value.bytes).sum()
+}
+
+fn split_folds(values: &[&Value]) -> impl Iterator<Item = Choice> {
+    values.iter().filter(|it| it.is_split()).filter_map(|it| Choice::of(&[it], true))
+}
+
+fn provisional_folds(values: &[&Value]) -> Vec<Choice> {
+    let mut tiers: BTreeMap<Option<u32>, Vec<&Value>> = BTreeMap::new();
+    for value in
+        values.iter().filter(|it| it.bytes < LARGE_BYTES && !it.is_final() && !it.is_split())
+    {
+        tiers
+            .entry(value.is_provisional().then(|| value.bytes.ilog(FAN_IN)))
+            .or_default()
+            .push(value);
+    }
+    let due = tiers.values().filter(|values| values.len() >= FAN_IN);
+    due.filter_map(|values| Choice::of(values, true)).chain(split_folds(values)).collect()
+}
+
+fn final_folds(values: &[&Value], row_bytes: usize) -> impl Iterator<Item = Choice> {
+    let is_large =
+        |it: &&Value| it.is_final() && it.bytes >= LARGE_FINAL_BYTES && row_bytes < CROWDED_BYTES;
+    let (large, others): (Vec<_>, Vec<_>) = values.iter().copied().partition(is_large);
+    let is_due = large.len() >= FAN_IN || row_bytes >= FULL_BYTES;
+    Choice::of(&others, false).into_iter().chain(Choice::of(&large, false).filter(|_| is_due))
 }
 
 #[cfg(test)]
 mod tests {
-    use meridian_crdt::{Actor, Dot};
-    use meridian_types::{Hlc, Incarnation, NodeId};
+    use std::ops::RangeInclusive;
+
+    use meridian_crdt::Actor;
+    use meridian_types::{Incarnation, NodeId};
 
     use super::*;
 
@@ -140,38 +235,33 @@ mod tests {
         Dot::new(Actor { node: NodeId(1), incarnation: Incarnation(1) }, counter)
     }
 
-    /// The groups of a row with one value for each millisecond.
-    fn groups(values: u64, bytes: usize, cuts: &[u64]) -> Vec<Context> {
-        let value = Some(Bytes::from(vec![0; bytes]));
-        let entry = |n| Entry {
-            dot: dot(n),
-            stamp: Hlc::new(Millis(n), 0),
-            expires: None,
-            value: value.clone(),
-        };
-        let row = Row::new((1..=values).map(entry), Context::default());
-        overflow(
-            &row,
-            &Context::default(),
-            || cuts.iter().copied().map(Millis).collect(),
-            Millis(values),
-        )
+    fn choice(counters: RangeInclusive<u64>, is_provisional: bool) -> Choice {
+        Choice { dots: counters.map(dot).collect(), is_provisional }
+    }
+
+    /// The folds of a row with one write for each millisecond.
+    fn choices(writes: u64, bytes: usize, room: usize, cut: u64) -> Vec<Choice> {
+        let value = |n| Value { dot: dot(n), stamp: Hlc::new(Millis(n), 0), bytes, fold: None };
+        let values = Values { values: (1..=writes).map(value).collect(), dead_bytes: 0 };
+        values.overflow(&Context::default(), room, || Millis(cut))
     }
 
     #[test]
-    fn values_after_a_cut_are_folded_only_when_room_runs_out() {
-        assert_eq!(groups(399, 1, &[61]), [(1..=60).map(dot).collect()]);
+    fn folds_are_final_only_when_room_runs_out() {
+        assert_eq!(choices(99, 1, SEPARABLE_BYTES, 11), []);
+        assert_eq!(choices(100, 1, SEPARABLE_BYTES, 11), [choice(1..=50, true)]);
+        assert_eq!(choices(500, 1, SEPARABLE_BYTES, 11), [choice(1..=450, true)]);
         assert_eq!(
-            groups(400, 1, &[61]),
-            [1..=60, 161..=350].map(|it| it.map(dot).collect::<Context>())
+            choices(100, 0, 20 * PART_OVERHEAD, 11),
+            [choice(11..=30, true), choice(1..=10, false), choice(31..=50, false)]
         );
     }
 
     #[test]
-    fn a_crowded_row_is_not_folded_across_its_earliest_cut() {
+    fn a_crowded_row_is_not_folded_across_the_lag() {
         assert_eq!(
-            groups(5, 5 << 20, &[5, 3]),
-            [1..=2, 3..=5].map(|it| it.map(dot).collect::<Context>())
+            choices(5, 5 << 20, SEPARABLE_BYTES, 3),
+            [choice(1..=2, false), choice(3..=5, false)]
         );
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::stream;
 use futures::stream::StreamExt;
 use meridian_coordinator::BatchWrite;
-use meridian_crdt::{Context, Entry, Renewal, Row};
+use meridian_crdt::{Context, DotSet, Entry, Renewal, Row};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{LocalWrite, Store, WriteContext};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, murmur3};
@@ -171,10 +171,15 @@ impl SiblingCaps {
         if Renewal::from_write(Some(&new.value), new.expires).is_some() {
             return Ok(new.context);
         }
-        let fits = Siblings::of(new.siblings(&row.renewed())).has_room_for(new.value.len());
+        let (is_lattice, view) = (self.folder.lattice(table).is_some(), row.renewed());
+        let has_room =
+            if is_lattice { Siblings::lattice_has_room_for } else { Siblings::has_room_for };
+        let folded = DotSet::from_iter(row.entries().iter().filter_map(Entry::describes_fold));
+        let siblings = new.siblings(&view);
+        let writes = Siblings::of(siblings.iter().copied().filter(|it| !folded.contains(it.dot)));
+        let fits = writes.has_room_for(0) && has_room(Siblings::of(siblings), new.value.len());
         // Before the fold, so that the key's other writers wait for it too.
         self.tracker.looked(key_hash(table, key), !fits);
-        let is_lattice = self.folder.lattice(table).is_some();
         if is_lattice {
             let name = self.store.row_key(&table.def, key.clone());
             row = self.folder.make_room(&name, &new.context).await.unwrap_or(row);
@@ -183,12 +188,10 @@ impl SiblingCaps {
             return Ok(new.context);
         }
         // Readers see neither duplicates nor expired values, so the write may supersede them.
-        let (row, now) = (row.renewed(), self.env.wall());
+        let (view, now) = (row.renewed(), self.env.wall());
         let (hidden, live): (Vec<&Entry>, Vec<&Entry>) =
-            new.siblings(&row).into_iter().partition(|it| new.repeats(it) || !it.is_visible(now));
-        hidden.iter().for_each(|entry| new.context.insert(entry.dot));
-        let has_room =
-            if is_lattice { Siblings::lattice_has_room_for } else { Siblings::has_room_for };
+            new.siblings(&view).into_iter().partition(|it| new.repeats(it) || !it.is_visible(now));
+        new.context.union_with(&row.context_dropping(&hidden.iter().map(|it| it.dot).collect()));
         let live = Siblings::of(live);
         if has_room(live, new.value.len()) || hidden.iter().any(|it| new.repeats(it)) {
             return Ok(new.context);

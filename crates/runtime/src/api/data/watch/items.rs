@@ -53,16 +53,15 @@ impl Items {
         let (mut items, mut deltas, mut next_expiry) = (Vec::new(), Vec::new(), None);
         for ViewedRow { subkey, row, is_changed, .. } in rows {
             let Some(Position::Item(_, name)) = Position::of_encoded(subkey) else { continue };
-            let renewed = items::renewed(row, self.hiding.item(subkey, row, self.now)?);
+            let renewed = self.hiding.item_values(subkey, row, self.now)?;
             let visible = Vec::from_iter(&renewed);
             next_expiry = earlier(next_expiry, self.next_event(&renewed));
             let needs_whole = match self.expired_since {
                 None if *is_changed => false,
                 Some(since) => {
                     let before =
-                        self.hiding.item(subkey, row, Millis(since.0.saturating_sub(1)))?;
-                    self.next_event(&items::renewed(row, before))
-                        .is_some_and(|next| next <= self.now)
+                        self.hiding.item_values(subkey, row, Millis(since.0.saturating_sub(1)))?;
+                    self.next_event(&before).is_some_and(|next| next <= self.now)
                 }
                 None => !self.hiding.item(subkey, row, TOMBSTONE_EXPIRY)?.is_empty(),
             };

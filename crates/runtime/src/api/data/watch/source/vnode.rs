@@ -383,8 +383,8 @@ impl VnodeReader {
         };
         let position = self.locate(key);
         let row = view.row(&position, b"")?;
-        let renewed = row.renewed();
-        let visible = Vec::from_iter(renewed.live(deltas.now));
+        let shown = row.for_readers();
+        let visible = Vec::from_iter(shown.live(deltas.now));
         let Some(added) = deltas.of_row(view, (&position, b""), (&row, &visible), None)? else {
             return Ok(false);
         };
