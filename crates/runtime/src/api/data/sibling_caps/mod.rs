@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::stream;
 use futures::stream::StreamExt;
 use meridian_coordinator::BatchWrite;
-use meridian_crdt::{Context, DotSet, Entry, Renewal, Row};
+use meridian_crdt::{Context, Entry, Renewal, Row};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{LocalWrite, Store, WriteContext};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, murmur3};
@@ -174,13 +174,12 @@ impl SiblingCaps {
         let (is_lattice, view) = (self.folder.lattice(table).is_some(), row.renewed());
         let has_room =
             if is_lattice { Siblings::lattice_has_room_for } else { Siblings::has_room_for };
-        let folded = DotSet::from_iter(row.entries().iter().filter_map(Entry::describes_fold));
-        let siblings = new.siblings(&view);
-        let writes = Siblings::of(siblings.iter().copied().filter(|it| !folded.contains(it.dot)));
-        let fits = writes.has_room_for(0) && has_room(Siblings::of(siblings), new.value.len());
+        let (siblings, hash) = (Siblings::of(new.siblings(&view)), key_hash(table, key));
+        let fits = siblings.has_room_for(new.value.len());
         // Before the fold, so that the key's other writers wait for it too.
-        self.tracker.looked(key_hash(table, key), !fits);
+        self.tracker.looked(hash, !has_room(siblings, new.value.len()));
         if is_lattice {
+            self.tracker.rest(hash, Siblings::of(row.entries()).bytes);
             let name = self.store.row_key(&table.def, key.clone());
             row = self.folder.make_room(&name, &new.context).await.unwrap_or(row);
         }

@@ -21,6 +21,14 @@ const MAX_PENDING_KEYS: usize = 65_536;
 /// One in so many writes is checked.
 const LOOK_EVERY: u128 = 16;
 
+/// A check reads the whole row and a fold rewrites it, so a lattice skips one sampled check for each
+/// so many bytes. The limit keeps the writes in between well below the cap.
+const BYTES_PER_SKIP: usize = 128 << 10;
+const MAX_SKIPS: usize = 13;
+
+/// Larger writes skip no check, because a few hundred of them fill a row.
+const MAX_SKIPPED_BYTES: usize = 4 << 10;
+
 /// The number of keys at a cap that are remembered. Beyond it, those with the lowest hashes are
 /// forgotten and found again later.
 const REMEMBERED: usize = 1_024;
@@ -32,20 +40,40 @@ pub(crate) struct SiblingTracker {
     any: AtomicBool,
     // By a hash of table and key. INVARIANT: at most `REMEMBERED`.
     keys: Mutex<BTreeSet<u128>>,
+    /// The sampled checks that large rows still skip. INVARIANT: at most `REMEMBERED`, none zero.
+    skips: Mutex<BTreeMap<u128, usize>>,
     /// ANY writes accepted since this node last had none to deliver, by the same hash.
     pending: Mutex<BTreeMap<u128, Siblings>>,
 }
 
 impl SiblingTracker {
     /// Whether a write of `bytes` to the key with this hash must read its row.
-    pub(crate) fn needs_check(&self, bytes: usize, hash: impl FnOnce() -> u128) -> bool {
+    pub(crate) fn needs_check(&self, bytes: usize, hash: impl Fn() -> u128) -> bool {
         let turn = self.writes.fetch_add(1, Ordering::Relaxed);
         // The counter is hashed. Otherwise a client that writes sixteen keys in turn would always
         // have the same one checked.
         let chosen = murmur3::x64_128(&turn.to_le_bytes()).is_multiple_of(LOOK_EVERY);
-        chosen
+        chosen && (bytes > MAX_SKIPPED_BYTES || !self.skip(hash()))
             || bytes >= LARGE_VALUE_BYTES
             || self.any.load(Ordering::Relaxed) && self.keys.lock().contains(&hash())
+    }
+
+    fn skip(&self, hash: u128) -> bool {
+        let mut skips = self.skips.lock();
+        let Some(left) = skips.remove(&hash) else { return false };
+        skips.extend((left > 1).then(|| (hash, left - 1)));
+        true
+    }
+
+    /// Postpones the next sampled check of a lattice by the size of its row.
+    pub(crate) fn rest(&self, hash: u128, row_bytes: usize) {
+        if row_bytes >= BYTES_PER_SKIP {
+            let mut skips = self.skips.lock();
+            if skips.len() == REMEMBERED {
+                skips.clear();
+            }
+            skips.insert(hash, (row_bytes / BYTES_PER_SKIP).min(MAX_SKIPS));
+        }
     }
 
     /// Counts one more pending write, unless the key's pending writes have reached a cap.
@@ -98,6 +126,18 @@ mod tests {
         assert!(looks(8) < 200, "others are not");
         crowded.looked(7, false);
         assert!(looks(7) < 200);
+    }
+
+    #[test]
+    fn a_large_row_skips_some_checks_of_small_writes() {
+        let checks = |row_bytes, value_bytes| {
+            let tracker = SiblingTracker::default();
+            tracker.rest(7, row_bytes);
+            (0..1_600).filter(|_| tracker.needs_check(value_bytes, || 7)).count()
+        };
+        assert_eq!(checks(0, 1) - checks(3 * BYTES_PER_SKIP, 1), 3);
+        assert_eq!(checks(0, 1) - checks(usize::MAX, 1), MAX_SKIPS);
+        assert_eq!(checks(usize::MAX, 20_000), checks(0, 20_000));
     }
 
     #[test]
