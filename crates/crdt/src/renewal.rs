@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use meridian_types::varint::{DecodeError, Reader, put_u64};
+use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
 use meridian_types::{Hlc, Millis};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -15,8 +15,10 @@ use crate::dotset::DOTS;
 use crate::fold::{Record, Records};
 use crate::{Context, CounterSet, Dot, DotSet, Entry, Row};
 
-/// Tells a renewal from a client's value that expired at time zero. The last byte is the version.
-const MAGIC: &[u8] = b"\xffrenew\x00\x01";
+/// Tells a renewal from a client's value that expired at time zero. The version follows.
+const MAGIC: &[u8] = b"\xffrenew\x00";
+const PLAIN: u8 = 1;
+const WITH_PARTS: u8 = 2;
 const WHAT: &str = "renewal";
 /// Fewest bytes of a version: its timestamp, dot and hash.
 const VERSION_MIN_BYTES: usize = 8 + 10 + 8;
@@ -30,6 +32,8 @@ pub struct Renewal {
     /// The earlier renewals that it overrides. Its context names only the last ones, because a whole
     /// clock would also remove an old value from a replica that still lacks the new one.
     overrides: DotSet,
+    /// Covers the live parts of the provisional folds among the versions.
+    parts: DotSet,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,9 +74,13 @@ impl Renewal {
         if versions.is_empty() {
             return None;
         }
-        let mut new = Self { until, versions, overrides: DotSet::default() };
+        let (earlier, ended, mut parts) =
+            (Renewals::of(row), row.parts_ended_by(now), DotSet::default());
+        let folds = versions.iter().filter_map(|it| earlier.folds.get(it.dot));
+        folds.filter(|it| it.is_provisional()).for_each(|it| parts.union_with(&it.sources));
+        let mut new =
+            Self { until, versions, overrides: DotSet::default(), parts: parts.difference(&ended) };
         let mut context = Context::default();
-        let earlier = Renewals::of(row);
         for &(dot, ref old) in &earlier.all {
             new.overrides.union_with(&old.overrides);
             new.overrides.insert_counters(dot.actor, &CounterSet::up_to(dot.counter));
@@ -81,6 +89,7 @@ impl Renewal {
                 .entries()
                 .iter()
                 .all(|entry| !earlier.applies(dot, old, entry) || new.names(entry))
+                && ended.intersection(&old.writes()).is_empty()
             {
                 context.insert(dot);
             }
@@ -99,6 +108,13 @@ impl Renewal {
         self.versions.iter().map(|version| version.dot)
     }
 
+    /// Covers the client writes that it applies to, except those in final folds.
+    fn writes(&self) -> DotSet {
+        let mut writes: DotSet = self.dots().collect();
+        writes.union_with(&self.parts);
+        writes
+    }
+
     /// The timestamp and dot of the newest version that it applies to.
     #[must_use]
     pub fn newest(&self) -> Option<(Hlc, Dot)> {
@@ -109,6 +125,7 @@ impl Renewal {
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         let mut out = MAGIC.to_vec();
+        out.push(if self.parts.is_empty() { PLAIN } else { WITH_PARTS });
         out.push(self.until.is_some().into());
         if let Some(at) = self.until {
             put_u64(&mut out, at.0);
@@ -120,6 +137,9 @@ impl Renewal {
             out.extend_from_slice(&version.hash.to_be_bytes());
         }
         self.overrides.encode(&mut out);
+        if !self.parts.is_empty() {
+            put_bytes(&mut out, &self.parts.to_bytes());
+        }
         out.into()
     }
 
@@ -132,6 +152,7 @@ impl Renewal {
 
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
+        let format = reader.u8(WHAT)?;
         let until = match reader.u8(WHAT)? {
             0 => None,
             1 => Some(Millis(reader.u64(WHAT)?)),
@@ -143,8 +164,13 @@ impl Renewal {
             versions.push(Version { stamp, dot, hash: reader.fixed_u64(WHAT)? });
         }
         let overrides = DotSet::decode(&mut reader, DOTS)?;
+        let parts = match format {
+            PLAIN => DotSet::default(),
+            WITH_PARTS => DotSet::from_bytes(reader.bytes(WHAT)?)?,
+            _ => return Err(reader.invalid(WHAT)),
+        };
         reader.finish()?;
-        Ok(Self { until, versions, overrides })
+        Ok(Self { until, versions, overrides, parts })
     }
 }
 
@@ -193,10 +219,14 @@ impl<'r> Renewals<'r> {
                 && !fold.replaced.contains(named)
         };
         let fold = self.folds.get(entry.dot).filter(|fold| !fold.renewals.contains(dot));
-        renewal.names(entry) || fold.is_some_and(|fold| renewal.dots().any(|it| is_part(fold, it)))
+        renewal.names(entry)
+            || fold.is_some_and(|fold| {
+                renewal.dots().any(|it| is_part(fold, it))
+                    || fold.is_provisional() && fold.overlaps(&renewal.parts)
+            })
     }
 
-    /// Of concurrent renewals the longest wins. One for a part of a folded value can only extend it.
+    /// Of concurrent renewals the longest wins. A folded value lasts as long as its last write.
     #[inline]
     pub(crate) fn expiry_of(&self, entry: &Entry) -> Option<Millis> {
         if self.all.is_empty() && self.folds.is_empty() {
@@ -211,16 +241,46 @@ impl<'r> Renewals<'r> {
         if fold.is_some_and(|fold| self.folds.is_superseded(self.row, fold)) {
             return Some(Record::EXPIRES);
         }
-        let longer = |one: Option<Millis>, other| one.zip(other).map(|(one, other)| one.max(other));
+        let last_part = self
+            .shortened_parts(entry)
+            .and_then(|parts| parts.iter().map(|it| it.expires).reduce(longer));
+        last_part.unwrap_or_else(|| self.common_expiry(entry, fold))
+    }
+
+    /// The remaining parts of a provisional fold with their deadlines, if a renewal may end some early.
+    pub(crate) fn shortened_parts(&self, entry: &Entry) -> Option<Vec<Entry>> {
+        let fold = self.folds.get(entry.dot).filter(|it| it.is_provisional())?;
+        let common = self.common_expiry(entry, Some(fold));
+        let applying =
+            Vec::from_iter(self.all.iter().filter(|(dot, it)| self.applies(*dot, it, entry)));
+        // The fold's deadline may come from a concurrent renewal, and the longer one wins.
+        let deadline = |it: &Renewal| match fold.renewals.is_subset(&it.overrides) {
+            true => it.until,
+            false => longer(it.until, common),
+        };
+        let is_shorter = |until| longer(until, common) != until;
+        if !applying.iter().any(|(_, it)| is_shorter(deadline(it))) {
+            return None;
+        }
+        let applying =
+            Vec::from_iter(applying.into_iter().map(|(dot, it)| (*dot, it, it.writes())));
+        let mut parts = self.folds.remaining_parts(fold)?;
+        for Entry { dot, expires, .. } in &mut parts {
+            let naming = applying.iter().filter(|(.., writes)| writes.contains(*dot));
+            *expires = longest(&naming.map(|(dot, it, _)| (*dot, *it)), deadline, common);
+        }
+        Some(parts)
+    }
+
+    /// The deadline of a value as a whole, which a renewal of only some of its writes can only extend.
+    fn common_expiry(&self, entry: &Entry, fold: Option<&Record>) -> Option<Millis> {
         let deadline = |it: &Renewal| {
             let is_whole = fold
                 .is_none_or(|fold| it.names(entry) || fold.inputs.is_subset(&it.dots().collect()));
             if is_whole { it.until } else { longer(it.until, entry.expires) }
         };
-        let applying = || self.all.iter().filter(|(dot, it)| self.applies(*dot, it, entry));
-        let is_overridden = |dot: Dot| applying().any(|(_, it)| it.overrides.contains(dot));
-        let current = applying().filter(|(dot, _)| !is_overridden(*dot));
-        current.map(|(_, it)| deadline(it)).reduce(longer).unwrap_or(entry.expires)
+        let applying = self.all.iter().filter(|(dot, it)| self.applies(*dot, it, entry));
+        longest(&applying.map(|(dot, it)| (*dot, it)), deadline, entry.expires)
     }
 
     pub(crate) fn shows(&self, entry: &Entry, now: Millis) -> bool {
@@ -228,7 +288,30 @@ impl<'r> Renewals<'r> {
     }
 }
 
+fn longer(one: Option<Millis>, other: Option<Millis>) -> Option<Millis> {
+    one.zip(other).map(|(one, other)| one.max(other))
+}
+
+/// The last deadline of the renewals that no other overrides, or else `default`.
+fn longest<'a>(
+    renewals: &(impl Iterator<Item = (Dot, &'a Renewal)> + Clone),
+    deadline: impl Fn(&Renewal) -> Option<Millis>,
+    default: Option<Millis>,
+) -> Option<Millis> {
+    let is_overridden = |dot: Dot| renewals.clone().any(|(_, it)| it.overrides.contains(dot));
+    let current = renewals.clone().filter(|(dot, _)| !is_overridden(*dot));
+    current.map(|(_, it)| deadline(it)).reduce(longer).unwrap_or(default)
+}
+
 impl Row {
+    /// The parts of provisional folds that renewals have ended by this time.
+    #[must_use]
+    pub fn parts_ended_by(&self, time: Millis) -> DotSet {
+        let renewals = Renewals::of(self);
+        let parts = self.entries().iter().filter_map(|it| renewals.shortened_parts(it)).flatten();
+        parts.filter(|part| !part.is_visible(time)).map(|part| part.dot).collect()
+    }
+
     /// When an entry of this row expires, after the row's renewals.
     #[must_use]
     pub fn expiry_of(&self, entry: &Entry) -> Option<Millis> {

@@ -14,6 +14,7 @@ use std::borrow::Cow;
 
 use meridian_types::{Hlc, Millis};
 
+use crate::renewal::Renewals;
 use crate::{Context, Dot, DotSet, Entry, Row};
 pub use additions::Baseline;
 pub use plan::Fold;
@@ -31,6 +32,8 @@ pub struct FoldedValue {
     pub part_bytes: usize,
     /// Whether some of its parts are replaced, and others are not.
     pub is_split: bool,
+    /// Whether its remaining parts have different deadlines. It must not be folded then.
+    pub is_uneven: bool,
 }
 
 /// The fold records of one row, decoded once.
@@ -88,6 +91,10 @@ impl Records {
             .map(|(dot, _)| dot)
     }
 
+    pub(crate) fn remaining_parts(&self, fold: &Record) -> Option<Vec<Entry>> {
+        fold.remainder(&self.replaced).or_else(|| fold.parts())
+    }
+
     fn has_no_part_left(&self, fold: &Record) -> bool {
         fold.remainder(&self.replaced).is_some_and(|parts| parts.is_empty())
     }
@@ -126,13 +133,29 @@ impl Row {
     #[must_use]
     pub fn folded_values(&self, hidden: &DotSet) -> Vec<FoldedValue> {
         let Records { all, replaced } = Records::hiding(self, hidden);
+        let renewals = Renewals::of(self);
         let describe = |(_, record): (Dot, Record)| FoldedValue {
             dot: record.value,
             part_bytes: record.parts.len(),
             is_split: record.remainder(&replaced).is_some_and(|parts| !parts.is_empty()),
+            is_uneven: self.shortened(&renewals, record.value, hidden).is_some_and(|parts| {
+                let last = self.entry(record.value).and_then(|it| renewals.expiry_of(it));
+                parts.iter().any(|part| part.expires != last)
+            }),
             sources: record.sources,
         };
         all.into_iter().map(describe).collect()
+    }
+
+    fn shortened(
+        &self,
+        renewals: &Renewals<'_>,
+        value: Dot,
+        hidden: &DotSet,
+    ) -> Option<Vec<Entry>> {
+        let mut parts = renewals.shortened_parts(self.entry(value)?)?;
+        parts.retain(|part| !hidden.contains(part.dot));
+        Some(parts)
     }
 
     /// Whether a live value is split. Whatever replaced its parts must stay until it is folded again.
@@ -143,7 +166,7 @@ impl Row {
     }
 
     /// The view that readers take their values from: [`Self::renewed`], with the remaining parts of
-    /// each split fold in its place.
+    /// each split or uneven fold in its place.
     #[must_use]
     pub fn for_readers(&self) -> Cow<'_, Self> {
         match self.renewed() {
@@ -155,13 +178,18 @@ impl Row {
         }
     }
 
-    /// Replaces the split folds among some [renewed](Self::renewed) values with their remaining parts.
+    /// Replaces split and uneven folds among some [renewed](Self::renewed) values with their parts.
     pub(crate) fn unfold(&self, mut values: Vec<Entry>, hidden: &DotSet) -> Vec<Entry> {
         let (records, mut parts) = (Records::hiding(self, hidden), Vec::new());
+        let renewals = Renewals::of(self);
         values.retain(|&Entry { dot, expires, .. }| {
-            let left = records.get(dot).and_then(|fold| fold.remainder(&records.replaced));
+            let Some(fold) = records.get(dot) else { return true };
+            let left = self.shortened(&renewals, dot, hidden).or_else(|| {
+                let parts = fold.remainder(&records.replaced)?.into_iter();
+                Some(parts.map(|part| Entry { expires, ..part }).collect())
+            });
             let is_whole = left.is_none();
-            parts.extend(left.into_iter().flatten().map(|part| Entry { expires, ..part }));
+            parts.extend(left.into_iter().flatten());
             is_whole
         });
         values.append(&mut parts);

@@ -79,7 +79,7 @@ impl Record {
         Ok(Self { value, inputs, sources, replaced, renewals, lifetime, parts })
     }
 
-    pub(super) const fn is_provisional(&self) -> bool {
+    pub(crate) const fn is_provisional(&self) -> bool {
         !self.parts.is_empty()
     }
 
@@ -104,7 +104,7 @@ impl Record {
         (parts.len() < count).then_some(parts)
     }
 
-    pub(super) fn overlaps(&self, dots: &DotSet) -> bool {
+    pub(crate) fn overlaps(&self, dots: &DotSet) -> bool {
         !dots.is_empty() && self.sources.difference(dots) != self.sources
     }
 }

@@ -350,3 +350,63 @@ fn dropping_an_expired_write_revives_no_part_that_it_replaced() {
     world.write(0, Some(vec![0, 5].into()), None, context);
     assert_eq!(world.read(0, 0), [3, 5].into());
 }
+
+#[test]
+fn a_concurrent_renewal_shortens_exactly_the_parts_that_it_saw() {
+    // The renewal names the writes, or a fold that the other replica lacks or has folded again.
+    for (is_folded, is_delivered) in [(false, false), (true, false), (true, true)] {
+        let mut world = World { keeps_parts: true, ..two_values(None) };
+        if is_folded {
+            world.fold_all(0);
+        }
+        if is_delivered {
+            world.deliver_all();
+        }
+        world.renew(0, 50);
+        world.put(1, 3, None);
+        world.fold_all(1);
+        world.deliver_all();
+        assert_eq!([49, 50].map(|now| world.read(2, now)), [[1, 2, 3].into(), [3].into()]);
+        world.now = Millis(60);
+        for until in [70, 80] {
+            world.renew(2, until);
+            assert_eq!([until - 1, until].map(|now| world.read(2, now)), [[3].into(), [].into()]);
+        }
+    }
+}
+
+#[test]
+fn the_longest_concurrent_renewal_of_a_part_wins() {
+    let mut world = World { keeps_parts: true, ..two_values(None) };
+    world.renew(0, 50);
+    world.fold_all(2);
+    world.renew(2, 70);
+    world.put(1, 3, None);
+    world.fold_all(1);
+    world.deliver_all();
+    assert_eq!([69, 70].map(|now| world.read(0, now)), [[1, 2, 3].into(), [3].into()]);
+}
+
+#[test]
+fn a_renewal_of_parts_has_a_fixed_encoding() {
+    let [mut expected, actual] = [false, true].map(|keeps_parts| {
+        let mut world = World { keeps_parts, ..two_values(None) };
+        world.fold_all(0);
+        world.renew(0, 50);
+        world.sent[3][0].entry.renewal().unwrap().to_bytes().to_vec()
+    });
+    expected[..8].copy_from_slice(b"\xffrenew\0\x02");
+    expected.extend(b"\x0e\x01\x01\0\0\0\0\0\0\0\0\x01\x01\0\x01");
+    assert_eq!(actual, expected);
+}
+
+#[test]
+fn a_renewal_does_not_shorten_parts_that_were_extended_before_their_fold() {
+    let mut world = World { keeps_parts: true, ..two_values(Some(100)) };
+    world.renew(0, 50);
+    world.put(1, 3, None);
+    world.renew(1, 200);
+    world.fold_all(1);
+    world.deliver_all();
+    assert_eq!(world.read(2, 199), [1, 2, 3].into());
+}

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use meridian_repair::message::RepairRequest;
-use meridian_service::{AtomicBatch, Batch, TableWrite};
+use meridian_service::{AtomicBatch, Batch, TableWrite, Touch};
 use meridian_types::ConsistencyLevel::{All, One};
 use meridian_types::OnMergeFault;
 
@@ -133,6 +133,45 @@ fn a_write_back_to_a_busy_key_replaces_exactly_what_it_read() {
     (7..300).for_each(|n| write(&table, 1, item(n)));
     table.put(1, "[300]", context);
     assert_eq!(texts(&table.get_from(1).unwrap()), [list(7..301)]);
+}
+
+#[test]
+fn a_tombstone_stays_until_the_fold_that_it_split_is_replaced() {
+    let mut cluster = collecting();
+    let table = tags(&cluster);
+    (0..7).for_each(|n| write(&table, 1, item(n)));
+    let context = table.get_from(1).unwrap().context;
+    (7..200).for_each(|n| write(&table, 1, item(n)));
+    cluster.world.pass(1_000);
+    write(&table, 1, PutItem { value: None, context, ..item(0) });
+    let name = table.name;
+    // No background fold survives a restart.
+    for node in (1..=3).map(NodeId) {
+        cluster.stop(node);
+        cluster.start(node, 2);
+        cluster.world.pass(5_000);
+    }
+    cluster.world.pass(10 * QUIET_MS);
+    assert_eq!(texts(&Table { cluster: &cluster, name }.get_from(1).unwrap()), [list(7..200)]);
+}
+
+#[test]
+fn a_late_touch_ends_exactly_the_writes_that_it_saw() {
+    let cluster = collecting();
+    let table = tags(&cluster);
+    (0..130).for_each(|n| write(&table, 3, item(n)));
+    table.get_from(1).unwrap();
+    cluster.world.island.lock().insert(NodeId(3));
+    let expiry = Expiry::At(cluster.world.wall().plus(2 * QUIET_MS));
+    let touch = Touch { table: table.name.clone(), key: "key".into(), expiry, consistency: One };
+    cluster.world.run(cluster.call(1, Request::Touch(touch))).unwrap();
+    (130..700).for_each(|n| write(&table, 3, item(n)));
+    cluster.world.island.lock().clear();
+    for first in [0, 130, 130, 130, 130, 130] {
+        cluster.world.pass(QUIET_MS);
+        assert_eq!(texts(&table.get_from(2).unwrap()), [list(first..700)]);
+    }
+    assert_eq!(table.stored(), [1; 3]);
 }
 
 #[test]

@@ -110,7 +110,9 @@ pub fn hidden_in<'d>(row: &Row, deleted: &'d DotSet) -> Cow<'d, DotSet> {
 pub fn values(policy: ConflictPolicy, row: &Row, hidden: &DotSet, now: Millis) -> Vec<Entry> {
     let renewed = row.renewed();
     let values = visible(policy, row, hidden, now).filter_map(|it| renewed.entry(it.dot).cloned());
-    row.unfold(values.collect(), hidden)
+    let mut values = row.unfold(values.collect(), hidden);
+    values.retain(|it| it.is_visible(now));
+    values
 }
 
 /// The entries whose values a reader sees at `now`, equal ones included. `hidden` is what

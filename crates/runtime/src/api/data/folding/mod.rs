@@ -15,7 +15,7 @@ use meridian_crdt::typed::items::{self, Deleted, Position};
 use meridian_crdt::{Context, Delta, DotSet, Fold, Row, RowVersion};
 use meridian_service::{CallContext, RequestError, Transaction};
 use meridian_store::Store;
-use meridian_types::{ConflictPolicy, ConsistencyLevel, RowKey, RowName, TableId, murmur3};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, RowKey, RowName, TableId, murmur3};
 use meridian_wire::replica::BATCH_PROTOCOL;
 use meridian_wire::v1::item_write::Action;
 use parking_lot::Mutex;
@@ -63,7 +63,7 @@ enum Task {
 /// A row as a fold needs it.
 struct Loaded {
     stored: RowVersion,
-    /// What range tombstones hide of an item.
+    /// What range tombstones hide of an item, and the parts that have expired.
     deleted: DotSet,
 }
 
@@ -212,6 +212,11 @@ impl Folder {
             let first =
                 RowKey { key: RowName::join(&partition, &Position::Deleted.encoded()), ..*name };
             deleted = Deleted::of(&self.store.read(&first).ok()?.row).ok()?.at(&sort_key);
+        }
+        if !stored.row.parts_ended_by(self.env.wall()).is_empty() {
+            // A longer renewal may still be on its way.
+            let closed = self.surveyor.exchanged_until(table).0.saturating_sub(SETTLE_MS);
+            deleted.union_with(&stored.row.parts_ended_by(Millis(closed)));
         }
         let values = Values::of(&stored.row, &deleted, self.env.wall());
         Some((Loaded { stored, deleted }, values))

@@ -96,19 +96,20 @@ impl Value {
     }
 }
 
-/// The live values of a row, oldest first.
+/// The live values of a row that can be folded, oldest first.
 pub(super) struct Values {
     values: Vec<Value>,
-    /// The size of the parts that only wait for collection.
+    /// The size of the parts that wait for collection or expiry.
     dead_bytes: usize,
 }
 
 impl Values {
-    /// `deleted` is what range tombstones hide of an item.
+    /// `deleted` is what range tombstones hide of an item, and the parts that have expired.
     pub(super) fn of(row: &Row, deleted: &DotSet, now: Millis) -> Self {
-        let hidden = items::hidden_in(row, deleted);
+        let mut hidden = items::hidden_in(row, deleted);
         let mut folds =
             BTreeMap::from_iter(row.folded_values(deleted).into_iter().map(|it| (it.dot, it)));
+        folds.values().filter(|it| it.is_uneven).for_each(|it| _ = hidden.to_mut().insert(it.dot));
         let values = row.live(now).filter(|entry| !hidden.contains(entry.dot)).map(|entry| {
             let fold = folds.remove(&entry.dot);
             let bytes = entry.value.as_ref().map_or(0, Bytes::len)
@@ -152,7 +153,7 @@ impl Values {
 
     /// What to fold before a write with the context `replaced`; nothing unless the row is full.
     ///
-    /// Without `room` for all separable writes, those from before `exchanged_until` are folded finally,
+    /// Without `room` for all separable writes, those from before `exchanged_until` get a final fold,
     /// and then the newest ones, which the other side of a partition has not seen.
     pub(super) fn overflow(
         &self,

@@ -50,7 +50,7 @@ impl PartialExpiry {
             return Ok(None);
         }
         let row = store.read(&store.row_key(&table.def, key.clone()))?.row;
-        let deadlines = Vec::from_iter(row.renewed().live(at).map(|entry| entry.expires));
+        let deadlines = Vec::from_iter(row.for_readers().live(at).map(|entry| entry.expires));
         Ok(first_event(&deadlines, expiries).map(|next| Self { next, end: None }))
     }
 
