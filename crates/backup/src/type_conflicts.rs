@@ -99,9 +99,14 @@ impl SavedType {
             return Verdict::Expired;
         }
         let field = field.map(|name| format!("field `{}` of ", name.escape_ascii()));
-        let (field, key) = (field.unwrap_or_default(), self.key.escape_ascii());
-        Verdict::Conflict(format!("{field}key `{key}` has another type in the table and was kept"))
+        Verdict::Conflict(field.unwrap_or_default() + &kept_key(&self.key))
     }
+}
+
+/// Tells the operator why a key was skipped.
+#[must_use]
+pub fn kept_key(key: &[u8]) -> String {
+    format!("key `{}` has another type in the table and was kept", key.escape_ascii())
 }
 
 /// What to do with a record.

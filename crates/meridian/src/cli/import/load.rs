@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
-use meridian_backup::type_conflicts::{LiveTable, SavedType, SavedTypes, Verdict, may_be_hidden};
+use meridian_backup::type_conflicts::{
+    LiveTable, SavedType, SavedTypes, Verdict, kept_key, may_be_hidden,
+};
 use meridian_client::operations::ImportRowsRequest;
 use meridian_client::{Kind, Operation};
 use meridian_service::{
@@ -517,8 +519,11 @@ fn keep_retryable(
         match result {
             Ok(()) => stored.rows += 1,
             Err(error) if error.is_retryable() && !is_last => left.push(row),
-            // The next attempt names the key.
+            // The other type may be gone by the next attempt.
             Err(RequestError::Mistyped(Mistyped::OtherKind)) if !is_last => left.push(row),
+            Err(RequestError::Mistyped(Mistyped::OtherKind)) => {
+                stored.failed.push((row.line, kept_key(&row.record.key)));
+            }
             Err(error) => stored.failed.push((row.line, request_error_line(&error))),
         }
     }
@@ -551,6 +556,15 @@ mod tests {
         assert!(left.is_empty());
         assert_eq!((stored.rows, stored.failed.len()), (2, 3));
         assert!(stored.failed[1].1.contains("MER-2005 stopping, not_applied"));
+    }
+
+    #[test]
+    fn the_last_attempt_names_a_key_of_another_type() {
+        let (mut row, mut stored) = (sending(1), Stored::default());
+        row.record.key = "tea".into();
+        let refused = (row, Err(RequestError::Mistyped(Mistyped::OtherKind)));
+        keep_retryable([refused].into_iter(), true, &mut stored);
+        assert!(stored.failed[0].1.starts_with("key `tea` has another type"));
     }
 
     #[test]
