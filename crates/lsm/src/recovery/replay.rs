@@ -9,7 +9,7 @@ use super::Recovery;
 use crate::batch::decode_op;
 use crate::coding::Decoder;
 use crate::error::Error;
-use crate::key::Seqno;
+use crate::key::{MAX_SEQNO, Seqno};
 use crate::options::OnDamage;
 use crate::tree::Tree;
 use crate::version::state::State;
@@ -221,6 +221,10 @@ impl Sink for Replay<'_> {
         let corrupt = |what: String| Error::corruption(path, offset, what);
         if batch.count == 0 {
             return Err(corrupt("a batch is empty".to_owned()));
+        }
+        // After damage any later seqno follows. This leaves half of all seqnos for new writes.
+        if batch.first > MAX_SEQNO / 2 {
+            return Err(corrupt(format!("the seqno {} is out of range", batch.first)));
         }
         self.follows(path, batch.first, offset)?;
         let mut decoder = Decoder::new(batch.ops);

@@ -172,7 +172,7 @@ fn read_through(table: Arc<Table>) -> Result<(), Option<Error>> {
     let mut cursor = TableCursor::new(table, false);
     cursor.go(Position::First)?;
     let mut last: Option<(Vec<u8>, u64)> = None;
-    let mut entries = 0;
+    let (mut entries, mut max_seqno) = (0, 0);
     while cursor.valid() {
         let (key, tag) = (cursor.key(), cursor.tag());
         let ascends =
@@ -185,9 +185,10 @@ fn read_through(table: Arc<Table>) -> Result<(), Option<Error>> {
         }
         last = Some((key.to_vec(), tag));
         entries += 1;
+        max_seqno = max_seqno.max(seqno_of(tag));
         cursor.go(Position::Next)?;
     }
-    if entries == record.entries { Ok(()) } else { Err(None) }
+    if (entries, max_seqno) == (record.entries, record.max_seqno) { Ok(()) } else { Err(None) }
 }
 
 /// What the log holds.
