@@ -64,7 +64,11 @@ async fn a_dropped_keyspace_stays_dropped_although_a_node_was_down() -> Result<(
             .await?;
             let table = client.table("app.kv")?.at(ConsistencyLevel::All);
             for key in ["stored", "hinted"] {
-                assert_eq!(table.get(key).await?.values, []);
+                // The node that was down counts as sound until it has learned of the keyspace.
+                eventually("all replicas answer", async || {
+                    table.get(key).await.inspect(|found| assert_eq!(found.values, [])).is_ok()
+                })
+                .await?;
             }
         }
     }
