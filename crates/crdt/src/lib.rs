@@ -89,7 +89,7 @@ pub use dotset::DotSet;
 pub use evidence::{Evidence, Promise};
 pub use fold::{Baseline, Fold, FoldedValue};
 pub use quorums::Quorums;
-pub use renewal::Renewal;
+pub use renewal::{Renewal, later_deadline};
 pub use row::{Coverage, Covers, Delta, Entry, Row, RowVersion};
 pub use session::{Demand, Session, SessionLimits, SessionToken, SessionTokenError};
 #[doc(hidden)]

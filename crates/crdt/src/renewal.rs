@@ -211,6 +211,20 @@ impl<'r> Renewals<'r> {
         Self { row, all, folds: Records::of(row) }
     }
 
+    pub(crate) const fn folds(&self) -> &Records {
+        &self.folds
+    }
+
+    /// See [`Row::renewed`]. `None` if that is the row itself.
+    pub(crate) fn values(&self) -> Option<Vec<Entry>> {
+        if self.all.is_empty() && self.folds.is_empty() {
+            return None;
+        }
+        let entries = self.row.entries().iter();
+        let values = entries.filter(|it| !it.is_renewal() && it.describes_fold().is_none());
+        Some(values.map(|it| Entry { expires: self.expiry_of(it), ..it.clone() }).collect())
+    }
+
     /// Whether the renewal with this dot names `entry`, or a value that was concurrently folded into it.
     fn applies(&self, dot: Dot, renewal: &Renewal, entry: &Entry) -> bool {
         let is_part = |fold: &Record, named| {
@@ -243,7 +257,7 @@ impl<'r> Renewals<'r> {
         }
         let last_part = self
             .shortened_parts(entry)
-            .and_then(|parts| parts.iter().map(|it| it.expires).reduce(longer));
+            .and_then(|parts| parts.iter().map(|it| it.expires).reduce(later_deadline));
         last_part.unwrap_or_else(|| self.common_expiry(entry, fold))
     }
 
@@ -256,9 +270,9 @@ impl<'r> Renewals<'r> {
         // The fold's deadline may come from a concurrent renewal, and the longer one wins.
         let deadline = |it: &Renewal| match fold.renewals.is_subset(&it.overrides) {
             true => it.until,
-            false => longer(it.until, common),
+            false => later_deadline(it.until, common),
         };
-        let is_shorter = |until| longer(until, common) != until;
+        let is_shorter = |until| later_deadline(until, common) != until;
         if !applying.iter().any(|(_, it)| is_shorter(deadline(it))) {
             return None;
         }
@@ -277,7 +291,7 @@ impl<'r> Renewals<'r> {
         let deadline = |it: &Renewal| {
             let is_whole = fold
                 .is_none_or(|fold| it.names(entry) || fold.inputs.is_subset(&it.dots().collect()));
-            if is_whole { it.until } else { longer(it.until, entry.expires) }
+            if is_whole { it.until } else { later_deadline(it.until, entry.expires) }
         };
         let applying = self.all.iter().filter(|(dot, it)| self.applies(*dot, it, entry));
         longest(&applying.map(|(dot, it)| (*dot, it)), deadline, entry.expires)
@@ -288,7 +302,9 @@ impl<'r> Renewals<'r> {
     }
 }
 
-fn longer(one: Option<Millis>, other: Option<Millis>) -> Option<Millis> {
+/// The later of two deadlines, of which `None` never comes.
+#[must_use]
+pub fn later_deadline(one: Option<Millis>, other: Option<Millis>) -> Option<Millis> {
     one.zip(other).map(|(one, other)| one.max(other))
 }
 
@@ -300,7 +316,7 @@ fn longest<'a>(
 ) -> Option<Millis> {
     let is_overridden = |dot: Dot| renewals.clone().any(|(_, it)| it.overrides.contains(dot));
     let current = renewals.clone().filter(|(dot, _)| !is_overridden(*dot));
-    current.map(|(_, it)| deadline(it)).reduce(longer).unwrap_or(default)
+    current.map(|(_, it)| deadline(it)).reduce(later_deadline).unwrap_or(default)
 }
 
 impl Row {
@@ -328,13 +344,7 @@ impl Row {
     /// expiry. It must not be stored or sent to a replica.
     #[must_use]
     pub fn renewed(&self) -> Cow<'_, Self> {
-        let renewals = Renewals::of(self);
-        if renewals.all.is_empty() && renewals.folds.is_empty() {
-            return Cow::Borrowed(self);
-        }
-        let values =
-            self.entries().iter().filter(|it| !it.is_renewal() && it.describes_fold().is_none());
-        let values = values.map(|it| Entry { expires: renewals.expiry_of(it), ..it.clone() });
-        Cow::Owned(Self::new(values, self.context().clone()))
+        let view = |values| Cow::Owned(Self::new(values, self.context().clone()));
+        Renewals::of(self).values().map_or(Cow::Borrowed(self), view)
     }
 }

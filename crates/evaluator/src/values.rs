@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use meridian_crdt::Entry;
+pub use meridian_crdt::later_deadline;
 use meridian_service::ReadValue;
 use meridian_types::Millis;
 
@@ -41,10 +42,4 @@ fn distinct<'r, T>(
         }
     }
     values
-}
-
-/// The later of two deadlines, of which `None` never comes.
-#[must_use]
-pub fn later_deadline(one: Option<Millis>, other: Option<Millis>) -> Option<Millis> {
-    one.zip(other).map(|(one, other)| one.max(other))
 }

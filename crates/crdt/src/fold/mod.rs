@@ -56,10 +56,10 @@ impl Records {
     }
 
     /// Also counts the writes that range tombstones hide as replaced.
-    fn hiding(row: &Row, hidden: &DotSet) -> Self {
-        let mut records = Self::of(row);
-        if !records.is_empty() {
-            records.replaced.union_with(hidden);
+    fn hiding(&self, hidden: &DotSet) -> Cow<'_, Self> {
+        let mut records = Cow::Borrowed(self);
+        if !self.is_empty() && !hidden.is_empty() {
+            records.to_mut().replaced.union_with(hidden);
         }
         records
     }
@@ -132,19 +132,19 @@ impl Row {
     /// The row's folded values, live or not. `hidden` is what range tombstones hide of an item.
     #[must_use]
     pub fn folded_values(&self, hidden: &DotSet) -> Vec<FoldedValue> {
-        let Records { all, replaced } = Records::hiding(self, hidden);
         let renewals = Renewals::of(self);
-        let describe = |(_, record): (Dot, Record)| FoldedValue {
+        let Records { all, replaced } = &*renewals.folds().hiding(hidden);
+        let describe = |(_, record): &(Dot, Record)| FoldedValue {
             dot: record.value,
             part_bytes: record.parts.len(),
-            is_split: record.remainder(&replaced).is_some_and(|parts| !parts.is_empty()),
+            is_split: record.remainder(replaced).is_some_and(|parts| !parts.is_empty()),
             is_uneven: self.shortened(&renewals, record.value, hidden).is_some_and(|parts| {
                 let last = self.entry(record.value).and_then(|it| renewals.expiry_of(it));
                 parts.iter().any(|part| part.expires != last)
             }),
-            sources: record.sources,
+            sources: record.sources.clone(),
         };
-        all.into_iter().map(describe).collect()
+        all.iter().map(describe).collect()
     }
 
     fn shortened(
@@ -169,22 +169,23 @@ impl Row {
     /// each split or uneven fold in its place.
     #[must_use]
     pub fn for_readers(&self) -> Cow<'_, Self> {
-        match self.renewed() {
-            Cow::Owned(view) => {
-                let (entries, context) = view.into_parts();
-                Cow::Owned(Self::new(self.unfold(entries.into_vec(), &DotSet::default()), context))
-            }
-            plain @ Cow::Borrowed(_) => plain,
-        }
+        let renewals = Renewals::of(self);
+        let Some(values) = renewals.values() else { return Cow::Borrowed(self) };
+        let values = self.unfold(&renewals, values, &DotSet::default());
+        Cow::Owned(Self::new(values, self.context().clone()))
     }
 
     /// Replaces split and uneven folds among some [renewed](Self::renewed) values with their parts.
-    pub(crate) fn unfold(&self, mut values: Vec<Entry>, hidden: &DotSet) -> Vec<Entry> {
-        let (records, mut parts) = (Records::hiding(self, hidden), Vec::new());
-        let renewals = Renewals::of(self);
+    pub(crate) fn unfold(
+        &self,
+        renewals: &Renewals<'_>,
+        mut values: Vec<Entry>,
+        hidden: &DotSet,
+    ) -> Vec<Entry> {
+        let (records, mut parts) = (renewals.folds().hiding(hidden), Vec::new());
         values.retain(|&Entry { dot, expires, .. }| {
             let Some(fold) = records.get(dot) else { return true };
-            let left = self.shortened(&renewals, dot, hidden).or_else(|| {
+            let left = self.shortened(renewals, dot, hidden).or_else(|| {
                 let parts = fold.remainder(&records.replaced)?.into_iter();
                 Some(parts.map(|part| Entry { expires, ..part }).collect())
             });
@@ -201,7 +202,8 @@ impl Row {
 
     /// The dots of the folded values of which nothing is left without these writes, and of their records.
     pub(crate) fn folds_of(&self, writes: &DotSet) -> Vec<Dot> {
-        let records = Records::hiding(self, writes);
+        let records = Records::of(self);
+        let records = records.hiding(writes);
         let is_gone = |it: &Record| {
             it.sources.is_subset(writes) || it.overlaps(writes) && records.has_no_part_left(it)
         };

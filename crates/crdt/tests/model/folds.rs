@@ -158,7 +158,7 @@ fn a_watcher_gets_no_fold_of_writes_that_it_has() {
 
 #[test]
 fn random_histories_converge_and_lose_nothing_that_no_client_replaced() {
-    for seed in 0..1_100 {
+    for seed in 0..1_500 {
         let (mut world, mut random) = (World::default(), SplitMix64::new(seed));
         let (mut kept, mut reads) = (Numbers::new(), vec![(Numbers::new(), Context::default())]);
         let mut watchers: [Watcher; 6] = Default::default();

@@ -223,3 +223,24 @@ fn a_merge_function_resolves_each_item() {
     partition.0.world.pass(1_000);
     partition.expect(&[(1, "7"), (2, "1")]);
 }
+
+#[test]
+fn a_range_tombstone_stays_until_the_fold_that_it_split_is_replaced() {
+    let mut room = Partition::new("merge:union-json");
+    let change = |number: u32| put(20, &format!("[{number}]"));
+    // Beyond 16 items, only the range tombstone hides them.
+    room.write(1, (0..20).map(|key| put(key, "[]")).chain((0..7).map(change)));
+    room.split();
+    room.write(FAR, [delete_range(0, 21)]);
+    (7..200).for_each(|number| room.write(1, [change(number)]));
+    room.0.world.pass(1_000);
+    // No background fold survives a restart.
+    for node in (1..=FAR).map(NodeId) {
+        room.0.stop(node);
+        room.0.start(node, 2);
+        room.0.world.pass(5_000);
+    }
+    room.heal();
+    room.0.world.pass(600_000);
+    room.expect(&[(20, &format!("{:?}", Vec::from_iter(7..200)).replace(' ', ""))]);
+}

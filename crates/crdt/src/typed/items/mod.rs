@@ -16,6 +16,7 @@ pub use self::deleted::{Deleted, RangeTombstone};
 pub use self::range::SortRange;
 pub use self::trims::{Trim, TrimLog};
 use super::{Kind, Subkey, TOMBSTONE_EXPIRY};
+use crate::renewal::Renewals;
 use crate::{DotSet, Entry, Renewal, Row};
 
 /// The maximum size of a sort key.
@@ -108,9 +109,10 @@ pub fn hidden_in<'d>(row: &Row, deleted: &'d DotSet) -> Cow<'d, DotSet> {
 /// The values that a reader gets of the [visible] entries; see [`Row::for_readers`].
 #[must_use]
 pub fn values(policy: ConflictPolicy, row: &Row, hidden: &DotSet, now: Millis) -> Vec<Entry> {
-    let renewed = row.renewed();
-    let values = visible(policy, row, hidden, now).filter_map(|it| renewed.entry(it.dot).cloned());
-    let mut values = row.unfold(values.collect(), hidden);
+    let renewals = Renewals::of(row);
+    let renewed = |it: &Entry| Entry { expires: renewals.expiry_of(it), ..it.clone() };
+    let values = visible(policy, row, hidden, now).map(renewed).collect();
+    let mut values = row.unfold(&renewals, values, hidden);
     values.retain(|it| it.is_visible(now));
     values
 }
