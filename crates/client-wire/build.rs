@@ -60,6 +60,9 @@ const EXTENSIBLE: &[&str] = &[
     "ResolveConflictResponse",
     "NodeConflictsRequest",
     "NodeConflictsResponse",
+    "ExportDiscardedRequest",
+    "ExportDiscardedResponse",
+    "ImportDiscardedRequest",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use futures::stream::{self, StreamExt};
 use meridian_service::{MergeFunctions, ModuleState, Outcome, Request};
-use meridian_types::{KeyspaceDef, TableDef, TableName};
+use meridian_types::{KeyspaceDef, TableDef, TableName, TableSettings};
 use meridian_wire::operations::{
     ExportModuleRequest, ExportUsersRequest, GetTableSettingsRequest, PrepareExportRequest,
     PrepareExportResponse,
@@ -22,7 +22,7 @@ use crate::manifest::{
     Folder, Function, Manifest, PARTS, Part, Source, Table, new_id, unix_millis,
 };
 use crate::object::Object;
-use crate::save::is_intact;
+use crate::save::{is_intact, save_discarded};
 use crate::task::{Runner, Task};
 use crate::{BackupError, CallError, Connection, Job, Listed, Repository};
 
@@ -225,6 +225,7 @@ impl<C: Connection> Backup<'_, C> {
             settings,
             identity: identity_of(def),
             parts: vec![None; PARTS],
+            discarded: None,
         };
         let view = retry(|| describe_cluster(self.cluster)).await?;
         let (incarnations, cluster) = (Incarnations::of(&view), view.name);
@@ -383,6 +384,30 @@ impl<C: Connection> Backup<'_, C> {
             if saved_at.elapsed() >= SAVE_EVERY {
                 self.save(Folder::Incomplete, manifest).await?;
                 saved_at = Instant::now();
+            }
+        }
+        // After the rows, so that a value that is discarded meanwhile is in one of the two.
+        for (table, def) in manifest.tables.iter_mut().zip(tables) {
+            if !table.settings.contains_key(TableSettings::KEEP_DISCARDED)
+                || removed.contains_key(&def.name)
+            {
+                continue;
+            }
+            match save_discarded(self.cluster, self.repository, self.job, def).await {
+                Ok((part, silent)) => {
+                    table.discarded = Some(part);
+                    if !silent.is_empty() {
+                        let (name, nodes) = (&def.name, silent.join(", "));
+                        self.job.note(format!(
+                            "{name}: cannot read the discarded values on {nodes} (down, or too \
+                             slow for --timeout)"
+                        ));
+                    }
+                    if !matches!(&*source.replicas, "local" | "local-quorum") {
+                        manifest.unread_nodes.extend(silent);
+                    }
+                }
+                Err(error) => _ = removed.insert(&def.name, self.find_removal(def, error).await?),
             }
         }
         for (name, removal) in removed {

@@ -114,6 +114,9 @@ pub(crate) struct Table {
     pub(crate) identity: String,
     /// Equal ranges of the ring. `None` until the range has been saved.
     pub(crate) parts: Vec<Option<Part>>,
+    /// The writes that `keep_discarded` has kept, of the whole ring.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) discarded: Option<Part>,
 }
 
 /// Records in token order.
@@ -210,8 +213,9 @@ pub struct Listed {
 }
 
 impl Table {
+    /// The ranges in order, and then the discarded writes.
     pub(crate) fn saved_parts(&self) -> impl Iterator<Item = &Part> {
-        self.parts.iter().flatten()
+        self.parts.iter().flatten().chain(&self.discarded)
     }
 }
 

@@ -3,17 +3,19 @@
 use std::time::SystemTime;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
-use meridian_types::Millis;
-use meridian_wire::operations::ExportRowsRequest;
+use meridian_types::{Millis, TableDef};
+use meridian_wire::operations::{ExportDiscardedRequest, ExportRowsRequest};
+use meridian_wire::records::from_base64;
 
 use crate::chunk::{LayerWriter, undamaged};
 use crate::error::Result;
 use crate::export::{Export, ReadResult};
+use crate::job::retry;
 use crate::layers::Merge;
 use crate::manifest::{Layer, Part, unix_millis};
 use crate::marks::Marks;
 use crate::restart::with_restarts;
-use crate::{Connection, Job, Repository};
+use crate::{CallError, Connection, Job, Repository};
 
 /// The most layers of changes that a restore must merge.
 const MAX_CHANGES: usize = 8;
@@ -45,6 +47,37 @@ pub(crate) async fn save_part(
         return Ok(part);
     }
     save(Part::default()).await
+}
+
+/// Saves all unresolved discarded writes of a table. Also returns the nodes that did not
+/// answer. All datacenters are asked, because that of the winner may never have met the loser.
+pub(crate) async fn save_discarded(
+    cluster: &impl Connection,
+    repository: &Repository,
+    job: &Job,
+    table: &TableDef,
+) -> Result<(Part, Vec<String>)> {
+    let mut request = ExportDiscardedRequest::default();
+    (request.table, request.table_id) = (table.name.to_string(), table.id.0);
+    let (mut writer, mut part) = (LayerWriter::new(repository, true), Part::default());
+    loop {
+        let read = || retry(|| cluster.admin(&request));
+        let mut page = read().await?;
+        if !page.unreachable.is_empty() {
+            // One lost reply must not exclude a node from all further pages.
+            page = read().await?;
+        }
+        let records = from_base64(&page.records).ok_or_else(CallError::unexpected)?;
+        job.advance(0, records.len() as u64);
+        job.throttle(records.len()).await;
+        writer.write(&records).await?;
+        request.skipped.extend(page.unreachable);
+        if page.cursor.is_empty() {
+            part.base = writer.finish(&mut part.added_bytes).await?;
+            return Ok((part, request.skipped));
+        }
+        request.cursor = page.cursor;
+    }
 }
 
 pub(crate) async fn is_intact(repository: &Repository, part: &Part) -> Result<bool> {

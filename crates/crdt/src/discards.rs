@@ -12,6 +12,10 @@ use crate::{Actor, Context, Delta, Dot, DotSet, Entry, Row};
 
 const VERSION: u8 = 1;
 
+/// The flags of a stored write.
+const RESOLVED: u8 = 1;
+const HAS_ORIGIN: u8 = 2;
+
 /// A key keeps its latest discarded writes within these limits, and at least one.
 const MAX_WRITES: usize = 16;
 const MAX_BYTES: usize = 8 << 20;
@@ -48,6 +52,9 @@ pub fn row_of(delta: &Delta) -> Row {
     row
 }
 
+/// The names of the datacenter and the node that took a write.
+pub type Origin = [String; 2];
+
 /// A write that lost to one whose writer had not seen it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Discard {
@@ -59,6 +66,10 @@ pub struct Discard {
     pub at: Millis,
     /// A resolved one stays without its value, to hide the copies of other replicas.
     is_resolved: bool,
+    /// Set if it comes from a backup, whose dots mean nothing in this keyspace.
+    pub origin: Option<Origin>,
+    /// A restore undoes earlier resolutions, so the copy of the latest one counts. 0 without any.
+    restored: Millis,
 }
 
 impl Discard {
@@ -98,12 +109,20 @@ impl Discard {
         let at = winner.entry.stamp.millis();
         let is_lost = loser.entry.value != winner.entry.value.take()
             && loser.entry.expires.is_none_or(|end| at < end);
-        is_lost.then_some(Self { loser, winner, at, is_resolved: false })
+        is_lost.then_some(Self {
+            loser,
+            winner,
+            at,
+            is_resolved: false,
+            origin: None,
+            restored: Millis(0),
+        })
     }
 
     /// Whether the loser's own side overwrote it with `write`, before it learned of the winner.
     fn is_overwritten_by(&self, write: &Delta) -> bool {
-        write.context.contains(self.loser.entry.dot)
+        self.origin.is_none()
+            && write.context.contains(self.loser.entry.dot)
             && !write.context.contains(self.winner.entry.dot)
     }
 }
@@ -119,10 +138,16 @@ impl Discards {
         let writes = || all.iter().flat_map(|it| [&it.loser, &it.winner]);
         let counts = |it: &&Discard| it.is_resolved || !writes().any(|by| it.is_overwritten_by(by));
         let mut kept = Vec::from_iter(all.iter().filter(counts).cloned());
-        kept.sort_by_key(|Discard { loser, winner, is_resolved, .. }| {
-            Reverse((loser.entry.stamp, loser.entry.dot, *is_resolved, winner.entry.stamp))
+        kept.sort_by_key(|Discard { loser, winner, is_resolved, restored, .. }| {
+            Reverse((
+                loser.entry.stamp,
+                loser.entry.dot,
+                *restored,
+                *is_resolved,
+                winner.entry.stamp,
+            ))
         });
-        kept.dedup_by_key(|it| it.loser.entry.dot);
+        kept.dedup_by_key(|it| (it.loser.entry.stamp, it.loser.entry.dot));
         kept.truncate(MAX_WRITES);
         let mut bytes = 0;
         kept.retain(|it| {
@@ -141,6 +166,22 @@ impl Discards {
     /// The writes that nobody has dealt with.
     pub fn unresolved(&self) -> impl Iterator<Item = &Entry> {
         self.0.iter().filter(|it| !it.is_resolved).map(|it| &it.loser.entry)
+    }
+
+    /// What a backup holds: the unresolved writes, with their origins and without their contexts.
+    #[must_use]
+    pub fn for_backup(mut self, origin_of: impl Fn(NodeId) -> Origin) -> Self {
+        self.0.retain(|it| !it.is_resolved);
+        for Discard { loser, winner, origin, .. } in &mut self.0 {
+            origin.get_or_insert_with(|| origin_of(loser.entry.dot.actor.node));
+            (loser.context, winner.context) = <_>::default();
+        }
+        self
+    }
+
+    /// Marks the writes of a backup as restored at this time.
+    pub fn set_restored(&mut self, now: Millis) {
+        self.0.iter_mut().for_each(|it| it.restored = now);
     }
 
     /// Erases the values of these writes.
@@ -163,10 +204,17 @@ impl Discards {
         let mut out = vec![VERSION];
         put_u64(&mut out, self.0.len() as u64);
         for it in &self.0 {
-            out.push(it.is_resolved.into());
+            out.push(
+                (u8::from(it.is_resolved) * RESOLVED)
+                    | (u8::from(it.origin.is_some()) * HAS_ORIGIN),
+            );
             put_u64(&mut out, it.at.0);
             put_bytes(&mut out, &it.loser.to_bytes());
             put_bytes(&mut out, &it.winner.to_bytes());
+            if let Some(origin) = &it.origin {
+                origin.iter().for_each(|name| put_bytes(&mut out, name.as_bytes()));
+                put_u64(&mut out, it.restored.0);
+            }
         }
         out
     }
@@ -181,10 +229,27 @@ impl Discards {
         if reader.u8(WHAT)? != VERSION {
             return Err(reader.invalid(WHAT));
         }
-        for _ in 0..reader.count(4, WHAT)? {
-            let (is_resolved, at) = (reader.u8(WHAT)? != 0, Millis(reader.u64(WHAT)?));
+        let count = reader.count(4, WHAT)?;
+        if count > MAX_WRITES {
+            return Err(reader.invalid(WHAT));
+        }
+        for _ in 0..count {
+            let (flags, at) = (reader.u8(WHAT)?, Millis(reader.u64(WHAT)?));
             let mut write = || Delta::from_bytes(&bytes.slice_ref(reader.bytes(WHAT)?));
-            all.push(Discard { loser: write()?, winner: write()?, at, is_resolved });
+            let (loser, winner) = (write()?, write()?);
+            let mut name = || reader.bytes(WHAT).map(|it| String::from_utf8_lossy(it).into_owned());
+            let (origin, restored) = match flags & HAS_ORIGIN {
+                0 => (None, Millis(0)),
+                _ => (Some([name()?, name()?]), Millis(reader.u64(WHAT)?)),
+            };
+            all.push(Discard {
+                loser,
+                winner,
+                at,
+                is_resolved: flags & RESOLVED != 0,
+                origin,
+                restored,
+            });
         }
         reader.finish().map(|()| Self(all))
     }
@@ -222,6 +287,21 @@ mod tests {
         assert_eq!(lost(&[(&eu3, &us4), (&eu5, &us6)]), [5, 3], "two partitions");
         let untracked = Row::new(us2.entries().to_vec(), Context::default());
         assert!(lost(&[(&eu1, &untracked)]).is_empty());
+    }
+
+    #[test]
+    fn a_restored_write_keeps_its_origin_and_ignores_the_dots_of_its_new_keyspace() {
+        let first = write(1, 1, &Row::default());
+        let found = Discard::between(&first, &write(2, 2, &Row::default()));
+        let saved = Discards::of(found.as_slice()).for_backup(|_| ["eu", "eu-1"].map(Into::into));
+        let bytes = Bytes::from(saved.to_bytes());
+        assert_eq!(bytes.escape_ascii().to_string(), include_str!("discards-in-backup.txt").trim());
+        let restored = Discards::from_bytes(&bytes).unwrap();
+        assert_eq!(restored.clone().for_backup(|_| Origin::default()), saved);
+
+        let later = Discard::between(&write(1, 3, &first), &write(3, 4, &Row::default()));
+        let all = Discards::of(&[restored.all(), restored.all(), later.as_slice()].concat());
+        assert_eq!(Vec::from_iter(all.unresolved().map(|it| it.stamp.0)), [3, 1]);
     }
 
     #[test]

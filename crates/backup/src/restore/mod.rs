@@ -163,6 +163,17 @@ impl<C: Connection> Restore<'_, C> {
         let search = Search { repository: self.repository, selection: &selection, at: at_ms };
         let mut manifest = search.choose(backup.as_deref()).await?;
         let Some(at) = at_ms else { return Ok(manifest) };
+        if manifest.followed
+            && manifest
+                .tables
+                .iter()
+                .any(|it| it.discarded.is_some() && selection.includes(&it.name))
+        {
+            let time = show_time(manifest.started_ms);
+            self.job.note(format!(
+                "the values that lww discarded are restored as they were listed at {time}"
+            ));
+        }
         self.job.begin("reading recovery points", 0);
         self.repository.apply_points(&mut manifest, at, &|table| selection.includes(table)).await?;
         let gap = humantime::format_duration(std::time::Duration::from_millis(

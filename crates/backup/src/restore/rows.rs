@@ -7,13 +7,13 @@ use bytes::Bytes;
 use futures::future::try_join;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, TableDef};
-use meridian_wire::operations::ImportRowsRequest;
+use meridian_wire::operations::{ImportDiscardedRequest, ImportRowsRequest};
 use meridian_wire::records::{MAX_IMPORTED, Records, to_base64};
 use serde::{Deserialize, Serialize};
 
 use super::Restore;
 use super::checkpoint::Checkpoint;
-use super::select::Plan;
+use super::select::{Plan, Target};
 use crate::error::{BackupError, Result};
 use crate::job::{compute, retry};
 use crate::layers::Pages;
@@ -56,6 +56,9 @@ pub(crate) struct RestorePart {
     is_repeat: bool,
     /// Whether clients may write to the table.
     is_live: bool,
+    /// Whether the records are discarded writes instead of values.
+    #[serde(default)]
+    is_discarded: bool,
     pub(crate) written: Written,
 }
 
@@ -113,17 +116,21 @@ impl<C: Connection> Restore<'_, C> {
     ) -> Result<Counts> {
         let parts = || {
             let tables = plan.tables.iter().zip(tables);
-            tables.flat_map(|(target, def)| target.source.saved_parts().map(move |it| (def, it)))
+            tables.flat_map(|(Target { source, .. }, def)| {
+                let parts = source.saved_parts().enumerate();
+                parts.map(move |(at, part)| (def, at == source.parts.len(), part))
+            })
         };
-        self.job.begin("restoring", parts().map(|(_, part)| part.bytes()).sum());
-        let filled = parts().enumerate().filter(|(_, (_, part))| part.bytes() > 0);
-        let copies = stream::iter(filled).map(|(number, (def, part))| async move {
+        self.job.begin("restoring", parts().map(|(.., part)| part.bytes()).sum());
+        let filled = parts().enumerate().filter(|(_, (.., part))| part.bytes() > 0);
+        let copies = stream::iter(filled).map(|(number, (def, is_discarded, part))| async move {
             let task = Task::Restore(RestorePart {
                 part: part.clone(),
                 table: def.clone(),
                 consistency: self.options.consistency,
                 is_repeat,
                 is_live: self.options.allow_non_empty,
+                is_discarded,
                 written: Written { pages: checkpoint.written(number), counts: Counts::default() },
             });
             runner.run(task, &|written| checkpoint.set_written(number, written.pages)).await
@@ -171,8 +178,10 @@ impl RestorePart {
         on_written: &dyn Fn(Written),
     ) -> Result<Counts> {
         let (def, Written { mut pages, mut counts }) = (&self.table, self.written);
-        let (is_typed, mut types) =
-            (def.options.policy == ConflictPolicy::Typed, SavedTypes::default());
+        let (is_typed, mut types) = (
+            def.options.policy == ConflictPolicy::Typed && !self.is_discarded,
+            SavedTypes::default(),
+        );
         let max_records = if is_typed { TYPED_RECORDS } else { REQUEST_RECORDS };
         let mut source = Pages::of(repository, &self.part).await?;
         for _ in 0..pages {
@@ -217,6 +226,13 @@ impl RestorePart {
             let read_ahead = async { Ok(read_page(&mut source, max_records).await) };
             (next, ()) = Box::pin(try_join(read_ahead, write)).await?;
         }
+        if self.is_discarded && counts.expired > 0 {
+            job.note(format!(
+                "{}: skipped the discarded values of {} keys, which are past their TTL or not \
+                 covered by the table's keep_discarded",
+                def.name, counts.expired
+            ));
+        }
         Ok(counts)
     }
 
@@ -229,6 +245,12 @@ impl RestorePart {
         batch: &Batch,
         saved: &[SavedType],
     ) -> std::result::Result<(u64, Vec<Verdict>), CallError> {
+        if self.is_discarded {
+            let mut import = ImportDiscardedRequest::default();
+            (import.table, import.table_id) = (request.table, request.table_id);
+            (import.consistency, import.records) = (request.consistency, to_base64(&batch.encoded));
+            return Ok((cluster.admin(&import).await?.expired, Vec::new()));
+        }
         let call = |request| cluster.call(request);
         let table = LiveTable { name: &self.table.name, level: self.consistency, call };
         let mut verdicts = Vec::from_iter(saved.iter().map(|_| Verdict::Write));

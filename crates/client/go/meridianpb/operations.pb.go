@@ -7316,6 +7316,8 @@ type NodeConflictsRequest struct {
 	RowBase64 *string `protobuf:"bytes,3,opt,name=row_base64,json=rowBase64,proto3,oneof" json:"row_base64,omitempty"`
 	// The dots of that row to mark as resolved.
 	ResolvedBase64 *string `protobuf:"bytes,4,opt,name=resolved_base64,json=resolvedBase64,proto3,oneof" json:"resolved_base64,omitempty"`
+	// Records of ImportDiscarded to store.
+	RestoredBase64 *string `protobuf:"bytes,5,opt,name=restored_base64,json=restoredBase64,proto3,oneof" json:"restored_base64,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -7374,6 +7376,13 @@ func (x *NodeConflictsRequest) GetRowBase64() string {
 func (x *NodeConflictsRequest) GetResolvedBase64() string {
 	if x != nil && x.ResolvedBase64 != nil {
 		return *x.ResolvedBase64
+	}
+	return ""
+}
+
+func (x *NodeConflictsRequest) GetRestoredBase64() string {
+	if x != nil && x.RestoredBase64 != nil {
+		return *x.RestoredBase64
 	}
 	return ""
 }
@@ -7446,6 +7455,213 @@ func (x *NodeConflictsResponse) GetHasMore() bool {
 		return x.HasMore
 	}
 	return false
+}
+
+type ExportDiscardedRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// `keyspace.table`.
+	Table string `protobuf:"bytes,1,opt,name=table,proto3" json:"table,omitempty"`
+	// The request fails if the table no longer has this id.
+	TableId uint32 `protobuf:"varint,2,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
+	// The nodes that are not asked.
+	Skipped []string `protobuf:"bytes,3,rep,name=skipped,proto3" json:"skipped,omitempty"`
+	// From the previous response; empty to start.
+	Cursor        string `protobuf:"bytes,4,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExportDiscardedRequest) Reset() {
+	*x = ExportDiscardedRequest{}
+	mi := &file_meridian_v1_operations_proto_msgTypes[117]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExportDiscardedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExportDiscardedRequest) ProtoMessage() {}
+
+func (x *ExportDiscardedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_meridian_v1_operations_proto_msgTypes[117]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExportDiscardedRequest.ProtoReflect.Descriptor instead.
+func (*ExportDiscardedRequest) Descriptor() ([]byte, []int) {
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{117}
+}
+
+func (x *ExportDiscardedRequest) GetTable() string {
+	if x != nil {
+		return x.Table
+	}
+	return ""
+}
+
+func (x *ExportDiscardedRequest) GetTableId() uint32 {
+	if x != nil {
+		return x.TableId
+	}
+	return 0
+}
+
+func (x *ExportDiscardedRequest) GetSkipped() []string {
+	if x != nil {
+		return x.Skipped
+	}
+	return nil
+}
+
+func (x *ExportDiscardedRequest) GetCursor() string {
+	if x != nil {
+		return x.Cursor
+	}
+	return ""
+}
+
+type ExportDiscardedResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// In base64.
+	Records string `protobuf:"bytes,1,opt,name=records,proto3" json:"records,omitempty"`
+	// Empty after the last page.
+	Cursor string `protobuf:"bytes,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	// The other nodes that did not answer. The page lacks what only they hold.
+	Unreachable   []string `protobuf:"bytes,3,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExportDiscardedResponse) Reset() {
+	*x = ExportDiscardedResponse{}
+	mi := &file_meridian_v1_operations_proto_msgTypes[118]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExportDiscardedResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExportDiscardedResponse) ProtoMessage() {}
+
+func (x *ExportDiscardedResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_meridian_v1_operations_proto_msgTypes[118]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExportDiscardedResponse.ProtoReflect.Descriptor instead.
+func (*ExportDiscardedResponse) Descriptor() ([]byte, []int) {
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{118}
+}
+
+func (x *ExportDiscardedResponse) GetRecords() string {
+	if x != nil {
+		return x.Records
+	}
+	return ""
+}
+
+func (x *ExportDiscardedResponse) GetCursor() string {
+	if x != nil {
+		return x.Cursor
+	}
+	return ""
+}
+
+func (x *ExportDiscardedResponse) GetUnreachable() []string {
+	if x != nil {
+		return x.Unreachable
+	}
+	return nil
+}
+
+type ImportDiscardedRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// `keyspace.table`.
+	Table string `protobuf:"bytes,1,opt,name=table,proto3" json:"table,omitempty"`
+	// The request fails if the table no longer has this id.
+	TableId uint32 `protobuf:"varint,2,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
+	// The replicas that must store each record.
+	Consistency string `protobuf:"bytes,3,opt,name=consistency,proto3" json:"consistency,omitempty"`
+	// At most 10,000 records of ExportDiscarded, in base64.
+	Records       string `protobuf:"bytes,4,opt,name=records,proto3" json:"records,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportDiscardedRequest) Reset() {
+	*x = ImportDiscardedRequest{}
+	mi := &file_meridian_v1_operations_proto_msgTypes[119]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportDiscardedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportDiscardedRequest) ProtoMessage() {}
+
+func (x *ImportDiscardedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_meridian_v1_operations_proto_msgTypes[119]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportDiscardedRequest.ProtoReflect.Descriptor instead.
+func (*ImportDiscardedRequest) Descriptor() ([]byte, []int) {
+	return file_meridian_v1_operations_proto_rawDescGZIP(), []int{119}
+}
+
+func (x *ImportDiscardedRequest) GetTable() string {
+	if x != nil {
+		return x.Table
+	}
+	return ""
+}
+
+func (x *ImportDiscardedRequest) GetTableId() uint32 {
+	if x != nil {
+		return x.TableId
+	}
+	return 0
+}
+
+func (x *ImportDiscardedRequest) GetConsistency() string {
+	if x != nil {
+		return x.Consistency
+	}
+	return ""
+}
+
+func (x *ImportDiscardedRequest) GetRecords() string {
+	if x != nil {
+		return x.Records
+	}
+	return ""
 }
 
 var File_meridian_v1_operations_proto protoreflect.FileDescriptor
@@ -8044,16 +8260,18 @@ const file_meridian_v1_operations_proto_rawDesc = "" +
 	"\x02id\x18\x03 \x01(\tR\x02id\x12\x12\n" +
 	"\x04keep\x18\x04 \x03(\rR\x04keep\"3\n" +
 	"\x17ResolveConflictResponse\x12\x18\n" +
-	"\awritten\x18\x01 \x01(\bR\awritten\"\xdf\x01\n" +
+	"\awritten\x18\x01 \x01(\bR\awritten\"\xa1\x02\n" +
 	"\x14NodeConflictsRequest\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\rR\atableId\x12&\n" +
 	"\fafter_base64\x18\x02 \x01(\tH\x00R\vafterBase64\x88\x01\x01\x12\"\n" +
 	"\n" +
 	"row_base64\x18\x03 \x01(\tH\x01R\trowBase64\x88\x01\x01\x12,\n" +
-	"\x0fresolved_base64\x18\x04 \x01(\tH\x02R\x0eresolvedBase64\x88\x01\x01B\x0f\n" +
+	"\x0fresolved_base64\x18\x04 \x01(\tH\x02R\x0eresolvedBase64\x88\x01\x01\x12,\n" +
+	"\x0frestored_base64\x18\x05 \x01(\tH\x03R\x0erestoredBase64\x88\x01\x01B\x0f\n" +
 	"\r_after_base64B\r\n" +
 	"\v_row_base64B\x12\n" +
-	"\x10_resolved_base64\"\x91\x02\n" +
+	"\x10_resolved_base64B\x12\n" +
+	"\x10_restored_base64\"\x91\x02\n" +
 	"\x15NodeConflictsResponse\x12+\n" +
 	"\x11concurrent_writes\x18\x01 \x01(\x04R\x10concurrentWrites\x12)\n" +
 	"\x10discarded_writes\x18\x02 \x01(\x04R\x0fdiscardedWrites\x12I\n" +
@@ -8061,7 +8279,21 @@ const file_meridian_v1_operations_proto_rawDesc = "" +
 	"\bhas_more\x18\x04 \x01(\bR\ahasMore\x1a:\n" +
 	"\fRecordsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x012\xea!\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"{\n" +
+	"\x16ExportDiscardedRequest\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\tR\x05table\x12\x19\n" +
+	"\btable_id\x18\x02 \x01(\rR\atableId\x12\x18\n" +
+	"\askipped\x18\x03 \x03(\tR\askipped\x12\x16\n" +
+	"\x06cursor\x18\x04 \x01(\tR\x06cursor\"m\n" +
+	"\x17ExportDiscardedResponse\x12\x18\n" +
+	"\arecords\x18\x01 \x01(\tR\arecords\x12\x16\n" +
+	"\x06cursor\x18\x02 \x01(\tR\x06cursor\x12 \n" +
+	"\vunreachable\x18\x03 \x03(\tR\vunreachable\"\x85\x01\n" +
+	"\x16ImportDiscardedRequest\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\tR\x05table\x12\x19\n" +
+	"\btable_id\x18\x02 \x01(\rR\atableId\x12 \n" +
+	"\vconsistency\x18\x03 \x01(\tR\vconsistency\x12\x18\n" +
+	"\arecords\x18\x04 \x01(\tR\arecords2\xa6#\n" +
 	"\n" +
 	"Operations\x12@\n" +
 	"\x04Ping\x12\x18.meridian.v1.PingRequest\x1a\x19.meridian.v1.PingResponse\"\x03\x90\x02\x01\x12O\n" +
@@ -8121,7 +8353,9 @@ const file_meridian_v1_operations_proto_rawDesc = "" +
 	"\fReportBackup\x12 .meridian.v1.ReportBackupRequest\x1a!.meridian.v1.ReportBackupResponse\x12X\n" +
 	"\fExportModule\x12 .meridian.v1.ExportModuleRequest\x1a!.meridian.v1.ExportModuleResponse\"\x03\x90\x02\x01\x12M\n" +
 	"\n" +
-	"ImportRows\x12\x1e.meridian.v1.ImportRowsRequest\x1a\x1f.meridian.v1.ImportRowsResponse\x12V\n" +
+	"ImportRows\x12\x1e.meridian.v1.ImportRowsRequest\x1a\x1f.meridian.v1.ImportRowsResponse\x12a\n" +
+	"\x0fExportDiscarded\x12#.meridian.v1.ExportDiscardedRequest\x1a$.meridian.v1.ExportDiscardedResponse\"\x03\x90\x02\x01\x12W\n" +
+	"\x0fImportDiscarded\x12#.meridian.v1.ImportDiscardedRequest\x1a\x1f.meridian.v1.ImportRowsResponse\x12V\n" +
 	"\rConvertSerial\x12!.meridian.v1.ConvertSerialRequest\x1a\".meridian.v1.ConvertSerialResponseB5\n" +
 	"\vmeridian.v1P\x01Z$meridian.example/meridian/meridianpbb\x06proto3"
 
@@ -8137,7 +8371,7 @@ func file_meridian_v1_operations_proto_rawDescGZIP() []byte {
 	return file_meridian_v1_operations_proto_rawDescData
 }
 
-var file_meridian_v1_operations_proto_msgTypes = make([]protoimpl.MessageInfo, 127)
+var file_meridian_v1_operations_proto_msgTypes = make([]protoimpl.MessageInfo, 130)
 var file_meridian_v1_operations_proto_goTypes = []any{
 	(*PingRequest)(nil),               // 0: meridian.v1.PingRequest
 	(*PingResponse)(nil),              // 1: meridian.v1.PingResponse
@@ -8256,16 +8490,19 @@ var file_meridian_v1_operations_proto_goTypes = []any{
 	(*ResolveConflictResponse)(nil),   // 114: meridian.v1.ResolveConflictResponse
 	(*NodeConflictsRequest)(nil),      // 115: meridian.v1.NodeConflictsRequest
 	(*NodeConflictsResponse)(nil),     // 116: meridian.v1.NodeConflictsResponse
-	nil,                               // 117: meridian.v1.NodeStats.LatencyEntry
-	nil,                               // 118: meridian.v1.AlterTableSettingsRequest.SetEntry
-	nil,                               // 119: meridian.v1.TableSettingsResponse.SettingsEntry
-	nil,                               // 120: meridian.v1.SetRatesRequest.SetEntry
-	nil,                               // 121: meridian.v1.RatesResponse.RatesEntry
-	nil,                               // 122: meridian.v1.HintsResponse.PendingEntry
-	nil,                               // 123: meridian.v1.GetVnodesResponse.NodesEntry
-	nil,                               // 124: meridian.v1.PrepareExportResponse.TablesEntry
-	nil,                               // 125: meridian.v1.GetTableActivityResponse.DigestsEntry
-	nil,                               // 126: meridian.v1.NodeConflictsResponse.RecordsEntry
+	(*ExportDiscardedRequest)(nil),    // 117: meridian.v1.ExportDiscardedRequest
+	(*ExportDiscardedResponse)(nil),   // 118: meridian.v1.ExportDiscardedResponse
+	(*ImportDiscardedRequest)(nil),    // 119: meridian.v1.ImportDiscardedRequest
+	nil,                               // 120: meridian.v1.NodeStats.LatencyEntry
+	nil,                               // 121: meridian.v1.AlterTableSettingsRequest.SetEntry
+	nil,                               // 122: meridian.v1.TableSettingsResponse.SettingsEntry
+	nil,                               // 123: meridian.v1.SetRatesRequest.SetEntry
+	nil,                               // 124: meridian.v1.RatesResponse.RatesEntry
+	nil,                               // 125: meridian.v1.HintsResponse.PendingEntry
+	nil,                               // 126: meridian.v1.GetVnodesResponse.NodesEntry
+	nil,                               // 127: meridian.v1.PrepareExportResponse.TablesEntry
+	nil,                               // 128: meridian.v1.GetTableActivityResponse.DigestsEntry
+	nil,                               // 129: meridian.v1.NodeConflictsResponse.RecordsEntry
 }
 var file_meridian_v1_operations_proto_depIdxs = []int32{
 	4,   // 0: meridian.v1.ListNodesResponse.nodes:type_name -> meridian.v1.ListedNode
@@ -8273,7 +8510,7 @@ var file_meridian_v1_operations_proto_depIdxs = []int32{
 	8,   // 2: meridian.v1.GetRoutesResponse.rings:type_name -> meridian.v1.RouteRing
 	11,  // 3: meridian.v1.GetOverviewResponse.nodes:type_name -> meridian.v1.NodeOverview
 	12,  // 4: meridian.v1.NodeOverview.stats:type_name -> meridian.v1.NodeStats
-	117, // 5: meridian.v1.NodeStats.latency:type_name -> meridian.v1.NodeStats.LatencyEntry
+	120, // 5: meridian.v1.NodeStats.latency:type_name -> meridian.v1.NodeStats.LatencyEntry
 	67,  // 6: meridian.v1.NodeStats.caches:type_name -> meridian.v1.CacheLevel
 	20,  // 7: meridian.v1.NodeStats.links:type_name -> meridian.v1.DatacenterLink
 	15,  // 8: meridian.v1.GetStreamsResponse.nodes:type_name -> meridian.v1.NodeStreams
@@ -8287,29 +8524,29 @@ var file_meridian_v1_operations_proto_depIdxs = []int32{
 	32,  // 16: meridian.v1.ListUsersResponse.users:type_name -> meridian.v1.User
 	33,  // 17: meridian.v1.User.tokens:type_name -> meridian.v1.UserToken
 	39,  // 18: meridian.v1.ListUserLimitsResponse.users:type_name -> meridian.v1.UserLimits
-	118, // 19: meridian.v1.AlterTableSettingsRequest.set:type_name -> meridian.v1.AlterTableSettingsRequest.SetEntry
-	119, // 20: meridian.v1.TableSettingsResponse.settings:type_name -> meridian.v1.TableSettingsResponse.SettingsEntry
-	120, // 21: meridian.v1.SetRatesRequest.set:type_name -> meridian.v1.SetRatesRequest.SetEntry
-	121, // 22: meridian.v1.RatesResponse.rates:type_name -> meridian.v1.RatesResponse.RatesEntry
+	121, // 19: meridian.v1.AlterTableSettingsRequest.set:type_name -> meridian.v1.AlterTableSettingsRequest.SetEntry
+	122, // 20: meridian.v1.TableSettingsResponse.settings:type_name -> meridian.v1.TableSettingsResponse.SettingsEntry
+	123, // 21: meridian.v1.SetRatesRequest.set:type_name -> meridian.v1.SetRatesRequest.SetEntry
+	124, // 22: meridian.v1.RatesResponse.rates:type_name -> meridian.v1.RatesResponse.RatesEntry
 	55,  // 23: meridian.v1.ResidencyResponse.keyspaces:type_name -> meridian.v1.Residency
 	58,  // 24: meridian.v1.AwaitReplicationResponse.pending:type_name -> meridian.v1.PendingReplication
-	122, // 25: meridian.v1.HintsResponse.pending:type_name -> meridian.v1.HintsResponse.PendingEntry
+	125, // 25: meridian.v1.HintsResponse.pending:type_name -> meridian.v1.HintsResponse.PendingEntry
 	67,  // 26: meridian.v1.CacheStatsResponse.levels:type_name -> meridian.v1.CacheLevel
 	68,  // 27: meridian.v1.CacheStatsResponse.servers:type_name -> meridian.v1.CacheServer
-	123, // 28: meridian.v1.GetVnodesResponse.nodes:type_name -> meridian.v1.GetVnodesResponse.NodesEntry
-	124, // 29: meridian.v1.PrepareExportResponse.tables:type_name -> meridian.v1.PrepareExportResponse.TablesEntry
+	126, // 28: meridian.v1.GetVnodesResponse.nodes:type_name -> meridian.v1.GetVnodesResponse.NodesEntry
+	127, // 29: meridian.v1.PrepareExportResponse.tables:type_name -> meridian.v1.PrepareExportResponse.TablesEntry
 	55,  // 30: meridian.v1.PrepareExportResponse.residencies:type_name -> meridian.v1.Residency
 	83,  // 31: meridian.v1.ListChangesRequest.range:type_name -> meridian.v1.ExportRowsRequest
 	84,  // 32: meridian.v1.ListChangesRequest.since:type_name -> meridian.v1.RangeMark
 	87,  // 33: meridian.v1.ListChangesResponse.ranges:type_name -> meridian.v1.ChangedRange
 	84,  // 34: meridian.v1.ChangedRange.now:type_name -> meridian.v1.RangeMark
-	125, // 35: meridian.v1.GetTableActivityResponse.digests:type_name -> meridian.v1.GetTableActivityResponse.DigestsEntry
+	128, // 35: meridian.v1.GetTableActivityResponse.digests:type_name -> meridian.v1.GetTableActivityResponse.DigestsEntry
 	55,  // 36: meridian.v1.GetTableActivityResponse.residencies:type_name -> meridian.v1.Residency
 	99,  // 37: meridian.v1.ConvertSerialResponse.conflicts:type_name -> meridian.v1.SerialConflict
 	106, // 38: meridian.v1.ListIndexesResponse.indexes:type_name -> meridian.v1.IndexStatus
 	111, // 39: meridian.v1.ListConflictsResponse.conflicts:type_name -> meridian.v1.Conflict
 	112, // 40: meridian.v1.Conflict.versions:type_name -> meridian.v1.ConflictVersion
-	126, // 41: meridian.v1.NodeConflictsResponse.records:type_name -> meridian.v1.NodeConflictsResponse.RecordsEntry
+	129, // 41: meridian.v1.NodeConflictsResponse.records:type_name -> meridian.v1.NodeConflictsResponse.RecordsEntry
 	0,   // 42: meridian.v1.Operations.Ping:input_type -> meridian.v1.PingRequest
 	2,   // 43: meridian.v1.Operations.ListNodes:input_type -> meridian.v1.ListNodesRequest
 	5,   // 44: meridian.v1.Operations.GetRoutes:input_type -> meridian.v1.GetRoutesRequest
@@ -8361,61 +8598,65 @@ var file_meridian_v1_operations_proto_depIdxs = []int32{
 	17,  // 90: meridian.v1.Operations.ReportBackup:input_type -> meridian.v1.ReportBackupRequest
 	93,  // 91: meridian.v1.Operations.ExportModule:input_type -> meridian.v1.ExportModuleRequest
 	95,  // 92: meridian.v1.Operations.ImportRows:input_type -> meridian.v1.ImportRowsRequest
-	97,  // 93: meridian.v1.Operations.ConvertSerial:input_type -> meridian.v1.ConvertSerialRequest
-	1,   // 94: meridian.v1.Operations.Ping:output_type -> meridian.v1.PingResponse
-	3,   // 95: meridian.v1.Operations.ListNodes:output_type -> meridian.v1.ListNodesResponse
-	6,   // 96: meridian.v1.Operations.GetRoutes:output_type -> meridian.v1.GetRoutesResponse
-	10,  // 97: meridian.v1.Operations.GetOverview:output_type -> meridian.v1.GetOverviewResponse
-	14,  // 98: meridian.v1.Operations.GetStreams:output_type -> meridian.v1.GetStreamsResponse
-	22,  // 99: meridian.v1.Operations.InspectKey:output_type -> meridian.v1.InspectKeyResponse
-	29,  // 100: meridian.v1.Operations.CreateUser:output_type -> meridian.v1.UsersChanged
-	29,  // 101: meridian.v1.Operations.AlterUser:output_type -> meridian.v1.UsersChanged
-	29,  // 102: meridian.v1.Operations.LimitUser:output_type -> meridian.v1.UsersChanged
-	38,  // 103: meridian.v1.Operations.ListUserLimits:output_type -> meridian.v1.ListUserLimitsResponse
-	29,  // 104: meridian.v1.Operations.DropUser:output_type -> meridian.v1.UsersChanged
-	31,  // 105: meridian.v1.Operations.ListUsers:output_type -> meridian.v1.ListUsersResponse
-	35,  // 106: meridian.v1.Operations.CreateToken:output_type -> meridian.v1.CreateTokenResponse
-	29,  // 107: meridian.v1.Operations.RevokeToken:output_type -> meridian.v1.UsersChanged
-	42,  // 108: meridian.v1.Operations.ExportUsers:output_type -> meridian.v1.ExportUsersResponse
-	29,  // 109: meridian.v1.Operations.ImportUsers:output_type -> meridian.v1.UsersChanged
-	101, // 110: meridian.v1.Operations.CreateSortedTable:output_type -> meridian.v1.SchemaChanged
-	101, // 111: meridian.v1.Operations.CreateIndex:output_type -> meridian.v1.SchemaChanged
-	101, // 112: meridian.v1.Operations.DropIndex:output_type -> meridian.v1.SchemaChanged
-	105, // 113: meridian.v1.Operations.ListIndexes:output_type -> meridian.v1.ListIndexesResponse
-	108, // 114: meridian.v1.Operations.ReclaimBounded:output_type -> meridian.v1.ReclaimBoundedResponse
-	46,  // 115: meridian.v1.Operations.GetTableSettings:output_type -> meridian.v1.TableSettingsResponse
-	46,  // 116: meridian.v1.Operations.AlterTableSettings:output_type -> meridian.v1.TableSettingsResponse
-	110, // 117: meridian.v1.Operations.ListConflicts:output_type -> meridian.v1.ListConflictsResponse
-	114, // 118: meridian.v1.Operations.ResolveConflict:output_type -> meridian.v1.ResolveConflictResponse
-	116, // 119: meridian.v1.Operations.NodeConflicts:output_type -> meridian.v1.NodeConflictsResponse
-	48,  // 120: meridian.v1.Operations.DropKeyspace:output_type -> meridian.v1.DropKeyspaceResponse
-	54,  // 121: meridian.v1.Operations.SetResidency:output_type -> meridian.v1.ResidencyResponse
-	54,  // 122: meridian.v1.Operations.GetResidency:output_type -> meridian.v1.ResidencyResponse
-	57,  // 123: meridian.v1.Operations.AwaitReplication:output_type -> meridian.v1.AwaitReplicationResponse
-	60,  // 124: meridian.v1.Operations.GetReplicaLags:output_type -> meridian.v1.GetReplicaLagsResponse
-	64,  // 125: meridian.v1.Operations.GetHints:output_type -> meridian.v1.HintsResponse
-	64,  // 126: meridian.v1.Operations.PauseHints:output_type -> meridian.v1.HintsResponse
-	64,  // 127: meridian.v1.Operations.ResumeHints:output_type -> meridian.v1.HintsResponse
-	51,  // 128: meridian.v1.Operations.GetRates:output_type -> meridian.v1.RatesResponse
-	51,  // 129: meridian.v1.Operations.SetRates:output_type -> meridian.v1.RatesResponse
-	76,  // 130: meridian.v1.Operations.GetVnodes:output_type -> meridian.v1.GetVnodesResponse
-	78,  // 131: meridian.v1.Operations.SplitVnodes:output_type -> meridian.v1.SplitVnodesResponse
-	74,  // 132: meridian.v1.Operations.Flush:output_type -> meridian.v1.FlushResponse
-	80,  // 133: meridian.v1.Operations.Compact:output_type -> meridian.v1.CompactResponse
-	66,  // 134: meridian.v1.Operations.CacheStats:output_type -> meridian.v1.CacheStatsResponse
-	70,  // 135: meridian.v1.Operations.InvalidateCache:output_type -> meridian.v1.InvalidateCacheResponse
-	72,  // 136: meridian.v1.Operations.WarmCache:output_type -> meridian.v1.WarmCacheResponse
-	82,  // 137: meridian.v1.Operations.PrepareExport:output_type -> meridian.v1.PrepareExportResponse
-	92,  // 138: meridian.v1.Operations.ExportRows:output_type -> meridian.v1.ExportRowsResponse
-	86,  // 139: meridian.v1.Operations.ListChanges:output_type -> meridian.v1.ListChangesResponse
-	89,  // 140: meridian.v1.Operations.GetTableActivity:output_type -> meridian.v1.GetTableActivityResponse
-	91,  // 141: meridian.v1.Operations.RunBackupTask:output_type -> meridian.v1.RunBackupTaskResponse
-	18,  // 142: meridian.v1.Operations.ReportBackup:output_type -> meridian.v1.ReportBackupResponse
-	94,  // 143: meridian.v1.Operations.ExportModule:output_type -> meridian.v1.ExportModuleResponse
-	96,  // 144: meridian.v1.Operations.ImportRows:output_type -> meridian.v1.ImportRowsResponse
-	98,  // 145: meridian.v1.Operations.ConvertSerial:output_type -> meridian.v1.ConvertSerialResponse
-	94,  // [94:146] is the sub-list for method output_type
-	42,  // [42:94] is the sub-list for method input_type
+	117, // 93: meridian.v1.Operations.ExportDiscarded:input_type -> meridian.v1.ExportDiscardedRequest
+	119, // 94: meridian.v1.Operations.ImportDiscarded:input_type -> meridian.v1.ImportDiscardedRequest
+	97,  // 95: meridian.v1.Operations.ConvertSerial:input_type -> meridian.v1.ConvertSerialRequest
+	1,   // 96: meridian.v1.Operations.Ping:output_type -> meridian.v1.PingResponse
+	3,   // 97: meridian.v1.Operations.ListNodes:output_type -> meridian.v1.ListNodesResponse
+	6,   // 98: meridian.v1.Operations.GetRoutes:output_type -> meridian.v1.GetRoutesResponse
+	10,  // 99: meridian.v1.Operations.GetOverview:output_type -> meridian.v1.GetOverviewResponse
+	14,  // 100: meridian.v1.Operations.GetStreams:output_type -> meridian.v1.GetStreamsResponse
+	22,  // 101: meridian.v1.Operations.InspectKey:output_type -> meridian.v1.InspectKeyResponse
+	29,  // 102: meridian.v1.Operations.CreateUser:output_type -> meridian.v1.UsersChanged
+	29,  // 103: meridian.v1.Operations.AlterUser:output_type -> meridian.v1.UsersChanged
+	29,  // 104: meridian.v1.Operations.LimitUser:output_type -> meridian.v1.UsersChanged
+	38,  // 105: meridian.v1.Operations.ListUserLimits:output_type -> meridian.v1.ListUserLimitsResponse
+	29,  // 106: meridian.v1.Operations.DropUser:output_type -> meridian.v1.UsersChanged
+	31,  // 107: meridian.v1.Operations.ListUsers:output_type -> meridian.v1.ListUsersResponse
+	35,  // 108: meridian.v1.Operations.CreateToken:output_type -> meridian.v1.CreateTokenResponse
+	29,  // 109: meridian.v1.Operations.RevokeToken:output_type -> meridian.v1.UsersChanged
+	42,  // 110: meridian.v1.Operations.ExportUsers:output_type -> meridian.v1.ExportUsersResponse
+	29,  // 111: meridian.v1.Operations.ImportUsers:output_type -> meridian.v1.UsersChanged
+	101, // 112: meridian.v1.Operations.CreateSortedTable:output_type -> meridian.v1.SchemaChanged
+	101, // 113: meridian.v1.Operations.CreateIndex:output_type -> meridian.v1.SchemaChanged
+	101, // 114: meridian.v1.Operations.DropIndex:output_type -> meridian.v1.SchemaChanged
+	105, // 115: meridian.v1.Operations.ListIndexes:output_type -> meridian.v1.ListIndexesResponse
+	108, // 116: meridian.v1.Operations.ReclaimBounded:output_type -> meridian.v1.ReclaimBoundedResponse
+	46,  // 117: meridian.v1.Operations.GetTableSettings:output_type -> meridian.v1.TableSettingsResponse
+	46,  // 118: meridian.v1.Operations.AlterTableSettings:output_type -> meridian.v1.TableSettingsResponse
+	110, // 119: meridian.v1.Operations.ListConflicts:output_type -> meridian.v1.ListConflictsResponse
+	114, // 120: meridian.v1.Operations.ResolveConflict:output_type -> meridian.v1.ResolveConflictResponse
+	116, // 121: meridian.v1.Operations.NodeConflicts:output_type -> meridian.v1.NodeConflictsResponse
+	48,  // 122: meridian.v1.Operations.DropKeyspace:output_type -> meridian.v1.DropKeyspaceResponse
+	54,  // 123: meridian.v1.Operations.SetResidency:output_type -> meridian.v1.ResidencyResponse
+	54,  // 124: meridian.v1.Operations.GetResidency:output_type -> meridian.v1.ResidencyResponse
+	57,  // 125: meridian.v1.Operations.AwaitReplication:output_type -> meridian.v1.AwaitReplicationResponse
+	60,  // 126: meridian.v1.Operations.GetReplicaLags:output_type -> meridian.v1.GetReplicaLagsResponse
+	64,  // 127: meridian.v1.Operations.GetHints:output_type -> meridian.v1.HintsResponse
+	64,  // 128: meridian.v1.Operations.PauseHints:output_type -> meridian.v1.HintsResponse
+	64,  // 129: meridian.v1.Operations.ResumeHints:output_type -> meridian.v1.HintsResponse
+	51,  // 130: meridian.v1.Operations.GetRates:output_type -> meridian.v1.RatesResponse
+	51,  // 131: meridian.v1.Operations.SetRates:output_type -> meridian.v1.RatesResponse
+	76,  // 132: meridian.v1.Operations.GetVnodes:output_type -> meridian.v1.GetVnodesResponse
+	78,  // 133: meridian.v1.Operations.SplitVnodes:output_type -> meridian.v1.SplitVnodesResponse
+	74,  // 134: meridian.v1.Operations.Flush:output_type -> meridian.v1.FlushResponse
+	80,  // 135: meridian.v1.Operations.Compact:output_type -> meridian.v1.CompactResponse
+	66,  // 136: meridian.v1.Operations.CacheStats:output_type -> meridian.v1.CacheStatsResponse
+	70,  // 137: meridian.v1.Operations.InvalidateCache:output_type -> meridian.v1.InvalidateCacheResponse
+	72,  // 138: meridian.v1.Operations.WarmCache:output_type -> meridian.v1.WarmCacheResponse
+	82,  // 139: meridian.v1.Operations.PrepareExport:output_type -> meridian.v1.PrepareExportResponse
+	92,  // 140: meridian.v1.Operations.ExportRows:output_type -> meridian.v1.ExportRowsResponse
+	86,  // 141: meridian.v1.Operations.ListChanges:output_type -> meridian.v1.ListChangesResponse
+	89,  // 142: meridian.v1.Operations.GetTableActivity:output_type -> meridian.v1.GetTableActivityResponse
+	91,  // 143: meridian.v1.Operations.RunBackupTask:output_type -> meridian.v1.RunBackupTaskResponse
+	18,  // 144: meridian.v1.Operations.ReportBackup:output_type -> meridian.v1.ReportBackupResponse
+	94,  // 145: meridian.v1.Operations.ExportModule:output_type -> meridian.v1.ExportModuleResponse
+	96,  // 146: meridian.v1.Operations.ImportRows:output_type -> meridian.v1.ImportRowsResponse
+	118, // 147: meridian.v1.Operations.ExportDiscarded:output_type -> meridian.v1.ExportDiscardedResponse
+	96,  // 148: meridian.v1.Operations.ImportDiscarded:output_type -> meridian.v1.ImportRowsResponse
+	98,  // 149: meridian.v1.Operations.ConvertSerial:output_type -> meridian.v1.ConvertSerialResponse
+	96,  // [96:150] is the sub-list for method output_type
+	42,  // [42:96] is the sub-list for method input_type
 	42,  // [42:42] is the sub-list for extension type_name
 	42,  // [42:42] is the sub-list for extension extendee
 	0,   // [0:42] is the sub-list for field type_name
@@ -8446,7 +8687,7 @@ func file_meridian_v1_operations_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meridian_v1_operations_proto_rawDesc), len(file_meridian_v1_operations_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   127,
+			NumMessages:   130,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

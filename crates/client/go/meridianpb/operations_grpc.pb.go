@@ -74,6 +74,8 @@ const (
 	Operations_ReportBackup_FullMethodName       = "/meridian.v1.Operations/ReportBackup"
 	Operations_ExportModule_FullMethodName       = "/meridian.v1.Operations/ExportModule"
 	Operations_ImportRows_FullMethodName         = "/meridian.v1.Operations/ImportRows"
+	Operations_ExportDiscarded_FullMethodName    = "/meridian.v1.Operations/ExportDiscarded"
+	Operations_ImportDiscarded_FullMethodName    = "/meridian.v1.Operations/ImportDiscarded"
 	Operations_ConvertSerial_FullMethodName      = "/meridian.v1.Operations/ConvertSerial"
 )
 
@@ -136,7 +138,7 @@ type OperationsClient interface {
 	// Keeps some versions of a listed conflict and drops the others. It fails with `invalid_argument`
 	// if the versions have changed since.
 	ResolveConflict(ctx context.Context, in *ResolveConflictRequest, opts ...grpc.CallOption) (*ResolveConflictResponse, error)
-	// One node's part in ListConflicts and ResolveConflict. Only nodes call it.
+	// One node's part in the operations on conflicts and discarded writes. Only nodes call it.
 	NodeConflicts(ctx context.Context, in *NodeConflictsRequest, opts ...grpc.CallOption) (*NodeConflictsResponse, error)
 	// Deletes a keyspace with all its tables in the whole cluster.
 	DropKeyspace(ctx context.Context, in *DropKeyspaceRequest, opts ...grpc.CallOption) (*DropKeyspaceResponse, error)
@@ -189,6 +191,10 @@ type OperationsClient interface {
 	ExportModule(ctx context.Context, in *ExportModuleRequest, opts ...grpc.CallOption) (*ExportModuleResponse, error)
 	// Writes exported records to a table. A request may have up to 12 MiB.
 	ImportRows(ctx context.Context, in *ImportRowsRequest, opts ...grpc.CallOption) (*ImportRowsResponse, error)
+	// Reads one page of the unresolved writes that a table with `keep_discarded` has kept.
+	ExportDiscarded(ctx context.Context, in *ExportDiscardedRequest, opts ...grpc.CallOption) (*ExportDiscardedResponse, error)
+	// Adds such writes to those of a table, as unresolved. A request can be repeated.
+	ImportDiscarded(ctx context.Context, in *ImportDiscardedRequest, opts ...grpc.CallOption) (*ImportRowsResponse, error)
 	// One step of moving a table's separate SERIAL values from one node's registers into the rows.
 	// `meridian table alter --convert-serial` runs the steps on all nodes.
 	ConvertSerial(ctx context.Context, in *ConvertSerialRequest, opts ...grpc.CallOption) (*ConvertSerialResponse, error)
@@ -712,6 +718,26 @@ func (c *operationsClient) ImportRows(ctx context.Context, in *ImportRowsRequest
 	return out, nil
 }
 
+func (c *operationsClient) ExportDiscarded(ctx context.Context, in *ExportDiscardedRequest, opts ...grpc.CallOption) (*ExportDiscardedResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ExportDiscardedResponse)
+	err := c.cc.Invoke(ctx, Operations_ExportDiscarded_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *operationsClient) ImportDiscarded(ctx context.Context, in *ImportDiscardedRequest, opts ...grpc.CallOption) (*ImportRowsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ImportRowsResponse)
+	err := c.cc.Invoke(ctx, Operations_ImportDiscarded_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *operationsClient) ConvertSerial(ctx context.Context, in *ConvertSerialRequest, opts ...grpc.CallOption) (*ConvertSerialResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ConvertSerialResponse)
@@ -781,7 +807,7 @@ type OperationsServer interface {
 	// Keeps some versions of a listed conflict and drops the others. It fails with `invalid_argument`
 	// if the versions have changed since.
 	ResolveConflict(context.Context, *ResolveConflictRequest) (*ResolveConflictResponse, error)
-	// One node's part in ListConflicts and ResolveConflict. Only nodes call it.
+	// One node's part in the operations on conflicts and discarded writes. Only nodes call it.
 	NodeConflicts(context.Context, *NodeConflictsRequest) (*NodeConflictsResponse, error)
 	// Deletes a keyspace with all its tables in the whole cluster.
 	DropKeyspace(context.Context, *DropKeyspaceRequest) (*DropKeyspaceResponse, error)
@@ -834,6 +860,10 @@ type OperationsServer interface {
 	ExportModule(context.Context, *ExportModuleRequest) (*ExportModuleResponse, error)
 	// Writes exported records to a table. A request may have up to 12 MiB.
 	ImportRows(context.Context, *ImportRowsRequest) (*ImportRowsResponse, error)
+	// Reads one page of the unresolved writes that a table with `keep_discarded` has kept.
+	ExportDiscarded(context.Context, *ExportDiscardedRequest) (*ExportDiscardedResponse, error)
+	// Adds such writes to those of a table, as unresolved. A request can be repeated.
+	ImportDiscarded(context.Context, *ImportDiscardedRequest) (*ImportRowsResponse, error)
 	// One step of moving a table's separate SERIAL values from one node's registers into the rows.
 	// `meridian table alter --convert-serial` runs the steps on all nodes.
 	ConvertSerial(context.Context, *ConvertSerialRequest) (*ConvertSerialResponse, error)
@@ -999,6 +1029,12 @@ func (UnimplementedOperationsServer) ExportModule(context.Context, *ExportModule
 }
 func (UnimplementedOperationsServer) ImportRows(context.Context, *ImportRowsRequest) (*ImportRowsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ImportRows not implemented")
+}
+func (UnimplementedOperationsServer) ExportDiscarded(context.Context, *ExportDiscardedRequest) (*ExportDiscardedResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ExportDiscarded not implemented")
+}
+func (UnimplementedOperationsServer) ImportDiscarded(context.Context, *ImportDiscardedRequest) (*ImportRowsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ImportDiscarded not implemented")
 }
 func (UnimplementedOperationsServer) ConvertSerial(context.Context, *ConvertSerialRequest) (*ConvertSerialResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ConvertSerial not implemented")
@@ -1942,6 +1978,42 @@ func _Operations_ImportRows_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Operations_ExportDiscarded_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ExportDiscardedRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperationsServer).ExportDiscarded(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operations_ExportDiscarded_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperationsServer).ExportDiscarded(ctx, req.(*ExportDiscardedRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Operations_ImportDiscarded_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ImportDiscardedRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperationsServer).ImportDiscarded(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operations_ImportDiscarded_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperationsServer).ImportDiscarded(ctx, req.(*ImportDiscardedRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Operations_ConvertSerial_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ConvertSerialRequest)
 	if err := dec(in); err != nil {
@@ -2170,6 +2242,14 @@ var Operations_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ImportRows",
 			Handler:    _Operations_ImportRows_Handler,
+		},
+		{
+			MethodName: "ExportDiscarded",
+			Handler:    _Operations_ExportDiscarded_Handler,
+		},
+		{
+			MethodName: "ImportDiscarded",
+			Handler:    _Operations_ImportDiscarded_Handler,
 		},
 		{
 			MethodName: "ConvertSerial",

@@ -19,9 +19,11 @@ use super::principal::{Identity, Principal};
 const MAX_DETAIL_BYTES: usize = 1 << 10;
 
 /// Backups and restores call these once per page, so only their failures are logged.
-const PAGED_OPERATIONS: [&str; 6] = [
+const PAGED_OPERATIONS: [&str; 8] = [
+    "ExportDiscarded",
     "ExportRows",
     "GetTableActivity",
+    "ImportDiscarded",
     "ImportRows",
     "ListChanges",
     "ReportBackup",

@@ -355,6 +355,8 @@ impl Subsystems {
             .with(&conflicts, Conflicts::list)
             .with(&conflicts, Conflicts::resolve)
             .with_bulk(&conflicts, Conflicts::serve_node)
+            .with_bulk(&conflicts, Conflicts::export)
+            .with_bulk(&conflicts, Conflicts::import)
             .with(&exporter, Exporter::prepare)
             .with_bulk(&exporter, Exporter::rows)
             .with_bulk(&changes, ChangeLister::list)

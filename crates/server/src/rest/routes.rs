@@ -84,6 +84,8 @@ fn operations() -> Vec<Route> {
         Route::operation::<v1::ListConflictsRequest>(Method::POST, "/v1/conflicts/list"),
         Route::operation::<v1::ResolveConflictRequest>(Method::POST, "/v1/conflicts/resolve"),
         Route::operation::<v1::NodeConflictsRequest>(Method::POST, "/v1/conflicts/node"),
+        Route::operation::<v1::ExportDiscardedRequest>(Method::POST, "/v1/export-discarded"),
+        Route::operation::<v1::ImportDiscardedRequest>(Method::POST, "/v1/import-discarded"),
         Route::operation::<v1::ReclaimBoundedRequest>(Method::POST, "/v1/bounded-counters/reclaim"),
         Route::operation::<v1::CacheStatsRequest>(Method::GET, "/v1/cache"),
         Route::operation::<v1::InvalidateCacheRequest>(Method::POST, "/v1/cache/invalidate"),

@@ -83,6 +83,20 @@ impl Store {
         Ok((RingPosition { token: place.token.high(), key: row.key.clone() }, kept))
     }
 
+    /// Durably adds discarded writes from a backup.
+    ///
+    /// # Errors
+    /// The table is unknown, or a record cannot be read or written.
+    pub fn restore_discarded(&self, rows: &[(RowKey, Discards)]) -> Result<(), StoreError> {
+        for (row, saved) in rows {
+            let place = self.owners.tables.locate(row)?;
+            self.update_discarded(&place.table, &record_key(row.table, &place.key), |kept| {
+                *kept = Discards::of(&[kept.all(), saved.all()].concat());
+            })?;
+        }
+        self.owners.engine.sync().map(drop)
+    }
+
     /// Removes one page of what need not be kept. Returns its last key, if more follow.
     pub(super) fn trim_discarded(
         &self,

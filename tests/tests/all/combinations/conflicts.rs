@@ -67,7 +67,7 @@ pub(super) async fn check(fixture: &Fixture) -> Result<()> {
     }
     run(cluster, "dev heal")?;
 
-    for case @ (table, kind, is_sorted) in &cases {
+    for (table, kind, _) in &cases {
         let expected = json!([kind, 2, "us", "eu", ".n: 4 -> 3"]);
         for level in Level::EVERY.into_iter().rev() {
             let shown = || list(fixture, table, level).map(|page| summary(&page["conflicts"][0]));
@@ -78,6 +78,14 @@ pub(super) async fn check(fixture: &Fixture) -> Result<()> {
                 eventually(&what, async || shown().is_ok_and(|it| it == expected)).await?;
             }
         }
+    }
+    let restored = restore_discarded(fixture, &cases)?;
+    check_resolution(fixture, &[cases, restored].concat()).await
+}
+
+async fn check_resolution(fixture: &Fixture, cases: &[Case]) -> Result<()> {
+    let (cluster, client) = (&fixture.cluster, fixture.cluster.client("eu").await?);
+    for case @ (table, _, is_sorted) in cases {
         let listing = format!("conflicts {table} --prefix split --consistency all");
         let conflict = run(cluster, &listing)?["conflicts"][0].take();
         assert_eq!(conflict["sort_key_base64"], json!(is_sorted.then_some("cw==")));
@@ -93,8 +101,32 @@ pub(super) async fn check(fixture: &Fixture) -> Result<()> {
         assert_eq!((&values[0]["value"], &values[1]), (&json!(r#"{"id":7,"n":3}"#), &Value::Null));
         assert_eq!(run(cluster, &listing)?["conflicts"], json!([]), "{table}");
     }
+    // A restore undoes the resolution, so it must offer the discarded value again.
+    let (table, from) = (&cases[0].0, cluster.folder().join("conflicts"));
+    run(cluster, &format!("restore {} --table {table} --allow-non-empty", from.display()))?;
+    assert_eq!(summary(&list(fixture, table, Level::All)?["conflicts"][0])[4], ".n: 4 -> 3");
     assert!(list(fixture, &cases[0].0, Level::All)?["discarded_writes"].as_u64() > Some(0));
     Ok(())
+}
+
+/// Copies the LWW tables through a backup.
+fn restore_discarded(fixture: &Fixture, cases: &[Case]) -> Result<Vec<Case>> {
+    let cluster = &fixture.cluster;
+    let (folder, mut restored) = (cluster.folder().join("conflicts"), Vec::new());
+    run(
+        cluster,
+        &format!("backup create {} --keyspace app --replicas local --dc us", folder.display()),
+    )?;
+    for (table, kind, is_sorted) in cases.iter().filter(|it| it.1 == "discarded") {
+        let (from, copy) = (folder.display(), format!("app.discarded_{is_sorted}"));
+        run(cluster, &format!("restore {from} --table {table} --as {copy}"))?;
+        let lost = |table| {
+            list(fixture, table, Level::All).map(|mut it| it["conflicts"][0]["versions"][1].take())
+        };
+        assert_eq!(lost(&copy)?, lost(table)?);
+        restored.push((copy, *kind, *is_sorted));
+    }
+    Ok(restored)
 }
 
 fn summary(conflict: &Value) -> Value {

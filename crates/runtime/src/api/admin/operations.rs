@@ -19,7 +19,8 @@ const MAX_RUNNING: u16 = 16;
 const MAX_BULK_BYTES: usize = 12 << 20;
 
 /// The operations that change replicated state outside the request path and the catalog.
-const REPLICATED_WRITES: [&str; 8] = [
+const REPLICATED_WRITES: [&str; 9] = [
+    operations::ImportDiscardedRequest::NAME,
     operations::ImportRowsRequest::NAME,
     operations::ImportUsersRequest::NAME,
     operations::CreateUserRequest::NAME,

@@ -1,11 +1,12 @@
 //! Decides whether a row has a conflict, and describes it.
 
 use bytes::Bytes;
-use meridian_crdt::discards::Discards;
+use meridian_crdt::discards::{Discards, Origin};
 use meridian_crdt::typed::TOMBSTONE_EXPIRY;
 use meridian_crdt::{DotSet, Entry, Row};
 use meridian_merge::difference;
 use meridian_service::RequestError;
+use meridian_types::NodeId;
 use meridian_wire::operations::{Conflict, ConflictVersion};
 use meridian_wire::records::to_base64;
 use xxhash_rust::xxh3::xxh3_64;
@@ -72,7 +73,7 @@ impl Conflicts {
         Ok(Some(Found { id, key, sort_key, versions, merge_fault, delete }))
     }
 
-    pub(super) fn describe(&self, call: &Call<'_>, found: Found) -> Conflict {
+    pub(super) fn describe(&self, call: &Call<'_>, found: Found, discarded: &Discards) -> Conflict {
         let (mut conflict, Found { id, key, sort_key, versions, merge_fault, delete }) =
             (Conflict::default(), found);
         let kind = match merge_fault {
@@ -90,9 +91,11 @@ impl Conflicts {
             let mut version = ConflictVersion::default();
             version.number = number;
             if let Some(Entry { dot, stamp, expires, value }) = entry.as_ref().or(delete.as_ref()) {
-                let (datacenter, node) =
-                    self.cluster.origin_of(dot.actor.node).unwrap_or(("?", "?"));
-                (version.datacenter, version.node) = (datacenter.to_owned(), node.to_owned());
+                let kept =
+                    discarded.all().iter().find(|it| entry.as_ref() == Some(&it.loser.entry));
+                let restored = kept.and_then(|it| it.origin.clone());
+                [version.datacenter, version.node] =
+                    restored.unwrap_or_else(|| self.origin_of(dot.actor.node));
                 version.written_ms = Some(stamp.millis().0);
                 version.expires_ms = expires.map(|it| it.0);
                 version.value_base64 =
@@ -103,6 +106,10 @@ impl Conflicts {
             conflict.versions.push(version);
         }
         conflict
+    }
+
+    pub(super) fn origin_of(&self, node: NodeId) -> Origin {
+        <[&str; 2]>::from(self.cluster.origin_of(node).unwrap_or(("?", "?"))).map(str::to_owned)
     }
 }
 

@@ -120,7 +120,7 @@ impl Conflicts {
                 }
             };
             if let Some(found) = self.examine(call, (&at.key, &row), &discarded).await? {
-                let conflict = self.describe(call, found);
+                let conflict = self.describe(call, found, &discarded);
                 page.bytes += conflict.encoded_len();
                 page.conflicts.push(conflict);
             }

@@ -1,5 +1,6 @@
 //! Lists and resolves the conflicts of a table (`docs/conflicts.md`).
 
+mod backup;
 mod conflict;
 mod list;
 mod nodes;
@@ -10,12 +11,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_service::{CallContext, RequestError};
 use meridian_store::Store;
-use meridian_types::{ConflictPolicy, ConsistencyLevel, TableName};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Limits, TableName};
 use meridian_wire::records::from_base64;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::Items;
-use super::data::{RequestPath, Scans, scope_of};
+use super::data::{RequestPath, Scans, key_and_sort_key, scope_of};
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::Merger;
 use crate::env::{Env, Host, Spawner};
@@ -45,6 +46,15 @@ struct Call<'a> {
     /// Whether the table's keys or items have that policy.
     is_lww: bool,
     _permit: SemaphorePermit<'a>,
+}
+
+impl Call<'_> {
+    /// Whether a key or item of the table can have this name.
+    fn is_row_name(&self, name: &Bytes) -> bool {
+        key_and_sort_key(&self.table, name).is_some_and(|(key, _)| {
+            Limits::DEFAULT.check_key(&key).is_ok() && Limits::TYPED_ROW.check_key(name).is_ok()
+        })
+    }
 }
 
 impl Spawner for Conflicts {

@@ -16,6 +16,7 @@ use meridian_wire::operations::{
 };
 use meridian_wire::records::to_base64;
 
+use super::backup::decode_records;
 use super::{Call, Conflicts, decode, invalid};
 use crate::api::data::{cursor_of, position_of};
 use crate::env::Spawner;
@@ -45,8 +46,24 @@ impl Conflicts {
         call: &Call<'_>,
         wanted: Wanted<'_>,
     ) -> Result<Gathered, RequestError> {
+        let mut context = call.budget.left(self.env.now());
+        context.timeout = PEER_TIMEOUT.min(context.timeout / 3);
+        self.gather_from(&Vec::from_iter(self.nodes()), context, call.table.def.id, wanted).await
+    }
+
+    pub(super) fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.cluster.others().map(|it| it.id).chain([self.env.id()])
+    }
+
+    pub(super) async fn gather_from(
+        self: &Arc<Self>,
+        nodes: &[NodeId],
+        context: CallContext,
+        table: TableId,
+        wanted: Wanted<'_>,
+    ) -> Result<Gathered, RequestError> {
         let mut request = NodeConflictsRequest::default();
-        request.table_id = call.table.def.id.0;
+        request.table_id = table.0;
         match wanted {
             Wanted::Counts => {}
             Wanted::After(at) => request.after_base64 = Some(to_base64(&cursor_of(at))),
@@ -55,15 +72,12 @@ impl Conflicts {
                 request.resolved_base64 = Some(to_base64(&resolved.to_bytes()));
             }
         }
-        let mut context = call.budget.left(self.env.now());
-        context.timeout = PEER_TIMEOUT.min(context.timeout / 3);
-        let nodes = Vec::from_iter(self.cluster.others().map(|it| it.id).chain([self.env.id()]));
         let asks = Vec::from_iter(nodes.iter().map(|node| self.ask(context, *node, &request)));
         let (mut summary, mut next) = (ListConflictsResponse::default(), None);
         let mut rows: BTreeMap<RingPosition, Vec<Discard>> = BTreeMap::new();
         for (answer, node) in join_all(asks).await.into_iter().zip(nodes) {
             let Some(answer) = answer else {
-                summary.unreachable.push(self.cluster.name_of(node).to_owned());
+                summary.unreachable.push(self.cluster.name_of(*node).to_owned());
                 continue;
             };
             summary.concurrent_writes += answer.concurrent_writes;
@@ -84,7 +98,7 @@ impl Conflicts {
         Ok(Gathered { summary, rows, next })
     }
 
-    async fn ask(
+    pub(super) async fn ask(
         self: &Arc<Self>,
         context: CallContext,
         node: NodeId,
@@ -113,9 +127,16 @@ impl Conflicts {
     ) -> Result<NodeConflictsResponse, RequestError> {
         let (mut response, catalog) = (NodeConflictsResponse::default(), self.store.catalog());
         let (id, now) = (TableId(request.table_id), self.env.wall());
-        let Some(table) = catalog.tables().find(|it| it.id == id) else { return Ok(response) };
-        (response.concurrent_writes, response.discarded_writes) = self.store.conflict_counts(id);
         let failed = |why: StoreError| operation_failed(why.to_string(), true);
+        let table = catalog.tables().find(|it| it.id == id);
+        if let Some(records) = &request.restored_base64 {
+            let table = table.ok_or_else(|| failed(StoreError::UnknownTable(id)))?;
+            let rows = decode_records(records)?.into_iter();
+            let rows = rows.map(|(name, kept)| (self.store.row_key(table, name), kept));
+            self.store.restore_discarded(&Vec::from_iter(rows)).map_err(failed)?;
+        }
+        let Some(table) = table else { return Ok(response) };
+        (response.concurrent_writes, response.discarded_writes) = self.store.conflict_counts(id);
         let mut rows = Vec::new();
         if let Some(name) = &request.row_base64 {
             let row = self.store.row_key(table, decode("row_base64", name)?);

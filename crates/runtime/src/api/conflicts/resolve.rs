@@ -7,7 +7,7 @@ use meridian_crdt::discards::Discards;
 use meridian_crdt::{DotSet, Entry};
 use meridian_evaluator::later_deadline;
 use meridian_service::{CallContext, Expiry, RequestError};
-use meridian_types::{ConsistencyLevel, Limits, Millis};
+use meridian_types::{ConsistencyLevel, Millis};
 use meridian_wire::client::{DataOperation, Defaults};
 use meridian_wire::operations::{ResolveConflictRequest, ResolveConflictResponse};
 use meridian_wire::records::from_base64;
@@ -16,7 +16,7 @@ use meridian_wire::v1::{self, item_write};
 use super::conflict::{Found, HASH_BYTES, in_dot_order};
 use super::nodes::Wanted;
 use super::{Call, Conflicts, invalid};
-use crate::api::data::{Action, Batch, Command, Origin, ValueCommand, key_and_sort_key};
+use crate::api::data::{Action, Batch, Command, Origin, ValueCommand};
 
 /// A value, or `None` for a delete, and its deadline.
 type Choice = (Option<Bytes>, Option<Millis>);
@@ -113,7 +113,5 @@ impl Conflicts {
 
 fn row_name(call: &Call<'_>, id: &str) -> Option<Bytes> {
     let name = from_base64(id).filter(|id| id.len() > HASH_BYTES)?.slice(HASH_BYTES..);
-    let (key, _) = key_and_sort_key(&call.table, &name)?;
-    Limits::DEFAULT.check_key(&key).and_then(|()| Limits::TYPED_ROW.check_key(&name)).ok()?;
-    Some(name)
+    call.is_row_name(&name).then_some(name)
 }

@@ -25,7 +25,7 @@ mod versions;
 mod wait_line;
 mod watch;
 
-pub(crate) use backup::{Exporter, Importer};
+pub(crate) use backup::{Exporter, Importer, same_table};
 pub(crate) use changes::{ChangeLister, TableActivity};
 pub(crate) use command::{Action, Command, Reply, ValueCommand, ValueReply};
 pub(crate) use folding::Folder;

@@ -137,7 +137,8 @@ fn admin_rules() -> Vec<Rule> {
              v1.DropIndexRequest/table! v1.ListIndexesRequest/table! v1.ReclaimBoundedRequest/table! \
              v1.ExportRowsRequest/table! v1.ImportRowsRequest/table! v1.ConvertSerialRequest/table! \
              v1.GetReplicaLagsRequest/table! v1.ListConflictsRequest/table! \
-             v1.ResolveConflictRequest/table!",
+             v1.ResolveConflictRequest/table! v1.ExportDiscardedRequest/table! \
+             v1.ImportDiscardedRequest/table!",
         ),
         (
             matching("[A-Za-z0-9_.@-]{1,64}"),

@@ -35,7 +35,11 @@ pub(super) fn invalid(what: &'static str, why: impl ToString) -> RequestError {
 }
 
 /// Resolves a table that must still have the id with which the backup or restore began.
-fn same_table(cluster: &ClusterView, name: &str, id: u32) -> Result<Arc<TableRef>, RequestError> {
+pub(crate) fn same_table(
+    cluster: &ClusterView,
+    name: &str,
+    id: u32,
+) -> Result<Arc<TableRef>, RequestError> {
     let name = name.parse().map_err(|why: TableNameError| invalid("table", why))?;
     let table = cluster.table(&name)?;
     if table.def.id.0 != id {
