@@ -330,8 +330,11 @@ impl World {
 
     fn disk_changes(&mut self, id: NodeId, cause: LossCause) {
         let at = self.agenda.now();
-        if let Some(ended) = self.machines.get_mut(&id).and_then(|m| m.ended.as_mut()) {
-            (ended.at, ended.cause) = (at, cause);
+        if let Some(machine) = self.machines.get_mut(&id) {
+            machine.bootstrapping = false;
+            if let Some(ended) = &mut machine.ended {
+                (ended.at, ended.cause) = (at, cause);
+            }
         }
         self.record.tell(What::DiskChanged { node: id, cause });
     }

@@ -36,6 +36,8 @@ pub(super) struct Machine {
     pub(super) rotten: bool,
     /// It is new or has crashed, and not all of its replicas are known to serve reads yet.
     pub(super) recovering: bool,
+    /// It is a founder on its first disk, and its replicas have never all served reads.
+    pub(super) bootstrapping: bool,
     pub(super) snapshots: BTreeMap<FaultId, DiskSnapshot>,
     /// What its last life had, until the next one says what is left.
     pub(super) ended: Option<Ended>,

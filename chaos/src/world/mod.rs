@@ -372,6 +372,7 @@ fn machines(cluster: &Cluster, streams: Streams) -> BTreeMap<NodeId, Machine> {
             gone: false,
             rotten: false,
             recovering: true,
+            bootstrapping: cluster.is_founder(node.id),
             snapshots: BTreeMap::new(),
             ended: None,
             found: Clocks::new(),

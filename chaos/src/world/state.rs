@@ -58,7 +58,7 @@ impl World {
                     state.sound &= match up.node.store().standing(own.0, own.1).kind() {
                         VnodeKind::Sound => true,
                         // Bootstrap needs every replica. The data must be right without it too.
-                        VnodeKind::Fresh => self.misses_a_lost_member(up),
+                        VnodeKind::Fresh => machine.bootstrapping && self.misses_a_lost_member(up),
                         VnodeKind::Suspect | VnodeKind::Rebuilding => false,
                     };
                     match self.vnode_state(up, place) {
@@ -191,7 +191,7 @@ impl World {
                 !up.node.holds(keyspace, vnode) || ReadClass::EVERY.into_iter().all(answers)
             };
             if self.cluster.vnodes.keys().all(is_intact) {
-                machine.recovering = false;
+                (machine.recovering, machine.bootstrapping) = (false, false);
                 self.record.tell(What::Recovered { node });
             }
         }
