@@ -78,8 +78,7 @@ fn may_be_gone_alone<'a>(
     let is_overtaken = |delete: &Event<'a>| {
         let is_remote = |it: &Event<'a>| !reader.call.is_final && it.call.dc != reader.call.dc;
         let replaces_tombstone = |put: &Event<'a>| {
-            let is_same_item = |it: Part| (it.key, it.element) == (missing.key, missing.element);
-            put.written().is_some_and(is_same_item)
+            put.assigns(missing)
                 && is_remote(put)
                 && put.may_follow(delete, Micros::ZERO)
                 && reader.may_follow(put, Micros::ZERO)

@@ -92,6 +92,12 @@ impl Event<'_> {
             }
     }
 
+    /// Whether the command assigns to the element of this write.
+    pub(super) fn assigns(&self, part: Part) -> bool {
+        let is_same = |it: Part| (it.key, it.element) == (part.key, part.element);
+        self.written().is_some_and(|it| !it.is_increment && is_same(it))
+    }
+
     /// The deadline that the command gave to existing values of a key.
     fn expiry_of(&self, key: u8) -> Option<Micros> {
         let Op::Expire(at) = self.command.op else { return None };
@@ -217,8 +223,7 @@ impl<'a, 'b> Events<'a, 'b> {
     /// Whether the command assigns to the element of this write, and so replaces it if it sees it.
     pub(super) fn overwrites(&self, event: &Event<'_>, part: Part) -> bool {
         let replaces = self.table.policy != ConflictPolicy::Siblings || event.call.is_serial();
-        let is_same = |it: Part| (it.key, it.element) == (part.key, part.element);
-        replaces && event.written().is_some_and(|it| !it.is_increment && is_same(it))
+        replaces && event.assigns(part)
     }
 
     /// Whether `event` may have removed or hidden `write`, if it applies to its element.
