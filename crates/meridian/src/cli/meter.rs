@@ -1,4 +1,4 @@
-//! The progress of an import or export: a bar on a terminal, otherwise occasional lines.
+//! The progress of long work: a bar on a terminal, otherwise occasional lines.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use super::output::Output;
 
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
-pub(super) struct Meter {
+pub(crate) struct Meter {
     output: Output,
     bar: ProgressBar,
     logged: Instant,
@@ -17,7 +17,7 @@ pub(super) struct Meter {
 
 impl Meter {
     /// `total` is the amount of work, if that is known.
-    pub(super) fn new(total: Option<u64>, output: Output) -> Self {
+    pub(crate) fn new(total: Option<u64>, output: Output) -> Self {
         let is_shown = !output.json && std::io::stderr().is_terminal();
         let bar = if is_shown { ProgressBar::no_length() } else { ProgressBar::hidden() };
         let template = match total {
@@ -33,7 +33,7 @@ impl Meter {
         Self { output, bar, logged: Instant::now() }
     }
 
-    pub(super) fn show(&mut self, done: u64, text: String) {
+    pub(crate) fn show(&mut self, done: u64, text: String) {
         if self.bar.is_hidden() && self.logged.elapsed() >= LOG_EVERY {
             self.logged = Instant::now();
             let percent = self.bar.length().and_then(|total| (done * 100).checked_div(total));

@@ -36,7 +36,7 @@ mod maintenance;
 mod man;
 mod members;
 mod merge;
-mod meter;
+pub(crate) mod meter;
 mod nodes;
 pub(crate) mod output;
 mod probe;

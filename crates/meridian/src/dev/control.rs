@@ -3,6 +3,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -15,10 +16,11 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::tls::ClientFiles;
 use super::{folder, report};
+use crate::cli::meter::Meter;
 use crate::cli::output::{Failure, Output};
 
 /// Most bytes of a command or an answer: a status of a hundred nodes fits.
@@ -26,6 +28,8 @@ const MAX_LINE: u64 = 1 << 20;
 
 /// How long a caller may take to say what it wants.
 const PATIENCE: Duration = Duration::from_secs(5);
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Commands that wait for the supervisor.
 pub(super) const WAITING_COMMANDS: usize = 16;
@@ -163,10 +167,27 @@ async fn read_line(stream: &mut TcpStream) -> Result<String> {
 
 /// Asks the cluster that runs in a folder, and prints what it answers.
 pub(super) async fn ask(folder: &Path, command: Command, output: Output) -> Result<(), Failure> {
-    match folder::read_contact(folder)?.send(command).await? {
+    let awaited = match command {
+        Command::Heal { wait: true, .. } => "the datacenters to receive each other's writes",
+        Command::Cut { wait: true, .. } => "the nodes to detect the partition",
+        _ => "the cluster",
+    };
+    let contact = folder::read_contact(folder)?;
+    match with_progress(contact.send(command), awaited, output).await? {
         Reply::Done(text) => output.answer(&json!({ "done": text }), &text),
         Reply::Status(status) => report::status(&status, output),
         Reply::Refused(why) => Err(Failure::No(why)),
+    }
+}
+
+async fn with_progress<T>(work: impl Future<Output = T>, awaited: &str, output: Output) -> T {
+    let (mut work, mut meter, begun) = (pin!(work), Meter::new(None, output), Instant::now());
+    loop {
+        if let Ok(result) = timeout(PROGRESS_INTERVAL, &mut work).await {
+            return result;
+        }
+        let seconds = begun.elapsed().as_secs();
+        meter.show(seconds, format!("waiting for {awaited} ({seconds} s)"));
     }
 }
 

@@ -109,21 +109,65 @@ async fn wait_for_source(
             None => outcome.behind.push(target.name.clone()),
         }
     }
-    while !outcome.behind.is_empty() && begun.elapsed() < TIMEOUT {
+    let ask = |datacenters| {
         let request = AwaitReplicationRequest {
-            datacenters: outcome.behind.clone(),
+            datacenters,
             sources: vec![source.name.clone()],
             age_ms: u64::try_from(begun.elapsed().as_millis()).unwrap_or(0),
         };
-        match client.admin(&request).await {
-            Ok(reply) => {
-                outcome.behind = reply.pending.into_iter().map(|it| it.datacenter).collect();
-            }
+        let client = &client;
+        async move {
+            let pending = client.admin(&request).await?.pending;
+            Ok(pending.into_iter().map(|it| it.datacenter).collect())
+        }
+    };
+    outcome.behind = poll_destinations(outcome.behind, begun + TIMEOUT, ask).await?;
+    Ok(outcome)
+}
+
+/// Asks which destinations are behind until none is. Returns those that still are at the deadline.
+async fn poll_destinations<F: Future<Output = Result<Vec<String>, ClientError>>>(
+    mut behind: Vec<String>,
+    deadline: Instant,
+    mut ask: impl FnMut(Vec<String>) -> F,
+) -> Result<Vec<String>, ClientError> {
+    while !behind.is_empty() && Instant::now() < deadline {
+        match ask(behind.clone()).await {
+            Ok(pending) => behind = pending,
             // A busy node is no reason to stop waiting.
             Err(ClientError::NoAnswer { .. }) => sleep(RETRY_PAUSE).await,
             Err(ClientError::Request(error)) if error.is_retryable() => sleep(RETRY_PAUSE).await,
             Err(error) => return Err(error),
         }
     }
-    Ok(outcome)
+    Ok(behind)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use meridian_service::{Effect, RequestError};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_busy_node_is_asked_again_until_nothing_is_behind() {
+        let (endpoint, why) = ("us-1".to_owned(), "timed out".to_owned());
+        let mut replies = vec![
+            Err(ClientError::NoAnswer { endpoint, why, effect: Effect::NotApplied }),
+            Ok(vec!["ap".to_owned()]),
+            Err(RequestError::Overloaded { queue: "admin", limit: 16 }.into()),
+            Ok(Vec::new()),
+        ];
+        let mut asked = Vec::new();
+        let ask = |behind: Vec<String>| {
+            asked.push(behind.join(" "));
+            ready(replies.remove(0))
+        };
+        let both = vec!["eu".to_owned(), "ap".to_owned()];
+        let behind = poll_destinations(both, Instant::now() + TIMEOUT, ask).await.unwrap();
+        assert!(behind.is_empty(), "{behind:?}");
+        assert_eq!(asked, ["eu ap", "eu ap", "ap", "ap"]);
+    }
 }
