@@ -9,9 +9,9 @@ use std::time::Duration;
 /// Longest key, in bytes: lengths stay small enough that a block always holds several keys.
 pub const MAX_KEY_BYTES: usize = 64 << 10;
 /// Longest value, in bytes: a value is one piece in every format.
-pub const MAX_VALUE_BYTES: usize = 64 << 20;
-/// Largest batch, in bytes: it becomes one piece of one WAL chunk.
-pub const MAX_BATCH_BYTES: usize = 256 << 20;
+pub const MAX_VALUE_BYTES: usize = 1 << 30;
+/// Largest batch, in bytes: it becomes one piece of one WAL chunk, whose length has 32 bits.
+pub const MAX_BATCH_BYTES: usize = MAX_VALUE_BYTES + (256 << 20);
 /// Most trees of one database: each costs some kilobytes of memory and a file or more.
 pub const MAX_TREES: usize = 4096;
 /// Writers wait when this many bytes are on their way to the WAL file: about what a disk takes in

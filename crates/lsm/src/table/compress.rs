@@ -111,7 +111,7 @@ impl Dictionary {
 }
 
 /// No block that a writer made is larger: an index of a terabyte, or one largest entry.
-pub(super) const MAX_RAW: usize = 4 * (MAX_VALUE_BYTES + MAX_KEY_BYTES);
+pub(super) const MAX_RAW: usize = MAX_VALUE_BYTES + 4 * MAX_KEY_BYTES;
 
 /// Appends `raw`, compressed if that makes it smaller by an eighth; returns the code.
 pub(crate) fn compress(compression: Compression, raw: &[u8], out: &mut Vec<u8>) -> u8 {
