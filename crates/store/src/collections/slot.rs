@@ -323,7 +323,7 @@ impl SlotTransaction<'_> {
             // `row` omits orphaned entries, which must stay in the stored row.
             let stored = stored.filter(|_| !self.vnode.may_have_orphans());
             match &mut staged {
-                Some(staged) => staged.add(&self.vnode, place, delta.clone(), stored)?,
+                Some(staged) => staged.add(place, delta.clone(), stored),
                 None => _ = store_delta(&mut self.vnode, &place, &delta, stored, bounds)?,
             }
             group.push((RowKey { keyspace, table, vnode, key: name }, delta));

@@ -2,6 +2,7 @@
 
 pub(crate) mod ack_mark;
 pub(crate) mod counters;
+pub(crate) mod spill;
 
 use std::path::PathBuf;
 use std::sync::Arc;

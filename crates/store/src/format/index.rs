@@ -81,6 +81,17 @@ pub(crate) fn entries(
     Ok(entries)
 }
 
+pub(crate) fn size_of_entries(entries: &Entries) -> usize {
+    entries.iter().map(|entry| entry.len()).sum()
+}
+
+/// An upper bound of [`size_of_entries`] that needs no parse.
+pub(crate) fn max_size_of_entries(has_arrays: bool, key: &[u8], value: &[u8]) -> usize {
+    // An element takes two bytes of JSON, and escaping at most doubles a term.
+    let count = if has_arrays { MAX_ENTRIES.min(value.len() / 2) } else { 1 };
+    count * (2 * (MAX_TERM_BYTES + 1) + key.len())
+}
+
 /// How far the background work on an index has got.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct Progress {

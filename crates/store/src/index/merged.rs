@@ -15,8 +15,9 @@ use meridian_types::Millis;
 use super::{IndexPage, IndexScan, Indexer};
 use crate::error::StoreError;
 use crate::format::index::{self, MARKS};
+use crate::format::key::StoredKey;
 
-/// A step ends after this many rows, or bytes of siblings.
+/// A step ends after this many rows, or bytes of siblings and entries.
 const STEP_ROWS: usize = 256;
 const STEP_BYTES: usize = 4 << 20;
 
@@ -122,29 +123,41 @@ impl Indexer<'_> {
         let (key, tree) = (index::marked_key(mark), &self.index.tree);
         let (vnode, stored_key) = self.locate(&mark.slice_ref(key));
         let row = self.table.row_at(&stored_key, &self.engine.snapshot())?;
+        let digest = row.digest().to_be_bytes();
+        // Returns the vnode lock, or `None` if the row has changed. Earlier pieces are then stale.
+        let store = |mut batch: WriteBatch, entries: &BTreeSet<StoredKey>| {
+            entries.iter().for_each(|entry| batch.put(tree, entry, digest));
+            let locked = self.writer.lock(&self.table.vnodes, vnode)?;
+            if merge.is_cancelled() || self.table.row_now(&stored_key)? != row {
+                return Ok(None);
+            }
+            entries.iter().for_each(|entry| self.index.dead.revive(entry));
+            locked.write_unseen(batch).map(|()| Some(locked))
+        };
         let (mut batch, current) = (WriteBatch::new(), index::mark(merge.id().get(), key));
         batch.delete(tree, mark);
-        let mut entries = BTreeSet::new();
+        let (mut entries, mut waiting, mut written) = (BTreeSet::new(), 0, 0);
         if row.entries().len() > 1 {
             batch.put(tree, current, b"");
-            let digest = row.digest().to_be_bytes();
             for value in merged_values(&row, merge, bytes) {
-                entries.extend(
-                    index::entries(&self.index.definition, key, &value).unwrap_or_default(),
-                );
-            }
-            for entry in &entries {
-                batch.put(tree, entry, digest);
+                // Each deadline has a merged value. The mark stays due until all are stored.
+                if waiting >= STEP_BYTES {
+                    if store(WriteBatch::new(), &std::mem::take(&mut entries))?.is_none() {
+                        return Ok(false);
+                    }
+                    written += std::mem::take(&mut waiting);
+                }
+                for entry in index::entries(&self.index.definition, key, &value).unwrap_or_default()
+                {
+                    waiting += entry.len() * usize::from(entries.insert(entry));
+                }
             }
         } else {
             batch.delete(tree, current);
         }
-        let locked = self.writer.lock(&self.table.vnodes, vnode)?;
-        if merge.is_cancelled() || self.table.row_now(&stored_key)? != row {
-            return Ok(false);
-        }
-        entries.iter().for_each(|entry| self.index.dead.revive(entry));
-        locked.write_unseen(batch)?;
+        *bytes += written + waiting;
+        // A write must not add the same mark before it has left the backlog.
+        let Some(_locked) = store(batch, &entries)? else { return Ok(false) };
         self.index.backlog.lock().remove(mark);
         Ok(true)
     }

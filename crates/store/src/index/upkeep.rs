@@ -8,12 +8,14 @@ use meridian_crdt::VnodeClock;
 use meridian_lsm::WriteBatch;
 
 use super::Indexer;
+use crate::engine::spill::Spill;
 use crate::error::StoreError;
 use crate::format::index::{MARKS, PROGRESS_KEY, Progress};
 use crate::format::index_range::IndexRange;
-use crate::tables::indexes::Pace;
+use crate::tables::indexes::{IndexedRow, Pace};
 
-/// The rows of a build step, the entries of a cleanup step, and the bytes of values of either.
+/// The rows of a build step, the entries of a cleanup step, and the bytes that either
+/// reads and writes.
 const BUILD_ROWS: usize = 1_024;
 const CLEANUP_ENTRIES: usize = 256;
 const STEP_BYTES: usize = 4 << 20;
@@ -47,14 +49,15 @@ impl Indexer<'_> {
     fn build(&self, progress: &mut Progress, batch: &mut WriteBatch) -> Result<(), StoreError> {
         let rest = (Bound::Excluded(progress.after.clone()), Bound::Unbounded);
         let (snapshot, counted) = (self.engine.snapshot().uncached(), VnodeClock::default());
-        let mut bytes = 0;
+        let (mut bytes, write_ahead) = (0, &|piece| self.tables.write_index(piece));
+        let spill = &mut Spill { batch, write_ahead };
         for (rows, found) in (1..).zip(self.table.tree.scan(rest, &snapshot)) {
             let (key, stored) = found.map_err(|cause| self.table.failed(b"", cause))?;
             bytes += stored.len();
             let row = self.table.decode(&key, Some(stored))?;
-            self.index.add(batch, (&key, row.entries()), &counted);
+            bytes += self.index.add(spill, IndexedRow::new(&key, row.entries()), &counted)?;
             if row.entries().len() > 1 {
-                self.index.mark(batch, &key);
+                self.index.mark_row(spill, &key)?;
             }
             if rows == BUILD_ROWS || bytes >= STEP_BYTES {
                 progress.after = Bytes::copy_from_slice(&key);

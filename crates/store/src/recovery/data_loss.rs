@@ -33,8 +33,8 @@ use crate::mint::receipts;
 use crate::tables::indexes;
 use crate::tables::table::put_stored;
 
-/// Rows in one batch of a reset, at most.
-const RESET_ROWS: usize = 1_000;
+/// The size at which a batch of a reset is written.
+const RESET_BYTES: usize = 1 << 20;
 
 /// What is lost.
 #[derive(Debug, Default)]
@@ -244,7 +244,7 @@ impl Room<'_> {
         vnode: VnodeId,
     ) -> Result<Hlc, StoreError> {
         let mut top = Hlc::ZERO;
-        let (mut batch, mut rows) = (WriteBatch::new(), 0);
+        let mut batch = WriteBatch::new();
         for stored in tree.scan(stored_range(self.count, vnode), &self.db.snapshot()) {
             let (key, value) = stored?;
             let row = Row::from_bytes(&value).map_err(|cause| corrupt(def, &key, &cause))?;
@@ -254,8 +254,7 @@ impl Room<'_> {
             }
             let without = Row::new(row.entries().iter().cloned(), Context::default());
             put_stored(&mut batch, tree, &key, &without);
-            rows += 1;
-            if rows % RESET_ROWS == 0 {
+            if batch.bytes() >= RESET_BYTES {
                 self.db.write(std::mem::take(&mut batch))?;
             }
         }

@@ -24,6 +24,9 @@ use crate::vnode::locks::{Vnode, Vnodes};
 /// ten milliseconds, and one sync.
 pub const REISSUED_ROWS: usize = 1_000;
 
+/// Fewer rows are taken if they reach this size, because they share one WAL batch.
+const REISSUED_BYTES: usize = 4 << 20;
+
 /// Where loose entries are.
 type OrphanedRow = (TableId, Bytes);
 
@@ -58,7 +61,7 @@ impl Orphans<'_> {
             }
         }
         put_stored(batch, &table.tree, key, &Row::new(entries, row.context().clone()));
-        table.indexes.add(batch, (key, &[]), clock);
+        table.indexes.note_change(batch, key);
         Ok(())
     }
 
@@ -72,7 +75,7 @@ impl Orphans<'_> {
     ) -> Result<(), StoreError> {
         let Some(table) = self.tables.view().tables.get(table).cloned() else { return Ok(()) };
         table.row_now(key)?.entries().iter().for_each(|entry| _ = clock.insert(entry.dot));
-        table.indexes.add(batch, (key, &[]), clock);
+        table.indexes.note_change(batch, key);
         Ok(())
     }
 
@@ -85,7 +88,7 @@ impl Orphans<'_> {
     ) -> Result<(), StoreError> {
         let Some(table) = self.tables.view().tables.get(table).cloned() else { return Ok(()) };
         put_stored(batch, &table.tree, key, &proven(table.row_now(key)?, clock));
-        table.indexes.add(batch, (key, &[]), clock);
+        table.indexes.note_change(batch, key);
         Ok(())
     }
 
@@ -96,7 +99,7 @@ impl Orphans<'_> {
         vnode: VnodeId,
         from: Option<OrphanedRow>,
     ) -> Result<(Vec<OrphanedRow>, Option<OrphanedRow>), StoreError> {
-        let mut loose = Vec::new();
+        let (mut loose, mut bytes) = (Vec::new(), 0);
         let Some((clock, snapshot)) = self.snapshot_if_rebuilding(vnodes, vnode) else {
             return Ok((loose, None));
         };
@@ -110,9 +113,11 @@ impl Orphans<'_> {
             let mut last = Bytes::new();
             for stored in table.tree.scan(range, &snapshot) {
                 let (key, value) = stored.map_err(|cause| table.failed(&last, cause))?;
+                let size = key.len() + value.len();
                 if has_orphans(&table.decode(&key, Some(value))?, &clock) {
                     loose.push((id, key.clone()));
-                    if loose.len() == REISSUED_ROWS {
+                    bytes += size;
+                    if loose.len() == REISSUED_ROWS || bytes >= REISSUED_BYTES {
                         return Ok((loose, Some((id, key))));
                     }
                 }

@@ -147,7 +147,7 @@ impl Ownership<'_> {
             let mut scan = table.tree.scan((start, end), &snapshot);
             while let Some((key, _)) = scan.next_ref().map_err(|cause| table.failed(b"", cause))? {
                 batch.delete(&table.tree, key);
-                locked.index_values(&mut batch, (&table, key), &[]);
+                table.indexes.note_change(&mut batch, key);
                 rows += 1;
                 if rows == DROPPED_ROWS {
                     locked.write_unseen(batch)?;

@@ -207,7 +207,7 @@ impl ReplicaWrites<'_> {
                 thinned.push(place.clone());
             }
             let stored = bulk.as_ref().map(|reader| reader.row(&place)).transpose()?;
-            staged.add(vnode, place, delta.clone(), stored)?;
+            staged.add(place, delta.clone(), stored);
         }
         if staged.dots().is_empty() {
             return Ok(Applied { new: false, commit: vnode.commit() });
@@ -229,13 +229,14 @@ impl ReplicaWrites<'_> {
         staged: &mut StagedGroup,
         bounds: &mut HlcBounds,
     ) -> Result<(), StoreError> {
-        let Some(row) = staged.row(place) else {
+        let Some(row) = staged.row(place)? else {
             return Ok(());
         };
         let mut clock = VnodeClock::clone(vnode.clock());
         clock.join(&staged.dots().clone().into());
-        let copies = self.boundaries.keep_boundaries((place, vnode), row, (&mut clock, bounds))?;
-        copies.into_iter().try_for_each(|copy| staged.add(vnode, place.clone(), copy, None))
+        let copies = self.boundaries.keep_boundaries((place, vnode), &row, (&mut clock, bounds))?;
+        copies.into_iter().for_each(|copy| staged.add(place.clone(), copy, None));
+        Ok(())
     }
 
     /// Records only the dot of a write to a dropped table, so that the clock has no gap.

@@ -156,7 +156,7 @@ impl LocalWrites<'_> {
         let deltas = vec![record, fold.value_delta(dots.mint(fold.context())?, merged)];
         let (mut staged, mut stored) = (StagedGroup::default(), Some(stored));
         for delta in &deltas {
-            staged.add(&vnode, place.clone(), delta.clone(), stored.take())?;
+            staged.add(place.clone(), delta.clone(), stored.take());
         }
         Ok((deltas, staged.store(&mut vnode, HlcBounds::default())?))
     }
@@ -202,7 +202,7 @@ impl LocalWrites<'_> {
             bounds = bounds.max(more);
             let entry = Entry { dot, stamp, expires, value: Some(value) };
             let delta = Delta { entry, context: Context::default() };
-            staged.add(&vnode, place, delta.clone(), Some(stored))?;
+            staged.add(place, delta.clone(), Some(stored));
             group.push((row, delta));
         }
         Ok((group, staged.store(&mut vnode, bounds)?))

@@ -1,5 +1,6 @@
 //! Secondary indexes. The settings of a table define them, and a field identifies one.
 
+use bytes::Bytes;
 use meridian_types::{Millis, TableId};
 
 use super::Store;
@@ -16,6 +17,19 @@ impl Store {
             fields.extend(table.indexes.all().iter().map(|it| (table.def.id, it.field.clone())));
         }
         fields
+    }
+
+    /// Whether storing these rows, each a key and a value, would add over `limit` bytes of entries
+    /// to a table's indexes. The key of an item is the name of its row.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn index_entries_exceed(
+        &self,
+        table: TableId,
+        rows: &[(Bytes, Bytes)],
+        limit: usize,
+    ) -> bool {
+        self.owners.tables.get(table).is_ok_and(|table| table.indexes.exceed(rows, limit))
     }
 
     /// The state of an index, if this node has it.

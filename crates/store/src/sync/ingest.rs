@@ -18,10 +18,11 @@ use meridian_lsm::{Backfill, Backfilled, Db, Looked, Seqno, Snapshot, WriteBatch
 use meridian_types::{RowKey, TableId, VnodeId};
 
 use super::full_sync::sweep_row;
+use crate::engine::spill::Spill;
 use crate::error::StoreError;
 use crate::rows::join_batch::JoinBatch;
 use crate::rows::repair::Joiner;
-use crate::tables::indexes::Index;
+use crate::tables::indexes::{Index, IndexedRow};
 use crate::tables::table::{Place, Table};
 use crate::vnode::locks::{Vnode, Vnodes};
 
@@ -130,14 +131,13 @@ impl<'a> Ingest<'a> {
                 continue;
             }
             left.extend(others.into_iter().cloned());
-            let entries = index_entries(&indexes, &new, &clock);
-            let mut vnode = self.joiner.writer.lock_owned(self.vnodes, self.vnode)?;
-            vnode.note_ingested(&new)?;
-            // Otherwise an index may be gone, and the file will be joined row by row.
-            if !entries.is_empty() && Arc::ptr_eq(&indexes, &table.indexes.all()) {
-                vnode.write_unseen(entries)?;
-            }
-            drop(vnode);
+            index_rows(&indexes, &new, &clock, &|entries| {
+                let vnode = self.joiner.writer.lock_owned(self.vnodes, self.vnode)?;
+                // Otherwise an index may be gone, and the file will be joined row by row.
+                let is_current = Arc::ptr_eq(&indexes, &table.indexes.all());
+                if is_current { vnode.write_unseen(entries) } else { Ok(()) }
+            })?;
+            self.joiner.writer.lock_owned(self.vnodes, self.vnode)?.note_ingested(&new)?;
             for (place, row) in &new {
                 encoded.clear();
                 row.encode(&mut encoded);
@@ -310,16 +310,22 @@ pub(crate) fn install_whole(streams: &mut [Ingest<'_>]) -> Result<(), StoreError
 }
 
 /// These go through the WAL ahead of their rows. Queries skip them until the rows are installed.
-fn index_entries(indexes: &[Arc<Index>], rows: &[&PageRow<'_>], clock: &VnodeClock) -> WriteBatch {
+fn index_rows(
+    indexes: &[Arc<Index>],
+    rows: &[&PageRow<'_>],
+    clock: &VnodeClock,
+    write: &dyn Fn(WriteBatch) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
     let mut batch = WriteBatch::new();
+    let spill = &mut Spill { batch: &mut batch, write_ahead: write };
     for index in indexes {
         // They become stale if the stream fails.
         index.writes.fetch_add(1, Ordering::Relaxed);
         for (place, row) in rows {
-            index.add(&mut batch, (&place.key, row.entries()), clock);
+            index.add(spill, IndexedRow::new(&place.key, row.entries()), clock)?;
         }
     }
-    batch
+    if batch.is_empty() { Ok(()) } else { write(batch) }
 }
 
 /// The approximate stored size of a row.

@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use super::dead_entries::DeadEntries;
 use super::merge_backlog::MergeBacklog;
 use super::table::Table;
+use crate::engine::spill::Spill;
 use crate::error::StoreError;
 use crate::format::index::{self, Entries, PROGRESS_KEY, Progress, UNMERGED};
 use crate::format::key;
@@ -108,41 +109,93 @@ impl Index {
     }
 
     /// Adds the mark that has a row merged again.
-    pub(crate) fn mark(&self, batch: &mut WriteBatch, stored_key: &[u8]) {
-        if self.is_merged
-            && let Some(key) = self.key_of(stored_key)
-        {
-            let mark = index::mark(UNMERGED, &key);
+    fn mark(&self, batch: &mut WriteBatch, key: &[u8]) {
+        if self.is_merged {
+            let mark = index::mark(UNMERGED, key);
             batch.put(&self.tree, &mark, b"");
             self.backlog.lock().insert(mark);
         }
     }
 
-    /// Adds a row's values to a batch. Those that are not JSON count, unless `counted` has them.
+    /// Has a row merged again, if the table has a merge function.
+    pub(crate) fn mark_row(
+        &self,
+        spill: &mut Spill<'_>,
+        stored_key: &[u8],
+    ) -> Result<(), StoreError> {
+        let Some(key) = self.is_merged.then(|| self.key_of(stored_key)).flatten() else {
+            return Ok(());
+        };
+        spill.add(key.len(), |batch| self.mark(batch, &key))
+    }
+
+    /// Adds the entries of a row's values, and returns their size. Values that are not JSON count,
+    /// unless `counted` has them.
     pub(crate) fn add(
         &self,
-        batch: &mut WriteBatch,
-        (stored_key, entries): (&[u8], &[Entry]),
+        spill: &mut Spill<'_>,
+        row: IndexedRow<'_>,
         counted: &VnodeClock,
-    ) {
-        let Some(key) = self.key_of(stored_key) else { return };
-        for entry in entries {
-            match self.entries(&key, entry) {
-                Ok(found) if !found.is_empty() => found.iter().for_each(|it| self.put(batch, it)),
-                Ok(_) if absent_versions(entry, entries).any(|dot| !counted.contains(dot)) => {
-                    self.put(batch, &index::early_renewal(&key));
+    ) -> Result<usize, StoreError> {
+        let Some(key) = self.key_of(row.key) else { return Ok(0) };
+        let mut total = 0;
+        for entry in row.entries {
+            if !entry.is_renewal() && (row.is_stored)(entry) {
+                self.revive(&key, entry);
+                continue;
+            }
+            let found = match self.entries(&key, entry) {
+                Ok(found) if !found.is_empty() => found,
+                Ok(_) if absent_versions(entry, row.entries).any(|dot| !counted.contains(dot)) => {
+                    Entries::from_buf([index::early_renewal(&key)])
                 }
                 Err(NotJson) if !counted.contains(entry.dot) => {
                     self.not_json.fetch_add(1, Ordering::Relaxed);
+                    continue;
                 }
-                Ok(_) | Err(NotJson) => {}
-            }
+                Ok(_) | Err(NotJson) => continue,
+            };
+            let bytes = index::size_of_entries(&found);
+            let is_ahead = !spill.has_room_for(bytes);
+            spill.add(bytes, |batch| {
+                if is_ahead {
+                    // These entries may replace those of the merged value, even if the row never changes.
+                    self.mark(batch, &key);
+                }
+                for entry in &found {
+                    self.dead.revive(entry);
+                    batch.put(&self.tree, entry, b"");
+                }
+            })?;
+            total += bytes;
         }
+        Ok(total)
     }
 
-    fn put(&self, batch: &mut WriteBatch, entry: &[u8]) {
-        self.dead.revive(entry);
-        batch.put(&self.tree, entry, b"");
+    /// Announces a write that may reveal a stored value again.
+    fn revive(&self, key: &[u8], value: &Entry) {
+        if self.dead.is_used() {
+            self.entries(key, value).iter().flatten().for_each(|entry| self.dead.revive(entry));
+        }
+    }
+}
+
+/// A row or delta that is about to be stored.
+#[derive(Clone, Copy)]
+pub(crate) struct IndexedRow<'a> {
+    key: &'a [u8],
+    entries: &'a [Entry],
+    is_stored: &'a dyn Fn(&Entry) -> bool,
+}
+
+impl<'a> IndexedRow<'a> {
+    pub(crate) fn new(stored_key: &'a [u8], entries: &'a [Entry]) -> Self {
+        Self { key: stored_key, entries, is_stored: &|_| false }
+    }
+
+    /// Names the values that the stored row has too. The indexes have their entries already.
+    pub(crate) fn except(self, is_stored: &'a dyn Fn(&Entry) -> bool) -> Self {
+        Self { is_stored, ..self }
     }
 }
 
@@ -174,14 +227,51 @@ impl Indexes {
         self.list.load().iter().find(|index| index.field == field).cloned()
     }
 
-    /// Indexes a row or delta. The caller holds the vnode lock until the batch is written.
+    /// Indexes a row or delta. The caller holds the vnode lock until the batch is written, which
+    /// keeps the cleanup from the entries that are written ahead.
     #[inline(never)]
-    pub(crate) fn add(&self, batch: &mut WriteBatch, row: (&[u8], &[Entry]), clock: &VnodeClock) {
+    pub(crate) fn add(
+        &self,
+        spill: &mut Spill<'_>,
+        row: IndexedRow<'_>,
+        clock: &VnodeClock,
+    ) -> Result<(), StoreError> {
         for index in self.list.load().iter() {
             index.writes.fetch_add(1, Ordering::Relaxed);
-            index.add(batch, row, clock);
-            index.mark(batch, row.0);
+            index.add(spill, row, clock)?;
+            index.mark_row(spill, row.key)?;
         }
+        Ok(())
+    }
+
+    /// As [`Self::add`], for a change that brings no new value.
+    pub(crate) fn note_change(&self, batch: &mut WriteBatch, stored_key: &[u8]) {
+        for index in self.list.load().iter() {
+            index.writes.fetch_add(1, Ordering::Relaxed);
+            index.key_of(stored_key).inspect(|key| index.mark(batch, key));
+        }
+    }
+
+    /// Whether the entries of these keys and values exceed `limit` bytes.
+    pub(crate) fn exceed(&self, values: &[(Bytes, Bytes)], limit: usize) -> bool {
+        let (list, mut bytes) = (self.list.load(), 0);
+        // This spares all but large writes a second parse.
+        let most = |(key, value): &(Bytes, Bytes)| -> usize {
+            list.iter().map(|it| index::max_size_of_entries(it.has_arrays(), key, value)).sum()
+        };
+        if values.iter().map(most).sum::<usize>() <= limit {
+            return false;
+        }
+        for (key, value) in values {
+            for index in list.iter() {
+                let found = index::entries(&index.definition, key, value).unwrap_or_default();
+                bytes += index::size_of_entries(&found);
+            }
+            if bytes > limit {
+                return true;
+            }
+        }
+        false
     }
 
     /// Announces a write that may extend the lifetime of a row's stored values without indexing them.
@@ -191,9 +281,7 @@ impl Indexes {
                 index.dead.clear();
                 continue;
             };
-            for entry in row.entries().iter().flat_map(|it| index.entries(&key, it)).flatten() {
-                index.dead.revive(&entry);
-            }
+            row.entries().iter().for_each(|value| index.revive(&key, value));
         }
     }
 }

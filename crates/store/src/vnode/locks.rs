@@ -366,6 +366,11 @@ impl Vnodes {
         locked.unwrap_or_else(|| slot.vnode.lock())
     }
 
+    /// Runs long work without blocking the other tasks of this thread.
+    pub(crate) fn blocking(&self, work: &mut dyn FnMut()) {
+        self.fs.blocking(work);
+    }
+
     /// Locks a vnode, if anything was ever asked of it.
     fn lock_known(&self, vnode: VnodeId) -> Option<MutexGuard<'_, Vnode>> {
         self.known_slot(vnode).map(|slot| self.lock_slot(slot))

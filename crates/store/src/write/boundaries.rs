@@ -109,7 +109,7 @@ impl Boundaries<'_> {
             let (mut staged, mut bounds) = (StagedGroup::default(), HlcBounds::default());
             for (place, boundary) in part {
                 let delta = self.mint_boundary(vnode, boundary, (&mut clock, &mut bounds))?;
-                staged.add(vnode, place.clone(), delta, None)?;
+                staged.add(place.clone(), delta, None);
             }
             staged.store(vnode, bounds)?;
         }

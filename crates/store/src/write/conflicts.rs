@@ -13,6 +13,7 @@ use meridian_lsm::{Tree, WriteBatch};
 use meridian_types::{Millis, NodeId, TableId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::engine::spill::Spill;
 use crate::error::StoreError;
 use crate::format::key::head_len;
 use crate::format::records::DISCARDED;
@@ -160,10 +161,11 @@ impl ConflictTracker {
         entry.dot.actor.node == self.node
     }
 
-    /// Adds discarded writes to the batch that stores their row.
-    pub(crate) fn keep(
+    /// Records discarded writes. A record that precedes its row is found again when the write is
+    /// repeated, and then counts once.
+    pub(super) fn keep(
         &self,
-        batch: &mut WriteBatch,
+        spill: &mut Spill<'_>,
         place: &Place,
         mut lost: Vec<Discard>,
     ) -> Result<(), StoreError> {
@@ -173,7 +175,12 @@ impl ConflictTracker {
         let now = Millis(self.now.load(Ordering::Relaxed));
         lost.iter_mut().for_each(|it| it.at = it.at.max(now));
         let key = record_key(place.table.def.id, &place.key);
-        self.update(batch, &key, |kept| *kept = Discards::of(&[kept.all(), &lost].concat()))
+        let stored = self.records.get_latest(&key)?;
+        let kept = stored.as_ref().map(decode).transpose()?.unwrap_or_default();
+        let kept = Discards::of(&[kept.all(), &lost].concat());
+        let bytes = stored.as_ref().map_or(0, Bytes::len)
+            + lost.iter().flat_map(|it| &it.loser.entry.value).map(Bytes::len).sum::<usize>();
+        spill.add(bytes, |batch| self.replace(batch, &key, &kept))
     }
 
     /// Changes a record. The caller holds the lock of its row's vnode.
@@ -186,12 +193,18 @@ impl ConflictTracker {
         let stored = self.records.get_latest(key)?;
         let mut kept = stored.as_ref().map(decode).transpose()?.unwrap_or_default();
         change(&mut kept);
-        if !kept.all().is_empty() {
-            batch.put(&self.records, key, kept.to_bytes());
-        } else if stored.is_some() {
-            batch.delete(&self.records, key);
+        if stored.is_some() || !kept.all().is_empty() {
+            self.replace(batch, key, &kept);
         }
         Ok(())
+    }
+
+    fn replace(&self, batch: &mut WriteBatch, key: &[u8], kept: &Discards) {
+        if kept.all().is_empty() {
+            batch.delete(&self.records, key);
+        } else {
+            batch.put(&self.records, key, kept.to_bytes());
+        }
     }
 }
 

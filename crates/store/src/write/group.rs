@@ -2,16 +2,21 @@
 //!
 //! A single delta without a context is stored blind, as a merge operand. Any other delta is applied
 //! to the stored row, which is then replaced.
+//!
+//! A group of small deltas can change many large rows, as a touch does. It replaces rows only until it
+//! has rewritten [`STORED_VALUE_BYTES`], and stores its other deltas as merge operands. With the
+//! [spill](crate::engine::spill) of derived records, its batch is then about as large as its deltas.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use meridian_crdt::discards::Discard;
-use meridian_crdt::{ConflictPolicy, Context, Delta, DotSet, Renewal, Row, VnodeClock};
+use meridian_crdt::{ConflictPolicy, Context, Delta, DotSet, Entry, Renewal, Row, VnodeClock};
 use meridian_lsm::{Commit, WriteBatch};
 use meridian_types::{Hlc, TableId};
+use smallvec::SmallVec;
 
+use super::conflicts::ConflictTracker;
 use super::guard::{Group, NewClock, VnodeGuard};
 use super::watched::changes_watched_key;
 use super::{ChangeSource, Derived};
@@ -19,20 +24,48 @@ use crate::cache::ChangedRow;
 use crate::error::StoreError;
 use crate::format::key::{self, StoredKey};
 use crate::mint::hlc::HlcBounds;
-use crate::tables::table::Place;
+use crate::tables::indexes::IndexedRow;
+use crate::tables::table::{Place, put_stored};
 
 /// The approximate bytes of a batch for each row, besides its key and values.
 const ROW_OVERHEAD: usize = 128;
 
+/// The bytes of stored values that a group may keep in memory, and again that it may rewrite.
+const STORED_VALUE_BYTES: usize = 4 << 20;
+
+/// What is left of [`STORED_VALUE_BYTES`].
+struct Allowance(usize);
+
+impl Default for Allowance {
+    fn default() -> Self {
+        Self(STORED_VALUE_BYTES)
+    }
+}
+
+impl Allowance {
+    /// Deducts the values of these entries, if they fit.
+    fn take<'e>(&mut self, entries: impl IntoIterator<Item = &'e Entry>) -> bool {
+        let bytes = entries.into_iter().flat_map(|it| &it.value).map(Bytes::len).sum();
+        self.0.checked_sub(bytes).map(|left| self.0 = left).is_some()
+    }
+}
+
 struct StagedRow {
     place: Place,
-    /// The stored row. It is kept only while the vnode has collection caches to update.
-    before: Option<Row>,
-    after: Row,
+    /// The stored row, if it has been read and was worth keeping.
+    stored: Option<Row>,
+    deltas: SmallVec<[Delta; 1]>,
+}
+
+/// A row whose change is in the batch.
+struct EncodedRow {
+    place: Place,
     dots: DotSet,
     value_bytes: usize,
     is_modified: bool,
-    discarded: Vec<Discard>,
+    has_context: bool,
+    /// The row before and after, while the vnode has collection caches to update.
+    versions: Option<Box<(Row, Row)>>,
 }
 
 /// The deltas of a transaction before they are stored. The vnode must stay locked until then.
@@ -43,6 +76,7 @@ pub(crate) struct StagedGroup {
     dots: DotSet,
     top: Hlc,
     bytes: usize,
+    kept: Allowance,
 }
 
 impl StagedGroup {
@@ -50,62 +84,28 @@ impl StagedGroup {
         &self.dots
     }
 
-    /// A row as the group leaves it.
-    pub(crate) fn row(&self, place: &Place) -> Option<&Row> {
-        self.rows.get(&(place.table.def.id, key::copy(&place.key))).map(|row| &row.after)
+    /// A row of a typed table as the group leaves it.
+    pub(crate) fn row(&self, place: &Place) -> Result<Option<Row>, StoreError> {
+        let Some(staged) = self.rows.get(&(place.table.def.id, key::copy(&place.key))) else {
+            return Ok(None);
+        };
+        let mut row = staged.stored.clone().map_or_else(|| place.table.row_now(&place.key), Ok)?;
+        staged.deltas.iter().for_each(|it| row.apply(place.table.policy(), it.clone()));
+        Ok(Some(row))
     }
 
     /// Adds a delta whose dot the vnode's clock lacks. `stored` is the row, if the caller has
     /// already read it under the same lock.
-    pub(crate) fn add(
-        &mut self,
-        vnode: &VnodeGuard<'_>,
-        place: Place,
-        delta: Delta,
-        stored: Option<Row>,
-    ) -> Result<(), StoreError> {
-        let value_bytes = delta.entry.value.as_ref().map_or(0, Bytes::len);
-        self.bytes += ROW_OVERHEAD + place.key.len() + value_bytes;
-        let row = match self.rows.entry((place.table.def.id, key::copy(&place.key))) {
-            Entry::Occupied(row) => row.into_mut(),
-            Entry::Vacant(free) => {
-                let after = stored.map_or_else(|| place.table.row_now(&place.key), Ok)?;
-                let has_caches = vnode.has_caches();
-                let (before, dots) = (has_caches.then(|| after.clone()), DotSet::default());
-                free.insert(Box::new(StagedRow {
-                    place,
-                    before,
-                    after,
-                    dots,
-                    value_bytes: 0,
-                    is_modified: false,
-                    discarded: Vec::new(),
-                }))
-            }
-        };
+    pub(crate) fn add(&mut self, place: Place, delta: Delta, stored: Option<Row>) {
+        self.bytes += ROW_OVERHEAD + place.key.len() + value_bytes(&delta);
         self.dots.insert(delta.entry.dot);
         self.top = self.top.max(delta.entry.stamp);
-        let staged = (!row.dots.is_empty()).then_some(&row.after);
-        row.is_modified |= changes_watched_key(vnode, &row.place, &delta, staged);
-        row.dots.insert(delta.entry.dot);
-        row.value_bytes += value_bytes;
-        let (StagedRow { place, after, discarded, .. }, conflicts) =
-            (&mut **row, vnode.writer().conflicts());
-        match place.table.policy() {
-            ConflictPolicy::Lww => discarded.extend(conflicts.apply_lww(place, after, &delta)),
-            policy if place.table.conflicts.policy == ConflictPolicy::Typed => {
-                after.apply_keeping_lineage(policy, delta);
-            }
-            policy => {
-                // Write contexts supersede folded values.
-                match place.table.def.options.merge {
-                    Some(_) => after.apply_keeping_context(policy, delta.clone()),
-                    None => after.apply_keeping_lineage(policy, delta.clone()),
-                }
-                discarded.extend(conflicts.note_applied(place, after, &delta));
-            }
-        }
-        Ok(())
+        let row =
+            self.rows.entry((place.table.def.id, key::copy(&place.key))).or_insert_with(|| {
+                let stored = stored.filter(|row| self.kept.take(row.entries()));
+                Box::new(StagedRow { place, stored, deltas: SmallVec::new() })
+            });
+        row.deltas.push(delta);
     }
 
     pub(crate) fn store(
@@ -113,34 +113,111 @@ impl StagedGroup {
         vnode: &mut VnodeGuard<'_>,
         bounds: HlcBounds,
     ) -> Result<Commit, StoreError> {
-        let Self { mut rows, dots, top, bytes } = self;
+        let Self { rows, dots, top, bytes, .. } = self;
         if rows.is_empty() {
             return Ok(vnode.commit());
         }
-        let Derived { counter_history, counters, conflicts, .. } = &vnode.writer().derived;
         let (mut clock, dots) = (VnodeClock::clone(vnode.clock()), VnodeClock::from(dots));
-        let mut batch = WriteBatch::with_capacity(bytes);
         clock.join(&dots);
-        for row in rows.values_mut() {
-            let StagedRow { place, after, dots: new, discarded, .. } = &mut **row;
-            conflicts.keep(&mut batch, place, std::mem::take(discarded))?;
-            counter_history.record_checkpoints((&mut batch, vnode), (place, after), new)?;
-            after.strip(&clock);
-            vnode.put_row(&mut batch, place, after)?;
-        }
-        let changed = rows.values().map(|row| ChangedRow {
+        let mut encoder = Encoder {
+            batch: WriteBatch::with_capacity(bytes),
+            clock,
+            kept: Allowance::default(),
+            rewritten: Allowance::default(),
+        };
+        let rows = rows.into_values().map(|row| encoder.encode(vnode, *row));
+        let rows = rows.collect::<Result<Vec<_>, _>>()?;
+        let changed = rows.iter().map(|row| ChangedRow {
             place: &row.place,
             dots: &row.dots,
             is_modified: row.is_modified,
-            has_context: Some(!row.after.context().is_empty()),
+            has_context: Some(row.has_context),
             value_bytes: row.value_bytes,
-            versions: row.before.as_ref().zip(Some(&row.after)),
+            versions: row.versions.as_deref().map(|(before, after)| (before, after)),
         });
+        let Encoder { batch, clock, .. } = encoder;
         let group = Group { batch, dots: dots.dots(), clock: NewClock::Whole(clock), top, bounds };
         let commit = vnode.write_group(group, changed, ChangeSource::Write)?;
-        counters.applied.add_many(rows.len() as u64);
+        vnode.writer().derived.counters.applied.add_many(rows.len() as u64);
         Ok(commit)
     }
+}
+
+/// Fills the batch of a group, with one stored row in memory at a time.
+struct Encoder {
+    batch: WriteBatch,
+    /// The vnode's clock with the group's dots.
+    clock: VnodeClock,
+    kept: Allowance,
+    rewritten: Allowance,
+}
+
+impl Encoder {
+    fn encode(
+        &mut self,
+        vnode: &mut VnodeGuard<'_>,
+        StagedRow { place, stored, deltas }: StagedRow,
+    ) -> Result<EncodedRow, StoreError> {
+        let (writer, table) = (vnode.writer(), &*place.table);
+        let Derived { counter_history, conflicts, caches, .. } = &writer.derived;
+        let mut row = stored.map_or_else(|| table.row_now(&place.key), Ok)?;
+        let needs_versions = table.is_typed() && vnode.has_caches();
+        if needs_versions && !self.kept.take(row.entries()) {
+            caches.drop_vnode_caches(vnode);
+        }
+        let before = (needs_versions && vnode.has_caches()).then(|| row.clone());
+        let had_context = !row.context().is_empty();
+        let (mut dots, mut is_modified, mut discarded) = (DotSet::default(), false, Vec::new());
+        for delta in &deltas {
+            let staged = (!dots.is_empty()).then_some(&row);
+            is_modified |= changes_watched_key(vnode, &place, delta, staged);
+            dots.insert(delta.entry.dot);
+            discarded.extend(apply(conflicts, &place, &mut row, delta));
+        }
+        vnode.keep_discarded(&mut self.batch, &place, discarded)?;
+        counter_history.record_checkpoints((&mut self.batch, vnode), (&place, &row), &dots)?;
+        row.strip(&self.clock);
+        let is_stored = |it: &Entry| !dots.contains(it.dot);
+        let mut has_context = !row.context().is_empty();
+        if self.rewritten.take(row.entries().iter().filter(|it| is_stored(it))) {
+            put_stored(&mut self.batch, &table.tree, &place.key, &row);
+        } else {
+            let mut operand = Row::default();
+            deltas.iter().for_each(|it| operand.absorb(table.policy(), it.clone().into_row()));
+            operand.copy_write_contexts(&row);
+            self.batch.merge(&table.tree, &place.key, operand.to_bytes());
+            // The engine cannot strip the contexts that it joins. The collector will.
+            has_context = had_context || !operand.context().is_empty();
+            vnode.gc.note(&operand);
+        }
+        vnode.derive(&mut self.batch, (&place, &row), &is_stored)?;
+        let value_bytes = deltas.iter().map(value_bytes).sum();
+        let versions = before.map(|before| Box::new((before, row)));
+        Ok(EncodedRow { place, dots, value_bytes, is_modified, has_context, versions })
+    }
+}
+
+/// Applies a delta of a group to its row, and returns the writes that it discards.
+fn apply(conflicts: &ConflictTracker, place: &Place, row: &mut Row, delta: &Delta) -> Vec<Discard> {
+    match place.table.policy() {
+        ConflictPolicy::Lww => conflicts.apply_lww(place, row, delta),
+        policy if place.table.conflicts.policy == ConflictPolicy::Typed => {
+            row.apply_keeping_lineage(policy, delta.clone());
+            Vec::new()
+        }
+        policy => {
+            // Write contexts supersede folded values.
+            match place.table.def.options.merge {
+                Some(_) => row.apply_keeping_context(policy, delta.clone()),
+                None => row.apply_keeping_lineage(policy, delta.clone()),
+            }
+            conflicts.note_applied(place, row, delta)
+        }
+    }
+}
+
+fn value_bytes(delta: &Delta) -> usize {
+    delta.entry.value.as_ref().map_or(0, Bytes::len)
 }
 
 /// Stores a group of one delta whose dot the clock lacks. `stored` is as in [`StagedGroup::add`].
@@ -152,7 +229,7 @@ pub(crate) fn store_delta(
     bounds: HlcBounds,
 ) -> Result<Commit, StoreError> {
     let (writer, table, dot) = (vnode.writer(), &*place.table, delta.entry.dot);
-    let value_bytes = delta.entry.value.as_ref().map_or(0, Bytes::len);
+    let value_bytes = value_bytes(delta);
     let mut batch = WriteBatch::with_capacity(ROW_OVERHEAD + place.key.len() + value_bytes);
     let (conflicts, is_lww) = (writer.conflicts(), table.policy() == ConflictPolicy::Lww);
     let is_blind = (is_lww || delta.context.is_empty()) && !table.conflicts.keeps();
@@ -170,7 +247,7 @@ pub(crate) fn store_delta(
             }
             conflicts.note_applied(place, row, delta)
         };
-        conflicts.keep(&mut batch, place, discarded)?;
+        vnode.keep_discarded(&mut batch, place, discarded)?;
     } else {
         conflicts.note_blind(place, &delta.entry);
     }
@@ -189,10 +266,10 @@ pub(crate) fn store_delta(
             clock = NewClock::Whole(whole);
         }
         has_context = Some(!row.context().is_empty());
-        vnode.put_row(&mut batch, place, row)?;
+        vnode.put_row(&mut batch, (place, row), &|it| it.dot != dot)?;
     } else {
         writer.derived.counters.blind.add();
-        store_blind(&mut batch, place, vnode, delta);
+        store_blind(&mut batch, place, vnode, delta)?;
         vnode.gc.note_entry(&delta.entry);
         if table.may_clear(&place.key)? {
             vnode.gc.set_garbage(true);
@@ -206,7 +283,12 @@ pub(crate) fn store_delta(
 }
 
 /// Adds a delta to a batch without reading its row.
-fn store_blind(batch: &mut WriteBatch, place: &Place, vnode: &VnodeGuard<'_>, delta: &Delta) {
+fn store_blind(
+    batch: &mut WriteBatch,
+    place: &Place,
+    vnode: &VnodeGuard<'_>,
+    delta: &Delta,
+) -> Result<(), StoreError> {
     let operand = if place.table.policy() != ConflictPolicy::Lww {
         let mut row = Row::default();
         row.apply_keeping_context(place.table.policy(), delta.clone());
@@ -228,5 +310,9 @@ fn store_blind(batch: &mut WriteBatch, place: &Place, vnode: &VnodeGuard<'_>, de
     if table.indexes.has_any() && delta.entry.expires == Some(Renewal::EXPIRES) {
         table.indexes.revive_row(table, &place.key);
     }
-    vnode.index_values(batch, (table, &place.key), std::slice::from_ref(&delta.entry));
+    vnode.index_values(
+        batch,
+        table,
+        IndexedRow::new(&place.key, std::slice::from_ref(&delta.entry)),
+    )
 }

@@ -1,5 +1,6 @@
 //! A vnode that is locked for writing.
 
+use meridian_crdt::discards::Discard;
 use meridian_crdt::{ConflictPolicy, Dot, DotSet, Entry, Row, VnodeClock};
 use meridian_lsm::{Commit, Tree, WriteBatch};
 use meridian_types::{Hlc, Mutation, broken};
@@ -8,13 +9,18 @@ use parking_lot::MutexGuard;
 use super::overwritten::StoredGroup;
 use super::{ChangeSource, Derived, Writer};
 use crate::cache::ChangedRow;
+use crate::engine::spill::Spill;
 use crate::error::StoreError;
 use crate::format::records;
 use crate::mint::hlc::HlcBounds;
 use crate::mint::receipts::Receipt;
 use crate::replica_state::{VnodeKind, VnodeState};
+use crate::tables::indexes::IndexedRow;
 use crate::tables::table::{Place, Table, put_stored};
 use crate::vnode::locks::Vnode;
+
+/// A write that spills pieces of this size takes so long that its thread gives up its other tasks.
+const SLOW_PIECE_BYTES: usize = 16 << 10;
 
 /// Rows and their new dots, which are stored in one WAL batch or not at all.
 pub(crate) struct Group<'a> {
@@ -81,30 +87,62 @@ impl<'a> VnodeGuard<'a> {
         clock
     }
 
-    /// Adds a whole row to the batch of a group.
+    /// Adds a whole row to the batch of a group. `is_stored` names the values that it had before.
     pub(crate) fn put_row(
         &mut self,
         batch: &mut WriteBatch,
-        place: &Place,
-        row: &Row,
+        (place, row): (&Place, &Row),
+        is_stored: &dyn Fn(&Entry) -> bool,
     ) -> Result<(), StoreError> {
-        self.note_garbage(place, row)?;
         put_stored(batch, &place.table.tree, &place.key, row);
-        self.index_values(batch, (&place.table, &place.key), row.entries());
-        Ok(())
+        self.derive(batch, (place, row), is_stored)
     }
 
-    /// Adds the entries of the table's secondary indexes to the batch that stores these values.
+    /// Indexes a row that a batch stores, and notes whether the collector must visit it.
+    pub(super) fn derive(
+        &mut self,
+        batch: &mut WriteBatch,
+        (place, row): (&Place, &Row),
+        is_stored: &dyn Fn(&Entry) -> bool,
+    ) -> Result<(), StoreError> {
+        self.note_garbage(place, row)?;
+        let values = IndexedRow::new(&place.key, row.entries()).except(is_stored);
+        self.index_values(batch, &place.table, values)
+    }
+
+    /// Stores the entries of the table's secondary indexes no later than `batch`.
     #[inline]
-    pub(crate) fn index_values(
+    pub(super) fn index_values(
         &self,
         batch: &mut WriteBatch,
-        (table, key): (&Table, &[u8]),
-        values: &[Entry],
-    ) {
-        if table.indexes.has_any() {
-            table.indexes.add(batch, (key, values), self.clock());
+        table: &Table,
+        values: IndexedRow<'_>,
+    ) -> Result<(), StoreError> {
+        if !table.indexes.has_any() {
+            return Ok(());
         }
+        let write_ahead = &|piece| self.write_ahead(table, piece);
+        table.indexes.add(&mut Spill { batch, write_ahead }, values, self.clock())
+    }
+
+    /// Stores the writes that a row has discarded no later than `batch`.
+    pub(crate) fn keep_discarded(
+        &self,
+        batch: &mut WriteBatch,
+        place: &Place,
+        lost: Vec<Discard>,
+    ) -> Result<(), StoreError> {
+        let write_ahead = &|piece| self.write_ahead(&place.table, piece);
+        self.writer.conflicts().keep(&mut Spill { batch, write_ahead }, place, lost)
+    }
+
+    fn write_ahead(&self, table: &Table, piece: WriteBatch) -> Result<(), StoreError> {
+        if piece.bytes() < SLOW_PIECE_BYTES {
+            return self.write_unseen(piece);
+        }
+        let mut written = Ok(());
+        table.vnodes.blocking(&mut || written = self.writer.db.write_ref(&piece).map(drop));
+        Ok(written?)
     }
 
     fn note_garbage(&mut self, place: &Place, row: &Row) -> Result<(), StoreError> {
@@ -219,7 +257,7 @@ impl<'a> VnodeGuard<'a> {
     ) -> Result<(), StoreError> {
         let mut batch = WriteBatch::new();
         put_stored(&mut batch, &table.tree, key, row);
-        self.index_values(&mut batch, (table, key), row.entries());
+        self.index_values(&mut batch, table, IndexedRow::new(key, row.entries()))?;
         if let Some(agreed) = agreed {
             self.note_agreed(&mut batch, agreed);
         }

@@ -219,9 +219,9 @@ impl<'a> JoinBatch<'a> {
             joiner.retired.refuse_fenced(vnode, &news)?;
             let conflicts = joiner.writer.conflicts();
             let discarded = conflicts.note_joined(&place, [&before, other, &after], &news);
-            conflicts.keep(batch, &place, discarded)?;
+            vnode.keep_discarded(batch, &place, discarded)?;
             if after != before {
-                vnode.put_row(batch, &place, &after)?;
+                vnode.put_row(batch, (&place, &after), &|it| before.entry(it.dot) == Some(it))?;
                 if place.table.may_clear(&place.key)? || holds_range_tombstones(&place.key) {
                     // Unlike a write, a join can shrink a mask.
                     joiner.caches.dead_ranges().clear_key(
