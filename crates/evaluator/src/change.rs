@@ -162,6 +162,7 @@ impl<'c, 'a, S: Snapshot> Changing<'c, 'a, S> {
     pub(crate) fn change_element(&mut self, step: &Step, only: &Only) -> Result<StepOutcome, Stop> {
         let Step { field, operation, .. } = step;
         let subkey = operation.subkey(field.clone());
+        self.overlay.unload();
         let row = self.overlay.load(self.key, &subkey)?;
         let before = self.overlay.take_visible(self.key, row)?.map(|it| it.element);
         let (existed, removes) = (before.is_some(), removes(operation));

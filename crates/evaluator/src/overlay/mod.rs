@@ -1,6 +1,6 @@
 //! The rows of a slot as a program sees them: the snapshot, with the pending writes on top.
 //!
-//! Each row is read from the snapshot at most once.
+//! Each row is read from the snapshot once, unless it is [unloaded](unload).
 
 mod bounded;
 mod expiry;
@@ -9,6 +9,7 @@ mod reset;
 mod rows;
 mod scan;
 mod stream;
+mod unload;
 mod write;
 
 use std::borrow::Cow;
@@ -21,6 +22,7 @@ use meridian_types::{Hlc, Millis};
 
 use self::rows::{KeyRows, RowId};
 pub(crate) use self::scan::Range;
+use self::unload::{Residents, whole};
 use self::write::Group;
 pub use self::write::Write;
 use crate::budget::Budget;
@@ -47,6 +49,7 @@ pub(crate) struct Overlay<'a, S: Snapshot> {
     /// Set if random choices must be repeatable.
     pub(crate) seed: Option<u64>,
     group: Group,
+    residents: Residents,
     /// The last result of [`Self::visible`], until the next write. A command asks for the same row
     /// when it looks up the type and again when it runs.
     last_visible: Option<Visible>,
@@ -218,6 +221,7 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
             keys,
             seed: None,
             group,
+            residents: Residents::default(),
             last_visible: None,
             last_shown: None,
         }
@@ -268,12 +272,16 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
 
     /// Loads a row and the head row of its field.
     pub(crate) fn load(&mut self, key: KeyId, subkey: &Subkey) -> Result<RowId, Stop> {
-        self.keys[key].rows.find(subkey).map_or_else(|| self.fetch(key, subkey), Ok)
+        match self.keys[key].rows.find(subkey) {
+            Some(id) => self.reload(key, id).map(|()| id),
+            None => self.fetch(key, subkey),
+        }
     }
 
-    /// A row with all its entries.
+    /// A row with all its entries. It [unloads](Self::unload) the others.
     pub(crate) fn row(&mut self, key: KeyId, subkey: &Subkey) -> Result<&Row, Stop> {
         let id = self.load(key, subkey)?;
+        self.unload_except(Some((key, id)));
         Ok(self.keys[key].rows[id].current())
     }
 
@@ -284,8 +292,11 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
         }
         let (state, encoded) = (&mut self.keys[key], encode(subkey));
         let stored = self.snapshot.row(&state.located, &encoded).map_err(Stop::Aborted)?;
-        self.budget.charge(1, value_bytes(&stored));
-        Ok(state.rows.add((subkey.clone(), encoded), head, stored))
+        let bytes = value_bytes(&stored);
+        self.budget.charge(1, bytes);
+        let id = state.rows.add((subkey.clone(), encoded), head, stored);
+        self.residents.admit((key, id), &mut state.rows[id], bytes);
+        Ok(id)
     }
 
     /// The result of [`Self::visible`], which stays cached unless the caller takes it.
@@ -379,16 +390,14 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
         let (state, mut changes) = (&self.keys[key], Vec::new());
         self.budget.charge(state.cached_rows(), 0);
         for cached in state.rows.iter() {
-            let Some(pending) = cached
-                .pending
-                .as_ref()
-                .filter(|_| cached.subkey.kind() == Some(kind) && cached.subkey.is_counted())
-            else {
+            let is_counted = cached.subkey.kind() == Some(kind) && cached.subkey.is_counted();
+            if cached.pending.is_none() || !is_counted {
                 continue;
-            };
+            }
+            let cached = whole(&*self.snapshot, state, cached)?;
             let (subkey, mask) = (&cached.subkey, state.mask_of(cached.field_head)?);
             let show = |row| state.show(&mask, subkey, row);
-            let both = [show(&cached.stored)?, show(&pending.row)?];
+            let both = [show(&cached.stored)?, show(cached.current())?];
             changes.push(both.map(|visible| visible.map(|it| it.element.indexed(subkey))));
         }
         Ok(changes)

@@ -7,6 +7,8 @@ use bytes::Bytes;
 use meridian_crdt::Row;
 use meridian_crdt::typed::{Part, Subkey};
 
+use super::unload::Residency;
+
 /// This many rows are searched one by one. Most programs use no more, and so build no index.
 const UNINDEXED: usize = 48;
 
@@ -22,7 +24,7 @@ impl RowId {
     pub(super) const HEAD: Self = Self(0);
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct CachedRow {
     pub(super) subkey: Subkey,
     tag: u32,
@@ -31,9 +33,10 @@ pub(super) struct CachedRow {
     pub(super) field_head: Option<RowId>,
     pub(super) stored: Row,
     pub(super) pending: Option<Box<PendingRow>>,
+    pub(super) residency: Residency,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct PendingRow {
     pub(super) row: Row,
     /// The position of its delta in the group.
@@ -42,6 +45,7 @@ pub(super) struct PendingRow {
 
 impl CachedRow {
     pub(super) fn current(&self) -> &Row {
+        debug_assert_ne!(self.residency, Residency::Unloaded, "the row must be loaded first");
         self.pending.as_ref().map_or(&self.stored, |pending| &pending.row)
     }
 }
@@ -104,6 +108,7 @@ impl KeyRows {
             field_head,
             stored,
             pending: None,
+            residency: Residency::Resident,
         });
         id
     }

@@ -7,7 +7,8 @@ use meridian_crdt::Row;
 use meridian_crdt::typed::{DeadRows, Hiding, Kind, Mask, Subkey, label};
 
 use super::rows::CachedRow;
-use super::{KeyId, Overlay, Visible, encode, single_row};
+use super::unload::whole;
+use super::{KeyId, KeyState, Overlay, Visible, encode, single_row};
 use crate::{Rows, Snapshot, Stop};
 
 /// A range of the rows of a key, or of one of its fields.
@@ -69,7 +70,7 @@ impl<S: Snapshot> Overlay<'_, S> {
             .rows
             .from(first)
             .take_while(|(at, _)| at.starts_with(&head) && at[..] < *end.unwrap_or(label::PREFIX));
-        let (mut rows, mut examined) = (merged(stored, cached, false), 0);
+        let (mut rows, mut examined) = (merged(stored, cached, (&*self.snapshot, state), false), 0);
         let result = loop {
             let Some((encoded, row)) = rows.next().transpose()? else { break None };
             examined += 1;
@@ -107,7 +108,7 @@ impl<S: Snapshot> Overlay<'_, S> {
                 dead,
             )
         };
-        merged(stored, cached.into_iter(), reverse)
+        merged(stored, cached.into_iter(), (&*self.snapshot, state), reverse)
     }
 
     /// The masks at the start of a range, which may lie inside a field.
@@ -127,9 +128,10 @@ impl<S: Snapshot> Overlay<'_, S> {
 }
 
 /// The rows that have entries. A cached row takes the place of the stored one.
-fn merged<'r>(
+fn merged<'r, S: Snapshot>(
     stored: Rows<'r>,
     cached: impl Iterator<Item = (&'r Bytes, &'r CachedRow)>,
+    (snapshot, state): (&'r S, &'r KeyState<S::Key>),
     reverse: bool,
 ) -> impl Iterator<Item = Result<(Bytes, Row), Stop>> {
     let (mut stored, mut cached) = (stored.fuse().peekable(), cached.peekable());
@@ -143,7 +145,7 @@ fn merged<'r>(
             return Some(stored.next()?.map_err(Stop::Aborted));
         };
         stored.next_if(|next| next.as_ref().is_ok_and(|(next, _)| next == at));
-        Some(Ok((at.clone(), row.current().clone())))
+        Some(whole(snapshot, state, row).map(|row| (at.clone(), row.current().clone())))
     });
     rows.filter(|row| !row.as_ref().is_ok_and(|(_, row)| row.entries().is_empty()))
 }

@@ -7,6 +7,7 @@ use meridian_crdt::{Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 use meridian_types::{ConflictPolicy, Hlc, Limits, Millis, RowName};
 
 use super::rows::{PendingRow, RowId};
+use super::unload::{Residency, with_values_of, without_values};
 use super::{KeyId, Memo, Overlay};
 use crate::budget::{check_group, size_of_delta};
 use crate::{Snapshot, Stop};
@@ -21,7 +22,7 @@ pub struct Write<K> {
     pub name: Bytes,
     /// The change.
     pub delta: Delta,
-    /// The row in the snapshot. Only the first delta of each row has it.
+    /// The row in the snapshot. Only the first delta of a row has it, and not if many are large.
     pub stored: Option<Row>,
 }
 
@@ -96,6 +97,7 @@ impl<S: Snapshot> Overlay<'_, S> {
         (value, expires): (Option<Bytes>, Option<Millis>),
         context: Option<Context>,
     ) -> Result<(), Stop> {
+        self.row(key, subkey)?;
         self.keys[key].barrier = self.group.len();
         // A given context does not rely on this replica's clock.
         let is_unconfirmed = self.settings.is_unconfirmed;
@@ -267,7 +269,11 @@ impl<S: Snapshot> Overlay<'_, S> {
         if group.deltas.capacity() == 0 {
             (group.deltas, group.undo) = (Vec::with_capacity(1), Vec::with_capacity(1));
         }
-        let (position, row) = (pending.delta, state.rows[id].pending.replace(pending));
+        let cached = &mut state.rows[id];
+        let (position, mut row) = (pending.delta, cached.pending.replace(pending));
+        if let Some(earlier) = row.as_mut().filter(|_| cached.residency != Residency::Resident) {
+            earlier.row = with_values_of(&earlier.row, &without_values(&cached.stored));
+        }
         let overwritten = match reused {
             Some(at) => Some(Box::new(std::mem::replace(&mut group.deltas[at].delta, delta))),
             None => {
@@ -327,6 +333,7 @@ impl<S: Snapshot> Overlay<'_, S> {
         request: impl FnOnce(&mut Self) -> Result<T, Stop>,
     ) -> Result<T, Stop> {
         self.group.undo.clear();
+        self.unload();
         self.budget.charge(1, 0);
         self.budget.check()?;
         let result = request(self);
@@ -343,6 +350,8 @@ impl<S: Snapshot> Overlay<'_, S> {
             let pending = &mut group.deltas[position];
             let state = &mut self.keys[pending.key];
             state.rows[pending.row].pending = row;
+            // The restored version of a transient row lacks its stored values.
+            state.rows[pending.row].unload();
             state.memo = Memo::default();
             if pending.row == RowId::HEAD {
                 state.decode_head()?;
@@ -365,7 +374,8 @@ impl<S: Snapshot> Overlay<'_, S> {
     pub(crate) fn into_writes(mut self) -> Vec<Write<S::Key>> {
         let write = |PendingDelta { key, row, name, delta, is_first_of_row }| {
             let state = &mut self.keys[key];
-            let stored = is_first_of_row.then(|| std::mem::take(&mut state.rows[row].stored));
+            let is_whole = is_first_of_row && state.rows[row].residency != Residency::Unloaded;
+            let stored = is_whole.then(|| std::mem::take(&mut state.rows[row].stored));
             Write { key: state.located.clone(), name, delta, stored }
         };
         self.group.deltas.into_iter().map(write).collect()
