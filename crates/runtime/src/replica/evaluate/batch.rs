@@ -12,9 +12,12 @@ use meridian_wire::v1::{BatchPartReply, CommitBatchRequest, ItemWrite};
 use prost::Message;
 
 use super::bounded;
+use super::index_limit::IndexedPuts;
 use super::items::ItemPrograms;
+use crate::replica::Replica;
 
 pub(super) fn run(
+    replica: &Replica,
     items: &ItemPrograms,
     table: &TableName,
     request: Bytes,
@@ -48,9 +51,14 @@ pub(super) fn run(
             }
         }
     }
+    let writes = partitions.iter().flat_map(|(key, (_, all))| all.iter().map(move |it| (key, it)));
+    let puts = IndexedPuts::of(replica, table, writes);
     for (partition, (positions, writes)) in partitions {
         let failed = items.write(table, (partition, writes), false, slot)?.failed;
         reply.failed.extend(failed.into_iter().map(|at| positions[at as usize]));
+    }
+    if reply.failed.is_empty() && !slot.is_trial() {
+        puts.map_or(Ok(()), IndexedPuts::check)?;
     }
     Ok(reply.encode_to_vec().into())
 }

@@ -14,6 +14,7 @@ use meridian_wire::v1::{
 use parking_lot::RwLock;
 use prost::Message;
 
+use super::index_limit::IndexedPuts;
 use super::items::ItemPrograms;
 use super::{batch, bounded, merged};
 use crate::replica::Replica;
@@ -86,13 +87,18 @@ pub(crate) fn written_items(program: &Program) -> Result<Vec<(Bytes, ItemWrite)>
 }
 
 pub(super) struct Interpreters {
+    replica: Arc<Replica>,
     items: ItemPrograms,
     listener: RwLock<Option<Arc<dyn Interpreter>>>,
 }
 
 impl Interpreters {
     pub(super) fn new(replica: &Arc<Replica>) -> Self {
-        Self { items: ItemPrograms::new(Arc::clone(replica)), listener: RwLock::default() }
+        Self {
+            replica: Arc::clone(replica),
+            items: ItemPrograms::new(Arc::clone(replica)),
+            listener: RwLock::default(),
+        }
     }
 
     pub(super) fn set_listener(&self, interpreter: Arc<dyn Interpreter>) {
@@ -132,12 +138,18 @@ impl Interpreter for Interpreters {
             Some((name @ (WriteItemsRequest::NAME | RESTORE_ITEMS), request)) => {
                 let WriteItemsRequest { partition, writes, .. } =
                     WriteItemsRequest::decode_request(request)?;
-                let done =
-                    self.items.write(table, (partition, writes), name == RESTORE_ITEMS, slot)?;
+                // A backup must restore, however its items are grouped.
+                let is_restore = name == RESTORE_ITEMS;
+                let checked = writes.iter().filter(|_| !is_restore).map(|it| (&partition, it));
+                let puts = IndexedPuts::of(&self.replica, table, checked);
+                let done = self.items.write(table, (partition, writes), is_restore, slot)?;
+                if done.applied && !slot.is_trial() {
+                    puts.map_or(Ok(()), IndexedPuts::check)?;
+                }
                 Ok(done.encode_to_vec().into())
             }
             Some((BATCH_ITEMS | BATCH_KEYS, request)) => {
-                batch::run(&self.items, table, request, slot)
+                batch::run(&self.replica, &self.items, table, request, slot)
             }
             Some((GetBoundedRequest::NAME, request)) => bounded::get(request, slot),
             Some((AddBoundedRequest::NAME, request)) => bounded::add(request, slot),

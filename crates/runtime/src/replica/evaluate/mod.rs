@@ -6,6 +6,7 @@ mod batch;
 mod bounded;
 mod footprint;
 mod holds;
+mod index_limit;
 mod interpreters;
 mod items;
 mod merged;
