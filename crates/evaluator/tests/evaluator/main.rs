@@ -5,6 +5,7 @@
 mod bounded;
 mod cost;
 mod items;
+mod large_rows;
 mod lists;
 mod model;
 mod one_row;

@@ -15,6 +15,7 @@ mod dropped;
 mod forgetting;
 mod groups;
 mod indexes;
+mod large_writes;
 mod lives;
 mod lost;
 mod model;
