@@ -29,6 +29,7 @@ mod internode;
 mod items;
 mod keyspaces;
 mod l2;
+mod large_requests;
 mod late_writes;
 mod layout_status;
 mod lost_nodes;

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use meridian_base::random::SplitMix64;
+use meridian_crdt::typed::Operation;
 use meridian_crdt::typed::items::SortRange;
 use meridian_evaluator::{Evaluation, Stop};
 use meridian_service::items::{ItemAccess, ItemAction, ItemOperation, ItemRead, ItemWrite};
-use meridian_service::{Expiry, Slot};
+use meridian_service::{Expiry, KeyPart, Request, Slot, Step};
 use meridian_types::{ConflictPolicy, Millis};
 
 use crate::replica::{Replica, Source};
-use crate::{START, key};
+use crate::{START, change_of, found, key, read};
 
 const ITEMS: u8 = 32;
 
@@ -92,4 +93,24 @@ fn a_program_reads_its_writes_on_rows_whose_values_it_has_dropped() {
         let (stored, _) = replica.transact(|evaluation| Ok(read_all(evaluation))).unwrap();
         assert!(stored == model, "round {round}");
     }
+}
+
+#[test]
+fn the_count_of_a_map_follows_a_change_of_many_large_fields() {
+    let replica = Replica::new(1);
+    let change = |fields: std::ops::Range<u8>, operation: Operation| {
+        let step = |n| Step { field: Some(vec![n].into()), ..Step::new(operation.clone()) };
+        Request::Change(change_of("map", fields.map(step).collect()))
+    };
+    let count = |first: &[Request]| {
+        let (outcomes, _) = replica.run(&[first, &[read("map", KeyPart::Count)]].concat());
+        found(outcomes.last().unwrap()).count
+    };
+    for first in [0, 16] {
+        replica.run(&[change(first..first + 16, Operation::Set(vec![1; 512 << 10].into()))]);
+    }
+    assert_eq!(count(&[]), 32);
+    let short = Operation::Set("short".into());
+    assert_eq!(count(&[change(2..32, Operation::Delete), change(28..34, short)]), 8);
+    assert_eq!(count(&[]), 8);
 }
