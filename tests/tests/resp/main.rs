@@ -8,6 +8,7 @@ mod blocking;
 mod boundaries;
 mod bounded;
 mod client;
+mod concurrent_imports;
 mod databases;
 mod datacenter;
 mod differential;

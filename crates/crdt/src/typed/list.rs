@@ -94,6 +94,16 @@ impl Positions {
     pub fn imported(index: u32) -> Bytes {
         Self { time: index.into(), writer: 0 }.pushed(Side::Right, 0)
     }
+
+    /// As [`Self::imported`], for the copy of a whole list with this hash. Equal copies coincide, and
+    /// different ones follow each other.
+    #[must_use]
+    pub fn copied(hash: u64, index: u32) -> Bytes {
+        let [.., high, low] = index.to_be_bytes();
+        // A time of 48 bits is lower than any timestamp.
+        Self { time: hash >> 16, writer: index >> 16 }
+            .pushed(Side::Right, u16::from_be_bytes([high, low]))
+    }
 }
 
 /// Whether these bytes are a position.

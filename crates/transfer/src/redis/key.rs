@@ -1,4 +1,8 @@
 //! Reads one Redis key page by page, and turns the replies into records.
+//!
+//! The rows of a list or stream are named by a hash of all its elements. Concurrent imports of equal
+//! data therefore write the same rows, and those of different data keep each other's. Nothing about the
+//! server counts, because its address and run ID neither tell sources apart nor survive a restart.
 
 use bytes::Bytes;
 use meridian_crdt::typed::list::Positions;
@@ -65,6 +69,11 @@ pub(super) struct Key {
     /// A scan cursor, or a list index.
     cursor: u64,
     count: usize,
+    /// The hash of a list's or stream's elements.
+    hash: u64,
+    /// Set during the first pass over them, which only computes that hash.
+    hasher: Option<Box<blake3::Hasher>>,
+    now: fn() -> Millis,
     stream: StreamCopy,
     /// What the copy lacks, which is reported after the last page.
     pub(super) omission: Option<String>,
@@ -92,13 +101,17 @@ impl Key {
             expires,
             cursor: 0,
             count,
-            stream: StreamCopy::new(now),
+            hash: 0,
+            hasher: matches!(kind, Type::List | Type::Stream).then(Box::default),
+            now,
+            stream: StreamCopy::new(0, now),
             omission: None,
         }
     }
 
     pub(super) fn rewind(&mut self) {
-        self.cursor = 0;
+        (self.cursor, self.stream) = (0, StreamCopy::new(self.hash, self.now));
+        self.hasher = self.hasher.take().map(|_| Box::default());
     }
 
     /// Asks for the next page.
@@ -122,6 +135,27 @@ impl Key {
 
     /// Takes the reply to [`Self::command`].
     pub(super) fn page(&mut self, reply: Value) -> Result<Page, String> {
+        let Some(mut hasher) = self.hasher.take() else { return self.convert(reply) };
+        let (first, count) = ((hasher.count() == 0).then(|| reply.clone()), self.count);
+        let page = self.convert(reply)?;
+        for Record { subkey, value, .. } in &page.records {
+            hasher.update(subkey).update(&(value.len() as u64).to_be_bytes()).update(value);
+        }
+        if !page.is_last && !self.stream.has_all_entries() {
+            self.hasher = Some(hasher);
+            return Ok(Page::default());
+        }
+        let mut hash = [0; 8];
+        hasher.finalize_xof().fill(&mut hash);
+        self.hash = u64::from_be_bytes(hash);
+        self.rewind();
+        // A single page need not be read again.
+        let Some(reply) = first else { return Ok(Page::default()) };
+        self.count = count;
+        self.convert(reply)
+    }
+
+    fn convert(&mut self, reply: Value) -> Result<Page, String> {
         let (start, mut page) = (self.cursor, Page::default());
         let words: Vec<Vec<u8>> = match self.kind {
             Type::String => return self.string(parse(reply)?),
@@ -188,7 +222,7 @@ impl Key {
             Type::String => self.record(None, Kind::Value, Bytes::new(), word),
             Type::List => {
                 let index = u32::try_from(index).ok().ok_or("the list is too long")?;
-                self.record(None, Kind::LIST, Positions::imported(index), word)
+                self.record(None, Kind::LIST, Positions::copied(self.hash, index), word)
             }
             Type::Stream => self.record(None, Kind::LIST, word, second()?),
             Type::Set => self.record(None, Kind::Set, word, Bytes::new()),

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use meridian_crdt::typed::stream::{Consumer, Group, Header, Pending, StreamId, StreamRow};
+use meridian_crdt::typed::stream::{
+    Appended, Consumer, Group, Header, Pending, StreamId, StreamRow, imported_origin,
+};
 use meridian_types::Millis;
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
 use super::key::parse;
-
-/// The origin of all copied entries.
-const ORIGIN: u32 = 0;
 
 enum Step {
     /// The entries from this ID on.
@@ -29,6 +28,7 @@ pub(super) struct StreamCopy {
     /// The last one comes next.
     steps: Vec<Step>,
     header: Header,
+    origin: u32,
     now: fn() -> Millis,
 }
 
@@ -50,9 +50,16 @@ fn parse_id(text: &str) -> Result<StreamId, String> {
 }
 
 impl StreamCopy {
-    pub(super) fn new(now: fn() -> Millis) -> Self {
+    /// `hash` is that of all entries.
+    pub(super) fn new(hash: u64, now: fn() -> Millis) -> Self {
         let steps = vec![Step::Groups, Step::Header, Step::Entries(StreamId::MIN)];
-        Self { steps, header: Header::default(), now }
+        // The source counts as a writer, as in any copy.
+        let header = Header { appended: [(0, Appended::default())].into(), ..Header::default() };
+        Self { steps, header, origin: imported_origin(hash), now }
+    }
+
+    pub(super) fn has_all_entries(&self) -> bool {
+        !matches!(self.steps.last(), Some(Step::Entries(_)))
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -86,7 +93,7 @@ impl StreamCopy {
 
     /// Converts one item, and plans the steps that follow from it.
     fn row(&mut self, step: &Step, item: Value, fills_page: bool) -> Result<StreamRow, String> {
-        let now = self.now;
+        let (now, origin) = (self.now, self.origin);
         let ago = |millis: u64| Millis(now().0.saturating_sub(millis));
         let next_page = |id: StreamId| id.next().filter(|_| fills_page);
         Ok(match step {
@@ -94,16 +101,16 @@ impl StreamCopy {
                 let (id, fields): (String, Vec<Vec<u8>>) = parse(item)?;
                 let (id, fields) = (parse_id(&id)?, fields.into_iter().map(Bytes::from));
                 self.steps.extend(next_page(id).map(Step::Entries));
-                self.header.append(ORIGIN, id, fields.collect()).to_row()
+                self.header.append(origin, id, fields.collect()).to_row()
             }
             Step::Header => {
                 let (mut info, header) = (Info(parse(item)?), &mut self.header);
                 header.last = header.last.max(info.id("last-generated-id")?);
                 // Groups may have passed deleted entries at the end.
-                header.cover(ORIGIN, header.last);
+                header.cover(origin, header.last);
                 header.max_deleted = info.id("max-deleted-entry-id")?;
                 if let Some(added) = info.get("entries-added")? {
-                    header.appended.entry(ORIGIN).or_default().count = added;
+                    header.appended.entry(origin).or_default().count = added;
                 }
                 header.to_row()
             }
@@ -119,7 +126,7 @@ impl StreamCopy {
                 if last_delivered > self.header.last {
                     group.floor = last_delivered;
                 } else {
-                    group.cursors.insert(ORIGIN, last_delivered);
+                    group.cursors.insert(origin, last_delivered);
                 }
                 group.begin_epoch();
                 group.to_row()

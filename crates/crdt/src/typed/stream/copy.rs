@@ -1,4 +1,4 @@
-//! Entries that get a new origin: those of `COPY`, `MOVE` and `RENAME`, and restored ones that collide.
+//! Entries that get a new origin: those of `COPY`, `MOVE`, `RENAME` and imports, and restored ones that collide.
 
 use std::collections::BTreeMap;
 
@@ -52,10 +52,18 @@ pub fn copy_of(rows: &[StreamRow]) -> Result<Vec<StreamRow>, DecodeError> {
     Ok([header.to_row()].into_iter().chain(copied).chain(members).collect())
 }
 
+/// The origin of entries from Redis that have this hash together.
+///
+/// It has the tag of the origin 0, which earlier imports used, so that a restore recognizes their entries.
+#[must_use]
+pub fn imported_origin(hash: u64) -> u32 {
+    Derived::Run.of_writer(0, &hash.to_be_bytes())
+}
+
 /// Where a restore writes a saved entry, and its live value there. `live` gives the value at a position.
 ///
 /// A live entry with the same ID, writer and fields stands for it, even if a copy has changed its origin.
-/// Entries from release 0.1.1 or Redis have no incarnation, so they get another origin if a different
+/// Entries from release 0.1.1 or its imports have no incarnation, so they get another origin if a different
 /// entry has their position.
 pub fn place_restored<E: From<DecodeError>>(
     row: &StreamRow,

@@ -17,7 +17,7 @@ use meridian_types::varint::DecodeError;
 use xxhash_rust::xxh3::xxh3_128;
 
 pub use self::anchors::{Anchor, Anchored};
-pub use self::copy::{copy_of, place_restored};
+pub use self::copy::{copy_of, imported_origin, place_restored};
 pub use self::id::StreamId;
 pub use self::records::{Appended, Consumer, Entry, Group, Header, Pending};
 pub(crate) use self::sweep::saved;
