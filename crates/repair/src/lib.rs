@@ -28,7 +28,8 @@ pub mod verify;
 pub use claims::Claims;
 pub use compare::{combined_digest, differing};
 pub use reports::{
-    Asked, ClockChanges, Coverage, Missing, OwnVnode, ReplicasOf, Reports, majority_time,
+    Asked, ClockChanges, Coverage, Missing, OwnVnode, Premise, Reached, ReplicasOf, Reports,
+    majority_time,
 };
 pub use session::{
     PullAction, PullError, PullEvent, PullKind, PullOptions, PullSession, Pulled, Rest, Sweep,

@@ -7,7 +7,7 @@ use meridian_types::{
     Verdict, VnodeId,
 };
 
-use crate::{ClockChanges, Coverage};
+use crate::{ClockChanges, Coverage, Reached};
 
 /// From the puller to its peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -167,6 +167,8 @@ pub struct NodeCoverage {
     pub moment: Moment,
     /// Each has a keyspace, the number of its layout, and a source.
     pub parts: Vec<(KeyspaceId, u64, DcId, Coverage)>,
+    /// For the sources whose reports have stopped.
+    pub reached: Vec<Reached>,
 }
 
 /// Asks for a digest of a part of a vnode.

@@ -14,6 +14,7 @@
 
 mod journal;
 mod peer;
+mod reached;
 #[cfg(test)]
 mod tests;
 
@@ -26,6 +27,7 @@ use meridian_types::{Millis, Mutation, NodeId, VnodeId, broken};
 use journal::Journal;
 pub use peer::Missing;
 use peer::PeerClocks;
+pub use reached::{Premise, Reached};
 
 /// The present state of a local vnode.
 #[derive(Clone, Debug)]

@@ -250,6 +250,7 @@ impl Node {
         self.subsystems.drain.wait().await;
         drop(std::mem::take(&mut *self.tasks.lock()));
         self.subsystems.disconnect().await;
+        self.subsystems.completeness.save().await;
         Arc::clone(&self.subsystems.transport).close().await;
         self.subsystems.end_requests();
         self.subsystems.hints.stopped().await;

@@ -50,6 +50,19 @@ impl Moments {
         Some(time.or(run.ended)?.plus(2))
     }
 
+    /// The latest reading of each run that had certainly passed by a local time.
+    pub(super) fn passed_by(&self, until: Millis) -> BTreeMap<(NodeId, u64), Millis> {
+        let latest = |run: &Run| {
+            if run.ended.is_some_and(|ended| ended.plus(2) <= until) {
+                return Some(Millis(u64::MAX));
+            }
+            let late = run.heard.plus(2).since(until);
+            run.latest.time.0.checked_sub(late + late.div_ceil(DRIFT - 1)).map(Millis)
+        };
+        let runs = self.0.iter().flat_map(|(node, runs)| runs.iter().map(move |run| (*node, run)));
+        runs.filter_map(|(node, run)| Some(((node, run.latest.process), latest(run)?))).collect()
+    }
+
     fn run(&self, node: NodeId, moment: Moment) -> Option<&Run> {
         self.0.get(&node)?.iter().find(|run| run.latest.process == moment.process)
     }
@@ -69,5 +82,22 @@ mod tests {
         assert_eq!(moments.after(node, at(8, 1)), None);
         moments.heard(node, at(8, 10), Millis(6_000));
         assert_eq!(moments.after(node, at(7, 90_001)), Some(Millis(6_002)));
+    }
+
+    #[test]
+    fn the_readings_that_have_passed_agree_with_the_time_of_each() {
+        let (mut moments, node) = (Moments::default(), NodeId(1));
+        moments.heard(node, Moment { process: 7, time: Millis(90_000) }, Millis(5_000));
+        moments.heard(node, Moment { process: 8, time: Millis(9_000) }, Millis(6_000));
+        for until in (10..6_100).map(Millis) {
+            let passed = moments.passed_by(until);
+            assert_eq!(passed.len(), 2);
+            for ((node, process), time) in passed {
+                let after = |time| moments.after(node, Moment { process, time });
+                assert!(after(time).is_some_and(|it| it <= until), "{until:?}");
+                let later = time.0.checked_add(3).map(Millis).and_then(after);
+                assert!(later.is_none_or(|it| it > until), "{until:?}");
+            }
+        }
     }
 }

@@ -9,12 +9,12 @@ use meridian_node::{AntiEntropyEvent, Differences, NodeEvent};
 use meridian_repair::message::{
     AskCoverage, AskReport, ClockReport, NodeCoverage, RepairReply, RepairRequest,
 };
-use meridian_repair::{Asked, Missing, OwnVnode, Reports};
+use meridian_repair::{Asked, Missing, OwnVnode, Reached, Reports};
 use meridian_store::{Mark, Store};
 use meridian_topology::{Placement, Reach};
 use meridian_transport::Class;
 use meridian_types::{DcId, KeyspaceId, Millis, NodeId, PeerStanding, ReadClass, VnodeId};
-use meridian_wire::replica::PeerBody;
+use meridian_wire::replica::{PeerBody, decode_reached, encode_reached};
 use parking_lot::Mutex;
 
 use super::moments::Moments;
@@ -78,6 +78,8 @@ pub(crate) struct Reporter {
     answer: Mutex<Option<Answer>>,
     lags: Mutex<BTreeMap<NodeId, BTreeMap<KeyspaceId, ShareLag>>>,
     pub(super) moments: Mutex<Moments>,
+    /// At most one for each source. Only [`Self::replace_reached`] changes it.
+    pub(super) reached: Mutex<Vec<Reached>>,
 }
 
 impl Reporter {
@@ -90,6 +92,8 @@ impl Reporter {
         rebuild_state: Arc<RebuildState>,
     ) -> Self {
         let (process, (keyspaces, answer, lags, moments)) = (env.random(), Default::default());
+        // Without the record, sessions depend on the other nodes or on the source.
+        let reached = store.reached().ok().and_then(|record| decode_reached(&record).ok());
         Self {
             env,
             store,
@@ -102,6 +106,7 @@ impl Reporter {
             answer,
             lags,
             moments,
+            reached: Mutex::new(reached.unwrap_or_default()),
         }
     }
 
@@ -112,6 +117,16 @@ impl Reporter {
 
     pub(super) fn moment(&self) -> Moment {
         Moment { process: self.process, time: self.now() }
+    }
+
+    /// Blocks while it stores a change.
+    pub(super) fn replace_reached(&self, reached: &[Reached]) {
+        let before = std::mem::replace(&mut *self.reached.lock(), reached.to_vec());
+        if before != reached
+            && let Err(error) = self.store.record_reached(&encode_reached(reached))
+        {
+            tracing::warn!(%error, "cannot store which sessions this datacenter can serve");
+        }
     }
 
     pub(crate) fn lag(&self, peer: NodeId) -> Lag {
@@ -221,7 +236,7 @@ impl Reporter {
             rebuilding,
         };
         let coverage = last.get_or_insert_with(new).coverage.clone();
-        NodeCoverage { moment: self.moment(), ..coverage }
+        NodeCoverage { moment: self.moment(), reached: self.reached.lock().clone(), ..coverage }
     }
 
     /// It grows with the datacenter, so that the cost of surveys does not.
@@ -251,7 +266,7 @@ impl Reporter {
                 }
             });
         }
-        NodeCoverage { keyspaces: catalog.keyspaces_digest, moment, parts }
+        NodeCoverage { keyspaces: catalog.keyspaces_digest, moment, parts, reached: Vec::new() }
     }
 
     /// Asks the replicas in a datacenter for new reports, unless their last ones came after `wanted`.

@@ -110,6 +110,24 @@ impl Store {
         Ok(self.owners.node.metadata().get(STARTS_KEY)?.unwrap_or_default())
     }
 
+    /// Durably replaces the record of the session positions that this datacenter has reached.
+    ///
+    /// # Errors
+    /// The metadata store cannot be written; either version may be there after a restart.
+    #[doc(hidden)]
+    pub fn record_reached(&self, record: &[u8]) -> Result<(), StoreError> {
+        self.owners.node.save(REACHED_KEY, record)
+    }
+
+    /// What [`Self::record_reached`] recorded last; empty if it was never called.
+    ///
+    /// # Errors
+    /// The metadata store cannot be read.
+    #[doc(hidden)]
+    pub fn reached(&self) -> Result<Bytes, StoreError> {
+        Ok(self.owners.node.metadata().get(REACHED_KEY)?.unwrap_or_default())
+    }
+
     /// Stores the package of a merge module durably.
     ///
     /// # Errors
@@ -149,6 +167,8 @@ impl Store {
 const HANDOFF_PAUSE_KEY: &[u8] = b"hints/paused-until";
 
 const RATES_KEY: &[u8] = b"node/rates";
+
+const REACHED_KEY: &[u8] = b"node/reached";
 
 pub(super) const STARTS_KEY: &[u8] = b"node/starts";
 

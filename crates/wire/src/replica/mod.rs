@@ -38,6 +38,7 @@ pub use catalog::{catalog_digest, decode_catalog, encode_catalog};
 pub use entry::EntryHeader;
 pub use guard::MAX_PARTS;
 pub use operation::{OperationBody, OperationMessage};
+pub use reports::{decode_reached, encode_reached};
 pub use ring::{RingFrame, SplitNotice};
 pub use votes::{decode_reply, decode_vote_record, encode_reply, encode_vote_record};
 

@@ -2,8 +2,9 @@
 
 use meridian_crdt::{Moment, decode_dot_sets, encode_dot_sets};
 use meridian_repair::message::{AskCoverage, AskReport, ClockReport, NodeCoverage};
-use meridian_repair::{ClockChanges, Coverage};
-use meridian_types::{DcId, KeyspaceId, Millis, VnodeId};
+use meridian_repair::{ClockChanges, Coverage, Premise, Reached};
+use meridian_types::{DcId, Incarnation, KeyspaceId, Millis, NodeId, VnodeId};
+use prost::Message;
 
 use super::WireFault;
 use super::repair::{standings_of, unsound_of};
@@ -122,7 +123,7 @@ impl TryFrom<v1::AskCoverage> for AskCoverage {
 }
 
 impl From<&NodeCoverage> for v1::NodeCoverage {
-    fn from(NodeCoverage { keyspaces, moment, parts }: &NodeCoverage) -> Self {
+    fn from(NodeCoverage { keyspaces, moment, parts, reached }: &NodeCoverage) -> Self {
         let parts = parts.iter().map(|(keyspace, layout, source, coverage)| v1::Coverage {
             keyspace: keyspace.0,
             layout: *layout,
@@ -135,6 +136,7 @@ impl From<&NodeCoverage> for v1::NodeCoverage {
             process: moment.process,
             time: moment.time.0,
             parts: parts.collect(),
+            reached: reached.iter().map(Into::into).collect(),
         }
     }
 }
@@ -143,7 +145,7 @@ impl TryFrom<v1::NodeCoverage> for NodeCoverage {
     type Error = WireFault;
 
     fn try_from(
-        v1::NodeCoverage { keyspaces, process, time, parts }: v1::NodeCoverage,
+        v1::NodeCoverage { keyspaces, process, time, parts, reached }: v1::NodeCoverage,
     ) -> Result<Self, WireFault> {
         let part = |it: v1::Coverage| {
             let coverage =
@@ -151,6 +153,77 @@ impl TryFrom<v1::NodeCoverage> for NodeCoverage {
             Ok((KeyspaceId(it.keyspace), it.layout, dc_of(it.source)?, coverage))
         };
         let parts = parts.into_iter().map(part).collect::<Result<_, WireFault>>()?;
-        Ok(Self { keyspaces, moment: Moment { process, time: Millis(time) }, parts })
+        let reached = reached.into_iter().map(Reached::try_from).collect::<Result<_, _>>()?;
+        Ok(Self { keyspaces, moment: Moment { process, time: Millis(time) }, parts, reached })
+    }
+}
+
+impl From<&Reached> for v1::Reached {
+    fn from(Reached { source, premise, runs }: &Reached) -> Self {
+        let incarnations = premise.incarnations.iter().map(|(node, incarnation)| {
+            v1::ReachedIncarnation { node: node.0, incarnation: incarnation.0 }
+        });
+        let runs = runs.iter().map(|(&(node, process), time)| v1::ReachedRun {
+            node: node.0,
+            process,
+            time: time.0,
+        });
+        Self {
+            source: source.0.into(),
+            unshared: premise.unshared.iter().map(|it| it.0).collect(),
+            incarnations: incarnations.collect(),
+            runs: runs.collect(),
+        }
+    }
+}
+
+impl TryFrom<v1::Reached> for Reached {
+    type Error = WireFault;
+
+    fn try_from(
+        v1::Reached { source, unshared, incarnations, runs }: v1::Reached,
+    ) -> Result<Self, WireFault> {
+        let incarnations =
+            incarnations.into_iter().map(|it| (NodeId(it.node), Incarnation(it.incarnation)));
+        let unshared = unshared.into_iter().map(KeyspaceId).collect();
+        let runs = runs.into_iter().map(|it| ((NodeId(it.node), it.process), Millis(it.time)));
+        Ok(Self {
+            source: dc_of(source)?,
+            premise: Premise { unshared, incarnations: incarnations.collect() },
+            runs: runs.collect(),
+        })
+    }
+}
+
+/// The record in which a node stores the positions that its datacenter has reached.
+#[must_use]
+pub fn encode_reached(reached: &[Reached]) -> Vec<u8> {
+    v1::ReachedRecord { sources: reached.iter().map(Into::into).collect() }.encode_to_vec()
+}
+
+/// Decodes the result of [`encode_reached`].
+///
+/// # Errors
+/// The record is malformed.
+pub fn decode_reached(record: &[u8]) -> Result<Vec<Reached>, WireFault> {
+    let record = v1::ReachedRecord::decode(record).map_err(invalid)?;
+    record.sources.into_iter().map(Reached::try_from).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_record_of_reached_positions_has_a_fixed_encoding() {
+        let incarnations = [(NodeId(3), Incarnation(4))].into();
+        let premise = Premise { unshared: [KeyspaceId(2)].into(), incarnations };
+        let reached =
+            [Reached { source: DcId(1), premise, runs: [((NodeId(5), 6), Millis(7))].into() }];
+        let record = b"\x0a\x1a\x08\x01\x12\x01\x02\x1a\x04\x08\x03\x10\x04\
+                       \x22\x0d\x08\x05\x11\x06\0\0\0\0\0\0\0\x18\x07";
+        assert_eq!(encode_reached(&reached), record);
+        assert_eq!(decode_reached(record).unwrap(), reached);
+        assert!(decode_reached(&record[..9]).is_err());
     }
 }

@@ -2,14 +2,15 @@
 
 mod survey;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::join_all;
 use meridian_crdt::Position;
 use meridian_repair::message::{AskCoverage, RepairReply, RepairRequest};
+use meridian_repair::{Premise, Reached};
 use meridian_transport::Class;
-use meridian_types::{DcId, Incarnation, KeyspaceId, Millis, NodeId};
+use meridian_types::{DcId, Incarnation, Millis, NodeId};
 use meridian_wire::replica::PeerBody;
 use parking_lot::Mutex;
 
@@ -22,13 +23,13 @@ use survey::Survey;
 /// A node that takes longer, beyond two round trips, is left out of a survey.
 const ANSWER_TIMEOUT_MS: u64 = 1_500;
 
+/// With more lag, a source may be unable to tell a restarted node how far its writes have come.
+const STALLED_MS: u64 = 30_000;
+
 /// The best result for one source. A later survey may show less, for example while vnodes move.
 struct Claim {
     until: Millis,
-    /// The keyspaces that the two datacenters did not share. A new one has no earlier writes.
-    unshared: BTreeSet<KeyspaceId>,
-    /// A node that has lost data has another incarnation.
-    incarnations: BTreeMap<NodeId, Incarnation>,
+    premise: Premise,
 }
 
 /// Surveys the nodes of this datacenter.
@@ -66,31 +67,61 @@ impl Completeness {
     /// Brings the claims up to date.
     async fn refresh(self: &Arc<Self>) {
         let (here, sources) = (self.env.dc(), self.sources());
-        self.claims
-            .lock()
-            .retain(|source, claim| sources.contains(source) && self.holds(*source, claim));
-        if sources.is_empty() {
+        self.claims.lock().retain(|source, claim| {
+            sources.contains(source) && self.holds(*source, &claim.premise)
+        });
+        if sources.is_empty() && self.reporter.reached.lock().is_empty() {
             return;
         }
         let incarnations = BTreeMap::from_iter(self.incarnations());
         let request = AskCoverage { sources, ..AskCoverage::default() };
         let survey = self.survey(&[here], &request).await;
         let claim = move |this: &Arc<Self>| {
-            for source in request.sources {
+            for &source in &request.sources {
                 let shared = this.shared(&survey.catalog, source, here);
                 let Some(until) = survey.complete(&shared, source, here) else { continue };
                 let all = survey.catalog.keyspaces().map(|it| it.def.id);
                 let unshared = all.filter(|id| shared.iter().all(|it| it.def.id != *id)).collect();
                 let mut claims = this.claims.lock();
                 if claims.get(&source).is_none_or(|known| known.until <= until) {
-                    claims.insert(
-                        source,
-                        Claim { until, unshared, incarnations: incarnations.clone() },
-                    );
+                    let premise = Premise { unshared, incarnations: incarnations.clone() };
+                    claims.insert(source, Claim { until, premise });
                 }
             }
+            let stalled = request.sources.iter().filter(|source| this.is_stalled(**source));
+            let reached = stalled.filter_map(|source| this.reached(*source, &survey.reached));
+            this.reporter.replace_reached(&Vec::from_iter(reached));
         };
         let _stopping = self.off_thread(claim).await;
+    }
+
+    /// Stores how far every source's writes have come, because it may be lost before the next start.
+    pub(crate) async fn save(self: &Arc<Self>) {
+        let save = |this: &Arc<Self>| {
+            let reached = this.sources().into_iter().filter_map(|it| this.reached(it, &[]));
+            this.reporter.replace_reached(&Vec::from_iter(reached));
+        };
+        let _stopping = self.off_thread(save).await;
+    }
+
+    fn is_stalled(&self, source: DcId) -> bool {
+        self.cluster.is_dc_down(source)
+            || self.until(source).is_none_or(|until| self.now().since(until) > STALLED_MS)
+    }
+
+    /// Joins what this node knew before, what the others have `told`, and what its own claim proves.
+    fn reached(&self, source: DcId, told: &[Reached]) -> Option<Reached> {
+        let own = self.claims.lock().get(&source).map(|it| (it.until, it.premise.clone()));
+        let own = own.map(|(until, premise)| {
+            let mut runs = self.reporter.moments.lock().passed_by(until);
+            let run = (self.env.id(), self.reporter.moment().process);
+            runs.insert(run, Millis(until.0.saturating_sub(1)));
+            Reached { source, premise, runs }
+        });
+        let known = self.reporter.reached.lock().clone();
+        let holds = |it: &Reached| it.source == source && self.holds(source, &it.premise);
+        let all = known.iter().chain(told).chain(&own).filter(|it| holds(it)).cloned();
+        all.reduce(|all, next| Some(all.join(&next)).filter(holds).unwrap_or(all))
     }
 
     /// Asks the reachable nodes of some datacenters for their coverage.
@@ -164,19 +195,23 @@ impl Completeness {
     }
 
     fn until(&self, source: DcId) -> Option<Millis> {
-        self.claims.lock().get(&source).filter(|it| self.holds(source, it)).map(|it| it.until)
+        self.claims
+            .lock()
+            .get(&source)
+            .filter(|it| self.holds(source, &it.premise))
+            .map(|it| it.until)
     }
 
     /// What a majority has had survives the losses of a minority.
-    fn holds(&self, source: DcId, claim: &Claim) -> bool {
+    fn holds(&self, source: DcId, premise: &Premise) -> bool {
         let changed = self
             .incarnations()
-            .filter(|(node, now)| claim.incarnations.get(node) != Some(now))
+            .filter(|(node, now)| premise.incarnations.get(node) != Some(now))
             .count();
         let here = self.cluster.dc_name_of(self.env.id());
         self.shared(&self.cluster.catalog(), source, self.env.dc()).iter().all(|it| {
             let factor = it.def.replicas().get(here).copied().unwrap_or(0);
-            changed <= usize::from(factor / 2) && !claim.unshared.contains(&it.def.id)
+            changed <= usize::from(factor / 2) && !premise.unshared.contains(&it.def.id)
         })
     }
 
@@ -206,7 +241,10 @@ impl Completeness {
                 )
             }
         };
-        if passed.is_some() && passed <= self.until(dc) {
+        let is_known = |it: &Reached| it.covers(position) && self.holds(dc, &it.premise);
+        if passed.is_some() && passed <= self.until(dc)
+            || self.reporter.reached.lock().iter().any(is_known)
+        {
             position.reached = here;
         } else if passed.is_none() && !is_followed && !self.cluster.is_dc_down(dc) {
             // That clock cannot be read any more, and a later position is always safe.

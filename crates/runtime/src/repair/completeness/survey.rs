@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use meridian_repair::message::NodeCoverage;
-use meridian_repair::{Coverage, majority_time};
+use meridian_repair::{Coverage, Reached, majority_time};
 use meridian_types::{DcId, KeyspaceId, Millis, NodeId};
 
 use crate::cluster::{CatalogView, KeyspaceView};
@@ -16,19 +16,21 @@ pub(crate) struct Survey {
     asked: Millis,
     /// By keyspace and source, on this node's clock.
     parts: BTreeMap<(KeyspaceId, DcId), BTreeMap<NodeId, Coverage>>,
+    pub(super) reached: Vec<Reached>,
 }
 
 impl Survey {
     pub(super) const fn new(catalog: Arc<CatalogView>, asked: Millis) -> Self {
-        Self { catalog, asked, parts: BTreeMap::new() }
+        Self { catalog, asked, parts: BTreeMap::new(), reached: Vec::new() }
     }
 
     /// Takes what a node has said under the same keyspaces and layouts.
     pub(super) fn add(
         &mut self,
         node: NodeId,
-        NodeCoverage { keyspaces, moment, parts }: NodeCoverage,
+        NodeCoverage { keyspaces, moment, parts, reached }: NodeCoverage,
     ) {
+        self.reached.extend(reached);
         for (id, layout, source, Coverage { until, excluded }) in parts {
             // The answer was made after the request had left, and its times are rounded down.
             if let Some(until) =

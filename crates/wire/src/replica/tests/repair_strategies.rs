@@ -5,7 +5,7 @@ use meridian_repair::message::{
     AskCoverage, AskReport, ClockReport, DigestPart, DigestedPart, HeldSpan, NodeCoverage,
     PullMany, PullPage, PullPosition, PullRequest, PulledPages, PulledRow, ToldEvidence,
 };
-use meridian_repair::{ClockChanges, Coverage};
+use meridian_repair::{ClockChanges, Coverage, Premise, Reached};
 use meridian_types::{
     Asked, DcId, Epoch, Hlc, Incarnation, KeyspaceId, Lives, Millis, NodeId, PeerStanding, TableId,
     Verdict, VnodeId,
@@ -43,11 +43,19 @@ fn node_coverage() -> impl Strategy<Value = NodeCoverage> {
         let coverage = Coverage { until: Millis(until), excluded: Vec::from_iter(excluded) };
         (KeyspaceId(id), layout, DcId(dc), coverage)
     });
-    (any::<u64>(), moment(), vec(part, 0..3)).prop_map(|(keyspaces, moment, parts)| NodeCoverage {
-        keyspaces,
-        moment,
-        parts,
-    })
+    let reached =
+        (any::<(u16, u32, u32, u64)>(), moment()).prop_map(|((dc, id, node, life), at)| {
+            let incarnations = [(NodeId(node), Incarnation(life))].into();
+            let premise = Premise { unshared: [KeyspaceId(id)].into(), incarnations };
+            Reached {
+                source: DcId(dc),
+                premise,
+                runs: [((NodeId(node), at.process), at.time)].into(),
+            }
+        });
+    (any::<u64>(), moment(), vec(part, 0..3), vec(reached, 0..3)).prop_map(
+        |(keyspaces, moment, parts, reached)| NodeCoverage { keyspaces, moment, parts, reached },
+    )
 }
 
 fn pull_position() -> impl Strategy<Value = PullPosition> {
