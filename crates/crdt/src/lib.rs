@@ -73,6 +73,7 @@ mod quorums;
 mod renewal;
 mod row;
 mod session;
+mod shorten;
 mod token;
 pub mod typed;
 mod write_contexts;
@@ -94,6 +95,8 @@ pub use row::{Coverage, Covers, Delta, Entry, Row, RowVersion};
 pub use session::{Demand, Session, SessionLimits, SessionToken, SessionTokenError};
 #[doc(hidden)]
 pub use session::{Moment, Position};
+#[doc(hidden)]
+pub use shorten::Shortening;
 pub use token::{ContextToken, TokenError, TokenKey, TokenScope};
 
 pub use meridian_types::ConflictPolicy;

@@ -32,6 +32,7 @@ mod l2;
 mod large_requests;
 mod late_writes;
 mod layout_status;
+mod long_clients;
 mod lost_nodes;
 mod lost_rows;
 mod membership;

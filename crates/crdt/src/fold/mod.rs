@@ -106,6 +106,19 @@ impl Records {
         }
     }
 
+    /// The dots that a context must keep, or the folded writes that it replaces would return.
+    pub(crate) fn replaced_by(&self, context: &DotSet) -> DotSet {
+        let mut needed = DotSet::default();
+        for (_, fold) in &self.all {
+            match fold.parts() {
+                Some(parts) => needed.union_with(&parts.iter().map(|part| part.dot).collect()),
+                None if fold.sources.is_subset(context) => needed.union_with(&fold.sources),
+                None => {}
+            }
+        }
+        needed.intersection(context)
+    }
+
     /// Covers the folded writes that were made after `stamp`, or are inseparable from such a write.
     pub(crate) fn sources_after(&self, row: &Row, stamp: Hlc) -> DotSet {
         let later = row.entries().iter().filter(|entry| entry.stamp > stamp);

@@ -3,6 +3,8 @@
 //! A value is a set of write numbers, two bytes each, and the merge is their union.
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
+mod chains;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

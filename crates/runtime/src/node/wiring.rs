@@ -15,9 +15,9 @@ use crate::api::admin::{
 };
 use crate::api::data::{
     AtomicBatches, ChangeLister, Claims, Committer, Dispatcher, Drain, Exporter, Folder, Importer,
-    Planner, Reads, RequestPath, Resolver, RowEvaluator, RowReader, Scans, SerialBatches,
-    SerialOps, SerialUpkeep, SiblingCaps, TableActivity, TypedReads, Validator, WaitLineHost,
-    WaitLines, WatchSource, Watches,
+    Planner, PutContexts, Reads, RequestPath, Resolver, RowEvaluator, RowReader, Scans,
+    SerialBatches, SerialOps, SerialUpkeep, SiblingCaps, TableActivity, TypedReads, Validator,
+    WaitLineHost, WaitLines, WatchSource, Watches,
 };
 use crate::api::{BoundedCounters, Conflicts, Items, ListMoves, MixedBatches, Router, Sharing};
 use crate::cache::L2;
@@ -249,7 +249,9 @@ impl Subsystems {
         let reads = build!(Reads: env l2 resolver row_reader typed_reads);
         let scans = build!(Scans: env store read_coordinator resolver row_reader typed_reads);
         let planner = build!(Planner: env store cluster resolver);
-        let rows = build!(RowEvaluator: env store replica resolver row_reader sibling_caps);
+        let put_contexts = build!(PutContexts: env store cluster folder);
+        let rows = build!(RowEvaluator: env store replica resolver row_reader sibling_caps
+            put_contexts);
         let drain = build!(Drain: env);
         let committer = build!(Committer: env load replica evaluator write_coordinator offers leaders
             leadership intents l2 resolver row_reader sibling_caps folder serial rows drain);

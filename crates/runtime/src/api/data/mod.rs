@@ -11,6 +11,7 @@ mod folding;
 mod many;
 mod merge_failures;
 mod path;
+mod put_contexts;
 mod query;
 mod query_cursor;
 mod read;
@@ -33,6 +34,7 @@ pub(crate) use path::{
     AtomicBatches, Batch, Committer, Dispatcher, Drain, Mode, Origin, Planner, Replies,
     RequestPath, RowEvaluator, SerialBatches, Validator, is_serial_assignment, only_command,
 };
+pub(crate) use put_contexts::PutContexts;
 pub(crate) use query::IndexQuery;
 pub(crate) use read::Reads;
 pub(crate) use resolve::Resolver;

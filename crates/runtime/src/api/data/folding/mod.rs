@@ -20,6 +20,7 @@ use meridian_wire::v1::item_write::Action;
 use parking_lot::Mutex;
 
 use self::select::{Choice, Values};
+pub(super) use self::settle::Survey;
 use self::settle::{Settlement, Surveyor};
 use super::resolve::Resolver;
 use crate::cluster::{ClusterView, TableRef};
@@ -113,6 +114,10 @@ impl Folder {
             locks,
             background,
         }
+    }
+
+    pub(super) const fn surveyor(&self) -> &Surveyor {
+        &self.surveyor
     }
 
     /// The table's merge function, if it is a lattice.

@@ -22,13 +22,13 @@ const PROBE_TIMEOUT_MS: u64 = 10_000;
 const MAX_WAITS: u32 = 30;
 
 /// The writes that the replicas of a vnode have.
-pub(super) struct Survey {
-    everywhere: DotSet,
-    anywhere: DotSet,
+pub(crate) struct Survey {
+    pub(crate) everywhere: DotSet,
+    pub(crate) anywhere: DotSet,
 }
 
 /// Asks how far replication has come.
-pub(super) struct Surveyor {
+pub(crate) struct Surveyor {
     pub(super) env: Arc<Env>,
     pub(super) cluster: Arc<ClusterView>,
     pub(super) rpc: Arc<Rpc>,
@@ -37,7 +37,7 @@ pub(super) struct Surveyor {
 
 impl Surveyor {
     /// Combines this replica's clock with those of the others. `None` unless all of them answer.
-    pub(super) async fn survey(
+    pub(crate) async fn survey(
         &self,
         table: &TableRef,
         vnode: VnodeId,

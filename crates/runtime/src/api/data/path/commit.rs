@@ -183,7 +183,7 @@ impl Committer {
         if let Some(session) = scope.session {
             session.note_written(keyspace, vnode, written.done.dot, level);
         }
-        let context = self.resolver.reply_context(table, command, &written.context);
+        let context = self.rows.written_context(table, command, written.done.dot, written.context);
         Ok(ValueReply { context, stamp: written.done.stamp, ..reply })
     }
 

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use meridian_crdt::{Context, Row, discards};
+use bytes::Bytes;
+use meridian_crdt::{Context, Dot, Row, discards};
 use meridian_service::{Condition, RequestError, Results, Transaction, TransactionOutcome};
 use meridian_store::{LocalWrite, Minted, Store, StoreError, WriteContext};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, Hlc};
 
 use super::scope::Scope;
 use crate::api::data::command::{Action, ValueCommand, ValueReply};
+use crate::api::data::put_contexts::PutContexts;
 use crate::api::data::resolve::{Resolver, RowEdit, confirmed_context};
 use crate::api::data::rows::RowReader;
 use crate::api::data::sibling_caps::SiblingCaps;
@@ -36,6 +38,7 @@ pub(crate) struct RowEvaluator {
     resolver: Arc<Resolver>,
     row_reader: Arc<RowReader>,
     sibling_caps: Arc<SiblingCaps>,
+    put_contexts: Arc<PutContexts>,
 }
 
 impl RowEvaluator {
@@ -46,8 +49,23 @@ impl RowEvaluator {
         resolver: Arc<Resolver>,
         row_reader: Arc<RowReader>,
         sibling_caps: Arc<SiblingCaps>,
+        put_contexts: Arc<PutContexts>,
     ) -> Self {
-        Self { env, store, replica, resolver, row_reader, sibling_caps }
+        Self { env, store, replica, resolver, row_reader, sibling_caps, put_contexts }
+    }
+
+    /// The context for the reply to a write, if it asks for one. `seen` includes the write's `dot`.
+    pub(super) fn written_context(
+        &self,
+        table: &TableRef,
+        command: &ValueCommand,
+        dot: Dot,
+        mut seen: Context,
+    ) -> Option<Bytes> {
+        if command.with_context {
+            self.put_contexts.shorten(table, &command.key, dot, &mut seen);
+        }
+        self.resolver.reply_context(table, command, &seen)
     }
 
     /// The command's edit, within the sibling caps of this replica's row; `None` for a get.
@@ -200,7 +218,7 @@ impl RowEvaluator {
                 let (entry, mut seen) = (&minted.delta.entry, minted.delta.context.clone());
                 seen.insert(entry.dot);
                 Arc::make_mut(&mut clock).insert(entry.dot);
-                reply.context = self.resolver.reply_context(table, command, &seen);
+                reply.context = self.written_context(table, command, entry.dot, seen);
                 (reply.stamp, outcome.stamp) = (entry.stamp, entry.stamp);
                 (commit, retried) = (minted.commit, minted.retried);
                 // The write is stored, so a failure only leaves the client an outdated version.
