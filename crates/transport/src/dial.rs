@@ -77,7 +77,13 @@ impl Dialer {
         let mut backoff = Backoff::new(self.options.backoff_min, self.options.backoff_max, seed);
         let keep = async {
             loop {
-                let (lived, problem) = self.live().await;
+                // This also ends a dial, whose address may be the one that fell silent.
+                let mut abandoned = self.peer.abandoned.subscribe();
+                let (lived, problem) = tokio::select! {
+                    biased;
+                    Ok(()) = abandoned.changed() => (true, LinkProblem::Silent),
+                    ended = self.live() => ended,
+                };
                 if lived {
                     backoff.reset();
                 }

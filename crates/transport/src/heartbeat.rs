@@ -107,7 +107,11 @@ impl Heartbeat<'_> {
                 () = attached.used(), if awaited <= sent => {
                     (awaited, next) = (sent + 1, next.min(Instant::now() + keep_alive));
                 }
-                Ok(()) = doubts.changed() => (awaited, next) = (sent + 1, Instant::now()),
+                Ok(()) = doubts.changed() => {
+                    (awaited, next) = (sent + 1, Instant::now());
+                    let since = next.checked_sub(keep_alive).unwrap_or(next);
+                    silence.get_or_insert_with(|| self.silence(since)).doubt();
+                }
                 () = self.peer.incumbent.probe_wanted(), if is_control => {
                     (awaited, next) = (sent + 1, Instant::now());
                 }

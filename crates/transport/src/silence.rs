@@ -28,6 +28,8 @@ pub(crate) struct Silence {
     due: Instant,
     heard: Instant,
     siblings: Option<Heard>,
+    /// Whether a sibling has ended since this stream was last heard.
+    is_doubted: bool,
 }
 
 impl Silence {
@@ -39,6 +41,7 @@ impl Silence {
             due: now + limit,
             heard: now,
             siblings: None,
+            is_doubted: false,
         }
     }
 
@@ -56,8 +59,15 @@ impl Silence {
         self.due = self.heard + self.limit;
     }
 
+    /// Stops the siblings from extending the silence until this stream is heard again. One that
+    /// was dialed anew may take another route, so it says nothing about the older ones.
+    pub(crate) fn doubt(&mut self) {
+        self.is_doubted = true;
+    }
+
     pub(crate) fn heard(&mut self, now: Instant) {
         self.begins_at(now);
+        self.is_doubted = false;
         if let Some(siblings) = &self.siblings {
             *siblings.lock() = now;
         }
@@ -70,7 +80,7 @@ impl Silence {
 
     /// Whether the link is silent for too long.
     pub(crate) fn is_too_long(&mut self, now: Instant) -> bool {
-        if let Some(siblings) = &self.siblings {
+        if let Some(siblings) = self.siblings.as_ref().filter(|_| !self.is_doubted) {
             let latest = self.heard + self.limit * SHARED_PATIENCE;
             self.due = self.due.max(latest.min(*siblings.lock() + self.limit));
         }

@@ -41,6 +41,8 @@ pub(crate) struct PeerLink {
     pub(crate) heard_on_accepted: Option<Heard>,
     /// Changes when a stream has ended, so that the resting ones check whether they still live.
     pub(crate) doubts: watch::Sender<()>,
+    /// Changes when a control stream has fallen silent, so that all classes dial again.
+    pub(crate) abandoned: watch::Sender<()>,
     /// How many peers the node has.
     peer_count: AtomicUsize,
     name: String,
@@ -128,6 +130,7 @@ impl PeerLink {
             heard_on_dialed: heard(),
             heard_on_accepted: heard(),
             doubts: watch::Sender::new(()),
+            abandoned: watch::Sender::new(()),
             peer_count: AtomicUsize::new(1),
             id: peer.id,
             incumbent: Incumbent::default(),
@@ -194,10 +197,12 @@ impl PeerLink {
         self.peer_count.store(count, Ordering::Relaxed);
     }
 
-    /// The peer gives up a silent link too. Its resting streams must not count for the next one.
+    /// A silent control stream ends all streams in both directions. The peer gives them up too, and
+    /// the next link would otherwise wait until the most patient one has timed out.
     pub(crate) fn fell_silent(&self, class: Class) {
         if class == Class::Control {
             self.streams.lock().accepted.iter().flatten().for_each(|it| it.replaced.cancel());
+            self.abandoned.send_replace(());
         }
     }
 

@@ -5,6 +5,7 @@ mod fragments;
 mod handshake;
 mod identity;
 mod links;
+mod outages;
 mod profiles;
 mod resolution;
 mod support;
