@@ -33,7 +33,7 @@ pub fn judge(
     judge.node();
     judge.cluster();
     judge.quorum(datacenter, consistency);
-    judge.replicas();
+    judge.replicas(datacenter);
     judge.performance();
     judge.capacity();
     judge.found
@@ -126,32 +126,39 @@ impl Judge<'_> {
             self.found.push(Finding {
                 severity: Severity::Failure,
                 aspect: Aspect::Data,
-                what: format!("{datacenter} has lost its quorum: no key is served at LOCAL_QUORUM"),
+                what: format!(
+                    "this node has lost its quorum in {datacenter}: it serves no key at LOCAL_QUORUM"
+                ),
                 help: "start the unreachable nodes or restore the network".to_owned(),
             });
         }
     }
 
-    /// Keyspaces in the same condition share a finding.
-    fn replicas(&mut self) {
+    /// Keyspaces in the same condition share a finding. It names only the levels that this node
+    /// cannot meet, because replicas that it cannot reach may still serve their own datacenter.
+    fn replicas(&mut self, here: &str) {
+        let data = &self.measured.data;
+        let local = data.iter().filter(|it| it.datacenter == here);
+        let levels: BTreeMap<_, _> =
+            local.map(|it| (&it.keyspace, &it.unavailable_levels[..])).collect();
         let mut groups = BTreeMap::<_, Vec<&str>>::new();
-        for it in self.measured.data.iter().filter(|it| it.under_replicated_vnodes > 0) {
-            let condition =
-                (&it.datacenter, it.live_replicas, it.replication_factor, &it.unavailable_levels);
+        for it in data.iter().filter(|it| it.under_replicated_vnodes > 0) {
+            let levels = levels.get(&it.keyspace).copied().unwrap_or_default();
+            let condition = (&it.datacenter, it.live_replicas, it.replication_factor, levels);
             groups.entry(condition).or_default().push(&it.keyspace);
         }
         for ((datacenter, live, factor, levels), keyspaces) in groups {
             let what = format!(
-                "{datacenter}: some keys of {} have {live} of {factor} replicas reachable; {} \
-                 cannot be met there",
+                "{datacenter}: some keys of {} have {live} of {factor} replicas reachable; this \
+                 node cannot meet {}",
                 keyspaces.join(", "),
                 levels.join(", ")
             );
             let help = match live {
                 0 => {
-                    "start the unreachable nodes, or replace them; if the whole datacenter is lost, see `meridian layout remove-datacenter --dead`"
+                    "run `meridian doctor` in that datacenter, which may only be cut off; restore the network, or start or replace its nodes; if it is lost, see `meridian layout remove-datacenter --dead`"
                 }
-                _ => "start the unreachable nodes, or replace them",
+                _ => "restore the network, or start or replace the unreachable nodes",
             };
             self.warn(Aspect::Data, what, help);
         }

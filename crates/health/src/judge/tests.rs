@@ -118,7 +118,7 @@ fn data_fails_only_when_no_key_has_a_quorum() {
     let [finding] = &found[..] else { panic!("{found:?}") };
     assert_eq!(
         finding.what,
-        "us: some keys of a, b have 2 of 3 replicas reachable; THREE, ALL cannot be met there"
+        "us: some keys of a, b have 2 of 3 replicas reachable; this node cannot meet THREE, ALL"
     );
 
     let worst = |data: Vec<Replication>, level| {
@@ -130,4 +130,17 @@ fn data_fails_only_when_no_key_has_a_quorum() {
     assert_eq!(worst(lost.clone(), ConsistencyLevel::One), Some(Severity::Warning));
     assert_eq!(worst([lost, keyspace("b", &[true])].concat(), quorum), Some(Severity::Warning));
     assert_eq!(worst(keyspace("elsewhere", &[]), quorum), None);
+}
+
+#[test]
+fn an_unreachable_datacenter_is_not_said_to_lack_a_quorum() {
+    let replicas = [0, 0, 0, 1, 1, 1].map(|dc| Replica { dc, live: dc == 0, reads: Goods::EVERY });
+    let data = replication("a", &["us", "eu"], [replicas.to_vec()].into_iter());
+    let found = findings(|it| it.data = data);
+    let [finding] = &found[..] else { panic!("{found:?}") };
+    assert_eq!(
+        finding.what,
+        "eu: some keys of a have 0 of 3 replicas reachable; this node cannot meet QUORUM, \
+         EACH_QUORUM, ALL, SERIAL"
+    );
 }

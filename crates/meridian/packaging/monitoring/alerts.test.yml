@@ -72,7 +72,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, keyspace: app, dc: eu}
             exp_annotations:
-              summary: Some keys of app have no quorum in eu
+              summary: Some keys of app have no reachable quorum in eu
               description: 1 nodes cannot reach a majority of the replicas there. Start the nodes or restore the network.
   - name: UnderReplicated
     interval: 1m

@@ -42,7 +42,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Some keys of {{ $labels.keyspace }} have no quorum in {{ $labels.dc }}"
+          summary: "Some keys of {{ $labels.keyspace }} have no reachable quorum in {{ $labels.dc }}"
           description: "{{ $value }} nodes cannot reach a majority of the replicas there. Start the nodes or restore the network."
       - alert: MeridianUnderReplicated
         expr: count by (job, keyspace, dc) (meridian_live_replicas < meridian_replication_factor)
