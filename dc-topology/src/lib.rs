@@ -35,6 +35,7 @@ pub mod change;
 pub mod layout;
 pub mod placement;
 pub mod plan;
+pub mod racks;
 mod replicas;
 pub mod ring;
 mod rows;

@@ -6,6 +6,7 @@ use meridian_types::{DcId, NodeId};
 
 use super::{Knowledge, Plan, Present};
 use crate::layout::Layout;
+use crate::racks::{SmallRack, majority_rack, small_racks};
 use crate::topology::Topology;
 
 /// Something to know. The first kinds are worse than the last ones.
@@ -46,6 +47,13 @@ pub enum Risk {
         dc: DcId,
         /// How many.
         vnodes: usize,
+    },
+    /// A rack gets more data than its capacity warrants.
+    UnevenRacks {
+        /// Where.
+        dc: DcId,
+        /// Which.
+        rack: SmallRack,
     },
     /// There will be one replica: one disk that fails takes its data in this datacenter.
     OneCopy {
@@ -88,6 +96,9 @@ impl Risk {
                     dc(at)
                 )
             }
+            Self::UnevenRacks { dc: at, ref rack } => {
+                format!("datacenter {} will have uneven racks: {rack}", dc(at))
+            }
             Self::OneCopy { dc: at } => format!("datacenter {} will have only one replica", dc(at)),
             Self::Steps { dc: at, steps } => {
                 let at = dc(at);
@@ -108,13 +119,16 @@ pub(super) fn of(plan: &Plan, present: Present<'_>, known: &Knowledge) -> Vec<Ri
     for (dc, _) in plan.map.iter() {
         let before = present.layouts.get(&dc);
         let after = plan.layouts.get(&dc).and_then(|steps| steps.last()).or(before);
-        let in_one_rack = |topology, layout: Option<&Layout>| {
-            let lists = layout.iter().flat_map(|layout| layout.lists());
-            lists.filter(|(_, nodes)| is_in_one_rack(topology, nodes)).count()
+        let in_one_rack = |topology: &Topology, layout| {
+            lists(layout).filter(|nodes| majority_rack(topology, nodes).is_some()).count()
         };
         let vnodes = in_one_rack(&plan.topology, after);
         let is_worse = vnodes > in_one_rack(present.topology, before);
         risks.extend(is_worse.then_some(Risk::OneRack { dc, vnodes }));
+        let earlier = small_racks(present.topology, dc, lists(before));
+        let mut small = small_racks(&plan.topology, dc, lists(after));
+        small.retain(|rack| !earlier.iter().any(|it| rack.is_no_worse_than(it)));
+        risks.extend(small.into_iter().map(|rack| Risk::UnevenRacks { dc, rack }));
     }
     let mut waits: BTreeMap<NodeId, usize> = BTreeMap::new();
     for (&dc, steps) in &plan.layouts {
@@ -157,10 +171,6 @@ fn without_room(plan: &Plan, known: &Knowledge) -> impl Iterator<Item = Risk> {
     })
 }
 
-/// Whether one rack has the majority of a list, where it need not be so: there are several replicas.
-fn is_in_one_rack(topology: &Topology, nodes: &[NodeId]) -> bool {
-    let racks: Vec<&str> =
-        nodes.iter().filter_map(|node| Some(topology.node(*node)?.rack.as_str())).collect();
-    let count = |rack: &&str| racks.iter().filter(|other| *other == rack).count();
-    nodes.len() > 1 && racks.iter().any(|rack| 2 * count(rack) > nodes.len())
+fn lists(layout: Option<&Layout>) -> impl Iterator<Item = &[NodeId]> {
+    layout.into_iter().flat_map(Layout::lists).map(|(_, nodes)| nodes)
 }

@@ -187,6 +187,24 @@ fn risks_are_named() {
 }
 
 #[test]
+fn a_plan_warns_of_a_rack_that_it_leaves_too_small() {
+    let edits = [Edit::Leave(NodeId(1)), Edit::Leave(NodeId(4))];
+    let plan = Cluster::new(3, 3).plan(&edits, &full());
+    let [risk] = &plan.risks[..] else { panic!("{:?}", plan.risks) };
+    assert_eq!(
+        risk.named(|_| "us".to_owned(), |node| node.to_string()),
+        "datacenter us will have uneven racks: the only node of rack r1 holds a full copy of the \
+         data, which is 3.0 times the load per capacity of rack r2"
+    );
+    let Plan { topology, map, layouts: steps, .. } = plan;
+    let mut layouts = Cluster::new(3, 3).layouts;
+    layouts.insert(US, steps[&US][0].clone());
+    let uneven = Cluster { topology, map, layouts };
+    let warnings = |rack| uneven.plan(&[Edit::Join(node(10, US, rack))], &full()).risks.len();
+    assert_eq!((warnings(1), warnings(2)), (0, 1), "only a change for the worse is a risk");
+}
+
+#[test]
 fn a_new_replication_factor_is_planned_without_a_node_that_is_down() {
     let known = Knowledge { down: [NodeId(4)].into(), ..full() };
     for replicas in [2, 4, 5] {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join, join_all};
+use futures::future::{join_all, join3};
 use meridian_service::{
     Aspect, CallContext, ChangeLayout, Diagnose, Diagnosis, Finding, LayoutProgress, LayoutView,
     NodeFacts, Outcome, Request, RequestError, Severity,
@@ -14,8 +14,9 @@ use meridian_types::{ConsistencyLevel, Millis};
 use super::describe_failure;
 use super::health::HealthMonitor;
 use super::layout::LayoutAdmin;
+use super::racks::rack_findings;
 use crate::cluster::ClusterView;
-use crate::env::Env;
+use crate::env::{Env, Host, Spawner};
 use crate::net::{Rpc, handshake_findings, tls_findings};
 
 /// The clock offset, in milliseconds, above which `doctor` warns. LWW tables depend on clocks, and
@@ -70,7 +71,11 @@ impl Diagnostics {
             let answer = self.rpc.forward(context, node, ConsistencyLevel::One, request).await;
             (node, asked, answer, self.env.wall())
         });
-        let (answers, migrations) = join(join_all(answers), self.migration_findings(context)).await;
+        let racks = self.off_thread(|this| {
+            rack_findings(this.cluster.topology(), &this.cluster.catalog_snapshot())
+        });
+        let (answers, migrations, racks) =
+            join3(join_all(answers), self.migration_findings(context), racks).await;
         let mut silent: BTreeMap<(bool, String), Vec<&str>> = BTreeMap::new();
         for (node, asked, answer, answered) in answers {
             let Ok(Outcome::Diagnosis(said)) = answer else {
@@ -93,7 +98,7 @@ impl Diagnostics {
         }
         let silent =
             silent.iter().map(|((is_linked, why), nodes)| not_responding(nodes, *is_linked, why));
-        for finding in silent.chain(migrations) {
+        for finding in silent.chain(migrations).chain(racks.unwrap_or_default()) {
             diagnosis.find(self.cluster.name_of(self.env.id()), finding);
         }
         if let Some(mixed) = mixed_versions(&diagnosis.nodes) {
@@ -151,6 +156,12 @@ impl Diagnostics {
                  refuse it until then"
             ),
         })
+    }
+}
+
+impl Spawner for Diagnostics {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
     }
 }
 

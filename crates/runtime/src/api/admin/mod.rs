@@ -20,6 +20,7 @@ mod maintenance;
 mod nodes;
 mod operations;
 mod overview;
+mod racks;
 mod rates;
 mod repair;
 mod replication_wait;
