@@ -63,34 +63,13 @@ func (c *Client) CreateTable(ctx context.Context, name string, options TableOpti
 			&pb.CreateTableRequest{Name: name, Options: encoded, IfNotExists: options.IfNotExists})
 	}
 	if err == nil && len(options.Settings) > 0 {
-		err = c.declareSettings(ctx, name, options)
+		err = c.changeSchema(ctx, pb.Operations_AlterTableSettings_FullMethodName,
+			&pb.AlterTableSettingsRequest{Table: name, Set: options.Settings})
 	}
 	if err != nil {
 		return nil, err
 	}
 	return c.Table(name), nil
-}
-
-func (c *Client) declareSettings(ctx context.Context, table string, options TableOptions) error {
-	// A change needs most datacenters, so a repeated declaration must not ask for one.
-	if options.IfNotExists {
-		found, err := send[pb.TableSettingsResponse](ctx, c.call(pb.Operations_GetTableSettings_FullMethodName, readOnly),
-			&pb.GetTableSettingsRequest{Table: table})
-		if err != nil || hasAll(found.Settings, options.Settings) {
-			return err
-		}
-	}
-	return c.changeSchema(ctx, pb.Operations_AlterTableSettings_FullMethodName,
-		&pb.AlterTableSettingsRequest{Table: table, Set: options.Settings})
-}
-
-func hasAll(settings, wanted map[string]string) bool {
-	for name, value := range wanted {
-		if found, ok := settings[name]; !ok || found != value {
-			return false
-		}
-	}
-	return true
 }
 
 func (c *Client) changeSchema(ctx context.Context, method string, request proto.Message) error {

@@ -58,19 +58,11 @@ export class Client {
     const table = sortKey ? sortedTable(name, options, ifNotExists) : post<"NewTable">("tables", { name, options, if_not_exists: ifNotExists });
     await this.#transport.call({ ...keyspace, write: "plain" }, json);
     await this.#transport.call({ ...table, write: ifNotExists ? "plain" : "once" }, json);
-    const wanted = Object.entries(settings ?? {});
-    // A change needs most datacenters, so a repeated declaration must not ask for one.
-    if (wanted.length > 0 && !(ifNotExists && (await this.#hasSettings(name, wanted)))) {
+    if (Object.keys(settings ?? {}).length > 0) {
       const alter = post<"v1.AlterTableSettingsRequest">("table-settings/alter", { table: name, set: settings });
       await this.#transport.call({ ...alter, write: "plain" }, json);
     }
     return this.table(name);
-  }
-
-  async #hasSettings(table: string, wanted: [string, string][]): Promise<boolean> {
-    const request = post<"v1.GetTableSettingsRequest">("table-settings", { table });
-    const { settings } = await this.#transport.call(request, json<"v1.TableSettingsResponse">);
-    return wanted.every(([name, value]) => settings?.[name] === value);
   }
 }
 

@@ -117,7 +117,9 @@ pub(super) async fn alter(args: AlterArgs, output: Output) -> Result<(), Failure
     if edits.is_empty() && args.set.is_empty() && args.reset.is_empty() {
         return Err(anyhow!("no changes specified; see `meridian table alter --help`").into());
     }
-    let AlterArgs { name, set, reset, connect, .. } = args;
+    let AlterArgs { name, set, mut reset, connect, .. } = args;
+    // With a reset, a node that is cut off refuses instead of trusting a catalog that may be stale.
+    reset.extend(set.iter().map(|(name, _)| name.clone()));
     let session = connect.open().await?;
     let mut changed = table_settings::alter(&session, &name, set, reset).await?;
     if !edits.is_empty() {

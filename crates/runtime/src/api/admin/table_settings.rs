@@ -1,5 +1,6 @@
 //! Reads and changes the settings of tables.
 
+use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use meridian_store::Store;
 use meridian_types::catalog::Version;
 use meridian_types::{
     Catalog, CatalogError, ConflictPolicy, TableMerge, TableName, TableNameError, TableOptions,
-    TableSettings,
+    TableSettings, duration,
 };
 use meridian_wire::operations::{
     AlterTableSettingsRequest, CreateSortedTableRequest, GetTableSettingsRequest, SchemaChanged,
@@ -82,7 +83,23 @@ impl SettingsAdmin {
         // An invalidation promises that no datacenter serves the old entries.
         let invalidates = set.contains_key(TableSettings::L2_GENERATION);
         let needs = if invalidates { Datacenters::All } else { Datacenters::Most };
-        self.schema.define(&context, false, needs, define).await?;
+        // Applications declare their settings at every start, also during a partition. Such a
+        // request succeeds on this node's catalog if the other datacenters cannot confirm it.
+        let is_declared = || {
+            let present = self.store.catalog().table_settings(&name);
+            reset.is_empty() && !invalidates && has_values(&present, &set)
+        };
+        if !is_declared() {
+            self.schema.define(&context, false, needs, define).await?;
+        } else if self.schema.refuse_without_majorities(needs).is_err() {
+            return self.response(&name, false);
+        } else {
+            // The link may have failed unnoticed, and the reply must leave before the client gives up.
+            let context = CallContext { timeout: context.timeout / 2, ..context };
+            if let Err(error) = self.schema.define(&context, false, needs, define).await {
+                return if is_declared() { self.response(&name, false) } else { Err(error) };
+            }
+        }
         self.response(&name, changed)
     }
 
@@ -120,6 +137,20 @@ impl SettingsAdmin {
         let settings = self.cluster.known_table(name)?.settings.values().clone();
         Ok(TableSettingsResponse { settings, changed })
     }
+}
+
+/// Whether the settings have all these values, however their sizes and durations are spelled.
+fn has_values(present: &TableSettings, values: &BTreeMap<String, String>) -> bool {
+    let wanted = TableSettings::new(values.clone(), Version::default());
+    values.keys().all(|name| {
+        let quantity = |settings: &TableSettings| {
+            let time = settings.get(name).and_then(|text| duration::parse(text).ok());
+            let is_field = name.starts_with(TableSettings::INDEX_PREFIX);
+            Some((settings.bytes(name), time)).filter(|it| *it != (None, None) && !is_field)
+        };
+        present.get(name) == wanted.get(name)
+            || quantity(present).is_some_and(|it| Some(it) == quantity(&wanted))
+    })
 }
 
 fn item_options(request: &CreateSortedTableRequest) -> Result<TableOptions, CatalogError> {

@@ -130,7 +130,7 @@ class Client:
             merge: The name of the merge function that resolves siblings.
             on_merge_fault: What a read returns if that function fails.
             settings: Such as `{"block_size": "16KiB"}`. A second request sets them, also on an
-                existing table that lacks them. If that fails, the table remains.
+                existing table. If that fails, the table remains.
         """
         options = client_pb2.TableOptions(
             policy=f"CONFLICT_POLICY_{policy.upper()}",
@@ -182,17 +182,10 @@ class Client:
                 writes=True,
                 repeat=Repeat.ANYWHERE if if_not_exists else Repeat.NEVER,
             )
-        # A change needs most datacenters, so a repeated declaration must not ask for one.
-        if settings and not (if_not_exists and await self._has_settings(name, settings)):
+        if settings:
             altered = operations_pb2.TableSettingsResponse
             await self._caller.call("Operations/AlterTableSettings", alter, altered, writes=True)
         return self.table(name)
-
-    async def _has_settings(self, table: str, wanted: Mapping[str, str]) -> bool:
-        request = operations_pb2.GetTableSettingsRequest(table=table)
-        response = operations_pb2.TableSettingsResponse
-        found = await self._caller.call("Operations/GetTableSettings", request, response)
-        return all(found.settings.get(name) == value for name, value in wanted.items())
 
     def session(self, tokens: Iterable[bytes] = ()) -> "Session":
         """Starts a session, or resumes one from its `tokens`."""
