@@ -83,6 +83,10 @@ fn stale_keys_are_reported_or_deleted(cluster: &Cluster, source: &Reference) -> 
     let report = import(&[])?;
     assert_eq!((&report["stale"], &report["deleted"]), (&2.into(), &0.into()), "{report}");
     assert!(report["notes"].to_string().contains("redis.db4 keeps 2 keys"), "{report}");
+    let mut command = std::process::Command::new(meridian_tests::binary()?);
+    command.args(["import", &url, "--json", "--timeout", "1m", "--data"]).arg(cluster.folder());
+    let line: serde_json::Value = serde_json::from_slice(&command.output()?.stderr)?;
+    assert!(line["warning"].to_string().contains("redis.db4 keeps 2 keys"), "{line}");
     assert_eq!(ours.tell("SELECT 4;EXISTS gone stream emptied"), Integer(3));
     assert_eq!(import(&["--delete-stale", "--consistency", "each-quorum"])?["deleted"], 2);
     assert_eq!(ours.tell("EXISTS gone emptied"), Integer(0));

@@ -85,7 +85,7 @@ pub(super) async fn keyspace(args: KeyspaceArgs, output: Output) -> Result<(), F
                 let request =
                     SetResidencyRequest { keyspace: name.clone(), datacenters, anywhere: false };
                 let note = |_: &Failure| {
-                    output.note(format_args!("keyspace {name} exists, but may not be resident"))
+                    output.warn(format_args!("keyspace {name} exists, but may not be resident"))
                 };
                 session.admin(None, &request).await.inspect_err(note)?;
             }

@@ -35,9 +35,16 @@ impl Output {
 
     /// A warning on standard error, for people and programs.
     pub(crate) fn warn(self, text: impl Display) {
-        match self.json {
-            true => say(json!({ "warning": text.to_string() })),
-            false => say(format_args!("warning: {text}")),
+        self.warn_with(text, json!({}));
+    }
+
+    /// As [`Self::warn`], and programs also get the fields of the object `details`.
+    pub(crate) fn warn_with(self, text: impl Display, mut details: Value) {
+        if self.json {
+            details["warning"] = text.to_string().into();
+            say(details);
+        } else {
+            say(format_args!("warning: {text}"));
         }
     }
 

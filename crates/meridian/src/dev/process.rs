@@ -14,7 +14,7 @@ use tokio::process::{Child, Command};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::cli::output::say;
+use crate::cli::output::{Output, say};
 
 /// Bytes of a log file after which it becomes `log.1` and a new one begins.
 const LOG_BYTES: u64 = 16 << 20;
@@ -38,6 +38,8 @@ pub(super) struct Plan {
     pub(super) log: PathBuf,
     /// Whether warnings and errors go only to the log file.
     pub(super) quiet: bool,
+    /// The format in which they are shown otherwise.
+    pub(super) output: Output,
 }
 
 impl Plan {
@@ -54,7 +56,8 @@ impl Plan {
             set.iter().flat_map(|(key, value)| ["--set".to_owned(), format!("{key}={value}")]),
         );
         let (name, log) = (name.to_owned(), config.with_file_name("log"));
-        Self { name, program, arguments, environment: Vec::new(), log, quiet: false }
+        let output = Output { json: false };
+        Self { name, program, arguments, environment: Vec::new(), log, quiet: false, output }
     }
 }
 
@@ -89,7 +92,8 @@ pub(super) struct Process {
 impl Process {
     /// Starts it. Its end is sent to `ended`.
     pub(super) fn start(plan: &Plan, ended: mpsc::Sender<Ended>) -> Result<Self> {
-        let log = Log { quiet: plan.quiet, ..Log::open(&plan.name, &plan.log)? };
+        let log =
+            Log { quiet: plan.quiet, output: plan.output, ..Log::open(&plan.name, &plan.log)? };
         let mut child = Command::new(&plan.program)
             .args(&plan.arguments)
             .envs(plan.environment.iter().cloned())
@@ -158,6 +162,7 @@ struct Log {
     bytes: u64,
     tail: VecDeque<String>,
     quiet: bool,
+    output: Output,
     shown: usize,
     shown_since: Instant,
 }
@@ -177,6 +182,7 @@ impl Log {
             bytes,
             tail: VecDeque::new(),
             quiet: false,
+            output: Output { json: false },
             shown: 0,
             shown_since: Instant::now(),
         })
@@ -184,7 +190,7 @@ impl Log {
 
     fn line(&mut self, line: String) {
         if let Err(error) = self.write(&line) {
-            say(format_args!("[{}] cannot write the log file: {error}", self.name));
+            self.warn(&format!("cannot write the log file: {error}"));
         }
         if !self.quiet && is_for_the_operator(&line) {
             self.show(&line);
@@ -211,10 +217,16 @@ impl Log {
         }
         self.shown += 1;
         if self.shown <= SHOWN_LINES {
-            say(format_args!("[{}] {line}", self.name));
+            self.warn(line);
         } else if self.shown == SHOWN_LINES + 1 {
-            say(format_args!("[{}] output suppressed; see {}", self.name, self.path.display()));
+            self.warn(&format!("output suppressed; see {}", self.path.display()));
         }
+    }
+
+    /// People need no prefix, because a line of the log names its level.
+    fn warn(&self, line: &str) {
+        let text = format!("[{}] {line}", self.name);
+        if self.output.json { self.output.warn(text) } else { say(text) }
     }
 }
 
@@ -250,6 +262,7 @@ mod tests {
             environment: Vec::new(),
             log: folder.join("us-1/log"),
             quiet: false,
+            output: Output { json: false },
         }
     }
 

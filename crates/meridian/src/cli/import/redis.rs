@@ -171,13 +171,10 @@ pub(super) async fn import(args: &ImportArgs, url: &str, output: Output) -> Resu
         match stale.find(&loader, server, args, output).await {
             Ok(()) => {}
             Err(failure) if args.redis.delete_stale => stopped = Some(failure),
-            Err(failure) => notes.push(format!(
-                "warning: {name} may keep keys that the source does not have; the comparison \
-                 failed: {failure}"
-            )),
+            Err(failure) => stale.failure = Some(failure),
         }
     }
-    notes.extend(stale.note(&name));
+    notes.extend(stale.note());
     report(&name, &summary, &omissions.lock(), &stale, &notes, begun, output)?;
     match (stopped, summary.failed.values().next()) {
         (Some(failure), _) => {
@@ -204,7 +201,12 @@ fn report(
     let Summary { keys, rows, expired, errors, failed } = summary;
     let (seconds, rate) = rate(*rows, begun);
     let skipped: u64 = omissions.counts.values().sum();
+    let warnings = stale.warnings(table);
+    warnings.iter().for_each(|warning| output.warn(warning));
     if output.json {
+        // Scripts also find the warnings among the notes.
+        let warnings = warnings.iter().map(|warning| format!("warning: {warning}"));
+        let notes: Vec<_> = notes.iter().cloned().chain(warnings).collect();
         let names = omissions.skipped.iter().map(|(key, kind)| json!({ "key": key, "type": kind }));
         return output.line(json!({
             "table": table.as_str(),

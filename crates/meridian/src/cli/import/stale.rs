@@ -21,6 +21,8 @@ pub(super) struct StaleKeys {
     pub(super) deleted: u64,
     /// The first of those that were found.
     pub(super) names: Vec<String>,
+    /// Why the comparison ended early, if that does not fail the import.
+    pub(super) failure: Option<Failure>,
 }
 
 impl StaleKeys {
@@ -64,19 +66,27 @@ impl StaleKeys {
         }
     }
 
-    pub(super) fn note(&self, table: &TableName) -> Option<String> {
-        match (self.found - self.deleted, self.deleted) {
-            (0, 0) => None,
-            (0, deleted) => Some(format!(
-                "deleted {} that the source does not have",
-                show::count(deleted, "key")
-            )),
-            (kept, _) => Some(format!(
-                "warning: {table} keeps {} that the source does not have; to delete such keys, \
-                 repeat the import with --delete-stale",
-                show::count(kept, "key")
-            )),
-        }
+    pub(super) fn note(&self) -> Option<String> {
+        let deleted = show::count(self.deleted, "key");
+        (self.deleted > 0 && self.deleted == self.found)
+            .then(|| format!("deleted {deleted} that the source does not have"))
+    }
+
+    pub(super) fn warnings(&self, table: &TableName) -> Vec<String> {
+        let unchecked = self.failure.as_ref().map(|failure| {
+            format!(
+                "{table} may keep keys that the source does not have; the comparison failed: \
+                 {failure}"
+            )
+        });
+        let kept = (self.found > self.deleted).then(|| {
+            format!(
+                "{table} keeps {} that the source does not have; to delete such keys, repeat the \
+                 import with --delete-stale",
+                show::count(self.found - self.deleted, "key")
+            )
+        });
+        unchecked.into_iter().chain(kept).collect()
     }
 }
 

@@ -6,7 +6,7 @@ use meridian_client::{Client, MergeFailure};
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 
-use crate::cli::output::{Output, say};
+use crate::cli::output::Output;
 use crate::cli::show;
 
 /// The report of the latest read on which a merge function failed.
@@ -34,19 +34,16 @@ pub(crate) fn warn_of_failure(failure: MergeFailure, output: Output) -> Value {
         0 | 1 => String::new(),
         keys => format!(" and {} more", keys - 1),
     };
-    output.note(format_args!(
-        "warning: merge function `{function}` failed on key `{}`{others}: {}; the siblings stay \
-         stored",
+    let text = format!(
+        "merge function `{function}` failed on key `{}`{others}: {}; the siblings stay stored",
         show::text(&key),
         show::text(reason.as_bytes()),
-    ));
+    );
     let mut report = Map::new();
     show::put_bytes(&mut report, "key", &key);
     let mut report = Value::from(report);
     (report["function"], report["keys"]) = (function.into(), keys.into());
     report["reason"] = reason.into();
-    if output.json {
-        say(json!({ "merge_fault": report }));
-    }
+    output.warn_with(text, json!({ "merge_fault": report }));
     report
 }

@@ -20,7 +20,7 @@ use super::control::{Asked, Command, Reply};
 use super::folder::suggest;
 use super::process::Ended;
 use super::report;
-use crate::cli::output::{Failure, Output, say};
+use crate::cli::output::{Failure, Output};
 use cluster::Cluster;
 use start::Readiness;
 pub(super) use start::wait_for_life;
@@ -85,7 +85,7 @@ async fn serve(
             Some(ended) = inbox.ended.recv() => {
                 let expected = cluster.ended(&ended);
                 if !expected {
-                    report_death(&ended, cluster.folder.path());
+                    report_death(&ended, cluster.folder.path(), output);
                     if !cluster.ready {
                         let context = format!("{} failed to start: {}", ended.name, ended.how);
                         return Err(anyhow::anyhow!(context).into());
@@ -105,7 +105,7 @@ async fn serve(
                 cluster.ready = true;
                 report::up(&cluster.status(), output)?;
                 for (name, why) in readiness.unwell {
-                    say(format_args!("{name} is up but degraded: {}", why.trim()));
+                    output.warn(format_args!("{name} is up but degraded: {}", why.trim()));
                 }
                 output.note(format_args!("up in {:.1} s", begun.elapsed().as_secs_f64()));
             }
@@ -119,12 +119,12 @@ async fn serve(
     }
 }
 
-fn report_death(ended: &Ended, folder: &Path) {
-    say(format_args!("{} exited: {}; last log lines:", ended.name, ended.how));
-    for line in &ended.tail {
-        say(format_args!("  [{}] {line}", ended.name));
-    }
-    say(format_args!("restart it with: {}", suggest(folder, "dev start", &[&ended.name])));
+fn report_death(ended: &Ended, folder: &Path, output: Output) {
+    let Ended { name, how, tail, .. } = ended;
+    let mut lines = vec![format!("{name} exited: {how}; last log lines:")];
+    lines.extend(tail.iter().map(|line| format!("  [{name}] {line}")));
+    lines.push(format!("restart it with: {}", suggest(folder, "dev start", &[name.as_str()])));
+    output.warn(lines.join("\n"));
 }
 
 /// Terminates every node, and kills those that do not end; their names.

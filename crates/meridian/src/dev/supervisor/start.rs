@@ -67,7 +67,7 @@ pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, In
         let program = std::env::current_exe().context("cannot locate the meridian executable")?;
         let mut set = if args.secure { secure_node(folder.path(), &node.name)? } else { vec![] };
         set.extend_from_slice(&args.set);
-        let mut plan = Plan::of_node(&node.name, program, &config, &set);
+        let mut plan = Plan { output, ..Plan::of_node(&node.name, program, &config, &set) };
         plan.arguments.push(format!("--dev-cluster={}", folder.path().display()));
         let options = SourceArgs { config: Some(config), set }.load()?.options;
         password = options.doors.password.map(|password| password.expose().into());
