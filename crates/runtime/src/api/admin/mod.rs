@@ -12,6 +12,7 @@ mod functions;
 mod gauges;
 mod health;
 mod hints;
+mod holders;
 mod hot;
 mod indexes;
 mod keyspaces;

@@ -1,22 +1,73 @@
 //! Waits until writes have reached other datacenters or further replicas.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use meridian_repair::message::AskCoverage;
 use meridian_service::{CallContext, RequestError};
-use meridian_types::{DcId, Millis, TableName};
+use meridian_types::{DcId, KeyspaceId, Millis, TableName};
 use meridian_wire::operations::{
     AwaitReplicationRequest, AwaitReplicationResponse, GetReplicaLagsRequest,
     GetReplicaLagsResponse, PendingReplication,
 };
 
-use crate::cluster::ClusterView;
+use super::holders::{Evidence, Holders};
+use crate::cluster::{CatalogView, ClusterView, KeyspaceView};
 use crate::env::{Env, Host, Spawner, millis};
 use crate::repair::Completeness;
 
 /// The pause between two surveys.
 const POLL_MS: u64 = 200;
+
+/// After this time a wait also surveys the other datacenters, which may pass the writes on.
+const DIRECT_MS: u64 = 1_000;
+
+/// The state of one wait.
+struct Progress {
+    /// It covers the writes that were acknowledged before this time.
+    wanted: Millis,
+    /// Each source and target that is not done, and up to when the source's own reports cover it.
+    pending: Vec<((DcId, DcId), Option<Millis>)>,
+    /// By source and keyspace.
+    holders: BTreeMap<(DcId, KeyspaceId), Holders>,
+}
+
+/// Up to when the second datacenter has the first one's writes to some keyspaces, as of one survey.
+type Complete<'a> = &'a dyn Fn(&[Arc<KeyspaceView>], DcId, DcId) -> Option<Millis>;
+
+impl Progress {
+    /// Takes the result of a survey that has just ended.
+    fn advance(
+        &mut self,
+        completeness: &Completeness,
+        catalog: &CatalogView,
+        complete: Complete<'_>,
+    ) {
+        let (before, ended) = (std::mem::take(&mut self.holders), completeness.now().plus(1));
+        self.pending.retain_mut(|((source, target), until)| {
+            let shared = completeness.shared(catalog, *source, *target);
+            *until = complete(&shared, *source, *target);
+            let mut is_pending = false;
+            for view in &shared {
+                let key = (*source, view.def.id);
+                let holders = self.holders.entry(key).or_insert_with(|| {
+                    let dcs = Vec::from_iter(view.placement.dcs());
+                    let complete = |from, to| complete(std::slice::from_ref(view), from, to);
+                    let evidence = Evidence { dcs: &dcs, complete: &complete, ended };
+                    let none = Holders::default();
+                    before.get(&key).unwrap_or(&none).next(*source, self.wanted, &evidence)
+                });
+                is_pending |= !holders.contains(*target);
+            }
+            is_pending
+        });
+    }
+
+    /// Reports from after this time suffice for every next hop.
+    fn latest(&self) -> Millis {
+        self.holders.values().filter_map(Holders::latest).max().unwrap_or(self.wanted)
+    }
+}
 
 /// Serves `AwaitReplication` and `GetReplicaLags`.
 pub(crate) struct ReplicationWait {
@@ -42,44 +93,53 @@ impl ReplicationWait {
         let (sources, targets) = (self.dcs(&request.sources)?, self.dcs(&request.datacenters)?);
         let pairs =
             sources.iter().flat_map(|source| targets.iter().map(|target| (*source, *target)));
-        let mut pending = Vec::from_iter(pairs.filter(|it| it.0 != it.1).map(|it| (it, None)));
+        let pending = Vec::from_iter(pairs.filter(|it| it.0 != it.1).map(|it| (it, None)));
         if pending.is_empty() && !request.sources.is_empty() && !request.datacenters.is_empty() {
             let why = "the source and the destination are the same".to_owned();
             return Err(RequestError::InvalidArgument { what: "datacenter", why });
         }
         let wanted = Millis(self.completeness.now().plus(1).0.saturating_sub(request.age_ms));
+        let mut progress = Progress { wanted, pending, holders: BTreeMap::new() };
         // The reply must leave before the client gives up.
         let deadline = self.env.now().plus(millis(context.timeout) / 4 * 3);
-        while !pending.is_empty() && !self.env.is_stopping() {
-            let max_age_ms = Some(self.completeness.now().since(wanted).saturating_sub(1));
-            let ask =
-                AskCoverage { sources: sources.clone(), max_age_ms, ..AskCoverage::default() };
+        let relays_from = self.env.now().plus(DIRECT_MS);
+        while !progress.pending.is_empty() && !self.env.is_stopping() {
+            let all = self.dcs(&[])?;
+            let (sources, asked, fresh) = match all.len() > 2 && self.env.now() >= relays_from {
+                true => {
+                    let relays = all.iter().copied().filter(|dc| sources != [*dc]).collect();
+                    (all, relays, progress.latest())
+                }
+                false => (sources.clone(), targets.clone(), wanted),
+            };
+            let max_age_ms = Some(self.completeness.now().since(fresh).saturating_sub(1));
+            let ask = AskCoverage { sources, max_age_ms, ..AskCoverage::default() };
             let survey = tokio::select! {
                 biased;
                 () = self.env.sleep(deadline) => break,
-                survey = self.completeness.survey(&targets, &ask) => survey,
+                survey = self.completeness.survey(&asked, &ask) => survey,
             };
             let judge = move |this: &Arc<Self>| {
-                pending.retain_mut(|((source, target), until)| {
-                    let shared = this.completeness.shared(&survey.catalog, *source, *target);
-                    *until = survey.complete(&shared, *source, *target);
-                    !shared.is_empty() && *until < Some(wanted)
-                });
-                pending
+                let complete = |keyspaces: &[Arc<KeyspaceView>], from, to| {
+                    survey.complete(keyspaces, from, to)
+                };
+                progress.advance(&this.completeness, &survey.catalog, &complete);
+                progress
             };
-            pending = self.off_thread(judge).await.map_err(|_aborted| RequestError::Stopping)?;
-            if !pending.is_empty() {
+            progress = self.off_thread(judge).await.map_err(|_aborted| RequestError::Stopping)?;
+            if !progress.pending.is_empty() {
                 self.env.sleep(deadline.min(self.env.now().plus(POLL_MS))).await;
             }
         }
         let name = |dc| self.cluster.topology().dc_name(dc).unwrap_or_default().to_owned();
-        let pending = Vec::from_iter(pending.into_iter().map(|((source, target), until)| {
-            PendingReplication {
-                source: name(source),
-                datacenter: name(target),
-                lag_ms: until.map(|it| self.completeness.now().since(it)),
-            }
-        }));
+        let pending =
+            Vec::from_iter(progress.pending.into_iter().map(|((source, target), until)| {
+                PendingReplication {
+                    source: name(source),
+                    datacenter: name(target),
+                    lag_ms: until.map(|it| self.completeness.now().since(it)),
+                }
+            }));
         Ok(AwaitReplicationResponse { complete: pending.is_empty(), pending })
     }
 
