@@ -14,6 +14,7 @@ mod combinations;
 mod conditions;
 mod config_keys;
 mod conformance;
+mod cut_off;
 mod damaged_files;
 mod datacenters;
 mod disk_faults;

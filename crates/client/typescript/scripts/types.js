@@ -4,7 +4,7 @@ import openapiTS, { astToString, NULL } from "openapi-typescript";
 import ts from "typescript";
 
 /** The routes that the client calls. */
-const USED = /^\/v1\/(kv|items|indexes|bounded-counters(?!\/reclaim)|counters|sets|maps|sorted-sets|lists|registers|flags|grow-only-\w+|hyperloglogs)\/|^\/v1\/(batches|routes|lag\/wait|keyspaces|tables|sorted-tables|conflicts\/(list|resolve)|indexes|table-settings(\/alter)?)$/;
+const USED = /^\/v1\/(kv|items|indexes|bounded-counters(?!\/reclaim)|counters|sets|maps|sorted-sets|lists|registers|flags|grow-only-\w+|hyperloglogs)\/|^\/v1\/(batches|routes|lag\/wait|keyspaces|tables|sorted-tables|conflicts\/(list|resolve)|indexes|table-settings\/alter)$/;
 
 export const TYPES_FILE = new URL("../src/openapi.ts", import.meta.url);
 

@@ -487,9 +487,6 @@ export interface components {
             rings: components["schemas"]["v1.RouteRing"][];
             version: string;
         };
-        "v1.GetTableSettingsRequest": {
-            table: string;
-        };
         "v1.IndexStatus": {
             building: string[];
             field: string;
