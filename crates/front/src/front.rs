@@ -521,8 +521,9 @@ impl Front {
         &self,
         caller: Principal,
         context: CallContext,
-        watch: Watch,
+        mut watch: Watch,
     ) -> Result<ClientWatch, RequestError> {
+        watch.holder = caller.holder();
         let table = watch.table.clone();
         let open = async {
             self.authorize(&caller, permissions::read(&table))?;
@@ -541,8 +542,9 @@ impl Front {
         &self,
         caller: &Principal,
         context: CallContext,
-        call: AdminCall,
+        mut call: AdminCall,
     ) -> Result<Bytes, RequestError> {
+        call.holder = caller.holder();
         let started = Instant::now();
         let span =
             tracing::debug_span!("request", request_id = %context.id, operation = call.operation);

@@ -7,6 +7,7 @@ pub mod access;
 pub mod clock;
 pub mod codes;
 mod conditional;
+mod connection;
 mod data;
 mod front;
 mod join;
@@ -21,6 +22,7 @@ pub mod validate;
 mod watch;
 mod weight;
 
+pub use connection::ConnectionSlot;
 pub use data::{DataOutcome, DataRequest};
 pub use front::{Front, apart, in_session};
 pub use join::join;

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 
 use crate::RequestError;
+use crate::pool::Holder;
 
 /// A call of an RPC in `proto/meridian/v1/operations.proto`.
 #[derive(Clone, PartialEq, Eq)]
@@ -17,6 +18,9 @@ pub struct AdminCall {
     pub request: Bytes,
     /// The name of the node that runs the operation. `None` means the node that receives the call.
     pub node: Option<String>,
+    /// The user whose share of the node this takes.
+    #[doc(hidden)]
+    pub holder: Holder,
 }
 
 impl AdminCall {
@@ -26,7 +30,7 @@ impl AdminCall {
     /// Creates a call.
     #[must_use]
     pub fn new(operation: impl Into<String>, request: Bytes, node: Option<String>) -> Self {
-        Self { operation: operation.into(), request, node }
+        Self { operation: operation.into(), request, node, holder: Holder::NODE }
     }
 
     /// The error of a node that does not have this operation.

@@ -22,6 +22,8 @@ mod layout;
 mod list;
 mod merge_failure;
 mod outcome;
+#[doc(hidden)]
+pub mod pool;
 mod precondition;
 mod request;
 mod shard;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use meridian_types::TableName;
 
 use crate::Watching;
+use crate::pool::Holder;
 
 /// What a blocked client waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,13 +21,16 @@ pub struct KeyWait {
     /// Whether the client reads a stream instead. It then gets a turn whenever the stream may have
     /// changed, regardless of other clients.
     pub is_stream: bool,
+    /// The user whose share of the node this takes.
+    #[doc(hidden)]
+    pub holder: Holder,
 }
 
 impl KeyWait {
     /// Creates a wait.
     #[must_use]
     pub const fn new(table: TableName, key: Bytes, is_list: bool, wanted: usize) -> Self {
-        Self { table, key, is_list, wanted, is_stream: false }
+        Self { table, key, is_list, wanted, is_stream: false, holder: Holder::NODE }
     }
 }
 

@@ -8,6 +8,7 @@ use meridian_crdt::typed::Element;
 use meridian_crdt::typed::stream::Entry;
 use meridian_types::TableName;
 
+use crate::pool::Holder;
 use crate::{KeyOutcome, MergeFailure, ReadValue, RequestError};
 
 /// Follows the changes of a table's keys.
@@ -35,6 +36,9 @@ pub struct Watch {
     /// An expiry is identified by its deadline, after `@` if a write found it and `=` if the watch did.
     #[doc(hidden)]
     pub summaries: bool,
+    /// The user whose share of the node this takes.
+    #[doc(hidden)]
+    pub holder: Holder,
 }
 
 impl Watch {
@@ -50,6 +54,7 @@ impl Watch {
             deltas: false,
             short_cursors: false,
             summaries: false,
+            holder: Holder::NODE,
         }
     }
 }

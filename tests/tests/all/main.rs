@@ -45,6 +45,7 @@ mod old_copies;
 mod operations;
 mod outages;
 mod pipelines;
+mod pools;
 mod process_kills;
 mod redis;
 mod regions;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use meridian_auth::{DEFAULT_USER, Login, Permission};
 use meridian_service::RequestError;
+use meridian_service::pool::Holder;
 
 /// An admitted client, with its roles as they were last seen. Cloning it allocates nothing.
 #[derive(Clone, Debug)]
@@ -41,6 +42,11 @@ impl Principal {
     /// The user name. As in Redis, clients without one are `default`.
     pub fn name(&self) -> &str {
         self.login().map_or(DEFAULT_USER, Login::user)
+    }
+
+    /// Whose share of the node's pools the client takes.
+    pub fn holder(&self) -> Holder {
+        Holder::of(self.name())
     }
 
     pub(super) fn login(&self) -> Option<&Login> {

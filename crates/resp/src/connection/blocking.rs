@@ -129,8 +129,9 @@ impl<'a> Blocked<'a> {
     }
 
     /// Joins a key's line, and returns whether it is the client's turn.
-    async fn join(&mut self, wait: KeyWait) -> Result<bool> {
-        let &Caller { front, context, .. } = self.db.caller()?;
+    async fn join(&mut self, mut wait: KeyWait) -> Result<bool> {
+        let &Caller { front, principal, context, .. } = self.db.caller()?;
+        wait.holder = principal.holder();
         let mut waiter = front
             .waiter(context, wait)
             .ok_or_else(|| refused("this node does not support blocking commands"))?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use meridian_front::memory::ClientMemory;
-use meridian_front::{Front, PipelineOrder};
+use meridian_front::{ConnectionSlot, Front, PipelineOrder};
 use meridian_service::{Audience, Publication};
 use meridian_telemetry::{DoorMetrics, ScriptMetrics, Task};
 use tokio::time::Instant;
@@ -112,8 +112,8 @@ pub struct Registration {
 impl Registration {
     /// Serves the client until it disconnects, violates the protocol, or the port closes.
     // The box keeps the connection's code from being compiled again in the calling crate.
-    pub fn serve(self, stream: Stream) -> BoxFuture<'static, ()> {
-        Box::pin(serve_client(self, stream))
+    pub fn serve(self, stream: Stream, slot: Arc<ConnectionSlot>) -> BoxFuture<'static, ()> {
+        Box::pin(serve_client(self, stream, slot))
     }
 }
 

@@ -87,6 +87,17 @@ impl Gate {
         } else {
             let principal = self.login(&parts, peer).await?;
             self.front.authorize(&principal, permission)?;
+            match crate::http::assign_connection(&parts.extensions, &principal) {
+                Ok(()) => {}
+                // Probes and scrapes are answered even at the connection limit.
+                Err(_) if matches!(permission, Permission::Monitor) => {}
+                // Every SDK takes this error to another node.
+                Err(overloaded) if is_grpc(&parts) => return Err(overloaded.into()),
+                Err(_) => {
+                    let why = "this node has reached its connection limit".to_owned();
+                    return Err(Refusal::Door(codes::DOOR_FULL, why));
+                }
+            }
             parts.extensions.insert(principal);
         }
         let request = Request::from_parts(parts, body);
@@ -118,9 +129,7 @@ impl Gate {
     /// Stops DNS rebinding, in which a web page makes its own domain resolve to this machine.
     fn check_host(&self, parts: &Parts) -> Result<(), RequestError> {
         // Browsers use HTTP/2 only with a valid certificate, and gRPC clients may use any name.
-        let kind = parts.headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
-        let is_grpc = parts.version == Version::HTTP_2 && kind.starts_with(b"application/grpc");
-        if !self.is_loopback || is_grpc || authority(parts).is_none_or(is_local_name) {
+        if !self.is_loopback || is_grpc(parts) || authority(parts).is_none_or(is_local_name) {
             return Ok(());
         }
         Err(RequestError::forbidden(
@@ -136,6 +145,11 @@ pub(crate) fn caller(front: &Front, extensions: &Extensions) -> Result<Principal
     let known = extensions.get::<Principal>().cloned();
     let principal = known.or_else(|| front.authenticator().anonymous(peer(extensions)));
     principal.ok_or_else(|| RequestError::forbidden("this node requires a login".to_owned()))
+}
+
+fn is_grpc(parts: &Parts) -> bool {
+    let kind = parts.headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
+    parts.version == Version::HTTP_2 && kind.starts_with(b"application/grpc")
 }
 
 fn peer(extensions: &Extensions) -> IpAddr {

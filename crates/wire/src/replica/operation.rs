@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use meridian_service::AdminCall;
+use meridian_service::pool::Holder;
 use meridian_types::RequestId;
 use prost::Message;
 
@@ -37,8 +38,8 @@ impl OperationMessage {
     pub fn encode(self) -> Bytes {
         let Self { call, trace, deadline_ms, body } = self;
         let (body, expects_reply) = match body {
-            OperationBody::Call(AdminCall { operation, request, .. }) => {
-                (Body::Run(Call { operation, request }), Some(v1::Nothing {}))
+            OperationBody::Call(AdminCall { operation, request, holder, .. }) => {
+                (Body::Run(Call { operation, request, holder: holder.0 }), Some(v1::Nothing {}))
             }
             OperationBody::Response(response) => (Body::Response(response), None),
         };
@@ -54,8 +55,10 @@ impl OperationMessage {
         let v1::OperationMessage { call, trace, deadline_ms, body, .. } =
             v1::OperationMessage::decode(bytes).ok()?;
         let body = match body? {
-            Body::Run(Call { operation, request }) => {
-                OperationBody::Call(AdminCall::new(operation, request, None))
+            Body::Run(Call { operation, request, holder }) => {
+                let mut call = AdminCall::new(operation, request, None);
+                call.holder = Holder(holder);
+                OperationBody::Call(call)
             }
             Body::Response(response) => OperationBody::Response(response),
         };
@@ -74,7 +77,9 @@ mod tests {
     }
 
     fn call() -> OperationBody {
-        OperationBody::Call(AdminCall::new("Flush", Bytes::new(), None))
+        let mut call = AdminCall::new("Flush", Bytes::new(), None);
+        call.holder = Holder::of("ann");
+        OperationBody::Call(call)
     }
 
     #[test]
