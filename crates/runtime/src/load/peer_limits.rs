@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use meridian_service::pool::Pool;
 use tokio::sync::Semaphore;
 
 use crate::net::MAX_FORWARDED;
@@ -35,8 +36,8 @@ pub(crate) struct PeerLimits {
     pub(crate) from_disk: Arc<Semaphore>,
     /// Comparisons, pulls and other repairs.
     pub(crate) repairs: Arc<Semaphore>,
-    /// Forwarded client requests.
-    pub(crate) forwarded: Arc<Semaphore>,
+    /// Forwarded client requests, shared by the peer that sent them.
+    pub(crate) forwarded: Pool,
     /// Groups and probes that depend on writes which this replica lacks.
     pub(crate) lagging: Arc<Semaphore>,
     /// Requests about pending writes.
@@ -52,7 +53,7 @@ impl Default for PeerLimits {
             blocking: at_most(MAX_BLOCKING),
             from_disk: at_most(MAX_FROM_DISK),
             repairs: at_most(MAX_REPAIRS),
-            forwarded: at_most(MAX_FORWARDED),
+            forwarded: Pool::new("requests handed on", MAX_FORWARDED),
             lagging: at_most(MAX_LAGGING),
             pending: at_most(MAX_PENDING_REQUESTS),
             inquiries: at_most(MAX_INQUIRIES),

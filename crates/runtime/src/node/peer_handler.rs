@@ -9,6 +9,7 @@ use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
 use meridian_coordinator::offer::WriteAttempt;
 use meridian_coordinator::stage::{FinishRequest, StageRequest, Ticket};
 use meridian_node::{LinkEvent, NodeEvent};
+use meridian_service::pool::Holder;
 use meridian_service::{CallContext, Request, TransactionOutcome};
 use meridian_store::Store;
 use meridian_telemetry::Panics;
@@ -284,14 +285,14 @@ impl PeerHandler {
             return self.progress.hear_report(node, operation.request);
         }
         if operation.operation == WaitLineHost::OPERATION {
-            return self.wait_line_host.serve_peer(caller, operation.request);
+            return self.wait_line_host.serve_peer(caller, operation);
         }
         if operation.operation == ReplicaServer::READ_INDEX {
             let merge_for = |request: &_| self.merger.function_for(request);
             return self.replica_server.serve_index(caller, operation.request, merge_for);
         }
         if operation.operation == WatchSource::OPERATION {
-            return self.watch_source.serve_peer(caller, operation.request);
+            return self.watch_source.serve_peer(caller, operation);
         }
         self.serve_forwarded(caller, move |this, context| async move {
             let result = if operation.operation == PendingWrites::AWAIT_QUEUE {
@@ -318,7 +319,8 @@ impl PeerHandler {
         // A node that has just joined can get requests before it knows any table.
         let is_news = |table| self.store.table(table).is_none() && !self.store.is_dropped(table);
         if table_of(&request).is_some_and(is_news)
-            && let Ok(permit) = Arc::clone(&self.load.peer_limits().forwarded).try_acquire_owned()
+            && let Ok(permit) =
+                self.load.peer_limits().forwarded.try_claim(Holder::of(caller.node), 1)
         {
             return self.spawn(move |this| async move {
                 this.catalog_sync.compare_catalog(caller.node).await;
@@ -436,7 +438,8 @@ impl PeerHandler {
         caller: Caller,
         serve: impl FnOnce(Arc<Self>, CallContext) -> F + Send + 'static,
     ) {
-        let Ok(permit) = Arc::clone(&self.load.peer_limits().forwarded).try_acquire_owned() else {
+        let Ok(permit) = self.load.peer_limits().forwarded.try_claim(Holder::of(caller.node), 1)
+        else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
         };
         let context = self.context_of(caller);

@@ -20,7 +20,6 @@ use crate::api::data::Origin;
 use crate::api::query_index;
 use crate::env::with_merge_report;
 use crate::load::{interruption, note_published, sequences_write};
-use crate::net::MAX_IN_FLIGHT;
 
 /// Whether a request that fails halfway may have changed something.
 fn may_write(request: &Request) -> bool {
@@ -108,7 +107,7 @@ impl Service for Node {
 
     fn is_congested(&self) -> bool {
         self.subsystems.load.admission().is_congested(self.subsystems.env.now())
-            || self.in_flight() > MAX_IN_FLIGHT / 2
+            || self.subsystems.rpc.is_congested()
     }
 
     fn batches_ordered_writes(&self, table: &TableName) -> bool {

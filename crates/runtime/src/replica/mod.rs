@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_coordinator::message::{Refusal, ReplicaReply, WriteDelta};
 use meridian_crdt::Delta;
+use meridian_service::pool::Pool;
 use meridian_service::{Effect, RequestError};
 use meridian_store::{LocalWrite, Minted, Store, StoreError};
 use meridian_topology::Gate;
@@ -65,6 +66,7 @@ pub(crate) struct Replica {
     operations: AtomicU64,
     /// Held while the members of a collection are indexed.
     arranging: Arc<tokio::sync::Mutex<()>>,
+    session_waits: Pool,
     pub(crate) unapplied: UnappliedParts,
 }
 
@@ -80,6 +82,7 @@ impl Replica {
             rounds,
             operations: AtomicU64::new(0),
             arranging: Arc::default(),
+            session_waits: session::session_waits(),
             unapplied: UnappliedParts::new(Arc::clone(&env), cluster.topology().partitioner()),
             env,
             store,

@@ -6,7 +6,8 @@ use futures::future::{Either, select};
 use meridian_coordinator::message::{PageRequest, Refusal};
 use meridian_crdt::Context;
 use meridian_service::RequestError;
-use meridian_store::Awaited;
+use meridian_service::pool::{Holder, Pool};
+use meridian_store::{Awaited, MAX_WAITING};
 use meridian_types::{ConsistencyLevel, KeyspaceId, Millis, ReadClass, RowKey, Token, VnodeId};
 use tokio::sync::oneshot;
 
@@ -16,6 +17,20 @@ use crate::env::millis;
 /// How long a lagging replica waits to catch up with a session: a few times the local replication
 /// delay, and less than the hedge delay.
 const SESSION_WAIT_MS: u64 = 50;
+
+/// Shares the store's room for waiting readers.
+pub(super) fn session_waits() -> Pool {
+    Pool::with_reserve("session waits", MAX_WAITING / 5 * 4, MAX_WAITING / 5)
+}
+
+/// Ends a wait in the store, also when its request is cancelled.
+struct StopWaiting<F: Fn()>(F);
+
+impl<F: Fn()> Drop for StopWaiting<F> {
+    fn drop(&mut self) {
+        self.0();
+    }
+}
 
 impl Replica {
     /// The time at which this node stops waiting to catch up with a session.
@@ -40,14 +55,20 @@ impl Replica {
             Awaited::IsThere => true,
             Awaited::Full => false,
             Awaited::Waits(number) => {
-                let told = select(receiver, self.env.sleep(until)).await;
-                let is_there = matches!(told, Either::Left((Ok(()), _)));
-                if !is_there {
-                    self.store.stop_waiting(keyspace, vnode, number);
-                }
-                is_there
+                let _stop = StopWaiting(|| self.store.stop_waiting(keyspace, vnode, number));
+                let holder = self.awaited_source(keyspace, vnode, seen);
+                let Ok(_permit) = self.session_waits.try_claim(holder, 1) else { return false };
+                matches!(select(receiver, self.env.sleep(until)).await, Either::Left((Ok(()), _)))
             }
         }
+    }
+
+    /// A replica does not know a request's user. Waits pile up only for the writes of a node that is
+    /// cut off or far behind, so they count against that node, and leave room for all others.
+    fn awaited_source(&self, keyspace: KeyspaceId, vnode: VnodeId, seen: &Context) -> Holder {
+        let missing = seen.stripped(&self.store.clock(keyspace, vnode));
+        let node = missing.dots().actors().next().map(|(actor, _)| actor.node);
+        Holder::of((keyspace, node))
     }
 
     /// Waits for a session's writes before a write at `level`, and refuses that write without them.

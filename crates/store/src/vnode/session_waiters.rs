@@ -12,7 +12,7 @@ use meridian_crdt::{Context, VnodeClock};
 
 /// Readers that wait at once, of all vnodes together. Each holds a context of some hundred bytes at
 /// most; more are told at once that they would wait.
-pub const MAX_WAITING: usize = 1_024;
+pub const MAX_WAITING: usize = 1_280;
 
 /// What becomes of a reader that wants a vnode to have what it has seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

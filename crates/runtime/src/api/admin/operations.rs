@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_service::pool::Pool;
 use meridian_service::{AdminCall, AdminServing, CallContext, RequestError};
 use meridian_wire::operations::{self, AdminOperation, NAMES};
 use tokio::sync::{Semaphore, oneshot};
@@ -12,8 +13,15 @@ use crate::cluster::ClusterView;
 use crate::env::{Env, millis};
 use crate::net::{Rpc, operation_failed};
 
-/// The maximum number of operations that run on one node at a time.
-const MAX_RUNNING: u16 = 16;
+/// How many calls of one operation run on a node at a time. Each operation has its own pool, so
+/// one that waits, such as `AwaitReplication`, holds nothing that another needs.
+const MAX_RUNNING: usize = 16;
+
+/// How many calls wait for the response of another node.
+const MAX_RELAYED: usize = 1_024;
+
+/// More calls than all pools together admit.
+const ALL_CALLS: u16 = u16::MAX;
 
 /// The maximum request size of a bulk operation: the largest value in base64, with its key.
 const MAX_BULK_BYTES: usize = 12 << 20;
@@ -35,6 +43,7 @@ struct Handler {
     read_only: bool,
     /// Whether the operation carries table data, in large and frequent requests.
     is_bulk: bool,
+    slots: Pool,
     run: Box<dyn Fn(CallContext, Bytes) -> AdminServing<'static> + Send + Sync>,
 }
 
@@ -62,7 +71,9 @@ impl Handlers {
                 Ok(O::encode_response(&response))
             })
         };
-        let handler = Handler { read_only: O::READ_ONLY, is_bulk: false, run: Box::new(run) };
+        let slots = Pool::new("admin operations", MAX_RUNNING);
+        let handler =
+            Handler { read_only: O::READ_ONLY, is_bulk: false, slots, run: Box::new(run) };
         self.0.insert(O::NAME, handler);
         self
     }
@@ -91,6 +102,8 @@ pub(crate) struct Operations {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     handlers: Handlers,
+    relayed: Pool,
+    /// Lets [`Self::drain`] wait for the running handlers.
     running: Arc<Semaphore>,
 }
 
@@ -104,7 +117,9 @@ impl Operations {
         for name in NAMES {
             debug_assert!(handlers.0.contains_key(name), "{name} has no registered handler");
         }
-        Self { running: Arc::new(Semaphore::new(MAX_RUNNING.into())), env, cluster, rpc, handlers }
+        let relayed = Pool::new("admin operations for other nodes", MAX_RELAYED);
+        let running = Arc::new(Semaphore::new(ALL_CALLS.into()));
+        Self { env, cluster, rpc, handlers, relayed, running }
     }
 
     /// Serves a call from a client or a peer. Admission control does not apply, because operators
@@ -135,6 +150,7 @@ impl Operations {
             let why = format!("the cluster has no node `{name}`");
             return Err(RequestError::InvalidArgument { what: "node", why });
         };
+        let _slot = self.rpc.in_flight().exempt(self.relayed.try_claim(call.holder, 1)?);
         self.rpc.forward_operation(&context, node.id, &call, handler.read_only).await
     }
 
@@ -148,9 +164,9 @@ impl Operations {
         if REPLICATED_WRITES.contains(&call.operation.as_str()) {
             self.cluster.check_member()?;
         }
+        let slot = handler.slots.try_claim(call.holder, 1)?;
         let Ok(permit) = Arc::clone(&self.running).try_acquire_owned() else {
-            let (queue, limit) = ("admin operations", MAX_RUNNING.into());
-            return Err(RequestError::Overloaded { queue, limit });
+            return Err(RequestError::Stopping);
         };
         let AdminCall { operation, request, .. } = call;
         let (sender, result) = oneshot::channel();
@@ -163,7 +179,7 @@ impl Operations {
                 let request_id = context.id;
                 tracing::info!(operation = name, %request_id, error, "admin operation ended");
             }
-            drop(permit);
+            drop((slot, permit));
             // The caller may have stopped waiting.
             drop(sender.send(result));
         }));
@@ -182,7 +198,7 @@ impl Operations {
 
     /// Waits for the running handlers and admits no more, so that none outlives the store.
     pub(crate) async fn drain(&self) {
-        let all = self.running.acquire_many(MAX_RUNNING.into()).await;
+        let all = self.running.acquire_many(ALL_CALLS.into()).await;
         self.running.close();
         drop(all);
     }

@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures::future::{Either, select};
 use meridian_coordinator::leadership::ForwardedTransaction;
@@ -20,6 +21,9 @@ use crate::env::{millis, report_merge_failure};
 
 /// The maximum number of forwarded requests that this node serves at once.
 pub(crate) const MAX_FORWARDED: usize = 4_096;
+
+/// How long this node counts as congested after a peer had no room for its request.
+const CONGESTED_MS: u64 = 1_000;
 
 /// A peer is not taken for stalled because a request with a very short timeout was late.
 const MIN_SILENCE_MS: u64 = 200;
@@ -203,6 +207,7 @@ impl Rpc {
                 Err(RequestError::Failed { level, acks: Vec::new(), why, write: true })
             }
             Ok(PeerBody::Reply(ReplicaReply::Refused(Refusal::Overloaded))) => {
+                self.congested_until.store(self.env.now().plus(CONGESTED_MS).0, Ordering::Relaxed);
                 let queue = "requests handed on";
                 Err(RequestError::Overloaded { queue, limit: MAX_FORWARDED })
             }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
+use meridian_service::pool::Permit;
 use meridian_types::Millis;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -32,9 +33,23 @@ pub(crate) const UNHURRIED: Call = 1 << 8;
 pub(crate) struct InFlight<X: ?Sized> {
     shards: Vec<Table<X>>,
     waiting: AtomicUsize,
+    /// Those of them that a pool of their own bounds.
+    exempt: AtomicUsize,
     bytes: AtomicUsize,
     max_bytes: AtomicUsize,
     closed: AtomicBool,
+}
+
+/// Keeps one request out of [`InFlight::counted`], until it is dropped.
+pub(crate) struct Exempt<'a> {
+    count: &'a AtomicUsize,
+    _permit: Permit,
+}
+
+impl Drop for Exempt<'_> {
+    fn drop(&mut self) {
+        self.count.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// The requests of one shard.
@@ -66,6 +81,7 @@ impl<X: ?Sized> InFlight<X> {
         Self {
             shards: (0..shards).map(table).collect(),
             waiting: AtomicUsize::new(0),
+            exempt: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
             max_bytes: AtomicUsize::new(MAX_BYTES_IN_FLIGHT),
             closed: AtomicBool::new(false),
@@ -87,17 +103,29 @@ impl<X: ?Sized> InFlight<X> {
 
     /// Whether there is room for another request.
     pub(super) fn has_room(&self) -> bool {
-        self.waiting.load(Ordering::Relaxed) < MAX_IN_FLIGHT && self.bytes() < self.max_bytes()
+        self.counted() < MAX_IN_FLIGHT && self.bytes() < self.max_bytes()
     }
 
     pub(crate) fn len(&self) -> usize {
         self.waiting.load(Ordering::Relaxed)
     }
 
+    /// The requests that count towards [`MAX_IN_FLIGHT`].
+    pub(crate) fn counted(&self) -> usize {
+        self.len().saturating_sub(self.exempt.load(Ordering::Relaxed))
+    }
+
+    /// Lets the caller's next request, which may wait for seconds, hold `permit` instead of a slot
+    /// that reads and writes need.
+    pub(crate) fn exempt(&self, permit: Permit) -> Exempt<'_> {
+        self.exempt.fetch_add(1, Ordering::Relaxed);
+        Exempt { count: &self.exempt, _permit: permit }
+    }
+
     /// How full it is, in thousandths, by number or by bytes.
     pub(crate) fn fill_permille(&self) -> u64 {
         let permille = |part: usize, whole: usize| (1_000 * part / whole) as u64;
-        permille(self.len(), MAX_IN_FLIGHT).max(permille(self.bytes(), self.max_bytes()))
+        permille(self.counted(), MAX_IN_FLIGHT).max(permille(self.bytes(), self.max_bytes()))
     }
 
     /// Bytes of the keys and values of those that wait.

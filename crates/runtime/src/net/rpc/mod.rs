@@ -9,6 +9,7 @@ mod operation;
 mod reply;
 mod trace;
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -39,6 +40,8 @@ pub(crate) struct Rpc {
     /// Empty until the node has started its transport.
     links: OnceLock<Arc<dyn Network>>,
     in_flight: InFlight<dyn Exchange>,
+    /// Set to a monotonic time whenever a peer has no room for a forwarded request.
+    congested_until: AtomicU64,
 }
 
 impl Rpc {
@@ -49,7 +52,8 @@ impl Rpc {
         rounds: Arc<Rounds>,
     ) -> Self {
         let in_flight = InFlight::new(env.random(), rounds.all().len());
-        Self { links: OnceLock::new(), in_flight, env, store, cluster, rounds }
+        let congested_until = AtomicU64::new(0);
+        Self { links: OnceLock::new(), in_flight, congested_until, env, store, cluster, rounds }
     }
 
     /// Starts the rounds and the timer of each shard.
@@ -125,12 +129,19 @@ impl Rpc {
         self.links()?.incarnation_of(node)
     }
 
+    /// Whether this node or a peer is running out of room for requests. Peers do not know the users
+    /// of forwarded requests, so this node must hold back its heaviest ones.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.in_flight.counted() > MAX_IN_FLIGHT / 2
+            || self.env.now().0 < self.congested_until.load(Ordering::Relaxed)
+    }
+
     /// Refuses a request when too many wait already.
     pub(crate) fn check_room(&self) -> Result<(), RequestError> {
         if self.in_flight.has_room() {
             return Ok(());
         }
-        let (queue, limit) = if self.in_flight.len() < MAX_IN_FLIGHT {
+        let (queue, limit) = if self.in_flight.counted() < MAX_IN_FLIGHT {
             ("bytes in flight", self.in_flight.max_bytes())
         } else {
             ("requests in flight", MAX_IN_FLIGHT)

@@ -347,6 +347,11 @@ fn the_number_of_watches_is_limited() {
     };
     let mut mirrors: Vec<Mirror> = (0..1_024).map(|_| open().unwrap()).collect();
     assert!(matches!(open(), Err(RequestError::Overloaded { .. })));
+    let mut other = Watch::new(table(), WatchedKeys::Key("k".into()));
+    other.holder = meridian_service::pool::Holder::of("another user");
+    let node = Arc::clone(&watched.cluster.nodes[&NodeId(1)]);
+    let context = CallContext { id: RequestId(Uuid::nil()), timeout: Duration::from_secs(1) };
+    watched.cluster.world.run(async move { node.watch(context, other).await.map(drop) }).unwrap();
     mirrors.pop();
     open().unwrap();
 }

@@ -98,7 +98,7 @@ impl Status {
             verified: self.verifier.results().get(),
             hints: self.hints.counts().values().sum(),
             hints_dropped: self.hints.dropped(),
-            in_flight: (self.rpc.in_flight().len(), MAX_IN_FLIGHT),
+            in_flight: (self.rpc.in_flight().counted(), MAX_IN_FLIGHT),
             stall_permille,
             disk,
         }

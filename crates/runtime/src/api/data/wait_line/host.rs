@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use meridian_crdt::typed::{Element, Kind};
-use meridian_service::{KeyPart, ListCommand, ListOperation, ListOutcome, ReadKey, RequestError};
+use meridian_service::pool::Holder;
+use meridian_service::{
+    AdminCall, KeyPart, ListCommand, ListOperation, ListOutcome, ReadKey, RequestError,
+};
 use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, Epoch, ReadClass};
 use meridian_wire::v1::wait_line_request::Step;
@@ -57,8 +59,9 @@ impl WaitLineHost {
 
     /// Serves another node. Waits last seconds, so they do not count as forwarded requests; the
     /// number of places bounds them.
-    pub(crate) fn serve_peer(self: &Arc<Self>, caller: Caller, request: Bytes) {
-        match WaitLineRequest::decode(request).map_err(failed).and_then(|it| self.begin(&it)) {
+    pub(crate) fn serve_peer(self: &Arc<Self>, caller: Caller, call: AdminCall) {
+        let request = WaitLineRequest::decode(call.request).map_err(failed);
+        match request.and_then(|it| self.begin(call.holder, &it)) {
             Ok(answer) => self.spawn(move |this| async move {
                 let encoded = answer.await.map(|answer| answer.encode_to_vec().into());
                 this.rpc.answer_operation(caller, encoded);
@@ -70,6 +73,7 @@ impl WaitLineHost {
     /// Takes or gives up a place before it returns, so that a leave cannot overtake its wait.
     pub(super) fn begin(
         self: &Arc<Self>,
+        holder: Holder,
         request: &WaitLineRequest,
     ) -> Result<BoxFuture<'static, Answer>, RequestError> {
         if self.env.is_stopping() {
@@ -94,9 +98,9 @@ impl WaitLineHost {
                     has_place: false,
                 })
             }),
-            Step::Join => Box::pin(async move { this.join(&line, waiter, wanted).await }),
+            Step::Join => Box::pin(async move { this.join(&line, holder, waiter, wanted).await }),
             Step::Wait => {
-                let is_first = lines.enter(&line, ticket, wanted, now.plus(LEASE_MS))?;
+                let is_first = lines.enter(&line, holder, ticket, wanted, now.plus(LEASE_MS))?;
                 match is_stream {
                     true => Box::pin(async move { this.follow(&line, position, is_first).await }),
                     false => Box::pin(async move { this.wait(&line, ticket, is_first).await }),
@@ -109,7 +113,7 @@ impl WaitLineHost {
         })
     }
 
-    async fn join(&self, line: &LineId, waiter: u64, wanted: u64) -> Answer {
+    async fn join(&self, line: &LineId, holder: Holder, waiter: u64, wanted: u64) -> Answer {
         // Counting is needed only to pass other waiters.
         let has_waiters = self.lines.lock().has_waiters(line);
         let elements = self.elements(line, has_waiters).await?;
@@ -121,7 +125,8 @@ impl WaitLineHost {
         }
         let expires = self.env.now().plus(LEASE_MS);
         // The first one tries even an empty key, because its pop makes this replica catch up.
-        let is_first = *lines.enter(line, Ticket { position, waiter }, wanted, expires)?.borrow();
+        let is_first =
+            *lines.enter(line, holder, Ticket { position, waiter }, wanted, expires)?.borrow();
         let is_turn = is_first || lines.is_enough(line, elements.unwrap_or(0));
         Ok(WaitLineResponse { is_turn, position, has_place: true })
     }

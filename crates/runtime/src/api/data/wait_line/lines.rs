@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use meridian_service::RequestError;
+use meridian_service::pool::{Holder, Permit, Pool};
 use meridian_types::{Millis, TableName};
 use tokio::sync::watch;
 
@@ -43,17 +44,24 @@ struct Place {
     wanted: u64,
     expires: Millis,
     is_first: watch::Sender<bool>,
+    permit: Permit,
 }
 
 type Line = BTreeMap<Ticket, Place>;
 
-#[derive(Default)]
 pub(super) struct Lines {
     /// No line is empty.
     lines: BTreeMap<LineId, Line>,
-    places: usize,
+    places: Pool,
     last_position: u64,
     sweep_at: Millis,
+}
+
+impl Default for Lines {
+    fn default() -> Self {
+        let places = Pool::new("waiters", MAX_PLACES);
+        Self { lines: BTreeMap::new(), places, last_position: 0, sweep_at: Millis(0) }
+    }
 }
 
 impl Lines {
@@ -78,29 +86,28 @@ impl Lines {
     pub(super) fn enter(
         &mut self,
         id: &LineId,
+        holder: Holder,
         ticket: Ticket,
         wanted: u64,
         expires: Millis,
     ) -> Result<IsFirst, RequestError> {
-        if !self.lines.get(id).is_some_and(|line| line.contains_key(&ticket)) {
-            if self.places >= MAX_PLACES {
-                return Err(RequestError::Overloaded { queue: "waiters", limit: MAX_PLACES });
-            }
-            self.places += 1;
-        }
+        let permit = match self.lines.get_mut(id).and_then(|line| line.remove(&ticket)) {
+            Some(renewed) => renewed.permit,
+            None => self.places.try_claim(holder, 1)?,
+        };
         self.last_position = self.last_position.max(ticket.position);
         // The key may be a slice of a much larger message.
         let id = LineId { key: Bytes::copy_from_slice(&id.key), ..id.clone() };
         let (line, (is_first, receiver)) =
             (self.lines.entry(id).or_default(), watch::channel(false));
-        line.insert(ticket, Place { wanted, expires, is_first });
+        line.insert(ticket, Place { wanted, expires, is_first, permit });
         mark_first(line);
         Ok(receiver)
     }
 
     pub(super) fn leave(&mut self, id: &LineId, ticket: Ticket) {
         let Some(line) = self.lines.get_mut(id) else { return };
-        self.places -= usize::from(line.remove(&ticket).is_some());
+        line.remove(&ticket);
         mark_first(line);
         if line.is_empty() {
             self.lines.remove(id);
@@ -119,7 +126,6 @@ impl Lines {
             mark_first(line);
             !line.is_empty()
         });
-        self.places = self.lines.values().map(Line::len).sum();
     }
 }
 
@@ -145,7 +151,8 @@ mod tests {
     #[test]
     fn the_earliest_ticket_is_first_in_whatever_order_they_arrive() {
         let mut lines = Lines::default();
-        let places = [3, 1, 2].map(|n| lines.enter(&line(), ticket(n), n, Millis(n * 1_000)));
+        let places =
+            [3, 1, 2].map(|n| lines.enter(&line(), Holder::NODE, ticket(n), n, Millis(n * 1_000)));
         let places = places.map(Result::unwrap);
         let first = || places.each_ref().map(|it| it.has_changed().is_ok() && *it.borrow());
         assert_eq!(first(), [false, true, false]);
@@ -156,16 +163,17 @@ mod tests {
         lines.expire(Millis(2_000));
         assert_eq!(first(), [true, false, false]);
         lines.leave(&line(), ticket(3));
-        assert_eq!((lines.places, lines.has_waiters(&line())), (0, false));
+        assert_eq!((lines.places.used(), lines.has_waiters(&line())), (0, false));
     }
 
     #[test]
     fn a_full_node_refuses_new_places_but_renews_the_others() {
         let mut lines = Lines::default();
-        let old = lines.enter(&line(), ticket(1), 1, Millis(1)).unwrap();
-        lines.places = MAX_PLACES;
-        assert!(lines.enter(&line(), ticket(2), 1, Millis(1)).is_err());
-        assert!(*lines.enter(&line(), ticket(1), 1, Millis(2)).unwrap().borrow());
+        let old = lines.enter(&line(), Holder::NODE, ticket(1), 1, Millis(1)).unwrap();
+        let _rest = lines.places.try_claim(Holder::NODE, MAX_PLACES - 1).unwrap();
+        assert!(lines.enter(&line(), Holder::NODE, ticket(2), 1, Millis(1)).is_err());
+        assert!(lines.enter(&line(), Holder::of("ann"), ticket(3), 1, Millis(1)).is_ok());
+        assert!(*lines.enter(&line(), Holder::NODE, ticket(1), 1, Millis(2)).unwrap().borrow());
         assert!(old.has_changed().is_err());
     }
 }

@@ -10,13 +10,13 @@ mod lines;
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_service::pool::{Holder, Permit, Pool};
 use meridian_service::{AdminCall, CallContext, KeyWait, RequestError, Waiter, Waiting, Watching};
 use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, NodeId};
 use meridian_wire::v1::wait_line_request::Step;
 use meridian_wire::v1::{WaitLineRequest, WaitLineResponse};
 use prost::Message;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub(crate) use self::host::WaitLineHost;
 use crate::cluster::ClusterView;
@@ -44,8 +44,8 @@ pub(crate) struct WaitLines {
     rpc: Arc<Rpc>,
     leaders: Arc<LeaderRouter>,
     host: Arc<WaitLineHost>,
-    waiters: Arc<Semaphore>,
-    remote_waits: Semaphore,
+    waiters: Pool,
+    remote_waits: Pool,
 }
 
 impl WaitLines {
@@ -57,8 +57,8 @@ impl WaitLines {
         leaders: Arc<LeaderRouter>,
         host: Arc<WaitLineHost>,
     ) -> Self {
-        let waiters = Arc::new(Semaphore::new(MAX_WAITERS));
-        let remote_waits = Semaphore::new(MAX_REMOTE_WAITS);
+        let waiters = Pool::new("keys that blocked clients wait for", MAX_WAITERS);
+        let remote_waits = Pool::new("waits at other nodes", MAX_REMOTE_WAITS);
         Self { env, store, cluster, rpc, leaders, host, waiters, remote_waits }
     }
 
@@ -84,18 +84,24 @@ impl WaitLines {
     async fn ask(
         &self,
         context: CallContext,
+        holder: Holder,
         node: NodeId,
         request: WaitLineRequest,
     ) -> Result<WaitLineResponse, RequestError> {
         if node == self.env.id() {
-            return self.host.begin(&request)?.await;
+            return self.host.begin(holder, &request)?.await;
         }
         let (_permit, timeout) = match request.step() {
-            Step::Wait => (self.remote_waits.acquire().await.ok(), host::POLL_MS + CALL_TIMEOUT_MS),
+            Step::Wait => {
+                let permit = self.remote_waits.claim(holder, 1).await;
+                (Some(self.rpc.in_flight().exempt(permit)), host::POLL_MS + CALL_TIMEOUT_MS)
+            }
             Step::Join | Step::Leave => (None, CALL_TIMEOUT_MS),
         };
         let context = CallContext { timeout: Duration::from_millis(timeout), ..context };
-        let call = AdminCall::new(WaitLineHost::OPERATION, request.encode_to_vec().into(), None);
+        let mut call =
+            AdminCall::new(WaitLineHost::OPERATION, request.encode_to_vec().into(), None);
+        call.holder = holder;
         let impaired = self.cluster.impaired();
         let response = tokio::select! {
             biased;
@@ -117,7 +123,7 @@ struct LineWaiter {
     position: u64,
     /// The replica at which the waiter may have a place.
     place_at: Option<NodeId>,
-    permit: Option<OwnedSemaphorePermit>,
+    permit: Option<Permit>,
 }
 
 impl LineWaiter {
@@ -139,7 +145,7 @@ impl LineWaiter {
         for node in self.lines.hosts(&self.wait) {
             self.place_at = Some(node);
             let (context, request) = (self.context, self.request(step));
-            match self.lines.ask(context, node, request).await {
+            match self.lines.ask(context, self.wait.holder, node, request).await {
                 Ok(WaitLineResponse { is_turn, position, has_place }) => {
                     (self.position, self.place_at) = (position, has_place.then_some(node));
                     return Some(is_turn);
@@ -155,11 +161,7 @@ impl LineWaiter {
 impl Waiter for LineWaiter {
     fn join(&mut self) -> Watching<'_, bool> {
         Box::pin(async move {
-            self.permit = Arc::clone(&self.lines.waiters).try_acquire_owned().ok();
-            if self.permit.is_none() {
-                let queue = "keys that blocked clients wait for";
-                return Err(RequestError::Overloaded { queue, limit: MAX_WAITERS });
-            }
+            self.permit = Some(self.lines.waiters.try_claim(self.wait.holder, 1)?);
             Ok(self.step(Step::Join).await.unwrap_or(true))
         })
     }
@@ -180,7 +182,7 @@ impl Waiter for LineWaiter {
             let Some(node) = self.place_at.take() else { return };
             let (context, request) = (self.context, self.request(Step::Leave));
             // If the request is lost, the place expires.
-            drop(self.lines.ask(context, node, request).await);
+            drop(self.lines.ask(context, self.wait.holder, node, request).await);
         })
     }
 }

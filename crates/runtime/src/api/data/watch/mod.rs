@@ -33,13 +33,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use meridian_service::pool::{Holder, Pool};
 use meridian_service::{AdminCall, CallContext, RequestError, Watch, WatchStream, WatchedKeys};
 use meridian_store::Store;
 use meridian_types::{NodeId, VnodeId};
 use meridian_wire::v1;
 use meridian_wire::v1::watch_replica_request::Request as ReplicaRequest;
 use prost::Message;
-use tokio::sync::Semaphore;
 
 use self::cursor::{Annex, Cursor, CursorScope};
 use self::merging::merge_digest;
@@ -55,7 +55,7 @@ use crate::net::{Rpc, operation_failed};
 use crate::paxos::TableModes;
 
 /// The maximum number of watches on one node.
-const MAX_WATCHES: u32 = 1_024;
+const MAX_WATCHES: usize = 1_024;
 
 /// A watch counts once for each so many vnodes, because it holds a clock of each.
 const VNODES_PER_WATCH: u32 = 1_024;
@@ -63,8 +63,7 @@ const VNODES_PER_WATCH: u32 = 1_024;
 /// The maximum number of vnodes of one watch. Its cursor then has a few megabytes.
 const MAX_VNODES: u32 = 65_536;
 
-/// The maximum number of requests that watches have open at other nodes. It leaves three quarters
-/// of the requests in flight to clients.
+/// The maximum number of requests that watches have open at other nodes.
 const MAX_REMOTE_CALLS: usize = 4_096;
 
 /// How long a replica may take for a request, besides the wait of a poll.
@@ -90,8 +89,8 @@ pub(crate) struct Watches {
     modes: Arc<TableModes>,
     resolver: Arc<Resolver>,
     source: Arc<WatchSource>,
-    open: Arc<Semaphore>,
-    remote_calls: Semaphore,
+    open: Pool,
+    remote_calls: Pool,
 }
 
 impl Watches {
@@ -104,8 +103,8 @@ impl Watches {
         resolver: Arc<Resolver>,
         source: Arc<WatchSource>,
     ) -> Self {
-        let open = Arc::new(Semaphore::new(MAX_WATCHES as usize));
-        let remote_calls = Semaphore::new(MAX_REMOTE_CALLS);
+        let open = Pool::new("watches", MAX_WATCHES);
+        let remote_calls = Pool::new("requests of watches", MAX_REMOTE_CALLS);
         Self { env, store, cluster, rpc, modes, resolver, source, open, remote_calls }
     }
 
@@ -124,9 +123,7 @@ impl Watches {
         }
         let vnodes = self.vnodes_of(&watch.keys)?;
         let weight = (vnodes.end - vnodes.start).div_ceil(VNODES_PER_WATCH);
-        let Ok(permit) = Arc::clone(&self.open).try_acquire_many_owned(weight) else {
-            return Err(RequestError::Overloaded { queue: "watches", limit: MAX_WATCHES as usize });
-        };
+        let permit = self.open.try_claim(watch.holder, weight as usize)?;
         let vnodes = vnodes.map(VnodeId);
         let (progress, annex) = match watch.cursor.take() {
             Some(sealed) => {
@@ -272,9 +269,20 @@ impl Watches {
         self.cluster.topology().nodes().iter().map(|it| (it.id, rank(it.id, it.dc))).collect()
     }
 
-    /// Sends a request to a replica, which may be this node.
+    /// Sends a request of the node itself to a replica, which may be this node.
     pub(super) async fn ask<R: Message + Default>(
         &self,
+        context: &CallContext,
+        node: NodeId,
+        request: ReplicaRequest,
+    ) -> Result<R, RequestError> {
+        self.ask_for(Holder::NODE, context, node, request).await
+    }
+
+    /// As [`Self::ask`], for a user's watch.
+    async fn ask_for<R: Message + Default>(
+        &self,
+        holder: Holder,
         context: &CallContext,
         node: NodeId,
         request: ReplicaRequest,
@@ -282,10 +290,7 @@ impl Watches {
         let response = if node == self.env.id() {
             self.source.serve(request).await?
         } else {
-            let Ok(_permit) = self.remote_calls.try_acquire() else {
-                let (queue, limit) = ("requests of watches", MAX_REMOTE_CALLS);
-                return Err(RequestError::Overloaded { queue, limit });
-            };
+            let _permit = self.rpc.in_flight().exempt(self.remote_calls.try_claim(holder, 1)?);
             let timeout = match &request {
                 ReplicaRequest::Fetch(_) | ReplicaRequest::Rows(_) => FETCH_TIMEOUT_MS,
                 ReplicaRequest::Poll(poll) if poll.since.is_some() => {
@@ -295,7 +300,8 @@ impl Watches {
             };
             let context = CallContext { timeout: Duration::from_millis(timeout), ..*context };
             let request = v1::WatchReplicaRequest { request: Some(request) }.encode_to_vec();
-            let call = AdminCall::new(WatchSource::OPERATION, request.into(), None);
+            let mut call = AdminCall::new(WatchSource::OPERATION, request.into(), None);
+            call.holder = holder;
             self.rpc.forward_operation(&context, node, &call, true).await?
         };
         R::decode(response).map_err(|_malformed| self.rpc.unexpected_reply(node))

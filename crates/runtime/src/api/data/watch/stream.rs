@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use meridian_crdt::{DotSet, VnodeClock};
+use meridian_service::pool::Permit;
 use meridian_service::{
     CallContext, Checkpoint, DcShortfall, RequestError, Watch, WatchEvent, WatchStream,
     WatchedKeys, Watching,
@@ -13,7 +14,7 @@ use meridian_types::{ConsistencyLevel, Millis, NodeId, TableId, VnodeId};
 use meridian_wire::v1;
 use meridian_wire::v1::watch_fetched::Status;
 use meridian_wire::v1::watch_replica_request::Request;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 
 use super::cursor::{Annex, Origin, seal};
 use super::merging::{is_unversioned, merge_digest};
@@ -81,7 +82,7 @@ pub(super) struct Stream {
     review_at: Millis,
     checkpoint_at: Millis,
     isolated_since: Option<Millis>,
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
 }
 
 impl WatchStream for Stream {
@@ -96,7 +97,7 @@ impl Stream {
         context: CallContext,
         (table, watch): (&TableRef, Watch),
         (progress, annex): (Progress, Annex),
-        permit: OwnedSemaphorePermit,
+        permit: Permit,
     ) -> Self {
         let (now, (reply_to, replies)) = (watches.env.now(), mpsc::unbounded_channel());
         Self {
@@ -236,7 +237,7 @@ impl Stream {
     }
 
     fn send(&self, table: &TableRef, node: NodeId, ask: Ask) {
-        let (context, replies) = (self.context, self.reply_to.clone());
+        let (context, holder, replies) = (self.context, self.watch.holder, self.reply_to.clone());
         let request = match ask {
             Ask::Poll(since) => {
                 let vnode = match &self.watch.keys {
@@ -262,8 +263,10 @@ impl Stream {
         self.watches.spawn(move |watches| async move {
             let call = async {
                 match request {
-                    Request::Poll(_) => Reply::Polled(watches.ask(&context, node, request).await),
-                    _ => Reply::Fetched(watches.ask(&context, node, request).await),
+                    Request::Poll(_) => {
+                        Reply::Polled(watches.ask_for(holder, &context, node, request).await)
+                    }
+                    _ => Reply::Fetched(watches.ask_for(holder, &context, node, request).await),
                 }
             };
             // A request to another node stays in flight until its answer, and must stay counted.

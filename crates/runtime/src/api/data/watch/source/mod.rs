@@ -6,7 +6,8 @@ mod vnode;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_service::{KeyChange, RequestError, Watch, WatchedState};
+use meridian_service::pool::Pool;
+use meridian_service::{AdminCall, KeyChange, RequestError, Watch, WatchedState};
 use meridian_store::{Store, VnodeView};
 use meridian_types::{Epoch, KeyspaceId, ReadClass, VnodeId};
 use meridian_wire::v1;
@@ -69,7 +70,7 @@ pub(crate) struct WatchSource {
     row_reader: Arc<RowReader>,
     merger: Arc<Merger>,
     starts: Arc<Starts>,
-    peer_requests: Arc<Semaphore>,
+    peer_requests: Pool,
     reading: Semaphore,
     parked: Mutex<Parked>,
     /// The snapshots of the large keys that backups are reading.
@@ -115,7 +116,7 @@ impl WatchSource {
             replica,
             row_reader,
             merger,
-            peer_requests: Arc::new(Semaphore::new(MAX_PEER_REQUESTS)),
+            peer_requests: Pool::new("requests of watches", MAX_PEER_REQUESTS),
             reading: Semaphore::new(MAX_READING),
             parked: Mutex::default(),
             snapshots: Leases::new(),
@@ -148,15 +149,13 @@ impl WatchSource {
     }
 
     /// Serves another node. Polls wait for seconds, so they do not count as forwarded requests.
-    pub(crate) fn serve_peer(self: &Arc<Self>, caller: Caller, request: Bytes) {
-        let Ok(permit) = Arc::clone(&self.peer_requests).try_acquire_owned() else {
-            let (queue, limit) = ("requests of watches", MAX_PEER_REQUESTS);
-            return self
-                .rpc
-                .answer_operation(caller, Err(RequestError::Overloaded { queue, limit }));
+    pub(crate) fn serve_peer(self: &Arc<Self>, caller: Caller, call: AdminCall) {
+        let permit = match self.peer_requests.try_claim(call.holder, 1) {
+            Ok(permit) => permit,
+            Err(error) => return self.rpc.answer_operation(caller, Err(error)),
         };
         self.spawn(move |this| async move {
-            let result = match v1::WatchReplicaRequest::decode(request) {
+            let result = match v1::WatchReplicaRequest::decode(call.request) {
                 Ok(v1::WatchReplicaRequest { request: Some(request) }) => this.serve(request).await,
                 _ => Err(failed("the request is malformed")),
             };
