@@ -36,8 +36,22 @@ impl Server {
     /// # Errors
     /// It does not start.
     pub async fn start(folder: &Path) -> Result<Self> {
+        Self::start_by(Command::new(binary()?), folder).await
+    }
+
+    /// As [`Self::start`], with a hard limit on open files.
+    ///
+    /// # Errors
+    /// It does not start.
+    pub async fn start_with_open_files(folder: &Path, limit: usize) -> Result<Self> {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &format!(r#"ulimit -n {limit} && exec "$0" "$@""#)]).arg(binary()?);
+        Self::start_by(shell, folder).await
+    }
+
+    async fn start_by(mut program: Command, folder: &Path) -> Result<Self> {
         let log = folder.join("node.log");
-        let process = Command::new(binary()?)
+        let process = program
             .args(["server", "--stop-with-input", "--config", "node.toml"])
             .args(FLAGS.iter().flat_map(|flag| ["--set", flag]))
             .current_dir(folder)

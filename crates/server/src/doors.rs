@@ -8,15 +8,16 @@ use std::sync::Arc;
 use meridian_front::memory::{ClientMemory, DEFAULT_BYTES, Pressure};
 use meridian_resp::Server;
 use meridian_service::Service;
-use meridian_telemetry::{Door, Metrics, Task};
+use meridian_telemetry::{Door, Metrics, SystemSample, Task};
 use meridian_tls::{Mode, NodeTls};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::descriptors::Descriptors;
 use crate::front::Front;
 use crate::handshake::Handshake;
-use crate::listener::{BACKLOG, Hall};
+use crate::listener::{Admitted, BACKLOG, Hall};
 use crate::{DevCluster, DoorAddresses, DoorsOptions, HealthSource, PipelineOrder, grpc, rest};
 
 /// A door that could not be opened. None is open then.
@@ -119,9 +120,39 @@ fn open_resp(server: &Server, hall: &Hall, listener: TcpListener, in_cluster: bo
         let plain = |it: SocketAddr| SocketAddr::new(it.ip().to_canonical(), it.port());
         let client =
             port.register(plain(peer), socket.local_addr().ok().map(plain), closing.clone());
-        move |stream| client.serve(stream)
+        move |stream, admitted: Admitted| client.serve(stream, admitted.slot)
     };
     server.add_listener(hall.open_registering(listener, register, meridian_resp::TOO_MANY_CLIENTS));
+}
+
+/// Starts to limit the listeners to the file descriptors that the node can spare.
+async fn limit_descriptors(front: &Front, metrics: &Arc<Metrics>) -> Arc<Descriptors> {
+    let (descriptors, mut sample) = (Descriptors::new(), SystemSample::default());
+    let (options, metrics) = (Arc::clone(&front.options), Arc::clone(metrics));
+    let report = move |limit: usize| {
+        let doors = [
+            (Door::Resp, options.resp),
+            (Door::RespCluster, options.resp_cluster),
+            (Door::Rest, options.rest),
+            (Door::Grpc, options.grpc),
+        ];
+        for (door, _) in doors.into_iter().filter(|(_, address)| address.is_some()) {
+            metrics.set_connection_limit(door, limit.min(options.limits.connections));
+        }
+    };
+    let connections = descriptors.measure(&mut sample).await.unwrap_or(usize::MAX);
+    if connections < front.limits().connections {
+        tracing::warn!(
+            connections,
+            "the limit on open files allows fewer client connections than `limits.connections`; \
+             raise it (`ulimit -n`, LimitNOFILE)"
+        );
+    }
+    report(connections);
+    let follow = Arc::clone(&descriptors).follow(sample, report);
+    let follow = front.stopping().clone().run_until_cancelled_owned(follow);
+    tokio::spawn(front.panics.watch(Task::critical("file descriptor limit"), follow));
+    descriptors
 }
 
 impl Doors {
@@ -192,11 +223,11 @@ impl Doors {
         let memory = Arc::clone(front.memory());
         let evict = stopping.clone().run_until_cancelled_owned(memory.clone().close_stalled());
         tokio::spawn(front.panics.watch(Task::critical("slow client eviction"), evict));
+        let descriptors = limit_descriptors(&front, &metrics).await;
         let hall = |door| {
-            metrics.set_connection_limit(door, options.limits.connections);
             let handshake =
                 Handshake { tls: tls.clone(), door, limit: options.limits.head_timeout };
-            Hall::new(&front, metrics.door(door), handshake)
+            Hall::new(&front, Arc::clone(&descriptors), metrics.door(door), handshake)
         };
         let mut doors = Self {
             halls: Vec::new(),

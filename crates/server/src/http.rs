@@ -15,19 +15,22 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{ConnectInfo, Request};
+use axum::http::Extensions;
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
+use meridian_front::access::Principal;
 use meridian_front::memory::{Account, Held};
+use meridian_service::RequestError;
 use meridian_telemetry::Panics;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, sleep};
 
 use crate::DoorLimits;
 use crate::counted_body::{Download, Upload};
-use crate::listener::{CONNECTION, Hall, Stream};
+use crate::listener::{Admitted, CONNECTION, Hall, Stream};
 
 /// Bytes of all headers of a request. The longest is a causal context of 64 KiB, base64url-encoded.
 const MAX_HEAD_BYTES: usize = 128 << 10;
@@ -52,11 +55,27 @@ pub(crate) fn mark_authenticated(request: &Request) {
     }
 }
 
+/// Counts a request's connection against its user, and closes it if that user has too many.
+pub(crate) fn assign_connection(
+    request: &Extensions,
+    user: &Principal,
+) -> Result<(), RequestError> {
+    let admitted = request.get::<Arc<Activity>>().and_then(|it| it.admitted.as_ref());
+    admitted.map_or(Ok(()), |it| it.slot.assign(user).inspect_err(|_| it.closing.cancel()))
+}
+
 /// Serves one connection until the client leaves, fails to authenticate, or the node stops.
 /// Requests carry the client's address as [`ConnectInfo`].
-pub(crate) async fn serve(stream: Stream, router: Router, hall: Hall, limits: DoorLimits) {
+pub(crate) async fn serve(
+    stream: Stream,
+    admitted: Option<Admitted>,
+    router: Router,
+    hall: Hall,
+    limits: DoorLimits,
+) {
     let Ok(peer) = stream.socket().peer_addr() else { return };
-    let activity = Arc::new(Activity::default());
+    let closing = admitted.as_ref().map_or(&hall.stopping, |it| &it.closing).clone();
+    let activity = Arc::new(Activity { admitted, ..Activity::default() });
     let (router, of_requests) = (TowerToHyperService::new(router), Arc::clone(&activity));
     let account = hall.memory.open(&hall.metrics);
     let io = TokioIo::new(Watched {
@@ -87,7 +106,7 @@ pub(crate) async fn serve(stream: Stream, router: Router, hall: Hall, limits: Do
             }
             return;
         }
-        () = hall.stopping.cancelled() => {}
+        () = closing.cancelled() => {}
         () = activity.unauthenticated_for(limits.head_timeout) => {}
     }
     connection.as_mut().graceful_shutdown();
@@ -128,6 +147,8 @@ fn builder(executor: Executor, limits: &DoorLimits, window: u32) -> auto::Builde
 /// What happens on one connection.
 #[derive(Default)]
 struct Activity {
+    /// `None` if the connection is over the limit.
+    admitted: Option<Admitted>,
     authenticated: AtomicBool,
     /// Requests that have no response yet.
     running: AtomicUsize,

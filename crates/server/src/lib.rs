@@ -22,6 +22,7 @@
 
 mod access;
 mod counted_body;
+mod descriptors;
 mod dev;
 mod doors;
 mod elements;

@@ -9,18 +9,20 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, select};
 use meridian_base::poll_set::when_woken;
-use meridian_front::Front;
 use meridian_front::memory::ClientMemory;
+use meridian_front::{ConnectionSlot, Front};
 use meridian_resp::Backlog;
+use meridian_service::pool::Pool;
 use meridian_telemetry::{DoorMetrics, Panics, Task};
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::descriptors::Descriptors;
 use crate::handshake::Handshake;
 
 /// A client's connection.
@@ -84,7 +86,9 @@ impl<A: Fn(TcpStream, SocketAddr) + Send + Sync> Backlog for Acceptor<A> {
 /// One door's connections.
 #[derive(Clone)]
 pub(crate) struct Hall {
-    places: Arc<Semaphore>,
+    front: Front,
+    slots: Pool,
+    descriptors: Arc<Descriptors>,
     pub(crate) metrics: DoorMetrics,
     pub(crate) memory: Arc<ClientMemory>,
     /// Cancelled when the node stops: finish what runs and leave.
@@ -97,23 +101,25 @@ pub(crate) struct Hall {
     overflow: Option<(Arc<Semaphore>, Overflow)>,
 }
 
-/// A connection's place; given back when dropped.
-pub(crate) struct Place {
-    _permit: OwnedSemaphorePermit,
-    metrics: DoorMetrics,
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.metrics.connections.dec();
-    }
+/// A connection that is within the limits, or may be once it has logged in.
+#[derive(Clone)]
+pub(crate) struct Admitted {
+    pub(crate) slot: Arc<ConnectionSlot>,
+    /// Cancelled to close the connection after its running requests.
+    pub(crate) closing: CancellationToken,
 }
 
 impl Hall {
-    pub(crate) fn new(front: &Front, metrics: DoorMetrics, handshake: Handshake) -> Self {
-        let connections = front.options.limits.connections;
+    pub(crate) fn new(
+        front: &Front,
+        descriptors: Arc<Descriptors>,
+        metrics: DoorMetrics,
+        handshake: Handshake,
+    ) -> Self {
         Self {
-            places: Arc::new(Semaphore::new(connections.min(Semaphore::MAX_PERMITS))),
+            front: front.clone(),
+            slots: Pool::new("connections", front.options.limits.connections),
+            descriptors,
             metrics,
             stopping: front.stopping().child_token(),
             evicted: CancellationToken::new(),
@@ -135,27 +141,20 @@ impl Hall {
         self.tasks.spawn(self.panics.watch(task, future));
     }
 
-    fn place(&self) -> Option<Place> {
-        let permit = self.places.clone().try_acquire_owned().ok()?;
-        self.metrics.accepted.inc();
-        self.metrics.connections.inc();
-        Some(Place { _permit: permit, metrics: self.metrics.clone() })
-    }
-
     /// Lets connections in until the node stops. `welcome` serves one that has a place, `refuse`
     /// is what one without a place is told.
     pub(crate) fn open<F>(
         &self,
         listener: TcpListener,
-        welcome: impl Fn(Stream, SocketAddr) -> F + Send + Sync + 'static,
+        welcome: impl Fn(Stream, Admitted) -> F + Send + Sync + 'static,
         refuse: &'static [u8],
     ) where
         F: Future<Output = ()> + Send + 'static,
     {
         let welcome = Arc::new(welcome);
-        let register = move |_: &TcpStream, peer, _: &CancellationToken| {
+        let register = move |_: &TcpStream, _: SocketAddr, _: &CancellationToken| {
             let welcome = Arc::clone(&welcome);
-            move |stream| welcome(stream, peer)
+            move |stream, admitted| welcome(stream, admitted)
         };
         self.open_registering(listener, register, refuse);
     }
@@ -169,7 +168,7 @@ impl Hall {
         refuse: &'static [u8],
     ) -> Weak<dyn Backlog>
     where
-        W: FnOnce(Stream) -> F + Send + 'static,
+        W: FnOnce(Stream, Admitted) -> F + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
         let hall = self.clone();
@@ -197,11 +196,12 @@ impl Hall {
         register: &impl Fn(&TcpStream, SocketAddr, &CancellationToken) -> W,
         refuse: &'static [u8],
     ) where
-        W: FnOnce(Stream) -> F + Send + 'static,
+        W: FnOnce(Stream, Admitted) -> F + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
-        let Some(place) = self.place() else {
-            self.metrics.refused.inc();
+        let pools = [&self.slots, &self.descriptors.pool];
+        let Some(slot) = ConnectionSlot::claim(&self.front, peer.ip(), &pools, &self.metrics)
+        else {
             if let Some((slots, handler)) = self.overflow.clone()
                 && let Ok(slot) = slots.try_acquire_owned()
             {
@@ -237,14 +237,16 @@ impl Hall {
         }
         let (hall, closing) = (self.clone(), self.stopping.child_token());
         let welcome = register(&stream, peer, &closing);
+        let tracked = self.descriptors.track(closing.clone());
+        let admitted = Admitted { slot: Arc::new(slot), closing: closing.clone() };
         self.spawn(CONNECTION, async move {
-            let _place = place;
+            let _tracked = tracked;
             // Boxed, so that an established connection does not keep the handshake's memory.
             let handshake = Box::pin(hall.handshake.perform(stream, peer));
             let Some(Some(stream)) = closing.run_until_cancelled_owned(handshake).await else {
                 return;
             };
-            select(pin!(welcome(stream)), when_woken(hall.evicted.cancelled())).await;
+            select(pin!(welcome(stream, admitted)), when_woken(hall.evicted.cancelled())).await;
         });
     }
 

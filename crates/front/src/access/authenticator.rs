@@ -11,15 +11,17 @@ use arc_swap::ArcSwap;
 use meridian_auth::{
     Attempt, DEFAULT_USER, Directory, Login, LoginLimiter, PasswordHash, Token, Verdict,
 };
+use meridian_service::pool::Pool;
 use meridian_service::{RequestError, UserObserver};
 use meridian_types::Millis;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use super::audit;
 use super::meters::Meters;
 use super::principal::{Identity, Principal, Validity};
 use crate::Password;
+use crate::connection::holder_of_address;
 
 /// The most password hashes that are computed at a time.
 const MAX_HASHING: usize = 2;
@@ -67,8 +69,9 @@ pub struct Authenticator {
     started: Instant,
     limiter: Mutex<LoginLimiter>,
     verified: Mutex<BTreeSet<[u8; 32]>>,
-    waiting: Semaphore,
-    hashing: Arc<Semaphore>,
+    /// Shared by address, because a client can claim any number of names.
+    waiting: Pool,
+    hashing: Pool,
 }
 
 impl UserObserver for Authenticator {
@@ -106,8 +109,8 @@ impl Authenticator {
             started: Instant::now(),
             limiter: Mutex::default(),
             verified: Mutex::default(),
-            waiting: Semaphore::new(MAX_WAITING),
-            hashing: Arc::new(Semaphore::new(MAX_HASHING)),
+            waiting: Pool::new("waiting logins", MAX_WAITING),
+            hashing: Pool::with_reserve("password hashes", MAX_HASHING, 0),
         }
     }
 
@@ -228,9 +231,9 @@ impl Authenticator {
         if is_cached() {
             return Ok(());
         }
-        let overloaded = RequestError::Overloaded { queue: "waiting logins", limit: MAX_WAITING };
-        let _waiting = self.waiting.try_acquire().ok().ok_or(LoginError::Request(overloaded))?;
-        let permit = Arc::clone(&self.hashing).acquire_owned().await;
+        let holder = holder_of_address(peer);
+        let _waiting = self.waiting.try_claim(holder, 1).map_err(LoginError::Request)?;
+        let permit = self.hashing.claim(holder, 1).await;
         // The logins ahead in the queue may have used up the limit or verified the same password.
         self.admit(&attempt)?;
         if is_cached() {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use meridian_front::access::{Principal, permissions};
 use meridian_front::{DoorsOptions, PipelineOrder};
+use meridian_service::pool::Holder;
 use meridian_types::{ConsistencyLevel, TableName};
 
 use super::db::caller::CausalSession;
@@ -65,7 +66,8 @@ impl Session {
     ) -> Result<()> {
         let subscriber =
             self.subscriber.get_or_insert_with(|| Subscriber::new(self.id, &shared.channels));
-        let changed = subscriber.change(subscription, protocol, out);
+        let holder = self.principal.as_ref().map_or(Holder::NODE, Principal::holder);
+        let changed = subscriber.change(subscription, holder, protocol, out);
         self.subscriber.take_if(|subscriber| subscriber.is_empty());
         shared.clients.change(self.id, |client| client.is_subscribed = self.subscriber.is_some());
         changed

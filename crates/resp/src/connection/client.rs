@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use meridian_base::poll_set::when_woken;
+use meridian_front::ConnectionSlot;
 use meridian_types::RequestId;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
@@ -29,6 +30,7 @@ use super::read_ahead::ReadAhead;
 use super::server::{Port, Registration, Stream};
 use crate::codec::args::{Args, RawCommand};
 use crate::codec::batch::FrameBatch;
+use crate::codec::error::refused;
 use crate::codec::frame::{Frame, FrameError, FrameLimits, Parser};
 use crate::codec::reply::Reply;
 use crate::commands::Action;
@@ -54,12 +56,16 @@ const COMMANDS_PER_TURN: usize = 16;
 const BEFORE_LOGIN: FrameLimits =
     FrameLimits { args: 16, arg_bytes: 16 << 10, inline_bytes: 32 << 10, command_bytes: 64 << 10 };
 
-pub(crate) async fn serve_client(client: Registration, mut stream: Stream) {
+pub(crate) async fn serve_client(
+    client: Registration,
+    mut stream: Stream,
+    slot: Arc<ConnectionSlot>,
+) {
     let Registration { port, id, peer, closing } = &client;
     let executor = &*port.executor;
     match Session::new(*id, port.in_cluster, &executor.shared) {
         Ok(session) => {
-            let mut connection = Connection::new(executor, peer.ip(), session);
+            let mut connection = Connection::new(executor, peer.ip(), &slot, session);
             if let Err(error) = connection.run(&mut stream, port, closing).await {
                 tracing::debug!(%peer, "client disconnected: {error}");
             }
@@ -99,6 +105,7 @@ impl Next {
 struct Connection<'a> {
     executor: &'a Executor,
     peer: IpAddr,
+    slot: &'a ConnectionSlot,
     session: Session,
     pipeline: Pipeline<'a>,
     parser: Parser,
@@ -127,7 +134,12 @@ struct Connection<'a> {
 }
 
 impl<'a> Connection<'a> {
-    fn new(executor: &'a Executor, peer: IpAddr, session: Session) -> Self {
+    fn new(
+        executor: &'a Executor,
+        peer: IpAddr,
+        slot: &'a ConnectionSlot,
+        session: Session,
+    ) -> Self {
         let limits = executor.front.limits();
         let limits = FrameLimits {
             args: limits.data.batch_keys * 2 + 8,
@@ -138,6 +150,7 @@ impl<'a> Connection<'a> {
         Self {
             executor,
             peer,
+            slot,
             session,
             pipeline: Pipeline::new(executor.order),
             parser: Parser::default(),
@@ -297,7 +310,11 @@ impl<'a> Connection<'a> {
     }
 
     async fn log_in(&mut self, envelope: Envelope, login: Login) {
-        let replied = login.run(&self.executor.front, self.peer, &mut self.session).await;
+        let mut replied = login.run(&self.executor.front, self.peer, &mut self.session).await;
+        if self.session.principal.take_if(|user| self.slot.assign(user).is_err()).is_some() {
+            replied = Err(refused("max number of clients reached"));
+            self.hang_up();
+        }
         self.session.register(&self.executor.shared.clients);
         let reply = replied.unwrap_or_else(Reply::from);
         self.pipeline.reply(self.envelope(envelope.silent), reply, &mut self.output);

@@ -206,7 +206,9 @@ pub(crate) async fn open(
     let routes = data::add_routes(operations::add_routes(routes, &front), &front);
     let router = gate::protect(routes, front);
     let inside = hall.clone();
-    let welcome = move |stream, _| http::serve(stream, router.clone(), inside.clone(), limits);
+    let welcome = move |stream, admitted| {
+        http::serve(stream, Some(admitted), router.clone(), inside.clone(), limits)
+    };
     hall.open(listener, welcome, http::DOOR_FULL);
     Ok(HealthReporter(reporter))
 }

@@ -170,7 +170,9 @@ pub(crate) fn open(
     let router = router(Desk { front, metrics, health, dev, openapi: Arc::default() });
     let inside = hall.clone();
     let hall = hall.with_overflow(overflow::handler(router.clone(), hall.clone(), limits));
-    let welcome = move |stream, _| http::serve(stream, router.clone(), inside.clone(), limits);
+    let welcome = move |stream, admitted| {
+        http::serve(stream, Some(admitted), router.clone(), inside.clone(), limits)
+    };
     hall.open(listener, welcome, http::DOOR_FULL);
 }
 

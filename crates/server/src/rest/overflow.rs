@@ -19,7 +19,7 @@ const PATHS: [&str; 4] = ["/health", "/health/live", "/health/ready", "/metrics"
 /// Serves one request on a connection that is over the limit.
 pub(super) fn handler(router: Router, hall: Hall, limits: DoorLimits) -> Overflow {
     let router = router.layer(from_fn(only_monitoring));
-    Arc::new(move |stream| http::serve(stream, router.clone(), hall.clone(), limits).boxed())
+    Arc::new(move |stream| http::serve(stream, None, router.clone(), hall.clone(), limits).boxed())
 }
 
 async fn only_monitoring(request: Request, next: Next) -> Response {

@@ -136,7 +136,7 @@ impl Across<'_> {
     async fn run_on_thread(&self, state: &mut State) -> Result<(), RequestError> {
         let (&Self { db, began, .. }, &Caller { front, context, .. }) = (self, self.caller);
         let principal = &*self.caller.rights();
-        let permit = Arc::clone(&db.shared.across.threads).acquire_owned().await;
+        let permit = db.shared.across.threads.claim(principal.holder(), 1).await;
         let ((dry_runs, mut asked), parts) = (mpsc::channel(1), std::mem::take(&mut state.parts));
         let mut remote =
             Remote { front: front.clone(), began, runs: state.runs, parts, dry_runs, bytes: 0 };

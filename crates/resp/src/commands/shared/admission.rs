@@ -1,10 +1,10 @@
 //! Limits the transactions across slots that run on this node at a time.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::{Mutex, MutexGuard, Semaphore};
+use meridian_service::pool::Pool;
+use tokio::sync::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The number of locks that declared keys share.
@@ -16,14 +16,14 @@ const THREADS: usize = 16;
 pub(crate) struct Admission {
     /// Transactions with a common key would only spoil each other's runs, so they take turns.
     turns: Vec<Mutex<()>>,
-    pub(crate) threads: Arc<Semaphore>,
+    pub(crate) threads: Pool,
 }
 
 impl Default for Admission {
     fn default() -> Self {
         Self {
             turns: (0..TURNS).map(|_| Mutex::new(())).collect(),
-            threads: Arc::new(Semaphore::new(THREADS)),
+            threads: Pool::new("transactions across slots", THREADS),
         }
     }
 }

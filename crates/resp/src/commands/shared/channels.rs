@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use meridian_service::Publication;
+use meridian_service::pool::{Holder, Permit, Pool};
 use parking_lot::RwLock;
 
 use super::subscriber::Mailbox;
@@ -55,22 +56,37 @@ pub(crate) type Name = (ChannelKind, Bytes);
 #[derive(Debug, Default)]
 pub(crate) struct Channels(RwLock<Table>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Table {
-    /// By name, then by connection.
-    subscribers: BTreeMap<Name, BTreeMap<u64, Arc<Mailbox>>>,
-    name_bytes: usize,
+    subscribers: BTreeMap<Name, Subscribers>,
+    name_bytes: Pool,
+    patterns: Pool,
+    /// A pattern counts against the user who subscribed to it first.
+    pattern_permits: BTreeMap<Name, Permit>,
 }
 
-fn weight<'n>(names: impl IntoIterator<Item = &'n Name>) -> usize {
-    names.into_iter().map(|(_, name)| NAME_WEIGHT + name.len()).sum()
+/// The subscriptions to one name, by connection.
+type Subscribers = BTreeMap<u64, Subscribed>;
+
+#[derive(Debug)]
+struct Subscribed {
+    mailbox: Arc<Mailbox>,
+    _name_bytes: Permit,
+}
+
+impl Default for Table {
+    fn default() -> Self {
+        Self {
+            subscribers: BTreeMap::new(),
+            name_bytes: Pool::new("bytes of subscriptions", MAX_NAME_BYTES),
+            patterns: Pool::new("patterns", MAX_PATTERNS),
+            pattern_permits: BTreeMap::new(),
+        }
+    }
 }
 
 impl Table {
-    fn of(
-        &self,
-        kind: ChannelKind,
-    ) -> impl Iterator<Item = (&Bytes, &BTreeMap<u64, Arc<Mailbox>>)> {
+    fn of(&self, kind: ChannelKind) -> impl Iterator<Item = (&Bytes, &Subscribers)> {
         let from = self.subscribers.range((kind, Bytes::new())..);
         from.take_while(move |((of, _), _)| *of == kind)
             .map(|((_, name), mailboxes)| (name, mailboxes))
@@ -112,11 +128,11 @@ impl Channels {
         let kind = if *sharded { ChannelKind::Sharded } else { ChannelKind::Channel };
         let table = self.0.read();
         let mut receivers = 0;
-        let mut put = |mailboxes: &BTreeMap<u64, Arc<Mailbox>>, push: Bytes| {
+        let mut put = |mailboxes: &Subscribers, push: Bytes| {
             receivers += mailboxes.len();
             mailboxes
                 .values()
-                .for_each(|mailbox| mailbox.put(push.clone(), mailboxes.len(), database));
+                .for_each(|it| it.mailbox.put(push.clone(), mailboxes.len(), database));
         };
         if let Some(mailboxes) = table.subscribers.get(&(kind, channel.clone())) {
             put(mailboxes, push(kind, &[channel, message]));
@@ -146,27 +162,29 @@ impl Channels {
     pub(crate) fn add(
         &self,
         connection: u64,
+        holder: Holder,
         mailbox: &Arc<Mailbox>,
         names: &BTreeSet<Name>,
     ) -> Result<()> {
         let mut table = self.0.write();
         let is_new =
             |name: &&Name| name.0 == ChannelKind::Pattern && !table.subscribers.contains_key(name);
-        let new = names.iter().filter(is_new).count();
-        if new > 0 && table.of(ChannelKind::Pattern).count() + new > MAX_PATTERNS {
+        let claim = |name: &Name| Some((name.clone(), table.patterns.try_claim(holder, 1).ok()?));
+        let Some(patterns) = names.iter().filter(is_new).map(claim).collect::<Option<Vec<_>>>()
+        else {
             let why =
                 format!("this node has reached its limit of {MAX_PATTERNS} pattern subscriptions");
             return Err(refused(why));
-        }
-        let bytes = table.name_bytes + weight(names);
-        if bytes > MAX_NAME_BYTES {
+        };
+        let claim = |name: &Name| table.name_bytes.try_claim(holder, NAME_WEIGHT + name.1.len());
+        let Ok(permits) = names.iter().map(claim).collect::<Result<Vec<_>, _>>() else {
             let why = "this node has reached its limit for channel subscriptions";
             return Err(refused(why));
-        }
-        table.name_bytes = bytes;
-        for name in names {
-            let mailboxes = table.subscribers.entry(name.clone()).or_default();
-            mailboxes.insert(connection, Arc::clone(mailbox));
+        };
+        table.pattern_permits.extend(patterns);
+        for (name, permit) in names.iter().zip(permits) {
+            let subscribed = Subscribed { mailbox: Arc::clone(mailbox), _name_bytes: permit };
+            table.subscribers.entry(name.clone()).or_default().insert(connection, subscribed);
         }
         Ok(())
     }
@@ -174,12 +192,12 @@ impl Channels {
     /// Removes existing subscriptions of a connection.
     pub(crate) fn remove(&self, connection: u64, names: &BTreeSet<Name>) {
         let mut table = self.0.write();
-        table.name_bytes -= weight(names);
         for name in names {
             if let Some(mailboxes) = table.subscribers.get_mut(name) {
                 mailboxes.remove(&connection);
                 if mailboxes.is_empty() {
                     table.subscribers.remove(name);
+                    table.pattern_permits.remove(name);
                 }
             }
         }

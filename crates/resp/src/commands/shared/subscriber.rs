@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use meridian_service::pool::Holder;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -156,6 +157,7 @@ impl Subscriber {
     pub(crate) fn change(
         &mut self,
         subscription: Subscription,
+        holder: Holder,
         protocol: Protocol,
         out: &mut BytesMut,
     ) -> Result<()> {
@@ -164,7 +166,7 @@ impl Subscriber {
         let mut names: Vec<Name> = names.into_iter().map(|name| (kind, name)).collect();
         if subscribes {
             let new = names.iter().filter(|name| !current.contains(*name)).cloned().collect();
-            self.channels.add(self.connection, &self.mailbox, &new)?;
+            self.channels.add(self.connection, holder, &self.mailbox, &new)?;
             self.needs_watches |= new.iter().any(|(_, name)| kind.may_match(name, b"__key"));
             self.is_notified |= self.needs_watches;
         } else {
