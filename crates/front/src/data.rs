@@ -94,9 +94,14 @@ impl Front {
             let weight = weight::of(call.request.len(), elements?);
             check_session(call.session.as_deref().unwrap_or_default())?;
             self.meter(&caller, (1, call.request.len()))?;
-            let (_running, mut context) = (self.memory().run(weight, writes).await, context);
+            let (_running, mut context) =
+                (self.memory().run(|| caller.holder(), weight, writes).await, context);
             let is_large = !writes && self.reads.expected_bytes() > 0;
-            let _room = if is_large { Some(self.reads.reserve(&mut context).await?) } else { None };
+            let _room = if is_large {
+                Some(self.reads.reserve(caller.holder(), &mut context).await?)
+            } else {
+                None
+            };
             let mut result = Ok(DataReply::default());
             let serving = async { result = self.service.data(context, call).await };
             let merge_failure = self.report_merges(Box::pin(serving)).await;

@@ -327,11 +327,14 @@ impl Front {
             admitted = admitted.and_then(|()| self.meter(caller, (weight::keys(&request), bytes)));
         }
         let elements = if admitted.is_ok() { weight::elements(&request) } else { 0 };
-        let _running = self.memory.run(weight::of(bytes, elements), elements > 0).await;
+        let _running =
+            self.memory.run(|| caller.holder(), weight::of(bytes, elements), elements > 0).await;
         if !is_read {
             self.reads.note(if matches!(*request, Request::Put(_)) { bytes } else { 0 });
         } else if admitted.is_ok() && self.reads.expected_bytes() > 0 {
-            admitted = Box::pin(self.reads.reserve(&mut context)).await.map(|it| room = Some(it));
+            admitted = Box::pin(self.reads.reserve(caller.holder(), &mut context))
+                .await
+                .map(|it| room = Some(it));
         }
         let mut result = match admitted {
             Ok(()) => {
@@ -387,7 +390,7 @@ impl Front {
                 .is_ok()
         });
         let weight = requests.iter().map(|it| weight::of(it.bytes(), weight::elements(it))).sum();
-        let _running = self.memory.run(weight, false).await;
+        let _running = self.memory.run(|| caller.holder(), weight, false).await;
         let served = self.service.call_all(context, requests, is_ordered).instrument(span).await;
         let mut results = served.unwrap_or_else(|error| vec![Err(error); count]);
         refused.into_iter().for_each(|(at, error)| results.insert(at, Err(error)));
@@ -426,7 +429,8 @@ impl Front {
             self.meter(caller, (transaction.keys.len(), transaction.bytes()))?;
             let weight = weight::of_transaction(&transaction, self.count_elements);
             // A dry run is read-only, so it does not wait for the turn that its transaction holds.
-            let _running = self.memory.run(weight, !transaction.read_only).await;
+            let _running =
+                self.memory.run(|| caller.holder(), weight, !transaction.read_only).await;
             let result = self.service.transact(context, transaction).await;
             result.inspect(|it| self.authenticator.meters.replied(caller, || result_bytes(it)))
         };
@@ -466,7 +470,7 @@ impl Front {
             self.meter(caller, (keys, parts.iter().map(Transaction::bytes).sum()))?;
             let weight = weight::of_parts(&parts, self.count_elements);
             // A part that only reads is staged too.
-            let _running = self.memory.run(weight, true).await;
+            let _running = self.memory.run(|| caller.holder(), weight, true).await;
             let outcomes = match reviser {
                 None => self.service.transact_all(context, parts).await,
                 Some(reviser) => self.service.transact_revising(context, parts, reviser).await,

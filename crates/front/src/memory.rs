@@ -18,9 +18,10 @@ use std::time::Duration;
 
 use futures::task::AtomicWaker;
 use meridian_service::RequestError;
+use meridian_service::pool::{self, Permit, Pool};
 use meridian_telemetry::DoorMetrics;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::sync::Notify;
 
 /// The limit of an embedded node that sets none.
 pub const DEFAULT_BYTES: usize = 1 << 30;
@@ -34,7 +35,7 @@ const RUNNING_SHARE: usize = 8;
 const TURN_SHARE: usize = 32;
 /// The turns of a node, and the most that one write needs.
 const TURNS: usize = 8;
-const MAX_TURNS: u32 = 6;
+const MAX_TURNS: usize = 6;
 /// While the process is short of memory, large uploads get one part in so many of the limit.
 const SCARCE_SHARE: usize = 4;
 /// A holder makes progress whenever it has sent or received this much.
@@ -68,7 +69,7 @@ pub struct ClientMemory {
     limit: usize,
     state: Mutex<Holders>,
     filled: Notify,
-    turns: Semaphore,
+    turns: Pool,
 }
 
 #[derive(Default)]
@@ -153,7 +154,7 @@ impl Holders {
 pub(crate) struct Running<'a> {
     pool: &'a ClientMemory,
     weight: usize,
-    turn: Option<SemaphorePermit<'a>>,
+    turn: Option<Permit>,
 }
 
 impl Drop for Running<'_> {
@@ -171,12 +172,16 @@ impl ClientMemory {
     /// Several uploads can end before the first has paused the others, so a heavy write continues its
     /// pause here. It is never refused, because it may undo an earlier one.
     #[inline]
-    pub(crate) async fn run(&self, weight: usize, writes: bool) -> Option<Running<'_>> {
+    pub(crate) async fn run(
+        &self,
+        user: impl FnOnce() -> pool::Holder,
+        weight: usize,
+        writes: bool,
+    ) -> Option<Running<'_>> {
         let mut running = (weight > FREE_BYTES).then(|| self.count(weight))?;
         let turns = weight / (self.limit / TURN_SHARE).max(1);
         if writes && turns > 0 {
-            let turns = u32::try_from(turns).unwrap_or(u32::MAX).min(MAX_TURNS);
-            running.turn = Box::pin(self.turns.acquire_many(turns)).await.ok();
+            running.turn = Some(Box::pin(self.turns.claim(user(), turns.min(MAX_TURNS))).await);
         }
         Some(running)
     }
@@ -195,7 +200,7 @@ impl ClientMemory {
             limit,
             state: Mutex::default(),
             filled: Notify::new(),
-            turns: Semaphore::new(TURNS),
+            turns: Pool::with_reserve("turns of heavy writes", TURNS, 0),
         })
     }
 
@@ -541,10 +546,11 @@ mod tests {
     #[test]
     fn heavy_writes_take_turns_while_light_ones_and_reads_go_on() {
         let pool = ClientMemory::new(32 * MIB);
-        let starts = |weight, writes| pool.run(weight, writes).now_or_never().is_some();
-        let first = pool.run(100 * MIB, true).now_or_never().unwrap();
+        let user = || pool::Holder::NODE;
+        let starts = |weight, writes| pool.run(user, weight, writes).now_or_never().is_some();
+        let first = pool.run(user, 100 * MIB, true).now_or_never().unwrap();
         assert!(starts(2 * MIB, true));
-        let mut second = Box::pin(pool.run(4 * MIB, true));
+        let mut second = Box::pin(pool.run(user, 4 * MIB, true));
         assert!(second.as_mut().now_or_never().is_none());
         assert!(starts(MIB / 2, true) && starts(100 * MIB, false));
         drop(first);

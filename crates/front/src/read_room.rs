@@ -6,12 +6,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use bytes::Bytes;
+use meridian_service::pool::{Holder, Permit, Pool};
 use meridian_service::{
     CallContext, GetOutcome, KeyElement, Outcome, RequestError, Results, ScanRow,
     TransactionOutcome,
 };
-use tokio::sync::{Semaphore, SemaphorePermit};
 
+const NAME: &str = "bytes of running reads";
 /// Reads reserve nothing while recent values are below this size. It is also the unit of permits.
 const UNIT_BYTES: usize = 4 << 10;
 /// The estimate rises at once, and falls by one part in so many with each smaller value.
@@ -21,14 +22,14 @@ const MIN_READS: usize = 8;
 
 pub(crate) struct ReadRoom {
     units: usize,
-    permits: Semaphore,
+    permits: Pool,
     recent_bytes: AtomicUsize,
 }
 
 impl ReadRoom {
     pub(crate) fn new(bytes: usize) -> Self {
         let units = bytes / UNIT_BYTES;
-        Self { units, permits: Semaphore::new(units), recent_bytes: AtomicUsize::new(0) }
+        Self { units, permits: Pool::new(NAME, units), recent_bytes: AtomicUsize::new(0) }
     }
 
     /// The expected size of a read; zero if it is negligible.
@@ -47,20 +48,13 @@ impl ReadRoom {
     /// Waits for room, at the expense of the request's timeout.
     pub(crate) async fn reserve(
         &self,
+        holder: Holder,
         context: &mut CallContext,
-    ) -> Result<SemaphorePermit<'_>, RequestError> {
+    ) -> Result<Permit, RequestError> {
         let units = (self.expected_bytes() / UNIT_BYTES).min(self.units / MIN_READS);
-        let (units, started) = (u32::try_from(units).unwrap_or(u32::MAX), Instant::now());
-        if let Ok(permit) = self.permits.try_acquire_many(units) {
-            return Ok(permit);
-        }
-        let Ok(Ok(permit)) =
-            tokio::time::timeout(context.timeout, self.permits.acquire_many(units)).await
-        else {
-            return Err(RequestError::Overloaded {
-                queue: "bytes of running reads",
-                limit: self.units * UNIT_BYTES,
-            });
+        let (started, claim) = (Instant::now(), self.permits.claim(holder, units));
+        let Ok(permit) = tokio::time::timeout(context.timeout, claim).await else {
+            return Err(RequestError::Overloaded { queue: NAME, limit: self.units * UNIT_BYTES });
         };
         context.timeout = context.timeout.saturating_sub(started.elapsed());
         Ok(permit)
@@ -107,11 +101,15 @@ mod tests {
         room.note(16 << 20);
         let mut running = Vec::new();
         for _ in 0..MIN_READS {
-            running.push(room.reserve(context).await.unwrap());
+            running.push(room.reserve(Holder::NODE, context).await.unwrap());
         }
-        assert!(matches!(room.reserve(context).await, Err(RequestError::Overloaded { .. })));
+        assert!(matches!(
+            room.reserve(Holder::NODE, context).await,
+            Err(RequestError::Overloaded { .. })
+        ));
+        room.reserve(Holder::of("another user"), context).await.unwrap();
         running.pop();
-        running.push(room.reserve(context).await.unwrap());
+        running.push(room.reserve(Holder::NODE, context).await.unwrap());
         (0..100).for_each(|_| room.note(100));
         assert_eq!(room.expected_bytes(), 0);
     }
