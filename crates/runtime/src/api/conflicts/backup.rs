@@ -102,7 +102,7 @@ impl Conflicts {
     /// Sends each node its records. Returns the nodes that did not confirm them.
     async fn store_on(
         self: &Arc<Self>,
-        call: &Call<'_>,
+        call: &Call,
         records: BTreeMap<NodeId, Vec<u8>>,
     ) -> Vec<NodeId> {
         let mut context = call.budget.left(self.env.now());

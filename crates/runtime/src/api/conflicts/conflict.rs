@@ -36,7 +36,7 @@ pub(super) struct Found {
 impl Conflicts {
     pub(super) async fn examine(
         &self,
-        call: &Call<'_>,
+        call: &Call,
         (name, row): (&Bytes, &Row),
         discarded: &Discards,
     ) -> Result<Option<Found>, RequestError> {
@@ -73,7 +73,7 @@ impl Conflicts {
         Ok(Some(Found { id, key, sort_key, versions, merge_fault, delete }))
     }
 
-    pub(super) fn describe(&self, call: &Call<'_>, found: Found, discarded: &Discards) -> Conflict {
+    pub(super) fn describe(&self, call: &Call, found: Found, discarded: &Discards) -> Conflict {
         let (mut conflict, Found { id, key, sort_key, versions, merge_fault, delete }) =
             (Conflict::default(), found);
         let kind = match merge_fault {

@@ -81,7 +81,7 @@ impl Conflicts {
 
     async fn scan(
         &self,
-        call: &Call<'_>,
+        call: &Call,
         page: &mut Page,
         prefix: Bytes,
         mut after: RingPosition,
@@ -103,7 +103,7 @@ impl Conflicts {
     /// Adds the conflicts of these rows. Returns the last one examined if the page ends among them.
     async fn fill(
         &self,
-        call: &Call<'_>,
+        call: &Call,
         page: &mut Page,
         rows: Vec<(RingPosition, Option<Row>, Discards)>,
     ) -> Result<Option<RingPosition>, RequestError> {

@@ -13,7 +13,6 @@ use meridian_service::{CallContext, RequestError};
 use meridian_store::Store;
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Limits, TableName};
 use meridian_wire::records::from_base64;
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::Items;
 use super::data::{RequestPath, Scans, key_and_sort_key, scope_of};
@@ -22,9 +21,6 @@ use crate::coordinate::Merger;
 use crate::env::{Env, Host, Spawner};
 use crate::load::Budget;
 use crate::net::Rpc;
-
-/// Any reader of a table can call these operations, and must leave room for the others.
-const MAX_RUNNING: usize = 6;
 
 pub(crate) struct Conflicts {
     env: Arc<Env>,
@@ -35,20 +31,18 @@ pub(crate) struct Conflicts {
     scans: Arc<Scans>,
     path: Arc<RequestPath>,
     items: Arc<Items>,
-    running: Semaphore,
 }
 
-/// An admitted request.
-struct Call<'a> {
+/// A checked request.
+struct Call {
     table: Arc<TableRef>,
     level: ConsistencyLevel,
     budget: Budget,
     /// Whether the table's keys or items have that policy.
     is_lww: bool,
-    _permit: SemaphorePermit<'a>,
 }
 
-impl Call<'_> {
+impl Call {
     /// Whether a key or item of the table can have this name.
     fn is_row_name(&self, name: &Bytes) -> bool {
         key_and_sort_key(&self.table, name).is_some_and(|(key, _)| {
@@ -65,7 +59,7 @@ impl Spawner for Conflicts {
 
 impl Conflicts {
     #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
+    pub(crate) const fn new(
         env: Arc<Env>,
         store: Store,
         cluster: Arc<ClusterView>,
@@ -75,16 +69,10 @@ impl Conflicts {
         path: Arc<RequestPath>,
         items: Arc<Items>,
     ) -> Self {
-        let running = Semaphore::new(MAX_RUNNING);
-        Self { env, store, cluster, rpc, merger, scans, path, items, running }
+        Self { env, store, cluster, rpc, merger, scans, path, items }
     }
 
-    fn admit(
-        &self,
-        context: &CallContext,
-        table: &str,
-        level: &str,
-    ) -> Result<Call<'_>, RequestError> {
+    fn admit(&self, context: &CallContext, table: &str, level: &str) -> Result<Call, RequestError> {
         let name: TableName = table.parse().map_err(|why| invalid("table", why))?;
         let table = self.cluster.table(&name)?;
         let level = match level {
@@ -100,11 +88,9 @@ impl Conflicts {
             let why = "is a typed table, whose data types resolve concurrent writes themselves";
             return Err(invalid("table", format!("{name} {why}")));
         }
-        let full = RequestError::Overloaded { queue: "admin operations", limit: MAX_RUNNING };
-        let permit = self.running.try_acquire().ok().ok_or(full)?;
         let (budget, is_lww) =
             (Budget::new(context, self.env.now()), policy == ConflictPolicy::Lww);
-        Ok(Call { table, level, budget, is_lww, _permit: permit })
+        Ok(Call { table, level, budget, is_lww })
     }
 }
 

@@ -43,7 +43,7 @@ impl Conflicts {
     /// Asks all nodes, because records stay behind when their vnode moves.
     pub(super) async fn gather(
         self: &Arc<Self>,
-        call: &Call<'_>,
+        call: &Call,
         wanted: Wanted<'_>,
     ) -> Result<Gathered, RequestError> {
         let mut context = call.budget.left(self.env.now());

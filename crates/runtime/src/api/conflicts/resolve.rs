@@ -55,7 +55,7 @@ impl Conflicts {
 
     async fn choose(
         &self,
-        call: &Call<'_>,
+        call: &Call,
         found: &Found,
         keep: &[u32],
     ) -> Result<Choice, RequestError> {
@@ -83,7 +83,7 @@ impl Conflicts {
 
     async fn write(
         &self,
-        Call { table, level, budget, .. }: &Call<'_>,
+        Call { table, level, budget, .. }: &Call,
         Found { key, sort_key, .. }: Found,
         (value, expires): Choice,
         seen: Bytes,
@@ -111,7 +111,7 @@ impl Conflicts {
     }
 }
 
-fn row_name(call: &Call<'_>, id: &str) -> Option<Bytes> {
+fn row_name(call: &Call, id: &str) -> Option<Bytes> {
     let name = from_base64(id).filter(|id| id.len() > HASH_BYTES)?.slice(HASH_BYTES..);
     call.is_row_name(&name).then_some(name)
 }
