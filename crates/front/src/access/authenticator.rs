@@ -11,7 +11,7 @@ use arc_swap::ArcSwap;
 use meridian_auth::{
     Attempt, DEFAULT_USER, Directory, Login, LoginLimiter, PasswordHash, Token, Verdict,
 };
-use meridian_service::pool::Pool;
+use meridian_service::pool::{Holder, Pool};
 use meridian_service::{RequestError, UserObserver};
 use meridian_types::Millis;
 use parking_lot::Mutex;
@@ -25,7 +25,7 @@ use crate::connection::holder_of_address;
 
 /// The most password hashes that are computed at a time.
 const MAX_HASHING: usize = 2;
-/// The most logins that wait for a hash.
+/// The limit of each pool of logins that wait for a hash.
 const MAX_WAITING: usize = 1_024;
 /// The size at which the cache of verified passwords is emptied. It has one entry per password.
 const MAX_VERIFIED: usize = 4_096;
@@ -71,6 +71,8 @@ pub struct Authenticator {
     verified: Mutex<BTreeSet<[u8; 32]>>,
     /// Shared by address, because a client can claim any number of names.
     waiting: Pool,
+    /// Shared by name, for addresses that have used up their share, because users can share a host.
+    crowded: Pool,
     hashing: Pool,
 }
 
@@ -110,6 +112,7 @@ impl Authenticator {
             limiter: Mutex::default(),
             verified: Mutex::default(),
             waiting: Pool::new("waiting logins", MAX_WAITING),
+            crowded: Pool::new("waiting logins", MAX_WAITING),
             hashing: Pool::with_reserve("password hashes", MAX_HASHING, 0),
         }
     }
@@ -215,13 +218,14 @@ impl Authenticator {
         let hash = stored.unwrap_or(PasswordHash::DECOY);
         // An unknown name may be a password that was typed into the wrong field.
         let logged_name = if stored.is_some() { name } else { "(unknown)" };
-        self.verify(hash, secret, (attempt, peer, logged_name)).await?;
+        self.verify(hash, user, secret, (attempt, peer, logged_name)).await?;
         users.directory.login_with_password(name, hash).map(as_user).ok_or(LoginError::Wrong)
     }
 
     async fn verify(
         self: &Arc<Self>,
         hash: PasswordHash,
+        user: &[u8],
         password: &[u8],
         (attempt, peer, name): (Attempt, IpAddr, &str),
     ) -> Result<(), LoginError> {
@@ -232,7 +236,9 @@ impl Authenticator {
             return Ok(());
         }
         let holder = holder_of_address(peer);
-        let _waiting = self.waiting.try_claim(holder, 1).map_err(LoginError::Request)?;
+        let by_name = |_full| self.crowded.try_claim(Holder::of((holder.0, user)), 1);
+        let _waiting =
+            self.waiting.try_claim(holder, 1).or_else(by_name).map_err(LoginError::Request)?;
         let permit = self.hashing.claim(holder, 1).await;
         // The logins ahead in the queue may have used up the limit or verified the same password.
         self.admit(&attempt)?;

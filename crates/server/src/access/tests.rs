@@ -97,3 +97,15 @@ async fn a_new_single_password_ends_the_logins_with_the_old_one() {
     assert!(!front.authenticator().renew(&mut principal, || Millis(0)));
     assert!(login(&front, "default", "new").await.is_ok());
 }
+
+#[tokio::test]
+async fn a_burst_of_logins_leaves_room_for_another_user_of_the_same_host() {
+    let ((front, _), mut directory) = (front(None), Directory::default());
+    directory.create_user("bob").unwrap();
+    let hash = PasswordHash::new(b"correct horse", [1; 32]).unwrap();
+    directory.set_password("bob", Some(hash), Millis(0)).unwrap();
+    front.authenticator().users_changed(&directory.encode());
+    let burst = std::iter::repeat_n(("ann", "outdated"), 2_100).chain([("bob", "correct horse")]);
+    let logins = burst.map(|(user, secret)| login(&front, user, secret));
+    assert_eq!(futures::future::join_all(logins).await.pop().unwrap().unwrap().name(), "bob");
+}
