@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use meridian_service::RequestError;
 use meridian_service::pool::{Holder, Permit, Pool};
-use meridian_telemetry::DoorMetrics;
+use meridian_telemetry::{Door, DoorMetrics};
 use parking_lot::Mutex;
 
 use crate::Front;
@@ -13,6 +13,7 @@ use crate::access::Principal;
 /// Counts a connection against its address until its first login, and then against that user.
 pub struct ConnectionSlot {
     state: Mutex<State>,
+    door: Door,
     metrics: DoorMetrics,
 }
 
@@ -25,11 +26,12 @@ impl ConnectionSlot {
     /// Takes one unit of each pool for a new connection. Returns `None` if it must be refused.
     pub fn claim(
         front: &Front,
+        door: Door,
         peer: IpAddr,
         pools: &[&Pool],
         metrics: &DoorMetrics,
     ) -> Option<Self> {
-        let user = front.authenticator().anonymous(peer).map(|it| it.holder());
+        let user = front.authenticator().anonymous(peer).map(|it| holder_of_user(&it, door));
         let holder = user.unwrap_or_else(|| holder_of_address(peer));
         let Ok(permits) = pools.iter().map(|pool| pool.try_claim(holder, 1)).collect() else {
             metrics.refused.inc();
@@ -38,7 +40,7 @@ impl ConnectionSlot {
         metrics.accepted.inc();
         metrics.connections.inc();
         let state = Mutex::new(State { permits, has_user: user.is_some() });
-        Some(Self { state, metrics: metrics.clone() })
+        Some(Self { state, door, metrics: metrics.clone() })
     }
 
     /// Assigns the connection to a user, unless it has one.
@@ -48,7 +50,8 @@ impl ConnectionSlot {
     pub fn assign(&self, user: &Principal) -> Result<(), RequestError> {
         let mut state = self.state.lock();
         if !state.has_user {
-            let moved = state.permits.iter_mut().try_for_each(|it| it.transfer(user.holder()));
+            let holder = holder_of_user(user, self.door);
+            let moved = state.permits.iter_mut().try_for_each(|it| it.transfer(holder));
             moved.inspect_err(|_| _ = self.metrics.refused.inc())?;
             state.has_user = true;
         }
@@ -60,6 +63,12 @@ impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.metrics.connections.dec();
     }
+}
+
+/// Operators share the user `default` with applications, so it has a share on each listener: a leak
+/// of Redis connections does not lock out the CLI.
+fn holder_of_user(user: &Principal, door: Door) -> Holder {
+    Holder::of((user.name(), (!user.is_restricted()).then_some(door)))
 }
 
 /// The holder for a client that has not logged in. One host usually controls a whole IPv6 /64.

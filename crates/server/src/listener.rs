@@ -199,8 +199,8 @@ impl Hall {
         W: FnOnce(Stream, Admitted) -> F + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
-        let pools = [&self.slots, &self.descriptors.pool];
-        let Some(slot) = ConnectionSlot::claim(&self.front, peer.ip(), &pools, &self.metrics)
+        let (door, pools) = (self.handshake.door, [&self.slots, &self.descriptors.pool]);
+        let Some(slot) = ConnectionSlot::claim(&self.front, door, peer.ip(), &pools, &self.metrics)
         else {
             if let Some((slots, handler)) = self.overflow.clone()
                 && let Ok(slot) = slots.try_acquire_owned()

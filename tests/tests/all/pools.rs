@@ -1,5 +1,6 @@
 //! A user who takes all it can of a node's pools leaves room for the others, and for the node.
 
+use std::future::ready;
 use std::io::Write;
 use std::net::TcpStream;
 
@@ -13,8 +14,12 @@ const ROOT: &str = "the-bootstrap-password";
 const PASSWORD: &str = "a long password";
 const FULL: &str = "-ERR max number of clients reached";
 
+fn password(user: &str) -> &'static str {
+    if user == "default" { ROOT } else { PASSWORD }
+}
+
 fn authorization(user: &str) -> String {
-    let password = if user == "default" { ROOT } else { PASSWORD };
+    let password = password(user);
     format!("Authorization: Basic {}", STANDARD.encode(format!("{user}:{password}")))
 }
 
@@ -46,7 +51,7 @@ fn has_status(stream: &TcpStream, status: u16) -> bool {
 /// Returns the connection and the reply to its `AUTH`.
 fn log_in(address: &str, user: &str) -> Result<(Resp, String)> {
     let mut client = Resp::connect(address)?;
-    let reply = client.tell(&["AUTH", user, PASSWORD])?;
+    let reply = client.tell(&["AUTH", user, password(user)])?;
     Ok((client, reply))
 }
 
@@ -112,10 +117,10 @@ async fn one_user_gets_the_limits_of_connections_and_patterns_and_others_still_g
     assert_eq!(bob.tell(&["PSUBSCRIBE", "more*"])?, "*3");
 
     let mut held = Vec::new();
-    eventually("the REST listener is full", async || {
+    eventually("the REST listener is full", || {
         held.retain(|it| !has_status(it, 503));
         held.extend(begin(&server.rest, "ann", "POST /v1/ping", "").ok());
-        held.iter().filter(|it| has_status(it, 200)).count() >= 8
+        ready(held.iter().filter(|it| has_status(it, 200)).count() >= 8)
     })
     .await?;
     assert_eq!(status(&server.rest, "ann", "GET /v1/tables", ""), 503);
@@ -132,20 +137,21 @@ async fn idle_connections_leave_file_descriptors_for_storage_and_other_users() -
     create_user(&server.rest, "ann", &["admin:*"]);
     let mut held = Vec::new();
     let refusal = loop {
-        match log_in(&server.resp, "ann")? {
+        match log_in(&server.resp, "default")? {
             (client, reply) if reply == "+OK" => held.push(client),
             (_, reply) => break reply,
         }
     };
     assert_eq!(refusal, FULL);
     assert!((OPEN_FILES / 3..OPEN_FILES * 3 / 4).contains(&held.len()), "{}", held.len());
+    assert_eq!(log_in(&server.resp, "ann")?.1, "+OK");
     for round in ["1", "2", "3"] {
-        eventually("a write", async || held[0].tell(&["SET", "k", round]).unwrap() == "+OK")
+        eventually("a write", || ready(held[0].tell(&["SET", "k", round]).unwrap() == "+OK"))
             .await?;
         assert_eq!(status(&server.rest, "default", "POST /v1/flush", "{}"), 200);
     }
     drop(held);
-    let is_back = async || log_in(&server.resp, "ann").is_ok_and(|(_, reply)| reply == "+OK");
+    let is_back = async || log_in(&server.resp, "default").is_ok_and(|(_, reply)| reply == "+OK");
     eventually("the user connects again", is_back).await?;
     assert!(!server.log().contains("Too many open files"), "{}", server.log());
     Ok(())
