@@ -10,8 +10,10 @@
 mod causes;
 pub mod client;
 pub mod operations;
+mod sort_key;
 
 pub use causes::{causes, why};
+pub use sort_key::{SortKey, SortKeyPart};
 
 /// Generated from the files that `proto/client-files.txt` lists.
 pub mod v1 {

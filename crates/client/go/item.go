@@ -3,6 +3,9 @@ package meridian
 import (
 	"cmp"
 	"fmt"
+	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	pb "meridian.example/meridian/meridianpb"
 	"meridian.example/meridian/sortkey"
@@ -97,7 +100,24 @@ func CheckItem(key sortkey.Key, conditions ...WriteOption) ItemWrite {
 // DeleteRange is [Partition.DeleteRange] in a batch.
 func DeleteRange(r Range) ItemWrite {
 	bounds, err := r.encode()
+	if err == nil {
+		bounds.TypedStart, bounds.TypedEnd = typedBound(r.Start), typedBound(r.End)
+	}
 	return ItemWrite{&pb.ItemWrite{Action: &pb.ItemWrite_DeleteRange{DeleteRange: bounds}}, err}
+}
+
+// typedBound returns a tuple or printable text, whose type a node checks. Bytes can stand for any type.
+func typedBound(key sortkey.Key) []byte {
+	switch key := key.(type) {
+	case sortkey.Tuple:
+		encoded, _ := key.Encode() // The range has been encoded already.
+		return []byte(encoded)
+	case sortkey.Raw:
+		if utf8.ValidString(string(key)) && !strings.ContainsFunc(string(key), unicode.IsControl) {
+			return []byte(key)
+		}
+	}
+	return nil
 }
 
 func newItemWrite(m *pb.ItemWrite, key sortkey.Key, options []WriteOption) ItemWrite {

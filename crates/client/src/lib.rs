@@ -124,7 +124,6 @@ mod retry;
 mod routing;
 mod security;
 mod session;
-mod sort_key;
 mod table;
 mod update;
 mod watch;
@@ -140,6 +139,7 @@ pub use error::ClientError;
 pub use index::{IndexMatch, IndexQuery, IndexValue};
 pub use key::Key;
 pub use list::List;
+pub use meridian_client_wire::{SortKey, SortKeyPart};
 pub use options::{ClientOptions, Password};
 pub use page::Page;
 pub use partition::{
@@ -148,7 +148,6 @@ pub use partition::{
 pub use routing::KnownNode;
 pub use security::Security;
 pub use session::Session;
-pub use sort_key::{SortKey, SortKeyPart};
 pub use table::{Pages, Resolved, Scanning, Table};
 pub use update::Update;
 pub use watch::Watcher;

@@ -1,5 +1,6 @@
 //! Tables with sort keys.
 
+use std::any::{type_name, type_name_of_val};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -176,7 +177,8 @@ impl Partition {
     /// Deletes the items of a range, except those that are written concurrently.
     ///
     /// # Errors
-    /// See [`ClientError`].
+    /// A bound that is text or a [`SortKey`] has the wrong type for the partition's sort keys; one
+    /// that is bytes is not checked. Otherwise see [`ClientError`].
     pub async fn delete_range(&self, range: SortKeyRange) -> Result<(), ClientError> {
         self.write([ItemWrite::delete_range(range)]).await.map(drop)
     }
@@ -225,13 +227,19 @@ impl SortKeyRange {
 
     /// Sets the lowest sort key.
     pub fn start(mut self, sort_key: impl Into<Bytes>) -> Self {
+        let is_typed = is_typed(&sort_key);
         self.0.start = sort_key.into();
+        self.0.typed_start = if is_typed { self.0.start.clone() } else { Bytes::new() };
         self
     }
 
     /// Keeps the sort keys below this one.
     pub fn end(mut self, sort_key: impl Into<Bytes>) -> Self {
-        self.0.end = self.0.end.into_iter().chain([sort_key.into()]).min();
+        let (is_typed, end) = (is_typed(&sort_key), sort_key.into());
+        if is_typed && (self.0.typed_end.is_empty() || end < self.0.typed_end) {
+            self.0.typed_end = end.clone();
+        }
+        self.0.end = self.0.end.into_iter().chain([end]).min();
         self
     }
 
@@ -245,6 +253,13 @@ impl SortKeyRange {
         self.0.prefix = bytes;
         self
     }
+}
+
+/// Whether a bound is text or a tuple. The released signatures take any `Into<Bytes>`, which leaves
+/// only the name of the type to tell.
+fn is_typed(bound: &impl Into<Bytes>) -> bool {
+    let typed = [type_name::<&str>(), type_name::<String>(), type_name::<SortKey>()];
+    typed.contains(&type_name_of_val(bound))
 }
 
 /// The argument of [`SortKeyRange::prefix`].

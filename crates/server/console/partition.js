@@ -51,14 +51,16 @@ export class OpenPartition {
       const limit = Uint8Array.from([...prefix, 0xff]);
       if (end.length === 0 || toHex(limit) < toHex(end)) bounds.end = limit;
     }
-    return Object.entries(bounds).filter(([, bytes]) => bytes.length > 0);
+    // The node checks these against the type of the sort keys before it deletes the range.
+    const typed = this.#notation === "hex" ? {} : { typed_start: start, typed_end: end };
+    return Object.entries({ ...bounds, ...typed }).filter(([, bytes]) => bytes.length > 0);
   }
 
   #list() {
     this.#listing = new Task();
     void this.#listing.run("Loading…", async () => {
       const bounds = this.#bounds();
-      const query = bounds.map(([name, bytes]) => `&${name}=${percentEncode(bytes)}`).join("");
+      const query = bounds.filter(([name]) => !name.startsWith("typed_")).map(([name, bytes]) => `&${name}=${percentEncode(bytes)}`).join("");
       /** @type {Pager<Item>} */
       const items = new Pager(`${this.#path}?consistency=${this.#level}&reverse=${this.#filter.order === "descending"}${query}`, "items");
       this.#range = { bounds, items };

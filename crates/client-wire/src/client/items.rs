@@ -24,9 +24,10 @@ fn check_size(what: &'static str, bytes: usize) -> Result<(), RequestError> {
     Ok(())
 }
 
-fn range(message: v1::SortKeyRange) -> Result<SortRange, RequestError> {
-    let v1::SortKeyRange { start, end, prefix, equals } = message;
-    for bound in [&start, &prefix].into_iter().chain(&end).chain(&equals) {
+pub(super) fn range(message: v1::SortKeyRange) -> Result<SortRange, RequestError> {
+    let v1::SortKeyRange { start, end, prefix, equals, typed_start, typed_end } = message;
+    for bound in [&start, &prefix, &typed_start, &typed_end].into_iter().chain(&end).chain(&equals)
+    {
         // One more byte makes a bound that lies just after a sort key.
         check_size("range", bound.len().saturating_sub(1))?;
     }

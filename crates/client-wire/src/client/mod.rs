@@ -7,6 +7,8 @@
 
 #[doc(hidden)]
 pub mod batches;
+#[doc(hidden)]
+pub mod bounds;
 mod catalog;
 mod conditional;
 mod data;

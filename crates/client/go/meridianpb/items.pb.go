@@ -31,7 +31,11 @@ type SortKeyRange struct {
 	End    []byte `protobuf:"bytes,2,opt,name=end,proto3,oneof" json:"end,omitempty"`
 	Prefix []byte `protobuf:"bytes,3,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// Only this sort key.
-	Equals        []byte `protobuf:"bytes,4,opt,name=equals,proto3,oneof" json:"equals,omitempty"`
+	Equals []byte `protobuf:"bytes,4,opt,name=equals,proto3,oneof" json:"equals,omitempty"`
+	// The start and the end as the caller wrote them, if they are text or tuples. They select nothing.
+	// The delete of a range fails if one of them has the wrong type for the partition's sort keys.
+	TypedStart    []byte `protobuf:"bytes,5,opt,name=typed_start,json=typedStart,proto3" json:"typed_start,omitempty"`
+	TypedEnd      []byte `protobuf:"bytes,6,opt,name=typed_end,json=typedEnd,proto3" json:"typed_end,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -90,6 +94,20 @@ func (x *SortKeyRange) GetPrefix() []byte {
 func (x *SortKeyRange) GetEquals() []byte {
 	if x != nil {
 		return x.Equals
+	}
+	return nil
+}
+
+func (x *SortKeyRange) GetTypedStart() []byte {
+	if x != nil {
+		return x.TypedStart
+	}
+	return nil
+}
+
+func (x *SortKeyRange) GetTypedEnd() []byte {
+	if x != nil {
+		return x.TypedEnd
 	}
 	return nil
 }
@@ -648,12 +666,15 @@ var File_meridian_v1_items_proto protoreflect.FileDescriptor
 
 const file_meridian_v1_items_proto_rawDesc = "" +
 	"\n" +
-	"\x17meridian/v1/items.proto\x12\vmeridian.v1\x1a\x18meridian/v1/client.proto\"\x83\x01\n" +
+	"\x17meridian/v1/items.proto\x12\vmeridian.v1\x1a\x18meridian/v1/client.proto\"\xc1\x01\n" +
 	"\fSortKeyRange\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x15\n" +
 	"\x03end\x18\x02 \x01(\fH\x00R\x03end\x88\x01\x01\x12\x16\n" +
 	"\x06prefix\x18\x03 \x01(\fR\x06prefix\x12\x1b\n" +
-	"\x06equals\x18\x04 \x01(\fH\x01R\x06equals\x88\x01\x01B\x06\n" +
+	"\x06equals\x18\x04 \x01(\fH\x01R\x06equals\x88\x01\x01\x12\x1f\n" +
+	"\vtyped_start\x18\x05 \x01(\fR\n" +
+	"typedStart\x12\x1b\n" +
+	"\ttyped_end\x18\x06 \x01(\fR\btypedEndB\x06\n" +
 	"\x04_endB\t\n" +
 	"\a_equals\"\xea\x02\n" +
 	"\x10ReadItemsRequest\x12\x14\n" +

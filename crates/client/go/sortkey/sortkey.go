@@ -16,7 +16,7 @@ import (
 	"unicode/utf8"
 )
 
-// A Key is a [Raw] or a [Tuple].
+// A Key is a [Raw], [Bytes] or a [Tuple].
 type Key interface {
 	// Encode returns the stored bytes.
 	Encode() (Raw, error)
@@ -24,6 +24,9 @@ type Key interface {
 
 // Raw is a sort key that is stored as it is.
 type Raw string
+
+// Bytes is stored as [Raw] is. As the bound of a range, it is never refused for its type.
+type Bytes []byte
 
 // A Tuple holds byte slices, UTF-8 strings, integers, floats, booleans and times. A [time.Time] is
 // stored as an integer of Unix milliseconds.
@@ -45,6 +48,9 @@ const (
 
 // Encode implements [Key].
 func (r Raw) Encode() (Raw, error) { return r, nil }
+
+// Encode implements [Key].
+func (b Bytes) Encode() (Raw, error) { return Raw(b), nil }
 
 // Encode implements [Key].
 func (t Tuple) Encode() (Raw, error) {

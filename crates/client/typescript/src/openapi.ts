@@ -365,6 +365,8 @@ export interface components {
             end?: components["schemas"]["Bytes"] | null;
             prefix?: components["schemas"]["Bytes"] | null;
             start?: components["schemas"]["Bytes"] | null;
+            typed_end?: components["schemas"]["Bytes"] | null;
+            typed_start?: components["schemas"]["Bytes"] | null;
         };
         StreamEntry: {
             fields: components["schemas"]["StreamField"][];
@@ -448,6 +450,7 @@ export interface components {
             datacenter: string;
             difference: string;
             expires_ms: number | null;
+            name: string;
             node: string;
             number: number;
             value_base64: string | null;
@@ -527,6 +530,7 @@ export interface components {
             consistency?: string;
             id?: string;
             keep?: number[];
+            keep_names?: string[];
             table: string;
         };
         "v1.ResolveConflictResponse": {

@@ -3,7 +3,7 @@
 import { hex } from "@scure/base";
 import { v4 as uuid } from "uuid";
 import { type Data, positive, type Schemas, toJson } from "./encoding.js";
-import { refusedRepeat } from "./errors.js";
+import { MeridianError, refusedRepeat } from "./errors.js";
 import { entries, type Limits, type Page, type PageOptions } from "./pages.js";
 import { json, post, type Query } from "./request.js";
 import { Item } from "./row.js";
@@ -102,7 +102,10 @@ export class Partition {
   /** Checks all conditions, and then applies all writes in order, or none. */
   async batch(given: readonly ItemWrite[]): Promise<BatchResult> {
     if (given.length === 0) return { applied: true, failed: [] };
-    const writes = given.map(encodeWrite);
+    return withTypedBounds((isTyped) => this.#write(given.map((it) => encodeWrite(it, isTyped))));
+  }
+
+  #write(writes: Schemas["ItemWrite"][]): Promise<BatchResult> {
     // At a replica without the write id, a condition could fail on the first attempt's own write,
     // and a touch or the delete of a range would affect newer items too.
     const isPlain = writes.every((it) => (it.condition ?? it.if_version ?? it.touch ?? it.delete_range) === undefined);
@@ -147,12 +150,26 @@ function encodeRange(range: SortKeyRange): Partial<Record<keyof SortKeyRange, Ui
   return { start, end: end && hex.encode(end) < hex.encode(limit) ? end : limit, prefix };
 }
 
-export function encodeWrite(write: ItemWrite): Schemas["ItemWrite"] {
+/** Sends writes again without their typed bounds if the node is too old to know those. */
+export async function withTypedBounds<T>(send: (isTyped: boolean) => Promise<T>): Promise<T> {
+  try {
+    return await send(true);
+  } catch (error) {
+    const isOldNode = error instanceof MeridianError && error.effect === "not_applied" && error.message.includes("unknown field `typed_");
+    if (isOldNode) return send(false);
+    throw error;
+  }
+}
+
+export function encodeWrite(write: ItemWrite, isTyped: boolean): Schemas["ItemWrite"] {
   if ("deleteRange" in write) {
     if (Object.keys(write).length > 1) throw new RangeError("the delete of a range takes no other field; add a check");
     if (Object.values(write.deleteRange).includes(undefined)) throw new TypeError("a bound of the range to delete is undefined");
     const { start, end, prefix } = encodeRange(write.deleteRange);
-    return { delete_range: { start: start && toJson(start), end: end && toJson(end), prefix: prefix && toJson(prefix) } };
+    const range = { start: start && toJson(start), end: end && toJson(end), prefix: prefix && toJson(prefix) };
+    // Bytes can stand for any type.
+    const typed = (bound?: SortKey) => (!isTyped || bound === undefined || bound instanceof Uint8Array ? undefined : toJson(encodeSortKey(bound)));
+    return { delete_range: { ...range, typed_start: typed(write.deleteRange.start), typed_end: typed(write.deleteRange.end) } };
   }
   if (write.ifAbsent && write.ifPresent) throw new RangeError("give ifAbsent or ifPresent, not both");
   const check: Schemas["ItemWrite"] = {

@@ -75,6 +75,20 @@ test("below the quorum levels, the put of an item is repeated, but not a conditi
   assert.deepEqual(ids.map((id) => ids.indexOf(id)), [0, 0, 2, 3, 4, 5]);
 });
 
+test("a node that does not know typed bounds gets the range without them", async (t) => {
+  const unknown = answer({ ...problem("invalid", "not_applied", false), detail: "unknown field `typed_end`" }, 400, { "meridian-error": "MER-9999" });
+  const range = { start: new Uint8Array([1]), end: "a" };
+  for (const call of [(kv) => kv.partition("p").deleteRange(range), (kv) => kv.atomicBatch([{ key: "p", item: { deleteRange: range } }])]) {
+    const [node, typed] = [await start(t, unknown, answer({ applied: true, failed: [] })), []];
+    const observe = (url, init) => {
+      if (init?.method === "POST") typed.push(init.body.match(/typed_\w+/g));
+      return answerProbes(url, init);
+    };
+    await call(table([node], { fetch: observe }));
+    assert.deepEqual(typed, [["typed_end"], null]);
+  }
+});
+
 test("a repeated write that is refused may have been applied", async (t) => {
   for (const call of [(kv) => kv.boundedCounter("n").decrement(), (kv) => kv.partition("p").put(1, "v", { ifAbsent: true })]) {
     const node = await start(t, LOST, answer({ applied: false }));

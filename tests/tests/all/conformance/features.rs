@@ -46,20 +46,22 @@ fn tuple(parts: Vec<SortKeyPart>) -> SortKey {
     parts.into_iter().fold(SortKey::new(), SortKey::with)
 }
 
+fn tuple_of(value: &Value) -> SortKey {
+    if value.is_array() { tuple(each(value, part)) } else { SortKey::of(part(value)) }
+}
+
 fn sort_key(value: &Value) -> Bytes {
-    match value {
-        Value::String(_) => data(value),
-        Value::Array(_) => tuple(each(value, part)).into(),
-        _ => SortKey::of(part(value)).into(),
-    }
+    if value.is_string() { data(value) } else { tuple_of(value).into() }
 }
 
 fn range(options: &Value) -> SortKeyRange {
     let fields = options.as_object().unwrap().iter();
     fields.fold(SortKeyRange::all(), |range, (name, it)| match name.as_str() {
-        "start" => range.start(sort_key(it)),
-        "end" => range.end(sort_key(it)),
-        "prefix" if it.is_array() => range.prefix(tuple(each(it, part))),
+        "start" if it.is_string() => range.start(data(it)),
+        "start" => range.start(tuple_of(it)),
+        "end" if it.is_string() => range.end(data(it)),
+        "end" => range.end(tuple_of(it)),
+        "prefix" if it.is_array() => range.prefix(tuple_of(it)),
         "prefix" => range.prefix(sort_key(it)),
         _ => range,
     })

@@ -103,9 +103,16 @@ def _range(start: SortKey, end: SortKey | None, prefix: SortKey) -> pb.SortKeyRa
     return pb.SortKeyRange(start=encode(start), end=min(ends, default=None), prefix=encode(prefix))
 
 
+def _typed(bound: SortKey | None) -> bytes:
+    """The bound whose type a node checks. Bytes can stand for any type."""
+    return b"" if bound is None or isinstance(bound, bytes) else encode(bound)
+
+
 def _item_write(write: ItemWrite) -> pb.ItemWrite:
     if isinstance(write, DeleteRange):
-        return pb.ItemWrite(delete_range=_range(write.start, write.end, write.prefix))
+        bounds = _range(write.start, write.end, write.prefix)
+        bounds.typed_start, bounds.typed_end = _typed(write.start), _typed(write.end)
+        return pb.ItemWrite(delete_range=bounds)
     if isinstance(write, PutItem):
         expiry = None if write.ttl is None else _after(write.ttl)
         message = pb.ItemWrite(put=_encode(write.value), expiry=expiry, context=write.context)

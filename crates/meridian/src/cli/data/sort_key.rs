@@ -174,7 +174,7 @@ fn float(text: &str) -> Result<SortKeyPart> {
     Ok(text.parse::<f64>().ok().filter(|it| !it.is_nan()).context("expected a number")?.into())
 }
 
-pub(super) fn time(text: &str) -> Result<SortKeyPart> {
+fn time(text: &str) -> Result<SortKeyPart> {
     if text == "now" {
         return Ok(SystemTime::now().into());
     }

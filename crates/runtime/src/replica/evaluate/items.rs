@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_crdt::typed::items::SortRange;
 use meridian_crdt::{Context, ContextToken, TokenKey, TokenScope};
-use meridian_service::items::{ItemAccess, ItemAction, ItemOperation};
+use meridian_service::items::{ItemAccess, ItemAction, ItemOperation, ItemRead};
 use meridian_service::{RequestError, Slot};
 use meridian_types::{ConflictPolicy, RowName, TableId, TableName};
-use meridian_wire::client::{DataOperation, items};
+use meridian_wire::client::{DataOperation, bounds, items};
+use meridian_wire::v1::item_write::Action;
 use meridian_wire::v1::{ItemWrite, ReadItemsRequest, WriteItemsResponse};
 use prost::Message;
 
@@ -78,6 +80,14 @@ impl ItemPrograms {
         slot: &mut dyn Slot,
     ) -> Result<WriteItemsResponse, RequestError> {
         let (table, policy) = self.table(name)?;
+        for write in &writes {
+            if let Some(Action::DeleteRange(range)) = &write.action {
+                let now = slot.time();
+                bounds::check_delete(range, now, &mut |span| {
+                    ends(slot, &partition, policy, &span)
+                })?;
+            }
+        }
         let open = |sort_key: &[u8], token: &[u8]| {
             open_item_context(&self.token_key, (table.def.id, &partition, sort_key), token)
         };
@@ -99,4 +109,35 @@ impl ItemPrograms {
         };
         slot.items(&access).map(items::written)
     }
+}
+
+/// The first and the last sort key of a partition within a span, or none.
+fn ends(
+    slot: &mut dyn Slot,
+    partition: &Bytes,
+    policy: ConflictPolicy,
+    span: &SortRange,
+) -> Result<Vec<Bytes>, RequestError> {
+    let mut found = Vec::new();
+    for reverse in [false, true] {
+        let mut rest = Some(span.clone()).filter(|it| !it.is_empty());
+        let item = loop {
+            let Some(range) = rest else { return Ok(found) };
+            let read = ItemRead { range, reverse, limit: 1, ..ItemRead::default() };
+            let mut page = slot.items(&ItemAccess {
+                partition: partition.clone(),
+                policy,
+                is_folded: false,
+                deletes_each_item: false,
+                operation: ItemOperation::Read(read),
+            })?;
+            if let Some(item) = page.items.pop() {
+                break item;
+            }
+            // A page of deleted items is empty.
+            rest = page.last.map(|last| span.within(&SortRange::beyond(last, reverse)));
+        };
+        found.push(item.sort_key);
+    }
+    Ok(found)
 }

@@ -161,12 +161,21 @@ struct SortKeyRange {
     /// The range ends before this sort key.
     end: Option<JsonBytes>,
     prefix: Option<JsonBytes>,
+    /// The delete fails if this text or tuple has the wrong type for the partition's sort keys. It
+    /// selects nothing. Default: `start`, if that is a string.
+    typed_start: Option<JsonBytes>,
+    /// The same for `end`.
+    typed_end: Option<JsonBytes>,
 }
 
 impl SortKeyRange {
     fn into_message(self) -> Result<v1::SortKeyRange, RequestError> {
         let bytes = |it: Option<JsonBytes>| it.map(|it| it.into_bytes("delete_range")).transpose();
+        let text =
+            |it: &Option<JsonBytes>| it.clone().filter(|it| matches!(it, JsonBytes::Text(_)));
         let mut range = v1::SortKeyRange::default();
+        range.typed_start = bytes(self.typed_start.or(text(&self.start)))?.unwrap_or_default();
+        range.typed_end = bytes(self.typed_end.or(text(&self.end)))?.unwrap_or_default();
         (range.start, range.end) = (bytes(self.start)?.unwrap_or_default(), bytes(self.end)?);
         range.prefix = bytes(self.prefix)?.unwrap_or_default();
         Ok(range)

@@ -21,8 +21,7 @@ const SIGN: u64 = 1 << 63;
 /// before every float. A time is its Unix milliseconds as an integer.
 ///
 /// ```
-/// use meridian_client::SortKey;
-///
+/// # use meridian_client_wire::SortKey;
 /// assert!(SortKey::of("order").with(9) < SortKey::of("order").with(10));
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
