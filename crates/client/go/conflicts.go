@@ -33,6 +33,7 @@ type ConflictVersion struct {
 	Value      []byte // Nil for a delete. At most the first 64 KiB.
 	Size       uint64 // Of the whole value.
 	Difference string // From the first version, for people.
+	Name       string // The version that a read returns with this value. Unlike Number, it is stable.
 }
 
 // Conflicts reads one page of the table's conflicts. The first page has an empty cursor.
@@ -51,7 +52,7 @@ func (t *Table) Conflicts(ctx context.Context, cursor string) (ConflictPage, err
 		return data
 	}
 	version := func(v *pb.ConflictVersion) ConflictVersion {
-		out := ConflictVersion{Number: v.Number, Datacenter: v.Datacenter, Size: v.ValueBytes, Difference: v.Difference}
+		out := ConflictVersion{Number: v.Number, Datacenter: v.Datacenter, Size: v.ValueBytes, Difference: v.Difference, Name: v.Name}
 		if v.WrittenMs != nil {
 			out.Written = time.UnixMilli(int64(*v.WrittenMs))
 		}

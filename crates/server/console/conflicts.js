@@ -41,8 +41,8 @@ export class Conflicts {
   #conflict({ id, key_base64, sort_key_base64, kind, reason, versions }, mayWrite) {
     const [key, off] = [toBytes({ base64: key_base64 }), !mayWrite || this.#resolving.running !== ""];
     const allBut = (/** @type {number} */ dropped) => versions.map((it) => it.number).filter((it) => it !== dropped);
-    const row = (/** @type {ConflictVersion} */ { number, datacenter, written_ms, value_base64, value_bytes, difference }) => [
-      String(number),
+    const row = (/** @type {ConflictVersion} */ { number, name, datacenter, written_ms, value_base64, value_bytes, difference }) => [
+      [String(number), name && note(name)],
       datacenter,
       written_ms !== null && new Date(written_ms).toLocaleString("en-GB"),
       value_base64 === null ? note("no value") : data(toBytes({ base64: value_base64 }), 200, value_bytes),

@@ -204,6 +204,7 @@ interface Replica {
 
 interface ConflictVersion {
   number: number;
+  name: string;
   datacenter: string;
   written_ms: number | null;
   value_base64: string | null;

@@ -7098,7 +7098,10 @@ type ConflictVersion struct {
 	// The size of the whole value.
 	ValueBytes uint64 `protobuf:"varint,7,opt,name=value_bytes,json=valueBytes,proto3" json:"value_bytes,omitempty"`
 	// What changes from the first version to this one, for people.
-	Difference    string `protobuf:"bytes,8,opt,name=difference,proto3" json:"difference,omitempty"`
+	Difference string `protobuf:"bytes,8,opt,name=difference,proto3" json:"difference,omitempty"`
+	// The version that a read returns with this value. Unlike the number, it stays when the key gets
+	// another sibling. Empty without a value.
+	Name          string `protobuf:"bytes,9,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7189,6 +7192,13 @@ func (x *ConflictVersion) GetDifference() string {
 	return ""
 }
 
+func (x *ConflictVersion) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
 type ResolveConflictRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// `keyspace.table`.
@@ -7198,7 +7208,9 @@ type ResolveConflictRequest struct {
 	// Conflict.id.
 	Id string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
 	// The number of the version to keep. A table with a merge function takes several, and merges them.
-	Keep          []uint32 `protobuf:"varint,4,rep,packed,name=keep,proto3" json:"keep,omitempty"`
+	Keep []uint32 `protobuf:"varint,4,rep,packed,name=keep,proto3" json:"keep,omitempty"`
+	// The same by ConflictVersion.name, instead of `keep`.
+	KeepNames     []string `protobuf:"bytes,5,rep,name=keep_names,json=keepNames,proto3" json:"keep_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7257,6 +7269,13 @@ func (x *ResolveConflictRequest) GetId() string {
 func (x *ResolveConflictRequest) GetKeep() []uint32 {
 	if x != nil {
 		return x.Keep
+	}
+	return nil
+}
+
+func (x *ResolveConflictRequest) GetKeepNames() []string {
+	if x != nil {
+		return x.KeepNames
 	}
 	return nil
 }
@@ -8234,7 +8253,7 @@ const file_meridian_v1_operations_proto_rawDesc = "" +
 	"\x04kind\x18\x04 \x01(\tR\x04kind\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x128\n" +
 	"\bversions\x18\x06 \x03(\v2\x1c.meridian.v1.ConflictVersionR\bversionsB\x12\n" +
-	"\x10_sort_key_base64\"\xbd\x02\n" +
+	"\x10_sort_key_base64\"\xd1\x02\n" +
 	"\x0fConflictVersion\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x1e\n" +
 	"\n" +
@@ -8250,15 +8269,18 @@ const file_meridian_v1_operations_proto_rawDesc = "" +
 	"valueBytes\x12\x1e\n" +
 	"\n" +
 	"difference\x18\b \x01(\tR\n" +
-	"differenceB\r\n" +
+	"difference\x12\x12\n" +
+	"\x04name\x18\t \x01(\tR\x04nameB\r\n" +
 	"\v_written_msB\r\n" +
 	"\v_expires_msB\x0f\n" +
-	"\r_value_base64\"t\n" +
+	"\r_value_base64\"\x93\x01\n" +
 	"\x16ResolveConflictRequest\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\tR\x05table\x12 \n" +
 	"\vconsistency\x18\x02 \x01(\tR\vconsistency\x12\x0e\n" +
 	"\x02id\x18\x03 \x01(\tR\x02id\x12\x12\n" +
-	"\x04keep\x18\x04 \x03(\rR\x04keep\"3\n" +
+	"\x04keep\x18\x04 \x03(\rR\x04keep\x12\x1d\n" +
+	"\n" +
+	"keep_names\x18\x05 \x03(\tR\tkeepNames\"3\n" +
 	"\x17ResolveConflictResponse\x12\x18\n" +
 	"\awritten\x18\x01 \x01(\bR\awritten\"\xa1\x02\n" +
 	"\x14NodeConflictsRequest\x12\x19\n" +

@@ -8,6 +8,8 @@ import type { Scope } from "./scope.js";
 /** One of the competing writes. */
 export interface ConflictVersion {
   number: number;
+  /** The version that a read returns with this value. Unlike the number, it is stable. */
+  name?: string;
   datacenter: string;
   writtenMs: number | undefined;
   /** Undefined for a delete. At most the first 64 KiB. */
@@ -42,7 +44,7 @@ const decode = (text?: string | null): Uint8Array | undefined => (typeof text ==
 
 function toVersion(it: Schemas["v1.ConflictVersion"]): ConflictVersion {
   const { number = 0, datacenter = "", value_bytes: size = 0, difference = "" } = it;
-  return { number, datacenter, writtenMs: it.written_ms ?? undefined, value: decode(it.value_base64), size, difference };
+  return { number, name: it.name || undefined, datacenter, writtenMs: it.written_ms ?? undefined, value: decode(it.value_base64), size, difference };
 }
 
 function toConflict(it: Schemas["v1.Conflict"]): Conflict {

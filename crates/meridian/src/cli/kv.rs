@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
+use meridian_evaluator::sibling_numbers;
 use meridian_server::DoorLimits;
 use meridian_service::{
     Condition, Delete, Expiry, Get, GetOutcome, Mistyped, Outcome, Precondition, Put, PutItem,
@@ -181,9 +182,13 @@ pub(super) fn print_values(values: &[ReadValue], output: Output) -> Result<(), F
         }
         several => {
             output.line(format_args!("{} concurrent values:", several.len()))?;
-            for (read, number) in several.iter().zip(1..) {
+            let numbered = Vec::from_iter(several.iter().zip(sibling_numbers(several)));
+            for (read, number) in &numbered {
                 let (value, when) = (show::text(&read.value), show::when(read));
                 output.line(format_args!("{number}  {value}  ({when})"))?;
+            }
+            for (read, number) in numbered {
+                output.note(format_args!("{number} is named {}", read.version()));
             }
         }
     }

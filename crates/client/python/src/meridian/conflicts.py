@@ -16,6 +16,8 @@ class ConflictVersion:
     value: bytes | None
     size: int
     difference: str
+    name: str = ""
+    """The version that a read returns with this value. Unlike the number, it is stable."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -44,7 +46,8 @@ class ConflictPage:
 def _version(it: admin.ConflictVersion) -> ConflictVersion:
     value = b64decode(it.value_base64) if it.HasField("value_base64") else None
     written = it.written_ms or None
-    return ConflictVersion(it.number, it.datacenter, written, value, it.value_bytes, it.difference)
+    size, difference = it.value_bytes, it.difference
+    return ConflictVersion(it.number, it.datacenter, written, value, size, difference, it.name)
 
 
 def _conflict(it: admin.Conflict) -> Conflict:

@@ -1,11 +1,14 @@
 //! `conflicts`: lists a table's conflicts, or resolves one.
 
+use std::ops::RangeInclusive;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use meridian_client::operations::{
     Conflict, ConflictVersion, ListConflictsRequest, ListConflictsResponse, ResolveConflictRequest,
 };
+use meridian_service::ValueVersion;
 use meridian_types::{Millis, TableName};
 use serde_json::json;
 
@@ -34,19 +37,31 @@ pub(in crate::cli) struct ConflictsArgs {
     /// Resolve the conflict with this id.
     #[arg(long, value_name = "ID", requires = "keep", conflicts_with_all = ["prefix", "limit", "cursor"])]
     resolve: Option<String>,
-    /// The version to keep. With a merge function, several such as 1,3-9, which are merged.
-    #[arg(long, value_name = "NUMBER", requires = "resolve", value_delimiter = ',', value_parser = numbers)]
-    keep: Vec<(u16, u16)>,
+    /// The version to keep, by its number or name. With a merge function, several such as 1,3-9,
+    /// which are merged.
+    #[arg(long, value_name = "NUMBER", requires = "resolve", value_delimiter = ',', value_parser = kept)]
+    keep: Vec<Kept>,
     #[command(flatten)]
     level: LevelArgs,
     #[command(flatten)]
     connect: ConnectArgs,
 }
 
-fn numbers(text: &str) -> Result<(u16, u16), &'static str> {
+#[derive(Clone, Debug)]
+enum Kept {
+    Numbers(RangeInclusive<u16>),
+    Name(ValueVersion),
+}
+
+fn kept(text: &str) -> Result<Kept, &'static str> {
+    if let Ok(name) = text.parse() {
+        return Ok(Kept::Name(name));
+    }
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let range = first.parse().ok().zip(last.parse().ok()).filter(|(first, last)| first <= last);
-    range.ok_or("expected a version's number, or a range such as 3-9")
+    let (first, last) =
+        range.ok_or("expected a version's number or name, or a range such as 3-9")?;
+    Ok(Kept::Numbers(first..=last))
 }
 
 pub(in crate::cli) async fn conflicts(args: &ConflictsArgs, output: Output) -> Result<(), Failure> {
@@ -55,8 +70,16 @@ pub(in crate::cli) async fn conflicts(args: &ConflictsArgs, output: Output) -> R
     let mut request = ResolveConflictRequest::default();
     (request.table, request.id) = (args.table.to_string(), id);
     request.consistency = args.level.consistency.to_string();
-    request.keep =
-        args.keep.iter().flat_map(|(first, last)| *first..=*last).map(u32::from).collect();
+    for kept in &args.keep {
+        match kept {
+            Kept::Numbers(numbers) => request.keep.extend(numbers.clone().map(u32::from)),
+            Kept::Name(name) => request.keep_names.push(name.to_string()),
+        }
+    }
+    // An older node would ignore the names, and drop those versions.
+    if !request.keep.is_empty() && !request.keep_names.is_empty() {
+        return Err(Failure::Usage("--keep takes either numbers or names".to_owned()));
+    }
     let response = session.admin(None, &request).await?;
     let done = if response.written { "resolved" } else { "resolved; the key keeps its value" };
     output.answer(&json!(response), done)
@@ -96,6 +119,9 @@ fn print(page: &ListConflictsResponse, output: Output) -> Result<(), Failure> {
     }
     for conflict in &page.conflicts {
         output.line(escape::message(&describe(conflict)))?;
+        for it in conflict.versions.iter().filter(|it| !it.name.is_empty()) {
+            output.note(format_args!("{} is named {}", it.number, it.name));
+        }
     }
     let (concurrent, discarded) =
         (show::count(page.concurrent_writes, "concurrent write"), page.discarded_writes);

@@ -13,6 +13,7 @@ use std::num::NonZeroUsize;
 use bytes::Bytes;
 use clap::Args;
 use meridian_client::{ReadValue, Table};
+use meridian_evaluator::sibling_numbers;
 use meridian_types::TableName;
 use serde_json::{Value, json};
 
@@ -81,7 +82,7 @@ fn print_page<T>(
     let mut rows = table([]);
     rows.set_header([headings, &["value", "expires"]].concat());
     for (names, values) in results.iter().map(to_row) {
-        for (read, number) in values.iter().zip(1..) {
+        for (read, number) in values.iter().zip(sibling_numbers(values)) {
             let mut names = names.clone();
             if let (Some(name), siblings @ 2..) = (names.last_mut(), values.len()) {
                 *name += &format!(" ({number} of {siblings})");

@@ -4,15 +4,16 @@ use bytes::Bytes;
 use meridian_crdt::discards::{Discards, Origin};
 use meridian_crdt::typed::TOMBSTONE_EXPIRY;
 use meridian_crdt::{DotSet, Entry, Row};
+use meridian_evaluator::distinct_values;
 use meridian_merge::difference;
-use meridian_service::RequestError;
+use meridian_service::{RequestError, ValueVersion};
 use meridian_types::NodeId;
 use meridian_wire::operations::{Conflict, ConflictVersion};
 use meridian_wire::records::to_base64;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Call, Conflicts};
-use crate::api::data::{Versions, key_and_sort_key};
+use crate::api::data::{SiblingName, Versions, key_and_sort_key, name_sibling};
 
 /// A reply has at most this much of one value, and of all values of a conflict.
 const VALUE_BYTES: usize = 64 << 10;
@@ -26,11 +27,20 @@ pub(super) struct Found {
     pub(super) id: String,
     pub(super) key: Bytes,
     pub(super) sort_key: Option<Bytes>,
-    /// `None` is the current version of an LWW key without a value.
+    /// In the order of their numbers. `None` is the current version of an LWW key without a value.
     pub(super) versions: Vec<Option<Entry>>,
+    /// The live values, in the order in which a read passes them to a merge function.
+    pub(super) siblings: Vec<(SiblingName, Bytes)>,
     merge_fault: Option<String>,
     /// The delete that left such a key without one, until its tombstone is collected.
     delete: Option<Entry>,
+}
+
+impl Found {
+    /// What an LWW key holds now.
+    pub(super) fn current(&self) -> Option<&Entry> {
+        self.versions.first()?.as_ref()
+    }
 }
 
 impl Conflicts {
@@ -44,7 +54,12 @@ impl Conflicts {
         let left = call.budget.left(self.env.now());
         let live: Versions =
             self.scans.versions((&left, call.level), &call.table, (name, row)).await?;
-        let mut versions = Vec::from_iter(live.into_iter().map(Some));
+        let values = distinct_values(live.iter());
+        let names = SiblingName::all_of(&values);
+        let mut numbered = Vec::from_iter(names.iter().zip(live));
+        numbered.sort_by_key(|(name, _)| name.number);
+        let mut versions = Vec::from_iter(numbered.into_iter().map(|(_, entry)| Some(entry)));
+        let values = Vec::from_iter(values.into_iter().map(|it| it.value));
         if call.is_lww {
             versions.resize(1, None);
             versions.extend(discarded.unresolved().cloned().map(Some));
@@ -54,27 +69,29 @@ impl Conflicts {
         }
         let mut merge_fault = None;
         if let Some(merge) = &call.table.def.options.merge {
-            let values = in_dot_order(versions.iter().flatten());
-            let Err(fault) = self.merger.merge(&merge.function, values).await else {
+            let Err(fault) = self.merger.merge(&merge.function, values.clone()).await else {
                 return Ok(None);
             };
             // A shutdown cancels merges.
             if self.env.is_stopping() {
                 return Err(RequestError::Stopping);
             }
-            merge_fault = Some(fault.to_string());
+            merge_fault = Some(name_sibling(fault, &names).to_string());
         }
-        let dots = |it: &Option<Entry>| DotSet::from_iter(it.as_ref().map(|it| it.dot)).to_bytes();
+        let last = row.entries().iter().max_by_key(|it| (it.stamp, it.dot));
+        // A key without a value is identified by its last write, so that a later delete is a change.
+        let dot = |it: &Option<Entry>| it.as_ref().or(last).map(|it| it.dot);
+        let dots = |it: &Option<Entry>| DotSet::from_iter(dot(it)).to_bytes();
         let hash = xxh3_64(&Vec::from_iter(versions.iter().flat_map(dots))).to_be_bytes();
         let id = to_base64(&[&hash[..HASH_BYTES], name].concat());
-        let last = row.entries().iter().max_by_key(|it| (it.stamp, it.dot));
         let delete = last.filter(|it| it.value.is_none() || it.expires == Some(TOMBSTONE_EXPIRY));
         let delete = delete.map(|it| Entry { value: None, expires: None, ..*it });
-        Ok(Some(Found { id, key, sort_key, versions, merge_fault, delete }))
+        let siblings = names.into_iter().zip(values).collect();
+        Ok(Some(Found { id, key, sort_key, versions, siblings, merge_fault, delete }))
     }
 
     pub(super) fn describe(&self, call: &Call, found: Found, discarded: &Discards) -> Conflict {
-        let (mut conflict, Found { id, key, sort_key, versions, merge_fault, delete }) =
+        let (mut conflict, Found { id, key, sort_key, versions, merge_fault, delete, .. }) =
             (Conflict::default(), found);
         let kind = match merge_fault {
             Some(_) => "merge_failed",
@@ -90,6 +107,7 @@ impl Conflicts {
         for (number, entry) in (1..).zip(&versions) {
             let mut version = ConflictVersion::default();
             version.number = number;
+            version.name = name_of(entry.as_ref()).map(|it| it.to_string()).unwrap_or_default();
             if let Some(Entry { dot, stamp, expires, value }) = entry.as_ref().or(delete.as_ref()) {
                 let kept =
                     discarded.all().iter().find(|it| entry.as_ref() == Some(&it.loser.entry));
@@ -113,9 +131,7 @@ impl Conflicts {
     }
 }
 
-/// The values in the order in which a read passes them to a merge function.
-pub(super) fn in_dot_order<'a>(entries: impl Iterator<Item = &'a Entry>) -> Vec<Bytes> {
-    let mut entries = Vec::from_iter(entries);
-    entries.sort_by_key(|it| it.dot);
-    entries.into_iter().filter_map(|it| it.value.clone()).collect()
+/// The stable name of a version that has a value.
+pub(super) fn name_of(version: Option<&Entry>) -> Option<ValueVersion> {
+    version.and_then(|it| Some(ValueVersion::new(it.stamp, it.value.as_ref()?)))
 }

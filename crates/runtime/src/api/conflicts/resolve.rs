@@ -1,22 +1,34 @@
 //! Resolves a conflict with an ordinary write.
+//!
+//! The write has the context of the listed versions, so on a table with siblings any other write
+//! survives. On an LWW table it also has the condition that the key still holds the listed value.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_crdt::discards::Discards;
+use meridian_crdt::typed::items;
 use meridian_crdt::{DotSet, Entry};
 use meridian_evaluator::later_deadline;
-use meridian_service::{CallContext, Expiry, RequestError};
+use meridian_service::{
+    CallContext, Expiry, Outcome, ReadValue, RequestError, Results, TransactionOutcome,
+    ValueVersion,
+};
 use meridian_types::{ConsistencyLevel, Millis};
 use meridian_wire::client::{DataOperation, Defaults};
 use meridian_wire::operations::{ResolveConflictRequest, ResolveConflictResponse};
 use meridian_wire::records::from_base64;
 use meridian_wire::v1::{self, item_write};
 
-use super::conflict::{Found, HASH_BYTES, in_dot_order};
+use super::conflict::{Found, HASH_BYTES, name_of};
 use super::nodes::Wanted;
 use super::{Call, Conflicts, invalid};
-use crate::api::data::{Action, Batch, Command, Origin, ValueCommand};
+use crate::api::adapter::transact;
+use crate::api::data::{Action, Batch, Command, Origin, ValueCommand, name_sibling};
+use crate::net::operation_failed;
+
+/// How often the conditional write of an unchanged key is tried.
+const MAX_ATTEMPTS: usize = 4;
 
 /// A value, or `None` for a delete, and its deadline.
 type Choice = (Option<Bytes>, Option<Millis>);
@@ -38,13 +50,18 @@ impl Conflicts {
         let left = call.budget.left(self.env.now());
         let (row, seen) = self.scans.read_unmerged((&left, call.level), &call.table, &name).await?;
         let found = self.examine(&call, (&name, &row), &discarded).await?;
-        let changed = "the conflict has changed or is resolved; list the conflicts again";
-        let found = found.filter(|it| it.id == request.id).ok_or_else(|| invalid("id", changed))?;
-        let choice = self.choose(&call, &found, &request.keep).await?;
+        let found = found.filter(|it| it.id == request.id).ok_or_else(changed)?;
+        let keep = kept_numbers(request, &found)?;
+        let choice = self.choose(&call, &found, &keep).await?;
         let mut response = ResolveConflictResponse::default();
-        response.written = !call.is_lww || request.keep != [1];
-        if response.written {
-            Box::pin(self.write(&call, found, choice, seen)).await?;
+        response.written = !call.is_lww || keep != [1];
+        match found.sort_key.clone() {
+            _ if !response.written => {}
+            None => Box::pin(self.write_key(&call, &found, choice, seen)).await?,
+            Some(sort_key) => {
+                let write = item_write(sort_key, choice, seen);
+                Box::pin(self.write_item(&call, &found, write)).await?;
+            }
         }
         if call.is_lww {
             let dots: DotSet = discarded.unresolved().map(|it| it.dot).collect();
@@ -68,47 +85,118 @@ impl Conflicts {
             ));
         }
         let expires = kept.iter().flatten().map(|it| it.expires).reduce(later_deadline).flatten();
-        let mut values = in_dot_order(kept.into_iter().flatten());
-        if keep.len() == 1 {
-            return Ok((values.pop(), expires));
+        if let [only] = kept[..] {
+            return Ok((only.and_then(|it| it.value.clone()), expires));
         }
         let Some(merge) = &call.table.def.options.merge else {
             return Err(invalid("keep", "a table without a merge function keeps one version"));
         };
-        let merged = self.merger.merge(&merge.function, values).await;
-        let merged =
-            merged.map_err(|why| invalid("keep", format!("these versions do not merge: {why}")))?;
+        let siblings = found.siblings.iter().filter(|(name, _)| keep.contains(&name.number));
+        let (names, values): (Vec<_>, Vec<_>) = siblings.cloned().unzip();
+        let merged = self.merger.merge(&merge.function, values).await.map_err(|fault| {
+            invalid("keep", format!("these versions do not merge: {}", name_sibling(fault, &names)))
+        })?;
         Ok((Some(merged), expires))
     }
 
-    async fn write(
+    async fn write_key(
         &self,
-        Call { table, level, budget, .. }: &Call,
-        Found { key, sort_key, .. }: Found,
+        call: &Call,
+        found: &Found,
         (value, expires): Choice,
         seen: Bytes,
     ) -> Result<(), RequestError> {
-        let (name, left) = (table.def.name.clone(), budget.left(self.env.now()));
-        let Some(sort_key) = sort_key else {
-            let level = if table.is_write_behind() { ConsistencyLevel::Any } else { *level };
-            let action = Action::write(value, expires.map_or(Expiry::Never, Expiry::At));
-            let command =
-                ValueCommand { context: Some(seen), ..ValueCommand::new(name, key, level, action) };
+        let Call { table, budget, .. } = call;
+        let level = if table.is_write_behind() { ConsistencyLevel::Any } else { call.level };
+        let command =
+            |action| ValueCommand::new(table.def.name.clone(), found.key.clone(), level, action);
+        let action = Action::write(value, expires.map_or(Expiry::Never, Expiry::At));
+        let write = ValueCommand { context: Some(seen), ..command(action) };
+        // Write-behind takes no condition. A write at ANY reads nothing, so its context is exact.
+        if !call.is_lww || table.is_write_behind() {
             let mut batch = Batch::new(Origin::CLIENT);
-            batch.commands.push(Command::Value(command));
+            batch.commands.push(Command::Value(write));
+            let left = budget.left(self.env.now());
             return self.path.run(left, &mut batch).await?.take_only().map(drop);
-        };
-        let (mut request, mut write) = (v1::WriteItemsRequest::default(), v1::ItemWrite::default());
-        let (kind, millis) =
-            expires.map_or((v1::expiry::Kind::Never, 0), |at| (v1::expiry::Kind::At, at.0));
-        write.expiry = value.is_some().then(|| v1::Expiry { kind: kind.into(), millis });
-        write.action =
-            Some(value.map_or(item_write::Action::Delete(true), item_write::Action::Put));
-        (write.sort_key, write.context) = (sort_key, Some(seen));
-        (request.table, request.partition, request.writes) = (name.to_string(), key, vec![write]);
-        let defaults = Defaults { consistency: *level, page_rows: 1, now: self.env.wall() };
-        self.items.write(left, request.to_call(&defaults, None)?).await.map(drop)
+        }
+        let run =
+            |it| Box::pin(transact(&self.path, budget.left(self.env.now()), it, Origin::CLIENT));
+        // The guard also fails if only the leading replica has changed.
+        for _ in 0..MAX_ATTEMPTS {
+            let mut read = command(Action::Get).into_transaction();
+            (read.read_only, read.with_versions) = (true, true);
+            let TransactionOutcome { results, versions, .. } = run(read).await?;
+            let (Some(Results::Outcomes(outcomes)), [version]) = (results, &versions[..]) else {
+                return Err(operation_failed("the leading replica sent no version".into(), false));
+            };
+            let listed = name_of(found.current());
+            if !matches!(&outcomes[..], [Outcome::Got(got)] if got.values.first().map(ReadValue::version) == listed)
+            {
+                break;
+            }
+            let mut guarded = write.clone().into_transaction();
+            guarded.watched = vec![(found.key.clone(), *version)];
+            if run(guarded).await?.results.is_some() {
+                return Ok(());
+            }
+        }
+        Err(changed())
     }
+
+    async fn write_item(
+        &self,
+        call: &Call,
+        found: &Found,
+        mut write: v1::ItemWrite,
+    ) -> Result<(), RequestError> {
+        match found.current() {
+            _ if !call.is_lww => {}
+            Some(it) => {
+                write.if_version = Some(format!("{:016x}", items::version([it].into_iter())))
+            }
+            None => write.set_condition(v1::Condition::Absent),
+        }
+        let mut request = v1::WriteItemsRequest::default();
+        request.table = call.table.def.name.to_string();
+        (request.partition, request.writes) = (found.key.clone(), vec![write]);
+        let defaults = Defaults { consistency: call.level, page_rows: 1, now: self.env.wall() };
+        let left = call.budget.left(self.env.now());
+        let reply = self.items.write(left, request.to_call(&defaults, None)?).await?;
+        let done = v1::WriteItemsRequest::decode_response(reply.response)?;
+        done.applied.then_some(()).ok_or_else(changed)
+    }
+}
+
+fn item_write(sort_key: Bytes, (value, expires): Choice, seen: Bytes) -> v1::ItemWrite {
+    let mut write = v1::ItemWrite::default();
+    let (kind, millis) =
+        expires.map_or((v1::expiry::Kind::Never, 0), |at| (v1::expiry::Kind::At, at.0));
+    write.expiry = value.is_some().then(|| v1::Expiry { kind: kind.into(), millis });
+    write.action = Some(value.map_or(item_write::Action::Delete(true), item_write::Action::Put));
+    (write.sort_key, write.context) = (sort_key, Some(seen));
+    write
+}
+
+/// The numbers of the versions that a request keeps.
+fn kept_numbers(request: ResolveConflictRequest, found: &Found) -> Result<Vec<u32>, RequestError> {
+    if request.keep_names.is_empty() {
+        return Ok(request.keep);
+    }
+    if !request.keep.is_empty() || request.keep_names.len() > found.versions.len() {
+        return Err(invalid("keep", "give either numbers or names, each once"));
+    }
+    let names = found.versions.iter().map(|it| name_of(it.as_ref()));
+    let names = Vec::from_iter(names.zip(1..));
+    let number = |text: &String| {
+        let wanted = Some(text.parse::<ValueVersion>()?);
+        let named = names.iter().find(|(name, _)| *name == wanted).map(|(_, number)| *number);
+        named.ok_or_else(|| invalid("keep", format!("the conflict has no version named {text}")))
+    };
+    request.keep_names.iter().map(number).collect()
+}
+
+fn changed() -> RequestError {
+    invalid("id", "the conflict has changed or is resolved; list the conflicts again")
 }
 
 fn row_name(call: &Call, id: &str) -> Option<Bytes> {

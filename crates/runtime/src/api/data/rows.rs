@@ -21,6 +21,7 @@ use super::command::ValueCommand;
 use super::folding::Folder;
 use super::merge_failures::MergeFailures;
 use super::resolve::Resolver;
+use super::sibling_names::{SiblingName, name_sibling};
 use crate::cluster::TableRef;
 use crate::coordinate::{
     MaybeSession, Merger, Need, OpenSession, ReadCoordinator, raised_read_error,
@@ -134,7 +135,7 @@ impl RowReader {
                 let expires = last_deadline(&siblings);
                 return Ok(vec![ReadValue { value, stamp, expires }]);
             }
-            Err(fault) => fault,
+            Err(fault) => name_sibling(fault, &SiblingName::all_of(&siblings)),
         };
         tracing::debug!(function = merge.function, %fault, "cannot merge siblings");
         self.failures.report(subject, &merge.function, &fault, self.env.now());

@@ -1,6 +1,5 @@
 //! Reads the unmerged values of keys and items, with the dots that say who wrote them.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,7 +17,7 @@ use crate::cluster::TableRef;
 use crate::load::Budget;
 use crate::net::operation_failed;
 
-/// The distinct live values of a row, the latest first.
+/// The distinct live values of a row, in the order of a read.
 pub(crate) type Versions = Vec<Entry>;
 
 /// Splits the name of a row. `None` if the row is neither a plain key nor an item.
@@ -72,7 +71,7 @@ impl Scans {
         (name, row): (&Bytes, &Row),
     ) -> Result<Versions, RequestError> {
         let now = self.env.wall();
-        let mut live = match table.item_policy.and_then(|_| RowName::split(name)) {
+        let live = match table.item_policy.and_then(|_| RowName::split(name)) {
             None => Vec::from_iter(row.for_readers().live(now).cloned()),
             Some((key, subkey)) => {
                 let (ranges, mut hiding) = (Position::Deleted.encoded(), Hiding::default());
@@ -85,7 +84,6 @@ impl Scans {
                 })?
             }
         };
-        live.sort_by_key(|it| Reverse((it.stamp, it.dot)));
         Ok(distinct_entries(live.iter()))
     }
 }

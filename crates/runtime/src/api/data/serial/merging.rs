@@ -6,6 +6,7 @@ use meridian_service::{ReadValue, RequestError};
 use meridian_types::Limits;
 
 use super::plan::Write;
+use crate::api::data::{SiblingName, name_sibling};
 use crate::coordinate::Merger;
 use crate::replica::{Edit, last_deadline};
 
@@ -27,7 +28,7 @@ pub(super) async fn merge_into(
     if values.len() > 1 {
         *value = merger.merge(function, values).await.map_err(|fault| RequestError::NotMerged {
             function: function.to_owned(),
-            why: fault.to_string(),
+            why: name_sibling(fault, &SiblingName::all_of(current)).to_string(),
         })?;
     }
     // No part of the result may expire early.
