@@ -1,9 +1,11 @@
 //! Items, indexes and bounded counters through every interface of one node.
 
+mod bounds;
 mod cli;
 mod permissions;
 mod rest;
 mod sdk;
+mod siblings;
 
 use meridian_client::{Client, ClientOptions};
 use serde_json::Value;
