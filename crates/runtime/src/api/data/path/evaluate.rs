@@ -182,16 +182,18 @@ impl RowEvaluator {
         let refused = |error: StoreError| self.replica.request_error(&error, level);
         let key = transaction.keys.first().cloned().unwrap_or_default();
         let name = self.store.row_key(&table.def, key);
+        let version =
+            |wanted: bool| wanted.then(|| self.replica.row_version(&name, now)).transpose();
         // Taken before the row, so that it never covers a write that the reply does not show.
-        let is_versioned = transaction.with_versions || !transaction.watched.is_empty();
-        let version = || is_versioned.then(|| self.replica.row_version(&name, now)).transpose();
-        let mut current = version().map_err(refused)?;
+        let mut current = version(transaction.with_versions).map_err(refused)?;
         let read = self.store.read_with_commit(&name).map_err(refused)?;
+        // Taken after the row, so that the command replaces no write that its guard does not cover.
+        let checked = version(!transaction.watched.is_empty()).map_err(refused)?;
         let (row, mut clock, mut commit) = (read.version.row, read.version.clock, read.commit);
         let write_id = transaction.write_id.filter(|_| edit.is_some());
         let value = command.and_then(ValueCommand::value);
         let earlier = write_id.and_then(|id| self.store.earlier_write(&name, (id, value), now));
-        let runs = earlier.is_some() || transaction.watched.iter().all(|it| Some(it.1) == current);
+        let runs = earlier.is_some() || transaction.watched.iter().all(|it| Some(it.1) == checked);
         let (mut outcome, mut group, mut retried) = (TransactionOutcome::default(), vec![], false);
         let mut outcomes = Vec::new();
         if let Some(command) = command.filter(|_| runs) {
@@ -222,13 +224,13 @@ impl RowEvaluator {
                 (reply.stamp, outcome.stamp) = (entry.stamp, entry.stamp);
                 (commit, retried) = (minted.commit, minted.retried);
                 // The write is stored, so a failure only leaves the client an outdated version.
-                current = version().unwrap_or(current);
+                current = version(transaction.with_versions).unwrap_or(current);
                 group.push((name.clone(), minted.delta));
             }
             outcomes.push(command.action.outcome()(reply));
         }
         outcome.results = runs.then_some(Results::Outcomes(outcomes));
-        outcome.versions.extend(current.filter(|_| transaction.with_versions));
+        outcome.versions.extend(current);
         Ok(Evaluated { outcome: Ok(outcome), group, commit, clock, retried })
     }
 }
