@@ -89,7 +89,7 @@ type IndexQuery struct {
 
 // Query iterates over the matching rows.
 func (i Index) Query(ctx context.Context, q IndexQuery) iter.Seq2[Row, error] {
-	return paged(ctx, func(cursor []byte) (Page[Row], error) { return i.QueryPage(ctx, q, cursor) })
+	return paged(func(cursor []byte) (Page[Row], error) { return i.QueryPage(ctx, q, cursor) })
 }
 
 // QueryPage reads one page of a query. The first page has a nil cursor.

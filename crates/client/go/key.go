@@ -108,7 +108,7 @@ func (k typedKey) count(ctx context.Context) (int, error) {
 }
 
 func elements[T any](ctx context.Context, k typedKey, decode func(*pb.KeyElement) T) iter.Seq2[T, error] {
-	return paged(ctx, func(cursor []byte) (Page[T], error) {
+	return paged(func(cursor []byte) (Page[T], error) {
 		page, err := k.read(ctx, &pb.ReadKeyRequest{
 			Part: &pb.ReadKeyRequest_Page{Page: &pb.ReadKeyRequest_ElementPage{After: cursor, Limit: pageElements}},
 		})

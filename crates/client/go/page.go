@@ -1,11 +1,6 @@
 package meridian
 
-import (
-	"context"
-	"errors"
-	"iter"
-	"strings"
-)
+import "iter"
 
 // A Page is a part of a longer result. Any page can be short or empty.
 type Page[T any] struct {
@@ -14,11 +9,11 @@ type Page[T any] struct {
 }
 
 // paged fetches each page when the loop reaches it. An error ends the sequence.
-func paged[T any](ctx context.Context, read func(cursor []byte) (Page[T], error)) iter.Seq2[T, error] {
+func paged[T any](read func(cursor []byte) (Page[T], error)) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		var cursor []byte
 		for {
-			page, err := paced(ctx, cursor, read)
+			page, err := read(cursor)
 			if err != nil {
 				var zero T
 				yield(zero, err)
@@ -32,21 +27,6 @@ func paged[T any](ctx context.Context, read func(cursor []byte) (Page[T], error)
 			if cursor = page.Next; cursor == nil {
 				return
 			}
-		}
-	}
-}
-
-// paced reads the page at cursor. Each page after the first waits for the user's rate limit.
-func paced[T any](ctx context.Context, cursor []byte, read func(cursor []byte) (T, error)) (T, error) {
-	for pause := firstPause; ; pause = min(2*pause, maxPause) {
-		page, err := read(cursor)
-		var refusal *Error
-		if cursor == nil || !errors.As(err, &refusal) ||
-			!strings.HasSuffix(refusal.detail.GetOverloaded().GetQueue(), "per second for this user") {
-			return page, err
-		}
-		if refusal.ended = sleep(ctx, pause); refusal.ended != nil {
-			return page, err
 		}
 	}
 }

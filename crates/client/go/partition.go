@@ -49,7 +49,7 @@ func (p Partition) GetMany(ctx context.Context, keys ...sortkey.Key) (_ []Item, 
 	slices.SortFunc(wanted, bytes.Compare)
 	// Release 0.1.1 ignores SortKeys, and returns the whole range.
 	bounds := &pb.SortKeyRange{Start: wanted[0], End: slices.Concat(wanted[len(wanted)-1], []byte{0})}
-	return Collect(paged(ctx, func(cursor []byte) (Page[Item], error) {
+	return Collect(paged(func(cursor []byte) (Page[Item], error) {
 		page, err := p.read(ctx, &pb.ReadItemsRequest{Range: bounds, SortKeys: wanted, Cursor: cursor})
 		page.Items = slices.DeleteFunc(page.Items, func(item Item) bool {
 			_, isWanted := slices.BinarySearchFunc(wanted, []byte(item.SortKey), bytes.Compare)
@@ -67,9 +67,7 @@ func (p Partition) Count(ctx context.Context, r Range) (count uint64, _ error) {
 	}
 	var cursor []byte
 	for {
-		page, err := paced(ctx, cursor, func(cursor []byte) (*pb.ReadItemsResponse, error) {
-			return p.send(ctx, &pb.ReadItemsRequest{Range: bounds, CountOnly: true, Cursor: cursor})
-		})
+		page, err := p.send(ctx, &pb.ReadItemsRequest{Range: bounds, CountOnly: true, Cursor: cursor})
 		if err != nil {
 			return 0, err
 		}
@@ -150,7 +148,7 @@ type ItemQuery struct {
 
 // Query iterates over items in the order of their sort keys.
 func (p Partition) Query(ctx context.Context, q ItemQuery) iter.Seq2[Item, error] {
-	return paged(ctx, func(cursor []byte) (Page[Item], error) { return p.QueryPage(ctx, q, cursor) })
+	return paged(func(cursor []byte) (Page[Item], error) { return p.QueryPage(ctx, q, cursor) })
 }
 
 // QueryPage reads one page of a query. The first page has a nil cursor.

@@ -162,19 +162,3 @@ func TestReturnWithoutPermissionToAsk(t *testing.T) {
 		}
 	})
 }
-
-func TestScanThatHasBegunWaitsForTheRateLimit(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		limit := &pb.ErrorDetail_Overloaded{Queue: "bytes per second for this user"}
-		limited := refusal(&pb.ErrorDetail{
-			Code: "MER-2004", Effect: pb.Effect_EFFECT_NOT_APPLIED, Cause: &pb.ErrorDetail_Overloaded_{Overloaded: limit},
-		})
-		script := []any{&pb.ScanResponse{Next: []byte("1")}, limited, limited, limited, limited, &pb.ScanResponse{}}
-		for skipped, want := range []error{nil, meridian.ErrOverloaded} {
-			table := (&scripted{script: script[skipped:]}).connect(t, meridian.Config{}).Table("app.kv")
-			if _, err := meridian.Collect(table.Scan(t.Context(), meridian.ScanOptions{})); !errors.Is(err, want) {
-				t.Errorf("got %v, want %v", err, want)
-			}
-		}
-	})
-}

@@ -20,7 +20,7 @@ type StreamEntry struct {
 
 // StreamEntries iterates over a Redis stream. The bounds are IDs as for XRANGE, or empty for none.
 func (t *Table) StreamEntries(ctx context.Context, key, start, end string) iter.Seq2[StreamEntry, error] {
-	return paged(ctx, func(cursor []byte) (Page[StreamEntry], error) {
+	return paged(func(cursor []byte) (Page[StreamEntry], error) {
 		c := t.call(pb.Streams_Range_FullMethodName, key, readOnly)
 		page, err := send[pb.StreamRangeResponse](ctx, c, &pb.StreamRangeRequest{
 			Table: t.name, Key: []byte(key), Consistency: t.level, Start: optional(start), End: optional(end), Cursor: cursor,

@@ -118,7 +118,7 @@ type ScanOptions struct {
 
 // Scan iterates over rows in token order.
 func (t *Table) Scan(ctx context.Context, options ScanOptions) iter.Seq2[Row, error] {
-	return paged(ctx, func(cursor []byte) (Page[Row], error) { return t.ScanPage(ctx, options, cursor) })
+	return paged(func(cursor []byte) (Page[Row], error) { return t.ScanPage(ctx, options, cursor) })
 }
 
 // ScanPage reads one page of a scan. The first page has a nil cursor.

@@ -12,7 +12,6 @@ import pytest
 from cluster import PATIENCE, eventually
 from either import done
 from google.protobuf.message import Message
-from google.rpc import status_pb2
 
 import meridian
 from meridian import Client, Consistency, Effect
@@ -47,11 +46,6 @@ class ScriptedNode(grpc.GenericRpcHandler):
         response = self.script.pop(0) if self.script else APPLIED
         if response is LOST or self.dies:
             context.abort(grpc.StatusCode.UNAVAILABLE, "the connection was reset")
-        if isinstance(response, pb.ErrorDetail):
-            status = status_pb2.Status()
-            status.details.add().Pack(response)
-            context.set_trailing_metadata([("grpc-status-details-bin", status.SerializeToString())])
-            context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "")
         return response.SerializeToString()
 
 
@@ -310,12 +304,3 @@ def test_tokens_match_published_vectors() -> None:
     assert PARTITIONERS["murmur3"](b"hello") == 0xCBD8A7B341BD9B02
     assert PARTITIONERS["md5"](b"abc") == 0x900150983CD24FB0
     assert PARTITIONERS["slot-murmur3"](b"{user1000}.following") >> 50 == 3443
-
-
-def test_a_scan_that_has_begun_waits_for_the_rate_limit(start: Start) -> None:
-    limited = pb.ErrorDetail(code="MER-2004", effect=pb.EFFECT_NOT_APPLIED, retryable=True)
-    limited.overloaded.queue = "bytes per second for this user"
-    first, last = pb.ScanResponse(next=b"1"), pb.ScanResponse(rows=[{"key": b"k"}])
-    assert [it.key for it in table(start(first, *[limited] * 4, last)).scan()] == [b"k"]
-    with pytest.raises(meridian.OverloadedError):
-        list(table(start(*[limited] * 4, last)).scan())

@@ -1,7 +1,6 @@
 import { type Data, keySegment, splitName } from "./encoding.js";
 import { lacksLocalQuorum, MeridianError } from "./errors.js";
 import type { Consistency } from "./options.js";
-import { paced } from "./pages.js";
 import type { Reply, Request } from "./request.js";
 import type { SessionTokens } from "./session-tokens.js";
 import type { Transport } from "./transport.js";
@@ -57,7 +56,7 @@ export class Scope {
   async *pages<T extends { next?: string | null }>(request: Request, decode: (reply: Reply) => T): AsyncGenerator<T> {
     let cursor: string | undefined;
     do {
-      const page = await paced(cursor, () => this.call({ ...request, query: { limit: 1000, ...request.query, cursor } }, decode));
+      const page = await this.call({ ...request, query: { limit: 1000, ...request.query, cursor } }, decode);
       yield page;
       cursor = page.next ?? undefined;
     } while (cursor !== undefined);

@@ -147,10 +147,3 @@ test("a watch that a node ends resumes on another, and on the same only as a las
     assert.deepEqual([sent.slice(1), moves], [expected, []]);
   }
 });
-
-test("a scan that has begun waits for the rate limit", async () => {
-  const limited = Array(4).fill(refuse("overloaded", { detail: "limit: 1 bytes per second for this user" }));
-  const scan = (script) => connect({ us1: { data: () => script.shift()() } }).kv.scan().next();
-  assert.ok((await scan([answer({ rows: [], next: "1" }), ...limited, answer({ rows: [] })])).done);
-  await assert.rejects(scan(limited), { reason: "overloaded" });
-});

@@ -14,7 +14,6 @@ First = TypeVar("First")
 Second = TypeVar("Second")
 Result = TypeVar("Result")
 Function = Callable[[First, Second], Awaitable[Result]]
-Read = Callable[[], Awaitable[Result]]
 Send = Callable[[First, float, Check | None], Awaitable[Result]]
 Work = Callable[[], Coroutine[object, None, object]]
 

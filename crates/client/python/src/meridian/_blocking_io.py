@@ -16,7 +16,6 @@ First = TypeVar("First")
 Second = TypeVar("Second")
 Result = TypeVar("Result")
 Function = Callable[[First, Second], Result]
-Read = Callable[[], Result]
 Send = Callable[[First, float, Check | None], Result]
 Work = Callable[[], object]
 

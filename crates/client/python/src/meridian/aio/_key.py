@@ -6,7 +6,6 @@ from collections.abc import Iterable, Sequence
 
 from meridian._repeat import Repeat
 from meridian.aio._caller import Caller
-from meridian.aio._pages import paced
 from meridian.errors import WrongTypeError
 from meridian.v1 import client_pb2 as pb
 from meridian.values import Consistency, Data, _encode
@@ -93,7 +92,7 @@ class Key:
         request = pb.ReadKeyRequest(page=pb.ReadKeyRequest.ElementPage(limit=PAGE_ELEMENTS))
         elements: list[pb.KeyElement] = []
         while True:
-            page = await paced(lambda: self.read(request, *kinds), request.page.after)
+            page = await self.read(request, *kinds)
             elements.extend(page.elements)
             if not page.HasField("next"):
                 return elements

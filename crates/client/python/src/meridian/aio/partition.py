@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from meridian._repeat import Repeat
 from meridian.aio._key import Key
-from meridian.aio._pages import entries, paced
+from meridian.aio._pages import entries
 from meridian.items import (
     BatchResult,
     DeleteItem,
@@ -172,7 +172,7 @@ class Partition:
 
     async def _pages(self, request: pb.ReadItemsRequest) -> AsyncIterator[pb.ReadItemsResponse]:
         while True:
-            yield (page := await paced(lambda: self._send(request), request.cursor))
+            yield (page := await self._send(request))
             if not page.HasField("next"):
                 return
             request.cursor = page.next

@@ -11,7 +11,6 @@ from meridian.aio import _batch, _update, datatypes
 from meridian.aio._caller import Caller, Report
 from meridian.aio._conflicts import list_conflicts, resolve_conflict
 from meridian.aio._key import Key
-from meridian.aio._pages import paced
 from meridian.aio.bounded import BoundedCounter
 from meridian.aio.indexes import Index, list_indexes
 from meridian.aio.lists import List
@@ -144,9 +143,7 @@ class Table:
             consistency=self.consistency.value,
         )
         while True:
-            page = await paced(
-                lambda: self._caller.call("Kv/Scan", request, pb.ScanResponse), request.cursor
-            )
+            page = await self._caller.call("Kv/Scan", request, pb.ScanResponse)
             for row in page.rows:
                 yield Row(row.key, _values(row.values))
             if not page.HasField("next"):
