@@ -25,6 +25,8 @@ mod outcome;
 #[doc(hidden)]
 pub mod pool;
 mod precondition;
+#[doc(hidden)]
+pub mod quote;
 mod request;
 mod shard;
 mod stream;

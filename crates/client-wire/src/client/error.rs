@@ -1,6 +1,7 @@
 //! Errors, both ways and whole: what a client decodes is the error that the node had.
 
 use meridian_crdt::{SessionTokenError, TokenError};
+use meridian_service::quote::{self, MAX_MESSAGE_BYTES};
 use meridian_service::{DcShortfall, DcTally, Effect, RequestError};
 use meridian_types::varint::DecodeError;
 use meridian_types::{CatalogError, KeyError, TableId, TableNameError};
@@ -26,8 +27,6 @@ struct RpcStatus {
 
 const TYPE_URL: &str = "type.googleapis.com/meridian.v1.ErrorDetail";
 
-/// The longest text of a status, in bytes. Percent-encoding can triple the size of its message.
-const MAX_STATUS_TEXT: usize = 1 << 10;
 /// The largest details of a status, in bytes before base64. Message and details travel as headers,
 /// which many clients limit to 8 KiB in all.
 const MAX_STATUS_DETAILS: usize = 3 << 10;
@@ -36,9 +35,8 @@ const MAX_STATUS_DETAILS: usize = 3 << 10;
 #[must_use]
 pub fn status_of(error: &RequestError) -> tonic::Status {
     let code = tonic::Code::from_i32(error.code().grpc.into());
-    let (mut detail, mut text_bytes) = (ErrorDetail::from(error), MAX_STATUS_TEXT);
+    let (mut detail, mut text_bytes) = (ErrorDetail::from(error), MAX_MESSAGE_BYTES);
     loop {
-        shorten(&mut detail, text_bytes);
         let any = prost_types::Any { type_url: TYPE_URL.to_owned(), value: detail.encode_to_vec() };
         let status =
             RpcStatus { code: code.into(), message: detail.message.clone(), details: vec![any] };
@@ -50,6 +48,7 @@ pub fn status_of(error: &RequestError) -> tonic::Status {
             );
         }
         text_bytes = text_bytes * 3 / 4;
+        shorten(&mut detail, text_bytes);
     }
 }
 
@@ -57,8 +56,7 @@ pub fn status_of(error: &RequestError) -> tonic::Status {
 fn shorten(detail: &mut ErrorDetail, bytes: usize) {
     let cut = |text: &mut String| {
         if text.len() > bytes {
-            text.truncate(text.floor_char_boundary(bytes.saturating_sub(3)));
-            text.push_str("...");
+            *text = quote::shorten(text, bytes).into_owned();
         }
     };
     let entries = bytes / 16;
@@ -118,14 +116,16 @@ impl From<&RequestError> for ErrorDetail {
             Effect::NotApplied => v1::Effect::NotApplied,
             Effect::Unknown => v1::Effect::Unknown,
         };
-        Self {
+        let mut detail = Self {
             code: code.id.to_owned(),
             name: code.name.to_owned(),
             effect: effect.into(),
             message: error.to_string(),
             retryable: error.is_retryable(),
             cause: Some(cause_of(error)),
-        }
+        };
+        shorten(&mut detail, MAX_MESSAGE_BYTES);
+        detail
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use meridian_service::quote::{MAX_MESSAGE_BYTES, shorten};
 use meridian_service::{
     AdminCall, Effect, ErrorCode, MergeFunctions, Request, RequestError, TableChange,
 };
@@ -15,8 +16,6 @@ use meridian_wire::operations::{
 };
 
 use super::principal::{Identity, Principal};
-
-const MAX_DETAIL_BYTES: usize = 1 << 10;
 
 /// Backups and restores call these once per page, so only their failures are logged.
 const PAGED_OPERATIONS: [&str; 8] = [
@@ -47,10 +46,11 @@ impl Audit {
         caller: &Principal,
         request_id: Option<RequestId>,
         action: &str,
-        mut detail: String,
+        detail: String,
     ) -> Box<Self> {
-        detail.truncate(detail.floor_char_boundary(MAX_DETAIL_BYTES));
-        let (caller, action) = (caller.clone(), action.to_owned());
+        let [action, detail] =
+            [action, &detail].map(|it| shorten(it, MAX_MESSAGE_BYTES).into_owned());
+        let caller = caller.clone();
         Box::new(Self { caller, request_id, action, detail, result: "unknown", code: None })
     }
 
@@ -101,6 +101,7 @@ impl Drop for Audit {
 }
 
 pub(super) fn login_failed(user: &str, peer: IpAddr) {
+    let user = &*shorten(user, MAX_MESSAGE_BYTES);
     tracing::warn!(target: "audit", user, %peer, action = "Login", result = "denied", "login failed");
 }
 

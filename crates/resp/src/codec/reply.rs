@@ -1,6 +1,7 @@
 //! Replies and their encoding in RESP2 and RESP3.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use meridian_service::quote::{MAX_MESSAGE_BYTES, shorten};
 
 /// The protocol version of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -166,8 +167,9 @@ fn line(out: &mut BytesMut, kind: u8, text: &[u8]) {
     out.put_slice(b"\r\n");
 }
 
-/// An error must be one line, although it may quote a client's text.
+/// An error must be one short line, although it may quote a client's text.
 fn error(out: &mut BytesMut, text: &str) {
+    let text = shorten(text, MAX_MESSAGE_BYTES);
     if text.bytes().any(|b| b == b'\r' || b == b'\n') {
         line(out, b'-', text.replace(['\r', '\n'], " ").as_bytes());
     } else {

@@ -9,6 +9,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use meridian_auth::Permission;
 use meridian_service::RequestError;
+use meridian_service::quote::{MAX_MESSAGE_BYTES, shorten};
 use meridian_wire::client::{REQUEST_ID, SESSION, status_of};
 use meridian_wire::operations::NODE;
 use meridian_wire::v1::WatchRequest;
@@ -97,7 +98,8 @@ async fn check(State(checks): State<Arc<Checks>>, mut request: Request, next: Ne
         Some(Ok(response)) => return response,
         Some(Err(Refusal::Request(error))) => status_of(&error),
         Some(Err(Refusal::Door(code, why))) => {
-            Status::new(Code::from_i32(code.grpc.into()), format!("{} not_applied: {why}", code.id))
+            let message = format!("{} not_applied: {why}", code.id);
+            Status::new(Code::from_i32(code.grpc.into()), shorten(&message, MAX_MESSAGE_BYTES))
         }
         None => Status::deadline_exceeded(format!(
             "{} unknown: timed out receiving or serving the request",

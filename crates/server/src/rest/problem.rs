@@ -3,6 +3,7 @@
 use axum::Json;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use meridian_service::quote::{MAX_MESSAGE_BYTES, shorten};
 use meridian_service::{DcShortfall, DcTally, Effect, ErrorCode, RequestError};
 use meridian_types::ConsistencyLevel;
 use schemars::JsonSchema;
@@ -75,7 +76,7 @@ impl Problem {
             kind: format!("urn:meridian:error:{}", code.id),
             title: code.name,
             status: code.http,
-            detail,
+            detail: shorten(&detail, MAX_MESSAGE_BYTES).into_owned(),
             code: code.id,
             effect: Effect::NotApplied.name(),
             retryable: false,
