@@ -33,6 +33,8 @@ pub struct Excess {
     pub name: &'static str,
     /// Its value.
     pub limit: u64,
+    /// The milliseconds until the user is within its limits; the maximum if that is unknown.
+    pub wait_ms: u64,
 }
 
 /// One user's recent requests.
@@ -45,6 +47,8 @@ struct Meter {
     bytes: u64,
     /// The admitted weight, halved every second.
     weight: u64,
+    /// Until then, a request waits with the promise to be admitted.
+    reserved_until: Millis,
 }
 
 impl Meter {
@@ -64,15 +68,19 @@ impl Meter {
             weight: self.weight_at(now),
             updated: now.max(self.updated),
             limits,
+            reserved_until: self.reserved_until,
         };
     }
 
     fn excess(&self) -> Option<Excess> {
         let full = |name, level: u64, limit: u64| {
-            (limit > 0 && level / 1_000 >= limit).then_some(Excess { name, limit })
+            let over = level.checked_sub(limit.checked_mul(1_000)?)?;
+            Some(Excess { name, limit, wait_ms: over.checked_div(limit)?.saturating_add(1) })
         };
-        full("requests per second for this user", self.requests, self.limits.requests)
-            .or_else(|| full("bytes per second for this user", self.bytes, self.limits.bytes))
+        let requests =
+            full("requests per second for this user", self.requests, self.limits.requests);
+        let bytes = full("bytes per second for this user", self.bytes, self.limits.bytes);
+        requests.into_iter().chain(bytes).max_by_key(|it| it.wait_ms)
     }
 }
 
@@ -107,14 +115,23 @@ impl Usage {
             active.fold((0, 0), |(users, total), it| (users + 1, total + it.weight_at(now)));
         debug_assert!(users > 0, "this user is active");
         match weight > total / users {
-            true => {
-                Err(Excess { name: "percent of the node per user", limit: 100_u64.div_ceil(users) })
-            }
+            true => Err(Excess {
+                name: "percent of the node per user",
+                limit: 100_u64.div_ceil(users),
+                wait_ms: u64::MAX,
+            }),
             false => Ok(()),
         }
     }
 
-    /// Counts admitted requests, or the bytes of their replies.
+    /// Promises a refused request its admission after `wait_ms`, so that the user's other requests
+    /// cannot starve it. Only one at a time gets the promise, because its cost is still unknown.
+    pub fn reserve(&mut self, user: &str, wait_ms: u64, now: Millis) -> bool {
+        let free = self.0.get_mut(user).filter(|meter| meter.reserved_until < now);
+        free.map(|meter| meter.reserved_until = now.plus(wait_ms)).is_some()
+    }
+
+    /// Counts the work of admitted requests.
     pub fn charge(&mut self, user: &str, requests: u64, bytes: u64) {
         if let Some(meter) = self.0.get_mut(user) {
             meter.requests = meter.requests.saturating_add(requests * 1_000);
@@ -169,12 +186,25 @@ mod tests {
         let (mut usage, limits) = (Usage::default(), RateLimits { requests: 0, bytes: 10 });
         usage.admit("ann", limits, false, Millis(0)).unwrap();
         usage.charge("ann", 1, 100);
-        let excess = Excess { name: "bytes per second for this user", limit: 10 };
+        let excess = Excess { name: "bytes per second for this user", limit: 10, wait_ms: 4_001 };
         assert_eq!(usage.admit("ann", limits, false, Millis(5_000)), Err(excess));
         assert_eq!(
             usage.admit("ann", RateLimits { bytes: 11, ..limits }, false, Millis(5_000)),
             Ok(())
         );
+    }
+
+    #[test]
+    fn a_refusal_tells_when_both_limits_admit_and_one_request_can_reserve_that_time() {
+        let (mut usage, limits) = (Usage::default(), RateLimits { requests: 10, bytes: 100 });
+        usage.admit("ann", limits, false, Millis(1)).unwrap();
+        usage.charge("ann", 20, 400);
+        assert_eq!(usage.admit("ann", limits, false, Millis(1)).unwrap_err().wait_ms, 3_001);
+        assert!(usage.reserve("ann", 3_001, Millis(1)));
+        assert!(usage.admit("ann", limits, false, Millis(3_001)).is_err());
+        assert!(!usage.reserve("ann", 1, Millis(3_001)));
+        assert_eq!(usage.admit("ann", limits, false, Millis(3_002)), Ok(()));
+        assert!(usage.reserve("ann", 1, Millis(3_003)));
     }
 
     #[test]

@@ -8,8 +8,9 @@ use meridian_wire::client::{DataOperation, Defaults, batches};
 use meridian_wire::v1::{self, batch_step, item_write::Action};
 
 use crate::access::{Principal, permissions};
+use crate::paging::unchanged_token;
 use crate::validate::{check_context, check_cursor, check_session, invalid};
-use crate::{DoorLimits, Front, weight};
+use crate::{Cost, DoorLimits, Front, weight};
 
 /// A request message that [`Front::data`] serves.
 pub trait DataRequest: DataOperation {
@@ -25,6 +26,21 @@ pub trait DataRequest: DataOperation {
     /// The number of elements that it writes, if that can be more than one.
     fn elements(&self) -> usize {
         1
+    }
+
+    /// The number of keys or items that it names.
+    fn named_keys(&self) -> usize {
+        self.elements()
+    }
+
+    /// The number of keys or items that were read for a response.
+    fn read_keys(_response: &Self::Response) -> usize {
+        0
+    }
+
+    /// If it asks for a later page, a page with no data and the same cursor.
+    fn empty_page(&self) -> Option<Self::Response> {
+        None
     }
 
     /// The tables that it uses besides that of its common fields.
@@ -47,6 +63,12 @@ pub struct DataOutcome<R> {
     pub merge_failure: Option<MergeFailure>,
 }
 
+/// What a request needs of the memory and of its user's limits.
+struct Size {
+    elements: usize,
+    cost: Cost,
+}
+
 impl Front {
     /// The values of the fields that a request message leaves unset.
     pub fn defaults(&self) -> Defaults {
@@ -64,36 +86,51 @@ impl Front {
     pub async fn data<O: DataRequest>(
         &self,
         caller: &Principal,
-        context: CallContext,
+        mut context: CallContext,
         session: Option<Vec<Bytes>>,
         request: &O,
     ) -> Result<DataOutcome<O::Response>, RequestError> {
         let others = request.other_tables()?;
-        let call = (request.to_call(&self.defaults(), session)?, others);
-        let elements = request.check(self.limits()).map(|()| request.elements());
-        let serving =
-            self.clone().serve_data(caller.clone(), context, O::OPERATION, call, elements);
-        let (DataReply { response, session }, merge_failure) = self.to_the_end(serving).await?;
-        Ok(DataOutcome { response: O::decode_response(response)?, session, merge_failure })
+        let call = request.to_call(&self.defaults(), session)?;
+        let session = call.session.as_deref().map(unchanged_token);
+        if let Some(response) = request.empty_page().filter(|_| session != Some(None))
+            && self.authorize(caller, permissions::read(&call.table)).is_ok()
+            && !self.await_page(caller, &mut context).await
+        {
+            return Ok(DataOutcome { response, session: session.flatten(), merge_failure: None });
+        }
+        let cost = Cost { keys: request.named_keys().max(1), bytes: call.request.len() };
+        let size =
+            request.check(self.limits()).map(|()| Size { elements: request.elements(), cost });
+        let (front, caller) = (self.clone(), caller.clone());
+        self.to_the_end(async move {
+            let (DataReply { response, session }, merge_failure) =
+                front.serve_data(&caller, context, O::OPERATION, (call, others), size).await?;
+            let (bytes, response) = (response.len(), O::decode_response(response)?);
+            front.charge(&caller, || Cost { keys: O::read_keys(&response), bytes }.beyond(cost));
+            Ok(DataOutcome { response, session, merge_failure })
+        })
+        .await
     }
 
     async fn serve_data(
-        self,
-        caller: Principal,
+        &self,
+        caller: &Principal,
         context: CallContext,
         operation: Operation,
         (call, other_tables): (DataCall, Vec<TableName>),
-        elements: Result<usize, RequestError>,
+        size: Result<Size, RequestError>,
     ) -> Result<(DataReply, Option<MergeFailure>), RequestError> {
         let (level, writes) = (Level::from_number(call.consistency as u8), call.writes);
         let run = async {
             let permission = if writes { permissions::write } else { permissions::read };
             for table in [&call.table].into_iter().chain(&other_tables) {
-                self.authorize(&caller, permission(table))?;
+                self.authorize(caller, permission(table))?;
             }
-            let weight = weight::of(call.request.len(), elements?);
+            let Size { elements, cost } = size?;
+            let weight = weight::of(cost.bytes, elements);
             check_session(call.session.as_deref().unwrap_or_default())?;
-            self.meter(&caller, (1, call.request.len()))?;
+            self.meter(caller, cost)?;
             let (_running, mut context) =
                 (self.memory().run(|| caller.holder(), weight, writes).await, context);
             let is_large = !writes && self.reads.expected_bytes() > 0;
@@ -107,7 +144,6 @@ impl Front {
             let merge_failure = self.report_merges(Box::pin(serving)).await;
             let reply = result?;
             self.reads.note(reply.response.len());
-            self.authenticator().meters.replied(&caller, || reply.response.len());
             Ok((reply, merge_failure))
         };
         self.measured(&context, (operation, level), run).await
@@ -129,6 +165,21 @@ fn check_page(limits: &DoorLimits, limit: u32, cursor: Option<&Bytes>) -> Result
 
 impl DataRequest for v1::ReadItemsRequest {
     const OPERATION: Operation = Operation::Get;
+
+    fn named_keys(&self) -> usize {
+        // Each page repeats the sort keys of the first.
+        if self.cursor.is_none() { self.sort_keys.len() } else { 0 }
+    }
+
+    fn read_keys(page: &Self::Response) -> usize {
+        page.items.len().max(usize::try_from(page.count).unwrap_or(usize::MAX))
+    }
+
+    fn empty_page(&self) -> Option<Self::Response> {
+        let mut page = v1::ReadItemsResponse::default();
+        page.next = Some(self.cursor.clone()?);
+        Some(page)
+    }
 
     fn check(&self, limits: &DoorLimits) -> Result<(), RequestError> {
         limits.data.check_key(&self.partition)?;
@@ -214,6 +265,16 @@ impl DataRequest for v1::CommitBatchRequest {
 
 impl DataRequest for v1::QueryIndexRequest {
     const OPERATION: Operation = Operation::Scan;
+
+    fn read_keys(page: &Self::Response) -> usize {
+        page.matches.len()
+    }
+
+    fn empty_page(&self) -> Option<Self::Response> {
+        let mut page = v1::QueryIndexResponse::default();
+        page.next = Some(self.cursor.clone()?);
+        Some(page)
+    }
 
     fn check(&self, limits: &DoorLimits) -> Result<(), RequestError> {
         for bound in [&self.eq, &self.gt, &self.gte, &self.lt, &self.lte].into_iter().flatten() {

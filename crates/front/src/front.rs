@@ -19,9 +19,10 @@ use tracing::Instrument;
 use uuid::Uuid;
 
 use crate::access::{Audit, Authenticator, Principal, permissions};
+use crate::cost::{Cost, ReportedCost};
 use crate::labels::{labels, result_label, span_of};
 use crate::memory::{ClientMemory, DEFAULT_BYTES};
-use crate::read_room::{ReadRoom, read_bytes, result_bytes};
+use crate::read_room::{ReadRoom, read_bytes};
 use crate::trace::{RequestSpan, TRACEPARENT};
 use crate::validate::{check, check_count, check_transaction};
 use crate::watch::ClientWatch;
@@ -36,6 +37,7 @@ pub struct Front {
     pub(crate) reads: Arc<ReadRoom>,
     memory: Arc<ClientMemory>,
     count_elements: CountElements,
+    pub(crate) reported_cost: ReportedCost,
     requests: Arc<Requests>,
     /// Records the panics of the listeners' tasks.
     pub panics: Panics,
@@ -66,6 +68,7 @@ impl Front {
             reads,
             memory,
             count_elements: |_| 0,
+            reported_cost: |_| Cost::default(),
             requests,
             panics: Panics::default(),
             options,
@@ -80,10 +83,10 @@ impl Front {
         Self { reads: Arc::new(ReadRoom::new(bytes / 2)), memory: ClientMemory::new(bytes), ..self }
     }
 
-    /// Sets what counts the elements in the commands of a transaction, whose format is the caller's.
+    /// Sets what reads the commands of a transaction and their output, whose format is the caller's.
     #[must_use]
-    pub fn with_element_count(self, count_elements: CountElements) -> Self {
-        Self { count_elements, ..self }
+    pub fn with_commands(self, count_elements: CountElements, reported_cost: ReportedCost) -> Self {
+        Self { count_elements, reported_cost, ..self }
     }
 
     /// The memory that all connections share.
@@ -172,20 +175,6 @@ impl Front {
         self.service.is_isolated()
     }
 
-    /// Counts a request with so many keys and bytes against its user's limits.
-    ///
-    /// # Errors
-    /// The user has reached a limit, or takes too much of a congested node.
-    pub fn meter(&self, caller: &Principal, size: (usize, usize)) -> Result<(), RequestError> {
-        self.authenticator.meters.admit(&self.current(caller), &*self.service, size)
-    }
-
-    /// The caller for a command whose requests the limits must admit or refuse together. Returns
-    /// `None` if the node has no users.
-    pub fn meter_as_one(&self, caller: &Principal) -> Option<Principal> {
-        self.authenticator.meters.for_command(&self.current(caller), &*self.service)
-    }
-
     /// See [`Service::start_write`].
     pub fn start_write(&self, poll: &mut dyn FnMut()) -> bool {
         self.service.start_write(poll)
@@ -252,13 +241,17 @@ impl Front {
         self.to_the_end(async move { front.call(&caller, context, request).await }).await
     }
 
-    /// As [`Self::call_to_the_end`], and also returns the report of a failed merge.
+    /// As [`Self::call_to_the_end`], and also returns the report of a failed merge. A later page
+    /// waits for the user's rate limit, and may come back empty.
     pub async fn call_reporting(
         &self,
         caller: Principal,
-        context: CallContext,
+        mut context: CallContext,
         request: Request,
     ) -> (Result<Outcome, RequestError>, Option<MergeFailure>) {
+        if let Some(empty) = self.defer_page(&caller, &mut context, &request).await {
+            return (Ok(empty), None);
+        }
         let front = self.clone();
         let served = self.to_the_end(async move {
             let mut report = None;
@@ -322,9 +315,9 @@ impl Front {
             .then(|| Audit::of_request(caller, context.id, &request));
         let mut admitted = caller.check(permission).and_then(|()| check(self.limits(), &request));
         let is_read = matches!(operation, Operation::Get | Operation::MultiGet | Operation::Scan);
-        let (mut room, bytes) = (None, request.bytes());
+        let (mut room, cost @ Cost { bytes, .. }) = (None, Cost::of_request(&request));
         if operation != Operation::Admin {
-            admitted = admitted.and_then(|()| self.meter(caller, (weight::keys(&request), bytes)));
+            admitted = admitted.and_then(|()| self.meter(caller, cost));
         }
         let elements = if admitted.is_ok() { weight::elements(&request) } else { 0 };
         let _running =
@@ -352,7 +345,7 @@ impl Front {
         }
         if let Ok(outcome) = &mut result {
             permissions::hide_tables(caller, outcome);
-            self.authenticator.meters.replied(caller, || read_bytes(outcome));
+            self.charge(caller, || Cost::of_outcome(outcome).beyond(cost));
             if is_read {
                 self.reads.note(read_bytes(outcome));
             }
@@ -384,7 +377,7 @@ impl Front {
             let allowed = caller.check(permissions::of_request(caller, request));
             let checked = allowed.and_then(|()| check(self.limits(), request));
             checked
-                .and_then(|()| self.meter(caller, (weight::keys(request), request.bytes())))
+                .and_then(|()| self.meter(caller, Cost::of_request(request)))
                 .map_err(|error| refused.push((count + refused.len(), error)))
                 .map(|()| count += 1)
                 .is_ok()
@@ -396,9 +389,9 @@ impl Front {
         refused.into_iter().for_each(|(at, error)| results.insert(at, Err(error)));
         traced.end(self.requests.tracer(), results.iter().find_map(|it| it.as_ref().err()));
         let took = started.elapsed();
-        self.authenticator
-            .meters
-            .replied(caller, || results.iter().flatten().map(read_bytes).sum());
+        // These requests return no more elements than they name.
+        let reply = |outcome: &Outcome| Cost { keys: 0, ..Cost::of_outcome(outcome) };
+        self.charge(caller, || results.iter().flatten().map(reply).sum());
         for (result, (operation, level)) in results.iter().zip(labelled) {
             self.reads.note(result.as_ref().map_or(0, read_bytes));
             self.requests.observe(
@@ -426,13 +419,14 @@ impl Front {
         let run = async {
             permissions::check_transaction(&self.current(caller), &transaction)?;
             check_transaction(self.limits(), &transaction)?;
-            self.meter(caller, (transaction.keys.len(), transaction.bytes()))?;
+            let cost = Cost::of_transaction(&transaction);
+            self.meter(caller, cost)?;
             let weight = weight::of_transaction(&transaction, self.count_elements);
             // A dry run is read-only, so it does not wait for the turn that its transaction holds.
             let _running =
                 self.memory.run(|| caller.holder(), weight, !transaction.read_only).await;
             let result = self.service.transact(context, transaction).await;
-            result.inspect(|it| self.authenticator.meters.replied(caller, || result_bytes(it)))
+            result.inspect(|it| self.charge_results(caller, cost, std::slice::from_ref(it)))
         };
         self.measured(&context, labels, run).await
     }
@@ -466,8 +460,8 @@ impl Front {
             parts.first().map_or(Level::NONE, |it| Level::from_number(it.consistency as u8));
         let run = async {
             self.check_parts(caller, &parts)?;
-            let keys = parts.iter().map(|it| it.keys.len()).sum();
-            self.meter(caller, (keys, parts.iter().map(Transaction::bytes).sum()))?;
+            let cost: Cost = parts.iter().map(Cost::of_transaction).sum();
+            self.meter(caller, cost)?;
             let weight = weight::of_parts(&parts, self.count_elements);
             // A part that only reads is staged too.
             let _running = self.memory.run(|| caller.holder(), weight, true).await;
@@ -475,7 +469,7 @@ impl Front {
                 None => self.service.transact_all(context, parts).await,
                 Some(reviser) => self.service.transact_revising(context, parts, reviser).await,
             }?;
-            self.authenticator.meters.replied(caller, || outcomes.iter().map(result_bytes).sum());
+            self.charge_results(caller, cost, &outcomes);
             Ok(outcomes)
         };
         self.measured(&context, (Operation::Batch, level), run).await
@@ -531,7 +525,7 @@ impl Front {
         let table = watch.table.clone();
         let open = async {
             self.authorize(&caller, permissions::read(&table))?;
-            self.meter(&caller, (1, 0))?;
+            self.meter(&caller, Cost::one(0))?;
             self.service.watch(context, watch).await
         };
         let events = self.measured(&context, (Operation::Scan, Level::NONE), open).await?;

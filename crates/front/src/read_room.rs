@@ -5,12 +5,8 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use bytes::Bytes;
 use meridian_service::pool::{Holder, Permit, Pool};
-use meridian_service::{
-    CallContext, GetOutcome, KeyElement, Outcome, RequestError, Results, ScanRow,
-    TransactionOutcome,
-};
+use meridian_service::{CallContext, GetOutcome, KeyElement, Outcome, RequestError, ScanRow};
 
 const NAME: &str = "bytes of running reads";
 /// Reads reserve nothing while recent values are below this size. It is also the unit of permits.
@@ -69,16 +65,6 @@ pub(crate) fn read_bytes(outcome: &Outcome) -> usize {
         Outcome::Key(key) => key.elements.iter().map(KeyElement::bytes).sum(),
         Outcome::Page(page) => page.rows.iter().map(ScanRow::bytes).sum(),
         Outcome::InSession(inside) => read_bytes(&inside.outcome),
-        _ => 0,
-    }
-}
-
-/// The size of the data that a transaction has returned.
-pub(crate) fn result_bytes(outcome: &TransactionOutcome) -> usize {
-    match &outcome.results {
-        Some(Results::Outcomes(outcomes)) => outcomes.iter().map(read_bytes).sum(),
-        Some(Results::Replies(replies)) => replies.len(),
-        Some(Results::List(list)) => list.values.iter().map(Bytes::len).sum(),
         _ => 0,
     }
 }

@@ -27,15 +27,6 @@ pub(crate) fn elements(request: &Request) -> usize {
     }
 }
 
-/// The number of requests for which a request counts against a rate limit.
-pub(crate) fn keys(request: &Request) -> usize {
-    match request {
-        Request::InSession(inside) => keys(&inside.request),
-        Request::MultiGet(_) | Request::Batch(_) | Request::AtomicBatch(_) => request.keys(),
-        _ => 1,
-    }
-}
-
 pub(crate) fn of_transaction(transaction: &Transaction, count: CountElements) -> usize {
     let elements = match &transaction.program {
         _ if transaction.read_only => 0,

@@ -111,6 +111,11 @@ impl PageReader<'_> {
         if !cursor.as_ref().is_none_or(is_among_entries) {
             return Err(invalid("cursor", "not from a page of a stream"));
         }
+        if cursor.is_some() && !self.front.await_page(&self.caller, &mut self.context).await {
+            // A client that gets no token keeps those that it has.
+            *self.session = None;
+            return Ok((Vec::new(), cursor));
+        }
         // `XRANGE` is a command, and a command at `ANY` reads one replica.
         if self.key.consistency == ConsistencyLevel::Any {
             self.key.consistency = ConsistencyLevel::One;

@@ -150,7 +150,7 @@ pub enum RequestError {
     /// The node is overloaded. Retry later.
     #[error(
         "{} rejected the request (limit: {limit} {}); retry later",
-        if queue.ends_with("for this user") { "a rate limit" } else { "the node is overloaded and" },
+        if queue.ends_with(RATE_LIMIT) { "a rate limit" } else { "the node is overloaded and" },
         limit_unit(queue)
     )]
     Overloaded {
@@ -282,6 +282,9 @@ impl ErrorCode {
 /// The end of the message of [`RequestError::not_upgraded`].
 const NOT_UPGRADED: &str = " must be upgraded to run transactions";
 
+/// The end of the stable names of a user's rate limits.
+const RATE_LIMIT: &str = "per second for this user";
+
 /// The argument name that marks [`RequestError::forbidden`].
 const FORBIDDEN: &str = "permission denied";
 
@@ -323,6 +326,13 @@ impl RequestError {
     #[must_use]
     pub fn is_not_upgraded(&self) -> bool {
         matches!(self, Self::Failed { why, write: false, .. } if why.ends_with(NOT_UPGRADED))
+    }
+
+    /// Whether a rate limit refused the request. Unlike other overload, that ends by waiting.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_rate_limited(&self) -> bool {
+        matches!(self, Self::Overloaded { queue, .. } if queue.ends_with(RATE_LIMIT))
     }
 
     /// The error's stable code.

@@ -1,7 +1,8 @@
 //! Applies the users' rate limits and fair shares.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use meridian_auth::{DEFAULT_USER, Directory, Excess, Login, Usage};
 use meridian_service::{RequestError, Service};
@@ -9,6 +10,14 @@ use meridian_types::Millis;
 use parking_lot::Mutex;
 
 use super::principal::Principal;
+use crate::Cost;
+
+/// When a later page of a read goes on.
+pub(crate) struct PageTurn {
+    pub(crate) wait: Duration,
+    /// Whether it is read after the wait, or left to the client's next request.
+    pub(crate) is_admitted: bool,
+}
 
 /// The usage of this node by each user.
 pub(crate) struct Meters {
@@ -28,46 +37,67 @@ impl Meters {
         self.usage.lock().retain(|user| user == DEFAULT_USER || directory.contains(user));
     }
 
-    /// Admits and counts a request. Each of its keys counts as one.
+    /// Admits and counts a request. The cost does not matter to the decision, so any size can pass.
     pub(crate) fn admit(
         &self,
         caller: &Principal,
         service: &dyn Service,
-        (keys, bytes): (usize, usize),
+        cost: Cost,
     ) -> Result<(), RequestError> {
         if !self.has_users.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let admission = caller.admission.unwrap_or_else(|| self.decide(caller, service));
+        let admission = match &caller.admission {
+            Some(shared) => *shared.lock().get_or_insert_with(|| self.decide(caller, service)),
+            None => self.decide(caller, service),
+        };
         admission.map_err(|Excess { name, limit, .. }| RequestError::Overloaded {
             queue: name,
             limit: limit.try_into().unwrap_or(usize::MAX),
         })?;
-        self.usage.lock().charge(caller.name(), keys.max(1) as u64, bytes as u64);
+        self.charge(caller, || cost);
         Ok(())
     }
 
-    pub(crate) fn for_command(
+    pub(crate) fn for_command(&self, caller: &Principal) -> Option<Principal> {
+        self.has_users
+            .load(Ordering::Relaxed)
+            .then(|| Principal { admission: Some(Arc::default()), ..caller.clone() })
+    }
+
+    /// Decides about a command that would rather wait, for at most `patience`, than be refused.
+    pub(crate) fn page_turn(
         &self,
         caller: &Principal,
         service: &dyn Service,
-    ) -> Option<Principal> {
-        self.has_users
-            .load(Ordering::Relaxed)
-            .then(|| Principal { admission: Some(self.decide(caller, service)), ..caller.clone() })
+        patience: Duration,
+    ) -> PageTurn {
+        let mut turn = PageTurn { wait: Duration::ZERO, is_admitted: true };
+        let Some(shared) = &caller.admission else { return turn };
+        if let Err(Excess { wait_ms, .. }) = self.decide(caller, service) {
+            let wait = Duration::from_millis(wait_ms);
+            turn.wait = wait.min(patience);
+            turn.is_admitted =
+                wait <= patience && self.usage.lock().reserve(caller.name(), wait_ms, self.now());
+        }
+        *shared.lock() = turn.is_admitted.then_some(Ok(()));
+        turn
+    }
+
+    fn now(&self) -> Millis {
+        Millis(u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
     fn decide(&self, caller: &Principal, service: &dyn Service) -> Result<(), Excess> {
-        let now = Millis(u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX));
         let limits = caller.login().map(Login::limits).unwrap_or_default();
-        let is_congested = service.is_congested();
+        let (is_congested, now) = (service.is_congested(), self.now());
         self.usage.lock().admit(caller.name(), limits, is_congested, now)
     }
 
-    /// Counts the data in a reply.
-    pub(crate) fn replied(&self, caller: &Principal, bytes: impl FnOnce() -> usize) {
-        if let Some(bytes @ 1..) = self.has_users.load(Ordering::Relaxed).then(bytes) {
-            self.usage.lock().charge(caller.name(), 0, bytes as u64);
+    pub(crate) fn charge(&self, caller: &Principal, cost: impl FnOnce() -> Cost) {
+        let cost = self.has_users.load(Ordering::Relaxed).then(cost);
+        if let Some(Cost { keys, bytes }) = cost.filter(|cost| *cost != Cost::default()) {
+            self.usage.lock().charge(caller.name(), keys as u64, bytes as u64);
         }
     }
 }

@@ -3,9 +3,10 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use meridian_auth::{DEFAULT_USER, Login, Permission};
+use meridian_auth::{DEFAULT_USER, Excess, Login, Permission};
 use meridian_service::RequestError;
 use meridian_service::pool::Holder;
+use parking_lot::Mutex;
 
 /// An admitted client, with its roles as they were last seen. Cloning it allocates nothing.
 #[derive(Clone, Debug)]
@@ -15,9 +16,11 @@ pub struct Principal {
     /// The version of the directory that `identity` reflects.
     pub(super) generation: u64,
     pub(super) validity: Validity,
-    /// The rate limits' decision for all requests of one command.
-    pub(super) admission: Option<Result<(), meridian_auth::Excess>>,
+    pub(super) admission: Option<Arc<Admission>>,
 }
+
+/// The rate limits' decision for all requests of one command, from its first request on.
+pub(super) type Admission = Mutex<Option<Result<(), Excess>>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Validity {
@@ -68,6 +71,13 @@ impl Principal {
         match self.validity {
             Validity::Tracked => Self { validity: Validity::Frozen, ..self.clone() },
             Validity::Frozen | Validity::Ended => self.clone(),
+        }
+    }
+
+    /// Lets the rate limits decide again about a blocked command that they have refused.
+    pub fn forget_refusal(&self) {
+        if let Some(admission) = &self.admission {
+            admission.lock().take_if(|decision| decision.is_err());
         }
     }
 

@@ -144,7 +144,7 @@ pub(super) async fn publish(db: Db<'_>, publication: Publication) -> Replied {
     let front = db.caller()?.front;
     front.meter(
         &db.caller()?.rights(),
-        (1, publication.channel.len() + publication.message.len()),
+        meridian_front::Cost::one(publication.channel.len() + publication.message.len()),
     )?;
     let here = i64::try_from(db.shared.channels.deliver(&publication)).unwrap_or_default();
     let mut answers = front.ask_all(&publication).await;

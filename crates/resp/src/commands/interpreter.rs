@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use meridian_front::Cost;
 use meridian_script::Budget;
 use meridian_service::{Interpreter, Slot};
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -37,15 +38,18 @@ impl Interpreter for RedisInterpreter {
         let session = &mut Session::of_table(table.clone(), &self.0.options);
         let now = if job == Job::Calls { Millis(seed) } else { slot.time() };
         let cx = &mut Ctx { session, shared: &self.0, now: &|| now };
+        let mut cost = Cost::default();
         let output = match (job, &lists[..]) {
             (Job::Commands(protocol), _) => {
-                run_commands(cx, (protocol, seed), &lists, &mut Keys::Slot(slot))?
+                run_commands(cx, (protocol, seed), &lists, &mut Keys::Slot(slot, &mut cost))?
             }
-            (Job::Calls, [expected, calls @ ..]) => call::serve(cx, expected.first(), calls, slot)?,
-            (_, [words]) => vec![transfer(cx, job, words, slot)?],
+            (Job::Calls, [expected, calls @ ..]) => {
+                call::serve(cx, expected.first(), calls, slot, &mut cost)?
+            }
+            (_, [words]) => vec![transfer(cx, job, words, slot, &mut cost.keys)?],
             _ => return Err(program::malformed()),
         };
-        Ok(program::encode_output(&output))
+        Ok(program::encode_output_with_cost(&output, cost))
     }
 
     /// A script computes its keys, and a list of calls declares only its first.
@@ -58,8 +62,8 @@ impl Interpreter for RedisInterpreter {
 
 /// The keys of a running transaction.
 pub(crate) enum Keys<'a> {
-    /// One slot, on a replica.
-    Slot(&'a mut dyn Slot),
+    /// One slot, on a replica, and what the commands on it have cost.
+    Slot(&'a mut dyn Slot, &'a mut Cost),
     /// All slots, on the client's node.
     Remote(&'a mut Remote),
 }
@@ -68,8 +72,15 @@ impl Keys<'_> {
     /// Whether another run of the same commands counts in the metrics.
     pub(crate) fn is_repetition(&self) -> bool {
         match self {
-            Self::Slot(slot) => slot.is_trial(),
+            Self::Slot(slot, _) => slot.is_trial(),
             Self::Remote(remote) => remote.runs > 0,
+        }
+    }
+
+    /// Adds to the cost of a slot. Calls to other slots are counted where they run.
+    pub(crate) fn charge(&mut self, more: Cost) {
+        if let Self::Slot(_, cost) = self {
+            **cost = **cost + more;
         }
     }
 
@@ -82,9 +93,11 @@ impl Keys<'_> {
     ) -> Result<(Reply, bool), RequestError> {
         let (calls, leaves_slot) =
             (SlotCalls::new((cx.now)(), seed), plan.has(Flags::OTHER_TABLE | Flags::OTHER_KEYS));
+        let (mut named, mut elements) = (0_usize, 0);
+        plan.each_key(|_| named += 1);
         let serve: &mut dyn FnMut(&TableName, Access) -> Served = match self {
-            Self::Slot(_) if leaves_slot => return Err(other_slot()),
-            Self::Slot(slot) => &mut |_, access| access.run(*slot),
+            Self::Slot(..) if leaves_slot => return Err(other_slot()),
+            Self::Slot(slot, _) => &mut |_, access| access.run(*slot, &mut elements),
             Self::Remote(remote) if !leaves_slot && remote.is_one_slot(&plan.keys()) => {
                 return remote.command(&cx.session.table, (words, &plan), (protocol, seed));
             }
@@ -94,6 +107,7 @@ impl Keys<'_> {
             true => recorder::drive(cx, &calls, (words, plan), serve),
             false => calls.drive(serve, plan.evaluate(cx.db(&calls))),
         };
+        self.charge(Cost { keys: named.max(elements), bytes: 0 });
         Ok((reply?.unwrap_or_else(Reply::from), calls.has_written()))
     }
 
@@ -123,8 +137,8 @@ pub(crate) fn run_commands(
     let (mut replies, mut out, mut bytes) = (Vec::new(), BytesMut::new(), 0);
     let mut budget = match keys {
         // The leader waits for a trial.
-        Keys::Slot(slot) if slot.is_trial() => Budget::BRIEF,
-        Keys::Slot(_) => Budget::default().calling(leave_worker),
+        Keys::Slot(slot, _) if slot.is_trial() => Budget::BRIEF,
+        Keys::Slot(..) => Budget::default().calling(leave_worker),
         Keys::Remote(_) => Budget::default(),
     };
     for (n, words) in (0..).zip(commands) {
@@ -169,13 +183,14 @@ fn transfer(
     job: Job,
     words: &[Bytes],
     slot: &mut dyn Slot,
+    elements: &mut usize,
 ) -> Result<Bytes, RequestError> {
     let calls = SlotCalls::new(slot.time(), 0);
     let result = match (job, words) {
         (Job::Dump, [key, field @ ..]) => {
             let db = Db { field: field.first(), ..cx.db(&calls) };
             calls
-                .drive(|_, access| access.run(slot), db.contents(key))?
+                .drive(|_, access| access.run(slot, elements), db.contents(key))?
                 .map(program::encode_contents)
         }
         (Job::Restore, [key, contents, only_new]) => {
@@ -183,7 +198,7 @@ fn transfer(
                 program::decode_contents(contents.clone()).ok_or_else(program::malformed)?;
             let restore = cx.db(&calls).restore(key, contents, only_new == "1");
             calls
-                .drive(|_, access| access.run(slot), restore)?
+                .drive(|_, access| access.run(slot, elements), restore)?
                 .map(|done| if done { "1" } else { "0" }.into())
         }
         _ => return Err(program::malformed()),

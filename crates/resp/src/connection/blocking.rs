@@ -167,6 +167,7 @@ impl<'a> Blocked<'a> {
         pause: Duration,
     ) -> Result<Result<usize, Ending>> {
         let (&Caller { front, principal, .. }, deadline) = (self.db.caller()?, self.deadline);
+        self.db.caller()?.rights().forget_refusal();
         self.db
             .shared
             .clients

@@ -38,7 +38,7 @@ impl Server {
         let shared = Arc::new(Shared::new(front.options.clone(), metrics.clone()));
         meridian_script::limit_memory(front.memory().limit().saturating_mul(2));
         front.set_interpreter(Arc::new(RedisInterpreter(shared.clone())));
-        let front = front.with_element_count(program::count_elements);
+        let front = front.with_commands(program::count_elements, program::reported_cost);
         let executor = Arc::new(Executor::new(front, shared, order));
         executor.front.attend(Arc::new(PeerMessages(Arc::downgrade(&executor))));
         Self(executor)

@@ -4,6 +4,7 @@
 //! calls on equal data get equal answers, so these carry no timestamps.
 
 use bytes::{Buf, BufMut, BytesMut};
+use meridian_front::Cost;
 use meridian_service::{
     ChangeOutcome, ListOperation, ListOutcome, Program, Results, Slot, StepOutcome, StreamAccess,
     StreamRows, StreamWriter, Transaction, TransactionOutcome,
@@ -45,10 +46,15 @@ pub(crate) fn serve(
     expected: Option<&Bytes>,
     calls: &[Call],
     slot: &mut dyn Slot,
+    cost: &mut Cost,
 ) -> Result<Vec<Bytes>, RequestError> {
     let (mut digest, mut last, mut first, mut bytes) = (Digest::default(), None, Vec::new(), 0);
     for call in calls {
-        let answer = last.insert(answer(cx, call, slot)?);
+        // A dry run repeats calls that their own dry runs have paid for.
+        if expected.is_none() {
+            *cost = Cost::default();
+        }
+        let answer = last.insert(answer(cx, call, slot, cost)?);
         digest.add(answer);
         bytes += answer.len();
         first.extend((bytes <= MAX_RETURNED_BYTES).then(|| answer.clone()));
@@ -60,7 +66,12 @@ pub(crate) fn serve(
     })
 }
 
-fn answer(cx: &mut Ctx<'_>, call: &[Bytes], slot: &mut dyn Slot) -> Result<Bytes, RequestError> {
+fn answer(
+    cx: &mut Ctx<'_>,
+    call: &[Bytes],
+    slot: &mut dyn Slot,
+    cost: &mut Cost,
+) -> Result<Bytes, RequestError> {
     let (tag, words) = call.split_first().ok_or_else(malformed)?;
     let seed = tag.last_chunk().map_or(0, |seed| u64::from_be_bytes(*seed));
     slot.make_repeatable(seed, (cx.now)());
@@ -69,7 +80,9 @@ fn answer(cx: &mut Ctx<'_>, call: &[Bytes], slot: &mut dyn Slot) -> Result<Bytes
         Some(3) => Protocol::Resp3,
         _ => {
             let access = decode_access(tag, words).ok_or_else(malformed)?;
-            let (is_blind, served) = (blind_result(&access).is_some(), access.run(slot));
+            let (is_blind, mut elements) = (blind_result(&access).is_some(), 0);
+            let served = access.run(slot, &mut elements);
+            cost.keys += elements.max(1);
             return Ok(if is_blind && served.is_ok() {
                 Bytes::new()
             } else {
@@ -77,7 +90,7 @@ fn answer(cx: &mut Ctx<'_>, call: &[Bytes], slot: &mut dyn Slot) -> Result<Bytes
             });
         }
     };
-    let (reply, has_written) = Keys::Slot(slot).parse_and_run(cx, words, (protocol, seed))?;
+    let (reply, has_written) = Keys::Slot(slot, cost).parse_and_run(cx, words, (protocol, seed))?;
     let mut answer = BytesMut::from(&[u8::from(has_written)][..]);
     reply.encode(protocol, &mut answer);
     Ok(answer.freeze())

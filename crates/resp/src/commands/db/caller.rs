@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::request::{has_effect, is_write, may_have_written};
+use crate::codec::args::RawCommand;
 use crate::codec::error::{CommandError, Replied};
 use crate::codec::reply::Reply;
 
@@ -160,6 +161,14 @@ impl<'a> Caller<'a> {
         self.metered.get_or_init(|| self.front.meter_as_one(self.principal).map(Arc::new)).as_ref()
     }
 
+    /// Makes a later page of a scan wait for the rate limit. Returns the empty page if it must wait longer.
+    pub(crate) async fn defer_page(&self, command: &RawCommand) -> Option<Reply> {
+        let (principal, cursor) = (self.metered()?, later_cursor(command)?);
+        let mut context = self.context;
+        let is_admitted = Box::pin(self.front.await_page(principal, &mut context)).await;
+        (!is_admitted).then(|| Reply::Array(vec![Reply::Bulk(cursor), Reply::Array(Vec::new())]))
+    }
+
     /// A command that has written keeps its rights, so that it can complete or undo the write.
     pub(crate) fn rights(&self) -> Cow<'_, Principal> {
         let principal = self.metered().map_or(self.principal, Arc::as_ref);
@@ -273,6 +282,13 @@ impl<'a> Caller<'a> {
         self.record(true, &result, |outcomes| outcomes.iter().any(has_committed));
         result
     }
+}
+
+/// The cursor of a command that continues a scan.
+fn later_cursor(command: &RawCommand) -> Option<Bytes> {
+    let positions = [("SCAN", 1), ("HSCAN", 2), ("SSCAN", 2), ("ZSCAN", 2)];
+    let (_, at) = positions.into_iter().find(|(name, _)| command.is(name))?;
+    command.to_words().into_iter().nth(at).filter(|cursor| cursor != "0")
 }
 
 pub(super) fn has_committed(outcome: &TransactionOutcome) -> bool {

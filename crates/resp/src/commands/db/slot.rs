@@ -8,6 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use futures::channel::oneshot;
+use meridian_front::Cost;
 use meridian_service::bounded::{BoundedOperation, BoundedOutcome};
 use meridian_service::{
     ListCommand, ListOutcome, Outcome, Request, RequestError, Slot, StreamAccess, StreamRows,
@@ -56,7 +57,32 @@ impl Access {
         }
     }
 
-    pub(crate) fn run(self, slot: &mut dyn Slot) -> Served {
+    /// Runs the step. If it concerns several keys or elements, it adds them to `elements`. Steps on
+    /// one do not count, because a command on one key may need several.
+    pub(crate) fn run(self, slot: &mut dyn Slot, elements: &mut usize) -> Served {
+        let named = match &self {
+            Self::Request(request) => Cost::of_request(request).keys,
+            Self::List(command) => Cost::of_list(command).keys,
+            // The first row is the stream's header.
+            Self::Stream(_, StreamAccess::Write(rows)) => rows.len().saturating_sub(1),
+            Self::Stream(..) | Self::Bounded(..) | Self::Label(..) => 0,
+        };
+        let removes = matches!(self, Self::Stream(_, StreamAccess::Remove(..)));
+        let served = self.serve(slot);
+        let found = match &served {
+            Ok(Accessed::Request(outcome)) => Cost::of_outcome(outcome).keys,
+            Ok(Accessed::List(list)) => Cost::of_list_outcome(list).keys,
+            Ok(Accessed::Stream(done)) if removes => done.length.try_into().unwrap_or(usize::MAX),
+            Ok(Accessed::Stream(read)) => read.rows.len(),
+            Ok(Accessed::Bounded(_) | Accessed::Label) | Err(_) => 0,
+        };
+        if let several @ 2.. = named.max(found) {
+            *elements += several;
+        }
+        served
+    }
+
+    fn serve(self, slot: &mut dyn Slot) -> Served {
         match self {
             Self::Request(request) => slot.run(request).map(Accessed::Request),
             Self::List(command) => slot.list(&command).map(Accessed::List),

@@ -1,6 +1,7 @@
 //! Runs a script inside a transaction, and executes its commands.
 
 use bytes::BytesMut;
+use meridian_front::Cost;
 use meridian_script::{Budget, Host, Invocation, Source, Stop};
 use meridian_service::Publication;
 use meridian_types::crc16;
@@ -174,7 +175,7 @@ impl<'a, 'd, 'k> ScriptHost<'a, 'd, 'k> {
         match &self.keys {
             Keys::Remote(remote) if needs_count => receivers += remote.receivers(&publication)?,
             // A replica cannot wait for other nodes, so the script runs again on the client's node.
-            Keys::Slot(_) if needs_count => return Err(other_slot()),
+            Keys::Slot(..) if needs_count => return Err(other_slot()),
             _ => {}
         }
         self.publications.push(publication);
@@ -200,6 +201,8 @@ impl Host for ScriptHost<'_, '_, '_> {
             .ok()?;
         let mut out = BytesMut::new();
         reply.encode(protocol, &mut out);
+        let bytes = words.iter().skip(1).map(Bytes::len).sum::<usize>() + out.len();
+        self.keys.charge(Cost { keys: 0, bytes });
         Some(out.freeze())
     }
 }

@@ -11,6 +11,7 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 
 use meridian_auth::Level;
+use meridian_front::Cost;
 use meridian_front::access::permissions;
 use meridian_script::Source;
 use meridian_service::Slot;
@@ -185,12 +186,15 @@ impl Script {
             call.writes = Writes::Forbidden;
         }
         if call.slot_keys().next().is_none() {
+            let bytes = call.arguments.iter().chain([&call.text]).map(Bytes::len).sum();
+            caller.front.meter(&caller.rights(), Cost::one(bytes))?;
             let output = match run_without_keys(db, call) {
                 Err(CommandError::Request(error)) if is_other_slot(&error) => {
                     run_alone(db, &[], call.encode()).await?
                 }
                 output => output?,
             };
+            caller.front.charge(caller.principal, || Cost { keys: 0, bytes: output.len() });
             match ScriptOutput::decode(output)? {
                 Ok(output) => return Ok(Some(output)),
                 Err(key) => call.first_used = key,
@@ -224,7 +228,10 @@ impl ScriptOutput {
     /// The messages were authorized with the script, and belong to its writes.
     fn send(self, db: Db<'_>) -> Replied {
         for publication in &self.publications {
-            db.caller()?.front.publish(publication);
+            let caller = db.caller()?;
+            // Their bytes were counted with the script's output.
+            caller.front.charge(caller.principal, || Cost::one(0));
+            caller.front.publish(publication);
             db.shared.channels.deliver(publication);
         }
         Ok(self.reply)
@@ -245,8 +252,8 @@ async fn fairly<T>(plan: impl Future<Output = T>) -> T {
 fn run_without_keys(db: Db<'_>, call: &ScriptCall) -> Result<Bytes> {
     let (session, now) = (&mut Session::of_table(db.table.clone(), &db.shared.options), db.now());
     let (cx, slot) = (&mut Ctx { session, shared: db.shared, now: &|| now }, &mut NoSlot(now));
-    let mut output =
-        run_commands(cx, (db.protocol, db.seed()), &[call.encode()], &mut Keys::Slot(slot))?;
+    let keys = &mut Keys::Slot(slot, &mut Cost::default());
+    let mut output = run_commands(cx, (db.protocol, db.seed()), &[call.encode()], keys)?;
     Ok(output.pop().unwrap_or_default())
 }
 

@@ -17,7 +17,7 @@ use super::score_cursor::{ScoreCursor, turn_page};
 use super::{COUNT, FIELDS, IN_FIELD, KeyContents, MAX, MEMBERS, MIN, OFFSET, REVERSE};
 use crate::rest::Desk;
 use crate::rest::extract::{Call, Refusal};
-use crate::rest::kv::answer;
+use crate::rest::kv::{answer, with_id};
 use crate::rest::problem::{Problem, invalid};
 use crate::streams::{PageReader, is_among_entries, next_shown};
 use crate::token::token;
@@ -130,14 +130,21 @@ pub(super) async fn counter(State(desk): State<Desk>, call: Call) -> Response {
     .await
 }
 
-pub(super) async fn collection(State(desk): State<Desk>, call: Call, kind: Kind) -> Response {
+pub(super) async fn collection(State(desk): State<Desk>, mut call: Call, kind: Kind) -> Response {
     let plan = plan(&desk, &call, kind);
     let (counts, selection) = match &plan {
         Ok((ReadKey { part: KeyPart::Selected(_, it), .. }, counts)) => (*counts, Some(it.clone())),
         Ok((_, counts)) => (*counts, None),
         Err(_) => (false, None),
     };
-    let after = call.cursor().ok().flatten().and_then(ScoreCursor::decode);
+    let cursor = call.cursor().ok().flatten();
+    // The service does not see the cursor of a sorted set.
+    let is_later_page = cursor.is_some() && selection.is_some() && !counts;
+    if is_later_page && !desk.front.await_page(&call.caller, &mut call.context).await {
+        let empty = KeyOutcome { next: cursor, ..KeyOutcome::default() };
+        return with_id(Json(KeyPage::new(kind, &empty, false)).into_response(), call.context.id);
+    }
+    let after = cursor.and_then(ScoreCursor::decode);
     answer(&desk, &call, plan.map(|(read, _)| Request::ReadKey(read)), |outcome| {
         let Outcome::Key(mut read) = outcome else { return None };
         if read.kind.is_some_and(|found| found != kind) {
