@@ -18,6 +18,7 @@ use super::location;
 use super::merge::MergeWarning;
 use super::output::{Failure, Output};
 use super::probe::obstacle;
+use super::retry::Pace;
 use super::session::{SessionArgs, SessionFile};
 use crate::dev::{DEFAULT_FOLDER, FOLDER_VARIABLE, client_tls, running_nodes};
 
@@ -71,6 +72,7 @@ pub(crate) struct Session {
     addresses: Vec<String>,
     credentials: Credentials,
     kept: Option<SessionFile>,
+    pub(super) pace: Pace,
     pub(crate) merge_warning: MergeWarning,
 }
 
@@ -162,7 +164,8 @@ impl ConnectArgs {
         location::follow(&client, given, Output { json: self.json }).await;
         let merge_warning = MergeWarning::default();
         let client = merge_warning.observe(&client);
-        Ok(Session { client, addresses, credentials, kept: None, merge_warning })
+        let pace = Pace::new(Output { json: self.json });
+        Ok(Session { client, addresses, credentials, kept: None, pace, merge_warning })
     }
 
     /// Connects, for requests that may be part of a session.
@@ -176,7 +179,7 @@ impl ConnectArgs {
 impl Session {
     /// Asks, and says in words where nobody answers.
     pub(crate) async fn call(&self, request: Request) -> Result<Outcome, Failure> {
-        let outcome = self.client().call(request).await;
+        let outcome = self.pace.send(|| self.client().call(request.clone())).await;
         let outcome = outcome.map_err(|error| failure(error, &self.addresses))?;
         if let Some(kept) = &self.kept {
             kept.save()?;
@@ -191,7 +194,7 @@ impl Session {
         command: meridian_service::ListCommand,
         level: ConsistencyLevel,
     ) -> Result<meridian_service::ListOutcome, Failure> {
-        let done = self.client().list(table, command, level).await;
+        let done = self.pace.send(|| self.client().list(table, command.clone(), level)).await;
         let done = done.map_err(|error| failure(error, &self.addresses))?;
         self.kept.as_ref().map(SessionFile::save).transpose()?;
         Ok(done)
@@ -203,12 +206,15 @@ impl Session {
         put: Put,
         precondition: &Precondition,
     ) -> Result<PutOutcome, Failure> {
-        self.finish(self.client().put_if(put, precondition).await).await
+        self.finish(self.pace.send(|| self.client().put_if(put.clone(), precondition)).await).await
     }
 
     /// As [`Self::call`], for a request on items, indexes or bounded counters.
-    pub(crate) async fn data<O: DataRequest>(&self, request: O) -> Result<O::Response, Failure> {
-        self.finish(self.client().data(request).await).await
+    pub(crate) async fn data<O: DataRequest + Clone>(
+        &self,
+        request: O,
+    ) -> Result<O::Response, Failure> {
+        self.finish(self.pace.send(|| self.client().data(request.clone())).await).await
     }
 
     /// The client of data requests. Pass their results to [`Self::finish`].

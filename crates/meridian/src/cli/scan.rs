@@ -48,6 +48,7 @@ pub(super) struct ScanArgs {
 
 pub(super) async fn scan(args: &ScanArgs, output: Output) -> Result<(), Failure> {
     let session = args.connect.open_in(&args.session).await?;
+    session.pace.begin();
     let mut left = if args.all { usize::MAX } else { args.limit };
     let (mut cursor, mut rows) = (None, 0);
     let mut has_sort_keys = None;
