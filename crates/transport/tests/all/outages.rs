@@ -82,7 +82,7 @@ async fn carry(mut near: DuplexStream, mut far: DuplexStream, mut gate: watch::R
     while gate.wait_for(|flows| *flows).await.is_ok() {
         tokio::select! {
             biased;
-            _ = gate.changed() => {}
+            Ok(()) = gate.changed() => {}
             _ = copy_bidirectional(&mut near, &mut far) => return,
         }
     }
