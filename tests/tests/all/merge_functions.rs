@@ -118,7 +118,7 @@ async fn a_failed_merge_is_reported_to_every_reader_and_logged() -> Result<()> {
         assert_eq!(code, Some(0), "{errors}");
         assert!(errors.contains("warning: merge function `union-json` failed on key"), "{errors}");
         let (_, _, errors) = run(&cluster, &[command, &["--json"]].concat())?;
-        let line: serde_json::Value = serde_json::from_str(&errors)?;
+        let line: Value = serde_json::from_str(&errors)?;
         assert!(line["warning"].is_string() && line["merge_fault"]["reason"] == reason, "{line}");
     }
 
