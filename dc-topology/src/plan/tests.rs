@@ -156,7 +156,9 @@ fn weights_and_racks_move_what_they_must() {
     assert!(heavier.movement.loads[&NodeId(4)].1 > heavier.movement.loads[&NodeId(4)].0);
     let rack = "r2".to_owned();
     let moved = cluster.plan(&[Edit::MoveRack { node: NodeId(4), rack }], &full());
-    assert!(!moved.is_nothing() && moved.risks.is_empty());
+    assert!(!moved.is_nothing());
+    // The racks now have two, three and four nodes.
+    assert!(matches!(moved.risks[..], [Risk::UnevenRacks { dc: US, .. }]), "{:?}", moved.risks);
     assert!(cluster.plan(&[Edit::Rebalance], &full()).is_nothing());
     assert!(cluster.plan(&[], &full()).is_nothing());
 }
