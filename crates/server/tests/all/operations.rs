@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_server::{DoorsOptions, Password};
+use meridian_service::pool::Holder;
 use meridian_service::{
     AdminCall, AdminServing, CallContext, Request, RequestError, Service, Serving,
 };
@@ -79,7 +80,8 @@ async fn rest_and_grpc_pass_on_the_same_call() {
     assert!(answer.header("meridian-request-id").is_some());
     assert_eq!(grpc(&house, "Compact", &headers).await, Ok(response()));
 
-    let (call, limits) = (request().to_call(Some("us-2".to_owned())), everywhere().limits);
+    let (mut call, limits) = (request().to_call(Some("us-2".to_owned())), everywhere().limits);
+    call.holder = Holder::of("default");
     let expected = [(call.clone(), limits.max_timeout), (call, limits.default_timeout)];
     assert_eq!(*service.0.lock(), expected);
 }
