@@ -6,6 +6,8 @@ use meridian_tests::sockets::{Resp, http};
 use meridian_tests::{Cluster, Node};
 use serde_json::{Value, json};
 
+const ROOT: &str = "the-bootstrap-password";
+
 /// At the limits of these tests, so many keys take a minute to pay off.
 const KEYS: usize = 300;
 
@@ -25,19 +27,30 @@ fn list(form: impl Fn(String) -> Value) -> Vec<Value> {
     (0..KEYS).map(|n| form(format!("k{n}"))).collect()
 }
 
+fn post_as_root(node: &Node, path: &str, body: &Value) -> Result<()> {
+    let request = format!("POST {path}\r\nAuthorization: Bearer {ROOT}");
+    let (status, _, reply) = http(&node.rest, &request, &body.to_string())?;
+    assert_eq!(status, 200, "{reply}");
+    Ok(())
+}
+
 impl Limited {
     async fn start() -> Result<Self> {
-        let cluster = Cluster::start("one-node").await?;
+        let cluster =
+            Cluster::start_with("one-node", &["listen.password=the-bootstrap-password"]).await?;
         let node = cluster.nodes()?.remove(0);
-        let cli = |line: &str| cluster.meridian(&Vec::from_iter(line.split(' ')));
+        let cli = |line: &str| {
+            cluster.meridian(&Vec::from_iter(line.split(' ').chain(["--password", ROOT])))
+        };
         cli("table create app.t --policy lww")?;
         cli("table create app.items --policy lww --sort-key")?;
         cli("user create ann --role write:app,write:redis --no-password")?;
         let token = cli("token create ann")?["token"].as_str().context("no token")?.to_owned();
         let mut redis = Resp::connect(&node.resp)?;
+        assert_eq!(redis.tell(&["AUTH", ROOT])?, "+OK");
         assert_eq!(redis.tell(&["SET", "k", "v"])?, "+OK");
         let items = list(|key| json!({ "key": key, "value": r#"{"n":1}"# }));
-        http(&node.rest, "POST /v1/kv/app/t:batch", &json!({ "items": items }).to_string())?;
+        post_as_root(&node, "/v1/kv/app/t:batch", &json!({ "items": items }))?;
         cli("index create app.t by_n --field n")?;
         let mut this = Self { cluster, node, token, redis };
         assert_eq!(this.tell(&format!("AUTH ann {}", this.token))?, "+OK");
@@ -53,8 +66,8 @@ impl Limited {
     /// Sets a limit, and forgets what the user has spent of it.
     fn limit(&mut self, unit: &str, rate: u64) -> Result<()> {
         for rate in [0, rate] {
-            let body = json!({ "name": "ann", format!("{unit}_per_second"): rate }).to_string();
-            assert_eq!(http(&self.node.rest, "POST /v1/users/limits", &body)?.0, 200);
+            let body = json!({ "name": "ann", format!("{unit}_per_second"): rate });
+            post_as_root(&self.node, "/v1/users/limits", &body)?;
             if rate == 0 {
                 assert!(!self.is_refused()?);
             }
