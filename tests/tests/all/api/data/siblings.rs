@@ -1,7 +1,5 @@
 //! The numbers and names of siblings, and resolutions that meet other writes.
 
-use std::time::Duration;
-
 use anyhow::Result;
 use meridian_tests::release::rest;
 use meridian_tests::{Cluster, Node, eventually};
@@ -178,11 +176,13 @@ async fn resolving_loses_no_write_that_was_not_listed() -> Result<()> {
         let refusal = deleted.resolve(main, &listed, "ALL").unwrap_err();
         assert!(refusal.to_string().contains("has changed"), "{refusal}");
 
-        for (target, step) in targets(table).skip(2).zip(0..) {
+        for (reads, target) in targets(table).skip(2).enumerate() {
             std::thread::scope(|scope| {
-                // The puts arrive at different steps of their resolutions.
+                // Each read is a round trip, so the puts meet different steps of their resolutions.
                 scope.spawn(|| {
-                    std::thread::sleep(Duration::from_millis(20 + 12 * step));
+                    for _ in 0..reads {
+                        assert!(!target.has_new(main, &[]));
+                    }
                     target.write(main, Some("new"));
                 });
                 let refusal = target.resolve(main, &listed, "ALL").err();
