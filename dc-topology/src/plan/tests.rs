@@ -72,6 +72,11 @@ fn who_joins_gets_its_share_and_nothing_else_moves() {
     assert_eq!(small.takes(), Duration::from_secs(total.vnodes as u64));
 }
 
+/// The plan takes one of three nodes out of a rack, which still holds a replica of every vnode.
+fn assert_only_uneven_racks(plan: &Plan) {
+    assert!(matches!(plan.risks[..], [Risk::UnevenRacks { dc: US, .. }]), "{:?}", plan.risks);
+}
+
 #[test]
 fn who_leaves_gives_what_it_has_itself() {
     let cluster = Cluster::new(3, 3);
@@ -83,7 +88,8 @@ fn who_leaves_gives_what_it_has_itself() {
     let gone = Knowledge { gone: BTreeSet::from([NodeId(4)]), ..full() };
     let plan = cluster.plan(&[Edit::Leave(NodeId(4))], &gone);
     assert!(plan.movement.flows.keys().all(|(giver, _)| *giver != NodeId(4)));
-    assert_eq!((plan.movement.total().vnodes, &plan.risks[..]), (held.0, &[][..]));
+    assert_eq!(plan.movement.total().vnodes, held.0);
+    assert_only_uneven_racks(&plan);
     let alone = Cluster::new(1, 1).plan(&[Edit::Leave(NodeId(4))], &gone);
     assert!(alone.movement.lost == 0, "eu has a copy");
     assert!(matches!(alone.risks[0], Risk::Unproven { dc: US, .. }));
@@ -109,7 +115,7 @@ fn who_replaces_another_node_takes_its_vnodes() {
     // In another rack it cannot: two of a list would stand there.
     let elsewhere = cluster.plan(&[by(2)], &full());
     assert!(elsewhere.movement.flows.len() > 1);
-    assert_eq!(elsewhere.risks, []);
+    assert_only_uneven_racks(&elsewhere);
 }
 
 #[test]
@@ -157,8 +163,7 @@ fn weights_and_racks_move_what_they_must() {
     let rack = "r2".to_owned();
     let moved = cluster.plan(&[Edit::MoveRack { node: NodeId(4), rack }], &full());
     assert!(!moved.is_nothing());
-    // The racks now have two, three and four nodes.
-    assert!(matches!(moved.risks[..], [Risk::UnevenRacks { dc: US, .. }]), "{:?}", moved.risks);
+    assert_only_uneven_racks(&moved);
     assert!(cluster.plan(&[Edit::Rebalance], &full()).is_nothing());
     assert!(cluster.plan(&[], &full()).is_nothing());
 }
