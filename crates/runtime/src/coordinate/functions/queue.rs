@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use meridian_service::pool::{Holder, Permit, Pool};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
@@ -28,23 +29,23 @@ const MAX_MERGE_PARTS: u32 = PARTS / 4;
 const DEFAULT_BUDGET_BYTES: u64 = 4 << 30;
 
 /// A turn and its memory.
-type Slot = (OwnedSemaphorePermit, OwnedSemaphorePermit);
+type Slot = (Permit, OwnedSemaphorePermit);
 
 pub(crate) struct MergeQueue {
     memory: Arc<Semaphore>,
     part_bytes: AtomicU64,
-    compaction: Arc<Semaphore>,
+    compaction: Pool,
     pending: Mutex<BTreeMap<Key, Weak<AsyncMutex<Option<Merged>>>>>,
-    classes: [(usize, Arc<Semaphore>); CLASSES.len()],
+    classes: [(usize, Pool); CLASSES.len()],
 }
 
 impl MergeQueue {
     pub(super) fn new() -> Self {
-        let classes = CLASSES.map(|(bytes, slots)| (bytes, Arc::new(Semaphore::new(slots))));
+        let classes = CLASSES.map(|(bytes, slots)| (bytes, Pool::with_reserve("merges", slots, 0)));
         Self {
             memory: Arc::new(Semaphore::new(PARTS as usize)),
             part_bytes: AtomicU64::new(DEFAULT_BUDGET_BYTES / u64::from(PARTS)),
-            compaction: Arc::new(Semaphore::new(1)),
+            compaction: Pool::with_reserve("compactions", 1, 0),
             pending: Mutex::default(),
             classes,
         }
@@ -67,22 +68,23 @@ impl MergeQueue {
         shared.lock_owned().await
     }
 
-    /// Waits for a slot in the size class of an input.
-    pub(super) async fn slot(&self, bytes: usize) -> Option<Slot> {
+    /// Waits for a slot in the size class of an input. The function that has the fewest goes first.
+    pub(super) async fn slot(&self, function: Holder, bytes: usize) -> Option<Slot> {
         let (_, slots) = self.classes.iter().find(|(max_bytes, _)| bytes <= *max_bytes)?;
         let parts = bytes as u64 * MEMORY_PER_BYTE / self.part_bytes.load(Ordering::Relaxed);
-        self.reserve(slots, u32::try_from(parts).unwrap_or(u32::MAX).min(MAX_MERGE_PARTS)).await
+        let parts = u32::try_from(parts).unwrap_or(u32::MAX).min(MAX_MERGE_PARTS);
+        self.reserve(slots, function, parts).await
     }
 
     /// Waits for the turn of a compaction, and returns the bytes that it may use.
     pub(crate) async fn compaction(&self) -> (Option<Slot>, u64) {
         let parts = PARTS - MAX_MERGE_PARTS;
         let bytes = u64::from(parts) * self.part_bytes.load(Ordering::Relaxed);
-        (self.reserve(&self.compaction, parts).await, bytes)
+        (self.reserve(&self.compaction, Holder::NODE, parts).await, bytes)
     }
 
-    async fn reserve(&self, turns: &Arc<Semaphore>, parts: u32) -> Option<Slot> {
-        let turn = Arc::clone(turns).acquire_owned().await.ok()?;
+    async fn reserve(&self, turns: &Pool, holder: Holder, parts: u32) -> Option<Slot> {
+        let turn = turns.claim(holder, 1).await;
         Some((turn, Arc::clone(&self.memory).acquire_many_owned(parts).await.ok()?))
     }
 }
@@ -96,7 +98,7 @@ mod tests {
     #[test]
     fn large_merges_delay_only_each_other() {
         let queue = MergeQueue::new();
-        let slot = |bytes| queue.slot(bytes).now_or_never().flatten();
+        let slot = |bytes| queue.slot(Holder::NODE, bytes).now_or_never().flatten();
         let running = [slot(8 << 20).unwrap(), slot(16 << 20).unwrap()];
         assert!(slot(8 << 20).is_none());
         assert!(slot(5_000).is_some() && slot(1 << 20).is_some());
@@ -105,10 +107,23 @@ mod tests {
     }
 
     #[test]
+    fn the_backlog_of_one_function_does_not_delay_another() {
+        let queue = MergeQueue::new();
+        let slot = |function: &'static str| Box::pin(queue.slot(Holder::of(function), 8 << 20));
+        let [first, _second] = [(); 2].map(|()| slot("slow").now_or_never().unwrap());
+        let (mut backlog, mut other) = (slot("slow"), slot("other"));
+        assert!(backlog.as_mut().now_or_never().is_none());
+        assert!(other.as_mut().now_or_never().is_none());
+        drop(first);
+        assert!(backlog.as_mut().now_or_never().is_none());
+        assert!(other.now_or_never().flatten().is_some());
+    }
+
+    #[test]
     fn merges_and_a_compaction_share_the_budget() {
         let queue = MergeQueue::new();
         queue.set_budget(256 << 20);
-        let slot = |bytes| queue.slot(bytes).now_or_never().flatten();
+        let slot = |bytes| queue.slot(Holder::NODE, bytes).now_or_never().flatten();
         let (compaction, bytes) = queue.compaction().now_or_never().unwrap();
         assert_eq!(bytes, 192 << 20);
         let _running = slot(8 << 20).unwrap();

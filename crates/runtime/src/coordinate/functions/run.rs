@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use meridian_merge::{Builtin, MergeFault, MergeFn};
 use meridian_merge_wasm::{Limits, MergeModule};
+use meridian_service::pool::Holder;
 use meridian_telemetry::{MergeCosts, MergeMetrics, Merges};
 use tokio::sync::oneshot;
 
@@ -64,15 +65,21 @@ impl Merger {
     /// # Errors
     /// Why there is no merged value. A missing function is a fault like any other.
     pub(crate) async fn merge(self: &Arc<Self>, function: &str, siblings: Vec<Bytes>) -> Merged {
+        let holder = Holder::of(function);
         let function = self.functions.serving(function, self.env.wall())?;
-        let merged = self.merge_once(Arc::clone(&function), siblings).await;
+        let merged = self.merge_once(Arc::clone(&function), holder, siblings).await;
         if merged.is_err() {
             function.metrics.failed.inc();
         }
         merged
     }
 
-    async fn merge_once(self: &Arc<Self>, function: Arc<Loaded>, siblings: Vec<Bytes>) -> Merged {
+    async fn merge_once(
+        self: &Arc<Self>,
+        function: Arc<Loaded>,
+        holder: Holder,
+        siblings: Vec<Bytes>,
+    ) -> Merged {
         let bytes = total_bytes(&siblings);
         let key = if bytes <= MAX_INLINE_HASH_BYTES {
             function.key(&siblings)
@@ -90,7 +97,7 @@ impl Merger {
         if let Some(merged) = self.cache.get(&key).or_else(|| shared.clone()) {
             return merged;
         }
-        self.in_turn(bytes, move |this| {
+        self.in_turn(holder, bytes, move |this| {
             let merged = this.run(&function, key, &siblings);
             *shared = Some(merged.clone());
             merged
@@ -104,10 +111,13 @@ impl Merger {
         function: &str,
         value: Bytes,
     ) -> Result<(), MergeFault> {
+        let holder = Holder::of(function);
         let (function, bytes) = (self.functions.serving(function, self.env.wall())?, value.len());
         let result = match function.runs_inline(bytes) {
             true => self.call(&function, &[value]).0,
-            false => self.in_turn(bytes, move |this| this.call(&function, &[value]).0).await,
+            false => {
+                self.in_turn(holder, bytes, move |this| this.call(&function, &[value]).0).await
+            }
         };
         result.map(drop)
     }
@@ -115,10 +125,11 @@ impl Merger {
     /// Runs a merge of so many bytes on a blocking thread, once the queue lets it.
     async fn in_turn(
         self: &Arc<Self>,
+        function: Holder,
         bytes: usize,
         merge: impl FnOnce(&Self) -> Merged + Send + 'static,
     ) -> Merged {
-        let slot = self.queue.slot(bytes).await;
+        let slot = self.queue.slot(function, bytes).await;
         let (sender, receiver) = oneshot::channel();
         // The job outlives a reader that gives up, so that a retry finds the result.
         let mut job = Some(move |this: &Arc<Self>| {
