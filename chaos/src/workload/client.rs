@@ -443,7 +443,7 @@ impl Client {
         if let Doing::Write(wanted) = doing
             && wanted.key.row != KeyRow::Only
         {
-            self.all.record.begin_typed(context.id, wanted.write);
+            self.all.record.begin_typed(context.id, wanted.key, wanted.write);
         }
         let (sender, answer) = oneshot::channel();
         let doors = Arc::clone(&self.all.doors);

@@ -84,11 +84,11 @@ impl World {
             && !up.node.condition().unreachable.is_empty()
     }
 
-    /// Reports the deltas that a replica minted for retried increments. One that spreads only by
-    /// anti-entropy is in no replica write, and the next increment replaces its entry.
-    fn find_retried(&self, up: &Up, place: (KeyspaceId, VnodeId), key: Key) {
+    /// Reports the typed deltas that a replica minted and never sent. One that spreads only by
+    /// anti-entropy is in no replica write, and its value does not name its write.
+    fn find_untraced(&self, up: &Up, place: (KeyspaceId, VnodeId), key: Key) {
         let store = up.node.store();
-        for write in self.record.retried(key) {
+        for write in self.record.untraced(key) {
             // At time 0 the lookup expires nothing, and so leaves the node as it was.
             let (known, _) =
                 store.recall_command((key.table, &key.to_bytes(), write.write_id()), Millis(0));
@@ -116,7 +116,7 @@ impl World {
         for &key in self.cluster.vnodes.get(&place).into_iter().flatten() {
             let row = RowKey { keyspace, table: key.table, vnode, key: key.name() };
             let mut row = store.read(&row).ok()?.row;
-            self.find_retried(up, place, key);
+            self.find_untraced(up, place, key);
             for entry in row.entries() {
                 self.record.found(key, entry);
             }

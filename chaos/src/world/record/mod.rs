@@ -60,6 +60,8 @@ struct Inner {
     requests: BTreeMap<RequestId, WriteName>,
     /// The increments that clients have retried, by row.
     retried: BTreeMap<Key, BTreeSet<WriteName>>,
+    /// The typed writes of which no delta has been seen yet, by row.
+    unseen: BTreeMap<Key, BTreeSet<WriteName>>,
 }
 
 /// What was seen of a write of an atomic batch under one of its dots.
@@ -124,16 +126,25 @@ impl Record {
     }
 
     /// Notes the request that carries a write to a typed key.
-    pub(crate) fn begin_typed(&self, request: RequestId, write: WriteName) {
-        self.inner.lock().requests.insert(request, write);
+    pub(crate) fn begin_typed(&self, request: RequestId, key: Key, write: WriteName) {
+        let mut inner = self.inner.lock();
+        inner.requests.insert(request, write);
+        inner.unseen.entry(key).or_default().insert(write);
     }
 
     pub(crate) fn note_retried(&self, key: Key, write: WriteName) {
         self.inner.lock().retried.entry(key).or_default().insert(write);
     }
 
-    pub(crate) fn retried(&self, key: Key) -> BTreeSet<WriteName> {
-        self.inner.lock().retried.get(&key).cloned().unwrap_or_default()
+    /// The writes to a row that may have a delta which was never on the wire.
+    pub(crate) fn untraced(&self, key: Key) -> BTreeSet<WriteName> {
+        let inner = self.inner.lock();
+        [&inner.retried, &inner.unseen]
+            .into_iter()
+            .filter_map(|it| it.get(&key))
+            .flatten()
+            .copied()
+            .collect()
     }
 
     /// Reports a delta that has reached another replica, unless it was seen on the wire.
@@ -194,6 +205,9 @@ impl Inner {
         entry: &Entry,
         context: Option<Context>,
     ) {
+        if let (Some(write), Some(_), Some(unseen)) = (write, &context, self.unseen.get_mut(&key)) {
+            unseen.remove(&write);
+        }
         // A store may show a dot before it is on the wire, where its write and context are seen.
         if self.minted.insert((key, entry.dot, context.is_some())) {
             let (dot, stamp) = (entry.dot, entry.stamp);
