@@ -475,6 +475,7 @@ impl Core {
             name: tree.name().to_owned(),
             flushed: known.map_or(0, |known| known.flushed),
             replaced: self.garbage.tables(),
+            prefix_rule: tree.view().prefix_rule,
             ..Origin::default()
         }
     }
@@ -499,7 +500,7 @@ impl Core {
         tree.update(|view| {
             sealed = view.sealed.len();
             let version = Arc::new(Version::empty());
-            View { active: empty.clone(), sealed: Vec::new(), version }
+            View { active: empty.clone(), sealed: Vec::new(), version, prefix_rule: None }
         });
         self.sealed.fetch_sub(sealed, Ordering::AcqRel);
     }

@@ -77,6 +77,8 @@ pub use recovery::{LostRange, LostTable, Recovery};
 pub use row_cache::{CachedScan, HeadLen};
 pub use stats::{DbStats, LevelStats, TreeStats};
 pub use table::cache::CacheStats;
+#[doc(hidden)]
+pub use table::prefix::PrefixRule;
 pub use tree::Tree;
 pub use workers::Workers;
 

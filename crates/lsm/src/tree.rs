@@ -21,6 +21,7 @@ use crate::row_cache::{Enrollment, RowCache, TreeCache};
 use crate::stats::Counters;
 use crate::table::cursor::{Caching, Disjoint, LevelCursor, TableCursor};
 use crate::table::filter;
+use crate::table::prefix::PrefixRule;
 use crate::table::reader::Table;
 use crate::version::levels::Version;
 
@@ -57,6 +58,8 @@ pub(crate) struct View {
     /// Newest first.
     pub(crate) sealed: Vec<Arc<Memtable>>,
     pub(crate) version: Arc<Version>,
+    /// See [`crate::Db::filter_prefixes`].
+    pub(crate) prefix_rule: Option<PrefixRule>,
 }
 
 impl View {
@@ -87,16 +90,15 @@ impl View {
                 sources.push(Source::Memtable(MemCursor::within(memtable.clone(), &first_bytes)));
             }
         }
+        let range = Reach::new(start, end, direction, self.prefix_rule);
         for (level, tables) in self.version.levels().iter().enumerate() {
-            let range = Reach { start, end, direction };
             if level == 0 {
-                let may_hold = |table: &&Arc<Table>| {
-                    table.record.min_seqno <= at && range.touches(&table.record)
-                };
+                let may_hold =
+                    |table: &&Arc<Table>| table.record.min_seqno <= at && range.may_be_in(table);
                 let held = tables.iter().filter(may_hold);
                 let cursors = held.map(|table| TableCursor::with(table.clone(), caching));
                 sources.extend(cursors.map(Source::Table));
-            } else if range.touches_any(tables) {
+            } else if range.may_be_in_any(tables) {
                 let level = Disjoint::Level(self.version.clone(), level);
                 sources.push(Source::Level(LevelCursor::new(level, caching)));
             }
@@ -178,7 +180,9 @@ impl std::fmt::Debug for Tree {
 impl Tree {
     pub(crate) fn new(id: u32, config: TreeConfig, version: Version, shared: Arc<Shared>) -> Self {
         let active = Arc::new(Memtable::new(shared.supply.clone()));
-        let view = View { active, sealed: Vec::new(), version: Arc::new(version) };
+        // A flush or compaction can come before the owner repeats its rule.
+        let prefix_rule = version.tables().find_map(|table| table.properties.prefix_rule);
+        let view = View { active, sealed: Vec::new(), version: Arc::new(version), prefix_rule };
         let enrollment = Enrollment::default();
         if config.compaction_filter.is_some() {
             enrollment.end();

@@ -1,6 +1,7 @@
 //! What may run now: flushes first, then removing files, then compactions. No threads: whoever
 //! has some calls [`Core::poll_job`].
 
+mod refilter;
 mod sink;
 mod stall;
 mod survey;
@@ -263,7 +264,7 @@ impl Core {
         let mut in_turn: Vec<&Tree> =
             trees.values().filter(|tree| !running.reserved.contains(&tree.id())).collect();
         in_turn.sort_unstable_by_key(|tree| (tree.id() <= running.turn, tree.id()));
-        for tree in in_turn {
+        for &tree in &in_turn {
             let claims = running.compacting.entry(tree.id()).or_default();
             let view = self.levels_view(tree, claims);
             let strategy = tree.config_ref().compaction;
@@ -279,7 +280,9 @@ impl Core {
                 return Some(Job::Compact(tree.clone(), choice, claim));
             }
         }
-        None
+        let (tree, choice, claim) = self.next_refilter(&in_turn, &running.compacting)?;
+        running.compacting.entry(tree.id()).or_default().push(claim.clone());
+        Some(Job::Compact(tree, choice, claim))
     }
 
     /// Carries out a merge; if it has parts, together with whoever looks for work meanwhile.

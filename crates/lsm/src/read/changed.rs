@@ -121,10 +121,10 @@ impl View {
     ) -> Vec<Source> {
         let at = snapshot.seqno();
         let caching = if snapshot.uses_caches() { Caching::All } else { Caching::Index };
-        let range = Reach { start, end, direction: Direction::Forward };
+        let range = Reach::new(start, end, Direction::Forward, self.prefix_rule);
         let is_young = |table: &&Arc<Table>| {
             let record = &table.record;
-            record.max_seqno > since && record.min_seqno <= at && range.touches(record)
+            record.max_seqno > since && record.min_seqno <= at && range.may_be_in(table)
         };
         let memtables = std::iter::once(&self.active).chain(&self.sealed);
         let memtables = memtables.filter(|memtable| memtable.entries() > 0);

@@ -11,6 +11,7 @@ use super::snapshot::Snapshot;
 use crate::error::Error;
 use crate::key::{Seqno, ValueKind, is_apart, is_same, kind_of, seek_tag, seqno_of};
 use crate::options::TreeConfig;
+use crate::table::prefix::{Prefix, PrefixRule};
 use crate::table::reader::Table;
 use crate::tree::{Tree, View};
 use crate::version::edit::TableRecord;
@@ -312,40 +313,57 @@ pub(super) fn is_past(end: &Bound<Bytes>, direction: Direction, key: &[u8]) -> b
 /// A range as a scan goes through it.
 #[derive(Clone, Copy)]
 pub(crate) struct Reach<'a> {
-    pub(crate) start: &'a Bound<Bytes>,
-    pub(crate) end: &'a Bound<Bytes>,
-    pub(crate) direction: Direction,
+    low: &'a Bound<Bytes>,
+    high: &'a Bound<Bytes>,
+    /// The prefix that all keys of the range have, if the tree filters prefixes.
+    prefix: Option<Prefix<'a>>,
 }
 
-impl Reach<'_> {
-    fn low(&self) -> &Bound<Bytes> {
-        if self.direction == Direction::Forward { self.start } else { self.end }
+impl<'a> Reach<'a> {
+    pub(crate) fn new(
+        start: &'a Bound<Bytes>,
+        end: &'a Bound<Bytes>,
+        direction: Direction,
+        rule: Option<PrefixRule>,
+    ) -> Self {
+        let (low, high) = if direction == Direction::Forward { (start, end) } else { (end, start) };
+        let prefix = match (low, rule) {
+            (Bound::Included(key) | Bound::Excluded(key), Some(rule)) => rule.prefix_of(key),
+            _ => None,
+        };
+        let prefix = prefix.filter(|prefix| match high {
+            Bound::Included(key) => key.starts_with(prefix.bytes),
+            Bound::Excluded(key) => key.starts_with(prefix.bytes) || prefix.ends_before(key),
+            Bound::Unbounded => false,
+        });
+        Self { low, high, prefix }
     }
 
-    fn high(&self) -> &Bound<Bytes> {
-        if self.direction == Direction::Forward { self.end } else { self.start }
+    /// Whether a table may hold a key of the range, by its own range and its filter.
+    pub(crate) fn may_be_in(&self, table: &Table) -> bool {
+        self.touches(&table.record) && self.prefix.is_none_or(|it| table.may_hold_prefix(&it))
     }
 
-    /// Whether a table may hold a key of the range.
-    pub(crate) fn touches(&self, record: &TableRecord) -> bool {
-        !is_past(self.high(), Direction::Forward, &record.smallest)
-            && !is_past(self.low(), Direction::Reverse, &record.largest)
+    fn touches(&self, record: &TableRecord) -> bool {
+        !is_past(self.high, Direction::Forward, &record.smallest)
+            && !is_past(self.low, Direction::Reverse, &record.largest)
     }
 
-    /// Those of these sorted, disjoint tables that may.
+    /// Those of these sorted, disjoint tables that overlap the range.
     pub(crate) fn touched<'t>(&self, tables: &'t [Arc<Table>]) -> &'t [Arc<Table>] {
         let rest = self.not_below(tables);
         &rest[..rest.partition_point(|table| self.touches(&table.record))]
     }
 
-    /// Whether one of these sorted, disjoint tables may.
-    pub(crate) fn touches_any(&self, tables: &[Arc<Table>]) -> bool {
-        self.not_below(tables).first().is_some_and(|table| self.touches(&table.record))
+    /// Whether one of these sorted, disjoint tables may hold a key of the range.
+    pub(crate) fn may_be_in_any(&self, tables: &[Arc<Table>]) -> bool {
+        // If the range reaches a second table, the first one ends with a key of the range.
+        self.not_below(tables).first().is_some_and(|table| self.may_be_in(table))
     }
 
     fn not_below<'t>(&self, tables: &'t [Arc<Table>]) -> &'t [Arc<Table>] {
         let is_below =
-            |table: &Arc<Table>| is_past(self.low(), Direction::Reverse, &table.record.largest);
+            |table: &Arc<Table>| is_past(self.low, Direction::Reverse, &table.record.largest);
         &tables[tables.partition_point(is_below)..]
     }
 }

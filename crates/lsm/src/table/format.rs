@@ -76,6 +76,13 @@ pub(crate) struct Footer {
 }
 
 impl Footer {
+    /// What lies between the metadata and the footer, if anything does.
+    pub(crate) fn properties(self) -> Option<Handle> {
+        let offset = self.meta.end();
+        let len = self.file_len.checked_sub(FOOTER as u64)?.checked_sub(offset)?;
+        Some(Handle { offset, len: u32::try_from(len).ok().filter(|len| *len > 0)? })
+    }
+
     pub(crate) fn encode(self) -> [u8; FOOTER] {
         let mut out = Vec::with_capacity(FOOTER);
         for handle in [self.index, self.filter, self.meta] {

@@ -184,9 +184,9 @@ impl Source<'_> {
         Ok(None)
     }
 
-    /// Only a filter, two indexes and the metadata can follow the dictionary.
+    /// Only a filter, two indexes, the metadata and the properties can follow the dictionary.
     fn dictionary(&self, blocks: &[Handle]) -> Result<Option<Dictionary>, Error> {
-        for handle in blocks.iter().rev().take(5) {
+        for handle in blocks.iter().rev().take(6) {
             if let Some(raw) = self.raw(*handle)?.filter(|raw| raw.starts_with(&DICTIONARY_MAGIC)) {
                 return Ok(Dictionary::parse(&raw).ok());
             }

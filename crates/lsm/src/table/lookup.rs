@@ -11,6 +11,7 @@ use super::filter::Filter;
 use super::format::Handle;
 use super::index::Index;
 use super::parts::{Leaf, Part, Parts, keep};
+use super::prefix::Prefix;
 use super::reader::{Table, read_raw};
 use crate::coding::Malformed;
 use crate::error::Error;
@@ -82,7 +83,8 @@ impl Table {
         match &self.lookup {
             Lookup::Whole { index, filter } => {
                 let filtered = filter.as_ref().is_none_or(|filter| filter.may_contain(hash));
-                Ok((filtered && self.covers(key)).then(|| index.find(key)))
+                let may_hold = filtered && self.covers(key) && self.may_hold_prefix_of(key);
+                Ok(may_hold.then(|| index.find(key)))
             }
             Lookup::Parts(parts) => {
                 if !self.covers(key) {
@@ -90,10 +92,38 @@ impl Table {
                 }
                 let at = parts.find(key);
                 let part = parts.get(at).ok_or_else(|| self.not_in_index())?;
-                if !self.part_may_hold(part, hash)? {
+                if !self.part_may_hold(part, hash)? || !self.may_hold_prefix_of(key) {
                     return Ok(None);
                 }
                 Ok(Some(part.first + self.part_index(parts, part, at, leaf)?.find(key)))
+            }
+        }
+    }
+
+    /// A command looks up several keys of one prefix. With this second test, they do not each add
+    /// their false positives.
+    fn may_hold_prefix_of(&self, key: &[u8]) -> bool {
+        let prefix = self.properties.prefix_rule.and_then(|rule| rule.prefix_of(key));
+        prefix.is_none_or(|prefix| self.may_hold_prefix(&prefix))
+    }
+
+    /// False only if the table has no key with this prefix. A filter that cannot be read excludes
+    /// nothing.
+    pub(crate) fn may_hold_prefix(&self, prefix: &Prefix<'_>) -> bool {
+        if self.properties.prefix_rule != Some(prefix.rule) {
+            return true;
+        }
+        match &self.lookup {
+            Lookup::Whole { filter, .. } => {
+                filter.as_ref().is_none_or(|filter| filter.may_contain(prefix.hash))
+            }
+            Lookup::Parts(parts) => {
+                let at = parts.find(prefix.bytes);
+                // The prefix's first key can be in the next partition only if the separator has it.
+                parts.get(at).is_some_and(|part| {
+                    parts.separator(at).starts_with(prefix.bytes)
+                        || self.part_may_hold(part, prefix.hash).unwrap_or(true)
+                })
             }
         }
     }

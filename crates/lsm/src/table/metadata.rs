@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::format::Handle;
+use super::prefix::PrefixRule;
 use crate::blob::format::{BlobShare, decode_shares, put_shares};
 use crate::coding::{Decoder, Malformed, put_bytes, put_varint};
 use crate::key::Seqno;
@@ -29,6 +30,8 @@ pub(crate) struct Origin {
     pub(crate) replaced: Vec<u64>,
     /// The blob files that it refers to.
     pub(crate) blobs: Vec<BlobShare>,
+    /// The tree's rule when it was begun. It is stored among the properties, and not decoded here.
+    pub(crate) prefix_rule: Option<PrefixRule>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -174,6 +177,7 @@ impl Origin {
             inputs: decode_tables(d)?,
             replaced: decode_tables(d)?,
             blobs: decode_shares(d)?,
+            prefix_rule: None,
         })
     }
 }
@@ -220,6 +224,7 @@ mod tests {
                 inputs: vec![10, 11],
                 replaced: vec![200],
                 blobs: vec![BlobShare { file: 3, bytes: 200 }, BlobShare { file: 300, bytes: 1 }],
+                prefix_rule: None,
             }),
         }
     }

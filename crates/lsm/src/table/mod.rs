@@ -14,6 +14,8 @@ pub(crate) mod joined;
 pub(crate) mod lookup;
 pub(crate) mod metadata;
 pub(crate) mod parts;
+pub(crate) mod prefix;
+pub(crate) mod properties;
 pub(crate) mod readahead;
 pub(crate) mod reader;
 mod stretch;

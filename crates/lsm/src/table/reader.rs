@@ -23,6 +23,7 @@ use super::joined::Joined;
 use super::lookup::Lookup;
 use super::metadata::Metadata;
 use super::parts::{Leaf, Parts};
+use super::properties::Properties;
 use super::readahead::Readahead;
 use crate::blob::format::Reference;
 use crate::blob::reader::{BlobFile, Keep};
@@ -36,6 +37,7 @@ pub(crate) struct Table {
     pub(crate) record: TableRecord,
     /// The estimated size of its tombstones and the data that they hide (`jobs/survey.rs`).
     pub(crate) dead_bytes: OnceLock<u64>,
+    pub(crate) properties: Properties,
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn File>,
     pub(super) lookup: Lookup,
@@ -93,6 +95,11 @@ impl Table {
             let what = "the metadata does not match the manifest";
             return Err(Error::corruption(path, footer.meta.offset, what));
         }
+        let properties = match footer.properties() {
+            None => Properties::default(),
+            Some(handle) => Properties::decode(&load(handle)?)
+                .map_err(corrupt(handle, "the properties cannot be decoded"))?,
+        };
         let whole = load(footer.index)?;
         let lookup = if meta.partitions > 0 {
             let parts = Parts::parse(whole, footer.file_len);
@@ -126,6 +133,7 @@ impl Table {
         Ok(Self {
             record,
             dead_bytes: OnceLock::new(),
+            properties,
             path,
             file,
             lookup,

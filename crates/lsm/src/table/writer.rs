@@ -1,4 +1,4 @@
-//! Writing a table, front to back: data blocks, filter, index, metadata, footer; hashed as it goes.
+//! Writing a table, front to back: data blocks, filter, index, metadata, properties, footer.
 //! In a large table a partition of filter and index follows the data blocks that it is for, so that
 //! no more than one has to be in memory.
 
@@ -14,6 +14,7 @@ use super::filter_bits::Runs;
 use super::format::{BLOCK_TRAILER, Footer, HEADER, Handle, block_checksum, header, path};
 use super::metadata::{Metadata, Origin};
 use super::parts::encode_part;
+use super::properties::Properties;
 use super::{compress, filter, index};
 use crate::blob::format::{Reference, count};
 use crate::error::Error;
@@ -39,8 +40,11 @@ pub(crate) struct TableWriter {
     runs: Option<Runs>,
     partition_bytes: usize,
     block: BlockBuilder,
-    /// The hashes of the block's keys.
+    /// The hashes of the block's keys, and of the prefixes that begin in it.
     block_hashes: Vec<u64>,
+    /// The last prefix that was hashed, and how many were.
+    prefix: Vec<u8>,
+    prefixes: u64,
     /// Blocks that wait for a dictionary to be trained from them.
     samples: Option<Samples>,
     trained: Option<Trained>,
@@ -50,7 +54,7 @@ pub(crate) struct TableWriter {
     part: OpenPart,
     /// Ended partitions: the top of the index.
     top: Vec<u8>,
-    /// Different keys in blocks that are placed; of two blocks with the same one both count.
+    /// Different keys and prefixes in blocks that are placed; of two blocks with the same one both count.
     keys: u64,
     hasher: blake3::Hasher,
     out: Vec<u8>,
@@ -105,6 +109,8 @@ impl TableWriter {
             partition_bytes: config.partition_bytes,
             block: BlockBuilder::default(),
             block_hashes: Vec::new(),
+            prefix: Vec::new(),
+            prefixes: 0,
             samples: matches!(compression, Compression::ZstdTrained(_)).then(Samples::default),
             trained: None,
             backoff: Backoff::default(),
@@ -150,6 +156,9 @@ impl TableWriter {
         if let Some(sample) = self.samples.as_mut().and_then(|samples| samples.blocks.last_mut()) {
             sample.separator.get_or_insert_with(|| index::separator(&sample.last, key));
         }
+        if self.bloom_bits > 0 {
+            self.add_prefix(key);
+        }
         let hash = filter::hash(key);
         if self.bloom_bits > 0 && self.block_hashes.last() != Some(&hash) {
             self.block_hashes.push(hash);
@@ -172,6 +181,18 @@ impl TableWriter {
         meta.raw_bytes += (key.len() + value.len()) as u64;
         self.block.add(key, tag, value);
         Ok(())
+    }
+
+    /// Hashes the key's prefix, if this is its first key.
+    fn add_prefix(&mut self, key: &[u8]) {
+        if (self.prefix.is_empty() || !key.starts_with(&self.prefix))
+            && let Some(prefix) = self.origin.prefix_rule.and_then(|rule| rule.prefix_of(key))
+        {
+            self.block_hashes.push(prefix.hash);
+            self.prefix.clear();
+            self.prefix.extend_from_slice(prefix.bytes);
+            self.prefixes += 1;
+        }
     }
 
     fn finish_block(&mut self) -> Result<(), Error> {
@@ -285,7 +306,9 @@ impl TableWriter {
     fn filter_bits(&self) -> f64 {
         let average = f64::from(self.bloom_bits);
         match &self.runs {
-            Some(runs) if self.bloom_bits > 0 => runs.bits(self.keys, average),
+            Some(runs) if self.bloom_bits > 0 => {
+                runs.bits(self.keys.saturating_sub(self.prefixes), average)
+            }
             _ => average,
         }
     }
@@ -318,8 +341,12 @@ impl TableWriter {
             self.meta.dictionary = self.put(Compression::None, &trained.dictionary);
         }
         let (index, filter) = self.finish_index();
+        let properties = Properties { prefix_rule: self.origin.prefix_rule }.encode();
         self.meta.origin = Some(std::mem::take(&mut self.origin));
         let meta = self.put(Compression::None, &self.meta.encode());
+        if !properties.is_empty() {
+            self.put(Compression::None, &properties);
+        }
         self.offset += super::format::FOOTER as u64;
         let footer = Footer { index, filter, meta, file_len: self.offset };
         self.out.extend_from_slice(&footer.encode());

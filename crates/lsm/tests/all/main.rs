@@ -29,6 +29,7 @@ mod lost_tables;
 mod model;
 mod multi_get;
 mod parts;
+mod prefixes;
 mod reclaim;
 mod removal;
 mod repair;

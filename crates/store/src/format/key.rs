@@ -10,6 +10,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use meridian_crdt::DecodeError;
+use meridian_lsm::PrefixRule;
 use meridian_topology::VnodeCount;
 use meridian_types::{RingPosition, RowName, TableId, Token, VnodeId};
 use smallvec::SmallVec;
@@ -20,6 +21,8 @@ pub(crate) type StoredKey = SmallVec<[u8; 64]>;
 pub(crate) const TOKEN_BYTES: usize = 8;
 /// See [`RowName`].
 const END_OF_KEY: [u8; 2] = [0, 1];
+/// Gives all rows of a typed key the prefix that [`head_len`] measures.
+pub(crate) const KEY_PREFIX: PrefixRule = PrefixRule::new(TOKEN_BYTES.to_le_bytes()[0], END_OF_KEY);
 
 #[inline]
 pub(crate) fn concat<const N: usize>(parts: [&[u8]; N]) -> StoredKey {

@@ -345,6 +345,9 @@ impl Tables {
         };
         let tree = self.db.create_tree(config)?;
         self.db.cache_rows(&tree, key::head_len)?;
+        if def.options.policy == ConflictPolicy::Typed {
+            self.db.filter_prefixes(&tree, key::KEY_PREFIX)?;
+        }
         tree.set_partition_bits(self.count().get().ilog2());
         policy.set(def.options.policy);
         let indexes = before.map(|table| table.indexes.clone()).unwrap_or_default();
