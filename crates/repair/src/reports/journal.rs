@@ -1,6 +1,6 @@
 //! A copy of the local clocks that knows when each part last changed. One copy serves all peers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use meridian_crdt::{Actor, DotSet, VnodeClock};
@@ -14,6 +14,8 @@ pub(super) struct Journal {
     floor: u64,
     version: u64,
     entries: BTreeMap<VnodeId, Entry>,
+    /// The entries that have changed since `floor`, by the version of their last change.
+    order: BTreeSet<(u64, VnodeId)>,
 }
 
 #[derive(Debug)]
@@ -34,7 +36,7 @@ pub(super) struct Update {
 impl Journal {
     pub(super) fn new(seed: u64) -> Self {
         let version = (seed >> 1) + 1;
-        Self { floor: version, version, entries: BTreeMap::new() }
+        Self { floor: version, version, entries: BTreeMap::new(), order: BTreeSet::new() }
     }
 
     /// After a move, `vnodes` must be all local ones.
@@ -57,6 +59,8 @@ impl Journal {
             {
                 lost.extend((!before.is_covered_by(&own.clock)).then_some(own.vnode));
                 changed.push(own.vnode);
+                self.order.remove(&(entry.changed, own.vnode));
+                self.order.insert((version, own.vnode));
                 entry.note(&own.clock, version);
             }
             entry.own = own;
@@ -64,6 +68,7 @@ impl Journal {
         let restart = (has_moved || !lost.is_empty()).then_some(lost);
         if restart.is_some() {
             (self.floor, self.version) = (version, version);
+            self.order.clear();
         } else if !changed.is_empty() {
             self.version = version;
         }
@@ -72,13 +77,19 @@ impl Journal {
 
     pub(super) fn changes(&self, since: u64, shared: &[VnodeId]) -> ClockChanges {
         let is_full = !(self.floor..=self.version).contains(&since);
-        let shared = if since == self.version { &[] } else { shared };
-        let entries = shared.iter().filter_map(|vnode| self.entries.get(vnode));
-        let vnodes = entries.filter(|it| is_full || it.changed > since).map(|it| {
+        let listed = if is_full { shared.to_vec() } else { self.changed_since(since, shared) };
+        let vnodes = listed.iter().filter_map(|vnode| self.entries.get(vnode)).map(|it| {
             let dots = if is_full { it.own.clock.dots().clone() } else { it.dots_since(since) };
             (it.own.vnode, it.own.quorum, dots)
         });
         ClockChanges { cursor: self.version, is_full, vnodes: vnodes.collect() }
+    }
+
+    fn changed_since(&self, since: u64, shared: &[VnodeId]) -> Vec<VnodeId> {
+        let changed = self.order.range((since + 1, VnodeId(0))..).map(|(_, vnode)| *vnode);
+        let mut changed = Vec::from_iter(changed.filter(|it| shared.binary_search(it).is_ok()));
+        changed.sort_unstable();
+        changed
     }
 
     pub(super) fn vnodes(&self) -> impl Iterator<Item = &OwnVnode> {

@@ -115,7 +115,7 @@ impl Reports {
         self.peers.retain(|peer, _| shares(*peer));
     }
 
-    /// Answers a peer with which these vnodes are shared.
+    /// Answers a peer with which these vnodes, in ascending order, are shared.
     #[must_use]
     pub fn changes(&self, since: u64, shared: &[VnodeId]) -> ClockChanges {
         self.journal.changes(since, shared)
