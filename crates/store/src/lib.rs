@@ -110,7 +110,7 @@ pub use node::identity::{Identity, require_new_incarnation};
 pub use options::{LogMode, StoreOptions};
 pub use recovery::orphans::REISSUED_ROWS;
 pub use recovery::ownership::{DROPPED_ROWS, Promise};
-pub use recovery::rebuild::{Before, Mark, Progress};
+pub use recovery::rebuild::{Before, Progress};
 pub use recovery::startup::Opened;
 pub use replica_state::{
     EndedPull, Goods, OtherReplicas, PeerStanding, ReadClass, Standing, VnodeKind, VnodeState,
@@ -126,7 +126,7 @@ pub use sync::full_sync::Swept;
 pub use sync::pull::{PULL_ROWS_EXAMINED, PullSource, VnodePage};
 pub use sync::span_digests::HeldSpan;
 pub use sync::verify::{Digested, Inspected, VERIFIED_BYTES, VERIFIED_ROWS, Verifying};
-pub use vnode::feed::{ChangedVnodes, NextChanges};
+pub use vnode::feed::{ChangedVnodes, Interest, Subscription};
 pub use vnode::heat::{COUNTED_KEYS, Heat, VnodeLoad};
 pub use vnode::overwritten::OverwrittenExpiry;
 pub use vnode::session_waiters::{Awaited, MAX_WAITING};

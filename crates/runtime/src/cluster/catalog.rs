@@ -47,6 +47,11 @@ pub(crate) struct KeyspaceView {
 }
 
 impl KeyspaceView {
+    /// Whether no datacenter is moving vnodes.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.decided.values().all(|it| it.is_settled())
+    }
+
     /// The ranges of the ring that have the same replicas, for scans.
     pub(crate) fn segments(&self) -> &Segments {
         self.segments.get_or_init(|| Segments::of(&self.placement))

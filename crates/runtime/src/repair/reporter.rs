@@ -10,7 +10,7 @@ use meridian_repair::message::{
     AskCoverage, AskReport, ClockReport, NodeCoverage, RepairReply, RepairRequest,
 };
 use meridian_repair::{Asked, Missing, OwnVnode, Reached, Reports};
-use meridian_store::{Mark, Store};
+use meridian_store::Store;
 use meridian_topology::{Placement, Reach};
 use meridian_transport::Class;
 use meridian_types::{DcId, KeyspaceId, Millis, NodeId, PeerStanding, ReadClass, VnodeId};
@@ -51,8 +51,10 @@ struct Keyspace {
     /// The placement of the last update, and this node's vnodes in it.
     placement: Option<Arc<Placement>>,
     own: Vec<VnodeId>,
-    /// The store's mark at the last update, if that covered all vnodes.
-    updated: Option<Mark>,
+    /// The position in the store's change feed up to which the journal has all vnodes.
+    updated: Option<u64>,
+    /// Those of `own` that are not intact, and the version of the replica states that says so.
+    unsound: Option<(u64, Vec<VnodeId>)>,
 }
 
 /// The last answer to a periodic survey. Every node of the datacenter asks the same.
@@ -290,7 +292,24 @@ impl Reporter {
     }
 
     fn unsound(&self, keyspace: KeyspaceId, peer: NodeId) -> Vec<(VnodeId, PeerStanding)> {
-        self.rebuild_state.unsound(keyspace, &self.cluster.shared_vnodes(keyspace, peer), false)
+        let shared = self.cluster.shared_vnodes(keyspace, peer);
+        let Some(mut unsound) = self.own_unsound(keyspace) else {
+            return self.rebuild_state.unsound(keyspace, &shared, false);
+        };
+        unsound.retain(|vnode| shared.binary_search(vnode).is_ok());
+        self.rebuild_state.unsound(keyspace, &unsound, false)
+    }
+
+    /// The local vnodes that are not intact; `None` until the journal has the present placement.
+    fn own_unsound(&self, id: KeyspaceId) -> Option<Vec<VnodeId>> {
+        let (mut keyspaces, catalog) = (self.keyspaces.lock(), self.cluster.catalog());
+        let Keyspace { placement, own, unsound, .. } = keyspaces.get_mut(&id)?;
+        if !Arc::ptr_eq(placement.as_ref()?, &catalog.keyspace(id)?.placement) {
+            return None;
+        }
+        let version = self.store.states_version(id)?;
+        unsound.take_if(|(known, _)| *known != version);
+        Some(unsound.get_or_insert_with(|| (version, self.store.unsound(id, own))).1.clone())
     }
 
     /// Brings a keyspace's journal up to date, at least for the vnodes shared with `peer`, and uses it.
@@ -310,21 +329,25 @@ impl Reporter {
             placement: None,
             own: Vec::new(),
             updated: None,
+            unsound: None,
         };
-        let Keyspace { reports, placement, own, updated } = keyspaces.entry(id).or_insert_with(new);
+        let Keyspace { reports, placement, own, updated, unsound } =
+            keyspaces.entry(id).or_insert_with(new);
         let before = placement.replace(Arc::clone(&view.placement));
         let has_moved = before.is_none_or(|it| !Arc::ptr_eq(&it, &view.placement));
         if has_moved {
-            (*own, *updated) = (view.placement.vnodes_of(me).collect(), None);
+            (*own, *updated, *unsound) = (view.placement.vnodes_of(me).collect(), None, None);
             reports.retain_peers(&|peer| view.shared.with(peer).is_some());
         }
-        // The store's mark does not follow the fences of moving vnodes.
-        let is_steady = is_informed && view.decided.values().all(|it| it.is_settled());
-        let mark = self.store.mark(id).filter(|_| is_steady);
-        if mark.is_none() || mark != *updated {
-            let shared = peer.filter(|_| !has_moved).and_then(|it| view.shared.with(it));
-            let vnodes: &[VnodeId] = shared.map_or(&own[..], |it| it);
-            *updated = mark.filter(|_| vnodes.len() == own.len());
+        // While vnodes move, whether one counts also depends on what this node knows of the layout.
+        let is_steady = is_informed && view.is_settled();
+        let changes = is_steady.then(|| self.store.changed_vnodes(id, *updated).ok()).flatten();
+        *updated = changes.as_ref().map(|it| it.position);
+        let mut listed = changes.and_then(|it| it.vnodes);
+        listed.iter_mut().for_each(|listed| listed.retain(|it| own.binary_search(it).is_ok()));
+        let shared = peer.filter(|_| !has_moved && !is_steady).and_then(|it| view.shared.with(it));
+        let vnodes = listed.as_deref().or(shared.map(|it| &it[..])).unwrap_or(&own[..]);
+        if has_moved || !vnodes.is_empty() {
             let vnodes = vnodes.iter().map(|it| self.own_vnode(view, *it, is_informed));
             let changed = reports.update(has_moved, vnodes.collect());
             let has_changes = |peer: &NodeId| {

@@ -20,7 +20,7 @@ pub(crate) type StoredKey = SmallVec<[u8; 64]>;
 
 pub(crate) const TOKEN_BYTES: usize = 8;
 /// See [`RowName`].
-const END_OF_KEY: [u8; 2] = [0, 1];
+pub(crate) const END_OF_KEY: [u8; 2] = [0, 1];
 /// Gives all rows of a typed key the prefix that [`head_len`] measures.
 pub(crate) const KEY_PREFIX: PrefixRule = PrefixRule::new(TOKEN_BYTES.to_le_bytes()[0], END_OF_KEY);
 

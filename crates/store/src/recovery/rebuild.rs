@@ -47,13 +47,6 @@ pub struct Before {
     pub is_stuck: bool,
 }
 
-/// See [`crate::Store::mark`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Mark {
-    pub(crate) written: u64,
-    pub(crate) published: u64,
-}
-
 /// Advances the replica states of vnodes.
 pub(crate) struct Rebuilds<'a> {
     pub(crate) engine: &'a Engine,

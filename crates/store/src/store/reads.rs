@@ -13,7 +13,7 @@ use super::Store;
 use crate::error::StoreError;
 use crate::format::records::DISCARDED;
 use crate::rows::read::{KeyPage, Read, StorePage};
-use crate::vnode::feed::NextChanges;
+use crate::vnode::feed::{ChangedVnodes, Interest, Subscription};
 use crate::vnode::session_waiters::Awaited;
 use crate::watch::changes::{Changes, ChangesSince, Listing};
 use crate::watch::history::CollectedKeys;
@@ -30,18 +30,34 @@ impl Store {
         Ok(self.owners.minter.key_version(&mut vnode, &place.table.def, place.token, now))
     }
 
-    /// Waits until a vnode of the keyspace, or the `only` one, has changed after a position. Without
-    /// a position it answers at once.
+    /// The vnodes whose clock, replica state or fence has changed after a position.
     ///
     /// # Errors
     /// There is no such keyspace.
-    pub fn next_changes(
+    pub fn changed_vnodes(
         &self,
         keyspace: KeyspaceId,
         since: Option<u64>,
-        only: Option<VnodeId>,
-    ) -> Result<NextChanges, StoreError> {
-        Ok(NextChanges::new(Arc::clone(&self.owners.tables.vnodes(keyspace)?.feed), since, only))
+    ) -> Result<ChangedVnodes, StoreError> {
+        Ok(self.owners.tables.vnodes(keyspace)?.feed.changes(since, None))
+    }
+
+    /// Starts to follow some changes of a keyspace.
+    ///
+    /// # Errors
+    /// There is no such keyspace.
+    pub fn subscribe(
+        &self,
+        keyspace: KeyspaceId,
+        interest: &Interest<'_>,
+    ) -> Result<Subscription, StoreError> {
+        let only = match *interest {
+            Interest::Key { key, .. } => Some(self.vnode_of(key)),
+            Interest::Vnode(vnode) => Some(vnode),
+            Interest::Keyspace | Interest::Prefix { .. } => None,
+        };
+        let feed = Arc::clone(&self.owners.tables.vnodes(keyspace)?.feed);
+        Ok(Subscription::new(feed, interest, only))
     }
 
     /// Whether a vnode has every write that a session has seen.

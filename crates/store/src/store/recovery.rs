@@ -10,20 +10,18 @@ use meridian_types::{KeyspaceId, VnodeId};
 use super::Store;
 use crate::error::StoreError;
 use crate::recovery::ownership::Promise;
-use crate::recovery::rebuild::{Before, Mark, Progress};
+use crate::recovery::rebuild::{Before, Progress};
 use crate::replica_state::{
     EndedPull, Goods, OtherReplicas, PeerStanding, ReadClass, Standing, VnodeKind, VnodeState,
 };
 use crate::vnode::locks::Vnodes;
 
 impl Store {
-    /// A value that changes whenever a clock or the read eligibility in a keyspace may have. Take
-    /// it before reading either.
+    /// A number that changes whenever a replica state in a keyspace may have. Take it before
+    /// reading one.
     #[must_use]
-    pub fn mark(&self, keyspace: KeyspaceId) -> Option<Mark> {
-        let view = self.owners.tables.view();
-        let published = view.keyspaces.get(&keyspace)?.published();
-        Some(Mark { written: self.owners.db.latest().seqno(), published })
+    pub fn states_version(&self, keyspace: KeyspaceId) -> Option<u64> {
+        Some(self.owners.tables.view().keyspaces.get(&keyspace)?.published())
     }
 
     /// A vnode's read eligibility, read without a lock.

@@ -67,8 +67,8 @@ pub(crate) struct Vnode {
     pub(crate) closings: Closings,
     /// Readers that wait for the clock.
     waiters: Waiters,
-    /// Tells the keyspace's watchers when the clock changes.
-    feed: Arc<Feed>,
+    /// Tells the keyspace's watchers when the clock changes. Its writer must also name the changed rows.
+    pub(crate) feed: Arc<Feed>,
     /// Full pulls of it that are under way.
     pub(crate) passing: Passing,
     /// What its clock was.
@@ -207,7 +207,7 @@ impl Vnode {
         Arc::make_mut(&mut self.clock).insert(dot);
         self.digest = None;
         self.waiters.wake(&self.clock);
-        self.feed.changed(self.id.1);
+        self.feed.clock_changed(self.id.1);
     }
 
     /// As [`Self::insert`], of many.
@@ -218,7 +218,7 @@ impl Vnode {
         self.clock = Arc::new(clock);
         self.digest = None;
         self.waiters.wake(&self.clock);
-        self.feed.changed(self.id.1);
+        self.feed.clock_changed(self.id.1);
     }
 
     /// Remembers the clock as it is after a write of the store, the last one or that of this vnode. Clocks are so many
@@ -276,7 +276,7 @@ pub(crate) struct Vnodes {
     pub(crate) suspected: Mutex<BTreeSet<(VnodeId, TableId, Bytes)>>,
     /// Announces long waits for a lock.
     fs: Arc<dyn Fs>,
-    /// The vnodes that changed lately, for watchers.
+    /// The vnodes that changed lately.
     pub(crate) feed: Arc<Feed>,
 }
 
@@ -290,7 +290,7 @@ impl Vnodes {
     ) -> Self {
         let slots = count.vnodes().map(|_| OnceLock::new()).collect();
         let (published, suspected) = (AtomicU64::new(0), Mutex::default());
-        let (empty, feed) = Default::default();
+        let (empty, feed) = (Arc::default(), Arc::new(Feed::new(count)));
         Self { keyspace, count, slots, empty, published, floor, life, suspected, fs, feed }
     }
 
@@ -387,6 +387,7 @@ impl Vnodes {
     pub(crate) fn publish(&self, vnode: VnodeId, standing: Standing) {
         self.slot(vnode).standing.store(standing.to_byte(), Ordering::Release);
         self.published.fetch_add(1, Ordering::Release);
+        self.feed.vnode_changed(vnode);
     }
 
     /// How often anything was published of any vnode.
@@ -445,6 +446,7 @@ impl Vnodes {
             gate.map_or((0, NOTHING_PROMISED), |gate| (gate.fence.0, gate.complete.0));
         slot.fence.store(fence, Ordering::Release);
         slot.complete.store(complete, Ordering::Release);
+        self.feed.vnode_changed(vnode);
     }
 
     pub(crate) fn clock(&self, vnode: VnodeId) -> Arc<VnodeClock> {

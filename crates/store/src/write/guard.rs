@@ -175,7 +175,7 @@ impl<'a> VnodeGuard<'a> {
     ///
     /// 1. The rows, their dots and the HLC's bounds go into one WAL batch.
     /// 2. The indexes and caches follow the rows. Nothing can fail from here on.
-    /// 3. The clock gets the dots, which wakes sessions and watchers.
+    /// 3. The clock gets the dots, which wakes sessions, and the watchers of the rows are woken.
     pub(crate) fn write_group<'r>(
         &mut self,
         group: Group<'_>,
@@ -201,7 +201,7 @@ impl<'a> VnodeGuard<'a> {
             stored.note_expiries(self, rows.clone().collect());
         }
         rows.clone().for_each(|row| self.index_row(row, source));
-        derived.caches.update_caches(&mut self.vnode, rows);
+        derived.caches.update_caches(&mut self.vnode, rows.clone());
         self.raise(top);
         if has_dots {
             self.clock_stored(is_whole);
@@ -211,6 +211,8 @@ impl<'a> VnodeGuard<'a> {
             }
             self.remember(commit.seqno(), derived.clocks_apart);
         }
+        let names = rows.map(|row| (row.place.table.def.name.table(), &row.place.key[..]));
+        self.feed.rows_changed(self.id().1, names);
         Ok(commit)
     }
 
@@ -309,6 +311,7 @@ impl<'a> VnodeGuard<'a> {
             self.watches.note_gap();
             self.overwritten.withdraw_all();
             self.replace(clock);
+            self.feed.vnode_changed(self.id().1);
         }
         Ok(())
     }

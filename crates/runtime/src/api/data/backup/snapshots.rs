@@ -17,6 +17,7 @@ use meridian_crdt::{
     ConflictPolicy, Coverage, DecodeError, Dot, DotSet, Row, RowVersion, VnodeClock,
 };
 use meridian_service::RequestError;
+use meridian_service::pool::Holder;
 use meridian_store::VnodeView;
 use meridian_types::{Epoch, NodeId, ReadClass, RowName};
 use meridian_wire::v1::watch_replica_request::Request;
@@ -262,7 +263,7 @@ impl<'a> KeyReader<'a> {
 
     async fn send(&self, node: NodeId, request: Request) -> Result<KeyRowsResponse, RequestError> {
         let RangeReader { exporter, budget, .. } = self.range;
-        exporter.watches.ask(&budget.left(exporter.env.now()), node, request).await
+        exporter.watches.ask(Holder::NODE, &budget.left(exporter.env.now()), node, request).await
     }
 
     async fn join(

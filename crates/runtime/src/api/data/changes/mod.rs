@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::join_all;
+use meridian_service::pool::Holder;
 use meridian_service::{CallContext, RequestError, Watch, WatchedKeys};
 use meridian_types::{NodeId, RowName, Token, VnodeId};
 use meridian_wire::operations::{ChangedRange, ListChangesRequest, ListChangesResponse, RangeMark};
@@ -143,7 +144,12 @@ impl ChangeLister {
                 vnodes: positions.iter().map(|at| vnodes[*at].ask(*node)).collect(),
                 ..<_>::default()
             };
-            calls.push(self.watches.ask::<v1::WatchFetched>(context, *node, Request::Fetch(fetch)));
+            calls.push(self.watches.ask::<v1::WatchFetched>(
+                Holder::NODE,
+                context,
+                *node,
+                Request::Fetch(fetch),
+            ));
         }
         for (fetched, (node, positions)) in join_all(calls).await.into_iter().zip(asked) {
             let v1::WatchFetched { vnodes: answers, started_ms } = fetched?;

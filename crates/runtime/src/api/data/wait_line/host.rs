@@ -8,7 +8,7 @@ use meridian_service::pool::Holder;
 use meridian_service::{
     AdminCall, KeyPart, ListCommand, ListOperation, ListOutcome, ReadKey, RequestError,
 };
-use meridian_store::Store;
+use meridian_store::{Interest, Store, Subscription};
 use meridian_types::{ConsistencyLevel, Epoch, ReadClass};
 use meridian_wire::v1::wait_line_request::Step;
 use meridian_wire::v1::{WaitLineRequest, WaitLineResponse};
@@ -144,19 +144,20 @@ impl WaitLineHost {
     }
 
     /// Returns `false` if the place has ended or was renewed. Only the first place follows the
-    /// vnode's clock, which moves with replicated writes, hints and repair alike.
+    /// key, which changes with replicated writes, hints and repair alike.
     async fn turn(&self, line: &LineId, mut is_first: IsFirst) -> Result<bool, RequestError> {
-        // A busy vnode could keep this loop from ever yielding to the timer.
+        // A busy key could keep this loop from ever yielding to the timer.
         let until = self.env.now().plus(POLL_MS);
         while is_first.wait_for(|is_first| *is_first).await.is_ok() && self.env.now() < until {
-            let before = self.next_change(line, None).await?;
+            let mut key = self.subscribe(line)?;
+            let before = key.changes(None).position;
             if self.elements(line, false).await?.is_some_and(|count| count > 0) {
                 return Ok(true);
             }
             let has_ended = tokio::select! {
                 biased;
                 moved = is_first.changed() => moved.is_err(),
-                changed = self.next_change(line, Some(before)) => changed.map(|_| false)?,
+                () = key.changed(Some(before)) => false,
             };
             if has_ended {
                 break;
@@ -165,27 +166,26 @@ impl WaitLineHost {
         Ok(false)
     }
 
-    /// The position of the vnode's change feed, once it is past `since`.
-    async fn next_change(&self, line: &LineId, since: Option<u64>) -> Result<u64, RequestError> {
+    fn subscribe(&self, line: &LineId) -> Result<Subscription, RequestError> {
         let keyspace = self.cluster.table(&line.table)?.keyspace.def.id;
-        let vnode = Some(self.store.vnode_of(&line.key));
-        Ok(self.store.next_changes(keyspace, since, vnode).map_err(failed)?.await.position)
+        let interest = Interest::Key { table: line.table.table(), key: &line.key };
+        self.store.subscribe(keyspace, &interest).map_err(failed)
     }
 
     /// Waits until a stream's header no longer has the digest `seen`. The end of the poll is a turn
     /// too, because an entry of another datacenter can arrive after its header.
     async fn follow(&self, line: &LineId, seen: u64, mut place: IsFirst) -> Answer {
         let until = self.env.now().plus(POLL_MS);
+        let mut key = self.subscribe(line)?;
         loop {
-            let (before, position) =
-                (self.next_change(line, None).await?, self.header_digest(line)?);
+            let (before, position) = (key.changes(None).position, self.header_digest(line)?);
             if position != seen || self.env.now() >= until || place.has_changed().is_err() {
                 return Ok(WaitLineResponse { is_turn: true, position, has_place: true });
             }
             tokio::select! {
                 biased;
                 _ = place.changed() => {}
-                changed = self.next_change(line, Some(before)) => changed.map(drop)?,
+                () = key.changed(Some(before)) => {}
                 () = self.env.sleep(until) => {}
             }
         }

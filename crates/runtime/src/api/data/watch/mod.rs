@@ -225,7 +225,7 @@ impl Watches {
             let request = ReplicaRequest::Park(parked.clone());
             // A client whose cursor is missing resumes from an earlier one, or is refused.
             self.spawn(move |this| async move {
-                drop(this.ask::<v1::ParkedCursor>(&context, node, request).await);
+                drop(this.ask::<v1::ParkedCursor>(Holder::NODE, &context, node, request).await);
             });
         }
     }
@@ -242,7 +242,12 @@ impl Watches {
             return Ok(own.cursor);
         }
         let ask = |node| {
-            self.ask::<v1::ParkedCursor>(context, node, ReplicaRequest::Unpark(wanted.clone()))
+            self.ask::<v1::ParkedCursor>(
+                Holder::NODE,
+                context,
+                node,
+                ReplicaRequest::Unpark(wanted.clone()),
+            )
         };
         let answers = join_all(self.live_nodes().map(ask)).await;
         let failure = answers.iter().find_map(|answer| answer.clone().err());
@@ -269,18 +274,8 @@ impl Watches {
         self.cluster.topology().nodes().iter().map(|it| (it.id, rank(it.id, it.dc))).collect()
     }
 
-    /// Sends a request of the node itself to a replica, which may be this node.
+    /// Sends a request to a replica, which may be this node.
     pub(super) async fn ask<R: Message + Default>(
-        &self,
-        context: &CallContext,
-        node: NodeId,
-        request: ReplicaRequest,
-    ) -> Result<R, RequestError> {
-        self.ask_for(Holder::NODE, context, node, request).await
-    }
-
-    /// As [`Self::ask`], for a user's watch.
-    async fn ask_for<R: Message + Default>(
         &self,
         holder: Holder,
         context: &CallContext,

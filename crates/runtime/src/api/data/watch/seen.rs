@@ -28,6 +28,21 @@ impl Seen {
         shown
     }
 
+    /// Adopts a later clock whose further writes are all to other keys, and returns whether that was
+    /// a change. `None` if only a fetch can tell whether the replica has every shown write.
+    pub(super) fn skip_to(&mut self, clock: VnodeClock) -> Option<bool> {
+        if self.missing_since.is_some()
+            || !self.clock.is_covered_by(&clock)
+            || self.clock.dots().closings().ne(clock.dots().closings())
+        {
+            return None;
+        }
+        let (shown, has_moved) = (self.shown(), self.clock != clock);
+        self.clock = clock;
+        self.set_shown(&shown);
+        Some(has_moved)
+    }
+
     pub(super) fn set_shown(&mut self, shown: &DotSet) {
         self.uncounted = shown.difference(&self.clock.dots().counted());
     }

@@ -240,13 +240,18 @@ impl Stream {
         let (context, holder, replies) = (self.context, self.watch.holder, self.reply_to.clone());
         let request = match ask {
             Ask::Poll(since) => {
-                let vnode = match &self.watch.keys {
-                    WatchedKeys::Key(key) => Some(self.watches.store.vnode_of(key).0),
-                    WatchedKeys::Prefix(_) => None,
-                };
+                let (WatchedKeys::Key(prefix) | WatchedKeys::Prefix(prefix)) = &self.watch.keys;
+                let is_key = matches!(self.watch.keys, WatchedKeys::Key(_));
+                let vnode = is_key.then(|| self.watches.store.vnode_of(prefix).0);
+                // Events are named from the recent dots, which other writes would evict.
+                let keys = (!self.watch.summaries).then(|| v1::watch_poll::Keys {
+                    table: self.watch.table.table().to_owned(),
+                    prefix: prefix.clone(),
+                    is_key,
+                });
                 let known_start_ms = self.annex.starts.get(&node).copied().unwrap_or(0);
                 let keyspace = table.keyspace.def.id.0;
-                Request::Poll(v1::WatchPoll { keyspace, since, vnode, known_start_ms })
+                Request::Poll(v1::WatchPoll { keyspace, since, vnode, known_start_ms, keys })
             }
             Ask::Fetch(wanted) => Request::Fetch(v1::WatchFetch {
                 watch: Some(self.watch.clone().into()),
@@ -264,9 +269,9 @@ impl Stream {
             let call = async {
                 match request {
                     Request::Poll(_) => {
-                        Reply::Polled(watches.ask_for(holder, &context, node, request).await)
+                        Reply::Polled(watches.ask(holder, &context, node, request).await)
                     }
-                    _ => Reply::Fetched(watches.ask_for(holder, &context, node, request).await),
+                    _ => Reply::Fetched(watches.ask(holder, &context, node, request).await),
                 }
             };
             // A request to another node stays in flight until its answer, and must stay counted.
@@ -292,8 +297,13 @@ impl Stream {
         let replicas = |vnode| replicas(&table, &self.surroundings, vnode);
         match reply {
             Reply::Polled(result) => {
-                let answer = result.map_err(|error| self.last_failure = Some(error)).ok();
+                let mut answer = result.map_err(|error| self.last_failure = Some(error)).ok();
+                let unaffected = answer.as_mut().map(|it| std::mem::take(&mut it.unaffected));
                 self.progress.polled(node, answer, &replicas, now);
+                for it in unaffected.into_iter().flatten() {
+                    let clock = VnodeClock::from_bytes(&it.clock).ok();
+                    self.progress.unaffected(node, VnodeId(it.vnode), clock);
+                }
             }
             Reply::Fetched(result) => {
                 let fetched = result.map_err(|error| self.last_failure = Some(error));

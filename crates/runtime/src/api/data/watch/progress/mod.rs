@@ -371,6 +371,19 @@ impl Progress {
         }
     }
 
+    /// Takes a source's clock of a vnode in which no watched key has changed since its last poll.
+    pub(super) fn unaffected(&mut self, node: NodeId, vnode: VnodeId, clock: Option<VnodeClock>) {
+        let Some(slot) = self.slots.get_mut(&vnode).filter(|it| it.source == Some(node)) else {
+            return;
+        };
+        // Only a vnode with nothing left to fetch has all that the earlier polls reported.
+        let is_done = slot.is_open && !slot.is_queued && !slot.is_fetching && slot.pass.is_none();
+        match clock.filter(|_| is_done).and_then(|clock| slot.seen.skip_to(clock)) {
+            Some(has_moved) => self.has_moved |= has_moved,
+            None => self.enqueue(vnode),
+        }
+    }
+
     /// Takes the answers for the first vnodes of a fetch; none if it failed. The caller delivers
     /// their changes before its next checkpoint.
     pub(super) fn fetched(

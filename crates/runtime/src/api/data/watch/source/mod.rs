@@ -1,6 +1,7 @@
 //! Answers the requests of watches from this replica's rows.
 
 mod confirm;
+mod poll;
 mod vnode;
 
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use meridian_service::pool::Pool;
 use meridian_service::{AdminCall, KeyChange, RequestError, Watch, WatchedState};
 use meridian_store::{Store, VnodeView};
-use meridian_types::{Epoch, KeyspaceId, ReadClass, VnodeId};
+use meridian_types::{Epoch, ReadClass};
 use meridian_wire::v1;
 use meridian_wire::v1::watch_replica_request::Request;
 use parking_lot::Mutex;
@@ -17,6 +18,7 @@ use prost::Message;
 use tokio::sync::Semaphore;
 
 use self::confirm::Confirmer;
+use self::poll::Poller;
 use self::vnode::VnodeReader;
 use super::items::ChangedItems;
 use super::key_rows::KeyRows;
@@ -67,6 +69,7 @@ pub(crate) struct WatchSource {
     replica: Arc<Replica>,
     reader: VnodeReader,
     confirmer: Confirmer,
+    poller: Poller,
     row_reader: Arc<RowReader>,
     merger: Arc<Merger>,
     starts: Arc<Starts>,
@@ -75,8 +78,6 @@ pub(crate) struct WatchSource {
     parked: Mutex<Parked>,
     /// The snapshots of the large keys that backups are reading.
     snapshots: Leases<Arc<VnodeView>>,
-    /// Tells this start's feed positions from those of earlier ones. It is drawn on first use.
-    start: std::sync::OnceLock<u64>,
 }
 
 impl WatchSource {
@@ -108,6 +109,14 @@ impl WatchSource {
                 Arc::clone(&starts),
             ),
             confirmer: Confirmer { env: Arc::clone(&env), store: store.clone(), prober },
+            poller: Poller {
+                env: Arc::clone(&env),
+                store: store.clone(),
+                cluster: Arc::clone(&cluster),
+                replica: Arc::clone(&replica),
+                starts: Arc::clone(&starts),
+                start: std::sync::OnceLock::new(),
+            },
             starts,
             env,
             store,
@@ -120,7 +129,6 @@ impl WatchSource {
             reading: Semaphore::new(MAX_READING),
             parked: Mutex::default(),
             snapshots: Leases::new(),
-            start: std::sync::OnceLock::new(),
         }
     }
 
@@ -170,7 +178,7 @@ impl WatchSource {
             return Err(RequestError::Stopping);
         }
         Ok(Bytes::from(match request {
-            Request::Poll(poll) => self.poll(poll).await?.encode_to_vec(),
+            Request::Poll(poll) => self.poller.poll(poll).await?.encode_to_vec(),
             Request::Fetch(fetch) => Box::pin(self.fetch(fetch)).await?.encode_to_vec(),
             Request::Rows(rows) => Box::pin(self.key_rows(rows)).await?.encode_to_vec(),
             Request::Release(id) => {
@@ -195,31 +203,6 @@ impl WatchSource {
 
     pub(super) fn unpark(&self, wanted: &v1::ParkedCursor) -> v1::ParkedCursor {
         self.parked.lock().find(wanted)
-    }
-
-    async fn poll(&self, poll: v1::WatchPoll) -> Result<v1::WatchPolled, RequestError> {
-        let start = *self.start.get_or_init(|| self.env.random() ^ self.env.wall().0);
-        let since = poll.since.filter(|since| since.start == start).map(|since| since.sequence);
-        let next =
-            self.store.next_changes(KeyspaceId(poll.keyspace), since, poll.vnode.map(VnodeId));
-        let next = next.map_err(failed)?;
-        let unchanged = v1::WatchPolled {
-            position: poll.since,
-            started_ms: self.starts.current(),
-            rolled_back: self.starts.has_undone(poll.known_start_ms),
-            wiped: self.starts.began_after(poll.known_start_ms),
-            ..v1::WatchPolled::default()
-        };
-        tokio::select! {
-            biased;
-            changed = next => Ok(v1::WatchPolled {
-                position: Some(v1::WatchPosition { start, sequence: changed.position }),
-                all: changed.vnodes.is_none(),
-                vnodes: changed.vnodes.into_iter().flatten().map(|vnode| vnode.0).collect(),
-                ..unchanged
-            }),
-            () = self.env.pause(POLL_MS) => Ok(unchanged),
-        }
     }
 
     async fn fetch(
