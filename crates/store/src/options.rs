@@ -90,7 +90,7 @@ impl Default for StoreOptions {
 /// keeps only the latest of each vnode, but a replay inserts them all.
 pub(crate) const CLOCKS_MEMTABLE_BYTES: usize = 32 << 20;
 
-/// How often a vnode's clock is remembered while as many writes come as are remembered by their rows.
+/// How many past clocks a vnode keeps, at least, during as many of its writes as `recent_dots`.
 pub(crate) const CLOCKS_PER_RECENT: u64 = 8;
 
 /// zstd's own default: the next levels cost more time than they save space.

@@ -10,6 +10,7 @@ pub(crate) mod index;
 pub(crate) mod index_range;
 pub(crate) mod key;
 pub(crate) mod merge_operators;
+pub(crate) mod past_clock;
 pub(crate) mod records;
 pub(crate) mod saved_cache;
 pub(crate) mod term;

@@ -37,6 +37,7 @@ const STREAM: u8 = 0x15;
 pub(crate) const COLLECTED_KEY: u8 = 0x16;
 pub(crate) const COLLECTED_DOTS: u8 = 0x17;
 pub(crate) const DISCARDED: u8 = 0x18;
+pub(crate) const PAST_CLOCK: u8 = 0x19;
 
 pub(crate) const MARK_KEY: [u8; 1] = [MARK];
 pub(crate) const LIFE_KEY: [u8; 1] = [LIFE];
@@ -102,7 +103,12 @@ pub(crate) fn is_clock(key: &[u8]) -> bool {
 /// Whether every key of `range` in the clocks tree belongs to one vnode or another.
 pub(crate) fn has_only_vnode_records(range: &RangeInclusive<Bytes>) -> bool {
     let kind = |key: &Bytes| key.first().copied().unwrap_or(0);
-    (kind(range.start())..=kind(range.end())).all(|it| it == CHECKPOINT || INHERITED.contains(&it))
+    (kind(range.start())..=kind(range.end())).all(|it| vnode_kinds().any(|kind| kind == it))
+}
+
+/// The kinds of records whose keys begin with a vnode.
+fn vnode_kinds() -> impl Iterator<Item = u8> {
+    INHERITED.into_iter().chain([CHECKPOINT, PAST_CLOCK])
 }
 
 /// Whether `range` may include a record of the vnode.
@@ -111,7 +117,7 @@ pub(crate) fn has_record_of(
     keyspace: KeyspaceId,
     vnode: VnodeId,
 ) -> bool {
-    INHERITED.into_iter().chain([CHECKPOINT]).any(|kind| {
+    vnode_kinds().any(|kind| {
         let prefix = key_of(kind, keyspace, vnode);
         range.contains(&prefix[..]) || range.start().starts_with(&prefix)
     })
@@ -172,8 +178,7 @@ pub(crate) fn closing_key(keyspace: KeyspaceId, vnode: VnodeId, node: NodeId) ->
 
 /// The key prefixes of all records about the vnodes of a keyspace.
 pub(crate) fn keyspace_prefixes(keyspace: KeyspaceId) -> impl Iterator<Item = Vec<u8>> {
-    let kinds = INHERITED.into_iter().chain([CHECKPOINT]);
-    kinds.map(move |kind| key_of(kind, keyspace, VnodeId(0))[..5].to_vec())
+    vnode_kinds().map(move |kind| key_of(kind, keyspace, VnodeId(0))[..5].to_vec())
 }
 
 fn key_of_node(kind: u8, keyspace: KeyspaceId, vnode: VnodeId, node: NodeId) -> [u8; 13] {

@@ -119,6 +119,7 @@ impl Ownership<'_> {
         for node in locked.closings.fenced_nodes() {
             batch.delete(self.engine.records(), records::fence_key(keyspace, vnode, node));
         }
+        locked.past.delete(&mut batch, self.engine.records());
         if used > 0 {
             let minted = records::minted_to_bytes(self.node.actor().incarnation, used);
             batch.put(self.engine.records(), records::minted_key(keyspace, vnode), minted);

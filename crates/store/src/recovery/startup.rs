@@ -16,8 +16,9 @@ use meridian_types::{Hlc, Incarnation, KeyspaceId, Mutation, NodeId, VnodeId, br
 use meridian_vfs::Fs;
 
 use crate::error::StoreError;
+use crate::format::past_clock::PastClockKey;
 use crate::format::records::{
-    self, ALL_AGREED, ALL_MINTED, CLOCKS, CLOSINGS, FENCES, Fence, STATES, TENURES,
+    self, ALL_AGREED, ALL_MINTED, CLOCKS, CLOSINGS, FENCES, Fence, PAST_CLOCK, STATES, TENURES,
 };
 use crate::replica_state::{Standing, VnodeKind, VnodeState};
 use crate::vnode::locks::Vnodes;
@@ -48,6 +49,7 @@ pub(crate) struct FoundVnodes {
     /// What all replicas had when something was forgotten.
     agreed: BTreeMap<VnodeName, VnodeClock>,
     closings: BTreeMap<(VnodeName, NodeId), Incarnation>,
+    past_clocks: BTreeMap<VnodeName, Vec<PastClockKey>>,
 }
 
 impl FoundVnodes {
@@ -83,6 +85,13 @@ impl FoundVnodes {
         found.agreed.extend(read_all(source, ALL_AGREED, "forgetting", |key, it| {
             records::read_agreed(key, it)
         })?);
+        for stored in clocks.scan(range(([PAST_CLOCK], [PAST_CLOCK + 1])), at) {
+            // Without one, a search only reads more.
+            let Some(key) = PastClockKey::from_bytes(&stored?.0) else { continue };
+            for vnode in key.vnodes_in(count.get()) {
+                found.past_clocks.entry((key.keyspace, VnodeId(vnode))).or_default().push(key);
+            }
+        }
         Ok(found)
     }
 
@@ -236,6 +245,7 @@ impl FoundVnodes {
             if let Some(agreed) = self.agreed.remove(&name) {
                 locked.gc.set_agreed(agreed);
             }
+            locked.past.found(self.past_clocks.remove(&name).unwrap_or_default());
             vnodes.promise(vnode, self.tenures.remove(&name));
             let nodes = (name, NodeId(0))..=(name, NodeId(u32::MAX));
             for ((_, node), fence) in self.fences.range(nodes.clone()) {

@@ -272,8 +272,7 @@ impl Start<'_> {
         if let Some(last) = last.filter(|_| has_caches) {
             load_counts(node, tables, last)?;
             load_list_indexes(node, tables, caches.indexes(), last)?;
-            let history = (db.snapshot().seqno(), self.clocks_apart());
-            load_contexts((node, tables, recent), history, last)?;
+            load_contexts((node, tables, recent), last)?;
         }
         node.record_start(last)?;
         engine.start(&self.options)

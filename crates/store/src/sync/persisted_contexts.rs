@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use meridian_crdt::DecodeError;
-use meridian_lsm::Seqno;
 use meridian_types::varint::{put_bytes, put_u64};
 use meridian_types::{KeyspaceId, TableId, VnodeId};
 
@@ -35,15 +34,12 @@ pub(crate) fn save_contexts(node: &LocalNode, recent: &RecentDots) -> Result<(),
 /// Loads what the last run saved. If it is unreadable, the next pull scans.
 pub(crate) fn load_contexts(
     (node, tables, recent): (&LocalNode, &Tables, &RecentDots),
-    (now, clocks_apart): (Seqno, u64),
     last: Life,
 ) -> Result<(), StoreError> {
     let Some(bytes) = node.metadata().get(CONTEXTS_KEY)? else { return Ok(()) };
     for (place, rows) in read_rows(&bytes, last.life).unwrap_or_default() {
-        if let Some(vnodes) = tables.vnodes_of(place.0, place.1) {
-            let mut vnode = vnodes.lock(place.1);
+        if tables.vnodes_of(place.0, place.1).is_some() {
             recent.resumed(place, rows);
-            vnode.remember(now, clocks_apart);
         }
     }
     Ok(())

@@ -115,7 +115,7 @@ impl PullServer<'_> {
                 let missing = missing_dots(locked.clock(), puller, &closings);
                 let most = (locked.clock().dots().len() / 2).max(ALWAYS_LOOKED_UP);
                 let few = missing.len() <= most;
-                let known = || few.then(|| self.rows_for(&locked, puller, &missing)).flatten();
+                let known = || few.then(|| self.rows_for(&locked, &missing)).flatten();
                 match missing.is_empty() {
                     true => Rows::None,
                     false => {
@@ -174,11 +174,13 @@ impl PullServer<'_> {
 
     /// The rows that a puller may lack, if they are known without a scan. The caller holds the
     /// vnode lock.
-    fn rows_for(&self, vnode: &Vnode, puller: &VnodeClock, missing: &DotSet) -> Option<Rows> {
+    fn rows_for(&self, vnode: &Vnode, missing: &DotSet) -> Option<Rows> {
         if let Some(rows) = self.recent.find(vnode.id(), missing) {
             return Some(Rows::Some(rows));
         }
-        Some(Rows::Since(vnode.seen_by(puller)?, self.recent.with_context(vnode.id())?))
+        let since =
+            vnode.past.written_after(missing, self.engine.records(), &self.engine.snapshot());
+        Some(Rows::Since(since.ok()??, self.recent.with_context(vnode.id())?))
     }
 }
 

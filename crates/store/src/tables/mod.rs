@@ -352,7 +352,8 @@ impl Tables {
         policy.set(def.options.policy);
         let indexes = before.map(|table| table.indexes.clone()).unwrap_or_default();
         let conflicts = TableConflicts::new(def, &settings, before.map(|it| &it.conflicts));
-        Ok(Table { def: Arc::new(def.clone()), settings, conflicts, tree, indexes, policy, vnodes })
+        let (def, memtable) = (Arc::new(def.clone()), Default::default());
+        Ok(Table { def, settings, conflicts, tree, memtable, indexes, policy, vnodes })
     }
 
     /// Deletes the vnode records of dropped keyspaces. This runs at startup, when no background

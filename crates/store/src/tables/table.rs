@@ -16,6 +16,7 @@ use super::masks::Cleared;
 use crate::error::{CorruptRow, StoreError};
 use crate::format::key::{self, StoredKey};
 use crate::format::merge_operators::SharedPolicy;
+use crate::vnode::clock_history::MemtableStart;
 use crate::vnode::locks::Vnodes;
 
 /// A table and its tree.
@@ -24,6 +25,7 @@ pub(crate) struct Table {
     pub(crate) settings: TableSettings,
     pub(crate) conflicts: TableConflicts,
     pub(crate) tree: Tree,
+    pub(crate) memtable: MemtableStart,
     pub(crate) indexes: Arc<Indexes>,
     pub(crate) policy: SharedPolicy,
     pub(crate) vnodes: Arc<Vnodes>,

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use meridian_crdt::typed::Expired;
 use meridian_crdt::{Dot, VnodeClock};
-use meridian_lsm::{Commit, Seqno};
+use meridian_lsm::Commit;
 use meridian_topology::{Admission, Gate, VnodeCount};
 use meridian_types::{Epoch, Hlc, Incarnation, KeyspaceId, TableId, VnodeId};
 use meridian_vfs::Fs;
@@ -72,7 +72,7 @@ pub(crate) struct Vnode {
     /// Full pulls of it that are under way.
     pub(crate) passing: Passing,
     /// What its clock was.
-    past: Past,
+    pub(crate) past: Past,
     /// How many elements keys of typed tables have.
     pub(crate) tallies: Tallies,
     /// Whether the members of any key were ever asked for in their order.
@@ -133,7 +133,7 @@ impl Vnode {
         (self.clock, self.digest, self.operands) = (Arc::default(), None, 0);
         (self.state, self.is_recorded, self.may_have_orphans) = (None, false, false);
         (self.gc, self.passing) = (GcState::default(), Passing::default());
-        self.past = Past::default();
+        self.past.clear();
         self.closings.forget_fences();
         self.minted = minted;
     }
@@ -152,9 +152,6 @@ impl Vnode {
     /// Notes what was recorded; the standing is the caller's ([`Vnodes::publish`]).
     pub(crate) fn recorded(&mut self, state: VnodeState) {
         self.may_have_orphans = state.kind == VnodeKind::Rebuilding;
-        if self.may_have_orphans {
-            self.past = Past::default();
-        }
         self.state = Some(Box::new(state));
         self.is_recorded = true;
     }
@@ -221,17 +218,9 @@ impl Vnode {
         self.feed.clock_changed(self.id.1);
     }
 
-    /// Remembers the clock as it is after a write of the store, the last one or that of this vnode. Clocks are so many
-    /// writes apart.
-    pub(crate) fn remember(&mut self, now: Seqno, apart: u64) {
-        if !self.may_have_orphans {
-            self.past.remember(now, &self.clock, apart);
-        }
-    }
-
-    /// See [`Past::seen_by`].
-    pub(crate) fn seen_by(&self, other: &VnodeClock) -> Option<Seqno> {
-        self.past.seen_by(other)
+    /// Its past clocks, to be searched after the lock is released; `None` while they prove nothing.
+    pub(crate) fn proven_past(&self) -> Option<Past> {
+        (!self.may_have_orphans).then(|| self.past.clone())
     }
 
     pub(crate) fn waiters(&mut self) -> &mut Waiters {
@@ -328,7 +317,7 @@ impl Vnodes {
             waiters: Waiters::default(),
             feed: Arc::clone(&self.feed),
             passing: Passing::default(),
-            past: Past::default(),
+            past: Past::new(id.0, id.1, self.count),
             tallies: Tallies::default(),
             has_orders: false,
             expired: BTreeMap::new(),

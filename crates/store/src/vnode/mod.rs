@@ -1,7 +1,7 @@
 //! The state of each vnode, which its lock protects.
 
 pub(crate) mod cardinality_cache;
-mod clock_history;
+pub(crate) mod clock_history;
 pub(crate) mod feed;
 pub(crate) mod full_sync_progress;
 pub(crate) mod gc_state;

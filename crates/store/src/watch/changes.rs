@@ -229,8 +229,15 @@ impl ChangeFinder<'_> {
         }
         let is_searched = wanted.from.is_some() && !wanted.initial;
         let recent = is_searched.then(|| self.recent.rows_of(place, &unseen)).flatten();
-        let (written_after, snapshot) = (vnode.seen_by(wanted.seen), self.engine.snapshot());
+        // A view drops a long list of recent rows if it is kept.
+        let needs_past = recent.as_ref().is_none_or(|rows| rows.len() > PAGE_KEYS);
+        let (past, snapshot) =
+            (needs_past.then(|| vnode.proven_past()).flatten(), self.engine.snapshot());
         drop(vnode);
+        let written_after = match past {
+            Some(past) => past.written_after(&unseen, list.0, &snapshot)?,
+            None => None,
+        };
         let in_table = |(of, stored)| (of == wanted.table).then_some(stored);
         let has_collected = missed == Missed::Listed || collected_since.is_some();
         Ok(Ok(VnodeView {

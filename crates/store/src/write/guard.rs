@@ -17,6 +17,7 @@ use crate::mint::receipts::Receipt;
 use crate::replica_state::{VnodeKind, VnodeState};
 use crate::tables::indexes::IndexedRow;
 use crate::tables::table::{Place, Table, put_stored};
+use crate::vnode::clock_history::Past;
 use crate::vnode::locks::Vnode;
 
 /// A write that spills pieces of this size takes so long that its thread gives up its other tasks.
@@ -190,6 +191,8 @@ impl<'a> VnodeGuard<'a> {
             NewClock::With(dot) => self.put_clock(&mut batch, &self.clock_with(*dot)),
             NewClock::Whole(clock) => self.put_clock(&mut batch, clock),
         }
+        let first = rows.clone().next().filter(|_| has_dots);
+        let past = first.and_then(|row| self.keep_clock(&mut batch, Some(&*row.place.table)));
         if let Some(receipt) = self.receipt.take() {
             receipt.add_to(&mut batch);
         }
@@ -209,7 +212,7 @@ impl<'a> VnodeGuard<'a> {
                 NewClock::With(dot) => self.insert(dot),
                 NewClock::Whole(clock) => self.replace(clock),
             }
-            self.remember(commit.seqno(), derived.clocks_apart);
+            self.past.changed(past);
         }
         let names = rows.map(|row| (row.place.table.def.name.table(), &row.place.key[..]));
         self.feed.rows_changed(self.id().1, names);
@@ -284,7 +287,9 @@ impl<'a> VnodeGuard<'a> {
         if !self.clock().contains(dot) {
             let mut batch = WriteBatch::new();
             self.add_dots(&mut batch, &DotSet::from_iter([dot]));
+            let past = self.keep_clock(&mut batch, None);
             self.write(batch)?;
+            self.past.changed(past);
             self.clock_stored(false);
             self.insert(dot);
         }
@@ -300,13 +305,16 @@ impl<'a> VnodeGuard<'a> {
     ) -> Result<(), StoreError> {
         let new = clock.beyond(self.clock());
         self.writer.retired.refuse_fenced(self, &new)?;
+        let mut past = None;
         if !new.is_empty() {
             self.add_dots(&mut batch, &new);
+            past = self.keep_clock(&mut batch, None);
         }
         if state.is_some() || !batch.is_empty() {
             self.write_batch(batch, HlcBounds::default(), state)?;
         }
         if !new.is_empty() {
+            self.past.changed(past);
             self.passing.interferences += 1;
             self.watches.note_gap();
             self.overwritten.withdraw_all();
@@ -368,6 +376,9 @@ impl<'a> VnodeGuard<'a> {
         if state.kind.is_unproven() {
             self.gc.forget_sweeps();
         }
+        if self.may_have_orphans() {
+            self.past.clear();
+        }
         self.written(commit);
         self.recorded(state);
     }
@@ -378,6 +389,18 @@ impl<'a> VnodeGuard<'a> {
 
     fn put_state(&self, batch: &mut WriteBatch, state: &VnodeState) {
         batch.put(self.records(), records::state_key(self.id().0, self.id().1), state.to_bytes());
+        if self.may_have_orphans() {
+            self.past.delete(batch, self.records());
+        }
+    }
+
+    /// Adds the present clock to the batch that changes it, if the vnode's history needs it.
+    fn keep_clock(&self, batch: &mut WriteBatch, written: Option<&Table>) -> Option<Past> {
+        let now = || self.writer.db.visible_seqno();
+        let memtable_start = written.map_or(0, |table| table.memtable.of(&table.tree, now));
+        let is_due = self.past.is_due(memtable_start, self.writer.derived.clocks_apart);
+        (is_due && !self.may_have_orphans() && !self.clock().is_empty())
+            .then(|| self.past.keep(batch, self.records(), self.clock(), now()))
     }
 
     fn put_clock(&self, batch: &mut WriteBatch, clock: &VnodeClock) {
