@@ -180,6 +180,12 @@ impl Front {
         self.service.start_write(poll)
     }
 
+    /// See [`Service::sequences_writes`].
+    #[doc(hidden)]
+    pub fn sequences_writes(&self, table: &TableName) -> bool {
+        self.service.sequences_writes(table)
+    }
+
     /// Whether a transaction across slots speeds up an ordered pipeline.
     pub fn batches_ordered_writes(&self, table: &TableName) -> bool {
         self.service.batches_ordered_writes(table)

@@ -157,6 +157,12 @@ pub trait Service: Send + Sync + 'static {
         false
     }
 
+    /// Whether [`Self::start_write`] now sequences the writes to this table whose rows are cached.
+    #[doc(hidden)]
+    fn sequences_writes(&self, _table: &TableName) -> bool {
+        false
+    }
+
     /// Whether writes wait for other nodes, and [`Self::transact_all`] can keep their order in fewer
     /// round trips: no read at LOCAL_QUORUM sees only some of its parts.
     #[doc(hidden)]

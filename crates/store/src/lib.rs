@@ -116,6 +116,8 @@ pub use replica_state::{
     EndedPull, Goods, OtherReplicas, PeerStanding, ReadClass, Standing, VnodeKind, VnodeState,
 };
 pub use rows::apply::Applied;
+#[doc(hidden)]
+pub use rows::load::WantedRow;
 pub use rows::read::{KEY_ROWS_EXAMINED, KeyPage, PAGE_BYTES, PAGE_ROWS_EXAMINED, Read, StorePage};
 pub use rows::reserve_dots::{Reserved, ReservedDot, Reserving};
 pub use rows::write::{LocalWrite, Minted, NewValue, WriteContext};

@@ -53,6 +53,17 @@ struct Plan {
     stalls: Condvar,
     /// Calls of each operation so far.
     calls: Mutex<BTreeMap<Op, u64>>,
+    disk: Mutex<Option<ColdDisk>>,
+}
+
+/// See [`FaultFs::make_cold`].
+#[derive(Clone)]
+struct ColdDisk(Arc<dyn Fn() + Send + Sync>);
+
+impl std::fmt::Debug for ColdDisk {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ColdDisk").finish_non_exhaustive()
+    }
 }
 
 impl Plan {
@@ -119,6 +130,13 @@ impl FaultFs {
         self.plan.unreadable.lock().insert(file.to_owned(), offset);
     }
 
+    /// From now on no read is in the page cache: [`crate::at_once`] declines it, and otherwise it
+    /// calls `on_read`.
+    #[doc(hidden)]
+    pub fn make_cold(&self, on_read: impl Fn() + Send + Sync + 'static) {
+        *self.plan.disk.lock() = Some(ColdDisk(Arc::new(on_read)));
+    }
+
     /// How many calls of this operation there were so far: every one of them can be made to fail.
     #[must_use]
     pub fn calls(&self, op: Op) -> u64 {
@@ -169,6 +187,13 @@ impl File for FaultFile {
         let bad = self.plan.unreadable.lock().get(&self.path).copied();
         if bad.is_some_and(|bad| (offset..offset + buf.len() as u64).contains(&bad)) {
             return Err(IoError::new(Op::Read, &self.path, io::Error::from_raw_os_error(EIO)));
+        }
+        let disk = self.plan.disk.lock().clone();
+        if let Some(ColdDisk(on_read)) = disk {
+            if declines() {
+                return Err(injected(Op::Read, &self.path, io::ErrorKind::WouldBlock));
+            }
+            on_read();
         }
         match self.plan.hit(Op::Read, &self.path) {
             Some(Fault::Error(kind)) => Err(injected(Op::Read, &self.path, kind)),

@@ -133,6 +133,16 @@ impl Iterator for CachedScan<'_> {
 }
 
 impl Tree {
+    /// Whether the row cache has an entry for a key. This is no use of the entry, and no hit or miss.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_cached(&self, key: &[u8]) -> bool {
+        self.row_cache().is_some_and(|cache| {
+            let (shard, _, name) = cache.lock(key);
+            shard.entries.peek(&name).is_some_and(|entry| entry.knows_value(cache.ingests))
+        })
+    }
+
     /// Whether the row cache knows that no key continues `head`, or none with a byte below `below`.
     /// It learns that from [`Self::scan_cached`].
     #[must_use]

@@ -77,7 +77,14 @@ impl<'a> Batcher<'a> {
         let may_group = is_ordered && task.plan.has(Flags::GROUPED);
         let (contents, most) = match may_group.then(|| plan_runs(executor, task, next)).flatten() {
             Some(runs) => (runs, MAX_COMMANDS),
-            None if is_ordered && writes && !is_sequenced => return None,
+            // A write that waits for the disk is not sequenced, but a batch overlaps such waits.
+            None if is_ordered
+                && writes
+                && !is_sequenced
+                && !front.sequences_writes(&task.table) =>
+            {
+                return None;
+            }
             None => {
                 let room = front.limits().pipeline.saturating_sub(pipeline.len());
                 let most =

@@ -17,28 +17,22 @@ const MAX_INQUIRIES: usize = 8;
 /// The maximum number of concurrent page reads and Paxos votes. Peers retry refused ones.
 const MAX_BLOCKING: usize = 64;
 
-/// The maximum number of row reads and writes that wait for the disk at once. A further one blocks
-/// the link that brought it.
-const MAX_FROM_DISK: usize = 64;
-
 /// The maximum number of concurrent repair requests. They are slow when CPU is scarce, so they do
 /// not share the limit of page reads.
 const MAX_REPAIRS: usize = 64;
 
-/// The maximum number of groups and probes that wait for this replica to catch up.
+/// The maximum number of requests that wait for this replica to catch up, or for its disk.
 const MAX_LAGGING: usize = 4_096;
 
 /// The concurrency limit of each kind of peer request.
 pub(crate) struct PeerLimits {
     /// Page reads, and Paxos requests other than votes on keys.
     pub(crate) blocking: Arc<Semaphore>,
-    /// Reads and writes of rows that are not in memory.
-    pub(crate) from_disk: Arc<Semaphore>,
     /// Comparisons, pulls and other repairs.
     pub(crate) repairs: Arc<Semaphore>,
     /// Forwarded client requests, shared by the peer that sent them.
     pub(crate) forwarded: Pool,
-    /// Groups and probes that depend on writes which this replica lacks.
+    /// Groups, probes and reads that depend on writes which this replica lacks, or on its disk.
     pub(crate) lagging: Arc<Semaphore>,
     /// Requests about pending writes.
     pub(crate) pending: Arc<Semaphore>,
@@ -51,7 +45,6 @@ impl Default for PeerLimits {
         let at_most = |number| Arc::new(Semaphore::new(number));
         Self {
             blocking: at_most(MAX_BLOCKING),
-            from_disk: at_most(MAX_FROM_DISK),
             repairs: at_most(MAX_REPAIRS),
             forwarded: Pool::new("requests handed on", MAX_FORWARDED),
             lagging: at_most(MAX_LAGGING),

@@ -29,7 +29,12 @@ pub(crate) fn note_published() {
 impl Load {
     /// Reports that the current request has stored its only write, and that only replication is left.
     pub(crate) fn note_stored(&self, table: &TableRef) {
+        IS_SEQUENCED.set(self.can_sequence(table));
+    }
+
+    /// Whether a write to this table is sequenced once it is stored.
+    pub(crate) fn can_sequence(&self, table: &TableRef) -> bool {
         // An L2 cache is updated after the commit.
-        IS_SEQUENCED.set(table.l2.is_none() && self.cluster.others().next().is_none());
+        table.l2.is_none() && self.cluster.others().next().is_none()
     }
 }

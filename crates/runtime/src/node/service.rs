@@ -110,6 +110,12 @@ impl Service for Node {
             || self.subsystems.rpc.is_congested()
     }
 
+    fn sequences_writes(&self, table: &TableName) -> bool {
+        let (load, cluster) = (&self.subsystems.load, &self.subsystems.cluster);
+        cluster.table(table).is_ok_and(|it| load.can_sequence(&it))
+            && load.admission().has_short_queue()
+    }
+
     fn batches_ordered_writes(&self, table: &TableName) -> bool {
         let cluster = &self.subsystems.cluster;
         let mut local = cluster.topology().nodes_in(self.subsystems.env.dc());

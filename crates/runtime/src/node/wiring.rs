@@ -262,7 +262,7 @@ impl Subsystems {
             sibling_caps planner rows serial_batches);
         let validator = build!(Validator: env cluster merger);
         let path = build!(RequestPath: env cluster load resolver planner validator dispatcher atomic
-            completeness pending);
+            completeness pending; Arc::clone(&replica.disk));
         let serial_upkeep = build!(SerialUpkeep: registers health reconfiguration serial reads
             dispatcher);
         let importer = build!(Importer: env store cluster rpc load replica modes write_coordinator

@@ -6,6 +6,7 @@
 //! Calls `env`, `cluster`, `net` and `load`.
 
 mod commit;
+mod disk;
 mod edit;
 mod evaluate;
 mod fence;
@@ -35,12 +36,14 @@ use crate::env::{Env, Health, Host, Spawner};
 use crate::net::Rounds;
 use votes::UnappliedParts;
 
+pub(crate) use disk::{DiskReads, Prefetch};
 pub(crate) use edit::row_write;
 pub(crate) use evaluate::{
     Attempt, Evaluated, Evaluator, Footprint, Hold, LocalRead, Observed, RESTORE_ITEMS,
     ShareRequest, batch_program, data_program, earlier_reply, give_program,
     has_settled_datacenters, held_unit, is_on_items, is_ordered, keys_of, merged_items,
-    merged_program, open_item_context, reclaim_program, reply_lost, trial_of, written_items,
+    merged_program, open_item_context, reclaim_program, reply_lost, trial_of, wanted_by,
+    wanted_by_read, written_items,
 };
 pub(crate) use lattices::{is_lattice, is_lattice_function};
 pub(crate) use meridian_evaluator::edit::{Edit, Update, last_deadline};
@@ -68,6 +71,7 @@ pub(crate) struct Replica {
     arranging: Arc<tokio::sync::Mutex<()>>,
     session_waits: Pool,
     pub(crate) unapplied: UnappliedParts,
+    pub(crate) disk: Arc<DiskReads>,
 }
 
 impl Replica {
@@ -84,6 +88,7 @@ impl Replica {
             arranging: Arc::default(),
             session_waits: session::session_waits(),
             unapplied: UnappliedParts::new(Arc::clone(&env), cluster.topology().partitioner()),
+            disk: Arc::new(DiskReads::new(Arc::clone(&env), store.clone())),
             env,
             store,
             health,

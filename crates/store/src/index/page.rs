@@ -12,6 +12,7 @@ use super::{IndexPage, Indexer};
 use crate::error::StoreError;
 use crate::format::index_range::IndexRange;
 use crate::format::key::successor;
+use crate::rows::load::WantedRow;
 use crate::tables::dead_entries::DeadRun;
 use crate::tables::dead_ranges::{DeadRanges, ROWS_PER_SEEK};
 
@@ -81,6 +82,27 @@ impl Indexer<'_> {
     pub(crate) fn page(&self, wanted: &IndexScan) -> Result<Option<IndexPage>, StoreError> {
         let is_built = self.index.progress.lock().is_built;
         is_built.then(|| self.complete_page(wanted, &self.view(wanted), [], None)).transpose()
+    }
+
+    /// The rows of as many entries as a page holds, outside the known dead ranges.
+    pub(crate) fn first_rows(&self, wanted: &IndexScan) -> Result<Vec<WantedRow>, StoreError> {
+        let ((snapshot, known), end) = (self.view(wanted), &wanted.range.end);
+        let (mut start, mut rows) = (wanted.range.start.clone(), Vec::new());
+        let limit = wanted.limit.clamp(1, MAX_DEAD);
+        while start < *end && rows.len() < limit {
+            if let Some((_, beyond)) = known.containing(&start) {
+                start = beyond.clone();
+                continue;
+            }
+            let pause = known.next_start(&start).map_or(end, |next| next.min(end)).clone();
+            let range = (Bound::Included(start), Bound::Excluded(pause.clone()));
+            for found in self.index.tree.scan(range, &snapshot).take(limit - rows.len()) {
+                let key = IndexRange::key_of(&found?.0);
+                rows.extend(key.and_then(|key| WantedRow::of_row(self.table, &key)));
+            }
+            start = pause;
+        }
+        Ok(rows)
     }
 
     pub(super) fn view(&self, wanted: &IndexScan) -> View {

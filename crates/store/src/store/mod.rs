@@ -6,6 +6,7 @@ mod conflicts;
 mod engine;
 mod gc;
 mod indexes;
+mod loading;
 mod node;
 mod open;
 mod reads;

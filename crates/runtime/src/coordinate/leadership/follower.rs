@@ -5,7 +5,7 @@ use std::sync::Arc;
 use meridian_coordinator::leadership::{
     GroupWrite, Probe, ProbeReply, Promise, Proposal, Standing,
 };
-use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest, Written};
+use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest, WriteDelta, Written};
 use meridian_crdt::{Context, Delta, DotSet, VnodeClock};
 use meridian_store::{Commit, Store};
 use meridian_types::{KeyspaceId, ReadClass, RowKey, VnodeId};
@@ -15,7 +15,9 @@ use crate::env::{Env, Host, Spawner, millis};
 use crate::load::Load;
 use crate::net::{Caller, Rpc};
 use crate::repair::CatchUp;
-use crate::replica::{EarlierParts, Evaluator, Replica, ReplicaServer, Voter, Votes};
+use crate::replica::{
+    EarlierParts, Evaluator, Prefetch, Replica, ReplicaServer, Voter, Votes, wanted_by,
+};
 
 /// This node as one of the replicas that a leader asks.
 pub(crate) struct Follower {
@@ -49,7 +51,28 @@ impl Follower {
     }
 
     /// Answers with this replica's clock, once a crash can no longer take any of it back.
-    pub(crate) fn serve_probe(self: &Arc<Self>, caller: Caller, mut probe: Probe) {
+    pub(crate) fn serve_probe(self: &Arc<Self>, caller: Caller, probe: Probe) {
+        let rows = probe.trial.as_ref().and_then(|(_, trial)| {
+            let table = self.cluster.table(&trial.table).ok()?;
+            self.replica.disk.prefetch(wanted_by(&table, trial), || trial.bytes())
+        });
+        self.after_loading(rows, move |this| this.answer_probe(caller, probe));
+    }
+
+    /// Later requests may overtake one that waits here, as they could on the network.
+    fn after_loading(
+        self: &Arc<Self>,
+        rows: Option<Prefetch>,
+        then: impl FnOnce(&Arc<Self>) + Send + 'static,
+    ) {
+        let Some(rows) = rows else { return then(self) };
+        self.spawn(move |this| async move {
+            rows.wait().await;
+            then(&this);
+        });
+    }
+
+    fn answer_probe(self: &Arc<Self>, caller: Caller, mut probe: Probe) {
         let Probe { keyspace, vnode, class, epoch, .. } = probe;
         let (needs, trial) = (probe.needs.take(), probe.trial.take());
         let read = trial.as_ref().filter(|(_, it)| it.read_only && probe.term.is_none());
@@ -129,6 +152,13 @@ impl Follower {
 
     /// Votes for a proposal once this replica has its basis, and applies it if it is then committed.
     pub(crate) fn serve_proposal(self: &Arc<Self>, caller: Caller, proposal: Box<Proposal>) {
+        let groups = proposal.vote.pending.iter().flat_map(|it| it.iter());
+        let writes = groups.flat_map(|it| &it.writes).map(|(row, delta)| (row, delta));
+        let rows = self.replica_server.prefetch_replaced(writes);
+        self.after_loading(rows, move |this| this.answer_proposal(caller, proposal));
+    }
+
+    fn answer_proposal(self: &Arc<Self>, caller: Caller, proposal: Box<Proposal>) {
         let Proposal { keyspace, vnode, epoch, .. } = *proposal;
         let (place, local) = ((keyspace, vnode), self.votes.local_dots(&proposal.basis));
         let served = match self.store.clock_with_commit(keyspace, vnode) {
@@ -142,7 +172,7 @@ impl Follower {
                 self.replica_server.answer_when_committed(caller, reply, &commit)
             }
             Ok(None) => {
-                let again = move |this: &Arc<Self>| this.serve_proposal(caller, proposal);
+                let again = move |this: &Arc<Self>| this.answer_proposal(caller, proposal);
                 self.after_catching_up(caller, place, VnodeClock::from(local).to_context(), again);
             }
             Err(refusal) => self.rpc.answer(caller, ReplicaReply::Refused(refusal)),
@@ -182,7 +212,7 @@ impl Follower {
     }
 
     /// Applies a group and forwards it within this datacenter.
-    pub(crate) fn serve_group(&self, caller: Caller, mut group: GroupWrite) {
+    pub(crate) fn serve_group(self: &Arc<Self>, caller: Caller, mut group: GroupWrite) {
         let forward_to = std::mem::take(&mut group.last.forward_to);
         if !forward_to.is_empty() {
             let copy = ReplicaRequest::WriteGroup(Box::new(group.clone()));
@@ -190,20 +220,25 @@ impl Follower {
         }
         let GroupWrite { last, earlier } = group;
         let caller = Caller { node: last.reply_to, ..caller };
-        let RowKey { keyspace, vnode, .. } = last.row;
         let named = |(key, delta)| (RowKey { key, ..last.row.clone() }, delta);
         let mut writes: Vec<(RowKey, Delta)> = earlier.into_iter().map(named).collect();
         writes.push((last.row.clone(), last.delta.clone()));
+        let rows = self.replica_server.prefetch_replaced(writes.iter().map(|(row, it)| (row, it)));
+        self.after_loading(rows, move |this| this.apply_group(caller, &last, &writes));
+    }
+
+    fn apply_group(&self, caller: Caller, last: &WriteDelta, writes: &[(RowKey, Delta)]) {
+        let RowKey { keyspace, vnode, .. } = last.row;
         let applied = if self.replica.has_left(keyspace, vnode, last.epoch) {
             Err(None)
         } else {
             let now = self.env.wall();
             self.replica
-                .timed(&last.row, |store| store.apply_group(&writes, last.write_id, now))
+                .timed(&last.row, |store| store.apply_group(writes, last.write_id, now))
                 .map_err(Some)
         };
         let bytes = writes.iter().map(|(row, delta)| ReplicaServer::bytes_of(row, delta)).sum();
-        self.replica_server.acknowledge(caller, &last, applied, bytes);
+        self.replica_server.acknowledge(caller, last, applied, bytes);
     }
 
     /// Calls `then` once this replica has `wanted`, which the caller has. Refuses the request if

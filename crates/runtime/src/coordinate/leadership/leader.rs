@@ -25,7 +25,7 @@ use crate::coordinate::{Group, WriteCoordinator, raised_read_error, read_level};
 use crate::env::{Env, millis};
 use crate::load::{Budget, Load};
 use crate::net::Rpc;
-use crate::replica::{Attempt, Evaluated, Evaluator, Replica, Votes};
+use crate::replica::{Attempt, Evaluated, Evaluator, Replica, Votes, wanted_by};
 
 /// The shortest pause before a round is repeated, in milliseconds. A random part of up to three
 /// times as much is added, so that two candidates do not keep colliding.
@@ -253,6 +253,13 @@ impl Leadership {
         ordering: Ordering,
     ) -> Result<LeaderPermit, RequestError> {
         let Turn { level, read_at, .. } = *turn;
+        // Before the probe, whose answer is checked against these rows.
+        if let Some(transaction) = turn.transaction
+            && let Some(rows) = self.replica.disk.prefetch(wanted_by(turn.table, transaction), || 0)
+        {
+            Box::pin(rows.wait_until(&self.env, budget.deadline())).await;
+            self.load.check_step(budget, level)?;
+        }
         let raised = |error| raised_read_error(read_level(level), read_at, error);
         let mut permit = self.plan(turn, ordering).map_err(raised)?;
         if ordering == Ordering::Unordered

@@ -12,6 +12,7 @@ use meridian_service::{CallContext, RequestError};
 use meridian_store::Commit;
 use meridian_transport::Class;
 use meridian_types::{ConsistencyLevel, Epoch, Millis, NodeId, ReadClass, RowKey};
+use meridian_vfs::at_once;
 use meridian_wire::replica::PeerBody;
 
 use super::ReadCoordinator;
@@ -180,10 +181,10 @@ impl ReadCoordinator {
                 GetAction::Read { from, kind, covering }
                     if from == self.env.id() && self.is_ready(target, covering) =>
                 {
-                    match self.read_store(target, kind) {
-                        (event, None) => get.machine.step(event, now, &mut rest),
+                    match at_once(|| self.read_store(target, kind)) {
+                        Some((event, None)) => get.machine.step(event, now, &mut rest),
                         // The read is repeated once the request is registered and can wait.
-                        (_, Some(_)) => rest.push(GetAction::Read { from, kind, covering }),
+                        _ => rest.push(GetAction::Read { from, kind, covering }),
                     }
                 }
                 other => rest.push(other),
@@ -198,21 +199,28 @@ impl ReadCoordinator {
         self.replica.is_row_ready(&target.row, target.isolation(), seen)
     }
 
-    /// Reads once this node is ready, or reports that it is not.
+    /// Reads once this node is ready, from the disk if necessary, or reports that it is not.
     fn read_when_ready(
         self: &Arc<Self>,
         call: Call,
         target: ReadRow,
         kind: ReadKind,
         covering: bool,
+        until: Millis,
     ) {
         self.spawn(move |this| async move {
             let (from, seen) = (this.env.id(), target.seen.as_deref().filter(|_| covering));
             let waited = this.replica.wait_for_row(&target.row, target.isolation(), seen).await;
-            let (mut event, unsettled) = match waited {
-                Ok(()) => this.read_store(&target, kind),
-                Err(refusal) => (GetEvent::ReadRefused { from, refusal }, None),
+            let read = match waited.map(|()| at_once(|| this.read_store(&target, kind))) {
+                Ok(Some(read)) => Ok(read),
+                Ok(None) => {
+                    let reader = Arc::clone(&this);
+                    this.replica.disk.run(until, move || reader.read_store(&target, kind)).await
+                }
+                Err(refusal) => Err(refusal),
             };
+            let (mut event, unsettled) =
+                read.unwrap_or_else(|refusal| (GetEvent::ReadRefused { from, refusal }, None));
             if let Some(commit) = unsettled
                 && let Err(refusal) = this.replica.committed(&commit).await
             {
@@ -336,11 +344,12 @@ impl ReadCoordinator {
         covering: bool,
     ) -> Option<GetEvent> {
         if from == self.env.id() {
-            if !self.is_ready(target, covering) {
-                self.read_when_ready(call, target.clone(), kind, covering);
+            let read = || at_once(|| self.read_store(target, kind));
+            let Some((event, unsettled)) = self.is_ready(target, covering).then(read).flatten()
+            else {
+                self.read_when_ready(call, target.clone(), kind, covering, get.deadline);
                 return None;
-            }
-            let (event, unsettled) = self.read_store(target, kind);
+            };
             let Some(commit) = unsettled else { return Some(event) };
             let refused = move |refusal| GetEvent::ReadRefused { from, refusal };
             self.step_get_when_committed(call, &commit, move |settled| {

@@ -15,7 +15,7 @@ use super::SnapshotReads;
 use crate::cluster::TableRef;
 use crate::env::{Spawner, millis};
 use crate::net::Caller;
-use crate::replica::{Attempt, EarlierParts, LocalRead, Observed};
+use crate::replica::{Attempt, EarlierParts, LocalRead, Observed, wanted_by_read};
 
 /// A read of more elements than this does not run in a shard's round.
 const INLINE_ELEMENTS: usize = 64;
@@ -104,19 +104,27 @@ impl SnapshotReads {
         if !self.reach_wanted(&table, vnode, &request, until).await {
             return Err(Refusal::Behind);
         }
-        let mut preparations = 0;
+        let (mut preparations, mut is_fetched) = (0, false);
         loop {
             if self.env.now() >= until {
                 return Err(Refusal::DeadlinePassed);
             }
             let attempt = match at_once(|| self.evaluate(&table, vnode, &request, true)) {
                 Some(attempt) => attempt?,
+                // An evaluation holds the vnode's lock, which would keep other reads from overlapping.
+                None if !is_fetched => {
+                    is_fetched = true;
+                    let rows = wanted_by_read(table.def.id, &request.read);
+                    if let Some(rows) = self.replica.disk.fetch(rows, 0) {
+                        rows.wait_until(&self.env, until).await;
+                    }
+                    continue;
+                }
                 None => {
-                    let _permit = self.load.peer_limits().from_disk.acquire().await;
-                    let (table, request) = (Arc::clone(&table), Arc::clone(&request));
-                    let job =
-                        self.off_thread(move |this| this.evaluate(&table, vnode, &request, true));
-                    job.await.map_err(|aborted| Refusal::Storage(aborted.to_string()))??
+                    let (this, table) = (Arc::clone(self), Arc::clone(&table));
+                    let request = Arc::clone(&request);
+                    let read = move || this.evaluate(&table, vnode, &request, true);
+                    self.replica.disk.run(until, read).await??
                 }
             };
             match attempt {

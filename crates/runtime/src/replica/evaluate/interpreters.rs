@@ -62,6 +62,13 @@ pub(crate) fn is_on_items(program: &Program) -> bool {
     )
 }
 
+/// The read of items that a program is, if it is one and can be decoded.
+pub(super) fn read_items(program: &Program) -> Option<ReadItemsRequest> {
+    let Program::Commands(commands) = program else { return None };
+    let (ReadItemsRequest::NAME, request) = split(commands)? else { return None };
+    ReadItemsRequest::decode_request(request).ok()
+}
+
 /// A client's writes of items in a program, each with its partition key.
 pub(crate) fn written_items(program: &Program) -> Result<Vec<(Bytes, ItemWrite)>, RequestError> {
     let Program::Commands(commands) = program else { return Ok(Vec::new()) };

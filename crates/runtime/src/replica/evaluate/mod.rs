@@ -17,6 +17,7 @@ mod shares;
 mod snapshot;
 mod stage;
 mod trial;
+mod wanted;
 
 use std::sync::Arc;
 
@@ -49,6 +50,7 @@ use self::shares::ShareRequests;
 pub(crate) use self::shares::{ShareRequest, has_settled_datacenters};
 use self::snapshot::SlotSnapshot;
 pub(crate) use self::trial::trial_of;
+pub(crate) use self::wanted::{wanted_by, wanted_by_read};
 use super::{EarlierParts, Place, Replica};
 use crate::cluster::TableRef;
 use crate::env::Env;

@@ -7,13 +7,14 @@ use bytes::Bytes;
 use meridian_coordinator::message::Refusal;
 use meridian_crdt::{Context, VnodeClock};
 use meridian_store::{
-    ChangePage, ChangesSince, IndexMerge, IndexScan, Listing, StoreError, VnodeView,
+    ChangePage, ChangesSince, IndexMerge, IndexScan, Listing, StoreError, VnodeView, WantedRow,
 };
 use meridian_topology::Gate;
 use meridian_types::{
     ConflictPolicy, Epoch, KeyspaceId, Millis, ReadClass, RingPosition, RowName, TableId, VnodeId,
     VnodeKind,
 };
+use meridian_vfs::at_once;
 use meridian_wire::v1::read_index_response::ChangedKey;
 use meridian_wire::v1::{self, ReadIndexRequest, ReadIndexResponse};
 use prost::Message;
@@ -30,6 +31,13 @@ const TOLERATED_BACKLOG: usize = 32;
 const CHANGED_KEYS: usize = 1_000;
 const CHANGED_BYTES: usize = 256 << 10;
 const CHANGED_MS: u64 = 100;
+
+/// The result of an attempt to read a page.
+enum IndexRead {
+    Done(ReadIndexResponse),
+    /// The page needs the disk, and will check its entries against these rows.
+    Uncached(Vec<WantedRow>),
+}
 
 impl ReplicaServer {
     /// The name of the internode operation.
@@ -97,7 +105,7 @@ impl Replica {
                 refused_vnodes.insert(*vnode, (&Refusal::Behind).into());
             }
         }
-        let read = self.off_thread(move |this| {
+        let mut attempt = move |this: &Self, may_wait: bool| {
             if this.env.now() >= deadline {
                 return Err(Refusal::DeadlinePassed);
             }
@@ -108,15 +116,33 @@ impl Replica {
                 response.unfinished = true;
             } else if request.changed_since.is_empty() {
                 let merge = merge.as_ref().map(|it| -> &dyn IndexMerge { it });
-                response = this.read_entries(&request, class, merge, deadline)?;
+                response = match this.read_entries(&request, class, merge, deadline, may_wait)? {
+                    IndexRead::Done(response) => response,
+                    uncached @ IndexRead::Uncached(_) => return Ok(uncached),
+                };
             } else {
                 (response.changed_keys, response.changed_next) =
                     this.keys_changed_since(&request, deadline)?;
             }
             this.check_runs(&request, class, &mut refused_vnodes);
-            Ok(ReadIndexResponse { refused_vnodes, ..response })
-        });
-        let response = read.await.map_err(|aborted| Refusal::Storage(aborted.to_string()))??;
+            response.refused_vnodes = std::mem::take(&mut refused_vnodes);
+            Ok(IndexRead::Done(response))
+        };
+        let mut may_wait = false;
+        let response = loop {
+            let job = self.off_thread(move |this| (attempt(this, may_wait), attempt));
+            let read;
+            (read, attempt) = job.await.map_err(|aborted| Refusal::Storage(aborted.to_string()))?;
+            match read? {
+                IndexRead::Done(response) => break response,
+                IndexRead::Uncached(rows) => {
+                    if let Some(rows) = self.disk.prefetch(rows, || 0) {
+                        rows.wait().await;
+                    }
+                    may_wait = true;
+                }
+            }
+        };
         if class != ReadClass::One {
             self.committed(&self.store.latest()).await?;
         }
@@ -129,7 +155,8 @@ impl Replica {
         class: ReadClass,
         merge: Option<&dyn IndexMerge>,
         deadline: Millis,
-    ) -> Result<ReadIndexResponse, Refusal> {
+        may_wait: bool,
+    ) -> Result<IndexRead, Refusal> {
         let (table, field) = (TableId(request.table), &request.field);
         let (mut response, failed) = (ReadIndexResponse::default(), |error| self.refusal(&error));
         if let Some(merge) = merge {
@@ -137,7 +164,7 @@ impl Replica {
             let until = Millis(self.env.now().0.midpoint(deadline.0));
             while self.store.merge_index(table, field, merge, TOLERATED_BACKLOG).map_err(failed)? {
                 if self.env.now() >= until {
-                    return Ok(ReadIndexResponse { unfinished: true, ..response });
+                    return Ok(IndexRead::Done(ReadIndexResponse { unfinished: true, ..response }));
                 }
             }
             let runs = request.runs.iter().filter(|_| class != ReadClass::One);
@@ -156,11 +183,15 @@ impl Replica {
         }
         let wanted =
             IndexScan::new(request.start.clone()..request.end.clone(), request.limit as usize, now);
-        match self.store.index_page(table, field, &wanted, merge).map_err(failed)? {
+        let read = || self.store.index_page(table, field, &wanted, merge);
+        let Some(page) = (if may_wait { Some(read()) } else { at_once(read) }) else {
+            return Ok(IndexRead::Uncached(self.store.indexed_rows(table, field, &wanted)));
+        };
+        match page.map_err(failed)? {
             Some(page) => (response.entries, response.last) = (page.entries, page.last),
             None => response.unfinished = true,
         }
-        Ok(response)
+        Ok(IndexRead::Done(response))
     }
 
     /// A page of the changed keys, and where the next one starts.

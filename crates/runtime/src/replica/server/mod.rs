@@ -1,6 +1,6 @@
 //! Serves replica requests from peers.
 //!
-//! Small requests run in their shard's round. Those that wait for the disk run as blocking jobs.
+//! Small requests run in their shard's round. Those that need the disk wait for it in a task.
 
 mod candidates;
 mod read;
@@ -40,18 +40,6 @@ impl ReplicaServer {
         witness: Arc<Witness>,
     ) -> Self {
         Self { env, store, cluster, rpc, load, replica, witness }
-    }
-
-    /// Runs work that waits for the disk without blocking the link, unless too many such jobs are
-    /// running.
-    fn wait_for_disk(self: &Arc<Self>, work: impl FnOnce(&Arc<Self>) + Send + 'static) {
-        let Ok(permit) = Arc::clone(&self.load.peer_limits().from_disk).try_acquire_owned() else {
-            return work(self);
-        };
-        self.block(move |this| {
-            work(this);
-            drop(permit);
-        });
     }
 
     /// Answers once a commit is as durable as the sync policy says.

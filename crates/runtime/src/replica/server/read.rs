@@ -8,7 +8,7 @@ use meridian_types::{Epoch, ReadClass, RowKey};
 use meridian_vfs::at_once;
 
 use super::ReplicaServer;
-use crate::env::Spawner;
+use crate::env::{Spawner, millis};
 use crate::net::Caller;
 use crate::replica::read::Reading;
 
@@ -23,13 +23,17 @@ impl ReplicaServer {
         if let Some(read) = at_once(|| self.replica.read_as(row, class, epoch, in_session)) {
             return self.answer_read(caller, kind, read);
         }
-        let row = row.clone();
-        self.wait_for_disk(move |this| {
-            let read = match this.rpc.is_late(caller) {
-                true => Err(Refusal::DeadlinePassed),
-                false => this.replica.read_as(&row, class, epoch, in_session),
-            };
-            this.answer_read(caller, kind, read);
+        let Ok(permit) = Arc::clone(&self.load.peer_limits().lagging).try_acquire_owned() else {
+            return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
+        };
+        let timeout = millis(self.env.options().request_timeout);
+        let until = caller.deadline.unwrap_or_else(|| self.env.now().plus(timeout));
+        let (replica, row) = (Arc::clone(&self.replica), row.clone());
+        self.spawn(move |this| async move {
+            let read = move || replica.read_as(&row, class, epoch, in_session);
+            let read = this.replica.disk.run(until, read).await;
+            this.answer_read(caller, kind, read.and_then(|read| read));
+            drop(permit);
         });
     }
 

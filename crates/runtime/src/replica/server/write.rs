@@ -10,12 +10,41 @@ use meridian_types::{NodeId, RowKey};
 use meridian_wire::replica::PeerBody;
 
 use super::ReplicaServer;
+use crate::env::Spawner;
 use crate::net::{Caller, encode};
+use crate::replica::Prefetch;
 
 impl ReplicaServer {
     /// Applies a replica write, forwards it within this datacenter, and acknowledges it to the
     /// coordinator.
     pub(crate) fn serve_write(
+        self: &Arc<Self>,
+        caller: Caller,
+        write: WriteDelta,
+        offer: Option<WriteAttempt>,
+    ) {
+        match self.prefetch_replaced([(&write.row, &write.delta)].into_iter()) {
+            None => self.apply_write(caller, write, offer),
+            Some(rows) => self.spawn(move |this| async move {
+                rows.wait().await;
+                this.apply_write(caller, write, offer);
+            }),
+        }
+    }
+
+    /// Starts to load the rows in which these deltas replace something. Other deltas are stored
+    /// without a read.
+    pub(crate) fn prefetch_replaced<'a>(
+        &self,
+        writes: impl Iterator<Item = (&'a RowKey, &'a Delta)> + Clone,
+    ) -> Option<Prefetch> {
+        let replacing = writes.clone().filter(|(_, delta)| !delta.context.is_empty());
+        let bytes = || writes.map(|(row, delta)| Self::bytes_of(row, delta)).sum::<u64>();
+        let rows = replacing.filter_map(|(row, _)| self.store.wanted_row(row));
+        self.replica.disk.prefetch(rows, || usize::try_from(bytes()).unwrap_or(usize::MAX / 2))
+    }
+
+    fn apply_write(
         self: &Arc<Self>,
         caller: Caller,
         write: WriteDelta,
@@ -34,19 +63,10 @@ impl ReplicaServer {
                 &self.store.latest(),
             );
         }
-        let withdrawn = || ReplicaReply::Refused(Refusal::GivenUp);
-        let apply = || self.replica.timed(row, |it| it.apply_at_once(row, delta, *write_id, now));
+        let apply = || self.replica.timed(row, |it| it.apply(row, delta, *write_id, now));
         match self.witness.admit(offer.as_ref(), apply) {
-            None => self.rpc.answer(caller, withdrawn()),
-            Some(Some(applied)) => self.write_applied(caller, write, applied.map_err(Some)),
-            Some(None) => self.wait_for_disk(move |this| {
-                let WriteDelta { row, delta, write_id, .. } = &write;
-                let apply = || this.replica.timed(row, |it| it.apply(row, delta, *write_id, now));
-                match this.witness.admit(offer.as_ref(), apply) {
-                    None => this.rpc.answer(caller, withdrawn()),
-                    Some(applied) => this.write_applied(caller, write, applied.map_err(Some)),
-                }
-            }),
+            None => self.rpc.answer(caller, ReplicaReply::Refused(Refusal::GivenUp)),
+            Some(applied) => self.write_applied(caller, write, applied.map_err(Some)),
         }
     }
 

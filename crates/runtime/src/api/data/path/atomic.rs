@@ -362,6 +362,9 @@ impl AtomicBatches {
         if RowEvaluator::must_read(table, command) {
             found = Some(self.rows.read(Scope { session: None, ..scope }, table, command).await?);
         }
+        if RowEvaluator::replaces_siblings(table, command) {
+            self.rows.load_row(table, command).await;
+        }
         let over_what_is_here =
             edit.as_ref().is_some_and(|it| it.context == WriteContext::WhatIsHere);
         let Some(LocalWrite { value, expires, context, write_id: Some(write_id), .. }) =

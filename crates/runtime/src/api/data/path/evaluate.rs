@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_crdt::{Context, Dot, Row, discards};
 use meridian_service::{Condition, RequestError, Results, Transaction, TransactionOutcome};
-use meridian_store::{LocalWrite, Minted, Store, StoreError, WriteContext};
+use meridian_store::{LocalWrite, Minted, Store, StoreError, WantedRow, WriteContext};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, Hlc};
 
 use super::scope::Scope;
@@ -16,7 +16,7 @@ use crate::api::data::rows::RowReader;
 use crate::api::data::sibling_caps::SiblingCaps;
 use crate::cluster::TableRef;
 use crate::coordinate::read_level;
-use crate::env::Env;
+use crate::env::{Env, millis};
 use crate::replica::{Evaluated, Replica, row_write};
 
 /// What a leader does with the delta that it mints under an epoch.
@@ -75,12 +75,31 @@ impl RowEvaluator {
         command: &ValueCommand,
     ) -> Result<Option<RowEdit>, RequestError> {
         let mut edit = self.resolver.row_edit(table, command)?;
-        if let Some(edit) = edit.as_mut().filter(|_| command.condition != Some(Condition::Absent))
-            && self.sibling_caps.needs_cap_check(table, &command.key, command.value())
-        {
+        let checks_caps = edit.is_some()
+            && command.condition != Some(Condition::Absent)
+            && self.sibling_caps.needs_cap_check(table, &command.key, command.value());
+        if checks_caps || Self::replaces_siblings(table, command) {
+            Box::pin(self.load_row(table, command)).await;
+        }
+        if let Some(edit) = edit.as_mut().filter(|_| checks_caps) {
             Box::pin(self.sibling_caps.cap_put(table, command, edit)).await?;
         }
         Ok(edit)
+    }
+
+    /// Whether the store reads the row to apply the command's context.
+    pub(super) fn replaces_siblings(table: &TableRef, command: &ValueCommand) -> bool {
+        table.def.options.policy == ConflictPolicy::Siblings
+            && command.context.as_ref().is_some_and(|it| !it.is_empty())
+    }
+
+    /// Caches this replica's row, without blocking the other commands of the batch.
+    pub(super) async fn load_row(&self, table: &TableRef, command: &ValueCommand) {
+        let row = WantedRow::key(table.def.id, command.key.clone());
+        if let Some(row) = self.replica.disk.prefetch([row], || 0) {
+            let until = self.env.now().plus(millis(self.env.options().request_timeout));
+            row.wait_until(&self.env, until).await;
+        }
     }
 
     /// Whether a command without a leader must first read its key at its level.

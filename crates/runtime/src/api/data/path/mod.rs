@@ -24,6 +24,7 @@ use bytes::Bytes;
 use meridian_base::boxed::pin_with;
 use meridian_evaluator::check_count;
 use meridian_service::{CallContext, Program, RequestError, Transaction, TransactionOutcome};
+use meridian_store::WantedRow;
 use meridian_types::WriteId;
 use smallvec::{SmallVec, smallvec};
 
@@ -48,6 +49,7 @@ use crate::coordinate::{OpenSession, PendingWrites, RetryRule};
 use crate::env::Env;
 use crate::load::{Budget, Load, interruption};
 use crate::repair::Completeness;
+use crate::replica::{DiskReads, Prefetch, wanted_by};
 
 /// How the commands of a batch relate to each other.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -102,6 +104,7 @@ pub(crate) struct RequestPath {
     atomic: Arc<AtomicBatches>,
     completeness: Arc<Completeness>,
     pending: Arc<PendingWrites>,
+    disk: Arc<DiskReads>,
 }
 
 impl RequestPath {
@@ -117,6 +120,7 @@ impl RequestPath {
         atomic: Arc<AtomicBatches>,
         completeness: Arc<Completeness>,
         pending: Arc<PendingWrites>,
+        disk: Arc<DiskReads>,
     ) -> Self {
         Self {
             env,
@@ -129,6 +133,7 @@ impl RequestPath {
             atomic,
             completeness,
             pending,
+            disk,
         }
     }
 
@@ -190,14 +195,39 @@ impl RequestPath {
             _ => 0,
         };
         let (count, mut rest) = (commands.len(), commands.iter_mut());
+        let is_ordered = mode == Mode::Pipeline { is_ordered: true };
+        let (fetches, mut ahead) = (self.disk.fetches(), None);
         let runs = std::iter::from_fn(move || {
+            // Ordered commands would wait for the disk one after another.
+            if is_ordered && self.disk.fetches() != fetches {
+                ahead.get_or_insert_with(|| self.prefetch(rest.as_slice()));
+            }
             rest.next().map(|it| pin_with(|| self.run_command(scope, it)))
         });
         let room = if mode == Mode::Keys { MAX_ANSWER_BYTES } else { usize::MAX };
-        let is_ordered = mode == Mode::Pipeline { is_ordered: true };
         let mut results = run_steps(runs, (room, size), is_ordered).await;
         results.resize_with(count, || Err(RequestError::AnswerFull { limit: MAX_ANSWER_BYTES }));
         results.into()
+    }
+
+    /// Starts to load the rows that these writes will read on this node.
+    fn prefetch(&self, commands: &[Command]) -> Option<Prefetch> {
+        let mut rows = Vec::new();
+        for command in commands {
+            let Ok(table) = self.cluster.table(command.table()) else { continue };
+            match command {
+                Command::Program(transaction) => rows.extend(wanted_by(&table, transaction)),
+                Command::Value(it)
+                    if table.is_typed()
+                        || it.condition.is_some()
+                        || RowEvaluator::must_read(&table, it) =>
+                {
+                    rows.push(WantedRow::key(table.def.id, it.key.clone()));
+                }
+                _ => {}
+            }
+        }
+        self.disk.prefetch(rows, || 0)
     }
 
     async fn run_command(

@@ -1,0 +1,85 @@
+//! Foresees the rows that a command will read, so that they can be loaded together.
+
+use bytes::Bytes;
+use meridian_crdt::typed::items::Position;
+use meridian_crdt::typed::{Kind, Part, Subkey};
+use meridian_service::{KeyPart, Program, ReadKey, Request, Transaction};
+use meridian_store::WantedRow;
+use meridian_types::{ConflictPolicy, TableId};
+use smallvec::SmallVec;
+
+use super::footprint::keys_of;
+use super::interpreters::{read_items, written_items};
+use crate::cluster::TableRef;
+
+/// Most commands have one key, and name at most one element.
+pub(crate) type WantedRows = SmallVec<[WantedRow; 2]>;
+
+/// The keys of a transaction, and the elements or items that its requests name. The commands of a
+/// listener and scripts reveal only their keys.
+pub(crate) fn wanted_by(table: &TableRef, transaction: &Transaction) -> WantedRows {
+    let id = table.def.id;
+    if let Some(policy) = table.item_policy {
+        return wanted_items((id, policy), transaction);
+    }
+    let mut rows: WantedRows =
+        keys_of(transaction).map(|it| WantedRow::key(id, it.clone())).collect();
+    if let (Program::Requests(requests), true) = (&transaction.program, table.is_typed()) {
+        for request in requests {
+            match request {
+                Request::ReadKey(read) => rows.extend(members(id, read)),
+                Request::Change(change) => {
+                    let subkeys =
+                        change.steps.iter().map(|it| it.operation.subkey(it.field.clone()));
+                    rows.extend(subkeys.filter_map(|subkey| element(id, &change.key, &subkey)));
+                }
+                _ => {}
+            }
+        }
+    }
+    rows
+}
+
+/// As [`wanted_by`], for the read of a typed key.
+pub(crate) fn wanted_by_read(table: TableId, read: &ReadKey) -> Vec<WantedRow> {
+    [WantedRow::key(table, read.key.clone())].into_iter().chain(members(table, read)).collect()
+}
+
+fn members(table: TableId, read: &ReadKey) -> impl Iterator<Item = WantedRow> {
+    let (kind, names) = match &read.part {
+        KeyPart::Members(kind, names) => (*kind, &names[..]),
+        _ => (Kind::Value, &[][..]),
+    };
+    names.iter().cloned().filter_map(move |name| {
+        let subkey = match kind {
+            Kind::Map => Subkey { field: Some(name), part: Part::Row(Kind::Value, Bytes::new()) },
+            _ => Subkey { field: read.field.clone(), part: Part::Row(kind, name) },
+        };
+        element(table, &read.key, &subkey)
+    })
+}
+
+/// `None` for the rows at the start of a key, which are loaded with it.
+fn element(table: TableId, key: &Bytes, subkey: &Subkey) -> Option<WantedRow> {
+    let is_named =
+        subkey.field.is_some() || matches!(&subkey.part, Part::Row(_, name) if !name.is_empty());
+    is_named.then(|| WantedRow::named(table, key.clone(), subkey.to_bytes().into()))
+}
+
+/// Each partition's range tombstones, and the items that are named. A range is read in order anyway.
+fn wanted_items(
+    (table, policy): (TableId, ConflictPolicy),
+    transaction: &Transaction,
+) -> WantedRows {
+    let deleted = |key: &Bytes| WantedRow::named(table, key.clone(), Position::Deleted.encoded());
+    let item = |sort_key: &[u8]| Position::Item(policy, sort_key).encoded();
+    let mut rows: WantedRows = keys_of(transaction).map(deleted).collect();
+    if let Some(read) = read_items(&transaction.program) {
+        let scanned = |it: &Bytes| WantedRow::scanned(table, read.partition.clone(), item(it));
+        rows.extend(read.sort_keys.iter().map(scanned));
+    }
+    // The evaluation reports a request that cannot be decoded.
+    let writes = written_items(&transaction.program).unwrap_or_default().into_iter();
+    rows.extend(writes.map(|(key, write)| WantedRow::named(table, key, item(&write.sort_key))));
+    rows
+}

@@ -1,0 +1,101 @@
+//! Brings rows into the caches without the vnode lock, ahead of the command that reads them.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use meridian_types::{RowName, TableId};
+
+use crate::engine::Engine;
+use crate::error::StoreError;
+use crate::format::key::{self, StoredKey, end_behind};
+use crate::tables::Tables;
+use crate::tables::table::Table;
+
+/// Something that a command is about to read. Those of one key are neighbours in this order.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WantedRow {
+    table: TableId,
+    key: Bytes,
+    subkey: Bytes,
+    /// Whether a scan reads it. That seeks in every SSTable with a row of the key.
+    is_scanned: bool,
+}
+
+impl WantedRow {
+    /// A plain row, or the head row and the first element of a typed key.
+    #[must_use]
+    pub const fn key(table: TableId, key: Bytes) -> Self {
+        Self::scanned(table, key, Bytes::new())
+    }
+
+    /// A row of a typed key that is looked up by name.
+    #[must_use]
+    pub const fn named(table: TableId, key: Bytes, subkey: Bytes) -> Self {
+        Self { table, key, subkey, is_scanned: false }
+    }
+
+    /// A row of a typed key at which a scan starts.
+    #[must_use]
+    pub const fn scanned(table: TableId, key: Bytes, subkey: Bytes) -> Self {
+        Self { table, key, subkey, is_scanned: true }
+    }
+
+    /// Whether both are rows of one key, which often share a block.
+    #[must_use]
+    pub fn shares_key(&self, other: &Self) -> bool {
+        (self.table, &self.key) == (other.table, &other.key)
+    }
+
+    /// The row with this [`meridian_types::RowKey::key`].
+    pub(crate) fn of_row(table: &Table, name: &Bytes) -> Option<Self> {
+        let (key, subkey) = match table.is_typed() {
+            true => RowName::split(name)?,
+            false => (name.clone(), Bytes::new()),
+        };
+        Some(Self::named(table.def.id, key, subkey))
+    }
+}
+
+/// Reads rows only to cache them.
+pub(crate) struct RowLoader<'a> {
+    pub(crate) engine: &'a Engine,
+    pub(crate) tables: &'a Tables,
+}
+
+impl RowLoader<'_> {
+    /// A row in the row cache counts as loaded, so that a hot key costs one lookup.
+    pub(crate) fn load_unless_cached(&self, wanted: &WantedRow) -> Result<(), StoreError> {
+        let (table, stored) = (self.tables.get(wanted.table)?, self.stored_key(wanted));
+        if table.tree.has_cached(&stored) { Ok(()) } else { self.read(&table, wanted, &stored) }
+    }
+
+    pub(crate) fn load(&self, wanted: &WantedRow) -> Result<(), StoreError> {
+        self.read(&*self.tables.get(wanted.table)?, wanted, &self.stored_key(wanted))
+    }
+
+    fn stored_key(&self, WantedRow { key, subkey, .. }: &WantedRow) -> StoredKey {
+        let mut stored = key::encode(self.tables.token(key).high(), key);
+        stored.extend_from_slice(subkey);
+        stored
+    }
+
+    fn read(&self, table: &Table, wanted: &WantedRow, stored: &[u8]) -> Result<(), StoreError> {
+        if !(wanted.is_scanned && table.is_typed()) {
+            return Ok(table.tree.get_latest(stored).map(drop)?);
+        }
+        let head = &stored[..stored.len() - wanted.subkey.len()];
+        let seek = |start| {
+            let range = (start, Bound::Excluded(end_behind(head)));
+            table.tree.scan_cached(range, &self.engine.snapshot()).next().transpose().map(drop)
+        };
+        if wanted.subkey.is_empty() {
+            // The row cache remembers an empty key in the entry of its head, so that comes first.
+            table.tree.get_latest(stored)?;
+            return Ok(seek(Bound::Excluded(Bytes::copy_from_slice(stored)))?);
+        }
+        // The row is cached last, so that it does not pass for loaded after a declined seek.
+        seek(Bound::Included(Bytes::copy_from_slice(stored)))?;
+        Ok(table.tree.get_latest(stored).map(drop)?)
+    }
+}
