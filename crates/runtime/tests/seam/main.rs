@@ -6,6 +6,7 @@ mod bounded;
 mod catalog_races;
 mod channels;
 mod clocks;
+mod cold_reads;
 mod counts;
 mod dropped;
 mod evaluation;

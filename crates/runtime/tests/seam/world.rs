@@ -59,6 +59,8 @@ pub(crate) struct World {
     half_open: Mutex<Option<NodeId>>,
     /// Whether works are done on threads of their own.
     pub(crate) has_threads: AtomicBool,
+    /// The number of the blocking job that runs on the world's thread; 0 outside a job.
+    pub(crate) job: AtomicU64,
     /// What does not arrive, whoever sends it.
     pub(crate) lost: Mutex<Option<Choice>>,
     /// How far each node's system clock is ahead, in milliseconds.
@@ -261,7 +263,16 @@ impl Host for TestHost {
     fn block(&self, work: Box<dyn FnOnce() + Send>) {
         match self.world.has_threads.load(Ordering::Relaxed) {
             true => drop(std::thread::spawn(work)),
-            false => self.world.soon(work),
+            false => {
+                let world = Arc::clone(&self.world);
+                self.world.soon(move || {
+                    world
+                        .job
+                        .store(1 + world.seq.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
+                    work();
+                    world.job.store(0, Ordering::Relaxed);
+                });
+            }
         }
     }
 
