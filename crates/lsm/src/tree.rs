@@ -14,6 +14,7 @@ use crate::memtable::{MemCursor, Memtable, Supply};
 use crate::options::{LEVELS, MAX_OPERAND_CHAIN, TreeConfig};
 use crate::read::changed::Changed;
 use crate::read::get::Lookup;
+use crate::read::kept_views::KeptViews;
 use crate::read::merge_iter::{Direction, Source};
 use crate::read::range::{KeyRange, Reach, Scan};
 use crate::read::snapshot::{Snapshot, SnapshotList};
@@ -154,6 +155,7 @@ pub(crate) struct TreeInner {
     name: String,
     config: ArcSwap<TreeConfig>,
     view: ArcSwap<View>,
+    kept_views: KeptViews,
     /// Counts the changes of the configuration and the view.
     changes: AtomicU64,
     /// The count at which neither slowed writers down.
@@ -193,6 +195,7 @@ impl Tree {
                 name: config.name.clone(),
                 config: ArcSwap::from_pointee(config),
                 view: ArcSwap::from_pointee(view),
+                kept_views: KeptViews::default(),
                 changes: AtomicU64::new(1),
                 calm_at: AtomicU64::new(0),
                 dropped: AtomicBool::new(false),
@@ -216,7 +219,7 @@ impl Tree {
     /// [`Error::Corruption`] or [`Error::Io`] when a source cannot be read, never a wrong or
     /// missing value; [`Error::Merge`] when the operands make no sense.
     pub fn get(&self, key: &[u8], at: &Snapshot) -> Result<Option<Bytes>, Error> {
-        let read = || self.get_at(&self.view(), key, at.seqno());
+        let read = || self.get_at(&self.view_at(at), key, at.seqno());
         match self.row_cache().filter(|_| at.uses_caches()) {
             Some(cache) => cache.get_or_read(key, at.seqno(), read),
             None => read(),
@@ -252,7 +255,7 @@ impl Tree {
         keys: &[K],
         at: &Snapshot,
     ) -> Result<Vec<Option<Bytes>>, Error> {
-        self.view().get_many(keys, at.seqno(), &self.inner.config.load())
+        self.view_at(at).get_many(keys, at.seqno(), &self.inner.config.load())
     }
 
     /// The values of many keys as of now, all as of one moment: as [`Tree::get_many`].
@@ -378,9 +381,14 @@ impl Tree {
         self.inner.view.load()
     }
 
-    /// As [`Tree::view`], to keep.
-    pub(crate) fn view_full(&self) -> Arc<View> {
-        self.inner.view.load_full()
+    /// The view that a snapshot reads.
+    pub(crate) fn view_at(&self, at: &Snapshot) -> Guard<Arc<View>> {
+        let view = self.view();
+        self.inner.kept_views.of(at.seqno()).map_or(view, Guard::from_inner)
+    }
+
+    pub(crate) fn kept_views(&self) -> &KeptViews {
+        &self.inner.kept_views
     }
 
     pub(crate) fn config(&self) -> Arc<TreeConfig> {

@@ -194,7 +194,7 @@ fn fitting_level(version: &Version, table: &TableRecord) -> usize {
 impl Core {
     /// Numbers nothing: seals the tree's memtable, and returns a seqno that no write has, above
     /// all in the sealed memtable and below all in the next one. Durable with the log's next sync.
-    fn number_nothing(&self, tree: &Tree) -> Result<Seqno, Error> {
+    pub(super) fn number_nothing(&self, tree: &Tree) -> Result<Seqno, Error> {
         let nothing = WriteBatch::nothing();
         let queue = self.log.queue()?;
         if tree.is_dropped() {

@@ -14,6 +14,7 @@ use crate::version::edit::TableRecord;
 pub(crate) mod backfill;
 pub mod backup;
 pub(crate) mod checkpoint;
+mod drop_files;
 pub(crate) mod ingest;
 pub mod inspect;
 pub(crate) mod repair;

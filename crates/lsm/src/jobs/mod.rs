@@ -182,6 +182,7 @@ impl Core {
     pub(crate) fn poll_job(&self) -> Result<bool, Error> {
         self.log.check()?;
         self.seal_what_holds_the_log()?;
+        self.release_kept_views();
         self.survey_if_due();
         let Some(job) = self.next_job(&mut self.jobs.running.lock()) else { return Ok(false) };
         let outcome = self.run(job);

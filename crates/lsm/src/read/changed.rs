@@ -49,7 +49,7 @@ impl std::fmt::Debug for Changed {
 
 impl Changed {
     pub(crate) fn new(tree: &Tree, (start, end): KeyRange, since: Seqno, at: &Snapshot) -> Self {
-        let (sources, at) = (tree.view().younger(&start, &end, since, at), at.seqno());
+        let (sources, at) = (tree.view_at(at).younger(&start, &end, since, at), at.seqno());
         let direction = Direction::Forward;
         let merged = MergeIter::new(sources, direction, beginning(&start, direction));
         Self {

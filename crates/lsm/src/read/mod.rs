@@ -2,6 +2,7 @@
 
 pub(crate) mod changed;
 pub(crate) mod get;
+pub(crate) mod kept_views;
 pub(crate) mod merge_iter;
 mod multi;
 pub(crate) mod range;

@@ -3,6 +3,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
+use arc_swap::Guard;
 use bytes::Bytes;
 
 use super::get::merge;
@@ -80,7 +81,7 @@ impl Scan {
             Direction::Forward => (low, high),
             Direction::Reverse => (high, low),
         };
-        let view = tree.view_full();
+        let view = Guard::into_inner(tree.view_at(at));
         let sources = view.sources(&start, &end, direction, at);
         let is_past = |key: &[u8]| is_past(&end, direction, key);
         let merged = MergeIter::until(sources, direction, beginning(&start, direction), is_past)

@@ -12,6 +12,7 @@
 //! A write never adds an entry, so bulk loads leave the cache alone. Eviction is S3-FIFO, and
 //! depends only on the sequence of calls: shards are chosen by an unseeded hash.
 
+mod evict;
 mod ranges;
 mod value;
 

@@ -16,6 +16,7 @@ mod concurrent;
 mod crash;
 mod damage;
 mod driver;
+mod drop_files;
 mod faults;
 mod figures;
 mod filter_bits;
