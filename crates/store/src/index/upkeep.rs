@@ -20,9 +20,13 @@ const BUILD_ROWS: usize = 1_024;
 const CLEANUP_ENTRIES: usize = 256;
 const STEP_BYTES: usize = 4 << 20;
 
-/// The cleanup passes one current entry for this many writes. That bounds its useless reads, and
-/// also the number of stale entries for each current one.
+/// The cleanup hurries until it has passed one current entry for this many writes. That bounds the
+/// number of stale entries for each current one.
 const WRITES_PER_CHECK: u64 = 8;
+
+/// It then continues slowly, until it has passed this many for each write. So its reads follow the
+/// writes and not the size of the index.
+const CHECKS_PER_WRITE: u64 = 8;
 
 impl Indexer<'_> {
     /// Returns whether the next step is due at once.
@@ -80,10 +84,12 @@ impl Indexer<'_> {
     fn clean(&self, after: &mut Bytes, pace: &mut Pace) -> Result<bool, StoreError> {
         let writes = self.index.writes.swap(0, Ordering::Relaxed);
         if writes > 0 {
+            let checks = pace.checks.saturating_add(writes.saturating_mul(CHECKS_PER_WRITE));
             // The rest of this pass, and a whole one.
-            *pace = Pace { passes: 2, writes: pace.writes + writes };
+            *pace = Pace { passes: 2, writes: pace.writes + writes, checks };
         }
-        if pace.passes == 0 {
+        if pace.passes == 0 || pace.checks == 0 {
+            *pace = Pace::default();
             return Ok(false);
         }
         let start = Bound::Excluded(after.clone().max(Bytes::from_static(PROGRESS_KEY)));
@@ -93,15 +99,16 @@ impl Indexer<'_> {
             let (entry, digest) = found?;
             if self.deadline_at((&entry, &digest), &snapshot, &mut bytes)?.is_some() {
                 pace.writes = pace.writes.saturating_sub(WRITES_PER_CHECK);
+                pace.checks -= 1;
             } else {
                 self.remove_if_stale(&entry)?;
             }
-            if entries == CLEANUP_ENTRIES || bytes >= STEP_BYTES {
+            if entries == CLEANUP_ENTRIES || pace.checks == 0 || bytes >= STEP_BYTES {
                 *after = Bytes::copy_from_slice(&entry);
                 return Ok(pace.writes > 0);
             }
         }
-        (*after, *pace) = (Bytes::new(), Pace { passes: pace.passes - 1, writes: 0 });
+        (*after, *pace) = (Bytes::new(), Pace { passes: pace.passes - 1, writes: 0, ..*pace });
         Ok(false)
     }
 
@@ -115,12 +122,16 @@ impl Indexer<'_> {
             return Ok(());
         }
         let digest = if self.index.is_merged { self.index.tree.get_latest(entry)? } else { None };
-        let row = self.table.row_now(&stored_key)?;
-        if self.deadline(&key, &row, (entry, &digest.unwrap_or_default())).is_some() {
+        let (row, digest) = (self.table.row_now(&stored_key)?, digest.unwrap_or_default());
+        if self.deadline(&key, &row, (entry, &digest)).is_some() {
             return Ok(());
         }
         let mut batch = WriteBatch::new();
         batch.delete(&self.index.tree, entry);
+        if !digest.is_empty() && row.entries().is_empty() {
+            // A merged row that left with its SSTable still has a mark, which a merge removes.
+            self.index.mark(&mut batch, &key);
+        }
         locked.write_unseen(batch)
     }
 }

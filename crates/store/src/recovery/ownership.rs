@@ -7,7 +7,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use meridian_lsm::WriteBatch;
+use meridian_lsm::{Db, Looked, WriteBatch};
 use meridian_topology::Gate;
 use meridian_types::{KeyspaceId, VnodeId};
 
@@ -41,6 +41,7 @@ pub struct Promise<'a> {
 
 /// Stores ownership records and drops vnodes.
 pub(crate) struct Ownership<'a> {
+    pub(crate) db: &'a Db,
     pub(crate) engine: &'a Engine,
     pub(crate) node: &'a LocalNode,
     pub(crate) tables: &'a Tables,
@@ -105,6 +106,7 @@ impl Ownership<'_> {
         locked.passing.stream = None;
         let begun = version(&locked);
         drop(locked);
+        self.drop_files(keyspace, vnode)?;
         while self.drop_some(&self.writer.lock(&vnodes, vnode)?, &mut after)? {}
         self.writer.trim_counter_history(&vnodes, vnode, |_| true)?;
         let mut locked = self.writer.lock(&vnodes, vnode)?;
@@ -132,6 +134,20 @@ impl Ownership<'_> {
         Ok(())
     }
 
+    /// Drops the SSTables inside the vnode's range unread. That leaves the rows at its ends.
+    fn drop_files(&self, keyspace: KeyspaceId, vnode: VnodeId) -> Result<(), StoreError> {
+        let range = self.tables.stored_range(vnode);
+        for table in self.tables.of_keyspace(keyspace, None) {
+            match self.db.drop_files(&table.tree, &range) {
+                Ok(rows) => table.indexes.note_removed(rows),
+                Err(meridian_lsm::Error::TreeDropped { .. }) => {}
+                // Without a vnode lock, nothing keeps the store open.
+                Err(cause) => return self.engine.check_open().and(Err(cause.into())),
+            }
+        }
+        Ok(())
+    }
+
     /// Deletes the next rows after a position, advances it, and returns whether there may be more.
     fn drop_some(
         &self,
@@ -141,25 +157,28 @@ impl Ownership<'_> {
         let (keyspace, vnode) = locked.id();
         let snapshot = self.engine.snapshot().uncached();
         let (mut batch, mut rows) = (WriteBatch::new(), 0);
-        for table in self.tables.of_keyspace(keyspace, after.as_ref()) {
+        'tables: for table in self.tables.of_keyspace(keyspace, after.as_ref()) {
             let (first, end) = self.tables.stored_range(vnode);
             let last = after.take().filter(|(id, _)| *id == table.def.id);
             let start = last.map_or(first, |(_, key)| Bound::Excluded(key));
-            let mut scan = table.tree.scan((start, end), &snapshot);
-            while let Some((key, _)) = scan.next_ref().map_err(|cause| table.failed(b"", cause))? {
-                batch.delete(&table.tree, key);
-                table.indexes.note_change(&mut batch, key);
+            // Unlike a scan, this reads no blob and merges no operand.
+            let mut keys = table.tree.changed((start, end), 0, &snapshot);
+            let failed = |cause| table.failed(b"", cause);
+            while let Looked::Changed(key) = keys.look(&mut { usize::MAX }).map_err(failed)? {
+                if keys.deleted_at().is_none() {
+                    batch.delete(&table.tree, &key);
+                    table.indexes.note_change(&mut batch, &key);
+                }
                 rows += 1;
                 if rows == DROPPED_ROWS {
-                    locked.write_unseen(batch)?;
-                    *after = Some((table.def.id, Bytes::copy_from_slice(key)));
-                    return Ok(true);
+                    *after = Some((table.def.id, key));
+                    break 'tables;
                 }
             }
         }
-        if rows > 0 {
+        if !batch.is_empty() {
             locked.write_unseen(batch)?;
         }
-        Ok(false)
+        Ok(rows == DROPPED_ROWS)
     }
 }

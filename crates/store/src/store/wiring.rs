@@ -155,7 +155,7 @@ impl Store {
     }
 
     pub(super) fn ownership(&self) -> Ownership<'_> {
-        let Owners { engine, node, tables, minter, caches, writer, .. } = &*self.owners;
-        Ownership { engine, node, tables, minter, caches, writer }
+        let Owners { db, engine, node, tables, minter, caches, writer, .. } = &*self.owners;
+        Ownership { db, engine, node, tables, minter, caches, writer }
     }
 }

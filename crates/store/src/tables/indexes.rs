@@ -59,6 +59,8 @@ pub(crate) struct Pace {
     pub(crate) passes: u8,
     /// Writes that have not yet been paid for with checks.
     pub(crate) writes: u64,
+    /// How many more current entries the cleanup may check.
+    pub(crate) checks: u64,
 }
 
 impl Index {
@@ -109,7 +111,7 @@ impl Index {
     }
 
     /// Adds the mark that has a row merged again.
-    fn mark(&self, batch: &mut WriteBatch, key: &[u8]) {
+    pub(crate) fn mark(&self, batch: &mut WriteBatch, key: &[u8]) {
         if self.is_merged {
             let mark = index::mark(UNMERGED, key);
             batch.put(&self.tree, &mark, b"");
@@ -249,6 +251,13 @@ impl Indexes {
         for index in self.list.load().iter() {
             index.writes.fetch_add(1, Ordering::Relaxed);
             index.key_of(stored_key).inspect(|key| index.mark(batch, key));
+        }
+    }
+
+    /// Has the cleanup look for the entries of rows that have left without a write.
+    pub(crate) fn note_removed(&self, rows: u64) {
+        for index in self.list.load().iter() {
+            index.writes.fetch_add(rows, Ordering::Relaxed);
         }
     }
 
