@@ -102,6 +102,9 @@ pub const VERIFICATION_PAUSE_MS: u64 = 20;
 /// How long after a start the first round begins, at most, in milliseconds.
 pub const VERIFICATION_FIRST_MS: u64 = 600_000;
 
+/// How long after a start an interrupted round continues, in milliseconds. Links are up by then.
+pub const VERIFICATION_RESUME_MS: u64 = 30_000;
+
 /// Vnodes that a node copies or hands over at once because a layout changes, besides its other pulls: a few messages'. So
 /// many at most are sealed and not pulled yet: their reads need both lists of owners.
 pub const MOVES_AT_ONCE: usize = 4 * PULL_BATCH;

@@ -11,7 +11,9 @@ use meridian_types::Millis;
 
 use crate::forgetting::VnodeName;
 use crate::jitter::Jitter;
-use crate::limits::{VERIFICATION_FIRST_MS, VERIFICATION_PAUSE_MS, VERIFICATION_ROUND};
+use crate::limits::{
+    VERIFICATION_FIRST_MS, VERIFICATION_PAUSE_MS, VERIFICATION_RESUME_MS, VERIFICATION_ROUND,
+};
 
 /// How fast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +73,8 @@ pub struct Verification {
     options: VerificationOptions,
     /// When the round began.
     began: Millis,
+    /// How old the round was then, if an earlier process had begun it.
+    age_ms: u64,
     /// Where the next vnodes are found.
     cursor: Option<VnodeName>,
     queue: VecDeque<VnodeName>,
@@ -93,7 +97,19 @@ impl Verification {
         let mut jitter = Jitter::new(options.seed);
         let rest = options.interval_ms.min(VERIFICATION_FIRST_MS);
         let state = State::Resting { until: now.plus(jitter.around(rest)) };
-        Self { options, began: now, cursor: None, queue: VecDeque::new(), state, jitter }
+        Self { options, began: now, age_ms: 0, cursor: None, queue: VecDeque::new(), state, jitter }
+    }
+
+    /// Takes over a round that an earlier process began `age_ms` ago. It continues within `vnode`,
+    /// or has ended if there is none. Call it before the first event.
+    pub fn resume(&mut self, age_ms: u64, vnode: Option<VnodeName>) {
+        (self.age_ms, self.cursor) = (age_ms, vnode);
+        if let Some(vnode) = vnode {
+            let until = self.began.plus(self.options.interval_ms.min(VERIFICATION_RESUME_MS));
+            self.state = State::Pausing { until, vnode, first: false };
+        } else if let Some(soonest) = self.next_wakeup() {
+            self.rest(soonest);
+        }
     }
 
     /// Takes note of an event, and says what is to be done.
@@ -105,7 +121,7 @@ impl Verification {
     ) {
         match (event, self.state) {
             (VerificationEvent::TimePassed, State::Resting { until }) if until <= now => {
-                (self.began, self.cursor) = (now, None);
+                (self.began, self.age_ms, self.cursor) = (now, 0, None);
                 self.find(out);
             }
             (VerificationEvent::TimePassed, State::Pausing { until, vnode, first })
@@ -157,8 +173,12 @@ impl Verification {
             return self.find(out);
         }
         out.push(VerificationAction::EndRound);
-        let next = self.began.plus(self.jitter.around(self.options.interval_ms));
-        let soonest = now.plus(VERIFICATION_PAUSE_MS);
+        self.rest(now.plus(VERIFICATION_PAUSE_MS));
+    }
+
+    fn rest(&mut self, soonest: Millis) {
+        let interval = self.jitter.around(self.options.interval_ms);
+        let next = self.began.plus(interval.saturating_sub(self.age_ms));
         self.state = State::Resting { until: next.max(soonest) };
     }
 }

@@ -92,3 +92,23 @@ fn what_nobody_waits_for_changes_nothing() {
     assert_eq!(run.found(&[1], None), []);
     assert_eq!(run.wait().1, compare(1, true));
 }
+
+#[test]
+fn an_interrupted_round_continues_within_its_vnode_and_keeps_its_age() {
+    let mut run = Run::new();
+    run.machine.resume(200_000, Some(vnode(5)));
+    assert_eq!(run.wait(), (VERIFICATION_RESUME_MS, compare(5, false)));
+    assert_eq!(run.compared(false), find(Some(5)));
+    assert_eq!(run.found(&[], None), [VerificationAction::EndRound]);
+    assert_eq!(run.wait(), (VERIFICATION_PAUSE_MS, find(None)), "the next round is overdue");
+}
+
+#[test]
+fn a_restart_between_rounds_neither_hastens_nor_delays_the_next() {
+    let options = VerificationOptions { interval_ms: 100 * VERIFICATION_FIRST_MS, ..OPTIONS };
+    for (age, rest) in [(40, 35..=85), (1_000, 0..=1)] {
+        let mut machine = Verification::new(options, Millis(0));
+        machine.resume(age * VERIFICATION_FIRST_MS, None);
+        assert!(rest.contains(&(machine.next_wakeup().unwrap().0 / VERIFICATION_FIRST_MS)));
+    }
+}

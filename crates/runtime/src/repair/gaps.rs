@@ -4,13 +4,13 @@
 //! or deleted, but the peer may also have lost them. Until verification has checked such a *gap*
 //! against another replica, this replica is no independent witness that those entries are gone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_crdt::{Dot, DotSet, VnodeClock};
+use meridian_crdt::{CounterSet, Dot, DotSet, VnodeClock};
 use meridian_types::{KeyspaceId, Millis, NodeId, VnodeId};
 use parking_lot::Mutex;
 
-/// The encoded size beyond which a gap is widened to its whole vnode.
+/// The encoded size beyond which a gap is widened to the dots between its first and last.
 const MAX_GAP_BYTES: usize = 4 << 10;
 
 /// The pause after the first inconclusive check of a gap. It doubles each time.
@@ -54,14 +54,13 @@ impl Gaps {
             return;
         }
         let mut places = self.0.lock();
-        let gaps = places.entry(place).or_default();
-        let gap = gaps.entry(origin).or_default();
+        let gap = places.entry(place).or_default().entry(origin).or_default();
         gap.dots.union_with(&dots);
         if gap.dots.to_bytes().len() > MAX_GAP_BYTES {
-            gaps.remove(&origin);
-            let whole = &mut gaps.entry(Origin::Anywhere).or_default().dots;
-            whole.union_with(own.dots());
-            whole.union_with(theirs.dots());
+            let span = span_of(&gap.dots);
+            for clock in [own, theirs] {
+                gap.dots.union_with(&span.intersection(&clock.dots().counted()));
+            }
         }
     }
 
@@ -72,6 +71,13 @@ impl Gaps {
             let gap = places.entry(place).or_default().entry(Origin::Anywhere).or_default();
             gap.dots.union_with(clock.dots());
         }
+    }
+
+    /// The vnodes that must be verified whole.
+    pub(super) fn whole(&self) -> BTreeSet<Place> {
+        let places = self.0.lock();
+        let whole = places.iter().filter(|(_, gaps)| gaps.contains_key(&Origin::Anywhere));
+        whole.map(|(place, _)| *place).collect()
     }
 
     pub(super) fn contains(&self, place: Place, dot: Dot) -> bool {
@@ -116,5 +122,34 @@ impl Gaps {
         if gaps.is_empty() {
             places.remove(&place);
         }
+    }
+}
+
+/// Each actor's counters from its lowest in `dots` to its highest.
+fn span_of(dots: &DotSet) -> DotSet {
+    let mut span = DotSet::default();
+    for (actor, counters) in dots.actors() {
+        let below = counters.ranges().next().map_or(0, |(first, _)| first.saturating_sub(1));
+        span.insert_counters(actor, &CounterSet::up_to(counters.highest()).above(below));
+    }
+    span
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_crdt::Actor;
+    use meridian_types::Incarnation;
+
+    use super::*;
+
+    #[test]
+    fn a_fragmented_gap_grows_to_its_span_and_not_to_the_vnode() {
+        let (gaps, place, peer) = (Gaps::default(), (KeyspaceId(1), VnodeId(0)), NodeId(2));
+        let dot = |counter| Dot::new(Actor { node: peer, incarnation: Incarnation(1) }, counter);
+        let own = (1..=20_000).filter(|it| *it <= 10_000 || it % 2 == 0);
+        let theirs = DotSet::from_iter((1..=20_000).map(dot));
+        gaps.note(place, (peer, &theirs.into()), &DotSet::from_iter(own.map(dot)).into());
+        assert_eq!(gaps.dots(place, Origin::Peer(peer)), (10_001..20_000).map(dot).collect());
+        assert!(gaps.whole().is_empty());
     }
 }

@@ -48,6 +48,7 @@ mod snapshots;
 mod space;
 mod stale_replica;
 mod stalled;
+mod verification;
 mod watch;
 mod world;
 
@@ -96,8 +97,10 @@ struct Cluster {
     collects: bool,
     /// How often it does so, and the clock skew that it assumes.
     collection: ForgettingSettings,
+    verification: VerificationSettings,
     nodes: BTreeMap<NodeId, Arc<Node>>,
     hosts: BTreeMap<NodeId, Arc<TestHost>>,
+    metrics: BTreeMap<NodeId, Arc<Metrics>>,
     sync: SyncPolicy,
     functions: OwnFunctions,
     replication: BTreeMap<String, u8>,
@@ -143,8 +146,10 @@ impl Cluster {
             workers: 0,
             collects: false,
             collection: ForgettingSettings::DEFAULT,
+            verification: VerificationSettings::DEFAULT,
             nodes: BTreeMap::new(),
             hosts: BTreeMap::new(),
+            metrics: BTreeMap::new(),
             sync,
             functions: OwnFunctions::default().with("joined", Strength::Resolver, joined),
             replication: replication.iter().map(|(dc, n)| ((*dc).to_owned(), *n)).collect(),
@@ -175,8 +180,9 @@ impl Cluster {
             registers: Arc::new(Registers::in_memory(metadata, memory).unwrap()),
             links: Box::new(TestLinker(Arc::clone(&self.world))),
         };
-        let options = self.options(id);
-        let start = async move { Node::start_on(parts, options, Arc::new(Metrics::new())).await };
+        let (options, metrics) = (self.options(id), Arc::new(Metrics::new()));
+        self.metrics.insert(id, Arc::clone(&metrics));
+        let start = async move { Node::start_on(parts, options, metrics).await };
         let node = self.world.run(start).unwrap();
         self.nodes.insert(id, Arc::new(node));
         self.hosts.insert(id, host);
@@ -208,7 +214,7 @@ impl Cluster {
             hedge_after: Some(NodeOptions::HEDGE_AFTER),
             anti_entropy_every: NodeOptions::ANTI_ENTROPY_EVERY,
             forgetting: ForgettingSettings { enabled: self.collects, ..self.collection },
-            verification: VerificationSettings::DEFAULT,
+            verification: self.verification,
             gossip_every: NodeOptions::GOSSIP_EVERY,
             keep_alive: NodeOptions::KEEP_ALIVE,
             down_after: NodeOptions::DOWN_AFTER,

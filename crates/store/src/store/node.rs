@@ -24,6 +24,24 @@ impl Store {
         self.owners.node.save(RATES_KEY, record)
     }
 
+    /// The record from which verification resumes; empty if there is none.
+    ///
+    /// # Errors
+    /// The metadata store cannot be read.
+    #[doc(hidden)]
+    pub fn verification_record(&self) -> Result<Bytes, StoreError> {
+        Ok(self.owners.node.metadata().get(VERIFICATION_KEY)?.unwrap_or_default())
+    }
+
+    /// Replaces that record durably.
+    ///
+    /// # Errors
+    /// The metadata store cannot be written; either version may be there after a restart.
+    #[doc(hidden)]
+    pub fn record_verification(&self, record: &[u8]) -> Result<(), StoreError> {
+        self.owners.node.save(VERIFICATION_KEY, record)
+    }
+
     /// The actor of the dots that this store mints.
     #[must_use]
     pub fn actor(&self) -> Actor {
@@ -167,6 +185,8 @@ impl Store {
 const HANDOFF_PAUSE_KEY: &[u8] = b"hints/paused-until";
 
 const RATES_KEY: &[u8] = b"node/rates";
+
+const VERIFICATION_KEY: &[u8] = b"node/verification";
 
 const REACHED_KEY: &[u8] = b"node/reached";
 

@@ -3,6 +3,7 @@
 //!
 //! One replica leads each vnode, so each row is read once per round on every replica.
 
+mod checkpoint;
 mod gaps;
 mod part;
 mod results;
@@ -15,20 +16,24 @@ use std::sync::Arc;
 
 use meridian_node::forgetting::VnodeName;
 use meridian_node::{Verification, VerificationAction, VerificationEvent, VerificationOptions};
-use meridian_repair::message::PullPosition;
 use meridian_store::Store;
 use meridian_types::NodeId;
+use parking_lot::Mutex;
 
 use super::Gaps;
 use crate::cluster::ClusterView;
 use crate::env::{Alarm, Env, Health, Host, Spawner, millis};
 use crate::load::Load;
 use crate::net::Rpc;
+use checkpoint::{Checkpoint, RoundProgress};
 use results::VerificationResults;
 
 pub(crate) use part::{Compared, Part};
 pub use results::Verified;
 pub(crate) use rows::Differing;
+
+/// A crash repeats at most this much of a round.
+const CHECKPOINT_EVERY_MS: u64 = 5_000;
 
 /// Compares the rows that replicas store and restores lost ones.
 pub(crate) struct Verifier {
@@ -62,18 +67,67 @@ impl Verifier {
 
     /// Runs for as long as the node does.
     pub(crate) async fn run(self: Arc<Self>) {
-        futures::future::join(Arc::clone(&self).verify_suspected(), self.run_rounds()).await;
+        let stored = self.off_thread(|this| this.load_checkpoint()).await.unwrap_or_default();
+        for &(keyspace, vnode) in &stored.pulled {
+            self.gaps.note_whole((keyspace, vnode), &self.store.clock(keyspace, vnode));
+        }
+        stored.round.ended.inspect(|wall| self.results.end_round(*wall));
+        let progress = Mutex::new(stored.round.clone());
+        futures::future::join3(
+            Arc::clone(&self).verify_suspected(),
+            Arc::clone(&self).run_rounds(&progress),
+            self.save_checkpoints(stored, &progress),
+        )
+        .await;
     }
 
-    async fn run_rounds(self: Arc<Self>) {
+    fn load_checkpoint(&self) -> Checkpoint {
+        let loaded = match self.store.verification_record() {
+            Ok(record) if record.is_empty() => return Checkpoint::default(),
+            Ok(record) => {
+                Checkpoint::from_bytes(&record, self.store.splits()).map_err(|it| it.to_string())
+            }
+            Err(error) => Err(error.to_string()),
+        };
+        loaded.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the position of verification; it starts again");
+            Checkpoint::default()
+        })
+    }
+
+    async fn save_checkpoints(
+        self: Arc<Self>,
+        mut stored: Checkpoint,
+        progress: &Mutex<RoundProgress>,
+    ) {
+        loop {
+            self.env.pause(CHECKPOINT_EVERY_MS).await;
+            let current = Checkpoint { round: progress.lock().clone(), pulled: self.gaps.whole() };
+            if current == stored {
+                continue;
+            }
+            let record = current.to_bytes(self.store.splits());
+            match self.off_thread(move |this| this.store.record_verification(&record)).await {
+                Ok(Ok(())) => stored = current,
+                Ok(Err(error)) => self.health.note_storage_error(&error),
+                Err(_aborted) => {}
+            }
+        }
+    }
+
+    async fn run_rounds(self: Arc<Self>, progress: &Mutex<RoundProgress>) {
         let settings = self.env.options().verification;
         if !settings.enabled {
             return;
         }
         let options =
             VerificationOptions { interval_ms: millis(settings.every), seed: self.env.random() };
-        let machine = Verification::new(options, self.env.now());
-        let mut round = Round { verifier: self, machine, at: None };
+        let (mut machine, at) =
+            (Verification::new(options, self.env.now()), progress.lock().clone());
+        if let Some(began) = at.began {
+            machine.resume(self.env.wall().since(began), at.vnode);
+        }
+        let mut round = Round { verifier: self, machine, at, published: progress };
         let mut alarm = Alarm::new(Arc::clone(round.verifier.env.host()));
         loop {
             alarm.until(round.machine.next_wakeup()).await;
@@ -114,14 +168,15 @@ impl Spawner for Verifier {
 }
 
 /// The verification machine and its position.
-struct Round {
+struct Round<'a> {
     verifier: Arc<Verifier>,
     machine: Verification,
-    /// Where the vnode's last part ended.
-    at: Option<PullPosition>,
+    at: RoundProgress,
+    /// The last state of `at` from which a round can resume.
+    published: &'a Mutex<RoundProgress>,
 }
 
-impl Round {
+impl Round<'_> {
     /// Steps the machine and performs its actions until it has none left.
     async fn tell(&mut self, event: VerificationEvent) {
         let mut events = VecDeque::from([event]);
@@ -131,13 +186,19 @@ impl Round {
             for action in actions {
                 match action {
                     VerificationAction::Find { after, limit } => {
+                        if after.is_none() {
+                            self.at.began = Some(self.verifier.env.wall());
+                        }
                         events.push_back(self.find(after, limit));
                     }
                     VerificationAction::Compare { vnode, first } => {
                         events.push_back(self.compare(vnode, first).await);
                     }
                     VerificationAction::EndRound => {
-                        self.verifier.results.end_round(self.verifier.env.wall());
+                        let wall = self.verifier.env.wall();
+                        self.verifier.results.end_round(wall);
+                        (self.at.ended, self.at.vnode) = (Some(wall), None);
+                        self.published.lock().clone_from(&self.at);
                     }
                 }
             }
@@ -151,12 +212,14 @@ impl Round {
     }
 
     async fn compare(&mut self, (keyspace, vnode): VnodeName, first: bool) -> VerificationEvent {
-        let after = if first { None } else { self.at.take() };
-        let part = Part { keyspace, vnode, table: None, after, mend: true };
+        self.at.vnode = Some((keyspace, vnode));
+        self.at.after.take_if(|_| first);
+        self.published.lock().clone_from(&self.at);
+        let part = Part { keyspace, vnode, table: None, after: self.at.after.take(), mend: true };
         let compared = self.verifier.verify_part(&part).await;
         self.verifier.load.throttle_verification(compared.bytes).await;
         self.verifier.note_compared(&part, &compared);
-        self.at = compared.next;
-        VerificationEvent::Compared { more: self.at.is_some() }
+        self.at.after = compared.next;
+        VerificationEvent::Compared { more: self.at.after.is_some() }
     }
 }

@@ -26,7 +26,7 @@ type UnrepairedRow = (KeyspaceId, VnodeId, TableId, Bytes);
 /// The verification results for the vnodes that a node leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Verified {
-    /// The wall-clock time at which the last round ended; `None` if none has since startup.
+    /// The wall-clock time at which the last round ended; `None` if none has.
     pub last_round: Option<Millis>,
     /// The vnodes of the last round in which a replica was absent.
     pub incomplete: u64,
