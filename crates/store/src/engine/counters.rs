@@ -18,6 +18,11 @@ impl Count {
     pub(crate) fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
+
+    /// Returns the count and resets it.
+    pub(crate) fn take(&self) -> u64 {
+        self.0.swap(0, Ordering::Relaxed)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -32,4 +37,6 @@ pub(crate) struct Counters {
     pub(crate) counted_rows: Count,
     pub(crate) forgotten_entries: Count,
     pub(crate) forgotten_rows: Count,
+    /// The collected keys without a date that trimming has not heard of.
+    pub(crate) undated_keys: Count,
 }

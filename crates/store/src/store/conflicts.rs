@@ -5,14 +5,15 @@ use std::ops::Bound;
 use bytes::Bytes;
 use meridian_crdt::DotSet;
 use meridian_crdt::discards::Discards;
-use meridian_lsm::WriteBatch;
+use meridian_lsm::{KeyRange, WriteBatch};
 use meridian_types::{ConflictPolicy, Millis, RingPosition, RowKey, TableId};
 
 use super::Store;
 use crate::error::StoreError;
-use crate::format::key::{end_behind, token_of};
+use crate::format::key::{end_behind, successor, token_of};
 use crate::format::records::DISCARDED;
 use crate::tables::table::Table;
+use crate::watch::trim_schedule::Lists;
 use crate::write::conflicts::{decode, record_key};
 
 /// A page ends after this many records, or bytes of them.
@@ -52,7 +53,8 @@ impl Store {
     ) -> Result<Page<(RingPosition, Discards)>, StoreError> {
         let (end, table) = (end_behind(&record_key(table, b"")), self.owners.tables.get(table)?);
         let after = record_key(table.def.id, &table.stored_key(after.token, &after.key));
-        let (records, has_more) = self.discard_records(after, end)?;
+        let (records, has_more) =
+            self.discard_records((Bound::Excluded(after), Bound::Excluded(end)))?;
         let rows = records.into_iter().map(|(key, mut kept)| {
             let stored = key.slice(ROW_AT..);
             kept.expire(table.conflicts.keep_ms, now);
@@ -97,16 +99,22 @@ impl Store {
         self.owners.engine.sync().map(drop)
     }
 
-    /// Removes one page of what need not be kept. Returns its last key, if more follow.
+    /// Removes one page of what need not be kept. Returns where the next page starts.
     pub(super) fn trim_discarded(
         &self,
-        after: Option<Bytes>,
+        from: Bytes,
         now: Millis,
     ) -> Result<Option<Bytes>, StoreError> {
-        let after = after.unwrap_or(Bytes::from_static(&[DISCARDED]));
-        let (records, has_more) =
-            self.discard_records(after, Bytes::from_static(&[DISCARDED + 1]))?;
-        let next = records.last().filter(|_| has_more).map(|(key, _)| key.clone());
+        let super::Owners { engine, tables, trims, .. } = &*self.owners;
+        let lists = Lists {
+            tree: engine.records(),
+            snapshot: &engine.snapshot().uncached(),
+            end: Bytes::from_static(&[DISCARDED + 1]),
+            retention: &|id| Some(tables.get(id).ok()?.conflicts.keep_ms),
+        };
+        let Some((range, end)) = trims.next(&lists, from, now)? else { return Ok(None) };
+        let (records, has_more) = self.discard_records(range)?;
+        let next = records.last().filter(|_| has_more).map_or(end, |(key, _)| successor(key));
         let mut dropped = WriteBatch::new();
         for (key, mut kept) in records {
             let id = key[1..].first_chunk().map(|id| TableId(u32::from_be_bytes(*id)));
@@ -116,6 +124,7 @@ impl Store {
             };
             let (count, keep_ms) = (kept.all().len(), table.conflicts.keep_ms);
             kept.expire(keep_ms, now);
+            kept.all().iter().for_each(|write| trims.kept(&key, write.at));
             if kept.all().len() < count {
                 self.update_discarded(&table, &key, |kept| kept.expire(keep_ms, now))?;
             }
@@ -123,16 +132,11 @@ impl Store {
         if !dropped.is_empty() {
             self.owners.db.write(dropped)?;
         }
-        Ok(next)
+        Ok(Some(next))
     }
 
-    fn discard_records(
-        &self,
-        after: Bytes,
-        end: Bytes,
-    ) -> Result<Page<(Bytes, Discards)>, StoreError> {
+    fn discard_records(&self, range: KeyRange) -> Result<Page<(Bytes, Discards)>, StoreError> {
         let (engine, mut page, mut bytes) = (&self.owners.engine, Vec::new(), 0);
-        let range = (Bound::Excluded(after), Bound::Excluded(end));
         for record in engine.records().scan(range, &engine.snapshot().uncached()) {
             if page.len() >= PAGE_RECORDS || bytes >= PAGE_BYTES {
                 return Ok((page, true));

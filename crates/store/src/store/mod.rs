@@ -35,6 +35,7 @@ use crate::tables::hot_keys::HotKeys;
 use crate::vnode::recent_dots::RecentDots;
 use crate::vnode::retired::RetiredActors;
 use crate::vnode::session_waiters::WaitingRoom;
+use crate::watch::trim_schedule::TrimSchedule;
 use crate::write::Writer;
 use crate::write::counter_history::CounterHistory;
 
@@ -70,6 +71,7 @@ struct Owners {
     retired: RetiredActors,
     reports: PeerReports,
     waiting: WaitingRoom,
+    trims: TrimSchedule,
 }
 
 /// A handle that does not keep the data directory open.

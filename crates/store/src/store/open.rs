@@ -36,6 +36,7 @@ use crate::tables::{Tables, TablesConfig, dropped};
 use crate::vnode::recent_dots::RecentDots;
 use crate::vnode::retired::RetiredActors;
 use crate::vnode::session_waiters::WaitingRoom;
+use crate::watch::trim_schedule::TrimSchedule;
 use crate::write::conflicts::ConflictTracker;
 use crate::write::counter_history::CounterHistory;
 use crate::write::{Derived, Writer};
@@ -245,6 +246,7 @@ impl Start<'_> {
             retired: RetiredActors::new(clocks),
             reports: PeerReports::default(),
             waiting: WaitingRoom::default(),
+            trims: TrimSchedule::default(),
             db,
             engine,
             node,

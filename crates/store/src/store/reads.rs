@@ -143,13 +143,21 @@ impl Store {
         from: Option<Bytes>,
         now: Millis,
     ) -> Result<Option<Bytes>, StoreError> {
-        let super::Owners { db, engine, tables, writer, .. } = &*self.owners;
+        let super::Owners { db, engine, tables, writer, trims, counters, .. } = &*self.owners;
         engine.check_open()?;
-        if from.as_ref().is_some_and(|key| key.starts_with(&[DISCARDED])) {
-            return self.trim_discarded(from, now);
+        if from.is_none() && counters.undated_keys.take() > 0 {
+            trims.reset();
         }
-        let list = Retention { db, tables, writer, list: CollectedKeys(engine.records()), now };
-        list.trim(from)?.map_or_else(|| self.trim_discarded(None, now), |next| Ok(Some(next)))
+        let next = match from {
+            Some(from) if from[..] >= [DISCARDED][..] => self.trim_discarded(from, now),
+            from => {
+                let list = CollectedKeys(engine.records());
+                let next = Retention { db, tables, writer, schedule: trims, list, now }.trim(from);
+                next.map(|next| next.or(Some(Bytes::from_static(&[DISCARDED]))))
+            }
+        };
+        // The pass that ends here has not seen its whole list.
+        next.inspect_err(|_| trims.reset())
     }
 
     /// Records that a pull is about to add the peer's clock to a copy of the vnode. The peer may

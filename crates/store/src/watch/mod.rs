@@ -6,4 +6,5 @@ pub(crate) mod history;
 pub(crate) mod retention;
 mod rows;
 pub(crate) mod traces;
+pub(crate) mod trim_schedule;
 mod trims;

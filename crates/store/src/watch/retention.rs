@@ -1,13 +1,14 @@
 //! Removes collected keys from their list once the table's `watch_retention` has passed.
 
-use std::ops::Bound;
 use std::time::Duration;
 
 use bytes::Bytes;
+use meridian_crdt::DotSet;
 use meridian_lsm::{Db, WriteBatch};
-use meridian_types::{Millis, TableId, TableSettings, duration};
+use meridian_types::{Millis, TableSettings, VnodeId, duration};
 
 use super::history::{CollectedKeys, HEAD_AT, Listed, UNDATED, table_of};
+use super::trim_schedule::{Lists, TrimSchedule};
 use crate::error::StoreError;
 use crate::format::key::token_of;
 use crate::format::records::{COLLECTED_DOTS, COLLECTED_KEY};
@@ -18,11 +19,22 @@ use crate::write::Writer;
 const DEFAULT_RETENTION: Duration = Duration::from_hours(24);
 const PAGE_RECORDS: usize = 2_000;
 
-/// One page of a pass over the list.
+/// The records that change under one holding of a vnode's lock.
+const LOCKED_RECORDS: usize = 128;
+
+/// A record that needs a date, or has outlived the retention.
+struct Due {
+    vnode: VnodeId,
+    key: Bytes,
+    listed: Listed,
+}
+
+/// One page of a pass over the lists.
 pub(crate) struct Retention<'a> {
     pub(crate) db: &'a Db,
     pub(crate) tables: &'a Tables,
     pub(crate) writer: &'a Writer,
+    pub(crate) schedule: &'a TrimSchedule,
     pub(crate) list: CollectedKeys<'a>,
     pub(crate) now: Millis,
 }
@@ -30,14 +42,24 @@ pub(crate) struct Retention<'a> {
 impl Retention<'_> {
     /// Returns where the next page starts.
     pub(crate) fn trim(&self, from: Option<Bytes>) -> Result<Option<Bytes>, StoreError> {
-        let start = Bound::Included(from.unwrap_or(Bytes::from_static(&[COLLECTED_KEY])));
-        let end = Bound::Excluded(Bytes::from_static(&[COLLECTED_DOTS + 1]));
-        let snapshot = self.db.snapshot().uncached();
+        let snapshot = &self.db.snapshot().uncached();
         // The view is the later one, so a table that it lacks has been dropped.
-        let (mut records, view) =
-            (self.list.0.scan((start, end), &snapshot), self.tables.pinned_view());
-        let mut dropped = WriteBatch::new();
-        let mut setting: Option<(TableId, Duration)> = None;
+        let view = self.tables.pinned_view();
+        let setting = |table: &Table| retention_of(&table.settings);
+        let lists = Lists {
+            tree: self.list.0,
+            snapshot,
+            end: Bytes::from_static(&[COLLECTED_DOTS + 1]),
+            retention: &|id| {
+                Some(setting(view.tables.get(&id)?).as_millis().try_into().unwrap_or(u64::MAX))
+            },
+        };
+        let from = from.unwrap_or(Bytes::from_static(&[COLLECTED_KEY]));
+        let Some((range, end)) = self.schedule.next(&lists, from, self.now)? else {
+            return Ok(None);
+        };
+        let mut records = self.list.0.scan(range, snapshot);
+        let (mut dropped, mut due, mut owner) = (WriteBatch::new(), Vec::new(), None);
         for stored in records.by_ref().take(PAGE_RECORDS) {
             let (key, value) = stored?;
             let Some(id) = table_of(&key) else { continue };
@@ -48,33 +70,46 @@ impl Retention<'_> {
             if !key.starts_with(&[COLLECTED_KEY]) {
                 continue;
             }
-            setting.take_if(|(of, _)| *of != id);
-            let read = || (id, retention_of(&view.catalog.table_settings(&table.def.name)));
-            let (listed, (_, retention)) =
-                (Listed::from_bytes(&value)?, setting.get_or_insert_with(read));
-            if listed.at == UNDATED || has_passed(*retention, listed.at, self.now) {
-                self.date_or_remove(table, &key, listed)?;
+            // A page of keys belongs to one table.
+            let (_, retention) = *owner.get_or_insert_with(|| (table, setting(table)));
+            let listed = Listed::from_bytes(&value)?;
+            if listed.at == UNDATED || has_passed(retention, listed.at, self.now) {
+                let token = token_of(&key[HEAD_AT..]).unwrap_or_default();
+                due.push(Due { vnode: self.tables.count().vnode_of(token), key, listed });
+            } else {
+                self.schedule.kept(&key, listed.at);
             }
+        }
+        if let Some((table, _)) = owner {
+            let by_vnode = due.chunk_by(|one, other| one.vnode == other.vnode);
+            let mut groups = by_vnode.flat_map(|it| it.chunks(LOCKED_RECORDS));
+            groups.try_for_each(|group| self.date_or_remove(table, group))?;
         }
         if !dropped.is_empty() {
             self.db.write(dropped)?;
         }
-        Ok(records.next().transpose()?.map(|(key, _)| key))
+        Ok(Some(records.next().transpose()?.map_or(end, |(key, _)| key)))
     }
 
-    fn date_or_remove(&self, table: &Table, key: &[u8], listed: Listed) -> Result<(), StoreError> {
-        let vnode = self.tables.count().vnode_of(token_of(&key[HEAD_AT..]).unwrap_or_default());
-        let (vnode, mut batch) = (self.writer.lock(&table.vnodes, vnode)?, WriteBatch::new());
-        if self.list.get(key)?.as_ref() != Some(&listed) {
-            return Ok(());
+    /// Changes records of one vnode, except those that were written again.
+    fn date_or_remove(&self, table: &Table, group: &[Due]) -> Result<(), StoreError> {
+        let Some(first) = group.first() else { return Ok(()) };
+        let vnode = self.writer.lock(&table.vnodes, first.vnode)?;
+        let (mut batch, mut removed) = (WriteBatch::new(), DotSet::default());
+        for Due { key, listed, .. } in group {
+            if self.list.get(key)?.as_ref() != Some(listed) {
+                continue;
+            }
+            if listed.at == UNDATED {
+                let dated = Listed { at: self.now, dots: listed.dots.clone() };
+                batch.put(self.list.0, key, dated.to_bytes());
+            } else {
+                batch.delete(self.list.0, key);
+                removed.union_with(&listed.dots);
+            }
         }
-        if listed.at == UNDATED {
-            batch.put(self.list.0, key, Listed { at: self.now, ..listed }.to_bytes());
-        } else {
-            batch.delete(self.list.0, key);
-            self.list.note_removed(&mut batch, (&vnode, table.def.id), &listed.dots)?;
-        }
-        vnode.write_unseen(batch)
+        self.list.note_removed(&mut batch, (&vnode, table.def.id), &removed)?;
+        if batch.is_empty() { Ok(()) } else { vnode.write_unseen(batch) }
     }
 }
 

@@ -20,6 +20,7 @@ mod lives;
 mod lost;
 mod model;
 mod orders;
+mod passes;
 mod process_crash;
 mod pulls;
 mod reservations;

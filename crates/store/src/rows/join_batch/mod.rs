@@ -291,6 +291,7 @@ fn note_collected(
         &went,
         UNDATED,
     )?;
+    joiner.counters.undated_keys.add_many(went.len());
     // What was overwritten is covered by what came.
     if after.entries().iter().all(|entry| before.entry(entry.dot).is_some()) {
         vnode.note_agreed(batch, &went.into());
