@@ -71,6 +71,21 @@ fn one_of_several_creations_of_a_table_wins() {
 }
 
 #[test]
+fn past_names_do_not_fill_the_catalog() {
+    let cluster = Cluster::of(3);
+    cluster.world.pass(10_000);
+    let mut aged = Catalog::default();
+    for n in 0..Catalog::MAX_JOINED {
+        aged.restore_dropped(format!("geo.past{n}").parse().unwrap(), 1);
+    }
+    for node in cluster.nodes.values() {
+        node.store().join_catalog(&aged).unwrap();
+    }
+    assert_eq!(race(&cluster, 0, &[table("geo.next", Lww)]), [CREATED]);
+    assert!(agreed_catalog(&cluster).has_horizon());
+}
+
+#[test]
 fn one_of_several_creations_of_a_keyspace_wins() {
     let cluster = Cluster::of(3);
     let factors = [1, 2, 3];

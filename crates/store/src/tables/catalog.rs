@@ -16,6 +16,8 @@ use crate::metadata::Metadata;
 const CATALOG_KEY: &[u8] = b"store/catalog";
 /// The first byte of the record; JSON follows.
 const CATALOG_VERSION: u8 = 1;
+/// That of a catalog with a drop horizon, which older releases would ignore.
+const HORIZON_VERSION: u8 = 2;
 
 /// The catalog as a start finds it.
 #[derive(Debug)]
@@ -64,7 +66,7 @@ impl FoundCatalog {
 pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Catalog, StoreError> {
     let damaged = |cause: String| StoreError::CorruptRecord { record: "catalog".to_owned(), cause };
     match bytes.split_first() {
-        Some((&CATALOG_VERSION, json)) => {
+        Some((&(CATALOG_VERSION | HORIZON_VERSION), json)) => {
             let catalog: Catalog =
                 serde_json::from_slice(json).map_err(|cause| damaged(cause.to_string()))?;
             match catalog.check() {
@@ -78,7 +80,7 @@ pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Catalog, StoreError> {
 }
 
 pub(crate) fn to_bytes(catalog: &Catalog) -> Result<Vec<u8>, StoreError> {
-    let mut bytes = vec![CATALOG_VERSION];
+    let mut bytes = vec![if catalog.has_horizon() { HORIZON_VERSION } else { CATALOG_VERSION }];
     serde_json::to_writer(&mut bytes, catalog).map_err(|cause| StoreError::CorruptRecord {
         record: "catalog".to_owned(),
         cause: cause.to_string(),

@@ -94,6 +94,16 @@ mod tests {
     }
 
     #[test]
+    fn a_drop_horizon_needs_version_2() {
+        let stored = b"\x02{\"keyspaces\":{},\"tables\":{},\"dropped\":{\"ks.t\":7},\
+            \"table_horizon\":{\"floor\":2,\"start\":6,\"ids\":{\"99\":6}}}";
+        let catalog = from_bytes(stored).unwrap();
+        assert_eq!(catalog.times_dropped(&"ks.other".parse().unwrap()), 2);
+        assert!(catalog.dropped_tables().eq([meridian_types::TableId(99)]));
+        assert_eq!(to_bytes(&catalog).unwrap(), stored);
+    }
+
+    #[test]
     fn what_is_saved_is_there_and_what_is_damaged_is_missing() {
         let (fs, dir) = (MemFs::new(), Path::new("/d"));
         fs.create_dir_all(dir).unwrap();

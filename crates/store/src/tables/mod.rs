@@ -33,6 +33,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use self::catalog::compaction_of;
 use self::conflicts::TableConflicts;
+use self::dropped::DroppedKeyspaces;
 use self::table::{Place, Table};
 use crate::engine::Engine;
 use crate::error::StoreError;
@@ -53,8 +54,7 @@ pub(crate) struct View {
     pub(crate) keyspaces: BTreeMap<KeyspaceId, Arc<Vnodes>>,
     /// The keyspaces that have replicas in several datacenters.
     pub(crate) multi_dc: BTreeSet<KeyspaceId>,
-    /// Keyspaces that were dropped since the start. Background work may still be finishing on them.
-    pub(crate) dropped_keyspaces: BTreeMap<KeyspaceId, Arc<Vnodes>>,
+    pub(crate) dropped_keyspaces: DroppedKeyspaces,
 }
 
 /// The settings of [`Tables`], which are fixed until a restart or split.
@@ -121,14 +121,11 @@ impl Tables {
         tables.filter(|table| table.def.keyspace == keyspace).cloned().collect()
     }
 
-    /// The vnodes of a keyspace, even if it was dropped since the start.
+    /// The vnodes of a keyspace, even if it was dropped recently.
     pub(crate) fn vnodes(&self, keyspace: KeyspaceId) -> Result<Arc<Vnodes>, StoreError> {
         let view = self.view();
-        let known = view
-            .keyspaces
-            .get(&keyspace)
-            .or_else(|| view.dropped_keyspaces.get(&keyspace))
-            .cloned();
+        let known =
+            view.keyspaces.get(&keyspace).or_else(|| view.dropped_keyspaces.get(keyspace)).cloned();
         known.ok_or(StoreError::UnknownKeyspace(keyspace))
     }
 
@@ -259,9 +256,12 @@ impl Tables {
         }
         // A tree that an earlier change failed to drop must not serve a new index.
         indexes::retain(&self.db, self.pinned_view().tables.values())?;
-        catalog::save(&**self.node.metadata(), &catalog)?;
-        catalog_copy::save(&*self.config.fs, &self.config.dir, &catalog)?;
-        self.install(Arc::new(catalog))?;
+        let first = dropped::before_reuse(&self.view().catalog, &catalog);
+        for catalog in first.into_iter().chain([catalog]) {
+            catalog::save(&**self.node.metadata(), &catalog)?;
+            catalog_copy::save(&*self.config.fs, &self.config.dir, &catalog)?;
+            self.install(Arc::new(catalog))?;
+        }
         Ok(true)
     }
 
@@ -270,7 +270,7 @@ impl Tables {
         let before = self.pinned_view();
         let mut keyspaces = before.keyspaces.clone();
         let mut dropped_keyspaces = before.dropped_keyspaces.clone();
-        dropped_keyspaces
+        let released = dropped_keyspaces
             .extend(keyspaces.extract_if(.., |id, _| catalog.is_dropped_keyspace(*id)));
         for def in catalog.keyspaces_in_use().into_values() {
             let (TablesConfig { count, floor, fs, .. }, life) = (&self.config, self.node.life());
@@ -306,6 +306,7 @@ impl Tables {
         self.view.store(Arc::new(view));
         // New requests can no longer reach these trees.
         dropped::remove(&self.db, &catalog)?;
+        self.remove_records(released)?;
         indexes::retain(&self.db, self.pinned_view().tables.values())
     }
 
@@ -359,8 +360,11 @@ impl Tables {
     /// Deletes the vnode records of dropped keyspaces. This runs at startup, when no background
     /// work can be updating them.
     pub(crate) fn remove_dropped_keyspaces(&self) -> Result<(), StoreError> {
-        let view = self.pinned_view();
-        for prefix in view.dropped_keyspaces.keys().flat_map(|id| records::keyspace_prefixes(*id)) {
+        self.remove_records(self.pinned_view().dropped_keyspaces.ids())
+    }
+
+    fn remove_records(&self, keyspaces: Vec<KeyspaceId>) -> Result<(), StoreError> {
+        for prefix in keyspaces.into_iter().flat_map(records::keyspace_prefixes) {
             let range = (Bound::Included(Bytes::from(prefix.clone())), Bound::Unbounded);
             let (snapshot, mut batch) = (self.engine.snapshot(), WriteBatch::new());
             for record in self.engine.records().scan(range, &snapshot) {

@@ -6,10 +6,7 @@
 use super::{Catalog, id_of};
 use crate::{KeyspaceId, TableName};
 
-/// How many dropped keyspaces of one name are recognised by their ids.
-const REMEMBERED: u32 = 1_000;
-
-fn id_of_keyspace(name: &str, generation: u32) -> KeyspaceId {
+pub(super) fn id_of_keyspace(name: &str, generation: u32) -> KeyspaceId {
     KeyspaceId(match generation {
         0 => id_of(name),
         // No name has this character.
@@ -20,11 +17,9 @@ fn id_of_keyspace(name: &str, generation: u32) -> KeyspaceId {
 impl Catalog {
     /// Drops a keyspace with all its tables. Returns whether it existed.
     pub fn drop_keyspace(&mut self, name: &str) -> bool {
-        if self.keyspaces.remove(name).is_none() {
-            return false;
-        }
-        let times = self.dropped_keyspaces.entry(name.to_owned()).or_default();
-        *times = times.saturating_add(1);
+        let Some(def) = self.keyspaces.remove(name) else { return false };
+        let generation = self.keyspace_horizon.count(&self.dropped_keyspaces, name);
+        self.keyspace_horizon.record(&mut self.dropped_keyspaces, def.name, generation, def.id.0);
         self.drop_orphaned_tables();
         self.drop_orphaned_residencies();
         true
@@ -43,26 +38,25 @@ impl Catalog {
     /// Whether the id is that of a dropped keyspace.
     #[must_use]
     pub fn is_dropped_keyspace(&self, id: KeyspaceId) -> bool {
-        let had_id = |(name, times): (&str, u32)| {
-            (times.saturating_sub(REMEMBERED)..times).any(|it| id_of_keyspace(name, it) == id)
-        };
-        !self.keyspaces.values().any(|def| def.id == id) && self.dropped_keyspaces().any(had_id)
+        !self.keyspaces.values().any(|def| def.id == id)
+            && self.dropped_keyspace_ids().any(|gone| gone == id.0)
     }
 
-    /// The id of the present or next keyspace with this name.
+    pub(super) fn dropped_keyspace_ids(&self) -> impl Iterator<Item = u32> {
+        let id = |name: &String, generation| id_of_keyspace(name, generation).0;
+        self.keyspace_horizon.dropped_ids(&self.dropped_keyspaces, id)
+    }
+
+    /// The id that a keyspace of this name must have.
     pub(super) fn keyspace_id(&self, name: &str) -> KeyspaceId {
-        id_of_keyspace(name, self.dropped_keyspaces.get(name).copied().unwrap_or(0))
+        id_of_keyspace(name, self.keyspace_horizon.count(&self.dropped_keyspaces, name))
     }
 
     /// Adopts the drops that only `other` knows, and removes their keyspaces.
     pub(super) fn join_dropped_keyspaces(&mut self, other: &Self) {
-        for (name, times) in &other.dropped_keyspaces {
-            let mine = self.dropped_keyspaces.entry(name.clone()).or_default();
-            if *mine < *times {
-                *mine = *times;
-                self.keyspaces.remove(name);
-            }
-        }
+        let Self { keyspaces, dropped_keyspaces: counts, keyspace_horizon: horizon, .. } = self;
+        horizon.join(counts, &other.keyspace_horizon, &other.dropped_keyspaces);
+        keyspaces.retain(|name, def| def.id == id_of_keyspace(name, horizon.count(counts, name)));
     }
 
     /// Drops the tables whose keyspace was dropped.

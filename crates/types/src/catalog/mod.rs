@@ -12,6 +12,9 @@
 
 mod datacenter;
 mod function;
+mod horizon;
+#[cfg(test)]
+mod horizon_tests;
 mod index;
 mod keyspace;
 mod merge;
@@ -30,6 +33,8 @@ use serde::{Deserialize, Serialize};
 use crate::{Hlc, KeyspaceId, NodeId, TableId, TableName};
 
 #[doc(hidden)]
+pub use self::horizon::DropHorizon;
+#[doc(hidden)]
 pub use self::index::{IndexColumn, IndexDefinition};
 pub use datacenter::{DatacenterDef, FirstNode, number_of_datacenter};
 pub use function::{ActiveModule, FunctionDef, ModuleDef, ModuleId, NoModuleId, Strength};
@@ -42,7 +47,7 @@ pub use table::TableEdit;
 /// A keyspace: which datacenters hold how many replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyspaceDef {
-    /// Its id, from its name and the number of dropped keyspaces that had the name.
+    /// Its id, from its name and its generation.
     pub id: KeyspaceId,
     /// Its name.
     pub name: String,
@@ -68,7 +73,7 @@ pub struct TableDef {
     pub options: TableOptions,
     /// Which definition wins where two nodes have different ones.
     pub version: Version,
-    /// How many tables had the name before it.
+    /// Higher than that of every earlier table of this name.
     #[serde(default, skip_serializing_if = "is_first")]
     pub generation: u32,
 }
@@ -106,6 +111,10 @@ pub struct Catalog {
     /// By the id of the keyspace.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     residencies: BTreeMap<u32, residency::Residency>,
+    #[serde(default, skip_serializing_if = "DropHorizon::is_unused")]
+    table_horizon: DropHorizon,
+    #[serde(default, skip_serializing_if = "DropHorizon::is_unused")]
+    keyspace_horizon: DropHorizon,
 }
 
 impl Catalog {
@@ -197,20 +206,38 @@ impl Catalog {
         replication: BTreeMap<String, u8>,
         version: Version,
     ) -> Result<&KeyspaceDef, CatalogError> {
-        let known = self.keyspaces.len() + self.dropped_keyspaces.len();
-        if (self.keyspaces.len() >= Self::MAX_TABLES || known >= Self::MAX_JOINED)
-            && !self.keyspaces.contains_key(name)
-        {
+        if self.keyspaces.contains_key(name) {
+            return Err(CatalogError::Exists(name.to_owned()));
+        }
+        if self.keyspaces.len() >= Self::MAX_TABLES {
             return Err(CatalogError::NoRoom(name.to_owned()));
         }
-        let id = self.keyspace_id(name);
+        let generation = self.keyspace_horizon.next_generation(&self.dropped_keyspaces, name);
+        let id = keyspace::id_of_keyspace(name, generation);
         if self.is_dropped_keyspace(id) {
             return Err(CatalogError::same_id(name, "a dropped keyspace"));
         }
         if let Some(holder) = self.keyspaces.values().find(|k| k.id == id && k.name != name) {
             return Err(CatalogError::same_id(name, &holder.name));
         }
+        self.check_keyspace(name, &replication)?;
+        self.keyspace_horizon.set_count(&mut self.dropped_keyspaces, name.to_owned(), generation);
         self.restore_keyspace(name, replication, version)
+    }
+
+    fn check_keyspace(
+        &self,
+        name: &str,
+        replication: &BTreeMap<String, u8>,
+    ) -> Result<(), CatalogError> {
+        crate::key::check_keyspace_name(name)?;
+        if self.keyspaces.contains_key(name) {
+            return Err(CatalogError::Exists(name.to_owned()));
+        }
+        if replication.is_empty() || replication.values().any(|&n| n == 0) {
+            return Err(CatalogError::NoReplicas(name.to_owned()));
+        }
+        Ok(())
     }
 
     /// As [`Self::create_keyspace`], for a definition that another catalog holds already.
@@ -224,13 +251,7 @@ impl Catalog {
         replication: BTreeMap<String, u8>,
         version: Version,
     ) -> Result<&KeyspaceDef, CatalogError> {
-        crate::key::check_keyspace_name(name)?;
-        if self.keyspaces.contains_key(name) {
-            return Err(CatalogError::Exists(name.to_owned()));
-        }
-        if replication.is_empty() || replication.values().any(|&n| n == 0) {
-            return Err(CatalogError::NoReplicas(name.to_owned()));
-        }
+        self.check_keyspace(name, &replication)?;
         let id = self.keyspace_id(name);
         if self.keyspaces.len() >= Self::MAX_JOINED {
             return Err(CatalogError::NoRoom(name.to_owned()));
@@ -293,6 +314,8 @@ impl Catalog {
     pub fn check(&self) -> Result<(), (String, CatalogError)> {
         let mut made = Self::default();
         made.dropped_keyspaces.clone_from(&self.dropped_keyspaces);
+        made.keyspace_horizon.clone_from(&self.keyspace_horizon);
+        made.table_horizon.clone_from(&self.table_horizon);
         for (name, def) in &self.keyspaces {
             let KeyspaceDef { replication, version, wanted, .. } = def.clone();
             let restored = made.restore_keyspace(name, replication, version).map(|_| ());
@@ -342,10 +365,10 @@ impl Catalog {
         }
         self.drop_orphaned_residencies();
         self.join_tables(other);
+        self.join_settings([&before, other]);
         self.drop_orphaned_tables();
-        for (name, settings) in &other.settings {
-            self.restore_table_settings(name.clone(), settings.clone());
-        }
+        self.remember_drops_of(&before);
+        self.remember_drops_of(other);
         for (name, function) in &other.functions {
             let mine = self.functions.entry(name.clone()).or_insert_with(|| function.clone());
             mine.join(function);

@@ -184,7 +184,7 @@ impl Catalog {
         self.settings.get(name).cloned().unwrap_or_default()
     }
 
-    /// The settings of every table name that ever had any.
+    /// The settings of every table, and empty ones for recently dropped tables that had any.
     pub fn all_table_settings(&self) -> impl Iterator<Item = (&TableName, &TableSettings)> {
         self.settings.iter()
     }
@@ -215,6 +215,30 @@ impl Catalog {
         let mine = self.settings.entry(name).or_default();
         if (mine.version, &mine.values) < (settings.version, &settings.values) {
             *mine = settings;
+        }
+    }
+
+    /// Takes the later settings of each name from two catalogs, whose tables this one has joined.
+    pub(super) fn join_settings(&mut self, sides: [&Self; 2]) {
+        let floor = self.table_horizon.floor;
+        self.settings.clear();
+        for side in sides {
+            for (name, settings) in &side.settings {
+                // The entry that emptied the settings of such an old table may have been forgotten.
+                let generation = side.times_dropped(name);
+                if floor == 0 || generation > floor || generation == self.times_dropped(name) {
+                    self.restore_table_settings(name.clone(), settings.clone());
+                }
+            }
+        }
+        self.forget_settings();
+    }
+
+    /// Removes the entries of forgotten names.
+    pub(super) fn forget_settings(&mut self) {
+        if self.table_horizon.floor > 0 {
+            let Self { settings, tables, dropped, .. } = self;
+            settings.retain(|name, _| tables.contains_key(name) || dropped.contains_key(name));
         }
     }
 

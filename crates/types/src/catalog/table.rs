@@ -14,10 +14,6 @@ use super::{
 };
 use crate::{TableId, TableName};
 
-/// Of each name, so many tables that are gone are known by their ids: writes to older ones are refused as those to a
-/// table that never was.
-const REMEMBERED: u32 = 1_000;
-
 /// A change to a table's options. The policy cannot change because it determines the row format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -69,13 +65,13 @@ impl Catalog {
         options: TableOptions,
         version: Version,
     ) -> Result<&TableDef, CatalogError> {
-        let known = self.tables.len() + self.dropped.len();
-        if (self.tables.len() >= Self::MAX_TABLES || known >= Self::MAX_JOINED)
-            && !self.tables.contains_key(name)
-        {
+        if self.tables.contains_key(name) {
+            return Err(CatalogError::Exists(name.to_string()));
+        }
+        if self.tables.len() >= Self::MAX_TABLES {
             return Err(CatalogError::NoRoom(name.to_string()));
         }
-        let generation = self.times_dropped(name);
+        let generation = self.table_horizon.next_generation(&self.dropped, name);
         let id = id_of_table(name, generation);
         if let Some(holder) = self.tables.values().find(|t| t.id == id && t.name != *name) {
             return Err(CatalogError::same_id(name.as_str(), holder.name.as_str()));
@@ -87,6 +83,7 @@ impl Catalog {
         let keyspace =
             keyspace.ok_or_else(|| CatalogError::NoKeyspace(name.keyspace().to_owned()))?;
         let name = name.clone();
+        self.table_horizon.set_count(&mut self.dropped, name.clone(), generation);
         self.restore_table(TableDef { id, keyspace, name, options, version, generation })
     }
 
@@ -127,7 +124,7 @@ impl Catalog {
     pub fn drop_table(&mut self, name: &TableName) -> bool {
         let Some(def) = self.tables.remove(name) else { return false };
         self.clear_table_settings(name);
-        self.dropped.insert(def.name, def.generation.saturating_add(1));
+        self.table_horizon.record(&mut self.dropped, def.name, def.generation, def.id.0);
         true
     }
 
@@ -151,10 +148,10 @@ impl Catalog {
         Ok(true)
     }
 
-    /// How many tables of a name are gone.
+    /// The generation below which all tables of a name are gone.
     #[must_use]
     pub fn times_dropped(&self, name: &TableName) -> u32 {
-        self.dropped.get(name).copied().unwrap_or(0)
+        self.table_horizon.count(&self.dropped, name)
     }
 
     /// Names of which tables are gone, each with how many.
@@ -167,22 +164,15 @@ impl Catalog {
         self.dropped.insert(name, times);
     }
 
-    /// The ids of tables that are gone.
+    /// The ids of tables that are gone. Those of very old ones are forgotten.
     pub fn dropped_tables(&self) -> impl Iterator<Item = TableId> {
-        let of_name = |(name, times): (&TableName, &u32)| {
-            let (name, times) = (name.clone(), *times);
-            let remembered = times.saturating_sub(REMEMBERED)..times;
-            remembered.map(move |generation| id_of_table(&name, generation))
-        };
-        self.dropped.iter().flat_map(of_name)
+        let id = |name: &TableName, generation| id_of_table(name, generation).0;
+        self.table_horizon.dropped_ids(&self.dropped, id).map(TableId)
     }
 
     /// The later definition of each name, without what either side knows to be gone.
     pub(super) fn join_tables(&mut self, other: &Self) {
-        for (name, times) in &other.dropped {
-            let mine = self.dropped.entry(name.clone()).or_default();
-            *mine = (*mine).max(*times);
-        }
+        self.table_horizon.join(&mut self.dropped, &other.table_horizon, &other.dropped);
         let rank = |def: &TableDef| (def.generation, def.version);
         for (name, def) in &other.tables {
             let mine = self.tables.entry(name.clone()).or_insert_with(|| def.clone());
@@ -190,8 +180,7 @@ impl Catalog {
                 *mine = def.clone();
             }
         }
-        let Self { tables, dropped, .. } = self;
-        let is_gone = |def: &TableDef| dropped.get(&def.name).is_some_and(|n| def.generation < *n);
-        tables.retain(|_, def| !is_gone(def));
+        let Self { tables, dropped, table_horizon, .. } = self;
+        tables.retain(|name, def| def.generation >= table_horizon.count(dropped, name));
     }
 }

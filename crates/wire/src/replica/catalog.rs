@@ -1,7 +1,7 @@
 //! Catalogs between nodes, and the modules of merge functions.
 
 use bytes::Bytes;
-use meridian_types::catalog::ActiveModule;
+use meridian_types::catalog::{ActiveModule, DropHorizon};
 use meridian_types::{
     Catalog, DatacenterDef, FirstNode, FunctionDef, KeyspaceDef, KeyspaceId, ModuleDef, ModuleId,
     NodeId, TableDef, TableName, TableSettings,
@@ -59,8 +59,20 @@ impl From<&Catalog> for v1::Catalog {
                 .dropped_keyspaces()
                 .map(|(name, times)| v1::DroppedTables { name: name.to_owned(), times })
                 .collect(),
+            table_horizon: encode_horizon(catalog.table_horizon()),
+            keyspace_horizon: encode_horizon(catalog.keyspace_horizon()),
         }
     }
+}
+
+fn encode_horizon(horizon: &DropHorizon) -> Option<v1::DropHorizon> {
+    let DropHorizon { floor, start, ids } = horizon.clone();
+    (!horizon.is_unused()).then_some(v1::DropHorizon { floor, start, ids })
+}
+
+fn decode_horizon(horizon: Option<v1::DropHorizon>) -> DropHorizon {
+    let v1::DropHorizon { floor, start, ids } = horizon.unwrap_or_default();
+    DropHorizon { floor, start, ids }
 }
 
 fn dropped((name, times): (&TableName, u32)) -> v1::DroppedTables {
@@ -104,6 +116,8 @@ impl TryFrom<v1::Catalog> for Catalog {
     /// Defines everything anew, so that a catalog from outside keeps every rule of one from here.
     fn try_from(catalog: v1::Catalog) -> Result<Self, WireFault> {
         let mut ours = Self::default();
+        ours.restore_table_horizon(decode_horizon(catalog.table_horizon));
+        ours.restore_keyspace_horizon(decode_horizon(catalog.keyspace_horizon));
         for v1::DroppedTables { name, times } in catalog.dropped_keyspaces {
             ours.restore_dropped_keyspace(name, times);
         }

@@ -60,7 +60,10 @@ use crate::v1::peer_message::Body;
 
 /// Version of everything that nodes say to each other, which a link's handshake agrees on. Raised when an older node
 /// would misread a message; fields that it may ignore need no new version.
-pub const PROTOCOL: u32 = 5;
+pub const PROTOCOL: u32 = 6;
+
+/// The first version whose nodes understand a catalog or user directory that forgets old removals.
+pub const FORGETS_SINCE: u32 = 6;
 
 /// The oldest version that this one speaks too, so that a cluster is upgraded node by node.
 pub const OLDEST_PROTOCOL: u32 = 5;

@@ -20,7 +20,7 @@ use meridian_types::{
     Catalog, CatalogError, ConflictPolicy, Hlc, KeyspaceDef, KeyspaceId, Millis, NodeId, TableEdit,
     TableId, TableMerge, TableName,
 };
-use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
+use meridian_wire::replica::{CatalogMessage, CatalogReply, FORGETS_SINCE, PeerBody};
 
 use crate::cluster::ClusterView;
 use crate::env::{Env, Host, Spawner, millis};
@@ -200,12 +200,27 @@ impl Schema {
             let version = version();
             // A publication announces one new keyspace, so an earlier one is published first.
             let change = |catalog: &mut Catalog| {
-                self.unknown_keyspace(catalog).is_none() && define(catalog, version).is_ok()
+                let applies =
+                    self.unknown_keyspace(catalog).is_none() && define(catalog, version).is_ok();
+                self.forget_old_drops(catalog);
+                applies
             };
             if self.commit_catalog(&budget, needs, change).await? {
                 return Ok(Outcome::Created { new: true });
             }
         }
+    }
+
+    /// Keeps a proposed catalog from growing with the number of past tables and keyspaces.
+    fn forget_old_drops(&self, catalog: &mut Catalog) {
+        if !catalog.has_horizon() && !self.cluster.all_speak(FORGETS_SINCE) {
+            return;
+        }
+        // A datacenter removes the layout of a dropped keyspace only with its next decision.
+        let layouts = self.cluster.layouts();
+        let known = self.cluster.topology().dcs().iter().filter_map(|dc| layouts.of(dc.id));
+        let placed = known.flat_map(|it| it.layouts.keyspaces().keys().copied());
+        catalog.forget_old_drops(&placed.collect());
     }
 
     /// Decides the next catalog and publishes it. Returns whether it contains `change`.

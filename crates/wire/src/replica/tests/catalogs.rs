@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use meridian_service::TableChange;
-use meridian_types::catalog::Version;
+use meridian_types::catalog::{DropHorizon, Version};
 use meridian_types::{
     Catalog, Compaction, Compression, ConflictPolicy, FunctionDef, Hlc, KeyspaceId, ModuleDef,
     ModuleId, NodeId, OnMergeFault, Strength, TableEdit, TableMerge, TableName, TableOptions,
@@ -68,6 +68,15 @@ pub(super) fn catalog_message() -> impl Strategy<Value = CatalogMessage> {
             }
             catalog.drop_table(&TableName::new("geo", "t1").unwrap());
             CatalogMessage::Publish(catalog)
+        }),
+        (1u32..9, any::<u32>()).prop_map(|(floor, id)| {
+            let horizon = DropHorizon { floor, start: floor + 1, ids: [(id, floor)].into() };
+            let mut forgetful = Catalog::default();
+            forgetful.restore_table_horizon(horizon.clone());
+            forgetful.restore_keyspace_horizon(horizon);
+            let (replication, version) = ([("eu".to_owned(), 3)].into(), Version::default());
+            forgetful.create_keyspace("geo", replication, version).unwrap();
+            CatalogMessage::Publish(forgetful)
         }),
         bytes().prop_map(CatalogMessage::Prove),
         module_id().prop_map(CatalogMessage::Module),
