@@ -17,9 +17,12 @@ impl Planned {
     /// Records the view that new requests use.
     pub(crate) fn note(&self, view: &CatalogView) {
         let mut all = self.0.lock();
+        all.retain(|_, views| {
+            views.retain(|view| view.strong_count() > 0);
+            !views.is_empty()
+        });
         for keyspace in view.keyspaces() {
             let views = all.entry(keyspace.def.id).or_default();
-            views.retain(|view| view.strong_count() > 0);
             if !views.iter().any(|view| view.as_ptr() == Arc::as_ptr(keyspace)) {
                 views.push(Arc::downgrade(keyspace));
             }

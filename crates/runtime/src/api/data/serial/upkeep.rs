@@ -1,6 +1,5 @@
 //! Removes the registers of idle keys and dropped tables. The rows hold all that they decided.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -70,14 +69,16 @@ impl SerialUpkeep {
         of: RegisterGroup,
         group: &Founding,
     ) -> Result<(), RequestError> {
-        let dropped: BTreeSet<_> = self.serial.store.catalog().dropped_tables().collect();
+        if self.serial.cluster.is_dropped(of.keyspace) {
+            return self.on_disk(move |this| this.registers.forget(of.kept())).await;
+        }
         let mut after = None;
         loop {
             let page = self.page(of, after).await?;
             let Some(last) = page.last() else { return Ok(()) };
             after = Some((last.table, last.key.clone()));
             let (mut unused, others): (Vec<_>, Vec<_>) =
-                page.into_iter().partition(|kept| dropped.contains(&kept.table));
+                page.into_iter().partition(|kept| self.serial.store.is_dropped(kept.table));
             let checks = others.into_iter().map(|kept| async move {
                 self.removable(of, group, &kept).await.map(|promised| (kept, promised))
             });
