@@ -35,6 +35,12 @@ pub enum UserError {
     /// The token does not exist.
     #[error("no token has this id")]
     NoToken,
+    /// An export of another cluster cannot be told from users and tokens that have ended.
+    #[error(
+        "the export is from another cluster, and has users, roles or tokens that are older than \
+         this cluster's record of revocations; import it into a new cluster"
+    )]
+    ExportTooOld,
     /// The encoded directory is damaged, or comes from a later version.
     #[error("cannot read the user directory: {0}")]
     Encoding(String),

@@ -10,6 +10,7 @@ mod limiter;
 mod revocable;
 mod role;
 mod secret;
+mod seen;
 mod usage;
 
 pub use directory::{DEFAULT_USER, Directory, Login, TokenInfo, UserInfo};
@@ -17,4 +18,5 @@ pub use error::UserError;
 pub use limiter::{Attempt, LoginLimiter, Verdict};
 pub use role::{Level, Permission, Resource, Role};
 pub use secret::{PasswordHash, Token};
+pub use seen::Author;
 pub use usage::{Excess, RateLimits, Usage};

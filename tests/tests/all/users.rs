@@ -299,3 +299,45 @@ async fn a_rate_limit_applies_to_one_user_in_every_protocol_and_is_named() -> Re
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_full_of_ended_tokens_takes_new_ones_and_a_stale_node_revives_none()
+-> Result<()> {
+    let settings = ["listen.password=the-bootstrap-password"];
+    let cluster = Cluster::start_with("three-node", &settings).await?;
+    let (nodes, root) = (cluster.nodes()?, ("default", ROOT));
+    let call = |request: &str, body: Value| -> Result<Value> {
+        let (status, reply) = rest(&nodes[0], root, request, &body.to_string());
+        anyhow::ensure!(status == 200, "{request}: {status} {reply}");
+        Ok(serde_json::from_str(&reply)?)
+    };
+    let export =
+        || Ok::<_, anyhow::Error>(call("POST /v1/users/export", json!({}))?["directory"].take());
+    let create = || call("POST /v1/tokens", json!({ "user": "bot" }));
+    let ended = (0..10_500).map(|id| (format!("{id:016x}"), json!({ "revocations": [0] })));
+    let tokens = serde_json::Map::from_iter(ended);
+    let bot = json!({ "password_version": 0, "roles": {}, "tokens": tokens });
+    let full = json!({ "version": 1, "users": { "bot": { "value": bot } } });
+    call("POST /v1/users/import", json!({ "directory": full.to_string() }))?;
+    eventually("the cluster protocol allows version 3", async || {
+        create().is_ok() && export().is_ok_and(|it| it.to_string().contains("seen"))
+    })
+    .await?;
+
+    let (revoked, kept, backup) = (create()?, create()?, export()?);
+    cluster.meridian(&["dev", "kill", &nodes[2].name])?;
+    call("POST /v1/tokens/revoke", json!({ "id": revoked["id"] }))?;
+    call("POST /v1/users/import", json!({ "directory": backup }))?;
+    cluster.meridian(&["dev", "start", &nodes[2].name])?;
+    let status = |node: &Node, created: &Value| {
+        let token = created["token"].as_str().unwrap_or_default();
+        rest(node, ("bot", token), "GET /v1/tables", "").0
+    };
+    for node in nodes.iter().rev() {
+        eventually("only the revoked token is refused", async || {
+            status(node, &kept) == 200 && status(node, &revoked) == 401
+        })
+        .await?;
+    }
+    Ok(())
+}

@@ -5,15 +5,17 @@ use std::collections::BTreeMap;
 use meridian_types::Millis;
 use serde::{Deserialize, Serialize};
 
-use crate::revocable::{Merge, Revocable};
+use crate::revocable::{Merge, Revocable, Sides};
 use crate::secret::Digest;
+use crate::seen::Seen;
 use crate::{PasswordHash, Permission, RateLimits, Role, Token, UserError};
 
 /// The name under which clients log in with the node's single password.
 pub const DEFAULT_USER: &str = "default";
 
-/// Version 2 adds rate limits and creation ids. A directory without them stays readable by older releases.
-const VERSION: u32 = 2;
+/// Version 2 adds rate limits and creation ids, and version 3 dots. A directory without them stays
+/// readable by older releases.
+const VERSION: u32 = 3;
 const MAX_NAME_BYTES: usize = 64;
 const MAX_LABEL_BYTES: usize = 128;
 
@@ -21,6 +23,7 @@ const MAX_LABEL_BYTES: usize = 128;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Directory {
     users: Users,
+    seen: Seen,
 }
 
 type Users = BTreeMap<String, Revocable<User>>;
@@ -30,6 +33,8 @@ type Users = BTreeMap<String, Revocable<User>>;
 struct Encoded<U> {
     version: u32,
     users: U,
+    #[serde(default, skip_serializing_if = "Seen::is_empty")]
+    seen: Seen,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +66,11 @@ struct StoredToken {
 }
 
 impl Merge for User {
-    fn merge(&mut self, other: &Self) {
+    fn rank(&self) -> Option<(u64, u64)> {
+        self.creation
+    }
+
+    fn merge(&mut self, other: &Self, sides: Sides<'_>) {
         // The credentials of one user must not get the roles of another.
         if self.creation != other.creation {
             if self.creation < other.creation {
@@ -72,17 +81,17 @@ impl Merge for User {
         (self.password_version, self.password) =
             (self.password_version, self.password).max((other.password_version, other.password));
         self.limits = self.limits.max(other.limits);
-        Merge::merge(&mut self.roles, &other.roles);
-        Merge::merge(&mut self.tokens, &other.tokens);
+        Merge::merge(&mut self.roles, &other.roles, sides);
+        Merge::merge(&mut self.tokens, &other.tokens, sides);
     }
 }
 
 impl Merge for Granted {
-    fn merge(&mut self, _: &Self) {}
+    fn merge(&mut self, _: &Self, _: Sides<'_>) {}
 }
 
 impl Merge for StoredToken {
-    fn merge(&mut self, other: &Self) {
+    fn merge(&mut self, other: &Self, _: Sides<'_>) {
         if *other > *self {
             self.clone_from(other);
         }
@@ -188,7 +197,7 @@ impl Directory {
     /// Whether no user has ever been created. Dropping all users does not restore this state.
     #[must_use]
     pub fn is_unused(&self) -> bool {
-        self.users.is_empty()
+        self.users.is_empty() && self.seen.is_empty()
     }
 
     /// Whether the encoding is one that 0.1.1 cannot read.
@@ -199,7 +208,12 @@ impl Directory {
 
     /// Adds the changes that only `other` has.
     pub fn merge(&mut self, other: &Self) {
-        Merge::merge(&mut self.users, &other.users);
+        Merge::merge(
+            &mut self.users,
+            &other.users,
+            Sides { ours: &self.seen, theirs: &other.seen },
+        );
+        self.seen.merge(&other.seen);
     }
 
     /// The canonical encoding, including hashes. It is empty for an unused directory.
@@ -208,9 +222,10 @@ impl Directory {
         if self.is_unused() {
             return String::new();
         }
-        let version = if self.needs_version_2() { VERSION } else { 1 };
+        let version = if self.has_dots() { VERSION } else { 1 + u32::from(self.needs_version_2()) };
+        let encoded = Encoded { version, users: &self.users, seen: self.seen.clone() };
         // Serialization fails only for map keys that are not strings.
-        serde_json::to_string(&Encoded { version, users: &self.users }).unwrap_or_default()
+        serde_json::to_string(&encoded).unwrap_or_default()
     }
 
     /// A fingerprint of an encoding, by which nodes compare their copies.
@@ -239,9 +254,14 @@ impl Directory {
         if !(1..=VERSION).contains(&version) {
             return Err(UserError::Encoding(format!("unknown format version {version}")));
         }
-        let Encoded::<Users> { users, .. } = serde_json::from_str(text).map_err(damaged)?;
+        let Encoded::<Users> { users, seen, .. } = serde_json::from_str(text).map_err(damaged)?;
         users.keys().try_for_each(|name| check_name(name))?;
-        let directory = Self { users };
+        let mut directory = Self { users, seen };
+        if !directory.dots().into_iter().all(|dot| directory.seen.covers(dot)) {
+            return Err(UserError::Encoding("a change is missing from `seen`".to_owned()));
+        }
+        // Removes the entries that say nothing.
+        directory.merge(&directory.clone());
         for (name, user) in directory.live() {
             if user.password.is_some_and(|hash| !hash.is_affordable()) {
                 return Err(UserError::Encoding(format!("the hash of `{name}` is too costly")));
@@ -336,9 +356,7 @@ impl Directory {
 /// Changes. A `revocation` argument is a random number that identifies the revocation.
 impl Directory {
     fn user_mut(&mut self, name: &str) -> Result<&mut User, UserError> {
-        check_name(name)?;
-        let user = self.users.get_mut(name).and_then(|entry| entry.value.as_mut());
-        user.ok_or_else(|| UserError::NoUser(name.to_owned()))
+        user_in(&mut self.users, name)
     }
 
     /// Creates a user without a password or roles.
@@ -350,7 +368,7 @@ impl Directory {
         if self.user(name).is_some() {
             return Err(UserError::Exists(name.to_owned()));
         }
-        self.users.entry(name.to_owned()).or_default().value = Some(User::default());
+        self.users.entry(name.to_owned()).or_default().add(User::default(), &mut self.seen);
         Ok(())
     }
 
@@ -370,7 +388,7 @@ impl Directory {
     /// The user does not exist.
     pub fn drop_user(&mut self, name: &str, revocation: u64) -> Result<(), UserError> {
         self.user_mut(name)?;
-        self.users.entry(name.to_owned()).or_default().revoke(revocation);
+        self.users.entry(name.to_owned()).or_default().revoke(revocation, &mut self.seen);
         Ok(())
     }
 
@@ -415,7 +433,8 @@ impl Directory {
     /// # Errors
     /// The user does not exist.
     pub fn grant(&mut self, name: &str, role: Role) -> Result<(), UserError> {
-        self.user_mut(name)?.roles.entry(role).or_default().value = Some(Granted {});
+        let roles = &mut user_in(&mut self.users, name)?.roles;
+        roles.entry(role).or_default().add(Granted {}, &mut self.seen);
         Ok(())
     }
 
@@ -424,12 +443,14 @@ impl Directory {
     /// # Errors
     /// The user does not exist or does not have exactly this role.
     pub fn revoke(&mut self, name: &str, role: Role, revocation: u64) -> Result<(), UserError> {
-        let entry = self.user_mut(name)?.roles.get_mut(&role).filter(|it| it.value.is_some());
-        entry.ok_or_else(|| UserError::NotGranted(name.to_owned(), role))?.revoke(revocation);
+        let entry = user_in(&mut self.users, name)?.roles.get_mut(&role);
+        let entry = entry.filter(|it| it.value.is_some());
+        let entry = entry.ok_or_else(|| UserError::NotGranted(name.to_owned(), role))?;
+        entry.revoke(revocation, &mut self.seen);
         Ok(())
     }
 
-    /// Adds a token to a user, and revokes the user's expired tokens to save space.
+    /// Adds a token to a user, and revokes the expired tokens of all users to save space.
     ///
     /// # Errors
     /// The user does not exist, or the label is invalid.
@@ -441,31 +462,41 @@ impl Directory {
         (now, expires): (Millis, Option<Millis>),
     ) -> Result<(), UserError> {
         check_label(label)?;
-        let tokens = &mut self.user_mut(name)?.tokens;
-        for entry in tokens.values_mut() {
+        self.user_mut(name)?;
+        let users = self.users.values_mut().filter_map(|entry| entry.value.as_mut());
+        for entry in users.flat_map(|user| user.tokens.values_mut()) {
             if entry.value.as_ref().and_then(|it| it.expires_ms).is_some_and(|at| at <= now.0) {
-                entry.revoke(0);
+                entry.revoke(0, &mut self.seen);
             }
         }
-        tokens.entry(token.id()).or_default().value = Some(StoredToken {
+        let stored = StoredToken {
             blake3: token.digest(),
             label: label.to_owned(),
             created_ms: now.0,
             expires_ms: expires.map(|at| at.0),
-        });
+        };
+        let tokens = &mut user_in(&mut self.users, name)?.tokens;
+        tokens.entry(token.id()).or_default().add(stored, &mut self.seen);
         Ok(())
     }
 
     /// Revokes a token. Revoking it again changes nothing.
     ///
     /// # Errors
-    /// No user ever had the token.
+    /// No user has the token, or had it recently.
     pub fn revoke_token(&mut self, id: &str) -> Result<(), UserError> {
         let mut users = self.users.values_mut().filter_map(|entry| entry.value.as_mut());
         // A token's id is never used again, so its revocation needs no unique number.
-        users.find_map(|user| user.tokens.get_mut(id)).ok_or(UserError::NoToken)?.revoke(0);
+        let entry = users.find_map(|user| user.tokens.get_mut(id)).ok_or(UserError::NoToken)?;
+        entry.revoke(0, &mut self.seen);
         Ok(())
     }
+}
+
+fn user_in<'a>(users: &'a mut Users, name: &str) -> Result<&'a mut User, UserError> {
+    check_name(name)?;
+    let user = users.get_mut(name).and_then(|entry| entry.value.as_mut());
+    user.ok_or_else(|| UserError::NoUser(name.to_owned()))
 }
 
 fn check_name(name: &str) -> Result<(), UserError> {
@@ -480,5 +511,8 @@ fn check_label(label: &str) -> Result<(), UserError> {
     if is_valid { Ok(()) } else { Err(UserError::Label) }
 }
 
+mod forget;
+#[cfg(test)]
+mod forget_tests;
 #[cfg(test)]
 mod tests;

@@ -5,28 +5,28 @@ const FIXTURE: &str = include_str!("../../fixtures/users-1.json");
 const FIXTURE_TOKEN: &[u8] =
     b"mrd_db2cde07091cfbc7_6cd48a8619cefb1b4bbadb37ac5a8066370f10da9182f22c795f8e67c0ded314";
 
-fn role(text: &str) -> Role {
+pub(super) fn role(text: &str) -> Role {
     text.parse().unwrap()
 }
 
 /// A distinct hash that costs nothing to make.
-fn hash(number: u64) -> PasswordHash {
+pub(super) fn hash(number: u64) -> PasswordHash {
     let digits = format!("{number:064x}");
     let text = format!(r#"{{"memory_kib":8,"passes":1,"salt":"{digits}","argon2id":"{digits}"}}"#);
     serde_json::from_str(&text).unwrap()
 }
 
-fn token(id: u64) -> Token {
+pub(super) fn token(id: u64) -> Token {
     Token::new(id, [7; 32])
 }
 
-fn merged(left: &Directory, right: &Directory) -> Directory {
+pub(super) fn merged(left: &Directory, right: &Directory) -> Directory {
     let mut merged = left.clone();
     merged.merge(right);
     merged
 }
 
-fn ann() -> Directory {
+pub(super) fn ann() -> Directory {
     let mut directory = Directory::default();
     directory.create_user("ann").unwrap();
     directory.set_password("ann", Some(hash(1)), Millis(100)).unwrap();
@@ -126,7 +126,7 @@ fn the_first_format_is_read_and_written() {
 #[test]
 fn damaged_and_later_encodings_are_refused() {
     for (old, new) in [
-        ("\"version\":1", "\"version\":3"),
+        ("\"version\":1", "\"version\":4"),
         ("\"passes\":2", "\"passes\":2000"),
         ("\"passes\":2", "\"passes\":2,\"locked\":true"),
         ("write:shop", "own:shop"),

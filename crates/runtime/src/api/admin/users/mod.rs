@@ -9,7 +9,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use meridian_auth::{
-    Directory, PasswordHash, RateLimits, Role, Token, TokenInfo, UserError, UserInfo,
+    Author, Directory, PasswordHash, RateLimits, Role, Token, TokenInfo, UserError, UserInfo,
 };
 use meridian_service::{CallContext, RequestError};
 use meridian_wire::operations::{
@@ -18,14 +18,18 @@ use meridian_wire::operations::{
     ListUserLimitsRequest, ListUserLimitsResponse, ListUsersRequest, ListUsersResponse,
     RevokeTokenRequest, User, UserLimits, UserToken, UsersChanged,
 };
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::env::{Env, Host, Spawner};
 pub(crate) use replica::UserReplica;
 
-/// The size beyond which nothing may be added. The rest of an operation's size limit is left for
-/// revocations and for concurrent additions on other nodes.
+/// The size of the users, roles and tokens beyond which nothing may be added.
 const MAX_DIRECTORY_BYTES: usize = 512 << 10;
+
+/// The same, including revocations. It leaves room in a directory that an older release has filled
+/// with them. The rest of an operation's size limit is for concurrent changes on other nodes.
+const MAX_ENCODED_BYTES: usize = 896 << 10;
 
 /// The most roles that one request may name.
 const MAX_ROLES: usize = 256;
@@ -44,11 +48,13 @@ pub(crate) struct UserAdmin {
     replica: Arc<UserReplica>,
     /// Bounds the memory of password hashing.
     hashing: Semaphore,
+    /// Created by the first change.
+    author: Arc<Mutex<Option<Author>>>,
 }
 
 impl UserAdmin {
     pub(crate) fn new(env: Arc<Env>, replica: Arc<UserReplica>) -> Self {
-        Self { env, replica, hashing: Semaphore::new(1) }
+        Self { env, replica, hashing: Semaphore::new(1), author: Arc::default() }
     }
 
     pub(crate) async fn create_user(
@@ -200,11 +206,10 @@ impl UserAdmin {
             return self.replica.merge(&request.directory).await.map(|()| UsersChanged::default());
         }
         let imported = Directory::decode(&request.directory).map_err(refused)?;
-        let merge = move |directory: &mut Directory| {
-            directory.merge(&imported);
-            Ok(())
-        };
-        self.change(Growth::Limited, merge).await
+        if imported.has_dots() && self.replica.has_outdated_peer() {
+            return Err(refused("some nodes cannot read this export; finish the upgrade first"));
+        }
+        self.change(Growth::Limited, move |it| it.import(imported)).await
     }
 
     /// Applies a change unless it overfills the directory or locks the operator out.
@@ -217,9 +222,19 @@ impl UserAdmin {
         let is_manageable = move |directory: &Directory| {
             has_password || directory.is_unused() || directory.has_admin()
         };
+        let (env, author) = (Arc::clone(&self.env), Arc::clone(&self.author));
+        let is_upgraded = self.replica.is_upgraded();
         let checked = move |directory: &mut Directory| {
-            let (was_manageable, bytes) = (is_manageable(directory), directory.encode().len());
-            edit(directory).map_err(refused)?;
+            let was_manageable = is_manageable(directory);
+            let (live, encoded) = (directory.live_bytes(), directory.encode().len());
+            let edited = if directory.has_dots() || is_upgraded && directory.needs_dots() {
+                let mut author = author.lock();
+                let author = author.get_or_insert_with(|| Author::new(env.random()));
+                directory.edit_as(author, env.wall(), edit)
+            } else {
+                edit(directory)
+            };
+            edited.map_err(refused)?;
             if was_manageable && !is_manageable(directory) {
                 return Err(refused(
                     "this node has no `listen.password`, so at least one user must have a password \
@@ -227,7 +242,8 @@ impl UserAdmin {
                 ));
             }
             if growth == Growth::Limited
-                && directory.encode().len() > bytes.max(MAX_DIRECTORY_BYTES)
+                && (directory.live_bytes() > live.max(MAX_DIRECTORY_BYTES)
+                    || directory.encode().len() > encoded.max(MAX_ENCODED_BYTES))
             {
                 return Err(refused(format_args!(
                     "the directory would exceed {MAX_DIRECTORY_BYTES} bytes; drop unused users"

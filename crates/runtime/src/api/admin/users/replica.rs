@@ -14,6 +14,7 @@ use meridian_store::Store;
 use meridian_transport::LinkState;
 use meridian_types::{Incarnation, NodeId};
 use meridian_wire::operations::{AdminOperation, ExportUsersRequest, ImportUsersRequest};
+use meridian_wire::replica::FORGETS_SINCE;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -96,6 +97,18 @@ impl UserReplica {
     /// Whether a listener of this node accepts the single password.
     pub(super) fn has_password(&self) -> bool {
         self.state.lock().observers.iter().filter_map(Weak::upgrade).any(|it| it.has_password())
+    }
+
+    /// Whether every member can read a directory with dots.
+    pub(super) fn is_upgraded(&self) -> bool {
+        self.cluster.all_speak(FORGETS_SINCE)
+    }
+
+    /// Whether a running peer cannot. A restore must not wait for a node that has never been up.
+    pub(super) fn has_outdated_peer(&self) -> bool {
+        let states = self.rpc.links().map(|links| links.states()).unwrap_or_default();
+        let mut linked = states.iter().filter(|peer| peer.state != LinkState::Down);
+        linked.any(|peer| peer.protocol.is_some_and(|it| it < FORGETS_SINCE))
     }
 
     /// Edits a copy of the directory and, if `edit` succeeds, stores and publishes it.
