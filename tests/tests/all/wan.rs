@@ -1,6 +1,6 @@
 //! What crosses between datacenters, on real processes.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use meridian_tests::release::{metric, rest, values};
 use meridian_tests::{Cluster, eventually};
 
@@ -65,10 +65,10 @@ async fn cross(settings: &'static [&'static str]) -> Result<u64> {
         })
         .await?;
         for node in &main {
-            let is_rebuilt = || {
-                rest(node, "GET /health", "").is_ok_and(|it| !it.to_string().contains("rebuilding"))
-            };
-            eventually("the rebuild has ended", async || is_rebuilt()).await?;
+            let health = || rest(node, "GET /health", "").map(|it| it.to_string());
+            let is_rebuilt = || health().is_ok_and(|it| !it.contains("rebuilding"));
+            let ended = eventually("the rebuild has ended", async || is_rebuilt()).await;
+            ended.with_context(|| format!("health of {}: {:?}", node.name, health()))?;
         }
         assert!((0..=KEYS).all(has_arrived));
         let rebuilt = crossed() - before;

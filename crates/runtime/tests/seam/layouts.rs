@@ -294,3 +294,19 @@ fn nobody_begins_a_chain_anew_that_another_node_may_remember() {
     // The member that was added has never answered: it might know more.
     assert!(matches!(cluster.add(1, 101), Err(DecideError::Unavailable)));
 }
+
+#[test]
+fn a_datacenter_that_lost_every_disk_in_a_partition_continues_its_chain() {
+    let dcs = [(HERE, "dc", 3), (THERE, "far", 2)];
+    let mut cluster = Cluster::in_dcs(&dcs, SyncPolicy::default());
+    cluster.world.pass(BEGUN_MS);
+    cluster.world.island.lock().extend([4, 5].map(NodeId));
+    cluster.lose_disks(1..=3, 1);
+    cluster.world.pass(10_000);
+    assert_eq!(cluster.known(HERE), [vec![(0, vec![]); 3], vec![(1, vec![]); 2]].concat());
+    cluster.world.island.lock().clear();
+    cluster.world.pass(60_000);
+    let version = cluster.add(1, 100).unwrap().version;
+    cluster.world.pass(10_000);
+    assert_eq!(cluster.known(HERE), vec![(version, vec![100]); 5]);
+}

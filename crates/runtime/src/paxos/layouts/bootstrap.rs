@@ -13,12 +13,13 @@
 //! INVARIANT: a chain is never bootstrapped twice while any node remembers it. Concurrent attempts
 //! meet at the founders, which agree to one. A later attempt needs all founders to agree again, so
 //! each must have lost its disk. They would still learn the chain in step 1 or within seconds,
-//! because every node stores the latest decree, and a node that knows one agrees to nothing. So
-//! every node of the datacenter must have lost its state, with no other node reachable. If that
-//! happens, the remote nodes that remember refuse the new chain and log it.
+//! because every node stores the latest decree, and a node that knows one agrees to nothing. A
+//! datacenter that has lost all its disks cannot tell that from being new, so without an operator it
+//! also waits for an answer from another datacenter. If an operator changes its layout before then,
+//! the remote nodes that remember refuse the new chain and log it.
 //!
 //! The cost is that all nodes of the datacenter must answer once. The first founder therefore
-//! bootstraps as soon as all are up (`upkeep`), and not at the first change, when one may be dead.
+//! bootstraps as soon as it may (`upkeep`), and not at the first change, when one may be dead.
 //! If a founder loses its disk in the milliseconds between its agreement and the last one, the
 //! chain cannot be bootstrapped.
 
@@ -57,6 +58,15 @@ pub enum BeginError {
     Learn(#[from] LearnError),
 }
 
+/// The nodes that must confirm that they know no chain, before one is bootstrapped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Confirmation {
+    /// Every node of this datacenter.
+    Local,
+    /// Those, and one node of another datacenter if there is any.
+    Remote,
+}
+
 /// The nodes that decide a datacenter's second version.
 pub(super) fn founders(topology: &Topology, dc: DcId) -> Vec<NodeId> {
     let candidates = topology.nodes_in(dc).map(|node| Candidate {
@@ -73,9 +83,10 @@ impl LayoutChain {
     /// Bootstraps this datacenter's chain, and returns its first decree or a later one.
     pub(super) async fn begin_layouts(
         self: &Arc<Self>,
+        confirmation: Confirmation,
         deadline: Millis,
     ) -> Result<Decree, BeginError> {
-        let decree = match self.look_for_decree().await? {
+        let decree = match self.look_for_decree(confirmation).await? {
             Some(known) => known,
             None => self.found_chain(deadline).await?,
         };
@@ -84,7 +95,10 @@ impl LayoutChain {
     }
 
     /// Asks all nodes for a decree of this datacenter, and returns the first one received.
-    async fn look_for_decree(self: &Arc<Self>) -> Result<Option<Decree>, BeginError> {
+    async fn look_for_decree(
+        self: &Arc<Self>,
+        confirmation: Confirmation,
+    ) -> Result<Option<Decree>, BeginError> {
         let deadline = self.env.now().plus(LOOK_MS);
         let ask = |node: NodeId| {
             let (chain, request) = (chain_of(self.env.dc()), ChainRequest::Tell { above: 0 });
@@ -97,17 +111,23 @@ impl LayoutChain {
         };
         let everybody = self.cluster.initial_topology().nodes().iter().map(|node| node.id);
         let mut asked: FuturesUnordered<_> = everybody.map(ask).collect();
-        let mut silent = None;
+        let (mut silent, mut silent_remote) = (None, None);
+        let mut is_confirmed = confirmation == Confirmation::Local;
         while let Some((node, answer)) = asked.next().await {
             match answer {
                 Some(RegisterReply::Chain(ChainReply::Superseded(decree))) => {
                     return Ok(Some(decree));
                 }
-                Some(RegisterReply::Chain(ChainReply::Knows { .. })) => {}
+                Some(RegisterReply::Chain(ChainReply::Knows { .. })) => {
+                    is_confirmed |= !self.cluster.is_near(node);
+                }
                 _ if self.cluster.is_near(node) => silent = silent.or(Some(node)),
-                _ => {}
+                // A removed datacenter will never answer.
+                _ if self.cluster.topology().node(node).is_none() => {}
+                _ => silent_remote = Some(node),
             }
         }
+        let silent = silent.or(silent_remote.filter(|_| !is_confirmed));
         silent.map_or(Ok(None), |node| Err(BeginError::Silent(node)))
     }
 

@@ -13,7 +13,7 @@ use meridian_store::RegisterError;
 use meridian_topology::DcLayouts;
 use meridian_types::{Millis, WriteId};
 
-use super::bootstrap::BeginError;
+use super::bootstrap::{BeginError, Confirmation};
 use super::{LayoutChain, MAX_BYTES};
 use crate::cluster::{KnownLayouts, chain_of};
 use crate::env::Spawner;
@@ -82,7 +82,7 @@ impl LayoutChain {
         let deadline = self.env.now().plus(DECIDE_MS);
         let mut base = match self.learner.latest_decree(self.env.dc()).await? {
             Some(latest) => latest,
-            None => self.begin_layouts(deadline).await?,
+            None => self.begin_layouts(Confirmation::Local, deadline).await?,
         };
         while self.env.now() < deadline {
             let now = self.known_by(&base)?;

@@ -15,7 +15,7 @@ use meridian_topology::DcLayouts;
 use meridian_types::WriteId;
 
 use super::LayoutChain;
-use super::bootstrap::founders;
+use super::bootstrap::{Confirmation, founders};
 
 /// How often the chain is checked.
 const LOOK_EVERY_MS: u64 = 3_000;
@@ -66,7 +66,7 @@ impl LayoutChain {
             return;
         }
         let deadline = self.env.now().plus(BEGIN_MS);
-        if let Err(error) = self.begin_layouts(deadline).await {
+        if let Err(error) = self.begin_layouts(Confirmation::Remote, deadline).await {
             tracing::debug!(%error, "cannot bootstrap the datacenter's layout acceptors yet");
         }
     }
