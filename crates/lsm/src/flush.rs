@@ -45,6 +45,7 @@ pub(crate) fn flush(core: &Core, tree: &Tree) -> Result<(), Error> {
         version: &view.version,
         is_bottom: &|_key| nothing_below,
         filter: Filter::begin(&config, now_ms, &read),
+        shadows: None,
         seen: None,
     };
     let times = TableTimes { written: now_ms, made: now_ms, ..TableTimes::default() };

@@ -261,8 +261,9 @@ pub enum Compaction {
     /// read.
     SizeTiered(Tiers),
     /// For data that is written in the order of time and expires: size-tiered among what was
-    /// written in the present window, one run for each window that is over. A run in which
-    /// everything has expired is dropped unread.
+    /// written in the present window, one run for each window that is over, and the smallest
+    /// neighbours merged beyond 32 of those. A run in which everything has expired is dropped
+    /// unread. One whose keys have all been deleted or overwritten is dropped without a rewrite.
     TimeWindow {
         /// The span of a window, in milliseconds.
         window_ms: u64,

@@ -130,7 +130,7 @@ pub struct TreeStats {
     pub compactions: u64,
     /// Compactions that only moved a table.
     pub moves: u64,
-    /// Tables removed unread because everything in them had expired.
+    /// Tables removed without a rewrite, because everything in them had expired or been replaced.
     pub drops: u64,
     /// Compactions under way.
     pub running_compactions: u64,

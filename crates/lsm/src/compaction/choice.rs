@@ -6,7 +6,7 @@
 //! tree may change its strategy at any time.
 
 use super::view::{LevelsView, Run};
-use super::{collected, deleted, expired, leveled, tiered, window};
+use super::{collected, deleted, expired, leveled, purge, tiered, window};
 use crate::options::{Compaction, LEVELS};
 
 /// A merge takes this many level-0 tables whatever their memory, or it would rewrite too much.
@@ -21,6 +21,8 @@ pub(crate) enum Action {
     Split,
     /// Nothing overlaps: they become tables of the output level as they are.
     Move,
+    /// Rewrite one table in its place, without the keys that other tables make needless.
+    Purge,
     /// Nothing in them matters any more.
     Drop,
 }
@@ -36,7 +38,8 @@ pub(crate) struct Choice {
 
 /// What the tree's strategy wants done now beside what is under way, if anything.
 pub(crate) fn choose(strategy: Compaction, view: &LevelsView) -> Option<Choice> {
-    if let Some(choice) = expired::wholly(view) {
+    // These come first, or the disk would fill while the strategy always has a merge to do.
+    if let Some(choice) = expired::wholly(view).or_else(|| purge::choose(strategy, view)) {
         return Some(choice);
     }
     let choice = match strategy {

@@ -4,6 +4,7 @@
 //! hide. Every choice moves tombstones down, drops them, or splits their table so that they can move.
 
 use super::choice::{Action, Choice};
+use super::purge;
 use super::view::{LevelsView, TableView};
 use crate::options::{Compaction, LEVELS};
 
@@ -40,7 +41,7 @@ struct Candidate<'a> {
 /// The step that frees the most for each rewritten byte. A tree takes one at a time, and only while
 /// it has no other compaction.
 pub(crate) fn choose(strategy: Compaction, view: &LevelsView) -> Option<Choice> {
-    if !view.claims.is_empty() {
+    if !view.claims.is_empty() || purge::is_used_by(strategy) {
         return None;
     }
     let single = (1..LEVELS).flat_map(|at| view.levels[at].chunks(1).map(move |one| (at, one)));

@@ -29,6 +29,10 @@ pub(crate) fn compact(core: &Core, tree: &Tree, choice: &Choice) -> Result<(), E
     let inputs: Vec<Arc<Table>> = version.tables().filter(is_input).cloned().collect();
     match choice.action {
         Action::Merge | Action::Split => {}
+        // If it fails, other compactions have their turn until the next survey.
+        Action::Purge => {
+            inputs.iter().for_each(|table| table.purgeable_percent.store(0, Ordering::Relaxed));
+        }
         // Not for nothing: it becomes the bottom, which is compressed in another way.
         Action::Move
             if compression(&tree.config(), &version, choice) != tree.config().compression => {}
@@ -43,6 +47,9 @@ pub(crate) fn compact(core: &Core, tree: &Tree, choice: &Choice) -> Result<(), E
     let read: u64 = inputs.iter().map(|table| table.record.bytes).sum();
     let written = written_bytes(&outputs);
     exchange(core, tree, &inputs, &outputs, choice.output)?;
+    if choice.action == Action::Purge && outputs.is_empty() {
+        tree.counters().drops.fetch_add(1, Ordering::Relaxed);
+    }
     let there = version.level(choice.output).iter().filter(is_input);
     let entered = read - there.map(|table| table.record.bytes).sum::<u64>();
     tree.counters().compacted(choice.output, entered, read, written);

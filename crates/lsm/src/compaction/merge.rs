@@ -9,6 +9,7 @@ use parking_lot::{Condvar, Mutex};
 use super::choice::{Action, Choice};
 use super::deleted::SPLIT_OVERLAP;
 use super::execute::{Target, write_tables};
+use super::shadows::Shadows;
 use super::stream::{Filter, Stream};
 use crate::db::Core;
 use crate::error::Error;
@@ -166,9 +167,18 @@ impl Merge {
             version: &self.version,
             is_bottom: &is_bottom,
             filter: Filter::begin(&self.config, self.now_ms, &read),
+            shadows: self.shadows(),
             seen: None,
         };
         write_tables(core, &self.config, stream, self.target.clone())
+    }
+
+    fn shadows(&self) -> Option<Shadows<'_>> {
+        let (Action::Purge, &[table]) = (self.choice.action, &self.choice.inputs[..]) else {
+            return None;
+        };
+        let horizon = self.snapshots.first().map_or(self.visible, |it| self.visible.min(*it));
+        Some(Shadows::new(&self.version, table, horizon))
     }
 
     fn sources(&self) -> Vec<Source> {

@@ -15,6 +15,8 @@ mod leveled;
 pub(crate) mod limiter;
 pub(crate) mod merge;
 pub(crate) mod outputs;
+pub(crate) mod purge;
+pub(crate) mod shadows;
 pub(crate) mod sink;
 pub(crate) mod stream;
 mod tiered;

@@ -4,13 +4,15 @@
 //! everybody, so of each stripe only the newest value or tombstone is kept, with the operands
 //! above it merged into it. What is dropped beyond that:
 //! - a tombstone beneath which there is nothing, here or further down;
-//! - a value that the compaction filter removes and no snapshot sees.
+//! - a value that the compaction filter removes and no snapshot sees;
+//! - in a purge, a key that other tables make needless.
 //!
 //! An operand that the operator refuses, or that has no operator, is kept as it is: a merge that
 //! fails must fail at the reader, not lose data here.
 
 use bytes::Bytes;
 
+use super::shadows::Shadows;
 use crate::error::Error;
 use crate::key::{Seqno, ValueKind, is_apart, kind_of, pack, seqno_of};
 use crate::options::{CompactionFilter, FilterDecision, FilterPass, TreeConfig};
@@ -78,6 +80,8 @@ pub(crate) struct Stream<'a> {
     /// Whether nothing older than the input can hold the key.
     pub(crate) is_bottom: &'a dyn Fn(&[u8]) -> bool,
     pub(crate) filter: Option<Filter<'a>>,
+    /// Set for a purge.
+    pub(crate) shadows: Option<Shadows<'a>>,
     /// The value that the filter saw last, and its tag.
     pub(crate) seen: Option<(u64, Bytes)>,
 }
@@ -93,6 +97,13 @@ impl Stream<'_> {
             return Ok(None);
         }
         let key = Bytes::copy_from_slice(self.input.key());
+        let newest = self.input.tag();
+        if self.shadows.as_mut().is_some_and(|shadows| shadows.is_purgeable(&key, newest)) {
+            while self.input.valid() && self.input.key() == key {
+                self.input.advance()?;
+            }
+            return Ok(Some((key, Vec::new())));
+        }
         self.seen = None;
         let stripes = self.stripes(&key)?;
         let bottom = (self.is_bottom)(&key);

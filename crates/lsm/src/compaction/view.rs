@@ -2,6 +2,7 @@
 //! read or changed.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
@@ -22,6 +23,10 @@ pub(crate) struct TableView {
     pub(crate) deletes: u64,
     /// The estimated size of its tombstones and the data that they hide; 0 until it is surveyed.
     pub(crate) dead_bytes: u64,
+    /// The estimated share of it that a purge would remove.
+    pub(crate) purgeable_percent: u8,
+    /// The size of its values in blob files.
+    pub(crate) blob_bytes: u64,
     pub(crate) min_seqno: Seqno,
     pub(crate) max_seqno: Seqno,
     pub(crate) times: TableTimes,
@@ -34,6 +39,10 @@ pub(crate) struct TableView {
 }
 
 impl TableView {
+    pub(crate) const fn bytes_with_blobs(&self) -> u64 {
+        self.bytes + self.blob_bytes
+    }
+
     pub(crate) fn overlaps(&self, smallest: &[u8], largest: &[u8]) -> bool {
         *self.smallest <= *largest && *smallest <= *self.largest
     }
@@ -100,6 +109,8 @@ impl LevelsView {
                     entries: record.entries,
                     deletes: record.deletes,
                     dead_bytes: table.dead_bytes.get().copied().unwrap_or(0),
+                    purgeable_percent: table.purgeable_percent.load(Ordering::Relaxed),
+                    blob_bytes: table.bytes_with_blobs() - record.bytes,
                     min_seqno: record.min_seqno,
                     max_seqno: record.max_seqno,
                     times: record.times,

@@ -2,6 +2,7 @@
 //! has some calls [`Core::poll_job`].
 
 mod refilter;
+mod samples;
 mod sink;
 mod stall;
 mod survey;

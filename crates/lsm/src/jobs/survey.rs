@@ -1,7 +1,8 @@
 //! Estimates how much disk space deleted data takes, and flushes the memtables that keep it there.
 //!
 //! A count of tombstones says nothing about the size of what they hide, so the survey looks up a
-//! sample of their keys. `compaction/deleted.rs` acts on the estimates of the tables.
+//! sample of their keys. `compaction/deleted.rs` acts on the estimates of the tables. Trees that
+//! purge their tables have those estimated in [`super::samples`].
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,7 +12,9 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
+use super::samples::Samples;
 use crate::compaction::deleted::{MIN_DEAD_BYTES, is_worthwhile};
+use crate::compaction::purge;
 use crate::db::Core;
 use crate::error::Error;
 use crate::flush::trim_log;
@@ -42,6 +45,7 @@ pub(super) struct Survey {
     last_ms: u64,
     /// By tree.
     memtables: BTreeMap<u32, Estimate>,
+    samples: Samples,
     /// Whether data was deleted since the WAL was last released.
     has_deleted: bool,
     /// [`Core::dropped`] at the last survey.
@@ -69,13 +73,24 @@ impl Core {
         let trees: Vec<Tree> = self.trees.read().values().cloned().collect();
         let dropped = self.dropped.load(Ordering::Relaxed);
         survey.has_deleted |= std::mem::replace(&mut survey.dropped, dropped) != dropped;
-        survey.has_deleted |= survey_tables(&trees) >= MIN_DEAD_BYTES;
+        let (purged, merged): (Vec<&Tree>, Vec<&Tree>) =
+            trees.iter().partition(|tree| purge::is_used_by(tree.config_ref().compaction));
+        let visible = self.shared.visible();
+        let horizon = self.shared.snapshots.held().first().map_or(visible, |it| visible.min(*it));
+        let found = survey.samples.update(&purged, horizon);
+        survey.has_deleted |= found.new_bytes + survey_tables(&merged) >= MIN_DEAD_BYTES;
         // The next survey retries after a full disk. Any other failure to write stops the database.
-        let _retried = self.flush_deleted(&mut survey, &trees);
+        let _retried = self.flush_deleted(&mut survey, &trees, found.flushes);
     }
 
-    fn flush_deleted(&self, survey: &mut Survey, trees: &[Tree]) -> Result<(), Error> {
-        let (mut earlier, mut due, mut total) = (std::mem::take(&mut survey.memtables), vec![], 0);
+    /// `due` has the trees that are flushed in any case.
+    fn flush_deleted(
+        &self,
+        survey: &mut Survey,
+        trees: &[Tree],
+        mut due: Vec<u32>,
+    ) -> Result<(), Error> {
+        let (mut earlier, mut total) = (std::mem::take(&mut survey.memtables), 0);
         for tree in trees {
             let bytes = size_of_tree(tree);
             total += bytes;
@@ -136,7 +151,7 @@ fn size_of_tree(tree: &Tree) -> u64 {
 
 /// Estimates some tables that have no estimate yet, those densest in tombstones first. Returns the
 /// dead bytes that it found.
-fn survey_tables(trees: &[Tree]) -> u64 {
+fn survey_tables(trees: &[&Tree]) -> u64 {
     let is_new = |table: &&Arc<Table>| table.record.deletes > 0 && table.dead_bytes.get().is_none();
     let mut tables = Vec::new();
     for tree in trees.iter().filter(|tree| size_of_tree(tree) >= MIN_DEAD_BYTES) {

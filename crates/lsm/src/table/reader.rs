@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -37,6 +37,8 @@ pub(crate) struct Table {
     pub(crate) record: TableRecord,
     /// The estimated size of its tombstones and the data that they hide (`jobs/survey.rs`).
     pub(crate) dead_bytes: OnceLock<u64>,
+    /// The estimated share of it that a purge would remove (`jobs/samples.rs`).
+    pub(crate) purgeable_percent: AtomicU8,
     pub(crate) properties: Properties,
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn File>,
@@ -133,6 +135,7 @@ impl Table {
         Ok(Self {
             record,
             dead_bytes: OnceLock::new(),
+            purgeable_percent: AtomicU8::new(0),
             properties,
             path,
             file,
@@ -162,6 +165,11 @@ impl Table {
             self.blobs.push(file.clone());
         }
         Ok(self)
+    }
+
+    /// Its size, with that of its values in blob files.
+    pub(crate) fn bytes_with_blobs(&self) -> u64 {
+        self.record.bytes + self.record.blobs.iter().map(|share| share.bytes).sum::<u64>()
     }
 
     pub(crate) fn blobs(&self) -> &[Arc<BlobFile>] {

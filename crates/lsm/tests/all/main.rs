@@ -31,6 +31,7 @@ mod model;
 mod multi_get;
 mod parts;
 mod prefixes;
+mod purge;
 mod reclaim;
 mod removal;
 mod repair;

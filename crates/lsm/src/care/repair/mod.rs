@@ -522,6 +522,7 @@ impl Repair<'_> {
             version: &version,
             is_bottom: &|_key| true,
             filter: None,
+            shadows: None,
             seen: None,
         };
         let compression = config.bottom_compression.unwrap_or(config.compression);
