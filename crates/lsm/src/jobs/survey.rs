@@ -22,8 +22,10 @@ use crate::key::{Seqno, ValueKind, kind_of, seqno_of};
 use crate::memtable::{MemCursor, Memtable};
 use crate::options::Compaction;
 use crate::read::merge_iter::{Direction, MergeIter, Position, Source};
+use crate::table::block::BlockCursor;
 use crate::table::cursor::TableCursor;
 use crate::table::filter::hash;
+use crate::table::parts::Leaf;
 use crate::table::reader::Table;
 use crate::tree::{Tree, View};
 use crate::wal::segment;
@@ -36,12 +38,20 @@ const READ_BYTES: u64 = 64 << 20;
 /// About so many tombstones of a table or memtable are looked up.
 const SAMPLES: u64 = 64;
 
+/// The blocks that are read of a table from before the start.
+const SAMPLED_BLOCKS: usize = 32;
+
+/// What a random read costs, in bytes of sequential reading.
+const LOOKUP_BYTES: u64 = 128 << 10;
+
 /// The approximate size of an entry besides its key and value.
 const ENTRY_BYTES: u64 = 8;
 
 /// What one survey leaves for the next.
 #[derive(Default)]
 pub(super) struct Survey {
+    /// When the database first knew the time.
+    started_ms: Option<u64>,
     last_ms: u64,
     /// By tree.
     memtables: BTreeMap<u32, Estimate>,
@@ -63,6 +73,10 @@ impl Core {
     /// A database that is never told the time is never surveyed.
     pub(super) fn survey_if_due(&self) {
         let Some(mut survey) = self.jobs.survey.try_lock() else { return };
+        if self.now_ms() == 0 {
+            return;
+        }
+        let started_ms = *survey.started_ms.get_or_insert(self.now_ms());
         // Flushes come first, because writers may wait for them.
         if self.now_ms().abs_diff(survey.last_ms) < INTERVAL_MS
             || self.sealed.load(Ordering::Acquire) > 0
@@ -78,7 +92,8 @@ impl Core {
         let visible = self.shared.visible();
         let horizon = self.shared.snapshots.held().first().map_or(visible, |it| visible.min(*it));
         let found = survey.samples.update(&purged, horizon);
-        survey.has_deleted |= found.new_bytes + survey_tables(&merged) >= MIN_DEAD_BYTES;
+        survey.has_deleted |=
+            found.new_bytes + survey_tables(&merged, started_ms) >= MIN_DEAD_BYTES;
         // The next survey retries after a full disk. Any other failure to write stops the database.
         let _retried = self.flush_deleted(&mut survey, &trees, found.flushes);
     }
@@ -151,7 +166,7 @@ fn size_of_tree(tree: &Tree) -> u64 {
 
 /// Estimates some tables that have no estimate yet, those densest in tombstones first. Returns the
 /// dead bytes that it found.
-fn survey_tables(trees: &[&Tree]) -> u64 {
+fn survey_tables(trees: &[&Tree], started_ms: u64) -> u64 {
     let is_new = |table: &&Arc<Table>| table.record.deletes > 0 && table.dead_bytes.get().is_none();
     let mut tables = Vec::new();
     for tree in trees.iter().filter(|tree| size_of_tree(tree) >= MIN_DEAD_BYTES) {
@@ -162,9 +177,18 @@ fn survey_tables(trees: &[&Tree]) -> u64 {
     while read < READ_BYTES
         && let Some((tree, table)) = tables.pop()
     {
-        let source = Source::Table(TableCursor::new(table.clone(), false));
-        found += table.dead_bytes.get_or_init(|| dead_bytes(tree, source, table.record.deletes));
-        read += table.record.bytes;
+        // Estimates are not stored, and a restart must not read all the data.
+        let is_sampled = table.record.times.made < started_ms && table.blocks() > SAMPLED_BLOCKS;
+        let (deletes, blocks) = (table.record.deletes, table.blocks().max(1) as u64);
+        if is_sampled {
+            let mean = || mean_in_some_blocks(tree, &table).unwrap_or(0);
+            found += table.dead_bytes.get_or_init(|| mean().saturating_mul(deletes));
+            read += (table.record.bytes / blocks + LOOKUP_BYTES) * SAMPLED_BLOCKS as u64;
+        } else {
+            let source = Source::Table(TableCursor::new(table.clone(), false));
+            found += table.dead_bytes.get_or_init(|| dead_bytes(tree, source, deletes));
+            read += table.record.bytes;
+        }
     }
     found
 }
@@ -193,6 +217,25 @@ fn dead_bytes(tree: &Tree, source: Source, deletes: u64) -> u64 {
     };
     // A compaction could not read damaged data either. Reads and verification report it.
     mean().unwrap_or(0).saturating_mul(deletes)
+}
+
+/// The mean of [`freed_by`] over the first tombstones of evenly spaced blocks.
+fn mean_in_some_blocks(tree: &Tree, table: &Table) -> Result<u64, Error> {
+    let (view, block_bytes) = (tree.view_full(), tree.config().block_bytes);
+    let (mut leaf, mut samples, mut bytes) = (Leaf::new(false), 0, 0);
+    let stride = table.blocks().div_ceil(SAMPLED_BLOCKS);
+    for at in (stride / 2..table.blocks()).step_by(stride) {
+        let mut cursor = BlockCursor::new(table.block(&mut leaf, at)?, Vec::new());
+        cursor.first().map_err(|cause| table.malformed(at, cause))?;
+        while cursor.valid() && kind_of(cursor.tag()) != ValueKind::Delete {
+            cursor.next().map_err(|cause| table.malformed(at, cause))?;
+        }
+        if cursor.valid() {
+            samples += 1;
+            bytes += freed_by(&view, cursor.key(), seqno_of(cursor.tag()), block_bytes)?;
+        }
+    }
+    Ok(bytes / u64::max(samples, 1))
 }
 
 /// The stored size of a tombstone, and of the key's versions between it and the next older one.
