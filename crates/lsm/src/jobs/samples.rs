@@ -62,7 +62,7 @@ impl Samples {
     /// Publishes an estimate in each table of these trees. Every snapshot sees the writes up to
     /// `horizon`.
     pub(super) fn update(&mut self, trees: &[&Tree], horizon: Seqno) -> Findings {
-        let views: Vec<_> = trees.iter().map(|tree| (tree.id(), tree.view_full())).collect();
+        let views: Vec<_> = trees.iter().map(|tree| (tree.id(), tree.view().clone())).collect();
         let mut findings =
             Findings { new_bytes: self.refresh(&views, horizon), ..Findings::default() };
         let mut earlier = std::mem::take(&mut self.tables);

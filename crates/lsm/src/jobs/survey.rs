@@ -221,7 +221,7 @@ fn dead_bytes(tree: &Tree, source: Source, deletes: u64) -> u64 {
 
 /// The mean of [`freed_by`] over the first tombstones of evenly spaced blocks.
 fn mean_in_some_blocks(tree: &Tree, table: &Table) -> Result<u64, Error> {
-    let (view, block_bytes) = (tree.view_full(), tree.config().block_bytes);
+    let (view, block_bytes) = (tree.view().clone(), tree.config().block_bytes);
     let (mut leaf, mut samples, mut bytes) = (Leaf::new(false), 0, 0);
     let stride = table.blocks().div_ceil(SAMPLED_BLOCKS);
     for at in (stride / 2..table.blocks()).step_by(stride) {
