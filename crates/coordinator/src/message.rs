@@ -307,6 +307,8 @@ pub struct PageReply {
     /// is none. It may be behind the last row, or stand alone: a replica looks at a bounded number
     /// of rows for one page, whether or not they match.
     pub end: Option<RingPosition>,
+    /// The number of rows that were looked at and left out.
+    pub skipped: u32,
 }
 
 /// A row of a page.

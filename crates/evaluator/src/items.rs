@@ -6,6 +6,7 @@ use meridian_crdt::typed::items::{
 };
 use meridian_crdt::typed::{DeadRows, TOMBSTONE_EXPIRY};
 use meridian_crdt::{Context, DotSet, Entry, Row};
+use meridian_service::account::{Account, Work};
 use meridian_service::items::{
     ItemAccess, ItemAction, ItemOperation, ItemOutcome, ItemRead, ItemWrite, StoredItem,
 };
@@ -34,10 +35,11 @@ const MAX_SIBLING_BYTES: usize = 8 << 20;
 pub(crate) fn run<S: Snapshot>(
     overlay: &mut Overlay<'_, S>,
     access: &ItemAccess,
+    account: Option<&Account>,
 ) -> Result<ItemOutcome, Stop> {
     let key = overlay.key(&access.partition)?;
     let deleted = Deleted::of(overlay.row(key, &Position::Deleted.subkey())?)?;
-    let mut partition = Partition { overlay, key, policy: access.policy, access, deleted };
+    let mut partition = Partition { overlay, key, policy: access.policy, access, deleted, account };
     match &access.operation {
         ItemOperation::Read(read) => partition.read(read),
         ItemOperation::Write(writes) => partition.write(writes),
@@ -50,9 +52,16 @@ struct Partition<'c, 'a, S: Snapshot> {
     policy: ConflictPolicy,
     access: &'c ItemAccess,
     deleted: Deleted,
+    account: Option<&'c Account>,
 }
 
 impl<S: Snapshot> Partition<'_, '_, S> {
+    fn charge(&self, work: Work) {
+        if let Some(account) = self.account {
+            account.charge(work);
+        }
+    }
+
     fn read(&mut self, read: &ItemRead) -> Result<ItemOutcome, Stop> {
         let (policy, settings) = (self.policy, self.overlay.settings);
         let clock = read.with_context.then(|| self.overlay.clock().clone());
@@ -98,6 +107,7 @@ impl<S: Snapshot> Partition<'_, '_, S> {
                 page.items.push(StoredItem { sort_key, values, version, context });
             }
         }
+        self.charge(Work { examined: live + dead, ..Work::default() });
         self.overlay.budget.charge(live + dead, bytes);
         self.overlay.budget.check().map(|()| page)
     }
@@ -238,6 +248,7 @@ impl<S: Snapshot> Partition<'_, '_, S> {
         let mut rest = range.clone();
         loop {
             let page = self.read(&ItemRead { range: rest, limit, ..ItemRead::default() })?;
+            self.charge(Work { keys: page.items.len(), ..Work::default() });
             // These tombstones also make the collector visit the vnode.
             for item in page.items {
                 self.store(&item.sort_key, (None, None), None)?;

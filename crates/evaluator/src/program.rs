@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::{Element, Format, Kind, Operation};
+use meridian_service::account::Account;
 use meridian_service::bounded::{BoundedOperation, BoundedOutcome};
 use meridian_service::items::{ItemAccess, ItemOperation, ItemOutcome};
 use meridian_service::{
@@ -75,6 +76,7 @@ pub struct Evaluation<'a, S: Snapshot> {
     is_dry_run: bool,
     /// The number of deltas before the interpreter began.
     first_delta: usize,
+    account: Option<Account>,
 }
 
 impl<'a, S: Snapshot> Evaluation<'a, S> {
@@ -85,7 +87,13 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
             abort: None,
             is_dry_run: false,
             first_delta: 0,
+            account: None,
         }
+    }
+
+    /// Sets the account that pays for the next programs.
+    pub fn set_account(&mut self, account: Option<Account>) {
+        self.account = account;
     }
 
     /// Runs a program. [`Program::Commands`] needs an interpreter.
@@ -351,7 +359,8 @@ impl<S: Snapshot> Slot for Evaluation<'_, S> {
             if let ItemOperation::Write(_) = access.operation {
                 this.check_write(this.overlay.settings.table)?;
             }
-            this.overlay.atomically(|overlay| items::run(overlay, access))
+            let account = this.account.as_ref();
+            this.overlay.atomically(|overlay| items::run(overlay, access, account))
         })
     }
 
@@ -387,6 +396,10 @@ impl<S: Snapshot> Slot for Evaluation<'_, S> {
             settings.is_unconfirmed &= !self.is_dry_run;
             settings.is_ordered |= self.is_dry_run;
         }
+    }
+
+    fn account(&self) -> Option<&Account> {
+        self.account.as_ref()
     }
 
     fn time(&self) -> Millis {

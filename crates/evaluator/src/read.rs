@@ -196,7 +196,7 @@ impl<S: Snapshot> Overlay<'_, S> {
         field: Option<&Bytes>,
         cursor: &Bytes,
     ) -> Result<(Reading, Bytes), Stop> {
-        let kind = Kind::ALL.into_iter().find(|kind| cursor.first() == Some(&(*kind as u8)));
+        let kind = KeyPart::kind_of(cursor);
         if kind.is_none() && cursor.first() != Some(&0) {
             let why = "not a valid cursor; use the cursor returned with the previous page";
             return Err(Stop::invalid("after", why));

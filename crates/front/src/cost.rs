@@ -6,15 +6,16 @@ use std::ops::Add;
 
 use bytes::Bytes;
 use meridian_crdt::typed::Operation;
+use meridian_service::account::Work;
 use meridian_service::{
     ChangeOutcome, KeyElement, KeyPart, ListCommand, ListOutcome, Outcome, Program, ReadKey,
-    Request, Results, Step, Transaction, TransactionOutcome,
+    Request, RequestError, Results, Step, Transaction, TransactionOutcome,
 };
 
 use crate::read_room::read_bytes;
 
-/// Returns the work that the output of a [`Program::Commands`] reports.
-pub(crate) type ReportedCost = fn(&Bytes) -> Cost;
+/// So many rows that a read skips count as one key. A replica passes them without sending them.
+const SKIPPED_ROWS_PER_KEY: usize = 10;
 
 /// An amount of work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,34 +84,31 @@ impl Cost {
         Self { keys: keys.max(transaction.keys.len()).max(1), bytes: transaction.bytes() }
     }
 
-    /// What is left to charge for a reply once its request was charged. A key that is in both
-    /// counts once.
-    pub(crate) const fn beyond(self, request: Self) -> Self {
-        Self { keys: self.keys.saturating_sub(request.keys), bytes: self.bytes }
+    /// The bytes that pipelined requests have returned. They return no more keys than they name.
+    pub(crate) fn of_replies(results: &[Result<Outcome, RequestError>]) -> Self {
+        results.iter().flatten().map(|it| Self { keys: 0, ..Self::of_outcome(it) }).sum()
     }
 
-    /// As [`Self::beyond`], for the outcomes of transactions.
-    pub(crate) fn of_results(
-        outcomes: &[TransactionOutcome],
-        request: Self,
-        reported: ReportedCost,
-    ) -> Self {
-        let (mut reply, mut script_bytes) = (Self::default(), 0);
-        for results in outcomes.iter().filter_map(|it| it.results.as_ref()) {
-            reply = reply
-                + match results {
-                    Results::Outcomes(outcomes) => outcomes.iter().map(Self::of_outcome).sum(),
-                    Results::List(list) => Self::of_list_outcome(list),
-                    Results::Replies(output) => {
-                        let work = reported(output);
-                        script_bytes += work.bytes;
-                        Self { keys: work.keys, bytes: output.len() }
-                    }
-                };
+    /// What transactions have returned. The keys of commands are in the account's work.
+    pub(crate) fn of_results(outcomes: &[TransactionOutcome]) -> Self {
+        let of_one = |results: &Results| match results {
+            Results::Outcomes(outcomes) => outcomes.iter().map(Self::of_outcome).sum(),
+            Results::List(list) => Self::of_list_outcome(list),
+            Results::Replies(output) => Self { keys: 0, bytes: output.len() },
+        };
+        outcomes.iter().filter_map(|it| it.results.as_ref()).map(of_one).sum()
+    }
+
+    /// What is left to charge for this reply and its `work`, once its `request` was charged. A key
+    /// that is in both the request and the reply counts once.
+    pub(crate) fn outstanding(self, work: Work, request: Self) -> Self {
+        let keys = self.keys.saturating_add(work.keys);
+        let skipped = work.examined.saturating_sub(keys) / SKIPPED_ROWS_PER_KEY;
+        Self {
+            keys: (keys + skipped).saturating_sub(request.keys),
+            // The data of a script's commands is often that of its arguments or its reply.
+            bytes: self.bytes.max(work.bytes.saturating_sub(request.bytes)),
         }
-        // The data of a script's commands is often that of its arguments or its reply.
-        reply.bytes = reply.bytes.max(script_bytes.saturating_sub(request.bytes));
-        reply.beyond(request)
     }
 }
 

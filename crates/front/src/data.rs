@@ -1,16 +1,15 @@
 //! Requests on items, indexes and bounded counters.
 
 use bytes::Bytes;
-use meridian_service::{CallContext, DataCall, DataReply, MergeFailure, RequestError};
+use meridian_service::{CallContext, DataCall, DataReply, MergeFailure, RequestError, Transacting};
 use meridian_telemetry::{Level, Operation};
 use meridian_types::{ConflictPolicy, TableName};
 use meridian_wire::client::{DataOperation, Defaults, batches};
 use meridian_wire::v1::{self, batch_step, item_write::Action};
 
 use crate::access::{Principal, permissions};
-use crate::paging::unchanged_token;
 use crate::validate::{check_context, check_cursor, check_session, invalid};
-use crate::{Cost, DoorLimits, Front, weight};
+use crate::{Cost, DoorLimits, Front, LaterPage, weight};
 
 /// A request message that [`Front::data`] serves.
 pub trait DataRequest: DataOperation {
@@ -38,10 +37,13 @@ pub trait DataRequest: DataOperation {
         0
     }
 
-    /// If it asks for a later page, a page with no data and the same cursor.
-    fn empty_page(&self) -> Option<Self::Response> {
+    /// Its cursor, if it asks for a later page.
+    fn later_page(&self) -> Option<&Bytes> {
         None
     }
+
+    /// Sets the cursor of a response that is a page.
+    fn set_next(_page: &mut Self::Response, _next: Bytes) {}
 
     /// The tables that it uses besides that of its common fields.
     ///
@@ -92,35 +94,32 @@ impl Front {
     ) -> Result<DataOutcome<O::Response>, RequestError> {
         let others = request.other_tables()?;
         let call = request.to_call(&self.defaults(), session)?;
-        let session = call.session.as_deref().map(unchanged_token);
-        if let Some(response) = request.empty_page().filter(|_| session != Some(None))
-            && self.authorize(caller, permissions::read(&call.table)).is_ok()
-            && !self.await_page(caller, &mut context).await
+        if let Some(cursor) = request.later_page()
+            && let page =
+                (LaterPage { caller, table: &call.table, cursor, session: call.session.as_deref() })
+            && let Some(empty) = page.defer(self, &mut context).await
         {
-            return Ok(DataOutcome { response, session: session.flatten(), merge_failure: None });
+            let mut response = O::Response::default();
+            O::set_next(&mut response, empty.next);
+            return Ok(DataOutcome { response, session: empty.session, merge_failure: None });
         }
         let cost = Cost { keys: request.named_keys().max(1), bytes: call.request.len() };
         let size =
             request.check(self.limits()).map(|()| Size { elements: request.elements(), cost });
         let (front, caller) = (self.clone(), caller.clone());
         self.to_the_end(async move {
-            let (DataReply { response, session }, merge_failure) =
-                front.serve_data(&caller, context, O::OPERATION, (call, others), size).await?;
-            let (bytes, response) = (response.len(), O::decode_response(response)?);
-            front.charge(&caller, || Cost { keys: O::read_keys(&response), bytes }.beyond(cost));
-            Ok(DataOutcome { response, session, merge_failure })
+            front.serve_data::<O>(&caller, context, (call, others), size).await
         })
         .await
     }
 
-    async fn serve_data(
+    async fn serve_data<O: DataRequest>(
         &self,
         caller: &Principal,
         context: CallContext,
-        operation: Operation,
         (call, other_tables): (DataCall, Vec<TableName>),
         size: Result<Size, RequestError>,
-    ) -> Result<(DataReply, Option<MergeFailure>), RequestError> {
+    ) -> Result<DataOutcome<O::Response>, RequestError> {
         let (level, writes) = (Level::from_number(call.consistency as u8), call.writes);
         let run = async {
             let permission = if writes { permissions::write } else { permissions::read };
@@ -130,7 +129,7 @@ impl Front {
             let Size { elements, cost } = size?;
             let weight = weight::of(cost.bytes, elements);
             check_session(call.session.as_deref().unwrap_or_default())?;
-            self.meter(caller, cost)?;
+            self.limiter().admit(caller, cost)?;
             let (_running, mut context) =
                 (self.memory().run(|| caller.holder(), weight, writes).await, context);
             let is_large = !writes && self.reads.expected_bytes() > 0;
@@ -139,14 +138,19 @@ impl Front {
             } else {
                 None
             };
-            let mut result = Ok(DataReply::default());
-            let serving = async { result = self.service.data(context, call).await };
+            let decoded: Transacting<'_, (Cost, O::Response, Option<Bytes>)> = Box::pin(async {
+                let DataReply { response, session } = self.service.data(context, call).await?;
+                let (bytes, response) = (response.len(), O::decode_response(response)?);
+                self.reads.note(bytes);
+                Ok((Cost { keys: O::read_keys(&response), bytes }, response, session))
+            });
+            let mut result = Ok((Cost::default(), O::Response::default(), None));
+            let serving =
+                async { result = self.limiter().metered(caller, cost, decoded, |it| it.0).await };
             let merge_failure = self.report_merges(Box::pin(serving)).await;
-            let reply = result?;
-            self.reads.note(reply.response.len());
-            Ok((reply, merge_failure))
+            result.map(|(_, response, session)| DataOutcome { response, session, merge_failure })
         };
-        self.measured(&context, (operation, level), run).await
+        self.measured(&context, (O::OPERATION, level), run).await
     }
 
     /// The policy of the items, if the table has sort keys.
@@ -175,10 +179,12 @@ impl DataRequest for v1::ReadItemsRequest {
         page.items.len().max(usize::try_from(page.count).unwrap_or(usize::MAX))
     }
 
-    fn empty_page(&self) -> Option<Self::Response> {
-        let mut page = v1::ReadItemsResponse::default();
-        page.next = Some(self.cursor.clone()?);
-        Some(page)
+    fn later_page(&self) -> Option<&Bytes> {
+        self.cursor.as_ref()
+    }
+
+    fn set_next(page: &mut Self::Response, next: Bytes) {
+        page.next = Some(next);
     }
 
     fn check(&self, limits: &DoorLimits) -> Result<(), RequestError> {
@@ -270,10 +276,12 @@ impl DataRequest for v1::QueryIndexRequest {
         page.matches.len()
     }
 
-    fn empty_page(&self) -> Option<Self::Response> {
-        let mut page = v1::QueryIndexResponse::default();
-        page.next = Some(self.cursor.clone()?);
-        Some(page)
+    fn later_page(&self) -> Option<&Bytes> {
+        self.cursor.as_ref()
+    }
+
+    fn set_next(page: &mut Self::Response, next: Bytes) {
+        page.next = Some(next);
     }
 
     fn check(&self, limits: &DoorLimits) -> Result<(), RequestError> {

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use meridian_service::pool::Holder;
 use meridian_service::{
-    AdminCall, Audience, CallContext, Effect, InSession, Interpreter, KeyWait, MergeFailure,
-    Outcome, Publication, Reporting, Request, RequestError, Reviser, Service, SessionOutcome,
-    Shard, Transaction, TransactionOutcome, UserObserver, Waiter, Watch, WatchStream, Watching,
+    AdminCall, Answers, Audience, CallContext, Effect, InSession, Interpreter, KeyWait,
+    MergeFailure, Outcome, Publication, Reporting, Request, RequestError, Reviser, Service,
+    SessionOutcome, Shard, Transaction, TransactionOutcome, UserObserver, Waiter, Watch,
+    WatchStream, Watching,
 };
 use meridian_telemetry::{Level, Operation, Panics, Requests, Task};
 use meridian_types::{ConflictPolicy, Millis, RequestId, TableName};
@@ -18,10 +20,11 @@ use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 use uuid::Uuid;
 
-use crate::access::{Audit, Authenticator, Principal, permissions};
-use crate::cost::{Cost, ReportedCost};
-use crate::labels::{labels, result_label, span_of};
+use crate::access::{Audit, Authenticator, Principal, RateLimiter, permissions};
+use crate::cost::Cost;
+use crate::labels::{labels, observe, span_of};
 use crate::memory::{ClientMemory, DEFAULT_BYTES};
+use crate::paging::defer_request;
 use crate::read_room::{ReadRoom, read_bytes};
 use crate::trace::{RequestSpan, TRACEPARENT};
 use crate::validate::{check, check_count, check_transaction};
@@ -34,10 +37,10 @@ use crate::{DoorLimits, DoorsOptions};
 pub struct Front {
     pub(crate) service: Arc<dyn Service>,
     authenticator: Arc<Authenticator>,
+    limiter: Arc<RateLimiter>,
     pub(crate) reads: Arc<ReadRoom>,
     memory: Arc<ClientMemory>,
     count_elements: CountElements,
-    pub(crate) reported_cost: ReportedCost,
     requests: Arc<Requests>,
     /// Records the panics of the listeners' tasks.
     pub panics: Panics,
@@ -57,18 +60,19 @@ impl Front {
         options: Arc<DoorsOptions>,
     ) -> Self {
         let authenticator = Arc::new(Authenticator::new(options.password.clone()));
-        let observer: Arc<dyn UserObserver> = authenticator.clone();
-        service.watch_users(&observer);
+        let limiter = Arc::new(RateLimiter::new(service.clone(), authenticator.clone()));
+        let observers: [Arc<dyn UserObserver>; 2] = [limiter.clone(), authenticator.clone()];
+        observers.iter().for_each(|observer| service.watch_users(observer));
         let (tasks, stopping) = (TaskTracker::new(), CancellationToken::new());
         let (reads, memory) =
             (Arc::new(ReadRoom::new(DEFAULT_BYTES)), ClientMemory::new(DEFAULT_BYTES));
         Self {
             service,
             authenticator,
+            limiter,
             reads,
             memory,
             count_elements: |_| 0,
-            reported_cost: |_| Cost::default(),
             requests,
             panics: Panics::default(),
             options,
@@ -83,10 +87,10 @@ impl Front {
         Self { reads: Arc::new(ReadRoom::new(bytes / 2)), memory: ClientMemory::new(bytes), ..self }
     }
 
-    /// Sets what reads the commands of a transaction and their output, whose format is the caller's.
+    /// Sets what reads the commands of a transaction, whose format is the caller's.
     #[must_use]
-    pub fn with_commands(self, count_elements: CountElements, reported_cost: ReportedCost) -> Self {
-        Self { count_elements, reported_cost, ..self }
+    pub fn with_commands(self, count_elements: CountElements) -> Self {
+        Self { count_elements, ..self }
     }
 
     /// The memory that all connections share.
@@ -107,6 +111,11 @@ impl Front {
     /// Checks the credentials of clients.
     pub fn authenticator(&self) -> &Arc<Authenticator> {
         &self.authenticator
+    }
+
+    /// Applies the users' rate limits.
+    pub fn limiter(&self) -> &RateLimiter {
+        &self.limiter
     }
 
     /// See [`Service::time`].
@@ -151,8 +160,9 @@ impl Front {
     }
 
     /// See [`Service::ask_all`].
-    pub fn ask_all<'a>(&'a self, question: &'a Publication) -> meridian_service::Asking<'a> {
-        self.service.ask_all(question)
+    pub async fn ask_all(&self, asker: impl FnOnce() -> Holder, question: &Publication) -> Answers {
+        let account = self.limiter.open_account(asker);
+        self.limiter.on_account(account.as_ref(), self.service.ask_all(question)).await
     }
 
     /// See [`Service::attend`].
@@ -255,7 +265,7 @@ impl Front {
         mut context: CallContext,
         request: Request,
     ) -> (Result<Outcome, RequestError>, Option<MergeFailure>) {
-        if let Some(empty) = self.defer_page(&caller, &mut context, &request).await {
+        if let Some(empty) = defer_request(self, &caller, &mut context, &request).await {
             return (Ok(empty), None);
         }
         let front = self.clone();
@@ -323,7 +333,7 @@ impl Front {
         let is_read = matches!(operation, Operation::Get | Operation::MultiGet | Operation::Scan);
         let (mut room, cost @ Cost { bytes, .. }) = (None, Cost::of_request(&request));
         if operation != Operation::Admin {
-            admitted = admitted.and_then(|()| self.meter(caller, cost));
+            admitted = admitted.and_then(|()| self.limiter.admit(caller, cost));
         }
         let elements = if admitted.is_ok() { weight::elements(&request) } else { 0 };
         let _running =
@@ -342,7 +352,7 @@ impl Front {
                     Some(report) => self.service.call_reporting(context, *request, report),
                     None => self.service.call(context, *request),
                 };
-                serving.instrument(span).await
+                self.limiter.metered(caller, cost, serving, Cost::of_outcome).instrument(span).await
             }
             Err(refused) => Err(refused),
         };
@@ -351,15 +361,14 @@ impl Front {
         }
         if let Ok(outcome) = &mut result {
             permissions::hide_tables(caller, outcome);
-            self.charge(caller, || Cost::of_outcome(outcome).beyond(cost));
             if is_read {
                 self.reads.note(read_bytes(outcome));
             }
         }
         drop(room);
         traced.end(self.requests.tracer(), result.as_ref().err());
-        let ended = result_label(&context, result.as_ref().err());
-        self.requests.observe(operation, level, started.elapsed(), ended);
+        let labels = (operation, level);
+        observe(&self.requests, &context, labels, started.elapsed(), result.as_ref().err());
         result
     }
 
@@ -383,29 +392,24 @@ impl Front {
             let allowed = caller.check(permissions::of_request(caller, request));
             let checked = allowed.and_then(|()| check(self.limits(), request));
             checked
-                .and_then(|()| self.meter(caller, Cost::of_request(request)))
+                .and_then(|()| self.limiter.admit(caller, Cost::of_request(request)))
                 .map_err(|error| refused.push((count + refused.len(), error)))
                 .map(|()| count += 1)
                 .is_ok()
         });
         let weight = requests.iter().map(|it| weight::of(it.bytes(), weight::elements(it))).sum();
         let _running = self.memory.run(|| caller.holder(), weight, false).await;
-        let served = self.service.call_all(context, requests, is_ordered).instrument(span).await;
+        let serving = self.service.call_all(context, requests, is_ordered);
+        let served =
+            self.limiter.metered(caller, Cost::default(), serving, |all| Cost::of_replies(all));
+        let served = served.instrument(span).await;
         let mut results = served.unwrap_or_else(|error| vec![Err(error); count]);
         refused.into_iter().for_each(|(at, error)| results.insert(at, Err(error)));
         traced.end(self.requests.tracer(), results.iter().find_map(|it| it.as_ref().err()));
         let took = started.elapsed();
-        // These requests return no more elements than they name.
-        let reply = |outcome: &Outcome| Cost { keys: 0, ..Cost::of_outcome(outcome) };
-        self.charge(caller, || results.iter().flatten().map(reply).sum());
-        for (result, (operation, level)) in results.iter().zip(labelled) {
+        for (result, labels) in results.iter().zip(labelled) {
             self.reads.note(result.as_ref().map_or(0, read_bytes));
-            self.requests.observe(
-                operation,
-                level,
-                took,
-                result_label(&context, result.as_ref().err()),
-            );
+            observe(&self.requests, &context, labels, took, result.as_ref().err());
         }
         results
     }
@@ -426,13 +430,14 @@ impl Front {
             permissions::check_transaction(&self.current(caller), &transaction)?;
             check_transaction(self.limits(), &transaction)?;
             let cost = Cost::of_transaction(&transaction);
-            self.meter(caller, cost)?;
+            self.limiter.admit(caller, cost)?;
             let weight = weight::of_transaction(&transaction, self.count_elements);
             // A dry run is read-only, so it does not wait for the turn that its transaction holds.
             let _running =
                 self.memory.run(|| caller.holder(), weight, !transaction.read_only).await;
-            let result = self.service.transact(context, transaction).await;
-            result.inspect(|it| self.charge_results(caller, cost, std::slice::from_ref(it)))
+            let serving = self.service.transact(context, transaction);
+            let reply = |it: &TransactionOutcome| Cost::of_results(std::slice::from_ref(it));
+            self.limiter.metered(caller, cost, serving, reply).await
         };
         self.measured(&context, labels, run).await
     }
@@ -467,16 +472,15 @@ impl Front {
         let run = async {
             self.check_parts(caller, &parts)?;
             let cost: Cost = parts.iter().map(Cost::of_transaction).sum();
-            self.meter(caller, cost)?;
+            self.limiter.admit(caller, cost)?;
             let weight = weight::of_parts(&parts, self.count_elements);
             // A part that only reads is staged too.
             let _running = self.memory.run(|| caller.holder(), weight, true).await;
-            let outcomes = match reviser {
-                None => self.service.transact_all(context, parts).await,
-                Some(reviser) => self.service.transact_revising(context, parts, reviser).await,
-            }?;
-            self.charge_results(caller, cost, &outcomes);
-            Ok(outcomes)
+            let serving = match reviser {
+                None => self.service.transact_all(context, parts),
+                Some(reviser) => self.service.transact_revising(context, parts, reviser),
+            };
+            self.limiter.metered(caller, cost, serving, |all| Cost::of_results(all)).await
         };
         self.measured(&context, (Operation::Batch, level), run).await
     }
@@ -512,8 +516,8 @@ impl Front {
         let traced = RequestSpan::start(self.requests.tracer(), context, operation, level);
         let result = run.instrument(span).await;
         traced.end(self.requests.tracer(), result.as_ref().err());
-        let ended = result_label(context, result.as_ref().err());
-        self.requests.observe(operation, level, started.elapsed(), ended);
+        let labels = (operation, level);
+        observe(&self.requests, context, labels, started.elapsed(), result.as_ref().err());
         result
     }
 
@@ -531,7 +535,7 @@ impl Front {
         let table = watch.table.clone();
         let open = async {
             self.authorize(&caller, permissions::read(&table))?;
-            self.meter(&caller, Cost::one(0))?;
+            self.limiter.admit(&caller, Cost::one(0))?;
             self.service.watch(context, watch).await
         };
         let events = self.measured(&context, (Operation::Scan, Level::NONE), open).await?;
@@ -568,8 +572,8 @@ impl Front {
         if let Some(mut audit) = audit {
             audit.finish(result.as_ref().err());
         }
-        let ended = result_label(&context, result.as_ref().err());
-        self.requests.observe(Operation::Admin, Level::NONE, started.elapsed(), ended);
+        let labels = (Operation::Admin, Level::NONE);
+        observe(&self.requests, &context, labels, started.elapsed(), result.as_ref().err());
         result
     }
 }

@@ -1,14 +1,30 @@
 //! How a request is described in metrics and logs.
 
+use std::time::Duration;
+
 use meridian_service::{CallContext, Request, RequestError};
-use meridian_telemetry::{Level, Operation, RequestResult, span};
+use meridian_telemetry::{Level, Operation, RequestResult, Requests, span};
 use meridian_types::ConsistencyLevel;
 
-/// Returns the `result` label of a request's metrics, and logs its error.
-pub(crate) fn result_label(context: &CallContext, error: Option<&RequestError>) -> RequestResult {
-    let Some(error) = error else { return RequestResult::Ok };
+/// Counts a request that has ended, and logs its error.
+pub(crate) fn observe(
+    requests: &Requests,
+    context: &CallContext,
+    (operation, level): (Operation, Level),
+    took: Duration,
+    error: Option<&RequestError>,
+) {
+    let Some(error) = error else {
+        return requests.observe(operation, level, took, RequestResult::Ok);
+    };
     tracing::debug!(request_id = %context.id, code = error.code().id, "request failed: {error}");
-    RequestResult::Error(error.code().name)
+    let result = RequestResult::Error(error.code().name);
+    if error.is_rate_limited() {
+        // A node that enforces a limit works as it should.
+        requests.observe_healthy(operation, level, took, result);
+    } else {
+        requests.observe(operation, level, took, result);
+    }
 }
 
 pub(crate) fn labels(request: &Request) -> (Operation, Level) {

@@ -2,6 +2,7 @@
 //!
 //! A page after the first waits for the limit. If that takes longer than a client would wait, the
 //! page comes back empty with the cursor that it was asked for. Clients accept empty pages anyway.
+//! Every protocol takes that step through [`LaterPage::defer`].
 
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use bytes::Bytes;
 use meridian_service::{
     CallContext, KeyOutcome, KeyPart, Outcome, ReadKey, Request, ScanOutcome, SessionOutcome,
 };
+use meridian_types::TableName;
 
 use crate::Front;
 use crate::access::{Principal, permissions};
@@ -16,53 +18,81 @@ use crate::access::{Principal, permissions};
 /// The longest wait of one request. It holds nothing but its connection meanwhile.
 const MAX_WAIT: Duration = Duration::from_secs(1);
 
-impl Front {
-    /// Waits until the limits admit a later page, at the expense of the request's timeout. If this
-    /// returns false, reply with an empty page and the same cursor.
-    ///
-    /// The caller comes from [`Self::meter_as_one`], and has made no request yet.
-    pub async fn await_page(&self, caller: &Principal, context: &mut CallContext) -> bool {
-        let patience = MAX_WAIT.min(context.timeout / 2);
-        let meters = &self.authenticator().meters;
-        let turn = meters.page_turn(&self.current(caller), &*self.service, patience);
+/// A request for a page after the first.
+pub struct LaterPage<'a> {
+    /// The caller comes from `RateLimiter::for_command`, and has made no request yet.
+    pub caller: &'a Principal,
+    /// The table that it reads.
+    pub table: &'a TableName,
+    /// The cursor, as the client has sent it.
+    pub cursor: &'a Bytes,
+    /// The tokens of the client's session.
+    pub session: Option<&'a [Bytes]>,
+}
+
+/// The reply to a [`LaterPage`] that the limits do not admit yet.
+pub struct EmptyPage {
+    /// The cursor of the next page.
+    pub next: Bytes,
+    /// The session's next token.
+    pub session: Option<Bytes>,
+}
+
+impl LaterPage<'_> {
+    /// Waits until the limits admit the page, at the expense of the request's timeout. Returns the
+    /// reply if they do not, and `None` if the request goes on to be served or refused.
+    pub async fn defer(self, front: &Front, context: &mut CallContext) -> Option<EmptyPage> {
+        front.limiter().has_users().then_some(())?;
+        front.authorize(self.caller, permissions::read(self.table)).ok()?;
+        let turn = front.limiter().page_turn(self.caller, MAX_WAIT.min(context.timeout / 2));
         if !turn.wait.is_zero() {
-            tokio::time::sleep(turn.wait).await;
+            Box::pin(tokio::time::sleep(turn.wait)).await;
             context.timeout -= turn.wait;
         }
-        turn.is_admitted
-    }
-
-    /// As [`Self::await_page`] if the request is for a later page. Returns the empty page.
-    pub(crate) async fn defer_page(
-        &self,
-        caller: &Principal,
-        context: &mut CallContext,
-        request: &Request,
-    ) -> Option<Outcome> {
-        let empty = empty_page(request)?;
-        self.authorize(caller, permissions::of_request(caller, request)).ok()?;
-        (!self.await_page(caller, context).await).then_some(empty)
+        if turn.is_admitted {
+            return None;
+        }
+        let session = match self.session {
+            Some(tokens) => front.service.join_session(tokens).ok()?,
+            None => None,
+        };
+        Some(EmptyPage { next: self.cursor.clone(), session })
     }
 }
 
-fn empty_page(request: &Request) -> Option<Outcome> {
-    match request {
-        Request::Scan(scan) => {
-            Some(Outcome::Page(ScanOutcome { rows: Vec::new(), next: Some(scan.cursor.clone()?) }))
-        }
-        Request::ReadKey(ReadKey { part: KeyPart::Page { after, .. }, .. }) => {
-            Some(Outcome::Key(KeyOutcome { next: Some(after.clone()?), ..KeyOutcome::default() }))
-        }
-        Request::InSession(inside) => {
-            let outcome = Box::new(empty_page(&inside.request)?);
-            let token = unchanged_token(&inside.tokens)?;
-            Some(Outcome::InSession(SessionOutcome { token, outcome }))
-        }
-        _ => None,
+impl EmptyPage {
+    /// The page as one of a collection.
+    #[must_use]
+    pub fn of_key(&self) -> KeyOutcome {
+        KeyOutcome { next: Some(self.next.clone()), ..KeyOutcome::default() }
     }
 }
 
-/// The session token of an empty page. A reply has one token, and only the service can join several.
-pub(crate) fn unchanged_token(tokens: &[Bytes]) -> Option<Bytes> {
-    if let [only] = tokens { Some(only.clone()) } else { None }
+/// As [`LaterPage::defer`], if a request of the service asks for a later page.
+pub(crate) async fn defer_request(
+    front: &Front,
+    caller: &Principal,
+    context: &mut CallContext,
+    request: &Request,
+) -> Option<Outcome> {
+    let (request, session) = match request {
+        Request::InSession(inside) => (&*inside.request, Some(&inside.tokens[..])),
+        plain => (plain, None),
+    };
+    let (table, cursor) = match request {
+        Request::Scan(scan) => (&scan.table, scan.cursor.as_ref()?),
+        Request::ReadKey(ReadKey { table, part: KeyPart::Page { after, .. }, .. }) => {
+            (table, after.as_ref()?)
+        }
+        _ => return None,
+    };
+    let empty = LaterPage { caller, table, cursor, session }.defer(front, context).await?;
+    let outcome = match request {
+        Request::Scan(_) => Outcome::Page(ScanOutcome { rows: Vec::new(), next: Some(empty.next) }),
+        _ => Outcome::Key(empty.of_key()),
+    };
+    Some(match empty.session {
+        Some(token) => Outcome::InSession(SessionOutcome { token, outcome: Box::new(outcome) }),
+        None => outcome,
+    })
 }

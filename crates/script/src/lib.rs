@@ -14,13 +14,11 @@ mod source;
 mod state;
 #[cfg(test)]
 mod tests;
-mod turns;
 
 use bytes::Bytes;
 
-pub use meter::{Budget, MAX_INSTRUCTIONS, MAX_MEMORY_BYTES, MAX_TIME, Stop};
+pub use meter::{Budget, MAX_INSTRUCTIONS, MAX_MEMORY_BYTES, MAX_TIME, MemoryTurns, Stop};
 pub use source::{Digest, MAX_SOURCE_BYTES, Source};
-pub use turns::limit_memory;
 
 /// The version of Redis whose scripting API this is.
 const REDIS_VERSION: [u8; 3] = [7, 2, 0];

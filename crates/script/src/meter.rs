@@ -3,12 +3,12 @@
 //! One instruction can be slow, for example a comparison of two long strings, so processor time is
 //! limited too. Elapsed time is not: a paused or overloaded node must not fail small scripts.
 
+use std::any::Any;
 use std::cell::Cell;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
-
-use crate::turns::{FREE_BYTES, MAX_WAIT, TURNS, Turn};
 
 /// The instructions that one [`Budget`] allows. Library functions count their steps as instructions.
 pub const MAX_INSTRUCTIONS: u64 = 20_000_000;
@@ -27,6 +27,18 @@ const CLOCK_INTERVAL: Duration = Duration::from_millis(2);
 
 const LONG_RUN_MS: u128 = 50;
 
+/// A script may grow its state by this much without a turn.
+const FREE_BYTES: usize = 2 << 20;
+
+/// How long a script waits for a turn. It holds its vnode's lock meanwhile.
+const MAX_WAIT: Duration = Duration::from_secs(1);
+
+/// Limits how many scripts use much memory at the same time.
+pub trait MemoryTurns {
+    /// Waits for the right to use [`MAX_MEMORY_BYTES`], which lasts until the result is dropped.
+    fn take(&self, patience: Duration) -> Option<Box<dyn Any>>;
+}
+
 /// Why a script was stopped. A script cannot catch this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Stop {
@@ -39,7 +51,7 @@ pub enum Stop {
     /// See [`MAX_MEMORY_BYTES`].
     #[error("the script exceeded the limit of {MAX_MEMORY_BYTES} bytes of memory")]
     Memory,
-    /// See [`crate::limit_memory`].
+    /// See [`MemoryTurns`].
     #[error("other scripts are using the node's memory for scripts; retry later")]
     Busy,
     /// A command, a reply or an encoded value is too large.
@@ -51,13 +63,13 @@ pub enum Stop {
 }
 
 /// What scripts may still use. The scripts of one transaction share a budget.
-#[derive(Clone, Copy, Debug)]
 pub struct Budget {
     instructions: u64,
     time: Duration,
     /// By how much each script may grow its state, within [`MAX_MEMORY_BYTES`].
     pub(crate) memory: usize,
     on_long_run: fn(),
+    turns: Option<Rc<dyn MemoryTurns>>,
 }
 
 impl Default for Budget {
@@ -68,16 +80,30 @@ impl Default for Budget {
 
 impl Budget {
     /// For a run that must end soon. Little memory keeps single instructions fast.
-    pub const BRIEF: Self = Self { memory: 4 << 20, ..Self::with_time(Duration::from_millis(25)) };
+    #[must_use]
+    pub fn brief() -> Self {
+        Self { memory: 4 << 20, ..Self::with_time(Duration::from_millis(25)) }
+    }
 
     pub(crate) const fn with_time(time: Duration) -> Self {
-        Self { instructions: MAX_INSTRUCTIONS, time, memory: MAX_MEMORY_BYTES, on_long_run: || {} }
+        Self {
+            instructions: MAX_INSTRUCTIONS,
+            time,
+            memory: MAX_MEMORY_BYTES,
+            on_long_run: || {},
+            turns: None,
+        }
     }
 
     /// Has scripts call `on_long_run` after every 50 ms of processor time, and before they wait.
     #[must_use]
-    pub const fn calling(self, on_long_run: fn()) -> Self {
+    pub fn calling(self, on_long_run: fn()) -> Self {
         Self { on_long_run, ..self }
+    }
+
+    /// Has scripts take a turn before they use much memory.
+    pub fn take_turns(&mut self, turns: Rc<dyn MemoryTurns>) {
+        self.turns = Some(turns);
     }
 }
 
@@ -100,7 +126,9 @@ pub(crate) struct Meter {
     on_long_run: Cell<fn()>,
     /// The size of the state above which the script must take a turn.
     free_bytes: Cell<usize>,
-    turn: Cell<Option<Turn<'static>>>,
+    /// `None` if the script needs no turn, or has one.
+    turns: Cell<Option<Rc<dyn MemoryTurns>>>,
+    turn: Cell<Option<Box<dyn Any>>>,
 }
 
 impl Meter {
@@ -112,17 +140,15 @@ impl Meter {
             stop: Cell::new(None),
             on_long_run: Cell::new(|| {}),
             free_bytes: Cell::new(usize::MAX),
+            turns: Cell::new(None),
             turn: Cell::new(None),
         }
     }
 
-    pub(crate) fn start(&self, budget: Budget, used_bytes: usize) {
+    pub(crate) fn start(&self, budget: &Budget, used_bytes: usize) {
+        self.free_bytes.set(used_bytes + FREE_BYTES);
         // A brief run stays small, and must not wait.
-        self.free_bytes.set(if budget.memory < MAX_MEMORY_BYTES {
-            usize::MAX
-        } else {
-            used_bytes + FREE_BYTES
-        });
+        self.turns.set(budget.turns.clone().filter(|_| budget.memory == MAX_MEMORY_BYTES));
         self.instructions.set(budget.instructions);
         self.time.set(budget.time);
         self.on_long_run.set(budget.on_long_run);
@@ -133,6 +159,7 @@ impl Meter {
     pub(crate) fn finish(&self, budget: &mut Budget) -> Result<(), Stop> {
         let uncharged = (now() - self.charged.get().0).min(CLOCK_INTERVAL);
         budget.time = self.time.get().saturating_sub(uncharged);
+        self.turns.take();
         self.turn.take();
         budget.instructions = self.instructions.get();
         self.stop.get().map_or(Ok(()), Err)
@@ -146,11 +173,12 @@ impl Meter {
 
     /// Waits until the state may have this size.
     pub(crate) fn grow_to(&self, bytes: usize) -> mlua::Result<()> {
-        if bytes > self.free_bytes.get() {
-            self.free_bytes.set(usize::MAX);
-            let turn = TURNS.take(Duration::ZERO).or_else(|| {
+        if bytes > self.free_bytes.get()
+            && let Some(turns) = self.turns.take()
+        {
+            let turn = turns.take(Duration::ZERO).or_else(|| {
                 self.on_long_run.get()();
-                TURNS.take(MAX_WAIT)
+                turns.take(MAX_WAIT)
             });
             self.turn.set(Some(turn.ok_or_else(|| self.stop(Stop::Busy))?));
         }

@@ -42,7 +42,7 @@ pub(crate) fn with<T>(
     let state = IDLE.take().map_or_else(State::new, Ok).map_err(exhausted)?;
     let memory = MAX_MEMORY_BYTES.min(state.lua.used_memory() + budget.memory);
     state.lua.set_memory_limit(memory).map_err(exhausted)?;
-    state.shared.meter.start(*budget, state.lua.used_memory());
+    state.shared.meter.start(budget, state.lua.used_memory());
     let result = body(&state);
     state.shared.meter.finish(budget)?;
     if result.is_ok() && state.lua.used_memory() <= MAX_IDLE_BYTES {

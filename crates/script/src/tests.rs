@@ -127,7 +127,7 @@ fn the_memory_limit_cannot_be_caught() {
     assert_eq!(run(&format!("{large} return {{s, s}}")), Err(Stop::Buffer));
     assert_eq!(run(&format!("{large} redis.pcall(s, s)")), Err(Stop::Buffer));
     let mut small = Budget::with_time(MAX_TIME);
-    small.memory = Budget::BRIEF.memory;
+    small.memory = Budget::brief().memory;
     assert_eq!(run_with(large, &mut small), Err(Stop::Memory));
     assert_eq!(run(&format!("{large} return #s")).unwrap(), ":20000000\r\n");
 }

@@ -11,7 +11,7 @@ use meridian_service::{
 use meridian_types::ConsistencyLevel;
 
 use crate::access::Principal;
-use crate::front::{Front, apart, in_session};
+use crate::front::{Front, LaterPage, apart, in_session};
 
 /// The entries among the rows of a stream.
 pub fn stream_entries(rows: &[KeyElement]) -> impl Iterator<Item = Entry> {
@@ -78,6 +78,15 @@ pub(crate) struct PageReader<'a> {
 }
 
 impl PageReader<'_> {
+    /// Waits for the rate limit if there is a cursor. Returns the empty page of [`LaterPage::defer`].
+    async fn defer(&mut self, cursor: Option<&Bytes>) -> Option<KeyOutcome> {
+        let (caller, table, session) = (&self.caller, &self.key.table, self.session.as_deref());
+        let page = LaterPage { caller, table, cursor: cursor?, session };
+        let empty = page.defer(self.front, &mut self.context).await?;
+        *self.session = empty.session.clone().map(|token| vec![token]);
+        Some(empty.of_key())
+    }
+
     /// Reads a page of a key of any type. It passes over leading pages that hold only tombstones, so
     /// the result has a type unless the key is missing.
     pub(crate) async fn page(
@@ -111,10 +120,8 @@ impl PageReader<'_> {
         if !cursor.as_ref().is_none_or(is_among_entries) {
             return Err(invalid("cursor", "not from a page of a stream"));
         }
-        if cursor.is_some() && !self.front.await_page(&self.caller, &mut self.context).await {
-            // A client that gets no token keeps those that it has.
-            *self.session = None;
-            return Ok((Vec::new(), cursor));
+        if let Some(empty) = self.defer(cursor.as_ref()).await {
+            return Ok((Vec::new(), empty.next));
         }
         // `XRANGE` is a command, and a command at `ANY` reads one replica.
         if self.key.consistency == ConsistencyLevel::Any {

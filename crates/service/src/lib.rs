@@ -7,6 +7,8 @@
 //! Must not know: who knocked, how it is served.
 #![deny(missing_docs)]
 
+#[doc(hidden)]
+pub mod account;
 mod admin;
 #[doc(hidden)]
 pub mod bounded;
@@ -83,6 +85,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use meridian_types::{ConflictPolicy, Millis, TableName};
 
 /// A request that is being served.
@@ -174,6 +177,21 @@ pub trait Service: Send + Sync + 'static {
     #[doc(hidden)]
     fn for_caller<'a>(&self, _caller: Weak<()>, calls: Reporting<'a, ()>) -> Reporting<'a, ()> {
         calls
+    }
+
+    /// Calls `poll`, which polls one request of this service on behalf of an account.
+    #[doc(hidden)]
+    fn on_account(&self, _account: &account::Account, poll: &mut dyn FnMut()) {
+        poll();
+    }
+
+    /// Joins the tokens of a session that has seen nothing new. The default has no sessions.
+    ///
+    /// # Errors
+    /// A token is invalid.
+    #[doc(hidden)]
+    fn join_session(&self, _tokens: &[Bytes]) -> Result<Option<Bytes>, RequestError> {
+        Ok(None)
     }
 
     /// Runs `calls`, which calls this service, and returns the report of the merges that failed in

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use meridian_types::{ConsistencyLevel, Hlc, Limits, Millis, TableName, WriteId};
 
+use crate::account::Account;
 use crate::bounded::{BoundedOperation, BoundedOutcome};
 use crate::items::{ItemAccess, ItemOutcome};
 use crate::{ListCommand, ListOutcome, Outcome, Request, RequestError, StreamAccess, StreamRows};
@@ -40,6 +41,9 @@ pub struct Transaction {
     pub with_versions: bool,
     /// The tokens of the session that the transaction belongs to; see [`crate::InSession`].
     pub session: Option<Vec<Bytes>>,
+    /// Each node sets it, because the program may run outside its request's task.
+    #[doc(hidden)]
+    pub account: Option<Account>,
 }
 
 impl Transaction {
@@ -61,6 +65,7 @@ impl Transaction {
             read_only: false,
             with_versions: false,
             session: None,
+            account: None,
         }
     }
 
@@ -188,6 +193,12 @@ pub trait Slot {
     /// from `began`. A read-only transaction then accepts writes, and discards them at its end.
     #[doc(hidden)]
     fn make_repeatable(&mut self, _seed: u64, _began: Millis) {}
+
+    /// The account that pays for the program's work.
+    #[doc(hidden)]
+    fn account(&self) -> Option<&Account> {
+        None
+    }
 
     /// The time by which values expire. It is constant during a transaction.
     fn time(&self) -> Millis;

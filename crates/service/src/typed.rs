@@ -224,6 +224,13 @@ impl KeyPart {
     pub fn behind(kind: Option<Kind>, subkey: &[u8]) -> Bytes {
         [&[kind.map_or(0, |kind| kind as u8)], subkey].concat().into()
     }
+
+    /// The data type that a cursor of [`Self::behind`] names.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn kind_of(cursor: &[u8]) -> Option<Kind> {
+        Kind::ALL.into_iter().find(|kind| cursor.first() == Some(&(*kind as u8)))
+    }
 }
 
 /// The result of a [`ReadKey`].

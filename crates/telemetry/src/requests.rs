@@ -180,14 +180,29 @@ impl Requests {
 
     /// Counts one request that was answered after `time`.
     pub fn observe(&self, op: Operation, level: Level, time: Duration, result: RequestResult) {
+        self.observe_healthy(op, level, time, result);
+        if let RequestResult::Error(error) = result
+            && op.is_data()
+            && SERVER_ERRORS.contains(&error)
+        {
+            self.failures.inc();
+        }
+    }
+
+    /// As [`Self::observe`], but an error does not count as a failure of the node.
+    #[doc(hidden)]
+    pub fn observe_healthy(
+        &self,
+        op: Operation,
+        level: Level,
+        time: Duration,
+        result: RequestResult,
+    ) {
         self.cell(op, level).get_or_init(Histogram::default).observe(time);
         if let RequestResult::Error(error) = result {
             let labels = ErrorLabels { operation: op.name(), consistency: level.name(), error };
             self.errors.get_or_create(&labels).inc();
             self.error_totals[op as usize].inc();
-            if op.is_data() && SERVER_ERRORS.contains(&error) {
-                self.failures.inc();
-            }
         }
     }
 

@@ -32,6 +32,7 @@ pub(super) fn defect(page: &PageReply, request: &PageRequest) -> Option<&'static
 /// smallest of those.
 pub(super) fn merge(pages: Vec<PageReply>, limit: usize) -> PageDone {
     let end = pages.iter().filter_map(|page| page.end.clone()).min();
+    let skipped = pages.iter().map(|page| page.skipped).max().unwrap_or(0);
     let mut pages: Vec<_> =
         pages.into_iter().map(|page| page.rows.into_iter().peekable()).collect();
     let mut items: Vec<PageItem> = Vec::new();
@@ -43,7 +44,7 @@ pub(super) fn merge(pages: Vec<PageReply>, limit: usize) -> PageDone {
         }
         if items.len() >= limit {
             let next = items.last().map(|item| item.position().clone());
-            return PageDone { items, next };
+            return PageDone { items, next, skipped };
         }
         let here = |row: &PageRow| row.position == position;
         let mut rows = pages.iter_mut().map(|rows| rows.next_if(here));
@@ -59,5 +60,5 @@ pub(super) fn merge(pages: Vec<PageReply>, limit: usize) -> PageDone {
             None => PageItem::Differs(position),
         });
     }
-    PageDone { items, next: end }
+    PageDone { items, next: end, skipped }
 }

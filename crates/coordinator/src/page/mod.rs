@@ -86,6 +86,8 @@ pub struct PageDone {
     /// Where the page ended, if there may be more in this run of the ring; `None` where there is
     /// no more.
     pub next: Option<RingPosition>,
+    /// The most rows that one replica looked at and left out.
+    pub skipped: u32,
 }
 
 /// A row of a page.

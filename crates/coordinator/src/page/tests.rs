@@ -244,7 +244,7 @@ proptest! {
             row: with_row.then(|| row(token, 1)),
             digest: 7,
         });
-        let page = PageReply { rows: rows.collect(), end: end.map(position) };
+        let page = PageReply { rows: rows.collect(), end: end.map(position), skipped: 0 };
         let from = cluster.leader();
         machine.step(PageEvent::PageArrived { from, page }, Millis(1), &mut actions);
         machine.step(PageEvent::TimePassed, TIMING.deadline, &mut actions);

@@ -18,7 +18,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::audit;
-use super::meters::Meters;
 use super::principal::{Identity, Principal, Validity};
 use crate::Password;
 use crate::connection::holder_of_address;
@@ -60,7 +59,6 @@ struct Users {
 pub struct Authenticator {
     password: Option<Password>,
     users: ArcSwap<Users>,
-    pub(crate) meters: Meters,
     /// The generation of `users`. Every request reads it, and this is cheaper to load.
     generation: AtomicU64,
     changed: watch::Sender<()>,
@@ -82,7 +80,6 @@ impl UserObserver for Authenticator {
             tracing::error!("{why}; no user can log in");
             Directory::default()
         });
-        self.meters.follow(&directory);
         let generation = self.users.load().generation + 1;
         let require_login = !encoded.is_empty();
         self.users.store(Arc::new(Users { generation, directory, require_login }));
@@ -104,7 +101,6 @@ impl Authenticator {
         Self {
             password,
             users: ArcSwap::default(),
-            meters: Meters::new(),
             generation: AtomicU64::new(0),
             changed: watch::Sender::new(()),
             key: std::array::from_fn(|index| random.hash_one(index).to_be_bytes()[0]),

@@ -5,11 +5,12 @@
 
 mod audit;
 mod authenticator;
-mod meters;
 pub mod permissions;
 mod principal;
+mod rate_limiter;
 mod rights;
 
 pub use audit::Audit;
 pub use authenticator::{Authenticator, LoginError};
 pub use principal::Principal;
+pub use rate_limiter::RateLimiter;

@@ -5,22 +5,32 @@ use std::borrow::Cow;
 
 use meridian_auth::Permission;
 use meridian_service::RequestError;
+use meridian_types::Millis;
 
+use super::Authenticator;
 use super::principal::{Principal, Validity};
 use crate::Front;
 
+/// The client with its present roles. It may do nothing if its credential has ended.
+pub(super) fn current<'a>(
+    authenticator: &Authenticator,
+    caller: &'a Principal,
+    now: impl Fn() -> Millis + Copy,
+) -> Cow<'a, Principal> {
+    let mut caller = Cow::Borrowed(caller);
+    if caller.validity == Validity::Tracked
+        && !authenticator.is_current(&caller, now)
+        && !authenticator.renew(caller.to_mut(), now)
+    {
+        caller.to_mut().validity = Validity::Ended;
+    }
+    caller
+}
+
 impl Front {
-    /// The client with its present roles. It may do nothing if its credential has ended.
+    /// See [`current`].
     pub(crate) fn current<'a>(&self, caller: &'a Principal) -> Cow<'a, Principal> {
-        let (authenticator, now) = (self.authenticator(), || self.now());
-        let mut caller = Cow::Borrowed(caller);
-        if caller.validity == Validity::Tracked
-            && !authenticator.is_current(&caller, now)
-            && !authenticator.renew(caller.to_mut(), now)
-        {
-            caller.to_mut().validity = Validity::Ended;
-        }
-        caller
+        current(self.authenticator(), caller, || self.now())
     }
 
     /// Checks that a client has a permission now.

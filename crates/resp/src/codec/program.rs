@@ -1,12 +1,10 @@
 //! The bytes that a connection's node and the replica that runs its transaction exchange.
 //!
 //! A program is a format version, a job tag, a 64-bit seed and a list of word lists. The output is
-//! one word list, then the keys and the bytes that the program has cost. Older nodes neither send
-//! nor read the cost. A word list is a count, then each word's length and bytes. Counts, lengths
-//! and costs are 32-bit, and all numbers are big-endian.
+//! one word list. A word list is a count, then each word's length and bytes. Counts and lengths are
+//! 32-bit, and all numbers are big-endian.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use meridian_front::Cost;
 use meridian_service::{KeyOutcome, Program, RequestError, Results, TransactionOutcome};
 use meridian_wire::v1;
 use prost::Message;
@@ -101,31 +99,10 @@ pub(crate) fn malformed() -> RequestError {
 }
 
 pub(crate) fn encode_output(words: &[Bytes]) -> Bytes {
-    word_list(words, 0).freeze()
-}
-
-pub(crate) fn encode_output_with_cost(words: &[Bytes], cost: Cost) -> Bytes {
-    let numbers = [cost.keys, cost.bytes].map(|n| u32::try_from(n).unwrap_or(u32::MAX));
-    let mut out = word_list(words, size_of_val(&numbers));
-    numbers.into_iter().for_each(|n| out.put_u32(n));
-    out.freeze()
-}
-
-fn word_list(words: &[Bytes], spare: usize) -> BytesMut {
     let bytes = words.iter().map(|word| word.len() + 4).sum::<usize>() + 4;
-    let mut out = BytesMut::with_capacity(bytes + spare);
+    let mut out = BytesMut::with_capacity(bytes);
     put_words(&mut out, words);
-    out
-}
-
-/// The cost in the output of a program; zero if an older node has run it.
-pub(crate) fn reported_cost(output: &Bytes) -> Cost {
-    let mut rest = output.clone();
-    let cost = take_words(&mut rest).and_then(|_| {
-        let (keys, bytes) = (rest.try_get_u32().ok()?, rest.try_get_u32().ok()?);
-        Some(Cost { keys: keys as usize, bytes: bytes as usize })
-    });
-    cost.unwrap_or_default()
+    out.freeze()
 }
 
 /// The output of a program; `None` if a watched key had changed.
@@ -182,14 +159,6 @@ mod tests {
         assert_eq!(writer.finish(), Program::Commands(Bytes::from_static(GET)));
         let lists = vec![vec!["GET".into(), "k".into()]];
         assert_eq!(decode(Bytes::from_static(GET)), Some(Decoded { job, seed: 7, lists }));
-    }
-
-    #[test]
-    fn the_cost_follows_the_output_of_older_nodes() {
-        let (words, cost) = ([Bytes::from("a")], Cost { keys: 2, bytes: 3 });
-        let (old, new) = (encode_output(&words), encode_output_with_cost(&words, cost));
-        assert_eq!(new, [&old[..], b"\0\0\0\x02\0\0\0\x03"].concat());
-        assert_eq!([&old, &new].map(reported_cost), [Cost::default(), cost]);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! that is down is left out.
 
 use meridian_front::Front;
+use meridian_service::pool::Holder;
 use meridian_service::{Effect, Publication};
 
 use super::prelude::*;
@@ -41,11 +42,12 @@ fn question(words: &[Bytes]) -> Publication {
 /// Counts the receivers of a message on the other nodes, without sending it.
 pub(super) async fn receivers_elsewhere(
     front: &Front,
+    asker: Holder,
     publication: &Publication,
 ) -> Result<usize, RequestError> {
     let command = if publication.sharded { "SPUBLISH" } else { "PUBLISH" };
     let question = question(&[word(0), command.into(), publication.channel.clone()]);
-    let answers = front.ask_all(&question).await;
+    let answers = front.ask_all(|| asker, &question).await;
     if !answers.silent.is_empty() {
         let level = ConsistencyLevel::All;
         return Err(RequestError::Timeout { level, acks: Vec::new(), write: false });
@@ -76,7 +78,7 @@ pub(super) fn gather(
     let question = question_of(asker, &words)?;
     Plan::keyless(Flags::BARRIER, async move |db, ()| {
         let mut parts = vec![part(db.shared, asker, Args::Words(&words))?];
-        let mut answers = db.caller()?.front.ask_all(&question).await;
+        let mut answers = db.caller()?.front.ask_all(|| db.holder(), &question).await;
         if let Some(node) = answers.silent.pop() {
             return Err(CommandError::Unanswered { node, effect: Effect::NotApplied });
         }
@@ -113,7 +115,7 @@ pub(super) fn act_on_client(
         if here > 0 && name == ClientName::Id {
             return reply(here);
         }
-        let mut answers = db.caller()?.front.ask_all(&question).await;
+        let mut answers = db.caller()?.front.ask_all(|| db.holder(), &question).await;
         match (here + sum_of(answers.given), answers.silent.pop().or(answers.failed.pop())) {
             (0, Some(node)) => Err(CommandError::Unanswered { node, effect: Effect::Unknown }),
             (count, _) => reply(count),
@@ -142,12 +144,12 @@ pub(super) fn sum(parts: &[Part], n: usize) -> i64 {
 /// Sends a message, and counts its receivers on all nodes.
 pub(super) async fn publish(db: Db<'_>, publication: Publication) -> Replied {
     let front = db.caller()?.front;
-    front.meter(
+    front.limiter().admit(
         &db.caller()?.rights(),
         meridian_front::Cost::one(publication.channel.len() + publication.message.len()),
     )?;
     let here = i64::try_from(db.shared.channels.deliver(&publication)).unwrap_or_default();
-    let mut answers = front.ask_all(&publication).await;
+    let mut answers = front.ask_all(|| db.holder(), &publication).await;
     if let Some(node) = answers.silent.pop() {
         return Err(CommandError::Unanswered { node, effect: Effect::Unknown });
     }

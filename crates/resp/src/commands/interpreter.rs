@@ -7,6 +7,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use meridian_front::Cost;
 use meridian_script::Budget;
+use meridian_service::account::{Account, Work};
+use meridian_service::pool::Holder;
 use meridian_service::{Interpreter, Slot};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
@@ -41,15 +43,19 @@ impl Interpreter for RedisInterpreter {
         let mut cost = Cost::default();
         let output = match (job, &lists[..]) {
             (Job::Commands(protocol), _) => {
-                run_commands(cx, (protocol, seed), &lists, &mut Keys::Slot(slot, &mut cost))?
+                run_commands(cx, (protocol, seed), &lists, &mut Keys::Slot(slot, &mut cost))
             }
             (Job::Calls, [expected, calls @ ..]) => {
-                call::serve(cx, expected.first(), calls, slot, &mut cost)?
+                call::serve(cx, expected.first(), calls, slot, &mut cost)
             }
-            (_, [words]) => vec![transfer(cx, job, words, slot, &mut cost.keys)?],
-            _ => return Err(program::malformed()),
+            (_, [words]) => transfer(cx, job, words, slot, &mut cost.keys).map(|it| vec![it]),
+            _ => Err(program::malformed()),
         };
-        Ok(program::encode_output_with_cost(&output, cost))
+        // An aborted program pays for its commands too.
+        if let Some(account) = slot.account() {
+            account.charge(Work { keys: cost.keys, bytes: cost.bytes, examined: 0 });
+        }
+        output.map(|words| program::encode_output(&words))
     }
 
     /// A script computes its keys, and a list of calls declares only its first.
@@ -77,10 +83,25 @@ impl Keys<'_> {
         }
     }
 
-    /// Adds to the cost of a slot. Calls to other slots are counted where they run.
-    pub(crate) fn charge(&mut self, more: Cost) {
-        if let Self::Slot(_, cost) = self {
-            **cost = **cost + more;
+    /// The user who runs the commands.
+    pub(crate) fn holder(&self) -> Holder {
+        match self {
+            Self::Slot(slot, _) => slot.account().map_or(Holder::NODE, Account::holder),
+            Self::Remote(remote) => remote.holder,
+        }
+    }
+
+    /// Whether the commands are counted here. Calls to other slots are counted where they run.
+    fn is_metered(&self) -> bool {
+        matches!(self, Self::Slot(slot, _) if slot.account().is_some())
+    }
+
+    /// Adds to the cost of the commands, if they are counted here.
+    pub(crate) fn charge(&mut self, more: impl FnOnce() -> Cost) {
+        if self.is_metered()
+            && let Self::Slot(_, cost) = self
+        {
+            **cost = **cost + more();
         }
     }
 
@@ -94,7 +115,9 @@ impl Keys<'_> {
         let (calls, leaves_slot) =
             (SlotCalls::new((cx.now)(), seed), plan.has(Flags::OTHER_TABLE | Flags::OTHER_KEYS));
         let (mut named, mut elements) = (0_usize, 0);
-        plan.each_key(|_| named += 1);
+        if self.is_metered() {
+            plan.each_key(|_| named += 1);
+        }
         let serve: &mut dyn FnMut(&TableName, Access) -> Served = match self {
             Self::Slot(..) if leaves_slot => return Err(other_slot()),
             Self::Slot(slot, _) => &mut |_, access| access.run(*slot, &mut elements),
@@ -107,7 +130,7 @@ impl Keys<'_> {
             true => recorder::drive(cx, &calls, (words, plan), serve),
             false => calls.drive(serve, plan.evaluate(cx.db(&calls))),
         };
-        self.charge(Cost { keys: named.max(elements), bytes: 0 });
+        self.charge(|| Cost { keys: named.max(elements), bytes: 0 });
         Ok((reply?.unwrap_or_else(Reply::from), calls.has_written()))
     }
 
@@ -137,7 +160,7 @@ pub(crate) fn run_commands(
     let (mut replies, mut out, mut bytes) = (Vec::new(), BytesMut::new(), 0);
     let mut budget = match keys {
         // The leader waits for a trial.
-        Keys::Slot(slot, _) if slot.is_trial() => Budget::BRIEF,
+        Keys::Slot(slot, _) if slot.is_trial() => Budget::brief(),
         Keys::Slot(..) => Budget::default().calling(leave_worker),
         Keys::Remote(_) => Budget::default(),
     };
@@ -145,6 +168,7 @@ pub(crate) fn run_commands(
         let seed = seed.wrapping_add(n);
         let reply = match ScriptCall::decode(words) {
             Some(call) => {
+                budget.take_turns(cx.shared.script_memory.share_of(keys.holder()));
                 Reply::Encoded(ScriptHost::new(&call, cx, keys, seed).run(protocol, &mut budget)?)
             }
             None => keys.parse_and_run(cx, words, (protocol, seed))?.0,

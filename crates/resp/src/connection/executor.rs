@@ -128,7 +128,7 @@ impl Executor {
     async fn run(&self, task: Task) -> Reply {
         let caller =
             Caller::new(&self.front, &task.principal, task.context, task.session.as_deref());
-        if let Some(empty) = caller.defer_page(&task.raw).await {
+        if let Some(empty) = caller.defer_page(&task.table, &task.raw).await {
             return empty;
         }
         let db = Db {

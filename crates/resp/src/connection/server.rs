@@ -36,9 +36,9 @@ impl Server {
     #[must_use]
     pub fn new(front: Front, metrics: &ScriptMetrics, order: PipelineOrder) -> Self {
         let shared = Arc::new(Shared::new(front.options.clone(), metrics.clone()));
-        meridian_script::limit_memory(front.memory().limit().saturating_mul(2));
+        shared.script_memory.limit(front.memory().limit().saturating_mul(2));
         front.set_interpreter(Arc::new(RedisInterpreter(shared.clone())));
-        let front = front.with_commands(program::count_elements, program::reported_cost);
+        let front = front.with_commands(program::count_elements);
         let executor = Arc::new(Executor::new(front, shared, order));
         executor.front.attend(Arc::new(PeerMessages(Arc::downgrade(&executor))));
         Self(executor)

@@ -5,6 +5,7 @@
 //!
 //! Calls no other subsystem.
 
+pub(crate) mod account;
 mod alarm;
 mod append_only;
 mod clock;
@@ -23,6 +24,7 @@ mod scope;
 mod tasks;
 mod tokio_host;
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -61,12 +63,16 @@ pub(crate) trait Spawner: Send + Sync + Sized + 'static {
     /// The host that runs them.
     fn host(&self) -> &dyn Host;
 
-    /// Starts a task. Its panic counts as one of the calling task.
+    /// Starts a task. Its panic counts as one of the calling task, whose account it shares.
     fn spawn<F>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.host().spawn(Box::pin(task(Arc::clone(self))));
+        let task: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(task(Arc::clone(self)));
+        self.host().spawn(match account::current() {
+            Some(account) => Box::pin(account::scope(account, task)),
+            None => task,
+        });
     }
 
     /// Starts a task that the whole node depends on, even if a request is the occasion.
@@ -74,7 +80,7 @@ pub(crate) trait Spawner: Send + Sync + Sized + 'static {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        Task::critical(name).enter(|| self.spawn(task));
+        Task::critical(name).enter(|| account::enter(None, || self.spawn(task)));
     }
 
     /// Starts a job that may wait for the disk; see [`Host::block`].

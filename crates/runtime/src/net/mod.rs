@@ -31,6 +31,6 @@ pub(crate) use ring::{RingLinks, RingNetwork};
 pub(crate) use rounds::{Rounds, Shard};
 pub(crate) use rpc::{
     Awaited, Call, Caller, Exchange, MAX_FORWARDED, MAX_IN_FLIGHT, Rpc, RpcError, UNHURRIED,
-    encode, encode_by, operation_failed,
+    encode, encode_by, names_user, operation_failed, reports_work,
 };
 pub(crate) use tls::{certificate_findings, tls_findings};

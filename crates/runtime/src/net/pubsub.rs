@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use meridian_service::pool::{Holder, Pool};
 use meridian_service::{Answers, Audience, Publication};
 use meridian_transport::Class;
 use meridian_types::{Millis, NodeId};
 use meridian_wire::replica::PeerBody;
 use parking_lot::RwLock;
-use tokio::sync::Semaphore;
 
 use super::rpc::{Caller, MAX_IN_FLIGHT, Rpc, RpcError, encode};
 use crate::cluster::ClusterView;
-use crate::env::Env;
+use crate::env::{Env, account};
 
 /// The gossip fact that a node accepts published messages. Older releases wait for it.
 pub(super) const PUBSUB_FACT: &str = "channels";
@@ -22,9 +22,9 @@ pub(super) const PUBSUB_FACT: &str = "channels";
 const QUESTION_MS: u64 = 5_000;
 /// The pause before a question is offered again to a link that has refused it.
 const RETRY_MS: u64 = 10;
-/// The most answers that are awaited at a time, which leaves room for other requests.
+/// The most answers that one user awaits at a time, which leaves room for other requests.
 const MAX_AWAITED: usize = MAX_IN_FLIGHT / 4;
-/// The size that counts as one answer, so that questions fill at most half of a link's queue.
+/// The size that counts as one answer, so that a user's questions fill at most half of a link's queue.
 const BYTES_PER_ANSWER: usize = 2 << 10;
 
 /// The local subscribers, once the client listeners have started.
@@ -43,12 +43,13 @@ pub(crate) struct PubSub {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     subscribers: Subscribers,
-    awaited: Semaphore,
+    /// Each user's questions get room in the order in which they were asked.
+    awaited: Pool,
 }
 
 impl PubSub {
     pub(crate) fn new(env: Arc<Env>, cluster: Arc<ClusterView>, rpc: Arc<Rpc>) -> Self {
-        let awaited = Semaphore::new(MAX_AWAITED);
+        let awaited = Pool::new("awaited answers", MAX_AWAITED);
         Self { subscribers: Subscribers::default(), awaited, env, cluster, rpc }
     }
 
@@ -73,9 +74,7 @@ impl PubSub {
     pub(crate) async fn ask_all(&self, question: &Publication, sent: fn()) -> Answers {
         let bytes = question.channel.len() + question.message.len();
         let weight = self.peers().count().max(bytes.div_ceil(BYTES_PER_ANSWER)).min(MAX_AWAITED);
-        let room = self.awaited.acquire_many(u32::try_from(weight).unwrap_or(1));
-        // A needless yield would make a pipeline wait for the answers.
-        let _room = tokio::task::unconstrained(room).await;
+        let _room = self.awaited.claim(account::holder().unwrap_or(Holder::NODE), weight).await;
         let (deadline, mut asked) = (self.env.now().plus(QUESTION_MS), Vec::new());
         for peer in Vec::from_iter(self.peers()) {
             asked.push((peer, self.ask(peer, question, deadline).await));

@@ -9,6 +9,7 @@ use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
 use meridian_coordinator::offer::WriteAttempt;
 use meridian_coordinator::stage::{FinishRequest, StageRequest, Ticket};
 use meridian_node::{LinkEvent, NodeEvent};
+use meridian_service::account::Account;
 use meridian_service::pool::Holder;
 use meridian_service::{CallContext, Request, TransactionOutcome};
 use meridian_store::Store;
@@ -25,10 +26,12 @@ use crate::api::data::{Folder, Origin, RequestPath, WaitLineHost, WatchSource};
 use crate::api::{Router, adapter};
 use crate::cluster::{ClusterView, Peer};
 use crate::coordinate::{BatchCoordinator, Follower, Merger, PendingWrites, SnapshotReads, Stager};
-use crate::env::{ControlEvent, Env, Host, Spawner, with_merge_report};
+use crate::env::{ControlEvent, Env, Host, Spawner, account, with_merge_report};
 use crate::load::{Budget, Load};
 use crate::migration::{CatalogServer, VnodeMigration};
-use crate::net::{Caller, Discovery, ProgressChecks, PubSub, Rpc, handshake_profile};
+use crate::net::{
+    Caller, Discovery, ProgressChecks, PubSub, Rpc, handshake_profile, names_user, reports_work,
+};
 use crate::paxos::{Acceptor, CatalogSync};
 use crate::repair::RepairServer;
 use crate::replica::ReplicaServer;
@@ -100,6 +103,11 @@ fn table_of(request: &ReplicaRequest) -> Option<TableId> {
         ReplicaRequest::Page(page) => Some(page.table),
         _ => None,
     }
+}
+
+/// Whose share a peer's request takes: its user's or, if that is unknown, the peer's.
+fn holder_of(caller: Caller) -> Holder {
+    account::holder().unwrap_or_else(|| Holder::of(caller.node))
 }
 
 /// Passes each message from a peer to the component that serves it.
@@ -205,6 +213,10 @@ impl PeerHandler {
         let deadline = deadline_ms.map(|left| self.deadline_of(from, left, now));
         let caller = Caller { node: from, class, call, trace, deadline };
         self.rpc.start_span(caller, &body, bytes);
+        if let Some(work) = reports_work(&body).then(|| annex::work_of(bytes)).flatten() {
+            self.rpc.charge(call, work);
+        }
+        let user = names_user(&body).then(|| annex::holder_of(bytes)).flatten();
         if let PeerBody::Reply(ReplicaReply::Coordinated(_) | ReplicaReply::Transacted(_)) = body
             && let Some(failure) = annex::merge_failure_of(bytes)
         {
@@ -213,10 +225,15 @@ impl PeerHandler {
         let is_replication =
             matches!(body, PeerBody::Request(_) | PeerBody::Reply(_) | PeerBody::Register(_));
         if class != Class::Foreground || !is_replication {
-            return self.dispatch(caller, body);
+            return self.dispatch_for(user, caller, body);
         }
         let (shard, this) = (self.rpc.rounds().of(call), Arc::clone(self));
-        shard.receive(bytes.len(), move || this.dispatch(caller, body));
+        shard.receive(bytes.len(), move || this.dispatch_for(user, caller, body));
+    }
+
+    /// Handles a message on a new account of the user that it names.
+    fn dispatch_for(self: &Arc<Self>, user: Option<Holder>, caller: Caller, body: PeerBody) {
+        account::enter(user.map(Account::new), || self.dispatch(caller, body));
     }
 
     /// Handles an admin operation, or refuses a malformed message.
@@ -319,8 +336,7 @@ impl PeerHandler {
         // A node that has just joined can get requests before it knows any table.
         let is_news = |table| self.store.table(table).is_none() && !self.store.is_dropped(table);
         if table_of(&request).is_some_and(is_news)
-            && let Ok(permit) =
-                self.load.peer_limits().forwarded.try_claim(Holder::of(caller.node), 1)
+            && let Ok(permit) = self.load.peer_limits().forwarded.try_claim(holder_of(caller), 1)
         {
             return self.spawn(move |this| async move {
                 this.catalog_sync.compare_catalog(caller.node).await;
@@ -438,8 +454,7 @@ impl PeerHandler {
         caller: Caller,
         serve: impl FnOnce(Arc<Self>, CallContext) -> F + Send + 'static,
     ) {
-        let Ok(permit) = self.load.peer_limits().forwarded.try_claim(Holder::of(caller.node), 1)
-        else {
+        let Ok(permit) = self.load.peer_limits().forwarded.try_claim(holder_of(caller), 1) else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
         };
         let context = self.context_of(caller);

@@ -2,7 +2,9 @@
 
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use meridian_base::boxed::pin_with;
+use meridian_service::account::Account;
 use meridian_service::{
     AdminCall, AdminServing, Audience, CallContext, DataCall, DataReply, Interpreter, KeyWait,
     MergeFailure, Publication, Reporting, Request, RequestError, Reviser, Service, Serving,
@@ -18,7 +20,7 @@ use super::resume::{ResumingWaiter, ResumingWatch};
 use crate::api::adapter;
 use crate::api::data::Origin;
 use crate::api::query_index;
-use crate::env::with_merge_report;
+use crate::env::{account, with_merge_report};
 use crate::load::{interruption, note_published, sequences_write};
 
 /// Whether a request that fails halfway may have changed something.
@@ -125,6 +127,14 @@ impl Service for Node {
 
     fn for_caller<'a>(&self, caller: Weak<()>, calls: Reporting<'a, ()>) -> Reporting<'a, ()> {
         Box::pin(interruption::with_caller(caller, calls))
+    }
+
+    fn on_account(&self, account: &Account, poll: &mut dyn FnMut()) {
+        account::enter(Some(account.clone()), poll);
+    }
+
+    fn join_session(&self, tokens: &[Bytes]) -> Result<Option<Bytes>, RequestError> {
+        self.subsystems.path.resealed(Some(tokens))
     }
 
     fn report_merges<'a>(&'a self, calls: Reporting<'a, ()>) -> Reporting<'a> {

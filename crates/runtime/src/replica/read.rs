@@ -38,12 +38,13 @@ impl Replica {
         let of_one = *class == ReadClass::One && !request.in_session;
         let at_once = of_one || broken(Mutation::AnswerUnsynced);
         let commit = if at_once { Commit::default() } else { self.store.latest() };
+        let skipped = u32::try_from(page.examined - page.rows.len()).unwrap_or(u32::MAX);
         let rows = page.rows.into_iter().map(|(position, row)| {
             let digest = row.digest();
             let row = (*kind == ReadKind::Data).then_some(row);
             PageRow { position, row, digest }
         });
-        Ok((PageReply { rows: rows.collect(), end: page.end }, commit))
+        Ok((PageReply { rows: rows.collect(), end: page.end, skipped }, commit))
     }
 
     /// Whether this node may answer a read of a row in this vnode.

@@ -12,7 +12,7 @@ use meridian_types::{ConsistencyLevel, KeyspaceId, Millis, ReadClass, RowKey, To
 use tokio::sync::oneshot;
 
 use super::{EarlierParts, Replica};
-use crate::env::millis;
+use crate::env::{account, millis};
 
 /// How long a lagging replica waits to catch up with a session: a few times the local replication
 /// delay, and less than the hedge delay.
@@ -56,14 +56,15 @@ impl Replica {
             Awaited::Full => false,
             Awaited::Waits(number) => {
                 let _stop = StopWaiting(|| self.store.stop_waiting(keyspace, vnode, number));
-                let holder = self.awaited_source(keyspace, vnode, seen);
+                let holder =
+                    account::holder().unwrap_or_else(|| self.awaited_source(keyspace, vnode, seen));
                 let Ok(_permit) = self.session_waits.try_claim(holder, 1) else { return false };
                 matches!(select(receiver, self.env.sleep(until)).await, Either::Left((Ok(()), _)))
             }
         }
     }
 
-    /// A replica does not know a request's user. Waits pile up only for the writes of a node that is
+    /// The holder of a wait whose user is unknown. Waits pile up only for the writes of a node that is
     /// cut off or far behind, so they count against that node, and leave room for all others.
     fn awaited_source(&self, keyspace: KeyspaceId, vnode: VnodeId, seen: &Context) -> Holder {
         let missing = seen.stripped(&self.store.clock(keyspace, vnode));

@@ -98,7 +98,9 @@ impl Gate {
                     return Err(Refusal::Door(codes::DOOR_FULL, why));
                 }
             }
-            parts.extensions.insert(self.front.meter_as_one(&principal).unwrap_or(principal));
+            parts
+                .extensions
+                .insert(self.front.limiter().for_command(&principal).unwrap_or(principal));
         }
         let request = Request::from_parts(parts, body);
         crate::http::mark_authenticated(&request);

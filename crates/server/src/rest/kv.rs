@@ -6,15 +6,16 @@ use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use meridian_service::{
-    Delete, Expiry, Get, GetOutcome, MergeFailure, Mistyped, Outcome, Precondition, Put, PutItem,
-    PutOutcome, ReadValue, ReplicaRow, Request, RequestError, ValueVersion, Versions,
+    Delete, Expiry, Get, GetOutcome, KeyOutcome, KeyPart, MergeFailure, Mistyped, Outcome,
+    Precondition, Put, PutItem, PutOutcome, ReadValue, ReplicaRow, Request, RequestError,
+    ValueVersion, Versions,
 };
 use meridian_types::RequestId;
 use meridian_wire::client::{MERGE_FAULT, encode_merge_failure};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::collections::{KeyPage, first_page};
+use super::collections::{KeyPage, defer, first_page};
 use super::etag::{etag, precondition};
 use super::extract::{CONTEXT, Call, REQUEST_ID, Refusal, SESSION};
 use super::parameters::{self, CONSISTENCY, CURSOR, LIMIT, Parameter, TTL, WRITE_ID};
@@ -185,26 +186,39 @@ fn read(call: &Call) -> Result<Get, Refusal> {
     })
 }
 
-async fn get(State(desk): State<Desk>, call: Call) -> Response {
-    let mut response = match read_value(&desk, &call).await {
-        Ok((precondition, outcome, report)) => {
-            finish(&call, Ok(outcome), |outcome| match outcome {
-                Outcome::Got(got) => {
-                    Some(with_merge_fault(show(&call, &precondition, &got), report))
-                }
-                _ => None,
-            })
-        }
-        Err(Refusal::Request(RequestError::Mistyped(Mistyped::OtherKind))) => {
-            with_id(read_collection(&desk, &call).await.into_response(), call.context.id)
-        }
-        Err(refusal) => finish(&call, Err(refusal), |_| None),
+async fn get(State(desk): State<Desk>, mut call: Call) -> Response {
+    let mut response = match defer_collection(&desk, &mut call).await {
+        Some(empty) => empty,
+        None => read_key(&desk, &call).await,
     };
     let headers = response.headers_mut();
     headers.insert(header::VARY, HeaderValue::from_static("Accept"));
     // A cache may keep the value, but only for this client, and must revalidate it.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
     response
+}
+
+/// A later page of a collection waits for the rate limit before the key's type is read. The cursor
+/// gives the type of an empty page.
+async fn defer_collection(desk: &Desk, call: &mut Call) -> Option<Response> {
+    let cursor = call.cursor().ok()?.filter(|_| call.wants_json())?;
+    let kind = KeyPart::kind_of(&cursor)?;
+    let body =
+        |page: &KeyOutcome| Found::Collection(KeyPage::after(Some(&cursor), kind, page).into());
+    defer(desk, call, Some(&cursor), body).await
+}
+
+async fn read_key(desk: &Desk, call: &Call) -> Response {
+    match read_value(desk, call).await {
+        Ok((precondition, outcome, report)) => finish(call, Ok(outcome), |outcome| match outcome {
+            Outcome::Got(got) => Some(with_merge_fault(show(call, &precondition, &got), report)),
+            _ => None,
+        }),
+        Err(Refusal::Request(RequestError::Mistyped(Mistyped::OtherKind))) => {
+            with_id(read_collection(desk, call).await.into_response(), call.context.id)
+        }
+        Err(refusal) => finish(call, Err(refusal), |_| None),
+    }
 }
 
 async fn read_value(

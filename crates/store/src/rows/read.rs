@@ -45,6 +45,8 @@ pub struct StorePage {
     /// Behind the last row where the rows after it did not match; a page may have no row at all and
     /// still not be the last.
     pub end: Option<RingPosition>,
+    /// The number of rows that were looked at, including [`Self::rows`].
+    pub examined: usize,
 }
 
 /// Rows that one page of a key looks at, at most.
@@ -107,15 +109,18 @@ impl RowReader<'_> {
             }
         };
         let mut page = StorePage::default();
-        let (mut examined, mut bytes, mut passing) = (0, 0, Passing::default());
+        let (mut bytes, mut passing) = (0, Passing::default());
         let snapshot = self.engine.snapshot();
         let mut scan = table.tree.scan((start, last_bound(until)), &snapshot);
         while let Some(stored) = scan.next() {
-            if examined == PAGE_ROWS_EXAMINED || page.rows.len() == limit || bytes >= PAGE_BYTES {
+            if page.examined == PAGE_ROWS_EXAMINED
+                || page.rows.len() == limit
+                || bytes >= PAGE_BYTES
+            {
                 page.more = true;
                 return Ok(page);
             }
-            examined += 1;
+            page.examined += 1;
             let seen = page.end.as_ref().map_or(&b""[..], |end| &end.key);
             let (key, value) = stored.map_err(|cause| table.failed(seen, cause))?;
             let position = table.position(&key).map_err(table.undecodable(&key))?;

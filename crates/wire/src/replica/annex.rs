@@ -3,11 +3,13 @@
 
 use bytes::Bytes;
 use meridian_service::MergeFailure;
+use meridian_service::account::Work;
+use meridian_service::pool::Holder;
 use meridian_types::RequestId;
 use prost::Message;
 
 use super::entry::{self, protobuf_of};
-use super::{BatchItem, EntryHeader};
+use super::{BatchItem, EntryHeader, PeerMessage};
 use crate::client::{decode_merge_failure, encode_merge_failure};
 use crate::v1;
 
@@ -51,6 +53,35 @@ pub fn with_merge_failure(message: &[u8], failure: &MergeFailure) -> Bytes {
 #[must_use]
 pub fn merge_failure_of(message: &[u8]) -> Option<MergeFailure> {
     decode_merge_failure(&v1::PeerAnnex::decode(protobuf_of(message)?).ok()?.merge_fault)
+}
+
+/// Encodes a request with the user whose share of the receiver's pools it takes.
+#[must_use]
+pub fn with_holder(request: &PeerMessage, holder: Holder) -> Bytes {
+    request.encode_annexed(&v1::PeerAnnex { holder: Some(holder.0), ..Default::default() })
+}
+
+/// Reverses [`with_holder`].
+#[must_use]
+pub fn holder_of(message: &[u8]) -> Option<Holder> {
+    v1::PeerAnnex::decode(protobuf_of(message)?).ok()?.holder.map(Holder)
+}
+
+/// Encodes a reply with the work that was done for its request.
+#[must_use]
+pub fn with_work(reply: &PeerMessage, work: Work) -> Bytes {
+    let [keys, bytes, examined] =
+        [work.keys, work.bytes, work.examined].map(|n| u32::try_from(n).unwrap_or(u32::MAX));
+    let work = Some(v1::peer_annex::Work { keys, bytes, examined });
+    reply.encode_annexed(&v1::PeerAnnex { work, ..Default::default() })
+}
+
+/// Reverses [`with_work`].
+#[must_use]
+pub fn work_of(message: &[u8]) -> Option<Work> {
+    let work = v1::PeerAnnex::decode(protobuf_of(message)?).ok()?.work?;
+    let [keys, bytes, examined] = [work.keys, work.bytes, work.examined].map(|n| n as usize);
+    Some(Work { keys, bytes, examined })
 }
 
 fn append(message: &[u8], annex: &v1::PeerAnnex) -> Bytes {

@@ -67,11 +67,7 @@ impl PeerMessage {
     /// The message as it is sent: an entry if it is for or from a replica, and otherwise protobuf.
     #[must_use]
     pub fn encode_entry(&self) -> Bytes {
-        let kind = match self.body {
-            PeerBody::Request(_) | PeerBody::Register(_) => REQUEST,
-            PeerBody::Reply(_) | PeerBody::RegisterReply(_) => REPLY,
-            _ => return self.encode(),
-        };
+        let Some(kind) = self.entry_kind() else { return self.encode() };
         let mut out = Vec::with_capacity(if kind == REQUEST { 384 } else { 128 });
         out.extend_from_slice(&EntryHeader { call: self.call, kind }.for_protobuf());
         if let Some(kind) = self.pack(&mut out).filter(|_| out.len() <= MAX_PACKED_BYTES) {
@@ -83,6 +79,26 @@ impl PeerMessage {
             message.encode_raw(&mut out);
         }
         out.into()
+    }
+
+    /// As [`Self::encode_entry`], with an annex. Only the protobuf form has room for one.
+    pub(super) fn encode_annexed(&self, annex: &crate::v1::PeerAnnex) -> Bytes {
+        let message = self.to_protobuf();
+        let mut out = Vec::with_capacity(HEADER + message.encoded_len() + annex.encoded_len());
+        if let Some(kind) = self.entry_kind() {
+            out.extend_from_slice(&EntryHeader { call: self.call, kind }.for_protobuf());
+        }
+        message.encode_raw(&mut out);
+        annex.encode_raw(&mut out);
+        out.into()
+    }
+
+    const fn entry_kind(&self) -> Option<u8> {
+        match self.body {
+            PeerBody::Request(_) | PeerBody::Register(_) => Some(REQUEST),
+            PeerBody::Reply(_) | PeerBody::RegisterReply(_) => Some(REPLY),
+            _ => None,
+        }
     }
 
     /// Writes the fields and returns the kind, if the message has a packed form.

@@ -106,7 +106,11 @@ impl From<&PageReply> for v1::PageRows {
             row: row.row.as_ref().map(|row| row.to_bytes().into()),
             digest: Some(row.digest.into()),
         };
-        Self { rows: page.rows.iter().map(one).collect(), end: page.end.as_ref().map(Into::into) }
+        Self {
+            rows: page.rows.iter().map(one).collect(),
+            end: page.end.as_ref().map(Into::into),
+            skipped: page.skipped,
+        }
     }
 }
 
@@ -122,7 +126,7 @@ impl TryFrom<v1::PageRows> for PageReply {
             })
         };
         let rows: Result<_, WireFault> = page.rows.into_iter().map(one).collect();
-        Ok(Self { rows: rows?, end: page.end.map(Into::into) })
+        Ok(Self { rows: rows?, end: page.end.map(Into::into), skipped: page.skipped })
     }
 }
 

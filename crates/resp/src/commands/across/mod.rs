@@ -136,10 +136,18 @@ impl Across<'_> {
     async fn run_on_thread(&self, state: &mut State) -> Result<(), RequestError> {
         let (&Self { db, began, .. }, &Caller { front, context, .. }) = (self, self.caller);
         let principal = &*self.caller.rights();
-        let permit = db.shared.across.threads.claim(principal.holder(), 1).await;
+        let holder = principal.holder();
+        let permit = db.shared.across.threads.claim(holder, 1).await;
         let ((dry_runs, mut asked), parts) = (mpsc::channel(1), std::mem::take(&mut state.parts));
-        let mut remote =
-            Remote { front: front.clone(), began, runs: state.runs, parts, dry_runs, bytes: 0 };
+        let mut remote = Remote {
+            front: front.clone(),
+            holder,
+            began,
+            runs: state.runs,
+            parts,
+            dry_runs,
+            bytes: 0,
+        };
         let (shared, commands) = (Arc::clone(db.shared), Arc::clone(&self.commands));
         let (table, how) = (db.table.clone(), (db.protocol, db.seed()));
         let thread = tokio::task::spawn_blocking(move || {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use meridian_crdt::typed::list::Side;
 use meridian_front::Front;
+use meridian_service::pool::Holder;
 use meridian_service::{
     BatchOutcome, Delete, ListCommand, ListOperation, Publication, ReadKey, Touch, Transaction,
 };
@@ -45,6 +46,7 @@ pub(super) fn part_of<'p>(
 /// One run of a transaction's commands.
 pub(crate) struct Remote {
     pub(super) front: Front,
+    pub(crate) holder: Holder,
     pub(super) began: Millis,
     /// The number of earlier runs.
     pub(crate) runs: usize,
@@ -76,7 +78,7 @@ impl Remote {
         if self.dry_runs.is_closed() {
             return Err(RequestError::Stopping);
         }
-        Handle::current().block_on(receivers_elsewhere(&self.front, publication))
+        Handle::current().block_on(receivers_elsewhere(&self.front, self.holder, publication))
     }
 
     /// Runs one step of a command on keys of several slots.

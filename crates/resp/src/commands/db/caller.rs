@@ -11,12 +11,12 @@ use bytes::Bytes;
 use meridian_auth::Permission;
 use meridian_front::access::Principal;
 use meridian_front::token::{parse_session, session_text};
-use meridian_front::{Front, apart, in_session};
+use meridian_front::{Front, LaterPage, apart, in_session};
 use meridian_service::{
     CallContext, Effect, InSession, ListCommand, ListOperation, Outcome, Program, Request,
     RequestError, Results, Reviser, SessionTokens, Transaction, TransactionOutcome,
 };
-use meridian_types::ConsistencyLevel;
+use meridian_types::{ConsistencyLevel, TableName};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -158,15 +158,23 @@ impl<'a> Caller<'a> {
     }
 
     fn metered(&self) -> Option<&Arc<Principal>> {
-        self.metered.get_or_init(|| self.front.meter_as_one(self.principal).map(Arc::new)).as_ref()
+        self.metered
+            .get_or_init(|| self.front.limiter().for_command(self.principal).map(Arc::new))
+            .as_ref()
     }
 
     /// Makes a later page of a scan wait for the rate limit. Returns the empty page if it must wait longer.
-    pub(crate) async fn defer_page(&self, command: &RawCommand) -> Option<Reply> {
-        let (principal, cursor) = (self.metered()?, later_cursor(command)?);
-        let mut context = self.context;
-        let is_admitted = Box::pin(self.front.await_page(principal, &mut context)).await;
-        (!is_admitted).then(|| Reply::Array(vec![Reply::Bulk(cursor), Reply::Array(Vec::new())]))
+    pub(crate) async fn defer_page(
+        &self,
+        table: &TableName,
+        command: &RawCommand,
+    ) -> Option<Reply> {
+        let (caller, cursor) = (self.metered()?, &later_cursor(command)?);
+        // The connection keeps the tokens of its session.
+        let (page, mut context) =
+            (LaterPage { caller, table, cursor, session: None }, self.context);
+        let empty = Box::pin(page.defer(self.front, &mut context)).await?;
+        Some(Reply::Array(vec![Reply::Bulk(empty.next), Reply::Array(Vec::new())]))
     }
 
     /// A command that has written keeps its rights, so that it can complete or undo the write.

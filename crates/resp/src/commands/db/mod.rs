@@ -18,6 +18,7 @@ use meridian_crdt::typed::Kind;
 use meridian_front::validate::{check, check_list};
 use meridian_front::{DoorLimits, Front};
 use meridian_service::bounded::{BoundedOperation, BoundedOutcome};
+use meridian_service::pool::Holder;
 use meridian_service::{
     ChangeOutcome, Get, KeyOutcome, KeyPart, ListCommand, ListOperation, ListOutcome, Outcome,
     ReadKey, Request, RequestError, Results, Step, StreamAccess, StreamRows, Transaction,
@@ -142,6 +143,11 @@ impl<'a> Db<'a> {
             Backend::Service(caller) => Ok(caller),
             Backend::Slot(_) => Err(invalid_transaction("transactions cannot be nested")),
         }
+    }
+
+    /// Whose share of the node's pools the command takes.
+    pub(crate) fn holder(self) -> Holder {
+        self.caller().map_or(Holder::NODE, |caller| caller.principal.holder())
     }
 
     pub(crate) fn support(self) -> Support {

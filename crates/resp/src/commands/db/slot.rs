@@ -58,8 +58,11 @@ impl Access {
     }
 
     /// Runs the step. If it concerns several keys or elements, it adds them to `elements`. Steps on
-    /// one do not count, because a command on one key may need several.
+    /// one do not count, because a command on one key may need several, and nor do those without an account.
     pub(crate) fn run(self, slot: &mut dyn Slot, elements: &mut usize) -> Served {
+        if slot.account().is_none() {
+            return self.serve(slot);
+        }
         let named = match &self {
             Self::Request(request) => Cost::of_request(request).keys,
             Self::List(command) => Cost::of_list(command).keys,

@@ -201,8 +201,8 @@ impl Host for ScriptHost<'_, '_, '_> {
             .ok()?;
         let mut out = BytesMut::new();
         reply.encode(protocol, &mut out);
-        let bytes = words.iter().skip(1).map(Bytes::len).sum::<usize>() + out.len();
-        self.keys.charge(Cost { keys: 0, bytes });
+        let arguments = words.iter().skip(1).map(Bytes::len);
+        self.keys.charge(|| Cost { keys: 0, bytes: arguments.sum::<usize>() + out.len() });
         Some(out.freeze())
     }
 }

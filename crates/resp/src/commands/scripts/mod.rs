@@ -15,6 +15,7 @@ use meridian_front::Cost;
 use meridian_front::access::permissions;
 use meridian_script::Source;
 use meridian_service::Slot;
+use meridian_service::account::Account;
 
 use self::call::{ScriptCall, ScriptOutput, Writes};
 use super::across::{is_other_slot, run_alone, run_command};
@@ -187,14 +188,17 @@ impl Script {
         }
         if call.slot_keys().next().is_none() {
             let bytes = call.arguments.iter().chain([&call.text]).map(Bytes::len).sum();
-            caller.front.meter(&caller.rights(), Cost::one(bytes))?;
+            caller.front.limiter().admit(&caller.rights(), Cost::one(bytes))?;
             let output = match run_without_keys(db, call) {
                 Err(CommandError::Request(error)) if is_other_slot(&error) => {
                     run_alone(db, &[], call.encode()).await?
                 }
                 output => output?,
             };
-            caller.front.charge(caller.principal, || Cost { keys: 0, bytes: output.len() });
+            caller
+                .front
+                .limiter()
+                .charge(caller.principal, || Cost { keys: 0, bytes: output.len() });
             match ScriptOutput::decode(output)? {
                 Ok(output) => return Ok(Some(output)),
                 Err(key) => call.first_used = key,
@@ -230,7 +234,7 @@ impl ScriptOutput {
         for publication in &self.publications {
             let caller = db.caller()?;
             // Their bytes were counted with the script's output.
-            caller.front.charge(caller.principal, || Cost::one(0));
+            caller.front.limiter().charge(caller.principal, || Cost::one(0));
             caller.front.publish(publication);
             db.shared.channels.deliver(publication);
         }
@@ -251,21 +255,31 @@ async fn fairly<T>(plan: impl Future<Output = T>) -> T {
 
 fn run_without_keys(db: Db<'_>, call: &ScriptCall) -> Result<Bytes> {
     let (session, now) = (&mut Session::of_table(db.table.clone(), &db.shared.options), db.now());
-    let (cx, slot) = (&mut Ctx { session, shared: db.shared, now: &|| now }, &mut NoSlot(now));
+    let account = db.caller()?.front.limiter().open_account(|| db.holder());
+    let (cx, slot) =
+        (&mut Ctx { session, shared: db.shared, now: &|| now }, &mut NoSlot { now, account });
     let keys = &mut Keys::Slot(slot, &mut Cost::default());
     let mut output = run_commands(cx, (db.protocol, db.seed()), &[call.encode()], keys)?;
     Ok(output.pop().unwrap_or_default())
 }
 
 /// A clock without keys.
-struct NoSlot(Millis);
+struct NoSlot {
+    now: Millis,
+    /// It only names the user, because no command runs here.
+    account: Option<Account>,
+}
 
 impl Slot for NoSlot {
     fn run(&mut self, _: Request) -> Result<Outcome, RequestError> {
         Err(program::malformed())
     }
 
+    fn account(&self) -> Option<&Account> {
+        self.account.as_ref()
+    }
+
     fn time(&self) -> Millis {
-        self.0
+        self.now
     }
 }

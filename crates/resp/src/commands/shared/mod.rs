@@ -7,6 +7,7 @@ pub(crate) mod event_classes;
 pub(crate) mod notifier;
 mod replica_lags;
 pub(crate) mod script_cache;
+mod script_memory;
 pub(crate) mod slow_log;
 pub(crate) mod stats;
 pub(crate) mod subscriber;
@@ -24,6 +25,7 @@ use self::clients::Clients;
 use self::notifier::Notifier;
 use self::replica_lags::ReplicaLags;
 use self::script_cache::ScriptCache;
+use self::script_memory::ScriptMemory;
 use self::slow_log::SlowLog;
 use self::stats::Stats;
 use crate::codec::error::{Result, refused};
@@ -37,6 +39,7 @@ pub(crate) struct Shared {
     pub(crate) clients: Clients,
     pub(crate) channels: Arc<Channels>,
     pub(crate) scripts: ScriptCache,
+    pub(crate) script_memory: ScriptMemory,
     pub(crate) script_metrics: ScriptMetrics,
     pub(crate) stats: Stats,
     pub(crate) slow: SlowLog,
@@ -55,6 +58,7 @@ impl Shared {
             clients,
             channels,
             scripts,
+            script_memory: ScriptMemory::default(),
             script_metrics,
             stats,
             slow,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use meridian_front::Front;
 use meridian_service::Publication;
+use meridian_service::pool::Holder;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -127,7 +128,7 @@ impl Notifier {
             message: self.encode(OFFER),
             sharded: true,
         };
-        let answers = front.ask_all(&offer).await.given;
+        let answers = front.ask_all(|| Holder::NODE, &offer).await.given;
         answers.iter().for_each(|answer| self.receive(answer.get(1..).unwrap_or_default()));
         answers.iter().all(|answer| answer.first() != Some(&OPENING))
     }

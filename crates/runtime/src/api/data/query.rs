@@ -27,6 +27,7 @@ use super::resolve::confirmed_context;
 use super::scan::Scans;
 use crate::cluster::TableRef;
 use crate::coordinate::{DivergedKeys, MaybeSession};
+use crate::env::account;
 use crate::load::Budget;
 use crate::replica::data_program;
 
@@ -200,6 +201,7 @@ impl Scans {
         if query.cursor.has_returned(&key) {
             return Ok(None);
         }
+        account::charge_examined(1);
         let found = match table.item_policy {
             Some(_) => Box::pin(self.read_item(table, query, &key)).await?,
             None => self.read_key(budget, table, query, key.clone(), session).await?,

@@ -21,7 +21,7 @@ use super::rows::RowReader;
 use super::typed::TypedReads;
 use crate::cluster::TableRef;
 use crate::coordinate::{MaybeSession, ReadCoordinator};
-use crate::env::{Env, millis};
+use crate::env::{Env, account, millis};
 use crate::load::Budget;
 
 /// The maximum number of rows that one page examines, including tombstones and expired rows. A page
@@ -185,6 +185,7 @@ impl Scans {
         let mut page = page?;
         progress.has_advanced = true;
         progress.examined += page.items.len();
+        account::charge_examined(page.items.len().min(wanted) + page.skipped as usize);
         let surplus = page.items.split_off(page.items.len().min(wanted));
         let last = page.items.last().map(|item| item.position().clone());
         progress.at = match (surplus.first(), last, page.next) {

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::cache::{Key, MergeCache};
 use super::{Merged, Merger};
-use crate::env::Spawner;
+use crate::env::{Spawner, account};
 use crate::replica::is_lattice_function;
 
 /// Larger siblings are merged off the request threads, because some built-ins take quadratic time.
@@ -59,13 +59,18 @@ impl Loaded {
     }
 }
 
+/// Whose turn a merge takes: its user's or, if that is unknown, its function's.
+fn holder_of(function: &str) -> Holder {
+    account::holder().unwrap_or_else(|| Holder::of(function))
+}
+
 impl Merger {
     /// Merges siblings. The result depends on no other key.
     ///
     /// # Errors
     /// Why there is no merged value. A missing function is a fault like any other.
     pub(crate) async fn merge(self: &Arc<Self>, function: &str, siblings: Vec<Bytes>) -> Merged {
-        let holder = Holder::of(function);
+        let holder = holder_of(function);
         let function = self.functions.serving(function, self.env.wall())?;
         let merged = self.merge_once(Arc::clone(&function), holder, siblings).await;
         if merged.is_err() {
@@ -111,7 +116,7 @@ impl Merger {
         function: &str,
         value: Bytes,
     ) -> Result<(), MergeFault> {
-        let holder = Holder::of(function);
+        let holder = holder_of(function);
         let (function, bytes) = (self.functions.serving(function, self.env.wall())?, value.len());
         let result = match function.runs_inline(bytes) {
             true => self.call(&function, &[value]).0,
@@ -125,11 +130,11 @@ impl Merger {
     /// Runs a merge of so many bytes on a blocking thread, once the queue lets it.
     async fn in_turn(
         self: &Arc<Self>,
-        function: Holder,
+        holder: Holder,
         bytes: usize,
         merge: impl FnOnce(&Self) -> Merged + Send + 'static,
     ) -> Merged {
-        let slot = self.queue.slot(function, bytes).await;
+        let slot = self.queue.slot(holder, bytes).await;
         let (sender, receiver) = oneshot::channel();
         // The job outlives a reader that gives up, so that a retry finds the result.
         let mut job = Some(move |this: &Arc<Self>| {

@@ -20,7 +20,7 @@ use super::replicated::turn_of;
 use super::{ReplicatedParts, WAIT_MS, not_applied};
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{Group, LeaderPermit, Leadership, Led, PendingWrites, WriteCoordinator};
-use crate::env::{Env, Health, Host, Spawner};
+use crate::env::{Env, Health, Host, Spawner, account};
 use crate::load::{Budget, Forwarded, Load};
 use crate::replica::{Evaluated, Evaluator, Hold, Replica};
 
@@ -139,9 +139,10 @@ impl Stager {
         &self,
         mut call: CallContext,
         coordinator: NodeId,
-        request: StageRequest,
+        mut request: StageRequest,
         announced: Announced,
     ) -> Result<Option<StagedPart>, RequestError> {
+        request.transaction.account = account::current();
         let (until, level) =
             (self.env.now().plus(request.hold_ms), request.transaction.consistency);
         if self.env.is_stopping() {

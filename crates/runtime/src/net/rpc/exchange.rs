@@ -7,6 +7,7 @@ use bytes::Bytes;
 use meridian_coordinator::message::{ReplicaReply, ReplicaRequest};
 use meridian_register::RegisterRequest;
 use meridian_service::CallContext;
+use meridian_service::account::{Account, Work};
 use meridian_transport::Class;
 use meridian_types::{Millis, NodeId, RequestId, VnodeId};
 use meridian_wire::replica::PeerBody;
@@ -16,7 +17,7 @@ use tokio::sync::oneshot;
 use super::in_flight::Call;
 use super::reply::encode_by;
 use super::{Awaited, Rpc};
-use crate::env::{Alarm, millis};
+use crate::env::{Alarm, account, millis};
 
 /// How much longer a background request waits each time its link is found moving a large message.
 const EXTENSION_MS: u64 = 10_000;
@@ -55,6 +56,11 @@ pub(crate) trait Exchange: Any + Send {
     fn awaited(&mut self) -> Option<&mut Awaited> {
         None
     }
+
+    /// The account that pays for the work that a reply reports.
+    fn account(&self) -> Option<&Account> {
+        None
+    }
 }
 
 /// A request to one node that needs no state machine: repair, catalogs and forwarded requests.
@@ -63,6 +69,7 @@ struct Ask<T> {
     reply: Option<oneshot::Sender<Result<T, RpcError>>>,
     /// Only background requests have one: no client waits for them.
     extension: Option<Extension>,
+    account: Option<Account>,
 }
 
 /// The type in which an [`Ask`] receives its reply.
@@ -169,6 +176,15 @@ impl Rpc {
         exchange.lock().hint_stored(call, target);
     }
 
+    /// Charges a request for the work of a peer. Call it before passing on that peer's reply.
+    pub(crate) fn charge(&self, call: Call, work: Work) {
+        let Some(exchange) = self.in_flight.get(call) else { return };
+        let exchange = exchange.lock();
+        if let Some(account) = exchange.account() {
+            account.charge(work);
+        }
+    }
+
     /// Passes a reply to the [`Self::ask`] that waits for it.
     pub(crate) fn ask_answered<T: Answer>(&self, call: Call, body: T) {
         self.with_exchange(call, |ask| self.end_ask(call, ask, Ok(body)));
@@ -255,7 +271,11 @@ impl Rpc {
             fragments: self.background_fragments(to),
             until: deadline.plus(MAX_EXTENSION_MS),
         });
-        self.register(call, Ask { to, reply: Some(sender), extension }, 0);
+        self.register(
+            call,
+            Ask { to, reply: Some(sender), extension, account: account::current() },
+            0,
+        );
         self.in_flight.schedule(call, Some(deadline));
         // A half-open link takes the request but cannot carry the reply, and never reports a failure.
         let is_linked = self.cluster.is_alive(to) || self.incarnation_of(to).is_some();
@@ -332,6 +352,10 @@ fn vnode_of(body: &PeerBody) -> Option<VnodeId> {
 }
 
 impl<T: Answer> Exchange for Ask<T> {
+    fn account(&self) -> Option<&Account> {
+        self.account.as_ref()
+    }
+
     fn replied(&mut self, rpc: &Rpc, call: Call, _from: NodeId, reply: ReplicaReply) {
         rpc.end_ask(call, self, Ok(PeerBody::Reply(reply).into()));
     }

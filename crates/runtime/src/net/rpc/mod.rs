@@ -29,7 +29,7 @@ pub(crate) use exchange::{Exchange, RpcError};
 pub(crate) use forward::MAX_FORWARDED;
 pub(crate) use in_flight::{Call, MAX_IN_FLIGHT, UNHURRIED};
 pub(crate) use operation::operation_failed;
-pub(crate) use reply::{Caller, encode, encode_by};
+pub(crate) use reply::{Caller, encode, encode_by, names_user, reports_work};
 
 /// Sends messages to peers and matches their replies with waiting requests.
 pub(crate) struct Rpc {

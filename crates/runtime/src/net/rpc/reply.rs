@@ -1,7 +1,7 @@
 //! Encodes messages and replies to the requests of peers.
 
 use bytes::Bytes;
-use meridian_coordinator::message::{Refusal, ReplicaReply};
+use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
 use meridian_service::MergeFailure;
 use meridian_topology::Gate;
 use meridian_transport::Class;
@@ -10,6 +10,7 @@ use meridian_wire::replica::{PeerBody, PeerMessage, annex};
 
 use super::Rpc;
 use super::in_flight::Call;
+use crate::env::account;
 
 /// The sender of a request, and the link class on which to reply.
 #[derive(Clone, Copy)]
@@ -36,7 +37,32 @@ pub(crate) fn encode_by(
     body: PeerBody,
 ) -> Bytes {
     let deadline_ms = Some(u32::try_from(left_ms).unwrap_or(u32::MAX));
-    PeerMessage { call, trace, deadline_ms, body }.encode_entry()
+    let message = PeerMessage { call, trace, deadline_ms, body };
+    match names_user(&message.body).then(account::holder).flatten() {
+        Some(holder) => annex::with_holder(&message, holder),
+        None => message.encode_entry(),
+    }
+}
+
+/// Whether a message is a request that takes a share of its receiver's pools: one that is forwarded,
+/// or that may wait for a session's writes.
+pub(crate) fn names_user(body: &PeerBody) -> bool {
+    let PeerBody::Request(request) = body else { return false };
+    match request {
+        ReplicaRequest::Coordinate(_)
+        | ReplicaRequest::Attempt(_)
+        | ReplicaRequest::Transact(_)
+        | ReplicaRequest::Stage(_) => true,
+        ReplicaRequest::Read { seen, .. } => seen.is_some(),
+        ReplicaRequest::Snapshot(read) => read.wanted.is_some(),
+        ReplicaRequest::Page(page) => !page.seen.is_empty(),
+        _ => false,
+    }
+}
+
+/// Whether a message is a reply to a request that may have run a program.
+pub(crate) const fn reports_work(body: &PeerBody) -> bool {
+    matches!(body, PeerBody::Reply(ReplicaReply::Transacted(_) | ReplicaReply::Staged(_)))
 }
 
 impl Rpc {
@@ -83,7 +109,10 @@ impl Rpc {
         self.end_span(caller, &body);
         let Caller { node, class, call, .. } = caller;
         let message = PeerMessage { call, trace: None, deadline_ms: None, body };
-        let bytes = message.encode_entry();
+        let bytes = match reports_work(&message.body).then(account::work).flatten() {
+            Some(work) => annex::with_work(&message, work),
+            None => message.encode_entry(),
+        };
         let bytes = report.map(|it| annex::with_merge_failure(&bytes, &it)).unwrap_or(bytes);
         if let Err(why) = self.send_untraced(node, class, bytes) {
             self.refuse_instead((node, class, call), &message.body, why);

@@ -315,6 +315,7 @@ impl Evaluator {
             });
         }
         let mut evaluation = Evaluation::new(snapshot, settings);
+        evaluation.set_account(transaction.account.clone());
         let run = || evaluation.run_program(&transaction.program, Some(&*self.interpreters));
         let results = is_unchanged.then(run).transpose()?;
         let versioned = transaction.keys.iter().filter(|_| transaction.with_versions);

@@ -69,6 +69,7 @@ impl Evaluator {
                 (Evaluation::new(snapshot, settings), Vec::new(), 0);
             let mut replied = 0;
             for transaction in [first].iter().chain(others) {
+                evaluation.set_account(transaction.account.clone());
                 let results =
                     match evaluation.run_program(&transaction.program, Some(&*self.interpreters)) {
                         Ok(results) => results,

@@ -15,7 +15,7 @@ use meridian_crdt::typed::Kind;
 use super::parameters::{CURSOR, EXPIRES, LIMIT, Parameter, TTL, WRITE_ID};
 use super::route::Route;
 pub use contents::KeyContents;
-pub(super) use read::{KeyPage, Preview, first_page, previews};
+pub(super) use read::{KeyPage, Preview, defer, first_page, previews};
 use update::{CounterUpdate, MapUpdate, SetUpdate, SortedSetUpdate, Update, update};
 
 const IN_FIELD: Parameter =

@@ -15,9 +15,10 @@ use serde_json::value::RawValue;
 
 use super::score_cursor::{ScoreCursor, turn_page};
 use super::{COUNT, FIELDS, IN_FIELD, KeyContents, MAX, MEMBERS, MIN, OFFSET, REVERSE};
+use crate::front::LaterPage;
 use crate::rest::Desk;
 use crate::rest::extract::{Call, Refusal};
-use crate::rest::kv::{answer, with_id};
+use crate::rest::kv::{answer, with_id, with_session};
 use crate::rest::problem::{Problem, invalid};
 use crate::streams::{PageReader, is_among_entries, next_shown};
 use crate::token::token;
@@ -139,10 +140,11 @@ pub(super) async fn collection(State(desk): State<Desk>, mut call: Call, kind: K
     };
     let cursor = call.cursor().ok().flatten();
     // The service does not see the cursor of a sorted set.
-    let is_later_page = cursor.is_some() && selection.is_some() && !counts;
-    if is_later_page && !desk.front.await_page(&call.caller, &mut call.context).await {
-        let empty = KeyOutcome { next: cursor, ..KeyOutcome::default() };
-        return with_id(Json(KeyPage::new(kind, &empty, false)).into_response(), call.context.id);
+    let later = cursor.as_ref().filter(|_| selection.is_some() && !counts);
+    if let Some(empty) =
+        defer(&desk, &mut call, later, |page| KeyPage::new(kind, page, false)).await
+    {
+        return empty;
     }
     let after = cursor.and_then(ScoreCursor::decode);
     answer(&desk, &call, plan.map(|(read, _)| Request::ReadKey(read)), |outcome| {
@@ -160,6 +162,21 @@ pub(super) async fn collection(State(desk): State<Desk>, mut call: Call, kind: K
         Some(Json(body).into_response())
     })
     .await
+}
+
+/// Waits for the rate limit before a page whose cursor the service does not see in time. Returns
+/// the response if the page stays empty.
+pub(in crate::rest) async fn defer<B: Serialize>(
+    desk: &Desk,
+    call: &mut Call,
+    cursor: Option<&Bytes>,
+    body: impl FnOnce(&KeyOutcome) -> B,
+) -> Option<Response> {
+    let (cursor, table) = (cursor?, &call.table().ok()?);
+    let page = LaterPage { caller: &call.caller, table, cursor, session: call.session.as_deref() };
+    let empty = page.defer(&desk.front, &mut call.context).await?;
+    let response = Json(body(&empty.of_key())).into_response();
+    Some(with_id(with_session(response, empty.session), call.context.id))
 }
 
 /// The read that a query asks for, and whether it only counts.

@@ -40,6 +40,14 @@ proptest! {
         let traced = annex::with_span(&entry, (1, 2));
         prop_assert_eq!(annex::request_of(&entry), message.trace);
         prop_assert_eq!(annex::span_of(&traced), Some((1, 2)));
+        let holder = meridian_service::pool::Holder(7);
+        let work = meridian_service::account::Work { keys: 1, bytes: 2, examined: 3 };
+        let named = annex::with_span(&annex::with_holder(&message, holder), (1, 2));
+        let charged = annex::with_work(&message, work);
+        prop_assert_eq!((annex::holder_of(&named), annex::work_of(&named)), (Some(holder), None));
+        prop_assert_eq!((annex::holder_of(&charged), annex::work_of(&charged)), (None, Some(work)));
+        prop_assert_eq!(&PeerMessage::decode(named).unwrap(), &message);
+        prop_assert_eq!(&PeerMessage::decode(charged).unwrap(), &message);
         prop_assert_eq!(PeerMessage::decode(traced).unwrap(), message);
     }
 }

@@ -497,8 +497,9 @@ fn replica_reply() -> impl Strategy<Value = ReplicaReply> {
             .prop_map(|(row, clock)| ReplicaReply::Row(RowVersion { row, clock: Arc::new(clock) })),
         any::<u128>().prop_map(ReplicaReply::Digest),
         Just(ReplicaReply::Joined),
-        (vec(page_row(), 0..4), option::of(position()))
-            .prop_map(|(rows, end)| ReplicaReply::Page(PageReply { rows, end })),
+        (vec(page_row(), 0..4), option::of(position())).prop_map(|(rows, end)| ReplicaReply::Page(
+            PageReply { skipped: u32::from(end.is_some()), rows, end }
+        )),
         result(coordinated_outcome())
             .prop_map(|result| ReplicaReply::Coordinated(Box::new(result))),
         refusal().prop_map(ReplicaReply::Refused),

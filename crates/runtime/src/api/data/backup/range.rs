@@ -179,7 +179,7 @@ impl RangeReader<'_> {
     /// Exports the keys of a page up to the first large one, and returns the next position.
     async fn export_typed(
         &self,
-        PageDone { items, next }: PageDone,
+        PageDone { items, next, .. }: PageDone,
         out: &mut Vec<u8>,
     ) -> Result<Option<RingPosition>, RequestError> {
         let key_of = |RingPosition { token, key }: &RingPosition| {
@@ -374,7 +374,7 @@ impl RangeReader<'_> {
 }
 
 /// Whether a page holds a whole key that is small, or no more than a value and its head row.
-fn is_small(PageDone { items, next }: &PageDone) -> bool {
+fn is_small(PageDone { items, next, .. }: &PageDone) -> bool {
     let bytes = |item: &PageItem| match item {
         PageItem::Agreed(position, row) => {
             let values = row.entries().iter().filter_map(|entry| entry.value.as_ref());

@@ -46,7 +46,7 @@ use super::resolve::Resolver;
 use super::serial::scope_of;
 use crate::cluster::ClusterView;
 use crate::coordinate::{OpenSession, PendingWrites, RetryRule};
-use crate::env::Env;
+use crate::env::{Env, account};
 use crate::load::{Budget, Load, interruption};
 use crate::repair::Completeness;
 use crate::replica::{DiskReads, Prefetch, wanted_by};
@@ -151,6 +151,11 @@ impl RequestPath {
         if !self.env.clock().is_confirmed() {
             call = Box::pin(self.load.await_clock(&call, origin.forwarded)).await?;
             now = self.env.now();
+        }
+        for command in commands.iter_mut() {
+            if let Command::Program(transaction) = command {
+                transaction.account = account::current();
+            }
         }
         let key = self.resolver.token_key();
         let open = |tokens| OpenSession::open(key, tokens, &self.env, &self.completeness);
