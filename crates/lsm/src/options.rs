@@ -252,7 +252,8 @@ pub enum Compaction {
     Leveled {
         /// Level-0 tables that start a compaction.
         l0_files: usize,
-        /// Most bytes of the first level in use; level 0 goes there.
+        /// Most bytes of the first level in use; level 0 goes there. A level may always hold twice
+        /// what `l0_files` flushes write.
         l1_bytes: u64,
         /// How much larger each level is than the one above.
         factor: u64,

@@ -11,33 +11,40 @@ use crate::options::LEVELS;
 /// behind a level that is half over its target.
 const UNUSED_SCORE: u128 = 1500;
 
+/// The batches from level 0 that fit into any level. More would save little writing, and cost space.
+const MIN_BATCHES: u64 = 2;
+
 /// The sizes that the levels should have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Targets {
     /// The first level in use below level 0.
     pub(crate) base: usize,
-    /// Its target in bytes; each level below it has `factor` times the one above.
+    /// Its target in bytes, but for `least`; each level below it has `factor` times the one above.
     pub(crate) base_bytes: u64,
     factor: u64,
+    /// No level has a lower target.
+    least: u64,
 }
 
 impl Targets {
-    /// What level 0 brings down at a time (`flushes` tables) should not fill the first level many
-    /// times over, so its target is at least that.
+    /// Level 0 brings down `flushes` tables at a time. A level must hold several such batches, or
+    /// it passes each one on at once and only adds a rewrite.
     pub(crate) fn new(view: &LevelsView, most_bytes: u64, factor: u64, flushes: usize) -> Self {
-        let most = most_bytes.max(view.flush_bytes.saturating_mul(flushes as u64));
+        let least = view.flush_bytes.saturating_mul(flushes as u64).saturating_mul(MIN_BATCHES);
+        let most = most_bytes.max(least);
         let largest = (1..LEVELS).map(|level| view.bytes(level)).max().unwrap_or(0);
         let (mut base, mut base_bytes) = (LEVELS - 1, largest);
         while base > 1 && base_bytes > most {
             base -= 1;
             base_bytes /= factor;
         }
-        Self { base, base_bytes: base_bytes.max(most / factor).max(1), factor }
+        Self { base, base_bytes: base_bytes.max(most / factor).max(1), factor, least }
     }
 
     /// The target of a level in use.
     fn of(&self, level: usize) -> u64 {
-        (self.base..level).fold(self.base_bytes, |bytes, _| bytes.saturating_mul(self.factor))
+        let grow = |bytes: u64, _| bytes.saturating_mul(self.factor);
+        (self.base..level).fold(self.base_bytes, grow).max(self.least)
     }
 
     /// Where the tables of `level` go: no level with tables is passed by.

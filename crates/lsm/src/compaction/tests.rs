@@ -124,6 +124,12 @@ fn the_targets_follow_from_the_last_level() {
     assert_eq!(chosen(LEVELED, &levels), "Merge 1 2 -> 5");
     levels.levels[4].clear();
     assert_eq!(chosen(LEVELED, &levels), "nothing");
+    // It gathers two batches of four flushes, although they exceed a tenth of the last level.
+    for (bytes, expected) in [(8_000, "nothing"), (8_100, "Merge 1 2 -> 6")] {
+        let mut levels = deep(&[&format!("1:a-z:{bytes}"), "2:a-z:20000"]);
+        levels.flush_bytes = 1000;
+        assert_eq!(chosen(LEVELED, &levels), expected);
+    }
 }
 
 #[test]
