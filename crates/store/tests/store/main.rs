@@ -12,6 +12,7 @@ mod damage;
 mod dead_ranges;
 mod driven;
 mod dropped;
+mod expired_space;
 mod forgetting;
 mod groups;
 mod indexes;
