@@ -63,6 +63,13 @@ impl Renewal {
         self.until.is_some()
     }
 
+    /// The deadline that it gives; `None` if it makes its values permanent.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn until(&self) -> Option<Millis> {
+        self.until
+    }
+
     /// The [`Entry::expires`] of every renewal.
     pub const EXPIRES: Millis = Millis(0);
 

@@ -374,6 +374,26 @@ impl Cell {
         }
         changed
     }
+
+    /// The incarnations whose retirement may give [`Self::fold`] something to do: those that are
+    /// not the only one of their node.
+    pub(super) fn foldable_actors(&self) -> Vec<Actor> {
+        let counting = || self.slots.actors().chain(self.counts.actors());
+        let replaced = || self.replaced.actors().map(|(actor, _)| actor);
+        let is_up_to = |last: Actor| move |it: &Actor| it.node == last.node && *it <= last;
+        let counting = counting().filter(|it| {
+            self.counts.has_folded(it.node) || counting().filter(is_up_to(*it)).count() > 1
+        });
+        let replaced = replaced().filter(|it| {
+            self.replaced.closed(it.node).is_some() || replaced().filter(is_up_to(*it)).count() > 1
+        });
+        counting.chain(replaced).collect()
+    }
+}
+
+/// Whether an entry of a cell's row is a text and nothing else.
+pub(super) fn is_plain(entry: &Entry) -> bool {
+    entry.value.as_ref().and_then(|value| value.first()) == Some(&(VERSION | TEXT))
 }
 
 /// A text that is a whole number.

@@ -55,7 +55,7 @@ pub use number::{
     Format, TOMBSTONE_EXPIRY, detach_increment, increment, needs_reset, reset_cleared,
 };
 pub use operation::{Operation, Seen};
-pub use reclaim::{Horizon, Reclaim, Rewrite, goes_with_row, is_tombstone};
+pub use reclaim::{Horizon, Leftovers, Reclaim, Rewrite, goes_with_row, is_tombstone};
 pub use selection::{Selected, Selection, Span};
 pub use sketch::{ROWS as SKETCH_ROWS, Registers, estimate};
 pub use subkey::{Kind, Part, Subkey};

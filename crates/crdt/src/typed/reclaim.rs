@@ -12,7 +12,7 @@ use meridian_types::{Hlc, Millis};
 use super::bounded::Counter;
 use super::cell;
 use crate::typed::{Cell, Expiry, Head, Kind, Mask, Part, Subkey, TOMBSTONE_EXPIRY};
-use crate::{Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
+use crate::{Actor, Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 
 /// What a replica knows about the other replicas of a vnode.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -104,6 +104,35 @@ pub fn goes_with_row(subkey: &Subkey, entry: &Entry) -> bool {
     subkey.is_cell()
         && entry.value.is_some()
         && (cell::is_current(entry) || entry.expires == Some(TOMBSTONE_EXPIRY))
+}
+
+/// What a typed row may leave to free, as far as the row alone tells.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Leftovers {
+    /// Whether the row shows nothing, though it may have values.
+    pub is_deleted: bool,
+    /// The incarnations whose retirement may let its counter be folded.
+    pub foldable: Vec<Actor>,
+}
+
+impl Leftovers {
+    /// Judges the row of a value, counter or score. Other rows have no leftovers of this kind.
+    ///
+    /// # Errors
+    /// A value that the row cannot have.
+    pub fn of(subkey: &Subkey, entries: &[Entry]) -> Result<Self, DecodeError> {
+        if subkey.is_bounded() {
+            let is_deleted = !Counter::of(entries, |_| false)?.exists();
+            return Ok(Self { is_deleted, ..Self::default() });
+        }
+        if !subkey.is_cell() || entries.iter().all(cell::is_plain) {
+            return Ok(Self::default());
+        }
+        let cell = Cell::of(entries)?;
+        Ok(Self { is_deleted: cell.is_empty(), foldable: cell.foldable_actors() })
+    }
 }
 
 impl Horizon {

@@ -148,6 +148,24 @@ impl Expiry {
         Ok(all)
     }
 
+    /// The times at which a key's head row may end some of the key. Those that had passed when
+    /// the head was written are left out, except that of a rule.
+    ///
+    /// # Errors
+    /// As [`Self::at`].
+    #[doc(hidden)]
+    pub fn deadlines_of(head: &[Entry]) -> Result<Vec<Millis>, DecodeError> {
+        let mut deadlines = Vec::new();
+        for entry in head {
+            deadlines.extend(Head::from_entry(entry)?.expires);
+            if let Some(Lifetime { rule, horizon, .. }) = lifetime_of(entry)? {
+                deadlines.extend(rule.and_then(|rule| rule.until));
+                deadlines.extend(Some(horizon).filter(|at| *at > entry.stamp.millis()));
+            }
+        }
+        Ok(deadlines)
+    }
+
     /// Whether a deadline in the release format has passed. The key then shows nothing.
     #[must_use]
     pub fn has_ended(&self) -> bool {
