@@ -63,6 +63,7 @@
 
 mod cache;
 mod collections;
+mod due;
 mod engine;
 mod error;
 mod format;
@@ -93,8 +94,8 @@ pub use error::{CorruptRow, ForeignDirectory, StoreError};
 pub use format::index_range::{IndexBound, IndexRange};
 pub use format::key::PagePosition;
 pub use format::term::IndexTerm;
+pub use gc::pass::{Collected, Collecting};
 pub use gc::peer_reports::{Asked, MAX_EVIDENCE_VNODES};
-pub use gc::tombstones::{Collected, Collecting};
 pub use gc::typed::{Reclaimed, Reclaiming};
 pub use index::{IndexMerge, IndexPage, IndexScan, IndexState};
 pub use logs::batchlog::{BatchCounters, BatchError, Batches, MAX_BATCH_BYTES};
@@ -122,6 +123,7 @@ pub use rows::read::{KEY_ROWS_EXAMINED, KeyPage, PAGE_BYTES, PAGE_ROWS_EXAMINED,
 pub use rows::reserve_dots::{Reserved, ReservedDot, Reserving};
 pub use rows::write::{LocalWrite, Minted, NewValue, WriteContext};
 pub use store::Store;
+pub use store::due::{Backlog, DueEntries};
 pub use store::stats::{StoreStats, TableStats};
 pub use store::sync::FullPull;
 pub use sync::full_sync::Swept;

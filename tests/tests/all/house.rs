@@ -189,6 +189,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "node",
             "vnode",
             "tables",
+            "due",
             "mint",
             "cache",
             "write",

@@ -53,6 +53,7 @@ impl Subsystems {
             Arc::clone(&self.pending).release_unused_reservations(),
         );
         tasks.spawn(scope, "garbage collection", Arc::clone(&self.gc).run());
+        tasks.spawn(scope, "due index upkeep", Arc::clone(&self.gc).tend_index());
         tasks.spawn(scope, "receipt expiry", Arc::clone(&self.receipt_expiry).run());
         tasks.spawn(scope, "serial table maintenance", Arc::clone(&self.serial_upkeep).run());
         tasks.spawn(scope, "verification", Arc::clone(&self.verifier).run());

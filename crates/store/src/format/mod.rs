@@ -6,6 +6,7 @@
 //! - `merge_operators`: the engine's merge operators for rows and records.
 //! - `saved_cache`: the header of the caches that outlive a clean shutdown.
 
+pub(crate) mod due;
 pub(crate) mod index;
 pub(crate) mod index_range;
 pub(crate) mod key;

@@ -256,8 +256,8 @@ impl Retirement<'_> {
         vnode.clock_stored(true);
         vnode.passing.interferences += 1;
         vnode.replace(clock);
-        // Rows may remember what only a gap in these lives kept from the base.
-        vnode.gc.set_garbage(true);
+        // Contexts may now be stripped, and counters folded.
+        vnode.gc.schedule.ask_for_pass();
         Ok(())
     }
 

@@ -66,9 +66,12 @@ impl LocalNode {
     }
 
     /// Records this start in the engine and the metadata store, before the first dot. `last` is the
-    /// start that the metadata store names.
-    pub(crate) fn record_start(&self, last: Option<Life>) -> Result<(), StoreError> {
-        let mut batch = WriteBatch::new();
+    /// start that the metadata store names, and `batch` what must be stored with it.
+    pub(crate) fn record_start(
+        &self,
+        last: Option<Life>,
+        mut batch: WriteBatch,
+    ) -> Result<(), StoreError> {
         batch.put(self.engine.records(), IDENTITY_KEY, self.record.to_bytes());
         batch.put(self.engine.records(), LIFE_KEY, records::number_to_bytes(self.life.life));
         match last {

@@ -24,6 +24,7 @@ use meridian_types::{
 };
 
 use super::startup::{FoundVnodes, VnodeName};
+use crate::due;
 use crate::error::{CorruptRow, StoreError};
 use crate::format::index::is_index_tree;
 use crate::format::key::{self, stored_range};
@@ -81,7 +82,8 @@ impl Losses {
                 losses.records.push(range);
                 continue;
             }
-            if is_index_tree(&lost.tree) || receipts::TREES.contains(&lost.tree.as_str()) {
+            let mut derived = receipts::TREES.into_iter().chain(due::TREES);
+            if is_index_tree(&lost.tree) || derived.any(|name| name == lost.tree) {
                 continue;
             }
             let table = records::table_of_tree(&lost.tree);

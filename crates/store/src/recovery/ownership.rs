@@ -109,6 +109,9 @@ impl Ownership<'_> {
         self.drop_files(keyspace, vnode)?;
         while self.drop_some(&self.writer.lock(&vnodes, vnode)?, &mut after)? {}
         self.writer.trim_counter_history(&vnodes, vnode, |_| true)?;
+        for table in self.tables.of_keyspace(keyspace, None) {
+            self.writer.drop_due_entries(&table, vnode)?;
+        }
         let mut locked = self.writer.lock(&vnodes, vnode)?;
         // Rows that arrived meanwhile were never acknowledged, because the fence is closed.
         after = None;

@@ -10,8 +10,8 @@ use meridian_types::{
 
 use super::Store;
 use crate::error::StoreError;
+use crate::gc::pass::{Collected, Collecting};
 use crate::gc::peer_reports::Asked;
-use crate::gc::tombstones::{Collected, Collecting};
 use crate::gc::typed::{Reclaimed, Reclaiming};
 use crate::vnode::locks::Vnode;
 use crate::watch::history::CollectedKeys;
@@ -123,8 +123,19 @@ impl Store {
         after: Option<(KeyspaceId, VnodeId)>,
         limit: usize,
     ) -> Vec<(KeyspaceId, VnodeId)> {
-        let has_garbage = |it: &Vnode| it.gc.has_garbage() && !it.clock().is_empty();
-        self.owners.tables.find_vnodes(after, limit, has_garbage)
+        self.due_vnodes(after, limit, Millis(u64::MAX))
+    }
+
+    /// As [`Self::collectable`], without the vnodes that only have deadlines after `expired`.
+    #[must_use]
+    pub fn due_vnodes(
+        &self,
+        after: Option<(KeyspaceId, VnodeId)>,
+        limit: usize,
+        expired: Millis,
+    ) -> Vec<(KeyspaceId, VnodeId)> {
+        let is_due = |it: &Vnode| it.gc.schedule.is_due(expired) && !it.clock().is_empty();
+        self.owners.tables.find_vnodes(after, limit, is_due)
     }
 
     /// Whether a replica with this clock lacks dots that every replica had when tombstones were

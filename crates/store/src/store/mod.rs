@@ -3,6 +3,7 @@
 mod catalog;
 mod collections;
 mod conflicts;
+pub(crate) mod due;
 mod engine;
 mod gc;
 mod indexes;
@@ -23,11 +24,14 @@ mod writes;
 use std::sync::{Arc, Weak};
 
 use meridian_lsm::Db;
+use parking_lot::Mutex;
 
 use crate::cache::CollectionCaches;
+use crate::due::DueIndex;
 use crate::engine::Engine;
 use crate::engine::counters::Counters;
 use crate::gc::peer_reports::PeerReports;
+use crate::gc::tending::Tending;
 use crate::mint::Minter;
 use crate::node::LocalNode;
 use crate::tables::Tables;
@@ -55,7 +59,7 @@ impl std::fmt::Debug for Store {
     }
 }
 
-/// Lock order: the catalog, a vnode, any one lock of another owner, the storage engine.
+/// Lock order: the upkeep of the due index, the catalog, a vnode, any one lock of another owner, the storage engine.
 struct Owners {
     db: Db,
     engine: Arc<Engine>,
@@ -64,6 +68,8 @@ struct Owners {
     minter: Arc<Minter>,
     writer: Writer,
     caches: Arc<CollectionCaches>,
+    due: Arc<DueIndex>,
+    tending: Mutex<Tending>,
     recent: Arc<RecentDots>,
     counter_history: Arc<CounterHistory>,
     hot_keys: Arc<HotKeys>,

@@ -8,11 +8,13 @@ use meridian_lsm::{Db, Recovery, SyncPolicy, Tree, TreeConfig, WriteBatch};
 use meridian_topology::VnodeCount;
 use meridian_types::{Hlc, Incarnation, Millis, Mutation, broken};
 use meridian_vfs::Fs;
+use parking_lot::Mutex;
 
 use super::{Owners, Store};
 use crate::cache::CollectionCaches;
 use crate::cache::persisted_counts::{load_counts, save_counts};
 use crate::cache::persisted_indexes::{load_list_indexes, save_list_indexes};
+use crate::due::{self, DueIndex};
 use crate::engine::Engine;
 use crate::engine::ack_mark::{AckMark, PreviousMark};
 use crate::error::StoreError;
@@ -130,7 +132,8 @@ impl Start<'_> {
             memtable_bytes: CLOCKS_MEMTABLE_BYTES.min(self.options.memtable_bytes),
             ..TreeConfig::new(CLOCKS_TREE).with_merge(Arc::new(RecordMerge))
         };
-        let trees = [clocks].into_iter().chain(receipts::tree_configs(&self.options)).collect();
+        let trees = [clocks].into_iter().chain(receipts::tree_configs(&self.options));
+        let trees = trees.chain(due::tree_configs(&self.options)).collect();
         Ok(report_open(Db::open(self.fs.clone(), self.dir, self.options.db(), trees))?)
     }
 
@@ -173,10 +176,9 @@ impl Start<'_> {
         if opened.data_lost && self.metadata.get(super::node::FIRST_INCARNATION_KEY)?.is_some() {
             self.metadata.remove(super::node::FIRST_INCARNATION_KEY)?;
         }
-        let vnodes;
-        (vnodes, found.mark, found.ahead) = self.vnodes(&room, &losses, &mut found, &mut opened)?;
+        let (vnodes, due) = self.recover(&room, &losses, &mut found, &mut opened)?;
         let ack_mark = previous_mark.renew(life.life);
-        let owners = self.owners((db, clocks), (&found, vnodes), (last, life), ack_mark);
+        let owners = self.owners((db, clocks, due), (&found, vnodes), (last, life), ack_mark);
         // Cached counts and contexts name the vnodes of the ring that they were saved on.
         let has_caches = opened.clean && !opened.data_lost && !was_split;
         self.activate(&owners, found_catalog, last, has_caches)?;
@@ -205,7 +207,7 @@ impl Start<'_> {
     /// The in-memory state of a store that has no catalog yet.
     pub(super) fn owners(
         &self,
-        (db, clocks): (Db, Tree),
+        (db, clocks, due): (Db, Tree, DueIndex),
         (found, vnodes): (&Found, FoundVnodes),
         (last, life): (Option<Life>, Life),
         ack_mark: Arc<AckMark>,
@@ -229,6 +231,7 @@ impl Start<'_> {
         let minter = Arc::new(Minter::new(storage(), node.actor(), marks, options, self.now));
         let derived = Derived {
             caches: Arc::new(CollectionCaches::new(engine.clone(), options.counted_anew)),
+            due: Arc::new(due),
             recent: Arc::new(RecentDots::new(options.recent_dots)),
             counter_history: Arc::new(CounterHistory::new(clocks.clone(), tables.clone())),
             conflicts: ConflictTracker::new(node.actor().node, clocks.clone(), self.now),
@@ -238,6 +241,8 @@ impl Start<'_> {
         };
         Owners {
             caches: derived.caches.clone(),
+            due: derived.due.clone(),
+            tending: Mutex::default(),
             recent: derived.recent.clone(),
             counter_history: derived.counter_history.clone(),
             hot_keys: derived.hot_keys.clone(),
@@ -262,7 +267,7 @@ impl Start<'_> {
     /// Installs the catalog, makes this start durable and starts the background threads.
     fn activate(
         &self,
-        Owners { db, engine, node, tables, caches, recent, .. }: &Owners,
+        Owners { db, engine, node, tables, caches, due, recent, .. }: &Owners,
         catalog: FoundCatalog,
         last: Option<Life>,
         has_caches: bool,
@@ -276,8 +281,29 @@ impl Start<'_> {
             load_list_indexes(node, tables, caches.indexes(), last)?;
             load_contexts((node, tables, recent), last)?;
         }
-        node.record_start(last)?;
+        node.record_start(last, due.start_record(node.life().life))?;
         engine.start(&self.options)
+    }
+
+    /// Deals with losses, and has the due index built again if it may lack entries.
+    fn recover(
+        &self,
+        room: &Room<'_>,
+        losses: &Losses,
+        found: &mut Found,
+        opened: &mut Opened,
+    ) -> Result<(FoundVnodes, DueIndex), StoreError> {
+        let due = DueIndex::open(room.db, self.options.vnode_count()?, self.count)?;
+        // This must be stored before the engine forgets what it has lost.
+        if !losses.told.is_empty() || !due.was_maintained_by(found.life)? {
+            due.rebuild()?;
+        }
+        let vnodes;
+        (vnodes, found.mark, found.ahead) = self.vnodes(room, losses, found, opened)?;
+        if opened.reset_vnodes > 0 {
+            due.rebuild()?;
+        }
+        Ok((vnodes, due))
     }
 
     /// What is there of each vnode, and the marks of stamps, when losses are dealt with.

@@ -6,6 +6,7 @@ use meridian_types::{Incarnation, Millis, RowKey};
 
 use super::open::{Found, Start};
 use super::{Owners, Store};
+use crate::due::DueIndex;
 use crate::error::StoreError;
 use crate::node::identity::Life;
 use crate::options::StoreOptions;
@@ -54,11 +55,12 @@ impl Store {
         let incarnation =
             if old.minter.ends_with_memory() { start.fresh } else { life.incarnation };
         let lives = (Some(life), Life { incarnation, ..life });
-        let engine = (old.db.clone(), clocks.clone());
+        let due = DueIndex::open(&old.db, start.options.vnode_count()?, start.count)?;
+        let engine = (old.db.clone(), clocks.clone(), due);
         let owners =
             start.owners(engine, (&found, vnodes), lives, Arc::clone(old.engine.ack_mark()));
         owners.tables.install(self.catalog())?;
-        owners.node.record_start(Some(life))?;
+        owners.node.record_start(Some(life), owners.due.start_record(life.life))?;
         let store = Self { owners: Arc::new(owners) };
         store.inherit(old);
         Ok(store)

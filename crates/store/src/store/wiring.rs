@@ -5,9 +5,10 @@ use meridian_types::TableId;
 use super::{Owners, Store};
 use crate::collections::cache_build::CacheBuilder;
 use crate::collections::slot::Slots;
+use crate::gc::pass::Collector;
+use crate::gc::refile::Refiler;
 use crate::gc::retirement::Retirement;
 use crate::gc::stability::Reporter;
-use crate::gc::tombstones::Collector;
 use crate::index::Indexer;
 use crate::recovery::orphans::Orphans;
 use crate::recovery::ownership::Ownership;
@@ -120,7 +121,13 @@ impl Store {
             counters,
             reports,
             reporter: self.reporter(),
+            refiler: self.refiler(),
         }
+    }
+
+    pub(super) fn refiler(&self) -> Refiler<'_> {
+        let Owners { engine, tables, writer, due, .. } = &*self.owners;
+        Refiler { engine, tables, writer, due }
     }
 
     pub(super) fn retirement(&self) -> Retirement<'_> {

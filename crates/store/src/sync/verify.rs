@@ -201,8 +201,7 @@ impl Verifier<'_> {
         row: &Row,
     ) -> Result<(), StoreError> {
         self.caches.invalidate_vnode(vnode);
-        vnode.gc.note(row);
-        vnode.replace_row((&place.table, &place.key), row, None)
+        vnode.replace_row((&place.table, &place.key), row)
     }
 
     pub(crate) fn live_cut(&self, name: &RowKey, row: &Row, cut: Millis) -> Millis {

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use meridian_crdt::{DotSet, Entry, Evidence, Promise, Row, VnodeClock};
+use meridian_crdt::{DotSet, Entry, Evidence, Promise, VnodeClock};
 use meridian_lsm::Commit;
 use meridian_types::{Hlc, Millis, Mutation, broken};
+
+use super::schedule::Schedule;
 
 /// How long a promise waits at least before it is told, in milliseconds: by then the others
 /// durably have the writes that it is about. A promise about the last moment is of no use to
@@ -12,13 +14,12 @@ use meridian_types::{Hlc, Millis, Mutation, broken};
 pub(crate) const PROMISE_AGE_MS: u64 = 500;
 
 /// What is remembered of one vnode.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct GcState {
     said: Option<Box<Said>>,
     /// This life gives no stamp up to here to a write of the vnode any more.
     promised: Hlc,
-    /// Whether its rows may have something to forget.
-    debris: bool,
+    pub(crate) schedule: Schedule,
     /// What every replica durably had when something was forgotten here, in this life or before.
     agreed: VnodeClock,
     sweeps: Sweeps,
@@ -49,19 +50,6 @@ pub(crate) struct PromisedStamp {
     pub(crate) now: Millis,
 }
 
-impl Default for GcState {
-    /// What a start finds must be looked through once.
-    fn default() -> Self {
-        Self {
-            said: None,
-            promised: Hlc::ZERO,
-            debris: true,
-            agreed: VnodeClock::default(),
-            sweeps: Sweeps::default(),
-        }
-    }
-}
-
 impl GcState {
     pub(crate) fn promised(&self) -> Hlc {
         self.promised
@@ -81,10 +69,6 @@ impl GcState {
         }
     }
 
-    pub(crate) fn has_garbage(&self) -> bool {
-        self.debris
-    }
-
     /// See [`crate::Store::lacks_forgotten`].
     pub(crate) fn agreed(&self) -> &VnodeClock {
         &self.agreed
@@ -95,24 +79,9 @@ impl GcState {
         self.agreed = agreed;
     }
 
-    /// Notes a row as it is stored.
-    pub(crate) fn note(&mut self, row: &Row) {
-        self.debris |= is_garbage(row);
-    }
-
-    /// Notes the entry of a write.
-    pub(crate) fn note_entry(&mut self, entry: &Entry) {
-        self.debris |= passes(entry);
-    }
-
-    /// Notes whether something to forget is there or may be.
-    pub(crate) fn set_garbage(&mut self, debris: bool) {
-        self.debris = debris;
-    }
-
-    /// Notes the first part of a pass, which finds out again whether there is debris.
+    /// Notes the first part of a pass.
     pub(crate) fn begin_pass(&mut self, stable: &DotSet) {
-        self.debris = false;
+        self.schedule.begin_pass();
         self.sweeps.running.clone_from(stable);
     }
 
@@ -124,7 +93,8 @@ impl GcState {
     }
 
     /// Notes the end of a pass, whose writes end at `seqno`.
-    pub(crate) fn end_pass(&mut self, seqno: u64) {
+    pub(crate) fn end_pass(&mut self, seqno: u64, now: Millis) {
+        self.schedule.end_pass(now);
         let running = std::mem::take(&mut self.sweeps.running);
         if !running.is_empty() {
             self.sweeps.ended = Some((running, seqno));
@@ -141,7 +111,9 @@ impl GcState {
         if let Some((swept, _)) = self.sweeps.ended.take_if(|(_, at)| *at <= durable_seqno) {
             self.sweeps.durable = swept;
         }
-        self.debris |= self.sweeps.durable.is_empty() && self.sweeps.ended.is_none();
+        if self.sweeps.durable.is_empty() && self.sweeps.ended.is_none() {
+            self.schedule.ask_for_pass();
+        }
         self.sweeps.durable.clone()
     }
 
@@ -175,12 +147,6 @@ impl GcState {
         }
         (VnodeClock::clone(&said.clock), said.promise)
     }
-}
-
-/// Whether a row has something that may be forgotten some day: a marker, a value that expires, a
-/// context.
-pub(crate) fn is_garbage(row: &Row) -> bool {
-    !row.context().is_empty() || row.entries().iter().any(passes)
 }
 
 /// Whether an entry is forgotten some day.

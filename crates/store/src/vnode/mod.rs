@@ -11,5 +11,6 @@ pub(crate) mod overwritten;
 pub(crate) mod recent_dots;
 pub(crate) mod retired;
 pub(crate) mod retirement_fences;
+pub(crate) mod schedule;
 pub(crate) mod session_waiters;
 pub(crate) mod watches;

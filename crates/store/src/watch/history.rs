@@ -5,6 +5,7 @@
 //! those listed for a vnode, those that a table's retention has removed, and those never listed.
 //! Dots are kept as each actor's highest counter, so that the sets stay small.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -66,21 +67,37 @@ impl CollectedKeys<'_> {
         dots: &DotSet,
         at: Millis,
     ) -> Result<(), StoreError> {
-        if dots.is_empty() {
-            return Ok(());
-        }
-        let (mut batch, mut record) = (WriteBatch::new(), Listed { at, dots: up_to_highest(dots) });
-        if !self.widen(&mut batch, &listed_dots_key(vnode), &record.dots)? {
-            // Earlier releases kept no list on disk.
-            self.note_unlisted(&mut batch, vnode, vnode.gc.agreed().dots())?;
-        }
-        let key = listed_key(table, &head_of(stored));
-        let before = self.get(&key)?;
-        before.iter().for_each(|before| record.dots.union_with(&before.dots));
-        if before.as_ref() != Some(&record) {
-            batch.put(self.0, key, record.to_bytes());
-        }
+        let mut batch = WriteBatch::new();
+        self.note_all((&mut batch, &**vnode), table, [(stored, dots)], at)?;
         if batch.is_empty() { Ok(()) } else { vnode.write_unseen(batch) }
+    }
+
+    /// As [`Self::note`], for many rows. `batch` must list no other keys.
+    pub(crate) fn note_all<'r>(
+        self,
+        (batch, vnode): (&mut WriteBatch, &Vnode),
+        table: TableId,
+        rows: impl IntoIterator<Item = (&'r [u8], &'r DotSet)>,
+        at: Millis,
+    ) -> Result<(), StoreError> {
+        let (mut keys, mut all) = (BTreeMap::<Bytes, DotSet>::new(), DotSet::default());
+        for (stored, dots) in rows.into_iter().filter(|(_, dots)| !dots.is_empty()) {
+            let dots = up_to_highest(dots);
+            all.union_with(&dots);
+            keys.entry(listed_key(table, &head_of(stored))).or_default().union_with(&dots);
+        }
+        if !keys.is_empty() && !self.widen(batch, &listed_dots_key(vnode), &all)? {
+            // Earlier releases kept no list on disk.
+            self.note_unlisted(batch, vnode, vnode.gc.agreed().dots())?;
+        }
+        for (key, dots) in keys {
+            let (mut record, before) = (Listed { at, dots }, self.get(&key)?);
+            before.iter().for_each(|before| record.dots.union_with(&before.dots));
+            if before.as_ref() != Some(&record) {
+                batch.put(self.0, key, record.to_bytes());
+            }
+        }
+        Ok(())
     }
 
     /// Notes that unknown keys among these dots were collected, as on another replica.

@@ -88,7 +88,7 @@ impl CounterHistory {
         }
         for checkpoint in checkpoints {
             self.record(batch, place, &checkpoint);
-            vnode.gc.set_garbage(true);
+            vnode.gc.schedule.ask_for_pass();
         }
         Ok(())
     }

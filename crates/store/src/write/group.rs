@@ -21,11 +21,13 @@ use super::guard::{Group, NewClock, VnodeGuard};
 use super::watched::changes_watched_key;
 use super::{ChangeSource, Derived};
 use crate::cache::ChangedRow;
+use crate::due::needs::Filed;
 use crate::error::StoreError;
 use crate::format::key::{self, StoredKey};
 use crate::mint::hlc::HlcBounds;
 use crate::tables::indexes::IndexedRow;
 use crate::tables::table::{Place, put_stored};
+use crate::vnode::gc_state::passes;
 
 /// The approximate bytes of a batch for each row, besides its key and values.
 const ROW_OVERHEAD: usize = 128;
@@ -166,7 +168,7 @@ impl Encoder {
             caches.drop_vnode_caches(vnode);
         }
         let before = (needs_versions && vnode.has_caches()).then(|| row.clone());
-        let had_context = !row.context().is_empty();
+        let mut filed = Filed::of(table, &place.key, &row);
         let (mut dots, mut is_modified, mut discarded) = (DotSet::default(), false, Vec::new());
         for delta in &deltas {
             let staged = (!dots.is_empty()).then_some(&row);
@@ -187,10 +189,10 @@ impl Encoder {
             operand.copy_write_contexts(&row);
             self.batch.merge(&table.tree, &place.key, operand.to_bytes());
             // The engine cannot strip the contexts that it joins. The collector will.
-            has_context = had_context || !operand.context().is_empty();
-            vnode.gc.note(&operand);
+            has_context = std::mem::take(&mut filed.has_context) || !operand.context().is_empty();
+            vnode.file_row(&mut self.batch, (table, &place.key), &operand, &filed)?;
         }
-        vnode.derive(&mut self.batch, (&place, &row), &is_stored)?;
+        vnode.derive(&mut self.batch, (&place, &row), (&filed, &is_stored))?;
         let value_bytes = deltas.iter().map(value_bytes).sum();
         let versions = before.map(|before| Box::new((before, row)));
         Ok(EncodedRow { place, dots, value_bytes, is_modified, has_context, versions })
@@ -235,8 +237,10 @@ pub(crate) fn store_delta(
     let is_blind = (is_lww || delta.context.is_empty()) && !table.conflicts.keeps();
     let has_caches = table.is_typed() && vnode.has_caches();
     let (mut before, mut after, mut clock) = (None, None, NewClock::With(dot));
+    let mut filed = Filed::default();
     if has_caches || !is_blind {
         let row = after.insert(stored.map_or_else(|| table.row_now(&place.key), Ok)?);
+        filed = if is_blind { filed } else { Filed::of(table, &place.key, row) };
         before = has_caches.then(|| row.clone());
         let discarded = if is_lww {
             conflicts.apply_lww(place, row, delta)
@@ -266,13 +270,13 @@ pub(crate) fn store_delta(
             clock = NewClock::Whole(whole);
         }
         has_context = Some(!row.context().is_empty());
-        vnode.put_row(&mut batch, (place, row), &|it| it.dot != dot)?;
+        vnode.put_row(&mut batch, (place, row), (&filed, &|it: &Entry| it.dot != dot))?;
     } else {
         writer.derived.counters.blind.add();
         store_blind(&mut batch, place, vnode, delta)?;
-        vnode.gc.note_entry(&delta.entry);
-        if table.may_clear(&place.key)? {
-            vnode.gc.set_garbage(true);
+        if table.is_typed() || passes(&delta.entry) {
+            let row = Row::new([delta.entry.clone()], Context::default());
+            vnode.file_row(&mut batch, (table, &place.key), &row, &filed)?;
         }
     }
     let versions = before.as_ref().zip(after.as_ref());

@@ -1,21 +1,25 @@
 //! A vnode that is locked for writing.
 
+use bytes::Bytes;
 use meridian_crdt::discards::Discard;
 use meridian_crdt::{ConflictPolicy, Dot, DotSet, Entry, Row, VnodeClock};
 use meridian_lsm::{Commit, Tree, WriteBatch};
-use meridian_types::{Hlc, Mutation, broken};
+use meridian_types::{Hlc, Millis, Mutation, broken};
 use parking_lot::MutexGuard;
 
 use super::overwritten::StoredGroup;
 use super::{ChangeSource, Derived, Writer};
 use crate::cache::ChangedRow;
+use crate::due::needs::{Filed, written};
 use crate::engine::spill::Spill;
 use crate::error::StoreError;
+use crate::format::due::Slot;
 use crate::format::records;
 use crate::mint::hlc::HlcBounds;
 use crate::mint::receipts::Receipt;
 use crate::replica_state::{VnodeKind, VnodeState};
 use crate::tables::indexes::IndexedRow;
+use crate::tables::masks::Cleared;
 use crate::tables::table::{Place, Table, put_stored};
 use crate::vnode::clock_history::Past;
 use crate::vnode::locks::Vnode;
@@ -93,22 +97,69 @@ impl<'a> VnodeGuard<'a> {
         &mut self,
         batch: &mut WriteBatch,
         (place, row): (&Place, &Row),
-        is_stored: &dyn Fn(&Entry) -> bool,
+        (before, is_stored): (&Filed, &dyn Fn(&Entry) -> bool),
     ) -> Result<(), StoreError> {
         put_stored(batch, &place.table.tree, &place.key, row);
-        self.derive(batch, (place, row), is_stored)
+        self.derive(batch, (place, row), (before, is_stored))
     }
 
-    /// Indexes a row that a batch stores, and notes whether the collector must visit it.
+    /// Adds a row that a batch stores to the due index and the secondary indexes.
     pub(super) fn derive(
         &mut self,
         batch: &mut WriteBatch,
         (place, row): (&Place, &Row),
-        is_stored: &dyn Fn(&Entry) -> bool,
+        (before, is_stored): (&Filed, &dyn Fn(&Entry) -> bool),
     ) -> Result<(), StoreError> {
-        self.note_garbage(place, row)?;
+        self.file_row(batch, (&place.table, &place.key), row, before)?;
         let values = IndexedRow::new(&place.key, row.entries()).except(is_stored);
         self.index_values(batch, &place.table, values)
+    }
+
+    /// Stores a changed row's entries in the due index no later than `batch`.
+    pub(super) fn file_row(
+        &mut self,
+        batch: &mut WriteBatch,
+        (table, stored): (&Table, &[u8]),
+        row: &Row,
+        before: &Filed,
+    ) -> Result<(), StoreError> {
+        let due = self.writer.due();
+        let mut slots = due.slots(table, stored, row, before);
+        // A rebuild can bring back a row whose clear has been swept.
+        if table.is_typed() && self.may_have_orphans() {
+            let (mut cleared, stored) = (Cleared::new(|_| true), Bytes::copy_from_slice(stored));
+            let is_read = cleared.go_to(table, &stored, &self.writer.db.snapshot()).is_ok();
+            if !is_read || row.entries().iter().any(|entry| cleared.hides(entry)) {
+                slots.push(Slot::Waiting);
+            }
+        }
+        if before.has_context && row.context().is_empty() {
+            due.delete_context(batch, table.def.id, stored);
+        }
+        self.file_slots(batch, (table, stored), &slots, written(row))
+    }
+
+    /// Stores entries of the due index no later than `batch`. `written` dates the row.
+    pub(crate) fn file_slots(
+        &mut self,
+        batch: &mut WriteBatch,
+        (table, stored): (&Table, &[u8]),
+        slots: &[Slot],
+        written: Option<Millis>,
+    ) -> Result<(), StoreError> {
+        let due = self.writer.due();
+        for slot in slots {
+            due.schedule(&mut self.vnode, *slot, written);
+            let put = |batch: &mut WriteBatch| due.put(batch, (table.def.id, stored), *slot);
+            if slot.section().is_by_row() {
+                // The same batch may have deleted this entry, and must then have the last word.
+                put(batch);
+            } else {
+                let write_ahead = &|piece| self.write_ahead(table, piece);
+                Spill { batch: &mut *batch, write_ahead }.add(stored.len(), put)?;
+            }
+        }
+        Ok(())
     }
 
     /// Stores the entries of the table's secondary indexes no later than `batch`.
@@ -146,19 +197,12 @@ impl<'a> VnodeGuard<'a> {
         Ok(written?)
     }
 
-    fn note_garbage(&mut self, place: &Place, row: &Row) -> Result<(), StoreError> {
-        self.gc.note(row);
-        if place.table.may_clear(&place.key)? {
-            self.gc.set_garbage(true);
-        }
-        Ok(())
-    }
-
     /// Does what [`Self::write_group`] would for orphans that go into an SSTable instead.
     pub(crate) fn note_ingested(&mut self, rows: &[&(Place, &Row)]) -> Result<(), StoreError> {
         let (mut bounds, mut followed) = (HlcBounds::default(), Hlc::ZERO);
+        let mut batch = WriteBatch::new();
         for (place, row) in rows {
-            self.note_garbage(place, row)?;
+            self.file_row(&mut batch, (&place.table, &place.key), row, &Filed::default())?;
             self.writer.report_change(place, ChangeSource::Repair);
             for stamp in row.entries().iter().map(|entry| entry.stamp) {
                 if stamp > followed {
@@ -169,7 +213,7 @@ impl<'a> VnodeGuard<'a> {
                 }
             }
         }
-        self.write_batch(WriteBatch::new(), bounds, None).map(drop)
+        self.write_batch(batch, bounds, None).map(drop)
     }
 
     /// Writes a group: every local write, replica write and repaired row ends here.
@@ -253,21 +297,33 @@ impl<'a> VnodeGuard<'a> {
     }
 
     /// Replaces a row without a new dot. The caller drops the caches if its visible elements change.
-    /// `agreed` is as in [`Self::note_agreed`].
     pub(crate) fn replace_row(
         &mut self,
         (table, key): (&Table, &[u8]),
         row: &Row,
-        agreed: Option<&VnodeClock>,
     ) -> Result<(), StoreError> {
         let mut batch = WriteBatch::new();
-        put_stored(&mut batch, &table.tree, key, row);
-        self.index_values(&mut batch, table, IndexedRow::new(key, row.entries()))?;
-        if let Some(agreed) = agreed {
-            self.note_agreed(&mut batch, agreed);
+        self.file_row(&mut batch, (table, key), row, &Filed::default())?;
+        // It may be masked by a clear that has been swept.
+        self.file_slots(&mut batch, (table, key), &[Slot::Waiting], None)?;
+        self.replace_rows(batch, table, &[(key, row)])
+    }
+
+    /// Writes `batch` with rows that change without a new dot. It must have their due entries.
+    pub(crate) fn replace_rows(
+        &mut self,
+        mut batch: WriteBatch,
+        table: &Table,
+        rows: &[(&[u8], &Row)],
+    ) -> Result<(), StoreError> {
+        for (key, row) in rows {
+            put_stored(&mut batch, &table.tree, key, row);
+            self.index_values(&mut batch, table, IndexedRow::new(key, row.entries()))?;
         }
         self.write(batch)?;
-        self.index_context(table, key, !row.context().is_empty());
+        for (key, row) in rows {
+            self.index_context(table, key, !row.context().is_empty());
+        }
         Ok(())
     }
 

@@ -20,18 +20,23 @@ use self::conflicts::ConflictTracker;
 use self::counter_history::{CounterHistory, Trimmed};
 use self::guard::VnodeGuard;
 use crate::cache::CollectionCaches;
+use crate::due::DueIndex;
 use crate::engine::Engine;
 use crate::engine::counters::Counters;
 use crate::error::StoreError;
+use crate::format::due::Section;
 use crate::format::key;
 use crate::mint::Minter;
 use crate::mint::hlc::HlcBounds;
 use crate::tables::dropped;
 use crate::tables::hot_keys::HotKeys;
-use crate::tables::table::Place;
+use crate::tables::table::{Place, Table};
 use crate::vnode::locks::Vnodes;
 use crate::vnode::recent_dots::RecentDots;
 use crate::vnode::retired::RetiredActors;
+
+/// The most due entries of a dropped vnode that one batch removes.
+const DROPPED_ENTRIES: usize = 256;
 
 /// What changed a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +56,7 @@ pub trait RowObserver: Send + Sync {
 /// Everything that a stored group updates besides its vnode.
 pub(crate) struct Derived {
     pub(crate) caches: Arc<CollectionCaches>,
+    pub(crate) due: Arc<DueIndex>,
     pub(crate) recent: Arc<RecentDots>,
     pub(crate) counter_history: Arc<CounterHistory>,
     pub(crate) conflicts: ConflictTracker,
@@ -81,6 +87,10 @@ impl Writer {
 
     pub(crate) const fn conflicts(&self) -> &ConflictTracker {
         &self.derived.conflicts
+    }
+
+    pub(crate) fn due(&self) -> &DueIndex {
+        &self.derived.due
     }
 
     /// Locks a vnode of the ring for writing. Fails if the store is closed.
@@ -123,6 +133,21 @@ impl Writer {
         let write = |batch| self.lock(vnodes, id)?.write_unseen(batch);
         let history = &self.derived.counter_history;
         history.trim((vnodes.keyspace, id), (is_stable, &self.db.snapshot()), write)
+    }
+
+    /// Removes the due entries of a vnode whose rows in a table are gone. It locks for each batch.
+    pub(crate) fn drop_due_entries(&self, table: &Table, id: VnodeId) -> Result<(), StoreError> {
+        let (due, snapshot) = (self.due(), self.db.snapshot().uncached());
+        let spans = Section::ALL.map(|section| due.span(section, table.def.id, id));
+        let mut entries = spans.iter().flat_map(|span| due.scan(span, &snapshot)).peekable();
+        while entries.peek().is_some() {
+            let mut batch = WriteBatch::new();
+            for entry in entries.by_ref().take(DROPPED_ENTRIES) {
+                due.delete(&mut batch, &entry?);
+            }
+            self.lock(&table.vnodes, id)?.write_unseen(batch)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn observe_cached_rows(&self, observer: Arc<dyn RowObserver>) {

@@ -2,6 +2,7 @@
 //! replicas have durably.
 
 mod stability;
+mod tending;
 mod typed;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -12,7 +13,7 @@ use meridian_crdt::{Actor, Evidence, Promise};
 use meridian_node::forgetting::VnodeName;
 use meridian_node::{Forgetting, ForgettingAction, ForgettingEvent, ForgettingOptions};
 use meridian_repair::message::{RepairReply, RepairRequest, ToldEvidence};
-use meridian_store::{Collected, Collecting, PagePosition, Reclaiming, Store};
+use meridian_store::{Collected, Collecting, PagePosition, Reclaiming, Store, StoreError};
 use meridian_transport::Class;
 use meridian_types::{ConflictPolicy, KeyspaceId, Millis, NodeId, VnodeId};
 use meridian_wire::replica::PeerBody;
@@ -54,6 +55,19 @@ impl TombstoneGc {
         floor: Arc<PendingFloor>,
     ) -> Self {
         Self { env, store, health, cluster, rpc, replica, floor }
+    }
+
+    /// The time up to which deadlines can be final, at best.
+    fn expired(&self) -> Millis {
+        let max_skew_ms = millis(self.env.options().forgetting.max_skew);
+        Millis(self.env.wall().0.saturating_sub(max_skew_ms.saturating_mul(3)))
+    }
+
+    fn note_error(&self, error: &StoreError) {
+        // A table may be dropped while its rows are collected.
+        if !matches!(error, StoreError::UnknownKeyspace(_) | StoreError::UnknownTable(_)) {
+            self.health.note_storage_error(error);
+        }
     }
 
     /// Runs for as long as the node does.
@@ -140,7 +154,7 @@ impl Round {
 
     fn find(&mut self, after: Option<VnodeName>, limit: usize) -> ForgettingEvent {
         self.sweeps.clear();
-        let found = self.gc.store.collectable(after, limit);
+        let found = self.gc.store.due_vnodes(after, limit, self.gc.expired());
         let next = if found.len() < limit { None } else { found.last().copied() };
         let with_others = |vnode| Some((vnode, self.gc.cluster.reachable_others(vnode)?));
         self.others = found.into_iter().filter_map(with_others).collect();
@@ -261,7 +275,7 @@ impl Round {
                 ForgettingEvent::Collected { entries: entries + progress, left, more }
             }
             Ok(Err(error)) => {
-                self.gc.health.note_storage_error(&error);
+                self.gc.note_error(&error);
                 nothing
             }
             Err(_aborted) => nothing,

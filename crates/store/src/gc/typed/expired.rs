@@ -7,7 +7,8 @@ use meridian_crdt::Row;
 use meridian_crdt::typed::{Expiry, Mask, Part, Seen, Subkey};
 use meridian_types::Millis;
 
-use super::{OpenHead, Reclaimed, TypedPass};
+use super::{Reclaimed, TypedPass};
+use crate::due::needs::written;
 use crate::error::StoreError;
 use crate::format::key::end_behind;
 
@@ -15,22 +16,24 @@ use crate::format::key::end_behind;
 pub(super) struct KeyExpiry {
     /// The stored key of the head row.
     head: Bytes,
-    /// `None` while some replica may not know the head row.
-    settled: Option<Expiry>,
+    settled: Expiry,
+    /// Whether every replica knows the head row.
+    is_stable: bool,
 }
 
 impl TypedPass<'_> {
     /// Whether a row is past the deadline that it was written under, and no renewal can arrive.
+    /// `None` while that depends on a head row that some replica may lack.
     pub(super) fn has_expired(
         &mut self,
         subkey: &Subkey,
         (stored, row): (&Bytes, &Row),
         mask: &Mask,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<Option<bool>, StoreError> {
         let closed = self.judged.closed;
         let has_passed = row.entries().iter().any(|it| it.expires.is_some_and(|at| at <= closed));
         if subkey.part == Part::Head || !has_passed {
-            return Ok(false);
+            return Ok(Some(false));
         }
         if !self.key.as_ref().is_some_and(|key| stored.starts_with(&key.head)) {
             let head = stored.slice(..stored.len() - subkey.to_bytes().len());
@@ -44,40 +47,47 @@ impl TypedPass<'_> {
                 )?;
             }
             let settled = Expiry::settled(row.entries(), closed).map_err(self.corrupt(&head))?;
-            let settled = self.horizon().covers(&row).then_some(settled);
-            self.key = Some(KeyExpiry { head, settled });
+            self.key = Some(KeyExpiry { head, settled, is_stable: self.horizon().covers(&row) });
         }
-        let Some(expiry) = self.key.as_ref().and_then(|key| key.settled.as_ref()) else {
-            return Ok(false);
-        };
-        expiry.is_collectable(mask, subkey, row).map_err(self.corrupt(stored))
+        let Some(key) = &self.key else { return Ok(None) };
+        // A row that the head has renewed is found again through the head's own deadline.
+        let has_expired = key.settled.is_collectable(mask, subkey, row);
+        Ok(Some(has_expired.map_err(self.corrupt(stored))?).filter(|it| !it || key.is_stable))
     }
 
-    /// Clears what a key's head row has finally expired, so that the next pass purges it.
+    /// Whether a key's head row, as of a time, has expired writes that it has not cleared.
+    pub(super) fn has_uncleared(
+        &self,
+        (stored, row): (&Bytes, &Row),
+        time: Millis,
+    ) -> Result<bool, StoreError> {
+        let mask = self.table.mask(stored, row.entries())?;
+        let expiry = Expiry::settled(row.entries(), time).map_err(self.corrupt(stored))?;
+        Ok(expiry.has_ended() || !expiry.expired().dots().is_subset(mask.dots()))
+    }
+
+    /// Clears what a key's head row has finally expired, so that the next pass purges it. Returns
+    /// whether the head waits for that. A deadline that is still ahead has its own due entry.
     pub(super) fn clear_expired(
         &self,
-        head: &OpenHead,
+        head @ (stored, row): (&Bytes, &Row),
         done: &mut Reclaimed,
-    ) -> Result<(), StoreError> {
-        if head.is_field {
-            return Ok(());
+    ) -> Result<bool, StoreError> {
+        // The writer of the head may have seen a later time than this node.
+        let now = written(row).unwrap_or_default().max(self.part.now);
+        if !self.has_uncleared(head, now)? {
+            return Ok(false);
         }
-        let OpenHead { stored, row, .. } = head;
-        let mask = self.table.mask(stored, row.entries())?;
-        let at = |time| Expiry::settled(row.entries(), time).map_err(self.corrupt(stored));
-        let has_work = |it: &Expiry| it.has_ended() || !it.expired().dots().is_subset(mask.dots());
-        if !has_work(&at(Millis(u64::MAX))?) {
-            return Ok(());
-        }
-        done.collected.left += 1;
         if !self.horizon().covers(row) {
-            return Ok(());
+            return Ok(true);
         }
-        done.is_retiring |= has_work(&at(self.part.now)?);
-        let expiry = at(self.judged.closed)?;
-        if !self.judged.rewrites || !has_work(&expiry) {
-            return Ok(());
+        done.is_retiring = true;
+        if !self.judged.rewrites || !self.has_uncleared(head, self.judged.closed)? {
+            return Ok(true);
         }
+        let mask = self.table.mask(stored, row.entries())?;
+        let expiry = Expiry::settled(row.entries(), self.judged.closed);
+        let expiry = expiry.map_err(self.corrupt(stored))?;
         let contested = self.rows_with_siblings(stored)?;
         self.rewrite((stored, row), done, |seen| {
             // A write that is not stable may belong to the key's next lifetime.
@@ -88,7 +98,8 @@ impl TypedPass<'_> {
             }
             let rows = contested.iter().map(|(subkey, row)| (subkey, row));
             expiry.harden(&seen, rows).map_err(self.corrupt(stored))
-        })
+        })?;
+        Ok(true)
     }
 
     /// The rows of a key that concurrent writes have left with several entries.

@@ -10,7 +10,7 @@ use meridian_lsm::Snapshot;
 use meridian_types::ConflictPolicy;
 
 use crate::error::StoreError;
-use crate::gc::tombstones::Judged;
+use crate::gc::judgement::Judged;
 use crate::tables::table::Table;
 
 /// Judges the rows of partitions, in the order of a pass.

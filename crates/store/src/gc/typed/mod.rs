@@ -4,20 +4,26 @@
 mod expired;
 mod items;
 mod streams;
+mod sweeps;
+
+use std::ops::Bound;
 
 use bytes::Bytes;
 use meridian_crdt::typed::items::Position;
 use meridian_crdt::typed::{
     Horizon, Part, Reclaim, Rewrite, Seen, Subkey, TOMBSTONE_EXPIRY, needs_reset,
 };
-use meridian_crdt::{DecodeError, Delta, Dot, DotSet, Entry, Evidence, Row};
+use meridian_crdt::{DecodeError, Delta, Dot, DotSet, Evidence, Row};
 use meridian_lsm::{Commit, Snapshot};
 use meridian_types::RowKey;
 
 use self::expired::KeyExpiry;
 use self::items::ItemJudge;
-use super::tombstones::{Collected, Collecting, Collector, Judged, Outcome};
+use super::judgement::Judged;
+use super::pass::{Collected, Collecting, Collector, Scope};
+use super::removal::Rule;
 use crate::error::StoreError;
+use crate::format::key::end_behind;
 use crate::tables::masks::Cleared;
 use crate::tables::table::{Place, Table};
 use crate::write::group::store_delta;
@@ -47,26 +53,19 @@ pub struct Reclaimed {
     pub commit: Commit,
     /// Whether a head row is between the steps of its removal, so that the next pass is due soon.
     pub is_retiring: bool,
+    /// The rows that it looked at.
+    pub visited: u64,
+    /// Those of them that must be looked at again.
+    pub waiting: u64,
 }
 
-/// A head row whose key or field the pass is in.
-struct OpenHead {
-    stored: Bytes,
-    row: Row,
-    is_field: bool,
-    /// Whether a row behind it stays.
-    is_used: bool,
-}
-
-/// The state of a pass within one typed table.
+/// Judges rows of a typed table in one snapshot.
 pub(super) struct TypedPass<'a> {
     collector: &'a Collector<'a>,
     table: &'a Table,
     part: &'a Collecting<'a>,
     judged: &'a Judged,
     snapshot: &'a Snapshot,
-    /// The key's head and the field's, if this part of the pass has seen them.
-    heads: Vec<OpenHead>,
     /// The expiry of the key that the pass is in.
     key: Option<KeyExpiry>,
     /// What all head rows hide, known everywhere or not.
@@ -75,62 +74,59 @@ pub(super) struct TypedPass<'a> {
 }
 
 impl<'a> TypedPass<'a> {
-    pub(super) fn new(
-        (collector, table): (&'a Collector<'a>, &'a Table),
-        (part, judged): (&'a Collecting<'a>, &'a Judged),
-        snapshot: &'a Snapshot,
-    ) -> Self {
+    pub(super) fn new(scope: Scope<'a>, snapshot: &'a Snapshot) -> Self {
+        let Scope { collector, table, part, judged } = scope;
         let hidden = Cleared::<fn(Dot) -> bool>::new(|_| true);
         let items = ItemJudge::new(table, judged, snapshot);
-        Self {
-            collector,
-            table,
-            part,
-            judged,
-            snapshot,
-            heads: Vec::new(),
-            key: None,
-            hidden,
-            items,
-        }
+        Self { collector, table, part, judged, snapshot, key: None, hidden, items }
     }
 
-    /// Collects what may go of one row. `cleared` must be at this row.
+    /// Rewrites a row if that frees space. Returns what may go of it, and whether it waits for a
+    /// later pass. `cleared` must be at this row.
     pub(super) fn visit(
         &mut self,
         (stored, row): (&Bytes, &Row),
         cleared: &Cleared<impl Fn(Dot) -> bool>,
         done: &mut Reclaimed,
-    ) -> Result<Outcome, StoreError> {
-        self.leave_heads(Some(stored), done)?;
+    ) -> Result<(Rule, bool), StoreError> {
         let subkey = self.table.subkey(stored)?.unwrap_or(Subkey::head(None));
+        if subkey.part == Part::Head {
+            return self.visit_head((stored, row), subkey.field.is_some(), done);
+        }
         let reclaim = self.judge(&subkey, (stored, row), cleared)?;
         let is_dead =
             || reclaim != Reclaim::Keep || row.entries().iter().any(|it| cleared.hides(it));
-        let is_live = || {
-            reclaim == Reclaim::Keep
-                && row.entries().iter().any(|it| it.value.is_some() && !cleared.hides(it))
-        };
-        let is_needed = streams::is_header(&subkey)
-            && is_dead()
-            && (is_live() || self.may_have_entries(stored, row)?);
-        let reclaim = if is_needed { Reclaim::Wait } else { reclaim };
-        let outcome = match self.apply(reclaim, (stored, row), done)? {
-            Outcome::Stays if !is_needed => {
-                let (pass, done) = ((self.table, self.part, self.judged), &mut done.collected);
-                self.collector.collect_entries(pass, (stored, row), cleared, done)?
+        if streams::is_header(&subkey) && is_dead() {
+            let is_live = reclaim == Reclaim::Keep
+                && row.entries().iter().any(|it| it.value.is_some() && !cleared.hides(it));
+            if is_live || self.may_have_entries(stored, row)? {
+                return Ok((Rule::Nothing, !is_live));
             }
+        }
+        self.apply(reclaim, (stored, row), done)
+    }
+
+    /// A head that has rows after it does not wait: the removal of each of them makes it due again.
+    fn visit_head(
+        &self,
+        (stored, row): (&Bytes, &Row),
+        is_field: bool,
+        done: &mut Reclaimed,
+    ) -> Result<(Rule, bool), StoreError> {
+        let behind = (Bound::Excluded(stored.clone()), Bound::Excluded(end_behind(stored)));
+        let first = self.table.tree.scan(behind, self.snapshot).next().transpose();
+        if first.map_err(|cause| self.table.failed(stored, cause))?.is_some() {
+            return Ok((Rule::Entries, !is_field && self.clear_expired((stored, row), done)?));
+        }
+        // A sole replica is compared with nobody. The head of a field is retired first even there,
+        // because a command may just have relied on it.
+        let is_alone = self.part.others.is_empty() && !is_field;
+        let reclaim = match self.horizon().head(row).map_err(self.corrupt(stored))? {
+            Reclaim::Rewrite(_) if is_alone => Reclaim::Drop,
             other => other,
         };
-        match outcome {
-            Outcome::Stays if subkey.part == Part::Head => {
-                let (stored, row, is_field) = (stored.clone(), row.clone(), subkey.field.is_some());
-                self.heads.push(OpenHead { stored, row, is_field, is_used: false });
-            }
-            Outcome::Stays => self.heads.iter_mut().for_each(|head| head.is_used = true),
-            Outcome::Gone | Outcome::Void => {}
-        }
-        Ok(outcome)
+        done.is_retiring |= reclaim != Reclaim::Drop && self.horizon().covers(row);
+        self.apply(reclaim, (stored, row), done)
     }
 
     fn judge(
@@ -143,7 +139,10 @@ impl<'a> TypedPass<'a> {
             let clock = || self.table.vnodes.clock(self.part.vnode).dots().clone();
             return self.items.judge(position, (stored, row), clock);
         }
-        if self.has_expired(subkey, (stored, row), &cleared.mask())? {
+        let Some(has_expired) = self.has_expired(subkey, (stored, row), &cleared.mask())? else {
+            return Ok(Reclaim::Wait);
+        };
+        if has_expired {
             let (left, cut) = (cleared.left_of(row.clone()), self.judged.closed);
             // An entry that expired by a rule or with a sibling is live to verification, which would
             // take its absence for a loss. One replica therefore deletes it with an ordinary write.
@@ -178,71 +177,22 @@ impl<'a> TypedPass<'a> {
         self.table.undecodable(stored)
     }
 
-    /// Judges the heads that `next` does not lie behind; with `None`, all of them.
-    fn leave_heads(
-        &mut self,
-        next: Option<&Bytes>,
-        done: &mut Reclaimed,
-    ) -> Result<(), StoreError> {
-        let is_left = |head: &mut OpenHead| next.is_none_or(|next| !next.starts_with(&head.stored));
-        while let Some(head) = self.heads.pop_if(is_left) {
-            let mut outcome = Outcome::Stays;
-            if head.is_used {
-                self.clear_expired(&head, done)?;
-            } else {
-                let reclaim = self.horizon().head(&head.row).map_err(self.corrupt(&head.stored))?;
-                // A sole replica is compared with nobody. The head of a field is retired first even
-                // there, because a command may just have relied on it.
-                let is_alone = self.part.others.is_empty() && !head.is_field;
-                let reclaim = match reclaim {
-                    Reclaim::Rewrite(_) if is_alone => Reclaim::Drop,
-                    other => other,
-                };
-                outcome = self.apply(reclaim, (&head.stored, &head.row), done)?;
-                done.is_retiring |= outcome == Outcome::Stays && self.horizon().covers(&head.row);
-            }
-            if outcome != Outcome::Gone {
-                self.heads.iter_mut().for_each(|outer| outer.is_used = true);
-            }
-        }
-        Ok(())
-    }
-
-    /// Ends a part of the pass before the row `next`. A head that is still open is judged by a later
-    /// pass, which no longer finds the rows that this one removes.
-    pub(super) fn pause(
-        &mut self,
-        next: Option<&Bytes>,
-        done: &mut Reclaimed,
-    ) -> Result<(), StoreError> {
-        self.leave_heads(next, done)?;
-        done.collected.left += u64::from(self.heads.iter().any(|head| !head.is_used));
-        self.heads.first().map_or(Ok(()), |head| self.clear_expired(head, done))
-    }
-
-    /// Carries out a decision, unless the row has changed since the snapshot.
+    /// Carries out a rewrite, unless the row has changed since the snapshot.
     fn apply(
         &self,
         reclaim: Reclaim,
         (stored, row): (&Bytes, &Row),
         done: &mut Reclaimed,
-    ) -> Result<Outcome, StoreError> {
+    ) -> Result<(Rule, bool), StoreError> {
         match reclaim {
-            Reclaim::Keep => return Ok(Outcome::Stays),
-            Reclaim::Drop => {
-                let is_dead = |now: &Row, _: &Entry| now.entries() == row.entries();
-                let pass = (self.table, self.part, self.judged);
-                let outcome = self.collector.forget(pass, stored, &is_dead, &mut done.collected)?;
-                done.collected.left += u64::from(outcome == Outcome::Stays);
-                return Ok(outcome);
-            }
+            Reclaim::Keep => return Ok((Rule::Entries, false)),
+            Reclaim::Drop => return Ok((Rule::Whole, true)),
             Reclaim::Rewrite(rewrite) => self.rewrite((stored, row), done, |seen| {
                 Ok(Some(rewrite.delta(seen.row, seen.clock, seen.dot, seen.stamp)))
             })?,
             _ => {}
         }
-        done.collected.left += 1;
-        Ok(Outcome::Stays)
+        Ok((Rule::Entries, true))
     }
 
     fn place(&self, stored: &Bytes) -> Result<(RowKey, Place), StoreError> {
@@ -267,7 +217,7 @@ impl<'a> TypedPass<'a> {
         let mut vnode = collector.writer.lock(&self.table.vnodes, place.vnode)?;
         let found = self.table.row_now(stored)?;
         if found.entries() != row.entries()
-            || !collector.still_holds(&vnode, self.part, self.judged)
+            || !self.judged.still_holds(collector.reports, &vnode, self.part)
         {
             return Ok(());
         }

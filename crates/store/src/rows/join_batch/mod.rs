@@ -3,13 +3,14 @@
 pub(crate) mod loss;
 
 use meridian_crdt::typed::{is_tombstone, may_lose_boundary};
-use meridian_crdt::{ConflictPolicy, Context, Dot, DotSet, Row, VnodeClock};
+use meridian_crdt::{ConflictPolicy, Context, Dot, DotSet, Entry, Row, VnodeClock};
 use meridian_lsm::{Commit, Snapshot, WriteBatch};
 use meridian_types::{Hlc, VnodeId};
 
 use self::loss::{Source, keep_unreplaced};
 use super::repair::Joiner;
 use crate::cache::ChangedRow;
+use crate::due::needs::Filed;
 use crate::error::StoreError;
 use crate::mint::hlc::HlcBounds;
 use crate::tables::skip_cleared::holds_range_tombstones;
@@ -221,7 +222,9 @@ impl<'a> JoinBatch<'a> {
             let discarded = conflicts.note_joined(&place, [&before, other, &after], &news);
             vnode.keep_discarded(batch, &place, discarded)?;
             if after != before {
-                vnode.put_row(batch, (&place, &after), &|it| before.entry(it.dot) == Some(it))?;
+                let filed = &Filed::of(&place.table, &place.key, &before);
+                let is_stored = &|it: &Entry| before.entry(it.dot) == Some(it);
+                vnode.put_row(batch, (&place, &after), (filed, is_stored))?;
                 if place.table.may_clear(&place.key)? || holds_range_tombstones(&place.key) {
                     // Unlike a write, a join can shrink a mask.
                     joiner.caches.dead_ranges().clear_key(

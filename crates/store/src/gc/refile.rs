@@ -1,0 +1,172 @@
+//! Brings the deadlines in the due index up to date with their rows. It needs no other replica.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use meridian_crdt::Row;
+use meridian_lsm::{Commit, Snapshot, WriteBatch};
+use meridian_types::{Millis, VnodeId};
+
+use crate::due::DueIndex;
+use crate::due::needs::{Slots, deadlines};
+use crate::engine::Engine;
+use crate::error::StoreError;
+use crate::format::due::{Due, Section, Slot};
+use crate::tables::Tables;
+use crate::tables::table::Table;
+use crate::vnode::locks::{Vnode, Vnodes};
+use crate::vnode::schedule::Earliest;
+use crate::write::Writer;
+
+/// The most entries that are settled under one lock and in one WAL batch.
+pub(super) const BATCH_ENTRIES: usize = 256;
+
+/// The rows that wait for that batch may be about this large.
+pub(super) const BATCH_BYTES: usize = 4 << 20;
+
+/// The most rows whose reads overlap.
+const READ_TOGETHER: usize = 64;
+
+/// A vnode at one moment. Rows are judged in it, so that no disk read holds the lock.
+pub(super) struct Moment {
+    pub(super) snapshot: Snapshot,
+    commit: Commit,
+}
+
+impl Moment {
+    pub(super) fn of(engine: &Engine, vnodes: &Vnodes, vnode: VnodeId) -> Self {
+        let vnode = vnodes.lock(vnode);
+        Self { snapshot: engine.snapshot(), commit: vnode.commit() }
+    }
+
+    /// The present version of a row that was `seen` at this moment.
+    pub(super) fn latest<'r>(
+        &self,
+        (vnode, table): (&Vnode, &Table),
+        stored: &[u8],
+        seen: &'r Row,
+    ) -> Result<Cow<'r, Row>, StoreError> {
+        match vnode.commit() == self.commit {
+            true => Ok(Cow::Borrowed(seen)),
+            false => table.row_now(stored).map(Cow::Owned),
+        }
+    }
+}
+
+/// Reads the rows of entries in order, several at a time while they are small.
+pub(super) struct RowsOf<'a> {
+    table: &'a Table,
+    snapshot: &'a Snapshot,
+    unread: &'a [Due],
+    read: std::vec::IntoIter<Option<Bytes>>,
+    together: usize,
+}
+
+impl<'a> RowsOf<'a> {
+    pub(super) fn new(table: &'a Table, entries: &'a [Due], snapshot: &'a Snapshot) -> Self {
+        Self { table, snapshot, unread: entries, read: Vec::new().into_iter(), together: 4 }
+    }
+
+    /// The row of `due`, which must be the next entry.
+    pub(super) fn take(&mut self, due: &Due) -> Result<Row, StoreError> {
+        if self.read.as_slice().is_empty() {
+            let next;
+            (next, self.unread) = self.unread.split_at(self.together.min(self.unread.len()));
+            let keys = Vec::from_iter(next.iter().map(|due| &due.stored));
+            let read = self.table.tree.get_many(&keys, self.snapshot);
+            let read = read.map_err(|cause| self.table.failed(&due.stored, cause))?;
+            let largest = read.iter().flatten().map(Bytes::len).max().unwrap_or_default();
+            let fitting = BATCH_BYTES / largest.max(1);
+            self.together = fitting.clamp(1, READ_TOGETHER.min(4 * self.together));
+            self.read = read.into_iter();
+        }
+        self.table.decode(&due.stored, self.read.next().flatten())
+    }
+}
+
+pub(super) fn value_bytes(row: &Row) -> usize {
+    row.entries().iter().flat_map(|entry| &entry.value).map(Bytes::len).sum()
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Refiler<'a> {
+    pub(crate) engine: &'a Engine,
+    pub(crate) tables: &'a Tables,
+    pub(crate) writer: &'a Writer,
+    pub(crate) due: &'a DueIndex,
+}
+
+impl Refiler<'_> {
+    /// Replaces each window with the seconds of its row's deadlines, and removes each second in
+    /// which its row has none.
+    pub(super) fn refile(
+        &self,
+        (table, vnode): (&Table, VnodeId),
+        entries: &[Due],
+        moment: &Moment,
+    ) -> Result<(), StoreError> {
+        let mut rows = RowsOf::new(table, entries, &moment.snapshot);
+        let (mut read, mut bytes) = (Vec::new(), 0);
+        for due in entries {
+            let row = rows.take(due)?;
+            bytes += value_bytes(&row);
+            read.push((due, row));
+            if bytes >= BATCH_BYTES {
+                self.store((table, vnode), &std::mem::take(&mut read), moment)?;
+                bytes = 0;
+            }
+        }
+        self.store((table, vnode), &read, moment)
+    }
+
+    fn store(
+        &self,
+        (table, vnode): (&Table, VnodeId),
+        rows: &[(&Due, Row)],
+        moment: &Moment,
+    ) -> Result<(), StoreError> {
+        let (mut vnode, mut batch) = (self.writer.lock(&table.vnodes, vnode)?, WriteBatch::new());
+        // The entries of a stream precede its rows, which arrive without a write to the vnode.
+        if vnode.passing.stream.is_some() {
+            return Ok(());
+        }
+        for (due, seen) in rows {
+            let row = moment.latest((&vnode, table), &due.stored, seen)?;
+            let within = deadlines(table, &due.stored, &row).into_iter();
+            let within = within.filter(|deadline| due.slot.window().contains(deadline));
+            let mut seconds: Slots = within.map(Slot::near).collect();
+            seconds.dedup();
+            if !seconds.contains(&due.slot) {
+                self.due.delete(&mut batch, due);
+                vnode.file_slots(&mut batch, (table, &due.stored), &seconds, None)?;
+            }
+        }
+        if batch.is_empty() { Ok(()) } else { vnode.write_unseen(batch) }
+    }
+
+    /// Raises the bound of a vnode's windows or seconds to its first entry.
+    pub(super) fn find_first(
+        &self,
+        (vnodes, vnode): (&Vnodes, VnodeId),
+        section: Section,
+        now: Millis,
+    ) -> Result<(), StoreError> {
+        let mut locked = vnodes.lock(vnode);
+        let snapshot = self.engine.snapshot();
+        let from = earliest(&mut locked, section).begin_search(snapshot.seqno());
+        drop(locked);
+        let mut first: Option<Millis> = None;
+        for table in self.tables.of_keyspace(vnodes.keyspace, None) {
+            let place = (table.def.id, vnode);
+            let found = self.due.first_time(section, place, (from, now), &snapshot)?;
+            first = first.into_iter().chain(found).min();
+        }
+        earliest(&mut vnodes.lock(vnode), section).end_search(snapshot.seqno(), first);
+        Ok(())
+    }
+}
+
+fn earliest(vnode: &mut Vnode, section: Section) -> &mut Earliest {
+    let schedule = &mut vnode.gc.schedule;
+    if section == Section::Far { &mut schedule.far } else { &mut schedule.near }
+}

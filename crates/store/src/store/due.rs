@@ -1,0 +1,88 @@
+//! The upkeep of the due index, and what it tells about the backlog of collection.
+
+use meridian_types::{KeyspaceId, Millis, TableId, VnodeId};
+
+use super::Store;
+use crate::due::read::Span;
+use crate::error::StoreError;
+use crate::format::due::Section;
+use crate::gc::tending::Tender;
+
+/// A vnode with garbage that no pass has removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Backlog {
+    /// Its keyspace.
+    pub keyspace: KeyspaceId,
+    /// The vnode.
+    pub vnode: VnodeId,
+    /// The time of the oldest delete or deadline.
+    pub since: Millis,
+    /// Whether this replica cannot collect, because it is fresh or rebuilding.
+    pub is_rebuilding: bool,
+}
+
+/// The size of a table's part of the due index.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DueEntries {
+    /// The entries that wait for a deadline.
+    pub deadlines: u64,
+    /// The entries that wait for the other replicas, or for a retirement.
+    pub others: u64,
+}
+
+impl Store {
+    /// Whether [`Self::tend_due_index`] may have work. Ask every second, even if nothing is collected.
+    #[must_use]
+    pub fn is_due_index_untended(&self, now: Millis) -> bool {
+        Tender { refiler: self.refiler(), state: &mut self.owners.tending.lock() }.is_due(now)
+    }
+
+    /// Does about `rows` rows of the upkeep of the due index, and returns whether there is more to
+    /// do now.
+    ///
+    /// # Errors
+    /// A row cannot be read, or the storage engine refuses writes. A later call repeats the step.
+    pub fn tend_due_index(&self, now: Millis, rows: usize) -> Result<bool, StoreError> {
+        Tender { refiler: self.refiler(), state: &mut self.owners.tending.lock() }.step(now, rows)
+    }
+
+    /// The number of tables whose existing rows are still being added to the due index.
+    #[must_use]
+    pub fn unindexed_tables(&self) -> usize {
+        self.owners.due.unbuilt().len()
+    }
+
+    /// The vnodes that still have garbage from before a time. It reads nothing from the disk.
+    #[must_use]
+    pub fn backlog(&self, before: Millis) -> Vec<Backlog> {
+        let mut found = Vec::new();
+        for vnodes in self.owners.tables.pinned_view().keyspaces.values() {
+            for locked in vnodes.each().filter(|it| !it.clock().is_empty()) {
+                let ((keyspace, vnode), is_rebuilding) = (locked.id(), !locked.is_proven());
+                let since = locked.gc.schedule.oldest().filter(|since| *since < before);
+                found.extend(since.map(|since| Backlog { keyspace, vnode, since, is_rebuilding }));
+            }
+        }
+        found
+    }
+
+    /// Counts a table's entries in the due index by reading them all.
+    ///
+    /// # Errors
+    /// The index cannot be read.
+    #[doc(hidden)]
+    pub fn due_entries(&self, table: TableId) -> Result<DueEntries, StoreError> {
+        let (snapshot, mut counted) = (self.owners.engine.snapshot(), DueEntries::default());
+        for section in Section::ALL {
+            for due in self.owners.due.scan(&Span::of_table(section, table), &snapshot) {
+                match due?.slot.time() {
+                    Some(_) => counted.deadlines += 1,
+                    None => counted.others += 1,
+                }
+            }
+        }
+        Ok(counted)
+    }
+}
