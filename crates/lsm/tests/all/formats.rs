@@ -128,7 +128,7 @@ fn check(db: &Db, expected: &Rows) {
 }
 
 /// The files in `dir`, in memory.
-fn copy_of(dir: &Path) -> Arc<dyn Fs> {
+pub(crate) fn copy_of(dir: &Path) -> Arc<dyn Fs> {
     let disk: Arc<dyn Fs> = Arc::new(MemFs::new());
     disk.create_dir_all(Path::new(DIR)).unwrap();
     for name in StdFs::new().list(dir).unwrap() {

@@ -9,10 +9,11 @@ use bytes::Bytes;
 use meridian_lsm::{
     Compaction, Db, DbOptions, KeyRange, Looked, PrefixRule, Tree, TreeConfig, WriteBatch,
 };
-use meridian_vfs::{FaultFs, MemFs, Op};
+use meridian_vfs::{FaultFs, MemFs, Op, StdFs};
 use proptest::prelude::*;
 
 use crate::common::{DIR, config, settings, small_options, strategies};
+use crate::formats::copy_of;
 
 const RULE: PrefixRule = PrefixRule::new(1, [0, 1]);
 const ASKED: u32 = 500;
@@ -104,7 +105,7 @@ fn older_sstables_get_the_filter_in_the_background_across_a_restart() {
         old.assert_has(300);
         let Counted { disk, db, tree } = old;
         db.close().unwrap();
-        drop((db, tree));
+        drop(tree);
 
         // The rewritten SSTable tells the rule.
         let new = Counted::open(disk, compaction);
@@ -113,6 +114,27 @@ fn older_sstables_get_the_filter_in_the_background_across_a_restart() {
         let reads = new.reads_of_absent();
         assert!(reads <= u64::from(ASKED / 5), "{reads} reads with {compaction:?}");
     }
+}
+
+/// `MERIDIAN_PREFIX_FIXTURE` names a directory in which to write such a database instead.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the environment asks for a new fixture")]
+fn the_filters_of_a_stored_database_stay_valid() {
+    if let Some(dir) = std::env::var_os("MERIDIAN_PREFIX_FIXTURE") {
+        let config = TreeConfig { block_bytes: 1 << 10, ..config("a") };
+        let disk = FaultFs::new(Arc::new(StdFs::new()));
+        let (db, _) =
+            Db::open(Arc::new(disk.clone()), dir.as_ref(), DbOptions::default(), vec![config])
+                .unwrap();
+        let new = Counted { disk, tree: db.tree("a").unwrap(), db };
+        new.db.filter_prefixes(&new.tree, RULE).unwrap();
+        new.fill(90);
+        return new.db.close().unwrap();
+    }
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/prefix-filters");
+    let stored = Counted::open(FaultFs::new(copy_of(&dir)), Compaction::default());
+    stored.assert_has(90);
+    assert!(stored.reads_of_absent() <= u64::from(ASKED / 5));
 }
 
 #[derive(Clone, Debug)]
