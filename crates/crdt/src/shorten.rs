@@ -11,15 +11,16 @@
 //!    the writes in it had replaced. A removed write is therefore named by the context of an entry or
 //!    of the row, unless a collected entry replaced it, which every replica had. The clock's other
 //!    dots belong to other keys ([`RowVersion::close_gaps`]). This needs no other replica.
-//! 2. **Writes that every replica has removed.** A replica whose clock includes this one's has removed
-//!    whatever this one has ([`RowVersion::shortening`]).
+//! 2. **Writes that every replica has removed.** A replica whose durable clock includes this one's
+//!    has removed whatever this one has, and no power cut brings that back ([`RowVersion::shortening`]).
 //!
-//! The sources of a fold are removed, but live on in its value, so rule 2 must not cover them. The
-//! context of a folded row *forgets* instead what every replica has seen its client replace.
+//! The sources of a fold are removed, but live on in its value, so their gaps stay open. The context
+//! of a folded row *forgets* instead what every replica has seen its client replace.
 //!
 //! The caps on siblings drop expired and repeated values without naming what those had replaced. A
 //! context may come to cover that, which is right: no write is left that would remove it.
-//! Like the context of a reader, all this relies on a replica whose clock is true (rule 10).
+//! Like the context of a reader, all this needs an intact replica. After data loss, a clock may have
+//! the dots of rows that are gone (`docs/internals/causality.md`, "Recovery from loss").
 
 use crate::fold::Records;
 use crate::write_contexts::{ranges, without_gaps};
@@ -73,7 +74,7 @@ impl RowVersion {
     ///
     /// 1. Every replica has the dots of `context`. No later fold contains what the put replaced.
     /// 2. This version has all that any replica had then, and so every earlier fold.
-    /// 3. Every replica has this version's clock.
+    /// 3. Every replica durably has this version's clock, and none has crashed since the first step.
     #[doc(hidden)]
     #[must_use]
     pub fn shortening(&self, context: &Context) -> Shortening {

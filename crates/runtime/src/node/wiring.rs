@@ -16,8 +16,8 @@ use crate::api::admin::{
 use crate::api::data::{
     AtomicBatches, ChangeLister, Claims, Committer, Dispatcher, Drain, Exporter, Folder, Importer,
     Planner, PutContexts, Reads, RequestPath, Resolver, RowEvaluator, RowReader, Scans,
-    SerialBatches, SerialOps, SerialUpkeep, SiblingCaps, TableActivity, TypedReads, Validator,
-    WaitLineHost, WaitLines, WatchSource, Watches,
+    SerialBatches, SerialOps, SerialUpkeep, SiblingCaps, Surveyor, TableActivity, TypedReads,
+    Validator, WaitLineHost, WaitLines, WatchSource, Watches,
 };
 use crate::api::{BoundedCounters, Conflicts, Items, ListMoves, MixedBatches, Router, Sharing};
 use crate::cache::L2;
@@ -237,8 +237,9 @@ impl Subsystems {
         let catalog_server = build!(CatalogServer: env store rpc catalog_sync merger);
 
         let resolver = build!(Resolver: env);
-        let folder = build!(Folder: env store cluster replica rpc write_coordinator
-            resolver merger completeness);
+        let surveyor = build!(Surveyor: env store cluster rpc completeness);
+        let folder = build!(Folder: env store cluster replica write_coordinator
+            resolver merger surveyor);
         let row_reader = build!(RowReader: env store read_coordinator merger resolver folder);
         let claims = build!(Claims: env proposer hold_resolver);
         let serial = build!(SerialOps: env store cluster rpc replica evaluator modes proposer
@@ -249,7 +250,7 @@ impl Subsystems {
         let reads = build!(Reads: env l2 resolver row_reader typed_reads);
         let scans = build!(Scans: env store read_coordinator resolver row_reader typed_reads);
         let planner = build!(Planner: env store cluster resolver);
-        let put_contexts = build!(PutContexts: env store cluster folder);
+        let put_contexts = build!(PutContexts: env store cluster surveyor);
         let rows = build!(RowEvaluator: env store replica resolver row_reader sibling_caps
             put_contexts);
         let drain = build!(Drain: env);

@@ -12,7 +12,7 @@ use meridian_store::Store;
 use meridian_types::{ConflictPolicy, Millis, ReadClass, RowKey, TableName};
 use parking_lot::Mutex;
 
-use super::folding::{Folder, Survey};
+use super::survey::{Survey, Surveyor};
 use crate::cluster::{ClusterView, TableRef};
 use crate::env::{Env, Host, Spawner};
 
@@ -32,7 +32,7 @@ const KEEP_MS: u64 = 5_000;
 const RETRY_MS: u64 = 1_000;
 
 /// The pauses between the checks of one condition. A task ends without a result after the last.
-const PAUSES_MS: [u64; 9] = [0, 10, 20, 40, 80, 160, 320, 1_000, 4_000];
+const PAUSES_MS: [u64; 10] = [0, 20, 40, 60, 60, 80, 160, 320, 1_000, 4_000];
 
 /// The shortening of one client's context.
 struct Task {
@@ -49,7 +49,7 @@ pub(crate) struct PutContexts {
     env: Arc<Env>,
     store: Store,
     cluster: Arc<ClusterView>,
-    folder: Arc<Folder>,
+    surveyor: Arc<Surveyor>,
     /// The oldest comes first.
     tasks: Mutex<VecDeque<Arc<Task>>>,
 }
@@ -59,9 +59,9 @@ impl PutContexts {
         env: Arc<Env>,
         store: Store,
         cluster: Arc<ClusterView>,
-        folder: Arc<Folder>,
+        surveyor: Arc<Surveyor>,
     ) -> Self {
-        Self { env, store, cluster, folder, tasks: Mutex::default() }
+        Self { env, store, cluster, surveyor, tasks: Mutex::default() }
     }
 
     /// Shortens `seen`, which is the context of a write together with its dot `put`.
@@ -122,24 +122,49 @@ impl PutContexts {
     }
 
     /// The three steps that [`RowVersion::shortening`] requires.
-    async fn confirm(&self, table: &TableName, row: &RowKey, seen: &Context) -> Option<Shortening> {
-        let Survey { anywhere, .. } = self.wait_for_all(table, row, seen.dots()).await?;
+    async fn confirm(&self, name: &TableName, row: &RowKey, seen: &Context) -> Option<Shortening> {
+        let incarnations = || self.surveyor.incarnations(&*self.table(name, row)?, row.vnode);
+        let before = incarnations()?;
+        let Survey { anywhere, .. } = self.wait_for_all(name, row, seen.dots()).await?;
         let (shortening, clock) = self
             .wait_here(row, &anywhere)
             .await
             .map(|version| (version.shortening(seen), version.clock))?;
-        self.wait_for_all(table, row, clock.dots()).await.map(|_| shortening)
+        self.wait_until_durable(name, row, clock.dots()).await?;
+        // The first step did not wait for the disks, so a crash since then may have undone it.
+        (incarnations()? == before).then_some(shortening)
+    }
+
+    /// The row's table with its present replicas.
+    fn table(&self, name: &TableName, row: &RowKey) -> Option<Arc<TableRef>> {
+        self.cluster.known_table(name).ok().filter(|it| it.def.id == row.table)
     }
 
     /// The first survey in which every replica has some dots.
-    async fn wait_for_all(&self, table: &TableName, row: &RowKey, dots: &DotSet) -> Option<Survey> {
+    async fn wait_for_all(&self, name: &TableName, row: &RowKey, dots: &DotSet) -> Option<Survey> {
         for pause in PAUSES_MS {
             self.env.pause(pause).await;
-            let table = self.cluster.known_table(table).ok().filter(|it| it.def.id == row.table)?;
-            let own = self.store.clock(row.keyspace, row.vnode);
-            let survey = self.folder.surveyor().survey(&table, row.vnode, own.dots()).await?;
+            let (table, own) = (self.table(name, row)?, self.store.clock(row.keyspace, row.vnode));
+            let survey = self.surveyor.survey(&table, row.vnode, own.dots()).await?;
             if dots.is_subset(&survey.everywhere) {
                 return Some(survey);
+            }
+        }
+        None
+    }
+
+    /// Waits until every replica has synced some dots.
+    async fn wait_until_durable(
+        &self,
+        name: &TableName,
+        row: &RowKey,
+        dots: &DotSet,
+    ) -> Option<()> {
+        for pause in PAUSES_MS {
+            self.env.pause(pause).await;
+            let table = self.table(name, row)?;
+            if self.surveyor.is_durable(&table, row.vnode, dots).await? {
+                return Some(());
             }
         }
         None

@@ -20,14 +20,12 @@ use meridian_wire::v1::item_write::Action;
 use parking_lot::Mutex;
 
 use self::select::{Choice, Values};
-pub(super) use self::settle::Survey;
-use self::settle::{Settlement, Surveyor};
+use self::settle::Settlement;
 use super::resolve::Resolver;
+use super::survey::Surveyor;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{Group, Merger, WriteCoordinator};
 use crate::env::{Env, Host, Spawner};
-use crate::net::Rpc;
-use crate::repair::Completeness;
 use crate::replica::{Replica, is_lattice, open_item_context, written_items};
 
 /// How long every replica holds a write before its fold is final.
@@ -76,7 +74,7 @@ pub(crate) struct Folder {
     writes: Arc<WriteCoordinator>,
     resolver: Arc<Resolver>,
     merger: Arc<Merger>,
-    surveyor: Surveyor,
+    surveyor: Arc<Surveyor>,
     tasks: Mutex<BTreeSet<(Task, TableId, Bytes)>>,
     /// A writer holds one from the read of a row to its fold.
     locks: [tokio::sync::Mutex<()>; LOCKS],
@@ -91,14 +89,11 @@ impl Folder {
         store: Store,
         cluster: Arc<ClusterView>,
         replica: Arc<Replica>,
-        rpc: Arc<Rpc>,
         writes: Arc<WriteCoordinator>,
         resolver: Arc<Resolver>,
         merger: Arc<Merger>,
-        completeness: Arc<Completeness>,
+        surveyor: Arc<Surveyor>,
     ) -> Self {
-        let surveyor =
-            Surveyor { env: Arc::clone(&env), cluster: Arc::clone(&cluster), rpc, completeness };
         let (tasks, background) = Default::default();
         let locks = std::array::from_fn(|_| tokio::sync::Mutex::default());
         Self {
@@ -114,10 +109,6 @@ impl Folder {
             locks,
             background,
         }
-    }
-
-    pub(super) const fn surveyor(&self) -> &Surveyor {
-        &self.surveyor
     }
 
     /// The table's merge function, if it is a lattice.

@@ -1,82 +1,11 @@
 //! Finds the writes of a vnode that no replacement can separate any more, so that their fold may be final.
 
-use std::sync::Arc;
-
-use futures::future::join_all;
-use meridian_coordinator::leadership::Probe;
-use meridian_coordinator::message::{ReplicaReply, ReplicaRequest};
 use meridian_crdt::DotSet;
-use meridian_topology::Reach;
-use meridian_transport::Class;
-use meridian_types::{Millis, ReadClass, VnodeId};
-use meridian_wire::replica::PeerBody;
 
-use crate::cluster::{ClusterView, TableRef};
-use crate::env::Env;
-use crate::net::Rpc;
-use crate::repair::Completeness;
-
-const PROBE_TIMEOUT_MS: u64 = 10_000;
+use crate::api::data::survey::Survey;
 
 /// Awaited writes may have been lost with a disk, so the wait starts again after this many passes.
 const MAX_WAITS: u32 = 30;
-
-/// The writes that the replicas of a vnode have.
-pub(crate) struct Survey {
-    pub(crate) everywhere: DotSet,
-    pub(crate) anywhere: DotSet,
-}
-
-/// Asks how far replication has come.
-pub(crate) struct Surveyor {
-    pub(super) env: Arc<Env>,
-    pub(super) cluster: Arc<ClusterView>,
-    pub(super) rpc: Arc<Rpc>,
-    pub(super) completeness: Arc<Completeness>,
-}
-
-impl Surveyor {
-    /// Combines this replica's clock with those of the others. `None` unless all of them answer.
-    pub(crate) async fn survey(
-        &self,
-        table: &TableRef,
-        vnode: VnodeId,
-        own: &DotSet,
-    ) -> Option<Survey> {
-        let replicas = table.keyspace.placement.replicas(vnode);
-        let (epochs, nodes) = (&replicas.epochs(Reach::Both), replicas.all());
-        let others = Vec::from_iter(nodes.iter().copied().filter(|node| *node != self.env.id()));
-        if !others.iter().all(|node| self.cluster.is_alive(*node)) {
-            return None;
-        }
-        let clocks = others.into_iter().map(|node| async move {
-            let epoch = epochs.of(self.cluster.topology().dc_of(node)?);
-            let probe = Probe::new((table.keyspace.def.id, vnode), ReadClass::All, epoch);
-            let body = PeerBody::Request(ReplicaRequest::Probe(probe));
-            match self.rpc.ask(node, Class::Background, None, body, PROBE_TIMEOUT_MS).await {
-                Ok(PeerBody::Reply(ReplicaReply::Probed(reply))) => Some(reply.clock),
-                _ => None,
-            }
-        });
-        let (mut everywhere, mut anywhere) = (own.clone(), DotSet::default());
-        for clock in join_all(clocks).await {
-            let clock = clock?;
-            everywhere = everywhere.intersection(clock.dots());
-            anywhere.union_with(clock.dots());
-        }
-        Some(Survey { everywhere, anywhere })
-    }
-
-    /// Estimates the time up to which the datacenters of a table have exchanged their writes. Each
-    /// direction can be congested alone.
-    pub(super) fn exchanged_until(&self, table: &TableRef) -> Millis {
-        let lags = self.completeness.lags();
-        let lags = table.keyspace.placement.dcs().filter_map(|dc| {
-            Some(lags.get(&dc)?.unwrap_or(u64::MAX).max(self.completeness.lead_ms(dc).unwrap_or(0)))
-        });
-        Millis(self.env.wall().0.saturating_sub(lags.max().unwrap_or(0)))
-    }
-}
 
 /// Writes are settled once every replica had them in one survey, and this replica has whatever a
 /// later survey found. A client that read before the first has had time to write back.
