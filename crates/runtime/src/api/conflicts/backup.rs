@@ -16,8 +16,8 @@ use meridian_wire::operations::{
 use meridian_wire::records::{MAX_IMPORTED, Record, Records, to_base64};
 
 use super::nodes::{Gathered, Wanted};
-use super::{Call, Conflicts, decode, invalid};
-use crate::api::data::{cursor_of, position_of, same_table};
+use super::{Call, Conflicts, decode, decode_cursor, invalid};
+use crate::api::data::{cursor_of, same_table};
 use crate::env::millis;
 use crate::net::operation_failed;
 
@@ -33,7 +33,7 @@ impl Conflicts {
         let table = same_table(&self.cluster, &request.table, request.table_id)?;
         let after = match request.cursor.as_str() {
             "" => RingPosition::default(),
-            cursor => position_of(&decode("cursor", cursor)?)?,
+            cursor => decode_cursor(cursor)?,
         };
         let is_skipped = |node| request.skipped.iter().any(|it| it == self.cluster.name_of(node));
         let nodes = Vec::from_iter(self.nodes().filter(|node| !is_skipped(*node)));

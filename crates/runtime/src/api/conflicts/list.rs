@@ -12,8 +12,8 @@ use meridian_wire::records::to_base64;
 use prost::Message;
 
 use super::nodes::Wanted;
-use super::{Call, Conflicts, decode, invalid};
-use crate::api::data::{cursor_of, position_of};
+use super::{Call, Conflicts, MAX_ROW_NAME_BYTES, decode, decode_cursor, invalid};
+use crate::api::data::cursor_of;
 
 const DEFAULT_LIMIT: usize = 100;
 const PAGE_BYTES: usize = 1 << 20;
@@ -52,9 +52,11 @@ impl Conflicts {
                 ));
             }
         };
-        let after = request.cursor.map(|it| position_of(&decode("cursor", &it)?));
+        let after = request.cursor.map(|it| decode_cursor(&it));
         let after = after.transpose()?.unwrap_or_default();
         let mut prefix = decode("prefix_base64", &request.prefix_base64)?;
+        // No row matches either length, and every page request repeats the prefix.
+        prefix.truncate(MAX_ROW_NAME_BYTES + 1);
         if call.table.is_typed() {
             // The escaped key without its terminator.
             prefix = RowName::join(&prefix, b"");

@@ -11,16 +11,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_service::{CallContext, RequestError};
 use meridian_store::Store;
-use meridian_types::{ConflictPolicy, ConsistencyLevel, Limits, TableName};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Limits, RingPosition, TableName};
 use meridian_wire::records::from_base64;
 
 use super::Items;
-use super::data::{RequestPath, Scans, key_and_sort_key, scope_of};
+use super::data::{RequestPath, Scans, key_and_sort_key, position_of, scope_of};
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::Merger;
 use crate::env::{Env, Host, Spawner};
 use crate::load::Budget;
 use crate::net::Rpc;
+
+/// The engine stores no longer key, whatever `limits.key_bytes` is or was.
+const MAX_ROW_NAME_BYTES: usize = 64 << 10;
 
 pub(crate) struct Conflicts {
     env: Arc<Env>,
@@ -96,6 +99,15 @@ impl Conflicts {
 
 fn invalid(what: &'static str, why: impl std::fmt::Display) -> RequestError {
     RequestError::InvalidArgument { what, why: why.to_string() }
+}
+
+/// The position of a cursor. It names a stored row, so no page has returned a longer one.
+fn decode_cursor(base64: &str) -> Result<RingPosition, RequestError> {
+    let position = position_of(&decode("cursor", base64)?)?;
+    if position.key.len() > MAX_ROW_NAME_BYTES {
+        return Err(invalid("cursor", "too long; use the cursor returned with the previous page"));
+    }
+    Ok(position)
 }
 
 fn decode(what: &'static str, base64: &str) -> Result<Bytes, RequestError> {

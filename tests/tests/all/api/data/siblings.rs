@@ -50,6 +50,13 @@ async fn a_sibling_has_one_number_and_one_name() -> Result<()> {
         }
         let (shown, listed) = (on_key("get", ""), cli(node, &format!("conflicts {table}")));
         let conflict = conflicts(node, table, "ALL").remove(0);
+        // No key has such a prefix, and no page has returned such a cursor.
+        let list = |field: &str| {
+            let body = json!({ "table": table, field: "A".repeat(100_000) }).to_string();
+            rest(node, "POST /v1/conflicts/list", &body)
+        };
+        assert_eq!(list("prefix_base64")?["conflicts"], json!([]));
+        assert!(list("cursor").unwrap_err().to_string().contains("too long"));
         let read: Value = serde_json::from_str(on_key("get", " --json").lines().next().unwrap())?;
         let name_of = |value: &str| {
             let mut values = read["values"].as_array().unwrap().iter();
