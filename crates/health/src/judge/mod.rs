@@ -206,7 +206,8 @@ impl Judge<'_> {
             if let Some((open, limit)) = reaches(connections, NEARLY_ALL_PERCENT) {
                 let name = listener.name;
                 let what = format!("the {name} listener has {open} of {limit} connections in use");
-                let help = "close idle client connections, or raise `limits.connections`";
+                let help = "close idle client connections, or raise `limits.connections` and the \
+                            limit on open files (`ulimit -n`, LimitNOFILE), which can be lower";
                 self.warn(Aspect::Capacity, what, help);
             }
         }

@@ -11,7 +11,7 @@ use meridian_wire::operations::{
     GetReplicaLagsResponse, PendingReplication,
 };
 
-use super::holders::{Evidence, Holders};
+use super::spread::{Evidence, Spread};
 use crate::cluster::{CatalogView, ClusterView, KeyspaceView};
 use crate::env::{Env, Host, Spawner, millis};
 use crate::repair::Completeness;
@@ -29,7 +29,7 @@ struct Progress {
     /// Each source and target that is not done, and up to when the source's own reports cover it.
     pending: Vec<((DcId, DcId), Option<Millis>)>,
     /// By source and keyspace.
-    holders: BTreeMap<(DcId, KeyspaceId), Holders>,
+    spreads: BTreeMap<(DcId, KeyspaceId), Spread>,
 }
 
 /// Up to when the second datacenter has the first one's writes to some keyspaces, as of one survey.
@@ -43,21 +43,21 @@ impl Progress {
         catalog: &CatalogView,
         complete: Complete<'_>,
     ) {
-        let (before, ended) = (std::mem::take(&mut self.holders), completeness.now().plus(1));
+        let (before, ended) = (std::mem::take(&mut self.spreads), completeness.now().plus(1));
         self.pending.retain_mut(|((source, target), until)| {
             let shared = completeness.shared(catalog, *source, *target);
             *until = complete(&shared, *source, *target);
             let mut is_pending = false;
             for view in &shared {
                 let key = (*source, view.def.id);
-                let holders = self.holders.entry(key).or_insert_with(|| {
+                let spread = self.spreads.entry(key).or_insert_with(|| {
                     let dcs = Vec::from_iter(view.placement.dcs());
                     let complete = |from, to| complete(std::slice::from_ref(view), from, to);
                     let evidence = Evidence { dcs: &dcs, complete: &complete, ended };
-                    let none = Holders::default();
+                    let none = Spread::default();
                     before.get(&key).unwrap_or(&none).next(*source, self.wanted, &evidence)
                 });
-                is_pending |= !holders.contains(*target);
+                is_pending |= !spread.contains(*target);
             }
             is_pending
         });
@@ -65,7 +65,7 @@ impl Progress {
 
     /// Reports from after this time suffice for every next hop.
     fn latest(&self) -> Millis {
-        self.holders.values().filter_map(Holders::latest).max().unwrap_or(self.wanted)
+        self.spreads.values().filter_map(Spread::latest).max().unwrap_or(self.wanted)
     }
 }
 
@@ -99,7 +99,7 @@ impl ReplicationWait {
             return Err(RequestError::InvalidArgument { what: "datacenter", why });
         }
         let wanted = Millis(self.completeness.now().plus(1).0.saturating_sub(request.age_ms));
-        let mut progress = Progress { wanted, pending, holders: BTreeMap::new() };
+        let mut progress = Progress { wanted, pending, spreads: BTreeMap::new() };
         // The reply must leave before the client gives up.
         let deadline = self.env.now().plus(millis(context.timeout) / 4 * 3);
         let relays_from = self.env.now().plus(DIRECT_MS);

@@ -89,18 +89,18 @@ impl SettingsAdmin {
             let present = self.store.catalog().table_settings(&name);
             reset.is_empty() && !invalidates && has_values(&present, &set)
         };
-        if !is_declared() {
-            self.schema.define(&context, false, needs, define).await?;
-        } else if self.schema.refuse_without_majorities(needs).is_err() {
+        let was_declared = is_declared();
+        if was_declared && self.schema.refuse_without_majorities(needs).is_err() {
             return self.response(&name, false);
-        } else {
-            // The link may have failed unnoticed, and the reply must leave before the client gives up.
-            let context = CallContext { timeout: context.timeout / 2, ..context };
-            if let Err(error) = self.schema.define(&context, false, needs, define).await {
-                return if is_declared() { self.response(&name, false) } else { Err(error) };
-            }
         }
-        self.response(&name, changed)
+        // The link may have failed unnoticed, and the reply must leave before the client gives up.
+        let timeout = if was_declared { context.timeout / 2 } else { context.timeout };
+        let context = CallContext { timeout, ..context };
+        match self.schema.define(&context, false, needs, define).await {
+            Ok(_) => self.response(&name, changed),
+            Err(_) if was_declared && is_declared() => self.response(&name, false),
+            Err(error) => Err(error),
+        }
     }
 
     /// Creates a typed table together with the setting that gives it sort keys.

@@ -9,7 +9,7 @@ use meridian_types::{DcId, Millis};
 
 /// The datacenters that have one source's writes to a keyspace, each with a time by which it had them.
 #[derive(Debug, Default)]
-pub(super) struct Holders(BTreeMap<DcId, Millis>);
+pub(super) struct Spread(BTreeMap<DcId, Millis>);
 
 /// What one survey says about a keyspace.
 pub(super) struct Evidence<'a> {
@@ -21,7 +21,7 @@ pub(super) struct Evidence<'a> {
     pub(super) ended: Millis,
 }
 
-impl Holders {
+impl Spread {
     /// The holders of what `source` acknowledged before `wanted`. One survey must prove every hop,
     /// because a holder may have lost data since the last. Only the times are kept from `self`.
     pub(super) fn next(&self, source: DcId, wanted: Millis, evidence: &Evidence<'_>) -> Self {
@@ -56,7 +56,7 @@ mod tests {
     const DCS: [DcId; 3] = [DcId(0), DcId(1), DcId(2)];
 
     /// A survey of a chain, with the completeness of its two hops.
-    fn survey(before: &Holders, hops: [u64; 2], ended: u64) -> Holders {
+    fn survey(before: &Spread, hops: [u64; 2], ended: u64) -> Spread {
         let complete =
             |from: DcId, to: DcId| (to.0 == from.0 + 1).then(|| Millis(hops[usize::from(from.0)]));
         let evidence = Evidence { dcs: &DCS, complete: &complete, ended: Millis(ended) };
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn the_second_hop_counts_only_from_the_end_of_the_first() {
-        let first = survey(&Holders::default(), [10, 19], 20);
+        let first = survey(&Spread::default(), [10, 19], 20);
         assert!(first.contains(DCS[1]) && !first.contains(DCS[2]));
         assert!(!survey(&first, [25, 19], 30).contains(DCS[2]));
         assert!(survey(&first, [25, 20], 30).contains(DCS[2]));
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn a_relay_that_loses_the_writes_starts_again() {
-        let lost = survey(&survey(&Holders::default(), [10, 0], 20), [0, 25], 30);
+        let lost = survey(&survey(&Spread::default(), [10, 0], 20), [0, 25], 30);
         assert!(!lost.contains(DCS[2]));
         assert!(!survey(&lost, [35, 35], 40).contains(DCS[2]));
     }
