@@ -150,12 +150,15 @@ function encodeRange(range: SortKeyRange): Partial<Record<keyof SortKeyRange, Ui
   return { start, end: end && hex.encode(end) < hex.encode(limit) ? end : limit, prefix };
 }
 
-/** Sends writes again without their typed bounds if the node is too old to know those. */
+/**
+ * Sends writes again without their typed bounds if the node is too old to parse those. A newer node
+ * refuses a mistyped bound as `invalid_argument`, and a body that is malformed otherwise both times.
+ */
 export async function withTypedBounds<T>(send: (isTyped: boolean) => Promise<T>): Promise<T> {
   try {
     return await send(true);
   } catch (error) {
-    const isOldNode = error instanceof MeridianError && error.effect === "not_applied" && error.message.includes("unknown field `typed_");
+    const isOldNode = error instanceof MeridianError && error.reason === "malformed";
     if (isOldNode) return send(false);
     throw error;
   }

@@ -76,7 +76,7 @@ test("below the quorum levels, the put of an item is repeated, but not a conditi
 });
 
 test("a node that does not know typed bounds gets the range without them", async (t) => {
-  const unknown = answer({ ...problem("invalid", "not_applied", false), detail: "unknown field `typed_end`" }, 400, { "meridian-error": "MER-9999" });
+  const unknown = answer(problem("malformed", "not_applied", false), 400, { "meridian-error": "MER-9999" });
   const range = { start: new Uint8Array([1]), end: "a" };
   for (const call of [(kv) => kv.partition("p").deleteRange(range), (kv) => kv.atomicBatch([{ key: "p", item: { deleteRange: range } }])]) {
     const [node, typed] = [await start(t, unknown, answer({ applied: true, failed: [] })), []];
