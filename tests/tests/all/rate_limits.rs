@@ -11,6 +11,9 @@ const ROOT: &str = "the-bootstrap-password";
 /// At the limits of these tests, so many keys take a minute to pay off.
 const KEYS: usize = 300;
 
+/// The end of a script that exceeds its memory.
+const TOO_LARGE: &str = "return string.rep('x', 1e8)";
+
 /// A node with the user `ann`, and `KEYS` keys, items or elements of each kind.
 struct Limited {
     cluster: Cluster,
@@ -91,8 +94,22 @@ impl Limited {
         Ok(())
     }
 
+    /// Reads in a session, and returns the status, the body and the next token.
+    fn in_session(&self, request: &str, tokens: &str) -> Result<(u16, Value, String)> {
+        let request = format!(
+            "{request}\r\nAuthorization: Bearer {}\r\nAccept: application/json\r\n\
+             Meridian-Session: {tokens}",
+            self.token
+        );
+        let (status, head, reply) = http(&self.node.rest, &request, "")?;
+        let mut headers = head.lines().filter_map(|line| line.split_once(": "));
+        let token = headers.find(|it| it.0.eq_ignore_ascii_case("meridian-session"));
+        Ok((status, serde_json::from_str(&reply)?, token.context(reply)?.1.to_owned()))
+    }
+
     fn rest(&self, request: &str, body: &Value) -> Result<(u16, Value)> {
         let request = format!("{request}\r\nAuthorization: Bearer {}", self.token);
+        let request = request + "\r\nAccept: application/json";
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let (status, _, reply) = http(&self.node.rest, &request, &body)?;
         Ok((status, serde_json::from_str(&reply).unwrap_or_default()))
@@ -116,6 +133,9 @@ async fn every_route_counts_its_keys_and_passes_more_than_the_burst() -> Result<
         ("GET /v1/items/app/items/p?count=true", Value::Null),
         ("GET /v1/indexes/app/t/by_n?eq=1&limit=1000", Value::Null),
         ("GET /v1/streams/redis/db0/stream?limit=1000", Value::Null),
+        // It skips all rows but one.
+        ("GET /v1/kv/app/t?limit=1000&prefix=k299", Value::Null),
+        ("POST /v1/items/app/items/p", json!({ "writes": [{ "delete_range": {} }] })),
         // The scan uses up the limit before the collections are read.
         ("GET /v1/kv/redis/db0?values=true&limit=1000", Value::Null),
     ] {
@@ -152,10 +172,20 @@ async fn every_route_counts_its_keys_and_passes_more_than_the_burst() -> Result<
         ann.repeat(call, "n")?;
         uncounted.extend((!ann.is_refused()?).then(|| call.to_owned()));
     }
+    ann.limit("bytes", 0)?;
+    ann.limit("requests", 5)?;
+    let aborted = format!("for n = 1, {KEYS} do redis.call('INCR', KEYS[1]) end {TOO_LARGE}");
+    assert!(ann.redis.tell(&["EVAL", &aborted, "1", "n"])?.contains("nothing was written"));
+    uncounted.extend((!ann.is_refused()?).then_some(aborted));
     assert_eq!(uncounted, [""; 0]);
 
+    // The refusals are no failures of the node.
+    let scrape = format!("GET /metrics\r\nAuthorization: Bearer {ROOT}");
+    let metrics = http(&ann.node.rest, &scrape, "")?.2;
+    assert!(metrics.contains("error=\"overloaded\""));
+    assert!(metrics.lines().any(|line| line == "meridian_request_failures_total 0"));
+
     // A command on one key counts once, however many steps it takes.
-    ann.limit("bytes", 0)?;
     ann.limit("requests", 5)?;
     for command in ["SET k v EX 1000", "APPEND k v", "XADD stream * f v", "INCR n", "GET k"] {
         assert!(!ann.tell(command)?.starts_with('-'), "{command}");
@@ -166,11 +196,14 @@ async fn every_route_counts_its_keys_and_passes_more_than_the_burst() -> Result<
 #[tokio::test(flavor = "multi_thread")]
 async fn a_later_page_is_empty_until_the_limit_admits_it() -> Result<()> {
     let mut ann = Limited::start().await?;
+    let token = |key| ann.in_session(&format!("GET /v1/kv/app/t/{key}"), "new").map(|it| it.2);
+    let tokens = [token("k1")?, token("k2")?].join(",");
     for (path, field) in [
         ("kv/app/t?", "rows"),
         ("items/app/items/p?", "items"),
         ("indexes/app/t/by_n?eq=1&", "matches"),
         ("sets/redis/db0/set?", "members"),
+        ("kv/redis/db0/set?", "members"),
         ("sorted-sets/redis/db0/scores?", "scores"),
         ("streams/redis/db0/stream?", "entries"),
     ] {
@@ -181,8 +214,10 @@ async fn a_later_page_is_empty_until_the_limit_admits_it() -> Result<()> {
         assert_eq!(ann.rest(&first, &Value::Null)?.0, 429, "{path}");
         let (status, page) = ann.rest(&format!("{later}&timeout=20ms"), &Value::Null)?;
         assert_eq!((status, &page[field], &page["next"]), (200, &json!([]), &cursor), "{path}");
+        let (status, page, joined) = ann.in_session(&format!("{later}&timeout=20ms"), &tokens)?;
+        assert_eq!((status, &page[field], &page["next"]), (200, &json!([]), &cursor), "{path}");
         ann.limit("requests", 0)?;
-        let page = ann.rest(&later, &Value::Null)?.1;
+        let page = ann.in_session(&later, &joined)?.1;
         assert_eq!(page[field].as_array().map(Vec::len), Some(KEYS - 200), "{path}");
     }
     ann.limit("requests", 1)?;

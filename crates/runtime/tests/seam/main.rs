@@ -1,6 +1,7 @@
 //! Nodes on a host of the test's own: no tokio runtime, no thread, no socket, no file.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod accounts;
 mod across_slots;
 mod bounded;
 mod catalog_races;
@@ -32,6 +33,7 @@ mod panics;
 mod paused_datacenter;
 mod paused_replica;
 mod pops;
+mod put_contexts;
 mod queued_writes;
 mod registered;
 mod replicas;

@@ -6,6 +6,7 @@
 )]
 
 mod basics;
+mod batch_sizes;
 mod closing;
 mod compaction;
 mod damage;

@@ -35,7 +35,12 @@ fn stream(to: &Node, from: &Node, between: impl FnMut()) -> FullPull {
     stream_pages(to, from, 500, between)
 }
 
-fn stream_pages(to: &Node, from: &Node, bytes: usize, between: impl FnMut()) -> FullPull {
+pub(super) fn stream_pages(
+    to: &Node,
+    from: &Node,
+    bytes: usize,
+    between: impl FnMut(),
+) -> FullPull {
     stream_vnode(to, from, VNODE, bytes, between)
 }
 
