@@ -33,6 +33,7 @@ mod settings;
 mod splits;
 mod states;
 mod streams;
+mod subscriptions;
 mod sweeps;
 mod threads;
 mod typed;
