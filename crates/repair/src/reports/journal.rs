@@ -29,6 +29,7 @@ struct Entry {
 
 pub(super) struct Update {
     pub(super) changed: Vec<VnodeId>,
+    pub(super) has_new_quorum: bool,
     /// Set if all cursors have ended, with the vnodes that have left or lost dots.
     pub(super) restart: Option<Vec<VnodeId>>,
 }
@@ -49,10 +50,12 @@ impl Journal {
             };
             lost.extend(self.entries.extract_if(.., has_left).map(|(vnode, _)| vnode));
         }
+        let mut has_new_quorum = false;
         for own in vnodes {
             assert!(has_moved || self.entries.contains_key(&own.vnode), "only a move adds a vnode");
             let new = || Entry { own: own.clone(), changed: 0, retired: 0, actors: Vec::new() };
             let entry = self.entries.entry(own.vnode).or_insert_with(new);
+            has_new_quorum |= entry.own.quorum != own.quorum;
             let before = &entry.own.clock;
             if entry.own.quorum != own.quorum
                 || !Arc::ptr_eq(before, &own.clock) && *before != own.clock
@@ -72,7 +75,7 @@ impl Journal {
         } else if !changed.is_empty() {
             self.version = version;
         }
-        Update { changed, restart }
+        Update { changed, has_new_quorum, restart }
     }
 
     pub(super) fn changes(&self, since: u64, shared: &[VnodeId]) -> ClockChanges {
@@ -94,6 +97,10 @@ impl Journal {
 
     pub(super) fn vnodes(&self) -> impl Iterator<Item = &OwnVnode> {
         self.entries.values().map(|entry| &entry.own)
+    }
+
+    pub(super) fn quorum(&self, vnode: VnodeId) -> Option<u8> {
+        Some(self.entries.get(&vnode)?.own.quorum)
     }
 
     pub(super) fn dots(&self, vnode: VnodeId) -> Option<&DotSet> {

@@ -12,18 +12,20 @@
 //! Steps 4 and 5 count only replicas that could serve such a read. Losses and moves then preserve the
 //! result by the same rules that preserve an acknowledged write.
 
+mod classes;
 mod journal;
 mod peer;
 mod reached;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use meridian_crdt::{DotSet, VnodeClock};
-use meridian_types::{Millis, Mutation, NodeId, VnodeId, broken};
+use meridian_types::{DcId, Millis, Mutation, NodeId, VnodeId, broken};
 
+use classes::{Classes, Traits};
 use journal::Journal;
 pub use peer::Missing;
 use peer::PeerClocks;
@@ -88,19 +90,24 @@ pub struct Reports {
     me: NodeId,
     journal: Journal,
     peers: BTreeMap<NodeId, PeerClocks>,
+    /// By source. They are dropped when the layout or the size of any quorum changes.
+    classes: BTreeMap<DcId, Classes>,
 }
 
 impl Reports {
     /// `seed` keeps the cursors of an earlier process from being valid.
     #[must_use]
     pub fn new(me: NodeId, seed: u64) -> Self {
-        Self { me, journal: Journal::new(seed), peers: BTreeMap::new() }
+        Self { me, journal: Journal::new(seed), peers: BTreeMap::new(), classes: BTreeMap::new() }
     }
 
     /// Takes the state of some local vnodes in ascending order, and returns those that have changed. With
     /// `has_moved`, which the first call and each new layout need, they are all that the node has.
     pub fn update(&mut self, has_moved: bool, vnodes: Vec<OwnVnode>) -> Vec<VnodeId> {
         let update = self.journal.update(has_moved, vnodes);
+        if update.restart.is_some() || update.has_new_quorum {
+            self.classes.clear();
+        }
         for peer in self.peers.values_mut() {
             if let Some(lost) = &update.restart {
                 peer.restart(lost);
@@ -113,6 +120,7 @@ impl Reports {
     /// Forgets the peers that no longer share a vnode.
     pub fn retain_peers(&mut self, shares: &dyn Fn(NodeId) -> bool) {
         self.peers.retain(|peer, _| shares(*peer));
+        self.classes.clear();
     }
 
     /// Answers a peer with which these vnodes, in ascending order, are shared.
@@ -129,7 +137,12 @@ impl Reports {
 
     /// Takes a peer's answer. Returns false if it is outdated.
     pub fn apply(&mut self, peer: NodeId, asked: Asked, changes: ClockChanges) -> bool {
-        self.peers.entry(peer).or_default().apply(asked, changes, &self.journal)
+        let peer = self.peers.entry(peer).or_default();
+        let is_new = |(vnode, quorum, _): &(VnodeId, u8, _)| peer.quorum(*vnode) != Some(*quorum);
+        if changes.is_full || changes.vnodes.iter().any(is_new) {
+            self.classes.clear();
+        }
+        peer.apply(asked, changes, &self.journal)
     }
 
     /// What this node lacks of a peer's reports.
@@ -144,40 +157,75 @@ impl Reports {
         self.peers.get(&peer)?.until()
     }
 
-    /// Up to when this node has the writes that were on a majority of the `sources`, or with `needs_all`
-    /// on any one. `now` must precede an [`Self::update`] of all vnodes.
+    /// Up to when this node has the writes that were on a majority of a datacenter's replicas, or with
+    /// `needs_all` on any one. `now` must precede an [`Self::update`] of all changed vnodes, and
+    /// `replicas` must be of the layout of that update.
     #[must_use]
-    pub fn coverage(&self, sources: ReplicasOf<'_>, needs_all: bool, now: Millis) -> Coverage {
-        let (mut coverage, mut marks) = (Coverage { until: now, excluded: Vec::new() }, Vec::new());
-        for OwnVnode { vnode, quorum, .. } in self.journal.vnodes() {
-            let sources = if *quorum > 0 { sources(*vnode) } else { &[] };
-            let mark = |node: &NodeId| match *node == self.me {
-                true => Some((now, *quorum)),
-                false => self.peers.get(node)?.mark(*vnode),
-            };
-            // A source may know of a higher replication factor than this node does.
-            let mut needed = if needs_all { sources.len() } else { sources.len() / 2 + 1 };
-            marks.clear();
-            for (time, quorum) in sources.iter().filter_map(mark) {
-                marks.push(time);
-                needed = needed.max(quorum.into());
-            }
-            if broken(Mutation::CompleteFromOneReplica) {
-                needed = 1;
-            }
-            match nth_latest(&mut marks, needed.max(1)) {
-                Some(time) => coverage.until = coverage.until.min(time),
-                None => coverage.excluded.push(*vnode),
-            }
-        }
+    pub fn coverage(
+        &mut self,
+        dc: DcId,
+        replicas: ReplicasOf<'_>,
+        needs_all: bool,
+        now: Millis,
+    ) -> Coverage {
+        let classes = self.classes.remove(&dc).unwrap_or_else(|| self.classify(replicas));
+        let gaps = BTreeSet::from_iter(self.peers.values().flat_map(PeerClocks::vnodes_with_gaps));
+        let mut coverage = Coverage { until: now, excluded: Vec::new() };
+        let mut add = |vnode: VnodeId, members: &mut dyn Iterator<Item = VnodeId>| match self
+            .covered_until(vnode, replicas, needs_all, now)
+        {
+            Some(time) => coverage.until = coverage.until.min(time),
+            None => coverage.excluded.extend(members),
+        };
+        classes.without(&gaps).for_each(|(first, mut members)| add(first, &mut members));
+        gaps.iter().for_each(|vnode| add(*vnode, &mut std::iter::once(*vnode)));
+        coverage.excluded.sort_unstable();
+        self.classes.insert(dc, classes);
         coverage
+    }
+
+    fn classify(&self, replicas: ReplicasOf<'_>) -> Classes {
+        Classes::of(self.journal.vnodes().map(|&OwnVnode { vnode, quorum, .. }| {
+            let reported =
+                |node: &NodeId| (*node, self.peers.get(node).and_then(|it| it.quorum(vnode)));
+            let mut sources = Vec::from_iter(replicas(vnode).iter().map(reported));
+            sources.sort_unstable();
+            (vnode, Traits { quorum, sources })
+        }))
+    }
+
+    fn covered_until(
+        &self,
+        vnode: VnodeId,
+        replicas: ReplicasOf<'_>,
+        needs_all: bool,
+        now: Millis,
+    ) -> Option<Millis> {
+        let quorum = self.journal.quorum(vnode).filter(|quorum| *quorum > 0)?;
+        let (sources, mut marks) = (replicas(vnode), Vec::new());
+        let mark = |node: &NodeId| match *node == self.me {
+            true => Some((now, quorum)),
+            false => self.peers.get(node)?.mark(vnode),
+        };
+        // A source may know of a higher replication factor than this node does.
+        let mut needed = if needs_all { sources.len() } else { sources.len() / 2 + 1 };
+        for (time, quorum) in sources.iter().filter_map(mark) {
+            marks.push(time);
+            needed = needed.max(quorum.into());
+        }
+        if broken(Mutation::CompleteFromOneReplica) {
+            needed = 1;
+        }
+        nth_latest(&mut marks, needed.max(1))
     }
 }
 
-/// The time that a majority of the replicas has covered, in each of so many vnodes.
+/// The time that a majority of the replicas has covered, in each of so many vnodes. `samples` has
+/// one vnode for each set of replicas; another one can be worse only if a node excludes it.
 #[must_use]
 pub fn majority_time(
     vnodes: u32,
+    samples: &[VnodeId],
     replicas: ReplicasOf<'_>,
     nodes: &BTreeMap<NodeId, Coverage>,
 ) -> Option<Millis> {
@@ -188,10 +236,9 @@ pub fn majority_time(
         times.extend(replicas.iter().filter_map(|node| nodes.get(node)?.of(vnode)));
         nth_latest(&mut times, replicas.len() / 2 + 1)
     };
-    (0..vnodes)
-        .map(VnodeId)
-        .map(time_of)
-        .try_fold(Millis(u64::MAX), |all, time| Some(all.min(time?)))
+    let excluded = nodes.values().flat_map(|it| &it.excluded).filter(|vnode| vnode.0 < vnodes);
+    let examined = samples.iter().chain(excluded).copied();
+    examined.map(time_of).try_fold(Millis(u64::MAX), |all, time| Some(all.min(time?)))
 }
 
 fn nth_latest(times: &mut [Millis], n: usize) -> Option<Millis> {

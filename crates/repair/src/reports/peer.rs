@@ -57,9 +57,17 @@ impl PeerClocks {
         self.until
     }
 
+    pub(super) fn quorum(&self, vnode: VnodeId) -> Option<u8> {
+        self.quorums.get(&vnode).copied()
+    }
+
+    pub(super) fn vnodes_with_gaps(&self) -> impl Iterator<Item = VnodeId> {
+        self.gaps.keys().copied()
+    }
+
     /// A vnode's mark, and the size of the peer's quorum.
     pub(super) fn mark(&self, vnode: VnodeId) -> Option<(Millis, u8)> {
-        let quorum = *self.quorums.get(&vnode).filter(|it| **it > 0)?;
+        let quorum = self.quorum(vnode).filter(|it| *it > 0)?;
         let gaps = self.gaps.get(&vnode).filter(|_| !broken(Mutation::CompleteOverGaps));
         Some((gaps.and_then(|it| it.first()).map_or(self.until, |gap| gap.mark)?, quorum))
     }

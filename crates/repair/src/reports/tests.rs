@@ -1,3 +1,5 @@
+use std::cell::Cell;
+
 use meridian_base::random::SplitMix64;
 use meridian_crdt::{Actor, Dot};
 use meridian_types::Incarnation;
@@ -56,7 +58,7 @@ impl World {
 
     fn covered(&mut self) -> Option<Millis> {
         let now = self.now;
-        self.reports(ASKER).coverage(&|_| &SOURCES, false, now).of(VNODE)
+        self.reports(ASKER).coverage(DcId(0), &|_| &SOURCES, false, now).of(VNODE)
     }
 }
 
@@ -151,8 +153,85 @@ fn a_datacenter_is_as_complete_as_the_majority_of_its_worst_vnode() {
     let node = |until, excluded| Coverage { until: Millis(until), excluded };
     let nodes = [node(10, vec![]), node(20, vec![]), node(30, vec![VnodeId(1)])];
     let mut nodes = BTreeMap::from_iter(SOURCES.into_iter().zip(nodes));
-    assert_eq!(majority_time(1, &|_| &SOURCES, &nodes), Some(Millis(20)));
-    assert_eq!(majority_time(2, &|_| &SOURCES, &nodes), Some(Millis(10)));
+    assert_eq!(majority_time(1, &[VNODE], &|_| &SOURCES, &nodes), Some(Millis(20)));
+    assert_eq!(majority_time(2, &[VNODE], &|_| &SOURCES, &nodes), Some(Millis(10)));
     nodes.pop_first();
-    assert_eq!(majority_time(2, &|_| &SOURCES, &nodes), None);
+    assert_eq!(majority_time(2, &[VNODE], &|_| &SOURCES, &nodes), None);
+}
+
+fn own(vnode: u32, clock: &VnodeClock, quorum: u8) -> OwnVnode {
+    OwnVnode { vnode: VnodeId(vnode), clock: clock.clone().into(), quorum }
+}
+
+/// The three sources and the asker, with so many empty vnodes each.
+fn nodes_with(vnodes: u32) -> Vec<Reports> {
+    let node = |id| {
+        let mut reports = Reports::new(NodeId(id), 7);
+        reports.update(true, (0..vnodes).map(|it| own(it, &VnodeClock::default(), 2)).collect());
+        reports
+    };
+    (0..4).map(node).collect()
+}
+
+/// Lets the asker get a source's report, and returns the number of vnodes in it.
+fn report(nodes: &mut [Reports], source: usize, at: Millis) -> usize {
+    let shared = Vec::from_iter(nodes[source].journal.vnodes().map(|it| it.vnode));
+    let since = nodes[ASKER].cursor(SOURCES[source]);
+    let changes = nodes[source].changes(since, &shared);
+    let count = changes.vnodes.len();
+    assert!(nodes[ASKER].apply(SOURCES[source], Asked { since, at, moves_marks: true }, changes));
+    count
+}
+
+#[test]
+fn after_one_write_reports_and_surveys_visit_as_many_vnodes_in_a_ring_ten_times_as_large() {
+    for vnodes in [100, 1_000] {
+        let (mut nodes, visited) = (nodes_with(vnodes), Cell::new(0));
+        let covered = |nodes: &mut [Reports]| {
+            visited.set(0);
+            let replicas = |_| {
+                visited.set(visited.get() + 1);
+                &SOURCES[..]
+            };
+            nodes[ASKER].coverage(DcId(0), &replicas, false, Millis(9)).until
+        };
+        (0..3).for_each(|source| _ = report(&mut nodes, source, Millis(1)));
+        assert_eq!(covered(&mut nodes), Millis(1));
+        let clock = VnodeClock::from(DotSet::from_iter([dot(0, 1)]));
+        for source in 0..3 {
+            nodes[source].update(false, vec![own(7, &clock, 2)]);
+            assert_eq!(report(&mut nodes, source, Millis(2)), 1);
+        }
+        assert_eq!((covered(&mut nodes), visited.get()), (Millis(1), 2));
+        nodes[ASKER].update(false, vec![own(7, &clock, 2)]);
+        assert_eq!((covered(&mut nodes), visited.get()), (Millis(2), 1));
+    }
+}
+
+#[test]
+fn coverage_by_classes_equals_that_of_each_vnode() {
+    const VNODES: u32 = 12;
+    let replicas = |vnode: VnodeId| &SOURCES[vnode.0 as usize % 2..];
+    for seed in 0..30 {
+        let (mut nodes, mut random) = (nodes_with(VNODES), SplitMix64::new(seed));
+        for now in (1..100).map(Millis) {
+            let (node, vnode) = (random.index(4), u32::try_from(random.index(12)).unwrap());
+            if node != ASKER && random.below(2) == 0 {
+                report(&mut nodes, node, now);
+            } else {
+                let dots = DotSet::from_iter((1..=random.below(3)).map(|it| dot(0, it)));
+                let quorum = [2, 2, 2, 0, 3][random.index(5)];
+                nodes[node].update(false, vec![own(vnode, &dots.into(), quorum)]);
+            }
+            let (asker, needs_all) = (&mut nodes[ASKER], random.below(2) == 0);
+            let mut expected = Coverage { until: now, excluded: Vec::new() };
+            for vnode in (0..VNODES).map(VnodeId) {
+                match asker.covered_until(vnode, &replicas, needs_all, now) {
+                    Some(time) => expected.until = expected.until.min(time),
+                    None => expected.excluded.push(vnode),
+                }
+            }
+            assert_eq!(asker.coverage(DcId(0), &replicas, needs_all, now), expected, "{seed}");
+        }
+    }
 }

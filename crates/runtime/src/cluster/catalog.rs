@@ -34,6 +34,7 @@ pub(crate) struct KeyspaceView {
     /// Computed on the first scan, because a migration produces a new placement every few seconds.
     segments: Arc<OnceLock<Segments>>,
     groups: Arc<OnceLock<Vec<VnodeGroup>>>,
+    samples: Arc<OnceLock<BTreeMap<DcId, Vec<VnodeId>>>>,
     pub(crate) write_plans: Arc<WritePlans>,
     /// The vnodes that this node compares with each peer.
     pub(crate) shared: Arc<SharedVnodes>,
@@ -60,6 +61,21 @@ impl KeyspaceView {
     /// The vnodes by their replicas, computed for the first index query.
     pub(crate) fn groups(&self) -> &[VnodeGroup] {
         self.groups.get_or_init(|| VnodeGroup::all_of(&self.placement))
+    }
+
+    /// One vnode for each set of replicas in a datacenter.
+    pub(crate) fn replica_set_samples(&self, dc: DcId) -> &[VnodeId] {
+        let in_dc = |dc| {
+            let with_set = |vnode| {
+                let mut set = self.placement.replicas(vnode).in_dc(dc).to_vec();
+                set.sort_unstable();
+                (set, vnode)
+            };
+            let sets = BTreeMap::from_iter(self.placement.vnode_count().vnodes().map(with_set));
+            (dc, Vec::from_iter(sets.into_values()))
+        };
+        let samples = self.samples.get_or_init(|| self.placement.dcs().map(in_dc).collect());
+        samples.get(&dc).map_or(&[VnodeId(0)][..], Vec::as_slice)
     }
 
     /// A number that differs after every layout change: the sum of the epochs, combined with a
@@ -287,6 +303,7 @@ fn place(
         placement,
         segments,
         groups: Arc::default(),
+        samples: Arc::default(),
         write_plans: Arc::default(),
         shared,
         decided,

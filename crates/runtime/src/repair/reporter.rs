@@ -255,7 +255,8 @@ impl Reporter {
             self.updated(id, None, |reports, view| {
                 for source in view.placement.dcs().filter(|dc| request.sources.contains(dc)) {
                     let sources = |vnode| view.placement.replicas(vnode).in_dc(source);
-                    let coverage = reports.coverage(&sources, request.needs_all, moment.time);
+                    let coverage =
+                        reports.coverage(source, &sources, request.needs_all, moment.time);
                     parts.push((id, view.layout(), source, coverage));
                     if let Some(age) = request.max_age_ms {
                         self.hurry(

@@ -55,6 +55,7 @@ impl Survey {
             let replicas = |vnode| view.placement.replicas(vnode).in_dc(target);
             majority_time(
                 view.placement.vnode_count().get(),
+                view.replica_set_samples(target),
                 &replicas,
                 self.parts.get(&(view.def.id, source))?,
             )
