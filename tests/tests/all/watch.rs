@@ -229,3 +229,28 @@ async fn an_isolated_node_ends_watches_subscriptions_and_blocked_reads() -> Resu
     assert_eq!(idle.tell(&["PING"])?, "+PONG");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cursor_of_a_quiet_watch_follows_the_writes_of_other_keys() -> Result<()> {
+    let cluster = Cluster::start("one-node").await?;
+    let node = &cluster.nodes()?[0];
+    // The hash tag puts all keys into one vnode.
+    let paths = ["redis/db0/%7Ba%7Dquiet", "redis/db0?prefix=%7Ba%7Dq"];
+    let mut watches = Vec::new();
+    for path in paths {
+        let mut events = Events::open(node, path, "")?;
+        assert_eq!(events.next()?.0, "checkpoint");
+        watches.push(events);
+    }
+    assert_eq!(resp(&node.resp, &["SET", "{a}other", "v"])?, "+OK");
+    for events in &mut watches {
+        assert_eq!(events.next()?.0, "checkpoint");
+    }
+    assert_eq!(resp(&node.resp, &["SADD", "{a}quiet", "v"])?, ":1");
+    for (path, mut events) in paths.into_iter().zip(watches) {
+        let cursor = format!("Last-Event-ID: {}\r\n", events.last_id);
+        assert_eq!(events.next_of("change")?["key"], "{a}quiet");
+        assert_eq!(Events::open(node, path, &cursor)?.next_of("change")?["key"], "{a}quiet");
+    }
+    Ok(())
+}

@@ -72,6 +72,23 @@ fn a_pass_adopts_the_clock_of_its_first_page_after_its_last() {
 }
 
 #[test]
+fn a_quiet_vnode_takes_its_sources_clock_only_when_nothing_is_left_to_fetch() {
+    let mut progress = resumed(1);
+    answer(&mut progress, NEAR, Ok(page(2, None)));
+    progress.unaffected(NEAR, VNODE, Some(clock(3)));
+    answer(&mut progress, NEAR, Ok(page(3, Some("b"))));
+    progress.unaffected(NEAR, VNODE, Some(clock(4)));
+    assert_eq!(seen(&progress), clock(1), "changes from before the poll are not delivered yet");
+    answer(&mut progress, NEAR, Ok(page(3, None)));
+    progress.unaffected(FAR, VNODE, Some(clock(9)));
+    progress.unaffected(NEAR, VNODE, Some(clock(5)));
+    assert_eq!(seen(&progress), clock(5));
+    assert!(progress.requests().iter().all(|(_, ask)| matches!(ask, Ask::Poll(_))));
+    progress.unaffected(NEAR, VNODE, Some(clock(4)));
+    assert_eq!(answer(&mut progress, NEAR, Ok(page(5, None))).clock, Some(clock(5)));
+}
+
+#[test]
 fn a_pass_starts_again_if_its_source_lost_writes() {
     let mut progress = resumed(1);
     answer(&mut progress, NEAR, Ok(page(3, None)));
