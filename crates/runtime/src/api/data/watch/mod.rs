@@ -4,6 +4,7 @@
 //! - `expiry`, `merging`, `starts`: the changes that no clock shows.
 //! - `progress`: the pure state machine that follows one replica of each vnode.
 //! - `stream`: runs that machine for one client.
+//! - `lookout`: wakes the quiet streams when the catalog or the live nodes change.
 //! - `source`: answers the machine's requests from this replica's rows.
 //! - `by_row`, `items`, `entries`: partitions and Redis streams, whose events have the changed rows.
 //! - `deltas`: lattices, whose events can have only the added values.
@@ -19,6 +20,7 @@ mod expiry;
 mod items;
 mod key_rows;
 mod leases;
+mod lookout;
 mod merging;
 mod parked;
 mod progress;
@@ -42,6 +44,7 @@ use meridian_wire::v1::watch_replica_request::Request as ReplicaRequest;
 use prost::Message;
 
 use self::cursor::{Annex, Cursor, CursorScope};
+use self::lookout::Lookout;
 use self::merging::merge_digest;
 use self::parked::Reference;
 pub(super) use self::seen::common;
@@ -91,6 +94,7 @@ pub(crate) struct Watches {
     source: Arc<WatchSource>,
     open: Pool,
     remote_calls: Pool,
+    lookout: Lookout,
 }
 
 impl Watches {
@@ -105,7 +109,8 @@ impl Watches {
     ) -> Self {
         let open = Pool::new("watches", MAX_WATCHES);
         let remote_calls = Pool::new("requests of watches", MAX_REMOTE_CALLS);
-        Self { env, store, cluster, rpc, modes, resolver, source, open, remote_calls }
+        let lookout = Lookout::default();
+        Self { env, store, cluster, rpc, modes, resolver, source, open, remote_calls, lookout }
     }
 
     /// Returns once a replica of every vnode has accepted the watch.

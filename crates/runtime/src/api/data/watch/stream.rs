@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use futures::future::OptionFuture;
 use meridian_crdt::{DotSet, VnodeClock};
 use meridian_service::pool::Permit;
 use meridian_service::{
@@ -17,16 +18,15 @@ use meridian_wire::v1::watch_replica_request::Request;
 use tokio::sync::mpsc;
 
 use super::cursor::{Annex, Origin, seal};
-use super::merging::{is_unversioned, merge_digest};
+use super::lookout::{Alert, REVIEW_MS};
+use super::merging::{active_module, is_unversioned, merge_digest};
 use super::parked::{MAX_SHORT_BYTES, Reference};
 use super::progress::{Ask, Fetched, Page, Progress, Refusal, Stall, Wanted};
+use super::seen::Seen;
 use super::{Watches, table_was_emptied};
 use crate::cluster::TableRef;
 use crate::env::{Alarm, Spawner};
 use crate::net::operation_failed;
-
-/// The interval at which a watch looks at the schema, the layout and the live nodes.
-const REVIEW_MS: u64 = 500;
 
 /// How long a new watch waits for a vnode that no replica serves. It outlasts one request to a
 /// replica that has just died.
@@ -80,6 +80,8 @@ pub(super) struct Stream {
     parked: Option<Reference>,
     alarm: Alarm,
     review_at: Millis,
+    /// Set while no review needs a timer. The watch still reviews whenever it is woken.
+    resting: Option<Alert>,
     checkpoint_at: Millis,
     isolated_since: Option<Millis>,
     _permit: Permit,
@@ -117,6 +119,7 @@ impl Stream {
             parked: None,
             alarm: Alarm::new(Arc::clone(watches.env.host())),
             review_at: now,
+            resting: None,
             checkpoint_at: now,
             isolated_since: None,
             _permit: permit,
@@ -152,7 +155,10 @@ impl Stream {
             if now >= heartbeat_at {
                 return Ok(WatchEvent::Heartbeat);
             }
-            let until = self.review_at.min(heartbeat_at);
+            let until = match self.resting {
+                Some(_) => heartbeat_at,
+                None => self.review_at.min(heartbeat_at),
+            };
             self.step(if has_moved { until.min(self.checkpoint_at) } else { until }).await?;
         }
     }
@@ -167,11 +173,21 @@ impl Stream {
             self.send(&table, node, ask);
         }
         drop(table);
+        let alert = OptionFuture::from(self.resting.as_ref().map(Alert::raised));
+        let mut is_raised = false;
         let reply = tokio::select! {
             biased;
             reply = self.replies.recv() => reply,
+            Some(()) = alert => {
+                is_raised = true;
+                None
+            }
             () = self.alarm.until(Some(until)) => None,
         };
+        // Any other reply can leave something to retry or a deadline to meet.
+        if is_raised || !matches!(reply, None | Some((_, Reply::Polled(Ok(_))))) {
+            self.resting = None;
+        }
         let Some((node, reply)) = reply else { return Ok(()) };
         self.take(node, reply)?;
         let now = self.watches.env.now();
@@ -191,6 +207,7 @@ impl Stream {
     }
 
     fn review(&mut self) -> Result<(), RequestError> {
+        let alert = self.watches.lookout.alert(&self.watches);
         let (table, now) = (self.current_table()?, self.watches.env.now());
         self.review_at = now.plus(REVIEW_MS);
         let isolation = self.watches.cluster.isolation().filter(|_| self.progress.is_open());
@@ -214,7 +231,23 @@ impl Stream {
             self.surroundings = surroundings;
             self.progress.assign(&|vnode| replicas(&table, &self.surroundings, vnode), now);
         }
+        self.resting = self.may_rest(&table, wall).then_some(alert);
         Ok(())
+    }
+
+    /// Whether time alone brings nothing to do before the next heartbeat.
+    fn may_rest(&self, table: &TableRef, wall: Millis) -> bool {
+        let horizon = wall.plus(HEARTBEAT_MS + REVIEW_MS);
+        let is_quiet = |seen: &Seen| {
+            seen.missing_since.is_none() && seen.next_expiry.is_none_or(|at| at > horizon)
+        };
+        !self.progress.is_unsettled
+            && self.isolated_since.is_none()
+            && self.unconfirmed.is_empty()
+            && !is_unversioned(&self.watches.env, table)
+            // The next version of a module takes over at a set time.
+            && active_module(&self.watches.store, table, wall).is_none()
+            && self.progress.seen().all(|(_, seen)| is_quiet(seen))
     }
 
     /// Polls the nodes whose start matters although they may serve no vnode, and drops former owners.
