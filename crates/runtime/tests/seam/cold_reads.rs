@@ -5,8 +5,8 @@ use meridian_service::{
     AtomicBatch, Batch, Change, Condition, CreateTable, Delete, KeyPart, MultiGet, Program,
     ReadKey, Shows, Step, TableWrite, Transaction,
 };
-use meridian_types::ConflictPolicy;
 use meridian_types::ConsistencyLevel::{All, LocalQuorum};
+use meridian_types::{ConflictPolicy, RowName};
 use meridian_wire::client::{DataOperation, Defaults};
 use meridian_wire::operations::{AdminOperation, CreateIndexRequest, CreateSortedTableRequest};
 use meridian_wire::v1::item_write::Action;
@@ -262,6 +262,20 @@ fn the_reads_of_many_keys_overlap_under_every_policy() {
         at_both_scales(|scale| requests_on_keys(3, policy, scale));
         requests_on_keys(1, policy, 1);
     }
+}
+
+#[test]
+fn a_cached_head_row_does_not_hide_an_uncached_string() {
+    let cold = Cold::new(1, Some(ConflictPolicy::Typed));
+    cold.fill(1);
+    let node = cold.node();
+    let table = node.store().catalog().table(&table()).cloned().unwrap();
+    cold.overlaps("overwrites", || {
+        for key in keys() {
+            node.store().read(&node.store().row_key(&table, RowName::join(&key, b""))).unwrap();
+        }
+        cold.batch(keys().into_iter().map(|key| item(key, Some("new".into()))));
+    });
 }
 
 #[test]

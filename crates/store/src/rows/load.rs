@@ -3,6 +3,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
+use meridian_crdt::typed::Kind;
 use meridian_types::{RowName, TableId};
 
 use crate::engine::Engine;
@@ -23,10 +24,10 @@ pub struct WantedRow {
 }
 
 impl WantedRow {
-    /// A plain row, or the head row and the first element of a typed key.
+    /// A plain row; or the head row of a typed key, and its string or else its first element.
     #[must_use]
     pub const fn key(table: TableId, key: Bytes) -> Self {
-        Self::scanned(table, key, Bytes::new())
+        Self::named(table, key, Bytes::new())
     }
 
     /// A row of a typed key that is looked up by name.
@@ -35,7 +36,7 @@ impl WantedRow {
         Self { table, key, subkey, is_scanned: false }
     }
 
-    /// A row of a typed key at which a scan starts.
+    /// A row of a typed key at which a scan starts. An empty subkey stands for [`Self::key`].
     #[must_use]
     pub const fn scanned(table: TableId, key: Bytes, subkey: Bytes) -> Self {
         Self { table, key, subkey, is_scanned: true }
@@ -67,7 +68,13 @@ impl RowLoader<'_> {
     /// A row in the row cache counts as loaded, so that a hot key costs one lookup.
     pub(crate) fn load_unless_cached(&self, wanted: &WantedRow) -> Result<(), StoreError> {
         let (table, stored) = (self.tables.get(wanted.table)?, self.stored_key(wanted));
-        if table.tree.has_cached(&stored) { Ok(()) } else { self.read(&table, wanted, &stored) }
+        let is_key = table.is_typed() && wanted.subkey.is_empty();
+        // A head row is small and often used, so it can stay cached long after the key's string.
+        if table.tree.has_cached(&stored) && (!is_key || table.tree.has_cached(&string_of(&stored)))
+        {
+            return Ok(());
+        }
+        self.read(&table, wanted, &stored)
     }
 
     pub(crate) fn load(&self, wanted: &WantedRow) -> Result<(), StoreError> {
@@ -81,21 +88,28 @@ impl RowLoader<'_> {
     }
 
     fn read(&self, table: &Table, wanted: &WantedRow, stored: &[u8]) -> Result<(), StoreError> {
-        if !(wanted.is_scanned && table.is_typed()) {
-            return Ok(table.tree.get_latest(stored).map(drop)?);
-        }
-        let head = &stored[..stored.len() - wanted.subkey.len()];
+        let (tree, head) = (&table.tree, &stored[..stored.len() - wanted.subkey.len()]);
         let seek = |start| {
             let range = (start, Bound::Excluded(end_behind(head)));
-            table.tree.scan_cached(range, &self.engine.snapshot()).next().transpose().map(drop)
+            tree.scan_cached(range, &self.engine.snapshot()).next().transpose().map(drop)
         };
-        if wanted.subkey.is_empty() {
-            // The row cache remembers an empty key in the entry of its head, so that comes first.
-            table.tree.get_latest(stored)?;
-            return Ok(seek(Bound::Excluded(Bytes::copy_from_slice(stored)))?);
+        if wanted.is_scanned && !wanted.subkey.is_empty() {
+            // The row is cached last, so that it does not pass for loaded after a declined seek.
+            seek(Bound::Included(Bytes::copy_from_slice(stored)))?;
         }
-        // The row is cached last, so that it does not pass for loaded after a declined seek.
-        seek(Bound::Included(Bytes::copy_from_slice(stored)))?;
-        Ok(table.tree.get_latest(stored).map(drop)?)
+        tree.get_latest(stored)?;
+        // The row cache remembers an empty key in the entry of its head, so that came first.
+        if table.is_typed()
+            && wanted.subkey.is_empty()
+            && (tree.get_latest(&string_of(head))?.is_none() || wanted.is_scanned)
+        {
+            seek(Bound::Excluded(Bytes::copy_from_slice(head)))?;
+        }
+        Ok(())
     }
+}
+
+/// The stored key of the row in which a typed key has its string.
+fn string_of(head: &[u8]) -> StoredKey {
+    key::concat([head, &[Kind::Value as u8]])
 }

@@ -22,8 +22,15 @@ pub(crate) fn wanted_by(table: &TableRef, transaction: &Transaction) -> WantedRo
     if let Some(policy) = table.item_policy {
         return wanted_items((id, policy), transaction);
     }
-    let mut rows: WantedRows =
-        keys_of(transaction).map(|it| WantedRow::key(id, it.clone())).collect();
+    let is_simple = transaction.read_only
+        || matches!(&transaction.program, Program::Requests(requests)
+            if matches!(requests[..], [Request::Put(_) | Request::Change(_)]));
+    // Other writes also look for rows beside a key's string.
+    let start = |key: &Bytes| match is_simple {
+        true => WantedRow::key(id, key.clone()),
+        false => WantedRow::scanned(id, key.clone(), Bytes::new()),
+    };
+    let mut rows: WantedRows = keys_of(transaction).map(start).collect();
     if let (Program::Requests(requests), true) = (&transaction.program, table.is_typed()) {
         for request in requests {
             match request {
