@@ -137,6 +137,7 @@ pub use vnode::session_waiters::{Awaited, MAX_WAITING};
 pub use watch::changes::{
     ChangePage, Changes, ChangesSince, Listing, ViewedRow, ViewedRows, VnodeView,
 };
+pub use watch::expiring::{ExpirySearch, ViewedKeys};
 pub use write::{ChangeSource, RowObserver};
 
 pub use meridian_lsm::{Commit, LogDriver, RateLimit, SyncPolicy, Unsynced};

@@ -13,6 +13,9 @@ use crate::format::due::{self, Due, MIN_WINDOW_MS, NEAR_MS, Section, Slot};
 use crate::format::key::{self, end_behind, successor};
 use crate::tables::table::Table;
 
+/// The entries of other rows that a search for the next deadline passes, at most.
+const MAX_SKIPPED: usize = 256;
+
 /// Consecutive entries of one table and section.
 #[derive(Clone, Debug)]
 pub(crate) struct Span {
@@ -72,6 +75,14 @@ pub(crate) struct Expiring {
     pub(crate) stored: Bytes,
     /// Where a later call of [`DueIndex::expiring`] continues.
     pub(crate) position: Bytes,
+}
+
+impl Expiring {
+    /// The position after the entries that its key's other rows have for the same time.
+    pub(crate) fn after_key(&self) -> Bytes {
+        let subkey = key::head_len(&self.stored).map_or(0, |head| self.stored.len() - head);
+        end_behind(&self.position[..self.position.len() - subkey])
+    }
 }
 
 impl DueIndex {
@@ -197,19 +208,30 @@ impl DueIndex {
         found.map(|due| due.map(|due| Expiring { stored: due.stored, position: due.key }))
     }
 
-    /// A lower bound of a vnode's deadlines after the second of `after`; `None` if there are none.
-    /// It takes the vnode's lock.
+    /// A lower bound of the deadlines that some rows of a vnode have after the second of `after`;
+    /// `None` if there are none. It takes the vnode's lock.
     pub(crate) fn next_deadline(
         &self,
         table: &Table,
         vnode: VnodeId,
         after: Millis,
+        is_wanted: &dyn Fn(&Bytes) -> bool,
         at: &Snapshot,
     ) -> Result<Option<Millis>, StoreError> {
-        let (place, (far, near)) = ((table.def.id, vnode), floors(table, vnode, at));
+        let first = |section: Section, from: Millis| -> Result<Option<Millis>, StoreError> {
+            let span = self.timed(section, (table.def.id, vnode), from..=Millis(u64::MAX));
+            for (skipped, due) in self.scan(&Span { vnode: None, ..span }, at).enumerate() {
+                let Due { slot, stored, .. } = due?;
+                let of = key::token_of(&stored).map(|token| self.count.vnode_of(token));
+                if skipped == MAX_SKIPPED || of == Some(vnode) && is_wanted(&stored) {
+                    return Ok(slot.time());
+                }
+            }
+            Ok(None)
+        };
+        let (far, near) = floors(table, vnode, at);
         let next = Millis(Slot::near(after).window().start.0.saturating_add(NEAR_MS));
-        let near = self.first_time(Section::Near, place, (near.max(next), after), at)?;
-        let far = self.first_time(Section::Far, place, (far, after), at)?;
+        let (near, far) = (first(Section::Near, near.max(next))?, first(Section::Far, far)?);
         let far = far.map(|opens| Millis(opens.0.saturating_add(MIN_WINDOW_MS)).max(next));
         Ok(near.into_iter().chain(far).min())
     }

@@ -3,6 +3,7 @@
 use super::Store;
 use crate::error::StoreError;
 use crate::watch::changes::{ChangePage, Changes, ChangesSince, Listing, VnodeView};
+use crate::watch::expiring::{ExpirySearch, ViewedKeys};
 
 impl Store {
     /// Takes a snapshot of a vnode, or returns why its changes cannot be listed.
@@ -27,5 +28,25 @@ impl Store {
         wanted: &ChangesSince<'_>,
     ) -> Result<ChangePage, StoreError> {
         self.changes().keys(view, wanted)
+    }
+
+    /// Does [`Self::view_changes`] and [`Self::changed_keys`] in one step.
+    #[doc(hidden)]
+    pub fn viewed_keys(
+        &self,
+        wanted: &ChangesSince<'_>,
+        listing: Listing,
+    ) -> Result<Result<ViewedKeys, Changes>, StoreError> {
+        self.changes().viewed_keys(wanted, listing)
+    }
+
+    /// Lists a page of the keys of which a part may have expired.
+    #[doc(hidden)]
+    pub fn expiring_keys(
+        &self,
+        wanted: &ChangesSince<'_>,
+        search: ExpirySearch,
+    ) -> Result<Result<ViewedKeys, Changes>, StoreError> {
+        self.changes().expiring_keys(wanted, search)
     }
 }

@@ -26,7 +26,7 @@ use crate::vnode::retired::{RetiredActors, missing_dots};
 use crate::write::Writer;
 
 /// The number of keys after which a page ends.
-const PAGE_KEYS: usize = 1_000;
+pub(super) const PAGE_KEYS: usize = 1_000;
 /// The number of examined rows after which a page ends.
 pub(super) const PAGE_ROWS: usize = 10_000;
 
@@ -47,6 +47,12 @@ pub struct ChangesSince<'a> {
     pub initial: bool,
     /// Where the page starts; empty for the first one. `None` only checks `seen` and lists no keys.
     pub from: Option<&'a Bytes>,
+}
+
+impl ChangesSince<'_> {
+    pub(super) fn includes(&self, key: &[u8]) -> bool {
+        if self.is_key { key == self.prefix } else { key.starts_with(self.prefix) }
+    }
 }
 
 /// What the keys are listed for.
@@ -100,6 +106,8 @@ pub struct VnodeView {
     pub(super) recent: Option<BTreeSet<Bytes>>,
     /// Otherwise those rows were written after this sequence number, or must be found by a scan.
     pub(super) written_after: Option<Seqno>,
+    /// The stored keys of the items that may have expired. They stand for all unchanged rows.
+    pub(super) expiring: Option<BTreeSet<Bytes>>,
     /// The tree with the list of collected keys, if some of them may be news.
     pub(super) collected: Option<Tree>,
     /// That tree in any case.
@@ -248,6 +256,7 @@ impl ChangeFinder<'_> {
             unseen,
             recent: recent.map(|rows| rows.into_iter().filter_map(in_table).collect()),
             written_after,
+            expiring: None,
             collected: has_collected.then(|| list.0.clone()),
             records: list.0.clone(),
             collected_since,
@@ -421,8 +430,7 @@ impl Finder<'_> {
     }
 
     fn is_watched(&self, stored: &Bytes) -> Result<bool, StoreError> {
-        let (key, ChangesSince { prefix, is_key, .. }) = (self.key_of(stored)?, self.wanted);
-        Ok(if *is_key { key == prefix } else { key.starts_with(prefix) })
+        Ok(self.wanted.includes(&self.key_of(stored)?))
     }
 
     fn into_page(

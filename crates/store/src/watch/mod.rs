@@ -2,6 +2,7 @@
 
 pub(crate) mod changes;
 mod elements;
+pub(crate) mod expiring;
 pub(crate) mod history;
 pub(crate) mod retention;
 mod rows;

@@ -1,6 +1,6 @@
 //! Pages through all or the changed rows of one typed key in a snapshot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included};
 use std::ops::Range;
 
@@ -81,6 +81,7 @@ impl VnodeView {
         };
         if !range.is_empty() {
             page.add_written()?;
+            page.add_expiring()?;
             page.add_hidden()?;
             page.add_collected()?;
         }
@@ -110,19 +111,33 @@ struct Page<'a> {
 
 impl Page<'_> {
     fn add_written(&mut self) -> Result<(), StoreError> {
+        let is_searched = !self.all || self.view.expiring.is_some();
         match (&self.view.recent, self.view.written_after) {
-            (Some(recent), _) if !self.all => {
-                for stored in recent.range(self.range.clone()) {
-                    if !self.has_room_for(stored) {
-                        break;
-                    }
-                    self.look_up(stored, true)?;
-                }
-                Ok(())
-            }
-            (None, Some(since)) if !self.all => self.add_written_after(since),
+            (Some(recent), _) if is_searched => self.look_up_each(recent, true),
+            (None, Some(since)) if is_searched => self.add_written_after(since),
             _ => self.scan(self.range.clone(), &NewlyHidden::default()),
         }
+    }
+
+    fn add_expiring(&mut self) -> Result<(), StoreError> {
+        let Some(expiring) = self.view.expiring.as_ref().filter(|_| self.all) else {
+            return Ok(());
+        };
+        self.spent = (0, 0);
+        self.look_up_each(expiring, false)
+    }
+
+    /// Adds those of some rows that are in the page's range, and not in the page yet.
+    fn look_up_each(&mut self, rows: &BTreeSet<Bytes>, is_changed: bool) -> Result<(), StoreError> {
+        for stored in rows.range(self.range.clone()) {
+            if !self.has_room_for(stored) {
+                break;
+            }
+            if !self.rows.contains_key(stored) {
+                self.look_up(stored, is_changed)?;
+            }
+        }
+        Ok(())
     }
 
     fn add_written_after(&mut self, since: Seqno) -> Result<(), StoreError> {

@@ -36,10 +36,8 @@ const AVOID_MS: u64 = 10_000;
 /// may still have it. It outlasts a restart.
 const MISSING_MS: u64 = 60_000;
 
-/// The number of vnodes in one round of rescans.
-const RESCAN_VNODES: usize = FETCH_VNODES;
-
-/// The pause after a round of rescans as a multiple of its duration, and its maximum.
+/// The pause after a round of rescans in which a vnode made no progress, as a multiple of the
+/// round's duration, and its maximum. Waiting for a quorum must not keep changes back.
 const RESCAN_PAUSE: (u64, u64) = (4, 60_000);
 
 /// Lists a vnode's replicas, the preferred one first.
@@ -220,7 +218,7 @@ impl Progress {
         if may_rescan {
             self.rescans.0 = now;
             expired.sort_unstable();
-            for (_, vnode) in expired.into_iter().take(RESCAN_VNODES) {
+            for (_, vnode) in expired {
                 self.slots.entry(vnode).and_modify(|slot| {
                     (slot.rescan, slot.rescanned) = (Some(Rescan::default()), now)
                 });
@@ -449,7 +447,10 @@ impl Progress {
         }
         slot.seen.set_shown(&shown);
         self.has_moved |= slot.seen != before;
-        if slot.is_rescanning {
+        if slot.is_rescanning
+            && slot.rescan.is_none()
+            && slot.seen.next_expiry == before.next_expiry
+        {
             let (took, (factor, most)) = (now.0.saturating_sub(self.rescans.0.0), RESCAN_PAUSE);
             self.rescans.1 = now.plus(most.min(took * factor));
         }

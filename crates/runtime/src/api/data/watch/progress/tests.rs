@@ -162,6 +162,21 @@ fn retirement_does_not_hide_a_lost_write() {
 }
 
 #[test]
+fn only_a_rescan_without_progress_delays_the_next() {
+    let expiring = |at| Ok(Page { next_expiry: Some(Millis(at)), ..page(2, None) });
+    for (next_expiry, is_delayed) in [(20, false), (10, true)] {
+        let mut progress = resumed(1);
+        answer(&mut progress, NEAR, Ok(page(2, None)));
+        answer(&mut progress, NEAR, expiring(10));
+        progress.tick(Millis(0), Millis(10));
+        assert!(matches!(progress.requests()[..], [(NEAR, Ask::Fetch(_))]));
+        progress.fetched(NEAR, vec![expiring(next_expiry)], &replicas, Millis(1_000));
+        progress.tick(Millis(1_500), Millis(30));
+        assert_eq!(progress.requests().is_empty(), is_delayed);
+    }
+}
+
+#[test]
 fn a_rescan_keeps_the_clock_and_finds_the_next_expiry() {
     let expiring = |at, page| Ok(Page { next_expiry: Some(Millis(at)), ..page });
     let mut progress = resumed(1);

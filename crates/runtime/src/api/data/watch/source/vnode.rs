@@ -10,7 +10,10 @@ use meridian_service::{
     KeyChange, KeyElement, KeyOutcome, KeyPart, ReadKey, RequestError, Watch, WatchedKeys,
     WatchedState,
 };
-use meridian_store::{ChangePage, Changes, ChangesSince, Listing, Store, StoreError, VnodeView};
+use meridian_store::{
+    ChangePage, Changes, ChangesSince, ExpirySearch, Listing, Store, StoreError, ViewedKeys,
+    VnodeView,
+};
 use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RingPosition, VnodeId};
 use meridian_wire::v1;
 use meridian_wire::v1::watch_fetched::{Status, Vnode as Answer};
@@ -52,7 +55,8 @@ struct Query<'a> {
 struct Unfinished {
     delivery: Delivery,
     view: VnodeView,
-    /// The position after the key.
+    /// The positions before and after the key.
+    start: Bytes,
     after: Bytes,
 }
 
@@ -222,19 +226,21 @@ impl VnodeReader {
         };
         let (now, kept_ms) = (self.env.wall(), self.expired_parts_kept_ms());
         let mut expired_since = asked.expired_since_ms.map(Millis);
-        let listing = match expired_since.take_if(|since| now >= since.plus(kept_ms)) {
-            Some(since) if watch.expiries => Listing::Expiries { since, now },
-            _ if fetch.keys_only => Listing::Backup,
-            _ => Listing::Watch,
+        let is_late = expired_since.take_if(|since| now >= since.plus(kept_ms)).is_some();
+        let listed = match asked.expired_since_ms.map(Millis) {
+            Some(since) => {
+                let search = ExpirySearch { since, now, is_late, whole_keys: watch.expiries };
+                self.store.expiring_keys(&wanted, search)
+            }
+            None if fetch.keys_only => self.store.viewed_keys(&wanted, Listing::Backup),
+            None => self.store.viewed_keys(&wanted, Listing::Watch),
         };
-        let view = self.store.view_changes(&wanted, listing).map_err(|it| self.unreadable(&it))?;
-        let view = match view {
-            Ok(view) => view,
-            Err(Changes::Behind(clock)) => return without_keys(Status::Behind, &clock),
-            Err(_) => return expired(),
-        };
-        let mut found =
-            self.store.changed_keys(&view, &wanted).map_err(|it| self.unreadable(&it))?;
+        let ViewedKeys { view, page: mut found, next_deadline, .. } =
+            match listed.map_err(|it| self.unreadable(&it))? {
+                Ok(listed) => listed,
+                Err(Changes::Behind(clock)) => return without_keys(Status::Behind, &clock),
+                Err(_) => return expired(),
+            };
         let query = Query {
             table,
             watch,
@@ -244,15 +250,19 @@ impl VnodeReader {
             deltas: (watch.deltas && (!asked.initial || expired_since.is_some()))
                 .then(|| self.deltas(table)),
         };
-        let mut page =
-            Page { changes: Vec::new(), next: found.next.clone(), next_expiry: None, bytes };
+        let mut page = Page {
+            changes: Vec::new(),
+            next: found.next.clone(),
+            next_expiry: next_deadline,
+            bytes,
+        };
         let (is_rescan, confirmed) = (asked.expired_since_ms.is_some(), confirmed.get(&vnode));
         if is_rescan && watch.expiries && confirmed.is_none_or(Option::is_none) {
             (page.next, page.next_expiry) = (None, asked.expired_since_ms.map(Millis));
         } else if watch.summaries && table.item_policy.is_none() {
             self.read_events(&query, (&wanted, is_rescan), confirmed, &mut found, &mut page)?;
         } else {
-            self.read_keys(&query, view, found.keys, &mut page)?;
+            self.read_keys(&query, view, from, found.keys, &mut page)?;
         }
         Ok(page.finish(self.accepted(table, vnode, &found.clock)?))
     }
@@ -329,6 +339,7 @@ impl VnodeReader {
         &self,
         query: &Query<'_>,
         view: VnodeView,
+        mut start: Bytes,
         keys: Vec<(Bytes, Bytes)>,
         page: &mut Page<'_>,
     ) -> Result<(), RequestError> {
@@ -339,7 +350,7 @@ impl VnodeReader {
             {
                 page.add(delivery.next(&view).map_err(|it| self.row_error(it))?);
                 if !delivery.is_done() {
-                    self.suspend(Unfinished { delivery, view, after }, page);
+                    self.suspend(Unfinished { delivery, view, start, after }, page);
                     break;
                 }
             } else if !self.add_delta(query, &view, &key, page).map_err(|it| self.row_error(it))? {
@@ -358,6 +369,7 @@ impl VnodeReader {
                 page.next = Some(after);
                 break;
             }
+            start = after;
         }
         Ok(())
     }
@@ -445,8 +457,7 @@ impl VnodeReader {
 
     /// Ends the response within a key.
     fn suspend(&self, mut key: Unfinished, page: &mut Page<'_>) {
-        let within =
-            Within { lease: self.env.random(), start: VnodeView::position(&key.delivery.key) };
+        let within = Within { lease: self.env.random(), start: key.start.clone() };
         key.view.shrink();
         self.deliveries.insert(within.lease, key, self.env.now());
         (page.next, *page.bytes) = (Some(within.encode()), RESPONSE_BYTES);
