@@ -42,8 +42,6 @@ pub(crate) struct ChangedRow<'a> {
     /// Whether the key loses its version. It does not if repair has only extended the row's context
     /// or removed tombstones.
     pub(crate) is_modified: bool,
-    /// `None` for a blind write.
-    pub(crate) has_context: Option<bool>,
     pub(crate) value_bytes: usize,
     /// The row before and after. Required for a typed row if the vnode has caches.
     pub(crate) versions: Option<(&'a Row, &'a Row)>,

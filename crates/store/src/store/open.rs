@@ -32,7 +32,6 @@ use crate::options::{CLOCKS_MEMTABLE_BYTES, CLOCKS_PER_RECENT, StoreOptions};
 use crate::recovery::data_loss::{Losses, Room};
 use crate::recovery::split::{ClocksTree, count_after};
 use crate::recovery::startup::{FoundVnodes, Opened, range};
-use crate::sync::persisted_contexts::{load_contexts, save_contexts};
 use crate::tables::catalog::FoundCatalog;
 use crate::tables::{Tables, TablesConfig, dropped};
 use crate::vnode::recent_dots::RecentDots;
@@ -91,7 +90,7 @@ impl Store {
     /// # Errors
     /// The disk refuses: the next start is as after a crash.
     pub fn close(self) -> Result<(), StoreError> {
-        let Owners { engine, node, tables, minter, caches, recent, .. } = &*self.owners;
+        let Owners { engine, node, tables, minter, caches, .. } = &*self.owners;
         if !engine.refuse_writes() {
             return Err(StoreError::Closed);
         }
@@ -101,7 +100,6 @@ impl Store {
         let reserved = minter.ends_with_memory();
         save_counts(node, tables)?;
         save_list_indexes(node, tables, caches.indexes())?;
-        save_contexts(node, recent)?;
         node.record_shutdown(reserved)?;
         engine.ack_mark().remove();
         Ok(())
@@ -179,7 +177,7 @@ impl Start<'_> {
         let (vnodes, due) = self.recover(&room, &losses, &mut found, &mut opened)?;
         let ack_mark = previous_mark.renew(life.life);
         let owners = self.owners((db, clocks, due), (&found, vnodes), (last, life), ack_mark);
-        // Cached counts and contexts name the vnodes of the ring that they were saved on.
+        // Cached counts name the vnodes of the ring that they were saved on.
         let has_caches = opened.clean && !opened.data_lost && !was_split;
         self.activate(&owners, found_catalog, last, has_caches)?;
         Ok((Store { owners: Arc::new(owners) }, opened))
@@ -267,7 +265,7 @@ impl Start<'_> {
     /// Installs the catalog, makes this start durable and starts the background threads.
     fn activate(
         &self,
-        Owners { db, engine, node, tables, caches, due, recent, .. }: &Owners,
+        Owners { db, engine, node, tables, caches, due, .. }: &Owners,
         catalog: FoundCatalog,
         last: Option<Life>,
         has_caches: bool,
@@ -279,7 +277,6 @@ impl Start<'_> {
         if let Some(last) = last.filter(|_| has_caches) {
             load_counts(node, tables, last)?;
             load_list_indexes(node, tables, caches.indexes(), last)?;
-            load_contexts((node, tables, recent), last)?;
         }
         node.record_start(last, due.start_record(node.life().life))?;
         engine.start(&self.options)

@@ -146,8 +146,8 @@ impl Store {
 
     /// A page of the rows that have a dot which the puller lacks, or a context that no clock
     /// covers; of all rows, if `full`. It exceeds `max_bytes` only for a single row, and may be
-    /// empty without being the last. Few missing dots are looked up; otherwise the vnode is
-    /// scanned.
+    /// empty without being the last. The vnode is scanned only if the puller lacks most of it,
+    /// or writes from before its oldest past clock.
     ///
     /// # Errors
     /// A row that cannot be read fails the page: the puller must not join the clock that covers it.
@@ -172,11 +172,11 @@ impl Store {
         &self,
         place: (KeyspaceId, VnodeId),
         puller: &VnodeClock,
-        after: Option<&PagePosition>,
+        _after: Option<&PagePosition>,
         full: bool,
     ) -> Result<PullSource, StoreError> {
         let search = if full { Search::Full } else { Search::Known };
-        self.pull_server().source(place, puller, after, search)
+        self.pull_server().source(place, puller, search)
     }
 
     /// As [`Self::pull_page`] or [`Self::pull_differing`], from a snapshot.
@@ -223,8 +223,7 @@ impl Store {
         after: Option<(TableId, Bytes)>,
         max_bytes: usize,
     ) -> Result<VnodePage, StoreError> {
-        let mut source =
-            self.pull_server().source((keyspace, vnode), puller, None, Search::Scan)?;
+        let mut source = self.pull_server().source((keyspace, vnode), puller, Search::Scan)?;
         self.page_of(&mut source, puller, (after, &[]), max_bytes)
     }
 

@@ -136,8 +136,8 @@ impl Store {
     }
 
     pub(super) fn pull_server(&self) -> PullServer<'_> {
-        let Owners { engine, tables, recent, retired, counters, .. } = &*self.owners;
-        PullServer { engine, tables, recent, retired, counters }
+        let Owners { engine, tables, due, recent, retired, counters, .. } = &*self.owners;
+        PullServer { engine, tables, due, recent, retired, counters }
     }
 
     pub(super) fn span_digests(&self) -> SpanDigests<'_> {

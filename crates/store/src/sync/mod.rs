@@ -3,7 +3,6 @@
 pub(crate) mod full_sync;
 mod incremental;
 pub(crate) mod ingest;
-pub(crate) mod persisted_contexts;
 pub(crate) mod pull;
 pub(crate) mod span_digests;
 pub(crate) mod verify;

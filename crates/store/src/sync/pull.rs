@@ -1,23 +1,23 @@
 //! What a peer that pulls a vnode lacks (rule 7).
 
-use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_crdt::{Closing, ConflictPolicy, DotSet, Row, VnodeClock};
-use meridian_lsm::{Seqno, Snapshot};
+use meridian_lsm::{KeyRange, Snapshot};
 use meridian_types::{Epoch, KeyspaceId, TableId, VnodeId};
 
+use super::incremental::{Incremental, Written, has_contexts};
 use super::span_digests::HeldSpan;
+use crate::due::DueIndex;
 use crate::engine::Engine;
 use crate::engine::counters::Counters;
 use crate::error::StoreError;
 use crate::replica_state::{PeerStanding, VnodeKind};
 use crate::tables::Tables;
 use crate::tables::table::{Table, proven};
-use crate::vnode::locks::Vnode;
-use crate::vnode::recent_dots::{RecentDots, Scan, StoredRow};
+use crate::vnode::recent_dots::{RecentDots, StoredRow};
 use crate::vnode::retired::{RetiredActors, missing_dots};
 
 /// Rows that one page of a pull looks at, at most: where the puller has nearly everything, a page
@@ -27,6 +27,9 @@ pub const PULL_ROWS_EXAMINED: usize = 10_000;
 /// Dots whose rows are looked up however few others the vnode has. Where there are more, and the puller lacks most of
 /// them, a scan that passes all rows costs less.
 const ALWAYS_LOOKED_UP: u64 = 16;
+
+/// Entries that a search only passes; as many cost what one row does that is looked at.
+const PASSED_AS_ONE: usize = 10;
 
 /// A page of a pull.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,6 +90,7 @@ impl PullSource {
 pub(crate) struct PullServer<'a> {
     pub(crate) engine: &'a Engine,
     pub(crate) tables: &'a Tables,
+    pub(crate) due: &'a DueIndex,
     pub(crate) recent: &'a RecentDots,
     pub(crate) retired: &'a RetiredActors,
     pub(crate) counters: &'a Counters,
@@ -97,49 +101,52 @@ impl PullServer<'_> {
         &self,
         place @ (keyspace, vnode): (KeyspaceId, VnodeId),
         puller: &VnodeClock,
-        after: Option<&StoredRow>,
         search: Search,
     ) -> Result<PullSource, StoreError> {
         let (vnodes, full) = (self.tables.vnodes_with(keyspace, &[vnode])?, search == Search::Full);
-        let (clock, standing, fence, snapshot, rows, closings, collected) = {
-            let locked = vnodes.lock(vnode);
-            let closings = self.retired.closings_for(place, locked.clock(), puller)?;
-            let standing = vnodes.peer_standing(&locked);
-            let is_proven = standing.kind != VnodeKind::Rebuilding;
-            let collected = Some(locked.gc.agreed()).filter(|it| !it.is_covered_by(puller));
-            let rows = if collected.is_some() && !full {
-                Rows::None
-            } else if !is_proven || search != Search::Known {
-                Rows::All(None)
-            } else {
-                let missing = missing_dots(locked.clock(), puller, &closings);
-                let most = (locked.clock().dots().len() / 2).max(ALWAYS_LOOKED_UP);
-                let few = missing.len() <= most;
-                let known = || few.then(|| self.rows_for(&locked, &missing)).flatten();
-                match missing.is_empty() {
-                    true => Rows::None,
-                    false => {
-                        known().unwrap_or_else(|| Rows::All(self.recent.scan_begins(place, after)))
-                    }
-                }
-            };
-            let fence = vnodes.gate(vnode).map_or(Epoch(0), |gate| gate.fence);
-            let (clock, collected) =
-                (locked.clock().clone(), collected.cloned().unwrap_or_default());
-            (clock, standing, fence, self.engine.snapshot().uncached(), rows, closings, collected)
+        let tables = self.tables.of_keyspace(keyspace, None);
+        let indexed = tables.iter().filter(|table| {
+            search == Search::Known
+                && (!has_contexts(table) || self.due.is_complete(table.def.id, vnode))
+        });
+        let tables = indexed.map(|table| table.def.id).collect();
+
+        let locked = vnodes.lock(vnode);
+        let (clock, snapshot) = (locked.clock().clone(), self.engine.snapshot());
+        let closings = self.retired.closings_for(place, &clock, puller)?;
+        let missing = missing_dots(&clock, puller, &closings);
+        let standing = vnodes.peer_standing(&locked);
+        let collected = Some(locked.gc.agreed()).filter(|it| !it.is_covered_by(puller)).cloned();
+        let fence = vnodes.gate(vnode).map_or(Epoch(0), |gate| gate.fence);
+        let is_known = search == Search::Known && standing.kind != VnodeKind::Rebuilding;
+        let is_searched = is_known && !missing.is_empty() && !is_most_of(&missing, &clock);
+        let recent = is_searched.then(|| self.recent.rows_of(place, &missing)).flatten();
+        let past = (is_searched && recent.is_none()).then(|| locked.proven_past()).flatten();
+        drop(locked);
+
+        let rows = if collected.is_some() && !full || is_known && missing.is_empty() {
+            Rows::None
+        } else if let Some(rows) = recent {
+            Rows::Some(Incremental { written: Written::To(rows), tables })
+        } else if let Some(past) = past
+            && let Some(since) = past.written_after(&missing, self.engine.records(), &snapshot)?
+        {
+            Rows::Some(Incremental { written: Written::After(since), tables })
+        } else {
+            Rows::All
         };
         let header = VnodePage { closings, ..VnodePage::empty(clock, standing, fence) };
+        let (collected, snapshot) = (collected.unwrap_or_default(), snapshot.uncached());
         Ok(PullSource { place, full, header, collected, rows, snapshot })
     }
 
     pub(crate) fn page(
         &self,
-        source: &mut PullSource,
+        source: &PullSource,
         puller: &VnodeClock,
         (after, held): (Option<StoredRow>, &[HeldSpan]),
         max_bytes: usize,
     ) -> Result<VnodePage, StoreError> {
-        let rows = std::mem::replace(&mut source.rows, Rows::All(None));
         let PullSource { place: place @ (keyspace, vnode), full, ref snapshot, .. } = *source;
         let mut page = Pulling {
             page: source.header.clone(),
@@ -147,41 +154,38 @@ impl PullServer<'_> {
             full,
             bytes_left: max_bytes,
             rows_left: PULL_ROWS_EXAMINED,
+            entries_left: PULL_ROWS_EXAMINED * PASSED_AS_ONE,
             last: after,
-            contexts: Vec::new(),
         };
         if page.begin_behind(self.tables, place, snapshot, held)? {
             return Ok(page.page);
         }
-        match rows {
-            Rows::None => {}
-            Rows::Some(rows) => page.look_up(self.tables, rows, snapshot)?,
-            Rows::Since(since, contexts) => {
-                page.look_at_changed(self.tables, place, (since, contexts), snapshot)?;
-            }
-            Rows::All(scan) => {
-                page.scan(self.tables, keyspace, vnode, snapshot)?;
-                if let Some(scan) = scan {
-                    let contexts = std::mem::take(&mut page.contexts);
-                    self.recent.scan_saw(place, scan, contexts, page.page.next.as_ref());
+        for table in &self.tables.of_keyspace(keyspace, page.last.as_ref()) {
+            let range = page.range(table.def.id, self.tables, vnode);
+            let has_ended = match &source.rows {
+                Rows::None => break,
+                Rows::Some(rows) if rows.tables.contains(&table.def.id) => {
+                    rows.search(&mut page, self.due, table, range, snapshot)?
                 }
+                Rows::Some(_) | Rows::All => page.scan(table, range, snapshot)?,
+            };
+            if has_ended {
+                page.page.next = page.last.take();
+                break;
             }
         }
-        page.page.rows_examined += PULL_ROWS_EXAMINED - page.rows_left;
+        let passed = (PULL_ROWS_EXAMINED * PASSED_AS_ONE - page.entries_left) / PASSED_AS_ONE;
+        page.page.rows_examined += PULL_ROWS_EXAMINED - page.rows_left + passed;
         self.counters.pull_rows_examined.add_many(page.page.rows_examined as u64);
         Ok(page.page)
     }
+}
 
-    /// The rows that a puller may lack, if they are known without a scan. The caller holds the
-    /// vnode lock.
-    fn rows_for(&self, vnode: &Vnode, missing: &DotSet) -> Option<Rows> {
-        if let Some(rows) = self.recent.find(vnode.id(), missing) {
-            return Some(Rows::Some(rows));
-        }
-        let since =
-            vnode.past.written_after(missing, self.engine.records(), &self.engine.snapshot());
-        Some(Rows::Since(since.ok()??, self.recent.with_context(vnode.id())?))
-    }
+/// Whether a puller lacks so many of a vnode's writes that a scan costs less than looking them up.
+/// A clock does not count the writes of retired incarnations, which may be nearly all.
+fn is_most_of(missing: &DotSet, clock: &VnodeClock) -> bool {
+    clock.dots().closings().next().is_none()
+        && missing.len() > (clock.dots().len() / 2).max(ALWAYS_LOOKED_UP)
 }
 
 /// How a page's rows are found.
@@ -197,13 +201,10 @@ pub(crate) enum Search {
 
 /// What is to be looked at.
 #[derive(Debug)]
-pub(crate) enum Rows {
+enum Rows {
     None,
-    Some(BTreeSet<StoredRow>),
-    /// Those that were written behind this write, and these.
-    Since(Seqno, BTreeSet<StoredRow>),
-    /// All of them; and whoever needs to know of rows with a context.
-    All(Option<Scan>),
+    Some(Incremental),
+    All,
 }
 
 pub(crate) struct Pulling<'a> {
@@ -212,73 +213,38 @@ pub(crate) struct Pulling<'a> {
     full: bool,
     bytes_left: usize,
     pub(super) rows_left: usize,
+    /// How many more entries a search may pass.
+    pub(super) entries_left: usize,
     /// The last row looked at.
     pub(crate) last: Option<StoredRow>,
-    /// Rows with a context that were seen.
-    contexts: Vec<StoredRow>,
 }
 
 impl Pulling<'_> {
-    /// Looks at rows by name, in the order that a scan meets them in.
-    fn look_up(
-        &mut self,
-        tables: &Tables,
-        rows: BTreeSet<StoredRow>,
-        snapshot: &Snapshot,
-    ) -> Result<(), StoreError> {
-        let view = tables.pinned_view();
-        let start = self.last.clone().map_or(Bound::Unbounded, Bound::Excluded);
-        for (id, key) in rows.range((start, Bound::Unbounded)) {
-            let Some(table) = view.tables.get(id) else { continue };
-            if self.look_for(table, key, snapshot)? {
-                return Ok(());
-            }
-        }
-        Ok(())
-    }
-
-    /// Looks at a row, if it is there; whether the page ended before it.
-    pub(crate) fn look_for(
+    /// Looks at a row, which may be missing; whether the page ended before it.
+    pub(super) fn look_for(
         &mut self,
         table: &Table,
         key: &Bytes,
         snapshot: &Snapshot,
     ) -> Result<bool, StoreError> {
-        let stored = table.tree.get(key, snapshot).map_err(|cause| table.failed(key, cause))?;
-        let Some(value) = stored else { return Ok(false) };
-        let ended = self.look_at(table, key.clone(), value)?;
-        if ended {
-            self.page.next = self.last.take();
-        }
-        Ok(ended)
-    }
-
-    /// Looks at the vnode's rows, table by table.
-    fn scan(
-        &mut self,
-        tables: &Tables,
-        keyspace: KeyspaceId,
-        vnode: VnodeId,
-        snapshot: &Snapshot,
-    ) -> Result<(), StoreError> {
-        for table in &tables.of_keyspace(keyspace, self.last.as_ref()) {
-            if self.scan_table(table, tables, vnode, snapshot)? {
-                self.page.next = self.last.take();
-                return Ok(());
+        match table.tree.get(key, snapshot).map_err(|cause| table.failed(key, cause))? {
+            Some(value) => self.look_at(table, key.clone(), value),
+            None if self.rows_left == 0 => Ok(true),
+            None => {
+                (self.rows_left, self.last) =
+                    (self.rows_left - 1, Some((table.def.id, key.clone())));
+                Ok(false)
             }
         }
-        Ok(())
     }
 
-    /// Looks at the rows of one table; whether the page ended in it.
-    fn scan_table(
+    /// Looks at all rows of a table in a range; whether the page ended in it.
+    fn scan(
         &mut self,
         table: &Table,
-        tables: &Tables,
-        vnode: VnodeId,
+        range: KeyRange,
         snapshot: &Snapshot,
     ) -> Result<bool, StoreError> {
-        let range = self.range(table.def.id, tables, vnode);
         for stored in table.tree.scan(range, snapshot) {
             let (key, value) = stored.map_err(|cause| {
                 let seen = self.last.as_ref().map_or(&b""[..], |(_, key)| key);
@@ -300,9 +266,6 @@ impl Pulling<'_> {
         let id = table.def.id;
         let size = key.len() + value.len();
         let row = self.told(table, &key, value)?;
-        if !row.context().is_empty() {
-            self.contexts.push((id, key.clone()));
-        }
         if !row.is_empty() && (self.full || row.is_news_to(self.puller)) {
             if size > self.bytes_left && !self.page.rows.is_empty() {
                 return Ok(true);

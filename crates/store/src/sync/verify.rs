@@ -145,7 +145,7 @@ impl Verifier<'_> {
         let before = place.table.row_at(&place.key, &self.engine.snapshot().uncached())?;
         let news = vnode.clock().beyond(clock);
         let knows_all = before.context().dots().is_subset(clock.dots())
-            && self.is_touched_by_none(vnode.id(), &place, &news);
+            && self.is_touched_by_none(vnode.id(), &place, &before, &news);
         let has_seen = whole.entries().iter().all(|entry| vnode.clock().contains(entry.dot));
         if !vnode.is_proven() || !knows_all || !has_seen {
             return Ok(false);
@@ -188,10 +188,13 @@ impl Verifier<'_> {
         &self,
         vnode: (KeyspaceId, VnodeId),
         place: &Place,
+        stored: &Row,
         dots: &DotSet,
     ) -> bool {
         let row = (place.table.def.id, Bytes::copy_from_slice(&place.key));
-        dots.is_empty() || self.recent.find(vnode, dots).is_some_and(|rows| !rows.contains(&row))
+        dots.is_empty()
+            || stored.context().is_empty()
+                && self.recent.rows_of(vnode, dots).is_some_and(|rows| !rows.contains(&row))
     }
 
     fn replace_row(

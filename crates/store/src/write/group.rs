@@ -65,7 +65,6 @@ struct EncodedRow {
     dots: DotSet,
     value_bytes: usize,
     is_modified: bool,
-    has_context: bool,
     /// The row before and after, while the vnode has collection caches to update.
     versions: Option<Box<(Row, Row)>>,
 }
@@ -133,7 +132,6 @@ impl StagedGroup {
             place: &row.place,
             dots: &row.dots,
             is_modified: row.is_modified,
-            has_context: Some(row.has_context),
             value_bytes: row.value_bytes,
             versions: row.versions.as_deref().map(|(before, after)| (before, after)),
         });
@@ -180,7 +178,6 @@ impl Encoder {
         counter_history.record_checkpoints((&mut self.batch, vnode), (&place, &row), &dots)?;
         row.strip(&self.clock);
         let is_stored = |it: &Entry| !dots.contains(it.dot);
-        let mut has_context = !row.context().is_empty();
         if self.rewritten.take(row.entries().iter().filter(|it| is_stored(it))) {
             put_stored(&mut self.batch, &table.tree, &place.key, &row);
         } else {
@@ -189,13 +186,13 @@ impl Encoder {
             operand.copy_write_contexts(&row);
             self.batch.merge(&table.tree, &place.key, operand.to_bytes());
             // The engine cannot strip the contexts that it joins. The collector will.
-            has_context = std::mem::take(&mut filed.has_context) || !operand.context().is_empty();
+            filed.has_context = false;
             vnode.file_row(&mut self.batch, (table, &place.key), &operand, &filed)?;
         }
         vnode.derive(&mut self.batch, (&place, &row), (&filed, &is_stored))?;
         let value_bytes = deltas.iter().map(value_bytes).sum();
         let versions = before.map(|before| Box::new((before, row)));
-        Ok(EncodedRow { place, dots, value_bytes, is_modified, has_context, versions })
+        Ok(EncodedRow { place, dots, value_bytes, is_modified, versions })
     }
 }
 
@@ -255,7 +252,7 @@ pub(crate) fn store_delta(
     } else {
         conflicts.note_blind(place, &delta.entry);
     }
-    let (mut has_context, dots) = (None, &DotSet::from_iter([dot]));
+    let dots = &DotSet::from_iter([dot]);
     if let Some(row) = after.as_mut().filter(|_| !is_blind) {
         writer.derived.counters.applied.add();
         writer.derived.counter_history.record_checkpoints(
@@ -269,7 +266,6 @@ pub(crate) fn store_delta(
             row.strip(&whole);
             clock = NewClock::Whole(whole);
         }
-        has_context = Some(!row.context().is_empty());
         vnode.put_row(&mut batch, (place, row), (&filed, &|it: &Entry| it.dot != dot))?;
     } else {
         writer.derived.counters.blind.add();
@@ -281,7 +277,7 @@ pub(crate) fn store_delta(
     }
     let versions = before.as_ref().zip(after.as_ref());
     let is_modified = changes_watched_key(vnode, place, delta, None);
-    let row = ChangedRow { place, dots, is_modified, has_context, value_bytes, versions };
+    let row = ChangedRow { place, dots, is_modified, value_bytes, versions };
     let group = Group { batch, dots, clock, top: delta.entry.stamp, bounds };
     vnode.write_group(group, std::iter::once(row), ChangeSource::Write)
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use meridian_crdt::discards::Discard;
-use meridian_crdt::{ConflictPolicy, Dot, DotSet, Entry, Row, VnodeClock};
+use meridian_crdt::{Dot, DotSet, Entry, Row, VnodeClock};
 use meridian_lsm::{Commit, Tree, WriteBatch};
 use meridian_types::{Hlc, Millis, Mutation, broken};
 use parking_lot::MutexGuard;
@@ -17,7 +17,7 @@ use crate::format::due::Slot;
 use crate::format::records;
 use crate::mint::hlc::HlcBounds;
 use crate::mint::receipts::Receipt;
-use crate::replica_state::{VnodeKind, VnodeState};
+use crate::replica_state::VnodeState;
 use crate::tables::indexes::IndexedRow;
 use crate::tables::masks::Cleared;
 use crate::tables::table::{Place, Table, put_stored};
@@ -275,9 +275,6 @@ impl<'a> VnodeGuard<'a> {
         let Derived { recent, caches, hot_keys, .. } = &self.writer.derived;
         let (place, table) = (row.place, row.place.table.def.id);
         recent.applied(self.id(), row.dots, table, &place.key);
-        if let Some(has_context) = row.has_context {
-            self.index_context(&place.table, &place.key, has_context);
-        }
         if place.table.is_typed() {
             caches.dead_ranges().row_written(place.vnode, table, &place.key);
         }
@@ -287,12 +284,6 @@ impl<'a> VnodeGuard<'a> {
         self.writer.report_change(place, source);
         if source == ChangeSource::Write && self.load.wrote(row.value_bytes) {
             hot_keys.note(place);
-        }
-    }
-
-    fn index_context(&self, table: &Table, key: &[u8], has_context: bool) {
-        if table.policy() == ConflictPolicy::Siblings {
-            self.writer.derived.recent.stored(self.id(), table.def.id, key, has_context);
         }
     }
 
@@ -320,11 +311,7 @@ impl<'a> VnodeGuard<'a> {
             put_stored(&mut batch, &table.tree, key, row);
             self.index_values(&mut batch, table, IndexedRow::new(key, row.entries()))?;
         }
-        self.write(batch)?;
-        for (key, row) in rows {
-            self.index_context(table, key, !row.context().is_empty());
-        }
-        Ok(())
+        self.write(batch)
     }
 
     /// Records which dots every replica had when `batch` collected tombstones. If the batch fails, the
@@ -425,10 +412,6 @@ impl<'a> VnodeGuard<'a> {
     }
 
     fn state_written(&mut self, commit: Commit, state: VnodeState) {
-        // Without a record and a clock, only a rebuilding vnode can have rows.
-        if self.is_unrecorded() && state.kind != VnodeKind::Rebuilding {
-            self.writer.derived.recent.begun(self.id());
-        }
         if state.kind.is_unproven() {
             self.gc.forget_sweeps();
         }

@@ -7,6 +7,7 @@
 
 mod basics;
 mod batch_sizes;
+mod change_costs;
 mod closing;
 mod compaction;
 mod damage;

@@ -62,10 +62,7 @@ fn assert_known_is_scanned(from: &Store, vnode: VnodeId, puller: &VnodeClock, by
     if from.clock(keyspace(), vnode).is_covered_by(puller) {
         return assert_eq!(known, []);
     }
-    // Twice: a scan may be what makes it known.
-    for known in [known, sent(from, vnode, puller, false, bytes)] {
-        assert_eq!(known, sent(from, vnode, puller, true, bytes), "{vnode}");
-    }
+    assert_eq!(known, sent(from, vnode, puller, true, bytes), "{vnode}");
 }
 
 /// Pulls one vnode, as the repair sessions do.
@@ -208,20 +205,6 @@ fn few_missing_dots_are_looked_up_and_nothing_is_looked_at_where_none_are_missin
     assert!(few.rows.len() <= 10 && few.rows_examined == few.rows.len(), "{}", few.rows_examined);
     let none = page(&node, &node.store.clock(keyspace(), vnode));
     assert_eq!((none.rows.len(), none.rows_examined, none.next), (0, 0, None));
-    // After a crash nothing is known: a scan finds the same.
-    node.store.sync().unwrap();
-    let fs = node.fs.crash_clone(CrashChoice::LoseUnsynced);
-    let node = Node::on(1, fs, node.metadata.crash_clone(), 9);
-    let scanned = page(&node, &before);
-    assert_eq!(scanned.rows, few.rows);
-    assert!(scanned.rows_examined > 400, "{}", scanned.rows_examined);
-    // That scan has seen which rows have a context: what is written from now on is looked up.
-    let before = node.store.clock(keyspace(), vnode);
-    for n in 0..10 {
-        node.put("ks.siblings", &n.to_string(), "y", WriteContext::None);
-    }
-    let few = page(&node, &before);
-    assert!(few.rows_examined <= 10 && !few.rows.is_empty(), "{}", few.rows_examined);
 }
 
 #[test]
@@ -247,7 +230,7 @@ fn what_was_written_since_is_found_among_much_that_was_not() {
 }
 
 #[test]
-fn after_a_tidy_stop_only_what_was_written_since_is_looked_at() {
+fn after_a_restart_only_what_was_written_since_is_looked_at() {
     let (a, c) = (Node::new(1), Node::new(3));
     for n in 0..1_000 {
         c.put("ks.siblings", &n.to_string(), "x", WriteContext::None);
@@ -258,8 +241,17 @@ fn after_a_tidy_stop_only_what_was_written_since_is_looked_at() {
     let new = a.put("ks.siblings", "k", "new", WriteContext::WhatIsHere);
     c.store.apply(&row, &new.delta, None, NOW).unwrap();
     let mut c = c;
-    for fresh in 9..11 {
-        c = c.restarted(fresh);
+    for fresh in 9..13 {
+        c.store.sync().unwrap();
+        c = match fresh % 2 {
+            0 => c.restarted(fresh),
+            _ => Node::on(
+                3,
+                c.fs.crash_clone(CrashChoice::LoseUnsynced),
+                c.metadata.crash_clone(),
+                fresh,
+            ),
+        };
         let before = c.store.clock(keyspace(), row.vnode);
         for n in 0..10 {
             c.put("ks.siblings", &n.to_string(), "y", WriteContext::None);
@@ -268,6 +260,33 @@ fn after_a_tidy_stop_only_what_was_written_since_is_looked_at() {
         let page = c.store.pull_page(keyspace(), row.vnode, &before, None, false, 1 << 20).unwrap();
         assert!(page.rows.iter().any(|(_, key, _)| *key == row.key));
         assert!(page.rows_examined <= 11, "{}", page.rows_examined);
+    }
+}
+
+#[test]
+fn a_power_cut_at_any_point_hides_no_row_from_any_puller() {
+    let options = || StoreOptions { recent_dots: 32, ..options() };
+    let (writer, vnode) = (Node::new(2), VnodeId(0));
+    let mut node = Node::with(1, Default::default(), options(), 1);
+    let mut pullers = vec![];
+    for round in 0..8 {
+        for n in 0..40 {
+            let (table, key) = (["ks.lww", "ks.siblings"][n % 2], (n * round % 23).to_string());
+            let minted = writer.put(table, &key, &"x".repeat(900), WriteContext::WhatIsHere);
+            // The lost writes leave gaps in the clock, and contexts in the rows.
+            if n % 7 != 0 {
+                node.store.apply(&node.row(table, &key), &minted.delta, None, NOW).unwrap();
+            }
+            pullers.extend((n % 19 == 0).then(|| node.store.clock(keyspace(), vnode)));
+        }
+        node.store.wait(&node.store.latest()).unwrap();
+        let fs = node.fs.crash_clone(CrashChoice::Torn(round as u64));
+        node = Node::with(1, (fs, node.metadata.crash_clone()), options(), 9);
+        node.put("ks.lww", &round.to_string(), "own", WriteContext::None);
+        node.store.flush().unwrap();
+        for puller in &pullers {
+            assert_known_is_scanned(&node.store, vnode, puller, 4_000);
+        }
     }
 }
 

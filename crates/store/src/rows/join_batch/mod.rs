@@ -58,7 +58,6 @@ struct JoinedRow {
     /// Its dots that the clock did not have.
     news: DotSet,
     is_modified: bool,
-    has_context: bool,
     /// The row before and after, if the vnode has caches to update.
     versions: Option<(Row, Row)>,
 }
@@ -239,12 +238,11 @@ impl<'a> JoinBatch<'a> {
                 self.bounds = self.bounds.max(joiner.minter.hlc().follow(stamp));
                 self.top = self.top.max(stamp);
             }
-            let has_context = !after.context().is_empty();
             let versions = vnode.has_caches().then(|| (before.clone(), after.clone()));
             let [old, new] =
                 [&before, &after].map(|row| row.entries().iter().filter(|it| !is_tombstone(it)));
             let is_modified = has_dots || old.ne(new);
-            self.rows.push(JoinedRow { place, news, is_modified, has_context, versions });
+            self.rows.push(JoinedRow { place, news, is_modified, versions });
         }
         Ok(Joined { before, after, has_dots })
     }
@@ -264,7 +262,6 @@ impl<'a> JoinBatch<'a> {
             place: &row.place,
             dots: &row.news,
             is_modified: row.is_modified,
-            has_context: Some(row.has_context),
             value_bytes: 0,
             versions: row.versions.as_ref().map(|(before, after)| (before, after)),
         });
