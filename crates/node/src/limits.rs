@@ -91,7 +91,10 @@ pub const FORGETTING_RESTING: usize = 16_384;
 
 /// How many intervals a vnode is left alone at most that was walked through for nothing again and
 /// again.
-pub const FORGETTING_LONGEST_REST: u64 = 64;
+pub const FORGETTING_LONGEST_REST: u64 = 8;
+
+/// The most vnodes that are collected at once, each on a thread.
+pub const FORGETTING_WALKS: usize = 8;
 
 /// Vnodes that are found at a time to be verified.
 pub const VERIFICATION_ROUND: usize = 256;

@@ -23,6 +23,8 @@ pub struct HealthMetrics {
     status: ByName,
     nodes: ByName,
     expiry: ByName,
+    backlog_rows: ByName,
+    backlog_seconds: ByName,
     recovery_point: Family<[(&'static str, String); 2], Gauge>,
     impaired: Family<[(&'static str, String); 2], Gauge>,
     factor: Family<KeyspaceLabels, Gauge>,
@@ -71,6 +73,13 @@ impl HealthMetrics {
         self.factor.remove(&labels);
     }
 
+    /// Sets the backlog of garbage collection that has one cause.
+    pub fn set_gc_backlog(&self, cause: &'static str, rows: u64, seconds: u64) {
+        for (family, value) in [(&self.backlog_rows, rows), (&self.backlog_seconds, seconds)] {
+            family.get_or_create(&[("cause", cause)]).set(value.try_into().unwrap_or(i64::MAX));
+        }
+    }
+
     /// Sets whether a peer is impaired.
     pub fn set_impaired(&self, peer: &str, dc: &str, is_impaired: bool) {
         self.impaired
@@ -94,6 +103,9 @@ impl HealthMetrics {
         registry.register(n::HEALTH_STATUS.0, n::HEALTH_STATUS.1, self.status.clone());
         registry.register(n::CERTIFICATE_EXPIRY.0, n::CERTIFICATE_EXPIRY.1, self.expiry.clone());
         registry.register(n::RECOVERY_POINT.0, n::RECOVERY_POINT.1, self.recovery_point.clone());
+        registry.register(n::GC_BACKLOG_ROWS.0, n::GC_BACKLOG_ROWS.1, self.backlog_rows.clone());
+        let (name, help) = n::GC_BACKLOG_SECONDS;
+        registry.register(name, help, self.backlog_seconds.clone());
         registry.register(n::NODES.0, n::NODES.1, self.nodes.clone());
         registry.register(n::REPLICATION_FACTOR.0, n::REPLICATION_FACTOR.1, self.factor.clone());
         registry.register(n::LIVE_REPLICAS.0, n::LIVE_REPLICAS.1, self.live.clone());

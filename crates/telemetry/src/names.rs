@@ -65,6 +65,13 @@ pub(crate) const MERGE_INPUT: Named =
     ("merge_input", "Size of the siblings passed to a merge function call");
 pub(crate) const MERGE_TIME: Named = ("merge_time", "Time spent in merge functions");
 
+pub(crate) const GC_BACKLOG_ROWS: Named = (
+    "gc_backlog_rows",
+    "Estimated rows that are due for garbage collection, by what they wait for",
+);
+pub(crate) const GC_BACKLOG_SECONDS: Named =
+    ("gc_backlog_seconds", "How long the oldest of the rows that await collection has been due");
+
 pub(crate) const PEER_IMPAIRED: Named =
     ("peer_impaired", "1 while a peer is much slower than the other nodes of its datacenter");
 pub(crate) const HINTS_STORED: Named = ("hints_stored", "Hints stored for a peer");

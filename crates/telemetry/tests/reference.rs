@@ -33,6 +33,7 @@ fn scrape() -> String {
     metrics.health().set_status("node", 0);
     metrics.health().set_certificate_expiry("ca_file", 1);
     metrics.health().set_recovery_point("follow", "/mnt/backups", 1);
+    metrics.health().set_gc_backlog("load", 1, 1);
     metrics.health().set_nodes("up", 1);
     metrics.health().set_replicas("app", "eu", 1, 1);
     metrics.health().set_impaired("eu-1", "eu", false);

@@ -1,15 +1,19 @@
 //! Paces forgetting (rules 8 and 12): a few vnodes at a time that may have something to forget, all
-//! their other replicas asked what they durably have, then one vnode after the other walked
-//! through. What found nothing that could go is left alone for longer and longer.
+//! their other replicas asked what they durably have, then the vnodes walked through,
+//! as many at once as the backlog calls for. What found nothing that could go is left alone for longer and longer.
 //!
 //! ```text
 //! Resting ──time──▶ Find ──Found──▶ Ask … ──Told by all──▶ Collect … ──Collected──▶ Find …, Resting
 //! ```
 
+mod pace;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use meridian_types::{KeyspaceId, Millis, NodeId, VnodeId};
 
+use self::pace::Pace;
+pub use self::pace::Work;
 use crate::jitter::Jitter;
 use crate::limits::{FORGETTING_LONGEST_REST, FORGETTING_RESTING, FORGETTING_ROUND};
 
@@ -22,7 +26,7 @@ pub struct ForgettingOptions {
     /// The pause after all vnodes were looked at, and that of a vnode whose walk left something,
     /// in milliseconds.
     pub interval_ms: u64,
-    /// The pause between two parts of a walk, in milliseconds.
+    /// The pause between two parts of a walk while there is no backlog, in milliseconds.
     pub part_pause_ms: u64,
     /// Spreads the rounds of nodes that start together.
     pub seed: u64,
@@ -51,6 +55,10 @@ pub enum ForgettingEvent {
     },
     /// [`ForgettingAction::Collect`]: a part of a walk is done.
     Collected {
+        /// The vnode.
+        vnode: VnodeName,
+        /// What the part means for the backlog.
+        work: Work,
         /// Entries that went.
         entries: u64,
         /// Rows that have something to forget later.
@@ -62,7 +70,7 @@ pub enum ForgettingEvent {
     TimePassed,
 }
 
-/// What is to be done: each answered by its event before the next.
+/// What is to be done: each is answered by its event. Parts of different walks may run at once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ForgettingAction {
     /// Find vnodes that may have something to forget.
@@ -107,6 +115,7 @@ pub struct Forgetting {
     /// Where the next round begins.
     cursor: Option<VnodeName>,
     state: State,
+    pace: Pace,
     jitter: Jitter,
 }
 
@@ -121,7 +130,7 @@ enum State {
     Resting { until: Millis },
     Finding,
     Asking { waits_for: BTreeMap<VnodeName, BTreeSet<NodeId>>, asked: usize },
-    Walking { walk: Walk, queue: VecDeque<VnodeName> },
+    Walking { walks: Vec<Walk>, queue: VecDeque<VnodeName> },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -140,7 +149,7 @@ impl Forgetting {
         let mut jitter = Jitter::new(options.seed);
         let until = now.plus(jitter.around(options.interval_ms));
         let (resting, state) = (BTreeMap::new(), State::Resting { until });
-        Self { options, resting, cursor: None, state, jitter }
+        Self { options, resting, cursor: None, state, pace: Pace::new(options.interval_ms), jitter }
     }
 
     /// Takes note of an event, and says what is to be done.
@@ -151,8 +160,9 @@ impl Forgetting {
             ForgettingEvent::Told { peer, keyspace, vnodes } => {
                 self.told(peer, keyspace, &vnodes, now, out);
             }
-            ForgettingEvent::Collected { entries, left, more } => {
-                self.collected((entries, left), more, now, out);
+            ForgettingEvent::Collected { vnode, work, entries, left, more } => {
+                self.pace.note(work, now);
+                self.collected(Walk { vnode, entries, left, next_part: None }, more, now, out);
             }
         }
     }
@@ -162,9 +172,21 @@ impl Forgetting {
     pub fn next_wakeup(&self) -> Option<Millis> {
         match &self.state {
             State::Resting { until } => Some(*until),
-            State::Walking { walk, .. } => walk.next_part,
+            State::Walking { walks, .. } => walks.iter().filter_map(|walk| walk.next_part).min(),
             State::Finding | State::Asking { .. } => None,
         }
+    }
+
+    /// Whether the backlog is so large that parts must not yield to client requests.
+    #[must_use]
+    pub const fn is_urgent(&self) -> bool {
+        self.pace.is_urgent()
+    }
+
+    /// Whether writes must wait. They never do while a replica is waited for.
+    #[must_use]
+    pub const fn slows_writes(&self) -> bool {
+        matches!(self.state, State::Walking { .. }) && self.pace.is_outrun()
     }
 
     fn time_passed(&mut self, now: Millis, out: &mut Vec<ForgettingAction>) {
@@ -174,9 +196,12 @@ impl Forgetting {
                 self.resting.retain(|_, rest| rest.until > now || rest.fruitless > 0);
                 out.push(ForgettingAction::Find { after: self.cursor, limit: FORGETTING_ROUND });
             }
-            State::Walking { walk, .. } if walk.next_part.is_some_and(|due| due <= now) => {
-                walk.next_part = None;
-                out.push(ForgettingAction::Collect { vnode: walk.vnode, first: false });
+            State::Walking { walks, .. } => {
+                for walk in walks {
+                    if walk.next_part.take_if(|due| *due <= now).is_some() {
+                        out.push(ForgettingAction::Collect { vnode: walk.vnode, first: false });
+                    }
+                }
             }
             _ => {}
         }
@@ -247,46 +272,47 @@ impl Forgetting {
                 out.push(ForgettingAction::Drop { vnode });
             }
         }
-        self.next_walk(queue, now, out);
+        self.state = State::Walking { walks: Vec::new(), queue };
+        self.pace.resume(now);
+        self.start_walks(now, out);
     }
 
-    fn next_walk(
-        &mut self,
-        mut queue: VecDeque<VnodeName>,
-        now: Millis,
-        out: &mut Vec<ForgettingAction>,
-    ) {
-        if let Some(vnode) = queue.pop_front() {
-            let walk = Walk { vnode, entries: 0, left: 0, next_part: None };
-            self.state = State::Walking { walk, queue };
+    /// Starts as many walks as the pace allows, or ends the round if none is left.
+    fn start_walks(&mut self, now: Millis, out: &mut Vec<ForgettingAction>) {
+        let State::Walking { walks, queue } = &mut self.state else { return };
+        while walks.len() < self.pace.walks()
+            && let Some(vnode) = queue.pop_front()
+        {
+            walks.push(Walk { vnode, entries: 0, left: 0, next_part: None });
             out.push(ForgettingAction::Collect { vnode, first: true });
+        }
+        if !walks.is_empty() {
             return;
         }
         let pause = match self.cursor {
             Some(_) => self.options.part_pause_ms,
-            None => self.options.interval_ms,
+            None => {
+                self.pace = Pace::new(self.options.interval_ms);
+                self.options.interval_ms
+            }
         };
         self.state = State::Resting { until: now.plus(self.jitter.around(pause)) };
     }
 
-    fn collected(
-        &mut self,
-        (entries, left): (u64, u64),
-        more: bool,
-        now: Millis,
-        out: &mut Vec<ForgettingAction>,
-    ) {
-        let State::Walking { walk, queue } = &mut self.state else { return };
-        walk.entries += entries;
-        walk.left += left;
+    fn collected(&mut self, part: Walk, more: bool, now: Millis, out: &mut Vec<ForgettingAction>) {
+        let State::Walking { walks, .. } = &mut self.state else { return };
+        let Some(at) = walks.iter().position(|walk| walk.vnode == part.vnode) else { return };
+        walks[at].entries += part.entries;
+        walks[at].left += part.left;
         if more {
-            walk.next_part = Some(now.plus(self.options.part_pause_ms));
-            return;
+            let pause = if self.pace.is_urgent() { 0 } else { self.options.part_pause_ms };
+            walks[at].next_part = Some(now.plus(pause));
+        } else {
+            let walk = walks.remove(at);
+            out.push(ForgettingAction::Drop { vnode: walk.vnode });
+            self.rest(walk, now);
         }
-        let (walk, queue) = (*walk, std::mem::take(queue));
-        out.push(ForgettingAction::Drop { vnode: walk.vnode });
-        self.rest(walk, now);
-        self.next_walk(queue, now, out);
+        self.start_walks(now, out);
     }
 
     fn rest(&mut self, walk: Walk, now: Millis) {

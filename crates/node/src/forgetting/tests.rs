@@ -51,7 +51,35 @@ impl Run {
     }
 
     fn collected(&mut self, entries: u64, left: u64, more: bool) -> Vec<ForgettingAction> {
-        self.step(ForgettingEvent::Collected { entries, left, more })
+        let State::Walking { walks, .. } = &self.machine.state else { panic!("no walk") };
+        let (vnode, work) = (walks[0].vnode, Work::default());
+        self.step(ForgettingEvent::Collected { vnode, work, entries, left, more })
+    }
+
+    /// Starts a round of 20 vnodes whose walks never end, and answers their parts with `work` every
+    /// 100 ms. Returns the number of walks, and whether writes are slowed, after each second.
+    fn toil(&mut self, work: Work) -> Vec<(usize, bool)> {
+        self.find();
+        let all = Vec::from_iter((0..20).map(|number| (number, &[][..])));
+        let (mut actions, mut seen) = (self.found(&all), Vec::new());
+        for tick in 1..=150 {
+            self.now = self.now.plus(100);
+            let parts = std::mem::take(&mut actions);
+            for part in &parts {
+                let ForgettingAction::Collect { vnode, .. } = *part else { panic!("{part:?}") };
+                let (entries, left, more) = (work.settled, work.waiting, true);
+                actions.extend(self.step(ForgettingEvent::Collected {
+                    vnode,
+                    work,
+                    entries,
+                    left,
+                    more,
+                }));
+            }
+            actions.extend(self.wait());
+            seen.extend((tick % 10 == 0).then(|| (parts.len(), self.machine.slows_writes())));
+        }
+        seen
     }
 
     /// A round of one vnode, whose walk does this; how long the vnode rests then.
@@ -138,4 +166,25 @@ fn rounds_go_on_where_the_one_before_ended() {
     let next = run.wait();
     assert_eq!(next, [ForgettingAction::Find { after: Some(vnode(1)), limit: FORGETTING_ROUND }]);
     assert!(run.now.since(before) < OPTIONS.interval_ms / 2, "without a long pause");
+}
+
+#[test]
+fn the_share_grows_with_the_backlog_and_writes_are_slowed_last() {
+    let mut run = Run::new();
+    let seen = run.toil(Work { settled: 1_000, waiting: 0, added: 2_000 });
+    assert!(seen.is_sorted() && seen[0].0 == 1, "{seen:?}");
+    let most = crate::limits::FORGETTING_WALKS;
+    assert!(seen.contains(&(most, false)) && seen.ends_with(&[(most, true)]), "{seen:?}");
+    while matches!(run.machine.state, State::Walking { .. }) {
+        run.collected(0, 0, false);
+    }
+    assert!(!run.machine.slows_writes() && !run.machine.is_urgent(), "the cycle has ended");
+}
+
+#[test]
+fn writes_are_not_slowed_by_an_old_backlog_or_by_rows_that_wait_for_a_replica() {
+    let old = Run::new().toil(Work { settled: 1_000, waiting: 0, added: 700 });
+    assert!(old.iter().all(|(_, slows)| !slows) && old[14].0 > 1, "{old:?}");
+    let blocked = Run::new().toil(Work { settled: 0, waiting: 1_000, added: 2_000 });
+    assert_eq!(blocked, [(1, false); 15]);
 }

@@ -7,6 +7,7 @@
 
 mod admission;
 mod admit;
+mod brake;
 mod budget;
 mod hint_credit;
 pub(crate) mod interruption;
@@ -28,6 +29,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::cluster::ClusterView;
 use crate::env::Env;
 use admission::Admission;
+use brake::Brake;
 use hint_credit::HintCredit;
 use peer_limits::PeerLimits;
 use rate_limit::RateLimits;
@@ -51,6 +53,7 @@ pub(crate) struct Load {
     env: Arc<Env>,
     cluster: Arc<ClusterView>,
     admission: Admission,
+    brake: Brake,
     hedges: HedgeBudget,
     repair_budget: RepairBudget,
     peer_limits: PeerLimits,
@@ -68,6 +71,7 @@ impl Load {
     pub(crate) fn new(env: Arc<Env>, cluster: Arc<ClusterView>) -> Self {
         Self {
             admission: Admission::default(),
+            brake: Brake::default(),
             hedges: HedgeBudget::default(),
             repair_budget: RepairBudget::new(env.now()),
             peer_limits: PeerLimits::default(),
@@ -84,6 +88,10 @@ impl Load {
 
     pub(crate) fn admission(&self) -> &Admission {
         &self.admission
+    }
+
+    pub(crate) fn brake(&self) -> &Brake {
+        &self.brake
     }
 
     pub(crate) fn hedges(&self) -> &HedgeBudget {

@@ -54,6 +54,7 @@ impl Subsystems {
         );
         tasks.spawn(scope, "garbage collection", Arc::clone(&self.gc).run());
         tasks.spawn(scope, "due index upkeep", Arc::clone(&self.gc).tend_index());
+        tasks.spawn(scope, "garbage backlog", Arc::clone(&self.gc).watch_backlog());
         tasks.spawn(scope, "receipt expiry", Arc::clone(&self.receipt_expiry).run());
         tasks.spawn(scope, "serial table maintenance", Arc::clone(&self.serial_upkeep).run());
         tasks.spawn(scope, "verification", Arc::clone(&self.verifier).run());

@@ -179,7 +179,7 @@ impl Subsystems {
         let rebuilder = build!(Rebuilder: env store health cluster rebuild_state anti_entropy);
         let floor = build!(PendingFloor: env store);
         let receipt_expiry = build!(ReceiptExpiry: env store health cluster rpc floor);
-        let gc = build!(TombstoneGc: env store health cluster rpc replica floor);
+        let gc = build!(TombstoneGc: env store health cluster rpc load replica floor);
         let retirement = build!(ActorRetirement: env store health cluster rpc votes);
         let verifier = build!(Verifier: env store health cluster rpc load gaps);
         let repair_server = build!(RepairServer: env store cluster rpc load anti_entropy gc
@@ -279,7 +279,8 @@ impl Subsystems {
         let status = build!(Status: env health cluster rpc load hints rebuild_state reporter
             verifier);
         let survey = build!(ReplicaSurvey: env store cluster rebuild_state);
-        let monitor = build!(HealthMonitor: env cluster rpc l2 status survey completeness);
+        let monitor =
+            build!(HealthMonitor: env cluster rpc l2 status survey completeness; gc.backlog());
         let streams = build!(Streams: env store cluster rebuild_state anti_entropy migration);
         let gauges = build!(Gauges: env store cluster rpc load hints rebuild_state reporter
             completeness verifier streams);

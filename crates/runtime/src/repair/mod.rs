@@ -34,7 +34,7 @@ pub(crate) use receipt_expiry::ReceiptExpiry;
 pub(crate) use reporter::Reporter;
 pub(crate) use retirement::ActorRetirement;
 pub(crate) use server::RepairServer;
-pub(crate) use tombstone_gc::TombstoneGc;
+pub(crate) use tombstone_gc::{GcBacklog, TombstoneGc};
 pub use verification::Verified;
 pub(crate) use verification::{Compared, Differing, Part, Verifier};
 

@@ -48,6 +48,8 @@ pub(crate) struct DueIndex {
     unbuilt: Mutex<BTreeMap<TableId, Bytes>>,
     /// No window of any vnode opens before this time.
     next_opening: AtomicU64,
+    /// The writes that have left work for the collector.
+    pub(crate) added: AtomicU64,
 }
 
 impl DueIndex {
@@ -63,7 +65,16 @@ impl DueIndex {
             unbuilt.extend(rows.get_latest(&unbuilt_key(table))?.map(|from| (table, from)));
         }
         let (unbuilt, next_opening) = (Mutex::new(unbuilt), AtomicU64::new(0));
-        Ok(Self { db: db.clone(), rows, times, groups, count, unbuilt, next_opening })
+        Ok(Self {
+            db: db.clone(),
+            rows,
+            times,
+            groups,
+            count,
+            unbuilt,
+            next_opening,
+            added: AtomicU64::new(0),
+        })
     }
 
     /// Whether the start with this number maintained the index. A release without it did not.

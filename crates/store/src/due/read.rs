@@ -16,6 +16,9 @@ use crate::tables::table::Table;
 /// The entries of other rows that a search for the next deadline passes, at most.
 const MAX_SKIPPED: usize = 256;
 
+/// An estimate reads at most this many entries of a section.
+const SAMPLED: usize = 2_000;
+
 /// Consecutive entries of one table and section.
 #[derive(Clone, Debug)]
 pub(crate) struct Span {
@@ -157,6 +160,40 @@ impl DueIndex {
             }
         }
         Ok(None)
+    }
+
+    /// About how many entries of a vnode are due. A sample stands for the rest of the vnode's
+    /// tokens, and of the seconds up to `expired`. It takes the vnode's lock.
+    pub(crate) fn estimate(
+        &self,
+        table: &Table,
+        vnode: VnodeId,
+        expired: Millis,
+        at: &Snapshot,
+    ) -> Result<u64, StoreError> {
+        let (id, near) = (table.def.id, floors(table, vnode, at).1);
+        let tokens = (1_u128 << 64) / u128::from(self.count.get());
+        let mut spans = vec![self.timed(Section::Near, (id, vnode), near..=expired)];
+        spans.extend(Section::BY_ROW.map(|section| self.span(section, id, vnode)));
+        let mut total = 0;
+        for span in &spans {
+            let sample: Vec<Due> = self.scan(span, at).take(SAMPLED).collect::<Result<_, _>>()?;
+            let (Some(first), Some(last)) = (sample.first(), sample.get(SAMPLED - 1)) else {
+                total += sample.len() as u128;
+                continue;
+            };
+            let seconds = |to: Millis| {
+                first.slot.time().map_or(0, |from| u128::from(to.since(from) / NEAR_MS))
+            };
+            let token = u128::from(key::token_of(&last.stored).unwrap_or_default().high()) % tokens;
+            let read = seconds(last.slot.time().unwrap_or_default()) * tokens + token + 1;
+            // The rows of one key share a token, so a sample that ends early says little.
+            let read = read.max(tokens / SAMPLED as u128);
+            total += SAMPLED as u128
+                * ((seconds(expired) + 1).saturating_mul(tokens) / (read / 16 + 1))
+                / 16;
+        }
+        Ok(u64::try_from(total).unwrap_or(u64::MAX))
     }
 
     /// The first table from `from` on that has entries in a section.

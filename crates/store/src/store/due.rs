@@ -1,5 +1,7 @@
 //! The upkeep of the due index, and what it tells about the backlog of collection.
 
+use std::sync::atomic::Ordering;
+
 use meridian_types::{KeyspaceId, Millis, TableId, VnodeId};
 
 use super::Store;
@@ -66,6 +68,24 @@ impl Store {
             }
         }
         found
+    }
+
+    /// An estimate of a vnode's rows that await collection, if deadlines up to `expired` count.
+    ///
+    /// # Errors
+    /// The index cannot be read.
+    pub fn backlog_rows(&self, backlog: &Backlog, expired: Millis) -> Result<u64, StoreError> {
+        let snapshot = self.owners.engine.snapshot();
+        let tables = self.owners.tables.of_keyspace(backlog.keyspace, None);
+        let rows =
+            tables.iter().map(|it| self.owners.due.estimate(it, backlog.vnode, expired, &snapshot));
+        rows.sum()
+    }
+
+    /// The number of writes so far that have left work for the collector.
+    #[must_use]
+    pub fn writes_with_garbage(&self) -> u64 {
+        self.owners.due.added.load(Ordering::Relaxed)
     }
 
     /// Counts a table's entries in the due index by reading them all.

@@ -1,5 +1,7 @@
 //! A vnode that is locked for writing.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use meridian_crdt::discards::Discard;
 use meridian_crdt::{Dot, DotSet, Entry, Row, VnodeClock};
@@ -132,6 +134,9 @@ impl<'a> VnodeGuard<'a> {
             if !is_read || row.entries().iter().any(|entry| cleared.hides(entry)) {
                 slots.push(Slot::Waiting);
             }
+        }
+        if slots.iter().any(|slot| !matches!(slot, Slot::Counter(_))) {
+            due.added.fetch_add(1, Ordering::Relaxed);
         }
         if before.has_context && row.context().is_empty() {
             due.delete_context(batch, table.def.id, stored);

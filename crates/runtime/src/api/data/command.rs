@@ -34,6 +34,14 @@ impl Command {
         }
     }
 
+    pub(crate) const fn may_write(&self) -> bool {
+        match self {
+            Self::Value(command) => command.action.writes(),
+            Self::Program(transaction) => !transaction.read_only,
+            Self::Elements(_) | Self::Scan(_) | Self::Query(_) => false,
+        }
+    }
+
     /// The number of keys or elements, and the bytes, that admission control counts.
     pub(crate) fn size(&self) -> (usize, usize) {
         match self {

@@ -1,6 +1,7 @@
 //! Tombstone garbage collection: gathers stability reports and collects the tombstones that all
 //! replicas have durably.
 
+mod backlog;
 mod stability;
 mod tending;
 mod typed;
@@ -10,27 +11,33 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use meridian_crdt::{Actor, Evidence, Promise};
-use meridian_node::forgetting::VnodeName;
+use meridian_node::forgetting::{VnodeName, Work};
 use meridian_node::{Forgetting, ForgettingAction, ForgettingEvent, ForgettingOptions};
 use meridian_repair::message::{RepairReply, RepairRequest, ToldEvidence};
-use meridian_store::{Collected, Collecting, PagePosition, Reclaiming, Store, StoreError};
+use meridian_store::{
+    Collected, Collecting, PagePosition, Reclaimed, Reclaiming, Store, StoreError,
+};
 use meridian_transport::Class;
 use meridian_types::{ConflictPolicy, KeyspaceId, Millis, NodeId, VnodeId};
 use meridian_wire::replica::PeerBody;
+use tokio::sync::oneshot;
 
+pub(crate) use self::backlog::GcBacklog;
 use super::PendingFloor;
 use crate::cluster::ClusterView;
 use crate::env::{Alarm, Env, Health, Host, Spawner, millis};
+use crate::load::Load;
 use crate::net::Rpc;
 use crate::replica::Replica;
 
 /// How long a replica may take to send its stability report.
 const TELL_TIMEOUT_MS: u64 = 10_000;
 
-/// The rows scanned without a pause: a few milliseconds of CPU.
+/// The rows visited without a pause: a few milliseconds of CPU.
 const ROWS_A_PART: usize = 1_000;
 
-/// The pause after them in milliseconds, which holds a pass to a fifth of a CPU.
+/// The pause after them in milliseconds, which holds a pass to a fifth of a CPU until there is a
+/// backlog.
 const PART_PAUSE_MS: u64 = 20;
 
 /// Collects tombstones that every replica has stored durably.
@@ -40,8 +47,10 @@ pub(crate) struct TombstoneGc {
     health: Arc<Health>,
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
+    load: Arc<Load>,
     replica: Arc<Replica>,
     floor: Arc<PendingFloor>,
+    backlog: Arc<GcBacklog>,
 }
 
 impl TombstoneGc {
@@ -51,10 +60,16 @@ impl TombstoneGc {
         health: Arc<Health>,
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
+        load: Arc<Load>,
         replica: Arc<Replica>,
         floor: Arc<PendingFloor>,
     ) -> Self {
-        Self { env, store, health, cluster, rpc, replica, floor }
+        let backlog = Arc::new(GcBacklog::new(millis(env.options().forgetting.every)));
+        Self { env, store, health, cluster, rpc, load, replica, floor, backlog }
+    }
+
+    pub(crate) fn backlog(&self) -> Arc<GcBacklog> {
+        Arc::clone(&self.backlog)
     }
 
     /// The time up to which deadlines can be final, at best.
@@ -84,9 +99,9 @@ impl TombstoneGc {
             seed: self.env.random(),
         };
         let machine = Forgetting::new(options, self.env.now());
-        let (others, parted, sweeps, floors, pending_since) = Default::default();
+        let (others, parted, sweeps, floors, pending_since, at, written) = Default::default();
         let mut round =
-            Round { gc: self, machine, others, parted, sweeps, floors, pending_since, at: None };
+            Round { gc: self, machine, others, parted, sweeps, floors, pending_since, at, written };
         let mut alarm = Alarm::new(Arc::clone(round.gc.env.host()));
         loop {
             alarm.until(round.machine.next_wakeup()).await;
@@ -115,17 +130,23 @@ struct Round {
     floors: BTreeMap<NodeId, Millis>,
     /// The lowest floor of all nodes before this round's stability reports were requested.
     pending_since: Millis,
-    /// The position of the scan.
-    at: Option<PagePosition>,
+    /// Where each unfinished pass continues.
+    at: BTreeMap<VnodeName, PagePosition>,
+    /// [`Store::writes_with_garbage`] after the last part.
+    written: u64,
 }
 
 impl Round {
     /// Steps the machine and performs its actions until it has none left.
     async fn tell(&mut self, event: ForgettingEvent) {
-        let mut actions = Vec::new();
-        self.machine.step(event, self.gc.env.now(), &mut actions);
-        let mut actions = VecDeque::from(actions);
-        while let Some(action) = actions.pop_front() {
+        let (mut actions, mut parts) = (VecDeque::from(self.step(event)), Vec::new());
+        while !actions.is_empty() || !parts.is_empty() {
+            let Some(action) = actions.pop_front() else {
+                for event in self.collect_all(std::mem::take(&mut parts)).await {
+                    actions.extend(self.step(event));
+                }
+                continue;
+            };
             let event = match action {
                 ForgettingAction::Find { after, limit } => {
                     let found = self.find(after, limit);
@@ -140,20 +161,30 @@ impl Round {
                     }
                     ForgettingEvent::Told { peer, keyspace, vnodes }
                 }
-                ForgettingAction::Collect { vnode, first } => self.collect(vnode, first).await,
+                ForgettingAction::Collect { vnode, first } => {
+                    parts.push((vnode, self.at.remove(&vnode).filter(|_| !first)));
+                    continue;
+                }
                 ForgettingAction::Drop { vnode: (keyspace, vnode) } => {
                     self.gc.store.drop_evidence(keyspace, vnode);
                     continue;
                 }
             };
-            let mut more = Vec::new();
-            self.machine.step(event, self.gc.env.now(), &mut more);
-            actions.extend(more);
+            actions.extend(self.step(event));
         }
+    }
+
+    fn step(&mut self, event: ForgettingEvent) -> Vec<ForgettingAction> {
+        let (mut actions, now) = (Vec::new(), self.gc.env.now());
+        self.machine.step(event, now, &mut actions);
+        self.gc.load.brake().set(self.machine.slows_writes());
+        self.gc.backlog.note_pace(&self.machine, now);
+        actions
     }
 
     fn find(&mut self, after: Option<VnodeName>, limit: usize) -> ForgettingEvent {
         self.sweeps.clear();
+        self.written = self.gc.store.writes_with_garbage();
         let found = self.gc.store.due_vnodes(after, limit, self.gc.expired());
         let next = if found.len() < limit { None } else { found.last().copied() };
         let with_others = |vnode| Some((vnode, self.gc.cluster.reachable_others(vnode)?));
@@ -240,16 +271,40 @@ impl Round {
         }
     }
 
-    async fn collect(&mut self, (keyspace, vnode): VnodeName, first: bool) -> ForgettingEvent {
-        let nothing = ForgettingEvent::Collected { entries: 0, left: 0, more: false };
-        let Some(others) = self.others.get(&(keyspace, vnode)).cloned() else { return nothing };
-        let Some(layout) = self.gc.cluster.layout_of(keyspace) else { return nothing };
-        let after = if first { None } else { self.at.take() };
-        let max_skew_ms = millis(self.gc.env.options().forgetting.max_skew);
-        let parted = self.parted.get(&(keyspace, vnode)).cloned().unwrap_or_default();
-        let reports = self.sweeps.get(&(keyspace, vnode)).cloned().unwrap_or_default();
-        let (rewrites, pending_since) = (self.gc.rewrites((keyspace, vnode)), self.pending_since);
-        let walk = move |this: &Arc<TombstoneGc>| {
+    /// Runs a part of the passes of several vnodes at once.
+    async fn collect_all(
+        &mut self,
+        parts: Vec<(VnodeName, Option<PagePosition>)>,
+    ) -> Vec<ForgettingEvent> {
+        let vnodes = Vec::from_iter(parts.iter().map(|(vnode, _)| *vnode));
+        let running = Vec::from_iter(parts.into_iter().map(|(vnode, at)| self.collect(vnode, at)));
+        let done = join_all(running).await;
+        let written = self.gc.store.writes_with_garbage();
+        let added = written.saturating_sub(std::mem::replace(&mut self.written, written));
+        let (added, mut events) = (added.div_ceil(vnodes.len().max(1) as u64), Vec::new());
+        for (vnode, done) in vnodes.into_iter().zip(done) {
+            let Reclaimed { collected, written, is_retiring, visited, waiting, .. } =
+                done.unwrap_or_default();
+            let Collected { entries, left, next, .. } = collected;
+            let (more, settled) = (next.is_some(), visited.saturating_sub(waiting));
+            self.at.extend(next.map(|next| (vnode, next)));
+            // Progress of any kind keeps the vnode from being put off for longer.
+            let entries = entries + written.len() as u64 + u64::from(is_retiring);
+            let work = Work { settled, waiting, added };
+            events.push(ForgettingEvent::Collected { vnode, work, entries, left, more });
+        }
+        events
+    }
+
+    async fn collect(&self, name: VnodeName, after: Option<PagePosition>) -> Option<Reclaimed> {
+        let ((keyspace, vnode), gc) = (name, Arc::clone(&self.gc));
+        let (others, layout) = (self.others.get(&name)?.clone(), gc.cluster.layout_of(keyspace)?);
+        let max_skew_ms = millis(gc.env.options().forgetting.max_skew);
+        let parted = self.parted.get(&name).cloned().unwrap_or_default();
+        let reports = self.sweeps.get(&name).cloned().unwrap_or_default();
+        let (rewrites, pending_since) = (gc.rewrites(name), self.pending_since);
+        let (sender, receiver) = oneshot::channel();
+        let job = move || {
             let part = Collecting {
                 keyspace,
                 vnode,
@@ -259,26 +314,22 @@ impl Round {
                 after,
                 rows: ROWS_A_PART,
                 max_skew_ms,
-                now: this.env.wall(),
+                now: gc.env.wall(),
             };
-            this.store.reclaim(&part, Reclaiming { reports: &reports, rewrites, pending_since })
+            let reclaiming = Reclaiming { reports: &reports, rewrites, pending_since };
+            // The node may have stopped waiting.
+            drop(sender.send(gc.store.reclaim(&part, reclaiming)));
         };
-        match self.gc.off_thread(walk).await {
-            Ok(Ok(done)) => {
-                // Progress of any kind keeps the vnode from being put off for longer.
-                let progress = done.written.len() as u64 + u64::from(done.is_retiring);
-                let others = self.others.get(&(keyspace, vnode)).map_or(&[][..], Vec::as_slice);
-                self.gc.replicate(others, &done.written, &done.commit).await;
-                let Collected { entries, left, next, .. } = done.collected;
-                let more = next.is_some();
-                self.at = next;
-                ForgettingEvent::Collected { entries: entries + progress, left, more }
-            }
-            Ok(Err(error)) => {
-                self.gc.note_error(&error);
-                nothing
-            }
-            Err(_aborted) => nothing,
-        }
+        self.start(Box::new(job));
+        let done = receiver.await.ok()?.inspect_err(|error| self.gc.note_error(error)).ok()?;
+        self.gc.replicate(self.others.get(&name)?, &done.written, &done.commit).await;
+        Some(done)
+    }
+
+    /// Starts a part. Background threads yield to clients, which a backlog cannot afford.
+    fn start(&self, job: Box<dyn FnOnce() + Send>) {
+        let (host, mut job) = (self.gc.host(), Some(job));
+        let mut start = || job.take().into_iter().for_each(|job| host.block(job));
+        if self.machine.is_urgent() { host.in_front(&mut start) } else { start() }
     }
 }

@@ -25,7 +25,7 @@ use crate::cache::L2;
 use crate::cluster::ClusterView;
 use crate::env::{Env, Host, Spawner, millis};
 use crate::net::{Rpc, certificate_findings};
-use crate::repair::Completeness;
+use crate::repair::{Completeness, GcBacklog};
 pub(crate) use replicas::ReplicaSurvey;
 use window::{Recent, Sample, Window};
 
@@ -43,6 +43,7 @@ pub(crate) struct HealthMonitor {
     status: Arc<Status>,
     survey: Arc<ReplicaSurvey>,
     completeness: Arc<Completeness>,
+    backlog: Arc<GcBacklog>,
     /// Both stay at their defaults in a simulated node, which has no process of its own to sample.
     sampled: Mutex<(Thresholds, Recent)>,
     lag_limit_ms: AtomicU64,
@@ -61,6 +62,7 @@ impl HealthMonitor {
         status: Arc<Status>,
         survey: Arc<ReplicaSurvey>,
         completeness: Arc<Completeness>,
+        backlog: Arc<GcBacklog>,
     ) -> Self {
         Self {
             env,
@@ -70,6 +72,7 @@ impl HealthMonitor {
             status,
             survey,
             completeness,
+            backlog,
             sampled: Mutex::default(),
             lag_limit_ms: AtomicU64::new(0),
             replicas: Mutex::default(),
@@ -106,6 +109,7 @@ impl HealthMonitor {
         findings.extend(self.impaired_findings());
         findings.extend(self.cache_findings());
         findings.extend(self.lag_findings());
+        findings.extend(self.backlog.findings(self.env.now()));
         findings.extend(
             self.tls().into_iter().flat_map(|it| certificate_findings(it, self.env.wall())),
         );

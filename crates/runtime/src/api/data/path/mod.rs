@@ -148,6 +148,10 @@ impl RequestPath {
         let size = sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
         let mut now = self.env.now();
         let _permit = self.load.admit(&call, size, now)?;
+        if self.load.brake().is_on() && commands.iter().any(Command::may_write) {
+            call = Box::pin(self.load.brake().wait(&self.env, &call)).await;
+            now = self.env.now();
+        }
         if !self.env.clock().is_confirmed() {
             call = Box::pin(self.load.await_clock(&call, origin.forwarded)).await?;
             now = self.env.now();
