@@ -249,8 +249,9 @@ impl<'a> Removal<'a> {
         }
         // An entry that is added again may be written ahead of the batch, which must not delete it.
         let keeps_entry = keeps_entry || slot.is_some_and(|slot| slots.contains(&slot));
-        let is_pending =
-            waits || has_context || keeps_entry && matches!(slot, Some(Slot::Counter(_)));
+        let is_pending = waits
+            || slots.contains(&Slot::Context)
+            || keeps_entry && matches!(slot, Some(Slot::Counter(_) | Slot::Context));
         Ok(Outcome {
             waits_since: is_pending.then(|| self.waits_since(&after)),
             loses_context: had_context && !has_context,
