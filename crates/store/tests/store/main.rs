@@ -14,6 +14,7 @@ mod damage;
 mod dead_ranges;
 mod driven;
 mod dropped;
+mod due;
 mod expired_space;
 mod forgetting;
 mod groups;
