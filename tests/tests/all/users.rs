@@ -303,8 +303,8 @@ async fn a_rate_limit_applies_to_one_user_in_every_protocol_and_is_named() -> Re
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_full_of_ended_tokens_takes_new_ones_and_a_stale_node_revives_none()
 -> Result<()> {
-    let settings = ["listen.password=the-bootstrap-password"];
-    let cluster = Cluster::start_with("three-node", &settings).await?;
+    let settings = &["listen.password=the-bootstrap-password"];
+    let cluster = Cluster::start_with("three-node", settings).await?;
     let (nodes, root) = (cluster.nodes()?, ("default", ROOT));
     let call = |request: &str, body: Value| -> Result<Value> {
         let (status, reply) = rest(&nodes[0], root, request, &body.to_string());
