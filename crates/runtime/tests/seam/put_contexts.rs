@@ -60,24 +60,27 @@ fn a_context_of_a_folded_key_still_replaces_what_a_power_cut_brings_back() {
     let name =
         Table::create(&cluster, "geo.tags", "union-json", OnMergeFault::Siblings).unwrap().name;
     let mut ann = Chain::new(&name);
+    // The blind writes are folded, and leave gaps in Ann's context.
+    let round = |ann: &mut Chain| {
+        Chain::new(&name).put(&cluster, &format!("[{}]", cluster.world.wall().0));
+        cluster.world.pass(10);
+        ann.put(&cluster, "[-2]")
+    };
+    let mut size = 0;
+    let rounds = (1..6 * ROUNDS).find(|_| {
+        sync(&cluster);
+        let before = std::mem::replace(&mut size, round(&mut ann));
+        size + 20 < before
+    });
+    let rounds = rounds.expect("synced writes are dropped from the context");
+
     ann.put(&cluster, "[-1]");
     sync(&cluster);
-    // These blind writes are folded, and leave gaps in Ann's context.
-    let round = |cluster: &Cluster, ann: &mut Chain, number: u32| {
-        Chain::new(&name).put(cluster, &format!("[{number}]"));
-        cluster.world.pass(10);
-        ann.put(cluster, "[-2]")
-    };
-    (0..3 * ROUNDS).for_each(|number| _ = round(&cluster, &mut ann, number));
+    (0..2 * rounds).for_each(|_| _ = round(&mut ann));
     (1..=3).for_each(|node| cluster.cut(NodeId(node), 1));
     cluster.world.pass(30_000);
-    let long = ann.put(&cluster, "[-3]");
-    let table = Table { cluster: &cluster, name: name.clone() };
-    assert_eq!(texts(&table.get_from(1).unwrap()), ["[-3]"]);
-
-    let is_short = |number| {
-        sync(&cluster);
-        round(&cluster, &mut ann, number) < long / 2
-    };
-    assert!((0..3 * ROUNDS).any(is_short), "synced writes are dropped from the context");
+    ann.put(&cluster, "[-3]");
+    let got = Table { cluster: &cluster, name }.get_from(1).unwrap();
+    let [merged] = texts(&got)[..] else { panic!("{got:?}") };
+    assert!(merged.contains("-3") && merged.matches('-').count() == 1, "{merged}");
 }

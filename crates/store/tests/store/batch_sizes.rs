@@ -2,7 +2,7 @@
 
 use meridian_store::{SyncPolicy, VnodeKind};
 use meridian_types::VnodeId;
-use meridian_vfs::{Fs, read_all};
+use meridian_vfs::{CrashChoice, Fs, read_all};
 
 use super::indexes::define;
 use super::lost::{full_pull, others, sound};
@@ -69,8 +69,9 @@ fn a_stream_writes_the_index_entries_of_a_page_in_pieces() {
     define(&replica, TABLE, Some(".to[]"));
     // Each index entry repeats its key, so a row derives 0.4 MB.
     let value = format!(r#"{{"to":{:?}}}"#, Vec::from_iter(0..100));
-    for key in keys(&source, 4_000) {
-        source.put(TABLE, &key, &value, WriteContext::None);
+    // Only a replica that lacks many writes gets a stream.
+    for key in keys(&source, 4_000).iter().cycle().take(8 * ROWS) {
+        source.put(TABLE, key, &value, WriteContext::WhatIsHere);
     }
     assert!(stream_pages(&replica, &source, MIB, || ()).finish_stream().unwrap());
     assert_pieces(&batches(&replica), 3 * MIB);
@@ -87,9 +88,13 @@ fn a_reset_and_the_recovery_of_its_orphans_rewrite_rows_in_pieces() {
         node.put(TABLE, key, &value, WriteContext::Seen(absent.token(TABLE, key)));
     }
     node.store.flush().unwrap();
-    node.put("ks.lww", "lost", &"v".repeat(1_000), WriteContext::None);
-    let Node { fs, metadata, store, .. } = node;
-    store.close().unwrap();
+    // The later write shows that the damaged one was synced.
+    for key in ["damaged", "later"] {
+        node.put("ks.lww", key, &"v".repeat(1_000), WriteContext::None);
+        node.store.sync().unwrap();
+    }
+    let (fs, metadata) =
+        (node.fs.crash_clone(CrashChoice::KeepEverything), node.metadata.crash_clone());
     fs.flip_bit(segments(&fs).iter().max().unwrap(), 8 * 500).unwrap();
 
     let node = open(1, (fs, metadata), 50);
