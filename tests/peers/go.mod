@@ -1,10 +1,22 @@
 module meridian/tests/peers
 
-go 1.24
+go 1.25.0
 
 require (
 	github.com/gocql/gocql v1.7.0
 	github.com/redis/go-redis/v9 v9.18.0
+	meridian.example/meridian v0.0.0
+)
+
+require (
+	github.com/google/uuid v1.6.0 // indirect
+	github.com/twmb/murmur3 v1.1.8 // indirect
+	golang.org/x/net v0.57.0 // indirect
+	golang.org/x/sys v0.47.0 // indirect
+	golang.org/x/text v0.40.0 // indirect
+	google.golang.org/genproto/googleapis/rpc v0.0.0-20260706201446-f0a921348800 // indirect
+	google.golang.org/grpc v1.84.0 // indirect
+	google.golang.org/protobuf v1.36.12 // indirect
 )
 
 require (
@@ -15,3 +27,5 @@ require (
 	go.uber.org/atomic v1.11.0 // indirect
 	gopkg.in/inf.v0 v0.9.1 // indirect
 )
+
+replace meridian.example/meridian => ../../crates/client/go

@@ -32,6 +32,7 @@ type bench struct {
 	settings []string
 	// runs counts the runs of `meridian bench`.
 	runs int
+	soak soakOptions
 }
 
 // A suite measures its servers, which end with its sandbox.
@@ -54,16 +55,22 @@ var suites = map[string]suite{
 	"routing":      compareRouting,
 	"topology":     measureTopology,
 	"large":        measureLarge,
+	"soak":         soakCluster,
 }
 
 func allSuites() string {
 	return strings.Join(slices.Sorted(maps.Keys(suites)), ",")
 }
 
+// defaultSuites leaves out the one that takes hours.
+func defaultSuites() string {
+	return strings.Replace(allSuites(), ",soak", "", 1)
+}
+
 func main() {
 	log.SetFlags(log.Ltime)
 	var b bench
-	names := flag.String("suites", allSuites(), "the suites to run, separated by commas")
+	names := flag.String("suites", defaultSuites(), "the suites to run, separated by commas; soak runs only if it is named")
 	asJSON := flag.Bool("json", false, "print JSON instead of tables")
 	flag.IntVar(&b.rounds, "rounds", 3, "rounds per figure, of which the median is reported")
 	flag.DurationVar(&b.duration, "duration", 10*time.Second, "length of a timed round")
@@ -72,18 +79,19 @@ func main() {
 	flag.IntVar(&b.megabytes, "megabytes", 1000, "data in the topology suite; the large suite loads this and ten times as much")
 	flag.IntVar(&clients, "clients", clients, "concurrent clients, in the suites that compare stores or datacenters")
 	flag.IntVar(&valueBytes, "value-bytes", valueBytes, "size of a value, in the suites that compare stores or datacenters")
-	flag.Func("set", "a node setting as `KEY=VALUE`, for the replicated, datacenters and wan suites; can be repeated", func(setting string) error {
+	flag.Func("set", "a node setting as `KEY=VALUE`, for the replicated, datacenters, wan and soak suites; can be repeated", func(setting string) error {
 		b.settings = append(b.settings, "--set="+setting)
 		return nil
 	})
 	flag.DurationVar(&b.warmup, "warmup", 20*time.Minute, "the longest time to warm Cassandra up")
 	flag.TextVar(&b.loads, "loads", regexp.MustCompile(""), "a regular expression that selects loads of the memory suite")
+	b.soak.register()
 	flag.Usage = func() {
 		fmt.Fprintln(os.Stderr, "usage: peers [options] MERIDIAN_BINARY")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
-	if flag.NArg() != 1 || b.rounds < 1 || b.requests < 1 || b.keys < 2 || b.megabytes < 1 || b.duration <= 0 || clients < 1 || valueBytes < 1 {
+	if flag.NArg() != 1 || b.rounds < 1 || b.requests < 1 || b.keys < 2 || b.megabytes < 1 || b.duration <= 0 || clients < 1 || valueBytes < 1 || !b.soak.isValid() {
 		flag.Usage()
 		os.Exit(2)
 	}
@@ -121,7 +129,9 @@ func (b *bench) run(names []string, asJSON bool) error {
 		all = append(all, tables...)
 	}
 	if asJSON {
-		return printJSON(all)
+		if err := printJSON(all); err != nil {
+			return err
+		}
 	}
-	return nil
+	return unmet(all)
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -14,6 +15,29 @@ type table struct {
 	// Columns names the subject and then its baselines.
 	Columns []string `json:"columns"`
 	Rows    []*row   `json:"rows"`
+	// Verdicts holds the requirements that the figures must meet, if there are any.
+	Verdicts []verdict `json:"verdicts,omitempty"`
+	// Timeline holds the measurements of a suite that runs over time.
+	Timeline []sample `json:"timeline,omitempty"`
+}
+
+type verdict struct {
+	Requirement string `json:"requirement"`
+	IsMet       bool   `json:"met"`
+	Detail      string `json:"detail"`
+}
+
+// unmet returns an error that names the requirements that are not met, or nil.
+func unmet(tables []table) error {
+	var errs []error
+	for _, t := range tables {
+		for _, v := range t.Verdicts {
+			if !v.IsMet {
+				errs = append(errs, fmt.Errorf("not met: %s", v.Requirement))
+			}
+		}
+	}
+	return errors.Join(errs...)
 }
 
 type row struct {
@@ -71,6 +95,9 @@ func printTables(tables []table) {
 		}
 		fmt.Fprintln(w)
 		w.Flush()
+		for _, v := range t.Verdicts {
+			fmt.Printf("%-4s  %s: %s\n", map[bool]string{true: "ok", false: "FAIL"}[v.IsMet], v.Requirement, v.Detail)
+		}
 	}
 }
 

@@ -31,6 +31,8 @@ type sandbox struct {
 	wrapper []string
 	// lastPid is the process of the server that was started last.
 	lastPid int
+	// isKept leaves the directory for an investigation.
+	isKept bool
 }
 
 func newSandbox(parent context.Context) (*sandbox, error) {
@@ -45,7 +47,9 @@ func newSandbox(parent context.Context) (*sandbox, error) {
 func (s *sandbox) close() {
 	s.cancel()
 	s.running.Wait()
-	os.RemoveAll(s.dir)
+	if !s.isKept {
+		os.RemoveAll(s.dir)
+	}
 }
 
 // folder creates a directory for one server.

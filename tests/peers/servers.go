@@ -22,6 +22,7 @@ type meridian struct {
 		Name      string `json:"name"`
 		Rest      string `json:"rest"`
 		Resp      string `json:"resp"`
+		Grpc      string `json:"grpc"`
 		State     string `json:"state"`
 		Internode string `json:"links"`
 		Pid       int    `json:"pid"`
