@@ -79,6 +79,7 @@ struct Encoded<T> {
 
 impl<T> From<Encoded<T>> for Revocable<T> {
     fn from(Encoded { revocations, recent, added, closed, value }: Encoded<T>) -> Self {
+        let added = added.filter(|_| value.is_some());
         Self { history: History { permanent: revocations, recent, added, closed }, value }
     }
 }

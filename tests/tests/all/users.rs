@@ -307,14 +307,16 @@ async fn a_directory_full_of_ended_tokens_takes_new_ones_and_a_stale_node_revive
     let cluster = Cluster::start_with("three-node", settings).await?;
     let (nodes, root) = (cluster.nodes()?, ("default", ROOT));
     let call = |request: &str, body: Value| -> Result<Value> {
-        let (status, reply) = rest(&nodes[0], root, request, &body.to_string());
+        let (status, reply) =
+            rest(&nodes[0], root, &format!("{request}?timeout=1m"), &body.to_string());
         anyhow::ensure!(status == 200, "{request}: {status} {reply}");
         Ok(serde_json::from_str(&reply)?)
     };
     let export =
         || Ok::<_, anyhow::Error>(call("POST /v1/users/export", json!({}))?["directory"].take());
     let create = || call("POST /v1/tokens", json!({ "user": "bot" }));
-    let ended = (0..10_500).map(|id| (format!("{id:016x}"), json!({ "revocations": [0] })));
+    // Long ids fill it with fewer entries.
+    let ended = (0..3_400).map(|id| (format!("{id:0128x}"), json!({ "revocations": [0] })));
     let tokens = serde_json::Map::from_iter(ended);
     let bot = json!({ "password_version": 0, "roles": {}, "tokens": tokens });
     let full = json!({ "version": 1, "users": { "bot": { "value": bot } } });

@@ -12,7 +12,7 @@ pub(super) const KEPT_REVOCATIONS: usize = if cfg!(test) { 4 } else { 512 };
 
 /// Tokens end far more often, and must not displace the revocations of users and roles.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+pub(super) enum Kind {
     Token,
     UserOrRole,
 }
@@ -27,7 +27,7 @@ fn histories(users: &Users) -> impl Iterator<Item = (Kind, &History)> {
 }
 
 /// Edits every history, and removes the entries that it leaves empty.
-fn edit_histories(users: &mut Users, edit: impl Fn(Kind, &mut History)) {
+pub(super) fn edit_histories(users: &mut Users, edit: impl Fn(Kind, &mut History)) {
     users.retain(|_, entry| {
         if let Some(user) = &mut entry.value {
             user.roles.retain(|_, role| {

@@ -260,8 +260,8 @@ impl Directory {
         if !directory.dots().into_iter().all(|dot| directory.seen.covers(dot)) {
             return Err(UserError::Encoding("a change is missing from `seen`".to_owned()));
         }
-        // Removes the entries that say nothing.
-        directory.merge(&directory.clone());
+        // Removes the entries that say nothing, as a merge would.
+        forget::edit_histories(&mut directory.users, |_, _| {});
         for (name, user) in directory.live() {
             if user.password.is_some_and(|hash| !hash.is_affordable()) {
                 return Err(UserError::Encoding(format!("the hash of `{name}` is too costly")));
