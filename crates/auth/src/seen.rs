@@ -104,6 +104,11 @@ impl Seen {
     pub(crate) fn import_into(&mut self, own: &Self, held: &[Dot]) -> bool {
         // The horizon of another cluster says nothing about the authors of this one.
         self.horizon = 0;
+        // It may have been all that covered a dot.
+        for Dot(counter, author) in held {
+            let last = self.authors.entry(*author).or_default();
+            *last = (*last).max(*counter);
+        }
         self.authors.keys().any(|author| own.authors.contains_key(author))
             || !held.iter().any(|dot| own.has_forgotten(dot.1))
     }
