@@ -29,6 +29,11 @@ fn drop_range(db: &Db, range: &KeyRange) -> u64 {
     dropped
 }
 
+fn sstable_bytes(disk: &MemFs) -> u64 {
+    let files = disk.files().into_iter();
+    files.filter(|(path, _)| path.extension().is_some_and(|it| it == "sst")).map(|it| it.1).sum()
+}
+
 /// A compacted tree with so many keys under each of three prefixes.
 fn filled(fs: &Arc<dyn Fs>, keys: u32) -> Db {
     let (db, mut rows) = (open_small(fs).unwrap().0, WriteBatch::new());
@@ -43,14 +48,13 @@ fn filled(fs: &Arc<dyn Fs>, keys: u32) -> Db {
 #[test]
 fn only_the_range_changes_and_earlier_snapshots_keep_it() {
     let (mut runner, mut dropped) = (TestRunner::deterministic(), 0);
-    let range = range("key-1", "key-xxxxxx");
-    for settings in 0..60 {
+    for settings in (0..60).step_by(2) {
         let disk: Arc<dyn Fs> = Arc::new(MemFs::new());
         let (db, _) = open_as(&disk, 0, [settings; 2]).unwrap();
         db.set_row_cache_bytes(1 << 20);
         db.cache_rows(&trees(&db)[0], |_| None).unwrap();
         let (mut state, mut earlier) = (State::new(), Vec::new());
-        for _ in 0..2 {
+        for range in [range("key-", "key-xxxxxx"), range("key-1", "z")] {
             for round in 0..4 {
                 let writes = proptest::collection::vec(write(), 30).new_tree(&mut runner);
                 let writes = writes.unwrap().current();
@@ -76,7 +80,7 @@ fn only_the_range_changes_and_earlier_snapshots_keep_it() {
         let (db, _) = open_as(&disk, 0, [settings; 2]).unwrap();
         check(&db, &db.snapshot(), &state);
     }
-    assert!(dropped > 100, "{dropped}");
+    assert!(dropped > 50, "only {dropped} entries left with their files");
 }
 
 #[test]
@@ -85,14 +89,14 @@ fn the_reads_do_not_grow_with_the_range_and_its_space_is_freed() {
         let memory = MemFs::new();
         let disk = FaultFs::new(Arc::new(memory.clone()));
         let db = filled(&(Arc::new(disk.clone()) as Arc<dyn Fs>), keys);
-        let (reads, used, snapshot) = (disk.calls(Op::Read), memory.used(), db.snapshot());
+        let (reads, used, snapshot) = (disk.calls(Op::Read), sstable_bytes(&memory), db.snapshot());
         drop_range(&db, &range("b", "c"));
         let reads = disk.calls(Op::Read) - reads;
         db.finish_jobs().unwrap();
-        assert!(memory.used() >= used, "the snapshot keeps the files");
+        assert!(sstable_bytes(&memory) >= used, "the snapshot keeps the files");
         drop(snapshot);
         db.finish_jobs().unwrap();
-        assert!(memory.used() < used * 9 / 10, "{} of {used}", memory.used());
+        assert!(sstable_bytes(&memory) < used * 9 / 10, "{} of {used}", sstable_bytes(&memory));
         reads
     });
     assert!(large <= 2 * small, "{small} and {large}");

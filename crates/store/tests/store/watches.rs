@@ -123,7 +123,7 @@ fn collected_keys_outlast_a_restart_and_end_with_their_own_tables_retention() {
     for (age, expected) in
         [(60_000, [Some(1), all]), (DAY_MS, [None, all]), (DAY_MS + 1, [None, None])]
     {
-        super::passes::trim(&node.store, at(9_000 + age));
+        passes::trim(&node.store, at(9_000 + age));
         assert_eq!([TABLE, SIBLINGS].map(missed), expected, "{age}");
     }
 }
