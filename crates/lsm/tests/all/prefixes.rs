@@ -118,7 +118,6 @@ fn older_sstables_get_the_filter_in_the_background_across_a_restart() {
 
 /// `MERIDIAN_PREFIX_FIXTURE` names a directory in which to write such a database instead.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the environment asks for a new fixture")]
 fn the_filters_of_a_stored_database_stay_valid() {
     if let Some(dir) = std::env::var_os("MERIDIAN_PREFIX_FIXTURE") {
         let config = TreeConfig { block_bytes: 1 << 10, ..config("a") };
