@@ -40,8 +40,9 @@ fn is_end_of(head: &[u8], end: &[u8]) -> bool {
 }
 
 impl TreeCache<'_> {
-    /// The head and the classes of a range that consists of whole classes of one group.
-    fn classes_of(&self, (start, end): &KeyRange) -> Option<(Bytes, Classes)> {
+    /// The head and the classes of a range that starts with a class of one group, and whether it
+    /// also ends with one.
+    fn classes_of(&self, (start, end): &KeyRange) -> Option<(Bytes, Classes, bool)> {
         let (Bound::Included(first) | Bound::Excluded(first), Bound::Excluded(end)) = (start, end)
         else {
             return None;
@@ -52,12 +53,13 @@ impl TreeCache<'_> {
             (Bound::Included(_), [byte]) => Classes::starting_at(*byte)?,
             _ => return None,
         };
-        let beyond = match end.strip_prefix(head) {
-            Some([byte]) => Classes::starting_at(*byte)?,
-            None if is_end_of(head, end) => 0,
+        let (beyond, is_whole) = match end.strip_prefix(head) {
+            Some([byte]) => (Classes::starting_at(*byte)?, true),
+            Some([byte, ..]) => (Classes::starting_at(byte.saturating_add(1)).unwrap_or(0), false),
+            None if is_end_of(head, end) => (0, true),
             _ => return None,
         };
-        Some((first.slice(..head.len()), Classes(from & !beyond)))
+        Some((first.slice(..head.len()), Classes(from & !beyond), is_whole))
     }
 
     fn is_empty(&self, head: &[u8], classes: Classes, at: Seqno) -> bool {
@@ -158,12 +160,14 @@ impl Tree {
     pub fn scan_cached(&self, range: KeyRange, at: &Snapshot) -> CachedScan<'_> {
         let seqno = at.seqno();
         let cache = self.row_cache().filter(|_| at.uses_caches());
-        let group = cache.and_then(|cache| {
-            let (head, classes) = cache.classes_of(&range)?;
-            Some((cache, head, classes))
-        });
-        let is_empty =
-            group.as_ref().is_some_and(|(cache, head, it)| cache.is_empty(head, *it, seqno));
-        CachedScan { scan: (!is_empty).then(|| self.scan(range, at)), if_empty: group, at: seqno }
+        let (mut is_empty, mut if_empty) = (false, None);
+        if let Some(cache) = cache
+            && let Some((head, classes, is_whole)) = cache.classes_of(&range)
+        {
+            is_empty = cache.is_empty(&head, classes, seqno);
+            // A part of a class is empty if the class is, but not the other way round.
+            if_empty = is_whole.then_some((cache, head, classes));
+        }
+        CachedScan { scan: (!is_empty).then(|| self.scan(range, at)), if_empty, at: seqno }
     }
 }

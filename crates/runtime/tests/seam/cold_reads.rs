@@ -251,6 +251,7 @@ fn requests_on_keys(nodes: u8, policy: ConflictPolicy, scale: usize) -> Vec<usiz
     let atomic =
         Request::AtomicBatch(AtomicBatch { writes: all().map(delete).collect(), consistency });
     reads.push(cold.overlaps("atomic batch", || drop(cold.call(atomic))));
+    cold.fill(1);
     let deletes = || cold.batch(all().map(|key| item(key, None)));
     reads.push(cold.overlaps("deletes", deletes));
     reads
@@ -276,6 +277,34 @@ fn a_cached_head_row_does_not_hide_an_uncached_string() {
         }
         cold.batch(keys().into_iter().map(|key| item(key, Some("new".into()))));
     });
+}
+
+/// A small block cache forgets a block before its command runs.
+#[test]
+fn deletes_need_only_the_row_cache_after_loading() {
+    for policy in [ConflictPolicy::Lww, ConflictPolicy::Typed] {
+        let cold = Cold::new(3, Some(policy));
+        cold.fill(1);
+        let delete = |key| {
+            let (context, write_id, consistency) = (None, None, LocalQuorum);
+            let table = table();
+            Request::Delete(Delete {
+                table,
+                key,
+                context,
+                write_id,
+                consistency,
+                report_existed: true,
+            })
+        };
+        cold.overlaps("deletes", || {
+            for node in cold.cluster.nodes.values() {
+                node.store().scale_caches(0);
+                node.store().set_row_cache_bytes(32 << 20);
+            }
+            cold.pipeline(keys().into_iter().map(delete), false);
+        });
+    }
 }
 
 #[test]

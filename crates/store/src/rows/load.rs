@@ -36,7 +36,8 @@ impl WantedRow {
         Self { table, key, subkey, is_scanned: false }
     }
 
-    /// A row of a typed key at which a scan starts. An empty subkey stands for [`Self::key`].
+    /// A row of a typed key at which a scan starts. An empty subkey stands for [`Self::key`]
+    /// and the rows beside a string.
     #[must_use]
     pub const fn scanned(table: TableId, key: Bytes, subkey: Bytes) -> Self {
         Self { table, key, subkey, is_scanned: true }
@@ -99,11 +100,12 @@ impl RowLoader<'_> {
         }
         tree.get_latest(stored)?;
         // The row cache remembers an empty key in the entry of its head, so that came first.
-        if table.is_typed()
-            && wanted.subkey.is_empty()
-            && (tree.get_latest(&string_of(head))?.is_none() || wanted.is_scanned)
-        {
-            seek(Bound::Excluded(Bytes::copy_from_slice(head)))?;
+        if table.is_typed() && wanted.subkey.is_empty() {
+            if tree.get_latest(&string_of(head))?.is_none() {
+                seek(Bound::Excluded(Bytes::copy_from_slice(head)))?;
+            } else if wanted.is_scanned {
+                seek(Bound::Included([head, &[Kind::Value as u8 + 1]].concat().into()))?;
+            }
         }
         Ok(())
     }

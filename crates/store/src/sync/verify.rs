@@ -176,10 +176,19 @@ impl Verifier<'_> {
         keyspace: KeyspaceId,
         vnode: VnodeId,
     ) -> Result<Option<(Arc<VnodeClock>, Snapshot)>, StoreError> {
+        Ok(self.cached_moment(keyspace, vnode)?.map(|(clock, at)| (clock, at.uncached())))
+    }
+
+    /// As [`Self::proven_moment`], with the rows as a command sees them.
+    fn cached_moment(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+    ) -> Result<Option<(Arc<VnodeClock>, Snapshot)>, StoreError> {
         let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
         let locked = vnodes.lock(vnode);
         let is_proven = locked.is_proven();
-        Ok(is_proven.then(|| (locked.clock().clone(), self.engine.snapshot().uncached())))
+        Ok(is_proven.then(|| (locked.clock().clone(), self.engine.snapshot())))
     }
 
     /// Whether it is known that none of these dots was written to a row. To be asked under the
@@ -221,7 +230,7 @@ impl Verifier<'_> {
         holder: &VnodeClock,
     ) -> Result<Vec<RowKey>, StoreError> {
         let mut lost = Vec::new();
-        let Some((clock, at)) = self.proven_moment(keyspace, vnode)? else { return Ok(lost) };
+        let Some((clock, at)) = self.cached_moment(keyspace, vnode)? else { return Ok(lost) };
         let applied = Coverage { clock: Some(holder), context: &Context::default() };
         let mut cleared = Cleared::new(|_| true);
         let is_expected = |LiveEntry { dot, .. }: &&LiveEntry| {

@@ -8,6 +8,7 @@ use meridian_coordinator::leadership::{
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest, WriteDelta, Written};
 use meridian_crdt::{Context, Delta, DotSet, VnodeClock};
 use meridian_store::{Commit, Store};
+use meridian_types::ConflictPolicy::Typed;
 use meridian_types::{KeyspaceId, ReadClass, RowKey, VnodeId};
 
 use crate::cluster::ClusterView;
@@ -154,7 +155,8 @@ impl Follower {
     pub(crate) fn serve_proposal(self: &Arc<Self>, caller: Caller, proposal: Box<Proposal>) {
         let groups = proposal.vote.pending.iter().flat_map(|it| it.iter());
         let writes = groups.flat_map(|it| &it.writes).map(|(row, delta)| (row, delta));
-        let rows = self.replica_server.prefetch_replaced(writes);
+        let is_group = writes.clone().nth(1).is_some();
+        let rows = self.replica_server.prefetch_rows(writes, is_group);
         self.after_loading(rows, move |this| this.answer_proposal(caller, proposal));
     }
 
@@ -223,7 +225,10 @@ impl Follower {
         let named = |(key, delta)| (RowKey { key, ..last.row.clone() }, delta);
         let mut writes: Vec<(RowKey, Delta)> = earlier.into_iter().map(named).collect();
         writes.push((last.row.clone(), last.delta.clone()));
-        let rows = self.replica_server.prefetch_replaced(writes.iter().map(|(row, it)| (row, it)));
+        // Groups of plain rows come from restores, which must not fill the row cache.
+        let all = writes.len() > 1
+            && self.store.table(last.row.table).is_some_and(|it| it.options.policy == Typed);
+        let rows = self.replica_server.prefetch_rows(writes.iter().map(|(row, it)| (row, it)), all);
         self.after_loading(rows, move |this| this.apply_group(caller, &last, &writes));
     }
 

@@ -23,7 +23,7 @@ impl ReplicaServer {
         write: WriteDelta,
         offer: Option<WriteAttempt>,
     ) {
-        match self.prefetch_replaced([(&write.row, &write.delta)].into_iter()) {
+        match self.prefetch_rows([(&write.row, &write.delta)].into_iter(), false) {
             None => self.apply_write(caller, write, offer),
             Some(rows) => self.spawn(move |this| async move {
                 rows.wait().await;
@@ -32,15 +32,16 @@ impl ReplicaServer {
         }
     }
 
-    /// Starts to load the rows in which these deltas replace something. Other deltas are stored
-    /// without a read.
-    pub(crate) fn prefetch_replaced<'a>(
+    /// Starts to load `all` rows of these deltas, or those in which they replace something. The
+    /// store reads every row of a group, but stores a single delta without a context blindly.
+    pub(crate) fn prefetch_rows<'a>(
         &self,
         writes: impl Iterator<Item = (&'a RowKey, &'a Delta)> + Clone,
+        all: bool,
     ) -> Option<Prefetch> {
-        let replacing = writes.clone().filter(|(_, delta)| !delta.context.is_empty());
+        let read = writes.clone().filter(|(_, delta)| all || !delta.context.is_empty());
         let bytes = || writes.map(|(row, delta)| Self::bytes_of(row, delta)).sum::<u64>();
-        let rows = replacing.filter_map(|(row, _)| self.store.wanted_row(row));
+        let rows = read.filter_map(|(row, _)| self.store.wanted_row(row));
         self.replica.disk.prefetch(rows, || usize::try_from(bytes()).unwrap_or(usize::MAX / 2))
     }
 
