@@ -30,7 +30,8 @@ async fn lose_rows(cluster: &Cluster, node: &Node) -> Result<usize> {
     let folder = cluster.folder().join(&node.name).join("data/data");
     let (db, _) = Db::open(Arc::new(StdFs::default()), &folder, DbOptions::default(), Vec::new())?;
     let (mut batch, mut lost) = (WriteBatch::new(), 0);
-    for tree in db.trees().iter().filter(|name| *name != "clocks").filter_map(|it| db.tree(it)) {
+    for tree in db.trees().iter().filter(|name| name.starts_with('t')).filter_map(|it| db.tree(it))
+    {
         for row in tree.scan((Bound::Unbounded, Bound::Unbounded), &db.snapshot()) {
             let (key, _) = row?;
             if key.windows(5).any(|part| part == b"lost-") {

@@ -25,6 +25,7 @@ const PRUNE_AFTER_MS: u64 = 60_000;
 #[derive(Default)]
 pub(crate) struct Tending {
     visits: VecDeque<Visit>,
+    /// When the vnodes were last searched for seconds to prune.
     listed: Millis,
     /// The catalog whose dropped tables are being removed, or have been.
     catalog: Arc<Catalog>,
@@ -102,10 +103,13 @@ impl Tender<'_> {
         if !due.take_opening(now) && !is_time {
             return;
         }
-        self.state.listed = now;
+        if is_time {
+            self.state.listed = now;
+        }
         for vnodes in tables.pinned_view().keyspaces.values() {
             for vnode in vnodes.each().filter(|vnode| !vnode.is_unrecorded()) {
                 let (far, prunes) = (&vnode.gc.schedule.far, prunable(&vnode, now));
+                let prunes = prunes.filter(|_| is_time);
                 let has_opened = !far.is_known() || far.first().is_some_and(|opens| opens <= now);
                 if (has_opened || prunes.is_some()) && vnode.passing.stream.is_none() {
                     let from = (TableId(0), Bytes::new());
@@ -276,6 +280,5 @@ impl Tender<'_> {
 /// The time up to which a vnode's seconds are to be pruned, if no pass deals with them.
 fn prunable(vnode: &Vnode, now: Millis) -> Option<Millis> {
     let (schedule, until) = (&vnode.gc.schedule, Millis(now.0.saturating_sub(PRUNE_AFTER_MS)));
-    let is_stalled = schedule.near.first()?.max(schedule.passed()) < until;
-    (is_stalled && until.since(schedule.pruned) >= PRUNE_AFTER_MS).then_some(until)
+    (schedule.near.first()?.max(schedule.passed()) < until).then_some(until)
 }

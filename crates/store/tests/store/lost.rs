@@ -207,6 +207,11 @@ fn files(fs: &MemFs, ends: &[&str]) -> Vec<PathBuf> {
     wanted.map(|name| Path::new(DIR).join(name)).collect()
 }
 
+/// Whether a reported loss is one of the due index, which is built again from the rows.
+fn is_of_due_index(lost: &str) -> bool {
+    lost.contains("due1-")
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Damage {
     Gone,
@@ -242,10 +247,9 @@ fn whatever_file_is_damaged_what_is_lost_is_known_and_the_others_make_it_good() 
             let (store, opened) = start(&fs, &metadata, &case.truth, 50);
             let anew = check(&store, &case, &what);
             hurt[anew.len()] += 1;
-            assert_eq!(
-                (opened.reset_vnodes, opened.lost.is_empty()),
-                (anew.len(), anew.is_empty())
-            );
+            let has_all_rows = opened.lost.iter().all(|lost| is_of_due_index(lost));
+            assert_eq!((opened.reset_vnodes, has_all_rows), (anew.len(), anew.is_empty()));
+            assert!(opened.lost.is_empty() || store.unindexed_tables() > 0, "{what}");
             assert!(anew.is_empty() || opened.new_incarnation, "{what}");
             rebuild(&store, &case.peers);
             let again: Vec<_> = rows_of(&store).iter().map(|(_, row)| values(row)).collect();
@@ -440,6 +444,12 @@ fn the_contexts_of_rows_go_with_their_clock() {
         let (store, opened) =
             open_with(1, &damaged, &metadata.crash_clone(), options(), 50).unwrap();
         let version = store.read(&row).unwrap();
+        if opened.lost.iter().any(|lost| is_of_due_index(lost)) {
+            assert!(version.row.context().contains(first) && opened.reset_vnodes == 0);
+            while store.tend_due_index(NOW, 100).unwrap() {}
+            assert_eq!(store.due_entries(row.table).unwrap().others, 1);
+            continue;
+        }
         assert!(version.row.is_empty() && version.clock.is_empty());
         assert_eq!(opened.reset_vnodes, 1, "its table, or its clock");
         // The delta again, if the row was what is left: it says what its writer had seen itself.

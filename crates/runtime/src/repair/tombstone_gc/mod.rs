@@ -322,6 +322,10 @@ impl Round {
         };
         self.start(Box::new(job));
         let done = receiver.await.ok()?.inspect_err(|error| self.gc.note_error(error)).ok()?;
+        if !done.written.is_empty() {
+            // Clients must not wait for a replica that may have died.
+            self.gc.load.brake().set(false);
+        }
         self.gc.replicate(self.others.get(&name)?, &done.written, &done.commit).await;
         Some(done)
     }
