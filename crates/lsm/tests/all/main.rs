@@ -4,6 +4,7 @@
 
 mod common;
 
+mod amplification;
 mod backfill;
 mod basic;
 mod blob_cache;

@@ -149,17 +149,39 @@ fn a_window_is_dropped_whole_once_its_last_key_is_deleted() {
 }
 
 #[test]
-fn dropping_a_window_costs_no_more_beside_many_others() {
-    let [few, many] = [2, 20].map(|others| {
-        let mut tree = Windows::filled(1 + others);
+fn dropping_a_window_costs_the_same_beside_ten_times_the_data() {
+    let [small, large] = [60, 600].map(|keys| {
+        let mut tree = Windows::filled(1);
+        for other in 1..5 {
+            tree.write(other * 1_000..other * 1_000 + keys, Write::Put(VALUE));
+            tree.end_window();
+        }
         let reads = tree.fs.calls(Op::Read);
         tree.write(window(0), Write::Delete);
         tree.end_window();
         tree.wait(2);
-        assert_eq!(tree.files().len(), others as usize);
+        assert_eq!(tree.files().len(), 4);
         tree.fs.calls(Op::Read) - reads
     });
-    assert!(many <= 2 * few, "{few} and {many} reads");
+    assert!(large <= 2 * small, "{small} and {large} reads");
+}
+
+#[test]
+fn a_start_reads_only_a_sample_of_the_sstables_with_tombstones() {
+    let [small, large] = [1_000, 10_000].map(|keys| {
+        let config = TreeConfig { compaction: Compaction::default(), ..windowed() };
+        let mut tree = Windows::new(config);
+        tree.write([0], Write::Put(1));
+        tree.db.flush().unwrap();
+        tree.write(1..keys, Write::Put(VALUE));
+        tree.write([0], Write::Delete);
+        // The database has not been told the time yet, so this SSTable precedes its start.
+        tree.db.flush().unwrap();
+        let reads = tree.fs.calls(Op::Read);
+        tree.wait(2);
+        tree.fs.calls(Op::Read) - reads
+    });
+    assert!(small > 0 && large <= 2 * small, "{small} and {large} reads");
 }
 
 #[test]

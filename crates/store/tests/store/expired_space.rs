@@ -33,8 +33,8 @@ fn put_expiring(node: &Node, row: &RowKey, now: Millis, ttl_ms: u64) -> Delta {
 }
 
 fn run_engine(node: &Node, now: Millis) {
-    node.store.flush().unwrap();
     node.store.set_time(now);
+    node.store.flush().unwrap();
     while node.store.poll_job().unwrap() {}
 }
 
@@ -81,9 +81,7 @@ fn an_expired_file_waits_for_a_lagging_replica_and_a_renewal_and_never_returns()
         };
         assert_eq!(files_at(1), [10, 1], "{table}: the renewal has not arrived");
         cluster.send(table, &renewal);
-        if table == SIBLINGS {
-            assert_eq!(files_at(2), [10, 1], "a replica lacks the values");
-        }
+        assert_eq!(files_at(2), [10, 1], "{table}: a replica lacks the values");
         assert_eq!(send(lagging), 10);
         assert_eq!(files_at(3), [1], "{table}");
 
