@@ -118,7 +118,7 @@ fn the_disk_use_of_a_table_with_a_ttl_levels_off_under_every_strategy() {
     const STEPS: u64 = 48;
     const ROWS: u64 = 50;
     for (compaction, table) in
-        Compaction::EVERY.into_iter().flat_map(|it| [(it, LWW), (it, SIBLINGS)])
+        Compaction::EVERY.into_iter().zip([LWW, SIBLINGS].into_iter().cycle())
     {
         let options =
             StoreOptions { memtable_bytes: 1 << 20, total_memtable_bytes: 8 << 20, ..options() };

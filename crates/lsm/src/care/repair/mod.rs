@@ -39,7 +39,6 @@ use crate::table::cache::BlockCache;
 use crate::table::cursor::TableCursor;
 use crate::table::format;
 use crate::table::metadata::Origin;
-use crate::table::reader::Table;
 use crate::table::writer::TableWriter;
 use crate::version::edit::{TableRecord, TableTimes, TreeRecord};
 use crate::version::levels::Version;
@@ -495,15 +494,12 @@ impl Repair<'_> {
         for record in tree.tables.values() {
             tables.push(survey::open(&*self.fs, self.dir, record, &self.blobs)?);
         }
-        let newest = |table: &Arc<Table>| table.record.times.written;
+        let written = tables.iter().map(|table| table.record.times.written).max().unwrap_or(0);
         let origin = Origin {
             tree: id,
             name: tree.record.name.clone(),
             level: u8::try_from(LEVELS - 1).unwrap_or(u8::MAX),
-            times: TableTimes {
-                written: tables.iter().map(newest).max().unwrap_or(0),
-                ..TableTimes::default()
-            },
+            times: TableTimes { written, ..TableTimes::default() },
             flushed: tree.flushed,
             inputs: tree.tables.keys().copied().collect(),
             ..Origin::default()
