@@ -11,8 +11,9 @@ use crate::options::LEVELS;
 /// behind a level that is half over its target.
 const UNUSED_SCORE: u128 = 1500;
 
-/// The batches from level 0 that fit into any level. More would save little writing, and cost space.
-const MIN_BATCHES: u64 = 2;
+/// The least target of a level, in percent of a batch from level 0: two batches fit although their
+/// sizes vary. More would save little writing, and cost space.
+const MIN_TARGET_PERCENT: u64 = 250;
 
 /// The sizes that the levels should have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +31,8 @@ impl Targets {
     /// Level 0 brings down `flushes` tables at a time. A level must hold several such batches, or
     /// it passes each one on at once and only adds a rewrite.
     pub(crate) fn new(view: &LevelsView, most_bytes: u64, factor: u64, flushes: usize) -> Self {
-        let least = view.flush_bytes.saturating_mul(flushes as u64).saturating_mul(MIN_BATCHES);
+        let batch = view.flush_bytes.saturating_mul(flushes as u64);
+        let least = batch.saturating_mul(MIN_TARGET_PERCENT) / 100;
         let most = most_bytes.max(least);
         let largest = (1..LEVELS).map(|level| view.bytes(level)).max().unwrap_or(0);
         let (mut base, mut base_bytes) = (LEVELS - 1, largest);

@@ -120,14 +120,14 @@ fn the_targets_follow_from_the_last_level() {
     assert_eq!(chosen(LEVELED, &levels), "Merge 1 2 3 4 5 6 7 -> 1");
     // Large flushes make for a large first level.
     let mut levels = deep(&["1:a-c:51", "2:a-b:499", "3:a-z:5000"]);
-    levels.flush_bytes = 500;
+    levels.flush_bytes = 400;
     assert_eq!(chosen(LEVELED, &levels), "Merge 1 2 -> 5");
     levels.levels[4].clear();
     assert_eq!(chosen(LEVELED, &levels), "nothing");
     // It gathers two batches of four flushes, although they exceed a tenth of the last level.
     for (bytes, expected) in [(8_000, "nothing"), (8_100, "Merge 1 2 -> 6")] {
         let mut levels = deep(&[&format!("1:a-z:{bytes}"), "2:a-z:20000"]);
-        levels.flush_bytes = 1000;
+        levels.flush_bytes = 800;
         assert_eq!(chosen(LEVELED, &levels), expected);
     }
 }
