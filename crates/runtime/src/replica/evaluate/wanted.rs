@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::items::Position;
-use meridian_crdt::typed::{Kind, Part, Subkey};
+use meridian_crdt::typed::{Kind, Operation, Part, Subkey};
 use meridian_service::{KeyPart, Program, ReadKey, Request, Transaction};
 use meridian_store::WantedRow;
 use meridian_types::{ConflictPolicy, TableId};
@@ -22,13 +22,11 @@ pub(crate) fn wanted_by(table: &TableRef, transaction: &Transaction) -> WantedRo
     if let Some(policy) = table.item_policy {
         return wanted_items((id, policy), transaction);
     }
-    let is_simple = transaction.read_only
-        || matches!(&transaction.program, Program::Requests(requests)
-            if matches!(requests[..], [Request::Put(_) | Request::Change(_)]));
-    // Other writes also look for rows beside a key's string.
-    let start = |key: &Bytes| match is_simple {
-        true => WantedRow::key(id, key.clone()),
-        false => WantedRow::scanned(id, key.clone(), Bytes::new()),
+    // A delete also looks for rows beside a key's string.
+    let deletes = may_delete(transaction);
+    let start = |key: &Bytes| match deletes {
+        true => WantedRow::scanned(id, key.clone(), Bytes::new()),
+        false => WantedRow::key(id, key.clone()),
     };
     let mut rows: WantedRows = keys_of(transaction).map(start).collect();
     if let (Program::Requests(requests), true) = (&transaction.program, table.is_typed()) {
@@ -45,6 +43,27 @@ pub(crate) fn wanted_by(table: &TableRef, transaction: &Transaction) -> WantedRo
         }
     }
     rows
+}
+
+/// Whether a transaction may delete a whole key.
+fn may_delete(transaction: &Transaction) -> bool {
+    let deletes = |request: &Request| match request {
+        Request::Get(_) | Request::MultiGet(_) | Request::ReadKey(_) => false,
+        Request::Put(put) => put.item.value.is_none(),
+        Request::Change(change) => {
+            change.replaces
+                || change.steps.iter().any(|step| {
+                    step.field.is_none()
+                        && matches!(step.operation, Operation::Clear | Operation::Delete)
+                })
+        }
+        _ => true,
+    };
+    match &transaction.program {
+        _ if transaction.read_only => false,
+        Program::Requests(requests) => requests.iter().any(deletes),
+        _ => true,
+    }
 }
 
 /// As [`wanted_by`], for the read of a typed key.
