@@ -20,8 +20,9 @@ use super::*;
 const KEYS: usize = 64;
 /// Each such value fills a block.
 const VALUE_BYTES: usize = 9 << 10;
-/// The most disk reads that a request may wait for one after another.
-const MAX_IN_SERIES: usize = 16;
+/// Fewer than the keys that share a slot, so that no step can read those in turn. Leaders, their
+/// followers and third replicas each start at two different times, and a key can take three reads.
+const MAX_IN_SERIES: usize = KEYS / 2 - 1;
 
 /// The reads of each job, by millisecond and node. Job 0 stands for all that is no job.
 type Reads = BTreeMap<u64, BTreeMap<NodeId, BTreeMap<u64, usize>>>;
@@ -227,7 +228,10 @@ fn at_both_scales(reads_of: impl Fn(usize) -> Vec<usize>) {
 fn requests_on_keys(nodes: u8, policy: ConflictPolicy, scale: usize) -> Vec<usize> {
     let cold = Cold::new(nodes, Some(policy));
     let (all, consistency) = (|| keys().into_iter(), LocalQuorum);
-    cold.fill(scale);
+    // The atomic batch has keys of its own. Tombstones would share a few blocks.
+    let spare = || all().map(|key| Bytes::from([&key[..], b"-spare"].concat()));
+    cold.batch(spare().map(|key| item(key, Some(document(VALUE_BYTES)))));
+    cold.fill(2 * scale - 1);
     let get_many = || {
         let get = MultiGet { table: table(), keys: keys(), consistency, with_context: false };
         let Outcome::MultiGot(got) = cold.call(Request::MultiGet(get)) else { panic!("no gets") };
@@ -249,9 +253,8 @@ fn requests_on_keys(nodes: u8, policy: ConflictPolicy, scale: usize) -> Vec<usiz
     }
     let delete = |key| TableWrite { table: table(), item: item(key, None) };
     let atomic =
-        Request::AtomicBatch(AtomicBatch { writes: all().map(delete).collect(), consistency });
+        Request::AtomicBatch(AtomicBatch { writes: spare().map(delete).collect(), consistency });
     reads.push(cold.overlaps("atomic batch", || drop(cold.call(atomic))));
-    cold.fill(1);
     let deletes = || cold.batch(all().map(|key| item(key, None)));
     reads.push(cold.overlaps("deletes", deletes));
     reads
