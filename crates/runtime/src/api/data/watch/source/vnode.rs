@@ -235,7 +235,7 @@ impl VnodeReader {
             None if fetch.keys_only => self.store.viewed_keys(&wanted, Listing::Backup),
             None => self.store.viewed_keys(&wanted, Listing::Watch),
         };
-        let ViewedKeys { view, page: mut found, next_deadline, .. } =
+        let ViewedKeys { view, page: mut found, next_deadline: next_expiry, .. } =
             match listed.map_err(|it| self.unreadable(&it))? {
                 Ok(listed) => listed,
                 Err(Changes::Behind(clock)) => return without_keys(Status::Behind, &clock),
@@ -250,12 +250,7 @@ impl VnodeReader {
             deltas: (watch.deltas && (!asked.initial || expired_since.is_some()))
                 .then(|| self.deltas(table)),
         };
-        let mut page = Page {
-            changes: Vec::new(),
-            next: found.next.clone(),
-            next_expiry: next_deadline,
-            bytes,
-        };
+        let mut page = Page { changes: Vec::new(), next: found.next.clone(), next_expiry, bytes };
         let (is_rescan, confirmed) = (asked.expired_since_ms.is_some(), confirmed.get(&vnode));
         if is_rescan && watch.expiries && confirmed.is_none_or(Option::is_none) {
             (page.next, page.next_expiry) = (None, asked.expired_since_ms.map(Millis));
