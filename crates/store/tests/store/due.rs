@@ -288,7 +288,7 @@ fn a_plain_put_adds_no_entry_and_renewals_share_a_few() {
 #[test]
 fn a_counter_is_folded_once_its_incarnations_are_retired() {
     let mut sole = Sole::new();
-    let row = super::typed::row(&sole.node, "n", &Operation::Add(1));
+    let row = typed::row(&sole.node, "n", &Operation::Add(1));
     let mut sizes = Vec::new();
     for _ in 0..6 {
         sole.operate("n", None, Operation::Add(1));

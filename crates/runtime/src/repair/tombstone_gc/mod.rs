@@ -54,6 +54,7 @@ pub(crate) struct TombstoneGc {
 }
 
 impl TombstoneGc {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
     pub(crate) fn new(
         env: Arc<Env>,
         store: Store,

@@ -54,6 +54,7 @@ pub(crate) struct HealthMonitor {
 }
 
 impl HealthMonitor {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
     pub(crate) fn new(
         env: Arc<Env>,
         cluster: Arc<ClusterView>,
