@@ -140,6 +140,7 @@ pub enum CatalogMessage {
 
 /// Answers a [`CatalogMessage`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "sent every few seconds, and never stored")]
 pub enum CatalogReply {
     /// Joined, durably.
     Joined,
