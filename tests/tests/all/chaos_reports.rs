@@ -17,10 +17,11 @@ name = "small"
 about = "a short partition"
 shape = "three-dc"
 vnodes = 4
-sim = "6s"
+sim = "8s"
 heal = "30s"
 table = [{ name = "typed", policy = "typed" }, { name = "lww", policy = "lww" }]
-fault = [{ at = "3s", for = "2s", from = "eu", to = "*", kind = "cut" }]
+# A new cluster serves all its keys only once every replica has answered, so the cut comes later.
+fault = [{ at = "5s", for = "2s", from = "eu", to = "*", kind = "cut" }]
 
 [workload]
 clients = 6

@@ -102,7 +102,10 @@ async fn a_partition_undoes_no_delete_by_a_fold_or_in_a_session() -> Result<()> 
     let refusal = format!("{:#}", query(&spare).unwrap_err());
     assert!(refusal.contains("session"), "{refusal}");
     // Without folds, the sibling limit would refuse the last ones.
-    (0..550).for_each(|n| assert!(put(&spare, "notes/k", &format!("[{n}]")).0 < 300, "{n}"));
+    for n in 0..550 {
+        let (status, reply) = put(&spare, "notes/k?timeout=30s", &format!("[{n}]"));
+        assert!(status < 300, "{n}: {reply}");
+    }
 
     run(&cluster, "dev heal")?;
     cluster.wait_until_whole().await?;
