@@ -117,8 +117,6 @@ pub use replica_state::{
     EndedPull, Goods, OtherReplicas, PeerStanding, ReadClass, Standing, VnodeKind, VnodeState,
 };
 pub use rows::apply::Applied;
-#[doc(hidden)]
-pub use rows::load::WantedRow;
 pub use rows::read::{KEY_ROWS_EXAMINED, KeyPage, PAGE_BYTES, PAGE_ROWS_EXAMINED, Read, StorePage};
 pub use rows::reserve_dots::{Reserved, ReservedDot, Reserving};
 pub use rows::write::{LocalWrite, Minted, NewValue, WriteContext};
@@ -130,6 +128,8 @@ pub use sync::full_sync::Swept;
 pub use sync::pull::{PULL_ROWS_EXAMINED, PullSource, VnodePage};
 pub use sync::span_digests::HeldSpan;
 pub use sync::verify::{Digested, Inspected, VERIFIED_BYTES, VERIFIED_ROWS, Verifying};
+#[doc(hidden)]
+pub use tables::wanted::WantedRow;
 pub use vnode::feed::{ChangedVnodes, Interest, Subscription};
 pub use vnode::heat::{COUNTED_KEYS, Heat, VnodeLoad};
 pub use vnode::overwritten::OverwrittenExpiry;

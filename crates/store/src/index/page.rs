@@ -12,9 +12,9 @@ use super::{IndexPage, Indexer};
 use crate::error::StoreError;
 use crate::format::index_range::IndexRange;
 use crate::format::key::successor;
-use crate::rows::load::WantedRow;
 use crate::tables::dead_entries::DeadRun;
 use crate::tables::dead_ranges::{DeadRanges, ROWS_PER_SEEK};
+use crate::tables::wanted::WantedRow;
 
 /// A page ends after this many stale or expired entries, and at most as many wait for their removal.
 const MAX_DEAD: usize = 4_096;

@@ -5,7 +5,8 @@ use meridian_vfs::at_once;
 
 use super::Store;
 use crate::index::IndexScan;
-use crate::rows::load::{RowLoader, WantedRow};
+use crate::rows::load::RowLoader;
+use crate::tables::wanted::WantedRow;
 
 impl Store {
     fn loader(&self) -> RowLoader<'_> {

@@ -13,6 +13,7 @@ pub(crate) mod masks;
 mod merge_backlog;
 pub(crate) mod skip_cleared;
 pub(crate) mod table;
+pub(crate) mod wanted;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
