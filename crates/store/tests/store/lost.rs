@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use meridian_crdt::{Actor, Delta, Dot, Entry, VnodeClock};
+use meridian_crdt::{Actor, Dot, Entry, VnodeClock};
 use meridian_store::{
     EndedPull, OtherReplicas, PagePosition, PeerStanding, ReadClass, SyncPolicy, VnodeKind,
 };
@@ -199,7 +199,7 @@ fn check(store: &Store, case: &Case, what: &str) -> Vec<VnodeId> {
     anew
 }
 
-fn files(fs: &MemFs, ends: &[&str]) -> Vec<PathBuf> {
+pub(super) fn files(fs: &MemFs, ends: &[&str]) -> Vec<PathBuf> {
     let names = fs.list(Path::new(DIR)).unwrap();
     let wanted = names.into_iter().filter(|name| {
         name.extension().is_some_and(|end| ends.iter().any(|wanted| end == *wanted))
@@ -208,7 +208,7 @@ fn files(fs: &MemFs, ends: &[&str]) -> Vec<PathBuf> {
 }
 
 /// Whether a reported loss is one of the due index, which is built again from the rows.
-fn is_of_due_index(lost: &str) -> bool {
+pub(super) fn is_of_due_index(lost: &str) -> bool {
     lost.contains("due1-")
 }
 
@@ -415,51 +415,6 @@ fn what_nobody_else_has_is_written_anew_when_all_others_were_asked() {
     pull(&case.peers[0], &node);
     for (key, row) in &case.truth {
         assert_eq!(values(&case.peers[0].store.read(key).unwrap().row), values(row));
-    }
-}
-
-/// A delta that came before what its writer had seen leaves a context in its row. It covers what
-/// was replaced by an entry that is loose after a reset.
-fn with_context() -> (Node, RowKey, Delta, Dot) {
-    let node = Node::new(1);
-    let actor = Actor { node: NodeId(9), incarnation: Incarnation(9) };
-    let (first, second) = (Dot::new(actor, 1), Dot::new(actor, 2));
-    let row = node.row("ks.siblings", "k");
-    let value = Some(Bytes::from_static(b"v"));
-    let entry = Entry { dot: second, stamp: Hlc::new(NOW, 1), expires: None, value };
-    let delta = Delta { entry, context: [first].into_iter().collect() };
-    node.store.apply(&row, &delta, None, NOW).unwrap();
-    assert!(node.store.read(&row).unwrap().row.context().contains(first));
-    node.store.flush().unwrap();
-    (node, row, delta, first)
-}
-
-#[test]
-fn the_contexts_of_rows_go_with_their_clock() {
-    let (Node { fs, metadata, store, .. }, row, delta, first) = with_context();
-    store.close().unwrap();
-    for file in files(&fs, &["sst"]) {
-        let damaged = fs.crash_clone(CrashChoice::KeepEverything);
-        damaged.remove(&file).unwrap();
-        let (store, opened) =
-            open_with(1, &damaged, &metadata.crash_clone(), options(), 50).unwrap();
-        let version = store.read(&row).unwrap();
-        if opened.lost.iter().any(|lost| is_of_due_index(lost)) {
-            assert!(version.row.context().contains(first) && opened.reset_vnodes == 0);
-            while store.tend_due_index(NOW, 100).unwrap() {}
-            assert_eq!(store.due_entries(row.table).unwrap().others, 1);
-            continue;
-        }
-        assert!(version.row.is_empty() && version.clock.is_empty());
-        assert_eq!(opened.reset_vnodes, 1, "its table, or its clock");
-        // The delta again, if the row was what is left: it says what its writer had seen itself.
-        let mut blind = delta.clone();
-        blind.context = Context::default();
-        store.apply(&row, &blind, None, NOW).unwrap();
-        let version = store.read(&row).unwrap();
-        assert_eq!(version.row.entry(delta.entry.dot), Some(&delta.entry));
-        assert!(!version.row.context().contains(first));
-        // And what it covered is a sibling to whoever has it.
     }
 }
 

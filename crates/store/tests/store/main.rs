@@ -22,6 +22,7 @@ mod indexes;
 mod large_writes;
 mod lives;
 mod lost;
+mod lost_contexts;
 mod model;
 mod orders;
 mod passes;
