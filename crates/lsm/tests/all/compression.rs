@@ -120,8 +120,9 @@ fn with_bottom(compaction: Compaction) -> TreeConfig {
 fn a_level_with_another_one_below_is_compressed_as_before() {
     let leveled = Compaction::Leveled { l0_files: 2, l1_bytes: 100 << 10, factor: 3 };
     let (disk, db) = open(with_bottom(leveled));
-    for round in 0..24 {
-        fill(&db, round % 12, 12);
+    // Small flushes, because a tree of only a few batches has a single level.
+    for round in 0..96 {
+        fill(&db, round % 48, 48);
         while db.poll_job().unwrap() {}
     }
     let found = tables(&disk);
