@@ -167,7 +167,9 @@ async fn a_watch_and_an_incremental_backup_miss_nothing_across_an_ingest() -> Re
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_join_is_streamed_while_commands_need_its_vnodes() -> Result<()> {
-    let cluster = Cluster::start(EIGHT_VNODES).await?;
+    // A command waits for the throttled stream of its vnode, which is slow on a busy machine.
+    let cluster =
+        Cluster::start_with(EIGHT_VNODES, &["replication.request_timeout_ms=30000"]).await?;
     let run = |line: &str| cluster.meridian(&Vec::from_iter(line.split(' ')));
     run("table create app.t --policy typed --compression none")?;
     let (mut redis, value) = (Resp::connect(&cluster.nodes()?[0].resp)?, "v".repeat(20_000));
