@@ -13,15 +13,21 @@
 //! | `hints` | Hinted handoff |
 //! | `repair` | Anti-entropy, rebuild, verification, tombstone garbage collection |
 //! | `paxos` | Registers of keys, of the catalog and of layouts |
-//! | `coordinate` | Quorum reads and writes, atomic batches, merge functions |
+//! | `coordinate` | Quorum reads, sessions, failover, merge functions |
 //! | `cache` | The L2 cache in Redis or Memcached |
+//! | `command` | The internal form of requests and replies |
+//! | `read` | Values, typed keys, scans and index queries |
+//! | `write` | The write pipeline |
 //! | `migration` | Topology and replication factor changes |
-//! | `api` | The data API, the admin API and the router |
+//! | `watch` | Watches and their cursors |
+//! | `backup` | Exports, imports and lists of changes |
+//! | `admin` | The admin API |
+//! | `api` | The router, and operations that consist of several commands |
 //! | `node` | Wiring, lifecycle and dispatch |
 //!
 //! A subsystem consists of components. A component is a struct with private state and a handle
-//! to each component that it calls. Calls go upwards only through two traits, `net::Exchange` and
-//! `paxos::ChangeObserver`, and through the control plane's queue.
+//! to each component that it calls. Calls go upwards only through three traits, `net::Exchange`,
+//! `paxos::ChangeObserver` and `read::SiblingObserver`, and through the control plane's queue.
 //!
 //! Locks: a waiting request's own lock is the only one held while its actions run, and nothing
 //! called under it takes another request's lock.
@@ -32,9 +38,12 @@
     reason = "driver crate: nothing here depends on iteration order of standard maps"
 )]
 
+mod admin;
 mod api;
+mod backup;
 mod cache;
 mod cluster;
+mod command;
 mod coordinate;
 mod env;
 mod hints;
@@ -43,10 +52,13 @@ mod migration;
 mod net;
 mod node;
 mod paxos;
+mod read;
 mod repair;
 mod replica;
+mod watch;
+mod write;
 
-pub use api::admin::{BackupWorker, Condition, Lost};
+pub use admin::{BackupWorker, Condition, Lost};
 pub use cluster::KnownLayouts;
 pub use env::{
     ClockBehind, ForgettingSettings, Host, Linker, Network, NodeOptions, OwnFunctions,

@@ -10,13 +10,13 @@ use meridian_service::{
 };
 use meridian_types::ConsistencyLevel;
 
-use super::data::{
-    Action, Batch, Command, Mode, Origin, Replies, Reply, RequestPath, ValueCommand, ValueReply,
-    is_serial_assignment, only_command, scope_of,
-};
-use crate::coordinate::refused;
+use crate::command::{Action, Command, Reply, ValueCommand, ValueReply};
 use crate::net::operation_failed;
 use crate::replica::{data_program, is_on_items};
+use crate::write::{
+    Batch, Mode, Origin, Replies, RequestPath, is_serial_assignment, only_command, refused,
+    scope_of,
+};
 
 /// How the replies to a request's commands become its outcome.
 #[derive(Clone, Copy)]

@@ -22,11 +22,12 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use super::BoundedCounters;
-use super::data::{Batch, Command, Folder, Mode, Origin, RequestPath, ValueCommand, scope_of};
 use crate::cluster::ClusterView;
+use crate::command::{Command, ValueCommand};
 use crate::env::Env;
 use crate::net::operation_failed;
 use crate::replica::batch_program;
+use crate::write::{Batch, Folder, Mode, Origin, RequestPath, scope_of};
 
 /// Runs atomic batches over keys, items and bounded counters.
 pub(crate) struct MixedBatches {

@@ -8,8 +8,9 @@ use meridian_wire::client::DataOperation;
 use meridian_wire::v1::QueryIndexRequest;
 use prost::Message;
 
-use super::data::{Batch, Command, IndexQuery, Origin, Reply, RequestPath};
+use crate::command::{Command, IndexQuery, Reply};
 use crate::net::operation_failed;
+use crate::write::{Batch, Origin, RequestPath};
 
 const DEFAULT_LIMIT: usize = 100;
 

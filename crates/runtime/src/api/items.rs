@@ -10,11 +10,11 @@ use meridian_wire::v1::{ReadItemsRequest, WriteItemsRequest};
 use prost::Message;
 
 use super::adapter::transact_data;
-use super::data::{RequestPath, RowReader, quorum_of, scope_of};
 use crate::cluster::ClusterView;
-use crate::coordinate::undecided;
 use crate::env::Env;
 use crate::load::Budget;
+use crate::read::RowReader;
+use crate::write::{RequestPath, quorum_of, scope_of, undecided};
 
 /// Runs each call as a transaction on its partition.
 pub(crate) struct Items {

@@ -17,9 +17,9 @@ use meridian_store::Store;
 use tokio::sync::Mutex;
 
 use super::adapter::{transact, transact_all};
-use super::data::{Origin, RequestPath};
 use crate::env::{Env, millis};
 use crate::load::Budget;
+use crate::write::{Origin, RequestPath};
 
 /// The number of locks that the sources of moves share.
 const TURNS: usize = 256;

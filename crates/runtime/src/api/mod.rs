@@ -1,19 +1,18 @@
-//! The request API: the data API, the admin API, and the router above both.
+//! The request API: converts requests to commands, and routes them to the subsystems below.
 //!
 //! The router and the adapter own no state.
 //!
-//! Calls `env`, `cluster`, `load`, `coordinate`, `api::data` and `api::admin`.
+//! Calls `env`, `cluster`, `load`, `coordinate`, `read`, `write`, `backup` and `admin`.
 
 pub(crate) mod adapter;
-pub(crate) mod admin;
 mod batches;
 mod bounded;
 mod conflicts;
-pub(crate) mod data;
 mod indexes;
 mod items;
 mod lists;
 mod router;
+pub(crate) mod wait_line;
 
 pub(crate) use batches::MixedBatches;
 pub(crate) use bounded::{BoundedCounters, Sharing};

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use meridian_service::{CallContext, Outcome, Request, RequestError};
 
 use super::adapter;
-use super::admin::{
+use crate::admin::{
     Diagnostics, FunctionAdmin, HotSpots, LayoutAdmin, RepairAdmin, Schema, Status,
 };
-use super::data::{Origin, RequestPath};
+use crate::write::{Origin, RequestPath};
 
 /// Passes a request to the component that serves it.
 pub(crate) struct Router {

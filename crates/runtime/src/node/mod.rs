@@ -31,7 +31,7 @@ use meridian_vfs::Fs;
 use meridian_wire::replica::PROTOCOL;
 use parking_lot::Mutex;
 
-use crate::api::admin::BackupWorker;
+use crate::admin::BackupWorker;
 use crate::cluster::ClusterProtocol;
 use crate::env::{
     Clock, DiskReserve, Host, NodeOptions, Scope, Spawner, StartError, StopError, Tasks,

@@ -21,11 +21,11 @@ use meridian_wire::replica::{
 };
 use meridian_wire::v1::{DiscoveryRequest, DiscoveryResponse};
 
-use crate::api::admin::Operations;
-use crate::api::data::{Folder, Origin, RequestPath, WaitLineHost, WatchSource};
+use crate::admin::Operations;
+use crate::api::wait_line::WaitLineHost;
 use crate::api::{Router, adapter};
 use crate::cluster::{ClusterView, Peer};
-use crate::coordinate::{BatchCoordinator, Follower, Merger, PendingWrites, SnapshotReads, Stager};
+use crate::coordinate::{Merger, SnapshotReads};
 use crate::env::{ControlEvent, Env, Host, Spawner, account, with_merge_report};
 use crate::load::{Budget, Load};
 use crate::migration::{CatalogServer, VnodeMigration};
@@ -35,6 +35,10 @@ use crate::net::{
 use crate::paxos::{Acceptor, CatalogSync};
 use crate::repair::RepairServer;
 use crate::replica::ReplicaServer;
+use crate::watch::WatchSource;
+use crate::write::{
+    BatchCoordinator, Folder, Follower, Origin, PendingWrites, RequestPath, Stager,
+};
 
 /// Takes messages from the links.
 pub(crate) struct WeakPeerHandler(pub(crate) Weak<PeerHandler>);

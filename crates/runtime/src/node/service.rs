@@ -17,11 +17,10 @@ use meridian_wire::v1;
 
 use super::Node;
 use super::resume::{ResumingWaiter, ResumingWatch};
-use crate::api::adapter;
-use crate::api::data::Origin;
-use crate::api::query_index;
+use crate::api::{adapter, query_index};
 use crate::env::{account, with_merge_report};
 use crate::load::{interruption, note_published, sequences_write};
+use crate::write::Origin;
 
 /// Whether a request that fails halfway may have changed something.
 fn may_write(request: &Request) -> bool {

@@ -7,7 +7,7 @@ use meridian_service::Finding;
 use meridian_types::DcId;
 
 use super::Node;
-use crate::api::admin::Condition;
+use crate::admin::Condition;
 use crate::cluster::Peer;
 use crate::env::ClockBehind;
 use crate::net::Misplaced;

@@ -7,26 +7,19 @@ use meridian_store::{Batches, HintLog, Opened, Registers, Store};
 use super::control::ControlPlane;
 use super::generation::Blueprint;
 use super::peer_handler::PeerHandler;
-use crate::api::admin::{
+use crate::admin::{
     BackupAdmin, CacheAdmin, Diagnostics, FunctionAdmin, Gauges, Handlers, HealthMonitor,
     HintAdmin, HotSpots, IndexAdmin, KeyspaceAdmin, LayoutAdmin, Maintenance, NodeList, Operations,
     Overview, RateAdmin, RepairAdmin, ReplicaSurvey, ReplicationWait, Routes, Schema,
     SettingsAdmin, Status, Streams, UserAdmin, UserReplica, VnodeAdmin,
 };
-use crate::api::data::{
-    AtomicBatches, ChangeLister, Claims, Committer, Dispatcher, Drain, Exporter, Folder, Importer,
-    Planner, PutContexts, Reads, RequestPath, Resolver, RowEvaluator, RowReader, Scans,
-    SerialBatches, SerialOps, SerialUpkeep, SiblingCaps, Surveyor, TableActivity, TypedReads,
-    Validator, WaitLineHost, WaitLines, WatchSource, Watches,
-};
+use crate::api::wait_line::{WaitLineHost, WaitLines};
 use crate::api::{BoundedCounters, Conflicts, Items, ListMoves, MixedBatches, Router, Sharing};
+use crate::backup::{ChangeLister, Exporter, Importer, TableActivity};
 use crate::cache::L2;
 use crate::cluster::{ClusterProtocol, ClusterView, KnownTopology, Peers, Removals};
-use crate::coordinate::{
-    BatchCoordinator, Batchlog, Follower, HoldResolver, IntentCalls, Intents, LeaderRouter,
-    Leadership, Merger, Offers, PendingWrites, Prober, ReadCoordinator, ReplicatedParts, Sequencer,
-    SnapshotReads, StagedBatches, Stager, WriteCoordinator,
-};
+use crate::command::Resolver;
+use crate::coordinate::{Merger, ReadCoordinator, SnapshotReads};
 use crate::env::{Env, Health, StartError};
 use crate::hints::{Handoff, HandoffPause, Hints};
 use crate::load::Load;
@@ -40,11 +33,20 @@ use crate::paxos::{
     Acceptor, CatalogSync, LayoutChain, LayoutLearner, ObserverSlot, Proposer, Reconfiguration,
     TableModes,
 };
+use crate::read::{Reads, RowReader, Scans, TypedReads};
 use crate::repair::{
     ActorRetirement, AntiEntropy, CatchUp, Completeness, Gaps, PendingFloor, RebuildState,
     Rebuilder, ReceiptExpiry, RepairServer, Reporter, TombstoneGc, Verifier,
 };
 use crate::replica::{Evaluator, Replica, ReplicaServer, Votes, Witness};
+use crate::watch::{WatchSource, Watches};
+use crate::write::{
+    AtomicBatches, BatchCoordinator, Batchlog, Claims, Committer, Dispatcher, Drain, Folder,
+    Follower, HoldResolver, IntentCalls, Intents, LeaderRouter, Leadership, Offers, PendingWrites,
+    Planner, Prober, PutContexts, ReplicatedParts, RequestPath, RowEvaluator, Sequencer,
+    SerialBatches, SerialOps, SerialUpkeep, SiblingCaps, StagedBatches, Stager, Surveyor,
+    Validator, WriteCoordinator,
+};
 
 /// Builds a component from clones of the handles that it depends on, followed by its own arguments.
 macro_rules! build {

@@ -2,7 +2,7 @@
 //! (`docs/internals/paxos.md`).
 //!
 //! Owns the acceptor and proposer state. Any node may propose, whether or not it is a replica. A
-//! key's register holds its last decided write, which `api/data` applies to the rows. A new catalog or layout
+//! key's register holds its last decided write, which `write` applies to the rows. A new catalog or layout
 //! reaches the higher subsystems through the [`ChangeObserver`] that the node installs.
 //!
 //! Calls `env`, `cluster`, `net`, `load`, `replica` and `repair`.

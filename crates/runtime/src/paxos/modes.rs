@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use meridian_gossip::Gossip;
 use meridian_register::{Encoded, KeyState, Votes};
+use meridian_service::RequestError;
 use meridian_store::{RegisterError, Registers};
 use meridian_types::{NodeId, TableId};
 use parking_lot::RwLock;
 
 use super::decision::is_separate;
 use super::key::OF_THE_VNODE;
-use crate::cluster::ClusterView;
+use crate::cluster::{ClusterView, TableRef};
 use crate::env::{ControlEvent, Env, Health, Host, Spawner};
 
 /// The gossip keys, enough for the most tables that a cluster can have. A value has eight hexadecimal
@@ -80,6 +81,19 @@ impl TableModes {
             this.health.note_storage_failure(&error);
         }
         this
+    }
+
+    /// Refuses a table whose SERIAL values are not in its rows.
+    pub(crate) fn check_converted(&self, table: &TableRef) -> Result<(), RequestError> {
+        if self.of(table.def.id).is_none_or(|mode| mode == Mode::Converted) {
+            return Ok(());
+        }
+        let name = &table.def.name;
+        let why = format!(
+            "{name} keeps SERIAL values outside its rows, as early 0.1.0 did; run `meridian \
+             table alter {name} --convert-serial` first"
+        );
+        Err(RequestError::InvalidArgument { what: "table", why })
     }
 
     /// Loads the marks. The first start with votes of the first release derives them from those.

@@ -17,12 +17,13 @@ use meridian_wire::v1::{AddBoundedRequest, BoundedRefusal, BoundedResponse, GetB
 
 pub(crate) use self::sharing::Sharing;
 use super::adapter::transact_data;
-use super::data::{Origin, RequestPath, Scans};
 use crate::cluster::{ClusterView, TableRef};
 use crate::env::{Env, millis};
 use crate::load::Budget;
 use crate::net::operation_failed;
+use crate::read::Scans;
 use crate::replica::{has_settled_datacenters, reclaim_program};
+use crate::write::{Origin, RequestPath};
 
 /// The number of keys that one call of `ReclaimBounded` examines, all at once.
 const PAGE_KEYS: usize = 64;
@@ -52,7 +53,7 @@ impl BoundedCounters {
         Self { env, cluster, path, scans }
     }
 
-    pub(super) fn check(table: &TableRef) -> Result<(), RequestError> {
+    pub(crate) fn check(table: &TableRef) -> Result<(), RequestError> {
         if !table.is_typed() || table.item_policy.is_some() {
             let why = "cannot hold bounded counters; use a table with the policy `typed`";
             return Err(invalid("table", format!("{} {why}", table.def.name)));

@@ -17,9 +17,10 @@ use meridian_wire::records::{MAX_IMPORTED, Record, Records, to_base64};
 
 use super::nodes::{Gathered, Wanted};
 use super::{Call, Conflicts, decode, decode_cursor, invalid};
-use crate::api::data::{cursor_of, same_table};
+use crate::backup::same_table;
 use crate::env::millis;
 use crate::net::operation_failed;
+use crate::read::cursor_of;
 
 /// A response ends with the record that brings it to this size.
 const RESPONSE_BYTES: usize = 1 << 20;

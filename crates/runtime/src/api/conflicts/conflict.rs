@@ -13,7 +13,7 @@ use meridian_wire::records::to_base64;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Call, Conflicts};
-use crate::api::data::{SiblingName, Versions, key_and_sort_key, name_sibling};
+use crate::read::{SiblingName, Versions, key_and_sort_key, name_sibling};
 
 /// A reply has at most this much of one value, and of all values of a conflict.
 const VALUE_BYTES: usize = 64 << 10;

@@ -13,7 +13,7 @@ use prost::Message;
 
 use super::nodes::Wanted;
 use super::{Call, Conflicts, MAX_ROW_NAME_BYTES, decode, decode_cursor, invalid};
-use crate::api::data::cursor_of;
+use crate::read::cursor_of;
 
 const DEFAULT_LIMIT: usize = 100;
 const PAGE_BYTES: usize = 1 << 20;

@@ -15,12 +15,13 @@ use meridian_types::{ConflictPolicy, ConsistencyLevel, Limits, RingPosition, Tab
 use meridian_wire::records::from_base64;
 
 use super::Items;
-use super::data::{RequestPath, Scans, key_and_sort_key, position_of, scope_of};
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::Merger;
 use crate::env::{Env, Host, Spawner};
 use crate::load::Budget;
 use crate::net::Rpc;
+use crate::read::{Scans, key_and_sort_key, position_of};
+use crate::write::{RequestPath, scope_of};
 
 /// The engine stores no longer key, whatever `limits.key_bytes` is or was.
 const MAX_ROW_NAME_BYTES: usize = 64 << 10;

@@ -18,9 +18,9 @@ use meridian_wire::records::to_base64;
 
 use super::backup::decode_records;
 use super::{Call, Conflicts, decode, invalid};
-use crate::api::data::{cursor_of, position_of};
 use crate::env::Spawner;
 use crate::net::operation_failed;
+use crate::read::{cursor_of, position_of};
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -24,8 +24,10 @@ use super::conflict::{Found, HASH_BYTES, name_of};
 use super::nodes::Wanted;
 use super::{Call, Conflicts, invalid};
 use crate::api::adapter::transact;
-use crate::api::data::{Action, Batch, Command, Origin, ValueCommand, name_sibling};
+use crate::command::{Action, Command, ValueCommand};
 use crate::net::operation_failed;
+use crate::read::name_sibling;
+use crate::write::{Batch, Origin};
 
 /// How often the conditional write of an unchanged key is tried.
 const MAX_ATTEMPTS: usize = 4;

@@ -19,7 +19,7 @@ use prost::Message;
 use super::ReadCoordinator;
 use super::divergence::{DivergedKeys, Divergence};
 use crate::cluster::TableRef;
-use crate::coordinate::{MaybeSession, raised_read_error};
+use crate::coordinate::session::{MaybeSession, raised_read_error};
 use crate::load::Budget;
 use crate::replica::ReplicaServer;
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use meridian_store::Store;
 
-use super::Merger;
+use super::functions::Merger;
 use crate::cluster::ClusterView;
 use crate::env::{Env, Host, Spawner};
 use crate::load::Load;

@@ -18,7 +18,6 @@ use parking_lot::Mutex;
 use super::change::TopologyChanges;
 use super::replication::ReplicationFactors;
 use crate::cluster::ClusterView;
-use crate::coordinate::Batchlog;
 use crate::env::{ControlEvent, Env, Health, Host, Spawner};
 use crate::hints::Hints;
 use crate::load::Load;
@@ -26,6 +25,7 @@ use crate::net::{Caller, Rpc, encode};
 use crate::paxos::{LayoutChain, Reconfiguration};
 use crate::repair::{AntiEntropy, RebuildState};
 use crate::replica::Replica;
+use crate::write::Batchlog;
 
 /// Performs this node's part in vnode migrations.
 pub(crate) struct VnodeMigration {

@@ -1,0 +1,144 @@
+//! Tells a continuous backup which tables have had writes, with one message per node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::future::join_all;
+use meridian_service::{CallContext, RequestError};
+use meridian_store::Store;
+use meridian_types::{Incarnation, NodeId};
+use meridian_wire::operations::{
+    AdminOperation, GetTableActivityRequest, GetTableActivityResponse,
+};
+use meridian_wire::records::{FORMAT, incarnation_name};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::backup::export::Exporter;
+use crate::cluster::{ClusterView, TableRef};
+use crate::env::{Env, Host, Spawner};
+use crate::net::Rpc;
+
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Serves `GetTableActivity`.
+pub(crate) struct TableActivity {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    exporter: Arc<Exporter>,
+    /// Tells this store's write marks from those before a restart. It is drawn on first use.
+    start: OnceLock<u64>,
+    first_incarnation: OnceLock<Incarnation>,
+}
+
+impl TableActivity {
+    pub(crate) const fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        exporter: Arc<Exporter>,
+    ) -> Self {
+        Self {
+            env,
+            store,
+            cluster,
+            rpc,
+            exporter,
+            start: OnceLock::new(),
+            first_incarnation: OnceLock::new(),
+        }
+    }
+
+    pub(crate) async fn get(
+        self: Arc<Self>,
+        context: CallContext,
+        request: GetTableActivityRequest,
+    ) -> Result<GetTableActivityResponse, RequestError> {
+        let own = self.incarnations().await;
+        let peers =
+            Vec::from_iter(self.cluster.others().map(|it| it.id).filter(|_| !request.local));
+        let answers =
+            join_all(Vec::from_iter(peers.iter().map(|node| self.ask(&context, *node)))).await;
+        let (mut response, start) =
+            (GetTableActivityResponse::default(), self.start.get_or_init(|| self.env.random()));
+        let mut answered = BTreeMap::from([(self.env.id(), own)]);
+        response.backup_format = FORMAT;
+        for (node, answer) in peers.iter().zip(&answers) {
+            let Some(answer) = answer else { continue };
+            answered.insert(*node, answer.incarnations.clone());
+            response.backup_format = response.backup_format.min(answer.backup_format);
+        }
+        let (mut refusing, mut surveyed) = (BTreeSet::new(), None);
+        for def in self.store.catalog().tables() {
+            let theirs = Vec::from_iter(
+                answers.iter().map(|it| it.as_ref()?.digests.get(def.name.as_str())),
+            );
+            let all =
+                format!("{start} {} {:?} {theirs:?}", def.id.0, self.store.write_mark(def.id));
+            response.digests.insert(def.name.to_string(), format!("{:x}", xxh3_64(all.as_bytes())));
+            if !request.local
+                && let Ok(table) = self.cluster.table(&def.name)
+                && surveyed.replace(def.keyspace) != Some(def.keyspace)
+            {
+                self.exporter.survey(&table, (&mut BTreeSet::new(), &mut refusing));
+                self.describe_keyspace(&table, &answered, &mut response);
+            }
+        }
+        response.residencies = crate::cluster::residencies(&self.store.catalog());
+        response.incarnations = answered.values().flatten().cloned().collect();
+        let silent = peers.into_iter().filter(|node| !answered.contains_key(node));
+        (response.silent, response.refusing) =
+            (self.exporter.names(silent), self.exporter.names(refusing));
+        Ok(response)
+    }
+
+    /// Adds the incarnations of a keyspace's replicas, and whether the silent ones form a quorum.
+    fn describe_keyspace(
+        &self,
+        table: &TableRef,
+        answered: &BTreeMap<NodeId, Vec<String>>,
+        response: &mut GetTableActivityResponse,
+    ) {
+        let (mut nodes, mut has_silent_quorum) = (BTreeSet::<NodeId>::new(), false);
+        for segment in table.keyspace.segments().iter() {
+            let replicas = self.cluster.readable(table, segment.vnode);
+            let local = replicas.in_dc(self.env.dc());
+            let voters = if local.is_empty() { replicas.all() } else { local };
+            let silent = voters.iter().filter(|node| !answered.contains_key(node)).count();
+            has_silent_quorum |= 2 * silent > voters.len();
+            nodes.extend(replicas.all());
+        }
+        let name = &table.keyspace.def.name;
+        let incarnations = nodes.iter().filter_map(|node| answered.get(node)).flatten();
+        response.replica_incarnations.extend(incarnations.map(|it| format!("{name}/{it}")));
+        response.silent_keyspaces.extend(has_silent_quorum.then(|| name.clone()));
+    }
+
+    /// A full disk must not prevent a backup, so the first incarnation may be missing.
+    async fn incarnations(self: &Arc<Self>) -> Vec<String> {
+        if self.first_incarnation.get().is_none()
+            && let Ok(Ok(first)) = self.off_thread(|this| this.store.first_incarnation()).await
+        {
+            self.first_incarnation.get_or_init(|| first);
+        }
+        let (first, current) = (self.first_incarnation.get(), self.store.actor().incarnation);
+        first.into_iter().chain([&current]).map(|it| incarnation_name(self.env.id(), *it)).collect()
+    }
+
+    async fn ask(&self, context: &CallContext, node: NodeId) -> Option<GetTableActivityResponse> {
+        self.cluster.is_alive(node).then_some(())?;
+        let context = CallContext { timeout: PEER_TIMEOUT, ..*context };
+        let call = GetTableActivityRequest { local: true }.to_call(None);
+        let reply = self.rpc.forward_operation(&context, node, &call, true).await.ok()?;
+        GetTableActivityRequest::decode_response(reply).ok()
+    }
+}
+
+impl Spawner for TableActivity {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}

@@ -1,0 +1,120 @@
+//! Resolves the TTLs and causal contexts of commands.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_crdt::{Context, ContextToken, Row, TokenKey, TokenScope};
+use meridian_evaluator::{distinct_values, new_deadline};
+use meridian_service::{ReadValue, RequestError};
+use meridian_store::WriteContext;
+use meridian_types::{ConflictPolicy, ConsistencyLevel, ReadClass};
+
+use super::model::{Action, ValueCommand};
+use crate::cluster::TableRef;
+use crate::env::Env;
+use crate::replica::Edit;
+
+/// An edit of a row, and the values that it replaces.
+#[derive(Clone)]
+pub(crate) struct RowEdit {
+    pub(crate) edit: Edit,
+    pub(crate) context: WriteContext,
+}
+
+/// Applies default TTLs, and seals and opens causal contexts.
+pub(crate) struct Resolver {
+    env: Arc<Env>,
+    token_key: TokenKey,
+}
+
+impl Resolver {
+    pub(crate) fn new(env: Arc<Env>) -> Self {
+        Self {
+            token_key: TokenKey::derive(&env.options().secret).accepting(env.accepted_secret()),
+            env,
+        }
+    }
+
+    pub(crate) fn token_key(&self) -> &TokenKey {
+        &self.token_key
+    }
+
+    /// The live values of a row now. Equal siblings appear once, with the latest of their deadlines.
+    pub(crate) fn visible_values(&self, row: &Row) -> Vec<ReadValue> {
+        distinct_values(row.for_readers().live(self.env.wall()))
+    }
+
+    pub(crate) fn seal(&self, table: &TableRef, key: &[u8], context: &Context) -> Bytes {
+        let scope = TokenScope { table: table.def.id, key };
+        ContextToken::seal(&self.token_key, scope, context).into_bytes().into()
+    }
+
+    /// The sealed context for a command's reply, if the command asks for one.
+    pub(crate) fn reply_context(
+        &self,
+        table: &TableRef,
+        command: &ValueCommand,
+        seen: &Context,
+    ) -> Option<Bytes> {
+        command.with_context.then(|| self.seal(table, &command.key, seen))
+    }
+
+    /// A context for clients that always send one back. A write to a typed table merges with what
+    /// it has not seen, so the context can be empty.
+    pub(crate) fn nothing_seen(&self, table: &TableRef, key: &[u8]) -> Bytes {
+        self.seal(table, key, &Context::default())
+    }
+
+    /// Authenticates the context of a command.
+    pub(crate) fn open_context(
+        &self,
+        table: &TableRef,
+        command: &ValueCommand,
+    ) -> Result<Option<Context>, RequestError> {
+        let Some(token) = &command.context else { return Ok(None) };
+        let scope = TokenScope { table: table.def.id, key: &command.key };
+        Ok(Some(ContextToken::open(&self.token_key, scope, token)?))
+    }
+
+    /// What an action does to a key's value; `None` for a get.
+    pub(crate) fn edit(&self, table: &TableRef, action: &Action) -> Option<Edit> {
+        Some(match action {
+            Action::Get => return None,
+            Action::Put { value, expiry } => {
+                let default = table.def.options.default_end(self.env.wall());
+                Edit::Put { value: value.clone(), expires: new_deadline(*expiry, default) }
+            }
+            Action::Delete { .. } => Edit::Delete,
+            Action::Touch(expiry) => Edit::Touch(new_deadline(*expiry, None).flatten()),
+        })
+    }
+
+    /// As [`Self::edit`], for a row. Without a context a put adds a sibling, whereas a delete
+    /// removes the siblings that it finds.
+    pub(crate) fn row_edit(
+        &self,
+        table: &TableRef,
+        command: &ValueCommand,
+    ) -> Result<Option<RowEdit>, RequestError> {
+        let has_siblings = table.def.options.policy == ConflictPolicy::Siblings;
+        let context = match self.open_context(table, command)? {
+            Some(seen) => WriteContext::Seen(seen),
+            None if has_siblings && command.value().is_none() => WriteContext::WhatIsHere,
+            None => WriteContext::None,
+        };
+        Ok(self.edit(table, &command.action).map(|edit| RowEdit { edit, context }))
+    }
+}
+
+/// The part of a reader's context that a write may replace. At ONE no other replica has confirmed
+/// what this one lacks, so the context must not cover that.
+pub(crate) fn confirmed_context(
+    table: &TableRef,
+    level: ConsistencyLevel,
+    row: &Row,
+    seen: Context,
+) -> Context {
+    let is_unconfirmed = ReadClass::of(level) == ReadClass::One
+        && table.def.options.policy == ConflictPolicy::Siblings;
+    is_unconfirmed.then(|| row.lineage(&seen)).flatten().unwrap_or(seen)
+}

@@ -1,0 +1,275 @@
+//! Index queries: collects candidates from the replicas' indexes, and validates each with a read.
+//!
+//! A key's position is the lowest entry of its matching values after the cursor. A page holds the keys
+//! whose positions lie between two cursors, whichever entry led to them.
+//!
+//! A merged value may have no entry while replicas differ. So candidates are complete only after a
+//! sweep over the keys on which they differ, which can take several rounds and requests.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_crdt::typed::items::split_name;
+use meridian_service::{RequestError, Results, Transacting, Transaction};
+use meridian_store::{IndexBound, IndexRange};
+use meridian_types::{ConsistencyLevel, Millis, TableName, VnodeId};
+use meridian_wire::client::DataOperation;
+use meridian_wire::v1::index_cursor::Sweep;
+use meridian_wire::v1::{IndexMatch, QueryIndexResponse, ReadItemsRequest};
+use prost::Message;
+
+use super::query_cursor::QueryCursor;
+use super::scan::Scans;
+use crate::cluster::TableRef;
+use crate::command::{
+    IndexQuery, MAX_ANSWER_BYTES, Reply, confirmed_context, read_in_order, unexpected_reply,
+};
+use crate::coordinate::{DivergedKeys, MaybeSession};
+use crate::env::account;
+use crate::load::Budget;
+use crate::replica::data_program;
+
+/// How often a page asks for candidates before it ends short.
+const MAX_ROUNDS: usize = 8;
+
+/// The minimum number of candidates of a round after the first.
+const REFILL: usize = 128;
+
+/// A sweep advances by this many keys even if its time is up.
+const MIN_SWEPT: usize = 32;
+
+/// Runs a read-only transaction on a vnode of the query's table, within its session.
+type ReadItems<'a> = &'a (dyn Fn((VnodeId, Transaction)) -> Transacting<'a, Reply> + Sync);
+
+/// An [`IndexQuery`] that fits the definition of its index.
+struct Query<'a> {
+    read_items: ReadItems<'a>,
+    range: IndexRange,
+    cursor: QueryCursor,
+    limit: usize,
+    level: ConsistencyLevel,
+    with_context: bool,
+}
+
+impl<'a> Query<'a> {
+    fn new(
+        (request, read_items): (&IndexQuery, ReadItems<'a>),
+        field: &str,
+    ) -> Result<Self, RequestError> {
+        let invalid = |what, why: &str| RequestError::InvalidArgument { what, why: why.to_owned() };
+        let IndexQuery { bounds: (ref lower, ref upper), limit, level, with_context, .. } =
+            *request;
+        let range = IndexRange::new(field, lower, upper).map_err(|why| invalid("bounds", why))?;
+        let cursor = match &request.cursor {
+            None => QueryCursor::default(),
+            Some(bytes) => QueryCursor::decode(bytes, &range).ok_or_else(|| {
+                invalid("cursor", "use that of the previous page of the same query")
+            })?,
+        };
+        Ok(Self { read_items, range, cursor, limit, level, with_context })
+    }
+}
+
+/// A matching key, with the lowest and the highest entry of its values.
+struct Hit {
+    position: Bytes,
+    highest: Bytes,
+    found: IndexMatch,
+}
+
+type Validated = Result<Option<Hit>, RequestError>;
+
+impl Scans {
+    pub(crate) async fn query(
+        &self,
+        budget: &Budget,
+        table: &Arc<TableRef>,
+        request: (&IndexQuery, ReadItems<'_>),
+        session: MaybeSession<'_>,
+    ) -> Result<QueryIndexResponse, RequestError> {
+        let field = table.indexed_field(&request.0.index)?;
+        let page =
+            self.matches(budget, (table, field), &Query::new(request, field)?, session).await?;
+        // The writes that made other keys stop matching are in no entry.
+        if let Some(session) = session {
+            session.note_keyspace(&table.keyspace, request.0.level);
+        }
+        Ok(page)
+    }
+
+    async fn matches(
+        &self,
+        budget: &Budget,
+        index @ (table, _): (&TableRef, &str),
+        query: &Query<'_>,
+        session: MaybeSession<'_>,
+    ) -> Result<QueryIndexResponse, RequestError> {
+        let pause_at = budget.half(self.env.now()).deadline();
+        let (mut hits, mut keys) = (Vec::<Hit>::new(), BTreeSet::new());
+        let (mut after, mut sweep) = (query.cursor.after.clone(), query.cursor.sweep.clone());
+        let mut room = MAX_ANSWER_BYTES;
+        for round in (0..MAX_ROUNDS).take_while(|it| *it == 0 || self.env.now() <= pause_at) {
+            let mut range = query.range.entries();
+            range.start = range.start.max([&after[..], &[0]].concat().into());
+            let limit = if round == 0 { query.limit } else { query.limit.max(REFILL) };
+            let swept = sweep.take().unwrap_or_default();
+            let (reads, wanted) = (&self.read_coordinator, (range.clone(), limit, swept.from));
+            let mut candidates =
+                reads.index_candidates(budget, index, wanted, query.level, session).await?;
+            let diverged = (std::mem::take(&mut candidates.diverged), pause_at);
+            let (mut positions, next) = self.sweep(budget, table, query, diverged, session).await?;
+            positions.retain(|entry| range.contains(entry));
+            positions.extend(swept.entries);
+            candidates.add(positions, swept.last, limit);
+            if let Some(from) = next {
+                // The index entries are kept too, because other replicas may answer the next round.
+                let entries = Vec::from_iter(candidates.entries);
+                sweep = Some(Sweep { from, entries, last: candidates.last });
+                continue;
+            }
+            let (mut entries, mut new_keys) = (Vec::new(), Vec::new());
+            for entry in candidates.entries {
+                if let Some(key) = IndexRange::key_of(&entry).filter(|it| keys.insert(it.clone())) {
+                    entries.push(entry);
+                    new_keys.push(key);
+                }
+            }
+            let reads =
+                new_keys.into_iter().map(|key| self.validate(budget, table, query, key, session));
+            let results = read_in_order(reads, room, size).await;
+            let is_full = results.len() < entries.len();
+            let last =
+                if is_full { entries[..results.len()].last().cloned() } else { candidates.last };
+            for result in results {
+                room = room.saturating_sub(size(&result));
+                hits.extend(result?);
+            }
+            let Some(last) = last else { return Ok(page_of(query, hits, None, None)) };
+            after = last;
+            let has_enough = hits.iter().filter(|it| it.position <= after).count() >= query.limit;
+            if has_enough || is_full || room < MAX_ANSWER_BYTES / 2 {
+                break;
+            }
+        }
+        Ok(page_of(query, hits, Some(after), sweep))
+    }
+
+    /// Reads keys that may have no entry. Returns the positions of those that match, and where the
+    /// sweep continues.
+    async fn sweep(
+        &self,
+        budget: &Budget,
+        table: &TableRef,
+        query: &Query<'_>,
+        (diverged, pause_at): (DivergedKeys, Millis),
+        session: MaybeSession<'_>,
+    ) -> Result<(Vec<Bytes>, Option<Bytes>), RequestError> {
+        let reads = diverged.keys().into_iter().enumerate().map_while(|(count, key)| {
+            (count < MIN_SWEPT || self.env.now() <= pause_at).then_some(async move {
+                let hit = self.validate(budget, table, query, key, session).await;
+                hit.map(|hit| hit.map(|hit| hit.position))
+            })
+        });
+        let results = read_in_order(reads, MAX_ANSWER_BYTES, |_| 0).await;
+        let next = diverged.next_after(results.len());
+        Ok((results.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?, next))
+    }
+
+    /// Reads a candidate as a get does, but never from the L2 cache.
+    async fn validate(
+        &self,
+        budget: &Budget,
+        table: &TableRef,
+        query: &Query<'_>,
+        key: Bytes,
+        session: MaybeSession<'_>,
+    ) -> Validated {
+        if query.cursor.has_returned(&key) {
+            return Ok(None);
+        }
+        account::charge_examined(1);
+        let found = match table.item_policy {
+            Some(_) => Box::pin(self.read_item(table, query, &key)).await?,
+            None => self.read_key(budget, table, query, key.clone(), session).await?,
+        };
+        let entries =
+            found.values.iter().filter_map(|it| query.range.matching_entry(&key, &it.value));
+        let mut entries = BTreeSet::from_iter(entries.filter(|it| *it > query.cursor.after));
+        let bounds = entries.first().cloned().zip(entries.pop_last());
+        Ok(bounds.map(|(position, highest)| Hit { position, highest, found }))
+    }
+
+    async fn read_item(
+        &self,
+        table: &TableRef,
+        query: &Query<'_>,
+        name: &Bytes,
+    ) -> Result<IndexMatch, RequestError> {
+        let (mut found, mut read) = (IndexMatch::default(), ReadItemsRequest::default());
+        let Some((key, sort_key)) = split_name(name) else { return Ok(found) };
+        (read.partition, read.sort_keys, read.with_context) =
+            (key.clone(), vec![sort_key], query.with_context);
+        let program = data_program(ReadItemsRequest::NAME, &read.encode_to_vec());
+        let mut read =
+            Transaction::new(table.def.name.clone(), vec![key.clone()], program, query.level);
+        read.read_only = true;
+        let reply = (query.read_items)((self.store.vnode_of(&key), read)).await?.into_program()?;
+        let Some(Results::Replies(page)) = reply.results else { return Err(unexpected_reply()) };
+        if let Some(mut item) = ReadItemsRequest::decode_response(page)?.items.pop() {
+            self.row_reader.merge_item(table, (&key, &mut item), true).await?;
+            (found.key, found.sort_key, found.version) = (key, Some(item.sort_key), item.version);
+            (found.values, found.context) = (item.values, item.context);
+        }
+        Ok(found)
+    }
+
+    async fn read_key(
+        &self,
+        budget: &Budget,
+        table: &TableRef,
+        query: &Query<'_>,
+        key: Bytes,
+        session: MaybeSession<'_>,
+    ) -> Result<IndexMatch, RequestError> {
+        let (call, &Query { level, with_context, .. }) = (budget.left(self.env.now()), query);
+        let done =
+            self.row_reader.read(&call, table, key.clone(), level, with_context, session).await?;
+        let values = match self.row_reader.shown_values(table, &key, &done.row).await {
+            // As in a scan, one key must not block all later pages.
+            Err(RequestError::NotMerged { .. }) => self.resolver.visible_values(&done.row),
+            shown => shown?,
+        };
+        let seen = done.reader.filter(|_| with_context);
+        let seen = seen.map(|seen| confirmed_context(table, level, &done.row, seen));
+        let mut found = IndexMatch::default();
+        found.context = seen.map(|seen| self.resolver.seal(table, &key, &seen));
+        (found.key, found.values) = (key, values.into_iter().map(Into::into).collect());
+        Ok(found)
+    }
+}
+
+/// Cuts the hits, which are complete up to `last`, to one page. A sweep starts at `last`, and only
+/// if the hits up to there do not fill the page.
+fn page_of(
+    query: &Query<'_>,
+    mut hits: Vec<Hit>,
+    mut last: Option<Bytes>,
+    sweep: Option<Sweep>,
+) -> QueryIndexResponse {
+    hits.sort_unstable_by(|a, b| a.position.cmp(&b.position));
+    if let Some([cut, _, ..]) = hits.get(query.limit - 1..) {
+        last = last.into_iter().chain([cut.position.clone()]).min();
+    }
+    let mut page = QueryIndexResponse::default();
+    if let Some(last) = last {
+        hits.retain(|hit| hit.position <= last);
+        page.next = Some(query.cursor.next(last, hits.iter().map(|hit| &hit.highest), sweep));
+    }
+    page.matches = hits.into_iter().map(|hit| hit.found).collect();
+    page
+}
+
+fn size(result: &Validated) -> usize {
+    if let Ok(Some(hit)) = result { hit.found.encoded_len() } else { 0 }
+}

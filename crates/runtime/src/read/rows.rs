@@ -1,0 +1,209 @@
+//! Reads rows within a session, and merges their siblings for clients.
+//!
+//! Every read for a client ends in [`RowReader::shown_values`]: single ones, those of many keys, scans, and each of
+//! them in a session. What the node reads for itself (the value before a conditional write, what a replica
+//! stores, what is compared) is the stored siblings. A read that merges many of them schedules a fold.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_coordinator::GetDone;
+use meridian_crdt::Row;
+use meridian_crdt::typed::items::row_name;
+use meridian_service::{CallContext, ReadValue, RequestError};
+use meridian_store::Store;
+use meridian_telemetry::span::MERGE;
+use meridian_types::{ConsistencyLevel, Mutation, OnMergeFault, TableMerge, TableName, broken};
+use meridian_wire::v1::Item;
+use tracing::Instrument;
+
+use super::merge_failures::MergeFailures;
+use super::sibling_names::{SiblingName, name_sibling};
+use crate::cluster::TableRef;
+use crate::command::{Resolver, ValueCommand};
+use crate::coordinate::{
+    MaybeSession, Merger, Need, OpenSession, ReadCoordinator, raised_read_error,
+};
+use crate::env::Env;
+use crate::load::Budget;
+use crate::replica::last_deadline;
+
+/// Hears of the rows that reads find with several values.
+pub(crate) trait SiblingObserver: Send + Sync {
+    fn note_siblings(self: Arc<Self>, table: &TableRef, key: &[u8], values: usize);
+}
+
+/// Reads rows within a session and merges their siblings for clients.
+pub(crate) struct RowReader {
+    env: Arc<Env>,
+    store: Store,
+    read_coordinator: Arc<ReadCoordinator>,
+    merger: Arc<Merger>,
+    resolver: Arc<Resolver>,
+    folder: Arc<dyn SiblingObserver>,
+    failures: MergeFailures,
+}
+
+impl RowReader {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        read_coordinator: Arc<ReadCoordinator>,
+        merger: Arc<Merger>,
+        resolver: Arc<Resolver>,
+        folder: Arc<dyn SiblingObserver>,
+    ) -> Self {
+        Self {
+            env,
+            store,
+            read_coordinator,
+            merger,
+            resolver,
+            folder,
+            failures: MergeFailures::default(),
+        }
+    }
+
+    /// What a reader sees of a row now: several values become one where the table says how.
+    ///
+    /// # Errors
+    /// A merge that failed, where the table wants that to be an error.
+    pub(super) async fn shown_values(
+        self: &Arc<Self>,
+        table: &TableRef,
+        key: &[u8],
+        row: &Row,
+    ) -> Result<Vec<ReadValue>, RequestError> {
+        self.merge_values(table, key, self.resolver.visible_values(row)).await
+    }
+
+    /// As [`Self::shown_values`], from the row's visible values.
+    pub(crate) async fn merge_values(
+        self: &Arc<Self>,
+        table: &TableRef,
+        key: &[u8],
+        values: Vec<ReadValue>,
+    ) -> Result<Vec<ReadValue>, RequestError> {
+        match &table.def.options.merge {
+            Some(merge) if values.len() > 1 && !broken(Mutation::ShowSiblings) => {
+                if !table.is_typed() {
+                    Arc::clone(&self.folder).note_siblings(table, key, values.len());
+                }
+                Box::pin(self.merged((&table.def.name, key), merge, values)).await
+            }
+            _ => Ok(values),
+        }
+    }
+
+    /// Merges the siblings of an item. One `among_many` must not block the others, so it keeps its
+    /// siblings if the merge fails.
+    pub(crate) async fn merge_item(
+        self: &Arc<Self>,
+        table: &TableRef,
+        (partition, item): (&[u8], &mut Item),
+        among_many: bool,
+    ) -> Result<(), RequestError> {
+        let Some(policy) = table.item_policy.filter(|_| item.values.len() > 1) else {
+            return Ok(());
+        };
+        Arc::clone(&self.folder).note_siblings(
+            table,
+            &row_name(policy, partition, &item.sort_key),
+            item.values.len(),
+        );
+        let siblings = item.values.iter().cloned().map(Into::into).collect();
+        match self.merge_values(table, partition, siblings).await {
+            Err(RequestError::NotMerged { .. }) if among_many => {}
+            merged => item.values = merged?.into_iter().map(Into::into).collect(),
+        }
+        Ok(())
+    }
+
+    async fn merged(
+        self: &Arc<Self>,
+        subject: (&TableName, &[u8]),
+        merge: &TableMerge,
+        siblings: Vec<ReadValue>,
+    ) -> Result<Vec<ReadValue>, RequestError> {
+        let values = siblings.iter().map(|sibling| sibling.value.clone()).collect();
+        let span =
+            tracing::debug_span!(MERGE, function = merge.function, siblings = siblings.len());
+        let fault = match self.merger.merge(&merge.function, values).instrument(span).await {
+            Ok(value) => {
+                let (function, count) = (&merge.function, siblings.len());
+                tracing::debug!(function, siblings = count, bytes = value.len(), "merged siblings");
+                // The key lasts as long as its last sibling. Clients write this deadline back with
+                // the merged value, so an earlier one would expire the other siblings' data.
+                let stamp = siblings.iter().map(|sibling| sibling.stamp).max().unwrap_or_default();
+                let expires = last_deadline(&siblings);
+                return Ok(vec![ReadValue { value, stamp, expires }]);
+            }
+            Err(fault) => name_sibling(fault, &SiblingName::all_of(&siblings)),
+        };
+        tracing::debug!(function = merge.function, %fault, "cannot merge siblings");
+        self.failures.report(subject, &merge.function, &fault, self.env.now());
+        // A shutdown or a split cancels merges, which is no reason to fall back.
+        if self.env.is_stopping() {
+            return Err(RequestError::Stopping);
+        }
+        match merge.on_fault {
+            OnMergeFault::Siblings => Ok(siblings),
+            // Siblings are sorted by dot, so equal timestamps are resolved as in an LWW table.
+            OnMergeFault::Lww => {
+                Ok(siblings.into_iter().max_by_key(|one| one.stamp).into_iter().collect())
+            }
+            OnMergeFault::Error => Err(RequestError::NotMerged {
+                function: merge.function.clone(),
+                why: format!(
+                    "{fault} (key `{}` of {})",
+                    subject.1[..subject.1.len().min(400)].escape_ascii(),
+                    subject.0
+                ),
+            }),
+        }
+    }
+
+    /// Reads a row. In a session it shows everything that the session has seen of it.
+    pub(crate) async fn read(
+        &self,
+        call: &CallContext,
+        table: &TableRef,
+        key: Bytes,
+        level: ConsistencyLevel,
+        with_context: bool,
+        session: MaybeSession<'_>,
+    ) -> Result<GetDone, RequestError> {
+        let reads = &self.read_coordinator;
+        let Some(session) = session else {
+            return reads.get_row(call, table, key, level, with_context, None)?.answer().await;
+        };
+        // In a typed table the key is the name of a row, which lies where its key does.
+        let (keyspace, vnode) =
+            (table.def.keyspace, self.store.row_key(&table.def, key.clone()).vnode);
+        let Need { level: asked, dots } = session.need(keyspace, vnode, level);
+        let failed = |error| raised_read_error(level, asked, error);
+        let read = reads.get_row(call, table, key, asked, true, dots.map(Arc::new));
+        let done = read.map_err(failed)?.answer().await.map_err(failed)?;
+        let dots = done.row.entries().iter().map(|entry| entry.dot);
+        session.note(keyspace, vnode, dots, done.reader.as_ref(), asked);
+        Ok(done)
+    }
+
+    /// The session of one write to a row, with the dots that the minting replica must have.
+    pub(crate) async fn session_for_write(
+        &self,
+        budget: &Budget,
+        table: &TableRef,
+        ValueCommand { key, level, .. }: &ValueCommand,
+        session: &OpenSession,
+    ) -> Result<OpenSession, RequestError> {
+        let vnode = self.store.vnode_of(key);
+        let (part, reread_at) = session.split_for_write(table.def.keyspace, vnode, *level);
+        if let Some(asked) = reread_at {
+            let call = budget.left(self.env.now());
+            let read = self.read(&call, table, key.clone(), asked, true, Some(&part)).await;
+            read.map_err(|error| raised_read_error(*level, asked, error))?;
+        }
+        Ok(part)
+    }
+}

@@ -1,0 +1,91 @@
+//! Reads the value of a key, in a table of any policy.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_base::boxed::pin_with;
+use meridian_service::{ReadValue, RequestError};
+use meridian_types::ConsistencyLevel;
+
+use super::rows::RowReader;
+use super::typed::{TypedReads, string_read, string_values};
+use crate::cache::L2;
+use crate::cluster::TableRef;
+use crate::command::{Resolver, ValueCommand, ValueReply, confirmed_context};
+use crate::coordinate::MaybeSession;
+use crate::env::Env;
+use crate::load::Budget;
+
+/// Serves reads of single keys below the serial levels.
+pub(crate) struct Reads {
+    env: Arc<Env>,
+    l2: Arc<L2>,
+    resolver: Arc<Resolver>,
+    rows: Arc<RowReader>,
+    typed: Arc<TypedReads>,
+}
+
+impl Reads {
+    pub(crate) const fn new(
+        env: Arc<Env>,
+        l2: Arc<L2>,
+        resolver: Arc<Resolver>,
+        rows: Arc<RowReader>,
+        typed: Arc<TypedReads>,
+    ) -> Self {
+        Self { env, l2, resolver, rows, typed }
+    }
+
+    pub(crate) fn rows(&self) -> &RowReader {
+        &self.rows
+    }
+
+    pub(crate) fn typed(&self) -> &TypedReads {
+        &self.typed
+    }
+
+    /// A key's values as clients see them: one value if the table has a merge function.
+    pub(crate) async fn get(
+        &self,
+        budget: &Budget,
+        table: &Arc<TableRef>,
+        get: &ValueCommand,
+        session: MaybeSession<'_>,
+    ) -> Result<ValueReply, RequestError> {
+        let (key, level) = (&get.key, get.level);
+        if table.is_typed() {
+            let values = pin_with(|| self.stored(budget, (table, key), level, session)).await?;
+            let context = get.with_context.then(|| self.resolver.nothing_seen(table, key));
+            return Ok(ValueReply::read(values, context));
+        }
+        let call = budget.left(self.env.now());
+        let done = match (&table.l2, session) {
+            (Some(policy), None) => {
+                Box::pin(self.l2.read(&call, (table, policy), key, level)).await
+            }
+            _ => self.rows.read(&call, table, key.clone(), level, get.with_context, session).await,
+        }?;
+        // The context covers all siblings, also where one value is shown: a put with it replaces them.
+        let seen = done.reader.filter(|_| get.with_context);
+        let seen = seen.map(|seen| confirmed_context(table, level, &done.row, seen));
+        let context = seen.map(|seen| self.resolver.seal(table, key, &seen));
+        Ok(ValueReply::read(self.rows.shown_values(table, key, &done.row).await?, context))
+    }
+
+    /// A key's values as they were written.
+    pub(crate) async fn stored(
+        &self,
+        budget: &Budget,
+        (table, key): (&Arc<TableRef>, &Bytes),
+        level: ConsistencyLevel,
+        session: MaybeSession<'_>,
+    ) -> Result<Vec<ReadValue>, RequestError> {
+        if table.is_typed() {
+            let read = string_read(table, key, level);
+            return self.typed.read(budget, table, &read, session).await.map(string_values);
+        }
+        let call = budget.left(self.env.now());
+        let done = self.rows.read(&call, table, key.clone(), level, false, session).await?;
+        Ok(self.resolver.visible_values(&done.row))
+    }
+}

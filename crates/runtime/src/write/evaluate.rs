@@ -1,0 +1,265 @@
+//! Evaluates value commands on the rows of LWW and siblings tables.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_crdt::{Context, Dot, Row, discards};
+use meridian_service::{Condition, RequestError, Results, Transaction, TransactionOutcome};
+use meridian_store::{LocalWrite, Minted, Store, StoreError, WantedRow, WriteContext};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, Hlc};
+
+use super::put_contexts::PutContexts;
+use super::scope::Scope;
+use super::sibling_caps::SiblingCaps;
+use crate::cluster::TableRef;
+use crate::command::{Action, Resolver, RowEdit, ValueCommand, ValueReply, confirmed_context};
+use crate::coordinate::read_level;
+use crate::env::{Env, millis};
+use crate::read::RowReader;
+use crate::replica::{Evaluated, Replica, row_write};
+
+/// What a leader does with the delta that it mints under an epoch.
+#[derive(Clone, Copy)]
+pub(super) enum Mint {
+    Stored(Epoch),
+    /// The store only holds its dot.
+    Proposed(Epoch),
+}
+
+/// A row and its reader's causal context.
+pub(super) type Found = (Row, Context);
+
+/// Turns a value command into a reply and at most one write.
+pub(crate) struct RowEvaluator {
+    env: Arc<Env>,
+    store: Store,
+    replica: Arc<Replica>,
+    resolver: Arc<Resolver>,
+    row_reader: Arc<RowReader>,
+    sibling_caps: Arc<SiblingCaps>,
+    put_contexts: Arc<PutContexts>,
+}
+
+impl RowEvaluator {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        replica: Arc<Replica>,
+        resolver: Arc<Resolver>,
+        row_reader: Arc<RowReader>,
+        sibling_caps: Arc<SiblingCaps>,
+        put_contexts: Arc<PutContexts>,
+    ) -> Self {
+        Self { env, store, replica, resolver, row_reader, sibling_caps, put_contexts }
+    }
+
+    /// The context for the reply to a write, if it asks for one. `seen` includes the write's `dot`.
+    pub(super) fn written_context(
+        &self,
+        table: &TableRef,
+        command: &ValueCommand,
+        dot: Dot,
+        mut seen: Context,
+    ) -> Option<Bytes> {
+        if command.with_context {
+            self.put_contexts.shorten(table, &command.key, dot, &mut seen);
+        }
+        self.resolver.reply_context(table, command, &seen)
+    }
+
+    /// The command's edit, within the sibling caps of this replica's row; `None` for a get.
+    pub(super) async fn edit_of(
+        &self,
+        table: &TableRef,
+        command: &ValueCommand,
+    ) -> Result<Option<RowEdit>, RequestError> {
+        let mut edit = self.resolver.row_edit(table, command)?;
+        let checks_caps = edit.is_some()
+            && command.condition != Some(Condition::Absent)
+            && self.sibling_caps.needs_cap_check(table, &command.key, command.value());
+        if checks_caps || Self::replaces_siblings(table, command) {
+            Box::pin(self.load_row(table, command)).await;
+        }
+        if let Some(edit) = edit.as_mut().filter(|_| checks_caps) {
+            Box::pin(self.sibling_caps.cap_put(table, command, edit)).await?;
+        }
+        Ok(edit)
+    }
+
+    /// Whether the store reads the row to apply the command's context.
+    pub(super) fn replaces_siblings(table: &TableRef, command: &ValueCommand) -> bool {
+        table.def.options.policy == ConflictPolicy::Siblings
+            && command.context.as_ref().is_some_and(|it| !it.is_empty())
+    }
+
+    /// Caches this replica's row, without blocking the other commands of the batch.
+    pub(super) async fn load_row(&self, table: &TableRef, command: &ValueCommand) {
+        let row = WantedRow::key(table.def.id, command.key.clone());
+        if let Some(row) = self.replica.disk.prefetch([row], || 0) {
+            let until = self.env.now().plus(millis(self.env.options().request_timeout));
+            row.wait_until(&self.env, until).await;
+        }
+    }
+
+    /// Whether a command without a leader must first read its key at its level.
+    ///
+    /// The replica that mints a tombstone may have missed a write. On a siblings table the read
+    /// supplies a missing context. On an LWW table it makes the tombstone newer than the value,
+    /// whatever the clocks say. A delete at ANY must not depend on a read.
+    ///
+    /// Where discarded writes are kept, a missed write would otherwise look concurrent with a put.
+    pub(super) fn must_read(table: &TableRef, command: &ValueCommand) -> bool {
+        let is_covered =
+            command.context.is_some() && table.def.options.policy != ConflictPolicy::Lww;
+        match command.action {
+            Action::Delete { .. } => !is_covered && command.level != ConsistencyLevel::Any,
+            Action::Put { .. }
+                if keeps_discarded(table) && command.level != ConsistencyLevel::Any =>
+            {
+                true
+            }
+            _ => command.action.reads_expiry(),
+        }
+    }
+
+    /// Reads a command's key from the replicas that its level requires.
+    pub(super) async fn read(
+        &self,
+        scope: Scope<'_>,
+        table: &TableRef,
+        ValueCommand { key, level, .. }: &ValueCommand,
+    ) -> Result<Found, RequestError> {
+        let (call, level) = (scope.budget.left(self.env.now()), read_level(*level));
+        let read = self.row_reader.read(&call, table, key.clone(), level, true, scope.session);
+        read.await.map(|read| (read.row, read.reader.unwrap_or_default()))
+    }
+
+    /// As [`Self::read`], for a write that this replica mints. The read need not have asked it.
+    pub(super) async fn read_for_minting(
+        &self,
+        scope: Scope<'_>,
+        table: &TableRef,
+        command: &ValueCommand,
+    ) -> Result<Found, RequestError> {
+        let (row, mut reader) = self.read(scope, table, command).await?;
+        let name = self.store.row_key(&table.def, command.key.clone());
+        let refused = |error: StoreError| self.replica.request_error(&error, command.level);
+        let own = self.store.read(&name).map_err(refused)?;
+        if table.def.options.policy != ConflictPolicy::Lww {
+            reader.union_with(&own.row.reader_context(&own.clock));
+        } else if row.entries().iter().any(|entry| !own.clock.contains(entry.dot)) {
+            self.store.join(&name, &row, &Context::default()).map_err(refused)?;
+        }
+        Ok((row, reader))
+    }
+
+    /// The reply to a command, without what depends on its dot, and its write. A blind write needs
+    /// no row. This changes nothing.
+    pub(super) fn evaluate(
+        &self,
+        table: &TableRef,
+        (command, edit): (&ValueCommand, Option<RowEdit>),
+        found: Option<&Found>,
+    ) -> Result<(ValueReply, Option<LocalWrite>), RequestError> {
+        let values = found.map(|(row, _)| self.resolver.visible_values(row)).unwrap_or_default();
+        let Some(RowEdit { edit, mut context }) = edit else {
+            let context =
+                found.and_then(|(_, seen)| self.resolver.reply_context(table, command, seen));
+            return Ok((ValueReply::read(values, context), None));
+        };
+        // A concurrent write may arrive before the delta is minted, and must survive.
+        if let (WriteContext::WhatIsHere, Some((_, seen))) = (&context, found) {
+            context = WriteContext::Seen(seen.clone());
+        }
+        if let Some((row, seen)) = found.filter(|_| keeps_discarded(table)) {
+            let mut seen = seen.clone();
+            if let WriteContext::Seen(given) = &context {
+                seen.union_with(given);
+            }
+            context = WriteContext::Seen(discards::context_over(row, seen));
+        }
+        let (unread, now) = (Row::default(), self.env.wall());
+        let row = found.map_or(&unread, |(row, _)| row);
+        let merges = table.def.options.merge.is_some();
+        let update = edit.evaluate(command.condition, (&values, merges), now)?;
+        let write = update.and_then(|update| row_write(update, row, context, now));
+        let (applied, existed) = (write.is_some(), found.map(|_| !values.is_empty()));
+        let write = write.map(|write| LocalWrite { write_id: command.write_id, ..write });
+        Ok((ValueReply { applied, existed, ..ValueReply::default() }, write))
+    }
+
+    /// Runs a transaction on the row of a leader that has caught up and excludes other commands.
+    pub(super) fn run_as_leader(
+        &self,
+        table: &TableRef,
+        transaction: &Transaction,
+        (command, edit): (Option<&ValueCommand>, Option<RowEdit>),
+        mint: Mint,
+    ) -> Result<Evaluated, RequestError> {
+        let (level, now) = (transaction.consistency, self.env.wall());
+        let refused = |error: StoreError| self.replica.request_error(&error, level);
+        let key = transaction.keys.first().cloned().unwrap_or_default();
+        let name = self.store.row_key(&table.def, key);
+        let version =
+            |wanted: bool| wanted.then(|| self.replica.row_version(&name, now)).transpose();
+        // Taken before the row, so that it never covers a write that the reply does not show.
+        let mut current = version(transaction.with_versions).map_err(refused)?;
+        let read = self.store.read_with_commit(&name).map_err(refused)?;
+        // Taken after the row, so that the command replaces no write that its guard does not cover.
+        let checked = version(!transaction.watched.is_empty()).map_err(refused)?;
+        let (row, mut clock, mut commit) = (read.version.row, read.version.clock, read.commit);
+        let write_id = transaction.write_id.filter(|_| edit.is_some());
+        let value = command.and_then(ValueCommand::value);
+        let earlier = write_id.and_then(|id| self.store.earlier_write(&name, (id, value), now));
+        let runs = earlier.is_some() || transaction.watched.iter().all(|it| Some(it.1) == checked);
+        let (mut outcome, mut group, mut retried) = (TransactionOutcome::default(), vec![], false);
+        let mut outcomes = Vec::new();
+        if let Some(command) = command.filter(|_| runs) {
+            let (mut reply, minted) = if let Some(delta) = earlier {
+                let commit = self.store.apply(&name, &delta, None, now).map_err(refused)?.commit;
+                (reply_to_retry(command), Some(Minted { delta, retried: true, commit }))
+            } else {
+                let seen = confirmed_context(table, level, &row, row.reader_context(&clock));
+                let (reply, write) = self.evaluate(table, (command, edit), Some(&(row, seen)))?;
+                let minted = write.map(|write| match mint {
+                    Mint::Stored(epoch) => {
+                        self.replica.mint(&name, LocalWrite { epoch: Some(epoch), ..write }, level)
+                    }
+                    Mint::Proposed(epoch) => {
+                        let write = LocalWrite { epoch: Some(epoch), ..write };
+                        let delta =
+                            self.store.propose(&name, write, Hlc::ZERO, now).map_err(refused)?;
+                        Ok(Minted { delta, retried: false, commit })
+                    }
+                });
+                (reply, minted.transpose()?)
+            };
+            if let Some(minted) = minted {
+                let (entry, mut seen) = (&minted.delta.entry, minted.delta.context.clone());
+                seen.insert(entry.dot);
+                Arc::make_mut(&mut clock).insert(entry.dot);
+                reply.context = self.written_context(table, command, entry.dot, seen);
+                (reply.stamp, outcome.stamp) = (entry.stamp, entry.stamp);
+                (commit, retried) = (minted.commit, minted.retried);
+                // The write is stored, so a failure only leaves the client an outdated version.
+                current = version(transaction.with_versions).unwrap_or(current);
+                group.push((name.clone(), minted.delta));
+            }
+            outcomes.push(command.action.outcome()(reply));
+        }
+        outcome.results = runs.then_some(Results::Outcomes(outcomes));
+        outcome.versions.extend(current);
+        Ok(Evaluated { outcome: Ok(outcome), group, commit, clock, retried })
+    }
+}
+
+fn keeps_discarded(table: &TableRef) -> bool {
+    table.def.options.policy == ConflictPolicy::Lww && table.settings.keep_discarded().is_some()
+}
+
+/// The reply to a command whose earlier attempt has written a delta.
+fn reply_to_retry(command: &ValueCommand) -> ValueReply {
+    let needed_value = command.value().is_none().then_some(true);
+    let existed = command.condition.map(|it| it == Condition::Present).or(needed_value);
+    ValueReply { applied: true, existed, ..ValueReply::default() }
+}

@@ -1,0 +1,367 @@
+//! Folds the siblings of lattice tables: in the background, and before a write to a full row.
+//!
+//! Any replica may fold without coordination (`docs/internals/folding.md`).
+
+mod compact;
+mod select;
+mod settle;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use meridian_coordinator::WritePlan;
+use meridian_crdt::typed::items::{self, Deleted, Position};
+use meridian_crdt::{Context, Delta, DotSet, Fold, Row, RowVersion};
+use meridian_service::{CallContext, RequestError, Transaction};
+use meridian_store::Store;
+use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, RowKey, RowName, TableId, murmur3};
+use meridian_wire::v1::item_write::Action;
+use parking_lot::Mutex;
+
+use self::select::{Choice, Values};
+use self::settle::Settlement;
+use super::group::Group;
+use super::replicate::WriteCoordinator;
+use super::survey::Surveyor;
+use crate::cluster::{ClusterView, TableRef};
+use crate::command::Resolver;
+use crate::coordinate::Merger;
+use crate::env::{Env, Host, Spawner};
+use crate::read::SiblingObserver;
+use crate::replica::{Replica, is_lattice, open_item_context, written_items};
+
+/// How long every replica holds a write before its fold is final.
+const SETTLE_MS: u64 = 10_000;
+
+/// Added at random to each wait, so that replicas rarely fold the same values.
+const JITTER_MS: u64 = 4_000;
+
+/// How far a background fold may postpone the expiry of a write.
+const BACKGROUND_DELAY_MS: u64 = 1_000;
+
+/// A task ends after this many passes without a change, unless parts wait to settle.
+const IDLE_PASSES: u32 = 3;
+
+/// The most keys with a task. Others are found again by a later read or write.
+const MAX_TASKS: usize = 4_096;
+
+/// The number of locks that the keys share.
+const LOCKS: usize = 64;
+
+/// How often a writer plans a fold whose inputs are replaced while it merges them.
+const ATTEMPTS: usize = 3;
+
+/// No reply waits for a fold, and a replica that misses it still has its inputs.
+const LEVEL: ConsistencyLevel = ConsistencyLevel::One;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Task {
+    Background,
+    MakeRoom,
+}
+
+/// A row as a fold needs it.
+struct Loaded {
+    stored: RowVersion,
+    /// What range tombstones hide of an item, and the parts that have expired.
+    deleted: DotSet,
+}
+
+/// Replaces siblings by their merged value.
+pub(crate) struct Folder {
+    env: Arc<Env>,
+    store: Store,
+    cluster: Arc<ClusterView>,
+    replica: Arc<Replica>,
+    writes: Arc<WriteCoordinator>,
+    resolver: Arc<Resolver>,
+    merger: Arc<Merger>,
+    surveyor: Arc<Surveyor>,
+    tasks: Mutex<BTreeSet<(Task, TableId, Bytes)>>,
+    /// A writer holds one from the read of a row to its fold.
+    locks: [tokio::sync::Mutex<()>; LOCKS],
+    /// Background folds run one at a time.
+    background: tokio::sync::Mutex<()>,
+}
+
+impl Folder {
+    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        cluster: Arc<ClusterView>,
+        replica: Arc<Replica>,
+        writes: Arc<WriteCoordinator>,
+        resolver: Arc<Resolver>,
+        merger: Arc<Merger>,
+        surveyor: Arc<Surveyor>,
+    ) -> Self {
+        let (tasks, background) = Default::default();
+        let locks = std::array::from_fn(|_| tokio::sync::Mutex::default());
+        Self {
+            env,
+            store,
+            cluster,
+            replica,
+            writes,
+            resolver,
+            merger,
+            surveyor,
+            tasks,
+            locks,
+            background,
+        }
+    }
+
+    /// The table's merge function, if it is a lattice.
+    pub(super) fn lattice<'t>(&self, table: &'t TableRef) -> Option<&'t str> {
+        let function = &table.def.options.merge.as_ref()?.function;
+        is_lattice(&self.env, &self.store, &table.def).then_some(function)
+    }
+
+    /// The current definition of a row's table, if this node can fold the row.
+    fn table_of(&self, name: &RowKey) -> Option<Arc<TableRef>> {
+        let def = self.store.table(name.table).filter(|def| def.options.merge.is_some())?;
+        let table = Arc::clone(self.cluster.catalog().table(&def.name)?);
+        let is_replica = table.keyspace.placement.replicas(name.vnode).contains(self.env.id());
+        let is_current = table.def.id == name.table && !self.env.is_stopping();
+        (is_replica && is_current && self.lattice(&table).is_some()).then_some(table)
+    }
+
+    /// Whether the caller may start this task. It must call [`Self::end`] afterwards.
+    fn begin(&self, task: Task, name: &RowKey) -> bool {
+        if self.table_of(name).is_none() {
+            return false;
+        }
+        let mut tasks = self.tasks.lock();
+        // Waiting background tasks must not keep a full row from being folded.
+        let limit = if task == Task::Background { MAX_TASKS / 2 } else { MAX_TASKS };
+        tasks.len() < limit && tasks.insert((task, name.table, name.key.clone()))
+    }
+
+    fn end(&self, task: Task, name: RowKey) {
+        self.tasks.lock().remove(&(task, name.table, name.key));
+    }
+
+    fn new_call(&self) -> CallContext {
+        CallContext { id: self.env.fresh_request_id(), timeout: self.env.options().request_timeout }
+    }
+
+    fn lock_of(&self, name: &RowKey) -> &tokio::sync::Mutex<()> {
+        &self.locks[murmur3::x64_128(&name.key) as usize % LOCKS]
+    }
+
+    /// Checks a row for a logged write, whose coordinator may not be a replica.
+    pub(crate) fn note_logged_write(self: &Arc<Self>, name: &RowKey) {
+        if self.begin(Task::MakeRoom, name) {
+            let name = name.clone();
+            self.spawn(|this| async move {
+                this.make_room(&name, &Context::default()).await;
+                this.end(Task::MakeRoom, name);
+            });
+        }
+    }
+
+    /// The rows of a lattice to which a transaction adds items' values, with what each write replaces.
+    pub(crate) fn written_items(&self, transaction: &Transaction) -> Vec<(RowKey, Context)> {
+        let table = self.cluster.catalog().table(&transaction.table).cloned();
+        let Some(table) = table.filter(|it| self.lattice(it).is_some()) else { return Vec::new() };
+        // The evaluation reports invalid writes.
+        let writes = written_items(&transaction.program).unwrap_or_default().into_iter();
+        let puts = writes
+            .filter(|(_, it)| matches!(it.action, Some(Action::Put(_))) && it.if_version.is_none());
+        let rows = puts.filter_map(|(partition, put)| {
+            let item = (table.def.id, &partition[..], &put.sort_key[..]);
+            let replaced =
+                put.context.map(|it| open_item_context(self.resolver.token_key(), item, &it));
+            let name = items::row_name(table.item_policy?, &partition, &put.sort_key);
+            Some((
+                self.store.row_key(&table.def, name),
+                replaced.transpose().ok()?.unwrap_or_default(),
+            ))
+        });
+        rows.collect()
+    }
+
+    pub(crate) async fn make_room_for_items(self: &Arc<Self>, transaction: &Transaction) {
+        for (name, replaced) in self.written_items(transaction) {
+            self.make_room(&name, &replaced).await;
+        }
+    }
+
+    fn load(&self, table: &TableRef, name: &RowKey) -> Option<(Loaded, Values)> {
+        let (stored, mut deleted) = (self.store.read(name).ok()?, DotSet::default());
+        if table.item_policy.is_some() && stored.row.entries().len() > 1 {
+            let (partition, sort_key) = items::split_name(&name.key)?;
+            let first =
+                RowKey { key: RowName::join(&partition, &Position::Deleted.encoded()), ..*name };
+            deleted = Deleted::of(&self.store.read(&first).ok()?.row).ok()?.at(&sort_key);
+        }
+        if !stored.row.parts_ended_by(self.env.wall()).is_empty() {
+            // A longer renewal may still be on its way.
+            let closed = self.surveyor.exchanged_until(table).0.saturating_sub(SETTLE_MS);
+            deleted.union_with(&stored.row.parts_ended_by(Millis(closed)));
+        }
+        let values = Values::of(&stored.row, &deleted, self.env.wall());
+        Some((Loaded { stored, deleted }, values))
+    }
+
+    /// The reference is weak so that a waiting task does not keep a stopped node's store open.
+    async fn fold_until_quiet(folder: Weak<Self>, name: RowKey) {
+        let (mut settlement, mut previous, mut idle) = (Settlement::default(), None, 0);
+        while let Some(this) = folder.upgrade() {
+            let values = this.fold_settled(&name, &mut settlement).await;
+            let dots = values.as_ref().map(Values::dots);
+            idle = if dots == previous { idle + 1 } else { 0 };
+            if values.is_none_or(|it| idle >= IDLE_PASSES && !it.has_parts()) {
+                return this.end(Task::Background, name);
+            }
+            previous = dots;
+            let delay = SETTLE_MS + this.env.random() % JITTER_MS;
+            let wait = this.env.sleep(this.env.now().plus(delay));
+            drop(this);
+            wait.await;
+        }
+    }
+
+    /// Runs one background pass. Returns the remaining values, unless another pass would be useless.
+    async fn fold_settled(
+        self: &Arc<Self>,
+        name: &RowKey,
+        settlement: &mut Settlement,
+    ) -> Option<Values> {
+        let table = self.table_of(name)?;
+        let clock = self.store.clock(table.keyspace.def.id, name.vnode);
+        let survey = self.surveyor.survey(&table, name.vnode, clock.dots()).await;
+        // Writers do not wait for this fold. The store discards it if they fold an input first.
+        let _one_at_a_time = self.background.lock().await;
+        let (mut row, before) = self.load(&table, name).filter(|(_, values)| values.is_due())?;
+        let settled = settlement.advance(survey, row.stored.clock.dots());
+        let is_current =
+            self.fold((&table, name), &mut row, &before.settle(settled), Task::Background).await;
+        // Writers may have added values during the fold.
+        let (_, after) = self.load(&table, name)?;
+        let is_stuck = is_current && after.are_in(settled) && after.dots() == before.dots();
+        (!is_stuck).then_some(after)
+    }
+
+    /// Folds the older values of a full row, except those that the next write replaces. Returns the
+    /// resulting row, or `None` if this node cannot fold it.
+    pub(super) async fn make_room(
+        self: &Arc<Self>,
+        name: &RowKey,
+        replaced: &Context,
+    ) -> Option<Row> {
+        let table = self.table_of(name)?;
+        let (mut exclusive, mut attempts) = (None, 0);
+        loop {
+            let (mut row, values) = self.load(&table, name)?;
+            self.note_siblings(&table, &name.key, values.len());
+            let chosen = values.overflow(replaced, select::SEPARABLE_BYTES, || {
+                self.surveyor.exchanged_until(&table)
+            });
+            if chosen.is_empty() || attempts == ATTEMPTS {
+                return Some(row.stored.row);
+            }
+            if exclusive.is_none() {
+                // Another writer may fold the row meanwhile, so it is read again.
+                exclusive = Some(self.lock_of(name).lock().await);
+            } else if self.fold((&table, name), &mut row, &chosen, Task::MakeRoom).await {
+                return Some(row.stored.row);
+            } else {
+                attempts += 1;
+            }
+        }
+    }
+
+    /// Folds each chosen group, also in `stored`. Returns false if that version was outdated.
+    async fn fold(
+        self: &Arc<Self>,
+        (table, name): (&TableRef, &RowKey),
+        Loaded { stored, deleted }: &mut Loaded,
+        chosen: &[Choice],
+        task: Task,
+    ) -> bool {
+        let max_delay_ms = if task == Task::Background { BACKGROUND_DELAY_MS } else { u64::MAX };
+        let mut folds = Vec::new();
+        for Choice { dots, is_provisional } in chosen {
+            for fold in stored.plan_folds(dots, max_delay_ms, self.env.wall()) {
+                let fold = fold.hiding(deleted);
+                folds.extend(if *is_provisional { fold.provisional() } else { Some(fold) });
+            }
+        }
+        for fold in folds {
+            match self.write(table, name, fold, task).await {
+                Ok(deltas) if deltas.is_empty() => return false,
+                Ok(deltas) => {
+                    for delta in deltas {
+                        stored.row.apply_keeping_context(ConflictPolicy::Siblings, delta);
+                    }
+                }
+                // The siblings stay, and reads report a failing merge.
+                Err(error) => {
+                    tracing::debug!(table = %table.def.name, %error, "cannot fold siblings");
+                }
+            }
+        }
+        true
+    }
+
+    /// Merges, stores and starts to replicate one fold. An outdated fold has no deltas.
+    async fn write(
+        self: &Arc<Self>,
+        table: &TableRef,
+        name: &RowKey,
+        fold: Fold,
+        task: Task,
+    ) -> Result<Vec<Delta>, RequestError> {
+        let Some(function) = self.lattice(table) else { return Ok(Vec::new()) };
+        let not_merged = |why| RequestError::NotMerged { function: function.to_owned(), why };
+        let merged = match <[Bytes; 1]>::try_from(fold.values()) {
+            Ok([only]) => Ok(only),
+            Err(values) => self.merger.merge(function, values).await,
+        };
+        let mut merged = merged.map_err(|fault| not_merged(fault.to_string()))?;
+        let limits = &self.env.options().limits;
+        // Compaction is slow, so a writer waits for it only if the fold would otherwise fail.
+        if task == Task::Background || limits.check_value(merged.len()).is_err() {
+            merged = self.compact((table, &name.key), function, merged).await;
+        }
+        limits.check_value(merged.len())?;
+        let (dc, replicas) = (self.env.dc(), table.keyspace.placement.replicas(name.vnode));
+        let alive = |node| self.cluster.is_alive(node);
+        let plan =
+            WritePlan::new(LEVEL, dc, self.env.id(), replicas, alive, self.cluster.topology())?;
+        let minted =
+            self.store.mint_fold(name, (&fold, merged), plan.epochs.of(dc), self.env.wall());
+        let (deltas, commit) = minted.map_err(|error| self.replica.request_error(&error, LEVEL))?;
+        let writes = deltas.iter().map(|delta| (name.clone(), delta.clone())).collect();
+        let group = Group { writes, write_id: None };
+        let call = self.new_call();
+        self.spawn(|this| async move {
+            // Hints and repair deliver the fold where this fails.
+            drop(this.writes.replicate_group(&call, plan, &group, Some(commit)).await);
+        });
+        Ok(deltas)
+    }
+}
+
+impl SiblingObserver for Folder {
+    /// Schedules background folds for a row that was seen with this many values.
+    fn note_siblings(self: Arc<Self>, table: &TableRef, key: &[u8], values: usize) {
+        if values < select::MIN_VALUES {
+            return;
+        }
+        let name = self.store.row_key(&table.def, Bytes::copy_from_slice(key));
+        if self.begin(Task::Background, &name) {
+            self.spawn(|this| Self::fold_until_quiet(Arc::downgrade(&this), name));
+        }
+    }
+}
+
+impl Spawner for Folder {
+    fn host(&self) -> &dyn Host {
+        &**self.env.host()
+    }
+}

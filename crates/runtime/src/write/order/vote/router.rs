@@ -1,0 +1,217 @@
+//! The coordinator's side of an ordered command: ranks the leaders, and fences earlier attempts.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use meridian_coordinator::leaders;
+use meridian_coordinator::leadership::{Electorate, Retry, Submission};
+use meridian_coordinator::offer::WriteAttempt;
+use meridian_crdt::Actor;
+use meridian_service::{Effect, RequestError};
+use meridian_types::{ConsistencyLevel, DcId, Hlc, NodeId, ReadClass, VnodeId};
+
+use super::job::{is_ordered, undecided};
+use crate::cluster::{ClusterView, TableRef};
+use crate::coordinate::{Candidates, Doubt, ReplicaAttempt, Route, Settled, fail_over, read_level};
+use crate::env::Env;
+use crate::load::Budget;
+use crate::net::Rpc;
+use crate::replica::Replica;
+
+/// Replicas ignore a fence that is further ahead of their clocks. After such a clock was corrected,
+/// submissions start again at the present, as after a restart.
+const MAX_AHEAD_MS: u64 = 600_000;
+
+/// Takes commands to their leading replicas.
+pub(crate) struct LeaderRouter {
+    env: Arc<Env>,
+    cluster: Arc<ClusterView>,
+    rpc: Arc<Rpc>,
+    replica: Arc<Replica>,
+    last_sent: AtomicU64,
+}
+
+impl LeaderRouter {
+    pub(crate) const fn new(
+        env: Arc<Env>,
+        cluster: Arc<ClusterView>,
+        rpc: Arc<Rpc>,
+        replica: Arc<Replica>,
+    ) -> Self {
+        Self { env, cluster, rpc, replica, last_sent: AtomicU64::new(0) }
+    }
+
+    /// The replicas that may lead a vnode, in the order in which every coordinator of this
+    /// datacenter tries them.
+    pub(crate) fn candidates(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+        level: ConsistencyLevel,
+    ) -> Result<Candidates, RequestError> {
+        self.rank(table, vnode, level, |node| self.cluster.is_alive(node))
+    }
+
+    /// As [`Self::candidates`], for a command that needs a majority in its leader's datacenter. At
+    /// QUORUM that may be another one.
+    pub(crate) fn leaders(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+        level: ConsistencyLevel,
+    ) -> Result<Candidates, RequestError> {
+        let is_alive = |node| self.cluster.is_alive(node);
+        if let Some(mut nodes) = self.acceptors(table, vnode, level) {
+            // In one order, concurrent requests meet in one round instead of outbidding each other.
+            nodes.sort_unstable();
+            let start = vnode.0 as usize % nodes.len().max(1);
+            nodes.rotate_left(start);
+            nodes.retain(|node| is_alive(*node));
+            nodes.sort_by_key(|node| self.is_unresponsive(*node));
+            return Ok(nodes);
+        }
+        let can_lead =
+            |node| is_alive(node) && self.electorate(table, vnode, node).is_majority(is_alive);
+        let able =
+            (level == ConsistencyLevel::Quorum).then(|| self.rank(table, vnode, level, can_lead));
+        able.filter(Result::is_ok).unwrap_or_else(|| self.candidates(table, vnode, level))
+    }
+
+    /// The replicas that decide a key at a serial level.
+    fn acceptors(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+        level: ConsistencyLevel,
+    ) -> Option<Candidates> {
+        let replicas = table.keyspace.placement.replicas(vnode);
+        match level {
+            ConsistencyLevel::Serial => Some(replicas.all().into()),
+            ConsistencyLevel::LocalSerial => Some(replicas.in_dc(self.env.dc()).into()),
+            _ => None,
+        }
+    }
+
+    /// One hedged read is not enough: a change of leader aborts every watched transaction.
+    fn is_unresponsive(&self, node: NodeId) -> bool {
+        self.rpc.is_silent(node)
+            || self.cluster.is_suspect(node)
+            || self.cluster.peers().get(node).is_some_and(|peer| peer.is_stopping())
+    }
+
+    fn rank(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+        level: ConsistencyLevel,
+        alive: impl Fn(NodeId) -> bool,
+    ) -> Result<Candidates, RequestError> {
+        let (keyspace, class) = (table.keyspace.def.id, ReadClass::of(read_level(level)));
+        // Coordinators learn of a rebuild at different times, and would choose different leaders.
+        // Where the leader probes, it refuses by itself while it is rebuilding.
+        let probes = class != ReadClass::One;
+        let doubtful = |node| {
+            self.is_unresponsive(node)
+                || !probes && self.replica.is_doubtful(node, keyspace, vnode, class)
+        };
+        let topology = self.cluster.topology();
+        let replicas = table.keyspace.placement.replicas(vnode);
+        leaders(level, self.env.dc(), replicas, alive, doubtful, topology)
+    }
+
+    fn electorate(&self, table: &TableRef, vnode: VnodeId, leader: NodeId) -> Electorate {
+        Electorate::of(table.keyspace.placement.replicas(vnode), self.dc_of(leader))
+    }
+
+    fn dc_of(&self, node: NodeId) -> DcId {
+        self.cluster.topology().dc_of(node).unwrap_or(self.env.dc())
+    }
+
+    /// An attempt at a plain write, if it can have witnesses. Those of a forwarded one must be able to
+    /// do without its minter.
+    pub(crate) fn write_attempt(
+        &self,
+        (table, vnode, level): (&TableRef, VnodeId, ConsistencyLevel),
+        minter: NodeId,
+    ) -> Option<WriteAttempt> {
+        if level == ConsistencyLevel::All || !is_ordered(level) {
+            return None;
+        }
+        let (coordinator, electorate) = (self.env.id(), self.electorate(table, vnode, minter));
+        let others = electorate.nodes().filter(|node| ![minter, coordinator].contains(node));
+        let is_own = minter == coordinator;
+        let witnesses: Vec<Actor> = others
+            .filter(|node| {
+                self.cluster.is_alive(*node) && (is_own || !self.cluster.is_stalled(*node))
+            })
+            .filter_map(|node| Some(Actor { node, incarnation: self.rpc.incarnation_of(node)? }))
+            .collect();
+        let counts = |node| is_own && node == minter || witnesses.iter().any(|it| it.node == node);
+        let suffice = electorate.is_majority(counts) && !electorate.is_majority(|it| it == minter);
+        suffice.then(|| WriteAttempt { coordinator, minter, sent: self.next_sent(), witnesses })
+    }
+
+    /// A time above that of every earlier submission of this node.
+    pub(crate) fn next_sent(&self) -> Hlc {
+        let now = self.env.wall();
+        let after = |last: Hlc| {
+            let is_usable = last.millis().since(now) <= MAX_AHEAD_MS;
+            Hlc::new(now, 0).max(if is_usable { last.next() } else { Hlc::ZERO })
+        };
+        after(Hlc(self
+            .last_sent
+            .update(Ordering::AcqRel, Ordering::Acquire, |it| after(Hlc(it)).0)))
+    }
+
+    /// Waits for a leader's reply, unless it falls silent and the others can do without it.
+    pub(crate) async fn await_reply<T>(
+        &self,
+        (table, vnode, level): (&TableRef, VnodeId, ConsistencyLevel),
+        node: NodeId,
+        reply: impl Future<Output = Result<T, RequestError>> + Unpin,
+    ) -> Result<T, RequestError> {
+        let remains = |it| it != node && self.cluster.is_responsive(it);
+        let others_suffice = || match self.acceptors(table, vnode, level) {
+            Some(all) => 2 * all.iter().filter(|it| remains(**it)).count() > all.len(),
+            None => self.electorate(table, vnode, node).is_majority(remains),
+        };
+        if node == self.env.id() || level == ConsistencyLevel::All || !others_suffice() {
+            return reply.await;
+        }
+        self.rpc.unless_silent(node, reply).await.unwrap_or_else(|| {
+            let name = self.cluster.name_of(node);
+            Err(undecided(level, format!("forwarded to {name}: it does not answer")))
+        })
+    }
+
+    /// Submits a command to its leaders. Each submission fences those whose outcome is unknown.
+    pub(crate) async fn submit<'a, T, F: Future<Output = Result<T, RequestError>>>(
+        &self,
+        budget: Budget,
+        (table, vnode, level): (&'a Arc<TableRef>, VnodeId, ConsistencyLevel),
+        send: impl Fn(Cow<'a, Arc<TableRef>>, NodeId, Submission) -> F,
+    ) -> Result<T, RequestError> {
+        let send = &send;
+        let attempt = |ReplicaAttempt { node, table, doubt, .. }: ReplicaAttempt<'a>| async move {
+            let (now, sent) = (self.env.now(), self.next_sent());
+            let retry =
+                doubt.map(|it| Retry { last: it.last, age_ms: now.since(it.since), dc: it.dc });
+            let submission = Submission { coordinator: self.env.id(), sent, retry };
+            let reply = Box::pin(send(table.clone(), node, submission));
+            self.await_reply((&table, vnode, level), node, reply).await.map_err(|error| {
+                let first = doubt.unwrap_or(Doubt { since: now, dc: self.dc_of(node), last: sent });
+                let doubt =
+                    (error.effect() == Effect::Unknown).then_some(Doubt { last: sent, ..first });
+                let error = match error {
+                    // The request path would repeat this error's command without a fence.
+                    RequestError::OwnersChanged { write: true, .. } => undecided(level, error),
+                    error => error,
+                };
+                Settled { error, doubt }
+            })
+        };
+        let route = |table: &Arc<TableRef>| self.leaders(table, vnode, level).map(Route::from);
+        fail_over((&self.env, &self.cluster), (budget, table, level), route, attempt).await
+    }
+}
