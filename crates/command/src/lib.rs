@@ -1,0 +1,1 @@
+//! The form that requests and replies have inside a node and between nodes.
