@@ -24,6 +24,7 @@ const samplesPerRun = 360
 type soakOptions struct {
 	keys, memoryMiB, rate                  int
 	duration, readLatency, ttl, crashEvery time.Duration
+	retention                              time.Duration
 	policy, plot                           string
 }
 
@@ -34,6 +35,7 @@ func (o *soakOptions) register() {
 	flag.DurationVar(&o.duration, "soak-duration", time.Hour, "how long the requests run; at least 6s")
 	flag.DurationVar(&o.readLatency, "soak-read-latency", time.Millisecond, "latency of a read that misses the node's own caches; 0 leaves the disk and page cache as they are")
 	flag.DurationVar(&o.ttl, "soak-ttl", time.Minute, "TTL of the expiring writes")
+	flag.DurationVar(&o.retention, "soak-retention", 10*time.Minute, "watch_retention of the table; disk use cannot level off sooner")
 	flag.DurationVar(&o.crashEvery, "soak-crash-every", 5*time.Minute, "time between crashes, of which a node is down for a tenth; 0 for none")
 	flag.StringVar(&o.policy, "soak-policy", "lww", "policy of the table: lww, siblings or typed")
 	flag.StringVar(&o.plot, "soak-plot", filepath.Join(os.TempDir(), "meridian-soak.svg"), "the SVG `file` that is redrawn during the run")
@@ -41,7 +43,7 @@ func (o *soakOptions) register() {
 
 func (o *soakOptions) isValid() bool {
 	return o.keys > 0 && o.memoryMiB > 0 && o.rate > 0 && o.duration >= 6*time.Second &&
-		o.readLatency >= 0 && o.ttl >= time.Millisecond && o.crashEvery >= 0
+		o.readLatency >= 0 && o.ttl >= time.Millisecond && o.retention >= time.Millisecond && o.crashEvery >= 0
 }
 
 // A soak is one run of the suite.
@@ -103,7 +105,8 @@ func (r *soak) start() (err error) {
 	if _, err := r.measure(); err != nil {
 		return err
 	}
-	if err := r.commands(r.box, r.cluster, "table create "+soakTable+" --policy "+r.soak.policy); err != nil {
+	create := fmt.Sprintf("table create %s --policy %s --set watch_retention=%dms", soakTable, r.soak.policy, r.soak.retention.Milliseconds())
+	if err := r.commands(r.box, r.cluster, create); err != nil {
 		return err
 	}
 	r.work, err = newWorkload(r.box.ctx, r.cluster, r.soak)
