@@ -159,6 +159,18 @@ pub enum Mutation {
     TrustPings,
     /// A write is not sent over a link that is already full.
     FloodFullLinks,
+    /// A write is repeated if any replica has stored an attempt of it.
+    IgnoreStoredAttempt,
+    /// A write is not new while another attempt of it may still be stored.
+    IgnoreOpenAttempt,
+    /// A replica denies knowing a write only if it would remember an attempt of it.
+    TrustShortMemory,
+    /// A write is new only if the replicas that have not denied it are too few to hold it.
+    TrustOneDenial,
+    /// An attempt is refused once it has been withdrawn, or its retry has fenced it.
+    IgnoreRetryFence,
+    /// A majority stores the receipt of a write that changed nothing.
+    ForgetEmptyWrites,
 }
 
 #[cfg(debug_assertions)]
