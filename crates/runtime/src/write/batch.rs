@@ -18,7 +18,12 @@ use meridian_store::WantedRow;
 use meridian_types::WriteId;
 use smallvec::{SmallVec, smallvec};
 
-use super::scope::Scope;
+use super::atomic::AtomicBatches;
+use super::evaluate::RowEvaluator;
+use super::plan::Planner;
+use super::route::Dispatcher;
+use super::scope::{Origin, Scope};
+use super::validate::Validator;
 
 use super::order::{PendingWrites, scope_of};
 use crate::cluster::ClusterView;

@@ -257,7 +257,7 @@ impl Folder {
         let (mut exclusive, mut attempts) = (None, 0);
         loop {
             let (mut row, values) = self.load(&table, name)?;
-            self.note_siblings(&table, &name.key, values.len());
+            Arc::clone(self).note_siblings(&table, &name.key, values.len());
             let chosen = values.overflow(replaced, select::SEPARABLE_BYTES, || {
                 self.surveyor.exchanged_until(&table)
             });

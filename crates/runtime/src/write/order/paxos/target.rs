@@ -33,7 +33,7 @@ pub(crate) const fn quorum_of(scope: Scope) -> ConsistencyLevel {
 
 /// The target of a serial request.
 #[derive(Clone)]
-pub(in crate::write) struct Target {
+pub(crate) struct Target {
     pub(super) table: Arc<TableRef>,
     pub(super) key: SerialKey,
 }
