@@ -231,6 +231,13 @@ pub trait Interpreter: Send + Sync + 'static {
     fn declares_all_keys(&self, _commands: &Bytes) -> bool {
         false
     }
+
+    /// Requests that name the elements and undeclared keys which the commands are known to use.
+    /// They never run, and only tell the node which rows to load ahead.
+    #[doc(hidden)]
+    fn foresee(&self, _table: &TableName, _commands: &Bytes) -> Vec<Request> {
+        Vec::new()
+    }
 }
 
 /// The error of a service that cannot run transactions.

@@ -19,5 +19,11 @@ async fn a_transaction_writes_many_slots_and_dbsize_counts_their_keys() -> Resul
     assert_eq!(replies.items(), (1..=20).map(Integer).collect::<Vec<_>>());
     assert_eq!(clients[1].tell("GET key20").number(), 20);
     assert_eq!(clients[2].tell("DEL h;DBSIZE"), Integer(21));
+
+    // The replicas load these keys while the command's dry runs go on.
+    let pairs: Vec<_> = (1..=20).map(|n| format!("new{n} {n}")).collect();
+    let set_all = format!("MSETNX {}", pairs.join(" "));
+    assert_eq!(clients[0].tell(&set_all), Integer(1));
+    assert_eq!(clients[1].tell(&set_all), Integer(0));
     Ok(())
 }

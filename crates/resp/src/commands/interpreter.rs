@@ -15,6 +15,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use super::across::remote::Remote;
 use super::across::{call, other_slot};
 use super::db::slot::{Access, Served, SlotCalls};
+use super::foresight::foresee;
 use super::notifications::recorder;
 use super::prelude::*;
 use super::scripts::call::ScriptCall;
@@ -63,6 +64,10 @@ impl Interpreter for RedisInterpreter {
         program::decode(commands.clone()).is_some_and(|Decoded { job, lists, .. }| {
             job != Job::Calls && lists.iter().all(|words| ScriptCall::decode(words).is_none())
         })
+    }
+
+    fn foresee(&self, table: &TableName, commands: &Bytes) -> Vec<Request> {
+        foresee(&self.0, table, commands)
     }
 }
 
@@ -192,7 +197,7 @@ fn leave_worker() {
     }
 }
 
-fn parse(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
+pub(super) fn parse(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     let spec = Spec::find(args)?;
     if !spec.command.is_data() {
         return Err(unknown_command(args));

@@ -19,6 +19,7 @@ pub(crate) mod db;
 pub(crate) mod elements;
 pub(crate) mod expire;
 pub(crate) mod extensions;
+mod foresight;
 pub(crate) mod hashes;
 pub(crate) mod hyperloglog;
 pub(crate) mod info;

@@ -2,8 +2,8 @@
 
 use meridian_crdt::typed::{Kind, Operation};
 use meridian_service::{
-    AtomicBatch, Batch, Change, Condition, CreateTable, Delete, KeyPart, MultiGet, Program,
-    ReadKey, Shows, Step, TableWrite, Transaction,
+    AtomicBatch, Batch, Change, Condition, CreateTable, Delete, Interpreter, KeyPart, MultiGet,
+    Program, ReadKey, Shows, Slot, Step, TableWrite, Transaction,
 };
 use meridian_types::ConsistencyLevel::{All, LocalQuorum};
 use meridian_types::{ConflictPolicy, RowName};
@@ -93,6 +93,22 @@ fn set_field(field: Bytes, bytes: usize) -> Step {
     Step { field: Some(field), ..Step::new(Operation::Set(document(bytes))) }
 }
 
+/// A listener whose commands make these requests, as those of a `MULTI` block do.
+struct Block(Vec<Request>);
+
+impl Interpreter for Block {
+    fn run(&self, _: &TableName, _: &Bytes, slot: &mut dyn Slot) -> Result<Bytes, RequestError> {
+        for request in &self.0 {
+            slot.run(request.clone())?;
+        }
+        Ok(Bytes::new())
+    }
+
+    fn foresee(&self, _: &TableName, _: &Bytes) -> Vec<Request> {
+        self.0.clone()
+    }
+}
+
 impl Cold {
     /// Without a policy the table has sort keys.
     fn new(nodes: u8, policy: Option<ConflictPolicy>) -> Self {
@@ -147,6 +163,18 @@ impl Cold {
         let (node, requests) = (self.node(), requests.collect());
         let run = async move { node.call_all(context(), requests, is_ordered).await };
         self.cluster.world.run(run).unwrap().into_iter().map(Result::unwrap).collect()
+    }
+
+    /// Runs requests as the commands of a listener, which declares only these keys.
+    fn block(&self, keys: Vec<Bytes>, requests: Vec<Request>) {
+        let read_only = !requests.iter().any(|it| matches!(it, Request::Change(_)));
+        let block = Arc::new(Block(requests));
+        self.cluster.nodes.values().for_each(|node| node.set_interpreter(block.clone()));
+        let program = Program::Commands("block".into());
+        let mut transaction = Transaction::new(table(), keys, program, LocalQuorum);
+        transaction.read_only = read_only;
+        let node = self.node();
+        self.cluster.world.run(async move { node.transact(context(), transaction).await }).unwrap();
     }
 
     fn batch(&self, items: impl Iterator<Item = PutItem>) {
@@ -246,7 +274,11 @@ fn requests_on_keys(nodes: u8, policy: ConflictPolicy, scale: usize) -> Vec<usiz
     reads.push(cold.overlaps("conditions", || drop(cold.pipeline(replace, nodes == 1))));
     if policy == ConflictPolicy::Typed {
         let slot = Vec::from_iter(all().take(KEYS / 2));
-        let program = Program::Requests(slot.iter().cloned().map(get_of).collect());
+        let gets = Vec::from_iter(slot.iter().cloned().map(get_of));
+        reads.push(cold.overlaps("block", || cold.block(slot.clone(), gets.clone())));
+        // A part of a script across slots declares only its first key.
+        reads.push(cold.overlaps("calls", || cold.block(slot[..1].to_vec(), gets.clone())));
+        let program = Program::Requests(gets);
         let mut read = Transaction::new(table(), slot, program, consistency);
         read.read_only = true;
         reads.push(cold.overlaps("transaction", || drop(transact(&cold.cluster, 1, read))));
@@ -341,6 +373,13 @@ fn the_reads_of_many_fields_overlap_unless_they_share_a_block() {
     cold.empty_caches();
     let cost = cold.cost_of(|| read("small"));
     assert!(cost.reads <= 6, "{cost:?}");
+
+    let large = || Bytes::from("large");
+    let get = |field| read_key(large(), KeyPart::Members(Kind::Map, vec![field]));
+    let gets = keys().into_iter().map(get).collect();
+    cold.overlaps("block of reads", || cold.block(vec![large()], gets));
+    let sets = keys().into_iter().map(|field| change(large(), set_field(field, 1))).collect();
+    cold.overlaps("block of writes", || cold.block(vec![large()], sets));
 }
 
 #[test]

@@ -134,7 +134,7 @@ pub(super) fn of_access(table: &TableName, access: Access) -> Result<Call, Reque
     Ok(vec!["t".into(), v1::Transaction::from(&carrier).encode_to_vec().into()])
 }
 
-fn decode_access(tag: &[u8], words: &[Bytes]) -> Option<Access> {
+pub(crate) fn decode_access(tag: &[u8], words: &[Bytes]) -> Option<Access> {
     let (first, rest) = words.split_first()?;
     let access = match (tag, rest) {
         (b"t", []) => {

@@ -7,6 +7,7 @@
 
 pub(crate) mod call;
 mod part;
+mod preload;
 pub(crate) mod remote;
 
 use std::sync::Arc;
@@ -89,7 +90,8 @@ pub(crate) async fn run(
         State { parts, runs: 0, deadline: Instant::now() + timeout, output: Ok(Vec::new()) };
     let (commands, began) = (commands.into(), db.now());
     let across = Across { db, caller, commands, began, state: Mutex::new(state) };
-    if across.commit().await? { across.state.into_inner().output.map(Some) } else { Ok(None) }
+    let loads = preload::loads_of(db.table, keys, |key| db.slot_of(key));
+    if across.commit(loads).await? { across.state.into_inner().output.map(Some) } else { Ok(None) }
 }
 
 struct State {
@@ -111,9 +113,10 @@ struct Across<'a> {
 
 impl Across<'_> {
     /// Returns false if a watched key has changed.
-    async fn commit(&self) -> Result<bool, RequestError> {
+    async fn commit(&self, loads: Vec<Transaction>) -> Result<bool, RequestError> {
         let mut state = self.state.lock().await;
-        let parts = self.run_once(&mut state).await?;
+        let first_run = Box::pin(self.run_once(&mut state));
+        let parts = preload::beside(self.caller, loads, first_run).await?;
         if parts.is_empty() {
             return Ok(true);
         }

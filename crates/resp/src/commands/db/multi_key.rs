@@ -125,12 +125,17 @@ impl Db<'_> {
     }
 
     pub(crate) async fn count_existing(self, keys: &[Bytes]) -> Result<usize> {
+        Ok(self.which_exist(keys).await?.into_iter().filter(|exists| *exists).count())
+    }
+
+    /// Whether each key exists.
+    pub(crate) async fn which_exist(self, keys: &[Bytes]) -> Result<Vec<bool>> {
         let one = |n: usize| Request::ReadKey(self.target().read(keys[n].clone(), KeyPart::Kind));
-        let count = |result: KeyResult| match result {
-            Err(RequestError::Siblings { .. }) => Ok(1),
-            result => Ok(usize::from(ReadKey::outcome(result?)?.kind.is_some())),
+        let exists = |result: KeyResult| match result {
+            Err(RequestError::Siblings { .. }) => Ok(true),
+            result => Ok(ReadKey::outcome(result?)?.kind.is_some()),
         };
-        self.each((keys, self.groups(keys)), 0, &one).await?.into_iter().map(count).sum()
+        self.each((keys, self.groups(keys)), 0, &one).await?.into_iter().map(exists).collect()
     }
 }
 

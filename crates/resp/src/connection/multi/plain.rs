@@ -37,13 +37,17 @@ pub(crate) async fn run(db: Db<'_>, commands: &[&Queued], watched: &Watches) -> 
     }
     // No read can use the level ANY.
     let level = if db.level == ConsistencyLevel::Any { ConsistencyLevel::One } else { db.level };
-    let reader = Db { level, ..db };
+    // An atomic batch does not report what it found.
+    let deletes = commands.iter().filter(|command| is_delete(&command.plan));
+    let deleted = Vec::from_iter(deletes.flat_map(|command| command.plan.keys()));
+    let mut exist = Db { level, ..db }.which_exist(&deleted).await?.into_iter();
     let mut replies = Vec::with_capacity(commands.len());
     for command in commands {
-        let reply = match is_delete(&command.plan) {
-            // An atomic batch does not report what it found.
-            true => Reply::count(reader.count_existing(&command.plan.keys()).await?),
-            false => Reply::OK,
+        let reply = if is_delete(&command.plan) {
+            let own = exist.by_ref().take(command.plan.keys().len());
+            Reply::count(own.filter(|exists| *exists).count())
+        } else {
+            Reply::OK
         };
         replies.push((command.at, reply));
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_service::{Interpreter, Program, RequestError, Slot};
+use meridian_service::{Interpreter, Program, Request, RequestError, Slot};
 use meridian_types::TableName;
 use meridian_wire::client::DataOperation;
 use meridian_wire::v1::batch_step::Action;
@@ -132,6 +132,17 @@ impl Interpreter for Interpreters {
     fn declares_all_keys(&self, commands: &Bytes) -> bool {
         split(commands).is_some()
             || self.listener.read().as_ref().is_some_and(|it| it.declares_all_keys(commands))
+    }
+
+    fn foresee(&self, table: &TableName, commands: &Bytes) -> Vec<Request> {
+        let listener = self.listener.read();
+        match (listener.as_ref(), split(commands)) {
+            (Some(listener), None) => listener.foresee(table, commands),
+            (Some(listener), Some((merged::NAME, programs))) => merged::merged_items(&programs)
+                .flat_map(|it| listener.foresee(table, &it))
+                .collect(),
+            _ => Vec::new(),
+        }
     }
 
     fn run(

@@ -1,13 +1,16 @@
 //! Foresees the rows that a command will read, so that they can be loaded together.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use meridian_crdt::typed::items::Position;
 use meridian_crdt::typed::{Kind, Operation, Part, Subkey};
-use meridian_service::{KeyPart, Program, ReadKey, Request, Transaction};
+use meridian_service::{Interpreter, KeyPart, Program, ReadKey, Request, Transaction};
 use meridian_store::WantedRow;
 use meridian_types::{ConflictPolicy, TableId};
 use smallvec::SmallVec;
 
+use super::Evaluator;
 use super::footprint::keys_of;
 use super::interpreters::{read_items, written_items};
 use crate::cluster::TableRef;
@@ -15,34 +18,71 @@ use crate::cluster::TableRef;
 /// Most commands have one key, and name at most one element.
 pub(crate) type WantedRows = SmallVec<[WantedRow; 2]>;
 
-/// The keys of a transaction, and the elements or items that its requests name. The commands of a
-/// listener and scripts reveal only their keys.
+impl Evaluator {
+    /// As [`wanted_by`], with what a listener's commands name. A script reveals only its keys.
+    pub(crate) fn foresee(&self, table: &TableRef, transaction: &Transaction) -> WantedRows {
+        let (id, mut rows) = (table.def.id, wanted_by(table, transaction));
+        if let (Program::Commands(commands), true) = (&transaction.program, table.is_typed()) {
+            let requests = self.interpreters.foresee(&transaction.table, commands);
+            // Listeners sort their keys. In any other order, a key is merely looked up twice.
+            let is_undeclared = |key: &&Bytes| transaction.keys.binary_search(key).is_err();
+            let keys: BTreeSet<_> =
+                requests.iter().filter_map(key_of).filter(is_undeclared).collect();
+            let deletes = may_delete(transaction);
+            rows.extend(keys.into_iter().map(|key| start_of(id, key, deletes)));
+            add_elements(&mut rows, id, &requests);
+        }
+        rows
+    }
+}
+
+/// The keys of a transaction, and the elements or items that its requests name.
 pub(crate) fn wanted_by(table: &TableRef, transaction: &Transaction) -> WantedRows {
     let id = table.def.id;
     if let Some(policy) = table.item_policy {
         return wanted_items((id, policy), transaction);
     }
-    // A delete also looks for rows beside a key's string.
     let deletes = may_delete(transaction);
-    let start = |key: &Bytes| match deletes {
-        true => WantedRow::scanned(id, key.clone(), Bytes::new()),
-        false => WantedRow::key(id, key.clone()),
-    };
-    let mut rows: WantedRows = keys_of(transaction).map(start).collect();
+    let mut rows: WantedRows = keys_of(transaction).map(|it| start_of(id, it, deletes)).collect();
     if let (Program::Requests(requests), true) = (&transaction.program, table.is_typed()) {
-        for request in requests {
-            match request {
-                Request::ReadKey(read) => rows.extend(members(id, read)),
-                Request::Change(change) => {
-                    let subkeys =
-                        change.steps.iter().map(|it| it.operation.subkey(it.field.clone()));
-                    rows.extend(subkeys.filter_map(|subkey| element(id, &change.key, &subkey)));
-                }
-                _ => {}
-            }
-        }
+        add_elements(&mut rows, id, requests);
     }
     rows
+}
+
+/// A delete also looks for rows beside a key's string.
+fn start_of(table: TableId, key: &Bytes, may_delete: bool) -> WantedRow {
+    match may_delete {
+        true => WantedRow::scanned(table, key.clone(), Bytes::new()),
+        false => WantedRow::key(table, key.clone()),
+    }
+}
+
+const fn key_of(request: &Request) -> Option<&Bytes> {
+    Some(match request {
+        Request::Get(it) => &it.key,
+        Request::ReadKey(it) => &it.key,
+        Request::Change(it) => &it.key,
+        Request::Touch(it) => &it.key,
+        Request::Delete(it) => &it.key,
+        Request::Put(it) => &it.item.key,
+        _ => return None,
+    })
+}
+
+fn add_elements(rows: &mut WantedRows, table: TableId, requests: &[Request]) {
+    for request in requests {
+        match request {
+            Request::ReadKey(read) => rows.extend(members(table, read)),
+            Request::Change(change) => {
+                let subkeys = change.steps.iter().map(|it| it.operation.subkey(it.field.clone()));
+                rows.extend(subkeys.filter_map(|subkey| element(table, &change.key, &subkey)));
+            }
+            _ => {}
+        }
+    }
+    // A pipeline often repeats a command on a hot key.
+    rows.dedup();
 }
 
 /// Whether a transaction may delete a whole key.

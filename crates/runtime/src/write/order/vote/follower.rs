@@ -16,9 +16,7 @@ use crate::env::{Env, Host, Spawner, millis};
 use crate::load::Load;
 use crate::net::{Caller, Rpc};
 use crate::repair::CatchUp;
-use crate::replica::{
-    EarlierParts, Evaluator, Prefetch, Replica, ReplicaServer, Voter, Votes, wanted_by,
-};
+use crate::replica::{EarlierParts, Evaluator, Prefetch, Replica, ReplicaServer, Voter, Votes};
 
 /// This node as one of the replicas that a leader asks.
 pub(crate) struct Follower {
@@ -55,7 +53,7 @@ impl Follower {
     pub(crate) fn serve_probe(self: &Arc<Self>, caller: Caller, probe: Probe) {
         let rows = probe.trial.as_ref().and_then(|(_, trial)| {
             let table = self.cluster.table(&trial.table).ok()?;
-            self.replica.disk.prefetch(wanted_by(&table, trial), || trial.bytes())
+            self.replica.disk.prefetch(self.evaluator.foresee(&table, trial), || trial.bytes())
         });
         self.after_loading(rows, move |this| this.answer_probe(caller, probe));
     }

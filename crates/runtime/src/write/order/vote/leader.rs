@@ -23,7 +23,7 @@ use crate::coordinate::{Waiting, raised_read_error, read_level};
 use crate::env::{Env, millis};
 use crate::load::{Budget, Load};
 use crate::net::Rpc;
-use crate::replica::{Attempt, Evaluated, Evaluator, Replica, Votes, wanted_by};
+use crate::replica::{Attempt, Evaluated, Evaluator, Replica, Votes};
 use crate::write::group::Group;
 use crate::write::replicate::{PutAnswer, WriteCoordinator};
 
@@ -255,7 +255,8 @@ impl Leadership {
         let Turn { level, read_at, .. } = *turn;
         // Before the probe, whose answer is checked against these rows.
         if let Some(transaction) = turn.transaction
-            && let Some(rows) = self.replica.disk.prefetch(wanted_by(turn.table, transaction), || 0)
+            && let Some(rows) =
+                self.replica.disk.prefetch(self.evaluator.foresee(turn.table, transaction), || 0)
         {
             Box::pin(rows.wait_until(&self.env, budget.deadline())).await;
             self.load.check_step(budget, level)?;
