@@ -37,6 +37,7 @@ use repair_budget::RepairBudget;
 use shares::Shares;
 
 pub(crate) use budget::{Budget, Forwarded};
+pub(crate) use peer_limits::holder_of;
 pub(crate) use rate_limit::Direction;
 pub(crate) use sequenced::{note_published, sequences_write};
 

@@ -27,7 +27,7 @@ use crate::api::{Router, adapter};
 use crate::cluster::{ClusterView, Peer};
 use crate::coordinate::{Merger, SnapshotReads};
 use crate::env::{ControlEvent, Env, Host, Spawner, account, with_merge_report};
-use crate::load::{Budget, Load};
+use crate::load::{Budget, Load, holder_of};
 use crate::migration::{CatalogServer, VnodeMigration};
 use crate::net::{
     Caller, Discovery, ProgressChecks, PubSub, Rpc, handshake_profile, names_user, reports_work,
@@ -107,11 +107,6 @@ fn table_of(request: &ReplicaRequest) -> Option<TableId> {
         ReplicaRequest::Page(page) => Some(page.table),
         _ => None,
     }
-}
-
-/// Whose share a peer's request takes: its user's or, if that is unknown, the peer's.
-fn holder_of(caller: Caller) -> Holder {
-    account::holder().unwrap_or_else(|| Holder::of(caller.node))
 }
 
 /// Passes each message from a peer to the component that serves it.
@@ -310,7 +305,7 @@ impl PeerHandler {
         }
         if operation.operation == ReplicaServer::READ_INDEX {
             let merge_for = |request: &_| self.merger.function_for(request);
-            return self.replica_server.serve_index(caller, operation.request, merge_for);
+            return self.replica_server.serve_index(caller, operation, merge_for);
         }
         if operation.operation == WatchSource::OPERATION {
             return self.watch_source.serve_peer(caller, operation);
@@ -340,7 +335,8 @@ impl PeerHandler {
         // A node that has just joined can get requests before it knows any table.
         let is_news = |table| self.store.table(table).is_none() && !self.store.is_dropped(table);
         if table_of(&request).is_some_and(is_news)
-            && let Ok(permit) = self.load.peer_limits().forwarded.try_claim(holder_of(caller), 1)
+            && let Ok(permit) =
+                self.load.peer_limits().forwarded.try_claim(holder_of(caller.node), 1)
         {
             return self.spawn(move |this| async move {
                 this.catalog_sync.compare_catalog(caller.node).await;
@@ -458,7 +454,8 @@ impl PeerHandler {
         caller: Caller,
         serve: impl FnOnce(Arc<Self>, CallContext) -> F + Send + 'static,
     ) {
-        let Ok(permit) = self.load.peer_limits().forwarded.try_claim(holder_of(caller), 1) else {
+        let Ok(permit) = self.load.peer_limits().forwarded.try_claim(holder_of(caller.node), 1)
+        else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
         };
         let context = self.context_of(caller);

@@ -14,7 +14,7 @@ use super::tombstone_gc::TombstoneGc;
 use super::verification::Verifier;
 use crate::cluster::ClusterView;
 use crate::env::{ControlEvent, Env, Host, Spawner};
-use crate::load::Load;
+use crate::load::{Load, holder_of};
 use crate::net::{Caller, Rpc};
 
 /// Routes the repair requests of peers to the component that serves them.
@@ -63,7 +63,8 @@ impl RepairServer {
     }
 
     pub(crate) fn repair_asked(self: &Arc<Self>, caller: Caller, request: RepairRequest) {
-        let Ok(permit) = Arc::clone(&self.load.peer_limits().repairs).try_acquire_owned() else {
+        let Ok(permit) = self.load.peer_limits().repairs.try_claim(holder_of(caller.node), 1)
+        else {
             let refused = RepairReply::Refused("overloaded".to_owned());
             return self.rpc.send_back(caller, PeerBody::RepairReply(refused));
         };

@@ -14,11 +14,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::future::{Either, select};
 use futures::{StreamExt, stream};
 use meridian_coordinator::message::Refusal;
+use meridian_service::pool::{Holder, Permit, Pool};
 use meridian_store::{Store, WantedRow};
 use meridian_types::Millis;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::oneshot;
 
-use crate::env::{Aborted, Env, Host, Spawner};
+use crate::env::{Aborted, Env, Host, Spawner, account};
 
 /// The most reads in flight on a node. Each takes a thread and holds one row.
 const MAX_READS: usize = 64;
@@ -50,15 +51,16 @@ impl Prefetch {
 pub(crate) struct DiskReads {
     env: Arc<Env>,
     store: Store,
-    turns: Arc<Semaphore>,
-    memory: Arc<Semaphore>,
+    /// The user with the fewest reads in flight goes first.
+    turns: Pool,
+    memory: Pool,
     fetches: AtomicU64,
 }
 
 impl DiskReads {
     pub(super) fn new(env: Arc<Env>, store: Store) -> Self {
-        let turns = Arc::new(Semaphore::new(MAX_READS));
-        let memory = Arc::new(Semaphore::new(MAX_WAITING_KIB));
+        let turns = Pool::with_reserve("disk reads", MAX_READS, 0);
+        let memory = Pool::new("KiB that wait for the disk", MAX_WAITING_KIB);
         Self { env, store, turns, memory, fetches: AtomicU64::new(0) }
     }
 
@@ -68,9 +70,9 @@ impl DiskReads {
         until: Millis,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Refusal> {
-        let turn = pin!(Arc::clone(&self.turns).acquire_owned());
+        let turn = pin!(self.turns.claim(holder(), 1));
         let turn = match select(turn, self.env.sleep(until)).await {
-            Either::Left((Ok(turn), _)) if self.env.now() < until => turn,
+            Either::Left((turn, _)) if self.env.now() < until => turn,
             _ => return Err(Refusal::DeadlinePassed),
         };
         self.start(turn, read).await.map_err(|_closed| Refusal::Storage(Aborted.to_string()))
@@ -78,7 +80,7 @@ impl DiskReads {
 
     fn start<T: Send + 'static>(
         &self,
-        turn: OwnedSemaphorePermit,
+        turn: Permit,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (sender, receiver) = oneshot::channel();
@@ -118,7 +120,7 @@ impl DiskReads {
     ) -> Option<Prefetch> {
         rows.truncate(MAX_ROWS);
         let kib = (PREFETCH_BYTES + ROW_BYTES * rows.len() + held_bytes) >> 10;
-        let memory = Arc::clone(&self.memory).try_acquire_many_owned(kib.try_into().ok()?).ok()?;
+        let memory = self.memory.try_claim(holder(), kib).ok()?;
         self.fetches.fetch_add(1, Ordering::Relaxed);
         let (mut done, receiver) = oneshot::channel();
         self.spawn(move |this| async move {
@@ -151,12 +153,16 @@ impl DiskReads {
 
     async fn load_together(&self, rows: Vec<WantedRow>) {
         let load = |row: WantedRow| async move {
-            let Ok(turn) = Arc::clone(&self.turns).acquire_owned().await else { return };
+            let turn = self.turns.claim(holder(), 1).await;
             let store = self.store.clone();
             let _aborted = self.start(turn, move || store.load(&row)).await;
         };
         stream::iter(rows).for_each_concurrent(MAX_READS, load).await;
     }
+}
+
+fn holder() -> Holder {
+    account::holder().unwrap_or(Holder::NODE)
 }
 
 impl Spawner for DiskReads {

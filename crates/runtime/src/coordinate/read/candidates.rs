@@ -20,7 +20,7 @@ use super::ReadCoordinator;
 use super::divergence::{DivergedKeys, Divergence};
 use crate::cluster::TableRef;
 use crate::coordinate::session::{MaybeSession, raised_read_error};
-use crate::load::Budget;
+use crate::load::{Budget, holder_of};
 use crate::replica::ReplicaServer;
 
 /// The first entries of a range on any of the replicas that were asked.
@@ -182,7 +182,9 @@ impl ReadCoordinator {
                 () = self.env.sleep(deadline) => Err(None),
             };
         }
-        let call = AdminCall::new(ReplicaServer::READ_INDEX, request.encode_to_vec().into(), None);
+        let mut call =
+            AdminCall::new(ReplicaServer::READ_INDEX, request.encode_to_vec().into(), None);
+        call.holder = holder_of(self.env.id());
         let reply =
             self.rpc.forward_operation(&budget.left(self.env.now()), node, &call, true).await;
         let Ok(reply) = reply else { return Err(None) };

@@ -89,7 +89,7 @@ impl SnapshotExchange {
         while let Some((node, kind)) = asks.pop() {
             let request = self.request_for(node, kind);
             if node == self.reads.env.id() {
-                self.reads.read_later(request, self.round.deadline, move |reads, answer| {
+                self.reads.read_later(node, request, self.round.deadline, move |reads, answer| {
                     let event = event_of(node, answer);
                     reads.rpc.with_exchange(call, |it: &mut Self| it.handle(call, event));
                 });

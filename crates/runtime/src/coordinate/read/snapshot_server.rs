@@ -8,12 +8,13 @@ use meridian_crdt::typed::{Kind, Part, Subkey};
 use meridian_crdt::{Context, VnodeClock};
 use meridian_service::{KeyPart, ReadKey};
 use meridian_store::Commit;
-use meridian_types::{Millis, Mutation, ReadClass, RowKey, VnodeId, broken};
+use meridian_types::{Millis, Mutation, NodeId, ReadClass, RowKey, VnodeId, broken};
 use meridian_vfs::at_once;
 
 use super::SnapshotReads;
 use crate::cluster::TableRef;
 use crate::env::{Spawner, millis};
+use crate::load::holder_of;
 use crate::net::Caller;
 use crate::replica::{Attempt, EarlierParts, LocalRead, Observed, wanted_by_read};
 
@@ -39,7 +40,7 @@ impl SnapshotReads {
         }
         let timeout = millis(self.env.options().request_timeout);
         let until = caller.deadline.unwrap_or_else(|| self.env.now().plus(timeout));
-        self.read_later(request, until, reply);
+        self.read_later(caller.node, request, until, reply);
     }
 
     /// The answer, unless it needs a wait for other replicas, the disk or a commit.
@@ -58,10 +59,7 @@ impl SnapshotReads {
         request: &SnapshotRequest,
         is_compared: bool,
     ) -> Option<Answer> {
-        let has = |wanted| self.store.has_seen(table.keyspace.def.id, vnode, wanted);
-        if !request.wanted.as_ref().is_none_or(has)
-            || self.earlier_parts(table, vnode, &request.read).is_some()
-        {
+        if self.lags(table, vnode, request) {
             return None;
         }
         match at_once(|| self.evaluate(table, vnode, request, is_compared))? {
@@ -73,14 +71,26 @@ impl SnapshotReads {
         }
     }
 
+    /// Whether a read depends on writes that this replica lacks.
+    fn lags(&self, table: &TableRef, vnode: VnodeId, request: &SnapshotRequest) -> bool {
+        let has = |wanted| self.store.has_seen(table.keyspace.def.id, vnode, wanted);
+        !request.wanted.as_ref().is_none_or(has)
+            || self.earlier_parts(table, vnode, &request.read).is_some()
+    }
+
     /// Answers in a new task.
     pub(super) fn read_later(
         self: &Arc<Self>,
+        from: NodeId,
         request: SnapshotRequest,
         until: Millis,
         then: impl FnOnce(&Arc<Self>, Answer) + Send + 'static,
     ) {
-        let permit = Arc::clone(&self.load.peer_limits().lagging).try_acquire_owned();
+        let limits = self.load.peer_limits();
+        let lags =
+            self.locate(&request).is_ok_and(|(table, vnode)| self.lags(&table, vnode, &request));
+        let pool = if lags { &limits.lagging } else { &limits.cold_reads };
+        let permit = pool.try_claim(holder_of(from), 1);
         self.spawn(move |this| async move {
             let answer = match &permit {
                 Ok(_) => this.wait_and_read(Arc::new(request), until).await,

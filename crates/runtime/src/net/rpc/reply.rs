@@ -44,20 +44,26 @@ pub(crate) fn encode_by(
     }
 }
 
-/// Whether a message is a request that takes a share of its receiver's pools: one that is forwarded,
-/// or that may wait for a session's writes.
-pub(crate) fn names_user(body: &PeerBody) -> bool {
-    let PeerBody::Request(request) = body else { return false };
-    match request {
-        ReplicaRequest::Coordinate(_)
-        | ReplicaRequest::Attempt(_)
-        | ReplicaRequest::Transact(_)
-        | ReplicaRequest::Stage(_) => true,
-        ReplicaRequest::Read { seen, .. } => seen.is_some(),
-        ReplicaRequest::Snapshot(read) => read.wanted.is_some(),
-        ReplicaRequest::Page(page) => !page.seen.is_empty(),
-        _ => false,
-    }
+/// Whether a message is one user's request that may take a share of its receiver's pools. A proposal
+/// is not, because it combines the writes of several users.
+pub(crate) const fn names_user(body: &PeerBody) -> bool {
+    matches!(
+        body,
+        PeerBody::Request(
+            ReplicaRequest::Coordinate(_)
+                | ReplicaRequest::Attempt(_)
+                | ReplicaRequest::Transact(_)
+                | ReplicaRequest::Stage(_)
+                | ReplicaRequest::Read { .. }
+                | ReplicaRequest::Snapshot(_)
+                | ReplicaRequest::Page(_)
+                | ReplicaRequest::Probe(_)
+                | ReplicaRequest::Reserve(_)
+                | ReplicaRequest::ReserveLate(..)
+                | ReplicaRequest::KeepBatch(_)
+                | ReplicaRequest::Inquire(_)
+        )
+    )
 }
 
 /// Whether a message is a reply to a request that may have run a program.

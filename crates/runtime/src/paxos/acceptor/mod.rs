@@ -23,7 +23,7 @@ use super::learner::LayoutLearner;
 use super::modes::TableModes;
 use crate::cluster::{ClusterView, chain_of};
 use crate::env::{Env, Health, Host, Spawner};
-use crate::load::Load;
+use crate::load::{Load, holder_of};
 use crate::net::{Caller, Rounds, Rpc};
 use crate::repair::AntiEntropy;
 use crate::replica::SyncGroup;
@@ -114,7 +114,8 @@ impl Acceptor {
                 }),
             );
         }
-        let Ok(permit) = Arc::clone(&self.load.peer_limits().blocking).try_acquire_owned() else {
+        let Ok(permit) = self.load.peer_limits().blocking.try_claim(holder_of(caller.node), 1)
+        else {
             return self.rpc.send_back(caller, PeerBody::RegisterReply(overloaded()));
         };
         self.block(move |this| {

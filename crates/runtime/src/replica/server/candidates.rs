@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_coordinator::message::Refusal;
 use meridian_crdt::{Context, VnodeClock};
+use meridian_service::AdminCall;
 use meridian_store::{
     ChangePage, ChangesSince, IndexMerge, IndexScan, Listing, StoreError, VnodeView, WantedRow,
 };
@@ -46,14 +47,14 @@ impl ReplicaServer {
     pub(crate) fn serve_index<M: IndexMerge + 'static>(
         self: &Arc<Self>,
         caller: Caller,
-        request: Bytes,
+        call: AdminCall,
         merge_for: impl FnOnce(&ReadIndexRequest) -> Option<M>,
     ) {
-        let Ok(permit) = Arc::clone(&self.load.peer_limits().blocking).try_acquire_owned() else {
+        let Ok(permit) = self.load.peer_limits().blocking.try_claim(call.holder, 1) else {
             return self.answer_index(caller, Err(Refusal::Overloaded));
         };
         let latest = self.env.now().plus(millis(self.env.options().max_timeout));
-        let request = match ReadIndexRequest::decode(request) {
+        let request = match ReadIndexRequest::decode(call.request) {
             Ok(request) => request,
             Err(why) => return self.answer_index(caller, Err(malformed(why))),
         };

@@ -9,6 +9,7 @@ use meridian_vfs::at_once;
 
 use super::ReplicaServer;
 use crate::env::{Spawner, millis};
+use crate::load::holder_of;
 use crate::net::Caller;
 use crate::replica::read::Reading;
 
@@ -23,7 +24,8 @@ impl ReplicaServer {
         if let Some(read) = at_once(|| self.replica.read_as(row, class, epoch, in_session)) {
             return self.answer_read(caller, kind, read);
         }
-        let Ok(permit) = Arc::clone(&self.load.peer_limits().lagging).try_acquire_owned() else {
+        let Ok(permit) = self.load.peer_limits().cold_reads.try_claim(holder_of(caller.node), 1)
+        else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
         };
         let timeout = millis(self.env.options().request_timeout);
@@ -116,7 +118,8 @@ impl ReplicaServer {
 
     /// Replies with a page once it is as durable as the read class requires.
     fn answer_page(self: &Arc<Self>, caller: Caller, request: PageRequest) {
-        let Ok(permit) = Arc::clone(&self.load.peer_limits().blocking).try_acquire_owned() else {
+        let Ok(permit) = self.load.peer_limits().blocking.try_claim(holder_of(caller.node), 1)
+        else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
         };
         self.block(move |this| {

@@ -13,13 +13,15 @@ use meridian_types::{Hlc, KeptAs, NodeId, RowKey};
 
 use super::PendingWrites;
 use crate::env::Spawner;
+use crate::load::holder_of;
 use crate::net::Caller;
 use crate::write::order::batchlog::BatchlogError;
 
 impl PendingWrites {
     /// Answers a request about a pending write in a new task, because most wait for the disk.
     pub(crate) fn pending_asked(self: &Arc<Self>, caller: Caller, request: ReplicaRequest) {
-        let Ok(permit) = Arc::clone(&self.load.peer_limits().pending).try_acquire_owned() else {
+        let Ok(permit) = self.load.peer_limits().pending.try_claim(holder_of(caller.node), 1)
+        else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
         };
         self.spawn(move |this| async move {
@@ -43,9 +45,9 @@ impl PendingWrites {
             ReplicaRequest::Write(write) => self.apply_own(write, Vec::new()).await,
             ReplicaRequest::WriteGroup(group) => self.apply_own(group.last, group.earlier).await,
             ReplicaRequest::StillNeeded { kept_as, dot } => {
-                self.still_needs(kept_as, dot).await.map(ReplicaReply::Needed)
+                self.still_needs(from, kept_as, dot).await.map(ReplicaReply::Needed)
             }
-            ReplicaRequest::Inquire(inquiry) => self.inquire(inquiry).await,
+            ReplicaRequest::Inquire(inquiry) => self.inquire(from, inquiry).await,
             ReplicaRequest::Holds(dots) => self.held(dots).await,
             ReplicaRequest::FindRival(write) => match self.replica.find_rival(&write) {
                 ReplicaReply::Named(rival) => self.named(rival).await,
@@ -105,14 +107,18 @@ impl PendingWrites {
         Ok(ReplicaReply::Written(Written { known: !applied.new, credit: None }))
     }
 
-    async fn inquire(self: &Arc<Self>, inquiry: Inquiry) -> Result<ReplicaReply, Refusal> {
+    async fn inquire(
+        self: &Arc<Self>,
+        from: NodeId,
+        inquiry: Inquiry,
+    ) -> Result<ReplicaReply, Refusal> {
         let answer = move |this: &Arc<Self>| {
             this.batchlog.inquire(inquiry).map_err(|it| Refusal::Storage(it.to_string()))
         };
         if inquiry.part.is_none() {
             return answer(self);
         }
-        let _turn = self.load.peer_limits().inquiries.acquire().await;
+        let _turn = self.load.peer_limits().inquiries.claim(holder_of(from), 1).await;
         self.off_thread(answer).await.map_err(|aborted| Refusal::Storage(aborted.to_string()))?
     }
 
@@ -151,11 +157,12 @@ impl PendingWrites {
 
     async fn still_needs(
         self: &Arc<Self>,
+        from: NodeId,
         kept_as: KeptAs,
         dot: VnodeDot,
     ) -> Result<bool, Refusal> {
         let failed = |error: HintError| Refusal::Storage(error.to_string());
-        let _turn = self.load.peer_limits().inquiries.acquire().await;
+        let _turn = self.load.peer_limits().inquiries.claim(holder_of(from), 1).await;
         let needed = self.off_thread(move |this| match kept_as {
             KeptAs::Intent(number) => {
                 this.intent_calls.needs(&**this.hints.log(), number, dot).map_err(failed)

@@ -13,7 +13,7 @@ use meridian_types::{KeyspaceId, ReadClass, RowKey, VnodeId};
 
 use crate::cluster::ClusterView;
 use crate::env::{Env, Host, Spawner, millis};
-use crate::load::Load;
+use crate::load::{Load, holder_of};
 use crate::net::{Caller, Rpc};
 use crate::repair::CatchUp;
 use crate::replica::{EarlierParts, Evaluator, Prefetch, Replica, ReplicaServer, Voter, Votes};
@@ -117,7 +117,8 @@ impl Follower {
         then: impl FnOnce(&Arc<Self>) + Send + 'static,
     ) {
         let Some(parts) = parts else { return then(self) };
-        let Ok(permit) = Arc::clone(&self.load.peer_limits().lagging).try_acquire_owned() else {
+        let Ok(permit) = self.load.peer_limits().lagging.try_claim(holder_of(caller.node), 1)
+        else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
         };
         let timeout = millis(self.env.options().request_timeout);
@@ -253,7 +254,8 @@ impl Follower {
         wanted: Context,
         then: impl FnOnce(&Arc<Self>) + Send + 'static,
     ) {
-        let Ok(permit) = Arc::clone(&self.load.peer_limits().lagging).try_acquire_owned() else {
+        let Ok(permit) = self.load.peer_limits().lagging.try_claim(holder_of(caller.node), 1)
+        else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
         };
         let timeout = millis(self.env.options().request_timeout);
