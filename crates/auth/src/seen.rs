@@ -99,17 +99,31 @@ impl Seen {
         }
     }
 
-    /// Prepares the vector of an export for a merge into `own`. Returns `false` if the export is
-    /// from another cluster, and `own` would mistake one of its dots for an ended addition.
+    /// Whether `later` is of the same cluster, and has seen all that this has. A cluster that was
+    /// restored from the other's backup shares authors with it, but has changes of its own.
+    fn precedes(&self, later: &Self) -> bool {
+        self.authors.keys().any(|author| later.authors.contains_key(author))
+            && self.authors.iter().all(|(&author, &last)| later.covers(Dot(last, author)))
+    }
+
+    /// Prepares the vector of an export for a merge into `own`. Returns `false` if `own` would take
+    /// one of its dots for an ended addition, although it may never have seen that dot.
     pub(crate) fn import_into(&mut self, own: &Self, held: &[Dot]) -> bool {
-        // The horizon of another cluster says nothing about the authors of this one.
-        self.horizon = 0;
-        // It may have been all that covered a dot.
-        for Dot(counter, author) in held {
-            let last = self.authors.entry(*author).or_default();
-            *last = (*last).max(*counter);
+        if !self.precedes(own) && held.iter().any(|dot| own.has_forgotten(dot.1)) {
+            return false;
         }
-        self.authors.keys().any(|author| own.authors.contains_key(author))
-            || !held.iter().any(|dot| own.has_forgotten(dot.1))
+        if !own.precedes(self) {
+            // The export's horizon keeps out what has ended there, but says nothing about the
+            // authors of this cluster.
+            for &author in own.authors.keys().filter(|author| **author < self.horizon) {
+                self.authors.entry(author).or_default();
+            }
+            // The horizon may have been all that covered a dot.
+            for Dot(counter, author) in held {
+                let last = self.authors.entry(*author).or_default();
+                *last = (*last).max(*counter);
+            }
+        }
+        true
     }
 }

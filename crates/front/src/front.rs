@@ -61,8 +61,8 @@ impl Front {
     ) -> Self {
         let authenticator = Arc::new(Authenticator::new(options.password.clone()));
         let limiter = Arc::new(RateLimiter::new(service.clone(), authenticator.clone()));
-        let observers: [Arc<dyn UserObserver>; 2] = [limiter.clone(), authenticator.clone()];
-        observers.iter().for_each(|observer| service.watch_users(observer));
+        let observer: Arc<dyn UserObserver> = limiter.clone();
+        service.watch_users(&observer);
         let (tasks, stopping) = (TaskTracker::new(), CancellationToken::new());
         let (reads, memory) =
             (Arc::new(ReadRoom::new(DEFAULT_BYTES)), ClientMemory::new(DEFAULT_BYTES));

@@ -87,6 +87,47 @@ fn an_import_keeps_both_sides_users_and_undoes_no_revocation() {
     assert!(own == before && own.contains("kept") && !own.encode().contains("gone"));
 }
 
+/// A backup, and a much later state in which one of its users is dropped and forgotten.
+fn backup_and_present() -> (Directory, Directory) {
+    let mut present = ann();
+    change(&mut present, 10, |it| it.create_user("kept"));
+    change(&mut present, 11, |it| it.create_user("gone"));
+    let backup = present.clone();
+    change(&mut present, 12, |it| it.drop_user("gone", 12));
+    age(&mut present, 100..100 + 2 * KEPT_AUTHORS as u64);
+    (backup, present)
+}
+
+#[test]
+fn a_forgotten_revocation_holds_in_whichever_order_backups_are_restored() {
+    let (old, new) = backup_and_present();
+    let mut in_use = Directory::default();
+    change(&mut in_use, 20, |it| it.create_user("local"));
+    for (mut own, backups) in [
+        (Directory::default(), [&old, &new]),
+        (Directory::default(), [&new, &old]),
+        (in_use, [&new, &old]),
+    ] {
+        let had_user = own.contains("local");
+        for backup in backups {
+            own.import(backup.clone()).unwrap();
+        }
+        assert!(own.contains("kept") && !own.contains("gone"));
+        assert_eq!(own.contains("local"), had_user);
+        assert_eq!(Directory::decode(&own.encode()), Ok(own));
+    }
+}
+
+#[test]
+fn a_cluster_that_began_as_a_copy_loses_no_user_to_an_import_in_either_direction() {
+    let (mut copy, mut original) = backup_and_present();
+    change(&mut copy, 20, |it| it.create_user("local"));
+    change(&mut copy, 900, |it| it.create_user("recent"));
+    assert_eq!(original.import(copy.clone()), Err(UserError::ExportTooOld));
+    copy.import(original).unwrap();
+    assert!(["kept", "local", "recent"].iter().all(|name| copy.contains(name)));
+}
+
 #[test]
 fn version_3_is_read_and_written() {
     let fixture = include_str!("../../fixtures/users-3.json").trim_end();

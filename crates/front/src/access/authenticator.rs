@@ -132,6 +132,11 @@ impl Authenticator {
         })
     }
 
+    /// Whether a user exists.
+    pub(super) fn knows(&self, user: &str) -> bool {
+        self.users.load().directory.contains(user)
+    }
+
     /// Whether a principal's credential holds and its roles are up to date.
     pub(super) fn is_current(&self, principal: &Principal, now: impl FnOnce() -> Millis) -> bool {
         principal.generation == self.generation.load(Ordering::Acquire)

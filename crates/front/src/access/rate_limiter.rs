@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use meridian_auth::{DEFAULT_USER, Directory, Excess, Login, Usage};
+use meridian_auth::{DEFAULT_USER, Excess, Login, Usage};
 use meridian_service::account::Account;
 use meridian_service::pool::Holder;
 use meridian_service::{RequestError, Service, Transacting, UserObserver};
@@ -34,12 +34,12 @@ pub struct RateLimiter {
     usage: Mutex<Usage>,
 }
 
+/// Passes each change on to the authenticator, which decodes it for both.
 impl UserObserver for RateLimiter {
     fn users_changed(&self, encoded: &str) {
-        // The authenticator reports a damaged directory.
-        let directory = Directory::decode(encoded).unwrap_or_default();
-        self.has_users.store(!directory.is_unused(), Ordering::Relaxed);
-        self.usage.lock().retain(|user| user == DEFAULT_USER || directory.contains(user));
+        self.has_users.store(!encoded.is_empty(), Ordering::Relaxed);
+        self.authenticator.users_changed(encoded);
+        self.usage.lock().retain(|user| user == DEFAULT_USER || self.authenticator.knows(user));
     }
 
     fn has_password(&self) -> bool {

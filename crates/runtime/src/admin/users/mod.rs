@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::env::{Env, Host, Spawner};
+use replica::Snapshot;
 pub(crate) use replica::UserReplica;
 
 /// The size of the users, roles and tokens beyond which nothing may be added.
@@ -40,6 +41,26 @@ enum Growth {
     Limited,
     /// A revocation must always be possible.
     Unlimited,
+}
+
+impl Growth {
+    /// Refuses a change that overfills the directory.
+    fn check(self, before: &Snapshot, after: &Snapshot) -> Result<(), RequestError> {
+        let bytes = after.encoded.len();
+        // The live entries are part of the encoding, and measuring them takes another one.
+        if self == Self::Unlimited || bytes <= MAX_DIRECTORY_BYTES {
+            return Ok(());
+        }
+        let live = after.directory.live_bytes();
+        if bytes > before.encoded.len().max(MAX_ENCODED_BYTES)
+            || live > MAX_DIRECTORY_BYTES && live > before.directory.live_bytes()
+        {
+            return Err(refused(format_args!(
+                "the directory would exceed {MAX_DIRECTORY_BYTES} bytes; drop unused users"
+            )));
+        }
+        Ok(())
+    }
 }
 
 /// Validates and applies the changes that clients request.
@@ -206,7 +227,7 @@ impl UserAdmin {
             return self.replica.merge(&request.directory).await.map(|()| UsersChanged::default());
         }
         let imported = Directory::decode(&request.directory).map_err(refused)?;
-        if imported.has_dots() && self.replica.has_outdated_peer() {
+        if imported.has_dots() && self.replica.may_have_outdated_peer().await? {
             return Err(refused("some nodes cannot read this export; finish the upgrade first"));
         }
         self.change(Growth::Limited, move |it| it.import(imported)).await
@@ -226,7 +247,6 @@ impl UserAdmin {
         let is_upgraded = self.replica.is_upgraded();
         let checked = move |directory: &mut Directory| {
             let was_manageable = is_manageable(directory);
-            let (live, encoded) = (directory.live_bytes(), directory.encode().len());
             let edited = if directory.has_dots() || is_upgraded && directory.needs_dots() {
                 let mut author = author.lock();
                 let author = author.get_or_insert_with(|| Author::new(env.random()));
@@ -241,17 +261,9 @@ impl UserAdmin {
                      and the role admin:*",
                 ));
             }
-            if growth == Growth::Limited
-                && (directory.live_bytes() > live.max(MAX_DIRECTORY_BYTES)
-                    || directory.encode().len() > encoded.max(MAX_ENCODED_BYTES))
-            {
-                return Err(refused(format_args!(
-                    "the directory would exceed {MAX_DIRECTORY_BYTES} bytes; drop unused users"
-                )));
-            }
             Ok(())
         };
-        self.replica.update(checked).await?;
+        self.replica.update(growth, checked).await?;
         Ok(UsersChanged { pending_nodes: self.replica.synchronize().await })
     }
 

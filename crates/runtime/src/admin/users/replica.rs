@@ -18,7 +18,7 @@ use meridian_wire::replica::FORGETS_SINCE;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::refused;
+use super::{Growth, refused};
 use crate::cluster::ClusterView;
 use crate::env::{Env, Host, Spawner, StartError};
 use crate::net::Rpc;
@@ -104,16 +104,28 @@ impl UserReplica {
         self.cluster.all_speak(FORGETS_SINCE)
     }
 
-    /// Whether a running peer cannot. A restore must not wait for a node that has never been up.
-    pub(super) fn has_outdated_peer(&self) -> bool {
+    /// Whether a member, running or not, may be unable to. The restore of a new cluster must not
+    /// wait for a node that has never been up, so that takes evidence of an older release.
+    pub(super) async fn may_have_outdated_peer(self: &Arc<Self>) -> Result<bool, RequestError> {
+        if self.is_upgraded() {
+            return Ok(false);
+        }
+        // A link that is down remembers its protocol until this node restarts.
         let states = self.rpc.links().map(|links| links.states()).unwrap_or_default();
-        let mut linked = states.iter().filter(|peer| peer.state != LinkState::Down);
-        linked.any(|peer| peer.protocol.is_some_and(|it| it < FORGETS_SINCE))
+        if states.iter().any(|peer| peer.protocol.is_some_and(|it| it < FORGETS_SINCE)) {
+            return Ok(true);
+        }
+        // Only an older release records this version, because it is the oldest of this one.
+        let was_old = self.off_thread(|this| this.store.has_cluster_protocol(FORGETS_SINCE - 1));
+        let was_old = was_old.await.map_err(|_aborted| RequestError::Stopping)?;
+        was_old
+            .map_err(|it| RequestError::Storage { why: it.to_string(), effect: Effect::NotApplied })
     }
 
     /// Edits a copy of the directory and, if `edit` succeeds, stores and publishes it.
     pub(super) async fn update(
         self: &Arc<Self>,
+        growth: Growth,
         edit: impl FnOnce(&mut Directory) -> Result<(), RequestError> + Send + 'static,
     ) -> Result<(), RequestError> {
         let failed = |why| RequestError::Storage { why, effect: Effect::Unknown };
@@ -124,6 +136,7 @@ impl UserReplica {
             edit(&mut directory)?;
             if directory != before.directory {
                 let next = Snapshot::new(directory);
+                growth.check(&before, &next)?;
                 let stored = this.store.record_users(next.encoded.as_bytes());
                 stored.map_err(|error| failed(error.to_string()))?;
                 this.publish(next);
@@ -150,7 +163,7 @@ impl UserReplica {
             directory.merge(&theirs);
             Ok(())
         };
-        self.update(merge).await
+        self.update(Growth::Unlimited, merge).await
     }
 
     /// Keeps the peers up to date.
@@ -234,5 +247,24 @@ impl UserReplica {
 impl Spawner for UserReplica {
     fn host(&self) -> &dyn Host {
         self.env.host().as_ref()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_directory_takes_only_changes_that_add_nothing() {
+        let with_users = |count| {
+            let mut directory = Directory::default();
+            (0..count).for_each(|n| directory.create_user(&format!("{n:064}")).unwrap());
+            Snapshot::new(directory)
+        };
+        let [small, full, fuller] = [1, 4_000, 4_001].map(with_users);
+        assert!(Growth::Limited.check(&small, &with_users(3_000)).is_ok());
+        assert!(Growth::Limited.check(&full, &fuller).is_err());
+        assert!(Growth::Limited.check(&fuller, &full).is_ok());
+        assert!(Growth::Unlimited.check(&full, &fuller).is_ok());
     }
 }
