@@ -3,6 +3,8 @@
 use meridian_types::varint::{DecodeError, Reader, put_u64};
 use smallvec::SmallVec;
 
+const WHAT: &str = "range of counters";
+
 /// A set of counters (from 1), kept as sorted ranges that neither overlap nor touch.
 ///
 /// The range that starts at 1 is the *base*: everything up to it is there. In the steady state
@@ -187,28 +189,40 @@ impl CounterSet {
         Self { ranges: ranges.collect() }
     }
 
-    /// Count of ranges, then each as its distance from the one before and its length, both less
-    /// the smallest that is possible, so that there is one spelling only.
+    /// Each range as its distance from the one before and its length, both less the smallest that
+    /// is possible, so that there is one spelling only.
+    pub(crate) fn steps(&self) -> impl Iterator<Item = [u64; 2]> + '_ {
+        let mut lowest = 1;
+        self.ranges().map(move |(lo, hi)| {
+            [lo - std::mem::replace(&mut lowest, hi.saturating_add(2)), hi - lo]
+        })
+    }
+
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_u64(out, self.ranges.len() as u64);
-        let mut lowest = 1;
-        for &(lo, hi) in &self.ranges {
-            put_u64(out, lo - lowest);
-            put_u64(out, hi - lo);
-            lowest = hi.saturating_add(2);
+        for [gap, len] in self.steps() {
+            put_u64(out, gap);
+            put_u64(out, len);
         }
     }
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        const WHAT: &str = "range of counters";
         let count = reader.count(2, "number of counter ranges")?;
+        Self::from_steps(reader, count, |reader| Ok([reader.u64(WHAT)?, reader.u64(WHAT)?]))
+    }
+
+    /// Reads `count` [steps](Self::steps). The caller has checked that the input can hold so many.
+    pub(crate) fn from_steps(
+        reader: &mut Reader<'_>,
+        count: usize,
+        mut step: impl FnMut(&mut Reader<'_>) -> Result<[u64; 2], DecodeError>,
+    ) -> Result<Self, DecodeError> {
         let mut ranges = SmallVec::with_capacity(count);
         let mut lowest = Some(1u64);
         for _ in 0..count {
-            let gap = reader.u64(WHAT)?;
+            let [gap, len] = step(reader)?;
             let lo = lowest.and_then(|lowest| lowest.checked_add(gap));
             let lo = lo.ok_or_else(|| reader.invalid(WHAT))?;
-            let len = reader.u64(WHAT)?;
             let hi = lo.checked_add(len).ok_or_else(|| reader.invalid(WHAT))?;
             ranges.push((lo, hi));
             lowest = hi.checked_add(2);

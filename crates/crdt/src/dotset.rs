@@ -288,20 +288,36 @@ impl DotSet {
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_with(out, CounterSet::encode);
+    }
+
+    pub(crate) fn encode_with(
+        &self,
+        out: &mut Vec<u8>,
+        encode: impl Fn(&CounterSet, &mut Vec<u8>),
+    ) {
         put_u64(out, self.actors.len() as u64);
         for (actor, counters) in &self.actors {
             actor.encode(out);
-            counters.encode(out);
+            encode(counters, out);
         }
     }
 
     /// Reads a set that stands in bytes of this version.
     pub(crate) fn decode(reader: &mut Reader<'_>, version: u8) -> Result<Self, DecodeError> {
+        Self::decode_with(reader, version, CounterSet::decode)
+    }
+
+    pub(crate) fn decode_with(
+        reader: &mut Reader<'_>,
+        version: u8,
+        decode: impl Fn(&mut Reader<'_>) -> Result<CounterSet, DecodeError>,
+    ) -> Result<Self, DecodeError> {
         let count = reader.count(Actor::MIN_BYTES + 1, "number of actors")?;
         let mut set = Self { actors: Vec::with_capacity(count) };
         for _ in 0..count {
             let actor = Actor::decode(reader)?;
-            if !set.push_stored(actor, CounterSet::decode(reader)?) {
+            if !set.push_stored(actor, decode(reader)?) {
                 return Err(reader.invalid("order of actors"));
             }
         }

@@ -69,6 +69,7 @@ pub mod fingerprint;
 mod fold;
 #[doc(hidden)]
 pub mod fuzzing;
+mod packing;
 mod quorums;
 mod renewal;
 mod row;

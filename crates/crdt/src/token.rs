@@ -5,13 +5,19 @@ use meridian_types::varint::{DecodeError, Reader, put_u64};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::codec::check_version;
-use crate::{Context, DotSet};
+use crate::{Context, CounterSet, DotSet, packing};
 
 /// Bytes of the authentication code: BLAKE3's output cut to 128 bits.
 pub(crate) const MAC_BYTES: usize = 16;
 
 /// The first byte of a token that starts with a key version.
 const VERSIONED: u8 = 0xf1;
+
+/// The first byte of a token whose ranges are packed.
+const PACKED: u8 = 0xf2;
+
+/// A context with more gaps is worth packing.
+const MAX_PLAIN_GAPS: usize = 256;
 
 /// The cluster's secret that tokens are authenticated with. Every node has the same.
 #[derive(Clone)]
@@ -99,11 +105,34 @@ impl ContextToken {
     /// Seals a reader's context.
     #[must_use]
     pub fn seal(key: &TokenKey, scope: TokenScope<'_>, context: &Context) -> Self {
-        let mut out = Vec::with_capacity(64);
+        Self::seal_with(Vec::with_capacity(64), key, scope, context, CounterSet::encode)
+    }
+
+    /// As [`Self::seal`], but packs a long context. Nodes before protocol 6 cannot open the result.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn seal_packed(key: &TokenKey, scope: TokenScope<'_>, context: &Context) -> Self {
+        let plain = Self::seal(key, scope, context);
+        if context.gaps() <= MAX_PLAIN_GAPS {
+            return plain;
+        }
+        let mut prefix = vec![PACKED];
+        put_u64(&mut prefix, plain.0.len() as u64);
+        let packed = Self::seal_with(prefix, key, scope, context, packing::pack);
+        if packed.0.len() < plain.0.len() { packed } else { plain }
+    }
+
+    fn seal_with(
+        mut out: Vec<u8>,
+        key: &TokenKey,
+        scope: TokenScope<'_>,
+        context: &Context,
+        encode: impl Fn(&CounterSet, &mut Vec<u8>),
+    ) -> Self {
         out.push(context.seen.version());
         put_u64(&mut out, u64::from(scope.table.0));
         out.extend_from_slice(&xxh3_64(scope.key).to_be_bytes());
-        context.seen.encode(&mut out);
+        context.seen.encode_with(&mut out, encode);
         let mac = mac(key, scope, &out);
         out.extend_from_slice(&mac);
         Self(out)
@@ -112,7 +141,7 @@ impl ContextToken {
     /// Opens a token for the row that a client wants to write.
     ///
     /// # Errors
-    /// See [`TokenError`]. A token that is not exactly what [`Self::seal`] gave for this row under
+    /// See [`TokenError`]. A token that is not exactly what was sealed for this row under
     /// this key is never accepted.
     pub fn open(
         key: &TokenKey,
@@ -121,11 +150,13 @@ impl ContextToken {
     ) -> Result<Context, TokenError> {
         let token = Self::split_version(token).map_or(token, |(_, sealed)| sealed);
         let mut reader = Reader::new(token);
+        let is_packed = read_unpacked_len(token, &mut reader)?.is_some();
         let version = reader.u8("version of a context")?;
         check_version("context", version)?;
         let given = TableId(reader.u32("table of a context")?);
         let key_hash = reader.fixed_u64("key of a context")?;
-        let seen = DotSet::decode(&mut reader, version)?;
+        let decode = if is_packed { packing::unpack } else { CounterSet::decode };
+        let seen = DotSet::decode_with(&mut reader, version, decode)?;
         let signed = &token[..reader.position()];
         let given_mac = reader.take(MAC_BYTES, "authentication code of a context")?;
         reader.finish()?;
@@ -139,6 +170,16 @@ impl ContextToken {
             return Err(TokenError::Forged);
         }
         Ok(Context { seen })
+    }
+
+    /// The length of a token without packing. Limits count this, because a write stores its context
+    /// unpacked. A token that misstates it does not open.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unpacked_len(token: &[u8]) -> usize {
+        let sealed = Self::split_version(token).map_or(token, |(_, sealed)| sealed);
+        let stated = read_unpacked_len(sealed, &mut Reader::new(sealed)).ok().flatten();
+        token.len() + stated.map_or(0, |len| (len as usize).saturating_sub(sealed.len()))
     }
 
     /// Prefixes the version of the key that the reader saw, for compare-and-set. The version is
@@ -166,6 +207,16 @@ impl ContextToken {
     pub fn into_bytes(self) -> Vec<u8> {
         self.0
     }
+}
+
+/// Reads the prefix of a packed token; `None` for a plain one. `reader` is at the start of `sealed`.
+fn read_unpacked_len(sealed: &[u8], reader: &mut Reader<'_>) -> Result<Option<u32>, DecodeError> {
+    const WHAT: &str = "length of a packed context";
+    if sealed.first() != Some(&PACKED) {
+        return Ok(None);
+    }
+    reader.u8(WHAT)?;
+    reader.u32(WHAT).map(Some)
 }
 
 /// The whole key goes into the code, not only its hash, so that a key with the same 64-bit hash

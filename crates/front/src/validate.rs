@@ -1,6 +1,7 @@
 //! Checks of a request's arguments that all listeners share.
 
 use bytes::Bytes;
+use meridian_crdt::ContextToken;
 use meridian_service::{
     InSession, KeyPart, Only, Program, PutItem, Request, RequestError, Scan, Step, Transaction,
 };
@@ -38,11 +39,11 @@ pub fn check(limits: &DoorLimits, request: &Request) -> Result<(), RequestError>
         Request::MultiGet(get) => check_keys(limits, &get.keys)?,
         Request::Batch(batch) => {
             check_count(data.batch_keys, batch.items.len())?;
-            batch.items.iter().try_for_each(|item| check_item(limits, item))?;
+            check_items(limits, &batch.items)?;
         }
         Request::AtomicBatch(batch) => {
             check_count(data.batch_keys, batch.writes.len())?;
-            batch.writes.iter().try_for_each(|write| check_item(limits, &write.item))?;
+            check_items(limits, batch.writes.iter().map(|write| &write.item))?;
         }
         Request::Change(change) => {
             data.check_key(&change.key)?;
@@ -169,6 +170,23 @@ pub fn check_count(limit: usize, count: usize) -> Result<(), RequestError> {
     Ok(())
 }
 
+/// Packing must not let a batch carry more contexts than fit into a request without it.
+fn check_items<'a>(
+    limits: &DoorLimits,
+    items: impl IntoIterator<Item = &'a PutItem>,
+) -> Result<(), RequestError> {
+    let mut bytes = 0;
+    for item in items {
+        check_item(limits, item)?;
+        bytes += item.context.as_deref().map_or(0, ContextToken::unpacked_len);
+    }
+    if bytes > limits.request_bytes {
+        let why = format!("{bytes} bytes in all; at most {} are allowed", limits.request_bytes);
+        return Err(invalid("context", why));
+    }
+    Ok(())
+}
+
 fn check_item(limits: &DoorLimits, item: &PutItem) -> Result<(), RequestError> {
     limits.data.check_key(&item.key)?;
     if let Some(value) = &item.value {
@@ -178,11 +196,40 @@ fn check_item(limits: &DoorLimits, item: &PutItem) -> Result<(), RequestError> {
 }
 
 pub(crate) fn check_context(context: Option<&[u8]>) -> Result<(), RequestError> {
-    match context {
-        Some(context) if context.len() > MAX_CONTEXT_BYTES => {
-            let why = format!("{} bytes; at most {MAX_CONTEXT_BYTES} are allowed", context.len());
+    match context.map(ContextToken::unpacked_len) {
+        Some(len) if len > MAX_CONTEXT_BYTES => {
+            let why = format!("{len} bytes; at most {MAX_CONTEXT_BYTES} are allowed");
             Err(invalid("context", why))
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_crdt::{Actor, Dot, TokenKey, TokenScope};
+    use meridian_service::Expiry;
+    use meridian_types::{Incarnation, NodeId, TableId};
+
+    use super::*;
+
+    /// A put whose context takes two bytes per gap without packing.
+    fn put(gaps: u64) -> PutItem {
+        let actor = Actor { node: NodeId(1), incarnation: Incarnation(1) };
+        let seen = (0..=gaps).map(|at| Dot::new(actor, 1 + 2 * at)).collect();
+        let scope = TokenScope { table: TableId(1), key: b"key" };
+        let token = ContextToken::seal_packed(&TokenKey::derive(b"secret"), scope, &seen);
+        let context = Some(token.into_bytes().into());
+        PutItem { key: "key".into(), value: None, expiry: Expiry::Never, context, write_id: None }
+    }
+
+    #[test]
+    fn limits_count_contexts_without_packing() {
+        let (limits, longest) = (DoorLimits::DEFAULT, put(32_700));
+        let is_accepted = |item, count| check_items(&limits, vec![item; count]).is_ok();
+        let too_long = put(32_800);
+        assert!(!is_accepted(&too_long, 1));
+        assert!(is_accepted(&longest, 512));
+        assert!(!is_accepted(&longest, 513));
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use meridian_crdt::ContextToken;
 use meridian_types::{
     ConsistencyLevel, Millis, RequestId, TableEdit, TableName, TableOptions, VnodeId, WriteId,
 };
@@ -267,8 +268,8 @@ pub struct PutItem {
 
 impl PutItem {
     fn bytes(&self) -> usize {
-        let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-        self.key.len() + len(&self.value) + len(&self.context)
+        let context = self.context.as_deref().map_or(0, ContextToken::unpacked_len);
+        self.key.len() + self.value.as_ref().map_or(0, Bytes::len) + context
     }
 }
 

@@ -21,6 +21,61 @@ fn two_dots() -> Context {
     [dot(1, 1), dot(2, 300)].into_iter().collect()
 }
 
+/// The context of one of some clients that take turns on a key.
+fn turns(clients: u64, puts: u64) -> Context {
+    (0..puts).map(|put| dot(1, 1 + put * clients)).collect()
+}
+
+fn packed(context: &Context) -> ContextToken {
+    ContextToken::seal_packed(&key(), SCOPE, context)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn packing_changes_neither_a_context_nor_what_limits_count(
+        mut context in any_context(),
+        writes in vec((1..3_u32, 0..12_u32, any::<u64>()), 200..600),
+    ) {
+        let mut counter = 0;
+        for (node, bits, random) in writes {
+            counter += 1 + random % (1 << bits);
+            context.insert(dot(node, counter));
+        }
+        let plain = ContextToken::seal(&key(), SCOPE, &context);
+        let packed = packed(&context);
+        let versioned = (packed.clone().with_version(7), plain.clone().with_version(7));
+        for (packed, plain) in [(packed, plain), versioned] {
+            let (packed, plain) = (packed.as_bytes(), plain.as_bytes());
+            prop_assert!(packed.len() <= plain.len());
+            prop_assert_eq!(ContextToken::unpacked_len(packed), plain.len());
+            prop_assert_eq!(ContextToken::open(&key(), SCOPE, packed), Ok(context.clone()));
+        }
+    }
+}
+
+#[test]
+fn a_long_context_takes_a_few_bits_per_put() {
+    assert_eq!(packed(&turns(2, 257)).as_bytes(), token(&turns(2, 257)));
+    for (clients, bits) in [(2, 2), (3, 3), (5, 4), (9, 5)] {
+        let len = |puts| packed(&turns(clients, puts)).as_bytes().len();
+        assert_eq!(len(4_000) - len(3_200), 100 * bits, "{clients} clients");
+    }
+}
+
+#[test]
+fn a_changed_packed_token_is_refused() {
+    let token = packed(&turns(2, 300)).into_bytes();
+    assert_eq!(token[..4], [0xf2, 0xfe, 0x04, 0x01], "638 bytes without packing, version 1");
+    for bit in 0..token.len() * 8 {
+        let mut flipped = token.clone();
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        assert!(ContextToken::open(&key(), SCOPE, &flipped).is_err(), "bit {bit}");
+        assert!(ContextToken::open(&key(), SCOPE, &token[..bit / 8]).is_err(), "bit {bit}");
+    }
+}
+
 proptest! {
     #[test]
     fn a_token_opens_to_what_was_sealed(

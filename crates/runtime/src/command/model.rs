@@ -1,6 +1,7 @@
 //! Commands and replies: what every protocol's requests become inside a node.
 
 use bytes::Bytes;
+use meridian_crdt::ContextToken;
 use meridian_service::{
     Condition, Expiry, KeyOutcome, Program, ReadKey, ReadValue, Scan, ScanOutcome, Transaction,
     TransactionOutcome,
@@ -44,7 +45,9 @@ impl Command {
     /// The number of keys or elements, and the bytes, that admission control counts.
     pub(crate) fn size(&self) -> (usize, usize) {
         match self {
-            Self::Value(it) => (1, it.bytes() + it.context.as_ref().map_or(0, Bytes::len)),
+            Self::Value(it) => {
+                (1, it.bytes() + it.context.as_deref().map_or(0, ContextToken::unpacked_len))
+            }
             Self::Program(it) => match &it.program {
                 Program::Requests(requests) if requests.len() == 1 => {
                     (requests[0].keys(), it.bytes())

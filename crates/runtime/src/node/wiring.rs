@@ -238,7 +238,7 @@ impl Subsystems {
             reconfiguration merger migration);
         let catalog_server = build!(CatalogServer: env store rpc catalog_sync merger);
 
-        let resolver = build!(Resolver: env);
+        let resolver = build!(Resolver: env cluster);
         let surveyor = build!(Surveyor: env store cluster rpc completeness);
         let folder = build!(Folder: env store cluster replica write_coordinator
             resolver merger surveyor);

@@ -12,19 +12,21 @@ const ROUNDS: u32 = 40;
 struct Chain {
     table: TableName,
     context: Option<Bytes>,
+    node: u32,
+    level: ConsistencyLevel,
 }
 
 impl Chain {
     fn new(table: &TableName) -> Self {
-        Self { table: table.clone(), context: None }
+        Self { table: table.clone(), context: None, node: 1, level: ConsistencyLevel::All }
     }
 
     /// Returns the size of the next context.
     fn put(&mut self, cluster: &Cluster, value: &str) -> usize {
-        let Request::Put(mut put) = put("key", value, ConsistencyLevel::All) else { panic!() };
+        let Request::Put(mut put) = put("key", value, self.level) else { panic!() };
         (put.table, put.item.context, put.with_context) =
             (self.table.clone(), self.context.take(), true);
-        let done = cluster.world.run(cluster.call(1, Request::Put(put)));
+        let done = cluster.world.run(cluster.call(self.node, Request::Put(put)));
         let Ok(Outcome::Put(done)) = done else { panic!("{done:?}") };
         self.context.insert(done.context.unwrap()).len()
     }
@@ -83,4 +85,32 @@ fn a_context_of_a_folded_key_still_replaces_what_a_power_cut_brings_back() {
     let got = Table { cluster: &cluster, name }.get_from(1).unwrap();
     let [merged] = texts(&got)[..] else { panic!("{got:?}") };
     assert!(merged.contains("-3") && merged.matches('-').count() == 1, "{merged}");
+}
+
+#[test]
+fn a_long_context_is_packed_and_stays_exact_on_the_other_side_of_a_partition() {
+    let cluster = Cluster::of(3);
+    let (mut ann, mut bob) = (Chain::new(&cities()), Chain::new(&cities()));
+    ann.put(&cluster, "ann before");
+    bob.put(&cluster, "bob before");
+    cluster.world.pass(5_000);
+    cluster.world.island.lock().insert(NodeId(3));
+    (ann.level, bob.level) = (ConsistencyLevel::Quorum, ConsistencyLevel::Quorum);
+    let mut size = 0;
+    for _ in 0..300 {
+        size = ann.put(&cluster, "ann");
+        bob.put(&cluster, "bob");
+    }
+    assert!(size < 200, "{size} bytes for 300 gaps");
+
+    let values = |level| {
+        let mut values = cluster.get(3, "key", level);
+        values.sort();
+        values
+    };
+    (ann.node, ann.level) = (3, ConsistencyLevel::One);
+    ann.put(&cluster, "ann moved");
+    assert_eq!(values(ConsistencyLevel::One), ["ann moved", "bob before"]);
+    super::failover::heal(&cluster);
+    assert_eq!(values(ConsistencyLevel::All), ["ann moved", "bob"]);
 }

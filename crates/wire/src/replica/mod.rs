@@ -65,6 +65,9 @@ pub const PROTOCOL: u32 = 6;
 /// The first version whose nodes understand a catalog or user directory that forgets old removals.
 pub const FORGETS_SINCE: u32 = 6;
 
+/// The first version whose nodes open packed context tokens.
+pub const PACKED_CONTEXTS_SINCE: u32 = 6;
+
 /// The oldest version that this one speaks too, so that a cluster is upgraded node by node.
 pub const OLDEST_PROTOCOL: u32 = 5;
 
