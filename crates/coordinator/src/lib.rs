@@ -78,8 +78,8 @@ pub mod message;
 pub mod offer;
 pub mod page;
 pub mod plan;
-pub mod put;
 mod read_set;
+pub mod replicate;
 mod required;
 mod silence;
 pub mod snapshot;
@@ -96,7 +96,7 @@ pub use get::{GetAction, GetActions, GetDone, GetEvent, GetMachine, GetOptions, 
 pub use lead::{leaders, may_coordinate};
 pub use page::{PageAction, PageActions, PageDone, PageEvent, PageItem, PageMachine, PageTiming};
 pub use plan::{ReadPlan, Segment, Segments, WritePlan};
-pub use put::{PutAction, PutActions, PutDone, PutEvent, PutMachine, PutTiming, PutWrite};
+pub use replicate::{PutAction, PutActions, PutDone, PutEvent, PutMachine, PutTiming, PutWrite};
 pub use required::Access;
 pub use silence::PeerSilence;
 pub use tally::{Tally, Verdict};

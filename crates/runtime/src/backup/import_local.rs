@@ -13,7 +13,7 @@ use meridian_wire::records::{Record, TIMELINE};
 
 use super::import::{Import, Importer, run_all};
 use crate::read::RowError;
-use crate::write::{Group, Origin};
+use crate::write::{Group, LocalState, Origin};
 
 /// The maximum number of records in one group, which holds its vnode's lock.
 const GROUP_RECORDS: usize = 1_024;
@@ -135,13 +135,8 @@ impl Import<'_> {
         skip_stored: bool,
     ) -> Result<(WritePlan, Minted), RequestError> {
         let (importer, level) = (self.importer, self.level);
-        let (env, cluster) = (&importer.env, &importer.cluster);
-        let replicas = self.table.keyspace.placement.replicas(vnode);
-        let alive = |node| cluster.is_alive(node);
-        let plan = WritePlan::new(level, env.dc(), env.id(), replicas, alive, cluster.topology())?;
-        importer.load.check_time(&self.left(), level)?;
-        importer.rpc.check_room()?;
-        let epoch = Some(plan.epochs.of(env.dc()));
+        let plan = importer.write_coordinator.plan(&self.left(), self.table, vnode, level)?;
+        let epoch = Some(plan.epochs.of(importer.env.dc()));
         let minted = self.mint_values(records, (epoch, skip_stored));
         let minted = minted.map_err(|error| importer.request_error(&error, level))?;
         self.receipt.note_stored(records);
@@ -154,7 +149,9 @@ impl Import<'_> {
         (writes, commit): Minted,
     ) -> Result<(), RequestError> {
         let (group, left) = (Group { writes, write_id: None }, self.left());
-        self.importer.write_coordinator.replicate_group(&left, plan, &group, Some(commit)).await
+        let Some(deltas) = group.deltas() else { return Ok(()) };
+        let stored = LocalState::Stored { plan, commit };
+        self.importer.write_coordinator.replicate(&left, deltas, stored).acknowledged().await
     }
 
     fn mint_values(

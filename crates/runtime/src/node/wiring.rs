@@ -41,15 +41,22 @@ use crate::repair::{
 use crate::replica::{Evaluator, Replica, ReplicaServer, Votes, Witness};
 use crate::watch::{WatchSource, Watches};
 use crate::write::{
-    AtomicBatches, BatchCoordinator, Batchlog, Claims, Committer, Dispatcher, Drain, Folder,
-    Follower, HoldResolver, IntentCalls, Intents, LeaderRouter, Leadership, Offers, PendingWrites,
-    Planner, Prober, PutContexts, ReplicatedParts, RequestPath, RowEvaluator, Sequencer,
-    SerialBatches, SerialOps, SerialUpkeep, SiblingCaps, StagedBatches, Stager, Surveyor,
-    Validator, WriteCoordinator,
+    AtomicBatches, BatchCoordinator, Batchlog, Claims, Committer, DirectWrites, Dispatcher, Drain,
+    Folder, Follower, HoldResolver, IntentCalls, Intents, LeaderRouter, Leadership, LedWrites,
+    LoggedWrites, Offers, PendingWrites, Planner, Prober, PutContexts, ReplicatedParts,
+    RequestPath, RowEvaluator, Sequencer, SerialBatches, SerialOps, SerialUpkeep, SiblingCaps,
+    StagedBatches, Stager, Surveyor, Validator, WriteCoordinator,
 };
 
 /// Builds a component from clones of the handles that it depends on, followed by its own arguments.
+/// One that consists only of handles needs no constructor: `Name { field field = handle }`.
 macro_rules! build {
+    ($component:ident { $($field:ident $(= $handle:ident)?)* }) => {
+        Arc::new($component { $($field: build!(@clone $($handle)? $field)),* })
+    };
+    (@clone $handle:ident $($field:ident)?) => {
+        $handle.clone()
+    };
     ($component:ident: $($handle:ident)* $(; $($argument:expr),*)?) => {
         Arc::new($component::new($($handle.clone(),)* $($($argument),*)?))
     };
@@ -198,8 +205,8 @@ impl Subsystems {
         let layout_chain = build!(LayoutChain: env registers cluster catalog_sync learner acceptor
             proposer);
 
-        let write_coordinator = build!(WriteCoordinator: env store cluster rpc load replica hints
-            layout_chain);
+        let write_coordinator = build!(WriteCoordinator { env store cluster rpc load replica hints
+            layout_chain });
         let merger = build!(Merger: env store cluster rpc);
         let read_coordinator = build!(ReadCoordinator: env store cluster rpc load replica
             layout_chain merger);
@@ -209,17 +216,17 @@ impl Subsystems {
             catch_up votes);
         let sequencer = build!(Sequencer: env store cluster rpc replica evaluator votes
             write_coordinator);
-        let leadership = build!(Leadership: env cluster load rpc replica evaluator write_coordinator
-            votes prober sequencer);
+        let leadership = build!(Leadership { env cluster load rpc replica evaluator write_coordinator
+            votes prober sequencer });
         let offers = build!(Offers: env store cluster rpc load replica write_coordinator);
         let leaders = build!(LeaderRouter: env cluster rpc replica);
         let snapshots = build!(SnapshotReads: env store cluster rpc load replica evaluator catch_up
             layout_chain read_coordinator);
         let pending = build!(PendingWrites: env store batchlog intent_calls health cluster rpc load
             replica hints votes);
-        let intents = build!(Intents: env store intent_calls health cluster hints pending floor);
-        let batches = build!(BatchCoordinator: env batchlog health cluster rpc write_coordinator
-            pending floor);
+        let intents = build!(Intents { env store intent_calls health cluster hints pending floor });
+        let batches = build!(BatchCoordinator { env batchlog health cluster rpc write_coordinator
+            pending floor });
         let parts = build!(ReplicatedParts: env store health cluster leadership);
         let hold_resolver = build!(HoldResolver: env cluster rpc votes pending parts);
         let stager = build!(Stager: env store health cluster load replica evaluator
@@ -256,8 +263,11 @@ impl Subsystems {
         let rows = build!(RowEvaluator: env store replica resolver row_reader sibling_caps
             put_contexts);
         let drain = build!(Drain: env);
-        let committer = build!(Committer: env load replica evaluator write_coordinator offers leaders
-            leadership intents l2 resolver row_reader sibling_caps folder serial rows drain);
+        let direct =
+            build!(DirectWrites { env load replica write_coordinator offers leaders rows });
+        let logged = build!(LoggedWrites { env intents l2 resolver sibling_caps rows });
+        let led = build!(LedWrites { load replica typed = evaluator leadership row_reader rows });
+        let committer = build!(Committer { drain folder direct logged led paxos = serial });
         let dispatcher = build!(Dispatcher: env cluster rpc leaders offers l2 resolver reads scans
             serial committer);
         let serial_batches = build!(SerialBatches: env claims serial planner dispatcher);

@@ -337,7 +337,7 @@ impl AtomicBatches {
         let (id, deadline) =
             (BatchId(self.env.fresh_uuid()), batch_deadline(self.env.now(), &call));
         let plan = BatchPlan { id, stamp, writes, candidates, copies, deadline };
-        Ok(BatchRequest { call, level, plan, tables, staged: Vec::new() })
+        Ok(BatchRequest { call, level, plan, staged: Vec::new() })
     }
 
     /// Evaluates a write to a row. Returns it with the lowest timestamp at which it wins.

@@ -15,18 +15,14 @@ use super::evaluate::{Mint, RowEvaluator};
 use super::folding::Folder;
 use super::group::Group;
 use super::order::{
-    Intents, LeaderRouter, Leadership, Led, Offers, SerialOps, Turn, Work, scope_of, unreplicated,
+    DirectWrites, Leadership, Led, LoggedWrites, SerialOps, Turn, Work, scope_of, unreplicated,
 };
 use super::plan::Strategy;
-use super::replicate::WriteCoordinator;
 use super::scope::Scope;
-use super::sibling_caps::SiblingCaps;
-use crate::cache::L2;
 use crate::cluster::TableRef;
-use crate::command::{Reply, Resolver, RowEdit, ValueCommand, ValueReply};
+use crate::command::{Reply, RowEdit, ValueCommand};
 use crate::coordinate::read_level;
-use crate::env::Env;
-use crate::load::{Load, interruption};
+use crate::load::Load;
 use crate::read::RowReader;
 use crate::replica::{Attempt, Evaluated, Evaluator, Replica};
 
@@ -40,69 +36,17 @@ pub(super) struct Task<'a> {
     pub(super) write_id: Option<WriteId>,
 }
 
-/// Executes tasks.
+/// Hands each task to its ordering.
 pub(crate) struct Committer {
-    env: Arc<Env>,
-    load: Arc<Load>,
-    replica: Arc<Replica>,
-    typed: Arc<Evaluator>,
-    quorum: Arc<WriteCoordinator>,
-    offers: Arc<Offers>,
-    leaders: Arc<LeaderRouter>,
-    leadership: Arc<Leadership>,
-    intents: Arc<Intents>,
-    l2: Arc<L2>,
-    resolver: Arc<Resolver>,
-    row_reader: Arc<RowReader>,
-    sibling_caps: Arc<SiblingCaps>,
-    folder: Arc<Folder>,
-    paxos: Arc<SerialOps>,
-    rows: Arc<RowEvaluator>,
-    drain: Arc<Drain>,
+    pub(crate) drain: Arc<Drain>,
+    pub(crate) folder: Arc<Folder>,
+    pub(crate) direct: Arc<DirectWrites>,
+    pub(crate) logged: Arc<LoggedWrites>,
+    pub(crate) led: Arc<LedWrites>,
+    pub(crate) paxos: Arc<SerialOps>,
 }
 
 impl Committer {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        load: Arc<Load>,
-        replica: Arc<Replica>,
-        typed: Arc<Evaluator>,
-        quorum: Arc<WriteCoordinator>,
-        offers: Arc<Offers>,
-        leaders: Arc<LeaderRouter>,
-        leadership: Arc<Leadership>,
-        intents: Arc<Intents>,
-        l2: Arc<L2>,
-        resolver: Arc<Resolver>,
-        row_reader: Arc<RowReader>,
-        sibling_caps: Arc<SiblingCaps>,
-        folder: Arc<Folder>,
-        paxos: Arc<SerialOps>,
-        rows: Arc<RowEvaluator>,
-        drain: Arc<Drain>,
-    ) -> Self {
-        Self {
-            env,
-            load,
-            replica,
-            typed,
-            quorum,
-            offers,
-            leaders,
-            leadership,
-            intents,
-            l2,
-            resolver,
-            row_reader,
-            sibling_caps,
-            folder,
-            paxos,
-            rows,
-            drain,
-        }
-    }
-
     pub(super) async fn execute(
         &self,
         scope: Scope<'_>,
@@ -110,16 +54,18 @@ impl Committer {
     ) -> Result<Reply, RequestError> {
         let _running = self.drain.enter(scope.is_forwarded())?;
         Ok(match task.strategy {
-            Strategy::Quorum(command) => Reply::Value(self.by_quorum(scope, task, command).await?),
+            Strategy::Quorum(command) => {
+                Reply::Value(self.direct.write(scope, task, command).await?)
+            }
             Strategy::Log(command) => {
-                Reply::Value(Box::pin(self.by_log(scope, task, command)).await?)
+                Reply::Value(Box::pin(self.logged.write(scope, task, command)).await?)
             }
             Strategy::Leader { transaction, .. } => {
                 if task.table.def.options.merge.is_some() {
                     Box::pin(self.folder.make_room_for_items(transaction)).await;
                 }
                 Reply::Program(match scope_of(transaction.consistency) {
-                    None => self.as_leader(scope, task, transaction).await?,
+                    None => self.led.write(scope, task, transaction).await?,
                     Some(_) => {
                         let work = (task.table, &**transaction);
                         pin_with(|| {
@@ -140,73 +86,20 @@ impl Committer {
             ),
         })
     }
+}
 
-    async fn by_quorum(
-        &self,
-        scope: Scope<'_>,
-        Task { table, vnode, .. }: Task<'_>,
-        command: &ValueCommand,
-    ) -> Result<ValueReply, RequestError> {
-        let (keyspace, level) = (table.def.keyspace, command.level);
-        if let Some(seen) = scope.session.and_then(|it| it.need(keyspace, vnode, level).dots) {
-            Box::pin(self.replica.require_seen((keyspace, vnode), &seen, level)).await?;
-        }
-        let edit = self.rows.edit_of(table, command).await?;
-        let mut found = None;
-        if RowEvaluator::must_read(table, command) {
-            found = Some(Box::pin(self.rows.read_for_minting(scope, table, command)).await?);
-        }
-        let (mut reply, write) = self.rows.evaluate(table, (command, edit), found.as_ref())?;
-        // Concurrent deletes could all claim to have removed the value.
-        reply.existed.take_if(|_| !command.action.reads_expiry());
-        let Some(write) = write else { return Ok(reply) };
-        let (budget, row) = (&scope.budget, row_of(table, vnode, command));
-        let mut claim = None;
-        if let Some(id) = command.write_id {
-            let name = (id, command.key.clone());
-            claim = Some(self.offers.claim((budget, level), name, command.bytes()).await?);
-        }
-        let mut own = None;
-        if scope.origin.may_repeat && scope.origin.attempt.is_none() {
-            own = self.leaders.write_attempt((table, vnode, level), self.env.id());
-        }
-        interruption::check(&self.env, budget, level)?;
-        let put = if let Some(attempt) =
-            scope.origin.attempt.or(own.as_ref()).and_then(|it| Some((it, claim.take()?)))
-        {
-            pin_with(|| self.offers.put_row(budget, (table, row), (write, level), attempt)).await?
-        } else {
-            self.quorum.put_row(&budget.left(self.env.now()), table, row, write, level)?
-        };
-        drop(claim);
-        let written = put.written(level).await?;
-        if let Some(session) = scope.session {
-            session.note_written(keyspace, vnode, written.done.dot, level);
-        }
-        let context = self.rows.written_context(table, command, written.done.dot, written.context);
-        Ok(ValueReply { context, stamp: written.done.stamp, ..reply })
-    }
+/// Runs transactions as the leader of their vnode.
+pub(crate) struct LedWrites {
+    pub(crate) load: Arc<Load>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) typed: Arc<Evaluator>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) row_reader: Arc<RowReader>,
+    pub(crate) rows: Arc<RowEvaluator>,
+}
 
-    /// The write stays durable here, without a dot, until a replica has it.
-    async fn by_log(
-        &self,
-        scope: Scope<'_>,
-        Task { table, vnode, .. }: Task<'_>,
-        command: &ValueCommand,
-    ) -> Result<ValueReply, RequestError> {
-        let edit = self.resolver.row_edit(table, command)?;
-        let (reply, write) = self.rows.evaluate(table, (command, edit), None)?;
-        let Some(write) = write else { return Ok(reply) };
-        self.sibling_caps.cap_pending(table, &command.key, &write)?;
-        let stamp = self.intents.log_intent(row_of(table, vnode, command), write.clone()).await?;
-        if let Some(policy) = table.l2.as_ref().filter(|_| table.is_write_behind()) {
-            let call = scope.budget.left(self.env.now());
-            self.l2.queued(&call, (table, policy), &command.key, (write, stamp)).await;
-        }
-        Ok(ValueReply::written(stamp))
-    }
-
-    async fn as_leader(
+impl LedWrites {
+    async fn write(
         &self,
         Scope { budget, origin, session }: Scope<'_>,
         Task { table, vnode, strategy, .. }: Task<'_>,

@@ -1,26 +1,27 @@
-//! Runs put machines: mints the dot locally, sends replica writes, stores hints and replies.
+//! The last step of every ordering: [`WriteCoordinator::replicate`] sends deltas to their replicas,
+//! and answers once the consistency level is met.
+//!
+//! The pure [`PutMachine`] decides who gets a copy or a hint. This file performs its actions.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_coordinator::message::{
-    NamedWrite, Refusal, ReplicaReply, ReplicaRequest, WriteDelta,
-};
+use meridian_coordinator::message::{NamedWrite, ReplicaReply, ReplicaRequest, WriteDelta};
 use meridian_coordinator::{
     Cause, Failure, PutAction, PutActions, PutDone, PutEvent, PutMachine, PutTiming, PutWrite,
     WritePlan,
 };
-use meridian_crdt::{Context, Delta};
+use meridian_crdt::Context;
 use meridian_service::{CallContext, RequestError};
-use meridian_store::{Commit, LocalWrite, Minted, Store};
+use meridian_store::{Commit, Store};
 use meridian_transport::Class;
 use meridian_types::{
     ConsistencyLevel, Epoch, KeyspaceId, Millis, Mutation, NodeId, RequestId, RowKey, VnodeId,
-    WriteId, broken,
+    broken,
 };
-use meridian_wire::replica::PeerBody;
+use meridian_wire::replica::{PeerBody, PeerMessage};
 
-use super::group::{Attachment, Group};
+use super::group::{Attachment, Deltas};
 use super::order::Offer;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{Candidates, Running, Waiting};
@@ -38,6 +39,35 @@ const BULK_BYTES: usize = 2 << 20;
 /// With more waiting requests frames fill by themselves, and beside more bytes an acknowledgement is cheap.
 const UNHURRIED_CALLS: usize = 1_024;
 const UNHURRIED_BYTES: usize = 8 << 10;
+
+/// How far an ordering has brought its deltas on this node.
+pub(crate) enum LocalState<'a> {
+    /// They are stored here, under the epoch of `plan`.
+    Stored { plan: WritePlan, commit: Commit },
+    /// They are stored here, and the `voters` have them from a proposal. The caller passes the
+    /// voters' answers to [`WriteCoordinator::step_put`].
+    Voted { plan: WritePlan, commit: Commit, voters: &'a [NodeId] },
+    /// The dot is only held. The offer stores the delta here once a witness has it.
+    Offered { plan: WritePlan, offer: Box<Offer> },
+    /// The dots were reserved or decided earlier, perhaps under other owners. The deltas go to the
+    /// current replicas, of which this node need not be one.
+    Decided { level: ConsistencyLevel },
+}
+
+/// Deltas on their way to the replicas. They travel on if this is dropped.
+pub(crate) struct Replicating {
+    /// `None` if nothing was sent.
+    pub(super) call: Option<Call>,
+    pub(super) answer: Waiting<PutAnswer>,
+    level: ConsistencyLevel,
+}
+
+impl Replicating {
+    /// Waits until the consistency level is met.
+    pub(crate) async fn acknowledged(self) -> Result<(), RequestError> {
+        self.answer.written(self.level).await.map(drop)
+    }
+}
 
 /// A write that has reached its consistency level.
 #[derive(Debug)]
@@ -58,6 +88,8 @@ struct RunningPut {
     /// Set until a witness has stored the write. The machine meanwhile waits for its mint.
     offer: Option<Box<Offer>>,
     accepted: Option<Box<dyn FnOnce() + Send>>,
+    /// The size of its keys and values.
+    bytes: usize,
 }
 
 /// A put that waits for its replicas.
@@ -112,49 +144,17 @@ impl Exchange for PutExchange {
 
 /// Replicates a write and waits for the acknowledgements that its level requires.
 pub(crate) struct WriteCoordinator {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    load: Arc<Load>,
-    replica: Arc<Replica>,
-    hints: Arc<Hints>,
-    layout_chain: Arc<LayoutChain>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) hints: Arc<Hints>,
+    pub(crate) layout_chain: Arc<LayoutChain>,
 }
 
 impl WriteCoordinator {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        replica: Arc<Replica>,
-        hints: Arc<Hints>,
-        layout_chain: Arc<LayoutChain>,
-    ) -> Self {
-        Self { env, store, cluster, rpc, load, replica, hints, layout_chain }
-    }
-
-    /// Writes one row at a level, with this node as its leading replica.
-    ///
-    /// Everything up to the first wait runs on the caller's stack.
-    pub(crate) fn put_row(
-        self: &Arc<Self>,
-        call: &CallContext,
-        table: &TableRef,
-        row: RowKey,
-        write: LocalWrite,
-        level: ConsistencyLevel,
-    ) -> Result<Waiting<PutAnswer>, RequestError> {
-        let (write_id, plan) = (write.write_id, self.plan(call, table, row.vnode, level)?);
-        let write = LocalWrite { epoch: Some(plan.epochs.of(self.env.dc())), ..write };
-        let Minted { delta, commit, .. } = self.replica.mint(&row, write, level)?;
-        self.load.note_stored(table);
-        Ok(self.start_row(call, plan, (NamedWrite { row, delta, write_id }, commit)))
-    }
-
     /// Plans a write that this node will mint, unless it cannot succeed.
     pub(crate) fn plan(
         &self,
@@ -171,43 +171,154 @@ impl WriteCoordinator {
         self.rpc.check_room().map(|()| plan)
     }
 
-    /// Starts to replicate a row that is stored here.
-    pub(super) fn start_row(
+    /// Sends deltas to their replicas, as soon as their commit on this node has settled.
+    ///
+    /// Everything up to the first wait runs on the caller's stack.
+    pub(crate) fn replicate(
         self: &Arc<Self>,
-        call: &CallContext,
-        plan: WritePlan,
-        (NamedWrite { row, delta, write_id }, commit): (NamedWrite, Commit),
-    ) -> Waiting<PutAnswer> {
-        self.replicate(call, plan, PutWrite { row, write_id }, Ok((delta, Some(commit))), None, &[])
-            .1
+        request: &CallContext,
+        deltas: Deltas<'_>,
+        local: LocalState<'_>,
+    ) -> Replicating {
+        let (plan, commit, voters, offer) = match local {
+            LocalState::Stored { plan, commit } => (plan, Some(commit), &[][..], None),
+            LocalState::Voted { plan, commit, voters } => (plan, Some(commit), voters, None),
+            LocalState::Offered { plan, offer } => (plan, None, &[][..], Some(offer)),
+            LocalState::Decided { level } => match self.store_decided(&deltas, level) {
+                Ok((plan, commit)) => (plan, commit, &[][..], None),
+                Err(error) => {
+                    return Replicating {
+                        call: None,
+                        answer: Waiting::Answered(Err(error)),
+                        level,
+                    };
+                }
+            },
+        };
+        let (level, now, group) = (plan.level, self.env.now(), deltas.attachment());
+        let NamedWrite { row, delta, write_id } = deltas.last;
+        let bytes = row.key.len()
+            + delta.entry.value.as_ref().map_or(0, Bytes::len)
+            + group.as_ref().map_or(0, Attachment::bytes);
+        let asked = offer.as_ref().map_or(voters, |offer| offer.witnesses());
+        debug_assert_eq!(plan.leader, self.env.id(), "acknowledgements must come to this node");
+        debug_assert!(!asked.contains(&plan.leader), "a node is not its own voter or witness");
+        let asked = Candidates::from(asked);
+        let run = self.start_machine(request, plan, PutWrite { row, write_id }, now);
+        let mut put = RunningPut { run, group, asked, offer, accepted: None, bytes };
+        let (call, mut actions) = (self.route(&mut put, level), PutActions::new());
+
+        // The machine sends nothing until it is told that the delta is stored here and has settled.
+        let waits = |it: &Commit| !self.store.is_settled(it) && !broken(Mutation::AckBeforeSettled);
+        let (mut offered, mut unsettled) = (None, None);
+        match (&put.offer, commit.filter(waits)) {
+            (Some(offer), _) => offered = Some(offer.request(delta)),
+            (None, Some(commit)) => unsettled = Some((PutEvent::Minted(delta), commit)),
+            (None, None) => put.run.machine.step(PutEvent::Minted(delta), now, &mut actions),
+        }
+        if put.run.machine.is_done() {
+            self.perform_put(call, &mut put, actions, now);
+            debug_assert!(put.run.is_answered(), "a put does not end without an answer");
+            return Replicating { call: Some(call), answer: put.run.wait(), level };
+        }
+        let answer = put.run.wait();
+        let exchange = PutExchange { coordinator: Arc::clone(self), put };
+        let exchange = self.rpc.register(call, exchange, bytes);
+        {
+            let PutExchange { put, .. } = &mut *exchange.lock();
+            self.perform_put(call, put, actions, now);
+            self.put_stepped(call, put);
+            if let Some(offer) = offered {
+                self.send_offer(call, put, offer);
+            }
+        }
+        if let Some((event, commit)) = unsettled {
+            self.step_when_committed(call, event, &commit);
+        }
+        Replicating { call: Some(call), answer, level }
     }
 
-    /// Starts a put that sends its delta to the witnesses before it is stored here.
-    pub(super) fn start_offer(
-        self: &Arc<Self>,
-        context: &CallContext,
+    /// Plans for the current owners, and stores the deltas if this node is one of them.
+    fn store_decided(
+        &self,
+        Deltas { last: NamedWrite { row, delta, write_id }, group }: &Deltas<'_>,
+        level: ConsistencyLevel,
+    ) -> Result<(WritePlan, Option<Commit>), RequestError> {
+        let (me, dc, view) = (self.env.id(), self.env.dc(), self.cluster.catalog());
+        let unknown = RequestError::OwnersChanged { level, write: false };
+        let replicas = view.keyspace(row.keyspace).ok_or(unknown)?.placement.replicas(row.vnode);
+        let alive = |node| self.cluster.is_alive(node);
+        let plan = WritePlan::named(level, dc, me, replicas, alive, self.cluster.topology())?;
+        self.rpc.check_room()?;
+        if plan.replicas.iter().all(|replica| replica.node != me) {
+            return Ok((plan, None));
+        }
+        let now = self.env.wall();
+        let applied = self.replica.timed(row, |store| match group {
+            Some(writes) => store.apply_group(writes, *write_id, now),
+            None => store.apply(row, delta, *write_id, now),
+        });
+        // The epoch is checked after the write, so a migration copies every write that has counted.
+        let admitted = applied.map_err(|error| self.replica.refusal(&error)).and_then(|it| {
+            self.replica.check_epoch(row.keyspace, row.vnode, plan.epochs.of(dc))?;
+            Ok(it.commit)
+        });
+        match admitted {
+            Ok(commit) => Ok((plan, Some(commit))),
+            Err(refusal) => {
+                let cause = Cause::Refused { node: me, refusal };
+                Err(self.error_of(row, Failure { level, write: true, cause, tally: plan.tally }))
+            }
+        }
+    }
+
+    fn start_machine(
+        &self,
+        request: &CallContext,
         plan: WritePlan,
-        offer: Offer,
-    ) -> Waiting<PutAnswer> {
-        let (NamedWrite { row, delta, write_id }, request) = (offer.write(), offer.request());
-        let what = PutWrite { row: row.clone(), write_id: *write_id };
-        let (call, mut put, bytes) =
-            self.prepare(context, plan, (what, Some(delta)), None, offer.witnesses());
-        let (waiting, witnesses) = (put.run.wait(), put.asked.clone());
-        put.offer = Some(Box::new(offer));
-        let message = encode(call, Some(context.id), PeerBody::Request(request));
-        let exchange =
-            self.rpc.register(call, PutExchange { coordinator: Arc::clone(self), put }, bytes);
-        let PutExchange { put, .. } = &mut *exchange.lock();
-        self.put_stepped(call, put);
-        for to in witnesses {
+        write: PutWrite,
+        now: Millis,
+    ) -> Running<PutMachine, PutAnswer> {
+        let (level, deadline) = (plan.level, now.plus(millis(request.timeout)));
+        let timing = PutTiming { deadline, hint_after_ms: millis(self.env.options().hint_after) };
+        // The first action is always `Mint`, which the ordering has done.
+        let machine = PutMachine::start(plan, write, timing, &mut PutActions::new());
+        let mut run = Running::new(machine, request.id, deadline);
+        run.counts_hints = level == ConsistencyLevel::Any;
+        run
+    }
+
+    /// Steers a put around congested links and impaired nodes, and returns its call.
+    fn route(&self, put: &mut RunningPut, level: ConsistencyLevel) -> Call {
+        let is_bulk = put.bytes >= BULK_BYTES && put.group.iter().all(|it| it.earlier.is_empty());
+        let links = self.rpc.links().filter(|_| !broken(Mutation::FloodFullLinks));
+        let is_impaired = |node| self.cluster.impaired().contains(node);
+        put.run.machine.avoid(|node| {
+            is_bulk || is_impaired(node) || links.is_some_and(|it| it.is_backlogged(node))
+        });
+        put.run.machine.mark_impaired(is_impaired);
+        let mut call = self.rpc.call_on(put.run.machine.write().row.vnode);
+        // Until its last acknowledgement, a write takes room from new requests.
+        if matches!(level, ConsistencyLevel::LocalQuorum | ConsistencyLevel::LocalOne)
+            && self.rpc.in_flight().len() < UNHURRIED_CALLS
+            && put.bytes < UNHURRIED_BYTES
+        {
+            call |= UNHURRIED;
+        }
+        call
+    }
+
+    fn send_offer(self: &Arc<Self>, call: Call, put: &mut RunningPut, offer: ReplicaRequest) {
+        let (trace, body) = (Some(put.run.trace), PeerBody::Request(offer));
+        let message = PeerMessage { call, trace, deadline_ms: None, body };
+        let message = message.encode_entry_for(self.cluster.protocol());
+        for to in put.asked.clone() {
             put.run.awaited.asked(&self.rpc, to);
             if self.rpc.send(to, Class::Foreground, message.clone()).is_err() {
                 put.run.awaited.forget(to);
                 self.step_put_locked(call, put, PutEvent::SendRefused { to });
             }
         }
-        waiting
     }
 
     /// Ends a put whose offer is not stored here.
@@ -228,226 +339,7 @@ impl WriteCoordinator {
         self.rpc.after_step(call, true, None, &mut put.run.scheduled);
     }
 
-    /// Writes one row whose dot is already reserved. This node need not be a replica.
-    pub(super) fn put_named(
-        self: &Arc<Self>,
-        call: &CallContext,
-        table: &TableRef,
-        named: NamedWrite,
-        level: ConsistencyLevel,
-    ) -> Result<Waiting<PutAnswer>, RequestError> {
-        let NamedWrite { row, delta, write_id } = named;
-        let replicas = table.keyspace.placement.replicas(row.vnode);
-        let alive = |node| self.cluster.is_alive(node);
-        let plan = WritePlan::named(
-            level,
-            self.env.dc(),
-            self.env.id(),
-            replicas,
-            alive,
-            self.cluster.topology(),
-        )?;
-        let is_replica = replicas.contains(self.env.id());
-        let epoch = plan.epochs.of(self.env.dc());
-        self.rpc.check_room()?;
-        let store = |row: &RowKey| {
-            if !is_replica {
-                return Ok((delta, None));
-            }
-            let now = self.env.wall();
-            let applied = self.replica.timed(row, |store| store.apply(row, &delta, write_id, now));
-            let applied = applied.map_err(|error| self.replica.refusal(&error))?;
-            self.replica.check_epoch(row.keyspace, row.vnode, epoch)?;
-            Ok((delta, Some(applied.commit)))
-        };
-        let stored = store(&row);
-        Ok(self.replicate(call, plan, PutWrite { row, write_id }, stored, None, &[]).1)
-    }
-
-    /// Stores a group whose dots exist, if this node is a replica, and replicates it.
-    pub(crate) async fn put_group(
-        self: &Arc<Self>,
-        call: &CallContext,
-        group: &Group,
-        level: ConsistencyLevel,
-    ) -> Result<(), RequestError> {
-        let Some((row, _)) = group.writes.last() else { return Ok(()) };
-        let (me, dc, view) = (self.env.id(), self.env.dc(), self.cluster.catalog());
-        let unknown = RequestError::OwnersChanged { level, write: false };
-        let replicas = view.keyspace(row.keyspace).ok_or(unknown)?.placement.replicas(row.vnode);
-        let alive = |node| self.cluster.is_alive(node);
-        let plan = WritePlan::named(level, dc, me, replicas, alive, self.cluster.topology())?;
-        self.rpc.check_room()?;
-        let mut commit = None;
-        if plan.replicas.iter().any(|replica| replica.node == me) {
-            let applied = self.store.apply_group(&group.writes, group.write_id, self.env.wall());
-            let admitted = applied.map_err(|error| self.replica.refusal(&error)).and_then(|it| {
-                self.replica.check_epoch(row.keyspace, row.vnode, plan.epochs.of(dc))?;
-                Ok(it.commit)
-            });
-            commit = Some(admitted.map_err(|refusal| {
-                let (cause, tally) = (Cause::Refused { node: me, refusal }, plan.tally.clone());
-                Failure { level, write: true, cause, tally }.into_error(self.cluster.topology())
-            })?);
-        }
-        self.replicate_group(call, plan, group, commit).await
-    }
-
-    /// Replicates a group once `commit` has settled, and waits for the plan's level.
-    pub(crate) async fn replicate_group(
-        self: &Arc<Self>,
-        call: &CallContext,
-        plan: WritePlan,
-        group: &Group,
-        commit: Option<Commit>,
-    ) -> Result<(), RequestError> {
-        let level = plan.level;
-        let Some((_, waiting)) =
-            self.start_group(call, plan, (&group.writes, group.write_id, commit), &[])
-        else {
-            return Ok(());
-        };
-        waiting.written(level).await.map(drop)
-    }
-
-    /// Starts to replicate a group, unless it is empty. The `voters` have been sent it already, and
-    /// the caller passes their answers to [`Self::step_put`].
-    pub(super) fn start_group(
-        self: &Arc<Self>,
-        call: &CallContext,
-        plan: WritePlan,
-        (writes, write_id, commit): (&[(RowKey, Delta)], Option<WriteId>, Option<Commit>),
-        voters: &[NodeId],
-    ) -> Option<(Call, Waiting<PutAnswer>)> {
-        let ((row, last), earlier) = writes.split_last()?;
-        let what = PutWrite { row: row.clone(), write_id };
-        let earlier = earlier.iter().map(|(row, delta)| (row.key.clone(), delta.clone())).collect();
-        let attachment = Some(Attachment { earlier });
-        let stored = Ok((last.clone(), commit));
-        Some(self.replicate(call, plan, what, stored, attachment, voters))
-    }
-
-    /// Replicates a write that has its dot, once its commit has settled.
-    fn replicate(
-        self: &Arc<Self>,
-        call: &CallContext,
-        plan: WritePlan,
-        what: PutWrite,
-        minted: Result<(Delta, Option<Commit>), Refusal>,
-        group: Option<Attachment>,
-        asked: &[NodeId],
-    ) -> (Call, Waiting<PutAnswer>) {
-        let (now, delta) = (self.env.now(), minted.as_ref().ok().map(|(delta, _)| delta));
-        let (call, mut put, bytes) = self.prepare(call, plan, (what, delta), group, asked);
-        let (event, unsettled) = match minted {
-            Ok((delta, commit)) => {
-                let settled = commit.as_ref().is_none_or(|commit| self.store.is_settled(commit));
-                let waits = !settled && !broken(Mutation::AckBeforeSettled);
-                (PutEvent::Minted(delta), commit.filter(|_| waits))
-            }
-            Err(refusal) => (PutEvent::MintFailed(refusal), None),
-        };
-        let waiting = match unsettled {
-            Some(commit) => self.wait_for_mint(call, put, bytes, event, &commit),
-            None => {
-                let mut actions = PutActions::new();
-                put.run.machine.step(event, now, &mut actions);
-                self.run_put(call, put, bytes, actions, now)
-            }
-        };
-        (call, waiting)
-    }
-
-    /// A put that waits for its mint, with its call and size.
-    fn prepare(
-        &self,
-        call: &CallContext,
-        plan: WritePlan,
-        (what, delta): (PutWrite, Option<&Delta>),
-        group: Option<Attachment>,
-        asked: &[NodeId],
-    ) -> (Call, RunningPut, usize) {
-        let (level, value) = (plan.level, delta.and_then(|it| it.entry.value.as_ref()));
-        let bytes = what.row.key.len()
-            + value.map_or(0, Bytes::len)
-            + group.as_ref().map_or(0, Attachment::bytes);
-        let now = self.env.now();
-        let timing = PutTiming {
-            deadline: now.plus(millis(call.timeout)),
-            hint_after_ms: millis(self.env.options().hint_after),
-        };
-        // The first action is always `Mint`, and it is done here.
-        let machine = PutMachine::start(plan, what, timing, &mut PutActions::new());
-        let mut put = RunningPut {
-            run: Running::new(machine, call.id, timing.deadline),
-            group,
-            asked: asked.into(),
-            offer: None,
-            accepted: None,
-        };
-        put.run.counts_hints = level == ConsistencyLevel::Any;
-        let is_bulk = bytes >= BULK_BYTES && put.group.iter().all(|it| it.earlier.is_empty());
-        let links = self.rpc.links().filter(|_| !broken(Mutation::FloodFullLinks));
-        let is_impaired = |node| self.cluster.impaired().contains(node);
-        put.run.machine.avoid(|node| {
-            is_bulk || is_impaired(node) || links.is_some_and(|it| it.is_backlogged(node))
-        });
-        put.run.machine.mark_impaired(is_impaired);
-        let mut call = self.rpc.call_on(put.run.machine.write().row.vnode);
-        // Until its last acknowledgement, a write takes room from new requests.
-        if matches!(level, ConsistencyLevel::LocalQuorum | ConsistencyLevel::LocalOne)
-            && self.rpc.in_flight().len() < UNHURRIED_CALLS
-            && bytes < UNHURRIED_BYTES
-        {
-            call |= UNHURRIED;
-        }
-        (call, put, bytes)
-    }
-
-    /// Runs a put whose dot is minted.
-    fn run_put(
-        self: &Arc<Self>,
-        call: Call,
-        mut put: RunningPut,
-        bytes: usize,
-        actions: PutActions,
-        now: Millis,
-    ) -> Waiting<PutAnswer> {
-        if put.run.machine.is_done() {
-            self.perform_put(call, &mut put, actions, now);
-            return put.run.wait();
-        }
-        let waiting = put.run.wait();
-        let exchange = PutExchange { coordinator: Arc::clone(self), put };
-        let exchange = self.rpc.register(call, exchange, bytes);
-        {
-            let PutExchange { put, .. } = &mut *exchange.lock();
-            self.perform_put(call, put, actions, now);
-            self.put_stepped(call, put);
-        }
-        waiting
-    }
-
-    /// Holds the delta back until its local commit has settled.
-    fn wait_for_mint(
-        self: &Arc<Self>,
-        call: Call,
-        mut put: RunningPut,
-        bytes: usize,
-        event: PutEvent,
-        commit: &Commit,
-    ) -> Waiting<PutAnswer> {
-        let waiting = put.run.wait();
-        let exchange = PutExchange { coordinator: Arc::clone(self), put };
-        let exchange = self.rpc.register(call, exchange, bytes);
-        {
-            let PutExchange { put, .. } = &mut *exchange.lock();
-            self.put_stepped(call, put);
-        }
-        self.step_when_committed(call, event, commit);
-        waiting
-    }
-
+    /// Steps a put once a commit has settled, so that no delta leaves that a crash could take back.
     pub(super) fn step_when_committed(
         self: &Arc<Self>,
         call: Call,
@@ -554,6 +446,7 @@ struct EncodedCopies {
 
 impl EncodedCopies {
     fn of(&mut self, write: WriteDelta, group: Option<&Attachment>) -> Bytes {
+        debug_assert!(!write.hinted, "a copy that counts for the level must pass the epoch fence");
         let (forwarded, epoch) = (!write.forward_to.is_empty(), write.epoch);
         if let Some((_, plain)) = self.plain.as_ref().filter(|it| !forwarded && it.0 == epoch) {
             return plain.clone();

@@ -9,7 +9,7 @@ use meridian_types::RequestId;
 use prost::Message;
 
 use super::fields::{Field, MAX_PACKED_BYTES, Source};
-use super::{PeerBody, PeerMessage, WireError, WireFault};
+use super::{OLDEST_PROTOCOL, PeerBody, PeerMessage, WireError, WireFault};
 
 const TAG: u8 = 3;
 /// The tag, the kind and the call.
@@ -24,6 +24,7 @@ const PROBE: u8 = 4;
 const PROPOSE: u8 = 5;
 const TRANSACT: u8 = 6;
 const WRITE_GROUP: u8 = 7;
+const OFFER: u8 = 8;
 /// Kinds of replies.
 const REPLY: u8 = 64;
 const WRITTEN: u8 = 65;
@@ -31,6 +32,10 @@ const DIGEST: u8 = 66;
 const KEY_SNAPSHOT: u8 = 67;
 const PROBED: u8 = 68;
 const TRANSACTED: u8 = 69;
+const NAMED: u8 = 70;
+
+/// The first protocol version with the kinds [`OFFER`] and [`NAMED`].
+const OFFERS_SINCE: u32 = 6;
 
 /// The start of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,12 +70,20 @@ impl EntryHeader {
 
 impl PeerMessage {
     /// The message as it is sent: an entry if it is for or from a replica, and otherwise protobuf.
+    /// Every supported protocol version can read it.
     #[must_use]
     pub fn encode_entry(&self) -> Bytes {
+        self.encode_entry_for(OLDEST_PROTOCOL)
+    }
+
+    /// As [`Self::encode_entry`], for receivers that speak at least `protocol`.
+    #[must_use]
+    pub fn encode_entry_for(&self, protocol: u32) -> Bytes {
         let Some(kind) = self.entry_kind() else { return self.encode() };
         let mut out = Vec::with_capacity(if kind == REQUEST { 384 } else { 128 });
         out.extend_from_slice(&EntryHeader { call: self.call, kind }.for_protobuf());
-        if let Some(kind) = self.pack(&mut out).filter(|_| out.len() <= MAX_PACKED_BYTES) {
+        if let Some(kind) = self.pack(protocol, &mut out).filter(|_| out.len() <= MAX_PACKED_BYTES)
+        {
             out[1] = kind;
         } else {
             let message = self.to_protobuf();
@@ -102,24 +115,25 @@ impl PeerMessage {
     }
 
     /// Writes the fields and returns the kind, if the message has a packed form.
-    fn pack(&self, out: &mut Vec<u8>) -> Option<u8> {
+    fn pack(&self, protocol: u32, out: &mut Vec<u8>) -> Option<u8> {
         match &self.body {
             PeerBody::Request(request) => {
                 (self.trace, self.deadline_ms).put(out)?;
-                pack_request(request, out)
+                pack_request(request, protocol, out)
             }
             PeerBody::Reply(reply) if self.trace.is_none() && self.deadline_ms.is_none() => {
-                pack_reply(reply, out)
+                pack_reply(reply, protocol, out)
             }
             _ => None,
         }
     }
 }
 
-fn pack_request(request: &ReplicaRequest, out: &mut Vec<u8>) -> Option<u8> {
+fn pack_request(request: &ReplicaRequest, protocol: u32, out: &mut Vec<u8>) -> Option<u8> {
     match request {
         ReplicaRequest::Write(write) => write.put(out).map(|()| WRITE),
         ReplicaRequest::WriteGroup(group) => group.put(out).map(|()| WRITE_GROUP),
+        ReplicaRequest::Offer(offer) if protocol >= OFFERS_SINCE => offer.put(out).map(|()| OFFER),
         ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated } => {
             row.put(out)?;
             seen.put(out)?;
@@ -133,9 +147,10 @@ fn pack_request(request: &ReplicaRequest, out: &mut Vec<u8>) -> Option<u8> {
     }
 }
 
-fn pack_reply(reply: &ReplicaReply, out: &mut Vec<u8>) -> Option<u8> {
+fn pack_reply(reply: &ReplicaReply, protocol: u32, out: &mut Vec<u8>) -> Option<u8> {
     match reply {
         ReplicaReply::Written(Written { known: false, credit: None }) => Some(WRITTEN),
+        ReplicaReply::Named(delta) if protocol >= OFFERS_SINCE => delta.put(out).map(|()| NAMED),
         ReplicaReply::Digest(digest) => digest.put(out).map(|()| DIGEST),
         ReplicaReply::Snapshot(snapshot) => snapshot.put(out).map(|()| KEY_SNAPSHOT),
         ReplicaReply::Probed(reply) => reply.put(out).map(|()| PROBED),
@@ -166,6 +181,7 @@ fn unpack_body(kind: u8, from: &mut Source<'_>) -> Option<PeerBody> {
     Some(match kind {
         WRITE => Request(ReplicaRequest::Write(from.get()?)),
         WRITE_GROUP => Request(ReplicaRequest::WriteGroup(from.get()?)),
+        OFFER => Request(ReplicaRequest::Offer(from.get()?)),
         READ => {
             let (row, seen, (kind, class, epoch, is_isolated)) = from.get()?;
             Request(ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated })
@@ -175,6 +191,7 @@ fn unpack_body(kind: u8, from: &mut Source<'_>) -> Option<PeerBody> {
         PROPOSE => Request(ReplicaRequest::Propose(from.get()?)),
         TRANSACT => Request(ReplicaRequest::Transact(from.get()?)),
         WRITTEN => Reply(ReplicaReply::Written(Written::default())),
+        NAMED => Reply(ReplicaReply::Named(from.get()?)),
         DIGEST => Reply(ReplicaReply::Digest(from.get()?)),
         KEY_SNAPSHOT => Reply(ReplicaReply::Snapshot(from.get()?)),
         PROBED => Reply(ReplicaReply::Probed(from.get()?)),

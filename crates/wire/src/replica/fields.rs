@@ -11,6 +11,7 @@ use meridian_coordinator::leadership::{
     Proposal, Standing, Submission, Term, VnodeVote,
 };
 use meridian_coordinator::message::{ReadKind, WriteDelta};
+use meridian_coordinator::offer::WriteAttempt;
 use meridian_coordinator::snapshot::{KeySnapshot, SnapshotRequest};
 use meridian_crdt::typed::Kind;
 use meridian_crdt::{Actor, Context, Delta, Dot, LiveEntry, VnodeClock};
@@ -151,6 +152,7 @@ structs! {
     RowKey { keyspace, table, vnode, key };
     WriteDelta { row, delta, write_id, forward_to, reply_to, hinted, epoch };
     GroupWrite { last, earlier };
+    WriteAttempt { coordinator, minter, sent, witnesses };
     ReadKey { table, key, field, part, consistency };
     SnapshotRequest { table, read, now, kind, epoch, in_session, wanted, sources };
     KeySnapshot { digest, is_summary, clock, dots, is_unchanged } without outcome;

@@ -117,7 +117,7 @@ impl Rpc {
         let message = PeerMessage { call, trace: None, deadline_ms: None, body };
         let bytes = match reports_work(&message.body).then(account::work).flatten() {
             Some(work) => annex::with_work(&message, work),
-            None => message.encode_entry(),
+            None => message.encode_entry_for(self.cluster.protocol()),
         };
         let bytes = report.map(|it| annex::with_merge_failure(&bytes, &it)).unwrap_or(bytes);
         if let Err(why) = self.send_untraced(node, class, bytes) {

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use self::select::{Choice, Values};
 use self::settle::Settlement;
 use super::group::Group;
-use super::replicate::WriteCoordinator;
+use super::replicate::{LocalState, WriteCoordinator};
 use super::survey::Surveyor;
 use crate::cluster::{ClusterView, TableRef};
 use crate::command::Resolver;
@@ -338,11 +338,10 @@ impl Folder {
         let (deltas, commit) = minted.map_err(|error| self.replica.request_error(&error, LEVEL))?;
         let writes = deltas.iter().map(|delta| (name.clone(), delta.clone())).collect();
         let group = Group { writes, write_id: None };
-        let call = self.new_call();
-        self.spawn(|this| async move {
-            // Hints and repair deliver the fold where this fails.
-            drop(this.writes.replicate_group(&call, plan, &group, Some(commit)).await);
-        });
+        if let Some(group) = group.deltas() {
+            // Nobody waits for the result. Hints and repair deliver the fold where this fails.
+            self.writes.replicate(&self.new_call(), group, LocalState::Stored { plan, commit });
+        }
         Ok(deltas)
     }
 }

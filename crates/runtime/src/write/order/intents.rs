@@ -89,31 +89,17 @@ impl IntentCalls {
 
 /// Logs and delivers ANY writes that reached no replica.
 pub(crate) struct Intents {
-    env: Arc<Env>,
-    store: Store,
-    intent_calls: Arc<IntentCalls>,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    hints: Arc<Hints>,
-    pending: Arc<PendingWrites>,
-    floor: Arc<PendingFloor>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) intent_calls: Arc<IntentCalls>,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) hints: Arc<Hints>,
+    pub(crate) pending: Arc<PendingWrites>,
+    pub(crate) floor: Arc<PendingFloor>,
 }
 
 impl Intents {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        intent_calls: Arc<IntentCalls>,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        hints: Arc<Hints>,
-        pending: Arc<PendingWrites>,
-        floor: Arc<PendingFloor>,
-    ) -> Self {
-        Self { env, store, intent_calls, health, cluster, hints, pending, floor }
-    }
-
     /// Logs an intent durably, and returns its timestamp.
     pub(crate) async fn log_intent(
         self: &Arc<Self>,

@@ -25,8 +25,8 @@ use crate::env::{Env, Host, Spawner};
 use crate::load::{Budget, Load};
 use crate::net::{Call, Rpc};
 use crate::replica::Replica;
-use crate::write::group::Group;
-use crate::write::replicate::{PutAnswer, WriteCoordinator};
+use crate::write::group::{Deltas, Group};
+use crate::write::replicate::{LocalState, PutAnswer, WriteCoordinator};
 
 /// The pause between two attempts to settle an offer, in milliseconds.
 const SETTLE_PAUSE_MS: u64 = 500;
@@ -91,10 +91,6 @@ pub(crate) struct Offer {
 }
 
 impl Offer {
-    pub(in crate::write) const fn write(&self) -> &NamedWrite {
-        &self.write
-    }
-
     pub(in crate::write) fn witnesses(&self) -> &[NodeId] {
         &self.witnesses
     }
@@ -105,8 +101,9 @@ impl Offer {
         WriteDelta { row, delta, write_id, forward_to, reply_to, hinted: false, epoch }
     }
 
-    pub(crate) fn request(&self) -> ReplicaRequest {
-        ReplicaRequest::Offer(Box::new((self.copy(self.write.delta.clone()), self.attempt.clone())))
+    pub(crate) fn request(&self, delta: Delta) -> ReplicaRequest {
+        debug_assert_eq!(delta.entry.dot, self.write.delta.entry.dot, "an offer has one dot");
+        ReplicaRequest::Offer(Box::new((self.copy(delta), self.attempt.clone())))
     }
 
     /// Whether no witness is left.
@@ -242,7 +239,7 @@ impl Offers {
         Ok(WriteClaim { offers: Arc::clone(self), name, bytes })
     }
 
-    /// As [`WriteCoordinator::put_row`], but stores the write here only once a witness has it.
+    /// Mints a write, but stores it here only once a witness has it.
     pub(crate) async fn put_row(
         self: &Arc<Self>,
         budget: &Budget,
@@ -261,7 +258,8 @@ impl Offers {
         let id = claim.name.0;
         let write = NamedWrite { row, delta: minted.delta, write_id: Some(id) };
         if minted.retried {
-            return Ok(self.writes.start_row(&call, plan, (write, minted.commit)));
+            let stored = LocalState::Stored { plan, commit: minted.commit };
+            return Ok(self.writes.replicate(&call, Deltas::of_row(write), stored).answer);
         }
         let witnesses = attempt.witnesses.iter().map(|it| it.node);
         let offer = Offer {
@@ -286,12 +284,18 @@ impl Offers {
         let offer = match self.without_rival(offer, local).await {
             Ok(offer) => offer,
             Err(Replay::Adopt(delta)) => {
-                return self.writes.put_named(&call, table, NamedWrite { delta, ..write }, level);
+                let rival = Deltas::of_row(NamedWrite { delta, ..write });
+                return Ok(self
+                    .writes
+                    .replicate(&call, rival, LocalState::Decided { level })
+                    .answer);
             }
             Err(_) => return Err(failure.into_error(self.cluster.topology())),
         };
         let call = budget.left(self.env.now());
-        let answer = self.writes.start_offer(&call, plan, offer).written(level).await;
+        let offered = LocalState::Offered { plan, offer: Box::new(offer) };
+        let answer = self.writes.replicate(&call, Deltas::of_row(write.clone()), offered).answer;
+        let answer = answer.written(level).await;
         // If another attempt has been stored instead, its delta is brought to the level.
         let call = budget.left(self.env.now());
         if answer.is_err()
@@ -299,11 +303,9 @@ impl Offers {
                 self.store.rival_delta(&write.row, &write.delta, id, self.env.wall())
             && let Ok(plan) = self.writes.plan(&call, table, write.row.vnode, level)
         {
-            return Ok(self.writes.start_row(
-                &call,
-                plan,
-                (NamedWrite { delta, ..write }, self.store.latest()),
-            ));
+            let rival = Deltas::of_row(NamedWrite { delta, ..write });
+            let stored = LocalState::Stored { plan, commit: self.store.latest() };
+            return Ok(self.writes.replicate(&call, rival, stored).answer);
         }
         Ok(Waiting::Answered(answer))
     }
@@ -348,9 +350,10 @@ impl Offers {
             let is_seen = || self.store.clock(keyspace, vnode).contains(dot);
             let is_used =
                 if is_seen() { Some(true) } else { self.is_stored_elsewhere(&call, offer).await };
-            if is_used == Some(true) {
+            if let Some(deltas) = group.deltas().filter(|_| is_used == Some(true)) {
+                let decided = LocalState::Decided { level: ConsistencyLevel::One };
                 // If this fails here, repair or the next turn brings the write.
-                drop(self.writes.put_group(&call, &group, ConsistencyLevel::One).await);
+                drop(self.writes.replicate(&call, deltas, decided).acknowledged().await);
             }
             if (is_used == Some(false) || is_seen())
                 && self.store.release_dot(keyspace, vnode, dot).is_ok()

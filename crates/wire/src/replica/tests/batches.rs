@@ -31,6 +31,21 @@ fn written(call: u64) -> PeerMessage {
 
 proptest! {
     #[test]
+    fn only_protocol_6_gets_packed_offers(write in strategies::write(), attempt in strategies::attempt()) {
+        let named = PeerBody::Reply(ReplicaReply::Named(write.delta.clone()));
+        let offer = PeerBody::Request(ReplicaRequest::Offer(Box::new((write, attempt))));
+        for body in [offer, named] {
+            let message = PeerMessage { call: 7, trace: None, deadline_ms: None, body };
+            let [old, new] = [5, 6].map(|protocol| message.encode_entry_for(protocol));
+            prop_assert_eq!(entry::protobuf_of(&old).map(Bytes::copy_from_slice), Some(message.encode()));
+            prop_assert_eq!(entry::protobuf_of(&new), None);
+            let traced = annex::with_span(&new, (1, 2));
+            prop_assert_eq!(&PeerMessage::decode(new).unwrap(), &message);
+            prop_assert_eq!(PeerMessage::decode(traced).unwrap(), message);
+        }
+    }
+
+    #[test]
     fn a_message_survives_a_batch_and_its_translation(message in message().prop_map(as_sent)) {
         let [item] = items(&batch(std::slice::from_ref(&message))).try_into().unwrap();
         prop_assert_eq!(&item.decode().unwrap(), &message);

@@ -104,7 +104,7 @@ pub(super) fn standing() -> impl Strategy<Value = PeerStanding> {
     )
 }
 
-fn write() -> impl Strategy<Value = WriteDelta> {
+pub(super) fn write() -> impl Strategy<Value = WriteDelta> {
     let delta = (entry(), context()).prop_map(|(entry, context)| Delta { entry, context });
     (row_key(), delta, option::of(any::<[u8; 16]>()), vec(any::<u32>(), 0..4), any::<(u32, u64)>())
         .prop_map(|(row, delta, write_id, forward_to, (reply_to, epoch))| WriteDelta {
@@ -187,7 +187,7 @@ fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
     ]
 }
 
-fn attempt() -> impl Strategy<Value = WriteAttempt> {
+pub(super) fn attempt() -> impl Strategy<Value = WriteAttempt> {
     (any::<(u32, u32, u64)>(), vec(dot().prop_map(|it| it.actor), 0..3)).prop_map(
         |(it, witnesses)| WriteAttempt {
             coordinator: NodeId(it.0),

@@ -28,12 +28,13 @@ use parking_lot::Mutex;
 use tokio::sync::{OnceCell, oneshot};
 
 use super::{Batchlog, logged};
-use crate::cluster::{ClusterView, TableRef};
+use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner, millis};
 use crate::net::{Rpc, RpcError, encode};
 use crate::repair::{PendingFloor, PendingLog};
+use crate::write::group::Deltas;
 use crate::write::order::pending::{Delivery, PendingWrites, Rivals};
-use crate::write::replicate::WriteCoordinator;
+use crate::write::replicate::{LocalState, WriteCoordinator};
 
 /// How often a coordinator checks whether its batches are complete. It exceeds the sync interval,
 /// so the check finds writes that are already durable.
@@ -62,8 +63,6 @@ pub(crate) struct BatchRequest {
     pub(crate) call: CallContext,
     pub(crate) level: ConsistencyLevel,
     pub(crate) plan: BatchPlan,
-    /// The table of each write.
-    pub(crate) tables: Vec<Arc<TableRef>>,
     /// The deltas of staged parts. They are logged with the writes, and the caller commits them.
     pub(crate) staged: Vec<NamedWrite>,
 }
@@ -83,31 +82,17 @@ impl Drop for Run {
 
 /// Runs atomic batches and replays unfinished ones.
 pub(crate) struct BatchCoordinator {
-    env: Arc<Env>,
-    batchlog: Arc<Batchlog>,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    write_coordinator: Arc<WriteCoordinator>,
-    pending: Arc<PendingWrites>,
-    floor: Arc<PendingFloor>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) batchlog: Arc<Batchlog>,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) write_coordinator: Arc<WriteCoordinator>,
+    pub(crate) pending: Arc<PendingWrites>,
+    pub(crate) floor: Arc<PendingFloor>,
 }
 
 impl BatchCoordinator {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        batchlog: Arc<Batchlog>,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        write_coordinator: Arc<WriteCoordinator>,
-        pending: Arc<PendingWrites>,
-        floor: Arc<PendingFloor>,
-    ) -> Self {
-        Self { env, batchlog, health, cluster, rpc, write_coordinator, pending, floor }
-    }
-
     pub(crate) fn batchlog(&self) -> &Batchlog {
         &self.batchlog
     }
@@ -209,17 +194,11 @@ impl BatchCoordinator {
                 }
             }
             BatchAction::Write { write, named } => {
-                let (call, level) = (batching.call, batching.level);
-                let waiting = match batching.tables.get(write) {
-                    Some(table) => self.write_coordinator.put_named(&call, table, named, level),
-                    None => Err(RequestError::Stopping),
-                };
-                let written = match waiting {
-                    Ok(waiting) => waiting.written(level).await,
-                    Err(error) => Err(error),
-                };
-                match written {
-                    Ok(_) => BatchEvent::Written { write },
+                let (deltas, level) = (Deltas::of_row(named), batching.level);
+                let decided = LocalState::Decided { level };
+                let started = self.write_coordinator.replicate(&batching.call, deltas, decided);
+                match started.acknowledged().await {
+                    Ok(()) => BatchEvent::Written { write },
                     Err(_) => BatchEvent::NotWritten { write },
                 }
             }

@@ -17,6 +17,7 @@ use crate::load::Budget;
 use crate::paxos::DecidedWrite;
 use crate::replica::{Update, row_write};
 use crate::write::group::Group;
+use crate::write::replicate::LocalState;
 
 /// Deltas with the names of their rows.
 pub(super) type Deltas = Vec<(Bytes, Delta)>;
@@ -140,7 +141,11 @@ impl SerialOps {
         let (left, level) = (budget.left(self.env.now()), target.quorum());
         let group = Group { writes: rows_of(target, deltas), write_id: None };
         // The first poll applies the group here, before the sync begins.
-        let written = self.write_coordinator.put_group(&left, &group, level);
+        let written = async {
+            let Some(deltas) = group.deltas() else { return Ok(()) };
+            let decided = LocalState::Decided { level };
+            self.write_coordinator.replicate(&left, deltas, decided).acknowledged().await
+        };
         let (written, durable) = join(written, self.make_durable(target, deltas)).await;
         written.and(durable)
     }

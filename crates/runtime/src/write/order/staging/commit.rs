@@ -11,6 +11,7 @@ use super::stager::{Announced, Part, Stager};
 use super::unknown;
 use crate::env::Spawner;
 use crate::load::Budget;
+use crate::write::replicate::LocalState;
 
 /// How often staged parts are checked for a failed coordinator, in milliseconds.
 const CHECK_EVERY_MS: u64 = 100;
@@ -59,8 +60,9 @@ impl Stager {
         let Part { hold, group, .. } = *part;
         drop(hold);
         if self.replica.check_epoch(keyspace, vnode, permit.epoch()).is_err() {
-            let call = budget.left(self.env.now());
-            return self.write_coordinator.put_group(&call, &group, level).await;
+            let Some(deltas) = group.deltas() else { return Ok(()) };
+            let (call, decided) = (budget.left(self.env.now()), LocalState::Decided { level });
+            return self.write_coordinator.replicate(&call, deltas, decided).acknowledged().await;
         }
         self.leadership.replicate(budget, &permit, &group, (commit, None)).await
     }

@@ -25,7 +25,7 @@ use crate::load::{Budget, Load};
 use crate::net::Rpc;
 use crate::replica::{Attempt, Evaluated, Evaluator, Replica, Votes};
 use crate::write::group::Group;
-use crate::write::replicate::{PutAnswer, WriteCoordinator};
+use crate::write::replicate::{LocalState, PutAnswer, WriteCoordinator};
 
 /// The shortest pause before a round is repeated, in milliseconds. A random part of up to three
 /// times as much is added, so that two candidates do not keep colliding.
@@ -48,46 +48,19 @@ pub(crate) struct Led {
 
 /// Gives transactions their place in the order, and replicates their results.
 pub(crate) struct Leadership {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    load: Arc<Load>,
-    rpc: Arc<Rpc>,
-    replica: Arc<Replica>,
-    evaluator: Arc<Evaluator>,
-    write_coordinator: Arc<WriteCoordinator>,
-    votes: Arc<Votes>,
-    prober: Arc<Prober>,
-    sequencer: Arc<Sequencer>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) evaluator: Arc<Evaluator>,
+    pub(crate) write_coordinator: Arc<WriteCoordinator>,
+    pub(crate) votes: Arc<Votes>,
+    pub(crate) prober: Arc<Prober>,
+    pub(crate) sequencer: Arc<Sequencer>,
 }
 
 impl Leadership {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        cluster: Arc<ClusterView>,
-        load: Arc<Load>,
-        rpc: Arc<Rpc>,
-        replica: Arc<Replica>,
-        evaluator: Arc<Evaluator>,
-        write_coordinator: Arc<WriteCoordinator>,
-        votes: Arc<Votes>,
-        prober: Arc<Prober>,
-        sequencer: Arc<Sequencer>,
-    ) -> Self {
-        Self {
-            env,
-            cluster,
-            load,
-            rpc,
-            replica,
-            evaluator,
-            write_coordinator,
-            votes,
-            prober,
-            sequencer,
-        }
-    }
-
     /// How a transaction is ordered at present.
     fn ordering(&self, turn: &Turn<'_>) -> Ordering {
         if !is_ordered(turn.level) || turn.transaction.is_some_and(|it| it.read_only) {
@@ -354,13 +327,17 @@ impl Leadership {
         group: &Group,
         (commit, started): (Commit, Option<Waiting<PutAnswer>>),
     ) -> Result<(), RequestError> {
-        let (level, call) = (permit.plan.level, budget.left(self.env.now()));
+        let level = permit.plan.level;
+        let replicate = |local: LocalState<'static>| {
+            let call = budget.left(self.env.now());
+            Some(self.write_coordinator.replicate(&call, group.deltas()?, local))
+        };
         let mut result = match started {
             Some(started) => started.written(level).await.map(drop),
             None => {
-                self.write_coordinator
-                    .replicate_group(&call, WritePlan::clone(&permit.plan), group, Some(commit))
-                    .await
+                let stored = LocalState::Stored { plan: WritePlan::clone(&permit.plan), commit };
+                let Some(started) = replicate(stored) else { return Ok(()) };
+                started.acknowledged().await
             }
         };
         let mut pause = RETRY_PAUSE_MS;
@@ -369,8 +346,8 @@ impl Leadership {
         {
             self.env.pause(pause).await;
             pause *= 2;
-            let call = budget.left(self.env.now());
-            result = Box::pin(self.write_coordinator.put_group(&call, group, level)).await;
+            let Some(started) = replicate(LocalState::Decided { level }) else { return Ok(()) };
+            result = started.acknowledged().await;
         }
         result.map_err(|error| match error {
             RequestError::OwnersChanged { .. } => unreplicated(level, &error),

@@ -24,7 +24,8 @@ use crate::coordinate::Candidates;
 use crate::env::{Env, millis};
 use crate::net::{Call, Rpc};
 use crate::replica::{Attempt, Evaluated, Evaluator, Place, Replica, Voter, Votes};
-use crate::write::replicate::WriteCoordinator;
+use crate::write::group::Deltas;
+use crate::write::replicate::{LocalState, WriteCoordinator};
 
 /// Queues share this many locks.
 const STRIPES: usize = 64;
@@ -313,16 +314,17 @@ impl Sequencer {
             (self.store.clock(keyspace, vnode), Puts::new(), Vec::new());
         waiting.resize_with(open.jobs.len(), || None);
         for group in open.proposal.vote.pending.iter().flat_map(|it| it.iter()) {
+            let Some(deltas) = Deltas::of_group(&group.writes, group.write_id) else { continue };
             let dots = DotRange::of(&group.writes);
             let owner = open.jobs.iter().position(|(_, done)| DotRange::of(&done.group) == dots);
             let job = owner.map(|at| &open.jobs[at].0);
             let plan = WritePlan::clone(job.map_or(&open.plan, |job| &job.permit.plan));
             let call = job.map_or(open.call, |job| job.budget.left(now));
-            let group = (&group.writes[..], group.write_id, Some(commit));
-            let started = self.writes.start_group(&call, plan, group, &open.asked);
-            puts.extend(started.as_ref().map(|it| it.0));
+            let voted = LocalState::Voted { plan, commit, voters: &open.asked };
+            let started = self.writes.replicate(&call, deltas, voted);
+            puts.extend(started.call);
             if let Some(at) = owner {
-                waiting[at] = started.map(|it| it.1);
+                waiting[at] = Some(started.answer);
             }
         }
         for ((job, done), replication) in open.jobs.into_iter().zip(waiting) {

@@ -360,6 +360,7 @@ impl PutMachine {
     }
 
     fn reply(&mut self, result: Result<PutDone, Cause>, out: &mut PutActions) {
+        debug_assert!(!self.answered, "a write is answered once");
         self.answered = true;
         out.push(PutAction::Reply(result.map_err(|cause| Failure {
             level: self.level,
@@ -376,6 +377,11 @@ impl PutMachine {
             State::Done => false,
         };
         if over {
+            debug_assert!(
+                self.delta.is_some()
+                    || self.copies.iter().all(|it| it.sent == Sent::No && !it.hinted),
+                "nothing leaves the node before its mint"
+            );
             self.state = State::Done;
             out.push(PutAction::Done);
         }
@@ -393,6 +399,7 @@ impl PutMachine {
         }
         let Some(write) = self.copy_of_delta(at, Vec::new(), true) else { return };
         let target = self.copies[at].node;
+        debug_assert_ne!(target, self.leader, "the mint is this node's acknowledgement");
         self.copies[at].hinted = true;
         out.push(PutAction::StoreHint { target, write });
         if broken(Mutation::HintCountsAsAck) {
@@ -402,6 +409,12 @@ impl PutMachine {
 
     fn send(&mut self, at: usize, sent: Sent, forward_to: Vec<NodeId>, out: &mut PutActions) {
         let Some(write) = self.copy_of_delta(at, forward_to, false) else { return };
+        let Copy { node, acked, failed, .. } = self.copies[at];
+        debug_assert!(node != self.leader && !acked && !failed, "{node} needs no copy");
+        debug_assert!(
+            matches!(self.copies[at].sent, Sent::No | Sent::ByForwarder),
+            "this node sends {node} one copy"
+        );
         self.copies[at].sent = sent;
         out.push(PutAction::Send { to: self.copies[at].node, write });
     }

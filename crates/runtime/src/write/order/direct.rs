@@ -1,0 +1,107 @@
+//! Plain writes, which need no agreement: any replica mints the dot, and the lattice orders them.
+
+use std::sync::Arc;
+
+use meridian_base::boxed::pin_with;
+use meridian_coordinator::message::NamedWrite;
+use meridian_service::{CallContext, RequestError};
+use meridian_store::{LocalWrite, Minted};
+use meridian_types::{ConsistencyLevel, RowKey};
+
+use super::{LeaderRouter, Offers};
+use crate::cluster::TableRef;
+use crate::command::{ValueCommand, ValueReply};
+use crate::coordinate::Waiting;
+use crate::env::Env;
+use crate::load::{Load, interruption};
+use crate::replica::Replica;
+use crate::write::commit::{Task, row_of};
+use crate::write::evaluate::RowEvaluator;
+use crate::write::group::Deltas;
+use crate::write::replicate::{LocalState, PutAnswer, WriteCoordinator};
+use crate::write::scope::Scope;
+
+/// Mints plain writes on this replica. One that may be repeated is offered to witnesses first.
+pub(crate) struct DirectWrites {
+    pub(crate) env: Arc<Env>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) write_coordinator: Arc<WriteCoordinator>,
+    pub(crate) offers: Arc<Offers>,
+    pub(crate) leaders: Arc<LeaderRouter>,
+    pub(crate) rows: Arc<RowEvaluator>,
+}
+
+impl DirectWrites {
+    /// Evaluates a command, gives its write a dot, and waits for the level.
+    pub(in crate::write) async fn write(
+        &self,
+        scope: Scope<'_>,
+        Task { table, vnode, .. }: Task<'_>,
+        command: &ValueCommand,
+    ) -> Result<ValueReply, RequestError> {
+        let (keyspace, level) = (table.def.keyspace, command.level);
+        if let Some(seen) = scope.session.and_then(|it| it.need(keyspace, vnode, level).dots) {
+            Box::pin(self.replica.require_seen((keyspace, vnode), &seen, level)).await?;
+        }
+        let edit = self.rows.edit_of(table, command).await?;
+        let mut found = None;
+        if RowEvaluator::must_read(table, command) {
+            found = Some(Box::pin(self.rows.read_for_minting(scope, table, command)).await?);
+        }
+        let (mut reply, write) = self.rows.evaluate(table, (command, edit), found.as_ref())?;
+        // Concurrent deletes could all claim to have removed the value.
+        reply.existed.take_if(|_| !command.action.reads_expiry());
+        let Some(write) = write else { return Ok(reply) };
+        let (budget, row) = (&scope.budget, row_of(table, vnode, command));
+        let mut claim = None;
+        if let Some(id) = command.write_id {
+            let name = (id, command.key.clone());
+            claim = Some(self.offers.claim((budget, level), name, command.bytes()).await?);
+        }
+        let mut own = None;
+        if scope.origin.may_repeat && scope.origin.attempt.is_none() {
+            own = self.leaders.write_attempt((table, vnode, level), self.env.id());
+        }
+        interruption::check(&self.env, budget, level)?;
+        let put = if let Some(attempt) =
+            scope.origin.attempt.or(own.as_ref()).and_then(|it| Some((it, claim.take()?)))
+        {
+            pin_with(|| self.offers.put_row(budget, (table, row), (write, level), attempt)).await?
+        } else {
+            self.mint(&budget.left(self.env.now()), table, row, write, level)?
+        };
+        drop(claim);
+        let written = put.written(level).await?;
+        if let Some(session) = scope.session {
+            session.note_written(keyspace, vnode, written.done.dot, level);
+        }
+        let context = self.rows.written_context(table, command, written.done.dot, written.context);
+        Ok(ValueReply { context, stamp: written.done.stamp, ..reply })
+    }
+
+    /// Stores a write under a new dot, unless it cannot meet its level, and starts to replicate it.
+    fn mint(
+        &self,
+        call: &CallContext,
+        table: &TableRef,
+        row: RowKey,
+        write: LocalWrite,
+        level: ConsistencyLevel,
+    ) -> Result<Waiting<PutAnswer>, RequestError> {
+        let plan = self.write_coordinator.plan(call, table, row.vnode, level)?;
+        let (write_id, epoch) = (write.write_id, Some(plan.epochs.of(self.env.dc())));
+        let Minted { delta, commit, .. } =
+            self.replica.mint(&row, LocalWrite { epoch, ..write }, level)?;
+        debug_assert!(
+            write_id.is_some() || delta.entry.dot.actor.node == self.env.id(),
+            "only a repeated write has the dot of another node"
+        );
+        self.load.note_stored(table);
+        let deltas = Deltas::of_row(NamedWrite { row, delta, write_id });
+        Ok(self
+            .write_coordinator
+            .replicate(call, deltas, LocalState::Stored { plan, commit })
+            .answer)
+    }
+}
