@@ -21,6 +21,7 @@ mod own_functions;
 mod pauses;
 mod placements;
 mod scope;
+mod striped;
 mod tasks;
 mod tokio_host;
 
@@ -54,6 +55,7 @@ pub(crate) use pauses::watch_pauses;
 pub use placements::PlacementCache;
 pub(crate) use placements::{Placed, SharedVnodes};
 pub(crate) use scope::Scope;
+pub(crate) use striped::{STRIPES, Striped};
 pub(crate) use tasks::Tasks;
 pub use tokio_host::TokioHost;
 pub(crate) use tokio_host::{BlockingHook, block_in_place, with_blocking_hook};

@@ -49,10 +49,13 @@ use crate::write::{
 };
 
 /// Builds a component from clones of the handles that it depends on, followed by its own arguments.
-/// One that consists only of handles needs no constructor: `Name { field field = handle }`.
+/// One that starts with empty state needs no constructor: `Name { field field = handle; state }`.
 macro_rules! build {
-    ($component:ident { $($field:ident $(= $handle:ident)?)* }) => {
-        Arc::new($component { $($field: build!(@clone $($handle)? $field)),* })
+    ($component:ident { $($field:ident $(= $handle:ident)?)* $(; $($state:ident)*)? }) => {
+        Arc::new($component {
+            $($field: build!(@clone $($handle)? $field),)*
+            $($($state: Default::default(),)*)?
+        })
     };
     (@clone $handle:ident $($field:ident)?) => {
         $handle.clone()
@@ -214,16 +217,16 @@ impl Subsystems {
             read_coordinator);
         let follower = build!(Follower: env store cluster rpc load replica evaluator replica_server
             catch_up votes);
-        let sequencer = build!(Sequencer: env store cluster rpc replica evaluator votes
-            write_coordinator);
+        let sequencer = build!(Sequencer { env store cluster rpc replica evaluator votes
+            writes = write_coordinator; queues });
         let leadership = build!(Leadership { env cluster load rpc replica evaluator write_coordinator
             votes prober sequencer });
         let offers = build!(Offers: env store cluster rpc load replica write_coordinator);
         let leaders = build!(LeaderRouter: env cluster rpc replica);
         let snapshots = build!(SnapshotReads: env store cluster rpc load replica evaluator catch_up
             layout_chain read_coordinator);
-        let pending = build!(PendingWrites: env store batchlog intent_calls health cluster rpc load
-            replica hints votes);
+        let pending = build!(PendingWrites { env store batchlog intent_calls health cluster rpc load
+            replica hints votes; queued });
         let intents = build!(Intents { env store intent_calls health cluster hints pending floor });
         let batches = build!(BatchCoordinator { env batchlog health cluster rpc write_coordinator
             pending floor });

@@ -39,6 +39,8 @@ pub(crate) struct RingLinks {
     /// Replaced only while `state` is locked.
     route: ArcSwap<Route>,
     state: Mutex<State>,
+    /// A copy of each peer's `shown`, so that writes take no lock. Replaced only while `state` is locked.
+    incarnations: ArcSwap<BTreeMap<NodeId, Option<Incarnation>>>,
     wanted: Notify,
 }
 
@@ -93,6 +95,7 @@ impl RingLinks {
             transport: OnceLock::new(),
             route: ArcSwap::from_pointee(Route { splits, is_open: true, handler: None }),
             state: Mutex::new(State { own, peers: BTreeMap::new(), held: vec![], held_bytes: 0 }),
+            incarnations: ArcSwap::default(),
             wanted: Notify::new(),
         }
     }
@@ -215,7 +218,7 @@ impl RingLinks {
 
     /// The incarnation of a peer as the components know it.
     fn incarnation_of(&self, peer: NodeId) -> Option<Incarnation> {
-        self.state.lock().peers.get(&peer)?.shown
+        *self.incarnations.load().get(&peer)?
     }
 
     /// Sends this node's notice to some linked peers. It follows the replica writes in their class,
@@ -238,7 +241,9 @@ impl RingLinks {
     }
 
     fn show(&self, id: NodeId, peer: &mut PeerRing, own: SplitNotice) {
-        let visible = peer.visible(own);
+        let (visible, mut incarnations) = (peer.visible(own), (**self.incarnations.load()).clone());
+        incarnations.insert(id, visible);
+        self.incarnations.store(Arc::new(incarnations));
         if std::mem::replace(&mut peer.shown, visible) != visible
             && let Some(handler) = &self.route.load().handler
         {

@@ -10,14 +10,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use meridian_coordinator::leadership::SlotHold;
 use meridian_service::Transaction;
-use meridian_types::{Partitioner, TableId, Token};
-use parking_lot::Mutex;
+use meridian_types::{Partitioner, TableId, Token, VnodeId};
 use tokio::sync::Semaphore;
 
 use super::footprint::Footprint;
 use super::interpreters::Interpreters;
 use crate::cluster::TableRef;
-use crate::env::Env;
+use crate::env::{Env, Striped};
 
 /// How long a slot stays contended, in milliseconds. A waiting transaction tries again sooner.
 const CONTENDED_MS: u64 = 250;
@@ -33,7 +32,8 @@ pub(crate) struct KeyHolds {
     env: Arc<Env>,
     partitioner: Partitioner,
     interpreters: Arc<Interpreters>,
-    keys: Mutex<BTreeMap<HeldKey, Release>>,
+    /// By vnode.
+    keys: Striped<BTreeMap<HeldKey, Release>>,
     contended_until: Vec<AtomicU64>,
     /// The number of holds. It is usually zero, and then no transaction needs the lock.
     count: AtomicUsize,
@@ -62,6 +62,7 @@ impl Release {
 /// Holds the keys of one part until it is dropped.
 pub(crate) struct Hold {
     holds: Arc<KeyHolds>,
+    vnode: VnodeId,
     keys: Vec<HeldKey>,
     release: Release,
     /// Whether the part's deltas may still be applied after the hold has ended.
@@ -118,7 +119,7 @@ impl KeyHolds {
             return None;
         }
         let footprint = self.footprint(table.def.id, transaction);
-        let other = find_conflict(&self.keys.lock(), &footprint);
+        let other = find_conflict(&self.keys.lock(vnode_of(table, &footprint).0), &footprint);
         other.inspect(|_| self.note_waiting(table, transaction))
     }
 
@@ -129,7 +130,8 @@ impl KeyHolds {
         transaction: &Transaction,
     ) -> Result<Hold, Release> {
         let footprint = self.footprint_of_part(table, transaction);
-        let mut held = self.keys.lock();
+        let vnode = vnode_of(table, &footprint);
+        let mut held = self.keys.lock(vnode.0);
         if let Some(other) = find_conflict(&held, &footprint) {
             drop(held);
             self.note_waiting(table, transaction);
@@ -138,7 +140,7 @@ impl KeyHolds {
         let (keys, release) = (Vec::from_iter(held_keys(&footprint)), Release::new());
         held.extend(keys.iter().map(|key| (*key, release.clone())));
         self.count.fetch_add(1, Ordering::Release);
-        Ok(Hold { holds: Arc::clone(self), keys, release, is_in_doubt: false })
+        Ok(Hold { holds: Arc::clone(self), vnode, keys, release, is_in_doubt: false })
     }
 
     /// The counter lane of staged increments; other increments use lane 0 or 1.
@@ -148,6 +150,12 @@ impl KeyHolds {
     pub(crate) fn lane(&self) -> u64 {
         2 + self.abandoned.load(Ordering::Acquire)
     }
+}
+
+/// The planner refuses a transaction whose keys are in several vnodes.
+fn vnode_of(table: &TableRef, footprint: &Footprint) -> VnodeId {
+    let vnodes = table.keyspace.placement.vnode_count();
+    footprint.tokens.first().map_or(VnodeId(0), |token| vnodes.vnode_of(*token))
 }
 
 fn held_keys(footprint: &Footprint) -> impl Iterator<Item = HeldKey> {
@@ -167,7 +175,7 @@ fn find_conflict(held: &BTreeMap<HeldKey, Release>, footprint: &Footprint) -> Op
 impl Drop for Hold {
     fn drop(&mut self) {
         self.holds.abandoned.fetch_add(self.is_in_doubt.into(), Ordering::Release);
-        let mut held = self.holds.keys.lock();
+        let mut held = self.holds.keys.lock(self.vnode.0);
         self.keys.iter().for_each(|key| drop(held.remove(key)));
         self.holds.count.fetch_sub(1, Ordering::Release);
         drop(held);

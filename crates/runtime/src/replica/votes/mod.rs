@@ -21,7 +21,7 @@ use self::voter::State;
 pub(crate) use self::voter::Voter;
 use super::Replica;
 use crate::cluster::ClusterView;
-use crate::env::{Env, block_in_place};
+use crate::env::{Env, Striped, block_in_place};
 
 /// Vnodes share this many locks.
 const STRIPES: usize = 1_024;
@@ -42,7 +42,7 @@ pub(crate) struct Votes {
     floor: Term,
     stripes: Vec<Mutex<BTreeMap<Place, State>>>,
     /// The vnodes that may have a hold, or a pending vote that no running round will decide.
-    unsettled: Mutex<BTreeSet<Place>>,
+    unsettled: Striped<BTreeSet<Place>>,
     marked: Notify,
 }
 
@@ -124,21 +124,22 @@ impl Votes {
 
     /// Has [`Self::unsettled`] list the vnode until it is settled.
     pub(crate) fn mark(&self, place: Place) {
-        if self.unsettled.lock().insert(place) {
+        if self.unsettled.lock(place.1.0).insert(place) {
             self.marked.notify_one();
         }
     }
 
     /// Waits until a vnode is marked.
     pub(crate) async fn any_marked(&self) {
-        if self.unsettled.lock().is_empty() {
+        if self.unsettled.each().all(|marked| marked.is_empty()) {
             self.marked.notified().await;
         }
     }
 
     /// The marked vnodes that are still unsettled, with their votes.
     pub(crate) fn unsettled(&self) -> Vec<(Place, VnodeAcceptor)> {
-        let marked = std::mem::take(&mut *self.unsettled.lock());
+        let marked = self.unsettled.each().flat_map(|mut it| std::mem::take(&mut *it));
+        let marked = BTreeSet::from_iter(marked);
         let look = |place: Place| {
             let view = self.cluster.catalog();
             let is_owner =

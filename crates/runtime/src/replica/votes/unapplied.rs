@@ -6,24 +6,23 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::{Either, select};
 use meridian_coordinator::leadership::{DotRange, SlotHold, VnodeVote};
 use meridian_types::{Millis, Partitioner, ReadClass, TableId};
-use parking_lot::Mutex;
 
 use super::Place;
 use super::voter::groups_of;
-use crate::env::Env;
+use crate::env::{Env, Striped};
 use crate::replica::evaluate::Release;
 
 pub(crate) struct UnappliedParts {
     env: Arc<Env>,
     partitioner: Partitioner,
-    parts: Mutex<BTreeMap<Place, Vec<(SlotHold, Release)>>>,
-    /// It is usually false, and then no read or vote needs the lock.
-    has_any: AtomicBool,
+    parts: Striped<BTreeMap<Place, Vec<(SlotHold, Release)>>>,
+    /// The number of vnodes in `parts`. It is usually zero, and then no read or vote needs a lock.
+    vnodes: AtomicUsize,
 }
 
 /// The parts that a read found on its keys when it arrived. Later ones do not delay it.
@@ -43,11 +42,11 @@ impl EarlierParts {
 
 impl UnappliedParts {
     pub(crate) fn new(env: Arc<Env>, partitioner: Partitioner) -> Self {
-        Self { env, partitioner, parts: Mutex::default(), has_any: AtomicBool::new(false) }
+        Self { env, partitioner, parts: Striped::default(), vnodes: AtomicUsize::new(0) }
     }
 
     pub(crate) fn has_any(&self) -> bool {
-        self.has_any.load(Ordering::Acquire)
+        self.vnodes.load(Ordering::Acquire) > 0
     }
 
     /// Follows a vnode's vote. The caller holds the vnode's voting lock.
@@ -61,18 +60,21 @@ impl UnappliedParts {
             holds.iter().any(|it| it.ticket == hold.ticket)
                 || groups_of(vote).iter().any(|group| DotRange::of(&group.writes) == hold.dots)
         };
-        let mut all = self.parts.lock();
+        let mut all = self.parts.lock(place.1.0);
         let mut parts = all.remove(&place).unwrap_or_default();
+        let had_any = !parts.is_empty();
         parts.extract_if(.., |(hold, _)| !is_open(hold)).for_each(|(_, release)| release.end());
         for hold in holds.iter().filter(|hold| hold.dots.is_some()) {
             if parts.iter().all(|(known, _)| known.ticket != hold.ticket) {
                 parts.push((hold.clone(), Release::new()));
             }
         }
-        if !parts.is_empty() {
+        if parts.is_empty() {
+            self.vnodes.fetch_sub(had_any.into(), Ordering::Release);
+        } else {
+            self.vnodes.fetch_add((!had_any).into(), Ordering::Release);
             all.insert(place, parts);
         }
-        self.has_any.store(!all.is_empty(), Ordering::Release);
     }
 
     /// What a read of a key must wait for, if anything.
@@ -97,9 +99,16 @@ impl UnappliedParts {
         if !self.has_any() || class == ReadClass::One || places.is_empty() {
             return None;
         }
-        let all = self.parts.lock();
-        let parts = all.range(places).flat_map(|(_, parts)| parts).filter(|it| is_read(&it.0));
-        let releases = Vec::from_iter(parts.map(|(_, release)| release.clone()));
+        let mut releases = Vec::new();
+        let mut find = |all: &BTreeMap<Place, Vec<(SlotHold, Release)>>| {
+            let parts = all.range(places.clone()).flat_map(|(_, parts)| parts);
+            releases.extend(parts.filter(|it| is_read(&it.0)).map(|it| it.1.clone()));
+        };
+        if places.start() == places.end() {
+            find(&self.parts.lock(places.start().1.0));
+        } else {
+            self.parts.each().for_each(|all| find(&all));
+        }
         (!releases.is_empty()).then(|| EarlierParts(Arc::clone(&self.env), releases))
     }
 }

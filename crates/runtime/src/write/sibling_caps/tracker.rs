@@ -5,11 +5,11 @@
 //! to a key that it last found full. Replication and repair are never refused.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_types::murmur3;
-use parking_lot::Mutex;
 
+use crate::env::{STRIPES, Striped};
 use crate::replica::Siblings;
 
 /// Values of at least this size are always checked.
@@ -37,13 +37,14 @@ const REMEMBERED: usize = 1_024;
 #[derive(Debug, Default)]
 pub(crate) struct SiblingTracker {
     writes: AtomicU64,
-    any: AtomicBool,
+    /// The number of `keys`. It is usually zero, and then no write needs their lock.
+    crowded: AtomicU64,
     // By a hash of table and key. INVARIANT: at most `REMEMBERED`.
-    keys: Mutex<BTreeSet<u128>>,
+    keys: Striped<BTreeSet<u128>>,
     /// The sampled checks that large rows still skip. INVARIANT: at most `REMEMBERED`, none zero.
-    skips: Mutex<BTreeMap<u128, usize>>,
+    skips: Striped<BTreeMap<u128, usize>>,
     /// ANY writes accepted since this node last had none to deliver, by the same hash.
-    pending: Mutex<BTreeMap<u128, Siblings>>,
+    pending: Striped<BTreeMap<u128, Siblings>>,
 }
 
 impl SiblingTracker {
@@ -55,11 +56,15 @@ impl SiblingTracker {
         let chosen = murmur3::x64_128(&turn.to_le_bytes()).is_multiple_of(LOOK_EVERY);
         chosen && (bytes > MAX_SKIPPED_BYTES || !self.skip(hash()))
             || bytes >= LARGE_VALUE_BYTES
-            || self.any.load(Ordering::Relaxed) && self.keys.lock().contains(&hash())
+            || self.crowded.load(Ordering::Relaxed) > 0 && self.is_crowded(hash())
+    }
+
+    fn is_crowded(&self, hash: u128) -> bool {
+        self.keys.lock(hash).contains(&hash)
     }
 
     fn skip(&self, hash: u128) -> bool {
-        let mut skips = self.skips.lock();
+        let mut skips = self.skips.lock(hash);
         let Some(left) = skips.remove(&hash) else { return false };
         skips.extend((left > 1).then(|| (hash, left - 1)));
         true
@@ -68,8 +73,8 @@ impl SiblingTracker {
     /// Postpones the next sampled check of a lattice by the size of its row.
     pub(crate) fn rest(&self, hash: u128, row_bytes: usize) {
         if row_bytes >= BYTES_PER_SKIP {
-            let mut skips = self.skips.lock();
-            if skips.len() == REMEMBERED {
+            let mut skips = self.skips.lock(hash);
+            if skips.len() == REMEMBERED / STRIPES {
                 skips.clear();
             }
             skips.insert(hash, (row_bytes / BYTES_PER_SKIP).min(MAX_SKIPS));
@@ -78,12 +83,12 @@ impl SiblingTracker {
 
     /// Counts one more pending write, unless the key's pending writes have reached a cap.
     pub(crate) fn add_pending(&self, hash: u128, bytes: usize) -> Result<(), Siblings> {
-        let mut pending = self.pending.lock();
+        let mut pending = self.pending.lock(hash);
         let before = pending.get(&hash).copied().unwrap_or_default();
         if !before.has_room_for(bytes) {
             return Err(before);
         }
-        if before.count == 0 && pending.len() >= MAX_PENDING_KEYS {
+        if before.count == 0 && pending.len() >= MAX_PENDING_KEYS / STRIPES {
             pending.pop_first();
         }
         pending.insert(hash, Siblings { count: before.count + 1, bytes: before.bytes + bytes });
@@ -91,24 +96,24 @@ impl SiblingTracker {
     }
 
     pub(crate) fn clear_pending(&self) {
-        self.pending.lock().clear();
+        self.pending.each().for_each(|mut pending| pending.clear());
     }
 
     /// Records the result of a check.
     pub(crate) fn looked(&self, name: u128, is_crowded: bool) {
-        if !is_crowded && !self.any.load(Ordering::Relaxed) {
+        if !is_crowded && self.crowded.load(Ordering::Relaxed) == 0 {
             return;
         }
-        let mut keys = self.keys.lock();
-        if is_crowded {
-            keys.insert(name);
-            if keys.len() > REMEMBERED {
+        let mut keys = self.keys.lock(name);
+        if !is_crowded {
+            self.crowded.fetch_sub(keys.remove(&name).into(), Ordering::Relaxed);
+        } else if keys.insert(name) {
+            if keys.len() > REMEMBERED / STRIPES {
                 keys.pop_first();
+            } else {
+                self.crowded.fetch_add(1, Ordering::Relaxed);
             }
-        } else {
-            keys.remove(&name);
         }
-        self.any.store(!keys.is_empty(), Ordering::Relaxed);
     }
 }
 
@@ -144,6 +149,6 @@ mod tests {
     fn remembers_so_many_and_no_more() {
         let crowded = SiblingTracker::default();
         (0..5_000).for_each(|name| crowded.looked(name, true));
-        assert_eq!(crowded.keys.lock().len(), REMEMBERED);
+        assert_eq!(crowded.keys.each().map(|keys| keys.len()).sum::<usize>(), REMEMBERED);
     }
 }

@@ -27,7 +27,7 @@ use meridian_wire::replica::PeerBody;
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, oneshot};
 
-use super::{Batchlog, logged};
+use super::{Batchlog, logged, stripe_of};
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner, millis};
 use crate::net::{Rpc, RpcError, encode};
@@ -76,7 +76,7 @@ struct Run {
 
 impl Drop for Run {
     fn drop(&mut self) {
-        self.batches.batchlog.running.lock().remove(&self.id);
+        self.batches.batchlog.running.lock(stripe_of(self.id)).remove(&self.id);
     }
 }
 
@@ -172,7 +172,7 @@ impl BatchCoordinator {
                     return BatchEvent::KeptBefore { by: me, earlier };
                 }
                 // A node that has restarted no longer knows which transactions it has aborted.
-                let began = self.batchlog.transactions.lock().get(&id).copied();
+                let began = self.batchlog.transactions.lock(stripe_of(id)).get(&id).copied();
                 if began
                     .zip(self.cluster.peers().get(by))
                     .is_some_and(|(at, it)| it.silence.has_relinked_after(at))
@@ -314,7 +314,7 @@ impl BatchCoordinator {
         let (plan, now) = (batching.plan.clone(), self.env.now());
         let machine = BatchMachine::start_with_staged(plan, staged, now, &mut actions);
         let machine = Arc::new(Mutex::new(machine));
-        self.batchlog.running.lock().insert(id, Arc::clone(&machine));
+        self.batchlog.running.lock(stripe_of(id)).insert(id, Arc::clone(&machine));
         let run = Run { batches: Arc::clone(&self), id, machine };
         let reasons = Arc::new(Mutex::new(FailureReasons::default()));
         let is_repeat = Arc::default();

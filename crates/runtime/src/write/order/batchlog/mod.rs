@@ -15,6 +15,7 @@ use meridian_types::{BatchId, Millis, Mutation, NodeId, broken};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::env::Striped;
 use finishing::Finishing;
 
 pub(crate) use coordinator::{BatchCoordinator, BatchRequest, batch_deadline};
@@ -28,9 +29,9 @@ const MAX_GIVEN_UP: usize = 16_384;
 pub(crate) struct Batchlog {
     log: Arc<Batches>,
     /// Those that this node coordinates.
-    running: Mutex<BTreeMap<BatchId, Arc<Mutex<BatchMachine>>>>,
+    running: Striped<BTreeMap<BatchId, Arc<Mutex<BatchMachine>>>>,
     /// The transactions across slots that this node coordinates, and when each began.
-    transactions: Mutex<BTreeMap<BatchId, Millis>>,
+    transactions: Striped<BTreeMap<BatchId, Millis>>,
     finishing: Mutex<Finishing>,
     /// Notified when a batch is left to be completed.
     left: Notify,
@@ -59,13 +60,13 @@ impl ReleasedDots {
 
 impl Batchlog {
     pub(crate) fn new(log: Arc<Batches>) -> Self {
-        let (running, finishing, left) = (Mutex::default(), Mutex::default(), Notify::new());
+        let (running, finishing, left) = (Striped::default(), Mutex::default(), Notify::new());
         Self {
             log,
             running,
             finishing,
             left,
-            transactions: Mutex::default(),
+            transactions: Striped::default(),
             given_up: Mutex::default(),
             attempts: Mutex::default(),
         }
@@ -76,10 +77,10 @@ impl Batchlog {
         struct Running<'a>(&'a Batchlog, BatchId);
         impl Drop for Running<'_> {
             fn drop(&mut self) {
-                self.0.transactions.lock().remove(&self.1);
+                self.0.transactions.lock(stripe_of(self.1)).remove(&self.1);
             }
         }
-        self.transactions.lock().insert(id, now);
+        self.transactions.lock(stripe_of(id)).insert(id, now);
         Running(self, id)
     }
 
@@ -88,7 +89,7 @@ impl Batchlog {
         &self,
         Inquiry { batch, part }: Inquiry,
     ) -> Result<ReplicaReply, BatchError> {
-        let is_running = self.transactions.lock().contains_key(&batch);
+        let is_running = self.transactions.lock(stripe_of(batch)).contains_key(&batch);
         let Some((keyspace, vnode, dots)) = part.filter(|_| !is_running) else {
             return Ok(ReplicaReply::Needed(is_running));
         };
@@ -146,7 +147,7 @@ impl Batchlog {
     /// Whether a batch has this dot or may still get it. If not, this node will never log the batch
     /// with it. Waits for the disk.
     pub(crate) fn needs(&self, id: BatchId, dot: VnodeDot) -> Result<bool, BatchError> {
-        let machine = self.running.lock().get(&id).cloned();
+        let machine = self.running.lock(stripe_of(id)).get(&id).cloned();
         if machine.is_some_and(|machine| machine.lock().needs(dot)) {
             return Ok(true);
         }
@@ -188,6 +189,11 @@ pub(crate) enum BatchlogError {
     /// The log refused it.
     #[error(transparent)]
     Log(#[from] BatchError),
+}
+
+/// The last byte of an ID is random.
+fn stripe_of(id: BatchId) -> u8 {
+    id.to_bytes()[15]
 }
 
 fn stored(batch: &LoggedBatch, created: Millis) -> KeptBatch {

@@ -85,51 +85,21 @@ pub(super) enum Rivals {
 
 /// Reserves dots for logged writes and delivers them until they are durable.
 pub(crate) struct PendingWrites {
-    env: Arc<Env>,
-    store: Store,
-    batchlog: Arc<Batchlog>,
-    intent_calls: Arc<IntentCalls>,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    load: Arc<Load>,
-    replica: Arc<Replica>,
-    hints: Arc<Hints>,
-    votes: Arc<Votes>,
-    pub(super) queued: QueuedRows,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) batchlog: Arc<Batchlog>,
+    pub(crate) intent_calls: Arc<IntentCalls>,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) hints: Arc<Hints>,
+    pub(crate) votes: Arc<Votes>,
+    pub(crate) queued: QueuedRows,
 }
 
 impl PendingWrites {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        batchlog: Arc<Batchlog>,
-        intent_calls: Arc<IntentCalls>,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        replica: Arc<Replica>,
-        hints: Arc<Hints>,
-        votes: Arc<Votes>,
-    ) -> Self {
-        Self {
-            env,
-            store,
-            batchlog,
-            intent_calls,
-            health,
-            cluster,
-            rpc,
-            load,
-            replica,
-            hints,
-            votes,
-            queued: QueuedRows::default(),
-        }
-    }
-
     /// Whether a pending write can be removed: the replica that reserved its dot has it durably, in
     /// any incarnation. Another replica does not suffice, because the reserving one would release
     /// the dot as unused, unless it is no longer a replica.

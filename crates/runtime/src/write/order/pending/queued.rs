@@ -10,13 +10,12 @@ use futures::future::try_join_all;
 use meridian_service::{AdminCall, CallContext, RequestError};
 use meridian_store::HintId;
 use meridian_types::{NodeId, RowKey};
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::PendingWrites;
 use crate::cluster::TableRef;
-use crate::env::millis;
+use crate::env::{Striped, millis};
 use crate::net::operation_failed;
 
 /// How often a waiting command checks the queue.
@@ -24,8 +23,8 @@ const POLL_MS: u64 = 10;
 
 /// The rows of this node's intents. The size limit of their log bounds it.
 #[derive(Default)]
-pub(in crate::write) struct QueuedRows {
-    intents: Mutex<BTreeSet<(u64, HintId)>>,
+pub(crate) struct QueuedRows {
+    intents: Striped<BTreeSet<(u64, HintId)>>,
     /// Whether it includes the intents from before this process started.
     is_complete: AtomicBool,
     /// Asks for a delivery round without the usual pause.
@@ -38,11 +37,13 @@ fn hash_of(row: &RowKey) -> u64 {
 
 impl QueuedRows {
     pub(crate) fn insert(&self, row: &RowKey, id: HintId) {
-        self.intents.lock().insert((hash_of(row), id));
+        let hash = hash_of(row);
+        self.intents.lock(hash).insert((hash, id));
     }
 
     pub(crate) fn remove(&self, row: &RowKey, id: HintId) {
-        self.intents.lock().remove(&(hash_of(row), id));
+        let hash = hash_of(row);
+        self.intents.lock(hash).remove(&(hash, id));
     }
 
     pub(in crate::write) fn mark_complete(&self) {
@@ -51,7 +52,7 @@ impl QueuedRows {
 
     /// The newest intent of a row, up to `last`.
     fn newest(&self, hash: u64, last: HintId) -> Option<HintId> {
-        self.intents.lock().range((hash, HintId(0))..=(hash, last)).next_back().map(|it| it.1)
+        self.intents.lock(hash).range((hash, HintId(0))..=(hash, last)).next_back().map(|it| it.1)
     }
 }
 

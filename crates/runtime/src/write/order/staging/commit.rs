@@ -29,7 +29,7 @@ impl Stager {
     /// Takes a part for [`Self::commit`], which runs in another task. Returns `None` for a duplicate
     /// request.
     pub(crate) fn claim(self: &Arc<Self>, ticket: Ticket) -> Option<Claimed> {
-        let part = match self.parts.lock().get_mut(&ticket) {
+        let part = match self.parts.lock(ticket.0).get_mut(&ticket) {
             Some(part) => Some(part.take()?),
             None => None,
         };
@@ -70,7 +70,7 @@ impl Stager {
     /// Resolves the parts of dead or silent coordinators, for the node's lifetime.
     pub(crate) async fn resolve_abandoned(self: Arc<Self>) {
         loop {
-            if self.parts.lock().is_empty() {
+            if !self.has_parts() {
                 self.added.notified().await;
             }
             self.env.pause(CHECK_EVERY_MS).await;
@@ -79,12 +79,12 @@ impl Stager {
                 now >= part.until
                     || part.coordinator != me && !self.cluster.is_alive(part.coordinator)
             };
-            let abandoned: Vec<_> = {
-                let mut parts = self.parts.lock();
+            let mut abandoned = Vec::new();
+            for mut parts in self.parts.each() {
                 let taken =
                     parts.extract_if(.., |_, part| part.as_deref().is_some_and(is_abandoned));
-                taken.filter_map(|(_, part)| part).collect()
-            };
+                abandoned.extend(taken.filter_map(|(_, part)| part));
+            }
             if !abandoned.is_empty() {
                 self.spawn(|this| async move {
                     let resolved: Vec<_> =

@@ -13,13 +13,12 @@ use meridian_crdt::Dot;
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{StagedFor, Store};
 use meridian_types::{BatchId, ConsistencyLevel, Millis, NodeId, VnodeId};
-use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::replicated::turn_of;
 use super::{ReplicatedParts, WAIT_MS, not_applied};
 use crate::cluster::{ClusterView, TableRef};
-use crate::env::{Env, Health, Host, Spawner, account};
+use crate::env::{Env, Health, Host, Spawner, Striped, account};
 use crate::load::{Budget, Forwarded, Load};
 use crate::replica::{Evaluated, Evaluator, Hold, Replica};
 use crate::write::group::Group;
@@ -73,7 +72,7 @@ pub(crate) struct Stager {
     pub(super) pending: Arc<PendingWrites>,
     pub(crate) replicated: Arc<ReplicatedParts>,
     /// `None` while a part is being staged or committed.
-    pub(super) parts: Mutex<BTreeMap<Ticket, Option<Box<Part>>>>,
+    pub(super) parts: Striped<BTreeMap<Ticket, Option<Box<Part>>>>,
     /// Notified when a part is added.
     pub(super) added: Notify,
     memory: Arc<Semaphore>,
@@ -87,7 +86,7 @@ pub(crate) struct Announced {
 
 impl Drop for Announced {
     fn drop(&mut self) {
-        if let Entry::Occupied(entry) = self.stager.parts.lock().entry(self.ticket)
+        if let Entry::Occupied(entry) = self.stager.parts.lock(self.ticket.0).entry(self.ticket)
             && entry.get().is_none()
         {
             entry.remove();
@@ -111,7 +110,7 @@ impl Stager {
         replicated: Arc<ReplicatedParts>,
     ) -> Self {
         Self {
-            parts: Mutex::default(),
+            parts: Striped::default(),
             added: Notify::new(),
             memory: Arc::new(Semaphore::new(MAX_STAGED_KIB)),
             env,
@@ -131,7 +130,7 @@ impl Stager {
     /// Registers a ticket before [`Self::stage`] runs in another task. Returns `None` for a
     /// duplicate request.
     pub(crate) fn announce(self: &Arc<Self>, ticket: Ticket) -> Option<Announced> {
-        let mut parts = self.parts.lock();
+        let mut parts = self.parts.lock(ticket.0);
         let Entry::Vacant(entry) = parts.entry(ticket) else { return None };
         entry.insert(None);
         Some(Announced { stager: Arc::clone(self), ticket })
@@ -186,7 +185,7 @@ impl Stager {
                 return Err(error);
             }
         };
-        let mut parts = self.parts.lock();
+        let mut parts = self.parts.lock(announced.ticket.0);
         let Some(entry) = parts.get_mut(&announced.ticket) else {
             drop(parts);
             self.release(part);
@@ -246,12 +245,16 @@ impl Stager {
         Ok(staged)
     }
 
+    pub(super) fn has_parts(&self) -> bool {
+        self.parts.each().any(|parts| !parts.is_empty())
+    }
+
     /// Waits until a stopping node has no staged part, so that their coordinators get no error.
     pub(crate) async fn drain(&self) {
         let limit = self.env.now().plus(MAX_DRAIN_MS);
-        let mut is_busy = !self.parts.lock().is_empty();
+        let mut is_busy = self.has_parts();
         while is_busy && self.env.now() < limit {
-            is_busy = !self.parts.lock().is_empty();
+            is_busy = self.has_parts();
             // The last pause lets the last reply leave.
             self.env.pause(DRAIN_PAUSE_MS).await;
         }
@@ -260,7 +263,7 @@ impl Stager {
     /// Releases parts whose deltas the coordinator has not logged and never will.
     pub(crate) fn abort(&self, tickets: &[Ticket]) {
         for ticket in tickets {
-            let part = self.parts.lock().remove(ticket).flatten();
+            let part = self.parts.lock(ticket.0).remove(ticket).flatten();
             part.into_iter().for_each(|part| self.release(part));
         }
     }

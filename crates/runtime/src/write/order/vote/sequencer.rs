@@ -14,21 +14,18 @@ use meridian_coordinator::message::Refusal;
 use meridian_service::{CallContext, Effect, RequestError};
 use meridian_store::{Commit, Store};
 use meridian_types::{ConsistencyLevel, NodeId};
-use parking_lot::Mutex;
+use parking_lot::MutexGuard;
 
 use super::draft::Draft;
 use super::job::{Job, Ordered, Work, undecided};
 use super::voting::{Puts, Voting};
 use crate::cluster::ClusterView;
 use crate::coordinate::Candidates;
-use crate::env::{Env, millis};
+use crate::env::{Env, Striped, millis};
 use crate::net::{Call, Rpc};
 use crate::replica::{Attempt, Evaluated, Evaluator, Place, Replica, Voter, Votes};
 use crate::write::group::Deltas;
 use crate::write::replicate::{LocalState, WriteCoordinator};
-
-/// Queues share this many locks.
-const STRIPES: usize = 64;
 
 /// Whether a proposal has a majority, or else a voter's refusal.
 pub(super) type Decision = Result<(), Option<(NodeId, Refusal)>>;
@@ -56,34 +53,22 @@ impl OpenProposal {
 
 /// Orders the work on each vnode. Admission bounds the queues, since a request has one job in them.
 pub(crate) struct Sequencer {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    replica: Arc<Replica>,
-    evaluator: Arc<Evaluator>,
-    votes: Arc<Votes>,
-    writes: Arc<WriteCoordinator>,
-    /// A vnode has an entry while it has an open proposal, or a step that will make one.
-    queues: [Mutex<BTreeMap<Place, VecDeque<Job>>>; STRIPES],
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) evaluator: Arc<Evaluator>,
+    pub(crate) votes: Arc<Votes>,
+    pub(crate) writes: Arc<WriteCoordinator>,
+    pub(crate) queues: JobQueues,
 }
 
-impl Sequencer {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        replica: Arc<Replica>,
-        evaluator: Arc<Evaluator>,
-        votes: Arc<Votes>,
-        writes: Arc<WriteCoordinator>,
-    ) -> Self {
-        let queues = std::array::from_fn(|_| Mutex::default());
-        Self { env, store, cluster, rpc, replica, evaluator, votes, writes, queues }
-    }
+/// A vnode has an entry while it has an open proposal, or a step that will make one.
+#[derive(Default)]
+pub(crate) struct JobQueues(Striped<BTreeMap<Place, VecDeque<Job>>>);
 
+impl Sequencer {
     pub(super) fn env(&self) -> &Env {
         &self.env
     }
@@ -93,7 +78,7 @@ impl Sequencer {
     }
 
     pub(super) fn submit(self: &Arc<Self>, job: Job) {
-        let (place, mut queues) = (job.permit.place, self.stripe(job.permit.place).lock());
+        let (place, mut queues) = (job.permit.place, self.stripe(job.permit.place));
         let is_running = queues.contains_key(&place);
         queues.entry(place).or_insert_with(|| VecDeque::with_capacity(1)).push_back(job);
         drop(queues);
@@ -104,15 +89,15 @@ impl Sequencer {
 
     /// Takes back work that has not started, and returns whether it had not.
     pub(super) fn withdraw(&self, place: Place, work: &Arc<Work>) -> bool {
-        let mut queues = self.stripe(place).lock();
+        let mut queues = self.stripe(place);
         let remove = |queue: &mut VecDeque<Job>| {
             queue.remove(queue.iter().position(|it| Arc::ptr_eq(&it.work, work))?)
         };
         queues.get_mut(&place).and_then(remove).is_some()
     }
 
-    fn stripe(&self, (_, vnode): Place) -> &Mutex<BTreeMap<Place, VecDeque<Job>>> {
-        &self.queues[vnode.0 as usize % STRIPES]
+    fn stripe(&self, (_, vnode): Place) -> MutexGuard<'_, BTreeMap<Place, VecDeque<Job>>> {
+        self.queues.0.lock(vnode.0)
     }
 
     fn defer(self: &Arc<Self>, (_, vnode): Place, step: impl FnOnce(&Arc<Self>) + Send + 'static) {
@@ -121,12 +106,12 @@ impl Sequencer {
     }
 
     fn take(&self, place: Place) -> VecDeque<Job> {
-        self.stripe(place).lock().get_mut(&place).map(std::mem::take).unwrap_or_default()
+        self.stripe(place).get_mut(&place).map(std::mem::take).unwrap_or_default()
     }
 
     /// Lets the vnode's next jobs run, if it has any.
     fn proceed(self: &Arc<Self>, place: Place) {
-        let mut queues = self.stripe(place).lock();
+        let mut queues = self.stripe(place);
         if queues.get(&place).is_none_or(VecDeque::is_empty) {
             queues.remove(&place);
         } else {
@@ -139,7 +124,7 @@ impl Sequencer {
         let mut queue = self.take(place);
         let open = self.votes.with(place, |voter| self.start(voter, &mut queue));
         if !queue.is_empty()
-            && let Some(later) = self.stripe(place).lock().get_mut(&place)
+            && let Some(later) = self.stripe(place).get_mut(&place)
         {
             queue.append(later);
             *later = queue;
@@ -154,7 +139,7 @@ impl Sequencer {
 
     /// Ends the jobs that wait, because the node has stopped.
     pub(crate) fn close(&self) {
-        self.queues.iter().for_each(|queues| drop(std::mem::take(&mut *queues.lock())));
+        self.queues.0.each().for_each(|mut queues| queues.clear());
     }
 
     /// Evaluates the first jobs. Returns their proposal, unless they could be answered without one.
@@ -274,6 +259,10 @@ impl Sequencer {
 
     fn conclude(self: &Arc<Self>, call: Call, open: OpenProposal, decision: Decision) {
         let place = open.place();
+        debug_assert!(
+            open.jobs.iter().all(|(job, _)| job.permit.place == place),
+            "a proposal orders the commands of one vnode"
+        );
         let applied = decision.and_then(|()| {
             let applied = self.votes.with(place, |voter| voter.commit(&open.proposal.vote));
             applied.map_err(|refusal| Some((self.env.id(), refusal)))
