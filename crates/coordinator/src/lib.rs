@@ -1,68 +1,60 @@
-//! How many replicas become one answer: replica plans, tallies, the machines of put, get and page,
-//! read repair.
+//! The rules by which several replicas give one answer, as pure state machines. The runtime performs
+//! their actions; `docs/internals/coordination.md` has every step and error.
 //!
-//! A request is split in three. A *plan* ([`WritePlan`], [`ReadPlan`]) says who must answer and who
-//! is down, and refuses what cannot be met before anything is sent. A *tally* ([`Tally`]) says
-//! whether they did: pending, met, unreachable. A *machine*, one for each kind of request, says
-//! what is done next. Longer, with every error: `docs/internals/coordination.md`.
+//! | Module | Decides |
+//! |---|---|
+//! | [`plan`], [`tally`] | Which replicas a level needs, and whether their answers meet it |
+//! | [`offer`], [`leadership`], [`batch`], [`stage`] | The place of a write: by witnesses, votes or the batchlog |
+//! | [`replicate`] | Who gets a copy or a hint of an ordered write, and when its client is answered |
+//! | [`get`], [`page`], [`snapshot`] | Which replicas a read asks, and which it repairs |
+//!
+//! A *plan* ([`WritePlan`], [`ReadPlan`]) refuses a level that the live replicas cannot meet, before
+//! anything is sent. A *tally* ([`Tally`]) counts the answers. A *machine* says what to do next.
 //!
 //! # The contract of `step`
 //!
 //! A machine is driven by `step(event, now, &mut actions)`. It owns no clock, socket, thread or
-//! randomness: time is an argument, and [`PutMachine::next_wakeup`] and its like say when a
-//! `TimePassed` is due. Actions are done in their order. `Reply` comes once, `Done` last; events
-//! after `Done` do nothing, so a late answer needs no care. Whatever order events come in, and
-//! whichever of them never come, the machine replies by its deadline.
+//! randomness: time is an argument, and a method such as [`PutMachine::next_wakeup`] says when
+//! `TimePassed` is due. The caller performs the actions in order. `Reply` comes once and `Done` last,
+//! and later events do nothing. A machine replies by its deadline, whichever events arrive.
 //!
-//! # A put
+//! # Replicating a write
+//!
+//! Every ordering ends in the same [`PutMachine`].
 //!
 //! ```text
-//! Minting ──Minted──▶ Replicating ──────────────────────────────▶ Done
-//!    │                 copies: each replica at home, one forwarder  every replica acked,
-//!    │                 in every other datacenter                    or has a hint
-//!    │                 hints: for those down now, refused, lost,
-//!    │                 or silent when the hint timer ends
-//!    └─MintFailed─▶ Reply(not applied) ─▶ Done
-//!
-//! Reply, once, from Replicating: Ok when the level's acks are there; an error whose effect is
-//! unknown when they cannot come any more, or at the deadline.
+//! Minting ──Minted──▶ Replicating ──────────────────────────────────▶ Done
+//!    │                 a copy to each local replica, and to one       every replica has
+//!    │                 forwarder in every other datacenter;           acknowledged, has a hint
+//!    │                 a hint for each that fails or stays silent     or is left to repair
+//!    └─MintFailed─▶ Reply ─▶ Done
 //! ```
 //!
-//! # A get
+//! It replies `Ok` as soon as the level is met. If that becomes impossible or the deadline passes, it
+//! replies with an error whose effect is unknown.
+//!
+//! # Reading a row
 //!
 //! ```text
-//!            all agree: Reply                 held by as many as the level names: Reply
+//!            all agree: Reply                 the level's replicas have it: Reply
 //!          ┌──────────────────▶ Done ◀───────────────────────────────┐
 //! Matching ┤                                                         │
 //! data +   └─ digests differ ─▶ Joining ──all data──▶ Repairing ─────┘
-//! digests                       data from all         stale replicas are told the join
+//! digests                       data from all         stale replicas get the joined row
 //!    │
 //!    └─ ONE, and others were asked: Reply ─▶ Lingering ─▶ repairs in the background ─▶ Done
 //! ```
 //!
-//! A replica that fails is replaced by a spare, and once, at the hedge timer, one spare more than
-//! needed is asked.
+//! A spare replaces a replica that fails, and the hedge timer asks one more. A page is read in the same
+//! way, and its merge returns the rows that agree and the keys that differ.
 //!
-//! # A page
+//! # Invariants
 //!
-//! ```text
-//! Reading ──as many pages as the level names──▶ merge: rows that agree, keys that differ ─▶ Done
-//! ```
-//!
-//! Pages replace failed replicas and hedge as a get does.
-//!
-//! The rounds of a read of a typed key are in [`snapshot`].
-//!
-//! Knows: consistency levels, preference lists, who must answer, who gets a hint, who is stale.
-//! Must not know: how messages travel, how rows are stored, what time it is.
-//!
-//! Invariants:
-//! - One reply to a request. It is `Ok` only with the level's answers, and an error of a write says
+//! - A request gets one reply. It is `Ok` only if the level is met, and the error of a write says
 //!   "not applied" only if nothing was sent.
-//! - A hint is no ack (except at ANY), and no replica gets two hints for one write.
-//! - Every replica of a minted write has acked it or has a hint when its machine is done.
-//! - A read above ONE is answered with a row that as many replicas hold as its level names, so that
-//!   a later read at the level does not see less.
+//! - A hint is not an acknowledgement, except at ANY, and no replica gets two hints for one write.
+//! - A read above ONE returns a row that as many replicas hold as its level names, so a later read at
+//!   that level does not see less.
 #![deny(missing_docs)]
 
 pub mod batch;

@@ -1,4 +1,12 @@
-//! A node's runtime: performs the I/O that the pure state machines ask for.
+//! A Meridian node: everything between the client listeners and the disk and network.
+//!
+//! [`Node`] serves requests. `api` converts each into commands once, `write` plans them, and they
+//! continue through the write pipeline or in `read`. The introduction of `write` explains that
+//! pipeline and why it is safe.
+//!
+//! The protocols themselves are pure state machines in other crates. This crate feeds them events and
+//! performs their actions. It gets time, randomness and tasks only from a [`Host`] and links only from
+//! a [`Network`], so the simulator runs the same code as the server.
 //!
 //! The crate is a stack of subsystems. Each may import only those listed before it, and a test
 //! enforces this order.
@@ -17,7 +25,7 @@
 //! | `cache` | The L2 cache in Redis or Memcached |
 //! | `command` | The internal form of requests and replies |
 //! | `read` | Values, typed keys, scans and index queries |
-//! | `write` | The write pipeline |
+//! | `write` | The write pipeline: admit, plan, route, order, replicate |
 //! | `migration` | Topology and replication factor changes |
 //! | `watch` | Watches and their cursors |
 //! | `backup` | Exports, imports and lists of changes |
@@ -26,11 +34,12 @@
 //! | `node` | Wiring, lifecycle and dispatch |
 //!
 //! A subsystem consists of components. A component is a struct with private state and a handle
-//! to each component that it calls. Calls go upwards only through three traits, `net::Exchange`,
+//! to each component that it calls, and `node::wiring` builds them all.
+//! Calls go upwards only through three traits, `net::Exchange`,
 //! `paxos::ChangeObserver` and `read::SiblingObserver`, and through the control plane's queue.
 //!
 //! Locks: a waiting request's own lock is the only one held while its actions run, and nothing
-//! called under it takes another request's lock.
+//! called under it takes another request's lock, except that a proposal steps its puts.
 
 #![deny(missing_docs)]
 #![allow(

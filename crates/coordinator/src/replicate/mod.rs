@@ -1,5 +1,5 @@
-//! One write: minted here, copied to the other replicas, answered when the level has it, and kept
-//! as a hint for whoever stays silent.
+//! Replicates one ordered write: sends its copies, answers when the level is met, and stores a hint
+//! for each replica that does not acknowledge.
 
 mod machine;
 #[cfg(test)]

@@ -1,12 +1,4 @@
-//! The path of every read and write. Its unit is a [`Batch`] of commands.
-//!
-//! 1. **Admit** the batch and open its session (this file).
-//! 2. **Plan** each command, or refuse it (`plan`, `validate`).
-//! 3. **Dispatch** it: read here, or find the replica that executes it (`dispatch`).
-//! 4. **Evaluate** it on that replica (`evaluate` for plain rows, the evaluator for typed ones).
-//! 5. **Commit** the result by the plan's strategy (`commit`), or through the batchlog (`atomic`).
-//!
-//! An error says `not_applied` only if no attempt at the command may have written anything.
+//! Admits a [`Batch`] of commands, opens its session, and retries the commands that may be retried.
 
 use std::sync::Arc;
 

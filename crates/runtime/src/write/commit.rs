@@ -1,4 +1,4 @@
-//! Executes a command on this node: evaluates it, and commits the result by the plan's strategy.
+//! Executes a command on this node, by handing it to the ordering that its plan names.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The deltas of one transaction, on their way to the other replicas.
+//! The deltas of one write, on their way to the other replicas.
 
 use bytes::Bytes;
 use meridian_coordinator::leadership::GroupWrite;

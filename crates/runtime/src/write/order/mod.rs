@@ -1,4 +1,28 @@
 //! The ways in which a write gets its place among the other writes of its key.
+//!
+//! Each ordering produces deltas, and tells `replicate` with a `LocalState` how far they have come on
+//! this node.
+//!
+//! - **Direct** (`direct`), for plain puts and deletes. Any replica mints a dot and stores the delta
+//!   without asking another. The table's policy resolves concurrent writes. It hands over `Stored`.
+//! - **Offered** (`offer`), for a direct write that may be repeated elsewhere. The minter only holds the
+//!   dot, and stores the delta once a witness in its datacenter has. A witness that knows the write ID
+//!   answers with the earlier delta, and a failed attempt is withdrawn. It hands over `Offered`.
+//! - **Voted** (`vote`), for commands that read before they write. The vnode's leader catches up,
+//!   evaluates, and has a local majority vote for the deltas. The proposal has carried them to the
+//!   voters, so it hands over `Voted`. Below the quorum levels, or as the only local replica, the leader
+//!   takes no vote and hands over `Stored`.
+//! - **Serial** (`paxos`), for `SERIAL` and `LOCAL_SERIAL`. The key's register decides the deltas, and
+//!   any node that learns the decision may hand them over as `Decided`.
+//! - **Batchlog** (`batchlog`), for atomic batches. Replicas reserve the dots, and other nodes log all
+//!   deltas before the first is stored, so they can finish the batch. It hands each over as `Decided`.
+//! - **Staged** (`staging`), for the typed parts of a batch. Each slot's leader evaluates its part and
+//!   holds the keys until the batchlog has the deltas. It then commits the part as its own write.
+//! - **Logged** (`logged`, `intents`), for writes at ANY without a replica and for write-behind tables.
+//!   The client is answered from this node's log, before the write has a dot.
+//!
+//! `pending` redelivers the logged writes and batches that no client waits for any more. That is repair
+//! rather than replication: it has no level, stores no hints, and asks each replica what it holds durably.
 
 mod batchlog;
 mod direct;
