@@ -46,26 +46,15 @@ pub(super) fn cache_levels(env: &Env) -> Vec<CacheLevel> {
 
 /// Serves `meridian cache`.
 pub(crate) struct CacheAdmin {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    hints: Arc<Hints>,
-    l2: Arc<L2>,
-    scans: Arc<Scans>,
-    settings: Arc<SettingsAdmin>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) hints: Arc<Hints>,
+    pub(crate) l2: Arc<L2>,
+    pub(crate) scans: Arc<Scans>,
+    pub(crate) settings: Arc<SettingsAdmin>,
 }
 
 impl CacheAdmin {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        cluster: Arc<ClusterView>,
-        hints: Arc<Hints>,
-        l2: Arc<L2>,
-        scans: Arc<Scans>,
-        settings: Arc<SettingsAdmin>,
-    ) -> Self {
-        Self { env, cluster, hints, l2, scans, settings }
-    }
-
     pub(crate) async fn stats(
         self: Arc<Self>,
         _context: CallContext,

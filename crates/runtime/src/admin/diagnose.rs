@@ -25,24 +25,14 @@ const CLOCK_OFF_MS: u64 = 500;
 
 /// Collects the findings of all nodes.
 pub(crate) struct Diagnostics {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    monitor: Arc<HealthMonitor>,
-    layout_admin: Arc<LayoutAdmin>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) monitor: Arc<HealthMonitor>,
+    pub(crate) layout_admin: Arc<LayoutAdmin>,
 }
 
 impl Diagnostics {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        monitor: Arc<HealthMonitor>,
-        layout_admin: Arc<LayoutAdmin>,
-    ) -> Self {
-        Self { env, cluster, rpc, monitor, layout_admin }
-    }
-
     /// Collects every node's findings, and compares the nodes' clocks and versions.
     pub(crate) async fn diagnose(
         self: &Arc<Self>,

@@ -42,26 +42,15 @@ const LISTED_WITHIN_MS: u64 = 2_000;
 
 /// Registers, promotes and lists merge functions.
 pub(crate) struct FunctionAdmin {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    merger: Arc<Merger>,
-    schema: Arc<Schema>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) merger: Arc<Merger>,
+    pub(crate) schema: Arc<Schema>,
 }
 
 impl FunctionAdmin {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        merger: Arc<Merger>,
-        schema: Arc<Schema>,
-    ) -> Self {
-        Self { env, store, cluster, rpc, merger, schema }
-    }
-
     pub(crate) async fn merge_functions(
         self: &Arc<Self>,
         context: &CallContext,

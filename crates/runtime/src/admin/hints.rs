@@ -13,24 +13,14 @@ use crate::hints::{Handoff, HandoffPause, Hints};
 
 /// Serves the operations on hinted handoff.
 pub(crate) struct HintAdmin {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    hints: Arc<Hints>,
-    handoff: Arc<Handoff>,
-    pause: Arc<HandoffPause>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) hints: Arc<Hints>,
+    pub(crate) handoff: Arc<Handoff>,
+    pub(crate) pause: Arc<HandoffPause>,
 }
 
 impl HintAdmin {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        cluster: Arc<ClusterView>,
-        hints: Arc<Hints>,
-        handoff: Arc<Handoff>,
-        pause: Arc<HandoffPause>,
-    ) -> Self {
-        Self { env, cluster, hints, handoff, pause }
-    }
-
     pub(crate) async fn get(
         self: Arc<Self>,
         _context: CallContext,

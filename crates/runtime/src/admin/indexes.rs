@@ -26,24 +26,14 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keeps the definitions in the settings of their tables.
 pub(crate) struct IndexAdmin {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    schema: Arc<Schema>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) schema: Arc<Schema>,
 }
 
 impl IndexAdmin {
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        schema: Arc<Schema>,
-    ) -> Self {
-        Self { env, store, cluster, rpc, schema }
-    }
-
     pub(crate) async fn create(
         self: Arc<Self>,
         context: CallContext,

@@ -20,22 +20,13 @@ use crate::env::Env;
 
 /// Validates a change of a keyspace and commits it to the catalog.
 pub(crate) struct KeyspaceAdmin {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    schema: Arc<Schema>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) schema: Arc<Schema>,
 }
 
 impl KeyspaceAdmin {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        schema: Arc<Schema>,
-    ) -> Self {
-        Self { env, store, cluster, schema }
-    }
-
     pub(crate) async fn drop_keyspace(
         self: Arc<Self>,
         context: CallContext,

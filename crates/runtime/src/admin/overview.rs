@@ -31,33 +31,18 @@ const WRITES: [Operation; 4] =
 
 /// Serves `GetOverview` and `GetStreams`.
 pub(crate) struct Overview {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    hints: Arc<Hints>,
-    reporter: Arc<Reporter>,
-    completeness: Arc<Completeness>,
-    streams: Arc<Streams>,
-    backups: Arc<BackupAdmin>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) hints: Arc<Hints>,
+    pub(crate) reporter: Arc<Reporter>,
+    pub(crate) completeness: Arc<Completeness>,
+    pub(crate) streams: Arc<Streams>,
+    pub(crate) backups: Arc<BackupAdmin>,
 }
 
 impl Overview {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        hints: Arc<Hints>,
-        reporter: Arc<Reporter>,
-        completeness: Arc<Completeness>,
-        streams: Arc<Streams>,
-        backups: Arc<BackupAdmin>,
-    ) -> Self {
-        Self { env, store, cluster, rpc, hints, reporter, completeness, streams, backups }
-    }
-
     pub(crate) async fn get(
         self: Arc<Self>,
         context: CallContext,

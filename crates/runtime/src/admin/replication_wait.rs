@@ -71,20 +71,12 @@ impl Progress {
 
 /// Serves `AwaitReplication` and `GetReplicaLags`.
 pub(crate) struct ReplicationWait {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    completeness: Arc<Completeness>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) completeness: Arc<Completeness>,
 }
 
 impl ReplicationWait {
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        cluster: Arc<ClusterView>,
-        completeness: Arc<Completeness>,
-    ) -> Self {
-        Self { env, cluster, completeness }
-    }
-
     pub(crate) async fn wait(
         self: Arc<Self>,
         context: CallContext,

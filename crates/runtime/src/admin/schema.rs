@@ -47,33 +47,18 @@ pub(crate) struct TableSize {
 
 /// Creates, changes and describes keyspaces and tables.
 pub(crate) struct Schema {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    load: Arc<Load>,
-    catalog_sync: Arc<CatalogSync>,
-    acceptor: Arc<Acceptor>,
-    proposer: Arc<Proposer>,
-    topology_changes: Arc<TopologyChanges>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) catalog_sync: Arc<CatalogSync>,
+    pub(crate) acceptor: Arc<Acceptor>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) topology_changes: Arc<TopologyChanges>,
 }
 
 impl Schema {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        catalog_sync: Arc<CatalogSync>,
-        acceptor: Arc<Acceptor>,
-        proposer: Arc<Proposer>,
-        topology_changes: Arc<TopologyChanges>,
-    ) -> Self {
-        Self { env, store, cluster, rpc, load, catalog_sync, acceptor, proposer, topology_changes }
-    }
-
     pub(crate) async fn create_keyspace(
         self: &Arc<Self>,
         context: &CallContext,

@@ -12,31 +12,17 @@ use crate::write::{Origin, RequestPath};
 
 /// Passes a request to the component that serves it.
 pub(crate) struct Router {
-    path: Arc<RequestPath>,
-    status: Arc<Status>,
-    schema: Arc<Schema>,
-    functions: Arc<FunctionAdmin>,
-    hot_spots: Arc<HotSpots>,
-    layouts: Arc<LayoutAdmin>,
-    repair: Arc<RepairAdmin>,
-    diagnostics: Arc<Diagnostics>,
+    pub(crate) path: Arc<RequestPath>,
+    pub(crate) status: Arc<Status>,
+    pub(crate) schema: Arc<Schema>,
+    pub(crate) functions: Arc<FunctionAdmin>,
+    pub(crate) hot_spots: Arc<HotSpots>,
+    pub(crate) layouts: Arc<LayoutAdmin>,
+    pub(crate) repair: Arc<RepairAdmin>,
+    pub(crate) diagnostics: Arc<Diagnostics>,
 }
 
 impl Router {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) const fn new(
-        path: Arc<RequestPath>,
-        status: Arc<Status>,
-        schema: Arc<Schema>,
-        functions: Arc<FunctionAdmin>,
-        hot_spots: Arc<HotSpots>,
-        layouts: Arc<LayoutAdmin>,
-        repair: Arc<RepairAdmin>,
-        diagnostics: Arc<Diagnostics>,
-    ) -> Self {
-        Self { path, status, schema, functions, hot_spots, layouts, repair, diagnostics }
-    }
-
     /// Admin requests bypass admission control, because operators need them on an overloaded node.
     pub(crate) async fn serve(
         &self,

@@ -38,49 +38,20 @@ const POLL_MS: u64 = 20;
 
 /// Serves the reads of a backup.
 pub(crate) struct Exporter {
-    pub(super) env: Arc<Env>,
-    pub(super) store: Store,
-    pub(super) cluster: Arc<ClusterView>,
-    pub(super) rpc: Arc<Rpc>,
-    pub(super) replica: Arc<Replica>,
-    pub(super) hints: Arc<Hints>,
-    pub(super) batchlog: Arc<Batchlog>,
-    catalog_sync: Arc<CatalogSync>,
-    modes: Arc<TableModes>,
-    pub(super) read_coordinator: Arc<ReadCoordinator>,
-    pub(super) watches: Arc<Watches>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) hints: Arc<Hints>,
+    pub(crate) batchlog: Arc<Batchlog>,
+    pub(crate) catalog_sync: Arc<CatalogSync>,
+    pub(crate) modes: Arc<TableModes>,
+    pub(crate) read_coordinator: Arc<ReadCoordinator>,
+    pub(crate) watches: Arc<Watches>,
 }
 
 impl Exporter {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        replica: Arc<Replica>,
-        hints: Arc<Hints>,
-        batchlog: Arc<Batchlog>,
-        catalog_sync: Arc<CatalogSync>,
-        modes: Arc<TableModes>,
-        read_coordinator: Arc<ReadCoordinator>,
-        watches: Arc<Watches>,
-    ) -> Self {
-        Self {
-            env,
-            store,
-            cluster,
-            rpc,
-            replica,
-            hints,
-            batchlog,
-            catalog_sync,
-            modes,
-            read_coordinator,
-            watches,
-        }
-    }
-
     /// Refuses, before anything is copied, a backup that could not be complete, and reports the
     /// nodes that it would have to do without.
     pub(crate) async fn prepare(

@@ -16,33 +16,18 @@ use crate::repair::RebuildState;
 
 /// Applies a new catalog or new layouts to the subsystems that depend on them.
 pub(crate) struct ChangeApplier {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    hints: Arc<Hints>,
-    rebuild_state: Arc<RebuildState>,
-    reconfiguration: Arc<Reconfiguration>,
-    merger: Arc<Merger>,
-    migration: Arc<VnodeMigration>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) hints: Arc<Hints>,
+    pub(crate) rebuild_state: Arc<RebuildState>,
+    pub(crate) reconfiguration: Arc<Reconfiguration>,
+    pub(crate) merger: Arc<Merger>,
+    pub(crate) migration: Arc<VnodeMigration>,
 }
 
 impl ChangeApplier {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        hints: Arc<Hints>,
-        rebuild_state: Arc<RebuildState>,
-        reconfiguration: Arc<Reconfiguration>,
-        merger: Arc<Merger>,
-        migration: Arc<VnodeMigration>,
-    ) -> Self {
-        Self { env, store, cluster, rpc, hints, rebuild_state, reconfiguration, merger, migration }
-    }
-
     /// Rebuilds the catalog view, and wakes hint expiry if a node no longer owns any vnode.
     pub(crate) fn publish_catalog(&self) {
         self.cluster.note_removed_dcs();

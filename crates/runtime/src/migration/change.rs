@@ -66,22 +66,13 @@ pub(super) enum NotBegun {
 
 /// Plans, commits and stops changes of vnode ownership.
 pub(crate) struct TopologyChanges {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    layout_chain: Arc<LayoutChain>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) layout_chain: Arc<LayoutChain>,
 }
 
 impl TopologyChanges {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        layout_chain: Arc<LayoutChain>,
-    ) -> Self {
-        Self { env, cluster, rpc, layout_chain }
-    }
-
     /// Has every datacenter give a keyspace its first layout, before any client can write to it.
     pub(crate) async fn begin_layouts_of(
         self: &Arc<Self>,

@@ -34,24 +34,14 @@ const STARTUP_LOOK: Duration = Duration::from_millis(20);
 
 /// Compares this node's wall clock with those of its peers.
 pub(crate) struct ClockPoller {
-    env: Arc<Env>,
-    store: Store,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
 }
 
 impl ClockPoller {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-    ) -> Self {
-        Self { env, store, health, cluster, rpc }
-    }
-
     /// Waits for the first clock comparison, or until no peer is left to try.
     pub(crate) async fn check_clock(&self) -> Result<(), ClockBehind> {
         let clock = self.env.clock();

@@ -17,22 +17,13 @@ use crate::env::{Env, millis};
 
 /// Sends gossip and publishes its results to the cluster view.
 pub(crate) struct Gossiper {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
 }
 
 impl Gossiper {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-    ) -> Self {
-        Self { env, store, cluster, rpc }
-    }
-
     /// The initial gossip state of this node.
     pub(crate) fn start_gossip(&self, seed: u64) -> Gossip {
         let identity = Identity {

@@ -164,9 +164,9 @@ impl Subsystems {
         let rpc = build!(Rpc: env store cluster rounds);
         let progress = build!(ProgressChecks: env cluster rpc);
         let pubsub = build!(PubSub: env cluster rpc);
-        let gossiper = build!(Gossiper: env store cluster rpc);
+        let gossiper = build!(Gossiper { env store cluster rpc });
         let discovery = build!(Discovery: env cluster rpc; bootstrap);
-        let clock_poller = build!(ClockPoller: env store health cluster rpc);
+        let clock_poller = build!(ClockPoller { env store health cluster rpc });
         let identity_check = build!(IdentityCheck: env store cluster rpc; opened.first);
 
         let load = build!(Load: env cluster);
@@ -176,7 +176,7 @@ impl Subsystems {
         let votes = Votes::open(env.clone(), store.clone(), cluster.clone(), replica.clone())?;
         let votes = Arc::new(votes);
         let witness = build!(Witness: env store replica);
-        let replica_server = build!(ReplicaServer: env store cluster rpc load replica witness);
+        let replica_server = build!(ReplicaServer { env store cluster rpc load replica witness });
 
         let pause = build!(HandoffPause: store);
         let hints = build!(Hints: env health cluster rpc pause; hints);
@@ -197,7 +197,7 @@ impl Subsystems {
         let repair_server = build!(RepairServer: env store cluster rpc load anti_entropy gc
             retirement verifier);
 
-        let catalog_sync = build!(CatalogSync: env store observer cluster rpc);
+        let catalog_sync = build!(CatalogSync { env store observer cluster rpc });
         let learner = build!(LayoutLearner: env registers observer health cluster);
         let modes = build!(TableModes: env registers health cluster);
         let acceptor = build!(Acceptor: env store registers health cluster rpc load anti_entropy
@@ -234,18 +234,18 @@ impl Subsystems {
         let hold_resolver = build!(HoldResolver: env cluster rpc votes pending parts);
         let stager = build!(Stager: env store health cluster load replica evaluator
             write_coordinator leadership pending parts);
-        let staged = build!(StagedBatches: env store cluster rpc load leaders batches stager);
+        let staged = build!(StagedBatches { env store cluster rpc load leaders batches stager });
 
         let l2 = build!(L2: env store cluster read_coordinator; cache);
 
-        let topology_changes = build!(TopologyChanges: env cluster rpc layout_chain);
-        let replication = build!(ReplicationFactors: env store health cluster rpc anti_entropy
-            layout_chain);
+        let topology_changes = build!(TopologyChanges { env cluster rpc layout_chain });
+        let replication = build!(ReplicationFactors { env store health cluster rpc anti_entropy
+            layout_chain });
         let migration = build!(VnodeMigration: env store batchlog health cluster rpc load replica
             hints rebuild_state anti_entropy reconfiguration layout_chain topology_changes
             replication);
-        let applier = build!(ChangeApplier: env store cluster rpc hints rebuild_state
-            reconfiguration merger migration);
+        let applier = build!(ChangeApplier { env store cluster rpc hints rebuild_state
+            reconfiguration merger migration });
         let catalog_server = build!(CatalogServer: env store rpc catalog_sync merger);
 
         let resolver = build!(Resolver: env cluster);
@@ -259,8 +259,9 @@ impl Subsystems {
         let sibling_caps = build!(SiblingCaps: env store hints read_coordinator folder);
         let typed_reads = build!(TypedReads: env store cluster read_coordinator snapshots
             row_reader);
-        let reads = build!(Reads: env l2 resolver row_reader typed_reads);
-        let scans = build!(Scans: env store read_coordinator resolver row_reader typed_reads);
+        let reads = build!(Reads { env l2 resolver rows = row_reader typed = typed_reads });
+        let scans = build!(Scans { env store read_coordinator resolver row_reader
+            reads = typed_reads });
         let planner = build!(Planner: env store cluster resolver);
         let put_contexts = build!(PutContexts: env store cluster surveyor);
         let rows = build!(RowEvaluator: env store replica resolver row_reader sibling_caps
@@ -273,63 +274,64 @@ impl Subsystems {
         let committer = build!(Committer { drain folder direct logged led paxos = serial });
         let dispatcher = build!(Dispatcher: env cluster rpc leaders offers l2 resolver reads scans
             serial committer);
-        let serial_batches = build!(SerialBatches: env claims serial planner dispatcher);
+        let serial_batches = build!(SerialBatches { env claims serial planner dispatcher });
         let atomic = build!(AtomicBatches: env store cluster batches staged l2 resolver row_reader
             sibling_caps planner rows serial_batches);
         let validator = build!(Validator: env cluster merger);
         let path = build!(RequestPath: env cluster load resolver planner validator dispatcher atomic
             completeness pending; Arc::clone(&replica.disk));
-        let serial_upkeep = build!(SerialUpkeep: registers health reconfiguration serial reads
-            dispatcher);
+        let serial_upkeep = build!(SerialUpkeep { registers health reconfiguration serial reads
+            dispatcher });
         let importer = build!(Importer: env store cluster rpc load replica modes write_coordinator
             path evaluator leadership);
         let watch_source = build!(WatchSource: env store cluster rpc replica evaluator resolver
             row_reader merger prober);
         let watches = build!(Watches: env store cluster rpc modes resolver watch_source);
-        let exporter = build!(Exporter: env store cluster rpc replica hints batchlog catalog_sync modes
-            read_coordinator watches);
-        let changes = build!(ChangeLister: cluster exporter watches);
+        let exporter = build!(Exporter { env store cluster rpc replica hints batchlog catalog_sync
+            modes read_coordinator watches });
+        let changes = build!(ChangeLister { cluster exporter watches });
         let activity = build!(TableActivity: env store cluster rpc exporter);
         let backups = build!(BackupAdmin: env cluster);
-        let status = build!(Status: env health cluster rpc load hints rebuild_state reporter
-            verifier);
+        let status = build!(Status { env health cluster rpc load hints rebuild_state reporter
+            verifier });
         let survey = build!(ReplicaSurvey: env store cluster rebuild_state);
         let monitor =
             build!(HealthMonitor: env cluster rpc l2 status survey completeness; gc.backlog());
         let streams = build!(Streams: env store cluster rebuild_state anti_entropy migration);
         let gauges = build!(Gauges: env store cluster rpc load hints rebuild_state reporter
             completeness verifier streams);
-        let schema = build!(Schema: env store cluster rpc load catalog_sync acceptor proposer
-            topology_changes);
+        let schema = build!(Schema { env store cluster rpc load catalog_sync acceptor proposer
+            topology_changes });
         let users = UserReplica::open(env.clone(), store.clone(), cluster.clone(), rpc.clone())?;
         let users = Arc::new(users);
         let user_admin = build!(UserAdmin: env users);
-        let function_admin = build!(FunctionAdmin: env store cluster rpc merger schema);
+        let function_admin = build!(FunctionAdmin { env store cluster rpc merger schema });
         let hot_spots = build!(HotSpots: env store cluster rpc);
-        let layout_admin = build!(LayoutAdmin: env store cluster rpc load layout_chain topology_changes
-            replication migration schema hot_spots completeness);
+        let layout_admin = build!(LayoutAdmin { env store cluster rpc load layout_chain
+            topology_changes replication migration schema hot_spots completeness });
         let repair_admin = build!(RepairAdmin: env store cluster rpc replica rebuild_state verifier
             migration resolver);
-        let diagnostics = build!(Diagnostics: env cluster rpc monitor layout_admin);
+        let diagnostics = build!(Diagnostics { env cluster rpc monitor layout_admin });
         let maintenance = build!(Maintenance: env store health cluster);
         let settings_admin = build!(SettingsAdmin: store cluster schema);
-        let index_admin = build!(IndexAdmin: env store cluster rpc schema);
-        let keyspace_admin = build!(KeyspaceAdmin: env store cluster schema);
-        let hint_admin = build!(HintAdmin: env cluster hints handoff pause);
+        let index_admin = build!(IndexAdmin { env store cluster rpc schema });
+        let keyspace_admin = build!(KeyspaceAdmin { env store cluster schema });
+        let hint_admin = build!(HintAdmin { env cluster hints handoff pause });
         let node_list = build!(NodeList: cluster discovery);
-        let cache_admin = build!(CacheAdmin: env cluster hints l2 scans settings_admin);
+        let cache_admin = build!(CacheAdmin { env cluster hints l2 scans
+            settings = settings_admin });
         let routes = build!(Routes: env cluster discovery);
-        let overview = build!(Overview: env store cluster rpc hints reporter completeness streams
-            backups);
-        let replication_wait = build!(ReplicationWait: env cluster completeness);
+        let overview = build!(Overview { env store cluster rpc hints reporter completeness streams
+            backups });
+        let replication_wait = build!(ReplicationWait { env cluster completeness });
         let rate_admin = build!(RateAdmin: env store cluster load hints; *compaction_limit);
         rate_admin.restore()?;
-        let vnode_admin = build!(VnodeAdmin: env store cluster rpc ring load hot_spots);
+        let vnode_admin = build!(VnodeAdmin { env store cluster rpc ring load hot_spots });
         let bounded = build!(BoundedCounters: env cluster path scans);
         let sharing = build!(Sharing: env store cluster rpc evaluator);
         let items = build!(Items: env cluster path row_reader);
         let mixed_batches = build!(MixedBatches: env store cluster path folder bounded);
-        let conflicts = build!(Conflicts: env store cluster rpc merger scans path items);
+        let conflicts = build!(Conflicts { env store cluster rpc merger scans path items });
         let handlers = Handlers::default()
             .with(&maintenance, Maintenance::ping)
             .with(&node_list, NodeList::list)
@@ -386,8 +388,8 @@ impl Subsystems {
             .with_bulk(&importer, Importer::rows)
             .with(&serial_upkeep, SerialUpkeep::convert);
         let operations = build!(Operations: env cluster rpc; handlers);
-        let router = build!(Router: path status schema function_admin hot_spots layout_admin
-            repair_admin diagnostics);
+        let router = build!(Router { path status schema functions = function_admin hot_spots
+            layouts = layout_admin repair = repair_admin diagnostics });
         let lists = build!(ListMoves: env store path);
         let wait_line_host = build!(WaitLineHost: env store cluster rpc replica evaluator);
         let wait_lines = build!(WaitLines: env store cluster rpc leaders wait_line_host);

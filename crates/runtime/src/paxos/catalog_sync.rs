@@ -20,24 +20,14 @@ const CATALOG_TIMEOUT_MS: u64 = 5_000;
 
 /// Merges decided catalogs into this node's catalog, and compares it with those of peers.
 pub(crate) struct CatalogSync {
-    env: Arc<Env>,
-    store: Store,
-    observer: Arc<ObserverSlot>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) observer: Arc<ObserverSlot>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
 }
 
 impl CatalogSync {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        observer: Arc<ObserverSlot>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-    ) -> Self {
-        Self { env, store, observer, cluster, rpc }
-    }
-
     /// Compares catalogs with one node after the other.
     pub(crate) async fn compare_catalogs(self: Arc<Self>) {
         // Nodes that start together begin with different peers.

@@ -83,17 +83,6 @@ pub(crate) struct Scans {
 }
 
 impl Scans {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        read_coordinator: Arc<ReadCoordinator>,
-        resolver: Arc<Resolver>,
-        row_reader: Arc<RowReader>,
-        reads: Arc<TypedReads>,
-    ) -> Self {
-        Self { env, store, read_coordinator, resolver, row_reader, reads }
-    }
-
     pub(crate) fn begin<'a>(
         &self,
         budget: &Budget,

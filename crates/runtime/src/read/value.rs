@@ -18,24 +18,14 @@ use crate::load::Budget;
 
 /// Serves reads of single keys below the serial levels.
 pub(crate) struct Reads {
-    env: Arc<Env>,
-    l2: Arc<L2>,
-    resolver: Arc<Resolver>,
-    rows: Arc<RowReader>,
-    typed: Arc<TypedReads>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) l2: Arc<L2>,
+    pub(crate) resolver: Arc<Resolver>,
+    pub(crate) rows: Arc<RowReader>,
+    pub(crate) typed: Arc<TypedReads>,
 }
 
 impl Reads {
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        l2: Arc<L2>,
-        resolver: Arc<Resolver>,
-        rows: Arc<RowReader>,
-        typed: Arc<TypedReads>,
-    ) -> Self {
-        Self { env, l2, resolver, rows, typed }
-    }
-
     pub(crate) fn rows(&self) -> &RowReader {
         &self.rows
     }

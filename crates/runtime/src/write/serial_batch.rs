@@ -31,24 +31,14 @@ pub(super) struct SerialGuard {
 
 /// Claims and frees the keys of batches at the serial levels.
 pub(crate) struct SerialBatches {
-    env: Arc<Env>,
-    claims: Arc<Claims>,
-    serial: Arc<SerialOps>,
-    planner: Arc<Planner>,
-    dispatcher: Arc<Dispatcher>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) claims: Arc<Claims>,
+    pub(crate) serial: Arc<SerialOps>,
+    pub(crate) planner: Arc<Planner>,
+    pub(crate) dispatcher: Arc<Dispatcher>,
 }
 
 impl SerialBatches {
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        claims: Arc<Claims>,
-        serial: Arc<SerialOps>,
-        planner: Arc<Planner>,
-        dispatcher: Arc<Dispatcher>,
-    ) -> Self {
-        Self { env, claims, serial, planner, dispatcher }
-    }
-
     /// Splits a part into its write at the quorum level and its guard.
     pub(super) async fn split(
         &self,

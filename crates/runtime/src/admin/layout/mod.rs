@@ -33,52 +33,21 @@ use datacenters::Awaited;
 
 /// Shows and changes layouts, replication factors and datacenters.
 pub(crate) struct LayoutAdmin {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    load: Arc<Load>,
-    layout_chain: Arc<LayoutChain>,
-    topology_changes: Arc<TopologyChanges>,
-    replication: Arc<ReplicationFactors>,
-    migration: Arc<VnodeMigration>,
-    schema: Arc<Schema>,
-    hot_spots: Arc<HotSpots>,
-    completeness: Arc<Completeness>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) layout_chain: Arc<LayoutChain>,
+    pub(crate) topology_changes: Arc<TopologyChanges>,
+    pub(crate) replication: Arc<ReplicationFactors>,
+    pub(crate) migration: Arc<VnodeMigration>,
+    pub(crate) schema: Arc<Schema>,
+    pub(crate) hot_spots: Arc<HotSpots>,
+    pub(crate) completeness: Arc<Completeness>,
 }
 
 impl LayoutAdmin {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        layout_chain: Arc<LayoutChain>,
-        topology_changes: Arc<TopologyChanges>,
-        replication: Arc<ReplicationFactors>,
-        migration: Arc<VnodeMigration>,
-        schema: Arc<Schema>,
-        hot_spots: Arc<HotSpots>,
-        completeness: Arc<Completeness>,
-    ) -> Self {
-        Self {
-            env,
-            store,
-            cluster,
-            rpc,
-            load,
-            layout_chain,
-            topology_changes,
-            replication,
-            migration,
-            schema,
-            hot_spots,
-            completeness,
-        }
-    }
-
     /// Runs the change on a node of the datacenter concerned, because each datacenter decides its
     /// own layout.
     pub(crate) async fn change_layout(

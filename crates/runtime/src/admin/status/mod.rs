@@ -56,33 +56,18 @@ pub struct Lost {
 
 /// Reports this node's condition and its view of the cluster.
 pub(crate) struct Status {
-    env: Arc<Env>,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    load: Arc<Load>,
-    hints: Arc<Hints>,
-    rebuild_state: Arc<RebuildState>,
-    reporter: Arc<Reporter>,
-    verifier: Arc<Verifier>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) hints: Arc<Hints>,
+    pub(crate) rebuild_state: Arc<RebuildState>,
+    pub(crate) reporter: Arc<Reporter>,
+    pub(crate) verifier: Arc<Verifier>,
 }
 
 impl Status {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        hints: Arc<Hints>,
-        rebuild_state: Arc<RebuildState>,
-        reporter: Arc<Reporter>,
-        verifier: Arc<Verifier>,
-    ) -> Self {
-        Self { env, health, cluster, rpc, load, hints, rebuild_state, reporter, verifier }
-    }
-
     pub(crate) fn condition(&self) -> Condition {
         let unreachable = self.cluster.others().filter(|peer| !self.cluster.is_alive(peer.id));
         let (stall_permille, disk) = {

@@ -29,28 +29,16 @@ const MAX_REASONS: usize = 16;
 
 /// Serves `GetVnodes` and `SplitVnodes`.
 pub(crate) struct VnodeAdmin {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    ring: Arc<RingLinks>,
-    load: Arc<Load>,
-    hot_spots: Arc<HotSpots>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) ring: Arc<RingLinks>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) hot_spots: Arc<HotSpots>,
 }
 
 impl VnodeAdmin {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        ring: Arc<RingLinks>,
-        load: Arc<Load>,
-        hot_spots: Arc<HotSpots>,
-    ) -> Self {
-        Self { env, store, cluster, rpc, ring, load, hot_spots }
-    }
-
     pub(crate) async fn get(
         self: Arc<Self>,
         context: CallContext,

@@ -27,14 +27,14 @@ use crate::write::{RequestPath, scope_of};
 const MAX_ROW_NAME_BYTES: usize = 64 << 10;
 
 pub(crate) struct Conflicts {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    merger: Arc<Merger>,
-    scans: Arc<Scans>,
-    path: Arc<RequestPath>,
-    items: Arc<Items>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) merger: Arc<Merger>,
+    pub(crate) scans: Arc<Scans>,
+    pub(crate) path: Arc<RequestPath>,
+    pub(crate) items: Arc<Items>,
 }
 
 /// A checked request.
@@ -62,20 +62,6 @@ impl Spawner for Conflicts {
 }
 
 impl Conflicts {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        merger: Arc<Merger>,
-        scans: Arc<Scans>,
-        path: Arc<RequestPath>,
-        items: Arc<Items>,
-    ) -> Self {
-        Self { env, store, cluster, rpc, merger, scans, path, items }
-    }
-
     fn admit(&self, context: &CallContext, table: &str, level: &str) -> Result<Call, RequestError> {
         let name: TableName = table.parse().map_err(|why| invalid("table", why))?;
         let table = self.cluster.table(&name)?;

@@ -31,20 +31,12 @@ const RESPONSE_BYTES: usize = 1 << 20;
 
 /// Serves `ListChanges`.
 pub(crate) struct ChangeLister {
-    cluster: Arc<ClusterView>,
-    exporter: Arc<Exporter>,
-    watches: Arc<Watches>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) exporter: Arc<Exporter>,
+    pub(crate) watches: Arc<Watches>,
 }
 
 impl ChangeLister {
-    pub(crate) const fn new(
-        cluster: Arc<ClusterView>,
-        exporter: Arc<Exporter>,
-        watches: Arc<Watches>,
-    ) -> Self {
-        Self { cluster, exporter, watches }
-    }
-
     pub(crate) async fn list(
         self: Arc<Self>,
         context: CallContext,

@@ -38,28 +38,16 @@ enum StepPostponed {
 
 /// Changes the replication factor of keyspaces, one replica at a time.
 pub(crate) struct ReplicationFactors {
-    env: Arc<Env>,
-    store: Store,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    anti_entropy: Arc<AntiEntropy>,
-    layout_chain: Arc<LayoutChain>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) anti_entropy: Arc<AntiEntropy>,
+    pub(crate) layout_chain: Arc<LayoutChain>,
 }
 
 impl ReplicationFactors {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        anti_entropy: Arc<AntiEntropy>,
-        layout_chain: Arc<LayoutChain>,
-    ) -> Self {
-        Self { env, store, health, cluster, rpc, anti_entropy, layout_chain }
-    }
-
     /// Runs until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         // Keyspaces that need nothing until the catalog, the layouts or the live datacenters change.

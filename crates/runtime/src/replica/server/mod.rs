@@ -20,28 +20,16 @@ use crate::net::{Caller, Rpc};
 
 /// Serves the reads and writes of coordinators on other nodes.
 pub(crate) struct ReplicaServer {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    load: Arc<Load>,
-    replica: Arc<Replica>,
-    witness: Arc<Witness>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) witness: Arc<Witness>,
 }
 
 impl ReplicaServer {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        replica: Arc<Replica>,
-        witness: Arc<Witness>,
-    ) -> Self {
-        Self { env, store, cluster, rpc, load, replica, witness }
-    }
-
     /// Answers once a commit is as durable as the sync policy says.
     pub(crate) fn answer_when_committed(
         self: &Arc<Self>,

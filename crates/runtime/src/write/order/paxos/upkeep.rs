@@ -28,26 +28,15 @@ const AT_ONCE: usize = 16;
 
 /// Collects registers and converts tables of the first release.
 pub(crate) struct SerialUpkeep {
-    pub(super) registers: Arc<Registers>,
-    health: Arc<Health>,
-    pub(super) reconfiguration: Arc<Reconfiguration>,
-    pub(super) serial: Arc<SerialOps>,
-    pub(super) reads: Arc<Reads>,
-    pub(super) dispatcher: Arc<Dispatcher>,
+    pub(crate) registers: Arc<Registers>,
+    pub(crate) health: Arc<Health>,
+    pub(crate) reconfiguration: Arc<Reconfiguration>,
+    pub(crate) serial: Arc<SerialOps>,
+    pub(crate) reads: Arc<Reads>,
+    pub(crate) dispatcher: Arc<Dispatcher>,
 }
 
 impl SerialUpkeep {
-    pub(crate) const fn new(
-        registers: Arc<Registers>,
-        health: Arc<Health>,
-        reconfiguration: Arc<Reconfiguration>,
-        serial: Arc<SerialOps>,
-        reads: Arc<Reads>,
-        dispatcher: Arc<Dispatcher>,
-    ) -> Self {
-        Self { registers, health, reconfiguration, serial, reads, dispatcher }
-    }
-
     /// Ends the running rounds, which would otherwise keep the store open.
     pub(crate) fn end_rounds(&self) {
         self.serial.queues.close();

@@ -47,31 +47,17 @@ pub(crate) type Committed = Option<(Vec<StagedPart>, BatchDone)>;
 
 /// Runs transactions across slots.
 pub(crate) struct StagedBatches {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    load: Arc<Load>,
-    leaders: Arc<LeaderRouter>,
-    batches: Arc<BatchCoordinator>,
-    stager: Arc<Stager>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) leaders: Arc<LeaderRouter>,
+    pub(crate) batches: Arc<BatchCoordinator>,
+    pub(crate) stager: Arc<Stager>,
 }
 
 impl StagedBatches {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        leaders: Arc<LeaderRouter>,
-        batches: Arc<BatchCoordinator>,
-        stager: Arc<Stager>,
-    ) -> Self {
-        Self { env, store, cluster, rpc, load, leaders, batches, stager }
-    }
-
     /// Runs a transaction in its own task, so that it releases its keys if the client disconnects.
     ///
     /// `parts` are sorted by table and slot. `batch` logs their deltas with its own plain writes.
