@@ -47,16 +47,16 @@ pub use codec::Encoded;
 pub use durable::AcceptorAction;
 pub use group::{Group, GroupError};
 pub use key::{
-    Change, Course, Founder, Founding, FoundingAction, FoundingError, FoundingReply,
+    Change, Course, FirstBallot, Founder, Founding, FoundingAction, FoundingError, FoundingReply,
     FoundingRequest, HandOver, HandOverError, KeyAcceptor, KeyAction, KeyError, KeyEvent,
     KeyProposer, KeyReply, KeyRequest, KeyState, Membership, Next, Operation, Outcome, Seat,
     Succession, Tried,
 };
 pub use lineage::Lineage;
-pub use message::{KeptRegister, RegisterReply, RegisterRequest, Scope};
+pub use message::{EarlyCommit, KeptRegister, RegisterReply, RegisterRequest, Scope};
 pub use rounds::Attempt;
 pub use stored::{
     answer_above_floor, answer_for_chain, answer_for_key, answer_for_vnode, answer_to_successor,
-    join_votes,
+    join_votes, promise_early,
 };
 pub use votes::{Reply, Request, Vote, Votes};

@@ -1,10 +1,17 @@
 //! What nodes say to each other about registers.
 
-use bytes::Bytes;
-use meridian_types::{KeyspaceId, NodeId, RowKey, TableId, VnodeId};
+use std::collections::BTreeSet;
 
+use bytes::Bytes;
+use meridian_types::{Epoch, Incarnation, KeyspaceId, NodeId, RowKey, TableId, VnodeId};
+
+use crate::ballot::Ballot;
 use crate::chain::{ChainReply, ChainRequest};
-use crate::key::{Founding, FoundingReply, FoundingRequest, KeyReply, KeyRequest, Membership};
+use crate::group::Group;
+use crate::key::{
+    Founding, FoundingReply, FoundingRequest, KeyReply, KeyRequest, KeyState, Membership,
+};
+use crate::votes::Request;
 
 /// The register of a key: whose replicas decide.
 ///
@@ -40,6 +47,21 @@ pub enum RegisterRequest {
         /// What.
         request: KeyRequest,
     },
+    /// A request of a vnode's [first ballot](crate::FirstBallot). A Prepare also asks the replica to
+    /// agree to the group, and an Accept says that all have.
+    FirstBallot {
+        /// The key.
+        row: RowKey,
+        /// Which of its registers.
+        scope: Scope,
+        /// The group that the ballot founds.
+        founding: Founding,
+        /// The request.
+        request: Request<KeyState>,
+    },
+    /// Store a ballot's write if the votes in your datacenter decide it. The answer is that of a
+    /// replica write, or [`RegisterReply::Failed`].
+    EarlyCommit(Box<EarlyCommit>),
     /// About the registers of a vnode.
     Vnode {
         /// The keyspace.
@@ -102,6 +124,34 @@ pub enum RegisterRequest {
     },
 }
 
+/// A ballot that has some of its votes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EarlyCommit {
+    /// The key.
+    pub row: RowKey,
+    /// Which of its registers.
+    pub scope: Scope,
+    /// Its acceptors.
+    pub among: Vec<NodeId>,
+    /// The ballot.
+    pub ballot: Ballot,
+    /// The acceptors whose votes the proposer has received.
+    pub voters: BTreeSet<NodeId>,
+    /// The layout epoch with which the proposer would send the write to this replica.
+    pub layout: Epoch,
+}
+
+impl EarlyCommit {
+    /// Whether the ballot is decided if these acceptors have voted in it too.
+    #[must_use]
+    pub fn is_decided_with(&self, others: &BTreeSet<NodeId>) -> bool {
+        Group::new(self.among.iter().map(|node| (*node, Incarnation(0)))).is_ok_and(|group| {
+            self.voters.union(others).filter(|node| group.contains(**node)).count()
+                >= group.quorum()
+        })
+    }
+}
+
 /// What an acceptor remembers of one of a vnode's registers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeptRegister {
@@ -134,4 +184,29 @@ pub enum RegisterReply {
     },
     /// The node could not do its part, and says why. It has promised nothing, or does not know.
     Failed(String),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ProposerId;
+
+    #[test]
+    fn an_early_commit_needs_a_majority_of_distinct_acceptors() {
+        let nodes = |ids: &[u32]| BTreeSet::from_iter(ids.iter().copied().map(NodeId));
+        let proposer = ProposerId { node: NodeId(1), incarnation: Incarnation(1), call: 0 };
+        let (keyspace, table, vnode) = (KeyspaceId(1), TableId(1), VnodeId(1));
+        let commit = EarlyCommit {
+            row: RowKey { keyspace, table, vnode, key: Bytes::new() },
+            scope: Scope::Cluster,
+            among: (1..=6).map(NodeId).collect(),
+            ballot: Ballot { epoch: Epoch(1), counter: 1, proposer },
+            voters: nodes(&[1, 2]),
+            layout: Epoch(1),
+        };
+        for short in [&[][..], &[4], &[2, 4], &[4, 7]] {
+            assert!(!commit.is_decided_with(&nodes(short)), "{short:?}");
+        }
+        assert!(commit.is_decided_with(&nodes(&[4, 5])));
+    }
 }

@@ -16,7 +16,7 @@ use crate::key::{
     Founding, FoundingReply, FoundingRequest, KeyAcceptor, KeyReply, KeyRequest, KeyState,
     Membership, Seat,
 };
-use crate::votes::{Reply, Votes};
+use crate::votes::{Reply, Request, Votes};
 
 /// What is to be stored, if anything, and then the answer.
 pub type Answer<R> = (Option<Vec<u8>>, R);
@@ -64,6 +64,32 @@ pub fn answer_above_floor(
         }
         (_, answer) => answer,
     })
+}
+
+/// Answers the Prepare of a [first ballot](crate::FirstBallot), as a node whose memory has this
+/// life. A replica that has agreed to the group promises as if it served already.
+///
+/// # Errors
+/// The membership or the votes are damaged.
+pub fn promise_early(
+    (node, life): (NodeId, Incarnation),
+    floor: u64,
+    membership: Option<&Bytes>,
+    votes: Option<&Bytes>,
+    group: &Founding,
+    ballot: Ballot,
+) -> Result<Answer<KeyReply>, DecodeError> {
+    let mut membership = read::<Membership>(membership)?;
+    if membership.founding.as_ref() != Some(group) || !group.acceptors.names(node, life) {
+        return Ok((None, KeyReply::NotReady));
+    }
+    if membership.seat == Seat::default() && membership.before.is_none() {
+        membership.seat = Seat::stored(group.epoch, false);
+    }
+    let (membership, among) =
+        (membership.to_bytes().into(), Vec::from_iter(group.acceptors.nodes()));
+    let prepare = KeyRequest::Vote(Request::Prepare { ballot });
+    answer_above_floor(floor, Some(&membership), votes, &among, prepare)
 }
 
 /// Answers for a register whose acceptors the caller determines.

@@ -13,7 +13,8 @@
 //! the rest did, and those refuse.
 //!
 //! This needs every replica once, and fails if one loses its disk halfway. A majority then starts
-//! a provisional group instead ([`Founding::provisional`]).
+//! a provisional group instead ([`Founding::provisional`]). A request usually sends these steps
+//! together with its ballot ([`FirstBallot`](super::FirstBallot)).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -26,6 +26,7 @@
 //! register orders the writes of its own level only.
 
 mod acceptor;
+mod first_ballot;
 mod forced;
 mod founding;
 mod hand_over;
@@ -36,6 +37,7 @@ mod succession;
 mod tests;
 
 pub use acceptor::{KeyAcceptor, Seat};
+pub use first_ballot::FirstBallot;
 pub use founding::{
     Founder, Founding, FoundingAction, FoundingError, FoundingReply, FoundingRequest, Membership,
 };

@@ -9,6 +9,7 @@ use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
 use meridian_coordinator::offer::WriteAttempt;
 use meridian_coordinator::stage::{FinishRequest, StageRequest, Ticket};
 use meridian_node::{LinkEvent, NodeEvent};
+use meridian_register::RegisterRequest;
 use meridian_service::account::Account;
 use meridian_service::pool::Holder;
 use meridian_service::{CallContext, Request, TransactionOutcome};
@@ -268,6 +269,12 @@ impl PeerHandler {
             PeerBody::Repair(request) => self.repair_server.repair_asked(caller, request),
             PeerBody::Catalog(message) => self.catalog_server.catalog_asked(caller, message),
             PeerBody::Gossip(message) => self.env.control().tell_gossip(caller.node, message),
+            PeerBody::Register(RegisterRequest::EarlyCommit(commit)) => {
+                let this = Arc::clone(self);
+                self.acceptor.commit_early(caller, *commit, move |group| {
+                    this.peer_asked(caller, ReplicaRequest::WriteGroup(Box::new(group)));
+                });
+            }
             PeerBody::Register(request) => self.acceptor.register_asked(caller, request),
             PeerBody::Moves(request) => self.migration.migration_asked(caller, request),
             PeerBody::Published(said) => self.pubsub.receive(caller, &said),

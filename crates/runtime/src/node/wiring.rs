@@ -200,8 +200,8 @@ impl Subsystems {
         let catalog_sync = build!(CatalogSync { env store observer cluster rpc });
         let learner = build!(LayoutLearner: env registers observer health cluster);
         let modes = build!(TableModes: env registers health cluster);
-        let acceptor = build!(Acceptor: env store registers health cluster rpc load anti_entropy
-            learner modes);
+        let acceptor = build!(Acceptor: env store registers health cluster rpc load replica
+            anti_entropy learner modes);
         let proposer = build!(Proposer: env store cluster catalog_sync acceptor);
         let reconfiguration = build!(Reconfiguration: env registers health cluster rpc replica
             acceptor proposer);
@@ -255,7 +255,7 @@ impl Subsystems {
         let row_reader = build!(RowReader: env store read_coordinator merger resolver folder);
         let claims = build!(Claims: env proposer hold_resolver);
         let serial = build!(SerialOps: env store cluster rpc replica evaluator modes proposer
-            read_coordinator write_coordinator leadership resolver merger row_reader claims);
+            read_coordinator write_coordinator leaders leadership resolver merger row_reader claims);
         let sibling_caps = build!(SiblingCaps: env store hints read_coordinator folder);
         let typed_reads = build!(TypedReads: env store cluster read_coordinator snapshots
             row_reader);

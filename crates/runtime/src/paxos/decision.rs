@@ -50,6 +50,11 @@ impl DecidedWrite {
         }
     }
 
+    /// As [`Self::of`], but also `None` for a damaged value.
+    pub(super) fn in_state(state: &KeyState) -> Option<Self> {
+        Self::of(state.value.as_ref(), state.lineage.length()).ok()?
+    }
+
     pub(crate) fn dots(&self) -> impl Iterator<Item = Dot> + '_ {
         self.deltas.iter().map(|(_, delta)| delta.entry.dot)
     }

@@ -19,6 +19,7 @@ mod modes;
 mod observer;
 mod operation;
 mod proposer;
+mod receipts;
 mod reconfiguration;
 mod split;
 
@@ -35,6 +36,7 @@ pub use learner::LearnError;
 pub(crate) use modes::{Mode, SCAN_BYTES, TableModes};
 pub(crate) use observer::{ChangeObserver, ObserverSlot};
 pub(crate) use operation::CellWrite;
-pub(crate) use proposer::{CatalogProposer, Decision, Needs, Proposer, SerialError};
+pub(crate) use proposer::{Bid, CatalogProposer, Decision, Needs, Proposer, SerialError};
+pub(crate) use receipts::store_receipts;
 pub(crate) use reconfiguration::Reconfiguration;
 pub(crate) use split::split_registers;

@@ -41,6 +41,7 @@ mod retries;
 mod scans;
 mod selections;
 mod serial;
+mod serial_latency;
 mod serial_owners;
 mod serial_rows;
 mod sessions;

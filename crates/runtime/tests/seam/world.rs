@@ -35,6 +35,9 @@ enum Event {
 /// Chooses messages.
 type Choice = fn(&PeerBody) -> bool;
 
+/// The additional milliseconds from one node to another.
+type Delay = fn(NodeId, NodeId) -> u64;
+
 /// The world, shared by everything in it.
 #[derive(Default)]
 pub(crate) struct World {
@@ -63,6 +66,8 @@ pub(crate) struct World {
     pub(crate) job: AtomicU64,
     /// What does not arrive, whoever sends it.
     pub(crate) lost: Mutex<Option<Choice>>,
+    /// How much longer messages take.
+    pub(crate) delay_ms: Mutex<Option<Delay>>,
     /// How far each node's system clock is ahead, in milliseconds.
     pub(crate) clocks_ahead: Mutex<BTreeMap<NodeId, i64>>,
 }
@@ -335,9 +340,11 @@ impl Network for Wires {
         }
         drop(island);
         let times = if self.world.doubles.load(Ordering::Relaxed) { 2 } else { 1 };
+        let arrival = at + TAKES_MS + self.world.delay_ms.lock().map_or(0, |it| it(from, to));
         for message in std::iter::repeat_n(&frames, times).flatten() {
             let (other, message) = (Arc::clone(&other), message.clone());
-            self.world.soon(move || other.inbound.received(from, class, message));
+            let receive = move || other.inbound.received(from, class, message);
+            self.world.at(arrival, Event::Work(Box::new(receive)));
         }
         Ok(())
     }

@@ -68,6 +68,10 @@ pub const FORGETS_SINCE: u32 = 6;
 /// The first version whose nodes open packed context tokens.
 pub const PACKED_CONTEXTS_SINCE: u32 = 6;
 
+/// The first version whose nodes propose SERIAL writes in the coordinator's datacenter, commit them
+/// early, and found a Paxos group with its first ballot.
+pub const SHORT_SERIAL_SINCE: u32 = 6;
+
 /// The oldest version that this one speaks too, so that a cluster is upgraded node by node.
 pub const OLDEST_PROTOCOL: u32 = 5;
 

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use meridian_register::{
-    Ballot, ChainReply, ChainRequest, Encoded, Founding, FoundingReply, FoundingRequest,
-    KeptRegister, KeyReply, KeyRequest, RegisterReply, RegisterRequest, Reply, Request, Scope,
-    Vote,
+    Ballot, ChainReply, ChainRequest, EarlyCommit, Encoded, Founding, FoundingReply,
+    FoundingRequest, KeptRegister, KeyReply, KeyRequest, RegisterReply, RegisterRequest, Reply,
+    Request, Scope, Vote,
 };
-use meridian_types::{Epoch, Incarnation, KeyspaceId, NodeId, TableId, VnodeId};
+use meridian_types::{Epoch, Incarnation, KeyspaceId, NodeId, RowKey, TableId, VnodeId};
 
 use super::WireFault;
 use super::parts::required;
@@ -56,17 +56,31 @@ fn place(table: TableId, key: &Bytes) -> v1::RegisterPlace {
     v1::RegisterPlace { table: table.0, key: key.clone() }
 }
 
+fn key_register(row: &RowKey, scope: Scope, among: &[NodeId]) -> v1::KeyRegister {
+    let among = among.iter().map(|node| node.0).collect();
+    v1::KeyRegister { row: Some(row.into()), scope: scope as u32, among, founding: None }
+}
+
 impl From<&RegisterRequest> for v1::RegisterRequest {
     fn from(request: &RegisterRequest) -> Self {
         let (register, request) = match request {
             RegisterRequest::Key { row, scope, among, request } => {
-                let among = among.iter().map(|node| node.0).collect();
-                let key = v1::KeyRegister { row: Some(row.into()), scope: *scope as u32, among };
                 let request = match request {
                     KeyRequest::Read { epoch } => Kind::Read(epoch.0),
                     KeyRequest::Vote(request) => request.into(),
                 };
-                (Register::Key(key), request)
+                (Register::Key(key_register(row, *scope, among)), request)
+            }
+            RegisterRequest::FirstBallot { row, scope, founding, request } => {
+                let founding = Some(bytes(founding));
+                let key = v1::KeyRegister { founding, ..key_register(row, *scope, &[]) };
+                (Register::Key(key), request.into())
+            }
+            RegisterRequest::EarlyCommit(commit) => {
+                let EarlyCommit { row, scope, among, ballot, voters, layout } = &**commit;
+                let voters = voters.iter().map(|node| node.0).collect();
+                let commit = v1::EarlyCommit { ballot: bytes(ballot), voters, layout: layout.0 };
+                (Register::Key(key_register(row, *scope, among)), Kind::EarlyCommit(commit))
             }
             RegisterRequest::Chain { chain, request } => {
                 let request = match request {
@@ -111,15 +125,7 @@ impl TryFrom<v1::RegisterRequest> for RegisterRequest {
     fn try_from(asked: v1::RegisterRequest) -> Result<Self, WireFault> {
         let request = asked.request.ok_or(WireFault::Missing("request to an acceptor"))?;
         Ok(match asked.register.ok_or(WireFault::Missing("register"))? {
-            Register::Key(key) => Self::Key {
-                row: required(key.row, "row of a register")?,
-                scope: scope(key.scope)?,
-                among: key.among.into_iter().map(NodeId).collect(),
-                request: match request {
-                    Kind::Read(epoch) => KeyRequest::Read { epoch: Epoch(epoch) },
-                    request => KeyRequest::Vote(vote_request(&request)?),
-                },
-            },
+            Register::Key(key) => key_request(key, request)?,
             Register::Chain(chain) => match request {
                 Kind::Look(_) | Kind::Agree(_) | Kind::Begin(_) => {
                     Self::Beginning { chain, request: founding_request(&request)? }
@@ -160,6 +166,25 @@ impl TryFrom<v1::RegisterRequest> for RegisterRequest {
             }
         })
     }
+}
+
+fn key_request(key: v1::KeyRegister, request: Kind) -> Result<RegisterRequest, WireFault> {
+    let (row, scope) = (required(key.row, "row of a register")?, scope(key.scope)?);
+    if let Some(founding) = &key.founding {
+        let (founding, request) = (read(founding)?, vote_request(&request)?);
+        return Ok(RegisterRequest::FirstBallot { row, scope, founding, request });
+    }
+    let among = key.among.into_iter().map(NodeId).collect();
+    let request = match request {
+        Kind::EarlyCommit(v1::EarlyCommit { ballot, voters, layout }) => {
+            let (ballot, voters) = (read(&ballot)?, voters.into_iter().map(NodeId).collect());
+            let commit = EarlyCommit { row, scope, among, ballot, voters, layout: Epoch(layout) };
+            return Ok(RegisterRequest::EarlyCommit(Box::new(commit)));
+        }
+        Kind::Read(epoch) => KeyRequest::Read { epoch: Epoch(epoch) },
+        request => KeyRequest::Vote(vote_request(&request)?),
+    };
+    Ok(RegisterRequest::Key { row, scope, among, request })
 }
 
 fn scope(number: u32) -> Result<Scope, WireFault> {

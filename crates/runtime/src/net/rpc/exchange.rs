@@ -346,7 +346,10 @@ fn vnode_of(body: &PeerBody) -> Option<VnodeId> {
     match body {
         PeerBody::Request(ReplicaRequest::Offer(offer)) => Some(offer.0.row.vnode),
         PeerBody::Request(ReplicaRequest::Reserve(reserve)) => Some(reserve.row.vnode),
-        PeerBody::Register(RegisterRequest::Key { row, .. }) => Some(row.vnode),
+        PeerBody::Register(
+            RegisterRequest::Key { row, .. } | RegisterRequest::FirstBallot { row, .. },
+        ) => Some(row.vnode),
+        PeerBody::Register(RegisterRequest::EarlyCommit(commit)) => Some(commit.row.vnode),
         _ => None,
     }
 }

@@ -1,33 +1,40 @@
 //! This node as an acceptor, for remote and local proposers.
 
 mod catalog;
+mod early_commit;
 mod seats;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use meridian_register::{
-    ChainRequest, FoundingRequest, KeyReply, KeyRequest, KeyState, RegisterReply, RegisterRequest,
-    Request, answer_above_floor, answer_for_vnode,
+    ChainRequest, Encoded, Founding, FoundingRequest, KeyReply, KeyRequest, KeyState, Membership,
+    RegisterReply, RegisterRequest, Reply, Request, Scope, Votes, answer_above_floor,
+    answer_for_vnode, promise_early,
 };
+use meridian_service::CallContext;
 use meridian_store::{RegisterError, Registers, Store};
 use meridian_transport::Class;
+use meridian_types::varint::DecodeError;
 use meridian_types::{Incarnation, Millis, NodeId, RequestId, RowKey, VnodeId};
 use meridian_wire::replica::PeerBody;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use super::decision::DecidedWrite;
-use super::key::RegisterGroup;
+use super::key::{RegisterGroup, SerialKey};
 use super::learner::LayoutLearner;
 use super::modes::TableModes;
+use super::receipts::{dropped_writes, store_receipts};
 use crate::cluster::{ClusterView, chain_of};
-use crate::env::{Env, Health, Host, Spawner};
+use crate::env::{Env, Health, Host, Spawner, millis};
 use crate::load::{Load, holder_of};
 use crate::net::{Caller, Rounds, Rpc};
 use crate::repair::AntiEntropy;
-use crate::replica::SyncGroup;
+use crate::replica::{Replica, SyncGroup};
 use catalog::vote_on_catalog;
+use early_commit::MAX_EARLY_COMMITS;
 
 pub(crate) use catalog::{CATALOG_EPOCH, CATALOG_ROW};
 pub(crate) use seats::{SCOPES, SEAT_MS, read_membership};
@@ -43,6 +50,7 @@ pub(crate) struct Acceptor {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     load: Arc<Load>,
+    replica: Arc<Replica>,
     anti_entropy: Arc<AntiEntropy>,
     learner: Arc<LayoutLearner>,
     modes: Arc<TableModes>,
@@ -50,6 +58,7 @@ pub(crate) struct Acceptor {
     joined_unnamed: AtomicBool,
     /// The requests about keys that wait for the next sync.
     votes: SyncGroup<(RegisterRequest, Respond)>,
+    early_commits: Arc<Semaphore>,
 }
 
 impl Acceptor {
@@ -62,6 +71,7 @@ impl Acceptor {
         cluster: Arc<ClusterView>,
         rpc: Arc<Rpc>,
         load: Arc<Load>,
+        replica: Arc<Replica>,
         anti_entropy: Arc<AntiEntropy>,
         learner: Arc<LayoutLearner>,
         modes: Arc<TableModes>,
@@ -75,11 +85,13 @@ impl Acceptor {
             cluster,
             rpc,
             load,
+            replica,
             anti_entropy,
             learner,
             modes,
             joined_unnamed,
             votes: SyncGroup::default(),
+            early_commits: Arc::new(Semaphore::new(MAX_EARLY_COMMITS)),
         }
     }
 
@@ -166,18 +178,10 @@ impl Acceptor {
                 vote_on_catalog(&self.registers, request).map(RegisterReply::Key)
             }
             RegisterRequest::Key { row, scope, among, request } => {
-                if let KeyRequest::Vote(Request::Accept(vote)) = &request {
-                    self.modes.note_vote(row.table, &vote.value)?;
-                }
-                let answer = |membership: Option<_>, votes: Option<_>| {
-                    let floor = self.registers.floor();
-                    answer_above_floor(floor, membership.as_ref(), votes.as_ref(), &among, request)
-                };
-                let mut reply = self.registers.answer_unsynced(&row, scope as u8, answer)?;
-                if let KeyReply::Seen { vote: Some(vote), at_rest } = &mut reply {
-                    *at_rest = *at_rest && self.sync_rows(&row, &vote.value);
-                }
-                Ok(RegisterReply::Key(reply))
+                self.answer_for_key(&row, scope, &among, request).map(RegisterReply::Key)
+            }
+            RegisterRequest::FirstBallot { row, scope, founding, request } => {
+                self.answer_first_ballot(&row, scope, &founding, request).map(RegisterReply::Key)
             }
             RegisterRequest::Vnode { keyspace, vnode, scope, request } => {
                 let of = RegisterGroup { keyspace, vnode, scope };
@@ -204,10 +208,12 @@ impl Acceptor {
             RegisterRequest::Foundings { keyspace, vnodes } => {
                 self.foundings(keyspace, &vnodes).map(RegisterReply::Foundings)
             }
-            // This request waits for other nodes, so an async task serves it instead.
-            RegisterRequest::Succeed { .. } => Ok(RegisterReply::Failed(
-                "a Paxos reconfiguration cannot be handled synchronously".to_owned(),
-            )),
+            // These requests wait for other nodes, so async tasks serve them instead.
+            RegisterRequest::Succeed { .. } | RegisterRequest::EarlyCommit(_) => {
+                Ok(RegisterReply::Failed(
+                    "this Paxos request cannot be handled synchronously".to_owned(),
+                ))
+            }
             RegisterRequest::Chain { chain, request } => {
                 self.learner.answer_for_layouts(&chain, request)
             }
@@ -217,12 +223,79 @@ impl Acceptor {
         }
     }
 
+    fn answer_for_key(
+        &self,
+        row: &RowKey,
+        scope: Scope,
+        among: &[NodeId],
+        request: KeyRequest,
+    ) -> Result<KeyReply, RegisterError> {
+        let (mut proposed, mut earlier) = (None, None);
+        if let KeyRequest::Vote(Request::Accept(vote)) = &request {
+            self.modes.note_vote(row.table, &vote.value)?;
+            // Each datacenter proposes for such a register, so each needs its receipts.
+            let is_shared = among.iter().any(|node| !self.cluster.is_near(*node));
+            proposed = is_shared.then(|| vote.value.clone());
+        }
+        let answer = |membership: Option<Bytes>, votes: Option<Bytes>| {
+            earlier.clone_from(&votes);
+            let floor = self.registers.floor();
+            answer_above_floor(floor, membership.as_ref(), votes.as_ref(), among, request)
+        };
+        let mut reply = self.registers.answer_unsynced(row, scope as u8, answer)?;
+        if let KeyReply::Seen { vote: Some(vote), at_rest } = &mut reply {
+            *at_rest = *at_rest && self.sync_rows(row, &vote.value);
+        }
+        if let (KeyReply::Vote(Reply::Accepted { .. }), Some(proposed)) = (&reply, proposed)
+            && let Some(earlier) = read_votes(earlier.as_ref())?.vote
+        {
+            store_receipts(&self.replica, row, &dropped_writes(&earlier.value, &proposed));
+        }
+        Ok(reply)
+    }
+
+    /// Takes the step of the group's founding that a request implies, and then answers the request.
+    fn answer_first_ballot(
+        self: &Arc<Self>,
+        row: &RowKey,
+        scope: Scope,
+        group: &Founding,
+        request: Request<KeyState>,
+    ) -> Result<KeyReply, RegisterError> {
+        let (keyspace, vnode) = (row.keyspace, row.vnode);
+        let step =
+            |request| self.try_answer(RegisterRequest::Vnode { keyspace, vnode, scope, request });
+        let Request::Prepare { ballot } = request else {
+            step(FoundingRequest::Begin(group.clone()))?;
+            let among = Vec::from_iter(group.acceptors.nodes());
+            return self.answer_for_key(row, scope, &among, KeyRequest::Vote(request));
+        };
+        step(FoundingRequest::Agree(group.clone()))?;
+        let me = (self.env.id(), self.registers.life());
+        self.registers.answer_unsynced(row, scope as u8, |membership, votes| {
+            let floor = self.registers.floor();
+            promise_early(me, floor, membership.as_ref(), votes.as_ref(), group, ballot)
+        })
+    }
+
+    /// This node's membership and votes for a key. They may not be durable yet.
+    pub(super) async fn own_state(
+        self: &Arc<Self>,
+        key: &SerialKey,
+    ) -> Option<(Membership, Votes<KeyState>)> {
+        let (row, scope) = (key.row.clone(), key.scope as u8);
+        let read = self.off_thread(move |this| {
+            this.registers.answer_unsynced(&row, scope, |membership, votes| {
+                Ok((None, (read_membership(membership.as_ref())?, read_votes(votes.as_ref())?)))
+            })
+        });
+        read.await.ok()?.ok()
+    }
+
     /// Whether this replica's rows hold a decision durably, after a sync if necessary. A read must
     /// not return a write that a power cut could still make void.
     fn sync_rows(&self, row: &RowKey, state: &KeyState) -> bool {
-        let Ok(Some(write)) = DecidedWrite::of(state.value.as_ref(), state.lineage.length()) else {
-            return true;
-        };
+        let Some(write) = DecidedWrite::in_state(state) else { return true };
         let dots: Vec<_> = write.dots().map(|dot| (row.keyspace, row.vnode, dot)).collect();
         self.store.holds(&dots).is_ok_and(|held| held.into_iter().all(|it| it))
     }
@@ -252,6 +325,23 @@ impl Acceptor {
         answer: BoxFuture<'static, Answer>,
     ) -> Answer {
         self.rpc.unless_silent(node, answer).await.unwrap_or((node, None))
+    }
+
+    /// Sends a client's request to another node before the first poll.
+    pub(super) fn ask_now(
+        &self,
+        context: &CallContext,
+        to: NodeId,
+        body: PeerBody,
+    ) -> impl Future<Output = Option<PeerBody>> + use<> {
+        let reply = self.rpc.ask_now(
+            to,
+            Class::Foreground,
+            Some(context.id),
+            body,
+            millis(context.timeout),
+        );
+        async move { reply.await.ok() }
     }
 
     /// Asks an acceptor, which may be this node. `None` means that it will not answer.
@@ -294,8 +384,13 @@ impl Acceptor {
 fn vnode_of_key(request: &RegisterRequest) -> Option<VnodeId> {
     match request {
         RegisterRequest::Key { row, .. } if *row != CATALOG_ROW => Some(row.vnode),
+        RegisterRequest::FirstBallot { row, .. } => Some(row.vnode),
         _ => None,
     }
+}
+
+fn read_votes(stored: Option<&Bytes>) -> Result<Votes<KeyState>, DecodeError> {
+    stored.map_or_else(|| Ok(Votes::default()), Votes::from_bytes)
 }
 
 fn overloaded() -> RegisterReply {

@@ -20,7 +20,7 @@ use meridian_types::{Catalog, ConsistencyLevel, DcId, Millis, NodeId, WriteId};
 use meridian_wire::replica::{decode_catalog, encode_catalog};
 use parking_lot::Mutex;
 
-use super::{Ended, Proposer};
+use super::{Bid, Ended, Proposer};
 use crate::env::millis;
 use crate::paxos::acceptor::{CATALOG_EPOCH, CATALOG_ROW};
 use crate::paxos::key::SerialKey;
@@ -112,9 +112,10 @@ impl<'a> CatalogProposer<'a> {
         &self,
         operation: Operation<impl Change + Send + Sync>,
     ) -> Result<Outcome, KeyError> {
-        match self.proposer.attempt(&self.call, &self.key, operation, self.deadline).await {
+        let bid = &mut Bid::default();
+        match self.proposer.attempt(&self.call, &self.key, operation, bid, self.deadline).await {
             Ended::Decided(result) => result,
-            Ended::NotBegun => Err(KeyError::Unavailable),
+            Ended::NotBegun | Ended::Contended => Err(KeyError::Unavailable),
         }
     }
 

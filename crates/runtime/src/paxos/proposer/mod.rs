@@ -1,10 +1,13 @@
 //! This node as a proposer: runs one operation on one key.
 
+mod attempt;
+mod bid;
 mod catalog;
 mod collect;
+mod early_commit;
 mod reconfigure;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -12,21 +15,21 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_register::{
-    Attempt, Change, Founder, Founding, FoundingAction, FoundingError, Group, KeyAction, KeyError,
-    KeyEvent, KeyProposer, KeyReply, KeyRequest, Operation, Outcome, ProposerId, RegisterReply,
-    RegisterRequest, Request, Scope,
+    Attempt, Change, Founder, Founding, FoundingAction, FoundingError, KeyError, KeyReply,
+    KeyRequest, Operation, Outcome, ProposerId, RegisterReply, RegisterRequest, Scope,
 };
 use meridian_service::CallContext;
 use meridian_store::Store;
 use meridian_types::{Epoch, Incarnation, Millis, NodeId};
 use parking_lot::RwLock;
 
-use super::acceptor::{Acceptor, Answer, CATALOG_ROW};
+use super::acceptor::{Acceptor, Answer};
 use super::catalog_sync::CatalogSync;
 use super::key::{RegisterGroup, SerialKey};
 use crate::cluster::ClusterView;
 use crate::env::{Env, Host, Spawner, millis};
 
+pub(crate) use bid::Bid;
 pub(crate) use catalog::{CatalogProposer, Decision};
 
 /// How long a local acceptor, or any acceptor, may be silent before a resend: a few round trips and
@@ -75,6 +78,9 @@ pub(crate) enum SerialError {
     /// Nothing was changed.
     #[error(transparent)]
     Founding(#[from] FoundingError),
+    /// A guest has met another ballot. Nothing was changed.
+    #[error("another datacenter is writing the key; nothing was changed")]
+    Contended,
 }
 
 /// Which replicas must answer before a vnode's group is started or changed.
@@ -90,6 +96,8 @@ pub(super) enum Ended {
     Decided(Result<Outcome, KeyError>),
     /// Too few acceptors have joined the group for a proposal.
     NotBegun,
+    /// A guest has met another ballot before it proposed.
+    Contended,
 }
 
 /// Proposes changes to the registers of keys and of the catalog.
@@ -121,15 +129,30 @@ impl Proposer {
         operation: Operation<C>,
         needs: Needs,
     ) -> Result<Outcome, SerialError> {
+        self.decide_with(context, key, operation, needs, &mut Bid::default()).await
+    }
+
+    /// As [`Self::decide`], for a round that has prepared its [`Bid`].
+    pub(crate) async fn decide_with<C: Change + Clone + Send + Sync>(
+        self: &Arc<Self>,
+        context: &CallContext,
+        key: &SerialKey,
+        operation: Operation<C>,
+        needs: Needs,
+        bid: &mut Bid,
+    ) -> Result<Outcome, SerialError> {
         let deadline = self.env.now().plus(millis(context.timeout));
         let of = RegisterGroup::of(key);
         let known = self.state.epochs.read().get(&of).copied();
         let (mut key, mut operation) = (key.clone(), operation);
         let first = key.epoch;
-        key.epoch = known.unwrap_or(first);
+        key.epoch = known.or(bid.epoch).unwrap_or(first);
+        if known.is_none() && bid.is_first_use {
+            bid.first_ballot = Box::pin(self.first_ballot(context, &key, deadline)).await;
+        }
         let (mut unknown, mut settled) = (None, false);
         while self.env.now() < deadline {
-            match self.attempt(context, &key, operation.clone(), deadline).await {
+            match self.attempt(context, &key, operation.clone(), bid, deadline).await {
                 Ended::Decided(Err(KeyError::StaleEpoch { needs: next })) => key.epoch = next,
                 Ended::Decided(Err(error @ KeyError::Unknown { tried, needs: Some(next) })) => {
                     (key.epoch, unknown) = (next, Some(error));
@@ -145,6 +168,7 @@ impl Proposer {
                 }
                 // An unknown outcome from an earlier epoch stays unknown.
                 Ended::Decided(Err(error)) => return Err(unknown.unwrap_or(error).into()),
+                Ended::Contended => return Err(SerialError::Contended),
                 Ended::NotBegun => {
                     if settled {
                         self.env.pause(FOUND_AGAIN_MS).await;
@@ -200,86 +224,6 @@ impl Proposer {
             }
         }
         None
-    }
-
-    async fn attempt<C: Change + Send + Sync>(
-        self: &Arc<Self>,
-        context: &CallContext,
-        key: &SerialKey,
-        operation: Operation<C>,
-        deadline: Millis,
-    ) -> Ended {
-        let among = key.acceptors.iter().map(|node| (*node, Incarnation(0)));
-        let Ok(group) = Group::new(among) else {
-            return Ended::Decided(Err(KeyError::Unavailable));
-        };
-        let (all, quorum) = (group.len(), group.quorum());
-        let (attempt, mut out) = (self.new_attempt(resend_ms(key.scope), deadline), Vec::new());
-        let now = self.env.now();
-        let mut proposer =
-            KeyProposer::start(operation, (key.epoch, group), attempt, now, &mut out);
-        proposer.expect_slow(
-            key.acceptors.iter().copied().filter(|it| !self.cluster.is_responsive(*it)),
-        );
-        let mut asked: FuturesUnordered<BoxFuture<'static, Answer>> = FuturesUnordered::new();
-        let (mut not_ready, mut down, mut proposed) = (BTreeSet::new(), BTreeSet::new(), false);
-        loop {
-            for action in out.drain(..) {
-                match action {
-                    KeyAction::Send { to, request } => {
-                        proposed |= matches!(request, KeyRequest::Vote(Request::Accept(_)));
-                        let (row, scope, among) =
-                            (key.row.clone(), key.scope, key.acceptors.clone());
-                        let request = RegisterRequest::Key { row, scope, among, request };
-                        asked.push(self.acceptor.ask_acceptor(
-                            Some(context.id),
-                            to,
-                            request,
-                            deadline,
-                        ));
-                    }
-                    KeyAction::Finish(result) => {
-                        if !not_ready.is_empty() && key.row != CATALOG_ROW {
-                            self.seek_stragglers(context, key);
-                        }
-                        return Ended::Decided(result);
-                    }
-                }
-            }
-            let wakeup = self
-                .acceptor
-                .rounds()
-                .of_vnode(key.row.vnode)
-                .timeout(proposer.next_wakeup().unwrap_or(deadline));
-            let event = match next_answer(&mut asked, wakeup).await {
-                None => KeyEvent::TimePassed,
-                Some((from, Some(RegisterReply::Key(mut reply)))) => {
-                    if reply == KeyReply::NotReady {
-                        not_ready.insert(from);
-                        // Acceptors that have left for other replicas since their promise answer so for ever.
-                        if proposed {
-                            reply = KeyReply::StaleEpoch {
-                                needs: Epoch(key.epoch.0.saturating_add(1)),
-                            };
-                        }
-                    }
-                    KeyEvent::Answered { from, reply }
-                }
-                Some((node, _)) => {
-                    down.insert(node);
-                    KeyEvent::NodeDown { node }
-                }
-            };
-            let is_empty = all - not_ready.len() < quorum;
-            // The group needs the acceptors that have not joined, because others do not answer.
-            let is_short = !not_ready.is_empty()
-                && (event == KeyEvent::TimePassed || all - not_ready.union(&down).count() < quorum);
-            // After a proposal, only the machine knows whether the write may have been decided.
-            if !proposed && (is_empty || is_short && key.row != CATALOG_ROW) {
-                return Ended::NotBegun;
-            }
-            proposer.step(event, self.env.now(), &mut out);
-        }
     }
 
     /// A unique attempt. `resend_ms` is how long an acceptor may be silent before a resend.

@@ -18,7 +18,7 @@ use meridian_register::{
 use meridian_service::CallContext;
 use meridian_types::{Epoch, Millis, NodeId, RowKey, WriteId};
 
-use super::{Ended, FOUND_AGAIN_MS, Needs, Proposer, SerialError, next_answer, resend_ms};
+use super::{Bid, Ended, FOUND_AGAIN_MS, Needs, Proposer, SerialError, next_answer, resend_ms};
 use crate::cluster::chain_of;
 use crate::paxos::key::{OF_THE_VNODE, RegisterGroup, SerialKey};
 
@@ -251,7 +251,7 @@ impl Proposer {
         while self.env.now() < deadline {
             let change = Succession { after: from.epoch, next: next.clone() };
             let write = Operation::Write { id, tried, change };
-            match self.attempt(context, &key, write, deadline).await {
+            match self.attempt(context, &key, write, &mut Bid::default(), deadline).await {
                 Ended::Decided(Ok(Outcome::Written { .. })) => return Ok(Some(next)),
                 Ended::Decided(Ok(
                     Outcome::Refused { current, .. } | Outcome::Read { value: current, .. },
@@ -273,6 +273,7 @@ impl Proposer {
                     tried = Some(before);
                 }
                 Ended::Decided(Err(error)) => return Err(error.into()),
+                Ended::Contended => return Err(SerialError::Contended),
                 Ended::NotBegun if from.is_provisional() => {
                     self.begin_provisional(context, of, from, deadline).await?;
                     self.env.pause(FOUND_AGAIN_MS).await;

@@ -1,9 +1,9 @@
 //! What is said about registers: arbitrary, and as other versions have it.
 
 use meridian_register::{
-    Ballot, ChainReply, ChainRequest, Decree, Founding, FoundingReply, FoundingRequest, Group,
-    KeptRegister, KeyReply, KeyRequest, KeyState, Lineage, Membership, ProposerId, Reply, Scope,
-    Seat, Vote,
+    Ballot, ChainReply, ChainRequest, Decree, EarlyCommit, Founding, FoundingReply,
+    FoundingRequest, Group, KeptRegister, KeyReply, KeyRequest, KeyState, Lineage, Membership,
+    ProposerId, Reply, Scope, Seat, Vote,
 };
 use meridian_types::{Epoch, Incarnation, KeyspaceId, NodeId, RowKey, TableId, VnodeId, WriteId};
 use proptest::option;
@@ -95,6 +95,19 @@ pub(super) fn register_request() -> impl Strategy<Value = RegisterRequest> {
             let among = among.into_iter().map(NodeId).collect();
             RegisterRequest::Key { row, scope, among, request }
         }),
+        (row_key(), scope(), founding(), asked(state())).prop_map(
+            |(row, scope, founding, request)| {
+                RegisterRequest::FirstBallot { row, scope, founding, request }
+            }
+        ),
+        (row_key(), scope(), ballot(), any::<([u32; 3], [u32; 2], u64)>()).prop_map(
+            |(row, scope, ballot, (among, voters, layout))| {
+                let (among, voters) = (among.map(NodeId).into(), voters.map(NodeId).into());
+                let layout = Epoch(layout);
+                let commit = EarlyCommit { row, scope, among, ballot, voters, layout };
+                RegisterRequest::EarlyCommit(Box::new(commit))
+            }
+        ),
         (any::<(u32, u32)>(), scope(), beginning()).prop_map(
             |((keyspace, vnode), scope, request)| {
                 let (keyspace, vnode) = (KeyspaceId(keyspace), VnodeId(vnode));

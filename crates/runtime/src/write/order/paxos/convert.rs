@@ -16,7 +16,7 @@ use super::upkeep::SerialUpkeep;
 use crate::cluster::TableRef;
 use crate::env::millis;
 use crate::load::Budget;
-use crate::paxos::{Cell, DecidedWrite, Mode, Needs, is_separate};
+use crate::paxos::{Bid, Cell, DecidedWrite, Mode, Needs, is_separate};
 use crate::replica::Update;
 
 /// The number of keys that one call handles.
@@ -239,7 +239,7 @@ impl SerialUpkeep {
         }
         let snapshot = serial.snapshot(&budget.left(serial.env.now()), target).await?;
         let deltas = serial.stage(target, &snapshot, update)?;
-        let committed = serial.commit(budget, target, &deltas).await;
+        let committed = serial.commit(budget, target, &deltas, Bid::default()).await;
         serial.release(target, &deltas);
         committed
     }

@@ -5,6 +5,7 @@
 
 mod claims;
 mod convert;
+mod guests;
 mod merging;
 mod plan;
 mod programs;
@@ -23,7 +24,7 @@ use std::sync::Arc;
 
 use meridian_store::Store;
 
-use super::vote::Leadership;
+use super::vote::{LeaderRouter, Leadership};
 use crate::cluster::ClusterView;
 use crate::command::Resolver;
 use crate::coordinate::{Merger, ReadCoordinator};
@@ -50,12 +51,14 @@ pub(crate) struct SerialOps {
     proposer: Arc<Proposer>,
     read_coordinator: Arc<ReadCoordinator>,
     write_coordinator: Arc<WriteCoordinator>,
+    leaders: Arc<LeaderRouter>,
     leadership: Arc<Leadership>,
     resolver: Arc<Resolver>,
     merger: Arc<Merger>,
     row_reader: Arc<RowReader>,
     claims: Arc<Claims>,
     queues: queue::Queues,
+    contention: guests::Contention,
     syncs: SyncGroup<rows::Unsynced>,
 }
 
@@ -72,6 +75,7 @@ impl SerialOps {
         proposer: Arc<Proposer>,
         read_coordinator: Arc<ReadCoordinator>,
         write_coordinator: Arc<WriteCoordinator>,
+        leaders: Arc<LeaderRouter>,
         leadership: Arc<Leadership>,
         resolver: Arc<Resolver>,
         merger: Arc<Merger>,
@@ -80,6 +84,7 @@ impl SerialOps {
     ) -> Self {
         Self {
             queues: queue::Queues::new(),
+            contention: guests::Contention::new(),
             syncs: SyncGroup::default(),
             env,
             store,
@@ -91,6 +96,7 @@ impl SerialOps {
             proposer,
             read_coordinator,
             write_coordinator,
+            leaders,
             leadership,
             resolver,
             merger,

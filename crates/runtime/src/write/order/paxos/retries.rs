@@ -9,7 +9,7 @@ use meridian_types::{Hlc, Millis, WriteId};
 use crate::paxos::DecidedWrite;
 
 /// A register remembers this many write IDs, and up to [`MAX_RECENT`] of the last [`RECENT_MS`].
-const MIN_RECENT: usize = 32;
+pub(super) const MIN_RECENT: usize = 32;
 const MAX_RECENT: usize = 1_024;
 const RECENT_MS: u64 = 5_000;
 

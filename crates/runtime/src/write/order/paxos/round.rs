@@ -11,8 +11,7 @@ use futures::FutureExt;
 use meridian_crdt::Context;
 use meridian_register::{Change, KeyError, Next, Operation, Outcome};
 use meridian_service::{CallContext, Effect, RequestError, TransactionOutcome};
-use meridian_types::{BatchId, Hlc, Millis, RequestId, RowKey, WriteId};
-use meridian_wire::replica::encode_reply;
+use meridian_types::{BatchId, Hlc, Millis, RequestId, WriteId};
 use parking_lot::Mutex;
 
 use super::merging::merge_into;
@@ -24,7 +23,7 @@ use super::state::{Expected, State};
 use super::target::Target;
 use super::{SerialOps, programs};
 use crate::load::Budget;
-use crate::paxos::{DecidedWrite, Needs, SerialError};
+use crate::paxos::{Bid, DecidedWrite, Needs, SerialError, store_receipts};
 use crate::replica::{earlier_reply, reply_lost};
 use crate::write::order::vote::refused;
 
@@ -97,6 +96,7 @@ impl SerialOps {
         id: RequestId,
         deadline: Millis,
     ) -> Result<(), RequestError> {
+        let mut bid = self.bid(target, batch, deadline).await?;
         let now = self.env.now();
         if now >= deadline {
             return Err(target.timeout(false));
@@ -118,28 +118,14 @@ impl SerialOps {
             return self.answer_at_rest(&context, target, batch).await;
         }
         let cell = OnceLock::new();
-        let (id, change) = (WriteId(self.env.fresh_uuid()), Propose(&cell));
-        let operation = Operation::Write { id, tried: None, change };
-        let mut decide =
-            pin!(self.proposer.decide(&context, &target.key, operation, Needs::Majority));
-        // Sends the prepare messages, so that they travel while the rows are read.
-        let early = decide.as_mut().now_or_never();
-        let mut snapshot = self.snapshot(&context, target).await?;
-        snapshot.covered.union_with(&batch.committed);
-        snapshot.after_claim = batch.ended_claim;
-        let proposal = self.evaluate(target, &batch.jobs, snapshot).await?;
-        let proposal = cell.get_or_init(|| proposal);
-        let outcome = match early {
-            Some(outcome) => outcome,
-            None => decide.await,
-        };
+        let (proposal, outcome) = self.ballot(&context, target, batch, &mut bid, &cell).await?;
         let deltas = &proposal.write.deltas;
         match outcome {
             Ok(Outcome::Written { .. }) => {
                 // Earlier proposals were either committed before this decision or never will be.
                 self.settle(target, batch, &proposal.snapshot);
                 self.store_receipts(target, &proposal.dropped.lock());
-                let committed = self.commit(&budget, target, deltas).await;
+                let committed = self.commit(&budget, target, deltas, bid).await;
                 match committed {
                     Ok(()) => batch.committed = proposal.write.dots().collect(),
                     Err(_) => batch.leave_unsettled(proposal),
@@ -168,13 +154,36 @@ impl SerialOps {
         }
     }
 
+    /// Evaluates the requests into `cell`, and has the acceptors decide.
+    async fn ballot<'a>(
+        self: &Arc<Self>,
+        context: &CallContext,
+        target: &Target,
+        batch: &Batch,
+        bid: &mut Bid,
+        cell: &'a OnceLock<Proposal>,
+    ) -> Result<(&'a Proposal, Result<Outcome, SerialError>), RequestError> {
+        let (id, change) = (WriteId(self.env.fresh_uuid()), Propose(cell));
+        let operation = Operation::Write { id, tried: None, change };
+        let mut decide =
+            pin!(self.proposer.decide_with(context, &target.key, operation, Needs::Majority, bid));
+        // Sends the prepare messages, so that they travel while the rows are read.
+        let early = decide.as_mut().now_or_never();
+        let mut snapshot = self.snapshot(context, target).await?;
+        snapshot.covered.union_with(&batch.committed);
+        snapshot.after_claim = batch.ended_claim;
+        let proposal = self.evaluate(target, &batch.jobs, snapshot).await?;
+        let proposal = cell.get_or_init(|| proposal);
+        let outcome = match early {
+            Some(outcome) => outcome,
+            None => decide.await,
+        };
+        Ok((proposal, outcome))
+    }
+
     /// A busy register soon drops a write ID, so a proposer keeps those that it adds or drops.
     fn store_receipts(&self, target: &Target, committed: &[(WriteId, Hlc)]) {
-        for &(id, stamp) in committed.iter().filter(|(id, _)| !id.is_internal()) {
-            let reply = encode_reply(programs::repeated(stamp));
-            let key = RowKey { key: target.name().clone(), ..target.key.row };
-            self.replica.store_receipt((&key, id), (None, &reply));
-        }
+        store_receipts(&self.replica, &target.key.row, committed);
     }
 
     /// The timestamp with which a job's write was decided before.
@@ -251,14 +260,14 @@ impl SerialOps {
         let stamp_of = |job: &Job| last.stamp_of(job.work.write_id()?);
         batch.jobs.iter_mut().for_each(|job| job.is_proposed |= stamp_of(job).is_some());
         if !snapshot.covers(&last) {
-            self.commit(budget, target, &last.deltas).await?;
+            self.commit(budget, target, &last.deltas, Bid::default()).await?;
             batch.committed = last.dots().collect();
             if let Some(claim) = last.claim.as_ref().filter(|claim| !claim.has_ended) {
                 let Some(deltas) = Box::pin(self.claims.outcome(target, claim)).await else {
                     self.env.pause(CLAIM_PAUSE_MS).await;
                     return Ok(());
                 };
-                self.commit(budget, target, &deltas).await?;
+                self.commit(budget, target, &deltas, Bid::default()).await?;
                 Box::pin(self.claims.end(budget, target, claim.batch)).await;
             }
             batch.ended_claim = last.claim.map(|claim| claim.batch);

@@ -1,9 +1,12 @@
 //! Reads and writes the rows of a key on behalf of a Paxos round.
 
+use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::join;
+use futures::future::{join, select};
+use meridian_coordinator::PutEvent;
 use meridian_crdt::{Context, Delta, Dot, Row};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{Changes, ChangesSince, LocalWrite, StoreError, WriteContext};
@@ -14,7 +17,7 @@ use super::SerialOps;
 use super::state::State;
 use super::target::Target;
 use crate::load::Budget;
-use crate::paxos::DecidedWrite;
+use crate::paxos::{Bid, DecidedWrite};
 use crate::replica::{Update, row_write};
 use crate::write::group::Group;
 use crate::write::replicate::LocalState;
@@ -131,12 +134,13 @@ impl SerialOps {
         Ok(vec![(target.name().clone(), delta.map_err(|it| self.store_error(target, &it))?)])
     }
 
-    /// Applies decided deltas at a quorum.
+    /// Applies decided deltas at a quorum. The early commits of the `bid` that proposed them count.
     pub(super) async fn commit(
         self: &Arc<Self>,
         budget: &Budget,
         target: &Target,
         deltas: &Deltas,
+        mut bid: Bid,
     ) -> Result<(), RequestError> {
         let (left, level) = (budget.left(self.env.now()), target.quorum());
         let group = Group { writes: rows_of(target, deltas), write_id: None };
@@ -144,7 +148,15 @@ impl SerialOps {
         let written = async {
             let Some(deltas) = group.deltas() else { return Ok(()) };
             let decided = LocalState::Decided { level };
-            self.write_coordinator.replicate(&left, deltas, decided).acknowledged().await
+            let replicating = self.write_coordinator.replicate(&left, deltas, decided);
+            let call = replicating.call;
+            let early = pin!(async {
+                while let Some((call, from)) = call.zip(bid.next_early_ack().await) {
+                    self.write_coordinator.step_put(call, PutEvent::ReplicaAcked { from });
+                }
+                pending().await
+            });
+            select(pin!(replicating.acknowledged()), early).await.factor_first().0
         };
         let (written, durable) = join(written, self.make_durable(target, deltas)).await;
         written.and(durable)

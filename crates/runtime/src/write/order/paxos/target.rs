@@ -162,6 +162,7 @@ impl SerialOps {
 
     pub(super) fn serial_error(&self, target: &Target, error: SerialError) -> RequestError {
         let write = match error {
+            SerialError::Contended => return self.contended(target),
             SerialError::Key(KeyError::Unavailable) => {
                 if let Err(unavailable) = self.check_majority(target) {
                     return unavailable;
@@ -173,7 +174,7 @@ impl SerialOps {
         };
         let why = match error {
             SerialError::Founding(error) => self.cluster.describe_founding(error),
-            SerialError::Key(error) => error.to_string(),
+            other => other.to_string(),
         };
         RequestError::Failed { level: target.level(), acks: Vec::new(), why, write }
     }

@@ -10,6 +10,7 @@ use meridian_coordinator::offer::WriteAttempt;
 use meridian_crdt::Actor;
 use meridian_service::{Effect, RequestError};
 use meridian_types::{ConsistencyLevel, DcId, Hlc, NodeId, ReadClass, VnodeId};
+use meridian_wire::replica::SHORT_SERIAL_SINCE;
 
 use super::job::{is_ordered, undecided};
 use crate::cluster::{ClusterView, TableRef};
@@ -76,6 +77,25 @@ impl LeaderRouter {
         let able =
             (level == ConsistencyLevel::Quorum).then(|| self.rank(table, vnode, level, can_lead));
         able.filter(Result::is_ok).unwrap_or_else(|| self.candidates(table, vnode, level))
+    }
+
+    /// As [`Self::leaders`], for a write. At SERIAL, a replica in this datacenter comes first. It
+    /// refuses if another datacenter uses the key too, and the shared order then applies.
+    fn proposers(
+        &self,
+        table: &TableRef,
+        vnode: VnodeId,
+        level: ConsistencyLevel,
+    ) -> Result<Candidates, RequestError> {
+        let mut nodes = self.leaders(table, vnode, level)?;
+        let is_guest = |node: &NodeId| self.cluster.is_near(*node) && !self.is_unresponsive(*node);
+        if level == ConsistencyLevel::Serial
+            && self.cluster.all_speak(SHORT_SERIAL_SINCE)
+            && let Some(at) = nodes.iter().position(is_guest)
+        {
+            nodes[..=at].rotate_right(1);
+        }
+        Ok(nodes)
     }
 
     /// The replicas that decide a key at a serial level.
@@ -211,7 +231,7 @@ impl LeaderRouter {
                 Settled { error, doubt }
             })
         };
-        let route = |table: &Arc<TableRef>| self.leaders(table, vnode, level).map(Route::from);
+        let route = |table: &Arc<TableRef>| self.proposers(table, vnode, level).map(Route::from);
         fail_over((&self.env, &self.cluster), (budget, table, level), route, attempt).await
     }
 }
