@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`plan`], [`tally`] | Which replicas a level needs, and whether their answers meet it |
 //! | [`offer`], [`leadership`], [`batch`], [`stage`] | The place of a write: by witnesses, votes or the batchlog |
+//! | [`dedup`] | Whether a write is new, repeated or unknown, for every ordering |
 //! | [`replicate`] | Who gets a copy or a hint of an ordered write, and when its client is answered |
 //! | [`get`], [`page`], [`snapshot`] | Which replicas a read asks, and which it repairs |
 //!
@@ -60,6 +61,7 @@
 pub mod batch;
 #[doc(hidden)]
 pub mod cover;
+pub mod dedup;
 mod failure;
 pub mod get;
 mod joint;

@@ -11,7 +11,9 @@
 use std::collections::BTreeMap;
 
 use meridian_crdt::{Actor, Dot};
-use meridian_types::{Epoch, Hlc, NodeId, RowKey, WriteId};
+use meridian_types::{Epoch, Hlc, Mutation, NodeId, RowKey, WriteId, broken};
+
+use crate::dedup::{Holders, Lookup, Report};
 
 /// One attempt to have a replica mint a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,32 +57,23 @@ pub struct Withdrawn {
     pub memory_ms: u64,
 }
 
-/// What became of a withdrawn attempt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// This witness has the write.
-    Stored(NodeId),
-    /// No replica has the write or will get it.
-    Void,
-    /// No witness accepts the offer any more, but one may have forgotten that it did.
-    Forgotten,
-    /// A witness has not answered.
-    Open,
+impl Withdrawn {
+    /// The report of `witness`, `age_ms` after the attempt began.
+    #[must_use]
+    pub fn report(self, witness: NodeId, age_ms: u64) -> Report<NodeId> {
+        if self.has_write {
+            Report::Stored(witness)
+        } else {
+            Report::absent(self.memory_ms, age_ms)
+        }
+    }
 }
 
 impl WriteAttempt {
-    /// The attempt's fate by the answers so far, `age_ms` after it began.
+    /// Looks for a witness that has the write. If the write is new, the attempt is void.
     #[must_use]
-    pub fn fate(&self, answers: &BTreeMap<NodeId, Withdrawn>, age_ms: u64) -> Fate {
-        if let Some((node, _)) = answers.iter().find(|(_, it)| it.has_write) {
-            Fate::Stored(*node)
-        } else if self.witnesses.iter().any(|it| !answers.contains_key(&it.node)) {
-            Fate::Open
-        } else if answers.values().all(|it| it.memory_ms > age_ms) {
-            Fate::Void
-        } else {
-            Fate::Forgotten
-        }
+    pub fn lookup(&self) -> Lookup<NodeId> {
+        Lookup::new(Holders::any_of(self.witnesses.iter().map(|it| it.node)))
     }
 }
 
@@ -99,7 +92,8 @@ impl Fences {
     #[must_use]
     pub fn admit(&self, me: Actor, attempt: &WriteAttempt) -> bool {
         let fence = self.0.get(&(attempt.coordinator, attempt.minter));
-        attempt.witnesses.contains(&me) && fence.is_none_or(|fence| attempt.sent > *fence)
+        let is_open = attempt.witnesses.contains(&me) && fence.is_none_or(|it| attempt.sent > *it);
+        is_open || broken(Mutation::IgnoreRetryFence)
     }
 }
 
@@ -108,6 +102,7 @@ mod tests {
     use meridian_types::Incarnation;
 
     use super::*;
+    use crate::dedup::Verdict;
 
     fn actor(node: u32) -> Actor {
         Actor { node: NodeId(node), incarnation: Incarnation(1) }
@@ -119,9 +114,10 @@ mod tests {
     }
 
     /// Runs six events, given as digits: a witness gets the offer, answers a withdrawal, or
-    /// restarts. Returns the fate and whether any witness has stored the write.
-    fn run(mut events: u32, renews_incarnation: bool) -> (Fate, bool) {
-        let (attempt, mut answers, mut is_stored) = (attempt(2, 5), BTreeMap::new(), false);
+    /// restarts. Returns the verdict and whether any witness has stored the write.
+    fn run(mut events: u32, renews_incarnation: bool) -> (Verdict<NodeId>, bool) {
+        let (attempt, mut answers, mut is_stored) =
+            (attempt(2, 5), BTreeMap::<NodeId, Withdrawn>::new(), false);
         let memory = Withdrawn { has_write: false, memory_ms: 2 };
         let mut witnesses = [0, 1].map(|node| (actor(node), Fences::default(), memory));
         for _ in 0..6 {
@@ -140,16 +136,18 @@ mod tests {
             is_stored |= memory.has_write;
             events /= 6;
         }
-        (attempt.fate(&answers, 1), is_stored)
+        let mut lookup = attempt.lookup();
+        answers.into_iter().for_each(|(node, it)| lookup.record(node, it.report(node, 1)));
+        (lookup.into_verdict(), is_stored)
     }
 
     #[test]
     fn a_void_attempt_is_stored_in_no_order_of_events() {
         let ends = |renews| Vec::from_iter((0..6_u32.pow(6)).map(|events| run(events, renews)));
         let sound = ends(true);
-        assert!(sound.contains(&(Fate::Void, false)) && !sound.contains(&(Fate::Void, true)));
-        assert!(sound.contains(&(Fate::Forgotten, true)));
-        assert!(ends(false).contains(&(Fate::Void, true)), "a fence must end its incarnation");
+        assert!(sound.contains(&(Verdict::New, false)) && !sound.contains(&(Verdict::New, true)));
+        assert!(sound.contains(&(Verdict::Unknown, true)));
+        assert!(ends(false).contains(&(Verdict::New, true)), "a fence must end its incarnation");
     }
 
     #[test]

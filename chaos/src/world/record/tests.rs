@@ -68,6 +68,7 @@ impl Transcript {
             PendingGroup {
                 writes: vec![(row, Delta { entry, context: context(basis) })],
                 write_id: Some(WRITE.write_id()),
+                table: None,
                 key: NUMBER.to_bytes(),
                 reply: None,
             }

@@ -16,20 +16,18 @@
 //!
 //! A client's retry reaches the same batchlog nodes, which answer with the attempt that they know
 //! ([`Attempts`]). The retry continues as that attempt, and an attempt that meets its own retry ends.
-//! One that its retry missed adopts the deltas of the retry ([`Replay`]).
+//! One that its retry missed adopts the deltas of the retry ([`crate::dedup`]).
 //!
 //! INVARIANT: nothing is sent before the batch is durable where it is kept, and the client is told
 //! of success after that only.
 
 mod attempts;
 mod machine;
-mod replay;
 #[cfg(test)]
 mod tests;
 
 pub use attempts::{Attempts, BatchDigest};
 pub use machine::BatchMachine;
-pub use replay::Replay;
 
 use std::collections::BTreeSet;
 

@@ -548,15 +548,3 @@ fn only_its_own_coordinator_exchanges_an_attempt() {
     assert_eq!(rival(1, 2, 0), None);
     assert_eq!(rival(3, 3, 600_000), None);
 }
-
-#[test]
-fn a_replay_waits_until_no_quorum_can_have_another_attempt() {
-    use crate::message::ReplicaReply::{Held, Named};
-    let rival = crate::testing::delta(dot(NodeId(1), 1), "v", Context::default());
-    let (lacks, has_rival) = (|| Held(vec![false]), || Named(rival.clone()));
-    assert_eq!(Replay::decide(3, [lacks()]), Replay::Wait);
-    assert_eq!(Replay::decide(2, [lacks()]), Replay::Send);
-    assert_eq!(Replay::decide(3, [lacks(), lacks()]), Replay::Send);
-    assert_eq!(Replay::decide(3, [lacks(), lacks(), has_rival()]), Replay::Adopt(rival.clone()));
-    assert_eq!(Replay::decide(3, [has_rival(), Held(vec![true])]), Replay::Send);
-}

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use meridian_crdt::{Delta, Dot};
-use meridian_types::{BatchId, DcId, Hlc, Millis, NodeId, Partitioner, RowKey, TableId, Token};
+use meridian_types::{
+    BatchId, DcId, Hlc, Millis, Mutation, NodeId, Partitioner, RowKey, TableId, Token, broken,
+};
 
 use crate::stage::Ticket;
 
@@ -122,7 +124,7 @@ impl Ledger {
     #[must_use]
     pub fn is_fenced(&self, submission: &Submission) -> bool {
         let own = self.fences.get(&submission.coordinator).copied().unwrap_or_default();
-        submission.sent <= own.max(self.common_fence)
+        submission.sent <= own.max(self.common_fence) && !broken(Mutation::IgnoreRetryFence)
     }
 
     /// Keeps the earlier attempts of a retried command from running after it.

@@ -76,7 +76,8 @@ pub struct Promise {
     pub vote: Option<VnodeVote>,
     /// What it knows of the probe's command.
     pub earlier: Option<Earlier>,
-    /// It remembers every command that it has voted for within this time.
+    /// It remembers every command that it has voted for within this time. For a client's ID this is
+    /// 0 only if it may lack the receipt.
     pub memory_ms: u64,
 }
 
@@ -98,6 +99,8 @@ pub struct PendingGroup {
     pub writes: Vec<(RowKey, Delta)>,
     /// The command's write ID.
     pub write_id: Option<WriteId>,
+    /// Set for a command that changed nothing. Its group has no deltas, and only leaves a receipt.
+    pub table: Option<TableId>,
     /// Its first key.
     pub key: Bytes,
     /// Its reply, unless that is very large.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_coordinator::dedup::{Report, Verdict};
 use meridian_types::{NodeId, VnodeId, WriteId};
 use meridian_wire::records::{MAX_IMPORTED, Record};
 use parking_lot::Mutex;
@@ -100,8 +101,8 @@ type Name = (u32, bool, u128);
 pub(super) struct Receipts(Mutex<VecDeque<(Name, Arc<Receipt>)>>);
 
 impl Receipts {
-    /// The receipt of a batch. That of a batch without an ID is not kept. Only a `seed` starts a
-    /// new receipt.
+    /// The receipt of a batch. That of a batch without an ID is not kept. Without a `seed`, an
+    /// earlier attempt has come here, so a missing receipt is lost.
     pub(super) fn open(
         &self,
         (table, is_forwarded): (u32, bool),
@@ -109,10 +110,16 @@ impl Receipts {
         seed: Option<u64>,
     ) -> Option<Arc<Receipt>> {
         let (name, mut all) = ((table, is_forwarded, xxh3_128(id.as_bytes())), self.0.lock());
-        if let Some((_, known)) = all.iter().find(|it| it.0 == name) {
-            return Some(Arc::clone(known));
-        }
-        let seed = seed?;
+        let report = match all.iter().find(|it| it.0 == name) {
+            Some((_, known)) => Report::Stored(Arc::clone(known)),
+            None if seed.is_some() => Report::Absent,
+            None => Report::Forgetful,
+        };
+        let seed = match report.verdict() {
+            Verdict::Repeated(known) => return Some(known),
+            Verdict::Unknown => return None,
+            Verdict::New => seed?,
+        };
         let size = |it: &(Name, Arc<Receipt>)| it.1.progress.lock().written.len();
         let mut records: usize = all.iter().map(size).sum();
         while all.len() >= MAX_BATCHES || records > MAX_RECORDS && !all.is_empty() {

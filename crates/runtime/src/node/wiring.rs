@@ -221,7 +221,8 @@ impl Subsystems {
             writes = write_coordinator; queues });
         let leadership = build!(Leadership { env cluster load rpc replica evaluator write_coordinator
             votes prober sequencer });
-        let offers = build!(Offers: env store cluster rpc load replica write_coordinator);
+        let offers = build!(Offers { env store cluster rpc load replica witness layout_chain
+            writes = write_coordinator });
         let leaders = build!(LeaderRouter: env cluster rpc replica);
         let snapshots = build!(SnapshotReads: env store cluster rpc load replica evaluator catch_up
             layout_chain read_coordinator);

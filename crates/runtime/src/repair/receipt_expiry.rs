@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
+use meridian_coordinator::dedup::REPEAT_MS;
 use meridian_store::Store;
 use meridian_types::Millis;
 
@@ -10,9 +11,6 @@ use super::PendingFloor;
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner};
 use crate::net::Rpc;
-
-/// How long a client may repeat a write.
-const RETENTION_MS: u64 = 600_000;
 
 const CHECK_EVERY_MS: u64 = 30_000;
 
@@ -44,7 +42,7 @@ impl ReceiptExpiry {
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             let rotated = self.env.now();
-            self.env.pause(RETENTION_MS).await;
+            self.env.pause(REPEAT_MS).await;
             while self.store.recent_receipts() < MAX_HELD && self.may_be_pending(rotated).await {
                 self.env.pause(CHECK_EVERY_MS).await;
             }

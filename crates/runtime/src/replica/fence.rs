@@ -62,6 +62,21 @@ impl Replica {
         }
     }
 
+    /// Whether this replica still has what it stored under an epoch. A seal takes nothing away.
+    pub(super) fn has_held_since(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+        epoch: Epoch,
+    ) -> bool {
+        let has_stayed = || {
+            self.store.gate(keyspace, vnode).is_some_and(|gate| gate.complete <= epoch)
+                && !self.has_left(keyspace, vnode, epoch)
+                && !self.is_joining(keyspace, vnode)
+        };
+        self.check_epoch(keyspace, vnode, epoch).is_ok() || has_stayed()
+    }
+
     /// The fence of a vnode; `None` if all epochs are accepted.
     fn gate(&self, keyspace: KeyspaceId, vnode: VnodeId) -> Option<Gate> {
         let view = self.cluster.catalog();

@@ -23,7 +23,7 @@ mod witness;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use meridian_coordinator::message::{Refusal, ReplicaReply, WriteDelta};
+use meridian_coordinator::message::Refusal;
 use meridian_crdt::Delta;
 use meridian_service::pool::Pool;
 use meridian_service::{Effect, RequestError};
@@ -42,8 +42,8 @@ pub(crate) use evaluate::{
     Attempt, Evaluated, Evaluator, Footprint, Hold, LocalRead, Observed, RESTORE_ITEMS,
     ShareRequest, batch_program, data_program, earlier_reply, give_program,
     has_settled_datacenters, held_unit, is_on_items, is_ordered, keys_of, merged_items,
-    merged_program, open_item_context, reclaim_program, reply_lost, trial_of, wanted_by,
-    wanted_by_read, written_items,
+    merged_program, needs_receipt, open_item_context, reclaim_program, reply_lost, trial_of,
+    wanted_by, wanted_by_read, written_items,
 };
 pub(crate) use lattices::{is_lattice, is_lattice_function};
 pub(crate) use meridian_evaluator::edit::{Edit, Update, last_deadline};
@@ -52,7 +52,7 @@ pub(crate) use read::Reading;
 pub(crate) use server::ReplicaServer;
 pub(crate) use sync_group::SyncGroup;
 pub(crate) use votes::{EarlierParts, Place, Voter, Votes};
-pub(crate) use witness::Witness;
+pub(crate) use witness::{Witness, WriteClaim};
 
 /// One in this many operations is timed. A prime, so that periodic request patterns are sampled
 /// evenly.
@@ -117,21 +117,6 @@ impl Replica {
     ) -> Result<Minted, RequestError> {
         let minted = self.timed(row, |store| store.mint(row, write, self.env.wall()));
         minted.map_err(|error| self.request_error(&error, level))
-    }
-
-    /// The reply to `FindRival`.
-    pub(crate) fn find_rival(
-        &self,
-        WriteDelta { row, delta, write_id, .. }: &WriteDelta,
-    ) -> ReplicaReply {
-        let (dot, value, now) = (delta.entry.dot, delta.entry.value.as_ref(), self.env.wall());
-        let known = write_id.and_then(|id| self.store.earlier_stripped(row, (id, value), now));
-        match known.filter(|it| it.entry.dot != dot) {
-            Some(rival) => ReplicaReply::Named(rival),
-            None => {
-                ReplicaReply::Held(vec![self.store.clock(row.keyspace, row.vnode).contains(dot)])
-            }
-        }
     }
 
     /// Stores the receipt of a decided command, whose outcome a failure here cannot change.

@@ -1,45 +1,208 @@
-//! This replica as a witness of offered writes ([`meridian_coordinator::offer`]).
+//! What this replica reports on the attempts of a write ([`meridian_coordinator::dedup`]), and its
+//! part as a witness of offered writes ([`meridian_coordinator::offer`]).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
+use meridian_coordinator::dedup::{Holders, Report, Verdict, max_age_ms};
+use meridian_coordinator::leadership::Electorate;
+use meridian_coordinator::message::{Refusal, ReplicaReply, WriteDelta};
 use meridian_coordinator::offer::{Fences, OfferedWrite, Withdrawal, Withdrawn, WriteAttempt};
+use meridian_crdt::Delta;
+use meridian_service::RequestError;
 use meridian_store::Store;
-use meridian_types::{Millis, ReadClass, RowKey};
-use parking_lot::RwLock;
+use meridian_types::{Millis, NodeId, ReadClass, RowKey, WriteId};
+use parking_lot::{Mutex, RwLock};
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::Replica;
+use super::{Place, Replica};
 use crate::env::Env;
 
-/// Admits offers until they are withdrawn.
+/// Vnodes share this many locks.
+const STRIPES: usize = 64;
+
+/// The size of the unsettled offers above which a minter refuses further ones.
+const MAX_CLAIMED_BYTES: usize = 256 << 20;
+
+impl Replica {
+    /// Whether this replica would have the receipt of a write that it, or an owner before it, has
+    /// acknowledged. Receipts arrive with the rows, so it has all while it counts in quorum reads.
+    /// Otherwise it has those since its start.
+    pub(crate) fn can_deny(&self, (keyspace, vnode): Place, id: WriteId) -> bool {
+        // The node that chose an ID knows its age, and fences its own attempts.
+        if id.is_internal() || self.is_eligible(keyspace, vnode, ReadClass::Local) {
+            return true;
+        }
+        let uptime_ms = self.env.now().since(self.env.started());
+        let report = Report::<()>::absent(uptime_ms, max_age_ms(id, self.env.wall()));
+        // A datacenter's only replica has no one to ask.
+        report == Report::Absent || self.holders((keyspace, vnode)).nodes()[..] == [self.env.id()]
+    }
+
+    /// The local replicas of a vnode, as the holders of its acknowledged writes.
+    pub(crate) fn holders(&self, (keyspace, vnode): Place) -> Holders {
+        self.cluster.catalog().keyspace(keyspace).map_or_else(
+            || Holders::any_of([]),
+            |it| Holders::Majority(Electorate::of(it.placement.replicas(vnode), self.env.dc())),
+        )
+    }
+
+    /// The reply to `FindRival`.
+    pub(crate) fn find_rival(&self, write: &WriteDelta) -> ReplicaReply {
+        let WriteDelta { row, delta, write_id, epoch, .. } = write;
+        let (dot, value, now) = (delta.entry.dot, delta.entry.value.as_ref(), self.env.wall());
+        let known = write_id.and_then(|id| self.store.earlier_stripped(row, (id, value), now));
+        if let Some(rival) = known.filter(|it| it.entry.dot != dot) {
+            return ReplicaReply::Named(rival);
+        }
+        let has_dot = self.store.clock(row.keyspace, row.vnode).contains(dot);
+        if let Some(id) = write_id.filter(|id| !has_dot && !id.is_internal()) {
+            if let Err(refusal) = self.check_epoch(row.keyspace, row.vnode, *epoch) {
+                return ReplicaReply::Refused(refusal);
+            }
+            if !self.can_deny((row.keyspace, row.vnode), id) {
+                return ReplicaReply::Refused(Refusal::Rebuilding);
+            }
+        }
+        ReplicaReply::Held(vec![has_dot])
+    }
+}
+
+#[derive(Default)]
+struct Stripe {
+    fences: RwLock<Fences>,
+    /// The ID and the hash of the key of each claimed write.
+    claims: Mutex<BTreeSet<(WriteId, u64)>>,
+}
+
+/// Excludes other attempts of a write from this replica until it is dropped. The store knows a write
+/// ID only once it has stored the write.
+///
+/// INVARIANT: a minter and a witness each hold the claim when they give their word for a dot. Where
+/// the two are a majority, no write is therefore stored under two dots.
+pub(crate) struct WriteClaim {
+    witness: Arc<Witness>,
+    stripe: usize,
+    name: (WriteId, u64),
+    bytes: usize,
+}
+
+impl WriteClaim {
+    pub(crate) const fn id(&self) -> WriteId {
+        self.name.0
+    }
+}
+
+impl Drop for WriteClaim {
+    fn drop(&mut self) {
+        let was_claimed = self.witness.stripes[self.stripe].claims.lock().remove(&self.name);
+        debug_assert!(was_claimed, "a write has one claim at a time");
+        if self.bytes > 0 {
+            self.witness.claimed_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        }
+    }
+}
+
+/// What a witness has done with an offer.
+pub(super) enum Admission<T> {
+    Applied(T),
+    /// It has stored another attempt of the write.
+    Rival(Box<Delta>),
+    Refused(Refusal),
+}
+
+/// Admits offers until they are withdrawn, and one attempt of a write at a time.
 pub(crate) struct Witness {
     env: Arc<Env>,
     store: Store,
     replica: Arc<Replica>,
-    fences: RwLock<Fences>,
+    stripes: [Stripe; STRIPES],
+    claimed_bytes: AtomicUsize,
     started: Millis,
 }
 
 impl Witness {
     pub(crate) fn new(env: Arc<Env>, store: Store, replica: Arc<Replica>) -> Self {
-        Self { fences: RwLock::default(), started: env.now(), env, store, replica }
+        let (stripes, started) = (std::array::from_fn(|_| Stripe::default()), env.now());
+        Self { env, store, replica, stripes, claimed_bytes: AtomicUsize::new(0), started }
     }
 
-    /// Runs `apply`, unless the write is an offer that has been withdrawn. A withdrawal waits for it.
+    fn try_claim(self: &Arc<Self>, row: &RowKey, id: WriteId) -> Option<WriteClaim> {
+        let (stripe, name) = (stripe_of(row), (id, xxh3_64(&row.key)));
+        let is_free = self.stripes[stripe].claims.lock().insert(name);
+        is_free.then(|| WriteClaim { witness: Arc::clone(self), stripe, name, bytes: 0 })
+    }
+
+    /// Claims a write of this size for minting. `None` means that another attempt is unsettled here.
+    pub(crate) fn claim(
+        self: &Arc<Self>,
+        row: &RowKey,
+        id: WriteId,
+        bytes: usize,
+    ) -> Result<Option<WriteClaim>, RequestError> {
+        let Some(mut claim) = self.try_claim(row, id) else { return Ok(None) };
+        claim.bytes = bytes;
+        if self.claimed_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > MAX_CLAIMED_BYTES {
+            let queue = "bytes in flight";
+            return Err(RequestError::Overloaded { queue, limit: MAX_CLAIMED_BYTES });
+        }
+        Ok(Some(claim))
+    }
+
+    /// Runs `apply`, unless the write is an offer that must not be stored. A withdrawal waits for it.
     pub(super) fn admit<T>(
-        &self,
+        self: &Arc<Self>,
+        write: &WriteDelta,
         offer: Option<&WriteAttempt>,
         apply: impl FnOnce() -> T,
-    ) -> Option<T> {
-        let Some(attempt) = offer else { return Some(apply()) };
-        let fences = self.fences.read();
-        fences.admit(self.store.actor(), attempt).then(apply)
+    ) -> Admission<T> {
+        let Some(attempt) = offer else { return Admission::Applied(apply()) };
+        let WriteDelta { row, delta, write_id, epoch, .. } = write;
+        let (place, claim) =
+            ((row.keyspace, row.vnode), write_id.and_then(|id| self.try_claim(row, id)));
+        if let Some(id) = *write_id {
+            let is_forgetful =
+                || !self.replica.can_deny(place, id) && self.is_relied_on(place, attempt.minter);
+            let report = match self.store.rival_delta(row, delta, id, self.env.wall()) {
+                Some(rival) => Report::Stored(rival),
+                None if claim.is_none() => Report::Open,
+                None if is_forgetful() => Report::Forgetful,
+                None => Report::Absent,
+            };
+            match report.verdict() {
+                Verdict::Repeated(rival) => return Admission::Rival(Box::new(rival)),
+                Verdict::Unknown if claim.is_none() => return Admission::Refused(Refusal::GivenUp),
+                Verdict::Unknown => return Admission::Refused(Refusal::Rebuilding),
+                Verdict::New => {}
+            }
+            // Owners that the minter does not know may have acknowledged a repeat.
+            if !id.is_internal()
+                && let Err(refusal) = self.replica.check_epoch(row.keyspace, row.vnode, *epoch)
+            {
+                return Admission::Refused(refusal);
+            }
+        }
+        let fences = self.stripes[stripe_of(row)].fences.read();
+        match fences.admit(self.store.actor(), attempt) {
+            true => Admission::Applied(apply()),
+            false => Admission::Refused(Refusal::GivenUp),
+        }
+    }
+
+    /// Whether a minter takes this replica's acceptance for the last denial that it needs. Otherwise
+    /// it had a verdict before it sent the offer.
+    fn is_relied_on(&self, place: Place, minter: NodeId) -> bool {
+        let holders = self.replica.holders(place);
+        !holders.are_covered_by(|node| node == minter)
+            && holders.are_covered_by(|node| node == minter || node == self.env.id())
     }
 
     pub(super) fn withdraw(&self, Withdrawal { attempt, row, write }: &Withdrawal) -> Withdrawn {
         let (&RowKey { keyspace, vnode, table, .. }, wall) = (row, self.env.wall());
         // The fence is not stored, so a restart must refuse the offer by its incarnation.
         self.store.note_unsaved_promise();
-        self.fences.write().withdraw(attempt);
+        self.stripes[stripe_of(row)].fences.write().withdraw(attempt);
         match *write {
             OfferedWrite::Id(id) => {
                 let (known, forgotten) = self.store.recall_command((table, &row.key, id), wall);
@@ -50,10 +213,15 @@ impl Witness {
                 let clock = self.store.clock_with_commit(keyspace, vnode);
                 let is_intact = clock.is_some()
                     && attempt.witnesses.contains(&self.store.actor())
-                    && self.replica.check_read(keyspace, vnode, epoch, ReadClass::Local).is_ok();
+                    && self.replica.is_eligible(keyspace, vnode, ReadClass::Local)
+                    && self.replica.has_held_since(keyspace, vnode, epoch);
                 let has_write = clock.is_some_and(|(clock, _)| clock.contains(dot));
                 Withdrawn { has_write, memory_ms: if is_intact { u64::MAX } else { 0 } }
             }
         }
     }
+}
+
+const fn stripe_of(row: &RowKey) -> usize {
+    row.vnode.0 as usize % STRIPES
 }

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use meridian_base::boxed::pin_with;
 use meridian_service::{
-    KeyVersion, ListOperation, Outcome, Program, Request, RequestError, Results, Transaction,
-    TransactionOutcome,
+    KeyVersion, Outcome, Program, RequestError, Results, Transaction, TransactionOutcome,
 };
 use meridian_types::{Epoch, RowKey, VnodeId, WriteId};
 use meridian_wire::replica::encode_reply;
@@ -24,7 +23,7 @@ use crate::command::{Reply, RowEdit, ValueCommand};
 use crate::coordinate::read_level;
 use crate::load::Load;
 use crate::read::RowReader;
-use crate::replica::{Attempt, Evaluated, Evaluator, Replica};
+use crate::replica::{Attempt, Evaluated, Evaluator, Replica, needs_receipt};
 
 /// A planned command that one node executes.
 #[derive(Clone, Copy)]
@@ -122,6 +121,11 @@ impl LedWrites {
                 if let Some(release) = hold.filter(|_| !transaction.read_only) {
                     return Ok(Attempt::Held(release));
                 }
+                if command.is_some_and(|it| it.value().is_none())
+                    && let Some(earlier) = self.typed.earlier_without_writes(table, transaction)
+                {
+                    return Ok(Attempt::Done(earlier));
+                }
                 let command = (command, edit.clone());
                 self.rows
                     .run_as_leader(table, transaction, command, Mint::Stored(epoch))
@@ -148,8 +152,9 @@ impl LedWrites {
             confirmed.map_err(|error| if retried { unreplicated(level, &error) } else { error })?;
             if let Ok(outcome) = &outcome
                 && !retried
+                && !permit.is_voted()
             {
-                self.note_empty_removal((table, vnode), transaction, outcome);
+                self.note_unchanged((table, vnode), transaction, outcome);
             }
         } else {
             // The vnode's next write would have to copy a shared clock.
@@ -171,16 +176,15 @@ impl LedWrites {
         outcome
     }
 
-    /// A removal that found nothing has no group to carry its ID, but a repeat could find newer data.
-    fn note_empty_removal(
+    /// Stores the receipt of a command that changed nothing. A vote would have done that.
+    fn note_unchanged(
         &self,
         (table, vnode): (&TableRef, VnodeId),
         transaction: &Transaction,
         outcome: &TransactionOutcome,
     ) {
-        if let Some(id) = transaction.write_id.filter(|id| !id.is_internal())
-            && let Some(key) = transaction.keys.first().cloned()
-            && is_final(transaction, outcome)
+        if needs_receipt(transaction, outcome)
+            && let Some((id, key)) = transaction.write_id.zip(transaction.keys.first().cloned())
         {
             let row = RowKey { keyspace: table.def.keyspace, table: table.def.id, vnode, key };
             self.replica.store_receipt((&row, id), (None, &encode_reply(outcome.clone())));
@@ -225,29 +229,6 @@ impl LedWrites {
             }) as _
         });
         Work::Command { transaction: transaction.clone(), row, versions }
-    }
-}
-
-/// Whether a command that wrote nothing must not run again. Clients repeat a false condition or an
-/// empty pop until it succeeds, and may keep their ID for that.
-fn is_final(transaction: &Transaction, outcome: &TransactionOutcome) -> bool {
-    match (&transaction.program, &outcome.results) {
-        (Program::Requests(requests), Some(Results::Outcomes(outcomes))) => {
-            match (&requests[..], &outcomes[..]) {
-                ([Request::Delete(_)], _) => true,
-                ([Request::Put(put)], _) => put.condition.is_none(),
-                ([Request::Change(change)], [Outcome::Changed(done)]) => {
-                    change.pop.is_none()
-                        && done.applied
-                        && done.steps.iter().all(|step| step.applied)
-                }
-                _ => false,
-            }
-        }
-        (Program::List(list), Some(_)) => {
-            matches!(list.operation, ListOperation::Remove { .. } | ListOperation::Trim { .. })
-        }
-        _ => false,
     }
 }
 

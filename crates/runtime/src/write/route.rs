@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use meridian_base::boxed::pin_with;
+use meridian_coordinator::dedup::Verdict;
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_coordinator::may_coordinate;
-use meridian_coordinator::offer::{Fate, OfferedWrite, Withdrawal, WriteAttempt};
+use meridian_coordinator::offer::{OfferedWrite, Withdrawal, WriteAttempt};
 use meridian_service::{
     Effect, InSession, Outcome, Request, RequestError, Results, SessionOutcome, Transaction,
 };
@@ -286,15 +287,16 @@ impl Dispatcher {
         };
         let (row, write) = (row_of(task.table, task.vnode, command), OfferedWrite::Id(id));
         let call = scope.budget.left(self.env.now());
-        match self.offers.withdraw(&call, Withdrawal { attempt, row, write }, since).await {
-            Fate::Stored(witness) => {
+        let asked = Withdrawal { attempt, row, write };
+        match self.offers.withdraw(&call, asked, since).await.into_verdict() {
+            Verdict::Repeated(witness) => {
                 pin_with(|| self.execute_on(scope, task, witness)).await.or(Err(error))
             }
-            Fate::Void => {
+            Verdict::New => {
                 let why = format!("{} did not complete the write", self.cluster.name_of(minter));
                 Err(refused(command.level, why))
             }
-            Fate::Forgotten | Fate::Open => Err(error),
+            Verdict::Unknown => Err(error),
         }
     }
 

@@ -1,9 +1,11 @@
 //! A client's retry applies once, although no replica has its write ID in memory any more.
 
 use meridian_coordinator::message::ReplicaRequest;
-use meridian_service::{AtomicBatch, Condition, TableWrite};
+use meridian_service::{AtomicBatch, Condition, Delete, TableWrite};
+use meridian_transport::Class;
 use meridian_types::ConsistencyLevel::{All, LocalQuorum, Serial};
 use meridian_types::WriteId;
+use meridian_wire::replica::PeerMessage;
 
 use super::across_slots::{context, increments, number, run_all};
 use super::*;
@@ -161,11 +163,102 @@ fn a_batch_is_recognised_through_a_replica_that_missed_it() {
 
 #[test]
 fn a_delete_that_found_nothing_removes_nothing_when_it_is_repeated() {
-    let (cluster, mut delete) = (cluster(3), first("a", LocalQuorum, None));
-    counts::create(&cluster);
-    (delete.table, delete.item.value) = (counts::sets(), None);
-    send(&cluster, 1, Request::Put(delete.clone()));
-    cluster.world.run(run_all(&cluster, 1, increments(&["a"], 1))).unwrap();
-    send(&cluster, 2, Request::Put(delete));
-    assert_eq!(number(&cluster, 3, "a"), 1);
+    // One of them is the first leader.
+    for dead in 1..=3 {
+        let (mut cluster, mut delete) = (cluster(3), first("a", LocalQuorum, None));
+        counts::create(&cluster);
+        (delete.table, delete.item.value) = (counts::sets(), None);
+        let node = dead % 3 + 1;
+        send(&cluster, node, Request::Put(delete.clone()));
+        cluster.stop(NodeId(dead));
+        cluster.world.pass(6_000);
+        cluster.world.run(run_all(&cluster, node, increments(&["a"], 1))).unwrap();
+        send(&cluster, node, Request::Put(delete));
+        assert_eq!(number(&cluster, node, "a"), 1, "without node {dead}");
+    }
+}
+
+#[test]
+fn a_delete_that_reported_no_value_removes_nothing_when_it_is_repeated() {
+    let delete = Request::Delete(Delete {
+        table: cities(),
+        key: "a".into(),
+        context: None,
+        write_id: id(),
+        consistency: LocalQuorum,
+        report_existed: true,
+    });
+    for size in [1, 3] {
+        let cluster = cluster(size);
+        cluster.world.run(cluster.call(1, delete.clone())).unwrap();
+        cluster.put(1, "a", "second", LocalQuorum);
+        cluster.world.run(cluster.call(size.into(), delete.clone())).unwrap();
+        assert_eq!(cluster.get(1, "a", All), ["second"], "{size} nodes");
+    }
+}
+
+#[test]
+fn replicas_that_cannot_know_refuse_a_repeat_but_accept_a_younger_id() {
+    let writes = [("put", Request::Put(first("put", LocalQuorum, None))), ("batch", batch())];
+    let mut cluster = cluster(3);
+    cluster.world.pass(5_000);
+    cluster.stop(NodeId(3));
+    for (key, request) in writes.clone() {
+        assert!(send(&cluster, 1, request));
+        overwrite(&cluster, 1, key);
+    }
+    cluster.world.pass(2_000);
+    // Node 1 then has the only receipts.
+    cluster.stop(NodeId(1));
+    cluster.stop(NodeId(2));
+    cluster.disks.insert(NodeId(2), Default::default());
+    [2, 3].into_iter().for_each(|node| cluster.start(NodeId(node), 1));
+    cluster.world.pass(6_000);
+    for (node, (key, request)) in
+        [2, 3].into_iter().flat_map(|it| [it; 2]).zip(writes.iter().cycle())
+    {
+        let repeated = cluster.world.run(cluster.call(node, request.clone()));
+        assert!(repeated.is_err(), "{key} through node {node}: {repeated:?}");
+    }
+    let (mut young, made) = (first("young", LocalQuorum, None), cluster.world.wall().0);
+    young.item.write_id =
+        Some(WriteId::from_bytes((u128::from(made) << 80 | 7 << 76).to_be_bytes()));
+    assert!(send(&cluster, 3, Request::Put(young)));
+    cluster.start(NodeId(1), 1);
+    cluster.world.pass(60_000);
+    for (key, request) in writes {
+        assert!(send(&cluster, 2, request));
+        assert_eq!(cluster.get(3, key, All), ["second"], "{key}");
+    }
+}
+
+#[test]
+fn an_offer_that_arrives_after_its_repeat_gets_no_second_dot() {
+    fn is_offer(body: &PeerBody) -> bool {
+        matches!(body, PeerBody::Request(ReplicaRequest::Offer(_)))
+    }
+    let (cluster, write) = (cluster(3), Request::Put(first("a", LocalQuorum, None)));
+    let try_briefly = |node| {
+        let call = Box::pin(cluster.call(node, write.clone()));
+        drop(cluster.world.run(futures::future::select(call, cluster.world.sleep(50))));
+    };
+    cluster.world.pass(5_000);
+    *cluster.world.lost.lock() = Some(is_offer);
+    try_briefly(1);
+    let mut late = std::mem::take(&mut *cluster.world.sent.lock());
+    late.retain(|(_, to, bytes)| {
+        *to == NodeId(3) && PeerMessage::decode(bytes.clone()).is_ok_and(|it| is_offer(&it.body))
+    });
+    assert_eq!(late.len(), 1);
+    // Only the first minter could be the witness of the repeat.
+    *cluster.world.lost.lock() = None;
+    cluster.world.island.lock().insert(NodeId(3));
+    try_briefly(2);
+    cluster.world.island.lock().clear();
+    for (from, to, bytes) in late {
+        cluster.world.hand(from, to, Class::Foreground, bytes);
+    }
+    cluster.world.pass(20_000);
+    assert!(send(&cluster, 2, write.clone()));
+    assert_eq!(cluster.entries("a"), [1; 3]);
 }

@@ -162,7 +162,7 @@ structs! {
     LiveEntry { row, dot, stamp };
     Promise { memory_ms } without vote, earlier;
     ProbeReply { clock, entries, promise };
-    PendingGroup { writes, write_id, key, reply };
+    PendingGroup { writes, write_id, key, reply } without table;
     VnodeVote { ballot, pending } without state;
     Proposal { keyspace, vnode, epoch, vote, basis, standing };
     Submission { coordinator, sent } without retry;

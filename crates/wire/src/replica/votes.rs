@@ -139,6 +139,7 @@ impl From<&VnodeVote> for v1::GroupVote {
         let groups = pending.iter().flat_map(|it| it.iter()).map(|group| v1::group_vote::Group {
             writes: encode_writes(&group.writes),
             write_id: group.write_id.map(Into::into),
+            table: group.table.map(|it| it.0),
             key: group.key.clone(),
             reply: group.reply.clone().map(|reply| Ok(reply).into()),
         });
@@ -172,6 +173,7 @@ impl TryFrom<v1::GroupVote> for VnodeVote {
             Ok(PendingGroup {
                 writes: decode_writes(group.writes)?,
                 write_id: group.write_id.map(Into::into),
+                table: group.table.map(TableId),
                 key: group.key,
                 reply: group.reply.map(reply).transpose()?,
             })
@@ -297,8 +299,13 @@ mod tests {
         };
         let results = Some(Results::Replies(key.clone()));
         let reply = Some(TransactionOutcome { results, ..TransactionOutcome::default() });
-        let group =
-            PendingGroup { writes, write_id: Some(WriteId::from_bytes([11; 16])), key, reply };
+        let group = PendingGroup {
+            writes,
+            write_id: Some(WriteId::from_bytes([11; 16])),
+            table: None,
+            key,
+            reply,
+        };
         let state =
             Ledger { holds: vec![hold], fences: [(node, Hlc(13))].into(), common_fence: Hlc(12) };
         let ballot = Ballot { term: Term { number: 14, leader: node }, index: 15 };

@@ -45,7 +45,7 @@ pub(crate) use self::interpreters::{
 pub(crate) use self::items::open_item_context;
 pub(crate) use self::merged::{merged_items, merged_program};
 pub(crate) use self::observed::Observed;
-pub(crate) use self::retry::{earlier_reply, reply_lost, saved_reply};
+pub(crate) use self::retry::{earlier_reply, needs_receipt, reply_lost, saved_reply};
 use self::shares::ShareRequests;
 pub(crate) use self::shares::{ShareRequest, has_settled_datacenters};
 use self::snapshot::SlotSnapshot;

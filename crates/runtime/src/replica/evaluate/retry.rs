@@ -5,15 +5,19 @@ use meridian_crdt::typed::{Element, Subkey};
 use meridian_crdt::{Context, Delta, Row};
 use meridian_evaluator::{Evaluation, Settings, Snapshot, Stop, replay, saved_results};
 use meridian_service::{
-    ListCommand, ListOperation, Program, RequestError, Results, Transaction, TransactionOutcome,
+    ListCommand, ListOperation, Outcome, Program, Request, RequestError, Results, Transaction,
+    TransactionOutcome,
 };
 use meridian_store::{KnownWrite, SavedReply};
-use meridian_types::{ConsistencyLevel, RowKey, RowName};
+use meridian_types::{ConsistencyLevel, Hlc, Mutation, RowKey, RowName, broken};
 use meridian_wire::replica::decode_reply;
+use meridian_wire::v1::WriteItemsResponse;
+use prost::Message;
 
-use super::Evaluated;
-use super::interpreters::is_batch_part;
+use super::interpreters::{is_batch_part, is_on_items};
 use super::snapshot::SlotSnapshot;
+use super::{Evaluated, Evaluator};
+use crate::cluster::TableRef;
 
 pub(crate) fn saved_reply(outcome: &TransactionOutcome) -> SavedReply {
     let (results, bytes) = outcome.results.as_ref().map(saved_results).unzip();
@@ -29,6 +33,55 @@ pub(crate) fn earlier_reply(known: &KnownWrite) -> Option<TransactionOutcome> {
     match saved.downcast_ref::<Bytes>() {
         Some(encoded) => decode_reply(encoded.clone()),
         None => saved.downcast_ref().cloned(),
+    }
+}
+
+/// Whether a client's command has changed nothing, and must not run again: a repeat could find newer
+/// data. Clients repeat a false condition or an empty pop until it succeeds, and may keep their ID.
+pub(crate) fn needs_receipt(transaction: &Transaction, outcome: &TransactionOutcome) -> bool {
+    let has_id = transaction.write_id.is_some_and(|id| !id.is_internal());
+    if !has_id
+        || transaction.read_only
+        || outcome.stamp != Hlc::ZERO
+        || broken(Mutation::ForgetEmptyWrites)
+    {
+        return false;
+    }
+    let is_final = |pair: (&Request, &Outcome)| match pair {
+        (Request::Delete(_) | Request::Touch(_), _) => true,
+        (Request::Put(put), _) => put.condition.is_none(),
+        (Request::Change(change), Outcome::Changed(done)) => {
+            change.pop.is_none() && done.applied && done.steps.iter().all(|step| step.applied)
+        }
+        _ => false,
+    };
+    match (&transaction.program, &outcome.results) {
+        (Program::Requests(requests), Some(Results::Outcomes(outcomes))) => {
+            !requests.is_empty() && requests.iter().zip(outcomes).all(is_final)
+        }
+        (Program::List(list), Some(_)) => {
+            matches!(list.operation, ListOperation::Remove { .. } | ListOperation::Trim { .. })
+        }
+        (program, Some(Results::Replies(reply))) if is_on_items(program) => {
+            WriteItemsResponse::decode(reply.clone()).is_ok_and(|it| it.applied)
+        }
+        _ => false,
+    }
+}
+
+impl Evaluator {
+    /// The result of an earlier attempt that changed nothing, on a table that is not typed.
+    pub(crate) fn earlier_without_writes(
+        &self,
+        table: &TableRef,
+        transaction: &Transaction,
+    ) -> Option<Evaluated> {
+        let (key, id) = (transaction.keys.first()?, transaction.write_id?);
+        let known = self.store.recall_command((table.def.id, &key[..], id), self.env.wall()).0?;
+        let outcome = Ok(earlier_reply(&known).filter(|it| needs_receipt(transaction, it))?);
+        let (clock, commit) =
+            self.store.clock_with_commit(table.def.keyspace, self.store.vnode_of(key))?;
+        Some(Evaluated { outcome, group: Vec::new(), commit, clock, retried: true })
     }
 }
 

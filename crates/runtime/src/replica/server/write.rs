@@ -13,6 +13,7 @@ use super::ReplicaServer;
 use crate::env::Spawner;
 use crate::net::{Caller, encode};
 use crate::replica::Prefetch;
+use crate::replica::witness::Admission;
 
 impl ReplicaServer {
     /// Applies a replica write, forwards it within this datacenter, and acknowledges it to the
@@ -55,19 +56,17 @@ impl ReplicaServer {
         if self.replica.has_left(row.keyspace, row.vnode, write.epoch) {
             return self.write_applied(caller, write, Err(None));
         }
-        if let Some(id) = write_id.filter(|_| offer.is_some())
-            && let Some(rival) = self.store.rival_delta(row, delta, id, now)
-        {
-            return self.answer_when_committed(
-                caller,
-                ReplicaReply::Named(rival),
-                &self.store.latest(),
-            );
-        }
         let apply = || self.replica.timed(row, |it| it.apply(row, delta, *write_id, now));
-        match self.witness.admit(offer.as_ref(), apply) {
-            None => self.rpc.answer(caller, ReplicaReply::Refused(Refusal::GivenUp)),
-            Some(applied) => self.write_applied(caller, write, applied.map_err(Some)),
+        match self.witness.admit(&write, offer.as_ref(), apply) {
+            Admission::Applied(applied) => self.write_applied(caller, write, applied.map_err(Some)),
+            Admission::Rival(rival) => {
+                self.answer_when_committed(
+                    caller,
+                    ReplicaReply::Named(*rival),
+                    &self.store.latest(),
+                );
+            }
+            Admission::Refused(refusal) => self.rpc.answer(caller, ReplicaReply::Refused(refusal)),
         }
     }
 

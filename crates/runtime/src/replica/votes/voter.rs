@@ -117,6 +117,10 @@ impl<'a> Voter<'a> {
         if let Some(command @ (_, key, id)) = command {
             let (known, forgotten) = self.votes.store.recall_command(command, env.wall());
             memory_ms = memory_ms.min(env.wall().since(forgotten));
+            if !id.is_internal() {
+                let can_deny = self.votes.replica.can_deny(self.place, id);
+                memory_ms = if can_deny { memory_ms.max(1) } else { 0 };
+            }
             let applied =
                 known.map(|it| earlier_reply(&it).map_or(Earlier::Unanswered, Earlier::Replied));
             let pending =
@@ -152,7 +156,8 @@ impl<'a> Voter<'a> {
     pub(crate) fn vote(&mut self, vote: &VnodeVote, epoch: Epoch) -> Result<Commit, Refusal> {
         let mut next = self.acceptor().clone();
         next.accept(vote).map_err(Refusal::LaterTerm)?;
-        self.replace(next, Some(epoch)).map_err(|error| self.refusal(&error))
+        let commit = self.replace(next, Some(epoch)).map_err(|error| self.refusal(&error))?;
+        Ok(if self.remember_unchanged(vote) { self.votes.store.latest() } else { commit })
     }
 
     /// Votes for a proposal and applies it, because that vote makes the majority.
@@ -184,7 +189,7 @@ impl<'a> Voter<'a> {
         basis: &VnodeClock,
     ) -> Result<(), Refusal> {
         let last = &self.acceptor().vote;
-        let first = groups_of(last).first().and_then(|group| DotRange::of(&group.writes));
+        let first = groups_of(last).iter().find_map(|group| DotRange::of(&group.writes));
         let is_earlier = last.ballot.term == next.ballot.term && last.ballot < next.ballot;
         if is_earlier && first.is_some_and(|dots| basis.contains(dots.first)) {
             self.apply(last)?;
@@ -194,13 +199,15 @@ impl<'a> Voter<'a> {
 
     /// Applies the groups of a committed proposal in one WAL batch.
     pub(crate) fn apply(&self, vote: &VnodeVote) -> Result<Commit, Refusal> {
+        self.remember_unchanged(vote);
         let writes =
             Vec::from_iter(groups_of(vote).iter().flat_map(|it| it.writes.iter().cloned()));
         let Some((row, _)) = writes.first() else { return Ok(Commit::default()) };
         let now = self.votes.env.wall();
         match self.votes.replica.timed(row, |store| store.apply_group(&writes, None, now)) {
             Ok(applied) => {
-                groups_of(vote).iter().for_each(|group| self.remember(group, true));
+                let written = groups_of(vote).iter().filter(|group| !group.writes.is_empty());
+                written.for_each(|group| self.remember(group, true));
                 Ok(applied.commit)
             }
             // Its incarnation was retired without it, so it takes effect nowhere.
@@ -227,22 +234,33 @@ impl<'a> Voter<'a> {
         Ok(commit)
     }
 
+    /// Remembers the commands that changed nothing, and returns whether there are any. They have no
+    /// dots that would show a commit later. They need none, because their replies are reads.
+    fn remember_unchanged(&self, vote: &VnodeVote) -> bool {
+        // After a split, a vote also has the groups of the vnode's siblings.
+        let is_here = |key: &[u8]| self.votes.store.vnode_of(key) == self.place.1;
+        let groups = groups_of(vote).iter().filter(|it| it.table.is_some() && is_here(&it.key));
+        groups.inspect(|group| self.remember(group, true)).count() > 0
+    }
+
     /// Without `is_applied`, the group's dots may also have been counted as void.
     fn remember(&self, group: &PendingGroup, is_applied: bool) {
-        let Some((id, (row, _))) = group.write_id.zip(group.writes.first()) else { return };
+        let table = group.table.or_else(|| Some(group.writes.first()?.0.table));
+        let Some((id, table)) = group.write_id.zip(table) else { return };
         let store = &self.votes.store;
         let reply = group.reply.as_ref().filter(|_| is_applied).map(saved_reply);
         let is_typed =
-            store.table(row.table).is_some_and(|it| it.options.policy == ConflictPolicy::Typed);
+            store.table(table).is_some_and(|it| it.options.policy == ConflictPolicy::Typed);
         let needs_deltas = is_applied && !(is_typed && reply.is_some());
         let deltas = if needs_deltas { &group.writes[..] } else { &[] };
         if !id.is_internal() {
             let encoded = group.reply.clone().filter(|_| is_applied).map(encode_reply);
             let delta = deltas.first().filter(|_| !is_typed).map(|(_, delta)| delta);
-            let key = RowKey { key: group.key.clone(), ..*row };
+            let (keyspace, vnode) = self.place;
+            let key = RowKey { keyspace, table, vnode, key: group.key.clone() };
             self.votes.replica.store_receipt((&key, id), (delta, &encoded.unwrap_or_default()));
         }
-        store.remember_command((row.table, &group.key, id), deltas, reply, self.votes.env.wall());
+        store.remember_command((table, &group.key, id), deltas, reply, self.votes.env.wall());
     }
 
     /// Stores a new state of the acceptor.

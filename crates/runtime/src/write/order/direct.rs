@@ -56,8 +56,7 @@ impl DirectWrites {
         let (budget, row) = (&scope.budget, row_of(table, vnode, command));
         let mut claim = None;
         if let Some(id) = command.write_id {
-            let name = (id, command.key.clone());
-            claim = Some(self.offers.claim((budget, level), name, command.bytes()).await?);
+            claim = Some(self.offers.claim((budget, level), &row, id, command.bytes()).await?);
         }
         let mut own = None;
         if scope.origin.may_repeat && scope.origin.attempt.is_none() {

@@ -1,30 +1,30 @@
 //! The coordinator's and the minter's side of a plain write that can be retried
 //! ([`meridian_coordinator::offer`]).
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::Bytes;
-use futures::future::{FutureExt, join_all};
+use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
-use meridian_coordinator::batch::Replay;
+use meridian_coordinator::dedup::{Holders, Lookup, Report, Verdict};
 use meridian_coordinator::message::{NamedWrite, ReplicaReply, ReplicaRequest, WriteDelta};
-use meridian_coordinator::offer::{Fate, OfferedWrite, Withdrawal, Withdrawn, WriteAttempt};
+use meridian_coordinator::offer::{OfferedWrite, Withdrawal, WriteAttempt};
 use meridian_coordinator::{Cause, Failure, PutEvent};
 use meridian_crdt::{Delta, fingerprint};
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{Applied, LocalWrite, Store, StoreError};
-use meridian_types::{ConsistencyLevel, Epoch, Millis, Mutation, NodeId, RowKey, WriteId, broken};
-use parking_lot::Mutex;
+use meridian_types::{
+    ConsistencyLevel, Epoch, Millis, Mutation, NodeId, ReadClass, RowKey, WriteId, broken,
+};
 
-use super::rivals;
+use super::rivals::{self, Search};
 use super::vote::undecided;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{Candidates, Waiting};
 use crate::env::{Env, Host, Spawner};
 use crate::load::{Budget, Load};
 use crate::net::{Call, Rpc};
-use crate::replica::Replica;
+use crate::paxos::LayoutChain;
+use crate::replica::{Replica, Witness, WriteClaim};
 use crate::write::group::{Deltas, Group};
 use crate::write::replicate::{LocalState, PutAnswer, WriteCoordinator};
 
@@ -33,48 +33,6 @@ const SETTLE_PAUSE_MS: u64 = 500;
 
 /// How often a write checks whether an earlier copy of it is settled, in milliseconds.
 const COPY_PAUSE_MS: u64 = 5;
-
-/// The size of the unsettled offers above which a minter refuses further ones.
-const MAX_OPEN_BYTES: usize = 256 << 20;
-
-/// The unsettled offers of this minter, by write ID and key, and the size of their values.
-#[derive(Default)]
-struct OpenOffers {
-    names: BTreeSet<(WriteId, Bytes)>,
-    bytes: usize,
-}
-
-impl OpenOffers {
-    /// Returns whether the name was free.
-    fn insert(&mut self, name: &(WriteId, Bytes), bytes: usize) -> Result<bool, RequestError> {
-        if self.names.contains(name) {
-            return Ok(false);
-        }
-        if self.bytes + bytes > MAX_OPEN_BYTES {
-            return Err(RequestError::Overloaded {
-                queue: "bytes in flight",
-                limit: MAX_OPEN_BYTES,
-            });
-        }
-        self.bytes += bytes;
-        Ok(self.names.insert(name.clone()))
-    }
-}
-
-/// An entry of [`OpenOffers`], which ends when this is dropped.
-pub(crate) struct WriteClaim {
-    offers: Arc<Offers>,
-    name: (WriteId, Bytes),
-    bytes: usize,
-}
-
-impl Drop for WriteClaim {
-    fn drop(&mut self) {
-        let mut open = self.offers.open.lock();
-        open.names.remove(&self.name);
-        open.bytes -= self.bytes;
-    }
-}
 
 /// A delta whose dot this replica holds without having stored it. It ends accepted or abandoned.
 pub(crate) struct Offer {
@@ -95,15 +53,12 @@ impl Offer {
         &self.witnesses
     }
 
-    fn copy(&self, delta: Delta) -> WriteDelta {
-        let (row, write_id) = (self.write.row.clone(), self.write.write_id);
-        let (reply_to, epoch, forward_to) = (self.offers.env.id(), self.epoch, Vec::new());
-        WriteDelta { row, delta, write_id, forward_to, reply_to, hinted: false, epoch }
-    }
-
     pub(crate) fn request(&self, delta: Delta) -> ReplicaRequest {
         debug_assert_eq!(delta.entry.dot, self.write.delta.entry.dot, "an offer has one dot");
-        ReplicaRequest::Offer(Box::new((self.copy(delta), self.attempt.clone())))
+        let (row, write_id) = (self.write.row.clone(), self.write.write_id);
+        let (reply_to, epoch, forward_to) = (self.offers.env.id(), self.epoch, Vec::new());
+        let write = WriteDelta { row, delta, write_id, forward_to, reply_to, hinted: false, epoch };
+        ReplicaRequest::Offer(Box::new((write, self.attempt.clone())))
     }
 
     /// Whether no witness is left.
@@ -159,12 +114,14 @@ impl Offer {
     }
 }
 
-/// Abandons an offer whose request is dropped before it is sent.
+/// Abandons an offer that is dropped before it is sent. No witness needs to withdraw it.
 struct Unsent(Option<Offer>);
 
 impl Drop for Unsent {
     fn drop(&mut self) {
-        if let Some(offer) = self.0.take() {
+        if let Some(mut offer) = self.0.take() {
+            offer.claim = None;
+            offer.attempt.witnesses.clear();
             Box::new(offer).abandon();
         }
     }
@@ -172,71 +129,61 @@ impl Drop for Unsent {
 
 /// Offers writes to their witnesses, and withdraws them.
 pub(crate) struct Offers {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    load: Arc<Load>,
-    replica: Arc<Replica>,
-    writes: Arc<WriteCoordinator>,
-    open: Mutex<OpenOffers>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) witness: Arc<Witness>,
+    pub(crate) layout_chain: Arc<LayoutChain>,
+    pub(crate) writes: Arc<WriteCoordinator>,
 }
 
 impl Offers {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        replica: Arc<Replica>,
-        writes: Arc<WriteCoordinator>,
-    ) -> Self {
-        Self { env, store, cluster, rpc, load, replica, writes, open: Mutex::default() }
-    }
-
     /// Withdraws an attempt that began at `since`.
     pub(crate) async fn withdraw(
         &self,
         call: &CallContext,
         asked: Withdrawal,
         since: Millis,
-    ) -> Fate {
-        let (mut answers, mut replies) = (BTreeMap::new(), FuturesUnordered::new());
+    ) -> Lookup<NodeId> {
+        let (mut lookup, mut replies) = (asked.attempt.lookup(), FuturesUnordered::new());
         for node in asked.attempt.witnesses.iter().map(|it| it.node) {
             if self.cluster.topology().node(node).is_none() {
-                answers.insert(node, Withdrawn::default());
+                lookup.record(node, Report::Forgetful);
             } else {
                 let request = ReplicaRequest::Withdraw(Box::new(asked.clone()));
                 replies.push(self.rpc.ask_replica(call, node, request));
             }
         }
-        loop {
-            let fate = asked.attempt.fate(&answers, self.env.now().since(since));
-            if fate != Fate::Open || replies.is_empty() {
-                return fate;
-            }
-            if let Some((node, Some(ReplicaReply::Withdrawn(answer)))) = replies.next().await {
-                answers.insert(node, answer);
+        while lookup.needs_reports()
+            && let Some((node, reply)) = replies.next().await
+        {
+            if let Some(ReplicaReply::Withdrawn(answer)) = reply {
+                lookup.record(node, answer.report(node, self.env.now().since(since)));
             }
         }
+        lookup
     }
 
-    /// Waits until no other attempt of a write is unsettled here, and excludes further ones. The
-    /// store knows a write ID only once it has stored the write.
+    /// Waits until no other attempt of a write is unsettled here, and excludes further ones.
     pub(crate) async fn claim(
-        self: &Arc<Self>,
+        &self,
         (budget, level): (&Budget, ConsistencyLevel),
-        name: (WriteId, Bytes),
+        row: &RowKey,
+        id: WriteId,
         bytes: usize,
     ) -> Result<WriteClaim, RequestError> {
-        while !self.open.lock().insert(&name, bytes)? {
+        loop {
+            if let Some(claim) = self.witness.claim(row, id, bytes)? {
+                return Ok(claim);
+            }
             if self.env.now() >= budget.deadline() {
                 return Err(undecided(level, "an earlier attempt of the write is undecided"));
             }
             self.env.pause(COPY_PAUSE_MS).await;
         }
-        Ok(WriteClaim { offers: Arc::clone(self), name, bytes })
     }
 
     /// Mints a write, but stores it here only once a witness has it.
@@ -255,20 +202,20 @@ impl Offers {
             self.store.offer(&row, LocalWrite { epoch: Some(epoch), ..write }, self.env.wall());
         let minted = minted.map_err(|error| self.replica.request_error(&error, level))?;
         self.load.note_stored(table);
-        let id = claim.name.0;
+        let id = claim.id();
         let write = NamedWrite { row, delta: minted.delta, write_id: Some(id) };
         if minted.retried {
             let stored = LocalState::Stored { plan, commit: minted.commit };
             return Ok(self.writes.replicate(&call, Deltas::of_row(write), stored).answer);
         }
-        let witnesses = attempt.witnesses.iter().map(|it| it.node);
-        let offer = Offer {
+        let named = attempt.witnesses.iter().map(|it| it.node);
+        let mut offer = Offer {
             offers: Arc::clone(self),
             write: write.clone(),
             attempt: attempt.clone(),
             epoch,
             call,
-            witnesses: witnesses
+            witnesses: named
                 .filter(|node| plan.replicas.iter().any(|it| it.node == *node))
                 .collect(),
             failure: Failure {
@@ -279,19 +226,28 @@ impl Offers {
             },
             claim: Some(claim),
         };
-        let local = table.keyspace.placement.replicas(write.row.vnode).in_dc(self.env.dc());
-        let failure = offer.failure.clone();
-        let offer = match self.without_rival(offer, local).await {
-            Ok(offer) => offer,
-            Err(Replay::Adopt(delta)) => {
-                let rival = Deltas::of_row(NamedWrite { delta, ..write });
-                return Ok(self
-                    .writes
-                    .replicate(&call, rival, LocalState::Decided { level })
-                    .answer);
+        if let Some(holders) = self.choose_witnesses(&mut offer, id) {
+            let mut failure = Failure { write: false, ..offer.failure.clone() };
+            let mut unsent = Unsent(Some(offer));
+            let mut search = Box::pin(self.search(&call, &write, epoch, holders)).await;
+            if let Some((node, refusal)) = search.refusal.take() {
+                failure.cause = Cause::Refused { node, refusal };
             }
-            Err(_) => return Err(failure.into_error(self.cluster.topology())),
-        };
+            let verdict = rivals::restore(search.into_verdict(), &write.delta);
+            let may_send = |it: &mut Offer| verdict == Verdict::New && !it.witnesses.is_empty();
+            offer = match (unsent.0.take_if(may_send), verdict) {
+                (Some(offer), _) => offer,
+                (None, Verdict::Repeated(delta)) => {
+                    let rival = Deltas::of_row(NamedWrite { delta, ..write });
+                    let decided = LocalState::Decided { level };
+                    return Ok(self.writes.replicate(&call, rival, decided).answer);
+                }
+                (None, _) => {
+                    self.layout_chain.note_owners(&write.row, &failure);
+                    return Err(failure.into_error(self.cluster.topology()));
+                }
+            };
+        }
         let call = budget.left(self.env.now());
         let offered = LocalState::Offered { plan, offer: Box::new(offer) };
         let answer = self.writes.replicate(&call, Deltas::of_row(write.clone()), offered).answer;
@@ -310,27 +266,49 @@ impl Offers {
         Ok(Waiting::Answered(answer))
     }
 
-    /// The first witness to answer decides an offer. If a client's repeat can have missed that one
-    /// as well as this minter, half of the local `replicas` must first deny knowing the write.
-    /// Any other verdict abandons the offer.
-    async fn without_rival(&self, offer: Offer, replicas: &[NodeId]) -> Result<Offer, Replay> {
-        let (mut unsent, outside_quorum) =
-            (Unsent(Some(offer)), replicas.len().saturating_sub(1) / 2);
-        let verdict = match unsent.0.as_ref().filter(|it| !it.witnesses.is_empty()) {
-            None => Replay::Wait,
-            Some(_) if outside_quorum < 2 => Replay::Send,
-            Some(offer) => {
-                let ask = |node| {
-                    let request = ReplicaRequest::FindRival(
-                        offer.copy(fingerprint::strip(&offer.write.delta)),
-                    );
-                    self.rpc.ask_replica(&offer.call, node, request).map(|(_, reply)| reply)
-                };
-                let verdict = rivals::find((&self.cluster, &self.rpc), &offer.write, replicas, ask);
-                rivals::restore(Box::pin(verdict).await, &offer.write.delta)
+    /// The first witness to accept an offer decides it, so its denial and this replica's must make
+    /// the write new. Returns the holders to ask first if they may not: among five replicas, while
+    /// the vnode moves, or if this replica or every witness is rebuilding.
+    fn choose_witnesses(&self, offer: &mut Offer, id: WriteId) -> Option<Holders> {
+        if id.is_internal() {
+            return offer.witnesses.is_empty().then(|| Holders::any_of([]));
+        }
+        let (me, RowKey { keyspace, vnode, .. }) = (self.env.id(), &offer.write.row);
+        let is_intact =
+            |node| !self.cluster.peers().is_doubtful(node, *keyspace, *vnode, ReadClass::Local);
+        let has_intact = offer.witnesses.iter().any(|node| is_intact(*node));
+        if has_intact {
+            // The others get the write once it is stored.
+            offer.witnesses.retain(|node| is_intact(*node));
+        }
+        let holders = self.replica.holders((*keyspace, *vnode));
+        let decides = |witness: &NodeId| holders.are_covered_by(|it| it == me || it == *witness);
+        let suffice = has_intact
+            && offer.witnesses.iter().all(decides)
+            && self.replica.can_deny((*keyspace, *vnode), id);
+        (!suffice).then_some(holders)
+    }
+
+    /// Asks the holders for another attempt of a write. Its dot is minted by now, so its timestamp
+    /// is below that of any write that follows a repeat which they have not seen yet.
+    async fn search(
+        &self,
+        call: &CallContext,
+        write: &NamedWrite,
+        epoch: Epoch,
+        holders: Holders,
+    ) -> Search {
+        let (me, delta) = (self.env.id(), fingerprint::strip(&write.delta));
+        let (row, write_id, forward_to) = (write.row.clone(), write.write_id, Vec::new());
+        let asked =
+            &WriteDelta { row, delta, write_id, forward_to, reply_to: me, hinted: false, epoch };
+        let ask = |node| async move {
+            if node == me {
+                return Some(self.replica.find_rival(asked));
             }
+            self.rpc.ask_replica(call, node, ReplicaRequest::FindRival(asked.clone())).await.1
         };
-        unsent.0.take_if(|_| verdict == Replay::Send).ok_or(verdict)
+        Search::run(&self.cluster, &self.rpc, holders, ask).await
     }
 
     /// Stores an unanswered offer if any replica has, and otherwise counts its dot as unused. The dot
@@ -376,11 +354,13 @@ impl Offers {
     async fn is_stored_elsewhere(&self, call: &CallContext, offer: &Offer) -> Option<bool> {
         let (dot, row) = (offer.write.dot(), offer.write.row.clone());
         let (attempt, write) = (offer.attempt.clone(), OfferedWrite::Dot(dot.dot, offer.epoch));
-        match self.withdraw(call, Withdrawal { attempt, row, write }, self.env.now()).await {
-            Fate::Stored(_) => return Some(true),
-            Fate::Void => return Some(false),
-            Fate::Open => return None,
-            Fate::Forgotten => {}
+        let lookup = self.withdraw(call, Withdrawal { attempt, row, write }, self.env.now()).await;
+        let is_withdrawn = lookup.has_no_trace();
+        match lookup.into_verdict() {
+            Verdict::Repeated(_) => return Some(true),
+            Verdict::New => return Some(false),
+            Verdict::Unknown if is_withdrawn => {}
+            Verdict::Unknown => return None,
         }
         // A witness may have passed the write on before it lost it.
         let others = self.cluster.reachable_others((dot.keyspace, dot.vnode))?;

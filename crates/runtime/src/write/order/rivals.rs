@@ -1,54 +1,83 @@
-//! Asks the other local replicas about a client's write that is new to the one that gave it a dot,
-//! which may have missed an earlier attempt.
+//! Asks the local replicas about a client's write that is new to the one that gave it a dot, which
+//! may have missed an earlier attempt. That attempt's delta is the write's *rival*.
 
 use futures::stream::{FuturesUnordered, StreamExt};
-use meridian_coordinator::batch::Replay;
-use meridian_coordinator::message::{NamedWrite, ReplicaReply};
+use meridian_coordinator::dedup::{Holders, Lookup, Report, Verdict};
+use meridian_coordinator::leadership::Electorate;
+use meridian_coordinator::message::{NamedWrite, Refusal, ReplicaReply};
 use meridian_crdt::{Delta, fingerprint};
-use meridian_types::{DcId, NodeId, WriteId};
+use meridian_types::{DcId, NodeId};
 
 use crate::cluster::ClusterView;
 use crate::net::Rpc;
 
 /// The replicas in the datacenter of a write's dot, or in this one if that node has left.
-pub(super) fn replicas_of(cluster: &ClusterView, write: &NamedWrite, here: DcId) -> Vec<NodeId> {
-    cluster.catalog().keyspace(write.row.keyspace).map_or_else(Vec::new, |it| {
-        let replicas = it.placement.replicas(write.row.vnode);
-        replicas.in_dc(replicas.dc_of(write.delta.entry.dot.actor.node).unwrap_or(here)).to_vec()
-    })
+pub(super) fn holders_of(cluster: &ClusterView, write: &NamedWrite, here: DcId) -> Holders {
+    cluster.catalog().keyspace(write.row.keyspace).map_or_else(
+        || Holders::any_of([]),
+        |it| {
+            let replicas = it.placement.replicas(write.row.vnode);
+            let dc = replicas.dc_of(write.delta.entry.dot.actor.node).unwrap_or(here);
+            Holders::Majority(Electorate::of(replicas, dc))
+        },
+    )
 }
 
-/// Ends once one of the `replicas` knows the write, or half of them do not, which excludes a quorum
-/// that does. `ask` sends `FindRival`.
-pub(crate) async fn find<F: Future<Output = Option<ReplicaReply>>>(
-    (cluster, rpc): (&ClusterView, &Rpc),
-    write: &NamedWrite,
-    replicas: &[NodeId],
-    ask: impl Fn(NodeId) -> F,
-) -> Replay {
-    let (minter, mut replies) =
-        (write.delta.entry.dot.actor.node, vec![ReplicaReply::Held(vec![false])]);
-    if write.write_id.is_none_or(WriteId::is_internal)
-        || !replicas.contains(&minter)
-        || Replay::decide(replicas.len(), replies.clone()) == Replay::Send
-    {
-        return Replay::Send;
+/// The replies to `FindRival`. A rival has a fingerprint for a value.
+pub(super) struct Search {
+    lookup: Lookup<Delta>,
+    /// Why a replica could not tell.
+    pub(super) refusal: Option<(NodeId, Refusal)>,
+}
+
+impl Search {
+    pub(super) fn new(holders: Holders) -> Self {
+        Self { lookup: Lookup::new(holders), refusal: None }
     }
-    let (mut asked, mut verdict) = (FuturesUnordered::new(), Replay::Wait);
-    for &node in replicas.iter().filter(|it| **it != minter && cluster.is_alive(**it)) {
-        asked.push(rpc.unless_silent(node, Box::pin(ask(node))));
+
+    /// Asks the live holders until their replies give a verdict, or the others fall silent.
+    pub(super) async fn run<F: Future<Output = Option<ReplicaReply>>>(
+        cluster: &ClusterView,
+        rpc: &Rpc,
+        holders: Holders,
+        ask: impl Fn(NodeId) -> F,
+    ) -> Self {
+        let mut asked = FuturesUnordered::new();
+        for node in holders.nodes().into_iter().filter(|it| cluster.is_alive(*it)) {
+            let reply = Box::pin(ask(node));
+            asked.push(async move { (node, rpc.unless_silent(node, reply).await.flatten()) });
+        }
+        let mut search = Self::new(holders);
+        while search.lookup.needs_reports()
+            && let Some((node, reply)) = asked.next().await
+        {
+            search.record(node, reply);
+        }
+        search
     }
-    while verdict == Replay::Wait
-        && let Some(answer) = asked.next().await
-    {
-        replies.extend(answer.flatten());
-        verdict = Replay::decide(replicas.len(), replies.clone());
+
+    pub(super) fn record(&mut self, node: NodeId, reply: Option<ReplicaReply>) {
+        match reply {
+            Some(ReplicaReply::Named(rival)) => self.lookup.record(node, Report::Stored(rival)),
+            Some(ReplicaReply::Held(_)) => self.lookup.record(node, Report::Absent),
+            // The sender can act on a newer layout, so that refusal is kept.
+            Some(ReplicaReply::Refused(refusal))
+                if !matches!(self.refusal, Some((_, Refusal::StaleEpoch { .. }))) =>
+            {
+                self.refusal = Some((node, refusal));
+            }
+            _ => {}
+        }
     }
-    verdict
+
+    pub(super) fn into_verdict(self) -> Verdict<Delta> {
+        self.lookup.into_verdict()
+    }
 }
 
 /// Gives a rival the value of this attempt.
-pub(super) fn restore(verdict: Replay, own: &Delta) -> Replay {
-    let Replay::Adopt(rival) = &verdict else { return verdict };
-    fingerprint::restore(rival, own.entry.value.as_ref()).map_or(Replay::Wait, Replay::Adopt)
+pub(super) fn restore(verdict: Verdict<Delta>, own: &Delta) -> Verdict<Delta> {
+    let Verdict::Repeated(rival) = &verdict else { return verdict };
+    fingerprint::restore(rival, own.entry.value.as_ref())
+        .map_or(Verdict::Unknown, Verdict::Repeated)
 }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_coordinator::batch::{BatchDigest, is_whole};
+use meridian_coordinator::dedup::Verdict;
 use meridian_coordinator::leadership::Electorate;
 use meridian_coordinator::message::{
     LoggedBatch, NamedWrite, Refusal, ReplicaReply, ReplicaRequest, Reserve,
@@ -116,7 +117,8 @@ impl BatchCoordinator {
         &self,
         replica: NodeId,
         request: Reserve,
-        is_repeat: &OnceCell<bool>,
+        level: ConsistencyLevel,
+        may_repeat: &OnceCell<bool>,
     ) -> Result<ReplicaReply, RpcError> {
         let (row, id, value) = (request.row.clone(), request.write_id, request.fingerprint.clone());
         let request = ReplicaRequest::Reserve(request);
@@ -128,13 +130,18 @@ impl BatchCoordinator {
             delta: Delta { entry, context: Context::default() },
             write_id: Some(id),
         };
-        let find = || Box::pin(self.pending.missed_attempt(&write));
+        let find = || Box::pin(self.pending.missed_attempt(&write, level));
         // One write tells whether the batch repeats a completed one, because a majority then has each
         // write. The batchlog nodes recognise an incomplete one.
-        if !*is_repeat.get_or_init(|| async { find().await.is_some() }).await {
+        if !*may_repeat.get_or_init(|| async { find().await != Verdict::New }).await {
             return Ok(reply);
         }
-        Ok(find().await.map_or(reply, ReplicaReply::Named))
+        Ok(match find().await {
+            Verdict::New => reply,
+            Verdict::Repeated(rival) => ReplicaReply::Named(rival),
+            // The silent replicas may have the write. The next one is asked for a dot.
+            Verdict::Unknown => ReplicaReply::Refused(Refusal::GivenUp),
+        })
     }
 
     async fn batch_event(
@@ -142,11 +149,11 @@ impl BatchCoordinator {
         action: BatchAction,
         batching: Arc<BatchRequest>,
         reasons: Arc<Mutex<FailureReasons>>,
-        is_repeat: Arc<OnceCell<bool>>,
+        may_repeat: Arc<OnceCell<bool>>,
     ) -> BatchEvent {
         match action {
             BatchAction::Reserve { write, at: from, request } => {
-                match self.reserve(from, request, &is_repeat).await {
+                match self.reserve(from, request, batching.level, &may_repeat).await {
                     Ok(ReplicaReply::Reserved { dot, context, not_below }) => {
                         BatchEvent::Reserved { write, from, dot, context, not_below }
                     }
@@ -317,7 +324,7 @@ impl BatchCoordinator {
         self.batchlog.running.lock(stripe_of(id)).insert(id, Arc::clone(&machine));
         let run = Run { batches: Arc::clone(&self), id, machine };
         let reasons = Arc::new(Mutex::new(FailureReasons::default()));
-        let is_repeat = Arc::default();
+        let may_repeat = Arc::default();
         let mut reply = Some(reply);
         let mut works: FuturesUnordered<BoxFuture<'static, BatchEvent>> = FuturesUnordered::new();
         let wake = |at: Millis| -> BoxFuture<'static, BatchEvent> {
@@ -355,7 +362,7 @@ impl BatchCoordinator {
                             action,
                             batching,
                             reasons,
-                            Arc::clone(&is_repeat),
+                            Arc::clone(&may_repeat),
                         );
                         works.push(Box::pin(event));
                     }

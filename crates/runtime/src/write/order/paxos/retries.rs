@@ -3,8 +3,9 @@
 //! A retry first decides a fence, after which no earlier attempt can be decided. It then looks for
 //! its write ID in the register.
 
+use meridian_coordinator::dedup::{Report, Verdict};
 use meridian_coordinator::leadership::Submission;
-use meridian_types::{Hlc, Millis, WriteId};
+use meridian_types::{Hlc, Millis, Mutation, WriteId, broken};
 
 use crate::paxos::DecidedWrite;
 
@@ -44,13 +45,16 @@ impl Submitted {
     pub(super) fn check(self, last: &DecidedWrite, now: Millis) -> Option<Barred> {
         let Self(Submission { coordinator, sent, retry }, arrived) = self;
         let fence = last.fences.get(&coordinator).filter(|it| is_current(**it, now, 2 * FENCE_MS));
-        if !is_current(sent, now, FENCE_MS) || fence.is_some_and(|fence| sent <= *fence) {
+        let is_fenced = fence.is_some_and(|it| sent <= *it) && !broken(Mutation::IgnoreRetryFence);
+        if is_fenced || !is_current(sent, now, FENCE_MS) {
             return Some(Barred::Fenced);
         }
         let age_ms = retry?.age_ms + now.since(arrived) + SKEW_MS;
         let kept = if age_ms < RECENT_MS { MAX_RECENT } else { MIN_RECENT };
-        let reaches_back = now.since(last.recent.first()?.1.millis()) > age_ms;
-        (last.recent.len() >= kept && !reaches_back).then_some(Barred::Forgotten)
+        let oldest = last.recent.first().filter(|_| last.recent.len() >= kept);
+        let memory_ms = oldest.map_or(u64::MAX, |(_, stamp)| now.since(stamp.millis()));
+        let verdict = Report::<()>::absent(memory_ms, age_ms).verdict();
+        (verdict != Verdict::New).then_some(Barred::Forgotten)
     }
 }
 

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use futures::future::{Either, join_all, select};
 use futures::stream;
 use futures::stream::{FuturesUnordered, StreamExt};
-use meridian_coordinator::batch::Replay;
+use meridian_coordinator::dedup::{Holders, Verdict};
 use meridian_coordinator::leadership::GroupWrite;
 use meridian_coordinator::message::{
     NamedWrite, Refusal, ReplicaReply, ReplicaRequest, Reserve, VnodeDot, WriteDelta,
@@ -26,19 +26,19 @@ use meridian_crdt::typed::{Subkey, detach_increment};
 use meridian_crdt::{Delta, Entry, fingerprint};
 use meridian_store::{ReservedDot, Store};
 use meridian_transport::Class;
-use meridian_types::{BatchId, ConflictPolicy, KeptAs, NodeId, RowName};
+use meridian_types::{BatchId, ConflictPolicy, ConsistencyLevel, KeptAs, NodeId, RowName, WriteId};
 use meridian_wire::replica::PeerBody;
 
 use self::queued::QueuedRows;
 use super::batchlog::Batchlog;
 use super::intents::IntentCalls;
-use super::rivals;
+use super::rivals::{self, Search};
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner};
 use crate::hints::Hints;
 use crate::load::Load;
 use crate::net::{Rpc, RpcError};
-use crate::replica::{Replica, Votes};
+use crate::replica::{Replica, Votes, is_ordered};
 
 /// The timeout of a request about a pending write.
 const TIMEOUT_MS: u64 = 10_000;
@@ -144,14 +144,14 @@ impl PendingWrites {
         let replays = writes.iter().zip(&held).map(|(write, held)| async move {
             match rivals {
                 Rivals::Find if held.is_empty() => Box::pin(self.find_rival(write)).await,
-                Rivals::Find | Rivals::Ignore => Replay::Send,
+                Rivals::Find | Rivals::Ignore => Verdict::New,
             }
         });
         let replays: Vec<_> =
             stream::iter(Vec::from_iter(replays)).buffered(SENDS_AT_ONCE).collect().await;
         let mut sends = Vec::new();
         for group in
-            self.groups_of(writes).into_iter().filter(|it| replays[it.start] == Replay::Send)
+            self.groups_of(writes).into_iter().filter(|it| replays[it.start] == Verdict::New)
         {
             let lacks = |node: &&NodeId| held[group.clone()].iter().any(|it| !it.contains(node));
             let lacking = targets[group.start].iter().filter(lacks);
@@ -179,39 +179,65 @@ impl PendingWrites {
             held.extend(more);
         }
         let delivery = |((holders, void), replay)| {
-            let rival = if let Replay::Adopt(delta) = replay { Some(delta) } else { None };
+            let rival = if let Verdict::Repeated(delta) = replay { Some(delta) } else { None };
             Delivery { holders, void, rival }
         };
         held.into_iter().zip(void).zip(replays).map(delivery).collect()
     }
 
     /// Asks the replicas in the datacenter of a write's dot for another attempt of it.
-    async fn find_rival(self: &Arc<Self>, write: &NamedWrite) -> Replay {
+    async fn find_rival(self: &Arc<Self>, write: &NamedWrite) -> Verdict<Delta> {
         // The hold of a typed write keeps a retry out.
         if write.write_id.is_none() || self.is_typed(write) {
-            return Replay::Send;
+            return Verdict::New;
         }
-        let nodes = rivals::replicas_of(&self.cluster, write, self.env.dc());
+        let holders = rivals::holders_of(&self.cluster, write, self.env.dc());
         let stripped = &NamedWrite { delta: fingerprint::strip(&write.delta), ..write.clone() };
-        let asked = nodes.iter().filter(|node| self.cluster.is_alive(**node)).map(|&node| {
+        let live = holders.nodes().into_iter().filter(|node| self.cluster.is_alive(*node));
+        let asked = live.map(|node| async move {
             let request = ReplicaRequest::FindRival(self.write_delta(stripped, node));
-            self.ask_about_pending(node, Class::Background, request)
+            (node, self.ask_about_pending(node, Class::Background, request).await.ok())
         });
-        let replies = join_all(Vec::from_iter(asked)).await;
-        rivals::restore(Replay::decide(nodes.len(), replies.into_iter().flatten()), &write.delta)
+        let asked = Vec::from_iter(asked);
+        let mut search = Search::new(holders);
+        for (node, reply) in join_all(asked).await {
+            // A dot that one replica has must reach all.
+            if matches!(&reply, Some(ReplicaReply::Held(held)) if *held == [true]) {
+                return Verdict::New;
+            }
+            search.record(node, reply);
+        }
+        rivals::restore(search.into_verdict(), &write.delta)
     }
 
-    /// An attempt that the reserving replica has missed. Both deltas have a fingerprint for a value.
-    /// If too few replicas answer, the write reaches no quorum either.
-    pub(super) async fn missed_attempt(self: &Arc<Self>, write: &NamedWrite) -> Option<Delta> {
+    /// Looks for an attempt that the reserving replica has missed. Both deltas have a fingerprint
+    /// for a value. A write whose `level` needs no local majority is new unless one is found.
+    pub(super) async fn missed_attempt(
+        self: &Arc<Self>,
+        write: &NamedWrite,
+        level: ConsistencyLevel,
+    ) -> Verdict<Delta> {
+        if write.write_id.is_none_or(WriteId::is_internal) {
+            return Verdict::New;
+        }
+        // A client repeats a write in the same datacenter, wherever its dot comes from.
+        let mut holders = self.replica.holders((write.row.keyspace, write.row.vnode));
+        if holders.nodes().is_empty() {
+            holders = rivals::holders_of(&self.cluster, write, self.env.dc());
+        }
+        let needs_majority = match &holders {
+            Holders::Majority(local) if level == ConsistencyLevel::Quorum => {
+                local.is_majority(|node| self.cluster.is_alive(node))
+            }
+            _ => is_ordered(level),
+        };
         let ask = |node| async move {
             let request = ReplicaRequest::FindRival(self.write_delta(write, node));
             self.ask_about_pending(node, Class::Foreground, request).await.ok()
         };
-        let replicas = rivals::replicas_of(&self.cluster, write, self.env.dc());
-        match rivals::find((&self.cluster, &self.rpc), write, &replicas, ask).await {
-            Replay::Adopt(delta) => Some(delta),
-            _ => None,
+        match Search::run(&self.cluster, &self.rpc, holders, ask).await.into_verdict() {
+            Verdict::Unknown if !needs_majority => Verdict::New,
+            verdict => verdict,
         }
     }
 

@@ -2,7 +2,9 @@
 
 use std::collections::VecDeque;
 use std::mem::discriminant;
+use std::sync::Arc;
 
+use meridian_coordinator::dedup::{Report, Verdict};
 use meridian_coordinator::leadership::{DotRange, Earlier, Ledger, PendingGroup, SlotHold};
 use meridian_coordinator::stage::FinishRequest;
 use meridian_crdt::Delta;
@@ -11,9 +13,11 @@ use meridian_service::{RequestError, Results, Transaction, TransactionOutcome};
 use meridian_store::{StagedFor, Store};
 use meridian_types::{ConflictPolicy, Mutation, Partitioner, RowKey, RowName, WriteId, broken};
 
-use super::job::{Job, Work, command_of, refused};
+use super::job::{EarlierAttempts, Job, Work, command_of, refused};
 use crate::env::Env;
-use crate::replica::{Attempt, Evaluated, Evaluator, Footprint, Voter, keys_of, reply_lost};
+use crate::replica::{
+    Attempt, Evaluated, Evaluator, Footprint, Voter, keys_of, needs_receipt, reply_lost,
+};
 
 /// The most commands in one proposal.
 const MAX_BATCH: usize = 64;
@@ -57,10 +61,10 @@ impl Draft<'_, '_> {
             self.ledger.fence(submission);
         }
         if let Some(outcome) = self.earlier_outcome(job, transaction) {
-            return Ok(Attempt::Done(vec![Evaluated {
-                retried: true,
-                ..self.answer(job, outcome)
-            }]));
+            let done = Evaluated { retried: true, ..self.answer(job, outcome) };
+            // The receipt of an attempt that changed nothing may be on a minority only.
+            self.include(job, &done, transaction);
+            return Ok(Attempt::Done(vec![done]));
         }
         if let Some(held) = self.blocker(job, transaction, None) {
             return Ok(held);
@@ -77,7 +81,9 @@ impl Draft<'_, '_> {
             self.evaluator.propose(&job.table, (transaction, &batch[1..]), job.permit.epoch)?
         };
         if let Attempt::Done(all) = &attempt {
-            all.iter().zip(batch).for_each(|(done, transaction)| self.include(done, transaction));
+            all.iter()
+                .zip(batch)
+                .for_each(|(done, transaction)| self.include(job, done, transaction));
         }
         Ok(attempt)
     }
@@ -113,15 +119,20 @@ impl Draft<'_, '_> {
         }
     }
 
-    fn include(&mut self, done: &Evaluated, transaction: &Transaction) {
-        let Some(dots) = DotRange::of(&done.group).filter(|_| !done.retried) else { return };
-        self.voter.proposes(dots);
+    fn include(&mut self, job: &Job, done: &Evaluated, transaction: &Transaction) {
+        let is_unchanged = done.outcome.as_ref().is_ok_and(|it| needs_receipt(transaction, it));
+        match DotRange::of(&done.group).filter(|_| !done.retried) {
+            Some(dots) => self.voter.proposes(dots),
+            None if is_unchanged && done.group.is_empty() => {}
+            None => return,
+        }
         let is_small = |results| results_bytes(results) <= MAX_REPLY_BYTES;
         let reply =
             done.outcome.as_ref().ok().filter(|it| it.results.as_ref().is_some_and(is_small));
         self.groups.push(PendingGroup {
             writes: done.group.clone(),
             write_id: transaction.write_id,
+            table: done.group.is_empty().then_some(job.table.def.id),
             key: transaction.keys.first().cloned().unwrap_or_default(),
             reply: reply.filter(|_| !transaction.with_versions).cloned(),
         });
@@ -140,17 +151,29 @@ impl Draft<'_, '_> {
         let is_new = !next.is_retry()
             && next.submission.is_none_or(|it| !self.ledger.is_fenced(&it))
             && batch.iter().all(|it| it.write_id.is_none() || it.write_id != transaction.write_id)
-            && self.earlier(next, transaction).next().is_none();
-        let fits = std::sync::Arc::ptr_eq(&first.table, &next.table)
+            && self.verdict(next, transaction) == Verdict::New;
+        let fits = Arc::ptr_eq(&first.table, &next.table)
             && first.permit.term == next.permit.term
             && !next.budget.is_interrupted(|| self.env.resumed())
             && transaction.watched.is_empty();
         (is_new && fits && self.blocker(next, transaction, None).is_none()).then_some(transaction)
     }
 
-    fn earlier(&self, job: &Job, transaction: &Transaction) -> impl Iterator<Item = Earlier> {
-        let own = self.voter.report(command_of(&job.table, transaction)).earlier;
-        own.into_iter().chain(job.permit.earlier.iter().cloned())
+    /// Adds what this replica has learned since the probe to the voters' reports.
+    fn verdict(&self, job: &Job, transaction: &Transaction) -> Verdict<Arc<TransactionOutcome>> {
+        let EarlierAttempts { mut lookup, mut pending } = job.permit.earlier.clone();
+        let (me, (keyspace, vnode)) = (self.env.id(), job.permit.place);
+        match self.voter.report(command_of(&job.table, transaction)).earlier {
+            Some(Earlier::Replied(outcome)) => lookup.record(me, Report::Stored(Arc::new(outcome))),
+            Some(Earlier::Unanswered) => lookup.record(me, Report::Open),
+            Some(Earlier::Pending(dot)) => pending.push(dot),
+            None => {}
+        }
+        // This leader has decided every earlier vote, so an attempt whose dot it lacks is void.
+        if pending.into_iter().any(|dot| self.store.clock(keyspace, vnode).contains(dot)) {
+            lookup.record(me, Report::Open);
+        }
+        lookup.into_verdict()
     }
 
     /// The answer to a command that must not run again.
@@ -159,21 +182,15 @@ impl Draft<'_, '_> {
         job: &Job,
         transaction: &Transaction,
     ) -> Option<Result<TransactionOutcome, RequestError>> {
-        let ((keyspace, vnode), mut may_be_applied) = (job.permit.place, false);
-        for earlier in self.earlier(job, transaction) {
-            match earlier {
-                Earlier::Replied(outcome) => return Some(Ok(outcome)),
-                Earlier::Unanswered => may_be_applied = true,
-                Earlier::Pending(dot) => {
-                    may_be_applied |= self.store.clock(keyspace, vnode).contains(dot)
-                }
-            }
-        }
         // The evaluator answers a client's retry if this replica has the first attempt's deltas.
         let is_known_here =
             || self.voter.report(command_of(&job.table, transaction)).earlier.is_some();
-        (may_be_applied && (job.is_retry() || !is_known_here()))
-            .then(|| Err(reply_lost(transaction.consistency)))
+        match self.verdict(job, transaction) {
+            Verdict::New => None,
+            Verdict::Repeated(outcome) => Some(Ok(Arc::unwrap_or_clone(outcome))),
+            Verdict::Unknown if !job.is_retry() && is_known_here() => None,
+            Verdict::Unknown => Some(Err(reply_lost(transaction.consistency))),
+        }
     }
 
     /// Whether a replicated hold is in the way. `part` is the footprint of a part to be staged.
@@ -270,6 +287,7 @@ impl Draft<'_, '_> {
             self.groups.push(PendingGroup {
                 writes: writes.clone(),
                 write_id: *write_id,
+                table: None,
                 key,
                 reply: None,
             });

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use meridian_coordinator::WritePlan;
-use meridian_coordinator::leadership::{Earlier, SlotHold, Submission, Term};
+use meridian_coordinator::dedup::{Holders, Lookup};
+use meridian_coordinator::leadership::{SlotHold, Submission, Term};
 use meridian_coordinator::stage::FinishRequest;
-use meridian_crdt::{Context, VnodeClock};
-use meridian_service::{KeyVersion, RequestError, Transaction};
+use meridian_crdt::{Context, Dot, VnodeClock};
+use meridian_service::{KeyVersion, RequestError, Transaction, TransactionOutcome};
 use meridian_types::{ConsistencyLevel, Epoch, Millis, TableId, VnodeId, WriteId};
 use tokio::sync::oneshot;
 
@@ -86,10 +87,28 @@ pub(crate) struct LeaderPermit {
     /// The clocks of the other replicas that answered.
     pub(super) clocks: Vec<Arc<VnodeClock>>,
     /// What they know of earlier attempts.
-    pub(super) earlier: Vec<Earlier>,
+    pub(super) earlier: EarlierAttempts,
+}
+
+/// What the voters have reported on a command.
+#[derive(Clone)]
+pub(super) struct EarlierAttempts {
+    pub(super) lookup: Lookup<Arc<TransactionOutcome>>,
+    /// The first dots of the attempts that they have only voted for.
+    pub(super) pending: Vec<Dot>,
+}
+
+impl EarlierAttempts {
+    pub(super) fn among(holders: Holders) -> Self {
+        Self { lookup: Lookup::new(holders), pending: Vec::new() }
+    }
 }
 
 impl LeaderPermit {
+    pub(crate) fn is_voted(&self) -> bool {
+        self.ordering == Ordering::Voted
+    }
+
     /// The epoch under which the store must admit the transaction's writes.
     pub(crate) const fn epoch(&self) -> Epoch {
         self.epoch

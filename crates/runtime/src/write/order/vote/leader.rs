@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::future::{Either, select};
 use meridian_base::boxed::pin_with;
+use meridian_coordinator::dedup::Holders;
 use meridian_coordinator::leadership::Electorate;
 use meridian_coordinator::{Cause, Failure, WritePlan};
 use meridian_crdt::VnodeClock;
@@ -14,7 +15,8 @@ use meridian_types::{Epoch, ReadClass};
 use tokio::sync::oneshot;
 
 use super::job::{
-    Job, LeaderPermit, Ordered, Ordering, Turn, Verdict, Work, is_ordered, undecided, unreplicated,
+    EarlierAttempts, Job, LeaderPermit, Ordered, Ordering, Turn, Verdict, Work, is_ordered,
+    undecided, unreplicated,
 };
 use super::prober::Prober;
 use super::sequencer::Sequencer;
@@ -213,7 +215,7 @@ impl Leadership {
             ordering,
             term: None,
             clocks: Vec::new(),
-            earlier: Vec::new(),
+            earlier: EarlierAttempts::among(Holders::any_of([])),
         })
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use meridian_coordinator::dedup::{Holders, Report};
 use meridian_coordinator::leadership::{
     Earlier, Electorate, Probe, ProbeReply, ProbeRound, Promise, Term,
 };
@@ -13,7 +14,7 @@ use meridian_types::{
     ConsistencyLevel, Epoch, Mutation, NodeId, ReadClass, RowKey, VnodeId, broken,
 };
 
-use super::job::{LeaderPermit, Ordering, Turn, command_of, refused};
+use super::job::{EarlierAttempts, LeaderPermit, Ordering, Turn, command_of, refused};
 use super::probing::Probing;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{ReadCoordinator, read_level};
@@ -82,14 +83,8 @@ impl Prober {
         let Some(is_elected) = self.elect(turn, (term, &electorate), &mut promises) else {
             return Ok(false);
         };
-        // A committed attempt is known to some member of any majority that has forgotten nothing.
-        let is_complete = turn.submission.and_then(|it| it.retry).is_none_or(|retry| {
-            let age = retry.age_ms + budget.spent_ms(self.env.now());
-            let recalls = |node| promises.iter().any(|(of, it)| *of == node && it.memory_ms > age);
-            retry.dc == self.env.dc() && electorate.is_majority(recalls)
-        });
-        permit.earlier = promises.into_iter().filter_map(|(_, promise)| promise.earlier).collect();
-        permit.earlier.extend((!is_complete).then_some(Earlier::Unanswered));
+        permit.earlier = self.earlier_attempts(budget, turn, electorate, promises);
+        let is_complete = !permit.earlier.lookup.needs_reports();
         if !(is_elected && is_complete || std::mem::replace(asks_all, true)) {
             return Ok(false);
         }
@@ -97,6 +92,41 @@ impl Prober {
             return Err(self.refusal(turn.level, "has no majority in its datacenter"));
         }
         Ok(true)
+    }
+
+    /// A majority has voted for a committed attempt. Only a retry, or a command whose ID a client
+    /// chose, can have one.
+    fn earlier_attempts(
+        &self,
+        budget: &Budget,
+        turn: &Turn<'_>,
+        electorate: Electorate,
+        promises: Vec<(NodeId, Promise)>,
+    ) -> EarlierAttempts {
+        let retry = turn.submission.and_then(|it| it.retry);
+        let may_repeat =
+            turn.transaction.and_then(|it| it.write_id).is_some_and(|it| !it.is_internal());
+        let mut attempts = EarlierAttempts::among(match retry.is_some() || may_repeat {
+            true => Holders::Majority(electorate),
+            false => Holders::any_of([]),
+        });
+        if retry.is_some_and(|it| it.dc != self.env.dc()) {
+            attempts.lookup.record(self.env.id(), Report::Open);
+        }
+        let age_ms = retry.map_or(0, |it| it.age_ms + budget.spent_ms(self.env.now()));
+        for (node, Promise { earlier, memory_ms, .. }) in promises {
+            let report = match earlier {
+                Some(Earlier::Replied(outcome)) => Report::Stored(Arc::new(outcome)),
+                Some(Earlier::Unanswered) => Report::Open,
+                Some(Earlier::Pending(dot)) => {
+                    attempts.pending.push(dot);
+                    Report::absent(memory_ms, age_ms)
+                }
+                None => Report::absent(memory_ms, age_ms),
+            };
+            attempts.lookup.record(node, report);
+        }
+        attempts
     }
 
     /// Adds this replica's promise, and returns whether it leads; `None` if its term has ended.

@@ -167,8 +167,16 @@ impl LeaderRouter {
             })
             .filter_map(|node| Some(Actor { node, incarnation: self.rpc.incarnation_of(node)? }))
             .collect();
-        let counts = |node| is_own && node == minter || witnesses.iter().any(|it| it.node == node);
-        let suffice = electorate.is_majority(counts) && !electorate.is_majority(|it| it == minter);
+        let suffice = match is_own {
+            // A link can be down while its node counts as alive. The write must then fail, because
+            // it would be stored unchecked. Only QUORUM can succeed without a local majority.
+            true => {
+                level != ConsistencyLevel::Quorum
+                    || electorate.is_majority(|node| self.cluster.is_alive(node))
+            }
+            false => electorate.is_majority(|node| witnesses.iter().any(|it| it.node == node)),
+        };
+        let suffice = suffice && !electorate.is_majority(|it| it == minter);
         suffice.then(|| WriteAttempt { coordinator, minter, sent: self.next_sent(), witnesses })
     }
 
