@@ -6,8 +6,9 @@
 
 use std::sync::Arc;
 
+use meridian_command::Transaction;
 use meridian_crdt::{Context, Delta, VnodeClock};
-use meridian_service::{Transaction, TransactionOutcome};
+use meridian_service::TransactionOutcome;
 use meridian_types::{BatchId, ConsistencyLevel, KeyspaceId, NodeId, RowKey, VnodeId, WriteId};
 
 use crate::leadership::DotRange;

@@ -12,7 +12,7 @@ use meridian_crdt::typed::{
 };
 use meridian_crdt::{Delta, DotSet};
 use meridian_service::{
-    Change, ChangeOutcome, Only, Outcome, Program, Put, PutOutcome, Request, Results, Shows, Step,
+    Change, ChangeOutcome, Only, Outcome, Put, PutOutcome, Request, Results, Shows, Step,
     StepOutcome,
 };
 use meridian_types::{Limits, Millis, RowName};
@@ -25,16 +25,15 @@ use crate::{Settings, Snapshot, new_deadline};
 pub fn write_one_row<S: Snapshot>(
     snapshot: &mut S,
     settings: &Settings<'_>,
-    program: &Program,
+    requests: &[Request],
 ) -> Option<(Results, Vec<Write<S::Key>>)> {
-    let Program::Requests(requests) = program else { return None };
     if settings.read_only || settings.is_unconfirmed || settings.format == Format::Release {
         return None;
     }
     let expiry = &Expiry::without_head(settings.now);
     let mut writer =
         RowWriter { snapshot, settings, expiry, kind: None, done: StepOutcome::default() };
-    let (outcome, writes) = match &requests[..] {
+    let (outcome, writes) = match requests {
         [Request::Put(put)] if put.table == *settings.table => writer.put(put),
         [Request::Change(change)] if change.table == *settings.table => writer.change(change),
         _ => None,

@@ -6,10 +6,9 @@ use meridian_service::account::Account;
 use meridian_service::bounded::{BoundedOperation, BoundedOutcome};
 use meridian_service::items::{ItemAccess, ItemOperation, ItemOutcome};
 use meridian_service::{
-    BatchOutcome, Change, ChangeOutcome, Expiry, GetOutcome, Interpreter, KeyOutcome, KeyPart,
-    ListCommand, ListOutcome, Outcome, Program, PutOutcome, ReadKey, ReadValue, Request,
-    RequestError, Results, Shows, Slot, Step, StreamAccess, StreamRows, Touch, TouchOutcome,
-    WriteCondition,
+    BatchOutcome, Change, ChangeOutcome, Expiry, GetOutcome, KeyOutcome, KeyPart, ListCommand,
+    ListOutcome, Outcome, PutOutcome, ReadKey, ReadValue, Request, RequestError, Results, Shows,
+    Slot, Step, StreamAccess, StreamRows, Touch, TouchOutcome, WriteCondition,
 };
 use meridian_types::{Limits, Millis, TableName};
 
@@ -96,34 +95,39 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
         self.account = account;
     }
 
-    /// Runs a program. [`Program::Commands`] needs an interpreter.
+    /// Runs a program of requests.
     ///
     /// # Errors
     /// The program did not finish. Drop the evaluation without calling [`Self::finish`].
-    pub fn run_program(
+    pub fn run_requests(&mut self, requests: &[Request]) -> Result<Results, Stop> {
+        let mut outcomes = Vec::with_capacity(requests.len());
+        for request in requests {
+            outcomes.push(self.request(request)?);
+        }
+        Ok(Results::Outcomes(outcomes))
+    }
+
+    /// Runs a program of one list command.
+    ///
+    /// # Errors
+    /// As [`Self::run_requests`].
+    pub fn run_list(&mut self, command: &ListCommand) -> Result<Results, Stop> {
+        self.list_command(command).map(Results::List)
+    }
+
+    /// Runs a program that gets the table's name, works on a [`Slot`] and encodes its own reply.
+    ///
+    /// # Errors
+    /// As [`Self::run_requests`].
+    pub fn run_on_slot(
         &mut self,
-        program: &Program,
-        interpreter: Option<&dyn Interpreter>,
+        program: impl FnOnce(&TableName, &mut dyn Slot) -> Result<Bytes, RequestError>,
     ) -> Result<Results, Stop> {
-        match program {
-            Program::Requests(requests) => {
-                let mut outcomes = Vec::with_capacity(requests.len());
-                for request in requests {
-                    outcomes.push(self.request(request)?);
-                }
-                Ok(Results::Outcomes(outcomes))
-            }
-            Program::List(command) => self.list_command(command).map(Results::List),
-            Program::Commands(commands) => {
-                // A node installs its interpreter while it starts. Another replica can lead.
-                let interpreter = interpreter.ok_or(Stop::Aborted(RequestError::Stopping))?;
-                self.first_delta = self.overlay.deltas();
-                let replies = interpreter.run(self.overlay.settings.table, commands, self);
-                match self.abort.take() {
-                    Some(stop) => Err(stop),
-                    None => replies.map(Results::Replies).map_err(Stop::Aborted),
-                }
-            }
+        self.first_delta = self.overlay.deltas();
+        let replies = program(self.overlay.settings.table, self);
+        match self.abort.take() {
+            Some(stop) => Err(stop),
+            None => replies.map(Results::Replies).map_err(Stop::Aborted),
         }
     }
 

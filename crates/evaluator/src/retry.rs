@@ -9,8 +9,8 @@ use bytes::Bytes;
 use meridian_crdt::typed::{Element, Kind, Operation};
 use meridian_crdt::{Context, Delta, Row};
 use meridian_service::{
-    Change, ChangeOutcome, KeyElement, Only, Outcome, Program, Put, PutOutcome, Request, Results,
-    Shows, Step, StepOutcome, TouchOutcome,
+    Change, ChangeOutcome, KeyElement, Only, Outcome, Put, PutOutcome, Request, Results, Shows,
+    Step, StepOutcome, TouchOutcome,
 };
 use meridian_types::{Hlc, RowKey, RowName};
 
@@ -21,11 +21,10 @@ const OUTCOME_BYTES: usize = 96;
 
 /// Derives the reply of a program from the deltas that it wrote, if they determine it.
 #[must_use]
-pub fn replay(program: &Program, group: &[(RowKey, Delta)]) -> Option<Results> {
-    let Program::Requests(requests) = program else { return None };
+pub fn replay(requests: &[Request], group: &[(RowKey, Delta)]) -> Option<Results> {
     let stamp = group.iter().map(|(_, delta)| delta.entry.stamp).max()?;
     let put = |existed| Outcome::Put(PutOutcome { applied: true, existed, context: None, stamp });
-    let outcome = match &requests[..] {
+    let outcome = match requests {
         // A delete writes only if the key exists.
         [Request::Put(Put { item, .. })] => put(item.value.is_none().then_some(true)),
         [Request::Delete(_)] => put(Some(true)),

@@ -41,9 +41,6 @@ pub struct Transaction {
     pub with_versions: bool,
     /// The tokens of the session that the transaction belongs to; see [`crate::InSession`].
     pub session: Option<Vec<Bytes>>,
-    /// Each node sets it, because the program may run outside its request's task.
-    #[doc(hidden)]
-    pub account: Option<Account>,
 }
 
 impl Transaction {
@@ -65,7 +62,6 @@ impl Transaction {
             read_only: false,
             with_versions: false,
             session: None,
-            account: None,
         }
     }
 

@@ -2,7 +2,8 @@
 //! rest of the house works with.
 //!
 //! [`v1`] is generated; [`client`] converts what clients and nodes say to each other, [`replica`]
-//! what nodes say among themselves. `link.proto` needs no conversion, as links carry opaque bytes;
+//! what nodes say among themselves, and [`command`] the programs of transactions.
+//! `link.proto` needs no conversion, as links carry opaque bytes;
 //! [`link`] has its one message that is not generated. [`why`] says why a call came to nothing.
 //! The client messages are re-exported from `meridian-client-wire`.
 //!
@@ -16,6 +17,7 @@
 //!   panic.
 #![deny(missing_docs)]
 
+pub mod command;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod link;

@@ -12,7 +12,7 @@ use meridian_service::RequestError;
 use meridian_types::Millis;
 
 use super::request::invalid;
-use crate::{SortKey, SortKeyPart, v1};
+use crate::{SortKey, SortKeyPart};
 
 /// 1973 in Unix milliseconds. A smaller integer is more likely a count, or seconds.
 const EARLIEST_TIME: i64 = 100_000_000_000;
@@ -30,19 +30,18 @@ const QUOTED_BYTES: usize = 64;
 /// two bounds differ in type, only an item whose value lies outside the range is refused.
 ///
 /// # Errors
-/// A bound has the wrong type, the range is invalid, or `ends` fails.
+/// A bound has the wrong type, or `ends` fails.
 pub fn check_delete(
-    message: &v1::SortKeyRange,
+    range: &SortRange,
+    [start, end]: [&Bytes; 2],
     now: Millis,
     ends: &mut dyn FnMut(SortRange) -> Result<Vec<Bytes>, RequestError>,
 ) -> Result<(), RequestError> {
-    let range = super::items::range(message.clone())?;
-    let (start, end) = (&message.typed_start, &message.typed_end);
     for (bound, other, side) in [(start, end, Side::Start), (end, start, Side::End)] {
         for part in BoundPart::all_of(bound) {
             let mut keys = Vec::new();
             for span in part.other_types() {
-                keys.extend(ends(span.within(&range))?);
+                keys.extend(ends(span.within(range))?);
             }
             for key in keys {
                 let Some(mismatch) = part.misplaced(&key, side, now) else { continue };

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_command::Transaction;
 use meridian_crdt::{Context, Delta, Dot, LiveEntry, VnodeClock};
-use meridian_service::{Transaction, TransactionOutcome};
+use meridian_service::TransactionOutcome;
 use meridian_types::{
     ConsistencyLevel, Epoch, KeyspaceId, ReadClass, RowKey, TableId, VnodeId, WriteId,
 };

@@ -6,7 +6,7 @@ use meridian_crdt::typed::bounded::{Counter, POSITION, Refusal};
 use meridian_crdt::{Actor, Dot};
 use meridian_evaluator::Stop;
 use meridian_service::bounded::{BoundedOperation, BoundedOutcome};
-use meridian_service::{KeyPart, ListCommand, ListOperation, Program, Slot};
+use meridian_service::{KeyPart, ListCommand, ListOperation, Slot};
 use meridian_types::{DcId, Incarnation, Millis, NodeId};
 
 use crate::replica::{Cost, Group, Replica};
@@ -62,9 +62,8 @@ impl World {
 
     fn restore(&mut self, at: usize, value: i64) {
         let elements = vec![(POSITION, Counter::detached(value, 0).unwrap().to_bytes())];
-        let program =
-            Program::List(ListCommand::new(key("k"), ListOperation::Restore { elements }));
-        self.send(at, self.replicas[at].transact(|it| it.run_program(&program, None)).unwrap());
+        let command = ListCommand::new(key("k"), ListOperation::Restore { elements });
+        self.send(at, self.replicas[at].transact(|it| it.run_list(&command)).unwrap());
     }
 
     fn pass(&self, millis: u64) {

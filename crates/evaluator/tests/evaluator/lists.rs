@@ -30,8 +30,8 @@ const fn pop(side: Side, count: u64) -> ListOperation {
 
 impl Replica {
     fn list(&self, operation: ListOperation) -> (ListOutcome, Group) {
-        let program = meridian_service::Program::List(ListCommand::new(key("l"), operation));
-        match self.transact(|evaluation| evaluation.run_program(&program, None)).unwrap() {
+        let command = ListCommand::new(key("l"), operation);
+        match self.transact(|evaluation| evaluation.run_list(&command)).unwrap() {
             (meridian_service::Results::List(outcome), group) => (outcome, group),
             other => panic!("{other:?}"),
         }

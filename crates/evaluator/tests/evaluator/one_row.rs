@@ -3,7 +3,7 @@
 use meridian_base::random::SplitMix64;
 use meridian_crdt::typed::{Format, Operation};
 use meridian_evaluator::{Evaluation, Settings, write_one_row};
-use meridian_service::{Change, Expiry, Program, Put, PutItem, Request, Shows};
+use meridian_service::{Change, Expiry, Put, PutItem, Request, Shows};
 use meridian_types::{Millis, RowKey};
 
 use crate::model::random_step;
@@ -44,15 +44,14 @@ fn the_short_way_gives_the_same_replies_and_deltas() {
     for round in 0..6_000 {
         let (at, now, number) = (random.index(2), START.plus(10 * round as u64), round / 20);
         let request = random_write(random, (&number.to_string(), number % 4), now);
-        let (program, mut settings) =
-            (Program::Requests(vec![request.clone()]), Settings::new(&name, now));
+        let (program, mut settings) = ([request.clone()], Settings::new(&name, now));
         (settings.format, settings.default_expiry) =
             (Format::InLane(random.below(2)), Some(now.plus(25)));
         replicas[at].now.set(now);
         replicas[at].with_source(|source| {
             let Some(done) = write_one_row(source, &settings, &program) else { return };
             let mut evaluation = Evaluation::new(source, settings);
-            let expected = (evaluation.run_program(&program, None).unwrap(), evaluation.finish());
+            let expected = (evaluation.run_requests(&program).unwrap(), evaluation.finish());
             assert_eq!(format!("{done:?}"), format!("{expected:?}"), "round {round}: {request:?}");
             short += 1;
         });

@@ -5,8 +5,8 @@ use meridian_crdt::typed::Operation::{Add, Clear, Insert, Score, Set};
 use meridian_crdt::typed::{Kind, Span};
 use meridian_evaluator::{MAX_GROUP_BYTES, replay};
 use meridian_service::{
-    Change, End, Get, Interpreter, KeyPart, Mistyped, Only, Outcome, Program, Request,
-    RequestError, Results, Shows, Slot, Step,
+    Change, End, Get, Interpreter, KeyPart, Mistyped, Only, Outcome, Request, RequestError,
+    Results, Shows, Slot, Step,
 };
 use meridian_types::{KeyError, TableName};
 
@@ -27,8 +27,10 @@ impl Interpreter for Exec {
 }
 
 fn exec(replica: &Replica, requests: Vec<Request>) -> Result<(Results, Group), RequestError> {
-    let (program, interpreter) = (Program::Commands(Bytes::new()), Exec(requests));
-    replica.transact(|evaluation| evaluation.run_program(&program, Some(&interpreter)))
+    let interpreter = Exec(requests);
+    replica.transact(|evaluation| {
+        evaluation.run_on_slot(|table, slot| interpreter.run(table, &Bytes::new(), slot))
+    })
 }
 
 #[test]
@@ -59,8 +61,8 @@ fn a_failed_command_is_rolled_back_and_the_others_stay() {
 #[test]
 fn a_list_of_requests_fails_as_a_whole() {
     let replica = Replica::new(1);
-    let program = Program::Requests(vec![change("k", [Add(1)]), change("k", [Insert("a".into())])]);
-    let refused = replica.transact(|evaluation| evaluation.run_program(&program, None));
+    let program = [change("k", [Add(1)]), change("k", [Insert("a".into())])];
+    let refused = replica.transact(|evaluation| evaluation.run_requests(&program));
     assert_eq!(refused.unwrap_err(), Mistyped::OtherKind.into());
     assert!(texts(&replica.one(&get("k")).unwrap()).is_empty());
 }
@@ -97,8 +99,7 @@ fn pops_and_ranks_see_pending_writes_and_an_abort_restores_the_index() {
         select("z", Span::All, 10),
     ];
     let aborted = [&program[..], &[change("z", [Add(1)])]].concat();
-    let aborted = Program::Requests(aborted);
-    replica.transact(|evaluation| evaluation.run_program(&aborted, None)).unwrap_err();
+    replica.transact(|evaluation| evaluation.run_requests(&aborted)).unwrap_err();
     assert_eq!(texts(&replica.one(&select("z", Span::All, 10)).unwrap()), ["b", "c"]);
 
     let (outcomes, _) = replica.run(&program);
@@ -122,7 +123,7 @@ fn the_reply_to_a_retry_is_derived_only_if_the_deltas_determine_it() {
     let replica = Replica::new(1);
     let replayed = |request: Request| {
         let (_, group) = replica.run(std::slice::from_ref(&request));
-        match replay(&Program::Requests(vec![request]), &group)? {
+        match replay(&[request], &group)? {
             Results::Outcomes(mut outcomes) => outcomes.pop(),
             _ => unreachable!("the program is a list of requests"),
         }

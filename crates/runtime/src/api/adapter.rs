@@ -1,18 +1,18 @@
 //! Turns the released requests and transactions into batches of commands, and replies into outcomes.
 
 use bytes::Bytes;
+use meridian_command::{Program, Transaction};
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_crdt::typed::{Element, Kind};
 use meridian_service::{
     BatchOutcome, CallContext, DataCall, DataReply, InSession, KeyElement, KeyOutcome, KeyPart,
-    MultiGet, Outcome, Program, PutOutcome, ReadValue, Request, RequestError, Results, Reviser,
-    SessionOutcome, Transaction, TransactionOutcome,
+    MultiGet, Outcome, PutOutcome, ReadValue, Request, RequestError, Results, Reviser,
+    SessionOutcome, TransactionOutcome,
 };
 use meridian_types::ConsistencyLevel;
 
 use crate::command::{Action, Command, Reply, ValueCommand, ValueReply};
 use crate::net::operation_failed;
-use crate::replica::{data_program, is_on_items};
 use crate::write::{
     Batch, Mode, Origin, Replies, RequestPath, is_serial_assignment, only_command, refused,
     scope_of,
@@ -99,7 +99,7 @@ pub(crate) async fn transact(
     // A coordinator submits a serial write as a transaction.
     let is_serial = origin.submission.is_some()
         && scope_of(transaction.consistency).is_some()
-        && !is_on_items(&transaction.program);
+        && !transaction.program.is_on_items();
     let write = if is_serial { only_command(&transaction)? } else { None };
     let outcome = write.as_ref().map(|write| write.action.outcome());
     batch.commands.push(write.map_or(Command::Program(transaction), Command::Value));
@@ -115,21 +115,24 @@ pub(crate) async fn transact(
     Ok(TransactionOutcome { session: replies.session, ..outcome })
 }
 
-/// Serves a data operation on one key as a transaction.
-pub(crate) async fn transact_data(
+/// The transaction that runs a data operation on one key.
+pub(super) fn transaction_of(call: DataCall, key: Bytes, program: Program) -> Transaction {
+    let DataCall { table, writes, consistency, write_id, session, .. } = call;
+    let transaction = Transaction::new(table, vec![key], program, consistency);
+    Transaction { read_only: !writes, write_id, session, ..transaction }
+}
+
+/// Serves a result of [`transaction_of`].
+pub(super) async fn transact_data(
     path: &RequestPath,
     context: CallContext,
-    call: DataCall,
-    key: Bytes,
+    transaction: Transaction,
 ) -> Result<DataReply, RequestError> {
-    let program = data_program(call.operation, &call.request);
-    let mut transaction = Transaction::new(call.table, vec![key], program, call.consistency);
-    transaction.read_only = !call.writes;
-    (transaction.write_id, transaction.session) = (call.write_id, call.session);
+    let writes = !transaction.read_only;
     let outcome = transact(path, context, transaction, Origin::CLIENT).await?;
     match outcome.results {
         Some(Results::Replies(response)) => Ok(DataReply { response, session: outcome.session }),
-        _ => Err(operation_failed("the leading replica sent no reply".to_owned(), call.writes)),
+        _ => Err(operation_failed("the leading replica sent no reply".to_owned(), writes)),
     }
 }
 

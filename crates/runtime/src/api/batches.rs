@@ -7,12 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_command::steps::Step;
+use meridian_command::{Program, Transaction};
 use meridian_service::{
-    CallContext, DataCall, DataReply, RequestError, Results, Reviser, Transacting, Transaction,
+    CallContext, DataCall, DataReply, RequestError, Results, Reviser, Transacting,
     TransactionOutcome,
 };
 use meridian_store::Store;
 use meridian_wire::client::{DataOperation, batches};
+use meridian_wire::command::step_of;
 use meridian_wire::v1::batch_step::Action;
 use meridian_wire::v1::{
     AddBoundedRequest, BatchPartReply, BatchStep, BoundedRefusal, CommitBatchRequest,
@@ -26,7 +29,6 @@ use crate::cluster::ClusterView;
 use crate::command::{Command, ValueCommand};
 use crate::env::Env;
 use crate::net::operation_failed;
-use crate::replica::batch_program;
 use crate::write::{Batch, Folder, Mode, Origin, RequestPath, scope_of};
 
 /// Runs atomic batches over keys, items and bounded counters.
@@ -55,7 +57,7 @@ impl Reviser for Veto {
     fn revise(
         &self,
         outcomes: Vec<TransactionOutcome>,
-    ) -> Transacting<'_, Option<Vec<Transaction>>> {
+    ) -> Transacting<'_, Option<Vec<meridian_service::Transaction>>> {
         let decode = |outcome: TransactionOutcome| match outcome.results? {
             Results::Replies(reply) => BatchPartReply::decode(reply).ok(),
             _ => None,
@@ -106,7 +108,7 @@ impl MixedBatches {
     fn divide(&self, call: &DataCall, steps: &[BatchStep]) -> Result<Divided, RequestError> {
         let invalid = |why| RequestError::InvalidArgument { what: "steps", why };
         let (mut divided, mut keys) = (Divided::default(), BTreeSet::new());
-        let mut parts: BTreeMap<_, (Vec<u32>, Vec<BatchStep>)> = BTreeMap::new();
+        let mut parts: BTreeMap<_, (Vec<u32>, Vec<Step>)> = BTreeMap::new();
         for (position, step) in (0..).zip(steps) {
             let (name, keyspace) = (batches::table_of(step)?, call.table.keyspace());
             let (table, is_item) =
@@ -123,16 +125,16 @@ impl MixedBatches {
             }
             if is_item || table.is_typed() {
                 let part = parts.entry((name, self.store.vnode_of(&step.key), is_item));
-                part.or_default().extend([(position, step.clone())]);
+                part.or_default().extend([(position, step_of(step.clone()))]);
             } else {
-                let mut item = batches::key_write(step.clone(), self.env.wall())?;
+                let mut item = step_of(step.clone()).key_write(self.env.wall())?;
                 item.write_id = call.write_id;
                 divided.rows.push(ValueCommand::from_item(name, item, call.consistency));
             }
         }
         for ((table, _, on_items), (positions, steps)) in parts {
             let keys: BTreeSet<Bytes> = steps.iter().map(|step| step.key.clone()).collect();
-            let program = batch_program(steps, on_items);
+            let program = Program::Steps { steps: steps.into(), on_items };
             let mut part = Transaction::new(table, Vec::from_iter(keys), program, call.consistency);
             part.write_id = call.write_id;
             divided.parts.push((part, positions));

@@ -3,13 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_command::items::Read;
+use meridian_command::{Program, Transaction};
 use meridian_service::{CallContext, DataCall, DataReply, RequestError};
 use meridian_types::ConsistencyLevel;
 use meridian_wire::client::DataOperation;
+use meridian_wire::command::{read_of, write_of};
 use meridian_wire::v1::{ReadItemsRequest, WriteItemsRequest};
 use prost::Message;
 
-use super::adapter::transact_data;
+use super::adapter::{transact_data, transaction_of};
 use crate::cluster::ClusterView;
 use crate::env::Env;
 use crate::load::Budget;
@@ -37,36 +40,25 @@ impl Items {
     pub(crate) async fn write(
         &self,
         context: CallContext,
-        mut call: DataCall,
+        call: DataCall,
     ) -> Result<DataReply, RequestError> {
-        let WriteItemsRequest { partition, .. } =
+        let WriteItemsRequest { partition, writes, .. } =
             WriteItemsRequest::decode_request(call.request.clone())?;
-        let Some(quorum) = quorum_below(&call).filter(|_| call.session.is_some()) else {
-            return transact_data(&self.path, context, call, partition).await;
+        let writes = writes.into_iter().map(write_of).collect();
+        let program =
+            Program::WriteItems { partition: partition.clone(), writes, is_restore: false };
+        let mut write = transaction_of(call, partition.clone(), program);
+        let Some(quorum) = quorum_below(&write).filter(|_| write.session.is_some()) else {
+            return transact_data(&self.path, context, write).await;
         };
         // Paxos knows no sessions, so quorum reads surround it, as they do for a key.
-        let (budget, level) = (Budget::new(&context, self.env.now()), call.consistency);
-        let mut read = ReadItemsRequest::default();
-        (read.partition, read.sort_keys) = (partition.clone(), vec![Bytes::new()]);
-        let read = DataCall {
-            operation: ReadItemsRequest::NAME,
-            request: read.encode_to_vec().into(),
-            table: call.table.clone(),
-            writes: false,
-            consistency: quorum,
-            write_id: None,
-            session: call.session.take(),
-        };
-        let run = |call| {
-            Box::pin(transact_data(
-                &self.path,
-                budget.left(self.env.now()),
-                call,
-                partition.clone(),
-            ))
-        };
+        let (budget, level) = (Budget::new(&context, self.env.now()), write.consistency);
+        let program = Program::ReadItems(Arc::new(Read::one(partition.clone(), Bytes::new())));
+        let mut read = Transaction::new(write.table.clone(), vec![partition], program, quorum);
+        (read.read_only, read.session) = (true, write.session.take());
+        let run = |it| Box::pin(transact_data(&self.path, budget.left(self.env.now()), it));
         run(read.clone()).await?;
-        let reply = run(call).await?;
+        let reply = run(write).await?;
         let session = run(read).await.map_err(|error| undecided(level, error))?.session;
         Ok(DataReply { session, ..reply })
     }
@@ -74,20 +66,20 @@ impl Items {
     pub(crate) async fn read(
         &self,
         mut context: CallContext,
-        mut call: DataCall,
+        call: DataCall,
     ) -> Result<DataReply, RequestError> {
         let table = self.cluster.known_table(&call.table)?;
-        let ReadItemsRequest { partition, range, .. } =
-            ReadItemsRequest::decode_request(call.request.clone())?;
-        if let Some(quorum) = quorum_below(&call) {
+        let read = read_of(ReadItemsRequest::decode_request(call.request.clone())?);
+        let (partition, is_range) = (read.partition.clone(), read.range.equals.is_none());
+        let mut read = transaction_of(call, partition.clone(), Program::ReadItems(Arc::new(read)));
+        if let Some(quorum) = quorum_below(&read) {
             // This only brings the partition's last decision to a quorum.
-            let (budget, barrier) =
-                (Budget::new(&context, self.env.now()), DataCall { session: None, ..call.clone() });
-            Box::pin(transact_data(&self.path, context, barrier, partition.clone())).await?;
-            (context, call.consistency) = (budget.left(self.env.now()), quorum);
+            let budget = Budget::new(&context, self.env.now());
+            let barrier = Transaction { session: None, ..read.clone() };
+            Box::pin(transact_data(&self.path, context, barrier)).await?;
+            (context, read.consistency) = (budget.left(self.env.now()), quorum);
         }
-        let is_range = range.is_none_or(|it| it.equals.is_none());
-        let mut reply = transact_data(&self.path, context, call, partition.clone()).await?;
+        let mut reply = transact_data(&self.path, context, read).await?;
         // A merge function may take long, so it runs here and not under the vnode lock.
         if table.def.options.merge.is_some() {
             let mut page = ReadItemsRequest::decode_response(reply.response)?;
@@ -100,7 +92,7 @@ impl Items {
     }
 }
 
-/// The level at which a serial call reads and writes its rows.
-fn quorum_below(call: &DataCall) -> Option<ConsistencyLevel> {
-    scope_of(call.consistency).map(quorum_of)
+/// The level at which a serial transaction reads and writes its rows.
+fn quorum_below(transaction: &Transaction) -> Option<ConsistencyLevel> {
+    scope_of(transaction.consistency).map(quorum_of)
 }

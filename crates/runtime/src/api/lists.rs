@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
+use meridian_command::{Program, Transaction};
 use meridian_crdt::typed::list::Side;
 use meridian_service::{
-    CallContext, ListCommand, ListOperation, ListOutcome, Program, RequestError, Results,
-    Transaction, TransactionOutcome,
+    CallContext, ListCommand, ListOperation, ListOutcome, RequestError, Results, TransactionOutcome,
 };
 use meridian_store::Store;
 use tokio::sync::Mutex;
@@ -65,7 +65,8 @@ impl ListMoves {
         }
         let (level, now) = (request.consistency, self.env.now());
         let part = |command: ListCommand| {
-            let mut part = command.into_transaction(request.table.clone(), level);
+            let mut part =
+                Transaction::from(command.into_transaction(request.table.clone(), level));
             part.session.clone_from(&request.session);
             part
         };

@@ -3,16 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use meridian_command::{Program, Transaction, items};
 use meridian_crdt::typed::items::{MAX_SORT_KEY_BYTES, Position};
-use meridian_service::{Expiry, RequestError, Transaction};
+use meridian_service::{Expiry, RequestError};
 use meridian_wire::records::Record;
-use meridian_wire::v1::item_write::Action;
-use meridian_wire::v1::{ItemWrite, WriteItemsRequest};
-use prost::Message;
 
 use super::import::{Import, run_all};
 use super::import_typed::GROUP_BYTES;
-use crate::replica::{RESTORE_ITEMS, data_program};
 
 /// `None` unless the record is a valid item, of either policy.
 pub(super) fn sort_key_of(Record { subkey, .. }: &Record) -> Option<Bytes> {
@@ -33,22 +30,20 @@ impl Import<'_> {
     /// Writes one batch after the other, because siblings are listed oldest first.
     async fn write_partition(&self, mut left: &[&Record]) -> Result<(), RequestError> {
         while let Some(first) = left.first() {
-            let (mut request, mut bytes) = (WriteItemsRequest::default(), 0);
-            request.partition = first.key.clone();
+            let (partition, mut writes, mut bytes) = (first.key.clone(), Vec::new(), 0);
             for record in left.iter().take(self.max_steps()) {
                 bytes += record.key.len() + record.subkey.len() + record.value.len();
-                if bytes > GROUP_BYTES && !request.writes.is_empty() {
+                if bytes > GROUP_BYTES && !writes.is_empty() {
                     break;
                 }
-                let mut write = ItemWrite::default();
-                write.sort_key = sort_key_of(record).unwrap_or_default();
-                write.action = Some(Action::Put(record.value.clone()));
-                write.expiry = Some(record.expires.map_or(Expiry::Never, Expiry::At).into());
-                request.writes.push(write);
+                let sort_key = sort_key_of(record).unwrap_or_default();
+                let expiry = record.expires.map_or(Expiry::Never, Expiry::At);
+                writes.push(items::Write::put(sort_key, record.value.clone(), expiry));
             }
-            let (batch, rest) = left.split_at(request.writes.len());
-            let program = data_program(RESTORE_ITEMS, &request.encode_to_vec());
-            let (table, keys) = (self.table.def.name.clone(), vec![request.partition]);
+            let (batch, rest) = left.split_at(writes.len());
+            let (table, keys) = (self.table.def.name.clone(), vec![partition.clone()]);
+            let program =
+                Program::WriteItems { partition, writes: writes.into(), is_restore: true };
             self.write_once(batch, Transaction::new(table, keys, program, self.level)).await?;
             left = rest;
         }

@@ -1,12 +1,13 @@
 //! Writes records on a replica of their keys, with one WAL batch and one message for each vnode.
 
 use bytes::Bytes;
+use meridian_command::{Program, Transaction};
 use meridian_coordinator::WritePlan;
 use meridian_coordinator::message::Refusal;
 use meridian_crdt::Delta;
 use meridian_crdt::typed::stream::{self, Section};
 use meridian_crdt::typed::{Subkey, Timeline, items};
-use meridian_service::{Effect, Mistyped, Program, RequestError, Transaction};
+use meridian_service::{Effect, Mistyped, RequestError};
 use meridian_store::{Commit, NewValue, StoreError};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, RowKey, RowName, VnodeId};
 use meridian_wire::records::{Record, TIMELINE};

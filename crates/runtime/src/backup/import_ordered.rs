@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_command::{Program, Transaction};
 use meridian_crdt::typed::stream::{
     Entry, HEADER, Header, Section, StreamRow, place_restored, subkey_at,
 };
 use meridian_crdt::typed::{Kind, Part, Rebuild, Subkey, Timeline, bounded};
 use meridian_crdt::{Delta, Dot, Row};
-use meridian_service::{
-    ListCommand, ListOperation, Program, RequestError, Transaction, TransactionOutcome,
-};
+use meridian_service::{ListCommand, ListOperation, RequestError, TransactionOutcome};
 use meridian_store::{SlotTransaction, SlotWrite};
 use meridian_types::{ConsistencyLevel, DcId, Epoch, Millis, RowKey, RowName, VnodeId};
 use meridian_wire::records::Record;
@@ -90,7 +89,8 @@ impl Import<'_> {
             }
             let restore = ListOperation::Restore { elements: vec![header.to_row()] };
             let command = ListCommand::new(records[0].key.clone(), restore);
-            let transaction = command.into_transaction(self.table.def.name.clone(), self.level);
+            let transaction =
+                command.into_transaction(self.table.def.name.clone(), self.level).into();
             match self.importer.path.run_program(&call, transaction, Origin::CLIENT).await {
                 Ok(_) | Err(RequestError::Mistyped(_)) => {}
                 Err(error) => return Err(unreplicated(self.level, &error)),

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use meridian_command::{Program, Transaction};
 use meridian_crdt::typed::stream::Section;
 use meridian_crdt::typed::{Element, Kind, Operation, Part, Registers, Subkey, bounded, items};
 use meridian_service::{
-    Change, Condition, Expiry, ListCommand, ListOperation, Only, Outcome, Program, Request,
-    RequestError, Results, Shows, Step, Transaction,
+    Change, Condition, Expiry, ListCommand, ListOperation, Only, Outcome, Request, RequestError,
+    Results, Shows, Step,
 };
 use meridian_types::{ConsistencyLevel, KeyError, Limits, VnodeId};
 use meridian_wire::records::Record;
@@ -222,7 +223,8 @@ impl Import<'_> {
             let restore = ListOperation::Restore { elements: elements.clone() };
             let mut command = ListCommand::new(records[0].key.clone(), restore);
             command.expiry = records[0].expires.map_or(Expiry::Never, Expiry::At);
-            let transaction = command.into_transaction(self.table.def.name.clone(), self.level);
+            let transaction =
+                command.into_transaction(self.table.def.name.clone(), self.level).into();
             self.write_once(records, transaction).await?;
         }
         Ok(())

@@ -10,6 +10,7 @@ mod released;
 mod resolve;
 
 pub(crate) use many::{KEYS_AT_ONCE, MAX_ANSWER_BYTES, MAX_ATOMIC_BYTES, read_in_order, run_steps};
-pub(crate) use model::{Action, Command, IndexQuery, Reply, ValueCommand, ValueReply};
-pub(crate) use released::unexpected_reply;
+pub(crate) use meridian_command::{Action, ValueCommand, ValueReply, unexpected_reply};
+pub(crate) use model::{Command, IndexQuery, Reply};
+pub(crate) use released::accept;
 pub(crate) use resolve::{Resolver, RowEdit, confirmed_context};

@@ -1,13 +1,13 @@
 //! Commands and replies: what every protocol's requests become inside a node.
 
 use bytes::Bytes;
+use meridian_command::{Program, Transaction, ValueCommand, ValueReply, unexpected_reply};
 use meridian_crdt::ContextToken;
 use meridian_service::{
-    Condition, Expiry, KeyOutcome, Program, ReadKey, ReadValue, Scan, ScanOutcome, Transaction,
-    TransactionOutcome,
+    KeyOutcome, Outcome, ReadKey, RequestError, Results, Scan, ScanOutcome, TransactionOutcome,
 };
 use meridian_store::IndexBound;
-use meridian_types::{ConsistencyLevel, Hlc, TableName, WriteId};
+use meridian_types::{ConsistencyLevel, TableName};
 use meridian_wire::v1::QueryIndexResponse;
 
 /// One read or write.
@@ -72,75 +72,6 @@ pub(crate) struct IndexQuery {
     pub(crate) with_context: bool,
 }
 
-/// What a [`ValueCommand`] does.
-#[derive(Clone, Debug)]
-pub(crate) enum Action {
-    Get,
-    Put { value: Bytes, expiry: Expiry },
-    Delete { reports_existed: bool },
-    Touch(Expiry),
-}
-
-impl Action {
-    /// A put, or a delete if there is no value.
-    pub(crate) fn write(value: Option<Bytes>, expiry: Expiry) -> Self {
-        value.map_or(Self::Delete { reports_existed: false }, |value| Self::Put { value, expiry })
-    }
-
-    pub(crate) const fn writes(&self) -> bool {
-        !matches!(self, Self::Get)
-    }
-
-    /// Whether the effect depends on the key's current deadline.
-    pub(crate) const fn reads_expiry(&self) -> bool {
-        matches!(self, Self::Touch(_) | Self::Put { expiry: Expiry::Keep, .. })
-    }
-}
-
-/// Reads or writes the value of one key.
-#[derive(Clone, Debug)]
-pub(crate) struct ValueCommand {
-    pub(crate) table: TableName,
-    pub(crate) key: Bytes,
-    pub(crate) level: ConsistencyLevel,
-    pub(crate) action: Action,
-    pub(crate) condition: Option<Condition>,
-    /// The client's sealed causal context.
-    pub(crate) context: Option<Bytes>,
-    /// Whether the reply has a causal context.
-    pub(crate) with_context: bool,
-    pub(crate) write_id: Option<WriteId>,
-}
-
-impl ValueCommand {
-    pub(crate) const fn new(
-        table: TableName,
-        key: Bytes,
-        level: ConsistencyLevel,
-        action: Action,
-    ) -> Self {
-        Self {
-            table,
-            key,
-            level,
-            action,
-            condition: None,
-            context: None,
-            with_context: false,
-            write_id: None,
-        }
-    }
-
-    pub(crate) const fn value(&self) -> Option<&Bytes> {
-        if let Action::Put { value, .. } = &self.action { Some(value) } else { None }
-    }
-
-    /// The size of the key and the value.
-    pub(crate) fn bytes(&self) -> usize {
-        self.key.len() + self.value().map_or(0, Bytes::len)
-    }
-}
-
 /// The reply to a [`Command`].
 #[derive(Debug)]
 pub(crate) enum Reply {
@@ -151,26 +82,24 @@ pub(crate) enum Reply {
     Matches(QueryIndexResponse),
 }
 
-/// The reply to a [`ValueCommand`].
-#[derive(Debug, Default)]
-pub(crate) struct ValueReply {
-    /// What a get has found.
-    pub(crate) values: Vec<ReadValue>,
-    /// Whether a write's condition held, or a touch changed the deadline.
-    pub(crate) applied: bool,
-    /// Whether the key had a value, if the write has read it.
-    pub(crate) existed: Option<bool>,
-    pub(crate) context: Option<Bytes>,
-    /// The timestamp of the write; zero if nothing was written.
-    pub(crate) stamp: Hlc,
-}
-
-impl ValueReply {
-    pub(crate) fn read(values: Vec<ReadValue>, context: Option<Bytes>) -> Self {
-        Self { values, context, ..Self::default() }
+impl Reply {
+    /// The reply to a value command, which may have run as a program.
+    pub(crate) fn into_value(self) -> Result<ValueReply, RequestError> {
+        match self {
+            Self::Value(reply) => Ok(reply),
+            other => other.into_only_outcome()?.try_into(),
+        }
     }
 
-    pub(crate) fn written(stamp: Hlc) -> Self {
-        Self { applied: true, stamp, ..Self::default() }
+    pub(crate) fn into_program(self) -> Result<TransactionOutcome, RequestError> {
+        if let Self::Program(outcome) = self { Ok(outcome) } else { Err(unexpected_reply()) }
+    }
+
+    /// The outcome of a program of one request.
+    pub(crate) fn into_only_outcome(self) -> Result<Outcome, RequestError> {
+        match self.into_program()?.results {
+            Some(Results::Outcomes(mut outcomes)) => outcomes.pop().ok_or_else(unexpected_reply),
+            _ => Err(unexpected_reply()),
+        }
     }
 }

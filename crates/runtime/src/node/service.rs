@@ -18,6 +18,7 @@ use meridian_wire::v1;
 use super::Node;
 use super::resume::{ResumingWaiter, ResumingWatch};
 use crate::api::{adapter, query_index};
+use crate::command::accept;
 use crate::env::{account, with_merge_report};
 use crate::load::{interruption, note_published, sequences_write};
 use crate::write::Origin;
@@ -37,6 +38,7 @@ async fn transact_all(
     parts: Vec<Transaction>,
     reviser: Option<&dyn Reviser>,
 ) -> Result<Vec<TransactionOutcome>, RequestError> {
+    let parts = parts.into_iter().map(accept).collect::<Result<_, _>>()?;
     let admitted = node.subsystems.admit(context).await?;
     let result =
         adapter::transact_all(&admitted.generation.path, admitted.context, parts, reviser).await;
@@ -142,6 +144,7 @@ impl Service for Node {
 
     fn transact(&self, context: CallContext, transaction: Transaction) -> Transacting<'_> {
         pin_with(|| async move {
+            let transaction = accept(transaction)?;
             let admitted = self.subsystems.admit(context).await?;
             let (node, call) = (admitted.generation, admitted.context);
             let result = match node.lists.across_slots(&transaction) {

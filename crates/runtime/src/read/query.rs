@@ -10,8 +10,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_command::{Program, Transaction, items};
 use meridian_crdt::typed::items::split_name;
-use meridian_service::{RequestError, Results, Transacting, Transaction};
+use meridian_service::{RequestError, Results, Transacting};
 use meridian_store::IndexRange;
 use meridian_types::{ConsistencyLevel, Millis, VnodeId};
 use meridian_wire::client::DataOperation;
@@ -28,7 +29,6 @@ use crate::command::{
 use crate::coordinate::{DivergedKeys, MaybeSession};
 use crate::env::account;
 use crate::load::Budget;
-use crate::replica::data_program;
 
 /// How often a page asks for candidates before it ends short.
 const MAX_ROUNDS: usize = 8;
@@ -206,11 +206,13 @@ impl Scans {
         query: &Query<'_>,
         name: &Bytes,
     ) -> Result<IndexMatch, RequestError> {
-        let (mut found, mut read) = (IndexMatch::default(), ReadItemsRequest::default());
+        let mut found = IndexMatch::default();
         let Some((key, sort_key)) = split_name(name) else { return Ok(found) };
-        (read.partition, read.sort_keys, read.with_context) =
-            (key.clone(), vec![sort_key], query.with_context);
-        let program = data_program(ReadItemsRequest::NAME, &read.encode_to_vec());
+        let read = items::Read {
+            with_context: query.with_context,
+            ..items::Read::one(key.clone(), sort_key)
+        };
+        let program = Program::ReadItems(Arc::new(read));
         let mut read =
             Transaction::new(table.def.name.clone(), vec![key.clone()], program, query.level);
         read.read_only = true;

@@ -39,11 +39,9 @@ use votes::UnappliedParts;
 pub(crate) use disk::{DiskReads, Prefetch};
 pub(crate) use edit::row_write;
 pub(crate) use evaluate::{
-    Attempt, Evaluated, Evaluator, Footprint, Hold, LocalRead, Observed, RESTORE_ITEMS,
-    ShareRequest, batch_program, data_program, earlier_reply, give_program,
-    has_settled_datacenters, held_unit, is_on_items, is_ordered, keys_of, merged_items,
-    merged_program, needs_receipt, open_item_context, reclaim_program, reply_lost, trial_of,
-    wanted_by, wanted_by_read, written_items,
+    Attempt, Evaluated, Evaluator, Footprint, Hold, LocalRead, Observed, ShareRequest,
+    earlier_reply, has_settled_datacenters, held_unit, is_ordered, keys_of, merged_items,
+    needs_receipt, open_item_context, reply_lost, trial_of, wanted_by, wanted_by_read,
 };
 pub(crate) use lattices::{is_lattice, is_lattice_function};
 pub(crate) use meridian_evaluator::edit::{Edit, Update, last_deadline};

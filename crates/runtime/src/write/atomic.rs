@@ -8,12 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
+use meridian_command::{Program, Transaction};
 use meridian_coordinator::batch::keepers;
 use meridian_coordinator::{BatchPlan, BatchWrite, WritePlan};
 use meridian_crdt::Context;
-use meridian_service::{
-    Effect, Outcome, Program, RequestError, Results, Reviser, Transaction, TransactionOutcome,
-};
+use meridian_service::{Effect, Outcome, RequestError, Results, Reviser, TransactionOutcome};
 use meridian_store::{LocalWrite, Store, WriteContext};
 use meridian_types::{
     BatchId, ConflictPolicy, ConsistencyLevel, Hlc, KeyspaceId, TableId, VnodeId, WriteId,
@@ -32,7 +31,7 @@ use super::sibling_caps::SiblingCaps;
 use crate::cache::L2;
 use crate::cluster::{ClusterView, TableRef};
 use crate::command::{
-    Command, KEYS_AT_ONCE, MAX_ATOMIC_BYTES, Reply, Resolver, ValueCommand, ValueReply,
+    Command, KEYS_AT_ONCE, MAX_ATOMIC_BYTES, Reply, Resolver, ValueCommand, ValueReply, accept,
     unexpected_reply,
 };
 use crate::coordinate::read_level;
@@ -245,10 +244,10 @@ impl AtomicBatches {
     fn replace(
         &self,
         parts: &mut BTreeMap<Rank, Part>,
-        revised: Vec<Transaction>,
+        revised: Vec<meridian_service::Transaction>,
     ) -> Result<(), RequestError> {
-        let mut revised =
-            self.sort(&Vec::from_iter(revised.into_iter().map(Command::Program)))?.parts;
+        let revised = revised.into_iter().map(|part| accept(part).map(Command::Program));
+        let mut revised = self.sort(&revised.collect::<Result<Vec<_>, _>>()?)?.parts;
         for (rank, part) in &mut revised {
             let earlier = parts.get(rank).and_then(|part| part.transaction.write_id);
             part.transaction.write_id = earlier.or_else(|| Some(self.env.fresh_write_id()));
@@ -274,7 +273,7 @@ impl AtomicBatches {
                         && let Program::Requests(requests) = &mut transaction.program
                     {
                         transaction.keys.push(command.key.clone());
-                        requests.push(command.clone().into_request());
+                        requests.push(command.clone().into());
                         positions.push(at);
                         continue;
                     }

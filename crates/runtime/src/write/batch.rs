@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_base::boxed::pin_with;
+use meridian_command::{Program, Transaction};
 use meridian_evaluator::check_count;
-use meridian_service::{CallContext, Program, RequestError, Transaction, TransactionOutcome};
+use meridian_service::{CallContext, RequestError, TransactionOutcome};
 use meridian_store::WantedRow;
 use meridian_types::WriteId;
 use smallvec::{SmallVec, smallvec};

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use meridian_base::boxed::pin_with;
-use meridian_service::{
-    KeyVersion, Outcome, Program, RequestError, Results, Transaction, TransactionOutcome,
-};
+use meridian_command::{Program, Transaction};
+use meridian_service::{KeyVersion, Outcome, RequestError, Results, TransactionOutcome};
 use meridian_types::{Epoch, RowKey, VnodeId, WriteId};
 use meridian_wire::replica::encode_reply;
 

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_command::Transaction;
 use meridian_crdt::{Context, Dot, Row, discards};
-use meridian_service::{Condition, RequestError, Results, Transaction, TransactionOutcome};
+use meridian_service::{Condition, RequestError, Results, TransactionOutcome};
 use meridian_store::{LocalWrite, Minted, Store, StoreError, WantedRow, WriteContext};
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Epoch, Hlc};
 

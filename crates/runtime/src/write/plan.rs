@@ -4,11 +4,11 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_command::{Program, Transaction};
 use meridian_crdt::typed::{Kind, Operation};
 use meridian_evaluator::{check_change, check_count, check_read};
 use meridian_service::{
-    Change, Condition, KeyPart, Only, Program, ReadKey, Request, RequestError, Scan, Shows,
-    Transaction,
+    Change, Condition, KeyPart, Only, ReadKey, Request, RequestError, Scan, Shows,
 };
 use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, Limits, VnodeId, WriteId};
@@ -18,7 +18,6 @@ use crate::cluster::{ClusterView, TableRef};
 use crate::command::{Action, Command, IndexQuery, Resolver, ValueCommand};
 use crate::coordinate::read_level;
 use crate::env::Env;
-use crate::replica::is_on_items;
 
 /// A checked command and the way in which it runs.
 pub(super) struct Plan<'c> {
@@ -181,7 +180,7 @@ impl Planner {
             self.cluster.check_member_for(level)?;
         }
         let table = self.cluster.table_to_relay(command.table())?;
-        let on_items = matches!(command, Command::Program(it) if is_on_items(&it.program));
+        let on_items = matches!(command, Command::Program(it) if it.program.is_on_items());
         if on_items == table.item_policy.is_some()
             || matches!(command, Command::Scan(_) | Command::Query(_))
         {
@@ -384,7 +383,7 @@ impl Planner {
                 }
                 _ => Feature::Transaction,
             },
-            Program::Commands(_) => Feature::Transaction,
+            _ => Feature::Transaction,
         };
         check_support(feature, table, transaction.consistency)?;
         let vnode = self.locate(transaction)?;

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use meridian_base::boxed::pin_with;
+use meridian_command::Transaction;
 use meridian_coordinator::dedup::Verdict;
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_coordinator::may_coordinate;
 use meridian_coordinator::offer::{OfferedWrite, Withdrawal, WriteAttempt};
 use meridian_service::{
-    Effect, InSession, Outcome, Request, RequestError, Results, SessionOutcome, Transaction,
+    Effect, InSession, Outcome, Request, RequestError, Results, SessionOutcome,
 };
 use meridian_types::{ConsistencyLevel, Hlc, NodeId, VnodeId, WriteId};
 use smallvec::smallvec;
@@ -416,7 +417,7 @@ impl Dispatcher {
             Strategy::Quorum(command) | Strategy::Log(command) | Strategy::Paxos(command) => {
                 let write_id = command.write_id.or(id);
                 let mut request =
-                    ValueCommand { write_id, ..ValueCommand::clone(command) }.into_request();
+                    Request::from(ValueCommand { write_id, ..ValueCommand::clone(command) });
                 if let Some(tokens) = tokens {
                     request = Request::InSession(InSession { tokens, request: Box::new(request) });
                 }

@@ -5,14 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_merge::MergeFault;
 use meridian_service::RequestError;
-use meridian_wire::v1::item_write::Action;
 
 use super::plan::{invalid, only_command};
 use crate::cluster::ClusterView;
 use crate::command::Command;
 use crate::coordinate::Merger;
 use crate::env::Env;
-use crate::replica::{is_on_items, written_items};
 
 /// Runs on the coordinator, before anything is written and outside all locks.
 pub(crate) struct Validator {
@@ -30,7 +28,7 @@ impl Validator {
         // The planner reports an unknown table.
         let table = self.cluster.catalog().table(command.table()).cloned();
         let Some(function) = table.as_ref().and_then(|it| it.validator()) else { return Ok(()) };
-        for (key, value) in puts_of(command)? {
+        for (key, value) in puts_of(command) {
             let Err(fault) = self.merger.validate(function, value).await else { continue };
             let key = key[..key.len().min(MAX_SHOWN_BYTES)].escape_ascii();
             return Err(match fault {
@@ -51,19 +49,17 @@ impl Validator {
 const MAX_SHOWN_BYTES: usize = 200;
 
 /// The keys or sort keys that a command gives a value, with those values.
-fn puts_of(command: &Command) -> Result<Vec<(Bytes, Bytes)>, RequestError> {
+fn puts_of(command: &Command) -> Vec<(Bytes, Bytes)> {
     let command = match command {
         Command::Value(command) => Some(command.clone()),
-        Command::Program(transaction) if is_on_items(&transaction.program) => {
-            let writes = written_items(&transaction.program)?.into_iter();
-            let puts = writes.filter_map(|(_, write)| match write.action? {
-                Action::Put(value) => Some((write.sort_key, value)),
-                _ => None,
-            });
-            return Ok(puts.collect());
+        Command::Program(transaction) if transaction.program.is_on_items() => {
+            let writes = transaction.program.written_items().into_iter();
+            let puts =
+                writes.filter_map(|(_, it)| Some((it.sort_key.clone(), it.value()?.clone())));
+            return puts.collect();
         }
         Command::Program(transaction) => only_command(transaction).unwrap_or_default(),
         Command::Elements(_) | Command::Scan(_) | Command::Query(_) => None,
     };
-    Ok(Vec::from_iter(command.and_then(|it| Some((it.key.clone(), it.value()?.clone())))))
+    Vec::from_iter(command.and_then(|it| Some((it.key.clone(), it.value()?.clone()))))
 }

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_command::{Program, Transaction};
 use meridian_coordinator::leadership::{
     Ballot, ForwardedTransaction, GroupWrite, Groups, PendingGroup, Probe, ProbeReply, Promise,
     Proposal, Standing, Submission, Term, VnodeVote,
@@ -16,14 +17,17 @@ use meridian_coordinator::snapshot::{KeySnapshot, SnapshotRequest};
 use meridian_crdt::typed::Kind;
 use meridian_crdt::{Actor, Context, Delta, Dot, LiveEntry, VnodeClock};
 use meridian_service::{
-    Expiry, KeyPart, Outcome, Program, Put, PutItem, PutOutcome, ReadKey, Request, Results,
-    Transaction, TransactionOutcome,
+    Expiry, KeyPart, Outcome, Put, PutItem, PutOutcome, ReadKey, Request, Results,
+    TransactionOutcome,
 };
 use meridian_types::varint::{Reader, put_bytes, put_u64};
 use meridian_types::{
     ConsistencyLevel, Epoch, Hlc, Incarnation, KeyspaceId, Millis, NodeId, ReadClass, RequestId,
     RowKey, TableId, TableName, VnodeId, WriteId,
 };
+
+use crate::command;
+use crate::v1::transaction::Program as WireProgram;
 
 /// The size of the largest packed entry, which bounds the memory that decoding one can claim.
 pub(super) const MAX_PACKED_BYTES: usize = 32 << 10;
@@ -190,6 +194,28 @@ impl Field for Transaction {
     }
 }
 
+impl Field for Program {
+    fn put(&self, out: &mut Vec<u8>) -> Option<()> {
+        if let Self::Requests(requests) = self {
+            out.push(0);
+            return requests.put(out);
+        }
+        // Spares a large program from being encoded twice.
+        (self.bytes() <= MAX_PACKED_BYTES).then_some(())?;
+        let WireProgram::Commands(commands) = command::encode(self) else { return None };
+        out.push(1);
+        commands.put(out)
+    }
+
+    fn get(from: &mut Source<'_>) -> Option<Self> {
+        match from.get::<u8>()? {
+            0 => from.get().map(Self::Requests),
+            1 => command::decode_commands(from.get()?).ok(),
+            _ => None,
+        }
+    }
+}
+
 /// A byte for the variant, and then its fields. Variants that are not listed are not packed.
 macro_rules! enums {
     ($($type:ty { $($code:literal $variant:ident $(($($field:ident),*))?),* })*) => {
@@ -223,7 +249,6 @@ enums! {
     Expiry { 0 TableDefault, 1 Never, 2 At(time), 3 Keep }
     Kind { 1 Value, 5 Set, 7 Map, 8 SortedSet }
     KeyPart { 0 Kind, 1 Count, 2 Members(kind, names) }
-    Program { 0 Requests(requests), 1 Commands(commands) }
     Results { 0 Outcomes(outcomes), 1 Replies(replies) }
     Request { 0 Put(put) }
     Outcome { 0 Put(put) }

@@ -131,6 +131,17 @@ pub(super) fn check(bytes: &[u8]) -> Result<(), WireFault> {
     count(bytes, &MESSAGE, &mut left)
 }
 
+/// As [`check`], for a request inside a program, whose parts are one repeated field.
+pub(crate) fn check_list(mut bytes: &[u8], field: u32) -> Result<(), WireFault> {
+    let mut left = MAX_PARTS;
+    while bytes.len() > left
+        && let Some((number, _)) = next_field(&mut bytes)?
+    {
+        left = left.checked_sub(usize::from(number == field)).ok_or(WireFault::TooManyParts)?;
+    }
+    Ok(())
+}
+
 /// Counts the fields of one message; its recursion is as deep as the shapes are.
 fn count(mut bytes: &[u8], shape: &Shape, left: &mut usize) -> Result<(), WireFault> {
     while let Some((number, field)) = next_field(&mut bytes)? {

@@ -2,19 +2,18 @@
 
 use std::sync::Arc;
 
+use meridian_command::{Program, Transaction};
 use meridian_coordinator::leadership::{ForwardedTransaction, GroupWrite, Probe, ProbeReply};
 use meridian_crdt::LiveEntry;
-use meridian_service::{
-    KeyVersion, Outcome, Program, Request, RequestError, Results, Transaction, TransactionOutcome,
-};
+use meridian_service::{KeyVersion, Outcome, Request, RequestError, Results, TransactionOutcome};
 use meridian_types::{ConsistencyLevel, Epoch, Hlc, KeyspaceId, Millis, TableId, VnodeId};
 
 use super::WireFault;
 use super::parts::{clock, context, delta, required};
 use crate::client::{consistency, level_of};
-use crate::v1;
 use crate::v1::transaction::Program as WireProgram;
 use crate::v1::transaction_result::Result as WireResult;
+use crate::{command, v1};
 
 impl From<&Probe> for v1::Probe {
     fn from(probe: &Probe) -> Self {
@@ -129,13 +128,6 @@ impl TryFrom<v1::ForwardedTransaction> for ForwardedTransaction {
 
 impl From<&Transaction> for v1::Transaction {
     fn from(transaction: &Transaction) -> Self {
-        let program = match &transaction.program {
-            Program::Commands(commands) => WireProgram::Commands(commands.clone()),
-            Program::List(command) => WireProgram::List(command.clone().into()),
-            Program::Requests(requests) => WireProgram::Requests(v1::transaction::Requests {
-                requests: requests.iter().cloned().map(Into::into).collect(),
-            }),
-        };
         let watched = transaction.watched.iter().map(|(key, version)| v1::transaction::Watched {
             key: key.clone(),
             version: Some(version.0.into()),
@@ -144,7 +136,7 @@ impl From<&Transaction> for v1::Transaction {
         Self {
             table: transaction.table.clone().into(),
             keys: transaction.keys.clone(),
-            program: Some(program),
+            program: Some(command::encode(&transaction.program)),
             consistency: consistency(transaction.consistency).into(),
             write_id: transaction.write_id.map(Into::into),
             watched: watched.collect(),
@@ -163,7 +155,7 @@ impl TryFrom<v1::Transaction> for Transaction {
             WireFault::Invalid { field: "table of a transaction", why: why.to_string() }
         })?;
         let program = match sent.program.ok_or(WireFault::Missing("program"))? {
-            WireProgram::Commands(commands) => Program::Commands(commands),
+            WireProgram::Commands(commands) => command::decode_commands(commands)?,
             // Nodes send only absolute expiries.
             WireProgram::List(command) => {
                 Program::List(command.into_command(Millis(0)).map_err(|why| {

@@ -37,6 +37,7 @@ pub use batch::{BatchItem, BatchWriter};
 pub use catalog::{catalog_digest, decode_catalog, encode_catalog};
 pub use entry::EntryHeader;
 pub use guard::MAX_PARTS;
+pub(crate) use guard::check_list;
 pub use operation::{OperationBody, OperationMessage};
 pub use reports::{decode_reached, encode_reached};
 pub use ring::{RingFrame, SplitNotice};

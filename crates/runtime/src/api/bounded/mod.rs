@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use futures::stream::{self, StreamExt};
-use meridian_service::{
-    CallContext, DataCall, DataReply, RequestError, Results, Scan, Transaction,
-};
+use meridian_command::{Program, Transaction};
+use meridian_service::{CallContext, DataCall, DataReply, RequestError, Results, Scan};
 use meridian_types::{ConsistencyLevel, TableName};
 use meridian_wire::client::DataOperation;
 use meridian_wire::operations::{ReclaimBoundedRequest, ReclaimBoundedResponse};
@@ -16,13 +15,13 @@ use meridian_wire::records::{from_base64, to_base64};
 use meridian_wire::v1::{AddBoundedRequest, BoundedRefusal, BoundedResponse, GetBoundedRequest};
 
 pub(crate) use self::sharing::Sharing;
-use super::adapter::transact_data;
+use super::adapter::{transact_data, transaction_of};
 use crate::cluster::{ClusterView, TableRef};
 use crate::env::{Env, millis};
 use crate::load::Budget;
 use crate::net::operation_failed;
 use crate::read::Scans;
-use crate::replica::{has_settled_datacenters, reclaim_program};
+use crate::replica::has_settled_datacenters;
 use crate::write::{Origin, RequestPath};
 
 /// The number of keys that one call of `ReclaimBounded` examines, all at once.
@@ -72,15 +71,18 @@ impl BoundedCounters {
             return self.add(context, call).await;
         }
         let key = GetBoundedRequest::decode_request(call.request.clone())?.key;
-        transact_data(&self.path, context, call, key).await
+        let read = transaction_of(call, key.clone(), Program::GetBounded(key));
+        transact_data(&self.path, context, read).await
     }
 
     async fn add(&self, context: CallContext, call: DataCall) -> Result<DataReply, RequestError> {
-        let (request, call) = (&AddBoundedRequest::decode_request(call.request.clone())?, &call);
+        let AddBoundedRequest { key, amount, bound, local, .. } =
+            AddBoundedRequest::decode_request(call.request.clone())?;
+        let add = &transaction_of(call, key.clone(), Program::AddBounded { key, amount, bound });
         let attempt = |left| async move {
-            let reply = transact_data(&self.path, left, call.clone(), request.key.clone()).await?;
+            let reply = transact_data(&self.path, left, add.clone()).await?;
             let done = AddBoundedRequest::decode_response(reply.response.clone())?;
-            Ok((reply, !request.local && self.expects_share(&done, request.amount)))
+            Ok((reply, !local && self.expects_share(&done, amount)))
         };
         self.until_shared(context, attempt).await
     }
@@ -166,7 +168,7 @@ impl BoundedCounters {
         table: &TableName,
         key: Bytes,
     ) -> Result<u64, RequestError> {
-        let (program, call) = (reclaim_program(&key), budget.left(self.env.now()));
+        let (program, call) = (Program::ReclaimShares(key.clone()), budget.left(self.env.now()));
         let transaction =
             Transaction::new(table.clone(), vec![key], program, ConsistencyLevel::All);
         match self.path.run_program(&call, transaction, Origin::CLIENT).await.map(|it| it.results) {

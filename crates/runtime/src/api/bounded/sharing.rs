@@ -7,15 +7,16 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::stream::{self, FuturesUnordered, StreamExt};
+use meridian_command::{Program, Transaction};
 use meridian_coordinator::leadership::ForwardedTransaction;
-use meridian_service::{CallContext, Transaction};
+use meridian_service::CallContext;
 use meridian_store::Store;
 use meridian_types::ConsistencyLevel;
 
 use crate::cluster::ClusterView;
 use crate::env::Env;
 use crate::net::Rpc;
-use crate::replica::{Evaluator, ShareRequest, give_program};
+use crate::replica::{Evaluator, ShareRequest};
 
 /// How long refusals are summed for one request. Meanwhile the last decrement reaches the donor.
 pub(super) const PAUSE_MS: u64 = 40;
@@ -74,8 +75,8 @@ impl Sharing {
     async fn ask(&self, (name, key, donor): ShareRequest, needed: u64) {
         let Ok(table) = self.cluster.table(&name) else { return };
         let replicas = table.keyspace.placement.replicas(self.store.vnode_of(&key));
-        let (program, level) =
-            (give_program(&key, self.env.dc(), needed), ConsistencyLevel::LocalQuorum);
+        let program = Program::GiveShare { key: key.clone(), to: self.env.dc(), needed };
+        let level = ConsistencyLevel::LocalQuorum;
         let transaction = Transaction::new(name, vec![key], program, level);
         let request = ForwardedTransaction { transaction, read_at: level, submission: None };
         for &node in replicas.in_dc(donor) {

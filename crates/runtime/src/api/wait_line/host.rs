@@ -238,7 +238,8 @@ impl WaitLineHost {
 
     fn length(&self, table: &TableRef, line: &LineId) -> Counted {
         let length = ListCommand::new(line.key.clone(), ListOperation::Length)
-            .into_transaction(line.table.clone(), ConsistencyLevel::LocalOne);
+            .into_transaction(line.table.clone(), ConsistencyLevel::LocalOne)
+            .into();
         let counted = self
             .evaluator
             .evaluate((table, self.store.vnode_of(&line.key)), &length, None, false)

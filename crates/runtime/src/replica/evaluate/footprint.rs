@@ -1,9 +1,12 @@
 //! The keys that a transaction may read or write, by which it conflicts with staged parts.
 
 use bytes::Bytes;
+use meridian_command::{Program, Transaction};
 use meridian_coordinator::leadership::SlotHold;
-use meridian_service::{Interpreter, Program, Request, Transaction};
+use meridian_service::Request;
 use meridian_types::{Partitioner, TableId, Token};
+
+use super::interpreters::Interpreters;
 
 /// The keys that a transaction declares or watches.
 pub(crate) fn keys_of(transaction: &Transaction) -> impl Iterator<Item = &Bytes> {
@@ -24,7 +27,7 @@ impl Footprint {
     pub(super) fn new(
         partitioner: Partitioner,
         (table, transaction): (TableId, &Transaction),
-        interpreter: &dyn Interpreter,
+        interpreters: &Interpreters,
     ) -> Self {
         let mut tokens = Vec::from_iter(keys_of(transaction).map(|key| partitioner.token(key)));
         tokens.sort_unstable();
@@ -33,7 +36,15 @@ impl Footprint {
         let declares_all = match &transaction.program {
             Program::Requests(requests) => requests.iter().all(|it| uses_only(it, is_declared)),
             Program::List(command) => command.keys().all(is_declared),
-            Program::Commands(commands) => interpreter.declares_all_keys(commands),
+            Program::Commands(commands) => interpreters.declares_all_keys(commands),
+            Program::Merged(_)
+            | Program::ReadItems(_)
+            | Program::WriteItems { .. }
+            | Program::Steps { .. }
+            | Program::GetBounded(_)
+            | Program::AddBounded { .. }
+            | Program::GiveShare { .. }
+            | Program::ReclaimShares(_) => true,
         };
         Self { partitioner, table, tokens, has_whole_slots: !declares_all }
     }

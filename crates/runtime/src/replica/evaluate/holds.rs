@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use meridian_command::Transaction;
 use meridian_coordinator::leadership::SlotHold;
-use meridian_service::Transaction;
 use meridian_types::{Partitioner, TableId, Token, VnodeId};
 use tokio::sync::Semaphore;
 
@@ -87,7 +87,7 @@ impl KeyHolds {
     }
 
     pub(crate) fn footprint(&self, table: TableId, transaction: &Transaction) -> Footprint {
-        Footprint::new(self.partitioner, (table, transaction), &*self.interpreters)
+        Footprint::new(self.partitioner, (table, transaction), &self.interpreters)
     }
 
     /// What a new part must wait for, and then hold.

@@ -5,12 +5,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use meridian_command::items::Write;
 use meridian_crdt::typed::items::row_name;
 use meridian_service::RequestError;
 use meridian_store::Store;
 use meridian_types::{TableId, TableName};
-use meridian_wire::v1::ItemWrite;
-use meridian_wire::v1::item_write::Action;
 
 use crate::replica::Replica;
 
@@ -29,13 +28,13 @@ impl<'a> IndexedPuts<'a> {
     pub(super) fn of<'w>(
         replica: &'a Replica,
         name: &TableName,
-        writes: impl Iterator<Item = (&'w Bytes, &'w ItemWrite)>,
+        writes: impl Iterator<Item = (&'w Bytes, &'w Write)>,
     ) -> Option<Self> {
         let catalog = replica.cluster.catalog();
         let table = catalog.table(name).filter(|it| it.settings.indexes().next().is_some())?;
         let (policy, mut values) = (table.item_policy?, BTreeMap::new());
         for (partition, write) in writes {
-            if let Some(Action::Put(value)) = &write.action {
+            if let Some(value) = write.value() {
                 values.insert(row_name(policy, partition, &write.sort_key), value.clone());
             }
         }

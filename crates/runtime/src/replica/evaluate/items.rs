@@ -1,22 +1,31 @@
-//! Runs the requests of `items.proto` inside a transaction.
+//! Runs reads and writes of items inside a transaction.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_command::items::{Read, Write, WriteAction};
 use meridian_crdt::typed::items::SortRange;
 use meridian_crdt::{Context, ContextToken, TokenKey, TokenScope};
 use meridian_service::items::{ItemAccess, ItemAction, ItemOperation, ItemRead};
 use meridian_service::{RequestError, Slot};
 use meridian_types::{ConflictPolicy, RowName, TableId, TableName};
-use meridian_wire::client::{DataOperation, bounds, items};
-use meridian_wire::v1::item_write::Action;
-use meridian_wire::v1::{ItemWrite, ReadItemsRequest, WriteItemsResponse};
+use meridian_wire::client::{bounds, items};
+use meridian_wire::v1::WriteItemsResponse;
 use prost::Message;
 
+use super::index_limit::IndexedPuts;
 use crate::cluster::TableRef;
 use crate::replica::{Replica, is_lattice};
 
-/// Converts the messages, and binds each context to its item.
+/// The writes to one partition.
+#[derive(Clone, Copy)]
+pub(super) struct ItemBatch<'a> {
+    pub(super) partition: &'a Bytes,
+    pub(super) writes: &'a [Write],
+    pub(super) is_restore: bool,
+}
+
+/// Resolves the commands, and binds each context to its item.
 pub(super) struct ItemPrograms {
     replica: Arc<Replica>,
     token_key: TokenKey,
@@ -48,21 +57,19 @@ impl ItemPrograms {
     pub(super) fn read(
         &self,
         name: &TableName,
-        request: Bytes,
+        read: &Read,
         slot: &mut dyn Slot,
     ) -> Result<Bytes, RequestError> {
-        let ((table, policy), request) =
-            (self.table(name)?, ReadItemsRequest::decode_request(request)?);
-        let (partition, reverse) = (request.partition.clone(), request.reverse);
-        let operation =
-            ItemOperation::Read(items::read(request, &self.replica.env.options().limits)?);
+        let ((table, policy), partition) = (self.table(name)?, read.partition.clone());
+        let operation = ItemOperation::Read(read.resolve(&self.replica.env.options().limits)?);
         let access =
             ItemAccess { partition, policy, is_folded: false, deletes_each_item: false, operation };
         let outcome = slot.items(&access)?;
         if slot.is_trial() {
             return Ok(Bytes::new());
         }
-        let page = items::page(outcome, reverse, &|sort_key, context| {
+        let next = outcome.last.as_ref().map(|last| read.cursor_after(last));
+        let page = items::page(outcome, next, &|sort_key, context| {
             let scope = TokenScope {
                 table: table.def.id,
                 key: &RowName::join(&access.partition, sort_key),
@@ -72,26 +79,42 @@ impl ItemPrograms {
         Ok(page.encode_to_vec().into())
     }
 
+    /// Writes a batch that is a whole program, and encodes its reply.
+    pub(super) fn run_write(
+        &self,
+        name: &TableName,
+        batch: ItemBatch<'_>,
+        slot: &mut dyn Slot,
+    ) -> Result<Bytes, RequestError> {
+        // A backup must restore, however its items are grouped.
+        let checked = batch.writes.iter().filter(|_| !batch.is_restore);
+        let puts = IndexedPuts::of(&self.replica, name, checked.map(|it| (batch.partition, it)));
+        let done = self.write(name, batch, slot)?;
+        if done.applied && !slot.is_trial() {
+            puts.map_or(Ok(()), IndexedPuts::check)?;
+        }
+        Ok(done.encode_to_vec().into())
+    }
+
     pub(super) fn write(
         &self,
         name: &TableName,
-        (partition, writes): (Bytes, Vec<ItemWrite>),
-        is_restore: bool,
+        ItemBatch { partition, writes, is_restore }: ItemBatch<'_>,
         slot: &mut dyn Slot,
     ) -> Result<WriteItemsResponse, RequestError> {
         let (table, policy) = self.table(name)?;
-        for write in &writes {
-            if let Some(Action::DeleteRange(range)) = &write.action {
-                let now = slot.time();
-                bounds::check_delete(range, now, &mut |span| {
-                    ends(slot, &partition, policy, &span)
+        for write in writes {
+            if let WriteAction::DeleteRange(range) = &write.action {
+                let (typed, now) = ([&range.typed_start, &range.typed_end], slot.time());
+                bounds::check_delete(&range.resolve()?, typed, now, &mut |span| {
+                    ends(slot, partition, policy, &span)
                 })?;
             }
         }
         let open = |sort_key: &[u8], token: &[u8]| {
-            open_item_context(&self.token_key, (table.def.id, &partition, sort_key), token)
+            open_item_context(&self.token_key, (table.def.id, partition, sort_key), token)
         };
-        let writes = writes.into_iter().map(|write| items::write(write, slot.time(), &open));
+        let writes = writes.iter().map(|write| write.resolve(slot.time(), &open));
         let mut writes = writes.collect::<Result<Vec<_>, _>>()?;
         for write in writes.iter_mut().filter(|_| is_restore) {
             if let ItemAction::Put(value, expiry) = &write.action {
@@ -99,7 +122,7 @@ impl ItemPrograms {
             }
         }
         let access = ItemAccess {
-            partition,
+            partition: partition.clone(),
             policy,
             is_folded: is_lattice(&self.replica.env, &self.replica.store, &table.def),
             // An index merges a row's siblings without looking at range tombstones.

@@ -21,12 +21,12 @@ mod wanted;
 
 use std::sync::Arc;
 
+use meridian_command::Transaction;
 use meridian_crdt::typed::Format;
 use meridian_crdt::{Delta, VnodeClock};
 use meridian_evaluator::{Evaluation, Preparation, Settings, Snapshot, Stop, Write, write_one_row};
 use meridian_service::{
-    Effect, Interpreter, KeyOutcome, KeyVersion, ReadKey, RequestError, Results, Transaction,
-    TransactionOutcome,
+    Effect, Interpreter, KeyOutcome, KeyVersion, ReadKey, RequestError, Results, TransactionOutcome,
 };
 use meridian_store::{Commit, SlotKey, SlotWrite, Store};
 use meridian_types::{
@@ -34,16 +34,12 @@ use meridian_types::{
 };
 use meridian_wire::replica::encode_reply;
 
-pub(crate) use self::bounded::{give_program, reclaim_program};
 pub(crate) use self::footprint::{Footprint, keys_of};
 use self::holds::KeyHolds;
 pub(crate) use self::holds::{Hold, Release, held_unit};
 use self::interpreters::Interpreters;
-pub(crate) use self::interpreters::{
-    RESTORE_ITEMS, batch_program, data_program, is_on_items, written_items,
-};
 pub(crate) use self::items::open_item_context;
-pub(crate) use self::merged::{merged_items, merged_program};
+pub(crate) use self::merged::merged_items;
 pub(crate) use self::observed::Observed;
 pub(crate) use self::retry::{earlier_reply, needs_receipt, reply_lost, saved_reply};
 use self::shares::ShareRequests;
@@ -305,8 +301,8 @@ impl Evaluator {
         let is_unchanged = is_unchanged(snapshot, settings, transaction)?;
         if is_unchanged
             && !transaction.with_versions
-            && let Some((results, writes)) =
-                write_one_row(snapshot, &settings, &transaction.program)
+            && let Some(requests) = transaction.program.requests()
+            && let Some((results, writes)) = write_one_row(snapshot, &settings, requests)
         {
             return Ok(Uncommitted {
                 results: Some(results),
@@ -316,7 +312,7 @@ impl Evaluator {
         }
         let mut evaluation = Evaluation::new(snapshot, settings);
         evaluation.set_account(transaction.account.clone());
-        let run = || evaluation.run_program(&transaction.program, Some(&*self.interpreters));
+        let run = || self.interpreters.run(&mut evaluation, &transaction.program);
         let results = is_unchanged.then(run).transpose()?;
         let versioned = transaction.keys.iter().filter(|_| transaction.with_versions);
         let exist = versioned.map(|key| evaluation.exists(key)).collect::<Result<_, _>>()?;

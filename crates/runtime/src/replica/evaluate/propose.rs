@@ -1,7 +1,8 @@
 //! Evaluates transactions whose deltas a majority must accept before they are stored.
 
+use meridian_command::Transaction;
 use meridian_evaluator::{Evaluation, Settings, Stop, results_bytes, write_one_row};
-use meridian_service::{RequestError, Results, Transaction};
+use meridian_service::{RequestError, Results};
 use meridian_store::SlotWrite;
 use meridian_types::{Epoch, RowKey};
 
@@ -60,7 +61,8 @@ impl Evaluator {
             return Ok((vec![(None, 0)], Vec::new()));
         }
         if others.is_empty()
-            && let Some((results, writes)) = write_one_row(snapshot, &settings, &first.program)
+            && let Some(requests) = first.program.requests()
+            && let Some((results, writes)) = write_one_row(snapshot, &settings, requests)
         {
             return Ok((vec![(Some(results), 1)], writes_of(writes)));
         }
@@ -70,16 +72,15 @@ impl Evaluator {
             let mut replied = 0;
             for transaction in [first].iter().chain(others) {
                 evaluation.set_account(transaction.account.clone());
-                let results =
-                    match evaluation.run_program(&transaction.program, Some(&*self.interpreters)) {
-                        Ok(results) => results,
-                        Err(stop) if done.is_empty() => return Err(stop),
-                        // A failed program may have left writes behind.
-                        Err(_) => {
-                            others = &others[..done.len() - 1];
-                            continue 'again;
-                        }
-                    };
+                let results = match self.interpreters.run(&mut evaluation, &transaction.program) {
+                    Ok(results) => results,
+                    Err(stop) if done.is_empty() => return Err(stop),
+                    // A failed program may have left writes behind.
+                    Err(_) => {
+                        others = &others[..done.len() - 1];
+                        continue 'again;
+                    }
+                };
                 let (deltas, bytes) = evaluation.end_program();
                 replied += results_bytes(&results);
                 done.push((Some(results), deltas - std::mem::replace(&mut before, deltas)));

@@ -1,12 +1,12 @@
 //! Answers a retried transaction from what its first attempt wrote.
 
 use bytes::Bytes;
+use meridian_command::{Program, Transaction};
 use meridian_crdt::typed::{Element, Subkey};
 use meridian_crdt::{Context, Delta, Row};
 use meridian_evaluator::{Evaluation, Settings, Snapshot, Stop, replay, saved_results};
 use meridian_service::{
-    ListCommand, ListOperation, Outcome, Program, Request, RequestError, Results, Transaction,
-    TransactionOutcome,
+    ListCommand, ListOperation, Outcome, Request, RequestError, Results, TransactionOutcome,
 };
 use meridian_store::{KnownWrite, SavedReply};
 use meridian_types::{ConsistencyLevel, Hlc, Mutation, RowKey, RowName, broken};
@@ -14,7 +14,6 @@ use meridian_wire::replica::decode_reply;
 use meridian_wire::v1::WriteItemsResponse;
 use prost::Message;
 
-use super::interpreters::{is_batch_part, is_on_items};
 use super::snapshot::SlotSnapshot;
 use super::{Evaluated, Evaluator};
 use crate::cluster::TableRef;
@@ -62,7 +61,7 @@ pub(crate) fn needs_receipt(transaction: &Transaction, outcome: &TransactionOutc
         (Program::List(list), Some(_)) => {
             matches!(list.operation, ListOperation::Remove { .. } | ListOperation::Trim { .. })
         }
-        (program, Some(Results::Replies(reply))) if is_on_items(program) => {
+        (program, Some(Results::Replies(reply))) if program.is_on_items() => {
             WriteItemsResponse::decode(reply.clone()).is_ok_and(|it| it.applied)
         }
         _ => false,
@@ -105,8 +104,8 @@ pub(super) fn earlier_attempt(
     };
     let saved = known.as_ref().and_then(earlier_reply);
     let replayed = || {
-        let results =
-            replay(&transaction.program, &group).filter(|_| !transaction.with_versions)?;
+        let results = replay(transaction.program.requests()?, &group)
+            .filter(|_| !transaction.with_versions)?;
         let stamp = group.iter().map(|(_, delta)| delta.entry.stamp).max()?;
         Some(TransactionOutcome { results: Some(results), stamp, ..TransactionOutcome::default() })
     };
@@ -126,7 +125,7 @@ pub(super) fn earlier_part(
         other => return Ok(other),
     };
     let results = match &transaction.program {
-        program if is_batch_part(program) => Results::Replies(Bytes::new()),
+        Program::Steps { .. } => Results::Replies(Bytes::new()),
         // The halves of a move report the present length, and the element that was pushed.
         Program::List(list)
             if matches!(
@@ -136,8 +135,7 @@ pub(super) fn earlier_part(
         {
             let nothing =
                 ListCommand::new(list.key.clone(), ListOperation::Range { start: 1, stop: 0 });
-            let mut results =
-                Evaluation::new(snapshot, settings).run_program(&Program::List(nothing), None)?;
+            let mut results = Evaluation::new(snapshot, settings).run_list(&nothing)?;
             if let Results::List(outcome) = &mut results {
                 outcome.values = earlier.group.iter().filter_map(pushed_element).collect();
                 outcome.changed = outcome.values.len().max(1) as u64;

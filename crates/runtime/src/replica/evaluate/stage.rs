@@ -1,12 +1,12 @@
 //! Evaluates a part of a transaction across slots without storing its deltas.
 
 use bytes::Bytes;
+use meridian_command::{Program, Transaction};
 use meridian_crdt::typed::Format;
 use meridian_crdt::{Delta, Entry};
 use meridian_evaluator::{Stop, new_deadline};
 use meridian_service::{
-    Outcome, Program, PutItem, PutOutcome, Request, RequestError, Results, Transaction,
-    TransactionOutcome,
+    Outcome, PutItem, PutOutcome, Request, RequestError, Results, TransactionOutcome,
 };
 use meridian_store::{Reserved, Reserving, StagedFor, StoreError};
 use meridian_types::{ConflictPolicy, Epoch, Hlc, KeptAs};

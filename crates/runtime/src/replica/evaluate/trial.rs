@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 
+use meridian_command::{Program, Transaction};
 use meridian_coordinator::leadership::ProbeReply;
 use meridian_crdt::typed::Kind;
 use meridian_crdt::{LiveEntry, Row};
 use meridian_evaluator::{Evaluation, Preparation, Stop};
-use meridian_service::{Program, Request, Transaction};
+use meridian_service::Request;
 use meridian_store::{SlotKey, SlotTransaction};
 use meridian_types::TableId;
 
@@ -84,8 +85,9 @@ impl Evaluator {
                 snapshot.read_entries = Some(ReadEntries::default().into());
                 let mut settings = self.settings((table, &trial.table), trial.consistency, now);
                 settings.is_trial = true;
-                stop = Evaluation::new(snapshot, settings)
-                    .run_program(&trial.program, Some(&*self.interpreters))
+                stop = self
+                    .interpreters
+                    .run(&mut Evaluation::new(snapshot, settings), &trial.program)
                     .err();
                 let entries = snapshot.read_entries.take().unwrap_or_default().into_inner().entries;
                 Ok(Attempt::Done(ProbeReply {

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use meridian_command::{Program, Transaction};
 use meridian_crdt::typed::items::Position;
 use meridian_crdt::typed::{Kind, Operation, Part, Subkey};
-use meridian_service::{Interpreter, KeyPart, Program, ReadKey, Request, Transaction};
+use meridian_service::{KeyPart, ReadKey, Request};
 use meridian_store::WantedRow;
 use meridian_types::{ConflictPolicy, TableId};
 use smallvec::SmallVec;
 
 use super::Evaluator;
 use super::footprint::keys_of;
-use super::interpreters::{read_items, written_items};
 use crate::cluster::TableRef;
 
 /// Most commands have one key, and name at most one element.
@@ -22,8 +22,13 @@ impl Evaluator {
     /// As [`wanted_by`], with what a listener's commands name. A script reveals only its keys.
     pub(crate) fn foresee(&self, table: &TableRef, transaction: &Transaction) -> WantedRows {
         let (id, mut rows) = (table.def.id, wanted_by(table, transaction));
-        if let (Program::Commands(commands), true) = (&transaction.program, table.is_typed()) {
-            let requests = self.interpreters.foresee(&transaction.table, commands);
+        let inputs = match &transaction.program {
+            Program::Commands(input) => std::slice::from_ref(input),
+            Program::Merged(inputs) => inputs.as_slice(),
+            _ => return rows,
+        };
+        if table.is_typed() {
+            let requests = self.interpreters.foresee(&transaction.table, inputs);
             // Listeners sort their keys. In any other order, a key is merely looked up twice.
             let is_undeclared = |key: &&Bytes| transaction.keys.binary_search(key).is_err();
             let keys: BTreeSet<_> =
@@ -140,12 +145,13 @@ fn wanted_items(
     let deleted = |key: &Bytes| WantedRow::named(table, key.clone(), Position::Deleted.encoded());
     let item = |sort_key: &[u8]| Position::Item(policy, sort_key).encoded();
     let mut rows: WantedRows = keys_of(transaction).map(deleted).collect();
-    if let Some(read) = read_items(&transaction.program) {
+    if let Program::ReadItems(read) = &transaction.program {
         let scanned = |it: &Bytes| WantedRow::scanned(table, read.partition.clone(), item(it));
         rows.extend(read.sort_keys.iter().map(scanned));
     }
-    // The evaluation reports a request that cannot be decoded.
-    let writes = written_items(&transaction.program).unwrap_or_default().into_iter();
-    rows.extend(writes.map(|(key, write)| WantedRow::named(table, key, item(&write.sort_key))));
+    let writes = transaction.program.written_items().into_iter();
+    rows.extend(
+        writes.map(|(key, write)| WantedRow::named(table, key.clone(), item(&write.sort_key))),
+    );
     rows
 }

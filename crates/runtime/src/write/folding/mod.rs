@@ -10,13 +10,13 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use meridian_command::Transaction;
 use meridian_coordinator::WritePlan;
 use meridian_crdt::typed::items::{self, Deleted, Position};
 use meridian_crdt::{Context, Delta, DotSet, Fold, Row, RowVersion};
-use meridian_service::{CallContext, RequestError, Transaction};
+use meridian_service::{CallContext, RequestError};
 use meridian_store::Store;
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, RowKey, RowName, TableId, murmur3};
-use meridian_wire::v1::item_write::Action;
 use parking_lot::Mutex;
 
 use self::select::{Choice, Values};
@@ -29,7 +29,7 @@ use crate::command::Resolver;
 use crate::coordinate::Merger;
 use crate::env::{Env, Host, Spawner};
 use crate::read::SiblingObserver;
-use crate::replica::{Replica, is_lattice, open_item_context, written_items};
+use crate::replica::{Replica, is_lattice, open_item_context};
 
 /// How long every replica holds a write before its fold is final.
 const SETTLE_MS: u64 = 10_000;
@@ -168,14 +168,15 @@ impl Folder {
         let table = self.cluster.catalog().table(&transaction.table).cloned();
         let Some(table) = table.filter(|it| self.lattice(it).is_some()) else { return Vec::new() };
         // The evaluation reports invalid writes.
-        let writes = written_items(&transaction.program).unwrap_or_default().into_iter();
-        let puts = writes
-            .filter(|(_, it)| matches!(it.action, Some(Action::Put(_))) && it.if_version.is_none());
+        let writes = transaction.program.written_items().into_iter();
+        let puts = writes.filter(|(_, it)| it.value().is_some() && it.if_version.is_none());
         let rows = puts.filter_map(|(partition, put)| {
             let item = (table.def.id, &partition[..], &put.sort_key[..]);
-            let replaced =
-                put.context.map(|it| open_item_context(self.resolver.token_key(), item, &it));
-            let name = items::row_name(table.item_policy?, &partition, &put.sort_key);
+            let replaced = put
+                .context
+                .as_ref()
+                .map(|it| open_item_context(self.resolver.token_key(), item, it));
+            let name = items::row_name(table.item_policy?, partition, &put.sort_key);
             Some((
                 self.store.row_key(&table.def, name),
                 replaced.transpose().ok()?.unwrap_or_default(),

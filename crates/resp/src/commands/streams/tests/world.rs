@@ -11,7 +11,8 @@ use meridian_crdt::typed::{DeadRows, Element, Kind, Mask, Selected, Selection, T
 use meridian_crdt::{Actor, ConflictPolicy, Delta, Dot, DotSet, Row, VnodeClock};
 use meridian_evaluator::{Datacenters, Evaluation, Rows, Settings, Snapshot};
 use meridian_service::{
-    ListCommand, ListOperation, Program, RequestError, Results, StreamWriter, TransactionOutcome,
+    Interpreter, ListCommand, ListOperation, Program, RequestError, Results, StreamWriter,
+    TransactionOutcome,
 };
 use meridian_telemetry::ScriptMetrics;
 use meridian_types::{Hlc, Incarnation, Millis, NodeId, RowName};
@@ -126,7 +127,14 @@ impl World {
         let mut settings = Settings::new(&table, self.now);
         (settings.is_unconfirmed, settings.is_ordered) = (self.is_at_one, !self.is_at_one);
         let mut evaluation = Evaluation::new(&mut self.dcs[dc], settings);
-        let results = evaluation.run_program(program, Some(&self.interpreter)).unwrap();
+        let results = match program {
+            Program::Requests(requests) => evaluation.run_requests(requests),
+            Program::List(command) => evaluation.run_list(command),
+            Program::Commands(input) => {
+                evaluation.run_on_slot(|table, slot| self.interpreter.run(table, input, slot))
+            }
+        };
+        let results = results.unwrap();
         let mut deltas = Deltas::new();
         for write in evaluation.finish() {
             assert!(!write.delta.context.contains(write.delta.entry.dot));

@@ -1,7 +1,8 @@
 //! Evaluates the writes to a partition in the rounds of its register.
 
 use bytes::Bytes;
-use meridian_service::{RequestError, Results, Transaction, TransactionOutcome};
+use meridian_command::Transaction;
+use meridian_service::{RequestError, Results, TransactionOutcome};
 use meridian_types::{Epoch, Hlc, WriteId};
 use meridian_wire::v1::WriteItemsResponse;
 use prost::Message;

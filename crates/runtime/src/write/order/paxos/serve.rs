@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::try_join;
+use meridian_command::Transaction;
 use meridian_coordinator::leadership::Submission;
 use meridian_crdt::{Context, ContextToken, TokenScope};
-use meridian_service::{
-    CallContext, Condition, Mistyped, RequestError, Transaction, TransactionOutcome,
-};
+use meridian_service::{CallContext, Condition, Mistyped, RequestError, TransactionOutcome};
 use meridian_types::{Hlc, WriteId};
 
 use super::SerialOps;

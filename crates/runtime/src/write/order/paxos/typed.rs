@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
+use meridian_command::{Program, Transaction};
 use meridian_crdt::Row;
-use meridian_service::{CallContext, KeyOutcome, Program, Request, RequestError, Transaction};
+use meridian_service::{CallContext, KeyOutcome, Request, RequestError};
 
 use super::SerialOps;
 use super::rows::{Deltas, Snapshot};

@@ -6,12 +6,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_command::Program;
 use meridian_coordinator::stage::StagedPart;
 use meridian_service::{Results, TransactionOutcome};
 use meridian_store::Store;
 
 use super::PartPlan;
-use crate::replica::{Evaluator, merged_items, merged_program};
+use crate::replica::{Evaluator, merged_items};
 
 /// The limits of a merged part. It locks its vnode while it runs, and has one program's budget.
 const MAX_PARTS: usize = 32;
@@ -43,10 +44,11 @@ pub(super) fn merge(
             all.watched.extend(next.watched);
             all.read_only &= next.read_only;
         }
-        if programs.len() > 1 {
-            all.program = merged_program(&programs);
+        let count = programs.len();
+        if count > 1 {
+            all.program = Program::Merged(programs);
         }
-        Some((first, programs.len()))
+        Some((first, count))
     });
     merged.unzip()
 }

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::BoxFuture;
+use meridian_command::Transaction;
 use meridian_coordinator::leadership::DotRange;
 use meridian_coordinator::message::NamedWrite;
 use meridian_coordinator::stage::{FinishRequest, StagedPart, Ticket};
 use meridian_crdt::Context;
 use meridian_evaluator::MAX_REPLY_BYTES;
-use meridian_service::{RequestError, Results, Transaction, TransactionOutcome};
+use meridian_service::{RequestError, Results, TransactionOutcome};
 use meridian_types::{ConsistencyLevel, NodeId, VnodeId, WriteId};
 use tokio::sync::{mpsc, oneshot};
 

@@ -4,12 +4,13 @@ use std::collections::VecDeque;
 use std::mem::discriminant;
 use std::sync::Arc;
 
+use meridian_command::Transaction;
 use meridian_coordinator::dedup::{Report, Verdict};
 use meridian_coordinator::leadership::{DotRange, Earlier, Ledger, PendingGroup, SlotHold};
 use meridian_coordinator::stage::FinishRequest;
 use meridian_crdt::Delta;
 use meridian_evaluator::results_bytes;
-use meridian_service::{RequestError, Results, Transaction, TransactionOutcome};
+use meridian_service::{RequestError, Results, TransactionOutcome};
 use meridian_store::{StagedFor, Store};
 use meridian_types::{ConflictPolicy, Mutation, Partitioner, RowKey, RowName, WriteId, broken};
 

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use meridian_command::Transaction;
 use meridian_coordinator::WritePlan;
 use meridian_coordinator::dedup::{Holders, Lookup};
 use meridian_coordinator::leadership::{SlotHold, Submission, Term};
 use meridian_coordinator::stage::FinishRequest;
 use meridian_crdt::{Context, Dot, VnodeClock};
-use meridian_service::{KeyVersion, RequestError, Transaction, TransactionOutcome};
+use meridian_service::{KeyVersion, RequestError, TransactionOutcome};
 use meridian_types::{ConsistencyLevel, Epoch, Millis, TableId, VnodeId, WriteId};
 use tokio::sync::oneshot;
 
