@@ -208,7 +208,7 @@ impl Write {
     pub fn resolve(
         &self,
         now: Millis,
-        open: &dyn Fn(&[u8], &[u8]) -> Result<Context, RequestError>,
+        open: &impl Fn(&[u8], &[u8]) -> Result<Context, RequestError>,
     ) -> Result<ItemWrite, RequestError> {
         let Self { sort_key, lifetime, context, if_version, .. } = self;
         check_size("sort_key", sort_key.len())?;

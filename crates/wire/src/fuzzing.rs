@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use crate::replica::{BatchItem, OperationMessage, PeerMessage};
+use crate::replica::{BatchItem, OperationBody, OperationMessage, PeerCall, PeerMessage, Received};
 use crate::v1;
 
 /// Link items, peer messages and forwarded operations: whatever is accepted can be sent on.
@@ -14,12 +14,15 @@ pub fn internode(bytes: &[u8]) {
     drop((v1::LinkUp::decode(bytes.clone()), v1::LinkDown::decode(bytes.clone())));
     let _ = PeerMessage::may_serve_a_request(&bytes);
     drop(BatchItem::each(&bytes, |item| {
-        let Ok(message) = item.decode() else { return };
+        let Ok(Received::Message(message)) = item.receive() else { return };
         for again in [message.encode(), message.encode_entry()].map(PeerMessage::decode) {
             assert!(again.is_ok(), "{message:?}: {again:?}");
         }
     }));
     if let Some(message) = OperationMessage::decode(bytes) {
+        if let OperationBody::Call(call) = &message.body {
+            drop(PeerCall::try_from(call.clone()));
+        }
         assert_eq!(OperationMessage::decode(message.clone().encode()), Some(message));
     }
 }

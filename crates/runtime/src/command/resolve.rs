@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_command::{Action, ValueCommand};
 use meridian_crdt::{Context, ContextToken, Row, TokenKey, TokenScope};
 use meridian_evaluator::{distinct_values, new_deadline};
 use meridian_service::{ReadValue, RequestError};
@@ -10,7 +11,6 @@ use meridian_store::WriteContext;
 use meridian_types::{ConflictPolicy, ConsistencyLevel, ReadClass};
 use meridian_wire::replica::PACKED_CONTEXTS_SINCE;
 
-use super::model::{Action, ValueCommand};
 use crate::cluster::{ClusterView, TableRef};
 use crate::env::Env;
 use crate::replica::Edit;

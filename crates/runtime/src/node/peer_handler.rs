@@ -18,7 +18,8 @@ use meridian_telemetry::Panics;
 use meridian_transport::{Class, Inbound, LinkState, NodeProfile};
 use meridian_types::{Millis, NodeId, TableId};
 use meridian_wire::replica::{
-    BatchItem, OperationBody, OperationMessage, PeerBody, PeerMessage, WireError, annex,
+    BatchItem, OperationBody, OperationMessage, PeerBody, PeerCall, PeerMessage, Received,
+    WireError, annex,
 };
 use meridian_wire::v1::{DiscoveryRequest, DiscoveryResponse};
 
@@ -31,7 +32,8 @@ use crate::env::{ControlEvent, Env, Host, Spawner, account, with_merge_report};
 use crate::load::{Budget, Load, holder_of};
 use crate::migration::{CatalogServer, VnodeMigration};
 use crate::net::{
-    Caller, Discovery, ProgressChecks, PubSub, Rpc, handshake_profile, names_user, reports_work,
+    Caller, Discovery, ProgressChecks, PubSub, Rpc, handshake_profile, names_user,
+    operation_failed, reports_work,
 };
 use crate::paxos::{Acceptor, CatalogSync};
 use crate::repair::RepairServer;
@@ -206,9 +208,12 @@ impl PeerHandler {
         if class == Class::Foreground {
             self.load.note_foreground(bytes.len() as u64);
         }
-        let PeerMessage { call, trace, deadline_ms, body } = match item.decode() {
-            Ok(message) => message,
-            Err(error) => return self.receive_other(from, class, item.into_protobuf(), &error),
+        let PeerMessage { call, trace, deadline_ms, body } = match item.receive() {
+            Ok(Received::Message(message)) => message,
+            Ok(Received::Operation(message)) => {
+                return self.dispatch_operation(from, class, message);
+            }
+            Err(error) => return self.refuse_malformed(from, class, &error),
         };
         let deadline = deadline_ms.map(|left| self.deadline_of(from, left, now));
         let caller = Caller { node: from, class, call, trace, deadline };
@@ -236,17 +241,7 @@ impl PeerHandler {
         account::enter(user.map(Account::new), || self.dispatch(caller, body));
     }
 
-    /// Handles an admin operation, or refuses a malformed message.
-    fn receive_other(
-        self: &Arc<Self>,
-        from: NodeId,
-        class: Class,
-        message: Bytes,
-        error: &WireError,
-    ) {
-        if let Some(operation) = OperationMessage::decode(message) {
-            return self.dispatch_operation(from, class, operation);
-        }
+    fn refuse_malformed(&self, from: NodeId, class: Class, error: &WireError) {
         tracing::warn!(peer = %self.cluster.name_of(from), %error, "dropped a malformed message");
         if let Some(call) = error.asked {
             let caller = Caller { node: from, class, call, trace: None, deadline: None };
@@ -301,31 +296,38 @@ impl PeerHandler {
         if self.rpc.is_late(caller) {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::DeadlinePassed));
         }
-        if operation.operation == ProgressChecks::PROBE {
-            return self.progress.serve_probe(caller);
+        let holder = operation.holder;
+        let call = match PeerCall::try_from(operation) {
+            Ok(call) => call,
+            Err(fault) => {
+                let error = operation_failed(format!("the request is malformed: {fault}"), false);
+                return self.rpc.answer_operation(caller, Err(error));
+            }
+        };
+        match call {
+            PeerCall::ReadIndex(request) => {
+                let merge_for = |request: &_| self.merger.function_for(request);
+                self.replica_server.serve_index(caller, holder, *request, merge_for);
+            }
+            PeerCall::Watch(request) => self.watch_source.serve_peer(caller, holder, *request),
+            PeerCall::WaitLine(request) => self.wait_line_host.serve_peer(caller, holder, &request),
+            PeerCall::ProbeProgress(_) => self.progress.serve_probe(caller),
+            PeerCall::ReportProgress { node: subject, is_slow, was_slow } => {
+                self.progress.hear_report(node, subject, is_slow, was_slow);
+            }
+            PeerCall::AwaitQueue(hash) => {
+                self.serve_forwarded(caller, move |this, context| async move {
+                    let delivered = this.pending.await_own_queue(&context, hash).await;
+                    this.rpc.answer_operation(caller, delivered.map(|()| Bytes::new()));
+                })
+            }
+            PeerCall::Admin(call) => {
+                self.serve_forwarded(caller, move |this, context| async move {
+                    let result = this.operations.call(context, call).await;
+                    this.rpc.answer_operation(caller, result);
+                })
+            }
         }
-        if operation.operation == ProgressChecks::REPORT {
-            return self.progress.hear_report(node, operation.request);
-        }
-        if operation.operation == WaitLineHost::OPERATION {
-            return self.wait_line_host.serve_peer(caller, operation);
-        }
-        if operation.operation == ReplicaServer::READ_INDEX {
-            let merge_for = |request: &_| self.merger.function_for(request);
-            return self.replica_server.serve_index(caller, operation, merge_for);
-        }
-        if operation.operation == WatchSource::OPERATION {
-            return self.watch_source.serve_peer(caller, operation);
-        }
-        self.serve_forwarded(caller, move |this, context| async move {
-            let result = if operation.operation == PendingWrites::AWAIT_QUEUE {
-                let delivered = this.pending.await_own_queue(&context, &operation.request).await;
-                delivered.map(|()| Bytes::new())
-            } else {
-                this.operations.call(context, operation).await
-            };
-            this.rpc.answer_operation(caller, result);
-        });
     }
 
     fn peer_asked(self: &Arc<Self>, caller: Caller, request: ReplicaRequest) {

@@ -110,7 +110,7 @@ impl ChangedItems {
             merge_fault = merge_fault.or(fault);
         }
         let outcome = ItemOutcome { items, ..ItemOutcome::default() };
-        let page = meridian_wire::client::items::page(outcome, false, &|_, _| Bytes::new());
+        let page = meridian_wire::client::items::page(outcome, None, &|_, _| Bytes::new());
         let element = Element::Value(page.encode_to_vec().into());
         let elements = vec![KeyElement { field: None, element, stamp: Hlc::ZERO }];
         let state =

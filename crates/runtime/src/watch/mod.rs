@@ -39,6 +39,7 @@ use meridian_service::pool::{Holder, Pool};
 use meridian_service::{AdminCall, CallContext, RequestError, Watch, WatchStream, WatchedKeys};
 use meridian_store::Store;
 use meridian_types::{NodeId, VnodeId};
+use meridian_wire::replica::PeerCall;
 use meridian_wire::v1;
 use meridian_wire::v1::watch_replica_request::Request as ReplicaRequest;
 use prost::Message;
@@ -298,8 +299,7 @@ impl Watches {
                 _ => CALL_TIMEOUT_MS,
             };
             let context = CallContext { timeout: Duration::from_millis(timeout), ..*context };
-            let request = v1::WatchReplicaRequest { request: Some(request) }.encode_to_vec();
-            let mut call = AdminCall::new(WatchSource::OPERATION, request.into(), None);
+            let mut call = AdminCall::from(PeerCall::Watch(Box::new(request)));
             call.holder = holder;
             self.rpc.forward_operation(&context, node, &call, true).await?
         };

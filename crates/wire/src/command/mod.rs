@@ -3,6 +3,9 @@
 //! Protocol 5 has one field for a listener's commands and for the node's own operations. An
 //! operation is `MARK`, its name, a zero byte and its request. Only this module knows that.
 
+#[cfg(test)]
+mod tests;
+
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
@@ -15,7 +18,7 @@ use meridian_types::{DcId, Millis};
 use prost::Message;
 
 use crate::client::DataOperation;
-use crate::replica::{WireFault, check_list};
+use crate::replica::{MAX_PARTS, WireFault, check_list};
 use crate::v1::transaction::{Program as WireProgram, Requests};
 use crate::v1::{self, batch_step, item_write};
 
@@ -34,7 +37,6 @@ const RECLAIM: &str = "BoundedCounters/Reclaim";
 const MERGED: &str = "Merged";
 
 /// The numbers of the repeated fields of the requests.
-const SORT_KEYS: u32 = 9;
 const WRITES: u32 = 4;
 const STEPS: u32 = 1;
 
@@ -98,7 +100,7 @@ pub fn decode_commands(commands: Bytes) -> Result<Program, WireFault> {
         MERGED => {
             let (mut reader, mut inputs) = (Reader::new(&request), Vec::new());
             while reader.remaining() > 0 {
-                if inputs.len() == crate::replica::MAX_PARTS {
+                if inputs.len() == MAX_PARTS {
                     return Err(WireFault::TooManyParts);
                 }
                 let input = reader.shared_bytes(&request, "input");
@@ -107,7 +109,6 @@ pub fn decode_commands(commands: Bytes) -> Result<Program, WireFault> {
             Program::Merged(inputs)
         }
         v1::ReadItemsRequest::NAME => {
-            check_list(&request, SORT_KEYS)?;
             Program::ReadItems(Arc::new(read_of(Message::decode(request)?)))
         }
         v1::WriteItemsRequest::NAME | RESTORE_ITEMS => {

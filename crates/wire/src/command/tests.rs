@@ -102,10 +102,11 @@ fn an_item_and_a_key_agree_on_expiries_and_conditions() {
     for (kind, millis, condition) in numbers {
         let (expiry, mut item) = (Some(v1::Expiry { kind, millis }), write_message(&put()));
         (item.expiry, item.condition) = (expiry, condition);
-        let of_item = write_of(item).resolve(now, &|_, _| Ok(Context::default())).map(|it| {
-            let ItemAction::Put(_, expiry) = it.action else { panic!("{it:?}") };
-            (expiry, it.condition)
-        });
+        let of_item =
+            write_of(item).resolve(now, &|_: &[u8], _: &[u8]| Ok(Context::default())).map(|it| {
+                let ItemAction::Put(_, expiry) = it.action else { panic!("{it:?}") };
+                (expiry, it.condition)
+            });
         let item = Some(v1::Write { key: KEY, value: Some(KEY), expiry, ..Default::default() });
         let key = v1::PutRequest { table: "a.b".into(), item, condition, ..Default::default() };
         let of_key: Result<_, RequestError> = key.into_request(&defaults).map(|it| {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
 
-use super::{PeerMessage, WireError, WireFault, entry};
+use super::{OperationMessage, PeerMessage, WireError, WireFault, entry};
 
 const TAG: u8 = 2;
 
@@ -60,6 +60,15 @@ pub enum BatchItem {
     Acknowledged(u64),
 }
 
+/// A decoded [`BatchItem`].
+#[derive(Debug, PartialEq)]
+pub enum Received {
+    /// A message of replication, repair or the control plane.
+    Message(PeerMessage),
+    /// A call by name, or its response.
+    Operation(OperationMessage),
+}
+
 impl BatchItem {
     /// Visits the items of a batch. Any other frame is one message.
     ///
@@ -91,7 +100,24 @@ impl BatchItem {
         if let Self::Message(bytes) = self { bytes } else { &[] }
     }
 
-    /// Decodes the message.
+    /// Decodes either kind of message. The number of its body's field tells which it is.
+    ///
+    /// # Errors
+    /// As [`PeerMessage::decode`].
+    pub fn receive(&self) -> Result<Received, WireError> {
+        if let Self::Message(bytes) = self
+            && let Some(protobuf) = entry::protobuf_of(bytes)
+            && OperationMessage::has_body(protobuf)
+        {
+            let operation = OperationMessage::read(bytes.slice_ref(protobuf));
+            return operation
+                .map(Received::Operation)
+                .map_err(|fault| WireError { asked: None, fault });
+        }
+        self.decode().map(Received::Message)
+    }
+
+    /// Decodes a [`PeerMessage`].
     ///
     /// # Errors
     /// As [`PeerMessage::decode`].

@@ -6,6 +6,7 @@
 
 pub mod annex;
 mod batch;
+mod call;
 mod catalog;
 mod client;
 mod entry;
@@ -33,7 +34,8 @@ mod tests;
 mod verify;
 mod votes;
 
-pub use batch::{BatchItem, BatchWriter};
+pub use batch::{BatchItem, BatchWriter, Received};
+pub use call::PeerCall;
 pub use catalog::{catalog_digest, decode_catalog, encode_catalog};
 pub use entry::EntryHeader;
 pub use guard::MAX_PARTS;

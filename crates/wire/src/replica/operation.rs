@@ -1,16 +1,20 @@
-//! Admin operations that one node forwards to another.
+//! The envelope of a [`super::PeerCall`] and of its response.
 
 use bytes::Bytes;
 use meridian_service::AdminCall;
 use meridian_service::pool::Holder;
 use meridian_types::RequestId;
 use prost::Message;
+use prost::encoding::{DecodeContext, decode_key, skip_field};
 
+use super::WireFault;
 use crate::v1;
 use crate::v1::operation_message::{Body, Call};
 
-/// A forwarded admin operation or its response. [`super::PeerMessage::decode`] rejects it, and a
-/// node that knows only that decoder refuses the call.
+/// The numbers of the fields of its body, which a [`super::PeerMessage`] does not use.
+const BODIES: [u32; 2] = [50, 51];
+
+/// A call by name or its response. It shares the links with [`super::PeerMessage`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OperationMessage {
     /// As in [`super::PeerMessage`].
@@ -52,9 +56,28 @@ impl OperationMessage {
     /// Decodes a message. Returns `None` for any other bytes.
     #[must_use]
     pub fn decode(bytes: Bytes) -> Option<Self> {
+        Self::read(bytes).ok()
+    }
+
+    /// Whether protobuf has the body of such a message. Other fields are skipped unread.
+    pub(super) fn has_body(mut bytes: &[u8]) -> bool {
+        while !bytes.is_empty()
+            && let Ok((field, wire_type)) = decode_key(&mut bytes)
+        {
+            if BODIES.contains(&field) {
+                return true;
+            }
+            if skip_field(wire_type, field, &mut bytes, DecodeContext::default()).is_err() {
+                break;
+            }
+        }
+        false
+    }
+
+    pub(super) fn read(bytes: Bytes) -> Result<Self, WireFault> {
         let v1::OperationMessage { call, trace, deadline_ms, body, .. } =
-            v1::OperationMessage::decode(bytes).ok()?;
-        let body = match body? {
+            v1::OperationMessage::decode(bytes)?;
+        let body = match body.ok_or(WireFault::Missing("body"))? {
             Body::Run(Call { operation, request, holder }) => {
                 let mut call = AdminCall::new(operation, request, None);
                 call.holder = Holder(holder);
@@ -62,14 +85,14 @@ impl OperationMessage {
             }
             Body::Response(response) => OperationBody::Response(response),
         };
-        Some(Self { call, trace: trace.map(Into::into), deadline_ms, body })
+        Ok(Self { call, trace: trace.map(Into::into), deadline_ms, body })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::{CatalogMessage, PeerBody, PeerMessage};
+    use crate::replica::{BatchItem, CatalogMessage, PeerBody, PeerMessage, Received, annex};
 
     fn message(body: OperationBody) -> OperationMessage {
         let trace = Some("0192f3a4-0000-7000-8000-000000000001".parse().unwrap());
@@ -86,7 +109,9 @@ mod tests {
     fn calls_and_responses_round_trip_even_if_empty() {
         for body in [call(), OperationBody::Response(Bytes::new())] {
             let sent = message(body);
-            assert_eq!(OperationMessage::decode(sent.clone().encode()), Some(sent));
+            assert_eq!(OperationMessage::decode(sent.clone().encode()), Some(sent.clone()));
+            let traced = BatchItem::Message(annex::with_span(&sent.clone().encode(), (1, 2)));
+            assert_eq!(traced.receive(), Ok(Received::Operation(sent)));
         }
     }
 
@@ -102,5 +127,6 @@ mod tests {
         let body = PeerBody::Catalog(CatalogMessage::Ask);
         let other = PeerMessage { call: 7, trace: None, deadline_ms: None, body };
         assert_eq!(OperationMessage::decode(other.encode()), None);
+        assert_eq!(BatchItem::Message(other.encode()).receive(), Ok(Received::Message(other)));
     }
 }

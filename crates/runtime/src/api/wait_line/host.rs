@@ -5,9 +5,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use meridian_crdt::typed::{Element, Kind};
 use meridian_service::pool::Holder;
-use meridian_service::{
-    AdminCall, KeyPart, ListCommand, ListOperation, ListOutcome, ReadKey, RequestError,
-};
+use meridian_service::{KeyPart, ListCommand, ListOperation, ListOutcome, ReadKey, RequestError};
 use meridian_store::{Interest, Store, Subscription};
 use meridian_types::{ConsistencyLevel, Epoch, ReadClass};
 use meridian_wire::v1::wait_line_request::Step;
@@ -43,9 +41,6 @@ pub(crate) struct WaitLineHost {
 }
 
 impl WaitLineHost {
-    /// The name under which requests are forwarded. No client can call it.
-    pub(crate) const OPERATION: &str = "WaitLine";
-
     pub(crate) fn new(
         env: Arc<Env>,
         store: Store,
@@ -59,9 +54,13 @@ impl WaitLineHost {
 
     /// Serves another node. Waits last seconds, so they do not count as forwarded requests; the
     /// number of places bounds them.
-    pub(crate) fn serve_peer(self: &Arc<Self>, caller: Caller, call: AdminCall) {
-        let request = WaitLineRequest::decode(call.request).map_err(failed);
-        match request.and_then(|it| self.begin(call.holder, &it)) {
+    pub(crate) fn serve_peer(
+        self: &Arc<Self>,
+        caller: Caller,
+        holder: Holder,
+        request: &WaitLineRequest,
+    ) {
+        match self.begin(holder, request) {
             Ok(answer) => self.spawn(move |this| async move {
                 let encoded = answer.await.map(|answer| answer.encode_to_vec().into());
                 this.rpc.answer_operation(caller, encoded);

@@ -14,6 +14,7 @@ use meridian_service::pool::{Holder, Permit, Pool};
 use meridian_service::{AdminCall, CallContext, KeyWait, RequestError, Waiter, Waiting, Watching};
 use meridian_store::Store;
 use meridian_types::{ConsistencyLevel, NodeId};
+use meridian_wire::replica::PeerCall;
 use meridian_wire::v1::wait_line_request::Step;
 use meridian_wire::v1::{WaitLineRequest, WaitLineResponse};
 use prost::Message;
@@ -99,8 +100,7 @@ impl WaitLines {
             Step::Join | Step::Leave => (None, CALL_TIMEOUT_MS),
         };
         let context = CallContext { timeout: Duration::from_millis(timeout), ..context };
-        let mut call =
-            AdminCall::new(WaitLineHost::OPERATION, request.encode_to_vec().into(), None);
+        let mut call = AdminCall::from(PeerCall::WaitLine(request));
         call.holder = holder;
         let impaired = self.cluster.impaired();
         let response = tokio::select! {

@@ -12,6 +12,7 @@ use meridian_coordinator::message::Refusal;
 use meridian_crdt::Context;
 use meridian_service::{AdminCall, RequestError};
 use meridian_types::{ConsistencyLevel, KeyspaceId, NodeId, ReadClass, VnodeId};
+use meridian_wire::replica::PeerCall;
 use meridian_wire::v1::read_index_request::Run;
 use meridian_wire::v1::{self, ReadIndexRequest, ReadIndexResponse};
 use prost::Message;
@@ -21,7 +22,6 @@ use super::divergence::{DivergedKeys, Divergence};
 use crate::cluster::TableRef;
 use crate::coordinate::session::{MaybeSession, raised_read_error};
 use crate::load::{Budget, holder_of};
-use crate::replica::ReplicaServer;
 
 /// The first entries of a range on any of the replicas that were asked.
 #[derive(Default)]
@@ -182,8 +182,7 @@ impl ReadCoordinator {
                 () = self.env.sleep(deadline) => Err(None),
             };
         }
-        let mut call =
-            AdminCall::new(ReplicaServer::READ_INDEX, request.encode_to_vec().into(), None);
+        let mut call = AdminCall::from(PeerCall::ReadIndex(Box::new(request)));
         call.holder = holder_of(self.env.id());
         let reply =
             self.rpc.forward_operation(&budget.left(self.env.now()), node, &call, true).await;

@@ -17,13 +17,13 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_node::impairment::{Impairment, Probed};
 use meridian_service::{AdminCall, CallContext};
 use meridian_transport::Class;
 use meridian_types::{Mutation, NodeId, broken};
-use meridian_wire::replica::{OperationBody, OperationMessage};
+use meridian_wire::replica::{OperationBody, OperationMessage, PeerCall};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -64,12 +64,6 @@ pub(crate) struct ProgressChecks {
 }
 
 impl ProgressChecks {
-    /// The internode operation whose request and response are padding.
-    pub(crate) const PROBE: &str = "ProbeProgress";
-    /// The one whose request is a node's ID, a byte that is 1 if it is slow or on probation, and one
-    /// that is 1 if it was slow in the last probe. It has no response.
-    pub(crate) const REPORT: &str = "ReportProgress";
-
     pub(crate) fn new(env: Arc<Env>, cluster: Arc<ClusterView>, rpc: Arc<Rpc>) -> Self {
         let (disk, waiting) =
             (DiskProbe::new(Arc::clone(&env)).into(), Semaphore::new(MAX_WAITING).into());
@@ -117,17 +111,12 @@ impl ProgressChecks {
         });
     }
 
-    pub(crate) fn hear_report(&self, from: NodeId, mut report: Bytes) {
-        let (Ok(node), Ok(slow)) = (report.try_get_u32().map(NodeId), report.try_get_u8()) else {
-            return;
-        };
+    pub(crate) fn hear_report(&self, from: NodeId, node: NodeId, is_slow: bool, was_slow: bool) {
         if self.cluster.topology().node(node).is_none() {
             return;
         }
-        let was_slow = report.try_get_u8().is_ok_and(|it| it == 1);
-        self.update(node, Some(was_slow), |it| it.reported(from, slow == 1, self.env.now()));
-        let verifies =
-            slow == 1 && self.successors(node).take(FELLOWS).any(|it| it == self.env.id());
+        self.update(node, Some(was_slow), |it| it.reported(from, is_slow, self.env.now()));
+        let verifies = is_slow && self.successors(node).take(FELLOWS).any(|it| it == self.env.id());
         if verifies || self.cluster.impaired().contains(node) {
             self.cluster.impaired().doubt(node);
         }
@@ -197,7 +186,7 @@ impl ProgressChecks {
             return true;
         }
         let (id, timeout) = (self.env.fresh_request_id(), Duration::from_millis(timeout_ms));
-        let call = AdminCall::new(Self::PROBE, Bytes::from_static(&PADDING), None);
+        let call = AdminCall::from(PeerCall::ProbeProgress(Bytes::from_static(&PADDING)));
         let deadline = self.env.now().plus(timeout_ms);
         // A queue that is full refuses the probe, which then counts as waiting.
         while self
@@ -223,9 +212,9 @@ impl ProgressChecks {
         nodes.into_iter()
     }
 
-    fn report(&self, node: NodeId, flags: [bool; 2]) {
-        let report = node.0.to_be_bytes().into_iter().chain(flags.map(u8::from)).collect();
-        let body = OperationBody::Call(AdminCall::new(Self::REPORT, report, None));
+    fn report(&self, node: NodeId, [is_slow, was_slow]: [bool; 2]) {
+        let report = PeerCall::ReportProgress { node, is_slow, was_slow };
+        let body = OperationBody::Call(report.into());
         let message = OperationMessage { call: 0, trace: None, deadline_ms: None, body }.encode();
         for peer in self.cluster.others() {
             // Reports are repeated, and expire.

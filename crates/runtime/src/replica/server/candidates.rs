@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_coordinator::message::Refusal;
 use meridian_crdt::{Context, VnodeClock};
-use meridian_service::AdminCall;
+use meridian_service::pool::Holder;
 use meridian_store::{
     ChangePage, ChangesSince, IndexMerge, IndexScan, Listing, StoreError, VnodeView, WantedRow,
 };
@@ -41,23 +41,17 @@ enum IndexRead {
 }
 
 impl ReplicaServer {
-    /// The name of the internode operation.
-    pub(crate) const READ_INDEX: &str = "ReadIndex";
-
     pub(crate) fn serve_index<M: IndexMerge + 'static>(
         self: &Arc<Self>,
         caller: Caller,
-        call: AdminCall,
+        holder: Holder,
+        request: ReadIndexRequest,
         merge_for: impl FnOnce(&ReadIndexRequest) -> Option<M>,
     ) {
-        let Ok(permit) = self.load.peer_limits().blocking.try_claim(call.holder, 1) else {
+        let Ok(permit) = self.load.peer_limits().blocking.try_claim(holder, 1) else {
             return self.answer_index(caller, Err(Refusal::Overloaded));
         };
         let latest = self.env.now().plus(millis(self.env.options().max_timeout));
-        let request = match ReadIndexRequest::decode(call.request) {
-            Ok(request) => request,
-            Err(why) => return self.answer_index(caller, Err(malformed(why))),
-        };
         let (merge, deadline) = (merge_for(&request), caller.deadline.unwrap_or(latest));
         self.spawn(move |this| async move {
             let result = this.replica.read_index(request, merge, deadline).await;

@@ -7,8 +7,8 @@ mod vnode;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_service::pool::Pool;
-use meridian_service::{AdminCall, KeyChange, RequestError, Watch, WatchedState};
+use meridian_service::pool::{Holder, Pool};
+use meridian_service::{KeyChange, RequestError, Watch, WatchedState};
 use meridian_store::{Store, VnodeView};
 use meridian_types::{Epoch, ReadClass};
 use meridian_wire::v1;
@@ -82,9 +82,6 @@ pub(crate) struct WatchSource {
 }
 
 impl WatchSource {
-    /// The name under which requests are forwarded. No client can call it.
-    pub(crate) const OPERATION: &str = "Watch";
-
     #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
     pub(crate) fn new(
         env: Arc<Env>,
@@ -158,16 +155,13 @@ impl WatchSource {
     }
 
     /// Serves another node. Polls wait for seconds, so they do not count as forwarded requests.
-    pub(crate) fn serve_peer(self: &Arc<Self>, caller: Caller, call: AdminCall) {
-        let permit = match self.peer_requests.try_claim(call.holder, 1) {
+    pub(crate) fn serve_peer(self: &Arc<Self>, caller: Caller, holder: Holder, request: Request) {
+        let permit = match self.peer_requests.try_claim(holder, 1) {
             Ok(permit) => permit,
             Err(error) => return self.rpc.answer_operation(caller, Err(error)),
         };
         self.spawn(move |this| async move {
-            let result = match v1::WatchReplicaRequest::decode(call.request) {
-                Ok(v1::WatchReplicaRequest { request: Some(request) }) => this.serve(request).await,
-                _ => Err(failed("the request is malformed")),
-            };
+            let result = this.serve(request).await;
             this.rpc.answer_operation(caller, result);
             drop(permit);
         });

@@ -10,6 +10,7 @@ use futures::future::try_join_all;
 use meridian_service::{AdminCall, CallContext, RequestError};
 use meridian_store::HintId;
 use meridian_types::{NodeId, RowKey};
+use meridian_wire::replica::PeerCall;
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -57,9 +58,6 @@ impl QueuedRows {
 }
 
 impl PendingWrites {
-    /// The internode operation of [`Self::await_own_queue`]. Its request is a row's big-endian hash.
-    pub(crate) const AWAIT_QUEUE: &str = "AwaitQueue";
-
     /// Waits until the live nodes of this datacenter have delivered their queued writes of a key.
     /// All are asked, because a key's queue moves when nodes fail or return.
     pub(crate) async fn await_queues(
@@ -75,11 +73,11 @@ impl PendingWrites {
         {
             return Ok(());
         }
-        let request = Bytes::copy_from_slice(&hash_of(&row).to_be_bytes());
-        let operation = &AdminCall::new(Self::AWAIT_QUEUE, request, None);
+        let hash = hash_of(&row);
+        let operation = &AdminCall::from(PeerCall::AwaitQueue(hash));
         let ask = |node: NodeId| async move {
             if node == self.env.id() {
-                return self.await_own_queue(call, &operation.request).await;
+                return self.await_own_queue(call, hash).await;
             }
             let reply = pin!(self.rpc.forward_operation(call, node, operation, true));
             match self.rpc.unless_silent(node, reply).await {
@@ -97,11 +95,8 @@ impl PendingWrites {
     pub(crate) async fn await_own_queue(
         &self,
         call: &CallContext,
-        request: &[u8],
+        hash: u64,
     ) -> Result<(), RequestError> {
-        let Ok(hash) = request.try_into().map(u64::from_be_bytes) else {
-            return Err(operation_failed("the hash of a row must have 8 bytes".to_owned(), false));
-        };
         let (until, mut last) =
             (self.env.now().plus(millis(call.timeout) / 4 * 3), HintId(u64::MAX));
         loop {
