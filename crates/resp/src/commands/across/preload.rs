@@ -64,11 +64,12 @@ mod tests {
     fn many_keys_are_loaded_with_one_read_for_each_slot() {
         let table = "a.b".parse().unwrap();
         let keys = Vec::from_iter((0..2 * MAX_KEYS).map(|n| Bytes::from(n.to_string())));
-        let loads = |count| loads_of(&table, &keys[..count], |key| SlotId::Key(key.slice(..1)));
+        let loads =
+            |count: usize| loads_of(&table, &keys[..count], |key| SlotId::Key(key.slice(..1)));
         assert!(loads(MIN_KEYS - 1).is_empty());
         assert_eq!(loads(MIN_KEYS).len(), MIN_KEYS);
         let all = loads(keys.len());
-        assert_eq!((all.len(), all.iter().map(|it| it.keys.len()).sum()), (10, MAX_KEYS));
+        assert_eq!((all.len(), all.iter().map(|it| it.keys.len()).sum::<usize>()), (10, MAX_KEYS));
         assert!(all.iter().all(|it| it.read_only && it.consistency == ConsistencyLevel::One));
     }
 }
