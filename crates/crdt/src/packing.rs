@@ -85,7 +85,7 @@ impl BitReader {
         for _ in 0..width {
             code = (code << 1) | u128::from(self.bit(reader)?);
         }
-        u64::try_from(code - (1 << order)).map_err(|_| reader.invalid(WHAT))
+        u64::try_from(code - (1 << order)).ok().ok_or_else(|| reader.invalid(WHAT))
     }
 }
 
