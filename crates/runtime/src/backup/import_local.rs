@@ -136,7 +136,7 @@ impl Import<'_> {
         skip_stored: bool,
     ) -> Result<(WritePlan, Minted), RequestError> {
         let (importer, level) = (self.importer, self.level);
-        let plan = importer.write_coordinator.plan(&self.left(), self.table, vnode, level)?;
+        let plan = importer.write_coordinator.plan(&self.left(), &self.table, vnode, level)?;
         let epoch = Some(plan.epochs.of(importer.env.dc()));
         let minted = self.mint_values(records, (epoch, skip_stored));
         let minted = minted.map_err(|error| importer.request_error(&error, level))?;
