@@ -65,7 +65,7 @@ impl Exporter {
     }
 
     /// Plans a read of a vnode. One without local replicas is read from the other datacenters.
-    pub(crate) fn plan(
+    pub(super) fn plan(
         &self,
         table: &TableRef,
         vnode: VnodeId,

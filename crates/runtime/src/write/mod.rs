@@ -67,16 +67,16 @@ mod validate;
 
 pub(crate) use atomic::AtomicBatches;
 pub(crate) use batch::{Batch, Mode, Replies, RequestPath};
-pub(crate) use commit::{Committer, LedWrites};
+pub(crate) use commit::Committer;
 pub(crate) use drain::Drain;
 pub(crate) use evaluate::RowEvaluator;
 pub(crate) use folding::Folder;
 pub(crate) use group::Group;
 pub(crate) use order::{
     BatchCoordinator, Batchlog, Claims, DirectWrites, Follower, HoldResolver, IntentCalls, Intents,
-    LeaderRouter, Leadership, Led, LoggedWrites, Offers, PendingWrites, Prober, ReplicatedParts,
-    Sequencer, SerialOps, SerialUpkeep, StagedBatches, Stager, Turn, Work, quorum_of, refused,
-    scope_of, undecided, unreplicated,
+    LeaderRouter, Leadership, Led, LedWrites, LoggedWrites, Offers, PendingWrites, Prober,
+    ReplicatedParts, Sequencer, SerialOps, SerialUpkeep, StagedBatches, Stager, Turn, Work,
+    quorum_of, refused, scope_of, undecided, unreplicated,
 };
 pub(crate) use plan::{Planner, is_serial_assignment, only_command};
 pub(crate) use put_contexts::PutContexts;

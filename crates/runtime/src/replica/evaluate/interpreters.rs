@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use meridian_command::Program;
 use meridian_evaluator::{Evaluation, Snapshot, Stop};
 use meridian_service::bounded::BoundedOperation;
 use meridian_service::{Interpreter, Request, RequestError, Results, Slot};
 use meridian_types::TableName;
-use parking_lot::RwLock;
 
 use super::items::{ItemBatch, ItemPrograms};
 use super::{batch, bounded, merged};
@@ -17,7 +17,7 @@ use crate::replica::Replica;
 pub(super) struct Interpreters {
     replica: Arc<Replica>,
     items: ItemPrograms,
-    listener: RwLock<Option<Arc<dyn Interpreter>>>,
+    listener: ArcSwapOption<Arc<dyn Interpreter>>,
 }
 
 impl Interpreters {
@@ -25,22 +25,22 @@ impl Interpreters {
         Self {
             replica: Arc::clone(replica),
             items: ItemPrograms::new(Arc::clone(replica)),
-            listener: RwLock::default(),
+            listener: ArcSwapOption::empty(),
         }
     }
 
     pub(super) fn set_listener(&self, interpreter: Arc<dyn Interpreter>) {
-        *self.listener.write() = Some(interpreter);
+        self.listener.store(Some(Arc::new(interpreter)));
     }
 
     /// Whether a listener's commands use only their declared keys.
     pub(super) fn declares_all_keys(&self, commands: &Bytes) -> bool {
-        self.listener.read().as_ref().is_some_and(|it| it.declares_all_keys(commands))
+        self.listener.load().as_ref().is_some_and(|it| it.declares_all_keys(commands))
     }
 
     /// The requests that these inputs of the listener are likely to make.
     pub(super) fn foresee(&self, table: &TableName, inputs: &[Bytes]) -> Vec<Request> {
-        let listener = self.listener.read();
+        let listener = self.listener.load();
         let Some(listener) = listener.as_ref() else { return Vec::new() };
         inputs.iter().flat_map(|input| listener.foresee(table, input)).collect()
     }
@@ -90,6 +90,6 @@ impl Interpreters {
         slot: &mut dyn Slot,
     ) -> Result<Bytes, RequestError> {
         // A listener installs its interpreter while the node starts. Another replica can lead.
-        self.listener.read().as_ref().ok_or(RequestError::Stopping)?.run(table, commands, slot)
+        self.listener.load().as_ref().ok_or(RequestError::Stopping)?.run(table, commands, slot)
     }
 }

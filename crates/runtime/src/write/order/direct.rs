@@ -98,9 +98,7 @@ impl DirectWrites {
         );
         self.load.note_stored(table);
         let deltas = Deltas::of_row(NamedWrite { row, delta, write_id });
-        Ok(self
-            .write_coordinator
-            .replicate(call, deltas, LocalState::Stored { plan, commit })
-            .answer)
+        let stored = LocalState::Stored { plan, commit };
+        Ok(self.write_coordinator.replicate(call, deltas, stored).answer)
     }
 }

@@ -47,6 +47,6 @@ pub(crate) use staging::{
     StagedBatches, Stager,
 };
 pub(crate) use vote::{
-    Follower, LeaderRouter, Leadership, Led, Prober, Sequencer, Turn, Work, refused, undecided,
-    unreplicated,
+    Follower, LeaderRouter, Leadership, Led, LedWrites, Prober, Sequencer, Turn, Work, refused,
+    undecided, unreplicated,
 };

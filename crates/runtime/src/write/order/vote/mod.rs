@@ -1,6 +1,7 @@
 //! Leads and follows transactions (`docs/internals/transactions.md`).
 
 mod draft;
+mod execute;
 mod follower;
 mod job;
 mod leader;
@@ -10,6 +11,7 @@ mod router;
 mod sequencer;
 mod voting;
 
+pub(crate) use execute::LedWrites;
 pub(crate) use follower::Follower;
 pub(crate) use job::{LeaderPermit, Ordering, Turn, Work, refused, undecided, unreplicated};
 pub(crate) use leader::{KEYS_HELD, Leadership, Led};
