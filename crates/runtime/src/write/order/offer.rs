@@ -227,24 +227,12 @@ impl Offers {
             claim: Some(claim),
         };
         if let Some(holders) = self.choose_witnesses(&mut offer, id) {
-            let mut failure = Failure { write: false, ..offer.failure.clone() };
-            let mut unsent = Unsent(Some(offer));
-            let mut search = Box::pin(self.search(&call, &write, epoch, holders)).await;
-            if let Some((node, refusal)) = search.refusal.take() {
-                failure.cause = Cause::Refused { node, refusal };
-            }
-            let verdict = rivals::restore(search.into_verdict(), &write.delta);
-            let may_send = |it: &mut Offer| verdict == Verdict::New && !it.witnesses.is_empty();
-            offer = match (unsent.0.take_if(may_send), verdict) {
-                (Some(offer), _) => offer,
-                (None, Verdict::Repeated(delta)) => {
+            offer = match Box::pin(self.confirm_new(offer, &write, holders)).await? {
+                Ok(offer) => offer,
+                Err(delta) => {
                     let rival = Deltas::of_row(NamedWrite { delta, ..write });
                     let decided = LocalState::Decided { level };
                     return Ok(self.writes.replicate(&call, rival, decided).answer);
-                }
-                (None, _) => {
-                    self.layout_chain.note_owners(&write.row, &failure);
-                    return Err(failure.into_error(self.cluster.topology()));
                 }
             };
         }
@@ -289,15 +277,18 @@ impl Offers {
         (!suffice).then_some(holders)
     }
 
-    /// Asks the holders for another attempt of a write. Its dot is minted by now, so its timestamp
-    /// is below that of any write that follows a repeat which they have not seen yet.
-    async fn search(
+    /// Asks the holders for another attempt of a write, and returns the offer or that attempt's delta.
+    /// The dot is minted by now, so its timestamp is below that of any write that follows a repeat
+    /// which they have not seen yet.
+    async fn confirm_new(
         &self,
-        call: &CallContext,
+        offer: Offer,
         write: &NamedWrite,
-        epoch: Epoch,
         holders: Holders,
-    ) -> Search {
+    ) -> Result<Result<Offer, Delta>, RequestError> {
+        let (call, epoch) = (offer.call, offer.epoch);
+        let mut failure = Failure { write: false, ..offer.failure.clone() };
+        let mut unsent = Unsent(Some(offer));
         let (me, delta) = (self.env.id(), fingerprint::strip(&write.delta));
         let (row, write_id, forward_to) = (write.row.clone(), write.write_id, Vec::new());
         let asked =
@@ -306,9 +297,21 @@ impl Offers {
             if node == me {
                 return Some(self.replica.find_rival(asked));
             }
-            self.rpc.ask_replica(call, node, ReplicaRequest::FindRival(asked.clone())).await.1
+            self.rpc.ask_replica(&call, node, ReplicaRequest::FindRival(asked.clone())).await.1
         };
-        Search::run(&self.cluster, &self.rpc, holders, ask).await
+        let mut search = Search::run(&self.cluster, &self.rpc, holders, ask).await;
+        if let Some((node, refusal)) = search.refusal.take() {
+            failure.cause = Cause::Refused { node, refusal };
+        }
+        let sendable = match rivals::restore(search.into_verdict(), &write.delta) {
+            Verdict::Repeated(rival) => return Ok(Err(rival)),
+            Verdict::New => unsent.0.take_if(|it| !it.witnesses.is_empty()),
+            Verdict::Unknown => None,
+        };
+        sendable.map(Ok).ok_or_else(|| {
+            self.layout_chain.note_owners(&write.row, &failure);
+            failure.into_error(self.cluster.topology())
+        })
     }
 
     /// Stores an unanswered offer if any replica has, and otherwise counts its dot as unused. The dot
