@@ -61,7 +61,7 @@ impl Minter {
         let write_ids = WriteIds::new(options.write_id_table_bytes, options.write_id_ttl_ms);
         let (reservations, retries, has_unsaved_promise) = Default::default();
         Self {
-            receipts: Receipts::new(db.clone(), options),
+            receipts: Receipts::new(db.clone(), options, now),
             db,
             engine,
             actor,
@@ -165,7 +165,7 @@ impl Minter {
         if known.is_some() || name.0.is_internal() {
             return known;
         }
-        let stored = self.receipts.find(name).unwrap_or_else(|error| {
+        let stored = self.receipts.find(name, now).unwrap_or_else(|error| {
             // Like a lost disk, this leaves the ID to the other replicas.
             let restarts = self.engine.note_damage(&error).unwrap_or(false);
             tracing::error!(%error, restarts, "cannot read the receipt of a write");

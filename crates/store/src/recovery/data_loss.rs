@@ -82,8 +82,8 @@ impl Losses {
                 losses.records.push(range);
                 continue;
             }
-            let mut derived = receipts::TREES.into_iter().chain(due::TREES);
-            if is_index_tree(&lost.tree) || derived.any(|name| name == lost.tree) {
+            let is_derived = is_index_tree(&lost.tree) || due::TREES.contains(&lost.tree.as_str());
+            if is_derived || receipts::is_tree(&lost.tree) {
                 continue;
             }
             let table = records::table_of_tree(&lost.tree);

@@ -25,7 +25,8 @@ use crate::format::records::{
 };
 use crate::gc::peer_reports::PeerReports;
 use crate::metadata::{Metadata, report_open};
-use crate::mint::{Minter, receipts};
+use crate::mint::Minter;
+use crate::mint::receipts::{self, Receipts};
 use crate::node::LocalNode;
 use crate::node::identity::{self, Identity, Life, Record};
 use crate::options::{CLOCKS_MEMTABLE_BYTES, CLOCKS_PER_RECENT, StoreOptions};
@@ -174,12 +175,16 @@ impl Start<'_> {
         if opened.data_lost && self.metadata.get(super::node::FIRST_INCARNATION_KEY)?.is_some() {
             self.metadata.remove(super::node::FIRST_INCARNATION_KEY)?;
         }
+        if recovery.lost_tables.iter().any(|lost| receipts::is_tree(&lost.tree)) {
+            Receipts::new(db.clone(), &self.options, self.now).note_loss(self.now)?;
+        }
         let (vnodes, due) = self.recover(&room, &losses, &mut found, &mut opened)?;
         let ack_mark = previous_mark.renew(life.life);
         let owners = self.owners((db, clocks, due), (&found, vnodes), (last, life), ack_mark);
         // Cached counts name the vnodes of the ring that they were saved on.
         let has_caches = opened.clean && !opened.data_lost && !was_split;
         self.activate(&owners, found_catalog, last, has_caches)?;
+        owners.minter.receipts().convert(self.now);
         Ok((Store { owners: Arc::new(owners) }, opened))
     }
 

@@ -1,11 +1,14 @@
 //! What a replica knows of earlier attempts of a write.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
-use meridian_crdt::Delta;
-use meridian_types::{Millis, RowKey, TableDef, TableId, WriteId};
+use meridian_crdt::{Delta, VnodeClock};
+use meridian_types::{KeyspaceId, Millis, RowKey, TableDef, TableId, VnodeId, WriteId};
 
 use super::Store;
 use crate::error::StoreError;
+use crate::mint::receipts::pages::{ReceiptPage, Selection};
 use crate::mint::write_ids::{KnownWrite, SavedReply};
 
 impl Store {
@@ -104,6 +107,56 @@ impl Store {
         let name = (id, row.table, self.owners.tables.token(&row.key));
         vnode.receipt = self.owners.minter.receipt(name, (delta, reply), now);
         vnode.store_receipt()
+    }
+
+    /// The receipts of some vnodes after a position, which is empty for the first page.
+    ///
+    /// # Errors
+    /// The keyspace is unknown, or the receipts cannot be read.
+    #[doc(hidden)]
+    pub fn receipt_page(
+        &self,
+        keyspace: KeyspaceId,
+        vnodes: &[VnodeId],
+        after: &[u8],
+    ) -> Result<ReceiptPage, StoreError> {
+        self.owners.tables.vnodes(keyspace)?;
+        let wanted = Selection::new(&self.owners.tables, keyspace, vnodes);
+        self.owners.minter.receipts().page(&wanted, after)
+    }
+
+    /// Stores the receipts of another replica's page. `pulled` has the clock up to which each vnode's
+    /// rows have been pulled from that replica.
+    ///
+    /// # Errors
+    /// The page is malformed, or the storage engine fails.
+    #[doc(hidden)]
+    pub fn adopt_receipts(
+        &self,
+        keyspace: KeyspaceId,
+        pulled: &BTreeMap<VnodeId, VnodeClock>,
+        receipts: &[u8],
+    ) -> Result<(), StoreError> {
+        self.owners.engine.check_open()?;
+        self.owners.minter.receipts().adopt(&self.owners.tables, keyspace, pulled, receipts)
+    }
+
+    /// Records that this node may lack the receipts of writes up to a time.
+    ///
+    /// # Errors
+    /// The storage engine refuses the write.
+    #[doc(hidden)]
+    pub fn note_lost_receipts(&self, until: Millis) -> Result<(), StoreError> {
+        self.owners.engine.check_open()?;
+        self.owners.minter.receipts().note_loss(until)
+    }
+
+    /// Whether the absence of a receipt proves nothing, even in a vnode that serves quorum reads.
+    /// Ask after the lookup, whose failure counts as a loss.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_have_lost_receipt(&self, id: WriteId, now: Millis) -> bool {
+        self.owners.minter.receipts().may_have_lost(id, now)
     }
 
     /// About how many receipts were stored since the last rotation.

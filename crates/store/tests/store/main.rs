@@ -28,6 +28,7 @@ mod orders;
 mod passes;
 mod process_crash;
 mod pulls;
+mod receipts;
 mod reservations;
 mod row_cache;
 mod salvage;
