@@ -98,6 +98,8 @@ fn purpose(body: &PeerBody) -> &'static str {
             RepairReply::Same { .. } | RepairReply::Differs { .. } | RepairReply::Report(_),
         ) => "compared",
         PeerBody::RepairReply(RepairReply::Page(_) | RepairReply::Pages(_)) => "page",
+        PeerBody::Repair(RepairRequest::Receipts(_))
+        | PeerBody::RepairReply(RepairReply::Receipts(_)) => "receipts",
         PeerBody::Repair(RepairRequest::Claim { .. })
         | PeerBody::RepairReply(RepairReply::Claimed(_)) => "claim",
         PeerBody::Repair(RepairRequest::Coverage(_))

@@ -36,6 +36,8 @@ pub enum RepairRequest {
     Pull(PullRequest),
     /// The first pages of several vnodes: most of what differs is a row here and there.
     PullMany(PullMany),
+    /// Requests [`RepairReply::Receipts`]. Since protocol 6.
+    Receipts(AskReceipts),
     /// Tells a replica in the same datacenter of a pull from another one.
     Claim {
         /// The keyspace.
@@ -231,6 +233,30 @@ pub struct PullRequest {
     pub stream: u64,
 }
 
+/// Asks for a page of the receipts of some vnodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AskReceipts {
+    /// The keyspace.
+    pub keyspace: KeyspaceId,
+    /// The vnodes.
+    pub vnodes: Vec<VnodeId>,
+    /// Where the previous page ended; empty for the first.
+    pub after: Bytes,
+    /// The digest of the puller's own page at that position.
+    pub digest: u64,
+}
+
+/// The answer to [`AskReceipts`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PulledReceipts {
+    /// As the store encodes them; empty if the puller's page is equal.
+    pub receipts: Bytes,
+    /// Where this page ends; `None` for the last.
+    pub next: Option<Bytes>,
+    /// The sender may lack the receipts of writes up to this time.
+    pub lost_at: Millis,
+}
+
 /// Some of a puller's rows, one after the other. A span begins where the one before it ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldSpan {
@@ -273,6 +299,8 @@ pub enum RepairReply {
     Page(PullPage),
     /// First pages of several vnodes, as many as fit: what is not named is asked for again.
     Pages(PulledPages),
+    /// A page of receipts.
+    Receipts(PulledReceipts),
     /// The peer does not serve pulls of this vnode now.
     Refused(String),
     /// What the peer says of vnodes.

@@ -93,6 +93,8 @@ pub enum Mutation {
     JoinClockOfTheEnd,
     /// A leader pulls the writes of a read quorum before it evaluates a command.
     LeadWithoutCatchUp,
+    /// A replica that takes over or rebuilds a vnode copies its receipts.
+    LeaveReceiptsBehind,
     /// At a local level the replicas of other datacenters do not count.
     LocalCountsRemote,
     /// What differs is pulled.

@@ -59,6 +59,30 @@ fn refuses_bad_counts(cluster: &Cluster, node: &Node) -> Result<()> {
     Ok(())
 }
 
+/// Sends a put and an increment for each key, with the same write IDs on every call.
+fn write_with_ids(node: &Node) -> Result<()> {
+    for key in 0..KEYS {
+        let id = format!("Idempotency-Key: 01941f29-7c00-7000-8000-0000000000{key:02}");
+        rest(node, &format!("PUT /v1/kv/app/once/key-{key}\r\n{id}"), "first")?;
+        let increment = format!("POST /v1/counters/app/sums/key-{key}\r\n{id}");
+        assert_eq!(rest(node, &increment, r#"{"increment":1}"#)?["value"], 1, "key-{key}");
+    }
+    Ok(())
+}
+
+/// Repeats those writes through each node, and checks that none takes effect.
+fn repeat_writes(nodes: &[Node]) -> Result<()> {
+    nodes.iter().try_for_each(write_with_ids)?;
+    for key in 0..KEYS {
+        assert_eq!(values(&nodes[0], &format!("GET /v1/kv/app/once/key-{key}"))?, "later");
+        assert_eq!(
+            rest(&nodes[0], &format!("GET /v1/counters/app/sums/key-{key}"), "")?["value"],
+            1
+        );
+    }
+    Ok(())
+}
+
 async fn see_changes(watcher: &mut Watcher, mut keys: BTreeSet<Bytes>) -> Result<()> {
     while !keys.is_empty() {
         if let WatchEvent::Change(change) = tokio::time::timeout(PATIENCE, watcher.next()).await?? {
@@ -75,12 +99,24 @@ async fn a_grown_cluster_splits_under_load_and_honors_earlier_tokens() -> Result
     for table in ["app.notes", "app.locks"] {
         cluster.meridian(&["table", "create", table, "--policy", "siblings"])?;
     }
-    let new = Newcomer::start(&cluster, "local-4", "local/a/10")?;
-    let join =
-        ["layout", "join", "local-4", "--number", "10", "--rack", "a", "--links", &new.links];
-    cluster.meridian(&[&join[..], &["--commit", "--wait"]].concat())?;
+    cluster.meridian(&["table", "create", "app.once", "--policy", "lww"])?;
+    cluster.meridian(&["table", "create", "app.sums", "--policy", "typed"])?;
+    write_with_ids(&nodes[0])?;
+    for key in 0..KEYS {
+        rest(&nodes[0], &format!("PUT /v1/kv/app/once/key-{key}"), "later")?;
+    }
+    // With two new nodes, some vnodes get a majority of replicas that saw none of these writes.
+    let mut newcomers = Vec::new();
+    for (name, number) in [("local-4", "10"), ("local-5", "11")] {
+        let new = Newcomer::start(&cluster, name, &format!("local/a/{number}"))?;
+        let join =
+            ["layout", "join", name, "--number", number, "--rack", "a", "--links", &new.links];
+        cluster.meridian(&[&join[..], &["--commit", "--wait"]].concat())?;
+        newcomers.push(new);
+    }
+    repeat_writes(&nodes)?;
     let proposal = cluster.meridian(&["layout", "split"])?;
-    assert_eq!((&proposal["vnodes_before"], &proposal["vnodes"]), (&json!(8), &json!(1_024)));
+    assert_eq!((&proposal["vnodes_before"], &proposal["vnodes"]), (&json!(8), &json!(2_048)));
     refuses_bad_counts(&cluster, &nodes[0])?;
 
     // Each context covers `old`, and not the concurrent `unseen`.
@@ -113,10 +149,11 @@ async fn a_grown_cluster_splits_under_load_and_honors_earlier_tokens() -> Result
     cluster.meridian(&["dev", "start", &nodes[2].name])?;
     eventually("every node has split", async || {
         let report = rest(&nodes[2], "GET /v1/vnodes", "").unwrap_or_default();
-        report["nodes"] == json!({ "local-1": 64, "local-2": 64, "local-3": 64, "local-4": 64 })
+        (1..=5).all(|node| report["nodes"][format!("local-{node}")] == 64)
     })
     .await?;
     cluster.wait_until_whole().await?;
+    repeat_writes(&nodes[..1])?;
 
     for (node, counter) in counters {
         let (done, failed) = counter.await??;

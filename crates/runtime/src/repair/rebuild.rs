@@ -11,9 +11,10 @@ use meridian_node::limits::PULL_BATCH;
 use meridian_node::{RebuildAction, RebuildEvent};
 use meridian_repair::PullKind;
 use meridian_store::{Before, EndedPull, Store};
+use meridian_transport::Class;
 use meridian_types::{KeyspaceId, Mutation, NodeId, VnodeId, VnodeKind, broken};
 
-use super::anti_entropy::{AntiEntropy, Comparison};
+use super::anti_entropy::{AntiEntropy, Comparison, ReceiptCopy};
 use super::rebuild_state::RebuildState;
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner};
@@ -162,6 +163,15 @@ impl Rebuilder {
         let timeout_ms = COMPARE_TIMEOUT_MS * (1 + self.crowding());
         let compared = self.anti_entropy.compare(peer, keyspace, true, timeout_ms).await?;
         self.cluster.peers().note_replica_states(peer, keyspace, &compared.unsound);
+        // A write that changed nothing leaves a receipt even in an empty vnode.
+        let is_empty_there = |(vnode, before): &&(VnodeId, Before)| {
+            shown_by(peer, *vnode, *before, &compared)
+                .is_some_and(|pull| pull.full && pull.at.kind != VnodeKind::Fresh)
+        };
+        let empty = before.iter().filter(is_empty_there).filter(|_| self.cluster.is_near(peer));
+        let pulled = empty.map(|(vnode, _)| (*vnode, VnodeClock::default())).collect();
+        let copy = ReceiptCopy { peer, keyspace, pulled, class: Class::Background };
+        self.anti_entropy.copy_receipts(copy).await.ok()?;
         let settle = move |this: &Arc<Self>| {
             let (mut unsettled, mut shown) = (BTreeSet::new(), BTreeMap::new());
             for (vnode, before) in before {

@@ -109,6 +109,7 @@ impl RepairServer {
                     }
                     this.anti_entropy.serve_pulls(caller.node, &request)
                 }
+                RepairRequest::Receipts(request) => this.anti_entropy.serve_receipts(&request),
                 RepairRequest::Claim { keyspace, vnodes } => {
                     this.anti_entropy.neighbours().defend(caller.node, keyspace, vnodes)
                 }

@@ -21,6 +21,7 @@ mod moves;
 mod offer;
 mod operation;
 mod parts;
+mod receipts;
 mod register;
 mod repair;
 mod reply;

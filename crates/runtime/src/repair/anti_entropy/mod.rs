@@ -5,6 +5,7 @@ mod compare;
 mod group;
 mod neighbours;
 mod pull;
+mod receipts;
 mod resume;
 mod serve;
 mod session;
@@ -32,6 +33,7 @@ use resume::ResumePoints;
 use sources::Sources;
 
 pub(crate) use compare::Comparison;
+pub(super) use receipts::ReceiptCopy;
 
 /// Compares vnode clocks with peers, pulls missing rows, and serves the peers' pulls.
 pub(crate) struct AntiEntropy {

@@ -17,15 +17,15 @@ use meridian_transport::Class;
 use meridian_types::{KeyspaceId, Mutation, NodeId, VnodeId, broken};
 use meridian_wire::replica::PeerBody;
 
-use super::AntiEntropy;
 use super::session::{Before, Session};
+use super::{AntiEntropy, ReceiptCopy};
 use crate::env::Spawner;
 use crate::load::Direction;
 use crate::net::RpcError;
 use crate::repair::{PAGE_BYTES, STREAM_PAGE_FACTOR};
 
 /// How long a pull waits for one page.
-const PAGE_TIMEOUT_MS: u64 = 10_000;
+pub(super) const PAGE_TIMEOUT_MS: u64 = 10_000;
 
 /// How long a stream asks again for a page before it gives up, and the pause between its requests.
 const RESUME_FOR_MS: u64 = 15_000;
@@ -147,7 +147,9 @@ impl AntiEntropy {
             // The peer does not support this request.
             return Ok(Vec::new());
         }
-        let PulledPages { covered, pages } = told(answer)?;
+        let RepairReply::Pages(PulledPages { covered, pages }) = reply_of(answer)? else {
+            return Err(unexpected_reply());
+        };
         for vnode in covered {
             left.remove(&vnode);
         }
@@ -164,6 +166,7 @@ impl AntiEntropy {
                     PullSession::with_page(options, own, told, page, now, out)
                 });
                 session.vote_record = (all || session.vote_record.is_some()).then_some(record);
+                session.lacks_receipts |= all;
                 session.stream = stream;
                 sessions.push(session);
             }
@@ -214,6 +217,7 @@ impl AntiEntropy {
     ) -> Session {
         let mut session = self.start(peer, keyspace, vnode, kind);
         session.vote_record.get_or_insert_default();
+        session.lacks_receipts = true;
         session.stream = self.stream_number(session.is_full() && session.awaits_stream);
         session
     }
@@ -232,7 +236,7 @@ impl AntiEntropy {
     /// vnode is pulled in full.
     pub(super) async fn run(self: &Arc<Self>, session: Session) -> Result<Pulled, PullError> {
         let (peer, keyspace, vnode) = session.place();
-        let inherits = session.vote_record.is_some();
+        let (inherits, lacks_receipts) = (session.vote_record.is_some(), session.lacks_receipts);
         let fills = session.awaits_stream && session.is_full();
         let ended = self.run_to_end(session).await;
         if fills {
@@ -252,6 +256,7 @@ impl AntiEntropy {
         );
         let mut session = self.start(peer, keyspace, vnode, PullKind::Full);
         session.vote_record = inherits.then(Bytes::new);
+        session.lacks_receipts |= lacks_receipts;
         self.run_to_end(session).await
     }
 
@@ -295,12 +300,9 @@ impl AntiEntropy {
         Ok(session)
     }
 
-    /// Joins the pages of several sessions until each is finished or needs its peer. One job does
-    /// all, because joining a few rows costs less than a thread switch.
-    async fn join_all(
-        self: &Arc<Self>,
-        mut sessions: Vec<Session>,
-    ) -> Result<Vec<Session>, PullError> {
+    /// Joins the pages of several sessions until each is finished or needs its peer. They have
+    /// one peer and one keyspace, so those that finish together share their pages of receipts.
+    async fn join_all(self: &Arc<Self>, sessions: Vec<Session>) -> Result<Vec<Session>, PullError> {
         if sessions.iter().any(Session::is_full) {
             let unstarted = sessions.iter().filter(|it| it.stream != 0 && !it.is_stream());
             for (_, keyspace, vnode) in Vec::from_iter(unstarted.map(Session::place)) {
@@ -314,6 +316,27 @@ impl AntiEntropy {
         } else if sessions.iter().all(|session| session.class == Class::Background) {
             self.load.throttle_repair(sessions.iter().map(Session::bytes).sum()).await;
         }
+        let mut sessions = self.join_in_one_job(sessions).await?;
+        let (mut pulled, mut source) = (BTreeMap::new(), None);
+        for session in &mut sessions {
+            if let Some(clock) = session.awaits_receipts().cloned() {
+                let (peer, keyspace, vnode) = session.place();
+                pulled.insert(vnode, clock);
+                source = Some((peer, keyspace, session.class));
+                session.lacks_receipts = false;
+            }
+        }
+        let Some((peer, keyspace, class)) = source else { return Ok(sessions) };
+        // A failure drops the sessions, so none of them ends without its receipts.
+        self.copy_receipts(ReceiptCopy { peer, keyspace, pulled, class }).await?;
+        self.join_in_one_job(sessions).await
+    }
+
+    /// Joining a few rows costs less than a thread switch.
+    async fn join_in_one_job(
+        self: &Arc<Self>,
+        mut sessions: Vec<Session>,
+    ) -> Result<Vec<Session>, PullError> {
         let join = move |this: &Arc<Self>| {
             sessions.iter_mut().try_for_each(|session| session.join(this)).map(|()| sessions)
         };
@@ -429,11 +452,15 @@ impl AntiEntropy {
     }
 }
 
-fn told(answer: Result<PeerBody, RpcError>) -> Result<PulledPages, PullError> {
+pub(super) fn unexpected_reply() -> PullError {
+    PullError::Refused("unexpected reply".to_owned())
+}
+
+pub(super) fn reply_of(answer: Result<PeerBody, RpcError>) -> Result<RepairReply, PullError> {
     match answer {
-        Ok(PeerBody::RepairReply(RepairReply::Pages(pages))) => Ok(pages),
         Ok(PeerBody::RepairReply(RepairReply::Refused(why))) => Err(PullError::Refused(why)),
-        Ok(_) => Err(PullError::Refused("unexpected reply".to_owned())),
+        Ok(PeerBody::RepairReply(reply)) => Ok(reply),
+        Ok(_) => Err(unexpected_reply()),
         Err(RpcError::Late) => Err(PullError::Timeout { page: 1, timeout_ms: PAGE_TIMEOUT_MS }),
         Err(RpcError::Down | RpcError::NotSent) => Err(PullError::PeerDown),
     }

@@ -33,6 +33,7 @@ impl AntiEntropy {
             RepairReply::Pages(told) => {
                 told.pages.iter().map(|(_, page)| bytes_of(&page.rows)).sum()
             }
+            RepairReply::Receipts(page) => page.receipts.len() as u64,
             _ => 0,
         };
         let peer = caller.node;

@@ -24,8 +24,7 @@ pub(super) struct Before {
     round: usize,
     /// How often the vnode had been dropped.
     drops: u64,
-    /// Whether it may have lost votes.
-    is_unsound: bool,
+    kind: VnodeKind,
     pub(super) awaits_stream: bool,
 }
 
@@ -34,12 +33,11 @@ impl Before {
         // Read first, so that any later drop of the vnode ends the pull.
         let drops = anti_entropy.store.drops(keyspace, vnode);
         let state = anti_entropy.store.state(keyspace, vnode);
-        let (round, is_unsound) = (state.round(), state.kind != VnodeKind::Sound);
         Self {
             own: VnodeClock::clone(&anti_entropy.store.clock(keyspace, vnode)),
-            round,
+            round: state.round(),
             drops,
-            is_unsound,
+            kind: state.kind,
             awaits_stream: state.awaits_stream(),
         }
     }
@@ -54,6 +52,8 @@ pub(super) struct Session {
     pub(super) class: Class,
     /// The peer's vote record, which a rebuild or a move inherits with the rows; `None` in other pulls.
     pub(super) vote_record: Option<Bytes>,
+    /// Whether the peer's receipts must be copied before the pull may end.
+    pub(super) lacks_receipts: bool,
     /// The number under which the peer keeps its snapshot, or 0 unless this pull may be a stream.
     pub(super) stream: u64,
     /// As in [`Before`].
@@ -107,15 +107,18 @@ impl Session {
         before: Before,
         begin: impl FnOnce(VnodeClock, &mut Vec<PullAction>) -> PullSession,
     ) -> Self {
-        let Before { own, round, drops, is_unsound, awaits_stream } = before;
+        let Before { own, round, drops, kind, awaits_stream } = before;
         let (mut actions, told_at) = (Vec::new(), Arc::new(own.clone()));
         let machine = begin(own, &mut actions);
+        let is_full = machine.options().kind == PullKind::Full;
         Self {
             peer,
             machine,
             actions,
             class: Class::Background,
-            vote_record: is_unsound.then(Bytes::new),
+            vote_record: (kind != VnodeKind::Sound).then(Bytes::new),
+            // These are the pulls that count towards a rebuild.
+            lacks_receipts: kind == VnodeKind::Suspect || (kind.is_unproven() && is_full),
             round,
             drops,
             told_at,
@@ -133,6 +136,12 @@ impl Session {
     /// Whether it has all its pages, and waits for [`Self::install`].
     pub(super) fn awaits_install(&self) -> bool {
         self.install == Install::Waiting
+    }
+
+    /// The peer's clock, if the session has stored all rows and waits only for the receipts.
+    pub(super) fn awaits_receipts(&self) -> Option<&VnodeClock> {
+        let Some(PullAction::JoinClock { clock, .. }) = self.actions.last() else { return None };
+        (self.lacks_receipts && !self.awaits_install()).then_some(clock)
     }
 
     /// Installs the SSTables of waiting sessions, which can then be joined. Waits for the disk.
@@ -174,8 +183,8 @@ impl Session {
         }
     }
 
-    /// Joins the received rows until the session needs its peer or its group, or is finished. Waits
-    /// for the disk.
+    /// Joins the received rows until the session needs its peer, its group or the receipts, or is
+    /// finished. Waits for the disk.
     ///
     /// # Errors
     /// The session has failed and must not be resumed.
@@ -202,6 +211,10 @@ impl Session {
                         Ok(false) => continue,
                         Err(error) => Err(error),
                     }
+                }
+                PullAction::JoinClock { .. } if self.lacks_receipts => {
+                    self.actions.push(action);
+                    return Ok(());
                 }
                 PullAction::JoinClock { clock, standing, own_entries } => {
                     let (peer, round) = (self.peer, self.round);

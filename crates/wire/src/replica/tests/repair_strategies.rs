@@ -2,8 +2,9 @@
 
 use meridian_crdt::{Actor, Closing, Dot, Evidence, Moment, Promise};
 use meridian_repair::message::{
-    AskCoverage, AskReport, ClockReport, DigestPart, DigestedPart, HeldSpan, NodeCoverage,
-    PullMany, PullPage, PullPosition, PullRequest, PulledPages, PulledRow, ToldEvidence,
+    AskCoverage, AskReceipts, AskReport, ClockReport, DigestPart, DigestedPart, HeldSpan,
+    NodeCoverage, PullMany, PullPage, PullPosition, PullRequest, PulledPages, PulledReceipts,
+    PulledRow, ToldEvidence,
 };
 use meridian_repair::{ClockChanges, Coverage, Premise, Reached};
 use meridian_types::{
@@ -117,6 +118,12 @@ pub(super) fn repair_request() -> impl Strategy<Value = RepairRequest> {
             }
         ),
         pull(),
+        (any::<(u32, u64)>(), vec(any::<u32>().prop_map(VnodeId), 0..4), bytes()).prop_map(
+            |((keyspace, digest), vnodes, after)| {
+                let keyspace = KeyspaceId(keyspace);
+                RepairRequest::Receipts(AskReceipts { keyspace, vnodes, after, digest })
+            }
+        ),
         (any::<(u32, u64)>(), vec(any::<u32>(), 0..4)).prop_map(|((keyspace, layout), vnodes)| {
             let (keyspace, vnodes) = (KeyspaceId(keyspace), vnodes.into_iter().map(VnodeId));
             RepairRequest::Evidence { keyspace, layout, vnodes: vnodes.collect() }
@@ -284,6 +291,9 @@ pub(super) fn repair_reply() -> impl Strategy<Value = RepairReply> {
                 RepairReply::Pages(PulledPages { covered, pages: pages.collect() })
             }
         ),
+        (bytes(), option::of(bytes()), any::<u64>()).prop_map(|(receipts, next, lost_at)| {
+            RepairReply::Receipts(PulledReceipts { receipts, next, lost_at: Millis(lost_at) })
+        }),
         text().prop_map(RepairReply::Refused),
         told_evidence().prop_map(RepairReply::Evidence),
         digested_part().prop_map(RepairReply::Digested),
