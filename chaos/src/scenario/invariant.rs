@@ -26,7 +26,7 @@ pub enum InvariantName {
     Sessions,
     /// An atomic batch is written whole, or not at all.
     Batches,
-    /// A dot names one write, ever; a retry is shown once.
+    /// A dot names one write, ever; a retry applies once.
     Counters,
     /// What was added to a number counts once.
     Numbers,

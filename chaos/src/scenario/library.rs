@@ -62,6 +62,8 @@ const SHIPPED: &[(&str, &str)] = &[
     ("read-after-crash-global", include_str!("../../scenarios/read-after-crash-global.toml")),
     ("read-after-wipe", include_str!("../../scenarios/read-after-wipe.toml")),
     ("read-before-sync", include_str!("../../scenarios/read-before-sync.toml")),
+    ("repeats", include_str!("../../scenarios/repeats.toml")),
+    ("repeats-wiped", include_str!("../../scenarios/repeats-wiped.toml")),
     ("restored-joiner", include_str!("../../scenarios/restored-joiner.toml")),
     ("rolling-restart", include_str!("../../scenarios/rolling-restart.toml")),
     ("rotten-block", include_str!("../../scenarios/rotten-block.toml")),

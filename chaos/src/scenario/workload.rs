@@ -28,6 +28,10 @@ pub struct Workload {
     /// Of a hundred operations that failed, how many are tried again, with the same write id.
     #[serde(default)]
     pub retry_percent: u32,
+    /// If set, a client repeats each write that was acknowledged at a quorum level, with its write id,
+    /// at a random time within this span and through any node of the same datacenter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repeat_within: Option<Micros>,
     /// How many clients, the first ones, put without a write id and never retry a put, as Redis
     /// clients do. A minter stores such a write before it sends it.
     #[serde(default)]

@@ -17,8 +17,8 @@ use super::commands::Session;
 use super::words::{Doing, Register, Token, Wanted, expires, weighed};
 use super::{Clients, typed};
 use crate::history::{
-    Attempt, ClientId, Invocation, Key, KeyRow, OnlyIf, OpId, RegisterChange, SessionId, What,
-    WriteKind, WriteName,
+    Answer, Attempt, ClientId, Invocation, Key, KeyRow, OnlyIf, OpId, RegisterChange, SessionId,
+    What, WriteKind, WriteName,
 };
 use crate::scenario::{OpKind, Workload};
 use crate::sim::{Draw, Micros, NodeClock, Owner, Purpose, Streams};
@@ -88,6 +88,8 @@ pub(super) struct Client {
     command_session: Option<Session>,
     ops: u32,
     writes: u32,
+    /// No operation begins after this time.
+    end: Micros,
 }
 
 impl Client {
@@ -114,13 +116,15 @@ impl Client {
             command_session: None,
             ops,
             writes,
+            end: Micros::ZERO,
         };
         client.move_within();
         client
     }
 
     /// Works until the time is over.
-    pub(super) async fn run(self, begin: Micros, end: Micros) {
+    pub(super) async fn run(mut self, begin: Micros, end: Micros) {
+        self.end = end;
         match self.workload.rate {
             Some(rate) => self.run_open(u64::from(rate), begin, end).await,
             None => self.run_closed(begin, end).await,
@@ -158,6 +162,7 @@ impl Client {
             revisions: BTreeMap::new(),
             ops: self.ops,
             writes: self.writes,
+            end: self.end,
         };
         self.ops += NAMES_OF_ONE;
         self.writes += NAMES_OF_ONE;
@@ -377,6 +382,9 @@ impl Client {
                 }
                 self.tokens.extend(said.tokens);
                 if !again {
+                    if matches!(said.answer, Answer::Written(_)) {
+                        self.repeat_later(Attempt { op, number: number + 1 }, doing, level);
+                    }
                     return said.next;
                 }
             }
@@ -390,6 +398,23 @@ impl Client {
             self.all.agenda.sleep(self.now() + pause).await;
         }
         None
+    }
+
+    /// Sends an acknowledged write again, as a client does that has lost the reply.
+    fn repeat_later(&mut self, attempt: Attempt, doing: &Doing, level: ConsistencyLevel) {
+        use ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum};
+        let Some(within) = self.workload.repeat_within else { return };
+        let at = self.now() + Micros(self.draw.below(within.0));
+        let is_quorum = matches!(level, LocalQuorum | Quorum | EachQuorum | All);
+        if !is_quorum || at >= self.end || self.omits_write_id(doing) {
+            return;
+        }
+        let (mut later, doing) = (self.once(), doing.clone());
+        self.all.spawner.spawn(Owner::Client(self.number), async move {
+            later.all.agenda.sleep(at).await;
+            later.move_within();
+            later.attempt(attempt, &doing, level).await;
+        });
     }
 
     /// The checks recognise such a write by its value, which a delete lacks.

@@ -129,8 +129,15 @@ caught! {
     aimed full {
         HandoffNeverResumes by Liveness within 20, first 2;
     }
+    aimed forgetful {
+        TrustShortMemory by Counters within 3, first 1;
+    }
     aimed gaps {
         CompleteOverGaps by Completeness within 20, first 6;
+    }
+    aimed missed {
+        IgnoreStoredAttempt by Counters within 3, first 1;
+        TrustOneDenial by Counters within 3, first 1;
     }
     aimed minority {
         CompleteFromOneReplica by Completeness within 15, first 2;
@@ -169,6 +176,10 @@ caught! {
         RepairWithoutContext by Deletes within 15, first 1;
         StripToHighest by Convergence within 15, first 1;
         TokenWithoutRowContext by Regular within 30, first 3;
+    }
+    aimed overlap {
+        IgnoreOpenAttempt by Counters within 5, first 1;
+        IgnoreRetryFence by Counters within 5, first 1;
     }
     aimed owners {
         AcceptStaleEpoch by Regular within 20, first 3;
@@ -242,6 +253,13 @@ caught! {
     }
     shipped read_before_sync {
         AnswerUnsynced by Monotonic within 60, first 14;
+    }
+    shipped repeats {
+        LeaveReceiptsBehind by Counters within 3, first 1;
+    }
+    shipped repeats_wiped {
+        LeaveReceiptsBehind by Counters within 3, first 1;
+        ForgetEmptyWrites by Counters within 3, first 1;
     }
 }
 

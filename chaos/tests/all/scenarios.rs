@@ -153,6 +153,8 @@ judged! {
     read_after_crash_global;
     read_after_wipe;
     read_before_sync;
+    repeats;
+    repeats_wiped;
     restored_joiner;
     rolling_restart;
     rotten_block;
