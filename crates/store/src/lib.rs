@@ -107,7 +107,7 @@ pub use logs::kept_batch::{KeptBatch, KeptWrite};
 pub use logs::registers::{KeptVotes, RegisterError, Registers, VnodeRegisters};
 pub use metadata::{HintMemory, MemMetadata, Metadata, MetadataError, SledMetadata};
 #[doc(hidden)]
-pub use mint::receipts::{RECEIPT_RETENTION_MS, pages::ReceiptPage};
+pub use mint::receipts::pages::ReceiptPage;
 pub use mint::write_ids::{KnownGroup, KnownWrite, SavedReply};
 pub use node::identity::{Identity, require_new_incarnation};
 pub use options::{LogMode, StoreOptions};

@@ -28,14 +28,18 @@ const MAX_CLAIMED_BYTES: usize = 256 << 20;
 impl Replica {
     /// Whether this replica would have the receipt of a write that it, or an owner before it, has
     /// acknowledged. Receipts arrive with the rows, so it has all while it counts in quorum reads.
-    /// Otherwise it has those since its start.
+    /// Otherwise it has those since its start. Its store may also know of a loss.
     pub(crate) fn can_deny(&self, (keyspace, vnode): Place, id: WriteId) -> bool {
         // The node that chose an ID knows its age, and fences its own attempts.
-        if id.is_internal() || self.is_eligible(keyspace, vnode, ReadClass::Local) {
+        if id.is_internal() {
             return true;
         }
-        let uptime_ms = self.env.now().since(self.env.started());
-        let report = Report::<()>::absent(uptime_ms, max_age_ms(id, self.env.wall()));
+        let wall = self.env.wall();
+        let mut memory_ms = wall.since(self.store.receipts_lost_at());
+        if !self.is_eligible(keyspace, vnode, ReadClass::Local) {
+            memory_ms = memory_ms.min(self.env.now().since(self.env.started()));
+        }
+        let report = Report::<()>::absent(memory_ms, max_age_ms(id, wall));
         // A datacenter's only replica has no one to ask.
         report == Report::Absent || self.holders((keyspace, vnode)).nodes()[..] == [self.env.id()]
     }

@@ -151,12 +151,12 @@ impl Store {
         self.owners.minter.receipts().note_loss(until)
     }
 
-    /// Whether the absence of a receipt proves nothing, even in a vnode that serves quorum reads.
-    /// Ask after the lookup, whose failure counts as a loss.
+    /// The time up to which receipts may be missing even in a vnode that serves quorum reads, or 0.
+    /// A lookup that fails counts as a loss, so ask after it.
     #[doc(hidden)]
     #[must_use]
-    pub fn may_have_lost_receipt(&self, id: WriteId, now: Millis) -> bool {
-        self.owners.minter.receipts().may_have_lost(id, now)
+    pub fn receipts_lost_at(&self) -> Millis {
+        self.owners.minter.receipts().lost_at()
     }
 
     /// About how many receipts were stored since the last rotation.

@@ -1,7 +1,7 @@
 //! The receipts of a vnode move to another replica.
 
 use meridian_crdt::VnodeClock;
-use meridian_store::{RECEIPT_RETENTION_MS, ReceiptPage};
+use meridian_store::ReceiptPage;
 use meridian_types::{VnodeId, WriteId};
 
 use super::*;
@@ -61,15 +61,12 @@ fn a_replica_adopts_the_receipts_of_the_rows_that_it_has_pulled() {
 }
 
 #[test]
-fn a_loss_of_receipts_outlasts_a_restart_and_spares_later_ids() {
+fn the_latest_loss_of_receipts_outlasts_a_restart() {
     let node = Node::new(1);
-    assert!(!node.store.may_have_lost_receipt(id(0), NOW));
+    assert_eq!(node.store.receipts_lost_at(), Millis(0));
+    node.store.note_lost_receipts(NOW.plus(1)).unwrap();
     node.store.note_lost_receipts(NOW).unwrap();
     let node = node.restarted(2);
-    let later = NOW.plus(60_000);
-    let ids = [id(0), id_at(NOW, 1), id_at(later, 1)];
-    assert_eq!(ids.map(|id| node.store.may_have_lost_receipt(id, later)), [true, true, false]);
-    assert!(!node.store.may_have_lost_receipt(id(0), NOW.plus(RECEIPT_RETENTION_MS + 1)));
-    let page = &pages(&node, VnodeId(0))[0];
-    assert_eq!((page.lost_at, page.receipts.len()), (NOW, 0));
+    assert_eq!(node.store.receipts_lost_at(), NOW.plus(1));
+    assert_eq!(pages(&node, VnodeId(0)), [ReceiptPage::default()]);
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use meridian_crdt::VnodeClock;
 use meridian_repair::PullError;
 use meridian_repair::message::{AskReceipts, PulledReceipts, RepairReply, RepairRequest};
-use meridian_store::{RECEIPT_RETENTION_MS, Store, StoreError};
+use meridian_store::{Store, StoreError};
 use meridian_transport::Class;
 use meridian_types::{KeyspaceId, Mutation, NodeId, VnodeId, broken};
 use meridian_wire::replica::PeerBody;
@@ -58,7 +58,7 @@ impl AntiEntropy {
             let ask = self.with_store(with_digest).await?;
             let PulledReceipts { receipts, next, lost_at } =
                 self.ask_receipts(peer, class, ask).await?;
-            if self.env.wall().since(lost_at) <= RECEIPT_RETENTION_MS {
+            if lost_at > self.store.receipts_lost_at() {
                 self.with_store(move |store| store.note_lost_receipts(lost_at)).await?;
             }
             if !receipts.is_empty() {
@@ -118,7 +118,7 @@ impl AntiEntropy {
                     page.receipts.into()
                 },
                 next: page.next,
-                lost_at: page.lost_at,
+                lost_at: self.store.receipts_lost_at(),
             }),
             Err(error) => self.health.refuse_repair(&error),
         }

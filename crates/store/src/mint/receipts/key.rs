@@ -75,7 +75,7 @@ pub(super) fn whole_token(high: u64) -> Token {
 }
 
 /// The client's time in a UUID of version 7.
-pub(super) fn time_of(id: WriteId) -> Option<Millis> {
+fn time_of(id: WriteId) -> Option<Millis> {
     let head = u64::from_be_bytes(*id.to_bytes().first_chunk()?);
     (head & 0xf000 == 0x7000).then_some(Millis(head >> 16))
 }

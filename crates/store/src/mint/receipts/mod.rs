@@ -17,18 +17,14 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use meridian_crdt::{Delta, fingerprint};
 use meridian_lsm::{Compaction, Db, Tiers, Tree, TreeConfig, WriteBatch};
+use meridian_types::Millis;
 use meridian_types::varint::{DecodeError, Reader, put_bytes};
-use meridian_types::{Millis, WriteId};
 use meridian_vfs::patiently;
 
-use self::key::{KEY_BYTES, Key, time_of};
-use super::future_timestamps::SKEW_MS;
+use self::key::{KEY_BYTES, Key};
 use super::write_ids::{KnownGroup, Name, SavedReply};
 use crate::error::StoreError;
 use crate::options::StoreOptions;
-
-/// How long a client may repeat a write, in milliseconds.
-pub const RECEIPT_RETENTION_MS: u64 = 600_000;
 
 /// The number is the version of the format.
 const TREES: [&str; 2] = ["receipts2-a", "receipts2-b"];
@@ -136,17 +132,8 @@ impl Receipts {
         Ok(self.db.write(batch).map(drop)?)
     }
 
-    fn lost_at(&self) -> Millis {
+    pub(crate) fn lost_at(&self) -> Millis {
         Millis(self.lost_at.load(Ordering::SeqCst))
-    }
-
-    /// Whether a loss may have taken the receipt of a write that its client may still repeat.
-    pub(crate) fn may_have_lost(&self, id: WriteId, now: Millis) -> bool {
-        let lost_at = self.lost_at();
-        lost_at.0 != 0
-            && lost_at.0.abs_diff(now.0) <= RECEIPT_RETENTION_MS
-            && !id.is_internal()
-            && time_of(id).is_none_or(|made| made <= lost_at.plus(SKEW_MS))
     }
 
     pub(super) fn issue(&self, name: Name, delta: Option<&Delta>, reply: &[u8]) -> Option<Receipt> {
@@ -217,7 +204,7 @@ fn decode(value: &[u8]) -> Result<KnownGroup, DecodeError> {
 #[cfg(test)]
 mod tests {
     use meridian_crdt::{Actor, Context, Dot, Entry};
-    use meridian_types::{Hlc, Incarnation, NodeId, TableId, Token};
+    use meridian_types::{Hlc, Incarnation, NodeId, TableId, Token, WriteId};
 
     use super::*;
 

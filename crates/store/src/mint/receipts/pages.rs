@@ -8,7 +8,7 @@ use bytes::Bytes;
 use meridian_crdt::{Dot, VnodeClock};
 use meridian_lsm::{KeyRange, Scan, Snapshot, Tree, WriteBatch};
 use meridian_types::varint::{Reader, put_bytes};
-use meridian_types::{KeyspaceId, Millis, TableId, VnodeId};
+use meridian_types::{KeyspaceId, TableId, VnodeId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::key::{Key, whole_token};
@@ -33,8 +33,6 @@ pub struct ReceiptPage {
     pub digest: u64,
     /// The position after which the next page begins; `None` after the last page.
     pub next: Option<Bytes>,
-    /// When this node last failed to keep or get receipts, or 0.
-    pub lost_at: Millis,
 }
 
 /// The receipts that a page may have.
@@ -96,7 +94,7 @@ impl Receipts {
     /// The page after a position, which is empty for the first page.
     pub(crate) fn page(&self, wanted: &Selection, after: &[u8]) -> Result<ReceiptPage, StoreError> {
         let (trees, at) = (self.trees.load_full(), self.db.snapshot().uncached());
-        let mut page = ReceiptPage { lost_at: self.lost_at(), ..ReceiptPage::default() };
+        let mut page = ReceiptPage::default();
         let start = Bytes::copy_from_slice(after.max(LOSS_KEY));
         let mut range: KeyRange = (Bound::Excluded(start), Bound::Unbounded);
         let mut scan = MergedScan::new(&trees, &range, &at);
