@@ -5,6 +5,7 @@ go 1.25.0
 require (
 	github.com/gocql/gocql v1.7.0
 	github.com/redis/go-redis/v9 v9.18.0
+	google.golang.org/grpc v1.84.0
 	meridian.example/meridian v0.0.0
 )
 
@@ -15,7 +16,6 @@ require (
 	golang.org/x/sys v0.47.0 // indirect
 	golang.org/x/text v0.40.0 // indirect
 	google.golang.org/genproto/googleapis/rpc v0.0.0-20260706201446-f0a921348800 // indirect
-	google.golang.org/grpc v1.84.0 // indirect
 	google.golang.org/protobuf v1.36.12 // indirect
 )
 

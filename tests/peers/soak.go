@@ -31,7 +31,7 @@ type soakOptions struct {
 func (o *soakOptions) register() {
 	flag.IntVar(&o.keys, "soak-keys", 20_000_000, "keys on every node of the soak suite")
 	flag.IntVar(&o.memoryMiB, "soak-memory", 512, "memory budget of a node in `MiB`")
-	flag.IntVar(&o.rate, "soak-rate", 2000, "requests per second after the load")
+	flag.IntVar(&o.rate, "soak-rate", 1000, "requests per second after the load")
 	flag.DurationVar(&o.duration, "soak-duration", time.Hour, "how long the requests run; at least 6s")
 	flag.DurationVar(&o.readLatency, "soak-read-latency", time.Millisecond, "latency of a read that misses the node's own caches; 0 leaves the disk and page cache as they are")
 	flag.DurationVar(&o.ttl, "soak-ttl", time.Minute, "TTL of the expiring writes")

@@ -10,7 +10,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 	sdk "meridian.example/meridian"
+	pb "meridian.example/meridian/meridianpb"
 )
 
 const (
@@ -27,11 +30,12 @@ const (
 
 // A workload sends the soak suite's requests through the Go SDK.
 type workload struct {
-	options soakOptions
-	client  *sdk.Client
-	table   *sdk.Table
-	writers []*writer
-	tally   tally
+	options   soakOptions
+	endpoints []string
+	client    *sdk.Client
+	table     *sdk.Table
+	writers   []*writer
+	tally     tally
 	// trackEvery is the distance between the key numbers that are checked.
 	trackEvery int
 }
@@ -59,7 +63,7 @@ func newWorkload(ctx context.Context, cluster *meridian, options soakOptions) (*
 		return nil, err
 	}
 	requests := options.rate * int(options.duration.Seconds())
-	w := &workload{options: options, client: client, table: client.Table(soakTable)}
+	w := &workload{options: options, endpoints: endpoints, client: client, table: client.Table(soakTable)}
 	w.trackEvery = max(1, requests/trackedWrites, options.keys/(2*trackedWrites))
 	for id := range clients {
 		keys := (options.keys + clients - 1 - id) / clients
@@ -116,23 +120,45 @@ func insist(ctx context.Context, request func() error) error {
 	}
 }
 
+// load writes the keys through the generated stub. The SDK would give each a write id, and the
+// receipts of those would then dominate the first minutes of the run.
 func (w *workload) load(ctx context.Context) error {
+	var nodes []pb.KvClient
+	for _, endpoint := range w.endpoints {
+		connection, err := grpc.NewClient(endpoint, grpc.WithTransportCredentials(insecure.NewCredentials()))
+		if err != nil {
+			return err
+		}
+		defer connection.Close()
+		nodes = append(nodes, pb.NewKvClient(connection))
+	}
 	return w.eachWriter(ctx, "loaded", w.options.keys, func(ctx context.Context, w *writer, done *atomic.Int64) error {
 		for first := 0; first < w.next; first += loadBatch {
-			var writes []sdk.Write
+			var writes []*pb.Write
 			for n := first; n < min(first+loadBatch, w.next); n++ {
-				writes = append(writes, sdk.Put(w.key(n), w.value(loaded, valueBytes)))
+				writes = append(writes, &pb.Write{Key: []byte(w.key(n)), Value: w.value(loaded, valueBytes)})
 				if n%w.trackEvery == 0 {
 					w.ledger.record(w.key(n), write{version: loaded}, nil)
 				}
 			}
-			if err := insist(ctx, func() error { return w.table.Batch(ctx, writes...) }); err != nil {
+			if err := insist(ctx, func() error { return loadInto(ctx, nodes[w.id%len(nodes)], writes) }); err != nil {
 				return fmt.Errorf("loading: %w", err)
 			}
 			done.Add(int64(len(writes)))
 		}
 		return nil
 	})
+}
+
+func loadInto(ctx context.Context, node pb.KvClient, writes []*pb.Write) error {
+	request := &pb.BatchRequest{Table: soakTable, Items: writes, Consistency: pb.Consistency_CONSISTENCY_LOCAL_QUORUM}
+	reply, err := node.Batch(ctx, request)
+	for _, result := range reply.GetResults() {
+		if result.GetOk() == nil {
+			return fmt.Errorf("a write failed: %v", result.GetError())
+		}
+	}
+	return err
 }
 
 // run sends requests at the offered rate until ctx ends. A writer that falls behind does not catch up.
