@@ -1,5 +1,5 @@
-//! The keys of a range that were written since some moment. Tables that hold nothing younger are not read: of much data in
-//! which little has changed, little is looked at.
+//! The keys of a range that were written since some moment. SSTables and blocks that hold nothing
+//! newer are not read.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -134,12 +134,14 @@ impl View {
             let tables = if level == 0 { tables } else { range.touched(tables) };
             let young = tables.iter().filter(is_young).cloned();
             if level == 0 {
-                sources.extend(young.map(|table| Source::Table(TableCursor::with(table, caching))));
+                let cursors = young.map(|it| TableCursor::with(it, caching).written_after(since));
+                sources.extend(cursors.map(Source::Table));
                 continue;
             }
             let young: Vec<_> = young.collect();
             if !young.is_empty() {
-                sources.push(Source::Level(LevelCursor::new(Disjoint::Chosen(young), caching)));
+                let cursor = LevelCursor::new(Disjoint::Chosen(young), caching);
+                sources.push(Source::Level(cursor.written_after(since)));
             }
         }
         sources

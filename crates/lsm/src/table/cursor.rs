@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::ages::Age;
 use super::block::BlockCursor;
 use super::parts::Leaf;
 use super::readahead::Readahead;
 use super::reader::Table;
 use crate::coding::Malformed;
 use crate::error::Error;
+use crate::key::Seqno;
 use crate::read::merge_iter::Position;
 use crate::version::levels::Version;
 
@@ -29,6 +31,8 @@ pub(crate) struct TableCursor {
     leaf: Leaf,
     keeps_blocks: bool,
     ahead: Readahead,
+    /// Forward moves skip the blocks whose entries are all older.
+    max_age: Age,
     at: usize,
     block: Option<BlockCursor>,
     /// Room for the keys of the next one.
@@ -45,7 +49,19 @@ impl TableCursor {
         let leaf = Leaf::new(!is_whole);
         let ahead = Readahead::new(caching);
         let keeps_blocks = matches!(caching, Caching::All);
-        Self { table, leaf, keeps_blocks, ahead, at: 0, block: None, spare: Vec::new() }
+        let max_age = Age::MAX;
+        Self { table, leaf, keeps_blocks, ahead, max_age, at: 0, block: None, spare: Vec::new() }
+    }
+
+    /// Lets forward moves skip blocks that have no entry after `since`. Older entries may still come.
+    pub(crate) fn written_after(self, since: Seqno) -> Self {
+        let max_age = Age::of(self.table.record.max_seqno.saturating_sub(since).saturating_sub(1));
+        Self { max_age, ..self }
+    }
+
+    /// The first block from `at` on that is not skipped. It can lie past the table's end.
+    fn next_block(&self, at: usize) -> usize {
+        self.table.properties.ages.as_ref().map_or(at, |ages| ages.next_within(at, self.max_age))
     }
 
     /// Bytes held of what was read ahead.
@@ -118,16 +134,15 @@ impl TableCursor {
     pub(crate) fn go(&mut self, to: Position<'_>) -> Result<(), Error> {
         let blocks = self.table.blocks();
         match to {
-            Position::First => self.enter(0, to),
+            Position::First => self.enter(self.next_block(0), to),
             Position::Last => self.enter(blocks - 1, to),
             // The versions of a key may go on over several blocks, so the target has to be looked
             // for in each: neither the first nor the last entry of the next one will do.
             Position::AtOrBehind(key, _) => {
-                let mut at = self.table.find(&mut self.leaf, key)?;
-                self.enter(at, to)?;
-                while self.block.is_none() && at + 1 < blocks {
-                    at += 1;
-                    self.enter(at, to)?;
+                let first = self.table.find(&mut self.leaf, key)?;
+                self.enter(self.next_block(first), to)?;
+                while self.block.is_none() && self.at < blocks - 1 {
+                    self.enter(self.next_block(self.at + 1), to)?;
                 }
                 Ok(())
             }
@@ -172,7 +187,7 @@ impl TableCursor {
 
     fn spill_forward(&mut self) -> Result<(), Error> {
         if self.block.is_none() && self.at + 1 < self.table.blocks() {
-            self.enter(self.at + 1, Position::First)?;
+            self.enter(self.next_block(self.at + 1), Position::First)?;
         }
         Ok(())
     }
@@ -216,13 +231,19 @@ impl std::ops::Deref for Disjoint {
 pub(crate) struct LevelCursor {
     tables: Disjoint,
     caching: Caching,
+    since: Option<Seqno>,
     at: usize,
     table: Option<TableCursor>,
 }
 
 impl LevelCursor {
     pub(crate) const fn new(tables: Disjoint, caching: Caching) -> Self {
-        Self { tables, caching, at: 0, table: None }
+        Self { tables, caching, since: None, at: 0, table: None }
+    }
+
+    /// As [`TableCursor::written_after`].
+    pub(crate) fn written_after(self, since: Seqno) -> Self {
+        Self { since: Some(since), ..self }
     }
 
     pub(crate) const fn valid(&self) -> bool {
@@ -259,6 +280,9 @@ impl LevelCursor {
         self.table = None;
         if let Some(table) = self.tables.get(at) {
             let mut cursor = TableCursor::with(table.clone(), self.caching);
+            if let Some(since) = self.since {
+                cursor = cursor.written_after(since);
+            }
             cursor.go(to)?;
             self.table = Some(cursor).filter(TableCursor::valid);
         }

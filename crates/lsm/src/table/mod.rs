@@ -1,5 +1,6 @@
 //! SSTables: immutable sorted files. `docs/formats/lsm-sstable.md` describes the bytes.
 
+pub(crate) mod ages;
 pub(crate) mod block;
 pub(crate) mod cache;
 pub(crate) mod compress;

@@ -3,15 +3,19 @@
 //! A reader may ignore any property, and the whole block, and still returns correct results. A new
 //! property therefore needs no new format version.
 
+use super::ages::BlockAges;
 use super::prefix::PrefixRule;
 use crate::coding::{Decoder, Malformed, put_bytes, put_varint};
 
 const PREFIX_RULE: u64 = 1;
+const BLOCK_AGES: u64 = 2;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Properties {
     /// The filter also has the prefixes of this rule.
     pub(crate) prefix_rule: Option<PrefixRule>,
+    /// Without them, any block may have the newest entry.
+    pub(crate) ages: Option<BlockAges>,
 }
 
 impl Properties {
@@ -21,6 +25,10 @@ impl Properties {
         if let Some(rule) = self.prefix_rule {
             put_varint(&mut out, PREFIX_RULE);
             put_bytes(&mut out, &rule.encode());
+        }
+        if let Some(ages) = &self.ages {
+            put_varint(&mut out, BLOCK_AGES);
+            put_bytes(&mut out, &ages.encode());
         }
         out
     }
@@ -32,6 +40,8 @@ impl Properties {
             if tag == PREFIX_RULE {
                 let rule = value.try_into().map_err(|_length| Malformed)?;
                 properties.prefix_rule = Some(PrefixRule::decode(rule));
+            } else if tag == BLOCK_AGES {
+                properties.ages = Some(BlockAges::decode(value)?);
             }
         }
         Ok(properties)
@@ -46,11 +56,13 @@ mod tests {
 
     #[test]
     fn golden_bytes_and_unknown_tags() {
-        let properties = Properties { prefix_rule: Some(PrefixRule::new(8, [0, 1])) };
+        let properties = Properties { prefix_rule: Some(PrefixRule::new(8, [0, 1])), ages: None };
         assert_eq!(properties.encode(), [1, 3, 8, 0, 1]);
         assert_eq!(Properties::decode(&[99, 2, 7, 7, 1, 3, 8, 0, 1]), Ok(properties));
         assert_eq!(Properties::decode(&[1, 2, 8, 0]), Err(Malformed));
         assert_eq!(Properties::decode(&[]), Ok(Properties::default()));
+        let ages = BlockAges::of(&[5, 9]);
+        assert_eq!(Properties { prefix_rule: None, ages }.encode(), [2, 3, 1, 4, 0]);
     }
 
     proptest! {

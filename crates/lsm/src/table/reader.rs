@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use meridian_vfs::{File, Fs, read_exact_at};
 
+use super::ages::BlockAges;
 use super::block::{Block, Visited};
 use super::cache::{BlockCache, Pinned};
 use super::compress::{self, Dictionary};
@@ -131,7 +132,8 @@ impl Table {
             ),
         };
         let dictionary_bytes = dictionary.as_ref().map_or(0, Dictionary::bytes);
-        let pinned = cache.pin((lookup.bytes() + dictionary_bytes) as u64);
+        let ages_bytes = properties.ages.as_ref().map_or(0, BlockAges::bytes);
+        let pinned = cache.pin((lookup.bytes() + dictionary_bytes + ages_bytes) as u64);
         Ok(Self {
             record,
             dead_bytes: OnceLock::new(),
@@ -211,7 +213,7 @@ impl Table {
         self.flushed
     }
 
-    /// Bytes of index, filter and dictionary that stay in memory.
+    /// Bytes of index, filter, dictionary and block ages that stay in memory.
     pub(crate) fn pinned_bytes(&self) -> u64 {
         self.pinned.bytes()
     }

@@ -249,6 +249,16 @@ proptest! {
             let wanted: Vec<_> =
                 list[split..].iter().take_while(|(k, ..)| *k == probe).cloned().collect();
             prop_assert_eq!(seen, wanted);
+            // A search for recent writes skips none of them.
+            let mut recent = TableCursor::new(table.clone(), true).written_after(at);
+            recent.go(Position::AtOrBehind(&probe, u64::MAX)).unwrap();
+            for entry in list.iter().filter(|(k, tag, _)| *k >= probe && *tag > seek_tag(at)) {
+                while recent.valid() && recent.tag() <= seek_tag(at) {
+                    recent.go(Position::Next).unwrap();
+                }
+                prop_assert_eq!(here(&recent), Some(entry.clone()));
+                recent.go(Position::Next).unwrap();
+            }
         }
         table.verify().unwrap();
     }

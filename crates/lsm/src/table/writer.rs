@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_vfs::{File, Fs};
 
+use super::ages::BlockAges;
 use super::block::BlockBuilder;
 use super::compress::{Backoff, SAMPLE_BYTES, Trained};
 use super::filter_bits::Runs;
@@ -18,7 +19,7 @@ use super::properties::Properties;
 use super::{compress, filter, index};
 use crate::blob::format::{Reference, count};
 use crate::error::Error;
-use crate::key::{ValueKind, is_apart, kind_of, seqno_of};
+use crate::key::{Seqno, ValueKind, is_apart, kind_of, seqno_of};
 use crate::options::{Compression, TreeConfig};
 use crate::version::edit::TableRecord;
 
@@ -42,6 +43,9 @@ pub(crate) struct TableWriter {
     block: BlockBuilder,
     /// The hashes of the block's keys, and of the prefixes that begin in it.
     block_hashes: Vec<u64>,
+    /// The highest seqno of the open block, and of each finished one.
+    block_seqno: Seqno,
+    block_seqnos: Vec<Seqno>,
     /// The last prefix that was hashed, and how many were.
     prefix: Vec<u8>,
     prefixes: u64,
@@ -109,6 +113,8 @@ impl TableWriter {
             partition_bytes: config.partition_bytes,
             block: BlockBuilder::default(),
             block_hashes: Vec::new(),
+            block_seqno: 0,
+            block_seqnos: Vec::new(),
             prefix: Vec::new(),
             prefixes: 0,
             samples: matches!(compression, Compression::ZstdTrained(_)).then(Samples::default),
@@ -179,6 +185,7 @@ impl TableWriter {
         meta.deletes += u64::from(kind_of(tag) == ValueKind::Delete);
         meta.merges += u64::from(kind_of(tag) == ValueKind::Merge);
         meta.raw_bytes += (key.len() + value.len()) as u64;
+        self.block_seqno = self.block_seqno.max(seqno);
         self.block.add(key, tag, value);
         Ok(())
     }
@@ -198,6 +205,7 @@ impl TableWriter {
     fn finish_block(&mut self) -> Result<(), Error> {
         let last = self.block.last_key().to_vec();
         self.meta.blocks += 1;
+        self.block_seqnos.push(std::mem::take(&mut self.block_seqno));
         let mut block = std::mem::take(&mut self.block);
         let mut hashes = std::mem::take(&mut self.block_hashes);
         let raw = block.finish();
@@ -341,7 +349,8 @@ impl TableWriter {
             self.meta.dictionary = self.put(Compression::None, &trained.dictionary);
         }
         let (index, filter) = self.finish_index();
-        let properties = Properties { prefix_rule: self.origin.prefix_rule }.encode();
+        let ages = BlockAges::of(&self.block_seqnos);
+        let properties = Properties { prefix_rule: self.origin.prefix_rule, ages }.encode();
         self.meta.origin = Some(std::mem::take(&mut self.origin));
         let meta = self.put(Compression::None, &self.meta.encode());
         if !properties.is_empty() {
