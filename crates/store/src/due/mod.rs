@@ -4,6 +4,7 @@
 //! INVARIANT: once a table's index is built, a snapshot that has a row has the entries that the row
 //! needs. An entry may outlive its reason, so every reader judges the row itself.
 
+pub(crate) mod backlog;
 pub(crate) mod needs;
 pub(crate) mod read;
 
@@ -17,6 +18,7 @@ use meridian_topology::VnodeCount;
 use meridian_types::{Millis, TableId, VnodeId};
 use parking_lot::Mutex;
 
+use self::backlog::BacklogList;
 use crate::error::StoreError;
 use crate::format::due::{Due, ROWS_TREE, START_KEY, Section, Slot, TIMES_TREE, unbuilt_key};
 use crate::format::{key, records};
@@ -50,6 +52,7 @@ pub(crate) struct DueIndex {
     next_opening: AtomicU64,
     /// The writes that have left work for the collector.
     pub(crate) added: AtomicU64,
+    pub(crate) backlog: BacklogList,
 }
 
 impl DueIndex {
@@ -74,6 +77,7 @@ impl DueIndex {
             unbuilt,
             next_opening,
             added: AtomicU64::new(0),
+            backlog: BacklogList::default(),
         })
     }
 
@@ -172,6 +176,7 @@ impl DueIndex {
             Slot::Counter(_) => {}
             Slot::Sweep | Slot::Context | Slot::Waiting => schedule.note_waiting(written),
         }
+        self.backlog.update(vnode);
     }
 
     pub(crate) fn note_opening(&self, opens: Millis) {

@@ -37,6 +37,10 @@ impl Filed {
             deadlines: deadlines(table, stored, row),
         }
     }
+
+    pub(crate) fn has_deadline(&self) -> bool {
+        !self.deadlines.is_empty()
+    }
 }
 
 impl DueIndex {

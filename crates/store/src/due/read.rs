@@ -142,21 +142,22 @@ impl DueIndex {
         })
     }
 
-    /// A lower bound of the times of a vnode's entries from `from` on; `None` if there are none.
-    /// The entries of the vnodes that were split from the same one are skipped only up to `now`.
+    /// The time of the first entry from `from` on at which `stops` holds. That is also told whether
+    /// the entry is the vnode's own: after a split, those of other vnodes lie in between.
     pub(crate) fn first_time(
         &self,
         section: Section,
         place: (TableId, VnodeId),
-        (from, now): (Millis, Millis),
+        from: Millis,
+        mut stops: impl FnMut(&Due, bool) -> bool,
         at: &Snapshot,
     ) -> Result<Option<Millis>, StoreError> {
         let span = Span { vnode: None, ..self.timed(section, place, from..=Millis(u64::MAX)) };
         for due in self.scan(&span, at) {
-            let Due { slot, stored, .. } = due?;
-            let vnode = key::token_of(&stored).map(|token| self.count.vnode_of(token));
-            if vnode == Some(place.1) || slot.time() > Some(now) {
-                return Ok(slot.time());
+            let due = due?;
+            let vnode = key::token_of(&due.stored).map(|token| self.count.vnode_of(token));
+            if stops(&due, vnode == Some(place.1)) {
+                return Ok(due.slot.time());
             }
         }
         Ok(None)
@@ -255,16 +256,11 @@ impl DueIndex {
         is_wanted: &dyn Fn(&Bytes) -> bool,
         at: &Snapshot,
     ) -> Result<Option<Millis>, StoreError> {
-        let first = |section: Section, from: Millis| -> Result<Option<Millis>, StoreError> {
-            let span = self.timed(section, (table.def.id, vnode), from..=Millis(u64::MAX));
-            for (skipped, due) in self.scan(&Span { vnode: None, ..span }, at).enumerate() {
-                let Due { slot, stored, .. } = due?;
-                let of = key::token_of(&stored).map(|token| self.count.vnode_of(token));
-                if skipped == MAX_SKIPPED || of == Some(vnode) && is_wanted(&stored) {
-                    return Ok(slot.time());
-                }
-            }
-            Ok(None)
+        let first = |section: Section, from: Millis| {
+            let mut skips = 0..MAX_SKIPPED;
+            let stops =
+                |due: &Due, is_own| skips.next().is_none() || is_own && is_wanted(&due.stored);
+            self.first_time(section, (table.def.id, vnode), from, stops, at)
         };
         let (far, near) = floors(table, vnode, at);
         let next = Millis(Slot::near(after).window().start.0.saturating_add(NEAR_MS));

@@ -1,9 +1,7 @@
 //! The key of a vnode's past clock. `docs/formats/store.md` describes it.
 
-use std::ops::Range;
-
 use meridian_lsm::Seqno;
-use meridian_types::{KeyspaceId, VnodeId};
+use meridian_types::{KeyspaceId, SplitVnode, VnodeId};
 
 use super::records::PAST_CLOCK;
 
@@ -42,10 +40,11 @@ impl PastClockKey {
         (key.ring.is_power_of_two() && key.vnode.0 < key.ring).then_some(key)
     }
 
-    /// The numbers of the vnodes that it describes in a ring of this size.
-    pub(crate) const fn vnodes_in(self, ring: u32) -> Range<u32> {
-        let children = ring / self.ring;
-        self.vnode.0 * children..(self.vnode.0 + 1) * children
+    /// The vnodes that it describes in a ring of this size. It says nothing about a smaller ring.
+    pub(crate) fn vnodes_in(self, ring: u32) -> impl Iterator<Item = VnodeId> {
+        let splits = |ring: u32| ring.ilog2().to_le_bytes()[0];
+        let vnode = SplitVnode { vnode: self.vnode, splits: splits(self.ring) };
+        (ring >= self.ring).then(|| vnode.in_ring(splits(ring))).into_iter().flatten()
     }
 }
 
@@ -62,6 +61,8 @@ mod tests {
         for ring in [0, 2, 5] {
             assert_eq!(PastClockKey::from_bytes(&PastClockKey { ring, ..key }.to_bytes()), None);
         }
-        assert_eq!([2, 4, 16].map(|ring| key.vnodes_in(ring)), [0..0, 3..4, 12..16]);
+        for (ring, vnodes) in [(2, 0..0), (4, 3..4), (16, 12..16)] {
+            assert!(key.vnodes_in(ring).eq(vnodes.map(VnodeId)));
+        }
     }
 }

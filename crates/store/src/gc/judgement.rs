@@ -68,7 +68,7 @@ impl Judged {
         let (now, max_skew_ms) = (part.now, part.max_skew_ms);
         // The margin on the reports covers a renewal that waited between its read and its write.
         let closed =
-            reported.0.saturating_sub(max_skew_ms).min(now.0.saturating_sub(3 * max_skew_ms));
+            reported.0.saturating_sub(max_skew_ms).min(Collecting::expired(now, max_skew_ms).0);
         let horizon = reclaiming.and_then(|it| {
             let told: Vec<&Evidence> = told.iter().map(|told| &**told).collect();
             collector.reporter.horizon(

@@ -55,6 +55,14 @@ pub struct Collecting<'a> {
     pub now: Millis,
 }
 
+impl Collecting<'_> {
+    /// The time up to which deadlines can be final, at best: they have passed on every clock.
+    #[must_use]
+    pub const fn expired(now: Millis, max_skew_ms: u64) -> Millis {
+        Millis(now.0.saturating_sub(max_skew_ms.saturating_mul(3)))
+    }
+}
+
 /// What a part of a pass did.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Collected {
@@ -155,6 +163,7 @@ impl Collector<'_> {
         }
         let seqno = vnode.commit().seqno();
         vnode.gc.end_pass(seqno, part.now);
+        self.writer.due().backlog.update(&mut vnode);
         Ok(())
     }
 }

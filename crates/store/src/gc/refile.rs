@@ -30,13 +30,28 @@ const READ_TOGETHER: usize = 64;
 /// A vnode at one moment. Rows are judged in it, so that no disk read holds the lock.
 pub(super) struct Moment {
     pub(super) snapshot: Snapshot,
+    version: Option<Version>,
+}
+
+/// While this stays the same, so do the rows of a vnode.
+#[derive(PartialEq, Eq)]
+struct Version {
     commit: Commit,
+    interferences: u64,
+}
+
+impl Version {
+    /// `None` during a stream, whose SSTables arrive without a write to the vnode.
+    fn of(vnode: &Vnode) -> Option<Self> {
+        let (commit, interferences) = (vnode.commit(), vnode.passing.interferences);
+        vnode.passing.stream.is_none().then_some(Self { commit, interferences })
+    }
 }
 
 impl Moment {
     pub(super) fn of(engine: &Engine, vnodes: &Vnodes, vnode: VnodeId) -> Self {
         let vnode = vnodes.lock(vnode);
-        Self { snapshot: engine.snapshot(), commit: vnode.commit() }
+        Self { snapshot: engine.snapshot(), version: Version::of(&vnode) }
     }
 
     /// The present version of a row that was `seen` at this moment.
@@ -46,7 +61,7 @@ impl Moment {
         stored: &[u8],
         seen: &'r Row,
     ) -> Result<Cow<'r, Row>, StoreError> {
-        match vnode.commit() == self.commit {
+        match self.version.is_some() && self.version == Version::of(vnode) {
             true => Ok(Cow::Borrowed(seen)),
             false => table.row_now(stored).map(Cow::Owned),
         }
@@ -158,10 +173,14 @@ impl Refiler<'_> {
         let mut first: Option<Millis> = None;
         for table in self.tables.of_keyspace(vnodes.keyspace, None) {
             let place = (table.def.id, vnode);
-            let found = self.due.first_time(section, place, (from, now), &snapshot)?;
+            // The entries of other children of a split are skipped only up to now.
+            let stops = |due: &Due, is_own| is_own || due.slot.time() > Some(now);
+            let found = self.due.first_time(section, place, from, stops, &snapshot)?;
             first = first.into_iter().chain(found).min();
         }
-        earliest(&mut vnodes.lock(vnode), section).end_search(snapshot.seqno(), first);
+        let mut locked = vnodes.lock(vnode);
+        earliest(&mut locked, section).end_search(snapshot.seqno(), first);
+        self.due.backlog.update(&mut locked);
         Ok(())
     }
 }

@@ -180,7 +180,7 @@ impl<'a> Removal<'a> {
         for (verdict, Outcome { slots, waits_since, .. }) in settled {
             vnode.file_slots(&mut batch, (table, &verdict.stored), slots, *waits_since)?;
             if waits_since.is_some() {
-                vnode.gc.schedule.note_waiting(*waits_since);
+                due.schedule(vnode, Slot::Waiting, *waits_since);
             }
         }
         for head in heads {
@@ -215,7 +215,11 @@ impl<'a> Removal<'a> {
         let is_unswept = slot.is_some() && verdict.is_unswept;
         let waits = match table.is_typed() {
             true if is_changed || is_unswept => true,
-            true => after.entries().iter().any(|entry| verdict.waits || entry.value.is_none()),
+            true => after.entries().iter().any(|entry| {
+                verdict.waits
+                    || entry.value.is_none()
+                    || verdict.masked.contains(entry.dot) && judged.awaits_fold(table, before)
+            }),
             false => after.entries().iter().any(|entry| judged.is_spent(&after, entry)),
         };
         let deadlines = deadlines(table, stored, &after);

@@ -13,7 +13,7 @@ use super::refile::{BATCH_BYTES, BATCH_ENTRIES, Moment, Refiler};
 use crate::due::needs::{Filed, written};
 use crate::due::read::Span;
 use crate::error::StoreError;
-use crate::format::due::{Due, Section};
+use crate::format::due::{Due, Section, Slot};
 use crate::format::key::{self, PagePosition, successor};
 use crate::tables::table::Table;
 use crate::vnode::locks::{Vnode, Vnodes};
@@ -177,7 +177,7 @@ impl Tender<'_> {
         for table in tables.of_keyspace(vnodes.keyspace, None) {
             for span in Section::BY_ROW.map(|section| due.span(section, table.def.id, vnode)) {
                 if due.scan(&span, &engine.snapshot()).next().transpose()?.is_some() {
-                    vnodes.lock(vnode).gc.schedule.note_waiting(Some(now));
+                    due.schedule(&mut vnodes.lock(vnode), Slot::Waiting, Some(now));
                 }
             }
         }

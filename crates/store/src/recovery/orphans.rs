@@ -12,13 +12,15 @@ use meridian_crdt::{ConflictPolicy, Entry, Row, VnodeClock};
 use meridian_lsm::{Snapshot, WriteBatch};
 use meridian_types::{KeyspaceId, TableId, VnodeId};
 
+use crate::due::needs::Filed;
 use crate::engine::Engine;
 use crate::engine::counters::Counters;
 use crate::error::StoreError;
 use crate::mint::Minter;
 use crate::tables::Tables;
 use crate::tables::table::{Table, has_orphans, proven, put_stored};
-use crate::vnode::locks::{Vnode, Vnodes};
+use crate::vnode::locks::Vnodes;
+use crate::write::guard::VnodeGuard;
 
 /// Rows whose loose entries are written anew under one holding of the vnode's lock, at most: some
 /// ten milliseconds, and one sync.
@@ -43,7 +45,7 @@ impl Orphans<'_> {
     pub(super) fn reissue(
         &self,
         batch: &mut WriteBatch,
-        vnode: &Vnode,
+        vnode: &mut VnodeGuard<'_>,
         clock: &mut VnodeClock,
         (table, key): &OrphanedRow,
     ) -> Result<(), StoreError> {
@@ -60,9 +62,7 @@ impl Orphans<'_> {
                 self.counters.reissued.add();
             }
         }
-        put_stored(batch, &table.tree, key, &Row::new(entries, row.context().clone()));
-        table.indexes.note_change(batch, key);
-        Ok(())
+        replace(batch, vnode, (&table, key), &Row::new(entries, row.context().clone()))
     }
 
     /// Confirms the orphans of a sole replica under their own dots, by which the deletes and TTLs of
@@ -83,13 +83,12 @@ impl Orphans<'_> {
     pub(super) fn discard(
         &self,
         batch: &mut WriteBatch,
-        clock: &VnodeClock,
+        vnode: &mut VnodeGuard<'_>,
         (table, key): &OrphanedRow,
     ) -> Result<(), StoreError> {
         let Some(table) = self.tables.view().tables.get(table).cloned() else { return Ok(()) };
-        put_stored(batch, &table.tree, key, &proven(table.row_now(key)?, clock));
-        table.indexes.note_change(batch, key);
-        Ok(())
+        let row = proven(table.row_now(key)?, vnode.clock());
+        replace(batch, vnode, (&table, key), &row)
     }
 
     /// Rows of siblings tables with loose entries, behind `from`, and where to go on.
@@ -164,4 +163,17 @@ impl Orphans<'_> {
         let tables = self.tables.of_keyspace(keyspace, None);
         tables.into_iter().filter(|table| table.policy() == policy).collect()
     }
+}
+
+/// Adds a row that has lost its orphans to a batch. It may need new entries in the due index, for
+/// example if an orphan had renewed a value.
+fn replace(
+    batch: &mut WriteBatch,
+    vnode: &mut VnodeGuard<'_>,
+    (table, key): (&Table, &Bytes),
+    row: &Row,
+) -> Result<(), StoreError> {
+    put_stored(batch, &table.tree, key, row);
+    table.indexes.note_change(batch, key);
+    vnode.file_row(batch, (table, key), row, &Filed::default())
 }

@@ -3,6 +3,8 @@
 //!
 //! INVARIANT: a fence is in force when it is written, and is announced only once it is durable. A
 //! replica checks it after applying a write, so a later pull brings every acknowledged write.
+//!
+//! INVARIANT: a drop deletes the clock before any row, so no crash leaves a clock without its rows.
 
 use std::ops::Bound;
 
@@ -11,6 +13,7 @@ use meridian_lsm::{Db, Looked, WriteBatch};
 use meridian_topology::Gate;
 use meridian_types::{KeyspaceId, VnodeId};
 
+use super::stream;
 use crate::cache::CollectionCaches;
 use crate::engine::Engine;
 use crate::error::StoreError;
@@ -18,7 +21,7 @@ use crate::format::key::PagePosition;
 use crate::format::records::{self, TENURES};
 use crate::mint::Minter;
 use crate::node::LocalNode;
-use crate::replica_state::{Standing, VnodeKind, VnodeState};
+use crate::replica_state::{Goods, Standing, VnodeKind, VnodeState};
 use crate::tables::Tables;
 use crate::vnode::locks::Vnodes;
 use crate::write::Writer;
@@ -103,36 +106,76 @@ impl Ownership<'_> {
         let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
         let version = |vnode: &VnodeGuard<'_>| (vnode.commit(), vnode.passing.interferences);
         let (mut locked, mut after) = (self.writer.lock(&vnodes, vnode)?, None);
-        locked.passing.stream = None;
+        self.forget_clock(&vnodes, &mut locked)?;
         let begun = version(&locked);
         drop(locked);
+        // Writes that arrive meanwhile are never acknowledged, because the fence is closed.
+        let lock = || -> Result<VnodeGuard<'_>, StoreError> {
+            let mut locked = self.writer.lock(&vnodes, vnode)?;
+            if !locked.clock().is_empty() {
+                self.forget_clock(&vnodes, &mut locked)?;
+            }
+            Ok(locked)
+        };
         self.drop_files(keyspace, vnode)?;
-        while self.drop_some(&self.writer.lock(&vnodes, vnode)?, &mut after)? {}
+        while self.drop_some(&lock()?, &mut after)? {}
         self.writer.trim_counter_history(&vnodes, vnode, |_| true)?;
         for table in self.tables.of_keyspace(keyspace, None) {
             self.writer.drop_due_entries(&table, vnode)?;
         }
-        let mut locked = self.writer.lock(&vnodes, vnode)?;
-        // Rows that arrived meanwhile were never acknowledged, because the fence is closed.
+        let mut locked = lock()?;
         after = None;
         while version(&locked) != begun && self.drop_some(&locked, &mut after)? {}
-        let used = self.minter.last_counter(&locked, locked.clock()).max(locked.minted);
         let mut batch = WriteBatch::new();
-        let delete =
-            [records::clock_key, records::state_key, records::tenure_key, records::stream_key];
+        let delete = [records::state_key, records::tenure_key, records::stream_key];
         delete.iter().for_each(|key| batch.delete(self.engine.records(), key(keyspace, vnode)));
-        for node in locked.closings.fenced_nodes() {
-            batch.delete(self.engine.records(), records::fence_key(keyspace, vnode, node));
-        }
-        locked.past.delete(&mut batch, self.engine.records());
-        if used > 0 {
-            let minted = records::minted_to_bytes(self.node.actor().incarnation, used);
-            batch.put(self.engine.records(), records::minted_key(keyspace, vnode), minted);
-        }
         locked.write_unseen(batch)?;
-        locked.dropped(used);
+        let minted = locked.minted;
+        locked.dropped(minted);
         self.caches.invalidate_vnode(&mut locked);
         vnodes.publish(vnode, Vnodes::nothing_known());
+        Ok(())
+    }
+
+    /// Completes a drop that a crash or an error has interrupted, so that the vnode returns empty.
+    pub(crate) fn finish_drop(
+        &self,
+        keyspace: KeyspaceId,
+        vnode: VnodeId,
+    ) -> Result<(), StoreError> {
+        let vnodes = self.tables.vnodes_with(keyspace, &[vnode])?;
+        let is_unfinished = {
+            let locked = vnodes.lock(vnode);
+            vnodes.check_here(vnode).is_err()
+                && locked.may_have_orphans()
+                && locked.clock().is_empty()
+                && stream::has_only_streamed(self.engine, &locked)?
+        };
+        if is_unfinished { self.drop_vnode(keyspace, vnode) } else { Ok(()) }
+    }
+
+    /// Deletes the clock, which makes all rows orphans. As with those of an unfinished stream, other
+    /// replicas have them. The ownership record stays, so that a start repeats the drop.
+    fn forget_clock(&self, vnodes: &Vnodes, locked: &mut VnodeGuard<'_>) -> Result<(), StoreError> {
+        let ((keyspace, vnode), tree) = (locked.id(), self.engine.records());
+        let (life, mut batch) = (self.node.actor().incarnation, WriteBatch::new());
+        let used = self.minter.last_counter(locked, locked.clock()).max(locked.minted);
+        if used > 0 {
+            let minted = records::minted_to_bytes(life, used);
+            batch.put(tree, records::minted_key(keyspace, vnode), minted);
+        }
+        batch.delete(tree, records::clock_key(keyspace, vnode));
+        for node in locked.closings.fenced_nodes() {
+            batch.delete(tree, records::fence_key(keyspace, vnode, node));
+        }
+        locked.past.delete(&mut batch, tree);
+        batch.put(tree, stream::key_of(locked), records::number_to_bytes(life.0));
+        let state = VnodeState::begun(VnodeKind::Rebuilding, life);
+        locked.write_with_state(batch, state.clone())?;
+        locked.dropped(used);
+        vnodes.publish(vnode, Standing::new(&state, Goods::NONE));
+        locked.recorded(state);
+        self.caches.invalidate_vnode(locked);
         vnodes.dropped(vnode);
         Ok(())
     }

@@ -195,7 +195,7 @@ impl Rebuilds<'_> {
             for row in &rows {
                 match others.all.is_empty() {
                     true => self.orphans.adopt(&mut batch, &mut clock, row)?,
-                    false => self.orphans.reissue(&mut batch, &locked, &mut clock, row)?,
+                    false => self.orphans.reissue(&mut batch, &mut locked, &mut clock, row)?,
                 }
             }
             locked.join_clock(batch, clock, is_last.then(|| state.clone()))?;
@@ -290,8 +290,7 @@ impl Rebuilds<'_> {
             let (rows, next) = self.orphans.orphaned_rows(&vnodes, vnode, from)?;
             let (mut locked, mut batch) = (self.writer.lock(&vnodes, vnode)?, WriteBatch::new());
             self.caches.invalidate_vnode(&mut locked);
-            rows.iter()
-                .try_for_each(|row| self.orphans.discard(&mut batch, locked.clock(), row))?;
+            rows.iter().try_for_each(|row| self.orphans.discard(&mut batch, &mut locked, row))?;
             if next.is_none() {
                 batch.delete(self.engine.records(), stream::key_of(&locked));
                 clock.join(locked.clock());

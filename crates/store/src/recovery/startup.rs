@@ -89,7 +89,7 @@ impl FoundVnodes {
             // Without one, a search only reads more.
             let Some(key) = PastClockKey::from_bytes(&stored?.0) else { continue };
             for vnode in key.vnodes_in(count.get()) {
-                found.past_clocks.entry((key.keyspace, VnodeId(vnode))).or_default().push(key);
+                found.past_clocks.entry((key.keyspace, vnode)).or_default().push(key);
             }
         }
         Ok(found)

@@ -89,7 +89,7 @@ pub(crate) fn key_of(vnode: &Vnode) -> [u8; 9] {
     records::stream_key(vnode.id().0, vnode.id().1)
 }
 
-/// Whether all orphans of the vnode are left from streams, and none from a later loss.
+/// Whether all orphans of the vnode are left from streams or a drop, and none from a later loss.
 pub(super) fn has_only_streamed(engine: &Engine, vnode: &Vnode) -> Result<bool, StoreError> {
     let marked = engine.records().get_latest(&key_of(vnode))?;
     Ok(marked.is_some_and(|loss| *loss == records::number_to_bytes(vnode.state().loss.0)))

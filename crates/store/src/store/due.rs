@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use meridian_types::{KeyspaceId, Millis, TableId, VnodeId};
 
 use super::Store;
+use crate::due::backlog::Listed;
 use crate::due::read::Span;
 use crate::error::StoreError;
 use crate::format::due::Section;
@@ -56,15 +57,20 @@ impl Store {
         self.owners.due.unbuilt().len()
     }
 
-    /// The vnodes that still have garbage from before a time. It reads nothing from the disk.
+    /// The vnodes that still have garbage from before a time. It reads nothing from the disk, and
+    /// locks no other vnode.
     #[must_use]
     pub fn backlog(&self, before: Millis) -> Vec<Backlog> {
-        let mut found = Vec::new();
-        for vnodes in self.owners.tables.pinned_view().keyspaces.values() {
-            for locked in vnodes.each().filter(|it| !it.clock().is_empty()) {
-                let ((keyspace, vnode), is_rebuilding) = (locked.id(), !locked.is_proven());
-                let since = locked.gc.schedule.oldest().filter(|since| *since < before);
-                found.extend(since.map(|since| Backlog { keyspace, vnode, since, is_rebuilding }));
+        let (list, mut found) = (&self.owners.due.backlog, Vec::new());
+        for listed @ Listed { since, keyspace, vnode } in list.before(before) {
+            let vnodes = self.owners.tables.vnodes_of(keyspace, vnode);
+            let locked = vnodes.as_ref().map(|vnodes| vnodes.lock(vnode));
+            match locked.as_ref().filter(|it| it.gc.schedule.listed == Some(since)) {
+                Some(it) if it.clock().is_empty() => {}
+                Some(it) => {
+                    found.push(Backlog { keyspace, vnode, since, is_rebuilding: !it.is_proven() });
+                }
+                None => list.remove(&listed),
             }
         }
         found
@@ -82,7 +88,7 @@ impl Store {
         rows.sum()
     }
 
-    /// The number of writes so far that have left work for the collector.
+    /// The number of writes so far that have left work for the collector, except known renewals.
     #[must_use]
     pub fn writes_with_garbage(&self) -> u64 {
         self.owners.due.added.load(Ordering::Relaxed)

@@ -210,7 +210,7 @@ impl Store {
     }
 
     /// Stores a vnode's ownership record, and returns whether that made the vnode healthy. It is
-    /// durable after the next [`Self::sync`].
+    /// durable after the next [`Self::sync`]. An interrupted [`Self::drop_vnode`] is completed first.
     ///
     /// # Errors
     /// Nothing was changed, but for an error of the storage engine that says otherwise.
@@ -220,6 +220,7 @@ impl Store {
         vnode: VnodeId,
         promise: Promise<'_>,
     ) -> Result<bool, StoreError> {
+        self.ownership().finish_drop(keyspace, vnode)?;
         if promise.sound {
             self.rebuilds().discard_orphans(keyspace, vnode)?;
         }
@@ -230,7 +231,7 @@ impl Store {
     /// must be durably closed. Repeat the call after an error or crash.
     ///
     /// # Errors
-    /// Some of the rows may be gone; the rest is as it was.
+    /// The clock and some of the rows may be gone. The vnode then counts as rebuilding.
     pub fn drop_vnode(&self, keyspace: KeyspaceId, vnode: VnodeId) -> Result<(), StoreError> {
         self.ownership().drop_vnode(keyspace, vnode)
     }

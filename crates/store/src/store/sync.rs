@@ -160,7 +160,7 @@ impl Store {
         full: bool,
         max_bytes: usize,
     ) -> Result<VnodePage, StoreError> {
-        let mut source = self.pull_source((keyspace, vnode), puller, after.as_ref(), full)?;
+        let mut source = self.pull_source((keyspace, vnode), puller, full)?;
         self.page_of(&mut source, puller, (after, &[]), max_bytes)
     }
 
@@ -172,7 +172,6 @@ impl Store {
         &self,
         place: (KeyspaceId, VnodeId),
         puller: &VnodeClock,
-        _after: Option<&PagePosition>,
         full: bool,
     ) -> Result<PullSource, StoreError> {
         let search = if full { Search::Full } else { Search::Known };
@@ -207,7 +206,7 @@ impl Store {
         held: &[HeldSpan],
         max_bytes: usize,
     ) -> Result<VnodePage, StoreError> {
-        let mut source = self.pull_source((keyspace, vnode), puller, after.as_ref(), true)?;
+        let mut source = self.pull_source((keyspace, vnode), puller, true)?;
         self.page_of(&mut source, puller, (after, held), max_bytes)
     }
 

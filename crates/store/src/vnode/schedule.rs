@@ -73,13 +73,16 @@ pub(crate) struct Schedule {
     is_unfinished: bool,
     /// The time of the oldest write that waits for a pass, and the same since the last pass began.
     oldest: [Millis; 2],
+    /// The time under which the list of the backlog has this vnode.
+    pub(crate) listed: Option<Millis>,
 }
 
 impl Default for Schedule {
     /// What waits after a start is known only from the index.
     fn default() -> Self {
-        let (near, far, pruned, passed) = Default::default();
-        Self { near, far, pruned, passed, is_asked: true, is_unfinished: false, oldest: [NEVER; 2] }
+        let (near, far, pruned, passed, listed) = Default::default();
+        let oldest = [NEVER; 2];
+        Self { near, far, pruned, passed, is_asked: true, is_unfinished: false, oldest, listed }
     }
 }
 

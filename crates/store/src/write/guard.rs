@@ -118,7 +118,7 @@ impl<'a> VnodeGuard<'a> {
     }
 
     /// Stores a changed row's entries in the due index no later than `batch`.
-    pub(super) fn file_row(
+    pub(crate) fn file_row(
         &mut self,
         batch: &mut WriteBatch,
         (table, stored): (&Table, &[u8]),
@@ -135,7 +135,8 @@ impl<'a> VnodeGuard<'a> {
                 slots.push(Slot::Waiting);
             }
         }
-        if slots.iter().any(|slot| !matches!(slot, Slot::Counter(_))) {
+        // A row that had a deadline was counted then. A blind write cannot know that.
+        if !before.has_deadline() && slots.iter().any(|slot| !matches!(slot, Slot::Counter(_))) {
             due.added.fetch_add(1, Ordering::Relaxed);
         }
         if before.has_context && row.context().is_empty() {

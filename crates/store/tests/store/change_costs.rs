@@ -210,6 +210,31 @@ fn pulls_and_watches_read_only_the_changes_after_any_restart() {
     });
 }
 
+#[test]
+fn pulls_and_watches_read_only_the_changes_after_a_full_compaction() {
+    assert_costs_follow_the_change(|source| {
+        let puller = source.clock();
+        let names = ["0-new", "3-new", "7-new"];
+        names.iter().for_each(|name| source.put(name, None));
+        source.store.flush().unwrap();
+        source.store.compact(source.table.id).unwrap();
+        // The restarts empty the caches and the index of recent dots.
+        let source = source.after_restart();
+        let (page, pulled) = source.counting(|| {
+            let (store, vnode) = (&source.store, source.vnode());
+            store.pull_page(keyspace(), vnode, &puller, None, false, 1 << 20).unwrap()
+        });
+        assert_eq!((page.rows.len(), page.next), (names.len(), None));
+        let source = source.after_restart();
+        let (changes, watched) = source.counting(|| {
+            source.store.changes_since(&source.wanted(&puller, &Bytes::new())).unwrap()
+        });
+        let keys = if source.policy == Policy::SortKey { 1 } else { names.len() };
+        assert!(matches!(changes, Changes::Page(page) if page.keys.len() == keys));
+        vec![pulled, watched]
+    });
+}
+
 fn between(since: u64, now: u64) -> ExpirySearch {
     ExpirySearch { since: NOW.plus(since), now: NOW.plus(now), is_late: false, whole_keys: true }
 }

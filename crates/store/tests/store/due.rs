@@ -1,16 +1,16 @@
 //! Collection follows the due index: it finds all garbage, and reads nothing else.
 
-use meridian_crdt::Renewal;
 use meridian_crdt::typed::Operation;
 use meridian_crdt::typed::items::{Deleted, Position, RangeTombstone, SortRange, TrimLog};
+use meridian_crdt::{Actor, Dot, Renewal};
 use meridian_lsm::{Db, DbOptions};
-use meridian_store::{Collecting, DueEntries, Reclaiming, TypedWrite};
+use meridian_store::{Collecting, DueEntries, FullPull, Reclaiming, TypedWrite};
 use meridian_types::{OnMergeFault, RowName, TableMerge, Verdict, VnodeId};
 use meridian_vfs::{CrashChoice, FaultFs, Op};
 
 use super::forgetting::{LWW, SIBLINGS, at};
 use super::pulls::{keyspace, pull};
-use super::streams::stream_pages;
+use super::streams::{stream_pages, take_over};
 use super::typed::{bytes, run, shown, typed};
 use super::*;
 
@@ -337,11 +337,7 @@ fn data_without_an_index_gets_one_in_steps_that_survive_a_crash() {
 #[test]
 fn pulled_and_ingested_rows_are_indexed_and_a_dropped_vnode_or_table_leaves_no_entry() {
     let (from, pulled, streamed) = (Node::new(2), Node::new(1), Node::new(3));
-    let rows = (0..).map(|n| from.row(LWW, &n.to_string())).filter(|row| row.vnode == VnodeId(0));
-    for row in rows.take(100) {
-        let value = write(&"v".repeat(1_000), WriteContext::None);
-        from.store.mint(&row, LocalWrite { expires: Some(at(HOUR_MS)), ..value }, NOW).unwrap();
-    }
+    write_expiring(&from, LWW, "", 100, HOUR_MS);
     for node in [&from, &pulled, &streamed] {
         typed(node);
     }
@@ -362,6 +358,114 @@ fn pulled_and_ingested_rows_are_indexed_and_a_dropped_vnode_or_table_leaves_no_e
     {
         assert_eq!(entries(node, id), DueEntries::default());
     }
+}
+
+/// Writes values of 1 KB with a TTL to the first vnode, which is the one that tests stream.
+fn write_expiring(node: &Node, table: &str, names: &str, count: usize, ttl_ms: u64) {
+    let rows = (0..).map(|n: u32| node.row(table, &format!("{names}{n}")));
+    for row in rows.filter(|row| row.vnode == VnodeId(0)).take(count) {
+        let value = write(&"v".repeat(1_000), WriteContext::None);
+        node.store.mint(&row, LocalWrite { expires: Some(at(ttl_ms)), ..value }, NOW).unwrap();
+    }
+}
+
+#[test]
+fn a_deadline_returns_when_the_orphan_that_renewed_it_is_discarded() {
+    let (from, to) = (Sole::new(), Node::new(2));
+    let mut rows = (0..).map(|n: u32| from.row(SIBLINGS, &n.to_string()));
+    let row = rows.find(|row| row.vnode == VnodeId(0)).unwrap();
+    let value = LocalWrite { expires: Some(at(5_000)), ..write("v", WriteContext::None) };
+    let minted = from.node.store.mint(&row, value, NOW).unwrap();
+    to.store.apply(&row, &minted.delta, None, NOW).unwrap();
+    from.touch(&row, None);
+    write_expiring(&from.node, LWW, "other", 40, HOUR_MS);
+    drop(stream_pages(&to, &from.node, 1 << 20, || {}));
+    for minute in 1..=3 {
+        while to.store.tend_due_index(at(minute * 60_000), 50).unwrap() {}
+    }
+    let deadlines = || to.store.due_entries(table(SIBLINGS)).unwrap().deadlines;
+    assert_eq!(deadlines(), 0, "the renewal has removed the deadline");
+    take_over(&to);
+    assert_eq!((to.store.read(&row).unwrap().row.entries().len(), deadlines()), (1, 1));
+}
+
+#[test]
+fn rows_that_a_stream_installs_before_it_is_cancelled_keep_their_deadlines() {
+    let (from, to) = (Node::new(2), Sole::on(MemFs::new(), MemMetadata::new(), NOW));
+    let (store, now) = (&to.node.store, at(2 * HOUR_MS));
+    write_expiring(&to.node, LWW, "own", 1, HOUR_MS);
+    write_expiring(&from, LWW, "streamed", 100, 2 * HOUR_MS);
+    // The upkeep pauses within the vnode, and continues during the stream.
+    assert!(store.tend_due_index(now, 1).unwrap());
+    let pull = stream_pages(&to.node, &from, 1 << 20, || {});
+    assert!(pull.finish_files().unwrap());
+    store.flush().unwrap();
+    let pull = Arc::new(parking_lot::Mutex::new(Some(pull)));
+    let running = pull.clone();
+    to.disk.make_cold(move || {
+        let pull = running.lock().take();
+        pull.iter().for_each(|pull| FullPull::install_together(vec![pull]).unwrap());
+    });
+    while store.tend_due_index(now, 500).unwrap() {}
+    assert!(pull.lock().is_none(), "the stream ends while the upkeep reads its entries");
+    assert_eq!(to.entries(LWW).deadlines, 101);
+}
+
+#[test]
+fn a_masked_row_that_must_wait_for_a_fold_is_visited_again() {
+    let mut sole = Sole::new();
+    let (store, name) = (sole.node.store.clone(), "ks.typed_merged".parse().unwrap());
+    let mut catalog = Catalog::clone(&store.catalog());
+    let options = TableOptions { policy: ConflictPolicy::Typed, ..sole.def(MERGED).options };
+    let version = Version { stamp: Hlc(4), node: NodeId(1) };
+    let table = catalog.create_table(&name, options, version).unwrap().clone();
+    store.join_catalog(&catalog).unwrap();
+    let operate = |operation| {
+        let write =
+            TypedWrite { field: None, operation, begins_life: false, write_id: None, epoch: None };
+        store.operate(&table, b"k", &write, NOW).unwrap();
+    };
+    let insert = Operation::Insert(bytes("masked"));
+    let row = store.row_key(&table, RowName::join(b"k", &insert.subkey(None).to_bytes()));
+    operate(insert);
+    let masked = sole.stored(&row);
+    operate(Operation::Clear);
+    operate(Operation::Insert(bytes("live")));
+    sole.collect();
+    assert!(sole.stored(&row).is_empty());
+    // A repair brings the row back after its sweep, while a peer reports a write that is missing here.
+    store.forge(&row, &masked).unwrap();
+    store.sync().unwrap();
+    let (peer, vnode) = (NodeId(2), row.vnode);
+    let (_, mut report) = store.evidence(keyspace(), &[vnode], sole.now).unwrap().remove(0);
+    report.clock.insert(Dot::new(Actor { node: peer, incarnation: Incarnation(1) }, 1));
+    store.hear(store.asking(peer), keyspace(), vnode, 1, report);
+    let part = Collecting {
+        keyspace: keyspace(),
+        vnode,
+        others: &[peer],
+        layout: 1,
+        parted: &[],
+        after: None,
+        rows: 100,
+        max_skew_ms: 100,
+        now: sole.now,
+    };
+    let reclaiming = Reclaiming { reports: &[], rewrites: true, pending_since: sole.now };
+    assert_eq!(store.reclaim(&part, reclaiming).unwrap().waiting, 1);
+    sole.collect();
+    assert!(sole.stored(&row).is_empty());
+}
+
+#[test]
+fn a_row_counts_as_new_garbage_only_with_its_first_deadline() {
+    let mut sole = Sole::new();
+    let row = sole.row(SIBLINGS, "k");
+    for _ in 0..3 {
+        sole.write(&row, Some(bytes("v")), Some(HOUR_MS));
+        sole.now = sole.now.plus(1_000);
+    }
+    assert_eq!(sole.node.store.writes_with_garbage(), 1);
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! Background work reads about as much beside ten times the data.
 
 use meridian_crdt::typed::Operation;
-use meridian_types::{RingPosition, VnodeId};
+use meridian_store::{Promise, SyncPolicy, VnodeKind};
+use meridian_topology::Gate;
+use meridian_types::{Epoch, RingPosition, VnodeId};
 use meridian_vfs::{CrashChoice, FaultFs, Op};
 
 use super::forgetting::at;
@@ -101,13 +103,57 @@ fn a_vnode_that_has_moved_away_is_dropped_by_range() {
 }
 
 #[test]
+fn a_drop_that_a_crash_interrupts_leaves_no_clock_without_its_rows() {
+    let options = || StoreOptions { sync: SyncPolicy::Always, ..options() };
+    let (node, vnode) =
+        (Node::with(1, (MemFs::new(), MemMetadata::new()), options(), 1), VnodeId(0));
+    let promise = |node: &Node, gate| {
+        node.store.promise(keyspace(), vnode, Promise { gate, sound: false, record: &[] }).unwrap();
+    };
+    let keys = (0..).map(|n: u32| n.to_string()).filter(|key| node.row(LWW, key).vnode == vnode);
+    for (n, key) in keys.take(20).enumerate() {
+        node.put(LWW, &key, "v", WriteContext::None);
+        // The first half is dropped with its SSTable, and the second row by row.
+        if n == 9 {
+            node.store.flush().unwrap();
+        }
+    }
+    promise(&node, Gate::CLOSED);
+    node.store.sync().unwrap();
+    let cuts = Arc::new(parking_lot::Mutex::new(Vec::new()));
+    let (taken, metadata) = (cuts.clone(), node.metadata.clone());
+    node.fs.set_sync_hook(move |fs, _| {
+        taken.lock().push((fs.crash_clone(CrashChoice::KeepEverything), metadata.crash_clone()));
+    });
+    node.store.drop_vnode(keyspace(), vnode).unwrap();
+    node.fs.clear_sync_hook();
+    let rows =
+        |node: &Node| node.store.page(table(LWW), None, u64::MAX, 99, b"").unwrap().rows.len();
+    let mut interrupted = 0;
+    for disks in std::mem::take(&mut *cuts.lock()) {
+        let node = Node::with(1, disks, options(), 9);
+        if !node.store.clock(keyspace(), vnode).is_empty() {
+            assert_eq!(rows(&node), 20);
+            continue;
+        }
+        if rows(&node) > 0 {
+            interrupted += 1;
+            assert_eq!(node.store.promises(keyspace()).unwrap().len(), 1, "the drop is repeated");
+        }
+        promise(&node, Gate { fence: Epoch(2), complete: Epoch(0) });
+        assert_eq!((rows(&node), node.store.state(keyspace(), vnode).kind), (0, VnodeKind::Fresh));
+    }
+    assert!(interrupted > 0);
+}
+
+#[test]
 fn a_pull_that_began_before_a_drop_gets_every_row() {
     let (node, vnode) = (Node::new(1), VnodeId(0));
     let keys = (0..40).map(|n| n.to_string()).filter(|key| node.row(LWW, key).vnode == vnode);
     let written = Vec::from_iter(keys.map(|key| node.put(LWW, &key, "v", WriteContext::None)));
     node.store.flush().unwrap();
     let nothing = meridian_crdt::VnodeClock::default();
-    let mut source = node.store.pull_source((keyspace(), vnode), &nothing, None, true).unwrap();
+    let mut source = node.store.pull_source((keyspace(), vnode), &nothing, true).unwrap();
     node.store.drop_vnode(keyspace(), vnode).unwrap();
     let page = node.store.page_of(&mut source, &nothing, (None, &[]), 1 << 20).unwrap();
     assert_eq!(page.rows.len(), written.len());

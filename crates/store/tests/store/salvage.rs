@@ -169,7 +169,7 @@ fn a_damaged_vnode_fetches_only_the_spans_that_differ() {
     pull(&peer, &node);
     let (node, mut fetched) = (start(&flip_largest(node), 1).unwrap(), 0);
     for vnode in node.store.unsound(keyspace(), &vnodes(1)) {
-        let mut source = peer.store.pull_source((keyspace(), vnode), &none, None, true).unwrap();
+        let mut source = peer.store.pull_source((keyspace(), vnode), &none, true).unwrap();
         let clock = peer.store.clock(keyspace(), vnode);
         let (mut pull, mut after) =
             (node.store.begin_full_pull(keyspace(), vnode, clock).unwrap(), None);

@@ -52,7 +52,7 @@ fn stream_vnode(
     mut between: impl FnMut(),
 ) -> FullPull {
     let [own, theirs] = [to, from].map(|node| node.store.clock(keyspace(), vnode));
-    let mut source = from.store.pull_source((keyspace(), vnode), &own, None, true).unwrap();
+    let mut source = from.store.pull_source((keyspace(), vnode), &own, true).unwrap();
     let (mut pull, mut after) =
         (to.store.begin_full_pull(keyspace(), vnode, theirs).unwrap(), None);
     pull.try_stream().unwrap();
@@ -117,7 +117,7 @@ fn rows_of_an_unfinished_stream_that_no_replica_confirms_are_discarded() {
     }
 }
 
-fn take_over(node: &Node) {
+pub(super) fn take_over(node: &Node) {
     let gate = Gate { fence: Epoch(1), complete: Epoch(1) };
     node.store.promise(keyspace(), VNODE, Promise { gate, sound: true, record: &[] }).unwrap();
 }

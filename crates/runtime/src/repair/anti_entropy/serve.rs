@@ -148,7 +148,7 @@ impl AntiEntropy {
         let name = (peer, stream, place, self.store.drops(place.0, place.1));
         let mut source = match self.sources.take(name).filter(|_| after.is_some()) {
             Some(source) => source,
-            None => self.store.pull_source(place, puller, after.as_ref(), is_full)?,
+            None => self.store.pull_source(place, puller, is_full)?,
         };
         let page = self.store.page_of(&mut source, puller, (after, &held), max_bytes)?;
         let collected = source.collected().clone();
