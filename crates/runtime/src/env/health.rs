@@ -95,11 +95,16 @@ impl Health {
         lasting.or(passing.map(|(_, what)| format!("{}: {what}", Self::DISK_FULL)))
     }
 
-    pub(crate) fn refuse_repair(&self, error: &StoreError) -> RepairReply {
-        // A node with a new disk may be asked before it has the catalog.
+    /// As [`Self::note_storage_error`], for work that may name a table which was dropped, or which
+    /// a node with a new disk does not know yet.
+    pub(crate) fn note_background_error(&self, error: &StoreError) {
         if !matches!(error, StoreError::UnknownKeyspace(_) | StoreError::UnknownTable(_)) {
             self.note_storage_error(error);
         }
+    }
+
+    pub(crate) fn refuse_repair(&self, error: &StoreError) -> RepairReply {
+        self.note_background_error(error);
         RepairReply::Refused(error.to_string())
     }
 }

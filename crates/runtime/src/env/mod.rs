@@ -91,6 +91,12 @@ pub(crate) trait Spawner: Send + Sync + Sized + 'static {
         self.host().block(Box::new(move || work(&this)));
     }
 
+    /// Starts a job that is not throttled, even from a background task.
+    fn block_in_front(&self, job: impl FnOnce() + Send + 'static) {
+        let (host, mut job) = (self.host(), Some(job));
+        host.in_front(&mut || job.take().into_iter().for_each(|job| host.block(Box::new(job))));
+    }
+
     /// Runs a job that may wait for the disk, and waits for its result.
     async fn off_thread<T: Send + 'static>(
         self: &Arc<Self>,

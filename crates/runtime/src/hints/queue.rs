@@ -267,12 +267,10 @@ impl Hints {
     /// Appends each batch in a job of its own. Puts wait for some hints, so the jobs run in the
     /// foreground even if a background task queued the first hint.
     fn append_next(self: &Arc<Self>) {
-        self.env.host().in_front(&mut || {
-            let job = AppendJob { hints: Arc::clone(self), ended: false };
-            self.env.host().block(Box::new(move || {
-                job.hints.append_batch();
-                job.end();
-            }));
+        let job = AppendJob { hints: Arc::clone(self), ended: false };
+        self.block_in_front(move || {
+            job.hints.append_batch();
+            job.end();
         });
     }
 

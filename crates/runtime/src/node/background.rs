@@ -53,8 +53,8 @@ impl Subsystems {
             Arc::clone(&self.pending).release_unused_reservations(),
         );
         tasks.spawn(scope, "garbage collection", Arc::clone(&self.gc).run());
-        tasks.spawn(scope, "due index upkeep", Arc::clone(&self.gc).tend_index());
-        tasks.spawn(scope, "garbage backlog", Arc::clone(&self.gc).watch_backlog());
+        tasks.spawn(scope, "due index upkeep", Arc::clone(&self.due_upkeep).run());
+        tasks.spawn(scope, "garbage backlog", Arc::clone(&self.gc_backlog).run());
         tasks.spawn(scope, "receipt expiry", Arc::clone(&self.receipt_expiry).run());
         tasks.spawn(scope, "serial table maintenance", Arc::clone(&self.serial_upkeep).run());
         tasks.spawn(scope, "verification", Arc::clone(&self.verifier).run());

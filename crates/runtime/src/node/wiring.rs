@@ -35,8 +35,9 @@ use crate::paxos::{
 };
 use crate::read::{Reads, RowReader, Scans, TypedReads};
 use crate::repair::{
-    ActorRetirement, AntiEntropy, CatchUp, Completeness, Gaps, PendingFloor, RebuildState,
-    Rebuilder, ReceiptExpiry, RepairServer, Reporter, TombstoneGc, Verifier,
+    ActorRetirement, AntiEntropy, CatchUp, Completeness, DueIndexUpkeep, Gaps, GcBacklog,
+    PendingFloor, RebuildState, Rebuilder, ReceiptExpiry, RepairServer, Reporter, TombstoneGc,
+    Verifier,
 };
 use crate::replica::{Evaluator, Replica, ReplicaServer, Votes, Witness};
 use crate::watch::{WatchSource, Watches};
@@ -95,6 +96,8 @@ pub(super) struct Subsystems {
     pub(super) rebuild_state: Arc<RebuildState>,
     pub(super) completeness: Arc<Completeness>,
     pub(super) gc: Arc<TombstoneGc>,
+    pub(super) gc_backlog: Arc<GcBacklog>,
+    pub(super) due_upkeep: Arc<DueIndexUpkeep>,
     pub(super) receipt_expiry: Arc<ReceiptExpiry>,
     pub(super) retirement: Arc<ActorRetirement>,
     pub(super) verifier: Arc<Verifier>,
@@ -191,7 +194,9 @@ impl Subsystems {
         let rebuilder = build!(Rebuilder: env store health cluster rebuild_state anti_entropy);
         let floor = build!(PendingFloor: env store);
         let receipt_expiry = build!(ReceiptExpiry: env store health cluster rpc floor);
-        let gc = build!(TombstoneGc: env store health cluster rpc load replica floor);
+        let gc_backlog = build!(GcBacklog: env store health cluster);
+        let due_upkeep = build!(DueIndexUpkeep: env store health cluster);
+        let gc = build!(TombstoneGc: env store health cluster rpc load replica floor gc_backlog);
         let retirement = build!(ActorRetirement: env store health cluster rpc votes);
         let verifier = build!(Verifier: env store health cluster rpc load gaps);
         let repair_server = build!(RepairServer: env store cluster rpc load anti_entropy gc
@@ -297,7 +302,7 @@ impl Subsystems {
             verifier });
         let survey = build!(ReplicaSurvey: env store cluster rebuild_state);
         let monitor =
-            build!(HealthMonitor: env cluster rpc l2 status survey completeness; gc.backlog());
+            build!(HealthMonitor: env cluster rpc l2 status survey completeness gc_backlog);
         let streams = build!(Streams: env store cluster rebuild_state anti_entropy migration);
         let gauges = build!(Gauges: env store cluster rpc load hints rebuild_state reporter
             completeness verifier streams);
@@ -423,6 +428,8 @@ impl Subsystems {
             rebuild_state,
             completeness,
             gc,
+            gc_backlog,
+            due_upkeep,
             receipt_expiry,
             retirement,
             verifier,

@@ -84,17 +84,12 @@ impl DiskReads {
         read: impl FnOnce() -> T + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (sender, receiver) = oneshot::channel();
-        let mut job = Some(move || {
+        // A throttled job would keep its turn from clients.
+        self.block_in_front(move || {
             let result = read();
             drop(turn);
             // The caller may have stopped waiting.
             drop(sender.send(result));
-        });
-        // A throttled job would keep its turn from clients.
-        self.host().in_front(&mut || {
-            if let Some(job) = job.take() {
-                self.host().block(Box::new(job));
-            }
         });
         receiver
     }

@@ -6,7 +6,6 @@ use futures::future::join_all;
 use meridian_coordinator::leadership::Probe;
 use meridian_coordinator::message::{ReplicaReply, ReplicaRequest};
 use meridian_crdt::{DotSet, Evidence};
-use meridian_repair::message::{RepairReply, RepairRequest};
 use meridian_store::Store;
 use meridian_topology::Reach;
 use meridian_transport::Class;
@@ -17,7 +16,7 @@ use tokio::sync::Semaphore;
 use crate::cluster::{ClusterView, TableRef};
 use crate::env::{Env, Host, Spawner};
 use crate::net::Rpc;
-use crate::repair::Completeness;
+use crate::repair::{Completeness, ask_stability};
 
 const PROBE_TIMEOUT_MS: u64 = 10_000;
 
@@ -121,12 +120,7 @@ impl Surveyor {
                 move |this: &Arc<Self>| this.store.evidence(keyspace, &[vnode], this.env.wall());
             self.off_thread(own).await.ok()?.ok()?
         } else {
-            let (layout, vnodes) = (self.cluster.layout_of(keyspace)?, vec![vnode]);
-            let body = PeerBody::Repair(RepairRequest::Evidence { keyspace, layout, vnodes });
-            match self.rpc.ask(node, Class::Background, None, body, PROBE_TIMEOUT_MS).await {
-                Ok(PeerBody::RepairReply(RepairReply::Evidence(told))) => told.vnodes,
-                _ => return None,
-            }
+            ask_stability(&self.cluster, &self.rpc, node, keyspace, vec![vnode]).await?.vnodes
         };
         reports.pop().map(|(_, report)| report)
     }

@@ -137,16 +137,12 @@ impl Merger {
         let slot = self.queue.slot(holder, bytes).await;
         let (sender, receiver) = oneshot::channel();
         // The job outlives a reader that gives up, so that a retry finds the result.
-        let mut job = Some(move |this: &Arc<Self>| {
-            let merged = merge(this);
+        let this = Arc::clone(self);
+        // Readers may wait for a merge that background work began, so it must not be throttled.
+        self.block_in_front(move || {
+            let merged = merge(&this);
             drop(slot);
             drop(sender.send(merged));
-        });
-        // Readers may wait for a merge that background work began, so it must not be throttled.
-        self.host().in_front(&mut || {
-            if let Some(job) = job.take() {
-                self.block(job);
-            }
         });
         receiver.await.map_err(aborted)?
     }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use meridian_node::Forgetting;
 use meridian_service::{Aspect, Finding, Severity};
-use meridian_store::{Backlog, StoreError};
+use meridian_store::{Backlog, Collecting, Store, StoreError};
 use meridian_types::Millis;
 use parking_lot::Mutex;
 
-use super::TombstoneGc;
-use crate::env::Spawner;
+use crate::cluster::ClusterView;
+use crate::env::{Env, Health, Host, Spawner, millis};
 
 const SAMPLE_EVERY_MS: u64 = 5_000;
 
@@ -78,13 +78,9 @@ impl Cause {
 const MORE_CAPACITY: &str = "add nodes or faster disks, or write fewer deletes and TTLs";
 
 /// The recent history of the backlog.
-pub(crate) struct GcBacklog {
-    interval_ms: u64,
-    state: Mutex<State>,
-}
-
 #[derive(Default)]
-struct State {
+struct History {
+    interval_ms: u64,
     /// Since when each cause has been seen without a break.
     causes: BTreeMap<Cause, Millis>,
     /// When the collector last took more than its usual share, and when it last slowed writes.
@@ -92,42 +88,34 @@ struct State {
     slowed: Option<Millis>,
 }
 
-impl GcBacklog {
-    pub(super) fn new(interval_ms: u64) -> Self {
-        Self { interval_ms, state: Mutex::default() }
-    }
-
-    pub(super) fn note_pace(&self, machine: &Forgetting, now: Millis) {
-        let mut state = self.state.lock();
-        state.urgent = machine.is_urgent().then_some(now).or(state.urgent);
-        state.slowed = machine.slows_writes().then_some(now).or(state.slowed);
-    }
-
+impl History {
     fn is_recent(&self, time: Option<Millis>, now: Millis) -> bool {
         time.is_some_and(|time| now.since(time) < PACE_SHOWN_MS.max(2 * self.interval_ms))
     }
 
-    fn note_causes(&self, seen: &BTreeSet<Cause>, now: Millis) {
-        let causes = &mut self.state.lock().causes;
-        causes.retain(|cause, _| seen.contains(cause));
-        seen.iter().for_each(|cause| _ = causes.entry(*cause).or_insert(now));
+    fn is_behind(&self, now: Millis) -> bool {
+        self.is_recent(self.urgent, now)
     }
 
-    pub(crate) fn findings(&self, now: Millis) -> Vec<Finding> {
+    fn note_causes(&mut self, seen: &BTreeSet<Cause>, now: Millis) {
+        self.causes.retain(|cause, _| seen.contains(cause));
+        seen.iter().for_each(|cause| _ = self.causes.entry(*cause).or_insert(now));
+    }
+
+    fn findings(&self, now: Millis) -> Vec<Finding> {
         let warning = |aspect, what: String, help: &str| Finding {
             severity: Severity::Warning,
             aspect,
             what,
             help: help.to_owned(),
         };
-        let state = self.state.lock();
         let limit_ms = self.interval_ms.saturating_mul(LASTING_INTERVALS).max(MIN_LASTING_MS);
-        let lasting = state.causes.iter().filter(|(_, since)| now.since(**since) >= limit_ms);
+        let lasting = self.causes.iter().filter(|(_, since)| now.since(**since) >= limit_ms);
         let explained = lasting.filter_map(|(cause, _)| cause.explanation());
         let mut findings = Vec::from_iter(explained.map(|(why, help)| {
             warning(Aspect::Data, format!("deleted and expired rows pile up, because {why}"), help)
         }));
-        findings.extend(self.is_recent(state.slowed, now).then(|| {
+        findings.extend(self.is_recent(self.slowed, now).then(|| {
             let what = "writes are slowed, because they leave garbage faster than it is collected";
             warning(Aspect::Performance, what.to_owned(), MORE_CAPACITY)
         }));
@@ -135,29 +123,59 @@ impl GcBacklog {
     }
 }
 
-impl TombstoneGc {
-    /// Keeps the metrics and findings of the backlog current, for as long as the node runs.
-    pub(crate) async fn watch_backlog(self: Arc<Self>) {
+/// Samples the backlog of collection for its metrics and findings.
+pub(crate) struct GcBacklog {
+    env: Arc<Env>,
+    store: Store,
+    health: Arc<Health>,
+    cluster: Arc<ClusterView>,
+    history: Mutex<History>,
+}
+
+impl GcBacklog {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        health: Arc<Health>,
+        cluster: Arc<ClusterView>,
+    ) -> Self {
+        let interval_ms = millis(env.options().forgetting.every);
+        let history = Mutex::new(History { interval_ms, ..History::default() });
+        Self { env, store, health, cluster, history }
+    }
+
+    pub(super) fn note_pace(&self, machine: &Forgetting, now: Millis) {
+        let mut history = self.history.lock();
+        history.urgent = machine.is_urgent().then_some(now).or(history.urgent);
+        history.slowed = machine.slows_writes().then_some(now).or(history.slowed);
+    }
+
+    pub(crate) fn findings(&self, now: Millis) -> Vec<Finding> {
+        self.history.lock().findings(now)
+    }
+
+    /// Runs for as long as the node does.
+    pub(crate) async fn run(self: Arc<Self>) {
         for cause in Cause::ALL {
             self.env.metrics().health().set_gc_backlog(cause.label(), 0, 0);
         }
         while self.env.options().forgetting.enabled {
             self.cluster.pause_routine(SAMPLE_EVERY_MS).await;
-            if let Ok(Err(error)) = self.off_thread(|this| this.sample_backlog()).await {
-                self.note_error(&error);
+            if let Ok(Err(error)) = self.off_thread(|this| this.sample()).await {
+                self.health.note_background_error(&error);
             }
         }
     }
 
-    fn sample_backlog(&self) -> Result<(), StoreError> {
-        let (expired, now) = (self.expired(), self.env.now());
-        let urgent = self.backlog.state.lock().urgent;
-        let is_behind = self.backlog.is_recent(urgent, now);
+    fn sample(&self) -> Result<(), StoreError> {
+        let max_skew_ms = millis(self.env.options().forgetting.max_skew);
+        let (expired, now) = (Collecting::expired(self.env.wall(), max_skew_ms), self.env.now());
+        let is_behind = self.history.lock().is_behind(now);
         let mut by_cause: BTreeMap<Cause, Vec<Backlog>> = BTreeMap::new();
         for vnode in self.store.backlog(expired) {
             by_cause.entry(self.cause_of(&vnode, expired, is_behind)).or_default().push(vnode);
         }
-        self.backlog.note_causes(&by_cause.keys().copied().collect(), now);
+        self.history.lock().note_causes(&by_cause.keys().copied().collect(), now);
         for cause in Cause::ALL {
             let vnodes = by_cause.remove(&cause).unwrap_or_default();
             let sample = vnodes.iter().step_by(vnodes.len().div_ceil(SAMPLED_VNODES).max(1));
@@ -179,7 +197,7 @@ impl TombstoneGc {
                 .is_some_and(|it| it.all().iter().any(|node| !self.cluster.is_alive(*node)));
             return if is_down { Cause::ReplicaDown } else { Cause::Migration };
         }
-        let usual_ms = self.backlog.interval_ms.saturating_mul(USUAL_INTERVALS);
+        let usual_ms = millis(self.env.options().forgetting.every).saturating_mul(USUAL_INTERVALS);
         if is_rebuilding {
             Cause::Rebuild
         } else if expired.since(since) <= usual_ms.max(SAMPLE_EVERY_MS) {
@@ -192,16 +210,22 @@ impl TombstoneGc {
     }
 }
 
+impl Spawner for GcBacklog {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn only_a_cause_that_lasts_without_a_break_is_a_finding() {
-        let backlog = GcBacklog::new(1_000);
-        let found = |causes: &[Cause], now| {
-            backlog.note_causes(&causes.iter().copied().collect(), Millis(now));
-            Vec::from_iter(backlog.findings(Millis(now)).into_iter().map(|finding| finding.what))
+        let mut history = History { interval_ms: 1_000, ..History::default() };
+        let mut found = |causes: &[Cause], now| {
+            history.note_causes(&causes.iter().copied().collect(), Millis(now));
+            Vec::from_iter(history.findings(Millis(now)).into_iter().map(|finding| finding.what))
         };
         assert!(found(&[Cause::NextPass, Cause::ReplicaDown, Cause::Load], 0).is_empty());
         assert!(found(&[Cause::NextPass, Cause::ReplicaDown], MIN_LASTING_MS - 1).is_empty());

@@ -13,16 +13,13 @@ use futures::future::join_all;
 use meridian_crdt::{Actor, Evidence, Promise};
 use meridian_node::forgetting::{VnodeName, Work};
 use meridian_node::{Forgetting, ForgettingAction, ForgettingEvent, ForgettingOptions};
-use meridian_repair::message::{RepairReply, RepairRequest, ToldEvidence};
-use meridian_store::{
-    Collected, Collecting, PagePosition, Reclaimed, Reclaiming, Store, StoreError,
-};
-use meridian_transport::Class;
+use meridian_store::{Collected, Collecting, PagePosition, Reclaimed, Reclaiming, Store};
 use meridian_types::{ConflictPolicy, KeyspaceId, Millis, NodeId, VnodeId};
-use meridian_wire::replica::PeerBody;
 use tokio::sync::oneshot;
 
 pub(crate) use self::backlog::GcBacklog;
+pub(crate) use self::stability::ask_stability;
+pub(crate) use self::tending::DueIndexUpkeep;
 use super::PendingFloor;
 use crate::cluster::ClusterView;
 use crate::env::{Alarm, Env, Health, Host, Spawner, millis};
@@ -64,26 +61,9 @@ impl TombstoneGc {
         load: Arc<Load>,
         replica: Arc<Replica>,
         floor: Arc<PendingFloor>,
+        backlog: Arc<GcBacklog>,
     ) -> Self {
-        let backlog = Arc::new(GcBacklog::new(millis(env.options().forgetting.every)));
         Self { env, store, health, cluster, rpc, load, replica, floor, backlog }
-    }
-
-    pub(crate) fn backlog(&self) -> Arc<GcBacklog> {
-        Arc::clone(&self.backlog)
-    }
-
-    /// The time up to which deadlines can be final, at best.
-    fn expired(&self) -> Millis {
-        let max_skew_ms = millis(self.env.options().forgetting.max_skew);
-        Millis(self.env.wall().0.saturating_sub(max_skew_ms.saturating_mul(3)))
-    }
-
-    fn note_error(&self, error: &StoreError) {
-        // A table may be dropped while its rows are collected.
-        if !matches!(error, StoreError::UnknownKeyspace(_) | StoreError::UnknownTable(_)) {
-            self.health.note_storage_error(error);
-        }
     }
 
     /// Runs for as long as the node does.
@@ -178,7 +158,6 @@ impl Round {
     fn step(&mut self, event: ForgettingEvent) -> Vec<ForgettingAction> {
         let (mut actions, now) = (Vec::new(), self.gc.env.now());
         self.machine.step(event, now, &mut actions);
-        self.gc.load.brake().set(self.machine.slows_writes());
         self.gc.backlog.note_pace(&self.machine, now);
         actions
     }
@@ -186,7 +165,9 @@ impl Round {
     fn find(&mut self, after: Option<VnodeName>, limit: usize) -> ForgettingEvent {
         self.sweeps.clear();
         self.written = self.gc.store.writes_with_garbage();
-        let found = self.gc.store.due_vnodes(after, limit, self.gc.expired());
+        let max_skew_ms = millis(self.gc.env.options().forgetting.max_skew);
+        let expired = Collecting::expired(self.gc.env.wall(), max_skew_ms);
+        let found = self.gc.store.due_vnodes(after, limit, expired);
         let next = if found.len() < limit { None } else { found.last().copied() };
         let with_others = |vnode| Some((vnode, self.gc.cluster.reachable_others(vnode)?));
         self.others = found.into_iter().filter_map(with_others).collect();
@@ -234,7 +215,7 @@ impl Round {
         }
         self.parted.clear();
         for ((writer, keyspace), vnodes) in asks {
-            let told = self.evidence_of(writer, keyspace, vnodes).await;
+            let told = ask_stability(&gc.cluster, &gc.rpc, writer, keyspace, vnodes).await;
             // Under another layout the node might be a replica.
             let told = told.filter(|told| gc.cluster.layout_of(keyspace) == Some(told.layout));
             for (vnode, evidence) in told.into_iter().flat_map(|told| told.vnodes) {
@@ -246,30 +227,13 @@ impl Round {
     /// Requests a stability report, and returns the vnodes that it covers.
     async fn ask(&self, peer: NodeId, keyspace: KeyspaceId, vnodes: Vec<VnodeId>) -> Vec<VnodeId> {
         let asked = self.gc.store.asking(peer);
-        let Some(told) = self.evidence_of(peer, keyspace, vnodes).await else { return Vec::new() };
+        let told = ask_stability(&self.gc.cluster, &self.gc.rpc, peer, keyspace, vnodes).await;
+        let Some(told) = told else { return Vec::new() };
         let heard = told.vnodes.into_iter().map(|(vnode, evidence)| {
             self.gc.store.hear(asked, keyspace, vnode, told.layout, evidence);
             vnode
         });
         heard.collect()
-    }
-
-    /// A peer's stability report, if it comes from the peer's known incarnation.
-    async fn evidence_of(
-        &self,
-        peer: NodeId,
-        keyspace: KeyspaceId,
-        vnodes: Vec<VnodeId>,
-    ) -> Option<ToldEvidence> {
-        let gc = &self.gc;
-        let layout = gc.cluster.layout_of(keyspace)?;
-        let body = PeerBody::Repair(RepairRequest::Evidence { keyspace, layout, vnodes });
-        match gc.rpc.ask(peer, Class::Background, None, body, TELL_TIMEOUT_MS).await {
-            Ok(PeerBody::RepairReply(RepairReply::Evidence(told))) => {
-                (gc.rpc.incarnation_of(peer) == Some(told.incarnation)).then_some(told)
-            }
-            Ok(_) | Err(_) => None,
-        }
     }
 
     /// Runs a part of the passes of several vnodes at once.
@@ -321,20 +285,17 @@ impl Round {
             // The node may have stopped waiting.
             drop(sender.send(gc.store.reclaim(&part, reclaiming)));
         };
-        self.start(Box::new(job));
-        let done = receiver.await.ok()?.inspect_err(|error| self.gc.note_error(error)).ok()?;
-        if !done.written.is_empty() {
-            // Clients must not wait for a replica that may have died.
-            self.gc.load.brake().set(false);
+        // Clients wait only for this node's work, never for a replica that may have died.
+        let brake = self.machine.slows_writes().then(|| self.gc.load.brake().hold());
+        match self.machine.is_urgent() {
+            // Background threads yield to clients, which a backlog cannot afford.
+            true => self.gc.block_in_front(job),
+            false => self.gc.host().block(Box::new(job)),
         }
+        let done = receiver.await.ok()?;
+        drop(brake);
+        let done = done.inspect_err(|error| self.gc.health.note_background_error(error)).ok()?;
         self.gc.replicate(self.others.get(&name)?, &done.written, &done.commit).await;
         Some(done)
-    }
-
-    /// Starts a part. Background threads yield to clients, which a backlog cannot afford.
-    fn start(&self, job: Box<dyn FnOnce() + Send>) {
-        let (host, mut job) = (self.gc.host(), Some(job));
-        let mut start = || job.take().into_iter().for_each(|job| host.block(job));
-        if self.machine.is_urgent() { host.in_front(&mut start) } else { start() }
     }
 }

@@ -1,10 +1,34 @@
-//! This node's stability reports.
+//! Requests and serves stability reports.
+
+use std::sync::Arc;
 
 use meridian_node::limits::FORGETTING_ROUND;
-use meridian_repair::message::{RepairReply, ToldEvidence};
-use meridian_types::{KeyspaceId, VnodeId};
+use meridian_repair::message::{RepairReply, RepairRequest, ToldEvidence};
+use meridian_transport::Class;
+use meridian_types::{KeyspaceId, NodeId, VnodeId};
+use meridian_wire::replica::PeerBody;
 
-use super::TombstoneGc;
+use super::{TELL_TIMEOUT_MS, TombstoneGc};
+use crate::cluster::ClusterView;
+use crate::net::Rpc;
+
+/// A peer's stability report, if it comes from the peer's known incarnation.
+pub(crate) async fn ask_stability(
+    cluster: &ClusterView,
+    rpc: &Arc<Rpc>,
+    peer: NodeId,
+    keyspace: KeyspaceId,
+    vnodes: Vec<VnodeId>,
+) -> Option<ToldEvidence> {
+    let layout = cluster.layout_of(keyspace)?;
+    let body = PeerBody::Repair(RepairRequest::Evidence { keyspace, layout, vnodes });
+    match rpc.ask(peer, Class::Background, None, body, TELL_TIMEOUT_MS).await {
+        Ok(PeerBody::RepairReply(RepairReply::Evidence(told))) => {
+            (rpc.incarnation_of(peer) == Some(told.incarnation)).then_some(told)
+        }
+        Ok(_) | Err(_) => None,
+    }
+}
 
 impl TombstoneGc {
     /// Reports the time before which this node holds no undelivered write.

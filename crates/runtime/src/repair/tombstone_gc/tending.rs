@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use super::TombstoneGc;
-use crate::env::Spawner;
+use meridian_store::Store;
+
+use crate::cluster::ClusterView;
+use crate::env::{Env, Health, Host, Spawner};
 
 const CHECK_EVERY_MS: u64 = 1_000;
 
@@ -13,9 +15,25 @@ const ROWS_A_STEP: usize = 2_000;
 /// The pause after a step that has failed.
 const RETRY_MS: u64 = 10_000;
 
-impl TombstoneGc {
+pub(crate) struct DueIndexUpkeep {
+    env: Arc<Env>,
+    store: Store,
+    health: Arc<Health>,
+    cluster: Arc<ClusterView>,
+}
+
+impl DueIndexUpkeep {
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        health: Arc<Health>,
+        cluster: Arc<ClusterView>,
+    ) -> Self {
+        Self { env, store, health, cluster }
+    }
+
     /// Runs for as long as the node does, even if collection is disabled.
-    pub(crate) async fn tend_index(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         loop {
             if !self.store.is_due_index_untended(self.env.wall()) {
                 self.cluster.pause_routine(CHECK_EVERY_MS).await;
@@ -28,12 +46,18 @@ impl TombstoneGc {
                 Ok(Ok(true)) => self.env.now().since(began).max(1),
                 Ok(Ok(false)) => CHECK_EVERY_MS,
                 Ok(Err(error)) => {
-                    self.note_error(&error);
+                    self.health.note_background_error(&error);
                     RETRY_MS
                 }
                 Err(_aborted) => return,
             };
             self.env.pause(pause).await;
         }
+    }
+}
+
+impl Spawner for DueIndexUpkeep {
+    fn host(&self) -> &dyn Host {
+        self.env.host().as_ref()
     }
 }
