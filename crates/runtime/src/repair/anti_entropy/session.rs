@@ -218,25 +218,8 @@ impl Session {
                 }
                 PullAction::JoinClock { clock, standing, own_entries } => {
                     let (peer, round) = (self.peer, self.round);
-                    if own_entries {
-                        anti_entropy.gaps.note_whole((keyspace, vnode), &clock);
-                    } else {
-                        let own = anti_entropy.store.clock(keyspace, vnode);
-                        anti_entropy.gaps.note((keyspace, vnode), (peer, &clock), &own);
-                    }
                     let ended = EndedPull { peer, at: standing, full: own_entries, round };
-                    let AntiEntropy { votes, rebuild_state, .. } = anti_entropy;
-                    votes
-                        .inherit((keyspace, vnode), &self.vote_record.take().unwrap_or_default())
-                        .and_then(|()| {
-                            self.guard.as_ref().map_or(Ok(true), FullPull::finish_stream)
-                        })
-                        .and_then(|is_whole| match is_whole {
-                            true => rebuild_state
-                                .pull_ended(keyspace, vnode, &ended, &clock)
-                                .map(|()| PullEvent::Joined),
-                            false => Ok(PullEvent::JoinFailed("the stream was cancelled".into())),
-                        })
+                    self.join_clock(anti_entropy, &ended, &clock)
                 }
                 PullAction::Digest { .. } if self.is_first_copy() => {
                     Ok(PullEvent::Digested(Vec::new()))
@@ -262,6 +245,28 @@ impl Session {
             );
         }
         Ok(())
+    }
+
+    /// Ends the pull, which from here on counts towards a rebuild or a move.
+    fn join_clock(
+        &mut self,
+        anti_entropy: &AntiEntropy,
+        ended: &EndedPull,
+        clock: &VnodeClock,
+    ) -> Result<PullEvent, StoreError> {
+        debug_assert!(!self.lacks_receipts, "a pull ends only after its receipts are copied");
+        let (peer, keyspace, vnode) = self.place();
+        let AntiEntropy { store, gaps, votes, rebuild_state, .. } = anti_entropy;
+        if ended.full {
+            gaps.note_whole((keyspace, vnode), clock);
+        } else {
+            gaps.note((keyspace, vnode), (peer, clock), &store.clock(keyspace, vnode));
+        }
+        votes.inherit((keyspace, vnode), &self.vote_record.take().unwrap_or_default())?;
+        if !self.guard.as_ref().map_or(Ok(true), FullPull::finish_stream)? {
+            return Ok(PullEvent::JoinFailed("the stream was cancelled".into()));
+        }
+        rebuild_state.pull_ended(keyspace, vnode, ended, clock).map(|()| PullEvent::Joined)
     }
 
     fn is_first_copy(&self) -> bool {
