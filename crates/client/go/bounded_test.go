@@ -20,7 +20,7 @@ func TestRefusedLocalDecrement(t *testing.T) {
 			t.Errorf("got %v, %v", state, err)
 		}
 		var request pb.AddBoundedRequest
-		if err := proto.Unmarshal([]byte(s.expect(t, "us-1")[0]), &request); err != nil || !request.Local || len(request.WriteId) != 16 {
+		if err := proto.Unmarshal([]byte(s.expect(t, "us-1")[0]), &request); err != nil || !request.Local || len(request.WriteId) != 16 || request.WriteId[6]>>4 != 7 {
 			t.Errorf("sent %v, %v", &request, err)
 		}
 		if _, err := stock.Decrement(t.Context(), 1); !errors.Is(err, meridian.ErrOutcomeUnknown) {

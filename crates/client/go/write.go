@@ -131,7 +131,8 @@ func nonNil(value []byte) []byte {
 	return value
 }
 
+// newWriteID returns a version 7 UUID. Its time tells a replica that has lost its receipts that the write is newer.
 func newWriteID() []byte {
-	id := uuid.New()
+	id := uuid.Must(uuid.NewV7())
 	return id[:]
 }

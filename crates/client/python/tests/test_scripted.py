@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
@@ -153,7 +154,8 @@ def test_the_put_of_an_item_is_repeated_with_its_write_id(start: Start) -> None:
     node = start(LOST, items_pb2.WriteItemsResponse(applied=True))
     assert table(node).partition("p").put(1, "v")
     assert node.requests[0] == node.requests[1]
-    assert len(items_pb2.WriteItemsRequest.FromString(node.requests[0]).write_id) == 16
+    sent = items_pb2.WriteItemsRequest.FromString(node.requests[0])
+    assert uuid.UUID(bytes=sent.write_id).version == 7
 
 
 def test_a_range_goes_on_after_an_empty_page(start: Start) -> None:

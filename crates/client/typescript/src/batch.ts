@@ -1,6 +1,6 @@
 // Atomic batches with items or bounded counters.
 
-import { v4 as uuid } from "uuid";
+import { v7 as uuid } from "uuid";
 import type { BoundedResult } from "./bounded.js";
 import { type Data, int64, positive, type Schemas, toJson } from "./encoding.js";
 import { refusedRepeat } from "./errors.js";

@@ -1,4 +1,4 @@
-import { v4 as uuid } from "uuid";
+import { v7 as uuid } from "uuid";
 import { bytes, type Data, type Schemas } from "./encoding.js";
 import { MeridianError } from "./errors.js";
 import { json, post, type Query, type Reply } from "./request.js";

@@ -1,7 +1,7 @@
 // Reads and writes of one partition of a table with sort keys.
 
 import { hex } from "@scure/base";
-import { v4 as uuid } from "uuid";
+import { v7 as uuid } from "uuid";
 import { type Data, positive, type Schemas, toJson } from "./encoding.js";
 import { MeridianError, refusedRepeat } from "./errors.js";
 import { entries, type Limits, type Page, type PageOptions } from "./pages.js";

@@ -1,6 +1,6 @@
 // Reads and writes of one table.
 
-import { v4 as uuid } from "uuid";
+import { v7 as uuid } from "uuid";
 import { type AtomicBatchResult, type BatchStep, commit, isKeyWrite } from "./batch.js";
 import { BoundedCounter } from "./bounded.js";
 import { type ConflictPage, listConflicts, resolveConflict } from "./conflicts.js";

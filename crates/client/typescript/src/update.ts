@@ -1,6 +1,6 @@
 // Writes of one key, and read-modify-write on top of them (ADR 0057).
 
-import { v4 as uuid } from "uuid";
+import { v7 as uuid } from "uuid";
 import { bytes, type Data } from "./encoding.js";
 import { hasReason, MeridianError } from "./errors.js";
 import type { Request } from "./request.js";

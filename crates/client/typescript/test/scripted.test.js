@@ -43,7 +43,7 @@ test("after a timeout the same node gets the same write id and login", async (t)
   await table(nodes, { user: "ann", password: "hörse" }).put("k", "v");
   const [first, second] = nodes[0].requests.map((it) => it.headers);
   assert.deepEqual(second, first);
-  assert.ok(first["idempotency-key"]);
+  assert.match(String(first["idempotency-key"]), /^\w{8}-\w{4}-7/);
   assert.equal(first.authorization, `Basic ${Buffer.from("ann:hörse").toString("base64")}`);
 });
 

@@ -2,11 +2,11 @@
 
 import enum
 import math
-import uuid
 from collections.abc import Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass
 from typing import Generic, TypeVar
 
+from meridian._write_id import new_write_id
 from meridian.errors import SiblingsError
 from meridian.merge_fault import MergeFault
 from meridian.v1 import client_pb2
@@ -201,9 +201,7 @@ def _after(ttl: float) -> client_pb2.Expiry:
 def _write(write: Put | Delete) -> client_pb2.Write:
     if not isinstance(write, Put | Delete):
         raise TypeError(f"expected Put or Delete, not {type(write).__name__}")
-    item = client_pb2.Write(
-        key=_encode(write.key), context=write.context, write_id=uuid.uuid4().bytes
-    )
+    item = client_pb2.Write(key=_encode(write.key), context=write.context, write_id=new_write_id())
     if isinstance(write, Put):
         item.value = _encode(write.value)
         if write.ttl is not None:

@@ -1,9 +1,9 @@
 """Sends an atomic batch."""
 
-import uuid
 from collections.abc import Sequence
 
 from meridian._repeat import Repeat
+from meridian._write_id import new_write_id
 from meridian.aio._caller import Caller
 from meridian.aio.bounded import _REFUSALS
 from meridian.batches import BatchStep, _step
@@ -23,7 +23,7 @@ async def commit(
     request = CommitBatchRequest(
         steps=[_step(it, table) for it in steps],
         consistency=level.value,
-        write_id=uuid.uuid4().bytes,
+        write_id=new_write_id(),
         local=local,
     )
     done = await caller.call(

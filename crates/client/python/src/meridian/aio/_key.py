@@ -1,10 +1,10 @@
 """The requests that all data types are built on."""
 
 import dataclasses
-import uuid
 from collections.abc import Iterable, Sequence
 
 from meridian._repeat import Repeat
+from meridian._write_id import new_write_id
 from meridian.aio._caller import Caller
 from meridian.errors import WrongTypeError
 from meridian.v1 import client_pb2 as pb
@@ -47,7 +47,7 @@ class Key:
                 table=self.table,
                 key=self.name,
                 consistency=self.consistency.value,
-                write_id=uuid.uuid4().bytes,
+                write_id=new_write_id(),
             )
         )
         done = await self.caller.call(

@@ -3,11 +3,11 @@
 import contextlib
 import random
 import time
-import uuid
 from collections.abc import Callable
 
 from meridian import _async_io as io
 from meridian._repeat import Repeat
+from meridian._write_id import new_write_id
 from meridian.aio._attempts import PAUSE_SECONDS
 from meridian.aio._caller import Caller
 from meridian.errors import ConflictError, SiblingsError
@@ -43,7 +43,7 @@ async def _replace(
     caller: Caller, get: pb.GetRequest, read: VersionsResponse, value: bytes | None
 ) -> bool:
     """Returns false if the key has changed and nothing was written."""
-    item = pb.Write(key=get.key, value=value, write_id=uuid.uuid4().bytes)
+    item = pb.Write(key=get.key, value=value, write_id=new_write_id())
     put = pb.PutRequest(table=get.table, item=item, consistency=get.consistency)
     request, values = PutIfRequest(put=put), read.result.values
     if not values:

@@ -1,9 +1,9 @@
 """Counters that never go below a bound."""
 
-import uuid
 from dataclasses import dataclass
 
 from meridian._repeat import Repeat
+from meridian._write_id import new_write_id
 from meridian.aio._key import Key
 from meridian.v1 import bounded_pb2 as pb
 from meridian.values import BoundedResult, BoundedState, Refusal
@@ -57,7 +57,7 @@ class BoundedCounter:
             amount=amount,
             bound=bound,
             local=local,
-            write_id=uuid.uuid4().bytes,
+            write_id=new_write_id(),
         )
         done = await key.caller.call(
             "BoundedCounters/Add",

@@ -1,10 +1,10 @@
 """Lists in typed tables."""
 
-import uuid
 from dataclasses import dataclass
 from typing import Literal
 
 from meridian._repeat import Repeat
+from meridian._write_id import new_write_id
 from meridian.aio._key import Key
 from meridian.errors import InvalidRequestError, _refuses_write_id
 from meridian.v1.lists_pb2 import (
@@ -88,7 +88,7 @@ class List:
         request = ListRequest(table=key.table, command=command, consistency=key.consistency.value)
         if not writes:
             return await self._send(request, Repeat.ANYWHERE, writes=False)
-        request.write_id = uuid.uuid4().bytes
+        request.write_id = new_write_id()
         try:
             return await self._send(request, Repeat.by_write_id(request.consistency))
         except InvalidRequestError as error:

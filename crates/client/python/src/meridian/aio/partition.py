@@ -1,10 +1,10 @@
 """Reads and writes of one partition of a table with sort keys."""
 
-import uuid
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass
 
 from meridian._repeat import Repeat
+from meridian._write_id import new_write_id
 from meridian.aio._key import Key
 from meridian.aio._pages import entries
 from meridian.items import (
@@ -113,7 +113,7 @@ class Partition:
             partition=key.name,
             consistency=key.consistency.value,
             writes=[_item_write(it) for it in writes],
-            write_id=uuid.uuid4().bytes,
+            write_id=new_write_id(),
         )
         if not request.writes:
             return BatchResult(applied=True, failed=())

@@ -1,12 +1,12 @@
 """Reads and writes of one table."""
 
 import builtins
-import uuid
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass, field, replace
 from typing import Self
 
 from meridian._repeat import Repeat
+from meridian._write_id import new_write_id
 from meridian.aio import _batch, _update, datatypes
 from meridian.aio._caller import Caller, Report
 from meridian.aio._conflicts import list_conflicts, resolve_conflict
@@ -103,7 +103,7 @@ class Table:
             table=self.name,
             key=_encode(key),
             context=context,
-            write_id=uuid.uuid4().bytes,
+            write_id=new_write_id(),
             consistency=self.consistency.value,
         )
         done = await self._caller.call(
