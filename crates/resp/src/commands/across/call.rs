@@ -4,10 +4,11 @@
 //! calls on equal data get equal answers, so these carry no timestamps.
 
 use bytes::{Buf, BufMut, BytesMut};
+use meridian_command::{Program, Transaction};
 use meridian_front::Cost;
 use meridian_service::{
-    ChangeOutcome, ListOperation, ListOutcome, Program, Results, Slot, StepOutcome, StreamAccess,
-    StreamRows, StreamWriter, Transaction, TransactionOutcome,
+    ChangeOutcome, ListOperation, ListOutcome, Results, Slot, StepOutcome, StreamAccess,
+    StreamRows, StreamWriter, TransactionOutcome,
 };
 use meridian_types::Hlc;
 use meridian_wire::v1;
@@ -144,7 +145,7 @@ pub(crate) fn decode_access(tag: &[u8], words: &[Bytes]) -> Option<Access> {
             {
                 Program::Requests(mut requests) => requests.pop().map(Access::Request),
                 Program::List(command) => Some(Access::List(command)),
-                Program::Commands(_) => None,
+                _ => None,
             };
         }
         (b"e", [events]) => return Some(Access::Label(first.clone(), events.clone())),
