@@ -6,7 +6,8 @@ use meridian_crdt::typed::{Element, Subkey};
 use meridian_crdt::{Context, Delta, Row};
 use meridian_evaluator::{Evaluation, Settings, Snapshot, Stop, replay, saved_results};
 use meridian_service::{
-    ListCommand, ListOperation, Outcome, Request, RequestError, Results, TransactionOutcome,
+    Condition, ListCommand, ListOperation, Outcome, Request, RequestError, Results,
+    TransactionOutcome,
 };
 use meridian_store::{KnownWrite, SavedReply};
 use meridian_types::{ConsistencyLevel, Hlc, Mutation, RowKey, RowName, broken};
@@ -48,7 +49,11 @@ pub(crate) fn needs_receipt(transaction: &Transaction, outcome: &TransactionOutc
     }
     let is_final = |pair: (&Request, &Outcome)| match pair {
         (Request::Delete(_) | Request::Touch(_), _) => true,
-        (Request::Put(put), _) => put.condition.is_none(),
+        // A delete that reports whether the key existed runs as a conditional one.
+        (Request::Put(put), _) => match put.condition {
+            Some(condition) => condition == Condition::Present && put.item.value.is_none(),
+            None => true,
+        },
         (Request::Change(change), Outcome::Changed(done)) => {
             change.pop.is_none() && done.applied && done.steps.iter().all(|step| step.applied)
         }
