@@ -195,7 +195,7 @@ impl Subsystems {
         let floor = build!(PendingFloor: env store);
         let receipt_expiry = build!(ReceiptExpiry: env store health cluster rpc floor);
         let gc_backlog = build!(GcBacklog: env store health cluster);
-        let due_upkeep = build!(DueIndexUpkeep: env store health cluster);
+        let due_upkeep = build!(DueIndexUpkeep { env store health cluster });
         let gc = build!(TombstoneGc: env store health cluster rpc load replica floor gc_backlog);
         let retirement = build!(ActorRetirement: env store health cluster rpc votes);
         let verifier = build!(Verifier: env store health cluster rpc load gaps);

@@ -16,22 +16,13 @@ const ROWS_A_STEP: usize = 2_000;
 const RETRY_MS: u64 = 10_000;
 
 pub(crate) struct DueIndexUpkeep {
-    env: Arc<Env>,
-    store: Store,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
 }
 
 impl DueIndexUpkeep {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-    ) -> Self {
-        Self { env, store, health, cluster }
-    }
-
     /// Runs for as long as the node does, even if collection is disabled.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
