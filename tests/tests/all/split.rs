@@ -83,6 +83,27 @@ fn repeat_writes(nodes: &[Node]) -> Result<()> {
     Ok(())
 }
 
+/// Writes with IDs, adds two nodes, and repeats the writes.
+fn grow_between_repeats(cluster: &Cluster, nodes: &[Node]) -> Result<Vec<Newcomer>> {
+    cluster.meridian(&["table", "create", "app.once", "--policy", "lww"])?;
+    cluster.meridian(&["table", "create", "app.sums", "--policy", "typed"])?;
+    write_with_ids(&nodes[0])?;
+    for key in 0..KEYS {
+        rest(&nodes[0], &format!("PUT /v1/kv/app/once/key-{key}"), "later")?;
+    }
+    // With two new nodes, some vnodes get a majority of replicas that saw none of these writes.
+    let mut newcomers = Vec::new();
+    for (name, number) in [("local-4", "10"), ("local-5", "11")] {
+        let new = Newcomer::start(cluster, name, &format!("local/a/{number}"))?;
+        let join =
+            ["layout", "join", name, "--number", number, "--rack", "a", "--links", &new.links];
+        cluster.meridian(&[&join[..], &["--commit", "--wait"]].concat())?;
+        newcomers.push(new);
+    }
+    repeat_writes(nodes)?;
+    Ok(newcomers)
+}
+
 async fn see_changes(watcher: &mut Watcher, mut keys: BTreeSet<Bytes>) -> Result<()> {
     while !keys.is_empty() {
         if let WatchEvent::Change(change) = tokio::time::timeout(PATIENCE, watcher.next()).await?? {
@@ -99,22 +120,7 @@ async fn a_grown_cluster_splits_under_load_and_honors_earlier_tokens() -> Result
     for table in ["app.notes", "app.locks"] {
         cluster.meridian(&["table", "create", table, "--policy", "siblings"])?;
     }
-    cluster.meridian(&["table", "create", "app.once", "--policy", "lww"])?;
-    cluster.meridian(&["table", "create", "app.sums", "--policy", "typed"])?;
-    write_with_ids(&nodes[0])?;
-    for key in 0..KEYS {
-        rest(&nodes[0], &format!("PUT /v1/kv/app/once/key-{key}"), "later")?;
-    }
-    // With two new nodes, some vnodes get a majority of replicas that saw none of these writes.
-    let mut newcomers = Vec::new();
-    for (name, number) in [("local-4", "10"), ("local-5", "11")] {
-        let new = Newcomer::start(&cluster, name, &format!("local/a/{number}"))?;
-        let join =
-            ["layout", "join", name, "--number", number, "--rack", "a", "--links", &new.links];
-        cluster.meridian(&[&join[..], &["--commit", "--wait"]].concat())?;
-        newcomers.push(new);
-    }
-    repeat_writes(&nodes)?;
+    let _newcomers = grow_between_repeats(&cluster, &nodes)?;
     let proposal = cluster.meridian(&["layout", "split"])?;
     assert_eq!((&proposal["vnodes_before"], &proposal["vnodes"]), (&json!(8), &json!(2_048)));
     refuses_bad_counts(&cluster, &nodes[0])?;
