@@ -111,6 +111,6 @@ fn a_long_context_is_packed_and_stays_exact_on_the_other_side_of_a_partition() {
     (ann.node, ann.level) = (3, ConsistencyLevel::One);
     ann.put(&cluster, "ann moved");
     assert_eq!(values(ConsistencyLevel::One), ["ann moved", "bob before"]);
-    super::failover::heal(&cluster);
+    failover::heal(&cluster);
     assert_eq!(values(ConsistencyLevel::All), ["ann moved", "bob"]);
 }
