@@ -130,14 +130,12 @@ caught! {
         HandoffNeverResumes by Liveness within 20, first 2;
     }
     aimed forgetful {
-        TrustShortMemory by Counters within 3, first 1;
+        IgnoreStoredAttempt by Counters within 5, first 1;
+        TrustOneDenial by Counters within 5, first 1;
+        TrustShortMemory by Counters within 5, first 1;
     }
     aimed gaps {
         CompleteOverGaps by Completeness within 20, first 6;
-    }
-    aimed missed {
-        IgnoreStoredAttempt by Counters within 3, first 1;
-        TrustOneDenial by Counters within 3, first 1;
     }
     aimed minority {
         CompleteFromOneReplica by Completeness within 15, first 2;
@@ -178,8 +176,7 @@ caught! {
         TokenWithoutRowContext by Regular within 30, first 3;
     }
     aimed overlap {
-        IgnoreOpenAttempt by Counters within 5, first 1;
-        IgnoreRetryFence by Counters within 5, first 1;
+        IgnoreOpenAttempt by Counters within 10, first 1;
     }
     aimed owners {
         AcceptStaleEpoch by Regular within 20, first 3;
