@@ -54,7 +54,7 @@ unless it is one that the node advertised earlier. A node ignores its own entry,
 
 ## Memory use
 
-[`storage.memory_mb`](../caching.md#memory-budget) is the budget of the process. These parts have limits of their own, so they can exceed a small budget:
+[`storage.memory_mb`](../sizing.md#memory-budget) is the budget of the process. These parts have limits of their own, so they can exceed a small budget:
 
 - About 6 KiB per idle Redis connection, and 25 KiB per HTTP connection
 - About 1.7 bytes per stored key for filters and indexes
