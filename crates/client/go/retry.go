@@ -16,7 +16,7 @@ const (
 	maxPause   = 320 * time.Millisecond
 )
 
-// safety classifies requests as in docs/failover.md#repeatable-requests.
+// safety classifies requests as in docs/reference/failover.md#repeatable-requests.
 type safety int
 
 const (
@@ -46,7 +46,7 @@ func (c *call) plan() *routing.Plan {
 
 type attemptFunc func(context.Context, *routing.Node) *Error
 
-// retry follows the table in docs/failover.md#retries.
+// retry follows the table in docs/reference/failover.md#retries.
 func (c *call) retry(ctx context.Context, plan *routing.Plan, request attemptFunc) error {
 	scope, left, pause := c.repeatScope(), c.client.config.Attempts, firstPause
 	mayAskAgain := c.safety != readOnly

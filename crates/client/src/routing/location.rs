@@ -1,4 +1,4 @@
-//! The datacenter in which calls start, and the way back home (`docs/failover.md`).
+//! The datacenter in which calls start, and the way back home (`docs/reference/failover.md`).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

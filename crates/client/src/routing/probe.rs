@@ -1,4 +1,4 @@
-//! Tells silent nodes from live ones (`docs/failover.md`).
+//! Tells silent nodes from live ones (`docs/reference/failover.md`).
 
 use std::sync::Arc;
 use std::time::Duration;

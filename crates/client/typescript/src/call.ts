@@ -1,4 +1,4 @@
-// The attempts of one request (docs/failover.md).
+// The attempts of one request (docs/reference/failover.md).
 
 import type { Endpoint } from "./endpoint.js";
 import { fromFailure, lacksLocalQuorum, MeridianError } from "./errors.js";

@@ -22,7 +22,7 @@ export interface TableOptions extends Pick<Schemas["TableOptions"], "policy" | "
   settings?: Record<string, string>;
 }
 
-/** A client of the REST API. It fails over as docs/failover.md describes, and needs no closing. */
+/** A client of the REST API. It fails over as docs/reference/failover.md describes, and needs no closing. */
 export class Client {
   readonly #transport: Transport;
   readonly #consistency: Consistency;

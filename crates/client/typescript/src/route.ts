@@ -1,4 +1,4 @@
-// Chooses the node for each attempt of one call (docs/failover.md).
+// Chooses the node for each attempt of one call (docs/reference/failover.md).
 
 import type { Datacenters } from "./datacenters.js";
 import { type Endpoint, firstAlive } from "./endpoint.js";

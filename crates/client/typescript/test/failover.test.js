@@ -1,4 +1,4 @@
-// Rules of docs/failover.md that the fault cases cannot reach on demand. `fetch` plays the nodes.
+// Rules of docs/reference/failover.md that the fault cases cannot reach on demand. `fetch` plays the nodes.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,5 +1,5 @@
 //! Keeps the current datacenter between commands, so that they fail over and return like one client
-//! (`docs/failover.md`).
+//! (`docs/reference/failover.md`).
 
 use std::io::Write;
 use std::path::PathBuf;

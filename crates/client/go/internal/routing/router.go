@@ -1,4 +1,4 @@
-// Package routing chooses the nodes for each call, as docs/failover.md specifies.
+// Package routing chooses the nodes for each call, as docs/reference/failover.md specifies.
 package routing
 
 import (

@@ -1,4 +1,4 @@
-"""Which requests may be sent again after an unknown outcome (docs/failover.md)."""
+"""Which requests may be sent again after an unknown outcome (docs/reference/failover.md)."""
 
 import enum
 

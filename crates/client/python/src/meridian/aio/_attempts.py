@@ -1,4 +1,4 @@
-"""The way of one call through nodes and datacenters (docs/failover.md)."""
+"""The way of one call through nodes and datacenters (docs/reference/failover.md)."""
 
 import enum
 import time
