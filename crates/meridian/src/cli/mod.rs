@@ -19,6 +19,7 @@ mod doctor;
 mod documented;
 mod export;
 mod figures;
+mod help;
 mod hints;
 mod hot;
 mod import;
@@ -220,7 +221,7 @@ enum Command {
     /// requests as failed and moves to the next address. The run ends early only if no address
     /// accepts a connection for 15 s.
     Bench(crate::bench::BenchArgs),
-    /// Run deterministic cluster simulations with injected faults.
+    /// Inject faults into a real or simulated cluster, and check its guarantees.
     Chaos(chaos::ChaosArgs),
     /// Inspect or repair the storage files of a stopped node.
     ///
@@ -243,7 +244,7 @@ enum Command {
 
 /// Reads the command line and does what it says.
 pub(crate) fn run() -> ExitCode {
-    let mut root = spelling::ignoring_case(Cli::command());
+    let mut root = help::grouped(spelling::ignoring_case(Cli::command()));
     let matches = root.get_matches_mut();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let output = Output { json: cli.json };

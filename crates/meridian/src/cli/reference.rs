@@ -6,6 +6,7 @@ use std::fs;
 use clap::{Arg, Command, CommandFactory};
 
 use super::connect::CONNECTION_HEADING;
+use super::help::TASKS;
 use super::{AFTER_HELP, Cli};
 
 const TABLE_HEAD: &str = "| Argument | Description |\n|---|---|\n";
@@ -103,12 +104,14 @@ fn page() -> String {
     }
     uses.retain(|_, count| *count >= SHARED_BY);
     let shared = BTreeSet::from_iter(uses.into_keys());
-    let top_level = commands.iter().filter(|(name, _)| !name.contains(' '));
-    let links = Vec::from_iter(top_level.map(|(name, _)| format!("[{name}](#{name})")));
+    let tasks = TASKS.map(|(task, names)| {
+        let links = Vec::from_iter(names.iter().map(|name| format!("[{name}](#{name})")));
+        format!("- **{task}:** {}", links.join(" · "))
+    });
     let sections =
         Vec::from_iter(commands.iter().map(|(name, command)| section(name, command, &shared)));
     include_str!("reference_intro.txt")
-        .replace("{commands}", &links.join(" · "))
+        .replace("{commands}", &tasks.join("\n"))
         .replace("{exit_codes}", AFTER_HELP)
         .replace("{connection}", &table(connection))
         .replace("{shared}", &table(shared))
