@@ -106,14 +106,54 @@ const EXPERIMENTS: &[(&str, &str)] = &[
     ("upgrade", include_str!("../../experiments/upgrade.toml")),
 ];
 
+/// The scenarios of both lists that show a failure or a feature as a user meets it. The others aim
+/// at one mechanism or at a past bug.
+pub(super) const FOR_USERS: &[&str] = &[
+    "bank",
+    "bounded-counters",
+    "calm",
+    "damage",
+    "dc-partition",
+    "disk-wiped",
+    "failover",
+    "flapping-link",
+    "full-disk",
+    "half-dead",
+    "kill-all",
+    "kill-random",
+    "long-absence",
+    "lost-datacenter",
+    "lost-updates",
+    "mixed",
+    "network",
+    "newcomers",
+    "one-way-partition",
+    "overload",
+    "partition",
+    "paused-node",
+    "power-cut-whole-dc",
+    "restarts",
+    "rolling-restart",
+    "serial",
+    "sessions",
+    "slow-disk",
+    "slow-link-jitter",
+    "smoke",
+    "soak",
+    "thin-wan",
+    "topology",
+    "typed",
+    "upgrade",
+];
+
+/// Whether a built-in scenario is meant for users, rather than being one of our regression tests.
+pub fn is_for_users(name: &str) -> bool {
+    FOR_USERS.contains(&name)
+}
+
 /// The names of the scenarios that are part of the program.
 pub fn names() -> impl ExactSizeIterator<Item = &'static str> {
     SHIPPED.iter().map(|(name, _)| *name)
-}
-
-/// The scenarios that are part of the program.
-pub fn shipped() -> impl Iterator<Item = Result<Scenario, ScenarioError>> {
-    SHIPPED.iter().map(|(_, text)| Scenario::parse(text))
 }
 
 /// A scenario that is part of the program.

@@ -29,7 +29,7 @@ use crate::sim::Micros;
 
 pub use fault_line::{FaultKind, FaultLine};
 pub use invariant::InvariantName;
-pub use library::{experiments, named, names, shipped, source};
+pub use library::{experiments, is_for_users, named, names, source};
 pub use locate::Mistake;
 pub use merge::{Merge, MergeSpec};
 pub use mode::Mode;

@@ -27,8 +27,8 @@ fn refused(text: &str) -> String {
 
 #[test]
 fn every_shipped_scenario_can_be_read_and_written() {
-    for (scenario, name) in shipped().zip(names()) {
-        let scenario = scenario.unwrap_or_else(|error| panic!("{name}: {error}"));
+    for name in names() {
+        let scenario = named(name).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(scenario.name, name, "a scenario has the name of its file");
         let written = scenario.to_toml().unwrap();
         assert_eq!(Scenario::parse(&written).unwrap(), scenario, "{written}");
@@ -44,6 +44,13 @@ fn the_shipped_scenarios_are_the_files_of_the_folder() {
     let mut files: Vec<_> = files.map(|stem| stem.expect("a scenario")).collect();
     files.sort();
     assert_eq!(files, names().collect::<Vec<_>>());
+}
+
+#[test]
+fn the_scenarios_for_users_exist() {
+    for name in library::FOR_USERS {
+        assert!(source(name).is_ok(), "{name}");
+    }
 }
 
 #[test]

@@ -76,6 +76,23 @@ fn a_seed_is_the_same_history_in_two_processes() {
     assert_ne!(first, trace("8"));
 }
 
+#[test]
+fn the_lists_of_scenarios_set_regression_tests_apart() {
+    for (mode, default, regression) in
+        [("sim", "mixed", "jepsen-late-hint"), ("run", "partition", "truncated-files")]
+    {
+        let text = String::from_utf8(meridian(&["chaos", mode, "--list"]).stdout).unwrap();
+        let (ours, for_users) = text.split_once("For users:").unwrap();
+        let listed = answer(&meridian(&["chaos", mode, "--list", "--json"]));
+        for (name, group, part) in [(default, "user", for_users), (regression, "regression", ours)]
+        {
+            let entry = listed.as_array().unwrap().iter().find(|it| it["name"] == name);
+            assert_eq!(entry.unwrap()["group"], group);
+            assert!(part.contains(&format!(" {name} ")), "{name}: {text}");
+        }
+    }
+}
+
 fn example(name: &str) -> String {
     format!("{}/../../examples/merge/{name}", env!("CARGO_MANIFEST_DIR"))
 }

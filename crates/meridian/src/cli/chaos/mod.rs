@@ -18,7 +18,7 @@ use std::sync::Arc;
 use clap::{Args, Subcommand};
 use meridian_chaos::parallel::run_seeds;
 use meridian_chaos::run::{Case, Outcome, Seeds};
-use meridian_chaos::scenario::{Mode, Scenario, shipped};
+use meridian_chaos::scenario::{Mode, Scenario, names};
 use meridian_chaos::schedule::Kept;
 use meridian_chaos::shrink::shrunk;
 use meridian_chaos::sim::{Micros, Order, Trace};
@@ -26,7 +26,7 @@ use meridian_chaos::simulate::simulate;
 use serde_json::json;
 
 use super::figures::{self, FiguresArgs};
-use super::output::{Failure, Output, table};
+use super::output::{Failure, Output};
 use crate::shell;
 use tally::Tally;
 use watch::{Interruption, Watch};
@@ -106,13 +106,10 @@ pub(super) fn run(args: ChaosArgs, output: Output) -> Result<(), Failure> {
 }
 
 fn list(output: Output) -> Result<(), Failure> {
-    let scenarios = shipped().collect::<Result<Vec<_>, _>>().map_err(anyhow::Error::new)?;
-    let mut rows = table(["scenario", "description", "simulated time", "default seeds"]);
-    for Scenario { name, about, sim, heal, seeds_ci, .. } in &scenarios {
-        rows.add_row([name, about, &format!("{sim} + {heal}"), &seeds_ci.to_string()]);
-    }
-    let of = |scenario: &Scenario| json!({ "name": scenario.name, "about": scenario.about });
-    output.answer(&scenarios.iter().map(of).collect(), rows)
+    let details = |Scenario { sim, heal, seeds_ci, .. }: &Scenario| {
+        [format!("{sim} + {heal}"), seeds_ci.to_string()]
+    };
+    scenario::list(names(), ["simulated time", "default seeds"], details, output)
 }
 
 fn sim(args: &SimArgs, output: Output) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! Reads a scenario and the files that it names.
+//! Lists the built-in scenarios, and reads a scenario and the files that it names.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,9 +8,35 @@ use bytes::Bytes;
 use meridian_chaos::scenario::{self, Merge, MergeSpec, Mode, Scenario};
 use meridian_merge::MergeFn;
 use meridian_topology::Shape;
+use serde_json::json;
 
 use crate::cli::merge::{Function, read_samples};
-use crate::cli::output::Failure;
+use crate::cli::output::{Failure, Output, table};
+
+/// Lists built-in scenarios. Each has two `details`, under `headings`.
+pub(super) fn list(
+    names: impl Iterator<Item = &'static str>,
+    headings: [&str; 2],
+    details: impl Fn(&Scenario) -> [String; 2],
+    output: Output,
+) -> Result<(), Failure> {
+    let empty = || table(["scenario", "description", headings[0], headings[1]]);
+    let (mut for_users, mut regression, mut all) = (empty(), empty(), Vec::new());
+    for name in names {
+        let found = scenario::named(name).map_err(anyhow::Error::new)?;
+        let (rows, group) = if scenario::is_for_users(name) {
+            (&mut for_users, "user")
+        } else {
+            (&mut regression, "regression")
+        };
+        let [first, second] = details(&found);
+        rows.add_row([name, &found.about, &first, &second]);
+        all.push(json!({ "name": name, "about": found.about, "group": group }));
+    }
+    // A terminal shows the end of a long list.
+    let text = format!("Meridian's regression tests:\n{regression}\n\nFor users:\n{for_users}");
+    output.answer(&all.into(), text)
+}
 
 /// Reads a built-in scenario or a file. `shape` replaces the topology that it names.
 pub(super) fn read(named: &str, mode: &Mode, shape: Option<Shape>) -> Result<Scenario, Failure> {

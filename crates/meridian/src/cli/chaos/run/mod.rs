@@ -14,7 +14,7 @@ use clap::Args;
 use meridian_chaos::history::History;
 use meridian_chaos::live::{Access, Deployment, Endpoints, Experiment, Injector, Start, updates};
 use meridian_chaos::run::Case;
-use meridian_chaos::scenario::{self as library, Mode, Scenario};
+use meridian_chaos::scenario::{Mode, Scenario, experiments};
 use meridian_chaos::schedule::Schedule;
 use meridian_chaos::sim::Micros;
 use meridian_types::{Millis, NodeId};
@@ -27,7 +27,7 @@ use super::scenario;
 use super::watch::Interruption;
 use crate::cli::credentials::CredentialArgs;
 use crate::cli::ineffective::CLUSTER_ACCESS_HEADING;
-use crate::cli::output::{Failure, Output, table};
+use crate::cli::output::{Failure, Output};
 use crate::cli::{key_and_value, raise_limits, runtime};
 use crate::dev::{Addresses, Settings, Testbed};
 use crate::shell;
@@ -140,15 +140,8 @@ pub(super) fn run(args: &RunArgs, output: Output) -> Result<(), Failure> {
 }
 
 fn list(output: Output) -> Result<(), Failure> {
-    let (mut rows, mut all) =
-        (table(["scenario", "description", "topology", "duration"]), Vec::new());
-    for name in library::experiments() {
-        let Scenario { about, shape, sim, .. } =
-            library::named(name).map_err(anyhow::Error::new)?;
-        rows.add_row([name, &about, shape.name(), &sim.to_string()]);
-        all.push(json!({ "name": name, "about": about }));
-    }
-    output.answer(&all.into(), rows)
+    let details = |it: &Scenario| [it.shape.name().to_owned(), it.sim.to_string()];
+    scenario::list(experiments(), ["topology", "duration"], details, output)
 }
 
 impl Runner<'_> {
