@@ -19,6 +19,7 @@ mod lists;
 mod many_keys;
 mod notifications;
 mod races;
+mod rate_limiter;
 mod rights;
 mod scripts;
 mod sorted_ranges;
