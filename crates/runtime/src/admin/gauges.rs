@@ -25,49 +25,20 @@ const SAMPLES_PER_DETAIL: u64 = 5;
 
 /// Samples the subsystems for the metrics and for load control.
 pub(crate) struct Gauges {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    load: Arc<Load>,
-    hints: Arc<Hints>,
-    rebuild_state: Arc<RebuildState>,
-    reporter: Arc<Reporter>,
-    completeness: Arc<Completeness>,
-    verifier: Arc<Verifier>,
-    streams: Arc<Streams>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) hints: Arc<Hints>,
+    pub(crate) rebuild_state: Arc<RebuildState>,
+    pub(crate) reporter: Arc<Reporter>,
+    pub(crate) completeness: Arc<Completeness>,
+    pub(crate) verifier: Arc<Verifier>,
+    pub(crate) streams: Arc<Streams>,
 }
 
 impl Gauges {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        hints: Arc<Hints>,
-        rebuild_state: Arc<RebuildState>,
-        reporter: Arc<Reporter>,
-        completeness: Arc<Completeness>,
-        verifier: Arc<Verifier>,
-        streams: Arc<Streams>,
-    ) -> Self {
-        Self {
-            env,
-            store,
-            cluster,
-            rpc,
-            load,
-            hints,
-            rebuild_state,
-            reporter,
-            completeness,
-            verifier,
-            streams,
-        }
-    }
-
     /// Updates the gauges that need a pass over all vnodes and links.
     fn sample_details(&self) {
         self.streams.sample();

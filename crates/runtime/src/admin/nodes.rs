@@ -11,15 +11,11 @@ use crate::net::Discovery;
 
 /// Serves `ListNodes`.
 pub(crate) struct NodeList {
-    cluster: Arc<ClusterView>,
-    discovery: Arc<Discovery>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) discovery: Arc<Discovery>,
 }
 
 impl NodeList {
-    pub(crate) fn new(cluster: Arc<ClusterView>, discovery: Arc<Discovery>) -> Self {
-        Self { cluster, discovery }
-    }
-
     pub(crate) async fn list(
         self: Arc<Self>,
         _context: CallContext,

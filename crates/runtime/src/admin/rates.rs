@@ -26,35 +26,16 @@ type Rates = BTreeMap<String, u64>;
 
 /// Serves `GetRates` and `SetRates`.
 pub(crate) struct RateAdmin {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    load: Arc<Load>,
-    hints: Arc<Hints>,
-    configured_compaction: RateLimit,
-    overrides: Mutex<Rates>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) hints: Arc<Hints>,
+    pub(crate) configured_compaction: RateLimit,
+    pub(crate) overrides: Mutex<Rates>,
 }
 
 impl RateAdmin {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        load: Arc<Load>,
-        hints: Arc<Hints>,
-        configured_compaction: RateLimit,
-    ) -> Self {
-        Self {
-            env,
-            store,
-            cluster,
-            load,
-            hints,
-            configured_compaction,
-            overrides: Mutex::default(),
-        }
-    }
-
     /// Puts the stored rates into force. Waits for the disk.
     pub(crate) fn restore(&self) -> Result<(), StoreError> {
         let stored = SetRatesRequest::decode_request(self.store.rates_record()?);

@@ -13,26 +13,15 @@ use crate::repair::{AntiEntropy, RebuildState};
 
 /// Describes this node's incoming streams.
 pub(crate) struct Streams {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rebuild_state: Arc<RebuildState>,
-    anti_entropy: Arc<AntiEntropy>,
-    migration: Arc<VnodeMigration>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rebuild_state: Arc<RebuildState>,
+    pub(crate) anti_entropy: Arc<AntiEntropy>,
+    pub(crate) migration: Arc<VnodeMigration>,
 }
 
 impl Streams {
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rebuild_state: Arc<RebuildState>,
-        anti_entropy: Arc<AntiEntropy>,
-        migration: Arc<VnodeMigration>,
-    ) -> Self {
-        Self { env, store, cluster, rebuild_state, anti_entropy, migration }
-    }
-
     pub(super) async fn list(&self) -> Vec<StreamStatus> {
         let mut streams = Vec::new();
         for (keyspace, mut stream) in self.measure() {

@@ -27,16 +27,12 @@ const MAX_INDEXES: usize = 1_000;
 
 /// Validates table settings and commits them to the catalog.
 pub(crate) struct SettingsAdmin {
-    store: Store,
-    cluster: Arc<ClusterView>,
-    schema: Arc<Schema>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) schema: Arc<Schema>,
 }
 
 impl SettingsAdmin {
-    pub(crate) fn new(store: Store, cluster: Arc<ClusterView>, schema: Arc<Schema>) -> Self {
-        Self { store, cluster, schema }
-    }
-
     pub(crate) async fn get(
         self: Arc<Self>,
         _context: CallContext,

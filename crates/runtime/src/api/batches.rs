@@ -33,12 +33,12 @@ use crate::write::{Batch, Folder, Mode, Origin, RequestPath, scope_of};
 
 /// Runs atomic batches over keys, items and bounded counters.
 pub(crate) struct MixedBatches {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    path: Arc<RequestPath>,
-    folder: Arc<Folder>,
-    counters: Arc<BoundedCounters>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) path: Arc<RequestPath>,
+    pub(crate) folder: Arc<Folder>,
+    pub(crate) counters: Arc<BoundedCounters>,
 }
 
 /// The commands of a request.
@@ -75,17 +75,6 @@ impl Reviser for Veto {
 }
 
 impl MixedBatches {
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        path: Arc<RequestPath>,
-        folder: Arc<Folder>,
-        counters: Arc<BoundedCounters>,
-    ) -> Self {
-        Self { env, store, cluster, path, folder, counters }
-    }
-
     pub(crate) async fn commit(
         &self,
         context: CallContext,

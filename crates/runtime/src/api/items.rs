@@ -21,22 +21,13 @@ use crate::write::{RequestPath, quorum_of, scope_of, undecided};
 
 /// Runs each call as a transaction on its partition.
 pub(crate) struct Items {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    path: Arc<RequestPath>,
-    rows: Arc<RowReader>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) path: Arc<RequestPath>,
+    pub(crate) rows: Arc<RowReader>,
 }
 
 impl Items {
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        cluster: Arc<ClusterView>,
-        path: Arc<RequestPath>,
-        rows: Arc<RowReader>,
-    ) -> Self {
-        Self { env, cluster, path, rows }
-    }
-
     pub(crate) async fn write(
         &self,
         context: CallContext,

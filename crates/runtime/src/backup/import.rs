@@ -29,18 +29,18 @@ const AT_ONCE: usize = 32;
 
 /// Serves the writes of a restore.
 pub(crate) struct Importer {
-    pub(super) env: Arc<Env>,
-    pub(super) store: Store,
-    pub(super) cluster: Arc<ClusterView>,
-    pub(super) rpc: Arc<Rpc>,
-    pub(super) load: Arc<Load>,
-    pub(super) replica: Arc<Replica>,
-    modes: Arc<TableModes>,
-    pub(super) write_coordinator: Arc<WriteCoordinator>,
-    pub(super) path: Arc<RequestPath>,
-    pub(super) evaluator: Arc<Evaluator>,
-    pub(super) leadership: Arc<Leadership>,
-    receipts: Receipts,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) modes: Arc<TableModes>,
+    pub(crate) write_coordinator: Arc<WriteCoordinator>,
+    pub(crate) path: Arc<RequestPath>,
+    pub(crate) evaluator: Arc<Evaluator>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) receipts: Receipts,
 }
 
 /// The writes of one `ImportRows` request.
@@ -56,36 +56,6 @@ pub(super) struct Import<'a> {
 }
 
 impl Importer {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        replica: Arc<Replica>,
-        modes: Arc<TableModes>,
-        write_coordinator: Arc<WriteCoordinator>,
-        path: Arc<RequestPath>,
-        evaluator: Arc<Evaluator>,
-        leadership: Arc<Leadership>,
-    ) -> Self {
-        Self {
-            env,
-            store,
-            cluster,
-            rpc,
-            load,
-            replica,
-            modes,
-            write_coordinator,
-            path,
-            evaluator,
-            leadership,
-            receipts: Receipts::default(),
-        }
-    }
-
     pub(crate) async fn rows(
         self: Arc<Self>,
         mut context: CallContext,

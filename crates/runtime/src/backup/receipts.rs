@@ -98,7 +98,7 @@ type Name = (u32, bool, u128);
 
 /// The receipts of recent batches, oldest first.
 #[derive(Default)]
-pub(super) struct Receipts(Mutex<VecDeque<(Name, Arc<Receipt>)>>);
+pub(crate) struct Receipts(Mutex<VecDeque<(Name, Arc<Receipt>)>>);
 
 impl Receipts {
     /// The receipt of a batch. That of a batch without an ID is not kept. Without a `seed`, an

@@ -42,29 +42,17 @@ const HOLDS_TIMEOUT_MS: u64 = 10_000;
 
 /// Delivers stored hints to their replicas.
 pub(crate) struct Handoff {
-    env: Arc<Env>,
-    store: Store,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    hints: Arc<Hints>,
-    pause: Arc<HandoffPause>,
-    waits: Mutex<BTreeMap<NodeId, PullWait>>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) hints: Arc<Hints>,
+    pub(crate) pause: Arc<HandoffPause>,
+    pub(crate) waits: Mutex<BTreeMap<NodeId, PullWait>>,
 }
 
 impl Handoff {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        hints: Arc<Hints>,
-        pause: Arc<HandoffPause>,
-    ) -> Self {
-        Self { env, store, health, cluster, rpc, hints, pause, waits: Mutex::default() }
-    }
-
     /// Ends the backoff that the machine has built up during a pause.
     pub(crate) fn retry_now(&self) {
         for node in self.hints.counts().into_keys().filter(|node| self.cluster.is_alive(*node)) {

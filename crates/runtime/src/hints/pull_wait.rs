@@ -12,7 +12,7 @@ const RESET_MS: u64 = 2 * HINT_BACKOFF_MS.1;
 
 /// The wait of one replica's hints.
 #[derive(Default)]
-pub(super) struct PullWait {
+pub(crate) struct PullWait {
     oldest: Option<HintId>,
     since: Millis,
     asked: Millis,

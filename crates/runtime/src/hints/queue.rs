@@ -45,7 +45,7 @@ struct QueuedHint {
 }
 
 #[derive(Default)]
-struct Queue {
+pub(crate) struct Queue {
     hints: VecDeque<QueuedHint>,
     /// The size of the orders, including those that are being appended.
     bytes: usize,
@@ -58,44 +58,22 @@ struct Queue {
 
 /// Queues hints and appends them to the hint log, off the request path.
 pub(crate) struct Hints {
-    env: Arc<Env>,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    pause: Arc<HandoffPause>,
-    log: Arc<dyn HintLog>,
-    queue: Mutex<Queue>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) pause: Arc<HandoffPause>,
+    pub(crate) log: Arc<dyn HintLog>,
+    pub(crate) queue: Mutex<Queue>,
     /// Notified when the append job ends.
-    idle: Notify,
+    pub(crate) idle: Notify,
     /// Notified when a node with pending hints no longer owns any vnode.
-    obsolete: Notify,
+    pub(crate) obsolete: Notify,
     /// Hints dropped because the queue was full.
-    dropped: AtomicU64,
+    pub(crate) dropped: AtomicU64,
 }
 
 impl Hints {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        pause: Arc<HandoffPause>,
-        log: Arc<dyn HintLog>,
-    ) -> Self {
-        Self {
-            log,
-            queue: Mutex::default(),
-            idle: Notify::new(),
-            obsolete: Notify::new(),
-            dropped: AtomicU64::new(0),
-            env,
-            health,
-            cluster,
-            rpc,
-            pause,
-        }
-    }
-
     /// Queues a hint, with the earlier deltas of its transaction if there is one. The request `call`
     /// is notified when the hint is stored, and synced if it counts towards the consistency level.
     pub(crate) fn store(

@@ -14,24 +14,14 @@ use crate::paxos::CatalogSync;
 
 /// Serves the catalog and merge module requests of peers.
 pub(crate) struct CatalogServer {
-    env: Arc<Env>,
-    store: Store,
-    rpc: Arc<Rpc>,
-    catalog_sync: Arc<CatalogSync>,
-    merger: Arc<Merger>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) catalog_sync: Arc<CatalogSync>,
+    pub(crate) merger: Arc<Merger>,
 }
 
 impl CatalogServer {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        rpc: Arc<Rpc>,
-        catalog_sync: Arc<CatalogSync>,
-        merger: Arc<Merger>,
-    ) -> Self {
-        Self { env, store, rpc, catalog_sync, merger }
-    }
-
     pub(crate) fn catalog_asked(self: &Arc<Self>, caller: Caller, message: CatalogMessage) {
         self.block(move |this| {
             let mine = this.store.catalog();

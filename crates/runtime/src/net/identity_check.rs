@@ -101,25 +101,15 @@ pub enum Misplaced {
 
 /// Detects that this node is misconfigured, removed or a duplicate.
 pub(crate) struct IdentityCheck {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
     /// Whether this start created the data directory.
-    is_first_start: bool,
+    pub(crate) is_first_start: bool,
 }
 
 impl IdentityCheck {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        is_first_start: bool,
-    ) -> Self {
-        Self { is_first_start, env, store, cluster, rpc }
-    }
-
     /// Waits briefly for the first handshakes, then judges them.
     pub(crate) async fn first_contact(&self) -> Result<(), Misplaced> {
         let host = self.env.host();

@@ -43,20 +43,20 @@ struct ControlLoop {
 
 /// The components that carry out the control plane's actions.
 pub(crate) struct ControlPlane {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    gossiper: Arc<Gossiper>,
-    load: Arc<Load>,
-    hints: Arc<Hints>,
-    handoff: Arc<Handoff>,
-    rebuild_state: Arc<RebuildState>,
-    anti_entropy: Arc<AntiEntropy>,
-    rebuilder: Arc<Rebuilder>,
-    modes: Arc<TableModes>,
-    reconfiguration: Arc<Reconfiguration>,
-    migration: Arc<VnodeMigration>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) gossiper: Arc<Gossiper>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) hints: Arc<Hints>,
+    pub(crate) handoff: Arc<Handoff>,
+    pub(crate) rebuild_state: Arc<RebuildState>,
+    pub(crate) anti_entropy: Arc<AntiEntropy>,
+    pub(crate) rebuilder: Arc<Rebuilder>,
+    pub(crate) modes: Arc<TableModes>,
+    pub(crate) reconfiguration: Arc<Reconfiguration>,
+    pub(crate) migration: Arc<VnodeMigration>,
 }
 
 impl ControlPlane {
@@ -71,41 +71,6 @@ impl ControlPlane {
                 tracing::warn!(%error, "cannot store the cluster protocol; retrying");
             }
         });
-    }
-
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        gossiper: Arc<Gossiper>,
-        load: Arc<Load>,
-        hints: Arc<Hints>,
-        handoff: Arc<Handoff>,
-        rebuild_state: Arc<RebuildState>,
-        anti_entropy: Arc<AntiEntropy>,
-        rebuilder: Arc<Rebuilder>,
-        modes: Arc<TableModes>,
-        reconfiguration: Arc<Reconfiguration>,
-        migration: Arc<VnodeMigration>,
-    ) -> Self {
-        Self {
-            env,
-            store,
-            cluster,
-            rpc,
-            gossiper,
-            load,
-            hints,
-            handoff,
-            rebuild_state,
-            anti_entropy,
-            rebuilder,
-            modes,
-            reconfiguration,
-            migration,
-        }
     }
 
     /// Runs until the node is dropped. `lacks` lists the vnodes that need recovery at startup.

@@ -170,7 +170,8 @@ impl Subsystems {
         let gossiper = build!(Gossiper { env store cluster rpc });
         let discovery = build!(Discovery: env cluster rpc; bootstrap);
         let clock_poller = build!(ClockPoller { env store health cluster rpc });
-        let identity_check = build!(IdentityCheck: env store cluster rpc; opened.first);
+        let is_first_start = opened.first;
+        let identity_check = build!(IdentityCheck { env store cluster rpc is_first_start });
 
         let load = build!(Load: env cluster);
 
@@ -182,25 +183,27 @@ impl Subsystems {
         let replica_server = build!(ReplicaServer { env store cluster rpc load replica witness });
 
         let pause = build!(HandoffPause: store);
-        let hints = build!(Hints: env health cluster rpc pause; hints);
-        let handoff = build!(Handoff: env store health cluster rpc hints pause);
+        let hints = build!(Hints { env health cluster rpc pause log = hints; queue idle obsolete
+            dropped });
+        let handoff = build!(Handoff { env store health cluster rpc hints pause; waits });
 
-        let rebuild_state = build!(RebuildState: env store health cluster replica);
+        let rebuild_state = build!(RebuildState { env store health cluster replica; reports
+            status });
         let gaps = Arc::new(Gaps::default());
         let reporter = build!(Reporter: env store cluster rpc replica rebuild_state);
-        let completeness = build!(Completeness: env cluster rpc reporter);
+        let completeness = build!(Completeness { env cluster rpc reporter; claims });
         let anti_entropy = build!(AntiEntropy: env store health cluster rpc load rebuild_state gaps votes reporter);
         let catch_up = build!(CatchUp: env store replica anti_entropy);
-        let rebuilder = build!(Rebuilder: env store health cluster rebuild_state anti_entropy);
+        let rebuilder = build!(Rebuilder { env store health cluster rebuild_state anti_entropy });
         let floor = build!(PendingFloor: env store);
-        let receipt_expiry = build!(ReceiptExpiry: env store health cluster rpc floor);
+        let receipt_expiry = build!(ReceiptExpiry { env store health cluster rpc floor });
         let gc_backlog = build!(GcBacklog: env store health cluster);
         let due_upkeep = build!(DueIndexUpkeep { env store health cluster });
         let gc = build!(TombstoneGc: env store health cluster rpc load replica floor gc_backlog);
-        let retirement = build!(ActorRetirement: env store health cluster rpc votes);
-        let verifier = build!(Verifier: env store health cluster rpc load gaps);
-        let repair_server = build!(RepairServer: env store cluster rpc load anti_entropy gc
-            retirement verifier);
+        let retirement = build!(ActorRetirement { env store health cluster rpc votes });
+        let verifier = build!(Verifier { env store health cluster rpc load gaps; results });
+        let repair_server = build!(RepairServer { env store cluster rpc load anti_entropy gc
+            retirement verifier });
 
         let catalog_sync = build!(CatalogSync { env store observer cluster rpc });
         let learner = build!(LayoutLearner: env registers observer health cluster);
@@ -216,8 +219,8 @@ impl Subsystems {
         let write_coordinator = build!(WriteCoordinator { env store cluster rpc load replica hints
             layout_chain });
         let merger = build!(Merger: env store cluster rpc);
-        let read_coordinator = build!(ReadCoordinator: env store cluster rpc load replica
-            layout_chain merger);
+        let read_coordinator = build!(ReadCoordinator { env store cluster rpc load replica
+            layout_chain merger });
         let prober = build!(Prober: env store cluster rpc replica votes catch_up layout_chain
             read_coordinator);
         let follower = build!(Follower: env store cluster rpc load replica evaluator replica_server
@@ -229,8 +232,8 @@ impl Subsystems {
         let offers = build!(Offers { env store cluster rpc load replica witness layout_chain
             writes = write_coordinator });
         let leaders = build!(LeaderRouter: env cluster rpc replica);
-        let snapshots = build!(SnapshotReads: env store cluster rpc load replica evaluator catch_up
-            layout_chain read_coordinator);
+        let snapshots = build!(SnapshotReads { env store cluster rpc load replica evaluator catch_up
+            layout_chain coordinator = read_coordinator });
         let pending = build!(PendingWrites { env store batchlog intent_calls health cluster rpc load
             replica hints votes; queued });
         let intents = build!(Intents { env store intent_calls health cluster hints pending floor });
@@ -247,96 +250,102 @@ impl Subsystems {
         let topology_changes = build!(TopologyChanges { env cluster rpc layout_chain });
         let replication = build!(ReplicationFactors { env store health cluster rpc anti_entropy
             layout_chain });
-        let migration = build!(VnodeMigration: env store batchlog health cluster rpc load replica
+        let migration = build!(VnodeMigration { env store batchlog health cluster rpc load replica
             hints rebuild_state anti_entropy reconfiguration layout_chain topology_changes
-            replication);
+            replication; reported });
         let applier = build!(ChangeApplier { env store cluster rpc hints rebuild_state
             reconfiguration merger migration });
-        let catalog_server = build!(CatalogServer: env store rpc catalog_sync merger);
+        let catalog_server = build!(CatalogServer { env store rpc catalog_sync merger });
 
         let resolver = build!(Resolver: env cluster);
         let surveyor = build!(Surveyor: env store cluster rpc completeness);
-        let folder = build!(Folder: env store cluster replica write_coordinator
-            resolver merger surveyor);
-        let row_reader = build!(RowReader: env store read_coordinator merger resolver folder);
+        let folder = build!(Folder { env store cluster replica writes = write_coordinator resolver
+            merger surveyor; tasks locks background });
+        let row_reader = build!(RowReader { env store read_coordinator merger resolver folder;
+            failures });
         let claims = build!(Claims: env proposer hold_resolver);
         let serial = build!(SerialOps: env store cluster rpc replica evaluator modes proposer
             read_coordinator write_coordinator leaders leadership resolver merger row_reader claims);
-        let sibling_caps = build!(SiblingCaps: env store hints read_coordinator folder);
-        let typed_reads = build!(TypedReads: env store cluster read_coordinator snapshots
-            row_reader);
+        let sibling_caps = build!(SiblingCaps { env store hints read_coordinator folder; tracker });
+        let typed_reads = build!(TypedReads { env store cluster read_coordinator snapshots
+            row_reader });
         let reads = build!(Reads { env l2 resolver rows = row_reader typed = typed_reads });
         let scans = build!(Scans { env store read_coordinator resolver row_reader
             reads = typed_reads });
-        let planner = build!(Planner: env store cluster resolver);
-        let put_contexts = build!(PutContexts: env store cluster surveyor);
-        let rows = build!(RowEvaluator: env store replica resolver row_reader sibling_caps
-            put_contexts);
+        let planner = build!(Planner { env store cluster resolver });
+        let put_contexts = build!(PutContexts { env store cluster surveyor; tasks });
+        let rows = build!(RowEvaluator { env store replica resolver row_reader sibling_caps
+            put_contexts });
         let drain = build!(Drain: env);
         let direct =
             build!(DirectWrites { env load replica write_coordinator offers leaders rows });
         let logged = build!(LoggedWrites { env intents l2 resolver sibling_caps rows });
         let led = build!(LedWrites { load replica typed = evaluator leadership row_reader rows });
         let committer = build!(Committer { drain folder direct logged led paxos = serial });
-        let dispatcher = build!(Dispatcher: env cluster rpc leaders offers l2 resolver reads scans
-            serial committer);
+        let dispatcher = build!(Dispatcher { env cluster rpc leaders offers l2 resolver reads scans
+            serial committer });
         let serial_batches = build!(SerialBatches { env claims serial planner dispatcher });
         let atomic = build!(AtomicBatches: env store cluster batches staged l2 resolver row_reader
             sibling_caps planner rows serial_batches);
-        let validator = build!(Validator: env cluster merger);
-        let path = build!(RequestPath: env cluster load resolver planner validator dispatcher atomic
-            completeness pending; Arc::clone(&replica.disk));
+        let validator = build!(Validator { env cluster merger });
+        let disk = Arc::clone(&replica.disk);
+        let path = build!(RequestPath { env cluster load resolver planner validator dispatcher
+            atomic completeness pending disk });
         let serial_upkeep = build!(SerialUpkeep { registers health reconfiguration serial reads
             dispatcher });
-        let importer = build!(Importer: env store cluster rpc load replica modes write_coordinator
-            path evaluator leadership);
+        let importer = build!(Importer { env store cluster rpc load replica modes write_coordinator
+            path evaluator leadership; receipts });
         let watch_source = build!(WatchSource: env store cluster rpc replica evaluator resolver
             row_reader merger prober);
         let watches = build!(Watches: env store cluster rpc modes resolver watch_source);
         let exporter = build!(Exporter { env store cluster rpc replica hints batchlog catalog_sync
             modes read_coordinator watches });
         let changes = build!(ChangeLister { cluster exporter watches });
-        let activity = build!(TableActivity: env store cluster rpc exporter);
+        let activity = build!(TableActivity { env store cluster rpc exporter; start
+            first_incarnation });
         let backups = build!(BackupAdmin: env cluster);
         let status = build!(Status { env health cluster rpc load hints rebuild_state reporter
             verifier });
-        let survey = build!(ReplicaSurvey: env store cluster rebuild_state);
-        let monitor =
-            build!(HealthMonitor: env cluster rpc l2 status survey completeness gc_backlog);
-        let streams = build!(Streams: env store cluster rebuild_state anti_entropy migration);
-        let gauges = build!(Gauges: env store cluster rpc load hints rebuild_state reporter
-            completeness verifier streams);
+        let survey = build!(ReplicaSurvey { env store cluster rebuild_state; last });
+        let monitor = build!(HealthMonitor { env cluster rpc l2 status survey completeness
+            backlog = gc_backlog; sampled lag_limit_ms replicas surveying });
+        let streams = build!(Streams { env store cluster rebuild_state anti_entropy migration });
+        let gauges = build!(Gauges { env store cluster rpc load hints rebuild_state reporter
+            completeness verifier streams });
         let schema = build!(Schema { env store cluster rpc load catalog_sync acceptor proposer
             topology_changes });
         let users = UserReplica::open(env.clone(), store.clone(), cluster.clone(), rpc.clone())?;
         let users = Arc::new(users);
         let user_admin = build!(UserAdmin: env users);
         let function_admin = build!(FunctionAdmin { env store cluster rpc merger schema });
-        let hot_spots = build!(HotSpots: env store cluster rpc);
+        let hot_spots = build!(HotSpots { env store cluster rpc; window });
         let layout_admin = build!(LayoutAdmin { env store cluster rpc load layout_chain
             topology_changes replication migration schema hot_spots completeness });
-        let repair_admin = build!(RepairAdmin: env store cluster rpc replica rebuild_state verifier
-            migration resolver);
+        let repair_admin = build!(RepairAdmin { env store cluster rpc replica rebuild_state verifier
+            migration resolver });
         let diagnostics = build!(Diagnostics { env cluster rpc monitor layout_admin });
         let maintenance = build!(Maintenance: env store health cluster);
-        let settings_admin = build!(SettingsAdmin: store cluster schema);
+        let settings_admin = build!(SettingsAdmin { store cluster schema });
         let index_admin = build!(IndexAdmin { env store cluster rpc schema });
         let keyspace_admin = build!(KeyspaceAdmin { env store cluster schema });
         let hint_admin = build!(HintAdmin { env cluster hints handoff pause });
-        let node_list = build!(NodeList: cluster discovery);
+        let node_list = build!(NodeList { cluster discovery });
         let cache_admin = build!(CacheAdmin { env cluster hints l2 scans
             settings = settings_admin });
         let routes = build!(Routes: env cluster discovery);
         let overview = build!(Overview { env store cluster rpc hints reporter completeness streams
             backups });
         let replication_wait = build!(ReplicationWait { env cluster completeness });
-        let rate_admin = build!(RateAdmin: env store cluster load hints; *compaction_limit);
+        let configured_compaction = *compaction_limit;
+        let rate_admin = build!(RateAdmin { env store cluster load hints configured_compaction;
+            overrides });
         rate_admin.restore()?;
         let vnode_admin = build!(VnodeAdmin { env store cluster rpc ring load hot_spots });
-        let bounded = build!(BoundedCounters: env cluster path scans);
-        let sharing = build!(Sharing: env store cluster rpc evaluator);
-        let items = build!(Items: env cluster path row_reader);
-        let mixed_batches = build!(MixedBatches: env store cluster path folder bounded);
+        let bounded = build!(BoundedCounters { env cluster path scans });
+        let sharing = build!(Sharing { env store cluster rpc evaluator });
+        let items = build!(Items { env cluster path rows = row_reader });
+        let mixed_batches = build!(MixedBatches { env store cluster path folder
+            counters = bounded });
         let conflicts = build!(Conflicts { env store cluster rpc merger scans path items });
         let handlers = Handlers::default()
             .with(&maintenance, Maintenance::ping)
@@ -397,15 +406,16 @@ impl Subsystems {
         let router = build!(Router { path status schema functions = function_admin hot_spots
             layouts = layout_admin repair = repair_admin diagnostics });
         let lists = build!(ListMoves: env store path);
-        let wait_line_host = build!(WaitLineHost: env store cluster rpc replica evaluator);
+        let wait_line_host = build!(WaitLineHost { env store cluster rpc replica evaluator;
+            lines });
         let wait_lines = build!(WaitLines: env store cluster rpc leaders wait_line_host);
 
-        let peer_handler = build!(PeerHandler: env store cluster rpc progress pubsub discovery load
+        let peer_handler = build!(PeerHandler { env store cluster rpc progress pubsub discovery load
             replica_server repair_server catalog_sync acceptor snapshots stager pending batches
-            follower migration catalog_server operations router path watch_source
-            wait_line_host folder merger);
-        let control_plane = build!(ControlPlane: env store cluster rpc gossiper load hints
-            handoff rebuild_state anti_entropy rebuilder modes reconfiguration migration);
+            follower migration catalog_server operations router path watch_source wait_line_host
+            folder merger });
+        let control_plane = build!(ControlPlane { env store cluster rpc gossiper load hints handoff
+            rebuild_state anti_entropy rebuilder modes reconfiguration migration });
 
         observer.install(Arc::<ChangeApplier>::downgrade(&applier));
         Ok(Self {

@@ -14,7 +14,7 @@ const LOG_EVERY_MS: u64 = 10_000;
 
 /// Throttles the log lines about failed merges.
 #[derive(Default)]
-pub(super) struct MergeFailures {
+pub(crate) struct MergeFailures {
     /// By function name. Only names from the catalog get here.
     logged: Mutex<BTreeMap<String, Logged>>,
 }

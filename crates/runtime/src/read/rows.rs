@@ -35,35 +35,16 @@ pub(crate) trait SiblingObserver: Send + Sync {
 
 /// Reads rows within a session and merges their siblings for clients.
 pub(crate) struct RowReader {
-    env: Arc<Env>,
-    store: Store,
-    read_coordinator: Arc<ReadCoordinator>,
-    merger: Arc<Merger>,
-    resolver: Arc<Resolver>,
-    folder: Arc<dyn SiblingObserver>,
-    failures: MergeFailures,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) read_coordinator: Arc<ReadCoordinator>,
+    pub(crate) merger: Arc<Merger>,
+    pub(crate) resolver: Arc<Resolver>,
+    pub(crate) folder: Arc<dyn SiblingObserver>,
+    pub(crate) failures: MergeFailures,
 }
 
 impl RowReader {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        read_coordinator: Arc<ReadCoordinator>,
-        merger: Arc<Merger>,
-        resolver: Arc<Resolver>,
-        folder: Arc<dyn SiblingObserver>,
-    ) -> Self {
-        Self {
-            env,
-            store,
-            read_coordinator,
-            merger,
-            resolver,
-            folder,
-            failures: MergeFailures::default(),
-        }
-    }
-
     /// What a reader sees of a row now: several values become one where the table says how.
     ///
     /// # Errors

@@ -27,26 +27,15 @@ const COMPARE_TIMEOUT_MS: u64 = 2_000;
 
 /// Rebuilds vnodes from their other replicas.
 pub(crate) struct Rebuilder {
-    env: Arc<Env>,
-    store: Store,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    rebuild_state: Arc<RebuildState>,
-    anti_entropy: Arc<AntiEntropy>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rebuild_state: Arc<RebuildState>,
+    pub(crate) anti_entropy: Arc<AntiEntropy>,
 }
 
 impl Rebuilder {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        rebuild_state: Arc<RebuildState>,
-        anti_entropy: Arc<AntiEntropy>,
-    ) -> Self {
-        Self { env, store, health, cluster, rebuild_state, anti_entropy }
-    }
-
     /// Performs the rebuild machine's actions, grouping the pulls from each peer.
     pub(crate) fn perform(self: &Arc<Self>, actions: Vec<RebuildAction>) {
         let mut pulls = BTreeMap::<(NodeId, KeyspaceId, bool), Vec<VnodeId>>::new();

@@ -20,36 +20,18 @@ pub(crate) type Lacks = Vec<(VnodeId, Option<Lack>)>;
 
 /// Tracks which local vnodes may have lost data, and reports them to the control plane.
 pub(crate) struct RebuildState {
-    env: Arc<Env>,
-    store: Store,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    replica: Arc<Replica>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) replica: Arc<Replica>,
     /// Orders the reports, so that the control plane receives the latest state last.
-    reports: InOrder,
+    pub(crate) reports: InOrder,
     /// The rebuild status that the control plane published last.
-    status: ArcSwap<Outlook>,
+    pub(crate) status: ArcSwap<Outlook>,
 }
 
 impl RebuildState {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        replica: Arc<Replica>,
-    ) -> Self {
-        Self {
-            reports: InOrder::default(),
-            status: ArcSwap::default(),
-            env,
-            store,
-            health,
-            cluster,
-            replica,
-        }
-    }
-
     /// Assesses every local vnode, finishes the rebuilds of those without other replicas, and
     /// publishes how many remain.
     ///

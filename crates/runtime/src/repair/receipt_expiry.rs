@@ -18,26 +18,15 @@ const CHECK_EVERY_MS: u64 = 30_000;
 const MAX_HELD: u64 = 16_000_000;
 
 pub(crate) struct ReceiptExpiry {
-    env: Arc<Env>,
-    store: Store,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    floor: Arc<PendingFloor>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) floor: Arc<PendingFloor>,
 }
 
 impl ReceiptExpiry {
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        store: Store,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        floor: Arc<PendingFloor>,
-    ) -> Self {
-        Self { env, store, health, cluster, rpc, floor }
-    }
-
     /// Runs until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {

@@ -117,26 +117,15 @@ impl Walk {
 
 /// Retires ended incarnations from vnode clocks.
 pub(crate) struct ActorRetirement {
-    env: Arc<Env>,
-    store: Store,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    votes: Arc<Votes>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) votes: Arc<Votes>,
 }
 
 impl ActorRetirement {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        votes: Arc<Votes>,
-    ) -> Self {
-        Self { env, store, health, cluster, rpc, votes }
-    }
-
     /// Runs for the node's lifetime if tombstone collection is enabled. Collection on LWW tables
     /// waits for retirement.
     pub(crate) async fn run(self: Arc<Self>) {

@@ -19,33 +19,18 @@ use crate::net::{Caller, Rpc};
 
 /// Routes the repair requests of peers to the component that serves them.
 pub(crate) struct RepairServer {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    load: Arc<Load>,
-    anti_entropy: Arc<AntiEntropy>,
-    gc: Arc<TombstoneGc>,
-    retirement: Arc<ActorRetirement>,
-    verifier: Arc<Verifier>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) anti_entropy: Arc<AntiEntropy>,
+    pub(crate) gc: Arc<TombstoneGc>,
+    pub(crate) retirement: Arc<ActorRetirement>,
+    pub(crate) verifier: Arc<Verifier>,
 }
 
 impl RepairServer {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        anti_entropy: Arc<AntiEntropy>,
-        gc: Arc<TombstoneGc>,
-        retirement: Arc<ActorRetirement>,
-        verifier: Arc<Verifier>,
-    ) -> Self {
-        Self { env, store, cluster, rpc, load, anti_entropy, gc, retirement, verifier }
-    }
-
     /// Takes what a comparison says about its sender.
     fn note_peer(
         &self,

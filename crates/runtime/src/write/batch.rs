@@ -70,49 +70,20 @@ impl Replies {
 
 /// Runs batches.
 pub(crate) struct RequestPath {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    load: Arc<Load>,
-    resolver: Arc<Resolver>,
-    planner: Arc<Planner>,
-    validator: Arc<Validator>,
-    dispatcher: Arc<Dispatcher>,
-    atomic: Arc<AtomicBatches>,
-    completeness: Arc<Completeness>,
-    pending: Arc<PendingWrites>,
-    disk: Arc<DiskReads>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) resolver: Arc<Resolver>,
+    pub(crate) planner: Arc<Planner>,
+    pub(crate) validator: Arc<Validator>,
+    pub(crate) dispatcher: Arc<Dispatcher>,
+    pub(crate) atomic: Arc<AtomicBatches>,
+    pub(crate) completeness: Arc<Completeness>,
+    pub(crate) pending: Arc<PendingWrites>,
+    pub(crate) disk: Arc<DiskReads>,
 }
 
 impl RequestPath {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        cluster: Arc<ClusterView>,
-        load: Arc<Load>,
-        resolver: Arc<Resolver>,
-        planner: Arc<Planner>,
-        validator: Arc<Validator>,
-        dispatcher: Arc<Dispatcher>,
-        atomic: Arc<AtomicBatches>,
-        completeness: Arc<Completeness>,
-        pending: Arc<PendingWrites>,
-        disk: Arc<DiskReads>,
-    ) -> Self {
-        Self {
-            env,
-            cluster,
-            load,
-            resolver,
-            planner,
-            validator,
-            dispatcher,
-            atomic,
-            completeness,
-            pending,
-            disk,
-        }
-    }
-
     /// Runs a batch, or refuses it without any work if it cannot finish in time.
     pub(crate) async fn run(
         &self,

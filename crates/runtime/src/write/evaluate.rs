@@ -32,28 +32,16 @@ pub(super) type Found = (Row, Context);
 
 /// Turns a value command into a reply and at most one write.
 pub(crate) struct RowEvaluator {
-    env: Arc<Env>,
-    store: Store,
-    replica: Arc<Replica>,
-    resolver: Arc<Resolver>,
-    row_reader: Arc<RowReader>,
-    sibling_caps: Arc<SiblingCaps>,
-    put_contexts: Arc<PutContexts>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) resolver: Arc<Resolver>,
+    pub(crate) row_reader: Arc<RowReader>,
+    pub(crate) sibling_caps: Arc<SiblingCaps>,
+    pub(crate) put_contexts: Arc<PutContexts>,
 }
 
 impl RowEvaluator {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        replica: Arc<Replica>,
-        resolver: Arc<Resolver>,
-        row_reader: Arc<RowReader>,
-        sibling_caps: Arc<SiblingCaps>,
-        put_contexts: Arc<PutContexts>,
-    ) -> Self {
-        Self { env, store, replica, resolver, row_reader, sibling_caps, put_contexts }
-    }
-
     /// The context for the reply to a write, if it asks for one. `seen` includes the write's `dot`.
     pub(super) fn written_context(
         &self,

@@ -146,22 +146,13 @@ pub(super) fn invalid(what: &'static str, why: impl Into<String>) -> RequestErro
 
 /// Plans commands with this node's view of the cluster.
 pub(crate) struct Planner {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    resolver: Arc<Resolver>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) resolver: Arc<Resolver>,
 }
 
 impl Planner {
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        resolver: Arc<Resolver>,
-    ) -> Self {
-        Self { env, store, cluster, resolver }
-    }
-
     fn limits(&self) -> &Limits {
         &self.env.options().limits
     }

@@ -35,7 +35,7 @@ const RETRY_MS: u64 = 1_000;
 const PAUSES_MS: [u64; 10] = [0, 20, 40, 60, 60, 80, 160, 320, 1_000, 4_000];
 
 /// The shortening of one client's context.
-struct Task {
+pub(crate) struct Task {
     row: RowKey,
     /// The put that started it. The client's later contexts cover this dot.
     put: Dot,
@@ -46,24 +46,15 @@ struct Task {
 
 /// Computes the context that a put returns.
 pub(crate) struct PutContexts {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    surveyor: Arc<Surveyor>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) surveyor: Arc<Surveyor>,
     /// The oldest comes first.
-    tasks: Mutex<VecDeque<Arc<Task>>>,
+    pub(crate) tasks: Mutex<VecDeque<Arc<Task>>>,
 }
 
 impl PutContexts {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        surveyor: Arc<Surveyor>,
-    ) -> Self {
-        Self { env, store, cluster, surveyor, tasks: Mutex::default() }
-    }
-
     /// Shortens `seen`, which is the context of a write together with its dot `put`.
     pub(crate) fn shorten(
         self: &Arc<Self>,

@@ -35,37 +35,20 @@ type Replied = Result<Reply, RequestError>;
 
 /// Runs reads, and finds a replica for every other command.
 pub(crate) struct Dispatcher {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    leaders: Arc<LeaderRouter>,
-    offers: Arc<Offers>,
-    l2: Arc<L2>,
-    resolver: Arc<Resolver>,
-    reads: Arc<Reads>,
-    scans: Arc<Scans>,
-    serial: Arc<SerialOps>,
-    committer: Arc<Committer>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) leaders: Arc<LeaderRouter>,
+    pub(crate) offers: Arc<Offers>,
+    pub(crate) l2: Arc<L2>,
+    pub(crate) resolver: Arc<Resolver>,
+    pub(crate) reads: Arc<Reads>,
+    pub(crate) scans: Arc<Scans>,
+    pub(crate) serial: Arc<SerialOps>,
+    pub(crate) committer: Arc<Committer>,
 }
 
 impl Dispatcher {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        leaders: Arc<LeaderRouter>,
-        offers: Arc<Offers>,
-        l2: Arc<L2>,
-        resolver: Arc<Resolver>,
-        reads: Arc<Reads>,
-        scans: Arc<Scans>,
-        serial: Arc<SerialOps>,
-        committer: Arc<Committer>,
-    ) -> Self {
-        Self { env, cluster, rpc, leaders, offers, l2, resolver, reads, scans, serial, committer }
-    }
-
     pub(super) async fn dispatch(
         &self,
         scope: Scope<'_>,

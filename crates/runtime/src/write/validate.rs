@@ -14,16 +14,12 @@ use crate::env::Env;
 
 /// Runs on the coordinator, before anything is written and outside all locks.
 pub(crate) struct Validator {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    merger: Arc<Merger>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) merger: Arc<Merger>,
 }
 
 impl Validator {
-    pub(crate) const fn new(env: Arc<Env>, cluster: Arc<ClusterView>, merger: Arc<Merger>) -> Self {
-        Self { env, cluster, merger }
-    }
-
     pub(super) async fn check(&self, command: &Command) -> Result<(), RequestError> {
         // The planner reports an unknown table.
         let table = self.cluster.catalog().table(command.table()).cloned();

@@ -36,51 +36,24 @@ const VNODES_PER_SAMPLE: u32 = 4_096;
 
 /// Assesses the node for `/health`, `doctor` and the metrics.
 pub(crate) struct HealthMonitor {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    l2: Arc<L2>,
-    status: Arc<Status>,
-    survey: Arc<ReplicaSurvey>,
-    completeness: Arc<Completeness>,
-    backlog: Arc<GcBacklog>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) l2: Arc<L2>,
+    pub(crate) status: Arc<Status>,
+    pub(crate) survey: Arc<ReplicaSurvey>,
+    pub(crate) completeness: Arc<Completeness>,
+    pub(crate) backlog: Arc<GcBacklog>,
     /// Both stay at their defaults in a simulated node, which has no process of its own to sample.
-    sampled: Mutex<(Thresholds, Recent)>,
-    lag_limit_ms: AtomicU64,
+    pub(crate) sampled: Mutex<(Thresholds, Recent)>,
+    pub(crate) lag_limit_ms: AtomicU64,
     /// The last survey. `None` unless [`Self::run`] keeps it current.
-    replicas: Mutex<Option<Vec<Replication>>>,
+    pub(crate) replicas: Mutex<Option<Vec<Replication>>>,
     /// Held during a survey, so that waiting callers occupy no thread.
-    surveying: tokio::sync::Mutex<()>,
+    pub(crate) surveying: tokio::sync::Mutex<()>,
 }
 
 impl HealthMonitor {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        l2: Arc<L2>,
-        status: Arc<Status>,
-        survey: Arc<ReplicaSurvey>,
-        completeness: Arc<Completeness>,
-        backlog: Arc<GcBacklog>,
-    ) -> Self {
-        Self {
-            env,
-            cluster,
-            rpc,
-            l2,
-            status,
-            survey,
-            completeness,
-            backlog,
-            sampled: Mutex::default(),
-            lag_limit_ms: AtomicU64::new(0),
-            replicas: Mutex::default(),
-            surveying: tokio::sync::Mutex::default(),
-        }
-    }
-
     /// Membership and connections are current. Rates and replicas are as of the last sample.
     pub(crate) fn assess(&self) -> Assessment {
         let (thresholds, recent) = self.sampled.lock().clone();

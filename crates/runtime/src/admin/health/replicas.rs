@@ -22,7 +22,7 @@ fn expiry(began: Millis, ended: Millis) -> Millis {
 
 /// What a summary depends on.
 #[derive(PartialEq)]
-struct Inputs {
+pub(crate) struct Inputs {
     /// The layout number and the vnode count of each keyspace.
     keyspaces: Vec<(KeyspaceId, u64, u32)>,
     datacenters: Vec<DcId>,
@@ -33,23 +33,14 @@ struct Inputs {
 /// Summarises replica availability. The pass over all vnodes is repeated only when its inputs
 /// change.
 pub(crate) struct ReplicaSurvey {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rebuild_state: Arc<RebuildState>,
-    last: Mutex<Option<(Inputs, Millis, Vec<Replication>)>>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rebuild_state: Arc<RebuildState>,
+    pub(crate) last: Mutex<Option<(Inputs, Millis, Vec<Replication>)>>,
 }
 
 impl ReplicaSurvey {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rebuild_state: Arc<RebuildState>,
-    ) -> Self {
-        Self { env, store, cluster, rebuild_state, last: Mutex::default() }
-    }
-
     pub(super) fn summary(&self) -> Vec<Replication> {
         let mut last = self.last.lock();
         let (catalog, now) = (self.cluster.catalog_snapshot(), self.env.now());

@@ -20,7 +20,7 @@ pub(super) struct Window(VecDeque<Sample>);
 
 /// What happened between the first and the last sample.
 #[derive(Clone, Default)]
-pub(super) struct Recent {
+pub(crate) struct Recent {
     pub(super) seconds: f64,
     pub(super) latest: SystemSample,
     pub(super) node: ResourceUse,

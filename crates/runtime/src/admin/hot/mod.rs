@@ -20,23 +20,14 @@ use window::Window;
 
 /// Reports the busiest nodes, vnodes and keys.
 pub(crate) struct HotSpots {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    window: Window,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) window: Window,
 }
 
 impl HotSpots {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-    ) -> Self {
-        Self { window: Window::default(), env, store, cluster, rpc }
-    }
-
     /// Asks every node, and reports each hot spot where its load is highest.
     pub(crate) async fn hot(
         self: &Arc<Self>,

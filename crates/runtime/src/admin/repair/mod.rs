@@ -19,32 +19,15 @@ use crate::replica::Replica;
 
 /// Inspects and verifies replicas, and accepts data loss.
 pub(crate) struct RepairAdmin {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    replica: Arc<Replica>,
-    rebuild_state: Arc<RebuildState>,
-    verifier: Arc<Verifier>,
-    migration: Arc<VnodeMigration>,
-    resolver: Arc<Resolver>,
-}
-
-impl RepairAdmin {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        replica: Arc<Replica>,
-        rebuild_state: Arc<RebuildState>,
-        verifier: Arc<Verifier>,
-        migration: Arc<VnodeMigration>,
-        resolver: Arc<Resolver>,
-    ) -> Self {
-        Self { env, store, cluster, rpc, replica, rebuild_state, verifier, migration, resolver }
-    }
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) rebuild_state: Arc<RebuildState>,
+    pub(crate) verifier: Arc<Verifier>,
+    pub(crate) migration: Arc<VnodeMigration>,
+    pub(crate) resolver: Arc<Resolver>,
 }
 
 impl Spawner for RepairAdmin {

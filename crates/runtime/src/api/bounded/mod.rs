@@ -32,10 +32,10 @@ const RETRY_MS: u64 = sharing::PAUSE_MS + 10;
 
 /// Runs each call as a transaction on its key.
 pub(crate) struct BoundedCounters {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    path: Arc<RequestPath>,
-    scans: Arc<Scans>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) path: Arc<RequestPath>,
+    pub(crate) scans: Arc<Scans>,
 }
 
 fn invalid(what: &'static str, why: impl ToString) -> RequestError {
@@ -43,15 +43,6 @@ fn invalid(what: &'static str, why: impl ToString) -> RequestError {
 }
 
 impl BoundedCounters {
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        cluster: Arc<ClusterView>,
-        path: Arc<RequestPath>,
-        scans: Arc<Scans>,
-    ) -> Self {
-        Self { env, cluster, path, scans }
-    }
-
     pub(crate) fn check(table: &TableRef) -> Result<(), RequestError> {
         if !table.is_typed() || table.item_policy.is_some() {
             let why = "cannot hold bounded counters; use a table with the policy `typed`";

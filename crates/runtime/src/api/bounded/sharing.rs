@@ -26,24 +26,14 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends the evaluator's requests.
 pub(crate) struct Sharing {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    evaluator: Arc<Evaluator>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) evaluator: Arc<Evaluator>,
 }
 
 impl Sharing {
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        evaluator: Arc<Evaluator>,
-    ) -> Self {
-        Self { env, store, cluster, rpc, evaluator }
-    }
-
     pub(crate) async fn run(self: Arc<Self>) {
         let requests = self.evaluator.share_requests();
         let (mut running, mut asked) = (FuturesUnordered::new(), BTreeSet::<ShareRequest>::new());

@@ -31,27 +31,16 @@ type Answer = Result<WaitLineResponse, RequestError>;
 
 /// Serves the requests of waiters, from this node and from others.
 pub(crate) struct WaitLineHost {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    replica: Arc<Replica>,
-    evaluator: Arc<Evaluator>,
-    lines: Mutex<Lines>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) evaluator: Arc<Evaluator>,
+    pub(crate) lines: Mutex<Lines>,
 }
 
 impl WaitLineHost {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        replica: Arc<Replica>,
-        evaluator: Arc<Evaluator>,
-    ) -> Self {
-        Self { env, store, cluster, rpc, replica, evaluator, lines: Mutex::default() }
-    }
-
     /// Serves another node. Waits last seconds, so they do not count as forwarded requests; the
     /// number of places bounds them.
     pub(crate) fn serve_peer(

@@ -49,7 +49,7 @@ struct Place {
 
 type Line = BTreeMap<Ticket, Place>;
 
-pub(super) struct Lines {
+pub(crate) struct Lines {
     /// No line is empty.
     lines: BTreeMap<LineId, Line>,
     places: Pool,

@@ -23,35 +23,17 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves `GetTableActivity`.
 pub(crate) struct TableActivity {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    exporter: Arc<Exporter>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) exporter: Arc<Exporter>,
     /// Tells this store's write marks from those before a restart. It is drawn on first use.
-    start: OnceLock<u64>,
-    first_incarnation: OnceLock<Incarnation>,
+    pub(crate) start: OnceLock<u64>,
+    pub(crate) first_incarnation: OnceLock<Incarnation>,
 }
 
 impl TableActivity {
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        exporter: Arc<Exporter>,
-    ) -> Self {
-        Self {
-            env,
-            store,
-            cluster,
-            rpc,
-            exporter,
-            start: OnceLock::new(),
-            first_incarnation: OnceLock::new(),
-        }
-    }
-
     pub(crate) async fn get(
         self: Arc<Self>,
         context: CallContext,

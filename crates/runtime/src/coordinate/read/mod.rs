@@ -27,30 +27,14 @@ pub(crate) use snapshot::{KeyState, SnapshotAnswer, SnapshotReads};
 
 /// Reads rows and pages from the replicas that a level requires.
 pub(crate) struct ReadCoordinator {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    load: Arc<Load>,
-    replica: Arc<Replica>,
-    layout_chain: Arc<LayoutChain>,
-    merger: Arc<Merger>,
-}
-
-impl ReadCoordinator {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        replica: Arc<Replica>,
-        layout_chain: Arc<LayoutChain>,
-        merger: Arc<Merger>,
-    ) -> Self {
-        Self { env, store, cluster, rpc, load, replica, layout_chain, merger }
-    }
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) layout_chain: Arc<LayoutChain>,
+    pub(crate) merger: Arc<Merger>,
 }
 
 impl Spawner for ReadCoordinator {

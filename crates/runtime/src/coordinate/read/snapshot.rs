@@ -52,16 +52,16 @@ pub(crate) enum SnapshotAnswer {
 
 /// Coordinates and serves snapshot reads.
 pub(crate) struct SnapshotReads {
-    pub(super) env: Arc<Env>,
-    pub(super) store: Store,
-    pub(super) cluster: Arc<ClusterView>,
-    pub(super) rpc: Arc<Rpc>,
-    pub(super) load: Arc<Load>,
-    pub(super) replica: Arc<Replica>,
-    pub(super) evaluator: Arc<Evaluator>,
-    pub(super) catch_up: Arc<CatchUp>,
-    layout_chain: Arc<LayoutChain>,
-    pub(super) coordinator: Arc<ReadCoordinator>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) evaluator: Arc<Evaluator>,
+    pub(crate) catch_up: Arc<CatchUp>,
+    pub(crate) layout_chain: Arc<LayoutChain>,
+    pub(crate) coordinator: Arc<ReadCoordinator>,
 }
 
 /// One attempt of a read.
@@ -75,33 +75,6 @@ struct Attempt<'a> {
 }
 
 impl SnapshotReads {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        replica: Arc<Replica>,
-        evaluator: Arc<Evaluator>,
-        catch_up: Arc<CatchUp>,
-        layout_chain: Arc<LayoutChain>,
-        coordinator: Arc<ReadCoordinator>,
-    ) -> Self {
-        Self {
-            env,
-            store,
-            cluster,
-            rpc,
-            load,
-            replica,
-            evaluator,
-            catch_up,
-            layout_chain,
-            coordinator,
-        }
-    }
-
     /// Reads a key at the read's level. `session` is what the reader's session has seen of `vnode`.
     pub(crate) async fn read(
         self: &Arc<Self>,

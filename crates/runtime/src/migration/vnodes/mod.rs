@@ -29,64 +29,26 @@ use crate::write::Batchlog;
 
 /// Performs this node's part in vnode migrations.
 pub(crate) struct VnodeMigration {
-    env: Arc<Env>,
-    store: Store,
-    batchlog: Arc<Batchlog>,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    load: Arc<Load>,
-    replica: Arc<Replica>,
-    hints: Arc<Hints>,
-    rebuild_state: Arc<RebuildState>,
-    anti_entropy: Arc<AntiEntropy>,
-    reconfiguration: Arc<Reconfiguration>,
-    layout_chain: Arc<LayoutChain>,
-    topology_changes: Arc<TopologyChanges>,
-    replication: Arc<ReplicationFactors>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) batchlog: Arc<Batchlog>,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) hints: Arc<Hints>,
+    pub(crate) rebuild_state: Arc<RebuildState>,
+    pub(crate) anti_entropy: Arc<AntiEntropy>,
+    pub(crate) reconfiguration: Arc<Reconfiguration>,
+    pub(crate) layout_chain: Arc<LayoutChain>,
+    pub(crate) topology_changes: Arc<TopologyChanges>,
+    pub(crate) replication: Arc<ReplicationFactors>,
     /// Keyspaces whose ownership records the control plane has received.
-    reported: Mutex<BTreeSet<KeyspaceId>>,
+    pub(crate) reported: Mutex<BTreeSet<KeyspaceId>>,
 }
 
 impl VnodeMigration {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        batchlog: Arc<Batchlog>,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        replica: Arc<Replica>,
-        hints: Arc<Hints>,
-        rebuild_state: Arc<RebuildState>,
-        anti_entropy: Arc<AntiEntropy>,
-        reconfiguration: Arc<Reconfiguration>,
-        layout_chain: Arc<LayoutChain>,
-        topology_changes: Arc<TopologyChanges>,
-        replication: Arc<ReplicationFactors>,
-    ) -> Self {
-        Self {
-            reported: Mutex::default(),
-            env,
-            store,
-            batchlog,
-            health,
-            cluster,
-            rpc,
-            load,
-            replica,
-            hints,
-            rebuild_state,
-            anti_entropy,
-            reconfiguration,
-            layout_chain,
-            topology_changes,
-            replication,
-        }
-    }
-
     /// Serves a migration message from another node of the datacenter.
     pub(crate) fn migration_asked(self: &Arc<Self>, caller: Caller, request: MovesRequest) {
         match request {

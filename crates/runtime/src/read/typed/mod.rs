@@ -28,26 +28,15 @@ type KeyResult = Result<KeyOutcome, RequestError>;
 
 /// Serves reads of typed keys.
 pub(crate) struct TypedReads {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    read_coordinator: Arc<ReadCoordinator>,
-    snapshots: Arc<SnapshotReads>,
-    row_reader: Arc<RowReader>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) read_coordinator: Arc<ReadCoordinator>,
+    pub(crate) snapshots: Arc<SnapshotReads>,
+    pub(crate) row_reader: Arc<RowReader>,
 }
 
 impl TypedReads {
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        read_coordinator: Arc<ReadCoordinator>,
-        snapshots: Arc<SnapshotReads>,
-        row_reader: Arc<RowReader>,
-    ) -> Self {
-        Self { env, store, cluster, read_coordinator, snapshots, row_reader }
-    }
-
     /// Runs a checked read.
     pub(crate) async fn read(
         &self,

@@ -27,30 +27,21 @@ const ANSWER_TIMEOUT_MS: u64 = 1_500;
 const STALLED_MS: u64 = 30_000;
 
 /// The best result for one source. A later survey may show less, for example while vnodes move.
-struct Claim {
+pub(crate) struct Claim {
     until: Millis,
     premise: Premise,
 }
 
 /// Surveys the nodes of this datacenter.
 pub(crate) struct Completeness {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    reporter: Arc<Reporter>,
-    claims: Mutex<BTreeMap<DcId, Claim>>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) reporter: Arc<Reporter>,
+    pub(crate) claims: Mutex<BTreeMap<DcId, Claim>>,
 }
 
 impl Completeness {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        reporter: Arc<Reporter>,
-    ) -> Self {
-        Self { env, cluster, rpc, reporter, claims: Mutex::default() }
-    }
-
     /// The present, on the clock of surveys.
     pub(crate) fn now(&self) -> Millis {
         self.reporter.now()

@@ -37,30 +37,17 @@ const CHECKPOINT_EVERY_MS: u64 = 5_000;
 
 /// Compares the rows that replicas store and restores lost ones.
 pub(crate) struct Verifier {
-    env: Arc<Env>,
-    store: Store,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    load: Arc<Load>,
-    gaps: Arc<Gaps>,
-    results: VerificationResults,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) gaps: Arc<Gaps>,
+    pub(crate) results: VerificationResults,
 }
 
 impl Verifier {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        gaps: Arc<Gaps>,
-    ) -> Self {
-        let results = VerificationResults::default();
-        Self { env, store, health, cluster, rpc, load, gaps, results }
-    }
-
     pub(crate) fn results(&self) -> &VerificationResults {
         &self.results
     }

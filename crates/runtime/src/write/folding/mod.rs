@@ -56,9 +56,17 @@ const ATTEMPTS: usize = 3;
 const LEVEL: ConsistencyLevel = ConsistencyLevel::One;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Task {
+pub(crate) enum Task {
     Background,
     MakeRoom,
+}
+
+pub(crate) struct KeyLocks([tokio::sync::Mutex<()>; LOCKS]);
+
+impl Default for KeyLocks {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| tokio::sync::Mutex::default()))
+    }
 }
 
 /// A row as a fold needs it.
@@ -70,50 +78,22 @@ struct Loaded {
 
 /// Replaces siblings by their merged value.
 pub(crate) struct Folder {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    replica: Arc<Replica>,
-    writes: Arc<WriteCoordinator>,
-    resolver: Arc<Resolver>,
-    merger: Arc<Merger>,
-    surveyor: Arc<Surveyor>,
-    tasks: Mutex<BTreeSet<(Task, TableId, Bytes)>>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) writes: Arc<WriteCoordinator>,
+    pub(crate) resolver: Arc<Resolver>,
+    pub(crate) merger: Arc<Merger>,
+    pub(crate) surveyor: Arc<Surveyor>,
+    pub(crate) tasks: Mutex<BTreeSet<(Task, TableId, Bytes)>>,
     /// A writer holds one from the read of a row to its fold.
-    locks: [tokio::sync::Mutex<()>; LOCKS],
+    pub(crate) locks: KeyLocks,
     /// Background folds run one at a time.
-    background: tokio::sync::Mutex<()>,
+    pub(crate) background: tokio::sync::Mutex<()>,
 }
 
 impl Folder {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        replica: Arc<Replica>,
-        writes: Arc<WriteCoordinator>,
-        resolver: Arc<Resolver>,
-        merger: Arc<Merger>,
-        surveyor: Arc<Surveyor>,
-    ) -> Self {
-        let (tasks, background) = Default::default();
-        let locks = std::array::from_fn(|_| tokio::sync::Mutex::default());
-        Self {
-            env,
-            store,
-            cluster,
-            replica,
-            writes,
-            resolver,
-            merger,
-            surveyor,
-            tasks,
-            locks,
-            background,
-        }
-    }
-
     /// The table's merge function, if it is a lattice.
     pub(super) fn lattice<'t>(&self, table: &'t TableRef) -> Option<&'t str> {
         let function = &table.def.options.merge.as_ref()?.function;
@@ -149,7 +129,7 @@ impl Folder {
     }
 
     fn lock_of(&self, name: &RowKey) -> &tokio::sync::Mutex<()> {
-        &self.locks[murmur3::x64_128(&name.key) as usize % LOCKS]
+        &self.locks.0[murmur3::x64_128(&name.key) as usize % LOCKS]
     }
 
     /// Checks a row for a logged write, whose coordinator may not be a replica.

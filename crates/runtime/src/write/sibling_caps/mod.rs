@@ -54,25 +54,15 @@ fn sibling_bytes(table: &TableRef, value: Option<&Bytes>) -> Option<usize> {
 
 /// Limits the number and size of a key's siblings.
 pub(crate) struct SiblingCaps {
-    env: Arc<Env>,
-    store: Store,
-    hints: Arc<Hints>,
-    read_coordinator: Arc<ReadCoordinator>,
-    folder: Arc<Folder>,
-    tracker: SiblingTracker,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) hints: Arc<Hints>,
+    pub(crate) read_coordinator: Arc<ReadCoordinator>,
+    pub(crate) folder: Arc<Folder>,
+    pub(crate) tracker: SiblingTracker,
 }
 
 impl SiblingCaps {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        hints: Arc<Hints>,
-        read_coordinator: Arc<ReadCoordinator>,
-        folder: Arc<Folder>,
-    ) -> Self {
-        Self { tracker: SiblingTracker::default(), env, store, hints, read_coordinator, folder }
-    }
-
     /// Whether this write must read its row to check the caps.
     pub(super) fn needs_cap_check(
         &self,
