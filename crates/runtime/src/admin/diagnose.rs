@@ -16,7 +16,7 @@ use super::health::HealthMonitor;
 use super::layout::LayoutAdmin;
 use super::racks::rack_findings;
 use crate::cluster::ClusterView;
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 use crate::net::{Rpc, handshake_findings, tls_findings};
 
 /// The clock offset, in milliseconds, above which `doctor` warns. LWW tables depend on clocks, and
@@ -149,11 +149,7 @@ impl Diagnostics {
     }
 }
 
-impl Spawner for Diagnostics {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Diagnostics);
 
 /// One finding for the nodes that are silent for one reason.
 fn not_responding(nodes: &[&str], is_linked: bool, why: &str) -> Finding {

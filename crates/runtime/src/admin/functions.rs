@@ -24,7 +24,7 @@ use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
 use super::schema::Schema;
 use crate::cluster::ClusterView;
 use crate::coordinate::Merger;
-use crate::env::{Aborted, Env, Host, Spawner, millis};
+use crate::env::{Aborted, Env, Spawner, millis, spawner};
 use crate::net::Rpc;
 
 /// The maximum number of sibling groups that a node tests a module with. `meridian merge test` uses
@@ -252,11 +252,7 @@ impl FunctionAdmin {
     }
 }
 
-impl Spawner for FunctionAdmin {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(FunctionAdmin);
 
 fn refused(what: &'static str, why: String) -> RequestError {
     RequestError::InvalidArgument { what, why }

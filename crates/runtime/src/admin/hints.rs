@@ -8,7 +8,7 @@ use meridian_wire::operations::{
 };
 
 use crate::cluster::ClusterView;
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 use crate::hints::{Handoff, HandoffPause, Hints};
 
 /// Serves the operations on hinted handoff.
@@ -63,8 +63,4 @@ impl HintAdmin {
     }
 }
 
-impl Spawner for HintAdmin {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(HintAdmin);

@@ -11,7 +11,7 @@ use meridian_wire::operations::{
 use tokio::sync::Semaphore;
 
 use crate::cluster::ClusterView;
-use crate::env::{Env, Health, Host, Spawner};
+use crate::env::{Env, Health, Spawner, spawner};
 
 /// A manual compaction needs free space for a copy of its table, so they do not overlap.
 const MAX_COMPACTIONS: usize = 1;
@@ -105,8 +105,4 @@ impl Maintenance {
     }
 }
 
-impl Spawner for Maintenance {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Maintenance);

@@ -9,7 +9,7 @@ use meridian_wire::operations::{AdminOperation, GetRatesRequest, RatesResponse, 
 use parking_lot::Mutex;
 
 use crate::cluster::ClusterView;
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 use crate::hints::Hints;
 use crate::load::Load;
 
@@ -135,8 +135,4 @@ impl RateAdmin {
     }
 }
 
-impl Spawner for RateAdmin {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(RateAdmin);

@@ -13,7 +13,7 @@ use meridian_wire::operations::{
 
 use super::spread::{Evidence, Spread};
 use crate::cluster::{CatalogView, ClusterView, KeyspaceView};
-use crate::env::{Env, Host, Spawner, millis};
+use crate::env::{Env, Spawner, millis, spawner};
 use crate::repair::Completeness;
 
 /// The pause between two surveys.
@@ -175,8 +175,4 @@ impl ReplicationWait {
     }
 }
 
-impl Spawner for ReplicationWait {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(ReplicationWait);

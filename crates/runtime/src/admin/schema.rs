@@ -23,7 +23,7 @@ use meridian_types::{
 use meridian_wire::replica::{CatalogMessage, CatalogReply, FORGETS_SINCE, PeerBody};
 
 use crate::cluster::ClusterView;
-use crate::env::{Env, Host, Spawner, millis};
+use crate::env::{Env, Spawner, millis, spawner};
 use crate::load::{Budget, Forwarded, Load};
 use crate::migration::TopologyChanges;
 use crate::net::Rpc;
@@ -412,11 +412,7 @@ impl Schema {
     }
 }
 
-impl Spawner for Schema {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Schema);
 
 /// The HLC timestamp of a write accepted at `now`.
 fn stamp_at(now: Millis) -> Hlc {

@@ -21,7 +21,7 @@ use super::sources::{REMAINING, Sources};
 use super::{invalid, same_table};
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::ReadCoordinator;
-use crate::env::{Env, Host, Spawner, millis};
+use crate::env::{Env, Spawner, millis, spawner};
 use crate::hints::Hints;
 use crate::load::Budget;
 use crate::net::{Rpc, operation_failed};
@@ -226,8 +226,4 @@ impl Exporter {
     }
 }
 
-impl Spawner for Exporter {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Exporter);

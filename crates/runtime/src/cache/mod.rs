@@ -21,7 +21,7 @@ use tokio::sync::Semaphore;
 
 use crate::cluster::ClusterView;
 use crate::coordinate::ReadCoordinator;
-use crate::env::{Env, Host, Spawner, millis};
+use crate::env::{Env, millis, spawner};
 use invalidate::ChangedKeys;
 
 /// The size of the rows that wait to be stored after their reads were answered.
@@ -104,8 +104,4 @@ impl L2 {
     }
 }
 
-impl Spawner for L2 {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(L2);

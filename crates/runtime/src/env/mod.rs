@@ -109,6 +109,18 @@ pub(crate) trait Spawner: Send + Sync + Sized + 'static {
     }
 }
 
+/// Implements [`Spawner`] for a component, with the host of its field `env`.
+macro_rules! spawner {
+    ($component:ty) => {
+        impl $crate::env::Spawner for $component {
+            fn host(&self) -> &dyn $crate::env::Host {
+                self.env.host().as_ref()
+            }
+        }
+    };
+}
+pub(crate) use spawner;
+
 /// The node's identity and settings, and its access to time, randomness and tasks.
 pub(crate) struct Env {
     id: NodeId,

@@ -21,7 +21,7 @@ use super::HandoffPause;
 use super::pull_wait::PullWait;
 use super::queue::Hints;
 use crate::cluster::ClusterView;
-use crate::env::{ControlEvent, Env, Health, Host, Spawner};
+use crate::env::{ControlEvent, Env, Health, Spawner, spawner};
 use crate::net::Rpc;
 
 /// The maximum bytes of hints loaded at a time for one replica.
@@ -255,8 +255,4 @@ impl Handoff {
     }
 }
 
-impl Spawner for Handoff {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Handoff);

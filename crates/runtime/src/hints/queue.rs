@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 
 use super::HandoffPause;
 use crate::cluster::ClusterView;
-use crate::env::{ControlEvent, Env, Health, Host, Spawner};
+use crate::env::{ControlEvent, Env, Health, Spawner, spawner};
 use crate::net::{Call, Rpc};
 
 /// How often hints whose window has closed are dropped.
@@ -305,11 +305,7 @@ impl Hints {
     }
 }
 
-impl Spawner for Hints {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Hints);
 
 /// The exclusive right to append. It is released even if the job panics or never runs.
 struct AppendJob {

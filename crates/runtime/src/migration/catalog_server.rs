@@ -8,7 +8,7 @@ use meridian_types::{Catalog, KeyspaceId, ModuleId};
 use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody, catalog_digest};
 
 use crate::coordinate::Merger;
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 use crate::net::{Caller, Rpc};
 use crate::paxos::CatalogSync;
 
@@ -72,8 +72,4 @@ impl CatalogServer {
     }
 }
 
-impl Spawner for CatalogServer {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(CatalogServer);

@@ -13,7 +13,7 @@ use meridian_types::{KeyspaceId, Millis, NodeId, ReadClass};
 use meridian_wire::replica::PROTOCOL;
 
 use crate::cluster::ClusterView;
-use crate::env::{Alarm, ControlEvent, ControlReceiver, Env, Host, Spawner, millis};
+use crate::env::{Alarm, ControlEvent, ControlReceiver, Env, Spawner, millis, spawner};
 use crate::hints::{Handoff, Hints};
 use crate::load::Load;
 use crate::migration::VnodeMigration;
@@ -132,11 +132,7 @@ impl ControlPlane {
     }
 }
 
-impl Spawner for ControlPlane {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(ControlPlane);
 
 impl ControlLoop {
     /// This node's migration progress and recovery state for a keyspace.

@@ -28,7 +28,7 @@ use crate::api::wait_line::WaitLineHost;
 use crate::api::{Router, adapter};
 use crate::cluster::{ClusterView, Peer};
 use crate::coordinate::{Merger, SnapshotReads};
-use crate::env::{ControlEvent, Env, Host, Spawner, account, with_merge_report};
+use crate::env::{ControlEvent, Env, Spawner, account, spawner, with_merge_report};
 use crate::load::{Budget, Load, holder_of};
 use crate::migration::{CatalogServer, VnodeMigration};
 use crate::net::{
@@ -439,8 +439,4 @@ impl PeerHandler {
     }
 }
 
-impl Spawner for PeerHandler {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(PeerHandler);

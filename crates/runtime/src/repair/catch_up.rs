@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::AntiEntropy;
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 use crate::replica::Replica;
 
 /// How long missing writes may take to arrive by replication before they are pulled.
@@ -97,11 +97,7 @@ impl CatchUp {
     }
 }
 
-impl Spawner for CatchUp {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(CatchUp);
 
 /// Unregisters a pull and then wakes its waiters, even if its task is cancelled.
 struct RunningPull {

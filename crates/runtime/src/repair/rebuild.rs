@@ -17,7 +17,7 @@ use meridian_types::{KeyspaceId, Mutation, NodeId, VnodeId, VnodeKind, broken};
 use super::anti_entropy::{AntiEntropy, Comparison, ReceiptCopy};
 use super::rebuild_state::RebuildState;
 use crate::cluster::ClusterView;
-use crate::env::{Env, Health, Host, Spawner};
+use crate::env::{Env, Health, Spawner, spawner};
 
 /// How often a replica asks whether its neighbour is still pulling.
 const TURN_POLL_MS: u64 = 200;
@@ -190,11 +190,7 @@ impl Rebuilder {
     }
 }
 
-impl Spawner for Rebuilder {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Rebuilder);
 
 /// The pull that a comparison replaces, given the vnode's state before the comparison.
 fn shown_by(

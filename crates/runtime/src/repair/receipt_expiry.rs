@@ -9,7 +9,7 @@ use meridian_types::Millis;
 
 use super::PendingFloor;
 use crate::cluster::ClusterView;
-use crate::env::{Env, Health, Host, Spawner};
+use crate::env::{Env, Health, Spawner, spawner};
 use crate::net::Rpc;
 
 const CHECK_EVERY_MS: u64 = 30_000;
@@ -53,8 +53,4 @@ impl ReceiptExpiry {
     }
 }
 
-impl Spawner for ReceiptExpiry {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(ReceiptExpiry);

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use super::moments::Moments;
 use super::rebuild_state::RebuildState;
 use crate::cluster::{CatalogView, ClusterView, KeyspaceView};
-use crate::env::{ControlEvent, Env, Host, Spawner};
+use crate::env::{ControlEvent, Env, Spawner, spawner};
 use crate::net::Rpc;
 use crate::replica::Replica;
 
@@ -372,8 +372,4 @@ impl Reporter {
     }
 }
 
-impl Spawner for Reporter {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Reporter);

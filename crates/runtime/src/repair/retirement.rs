@@ -15,7 +15,7 @@ use meridian_types::{
 use meridian_wire::replica::PeerBody;
 
 use crate::cluster::ClusterView;
-use crate::env::{Alarm, Env, Health, Host, Spawner, millis};
+use crate::env::{Alarm, Env, Health, Spawner, millis, spawner};
 use crate::net::Rpc;
 use crate::replica::Votes;
 
@@ -275,8 +275,4 @@ impl ActorRetirement {
     }
 }
 
-impl Spawner for ActorRetirement {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(ActorRetirement);

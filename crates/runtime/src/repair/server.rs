@@ -13,7 +13,7 @@ use super::retirement::ActorRetirement;
 use super::tombstone_gc::TombstoneGc;
 use super::verification::Verifier;
 use crate::cluster::ClusterView;
-use crate::env::{ControlEvent, Env, Host, Spawner};
+use crate::env::{ControlEvent, Env, Spawner, spawner};
 use crate::load::{Load, holder_of};
 use crate::net::{Caller, Rpc};
 
@@ -118,11 +118,7 @@ impl RepairServer {
     }
 }
 
-impl Spawner for RepairServer {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(RepairServer);
 
 fn too_late() -> RepairReply {
     RepairReply::Refused("the deadline has passed".to_owned())

@@ -19,7 +19,7 @@ use meridian_store::{Store, WantedRow};
 use meridian_types::Millis;
 use tokio::sync::oneshot;
 
-use crate::env::{Aborted, Env, Host, Spawner, account};
+use crate::env::{Aborted, Env, Spawner, account, spawner};
 
 /// The most reads in flight on a node. Each takes a thread and holds one row.
 const MAX_READS: usize = 64;
@@ -160,8 +160,4 @@ fn holder() -> Holder {
     account::holder().unwrap_or(Holder::NODE)
 }
 
-impl Spawner for DiskReads {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(DiskReads);

@@ -32,7 +32,7 @@ use meridian_topology::Gate;
 use meridian_types::{ConsistencyLevel, Epoch, RowKey, WriteId};
 
 use crate::cluster::ClusterView;
-use crate::env::{Env, Health, Host, Spawner};
+use crate::env::{Env, Health, spawner};
 use crate::net::Rounds;
 use votes::UnappliedParts;
 
@@ -196,8 +196,4 @@ impl Replica {
     }
 }
 
-impl Spawner for Replica {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Replica);

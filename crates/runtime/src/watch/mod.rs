@@ -53,7 +53,7 @@ pub(crate) use self::source::WatchSource;
 use self::stream::Stream;
 use crate::cluster::{ClusterView, TableRef};
 use crate::command::Resolver;
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 use crate::net::{Rpc, operation_failed};
 use crate::paxos::TableModes;
 
@@ -307,11 +307,7 @@ impl Watches {
     }
 }
 
-impl Spawner for Watches {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Watches);
 
 fn table_was_emptied(watch: &Watch) -> RequestError {
     RequestError::cursor_expired(&format!("{} was truncated or recreated", watch.table))

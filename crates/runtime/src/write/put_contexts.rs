@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::survey::{Survey, Surveyor};
 use crate::cluster::{ClusterView, TableRef};
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 
 /// A context with more gaps is compared with the local row.
 const MAX_GAPS: usize = 16;
@@ -173,8 +173,4 @@ impl PutContexts {
     }
 }
 
-impl Spawner for PutContexts {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(PutContexts);

@@ -14,7 +14,7 @@ use meridian_wire::replica::PeerBody;
 use tokio::sync::Semaphore;
 
 use crate::cluster::{ClusterView, TableRef};
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 use crate::net::Rpc;
 use crate::repair::{Completeness, ask_stability};
 
@@ -136,8 +136,4 @@ impl Surveyor {
     }
 }
 
-impl Spawner for Surveyor {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Surveyor);

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use super::Status;
 use crate::cache::L2;
 use crate::cluster::ClusterView;
-use crate::env::{Env, Host, Spawner, millis};
+use crate::env::{Env, Spawner, millis, spawner};
 use crate::net::{Rpc, certificate_findings};
 use crate::repair::{Completeness, GcBacklog};
 pub(crate) use replicas::ReplicaSurvey;
@@ -308,8 +308,4 @@ impl HealthMonitor {
     }
 }
 
-impl Spawner for HealthMonitor {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(HealthMonitor);

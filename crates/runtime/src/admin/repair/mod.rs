@@ -11,7 +11,7 @@ use meridian_store::Store;
 
 use crate::cluster::ClusterView;
 use crate::command::Resolver;
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, spawner};
 use crate::migration::VnodeMigration;
 use crate::net::Rpc;
 use crate::repair::{RebuildState, Verifier};
@@ -30,8 +30,4 @@ pub(crate) struct RepairAdmin {
     pub(crate) resolver: Arc<Resolver>,
 }
 
-impl Spawner for RepairAdmin {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(RepairAdmin);

@@ -21,7 +21,7 @@ use meridian_wire::operations::{
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 use replica::Snapshot;
 pub(crate) use replica::UserReplica;
 
@@ -291,11 +291,7 @@ impl UserAdmin {
     }
 }
 
-impl Spawner for UserAdmin {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(UserAdmin);
 
 fn parse_roles(texts: &[String]) -> Result<Vec<Role>, RequestError> {
     if texts.len() > MAX_ROLES {

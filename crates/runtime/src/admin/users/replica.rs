@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 
 use super::{Growth, refused};
 use crate::cluster::ClusterView;
-use crate::env::{Env, Host, Spawner, StartError};
+use crate::env::{Env, Spawner, StartError, spawner};
 use crate::net::Rpc;
 
 /// The pause between two attempts to reach the peers that have not confirmed the directory.
@@ -244,11 +244,7 @@ impl UserReplica {
     }
 }
 
-impl Spawner for UserReplica {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(UserReplica);
 
 #[cfg(test)]
 mod tests {

@@ -17,7 +17,7 @@ use meridian_wire::operations::{
 use self::advice::{Advice, VnodeHeat};
 use super::HotSpots;
 use crate::cluster::{ClusterView, KeyspaceView};
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 use crate::load::Load;
 use crate::net::{RingLinks, Rpc, operation_failed};
 
@@ -178,8 +178,4 @@ impl VnodeAdmin {
     }
 }
 
-impl Spawner for VnodeAdmin {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(VnodeAdmin);

@@ -17,7 +17,7 @@ use meridian_wire::records::from_base64;
 use super::Items;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::Merger;
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, spawner};
 use crate::load::Budget;
 use crate::net::Rpc;
 use crate::read::{Scans, key_and_sort_key, position_of};
@@ -55,11 +55,7 @@ impl Call {
     }
 }
 
-impl Spawner for Conflicts {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Conflicts);
 
 impl Conflicts {
     fn admit(&self, context: &CallContext, table: &str, level: &str) -> Result<Call, RequestError> {

@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::lines::{Awaited, IsFirst, LineId, Lines, Ticket};
 use crate::cluster::{ClusterView, TableRef};
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 use crate::net::{Caller, Rpc, operation_failed};
 use crate::replica::{Attempt, Evaluator, Replica};
 
@@ -249,11 +249,7 @@ impl WaitLineHost {
     }
 }
 
-impl Spawner for WaitLineHost {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(WaitLineHost);
 
 fn local_read(line: &LineId, part: KeyPart) -> ReadKey {
     let (key, consistency) = (line.key.clone(), ConsistencyLevel::LocalOne);

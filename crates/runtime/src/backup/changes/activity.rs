@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::backup::export::Exporter;
 use crate::cluster::{ClusterView, TableRef};
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 use crate::net::Rpc;
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -119,8 +119,4 @@ impl TableActivity {
     }
 }
 
-impl Spawner for TableActivity {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(TableActivity);

@@ -27,7 +27,7 @@ use self::cache::MergeCache;
 use self::queue::MergeQueue;
 use self::run::{Code, Loaded};
 use crate::cluster::ClusterView;
-use crate::env::{Env, Host, OwnFunctions, Spawner};
+use crate::env::{Env, OwnFunctions, spawner};
 use crate::net::Rpc;
 
 type Merged = Result<Bytes, MergeFault>;
@@ -216,8 +216,4 @@ impl Merger {
     }
 }
 
-impl Spawner for Merger {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Merger);

@@ -16,7 +16,7 @@ use meridian_store::Store;
 
 use super::functions::Merger;
 use crate::cluster::ClusterView;
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, spawner};
 use crate::load::Load;
 use crate::net::Rpc;
 use crate::paxos::LayoutChain;
@@ -37,8 +37,4 @@ pub(crate) struct ReadCoordinator {
     pub(crate) merger: Arc<Merger>,
 }
 
-impl Spawner for ReadCoordinator {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(ReadCoordinator);

@@ -17,7 +17,7 @@ use meridian_types::{Epoch, NodeId, RowKey, VnodeId};
 use super::ReadCoordinator;
 use super::snapshot_round::Fanout;
 use crate::cluster::{ClusterView, TableRef};
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, spawner};
 use crate::load::{Budget, Load};
 use crate::net::Rpc;
 use crate::paxos::LayoutChain;
@@ -248,8 +248,4 @@ impl Attempt<'_> {
     }
 }
 
-impl Spawner for SnapshotReads {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(SnapshotReads);

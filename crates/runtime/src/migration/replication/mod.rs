@@ -17,7 +17,7 @@ use meridian_topology::{DcLayouts, KeyspaceMap, PlacementError};
 use meridian_types::{DcId, KeyspaceId, Replication, WriteId};
 
 use crate::cluster::{ClusterView, KeyspaceView};
-use crate::env::{Env, Health, Host, Spawner};
+use crate::env::{Env, Health, spawner};
 use crate::net::Rpc;
 use crate::paxos::LayoutChain;
 use crate::repair::AntiEntropy;
@@ -172,8 +172,4 @@ impl ReplicationFactors {
     }
 }
 
-impl Spawner for ReplicationFactors {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(ReplicationFactors);

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use super::change::TopologyChanges;
 use super::replication::ReplicationFactors;
 use crate::cluster::ClusterView;
-use crate::env::{ControlEvent, Env, Health, Host, Spawner};
+use crate::env::{ControlEvent, Env, Health, Spawner, spawner};
 use crate::hints::Hints;
 use crate::load::Load;
 use crate::net::{Caller, Rpc, encode};
@@ -151,8 +151,4 @@ impl VnodeMigration {
     }
 }
 
-impl Spawner for VnodeMigration {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(VnodeMigration);

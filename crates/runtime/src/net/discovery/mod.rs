@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 
 use super::rpc::Rpc;
 use crate::cluster::{AddressBook, ClusterView, is_well_formed};
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 use admission::{Known, Refusal, Waiting};
 pub use bootstrap::{Bootstrap, DiscoverySettings, SeedError};
 
@@ -379,11 +379,7 @@ impl Discovery {
     }
 }
 
-impl Spawner for Discovery {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Discovery);
 
 fn is_up(link: &PeerState) -> bool {
     link.state != LinkState::Down

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Mutex;
 
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 
 const FILE: &str = "PROBE";
 
@@ -58,8 +58,4 @@ fn rewrite(path: &Path) -> io::Result<()> {
     file.read_exact_at(&mut block, 0)
 }
 
-impl Spawner for DiskProbe {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(DiskProbe);

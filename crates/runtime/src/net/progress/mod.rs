@@ -29,7 +29,7 @@ use tokio::sync::Semaphore;
 
 use super::{Caller, Rpc};
 use crate::cluster::ClusterView;
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 use disk::DiskProbe;
 
 /// More than a jumbo frame holds.
@@ -244,8 +244,4 @@ impl ProgressChecks {
     }
 }
 
-impl Spawner for ProgressChecks {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(ProgressChecks);

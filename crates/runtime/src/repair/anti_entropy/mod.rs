@@ -24,7 +24,7 @@ use super::progress::StreamProgress;
 use super::rebuild_state::RebuildState;
 use super::{Gaps, Reporter};
 use crate::cluster::ClusterView;
-use crate::env::{ControlEvent, Env, Health, Host, Spawner};
+use crate::env::{ControlEvent, Env, Health, Spawner, spawner};
 use crate::load::Load;
 use crate::net::Rpc;
 use crate::replica::Votes;
@@ -176,8 +176,4 @@ impl AntiEntropy {
     }
 }
 
-impl Spawner for AntiEntropy {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(AntiEntropy);

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::Reporter;
 use crate::cluster::{CatalogView, ClusterView, KeyspaceView};
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 use crate::net::Rpc;
 use survey::Survey;
 
@@ -245,8 +245,4 @@ impl Completeness {
     }
 }
 
-impl Spawner for Completeness {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Completeness);

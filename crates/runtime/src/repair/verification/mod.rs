@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 
 use super::Gaps;
 use crate::cluster::ClusterView;
-use crate::env::{Alarm, Env, Health, Host, Spawner, millis};
+use crate::env::{Alarm, Env, Health, Spawner, millis, spawner};
 use crate::load::Load;
 use crate::net::Rpc;
 use checkpoint::{Checkpoint, RoundProgress};
@@ -148,11 +148,7 @@ impl Verifier {
     }
 }
 
-impl Spawner for Verifier {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Verifier);
 
 /// The verification machine and its position.
 struct Round<'a> {

@@ -14,7 +14,7 @@ use meridian_types::{Mutation, broken};
 
 use super::{Replica, Witness};
 use crate::cluster::ClusterView;
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, spawner};
 use crate::load::Load;
 use crate::net::{Caller, Rpc};
 
@@ -47,8 +47,4 @@ impl ReplicaServer {
     }
 }
 
-impl Spawner for ReplicaServer {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(ReplicaServer);

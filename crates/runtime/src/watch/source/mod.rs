@@ -29,7 +29,7 @@ use super::starts::Starts;
 use crate::cluster::{ClusterView, TableRef};
 use crate::command::Resolver;
 use crate::coordinate::Merger;
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 use crate::net::{Caller, Rpc, operation_failed};
 use crate::read::RowReader;
 use crate::replica::{Evaluator, Replica, is_lattice};
@@ -298,11 +298,7 @@ impl WatchSource {
     }
 }
 
-impl Spawner for WatchSource {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(WatchSource);
 
 fn failed(why: impl ToString) -> RequestError {
     operation_failed(why.to_string(), false)

@@ -27,7 +27,7 @@ use super::survey::Surveyor;
 use crate::cluster::{ClusterView, TableRef};
 use crate::command::Resolver;
 use crate::coordinate::Merger;
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 use crate::read::SiblingObserver;
 use crate::replica::{Replica, is_lattice, open_item_context};
 
@@ -340,8 +340,4 @@ impl SiblingObserver for Folder {
     }
 }
 
-impl Spawner for Folder {
-    fn host(&self) -> &dyn Host {
-        &**self.env.host()
-    }
-}
+spawner!(Folder);
