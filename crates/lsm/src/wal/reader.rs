@@ -19,6 +19,26 @@ const SEARCH_WINDOW: usize = 1 << 20;
 /// Bytes looked at in one piece for the end of what was written.
 const ROOM_WINDOW: usize = 64 << 10;
 
+/// Bytes that a replay reads at once. A chunk is often one small write.
+const REPLAY_WINDOW: usize = 1 << 20;
+
+/// The part of a segment that was read last.
+#[derive(Default)]
+struct Window {
+    start: u64,
+    bytes: Vec<u8>,
+    /// How many bytes a read takes if it needs fewer.
+    ahead: usize,
+}
+
+impl Window {
+    /// Where `bytes` has the `len` bytes at offset `at` of the segment.
+    fn find(&self, at: u64, len: usize) -> Option<usize> {
+        let from = usize::try_from(at.checked_sub(self.start)?).ok()?;
+        (from.checked_add(len)? <= self.bytes.len()).then_some(from)
+    }
+}
+
 /// Where a segment ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentEnd {
@@ -134,6 +154,7 @@ impl SegmentReader {
         } else if self.head == Head::Absent {
             return Ok(SegmentEnd { valid: 0, torn: self.used, closed });
         }
+        let mut window = Window { ahead: REPLAY_WINDOW, ..Window::default() };
         loop {
             if claimed == Some(at) || (claimed.is_none() && at >= self.used) {
                 return Ok(SegmentEnd { valid: at, torn: 0, closed });
@@ -147,16 +168,18 @@ impl SegmentReader {
                 }
                 return Ok(SegmentEnd { valid: at, torn: 0, closed });
             }
-            let Some((header, payload)) = self.chunk(at)? else {
+            let Some((header, payload)) = self.chunk_in(&mut window, at)? else {
                 let Some(next) = self.behind_damage(at, claimed, sink)? else {
                     return Ok(SegmentEnd { valid: at, torn: self.used - at, closed });
                 };
+                // A read may have flipped a bit, and the search has read the file again.
+                window.bytes.clear();
                 at = next;
                 continue;
             };
             closed = header.kind == ChunkKind::Close;
             if header.kind == ChunkKind::Batches {
-                self.batches(at, &payload, sink)?;
+                self.batches(at, payload, sink)?;
             }
             at += (CHUNK_HEADER + payload.len()) as u64;
         }
@@ -199,23 +222,40 @@ impl SegmentReader {
 
     /// The chunk at `at`, or `None` if there is no whole one.
     pub(crate) fn chunk(&self, at: u64) -> Result<Option<(ChunkHeader, Vec<u8>)>, Error> {
-        let Some(header) = self.chunk_header(at)? else { return Ok(None) };
+        let mut window = Window::default();
+        Ok(self.chunk_in(&mut window, at)?.map(|(header, payload)| (header, payload.to_vec())))
+    }
+
+    fn chunk_in<'w>(
+        &self,
+        window: &'w mut Window,
+        at: u64,
+    ) -> Result<Option<(ChunkHeader, &'w [u8])>, Error> {
+        if self.len < at || self.len - at < CHUNK_HEADER as u64 {
+            return Ok(None);
+        }
+        let header = ChunkHeader::decode(self.read(window, at, CHUNK_HEADER)?).ok();
+        let Some(header) = header.filter(|header| self.is_ours(header, at)) else {
+            return Ok(None);
+        };
         let start = at + CHUNK_HEADER as u64;
         if u64::from(header.len) > self.len - start {
             return Ok(None);
         }
-        let mut payload = vec![0; header.len as usize];
-        read_exact_at(&*self.file, &self.path, start, &mut payload)?;
-        Ok((crc32c(&payload) == header.payload_crc).then_some((header, payload)))
+        let payload = self.read(window, start, header.len as usize)?;
+        Ok((crc32c(payload) == header.payload_crc).then_some((header, payload)))
     }
 
-    fn chunk_header(&self, at: u64) -> Result<Option<ChunkHeader>, Error> {
-        if self.len < at || self.len - at < CHUNK_HEADER as u64 {
-            return Ok(None);
+    fn read<'w>(&self, window: &'w mut Window, at: u64, len: usize) -> Result<&'w [u8], Error> {
+        if let Some(from) = window.find(at, len) {
+            return Ok(&window.bytes[from..from + len]);
         }
-        let mut bytes = [0; CHUNK_HEADER];
+        // A writer may have given back the room after `used` since the segment was opened.
+        let written = usize::try_from(self.used.saturating_sub(at)).unwrap_or(usize::MAX);
+        let mut bytes = vec![0; len.max(window.ahead.min(written))];
         read_exact_at(&*self.file, &self.path, at, &mut bytes)?;
-        Ok(ChunkHeader::decode(&bytes).ok().filter(|header| self.is_ours(header, at)))
+        (window.start, window.bytes) = (at, bytes);
+        Ok(&window.bytes[..len])
     }
 
     fn is_ours(&self, header: &ChunkHeader, at: u64) -> bool {
