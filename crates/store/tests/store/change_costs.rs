@@ -1,10 +1,12 @@
-//! Pulls, resumed watches and expiry events read as much at ten times the data, after any restart.
+//! Starts, pulls, resumed watches and expiry events read as much at ten times the data, after any restart.
 
 use std::collections::BTreeSet;
+use std::sync::mpsc;
+use std::time::Duration;
 
-use meridian_crdt::VnodeClock;
 use meridian_crdt::typed::items::Position;
 use meridian_crdt::typed::{Kind, Subkey};
+use meridian_crdt::{Actor, Dot, Entry, VnodeClock};
 use meridian_store::{Changes, ChangesSince, ExpirySearch, VnodeView};
 use meridian_types::{RingPosition, RowName, VnodeId};
 use meridian_vfs::{CrashChoice, FaultFs, Op};
@@ -233,6 +235,42 @@ fn pulls_and_watches_read_only_the_changes_after_a_full_compaction() {
         assert!(matches!(changes, Changes::Page(page) if page.keys.len() == keys));
         vec![pulled, watched]
     });
+}
+
+#[test]
+fn a_start_reads_neither_the_rows_nor_each_unflushed_write() {
+    let [small, large] = [60, 600].map(|rows| {
+        let replica = Replica::filled(Policy::Lww, rows);
+        (0..rows).for_each(|n| replica.put(&n.to_string(), None));
+        replica.after_power_cut().counted.calls(Op::Read)
+    });
+    assert!(large <= 2 * small, "{small} and {large} disk reads");
+}
+
+#[test]
+fn a_pull_does_not_hold_the_vnode_while_it_waits_for_the_disk() {
+    for policy in [Policy::Lww, Policy::Siblings] {
+        let replica = Replica::filled(policy, 20).after_restart();
+        let (store, vnode) = (replica.store.clone(), replica.vnode());
+        replica.counted.make_cold(move || {
+            let (store, (sender, receiver)) = (store.clone(), mpsc::channel());
+            std::thread::spawn(move || sender.send(store.clock(keyspace(), vnode)).is_ok());
+            receiver.recv_timeout(Duration::from_secs(60)).expect("the vnode is free");
+        });
+        let actor = Actor { node: NodeId(2), incarnation: Incarnation(2) };
+        let (mut peer, mut rows) = (VnodeClock::default(), Vec::new());
+        for n in 1..=10_u64 {
+            let dot = Dot::new(actor, n);
+            let entry = Entry { dot, stamp: Hlc(n), expires: None, value: Some("pulled".into()) };
+            let row = Row::new([entry], Context::default());
+            rows.push((replica.table.id, replica.row(&n.to_string()).key, row));
+            peer.insert(dot);
+        }
+        let (changed, reads) =
+            replica.counting(|| replica.store.join_pulled(keyspace(), vnode, &rows, &peer));
+        assert_eq!(changed.unwrap(), rows.len());
+        assert!((1..=rows.len() as u64).contains(&reads), "{policy:?}: {reads} disk reads");
+    }
 }
 
 fn between(since: u64, now: u64) -> ExpirySearch {

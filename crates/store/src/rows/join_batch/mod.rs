@@ -22,11 +22,11 @@ use crate::write::ChangeSource;
 use crate::write::guard::{Group, NewClock, VnodeGuard, refuse_behind_pull};
 
 /// Rows that are joined together at most: writers of the vnode wait for as long.
-const JOINED_TOGETHER: usize = 64;
+pub(super) const JOINED_TOGETHER: usize = 64;
 
 /// Bytes after which no other row is joined with them. What is here already of a row may be far larger than what comes,
 /// and a batch takes so much at most.
-const JOINED_BYTES: usize = 256 << 10;
+pub(super) const JOINED_BYTES: usize = 256 << 10;
 
 /// A row may be stored no sooner than [`Self::store`] is called; after an error some are, and others not.
 pub(crate) struct JoinBatch<'a> {
