@@ -297,6 +297,18 @@ impl Tree {
         [sources, view.sealed.len(), sealed + view.active.entries()]
     }
 
+    /// Whether the newest version of a key is a put in the active memtable.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_recent_put(&self, key: &[u8]) -> bool {
+        let (at, mut is_put) = (self.inner.shared.visible(), false);
+        let _ended = self.view().active.visit(key, at, &mut |_seqno, kind, _value| {
+            is_put = kind == ValueKind::Put;
+            ControlFlow::Break(())
+        });
+        is_put
+    }
+
     /// Divides the keys into partitions by their first `bits` bits, at most 32. Compactions end an
     /// SSTable before an empty partition, which leaves room to ingest it.
     #[doc(hidden)]

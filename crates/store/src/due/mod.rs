@@ -4,13 +4,12 @@
 //! INVARIANT: once a table's index is built, a snapshot that has a row has the entries that the row
 //! needs. An entry may outlive its reason, so every reader judges the row itself.
 
-pub(crate) mod backlog;
 pub(crate) mod needs;
 pub(crate) mod read;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use meridian_lsm::{Db, Tree, TreeConfig, WriteBatch};
@@ -18,7 +17,6 @@ use meridian_topology::VnodeCount;
 use meridian_types::{Millis, TableId, VnodeId};
 use parking_lot::Mutex;
 
-use self::backlog::BacklogList;
 use crate::error::StoreError;
 use crate::format::due::{Due, ROWS_TREE, START_KEY, Section, Slot, TIMES_TREE, unbuilt_key};
 use crate::format::{key, records};
@@ -48,11 +46,8 @@ pub(crate) struct DueIndex {
     count: VnodeCount,
     /// For each table whose index is being built, the first stored key that the build has not read.
     unbuilt: Mutex<BTreeMap<TableId, Bytes>>,
-    /// No window of any vnode opens before this time.
-    next_opening: AtomicU64,
     /// The writes that have left work for the collector.
     pub(crate) added: AtomicU64,
-    pub(crate) backlog: BacklogList,
 }
 
 impl DueIndex {
@@ -67,18 +62,8 @@ impl DueIndex {
         for table in stored_tables(db) {
             unbuilt.extend(rows.get_latest(&unbuilt_key(table))?.map(|from| (table, from)));
         }
-        let (unbuilt, next_opening) = (Mutex::new(unbuilt), AtomicU64::new(0));
-        Ok(Self {
-            db: db.clone(),
-            rows,
-            times,
-            groups,
-            count,
-            unbuilt,
-            next_opening,
-            added: AtomicU64::new(0),
-            backlog: BacklogList::default(),
-        })
+        let unbuilt = Mutex::new(unbuilt);
+        Ok(Self { db: db.clone(), rows, times, groups, count, unbuilt, added: AtomicU64::new(0) })
     }
 
     /// Whether the start with this number maintained the index. A release without it did not.
@@ -162,37 +147,9 @@ impl DueIndex {
         batch.delete(&self.rows, Slot::Context.key(table, 0, stored));
     }
 
-    /// Makes an entry known to its vnode's schedule. `written` is the time of its row's last write.
-    pub(crate) fn schedule(&self, vnode: &mut Vnode, slot: Slot, written: Option<Millis>) {
-        let is_retired = matches!(slot, Slot::Counter(it) if vnode.clock().dots().is_closed(it));
-        let schedule = &mut vnode.gc.schedule;
-        match slot {
-            Slot::Far { opens, .. } => {
-                schedule.far.note(opens);
-                self.note_opening(opens);
-            }
-            Slot::Near(second) => schedule.near.note(second),
-            Slot::Counter(_) if is_retired => schedule.ask_for_pass(),
-            Slot::Counter(_) => {}
-            Slot::Sweep | Slot::Context | Slot::Waiting => schedule.note_waiting(written),
-        }
-        self.backlog.update(vnode);
-    }
-
-    pub(crate) fn note_opening(&self, opens: Millis) {
-        if opens.0 < self.next_opening.load(Ordering::SeqCst) {
-            self.next_opening.fetch_min(opens.0, Ordering::SeqCst);
-        }
-    }
-
-    pub(crate) fn has_opening(&self, now: Millis) -> bool {
-        self.next_opening.load(Ordering::SeqCst) <= now.0
-    }
-
-    /// Whether a window may have opened. If so, the caller must note each vnode's next opening again.
-    pub(crate) fn take_opening(&self, now: Millis) -> bool {
-        let take = |next| (next <= now.0).then_some(u64::MAX);
-        self.next_opening.fetch_update(Ordering::SeqCst, Ordering::SeqCst, take).is_ok()
+    /// Whether an earlier write has left the same entry in the memtable. It reads no file.
+    pub(crate) fn has_recent(&self, (table, stored): (TableId, &[u8]), slot: Slot) -> bool {
+        self.tree(slot.section()).has_recent_put(&slot.key(table, self.group_of(stored), stored))
     }
 
     const fn tree(&self, section: Section) -> &Tree {
@@ -202,6 +159,20 @@ impl DueIndex {
     fn group_of(&self, stored: &[u8]) -> u32 {
         self.groups.vnode_of(key::token_of(stored).unwrap_or_default()).0
     }
+}
+
+/// Makes an entry known to its vnode's schedule. `written` is the time of its row's last write.
+pub(crate) fn schedule(vnode: &mut Vnode, slot: Slot, written: Option<Millis>) {
+    let is_retired = matches!(slot, Slot::Counter(it) if vnode.clock().dots().is_closed(it));
+    let schedule = &mut vnode.gc.schedule;
+    match slot {
+        Slot::Far { opens, .. } => schedule.far.note(opens),
+        Slot::Near(second) => schedule.near.note(second),
+        Slot::Counter(_) if is_retired => schedule.ask_for_pass(),
+        Slot::Counter(_) => {}
+        Slot::Sweep | Slot::Context | Slot::Waiting => schedule.note_waiting(written),
+    }
+    vnode.reschedule();
 }
 
 /// The tables that have a tree, even if the catalog does not know them.

@@ -138,10 +138,12 @@ impl Collector<'_> {
         let is_complete = typed.all(|it| self.writer.due().is_complete(it.def.id, part.vnode));
         let none = DotSet::default();
         let stable = if is_complete { judged.horizon.stable() } else { &none };
+        let mut vnode = vnodes.lock(part.vnode);
         match part.after {
-            None => vnodes.lock(part.vnode).gc.begin_pass(stable),
-            Some(_) => vnodes.lock(part.vnode).gc.continue_pass(stable),
+            None => vnode.gc.begin_pass(stable),
+            Some(_) => vnode.gc.continue_pass(stable),
         }
+        vnode.reschedule();
     }
 
     fn end_pass(
@@ -163,7 +165,7 @@ impl Collector<'_> {
         }
         let seqno = vnode.commit().seqno();
         vnode.gc.end_pass(seqno, part.now);
-        self.writer.due().backlog.update(&mut vnode);
+        vnode.reschedule();
         Ok(())
     }
 }

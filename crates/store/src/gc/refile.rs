@@ -180,7 +180,7 @@ impl Refiler<'_> {
         }
         let mut locked = vnodes.lock(vnode);
         earliest(&mut locked, section).end_search(snapshot.seqno(), first);
-        self.due.backlog.update(&mut locked);
+        locked.reschedule();
         Ok(())
     }
 }

@@ -13,6 +13,7 @@ use super::pass::Scope;
 use super::refile::{BATCH_BYTES, BATCH_ENTRIES, Moment, value_bytes};
 use super::typed::Reclaimed;
 use crate::due::needs::{Slots, deadlines, is_annotated, written};
+use crate::due::schedule;
 use crate::error::StoreError;
 use crate::format::due::{Due, Slot};
 use crate::format::key::head_len;
@@ -180,7 +181,7 @@ impl<'a> Removal<'a> {
         for (verdict, Outcome { slots, waits_since, .. }) in settled {
             vnode.file_slots(&mut batch, (table, &verdict.stored), slots, *waits_since)?;
             if waits_since.is_some() {
-                due.schedule(vnode, Slot::Waiting, *waits_since);
+                schedule(vnode, Slot::Waiting, *waits_since);
             }
         }
         for head in heads {

@@ -257,7 +257,7 @@ impl Retirement<'_> {
         vnode.passing.interferences += 1;
         vnode.replace(clock);
         // Contexts may now be stripped, and counters folded.
-        vnode.gc.schedule.ask_for_pass();
+        vnode.ask_for_pass();
         Ok(())
     }
 

@@ -119,6 +119,7 @@ impl Reporter<'_> {
             let mut vnode = known.lock(*id);
             vnode.is_proven().then(|| {
                 let swept = vnode.gc.report_sweep(self.engine.durable_seqno());
+                vnode.reschedule();
                 let promise = Promise {
                     counter: self.minter.last_counter(&vnode, vnode.clock()),
                     stamp: Hlc::ZERO,

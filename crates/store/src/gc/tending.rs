@@ -1,7 +1,7 @@
 //! The upkeep of the due index: it opens windows, builds the index of existing rows and removes the
 //! entries of dropped tables. None of this needs another replica, or collection to be enabled.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -12,11 +12,13 @@ use meridian_types::{Catalog, KeyspaceId, Millis, TableId, VnodeId};
 use super::refile::{BATCH_BYTES, BATCH_ENTRIES, Moment, Refiler};
 use crate::due::needs::{Filed, written};
 use crate::due::read::Span;
+use crate::due::schedule;
 use crate::error::StoreError;
 use crate::format::due::{Due, Section, Slot};
 use crate::format::key::{self, PagePosition, successor};
 use crate::tables::table::Table;
-use crate::vnode::locks::{Vnode, Vnodes};
+use crate::vnode::agenda::Work;
+use crate::vnode::locks::Vnodes;
 
 /// Where no pass has ended for this long, the seconds that renewals left behind are removed here.
 const PRUNE_AFTER_MS: u64 = 60_000;
@@ -65,7 +67,7 @@ impl Tender<'_> {
     pub(crate) fn is_due(&self, now: Millis) -> bool {
         let (Refiler { tables, due, .. }, state) = (self.refiler, &*self.state);
         !state.visits.is_empty()
-            || due.has_opening(now)
+            || tables.view().keyspaces.values().any(|it| it.agenda.has(Work::Opening, now))
             || now.0.abs_diff(state.listed.0) >= PRUNE_AFTER_MS
             || !Arc::ptr_eq(&tables.view().catalog, &state.catalog)
             || !state.uncleaned.sections.is_empty()
@@ -98,24 +100,22 @@ impl Tender<'_> {
     }
 
     fn list_visits(&mut self, now: Millis) {
-        let Refiler { tables, due, .. } = self.refiler;
         let is_time = now.0.abs_diff(self.state.listed.0) >= PRUNE_AFTER_MS;
-        if !due.take_opening(now) && !is_time {
-            return;
-        }
         if is_time {
             self.state.listed = now;
         }
-        for vnodes in tables.pinned_view().keyspaces.values() {
-            for vnode in vnodes.each().filter(|vnode| !vnode.is_unrecorded()) {
-                let (far, prunes) = (&vnode.gc.schedule.far, prunable(&vnode, now));
-                let prunes = prunes.filter(|_| is_time);
-                let has_opened = !far.is_known() || far.first().is_some_and(|opens| opens <= now);
-                if (has_opened || prunes.is_some()) && vnode.passing.stream.is_none() {
-                    let from = (TableId(0), Bytes::new());
-                    self.state.visits.push_back(Visit { name: vnode.id(), prunes, from });
-                } else if let Some(opens) = far.first() {
-                    due.note_opening(opens);
+        let prunes = now.0.checked_sub(PRUNE_AFTER_MS).filter(|_| is_time).map(Millis);
+        for vnodes in self.refiler.tables.pinned_view().keyspaces.values() {
+            let opened = vnodes.agenda.until(Work::Opening, now);
+            let mut found = BTreeMap::from_iter(opened.into_iter().map(|(_, id)| (id, None)));
+            if let Some(until) = prunes {
+                let stale = vnodes.agenda.until(Work::Pruning, until).into_iter();
+                found.extend(stale.filter(|(since, _)| *since < until).map(|(_, id)| (id, prunes)));
+            }
+            for (vnode, prunes) in found {
+                if vnodes.lock(vnode).passing.stream.is_none() {
+                    let (name, from) = ((vnodes.keyspace, vnode), (TableId(0), Bytes::new()));
+                    self.state.visits.push_back(Visit { name, prunes, from });
                 }
             }
         }
@@ -153,7 +153,6 @@ impl Tender<'_> {
         let mut locked = vnodes.lock(vnode);
         let schedule = &mut locked.gc.schedule;
         schedule.pruned = visit.prunes.unwrap_or(schedule.pruned);
-        schedule.far.first().into_iter().for_each(|opens| due.note_opening(opens));
         Ok(true)
     }
 
@@ -177,7 +176,7 @@ impl Tender<'_> {
         for table in tables.of_keyspace(vnodes.keyspace, None) {
             for span in Section::BY_ROW.map(|section| due.span(section, table.def.id, vnode)) {
                 if due.scan(&span, &engine.snapshot()).next().transpose()?.is_some() {
-                    due.schedule(&mut vnodes.lock(vnode), Slot::Waiting, Some(now));
+                    schedule(&mut vnodes.lock(vnode), Slot::Waiting, Some(now));
                 }
             }
         }
@@ -275,10 +274,4 @@ impl Tender<'_> {
         }
         Ok(next)
     }
-}
-
-/// The time up to which a vnode's seconds are to be pruned, if no pass deals with them.
-fn prunable(vnode: &Vnode, now: Millis) -> Option<Millis> {
-    let (schedule, until) = (&vnode.gc.schedule, Millis(now.0.saturating_sub(PRUNE_AFTER_MS)));
-    (schedule.near.first()?.max(schedule.passed()) < until).then_some(until)
 }

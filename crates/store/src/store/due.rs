@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 use meridian_types::{KeyspaceId, Millis, TableId, VnodeId};
 
 use super::Store;
-use crate::due::backlog::Listed;
 use crate::due::read::Span;
 use crate::error::StoreError;
 use crate::format::due::Section;
 use crate::gc::tending::Tender;
+use crate::vnode::agenda::Work;
 
 /// A vnode with garbage that no pass has removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,18 +61,15 @@ impl Store {
     /// locks no other vnode.
     #[must_use]
     pub fn backlog(&self, before: Millis) -> Vec<Backlog> {
-        let (list, mut found) = (&self.owners.due.backlog, Vec::new());
-        for listed @ Listed { since, keyspace, vnode } in list.before(before) {
-            let vnodes = self.owners.tables.vnodes_of(keyspace, vnode);
-            let locked = vnodes.as_ref().map(|vnodes| vnodes.lock(vnode));
-            match locked.as_ref().filter(|it| it.gc.schedule.listed == Some(since)) {
-                Some(it) if it.clock().is_empty() => {}
-                Some(it) => {
-                    found.push(Backlog { keyspace, vnode, since, is_rebuilding: !it.is_proven() });
-                }
-                None => list.remove(&listed),
+        let mut found = Vec::new();
+        for (&keyspace, vnodes) in &self.owners.tables.pinned_view().keyspaces {
+            let listed = vnodes.agenda.until(Work::Backlog, before).into_iter();
+            for (since, vnode) in listed.filter(|(since, _)| *since < before) {
+                let is_rebuilding = !vnodes.lock(vnode).is_proven();
+                found.push(Backlog { keyspace, vnode, since, is_rebuilding });
             }
         }
+        found.sort_by_key(|it| it.since);
         found
     }
 

@@ -13,7 +13,7 @@ use crate::error::StoreError;
 use crate::gc::pass::{Collected, Collecting};
 use crate::gc::peer_reports::Asked;
 use crate::gc::typed::{Reclaimed, Reclaiming};
-use crate::vnode::locks::Vnode;
+use crate::vnode::agenda::Work;
 use crate::watch::history::CollectedKeys;
 
 impl Store {
@@ -127,6 +127,7 @@ impl Store {
     }
 
     /// As [`Self::collectable`], without the vnodes that only have deadlines after `expired`.
+    /// It locks no vnode.
     #[must_use]
     pub fn due_vnodes(
         &self,
@@ -134,8 +135,14 @@ impl Store {
         limit: usize,
         expired: Millis,
     ) -> Vec<(KeyspaceId, VnodeId)> {
-        let is_due = |it: &Vnode| it.gc.schedule.is_due(expired) && !it.clock().is_empty();
-        self.owners.tables.find_vnodes(after, limit, is_due)
+        let mut found = Vec::new();
+        for (keyspace, vnodes) in &self.owners.tables.view().keyspaces {
+            let due = vnodes.agenda.until(Work::Pass, expired).into_iter();
+            found.extend(due.map(|(_, vnode)| (*keyspace, vnode)).filter(|it| Some(*it) > after));
+        }
+        found.sort_unstable();
+        found.truncate(limit);
+        found
     }
 
     /// Whether a replica with this clock lacks dots that every replica had when tombstones were

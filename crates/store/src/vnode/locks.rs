@@ -21,6 +21,7 @@ use meridian_types::{Epoch, Hlc, Incarnation, KeyspaceId, TableId, VnodeId};
 use meridian_vfs::Fs;
 use parking_lot::{Mutex, MutexGuard};
 
+use super::agenda::{Agenda, Times};
 use super::cardinality_cache::Tallies;
 use super::clock_history::Past;
 use super::feed::Feed;
@@ -29,6 +30,7 @@ use super::gc_state::GcState;
 use super::heat::VnodeLoad;
 use super::overwritten::OverwrittenExpiries;
 use super::retirement_fences::Closings;
+use super::schedule::NEVER;
 use super::session_waiters::Waiters;
 use super::watches::Watches;
 use crate::error::StoreError;
@@ -63,6 +65,9 @@ pub(crate) struct Vnode {
     last: Commit,
     /// What those who forget must know.
     pub(crate) gc: GcState,
+    agenda: Arc<Agenda>,
+    /// The times under which the agenda has it.
+    listed: Times,
     /// What it knows of the closing of ended lives.
     pub(crate) closings: Closings,
     /// Readers that wait for the clock.
@@ -136,6 +141,23 @@ impl Vnode {
         self.past.clear();
         self.closings.forget_fences();
         self.minted = minted;
+        self.reschedule();
+    }
+
+    /// Brings the agenda up to date with its schedule.
+    pub(crate) fn reschedule(&mut self) {
+        let times = match self.is_unrecorded() {
+            true => [NEVER; 4],
+            false => self.gc.schedule.times(!self.clock.is_empty()),
+        };
+        if times != self.listed {
+            self.agenda.relist(self.id.1, std::mem::replace(&mut self.listed, times), times);
+        }
+    }
+
+    pub(crate) fn ask_for_pass(&mut self) {
+        self.gc.schedule.ask_for_pass();
+        self.reschedule();
     }
 
     /// Whether its first change must be recorded with what the replica can prove of it: later a
@@ -154,6 +176,7 @@ impl Vnode {
         self.may_have_orphans = state.kind == VnodeKind::Rebuilding;
         self.state = Some(Box::new(state));
         self.is_recorded = true;
+        self.reschedule();
     }
 
     /// The state, to note in it what a start may find out again: it finds the state that was recorded
@@ -203,6 +226,7 @@ impl Vnode {
     pub(crate) fn insert(&mut self, dot: Dot) {
         Arc::make_mut(&mut self.clock).insert(dot);
         self.digest = None;
+        self.reschedule();
         self.waiters.wake(&self.clock);
         self.feed.clock_changed(self.id.1);
     }
@@ -214,6 +238,7 @@ impl Vnode {
         }
         self.clock = Arc::new(clock);
         self.digest = None;
+        self.reschedule();
         self.waiters.wake(&self.clock);
         self.feed.clock_changed(self.id.1);
     }
@@ -267,6 +292,7 @@ pub(crate) struct Vnodes {
     fs: Arc<dyn Fs>,
     /// The vnodes that changed lately.
     pub(crate) feed: Arc<Feed>,
+    pub(crate) agenda: Arc<Agenda>,
 }
 
 impl Vnodes {
@@ -279,8 +305,8 @@ impl Vnodes {
     ) -> Self {
         let slots = count.vnodes().map(|_| OnceLock::new()).collect();
         let (published, suspected) = (AtomicU64::new(0), Mutex::default());
-        let (empty, feed) = (Arc::default(), Arc::new(Feed::new(count)));
-        Self { keyspace, count, slots, empty, published, floor, life, suspected, fs, feed }
+        let (empty, feed, agenda) = (Arc::default(), Arc::new(Feed::new(count)), Arc::default());
+        Self { keyspace, count, slots, empty, published, floor, life, suspected, fs, feed, agenda }
     }
 
     pub(crate) const fn count(&self) -> VnodeCount {
@@ -313,6 +339,8 @@ impl Vnodes {
             operands: 0,
             last,
             gc: GcState::default(),
+            agenda: Arc::clone(&self.agenda),
+            listed: [NEVER; 4],
             closings: Closings::default(),
             waiters: Waiters::default(),
             feed: Arc::clone(&self.feed),

@@ -1,5 +1,6 @@
 //! The state of each vnode, which its lock protects.
 
+pub(crate) mod agenda;
 pub(crate) mod cardinality_cache;
 pub(crate) mod clock_history;
 pub(crate) mod feed;

@@ -4,7 +4,9 @@
 use meridian_lsm::Seqno;
 use meridian_types::Millis;
 
-const NEVER: Millis = Millis(u64::MAX);
+use super::agenda::Times;
+
+pub(super) const NEVER: Millis = Millis(u64::MAX);
 
 /// A lower bound of the times of the entries in one section of the index.
 #[derive(Debug)]
@@ -58,7 +60,7 @@ impl Earliest {
     }
 }
 
-/// What is due in one vnode, in all tables of its keyspace.
+/// What is due in one vnode, in all tables of its keyspace. Call `Vnode::reschedule` after a change.
 #[derive(Debug)]
 pub(crate) struct Schedule {
     pub(crate) near: Earliest,
@@ -73,16 +75,14 @@ pub(crate) struct Schedule {
     is_unfinished: bool,
     /// The time of the oldest write that waits for a pass, and the same since the last pass began.
     oldest: [Millis; 2],
-    /// The time under which the list of the backlog has this vnode.
-    pub(crate) listed: Option<Millis>,
 }
 
 impl Default for Schedule {
     /// What waits after a start is known only from the index.
     fn default() -> Self {
-        let (near, far, pruned, passed, listed) = Default::default();
+        let (near, far, pruned, passed) = Default::default();
         let oldest = [NEVER; 2];
-        Self { near, far, pruned, passed, is_asked: true, is_unfinished: false, oldest, listed }
+        Self { near, far, pruned, passed, is_asked: true, is_unfinished: false, oldest }
     }
 }
 
@@ -97,18 +97,14 @@ impl Schedule {
         self.oldest = self.oldest.map(|oldest| oldest.min(written.unwrap_or(NEVER)));
     }
 
-    /// Whether a pass may find work, if the deadlines up to `expired` are final.
-    pub(crate) fn is_due(&self, expired: Millis) -> bool {
-        self.is_asked || self.is_unfinished || self.near.first().is_some_and(|at| at <= expired)
-    }
-
-    /// The earliest write or deadline that no pass has dealt with.
-    pub(crate) fn oldest(&self) -> Option<Millis> {
-        Some(self.oldest[0].min(self.near.first().unwrap_or(NEVER))).filter(|at| *at != NEVER)
-    }
-
-    pub(crate) const fn passed(&self) -> Millis {
-        self.passed
+    /// When the vnode has each kind of work. Without a write it has nothing to collect.
+    pub(super) fn times(&self, has_writes: bool) -> Times {
+        let near = self.near.first().unwrap_or(NEVER);
+        let pass = if self.is_asked || self.is_unfinished { Millis(0) } else { near };
+        let [pass, backlog] =
+            if has_writes { [pass, near.min(self.oldest[0])] } else { [NEVER; 2] };
+        // A visit learns the bound after a start.
+        [pass, self.far.bound.unwrap_or_default(), near.max(self.passed), backlog]
     }
 
     pub(crate) const fn begin_pass(&mut self) {

@@ -88,7 +88,7 @@ impl CounterHistory {
         }
         for checkpoint in checkpoints {
             self.record(batch, place, &checkpoint);
-            vnode.gc.schedule.ask_for_pass();
+            vnode.ask_for_pass();
         }
         Ok(())
     }

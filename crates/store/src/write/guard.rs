@@ -13,6 +13,7 @@ use super::overwritten::StoredGroup;
 use super::{ChangeSource, Derived, Writer};
 use crate::cache::ChangedRow;
 use crate::due::needs::{Filed, written};
+use crate::due::schedule;
 use crate::engine::spill::Spill;
 use crate::error::StoreError;
 use crate::format::due::Slot;
@@ -135,8 +136,11 @@ impl<'a> VnodeGuard<'a> {
                 slots.push(Slot::Waiting);
             }
         }
-        // A row that had a deadline was counted then. A blind write cannot know that.
-        if !before.has_deadline() && slots.iter().any(|slot| !matches!(slot, Slot::Counter(_))) {
+        // A row that had a deadline was counted then. A blind write knows only the recent entries.
+        let is_new = |slot: &Slot| {
+            !matches!(slot, Slot::Counter(_)) && !due.has_recent((table.def.id, stored), *slot)
+        };
+        if !before.has_deadline() && slots.iter().any(is_new) {
             due.added.fetch_add(1, Ordering::Relaxed);
         }
         if before.has_context && row.context().is_empty() {
@@ -155,7 +159,7 @@ impl<'a> VnodeGuard<'a> {
     ) -> Result<(), StoreError> {
         let due = self.writer.due();
         for slot in slots {
-            due.schedule(&mut self.vnode, *slot, written);
+            schedule(&mut self.vnode, *slot, written);
             let put = |batch: &mut WriteBatch| due.put(batch, (table.def.id, stored), *slot);
             if slot.section().is_by_row() {
                 // The same batch may have deleted this entry, and must then have the last word.

@@ -469,6 +469,15 @@ fn a_row_counts_as_new_garbage_only_with_its_first_deadline() {
 }
 
 #[test]
+fn blind_renewals_that_share_an_entry_count_as_one_row() {
+    let sole = Sole::new();
+    for key in ["k", "k", "other", "k"] {
+        sole.write(&sole.row(LWW, key), Some(bytes("v")), Some(HOUR_MS));
+    }
+    assert_eq!(sole.node.store.writes_with_garbage(), 2);
+}
+
+#[test]
 fn the_children_of_a_split_collect_their_parents_garbage() {
     let mut sole = Sole::new();
     let left = [LWW, SIBLINGS, TYPED].map(|table| litter(&sole, table));
