@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log"
 	"math/rand"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -120,8 +121,26 @@ func insist(ctx context.Context, request func() error) error {
 	}
 }
 
+// slotOrder returns the numbers of the keys in the order of their hash slots, which is that of storage.
+func slotOrder(keys int) []int32 {
+	slots := make([][]int32, 16384)
+	for n := range keys {
+		var crc uint16
+		for _, b := range []byte(keyName(n)) {
+			crc ^= uint16(b) << 8
+			for range 8 {
+				crc = crc<<1 ^ crc>>15*0x1021
+			}
+		}
+		slot := int(crc) % len(slots)
+		slots[slot] = append(slots[slot], int32(n))
+	}
+	return slices.Concat(slots...)
+}
+
 // load writes the keys through the generated stub. The SDK would give each a write id, and the
-// receipts of those would then dominate the first minutes of the run.
+// receipts of those would then dominate the first minutes of the run. The keys go in storage order,
+// so that compaction does not rewrite them at every level.
 func (w *workload) load(ctx context.Context) error {
 	var nodes []pb.KvClient
 	for _, endpoint := range w.endpoints {
@@ -132,14 +151,17 @@ func (w *workload) load(ctx context.Context) error {
 		defer connection.Close()
 		nodes = append(nodes, pb.NewKvClient(connection))
 	}
+	order := slotOrder(w.options.keys)
+	var taken atomic.Int64
+	take := func() int { return int(taken.Add(loadBatch)) - loadBatch }
 	return w.eachWriter(ctx, "loaded", w.options.keys, func(ctx context.Context, w *writer, done *atomic.Int64) error {
-		for first := 0; first < w.next; first += loadBatch {
+		for n := 0; n < w.next; n += w.trackEvery {
+			w.ledger.record(w.key(n), write{version: loaded}, nil)
+		}
+		for first := take(); first < len(order); first = take() {
 			var writes []*pb.Write
-			for n := first; n < min(first+loadBatch, w.next); n++ {
-				writes = append(writes, &pb.Write{Key: []byte(w.key(n)), Value: w.value(loaded, valueBytes)})
-				if n%w.trackEvery == 0 {
-					w.ledger.record(w.key(n), write{version: loaded}, nil)
-				}
+			for _, n := range order[first:min(first+loadBatch, len(order))] {
+				writes = append(writes, &pb.Write{Key: []byte(keyName(int(n))), Value: w.value(loaded, valueBytes)})
 			}
 			if err := insist(ctx, func() error { return loadInto(ctx, nodes[w.id%len(nodes)], writes) }); err != nil {
 				return fmt.Errorf("loading: %w", err)
