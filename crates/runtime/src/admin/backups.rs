@@ -13,7 +13,7 @@ use meridian_wire::operations::{
 use parking_lot::Mutex;
 
 use crate::cluster::ClusterView;
-use crate::env::Env;
+use crate::env::{Env, invalid};
 
 const MAX_REPORTS: usize = 16;
 const MAX_TEXT_CHARS: usize = 400;
@@ -51,7 +51,7 @@ impl BackupAdmin {
     ) -> Result<RunBackupTaskResponse, RequestError> {
         let Some(worker) = self.worker.get() else {
             let why = format!("set `backup.location` on {}", self.cluster.name_of(self.env.id()));
-            return Err(RequestError::InvalidArgument { what: "operation", why });
+            return Err(invalid("operation", why));
         };
         worker(request).await
     }
@@ -61,8 +61,7 @@ impl BackupAdmin {
         _context: CallContext,
         request: ReportBackupRequest,
     ) -> Result<ReportBackupResponse, RequestError> {
-        let missing =
-            || RequestError::InvalidArgument { what: "status", why: "it is missing".to_owned() };
+        let missing = || invalid("status", "it is missing");
         let mut status = request.status.ok_or_else(missing)?;
         for text in
             [&mut status.command, &mut status.location, &mut status.state, &mut status.detail]

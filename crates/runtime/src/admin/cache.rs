@@ -17,7 +17,7 @@ use super::SettingsAdmin;
 use crate::cache::L2;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::read_level;
-use crate::env::Env;
+use crate::env::{Env, invalid};
 use crate::hints::Hints;
 use crate::load::Budget;
 use crate::net::operation_failed;
@@ -123,7 +123,7 @@ impl CacheAdmin {
         self.check_servers(&policy)?;
         let mut keys = self.keys(request.keys, &request.keys_base64, request.all)?;
         if !request.all && (!request.prefix.is_empty() || !request.cursor.is_empty()) {
-            return Err(invalid("keys", "`prefix` and `cursor` need `all`".to_owned()));
+            return Err(invalid("keys", "`prefix` and `cursor` need `all`"));
         }
         let level = match request.consistency.as_str() {
             "" => read_level(self.env.options().default_consistency),
@@ -131,7 +131,7 @@ impl CacheAdmin {
         };
         let (budget, mut cursor) = (Budget::new(&context, self.env.now()), String::new());
         if request.all {
-            let bad_cursor = || invalid("cursor", "it is not from an earlier reply".to_owned());
+            let bad_cursor = || invalid("cursor", "it is not from an earlier reply");
             let start = from_base64(&request.cursor).ok_or_else(bad_cursor)?;
             let scan = Scan {
                 table: table.def.name.clone(),
@@ -161,7 +161,7 @@ impl CacheAdmin {
     }
 
     fn cached_table(&self, name: &str) -> Result<(Arc<TableRef>, Policy), RequestError> {
-        let name = name.parse().map_err(|why: TableNameError| invalid("table", why.to_string()))?;
+        let name = name.parse().map_err(|why: TableNameError| invalid("table", why))?;
         let table = self.cluster.table(&name)?;
         let why = || match table.is_typed() {
             true => format!("{name} has no L2 cache, because it is a typed table"),
@@ -192,7 +192,7 @@ impl CacheAdmin {
         }
         let mut keys: Vec<Bytes> = text.into_iter().map(Bytes::from).collect();
         for key in base64 {
-            let bad = || invalid("keys", "a key in `keys_base64` is not base64".to_owned());
+            let bad = || invalid("keys", "a key in `keys_base64` is not base64");
             keys.push(from_base64(key).ok_or_else(bad)?);
         }
         keys.iter().try_for_each(|key| limits.check_key(key))?;
@@ -210,8 +210,4 @@ impl CacheAdmin {
     fn node_name(&self) -> String {
         self.cluster.name_of(self.env.id()).to_owned()
     }
-}
-
-fn invalid(what: &'static str, why: String) -> RequestError {
-    RequestError::InvalidArgument { what, why }
 }

@@ -24,7 +24,7 @@ use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
 use super::schema::Schema;
 use crate::cluster::ClusterView;
 use crate::coordinate::Merger;
-use crate::env::{Aborted, Env, Spawner, millis, spawner};
+use crate::env::{Aborted, Env, Spawner, invalid, millis, spawner};
 use crate::net::Rpc;
 
 /// The maximum number of sibling groups that a node tests a module with. `meridian merge test` uses
@@ -67,7 +67,7 @@ impl FunctionAdmin {
             MergeFunctions::Rollback(name) => {
                 let function = self.function(&name)?;
                 let before = function.active.before.clone().ok_or_else(|| {
-                    refused("function", format!("`{name}` has no previous module to roll back to"))
+                    invalid("function", format!("`{name}` has no previous module to roll back to"))
                 })?;
                 self.promote(context, &function, before).await?;
             }
@@ -80,7 +80,7 @@ impl FunctionAdmin {
             .catalog()
             .function(name)
             .cloned()
-            .ok_or_else(|| refused("function", format!("no function named `{name}` is registered")))
+            .ok_or_else(|| invalid("function", format!("no function named `{name}` is registered")))
     }
 
     /// Registers a module. It enters the catalog only after every reachable node has reproduced
@@ -100,7 +100,7 @@ impl FunctionAdmin {
             is_taken && catalog.function(&name).is_none()
         });
         if is_builtin || own.names().any(|own| own == name) {
-            return Err(refused("name", format!("`{name}` is the name of a built-in function")));
+            return Err(invalid("name", format!("`{name}` is the name of a built-in function")));
         }
         // Checked before any work is done or anything is sent.
         self.schema.refuse_without_majorities(Datacenters::All)?;
@@ -198,7 +198,7 @@ impl FunctionAdmin {
             };
             if let Some(why) = objection {
                 let why = format!("{}: {why}; nothing was changed", self.cluster.name_of(node));
-                return Err(refused("module", why));
+                return Err(invalid("module", why));
             }
         }
         Ok(())
@@ -254,10 +254,6 @@ impl FunctionAdmin {
 
 spawner!(FunctionAdmin);
 
-fn refused(what: &'static str, why: String) -> RequestError {
-    RequestError::InvalidArgument { what, why }
-}
-
 fn stopping(_: Aborted) -> RequestError {
     RequestError::Stopping
 }
@@ -275,10 +271,10 @@ fn chosen(function: &FunctionDef, digits: &str) -> Result<ModuleDef, RequestErro
         (Some(newest), _, _) => Ok(newest.clone()),
         (None, Some(only), None) => Ok(only.clone()),
         (None, Some(_), Some(_)) => {
-            Err(refused("module", format!("several module ids of `{name}` start with {digits}")))
+            Err(invalid("module", format!("several module ids of `{name}` start with {digits}")))
         }
         (None, None, _) => {
-            Err(refused("module", format!("no module id of `{name}` starts with {digits}")))
+            Err(invalid("module", format!("no module id of `{name}` starts with {digits}")))
         }
     }
 }
@@ -287,7 +283,7 @@ fn chosen(function: &FunctionDef, digits: &str) -> Result<ModuleDef, RequestErro
 /// reproduce.
 fn examined(register: RegisterModule) -> Result<(ModuleId, Bytes), RequestError> {
     let RegisterModule { name: _, module: wasm, strength, values, golden, only_samples } = register;
-    let no_function = |why: String| refused("module", why);
+    let no_function = |why: String| invalid("module", why);
     let module = MergeModule::new(&wasm, Limits::default())
         .map_err(|why| no_function(format!("{why}; nothing was registered")))?;
     let golden = golden.into_iter().map(|GoldenMerge { name, siblings, merged }| Golden {

@@ -11,7 +11,7 @@ use meridian_wire::operations::{
 use tokio::sync::Semaphore;
 
 use crate::cluster::ClusterView;
-use crate::env::{Env, Health, Spawner, spawner};
+use crate::env::{Env, Health, Spawner, invalid, spawner};
 
 /// A manual compaction needs free space for a copy of its table, so they do not overlap.
 const MAX_COMPACTIONS: usize = 1;
@@ -61,9 +61,7 @@ impl Maintenance {
         _context: CallContext,
         request: CompactRequest,
     ) -> Result<CompactResponse, RequestError> {
-        let name = request.table.parse().map_err(|why: TableNameError| {
-            RequestError::InvalidArgument { what: "table", why: why.to_string() }
-        })?;
+        let name = request.table.parse().map_err(|why: TableNameError| invalid("table", why))?;
         let table = self.cluster.known_table(&name)?.def.id;
         let Ok(_permit) = self.compactions.try_acquire() else {
             let (queue, limit) = ("manual compaction", MAX_COMPACTIONS);

@@ -10,7 +10,7 @@ use meridian_wire::operations::{self, AdminOperation, NAMES};
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::cluster::ClusterView;
-use crate::env::{Env, millis};
+use crate::env::{Env, invalid, millis};
 use crate::net::{Rpc, operation_failed};
 
 /// How many calls of one operation run on a node at a time. Each operation has its own pool, so
@@ -137,8 +137,7 @@ impl Operations {
         let limit = if is_bulk { MAX_BULK_BYTES } else { AdminCall::MAX_REQUEST_BYTES };
         let bytes = call.request.len();
         if bytes > limit {
-            let why = format!("{bytes} bytes; at most {limit} are allowed");
-            return Err(RequestError::InvalidArgument { what: "request", why });
+            return Err(invalid("request", format!("{bytes} bytes; at most {limit} are allowed")));
         }
         let me = self.cluster.name_of(self.env.id());
         let handler = handler.ok_or_else(|| call.unsupported(me))?;
@@ -147,8 +146,7 @@ impl Operations {
             return self.run_here(context, handler, call).await;
         };
         let Some(node) = self.cluster.topology().node_named(name) else {
-            let why = format!("the cluster has no node `{name}`");
-            return Err(RequestError::InvalidArgument { what: "node", why });
+            return Err(invalid("node", format!("the cluster has no node `{name}`")));
         };
         let _slot = self.rpc.in_flight().exempt(self.relayed.try_claim(call.holder, 1)?);
         self.rpc.forward_operation(&context, node.id, &call, handler.read_only).await

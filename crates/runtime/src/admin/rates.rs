@@ -9,7 +9,7 @@ use meridian_wire::operations::{AdminOperation, GetRatesRequest, RatesResponse, 
 use parking_lot::Mutex;
 
 use crate::cluster::ClusterView;
-use crate::env::{Env, Spawner, spawner};
+use crate::env::{Env, Spawner, invalid, spawner};
 use crate::hints::Hints;
 use crate::load::Load;
 
@@ -116,7 +116,7 @@ impl RateAdmin {
             } else {
                 continue;
             };
-            return Err(RequestError::InvalidArgument { what: "request", why });
+            return Err(invalid("request", why));
         }
         Ok(())
     }

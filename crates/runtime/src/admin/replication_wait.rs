@@ -13,7 +13,7 @@ use meridian_wire::operations::{
 
 use super::spread::{Evidence, Spread};
 use crate::cluster::{CatalogView, ClusterView, KeyspaceView};
-use crate::env::{Env, Spawner, millis, spawner};
+use crate::env::{Env, Spawner, invalid, millis, spawner};
 use crate::repair::Completeness;
 
 /// The pause between two surveys.
@@ -87,8 +87,7 @@ impl ReplicationWait {
             sources.iter().flat_map(|source| targets.iter().map(|target| (*source, *target)));
         let pending = Vec::from_iter(pairs.filter(|it| it.0 != it.1).map(|it| (it, None)));
         if pending.is_empty() && !request.sources.is_empty() && !request.datacenters.is_empty() {
-            let why = "the source and the destination are the same".to_owned();
-            return Err(RequestError::InvalidArgument { what: "datacenter", why });
+            return Err(invalid("datacenter", "the source and the destination are the same"));
         }
         let wanted = Millis(self.completeness.now().plus(1).0.saturating_sub(request.age_ms));
         let mut progress = Progress { wanted, pending, spreads: BTreeMap::new() };
@@ -142,8 +141,7 @@ impl ReplicationWait {
     ) -> Result<GetReplicaLagsResponse, RequestError> {
         let GetReplicaLagsRequest { table, local, below_quorum, max_age_ms } = request;
         let name = table.parse::<TableName>();
-        let name = name
-            .map_err(|why| RequestError::InvalidArgument { what: "table", why: why.to_string() })?;
+        let name = name.map_err(|why| invalid("table", why))?;
         let (begun, keyspace) =
             (self.completeness.now(), Arc::clone(&self.cluster.known_table(&name)?.keyspace));
         let (id, dcs) = (keyspace.def.id, Vec::from_iter(keyspace.placement.dcs()));
@@ -166,10 +164,9 @@ impl ReplicationWait {
             return Ok(topology.dcs().iter().map(|dc| dc.id).collect());
         }
         let id = |name: &String| {
-            topology.dc_id(name).ok_or_else(|| RequestError::InvalidArgument {
-                what: "datacenter",
-                why: format!("`{name:.64}` does not exist"),
-            })
+            topology
+                .dc_id(name)
+                .ok_or_else(|| invalid("datacenter", format!("`{name:.64}` does not exist")))
         };
         BTreeSet::from_iter(names).into_iter().map(id).collect()
     }

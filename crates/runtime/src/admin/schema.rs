@@ -23,7 +23,7 @@ use meridian_types::{
 use meridian_wire::replica::{CatalogMessage, CatalogReply, FORGETS_SINCE, PeerBody};
 
 use crate::cluster::ClusterView;
-use crate::env::{Env, Spawner, millis, spawner};
+use crate::env::{Env, Spawner, invalid, millis, spawner};
 use crate::load::{Budget, Forwarded, Load};
 use crate::migration::TopologyChanges;
 use crate::net::Rpc;
@@ -68,9 +68,8 @@ impl Schema {
         let replication =
             if replication.is_empty() { self.default_replication() } else { replication };
         let names = replication.iter().map(|(dc, &n)| (dc.as_str(), n));
-        KeyspaceMap::from_names(self.cluster.topology(), names).map_err(|error| {
-            RequestError::InvalidArgument { what: "replication", why: error.to_string() }
-        })?;
+        KeyspaceMap::from_names(self.cluster.topology(), names)
+            .map_err(|error| invalid("replication", error))?;
         let define = |catalog: &mut Catalog, version| {
             let created = catalog.create_keyspace(&name, replication.clone(), version)?;
             Ok(Some(created.id))
@@ -275,8 +274,7 @@ impl Schema {
                 && let Err(error) =
                     known.layouts.begun(self.cluster.initial_topology(), def.id, replicas)
             {
-                let why = error.to_string();
-                return Err(RequestError::InvalidArgument { what: "replication", why });
+                return Err(invalid("replication", error));
             }
         }
         Ok(())
@@ -353,7 +351,7 @@ impl Schema {
         merge: &TableMerge,
         policy: ConflictPolicy,
     ) -> Result<(), RequestError> {
-        let refused = |why| Err(RequestError::InvalidArgument { what: "options.merge", why });
+        let refused = |why| Err(invalid("options.merge", why));
         if policy != ConflictPolicy::Siblings {
             return refused(format!("a table with the policy `{}` has no siblings", policy.name()));
         }

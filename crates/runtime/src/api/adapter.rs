@@ -12,6 +12,7 @@ use meridian_service::{
 use meridian_types::ConsistencyLevel;
 
 use crate::command::{Action, Command, Reply, ValueCommand, ValueReply};
+use crate::env::invalid;
 use crate::net::operation_failed;
 use crate::write::{
     Batch, Mode, Origin, Replies, RequestPath, is_serial_assignment, only_command, refused,
@@ -83,8 +84,7 @@ pub(crate) async fn call_all(
 }
 
 fn not_pipelined() -> RequestError {
-    let why = "each must be on one key, and below the serial levels".to_owned();
-    RequestError::InvalidArgument { what: "requests", why }
+    invalid("requests", "each must be on one key, and below the serial levels")
 }
 
 /// Serves a transaction on one slot.
@@ -218,8 +218,7 @@ fn value_command(mut request: Request) -> Result<(Command, Shape), RequestError>
         delete.report_existed |= scope_of(delete.consistency).is_some();
     }
     let command = ValueCommand::from_request(request).ok_or_else(|| {
-        let why = "only key reads, writes and scans can be part of a session".to_owned();
-        RequestError::InvalidArgument { what: "session", why }
+        invalid("session", "only key reads, writes and scans can be part of a session")
     })?;
     let shape = shape.unwrap_or(Shape::Value(command.action.outcome()));
     Ok((Command::Value(command), shape))

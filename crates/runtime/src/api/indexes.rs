@@ -9,6 +9,7 @@ use meridian_wire::v1::QueryIndexRequest;
 use prost::Message;
 
 use crate::command::{Command, IndexQuery, Reply};
+use crate::env::invalid;
 use crate::net::operation_failed;
 use crate::write::{Batch, Origin, RequestPath};
 
@@ -60,8 +61,4 @@ fn bounds_of(request: &QueryIndexRequest) -> Result<(IndexBound, IndexBound), Re
     let lower = bound(("gt", request.gt.as_ref()), ("gte", request.gte.as_ref()))?;
     let upper = bound(("lt", request.lt.as_ref()), ("lte", request.lte.as_ref()))?;
     Ok((lower, upper))
-}
-
-fn invalid(what: &'static str, why: &str) -> RequestError {
-    RequestError::InvalidArgument { what, why: why.to_owned() }
 }

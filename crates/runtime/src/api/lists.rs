@@ -17,7 +17,7 @@ use meridian_store::Store;
 use tokio::sync::Mutex;
 
 use super::adapter::{transact, transact_all};
-use crate::env::{Env, millis};
+use crate::env::{Env, invalid, millis};
 use crate::load::Budget;
 use crate::write::{Origin, RequestPath};
 
@@ -60,8 +60,7 @@ impl ListMoves {
         (source, from, destination, to): Move<'_>,
     ) -> Result<TransactionOutcome, RequestError> {
         if !request.watched.is_empty() {
-            let why = "a move between slots takes no watched keys".to_owned();
-            return Err(RequestError::InvalidArgument { what: "watched", why });
+            return Err(invalid("watched", "a move between slots takes no watched keys"));
         }
         let (level, now) = (request.consistency, self.env.now());
         let part = |command: ListCommand| {

@@ -7,9 +7,9 @@ use meridian_wire::operations::{ExportRowsRequest, ExportRowsResponse};
 use meridian_wire::records::{MAX_EXPORTED_KEYS, SINCE, from_base64, to_base64};
 
 use super::cursor::Cursor;
-use super::invalid;
 use super::previous::Previous;
 use super::range::{AT_ONCE, RangeReader};
+use crate::env::invalid;
 
 /// The cursor is the number of finished keys, a colon, and any position within the next one.
 pub(super) async fn export_keys(

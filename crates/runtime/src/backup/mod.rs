@@ -24,14 +24,11 @@ use meridian_service::RequestError;
 use meridian_types::TableNameError;
 
 use crate::cluster::{ClusterView, TableRef};
+use crate::env::invalid;
 
 pub(crate) use changes::{ChangeLister, TableActivity};
 pub(crate) use export::Exporter;
 pub(crate) use import::Importer;
-
-pub(super) fn invalid(what: &'static str, why: impl ToString) -> RequestError {
-    RequestError::InvalidArgument { what, why: why.to_string() }
-}
 
 /// Resolves a table that must still have the id with which the backup or restore began.
 pub(crate) fn same_table(

@@ -22,12 +22,12 @@ use meridian_wire::records::Record;
 use super::cursor::Cursor;
 use super::export::Exporter;
 use super::export_typed::{KeyExport, encode_removal};
-use super::invalid;
 use super::partial::required_writes;
 use super::previous::Previous;
 use super::snapshots::{KeyReader, Snapshots};
 use super::sources::Sources;
 use crate::cluster::TableRef;
+use crate::env::invalid;
 use crate::load::Budget;
 
 /// The number of rows in a page.

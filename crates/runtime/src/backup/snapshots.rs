@@ -23,10 +23,9 @@ use meridian_types::{Epoch, NodeId, ReadClass, RowName};
 use meridian_wire::v1::watch_replica_request::Request;
 use meridian_wire::v1::{KeyRowsRequest, KeyRowsResponse};
 
-use super::invalid;
 use super::partial::required_writes;
 use super::range::{AT_ONCE, RangeReader, Rows};
-use crate::env::millis;
+use crate::env::{invalid, millis};
 use crate::net::operation_failed;
 
 /// The longest interval at which the replicas are asked whether missing writes have arrived.

@@ -11,9 +11,8 @@ use meridian_wire::operations::{AdminOperation, PrepareExportRequest, PrepareExp
 use meridian_wire::records::SALVAGE;
 
 use super::export::Exporter;
-use super::invalid;
 use crate::cluster::TableRef;
-use crate::env::{Spawner, millis};
+use crate::env::{Spawner, invalid, millis};
 use crate::load::Budget;
 use crate::net::operation_failed;
 

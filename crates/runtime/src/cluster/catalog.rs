@@ -24,7 +24,7 @@ use super::ClusterView;
 use super::layouts::AllLayouts;
 use super::residency::Restriction;
 use super::write_plans::WritePlans;
-use crate::env::{Placed, PlacementCache, SharedVnodes};
+use crate::env::{Placed, PlacementCache, SharedVnodes, invalid};
 
 /// A keyspace with the replicas of each of its vnodes.
 #[derive(Clone, Debug)]
@@ -324,8 +324,7 @@ impl TableRef {
     }
 
     pub(crate) fn no_such_index(&self, index: &str) -> RequestError {
-        let why = format!("{} has no index `{index:.64}`", self.def.name);
-        RequestError::InvalidArgument { what: "index", why }
+        invalid("index", format!("{} has no index `{index:.64}`", self.def.name))
     }
 
     pub(crate) fn is_write_behind(&self) -> bool {

@@ -9,6 +9,7 @@ use meridian_types::{Catalog, DcId, KeyspaceId};
 use meridian_wire::operations::Residency;
 
 use super::{ClusterView, KeyspaceView};
+use crate::env::invalid;
 
 impl ClusterView {
     /// Whether this node may store, cache and log a keyspace's data.
@@ -32,7 +33,7 @@ pub(crate) fn check_residency(
     let (name, allowed) = (&keyspace.def.name, Vec::from_iter(allowed.iter().cloned()).join(", "));
     let why =
         format!("`{name}` is resident in {allowed}, and this request could leave its data in {dc}");
-    Err(RequestError::InvalidArgument { what: "keyspace", why })
+    Err(invalid("keyspace", why))
 }
 
 /// The datacenters that have replicas or are getting them.

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 
 use super::positions::Positions;
 use crate::cluster::KeyspaceView;
-use crate::env::Env;
+use crate::env::{Env, invalid};
 use crate::repair::Completeness;
 
 /// The session of a request, if it has one.
@@ -57,7 +57,7 @@ impl OpenSession {
         if tokens.len() > InSession::MAX_TOKENS {
             let why =
                 format!("{} tokens; at most {} are allowed", tokens.len(), InSession::MAX_TOKENS);
-            return Err(RequestError::InvalidArgument { what: "session", why });
+            return Err(invalid("session", why));
         }
         let session = Self {
             seen: Mutex::default(),

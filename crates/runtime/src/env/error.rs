@@ -1,7 +1,8 @@
-//! Errors of starting and stopping a node.
+//! Errors of starting and stopping a node, and of invalid requests.
 
 use std::path::PathBuf;
 
+use meridian_service::RequestError;
 use meridian_store::{BatchError, HintError, RegisterError, StoreError};
 use meridian_topology::TopologyError;
 use meridian_transport::TransportError;
@@ -61,4 +62,9 @@ pub enum StopError {
     /// The hints were not flushed.
     #[error(transparent)]
     Hints(#[from] HintError),
+}
+
+/// The error for an invalid argument of a request.
+pub(crate) fn invalid(what: &'static str, why: impl ToString) -> RequestError {
+    RequestError::InvalidArgument { what, why: why.to_string() }
 }

@@ -44,6 +44,7 @@ pub use clock::ClockBehind;
 pub(crate) use clock::{Clock, TimeUnknown, offset_of, wall_at};
 pub(crate) use control::{ControlEvent, ControlReceiver, control_queue};
 pub(crate) use disk_reserve::DiskReserve;
+pub(crate) use error::invalid;
 pub use error::{StartError, StopError};
 pub(crate) use health::Health;
 pub(crate) use host::Aborted;

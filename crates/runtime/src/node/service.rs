@@ -19,7 +19,7 @@ use super::Node;
 use super::resume::{ResumingWaiter, ResumingWatch};
 use crate::api::{adapter, query_index};
 use crate::command::accept;
-use crate::env::{account, with_merge_report};
+use crate::env::{account, invalid, with_merge_report};
 use crate::load::{interruption, note_published, sequences_write};
 use crate::write::Origin;
 
@@ -185,8 +185,7 @@ impl Service for Node {
                     node.bounded.call(context, call).await
                 }
                 unknown => {
-                    let why = format!("this node does not support {unknown}");
-                    Err(RequestError::InvalidArgument { what: "operation", why })
+                    Err(invalid("operation", format!("this node does not support {unknown}")))
                 }
             };
             admitted.finish(result, writes)

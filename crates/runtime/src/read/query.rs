@@ -27,7 +27,7 @@ use crate::command::{
     IndexQuery, MAX_ANSWER_BYTES, Reply, confirmed_context, read_in_order, unexpected_reply,
 };
 use crate::coordinate::{DivergedKeys, MaybeSession};
-use crate::env::account;
+use crate::env::{account, invalid};
 use crate::load::Budget;
 
 /// How often a page asks for candidates before it ends short.
@@ -57,7 +57,6 @@ impl<'a> Query<'a> {
         (request, read_items): (&IndexQuery, ReadItems<'a>),
         field: &str,
     ) -> Result<Self, RequestError> {
-        let invalid = |what, why: &str| RequestError::InvalidArgument { what, why: why.to_owned() };
         let IndexQuery { bounds: (ref lower, ref upper), limit, level, with_context, .. } =
             *request;
         let range = IndexRange::new(field, lower, upper).map_err(|why| invalid("bounds", why))?;

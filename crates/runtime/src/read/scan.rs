@@ -20,7 +20,7 @@ use super::typed::TypedReads;
 use crate::cluster::TableRef;
 use crate::command::{MAX_ANSWER_BYTES, Resolver, read_in_order};
 use crate::coordinate::{MaybeSession, ReadCoordinator};
-use crate::env::{Env, account, millis};
+use crate::env::{Env, account, invalid, millis};
 use crate::load::Budget;
 
 /// The maximum number of rows that one page examines, including tombstones and expired rows. A page
@@ -297,12 +297,11 @@ pub(crate) fn position_of(cursor: &Bytes) -> Result<RingPosition, RequestError> 
         Some((token, _)) => {
             Ok(RingPosition { token: u64::from_be_bytes(*token), key: cursor.slice(8..) })
         }
-        None => Err(RequestError::InvalidArgument {
-            what: "cursor",
-            why: "not a valid cursor for this table; use the cursor returned with the previous \
-                 page"
-                .to_owned(),
-        }),
+        None => Err(invalid(
+            "cursor",
+            "not a valid cursor for this table; use the cursor returned with the previous \
+             page",
+        )),
     }
 }
 

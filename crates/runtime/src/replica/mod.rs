@@ -32,7 +32,7 @@ use meridian_topology::Gate;
 use meridian_types::{ConsistencyLevel, Epoch, RowKey, WriteId};
 
 use crate::cluster::ClusterView;
-use crate::env::{Env, Health, spawner};
+use crate::env::{Env, Health, invalid, spawner};
 use crate::net::Rounds;
 use votes::UnappliedParts;
 
@@ -147,10 +147,9 @@ impl Replica {
     ) -> RequestError {
         match (error, self.refusal(error)) {
             (StoreError::Key(refused), _) => RequestError::Key(*refused),
-            (StoreError::WrongVnode { .. }, _) => RequestError::InvalidArgument {
-                what: "keys",
-                why: "the keys of a transaction must share one hash slot".to_owned(),
-            },
+            (StoreError::WrongVnode { .. }, _) => {
+                invalid("keys", "the keys of a transaction must share one hash slot")
+            }
             (_, Refusal::StaleEpoch { .. }) => RequestError::OwnersChanged { level, write: false },
             // The write that broke the WAL may still be in it.
             (StoreError::Storage(meridian_lsm::Error::Poisoned { .. }), _) => {

@@ -53,7 +53,7 @@ pub(crate) use self::source::WatchSource;
 use self::stream::Stream;
 use crate::cluster::{ClusterView, TableRef};
 use crate::command::Resolver;
-use crate::env::{Env, Spawner, spawner};
+use crate::env::{Env, Spawner, invalid, spawner};
 use crate::net::{Rpc, operation_failed};
 use crate::paxos::TableModes;
 
@@ -169,7 +169,7 @@ impl Watches {
         }
         if count > MAX_VNODES {
             let why = format!("only single keys can be watched with more than {MAX_VNODES} vnodes");
-            return Err(RequestError::InvalidArgument { what: "watch", why });
+            return Err(invalid("watch", why));
         }
         Ok(0..count)
     }

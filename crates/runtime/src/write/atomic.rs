@@ -24,7 +24,7 @@ use super::order::{
     BatchCoordinator, BatchRequest, Committed, Gate, PartPlan, Revision, StagedBatches,
     batch_deadline, refused, scope_of, undecided,
 };
-use super::plan::{Planner, invalid};
+use super::plan::Planner;
 use super::scope::Scope;
 use super::serial_batch::{SerialBatches, SerialGuard};
 use super::sibling_caps::SiblingCaps;
@@ -35,7 +35,7 @@ use crate::command::{
     unexpected_reply,
 };
 use crate::coordinate::read_level;
-use crate::env::Env;
+use crate::env::{Env, invalid};
 use crate::load::Budget;
 use crate::read::RowReader;
 use crate::replica::held_unit;

@@ -17,7 +17,7 @@ use super::order::scope_of;
 use crate::cluster::{ClusterView, TableRef};
 use crate::command::{Action, Command, IndexQuery, Resolver, ValueCommand};
 use crate::coordinate::read_level;
-use crate::env::Env;
+use crate::env::{Env, invalid};
 
 /// A checked command and the way in which it runs.
 pub(super) struct Plan<'c> {
@@ -138,10 +138,6 @@ fn check_support(
         _ => return Ok(()),
     };
     Err(RequestError::Level { level, why })
-}
-
-pub(super) fn invalid(what: &'static str, why: impl Into<String>) -> RequestError {
-    RequestError::InvalidArgument { what, why: why.into() }
 }
 
 /// Plans commands with this node's view of the cluster.

@@ -13,11 +13,11 @@ use meridian_service::RequestError;
 use meridian_types::BatchId;
 
 use super::order::{Claims, Precondition, SerialOps, Target};
-use super::plan::{Planner, invalid};
+use super::plan::Planner;
 use super::route::Dispatcher;
 use super::scope::{Origin, Scope};
 use crate::command::{Action, Command, ValueCommand};
-use crate::env::Env;
+use crate::env::{Env, invalid};
 use crate::load::Budget;
 use crate::paxos::Claim;
 

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use meridian_merge::MergeFault;
 use meridian_service::RequestError;
 
-use super::plan::{invalid, only_command};
+use super::plan::only_command;
 use crate::cluster::ClusterView;
 use crate::command::Command;
 use crate::coordinate::Merger;
-use crate::env::Env;
+use crate::env::{Env, invalid};
 
 /// Runs on the coordinator, before anything is written and outside all locks.
 pub(crate) struct Validator {

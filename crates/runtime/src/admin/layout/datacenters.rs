@@ -17,9 +17,9 @@ use meridian_types::catalog::Version;
 use meridian_types::{Catalog, DatacenterDef, DcId, FirstNode, NodeId, VnodeId};
 use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
 
-use super::{LayoutAdmin, refused};
+use super::LayoutAdmin;
 use crate::cluster::{KeyspaceView, check_residency, initial_topology};
-use crate::env::millis;
+use crate::env::{invalid, millis};
 use crate::migration::ChangeError;
 
 /// How often a new node is contacted.
@@ -52,7 +52,7 @@ impl LayoutAdmin {
         if change.edits.len() > 1 {
             let why = "an edit that affects a whole datacenter cannot be combined with other edits"
                 .to_owned();
-            return Some(Err(refused("edits", why)));
+            return Some(Err(invalid("edits", why)));
         }
         let commits = change.step == LayoutStep::Commit;
         let dc = change.datacenter.as_deref();
@@ -79,7 +79,7 @@ impl LayoutAdmin {
         let view = self.cluster.catalog_snapshot();
         let keyspace = view.keyspaces().find(|keyspace| keyspace.def.name == name);
         let keyspace =
-            keyspace.ok_or_else(|| refused("keyspace", format!("`{name}` does not exist")))?;
+            keyspace.ok_or_else(|| invalid("keyspace", format!("`{name}` does not exist")))?;
         let dc = self.cluster.topology().dc_name(self.env.dc()).unwrap_or_default();
         let check = |catalog: &Catalog| {
             if replicas > 0 { check_residency(catalog, keyspace, dc) } else { Ok(()) }
@@ -158,8 +158,7 @@ impl LayoutAdmin {
         (node, new): (&str, &NewNode),
         commits: bool,
     ) -> Result<LayoutView, RequestError> {
-        let name =
-            name.ok_or_else(|| refused("datacenter", "a new datacenter needs a name".into()))?;
+        let name = name.ok_or_else(|| invalid("datacenter", "a new datacenter needs a name"))?;
         let (rack, address) = (new.rack.clone(), new.address.clone());
         let first = FirstNode { id: NodeId(new.number), name: node.to_owned(), rack, address };
         let catalog = self.store.catalog();
@@ -192,7 +191,7 @@ impl LayoutAdmin {
         if self.cluster.initial_topology().dc_id(name).is_some()
             || !(1..=Shape::MAX_NAME).contains(&name.len())
         {
-            return Err(refused(
+            return Err(invalid(
                 "datacenter",
                 format!(
                     "the name `{name}` is in use, belonged to a removed datacenter, or is empty or \
@@ -203,12 +202,12 @@ impl LayoutAdmin {
         let known = self.cluster.topology();
         if let Some(other) = known.node(first.id).or_else(|| known.node_named(&first.name)) {
             let why = format!("node `{}` with id {} already exists", other.name, other.id);
-            return Err(refused("node", why));
+            return Err(invalid("node", why));
         }
         let mut tried = (*self.store.catalog()).clone();
         tried.add_datacenter(name, first.clone(), Version::default())?;
         let fits = initial_topology(self.env.options(), &tried);
-        fits.map(|_| ()).map_err(|error| refused("datacenter", error.to_string()))
+        fits.map(|_| ()).map_err(|error| invalid("datacenter", error))
     }
 
     /// Whether a new datacenter's first node knows the cluster. The next requests go to that node.

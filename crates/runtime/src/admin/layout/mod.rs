@@ -21,7 +21,7 @@ use meridian_types::{ConsistencyLevel, DcId, KeyspaceId, Millis, NodeId, WriteId
 use super::hot::HotSpots;
 use super::schema::Schema;
 use crate::cluster::{CatalogView, ClusterView, KeyspaceView};
-use crate::env::{Env, millis};
+use crate::env::{Env, invalid, millis};
 use crate::load::Load;
 use crate::migration::{
     ChangeError, OwnersChange, ReplicationFactors, TopologyChanges, VnodeMigration,
@@ -72,7 +72,7 @@ impl LayoutAdmin {
             let there = self.cluster.topology().nodes_in(dc).map(|node| node.id);
             let Some(node) = there.into_iter().find(|node| self.cluster.is_alive(*node)) else {
                 let name = self.cluster.topology().dc_name(dc).unwrap_or("?");
-                return Err(refused("datacenter", format!("no node of `{name}` is reachable")));
+                return Err(invalid("datacenter", format!("no node of `{name}` is reachable")));
             };
             let request = Request::ChangeLayout(change);
             return self.rpc.forward(context, node, ConsistencyLevel::One, request).await;
@@ -83,7 +83,7 @@ impl LayoutAdmin {
         let mut wanted = self.owners_change(&change)?;
         if change.step != LayoutStep::Stop {
             let checked = self.layout_chain.check_dead(&wanted.known.gone).await;
-            checked.map_err(|error| refused("layout", error.to_string()))?;
+            checked.map_err(|error| invalid("layout", error))?;
         }
         if wanted.edits.contains(&Edit::Rebalance) {
             wanted.known.loads = self.hot_spots.loads(context).await;
@@ -164,7 +164,7 @@ impl LayoutAdmin {
     }
 
     fn unfit(&self, error: &ChangeError) -> RequestError {
-        refused("layout", self.describe_change(error))
+        invalid("layout", self.describe_change(error))
     }
 
     fn undecided(&self, error: DecideError<ChangeError>) -> RequestError {
@@ -221,7 +221,7 @@ impl LayoutAdmin {
     fn dc_meant(&self, change: &ChangeLayout) -> Result<DcId, RequestError> {
         if let Some(name) = &change.datacenter {
             let dc = self.cluster.topology().dc_id(name);
-            return dc.ok_or_else(|| refused("datacenter", format!("`{name}` does not exist")));
+            return dc.ok_or_else(|| invalid("datacenter", format!("`{name}` does not exist")));
         }
         let named = change.edits.iter().find_map(|edit| match edit {
             LayoutEdit::Join { new: Some(_), .. } => None,
@@ -245,7 +245,7 @@ impl LayoutAdmin {
         self.cluster.topology().node_named(name).or_else(founder).ok_or_else(|| {
             let names: Vec<&str> =
                 self.cluster.topology().nodes().iter().map(|node| node.name.as_str()).collect();
-            refused("node", format!("`{name}` does not exist; known nodes: {}", names.join(", ")))
+            invalid("node", format!("`{name}` does not exist; known nodes: {}", names.join(", ")))
         })
     }
 
@@ -267,7 +267,7 @@ impl LayoutAdmin {
             LayoutEdit::Weigh { node, thousandths } => {
                 let capacity = Capacity::from_thousandths(*thousandths);
                 let capacity = capacity.ok_or_else(|| {
-                    refused("capacity", format!("{thousandths} thousandths is out of range; use a capacity from 0.001 to \
+                    invalid("capacity", format!("{thousandths} thousandths is out of range; use a capacity from 0.001 to \
                          1000"))
                 })?;
                 Edit::Weigh { node: self.node_named(node)?.id, capacity }
@@ -277,10 +277,9 @@ impl LayoutAdmin {
             }
             LayoutEdit::Rebalance => Edit::Rebalance,
             LayoutEdit::Replicas { .. } | LayoutEdit::Found { .. } | LayoutEdit::Remove => {
-                return Err(refused(
+                return Err(invalid(
                     "edits",
-                    "an edit that affects a whole datacenter cannot be combined with other edits"
-                        .to_owned(),
+                    "an edit that affects a whole datacenter cannot be combined with other edits",
                 ));
             }
         })
@@ -291,8 +290,7 @@ impl LayoutAdmin {
         let (id, name, rack) = (NodeId(new.number), name.to_owned(), new.rack.clone());
         // Its ID is in every dot that it mints.
         if let Some(other) = self.cluster.topology().node(id).filter(|other| other.name != name) {
-            let why = format!("id {id} is already used by `{}`", other.name);
-            return Err(refused("number", why));
+            return Err(invalid("number", format!("id {id} is already used by `{}`", other.name)));
         }
         Ok(NodeInfo { id, name, dc: self.env.dc(), rack, capacity: Capacity::ONE })
     }
@@ -465,10 +463,6 @@ impl LayoutAdmin {
 
 /// What a plan expects a node under client load to receive, unless a rate is lower.
 const STREAM_BYTES_PER_SECOND: u64 = 24 << 20;
-
-fn refused(what: &'static str, why: String) -> RequestError {
-    RequestError::InvalidArgument { what, why }
-}
 
 /// With `write`, the change may have been decided regardless.
 fn not_decided(why: String, write: bool) -> RequestError {

@@ -11,9 +11,9 @@ use meridian_service::{
 use meridian_types::catalog::Version;
 use meridian_types::{Catalog, CatalogError, ConsistencyLevel, DcId};
 
-use super::{LayoutAdmin, refused};
+use super::LayoutAdmin;
 use crate::cluster::KeyspaceView;
-use crate::env::millis;
+use crate::env::{invalid, millis};
 use crate::load::Budget;
 
 impl LayoutAdmin {
@@ -64,7 +64,7 @@ impl LayoutAdmin {
             Some(_) => format!("to remove `{name}`, connect to a node in another datacenter"),
             None => format!("`{name}` does not exist"),
         };
-        Err(refused("datacenter", why))
+        Err(invalid("datacenter", why))
     }
 
     /// Gives every keyspace a surviving replica, and syncs the survivors: a write that reached only
@@ -125,7 +125,7 @@ impl LayoutAdmin {
                 self.cluster.dc_name_of(node.id),
                 node.name
             );
-            return Err(refused("datacenter", why));
+            return Err(invalid("datacenter", why));
         }
         let mut risks = vec![format!(
             "data stored only in {label} will be lost; keep clients away from the nodes there"
@@ -177,11 +177,11 @@ impl LayoutAdmin {
         };
         if let Some(keyspace) = view.keyspaces().find(holds) {
             let why = format!("`{name}` still has replicas of keyspace `{}`", keyspace.def.name);
-            return Err(refused("datacenter", why));
+            return Err(invalid("datacenter", why));
         }
         match self.layout_of_datacenter(context, dc).await {
             Some(there) if !there.moving.is_empty() => {
-                Err(refused("datacenter", format!("`{name}` is still handing off its data")))
+                Err(invalid("datacenter", format!("`{name}` is still handing off its data")))
             }
             Some(_) => Ok(Vec::new()),
             None => Ok(vec![format!(

@@ -12,6 +12,7 @@ use meridian_wire::records::{from_base64, to_base64};
 
 use super::RepairAdmin;
 use super::replicas::ReplicaVersion;
+use crate::env::invalid;
 
 /// These two bound the response, whatever the row holds.
 const MAX_ENTRIES: usize = 32;
@@ -23,11 +24,10 @@ impl RepairAdmin {
         mut context: CallContext,
         request: InspectKeyRequest,
     ) -> Result<InspectKeyResponse, RequestError> {
-        let invalid = |what, why| RequestError::InvalidArgument { what, why };
         let table = request.table.parse();
-        let table = table.map_err(|why: TableNameError| invalid("table", why.to_string()))?;
+        let table = table.map_err(|why: TableNameError| invalid("table", why))?;
         let key = from_base64(&request.key_base64);
-        let key = key.ok_or_else(|| invalid("key_base64", "invalid base64".to_owned()))?;
+        let key = key.ok_or_else(|| invalid("key_base64", "invalid base64"))?;
         // A silent replica must time out before the whole operation does.
         context.timeout /= 2;
         let (vnode, versions) = self.versions(&context, &table, key).await?;

@@ -13,7 +13,7 @@ use meridian_types::{Epoch, NodeId, ReadClass, RowKey, TableName, VnodeId};
 use meridian_wire::replica::PeerBody;
 
 use super::RepairAdmin;
-use crate::env::millis;
+use crate::env::{invalid, millis};
 
 /// A replica and its row, or the reason why it did not answer.
 pub(super) type ReplicaVersion = (NodeId, Result<RowVersion, String>);
@@ -47,7 +47,7 @@ impl RepairAdmin {
         if table.is_typed() {
             let why = "typed tables are not supported; read the key at ONE from each node instead"
                 .to_owned();
-            return Err(RequestError::InvalidArgument { what: "table", why });
+            return Err(invalid("table", why));
         }
         let row = self.store.row_key(&table.def, key);
         let replicas = table.keyspace.placement.replicas(row.vnode);

@@ -13,7 +13,7 @@ use meridian_types::{KeyspaceId, TableId, TableName, VnodeId};
 
 use super::RepairAdmin;
 use crate::cluster::check_residency;
-use crate::env::millis;
+use crate::env::{invalid, millis};
 use crate::repair::{Compared, Differing, Part};
 
 /// The time limit of one request in milliseconds, so that the client can show progress.
@@ -66,10 +66,7 @@ impl RepairAdmin {
         verify: Verify,
     ) -> Result<Outcome, RequestError> {
         let scope = self.scope_of(&verify)?;
-        let malformed = || RequestError::InvalidArgument {
-            what: "cursor",
-            why: "not a valid verification cursor".to_owned(),
-        };
+        let malformed = || invalid("cursor", "not a valid verification cursor");
         let cursor = verify.cursor.map(|cursor| Cursor::from_bytes(cursor).ok_or_else(malformed));
         let mut cursor = cursor.transpose()?.unwrap_or_default();
         let until = self.env.now().plus(LONGEST_MS.min(millis(context.timeout) / 2));
@@ -93,7 +90,6 @@ impl RepairAdmin {
     }
 
     fn scope_of(&self, verify: &Verify) -> Result<Scope, RequestError> {
-        let invalid = |what, why| RequestError::InvalidArgument { what, why };
         let view = self.cluster.catalog();
         let name = &verify.keyspace;
         let known = view.keyspaces().find(|known| known.def.name == *name);
@@ -103,7 +99,7 @@ impl RepairAdmin {
         let table = verify.table.as_ref().map(|table| {
             let name: TableName = format!("{name}.{table}")
                 .parse()
-                .map_err(|why: meridian_types::TableNameError| invalid("table", why.to_string()))?;
+                .map_err(|why: meridian_types::TableNameError| invalid("table", why))?;
             self.cluster.table(&name).map(|table| table.def.id)
         });
         let count = self.cluster.topology().vnode_count();

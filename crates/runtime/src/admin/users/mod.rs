@@ -21,7 +21,7 @@ use meridian_wire::operations::{
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::env::{Env, Spawner, spawner};
+use crate::env::{Env, Spawner, invalid, spawner};
 use replica::Snapshot;
 pub(crate) use replica::UserReplica;
 
@@ -301,5 +301,5 @@ fn parse_roles(texts: &[String]) -> Result<Vec<Role>, RequestError> {
 }
 
 fn refused(why: impl Display) -> RequestError {
-    RequestError::InvalidArgument { what: "user", why: why.to_string() }
+    invalid("user", why)
 }

@@ -17,7 +17,7 @@ use meridian_wire::operations::{
 use self::advice::{Advice, VnodeHeat};
 use super::HotSpots;
 use crate::cluster::{ClusterView, KeyspaceView};
-use crate::env::{Env, Spawner, spawner};
+use crate::env::{Env, Spawner, invalid, spawner};
 use crate::load::Load;
 use crate::net::{RingLinks, Rpc, operation_failed};
 
@@ -85,7 +85,7 @@ impl VnodeAdmin {
                 "cannot go from {vnodes_before} to {vnodes} vnodes; use a larger power of two, up to {}",
                 VnodeCount::MAX_AFTER_SPLIT
             );
-            return Err(RequestError::InvalidArgument { what: "vnodes", why });
+            return Err(invalid("vnodes", why));
         };
         self.check_cluster()?;
         let recorded = self.off_thread(move |this| {

@@ -17,7 +17,7 @@ use meridian_wire::v1::{AddBoundedRequest, BoundedRefusal, BoundedResponse, GetB
 pub(crate) use self::sharing::Sharing;
 use super::adapter::{transact_data, transaction_of};
 use crate::cluster::{ClusterView, TableRef};
-use crate::env::{Env, millis};
+use crate::env::{Env, invalid, millis};
 use crate::load::Budget;
 use crate::net::operation_failed;
 use crate::read::Scans;
@@ -36,10 +36,6 @@ pub(crate) struct BoundedCounters {
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) path: Arc<RequestPath>,
     pub(crate) scans: Arc<Scans>,
-}
-
-fn invalid(what: &'static str, why: impl ToString) -> RequestError {
-    RequestError::InvalidArgument { what, why: why.to_string() }
 }
 
 impl BoundedCounters {

@@ -16,9 +16,9 @@ use meridian_wire::operations::{
 use meridian_wire::records::{MAX_IMPORTED, Record, Records, to_base64};
 
 use super::nodes::{Gathered, Wanted};
-use super::{Call, Conflicts, decode, decode_cursor, invalid};
+use super::{Call, Conflicts, decode, decode_cursor};
 use crate::backup::same_table;
-use crate::env::millis;
+use crate::env::{invalid, millis};
 use crate::net::operation_failed;
 use crate::read::cursor_of;
 

@@ -12,7 +12,8 @@ use meridian_wire::records::to_base64;
 use prost::Message;
 
 use super::nodes::Wanted;
-use super::{Call, Conflicts, MAX_ROW_NAME_BYTES, decode, decode_cursor, invalid};
+use super::{Call, Conflicts, MAX_ROW_NAME_BYTES, decode, decode_cursor};
+use crate::env::invalid;
 use crate::read::cursor_of;
 
 const DEFAULT_LIMIT: usize = 100;

@@ -17,7 +17,7 @@ use meridian_wire::records::from_base64;
 use super::Items;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::Merger;
-use crate::env::{Env, spawner};
+use crate::env::{Env, invalid, spawner};
 use crate::load::Budget;
 use crate::net::Rpc;
 use crate::read::{Scans, key_and_sort_key, position_of};
@@ -78,10 +78,6 @@ impl Conflicts {
             (Budget::new(context, self.env.now()), policy == ConflictPolicy::Lww);
         Ok(Call { table, level, budget, is_lww })
     }
-}
-
-fn invalid(what: &'static str, why: impl std::fmt::Display) -> RequestError {
-    RequestError::InvalidArgument { what, why: why.to_string() }
 }
 
 /// The position of a cursor. It names a stored row, so no page has returned a longer one.

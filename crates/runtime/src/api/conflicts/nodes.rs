@@ -17,8 +17,8 @@ use meridian_wire::operations::{
 use meridian_wire::records::to_base64;
 
 use super::backup::decode_records;
-use super::{Call, Conflicts, decode, invalid};
-use crate::env::Spawner;
+use super::{Call, Conflicts, decode};
+use crate::env::{Spawner, invalid};
 use crate::net::operation_failed;
 use crate::read::{cursor_of, position_of};
 

@@ -22,9 +22,10 @@ use meridian_wire::v1::{self, item_write};
 
 use super::conflict::{Found, HASH_BYTES, name_of};
 use super::nodes::Wanted;
-use super::{Call, Conflicts, invalid};
+use super::{Call, Conflicts};
 use crate::api::adapter::transact;
 use crate::command::{Action, Command, ValueCommand};
+use crate::env::invalid;
 use crate::net::operation_failed;
 use crate::read::name_sibling;
 use crate::write::{Batch, Origin};

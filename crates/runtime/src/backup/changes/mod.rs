@@ -18,8 +18,8 @@ use prost::Message;
 pub(crate) use self::activity::TableActivity;
 use self::vnode::VnodeChanges;
 use super::export::Exporter;
-use super::invalid;
 use crate::cluster::{ClusterView, TableRef};
+use crate::env::invalid;
 use crate::net::operation_failed;
 use crate::watch::Watches;
 

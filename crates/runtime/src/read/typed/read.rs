@@ -20,6 +20,7 @@ use super::shown::Shown;
 use crate::cluster::TableRef;
 use crate::command::{MAX_ANSWER_BYTES, read_in_order};
 use crate::coordinate::MaybeSession;
+use crate::env::invalid;
 use crate::load::Budget;
 use crate::read::scan::{MAX_EXAMINED, seen_of};
 
@@ -349,11 +350,10 @@ impl KeyReader<'_> {
         match cursor.split_first() {
             Some((0, subkey)) => Ok((None, subkey)),
             Some((number, subkey)) if kind(*number).is_some() => Ok((kind(*number), subkey)),
-            _ => Err(RequestError::InvalidArgument {
-                what: "after",
-                why: "not a valid cursor; use the cursor returned with the previous page"
-                    .to_owned(),
-            }),
+            _ => Err(invalid(
+                "after",
+                "not a valid cursor; use the cursor returned with the previous page",
+            )),
         }
     }
 

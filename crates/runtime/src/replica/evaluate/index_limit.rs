@@ -11,6 +11,7 @@ use meridian_service::RequestError;
 use meridian_store::Store;
 use meridian_types::{TableId, TableName};
 
+use crate::env::invalid;
 use crate::replica::Replica;
 
 const MAX_ENTRY_BYTES: usize = 256 << 20;
@@ -50,6 +51,6 @@ impl<'a> IndexedPuts<'a> {
              was written; send fewer items at a time",
             MAX_ENTRY_BYTES >> 20
         );
-        Err(RequestError::InvalidArgument { what: "writes", why })
+        Err(invalid("writes", why))
     }
 }

@@ -49,7 +49,7 @@ pub(crate) use self::trial::trial_of;
 pub(crate) use self::wanted::{wanted_by, wanted_by_read};
 use super::{EarlierParts, Place, Replica};
 use crate::cluster::TableRef;
-use crate::env::Env;
+use crate::env::{Env, invalid};
 
 /// How often one request prepares a collection before it gives up. Each attempt prepares one.
 const MAX_PREPARATIONS: usize = 64;
@@ -169,8 +169,7 @@ impl Evaluator {
         overtakes: bool,
     ) -> Result<Attempt, RequestError> {
         let Some(first) = transaction.keys.first() else {
-            let why = "a transaction needs at least one key".to_owned();
-            return Err(RequestError::InvalidArgument { what: "keys", why });
+            return Err(invalid("keys", "a transaction needs at least one key"));
         };
         let (level, now) = (transaction.consistency, self.env.wall());
         self.with_snapshot(table, (vnode, level), epoch, now, |snapshot| {

@@ -13,6 +13,7 @@ use meridian_types::{ConflictPolicy, Epoch, Hlc, KeptAs};
 
 use super::{Attempt, Evaluated, Evaluator, Uncommitted, retry, unstored};
 use crate::cluster::TableRef;
+use crate::env::invalid;
 use crate::replica::Siblings;
 
 /// A staged put adds a sibling only to a row below this count and size. Staging cannot fold or
@@ -30,8 +31,7 @@ impl Evaluator {
         lane: u64,
     ) -> Result<Attempt, RequestError> {
         let Some(first) = transaction.keys.first() else {
-            let why = "a transaction needs at least one key".to_owned();
-            return Err(RequestError::InvalidArgument { what: "keys", why });
+            return Err(invalid("keys", "a transaction needs at least one key"));
         };
         if !table.is_typed() {
             return self.stage_row(table, first, transaction, staged).map(Attempt::Done);

@@ -29,7 +29,7 @@ use super::starts::Starts;
 use crate::cluster::{ClusterView, TableRef};
 use crate::command::Resolver;
 use crate::coordinate::Merger;
-use crate::env::{Env, Spawner, spawner};
+use crate::env::{Env, Spawner, invalid, spawner};
 use crate::net::{Caller, Rpc, operation_failed};
 use crate::read::RowReader;
 use crate::replica::{Evaluator, Replica, is_lattice};
@@ -280,7 +280,7 @@ impl WatchSource {
             return Ok(());
         }
         let why = format!("{} has no merge function that is a lattice", table.def.name);
-        Err(RequestError::InvalidArgument { what: "deltas", why })
+        Err(invalid("deltas", why))
     }
 
     /// Refuses to merge differently than the watcher expects, because no later event would correct
