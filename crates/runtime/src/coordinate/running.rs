@@ -37,7 +37,7 @@ impl<M, A> Running<M, A> {
         }
     }
 
-    /// Sends the result to the waiting client, or stores it for a later [`Self::take_answer`].
+    /// Sends the result to the waiting client, or stores it for a later [`Self::wait`].
     pub(crate) fn reply(&mut self, answer: A) {
         self.answered = true;
         match self.reply.take() {
@@ -51,14 +51,9 @@ impl<M, A> Running<M, A> {
         self.answered
     }
 
-    /// The result, if it came before the client started to wait.
-    pub(crate) fn take_answer(&mut self) -> Option<A> {
-        self.answer.take()
-    }
-
     /// Returns the result, or a receiver for it.
     pub(crate) fn wait(&mut self) -> Waiting<A> {
-        if let Some(answer) = self.take_answer() {
+        if let Some(answer) = self.answer.take() {
             return Waiting::Answered(answer);
         }
         let (sender, receiver) = oneshot::channel();

@@ -14,7 +14,7 @@ use meridian_command::{Program, Transaction, items};
 use meridian_crdt::typed::items::split_name;
 use meridian_service::{RequestError, Results, Transacting};
 use meridian_store::IndexRange;
-use meridian_types::{ConsistencyLevel, Millis, VnodeId};
+use meridian_types::{Millis, VnodeId};
 use meridian_wire::client::DataOperation;
 use meridian_wire::v1::index_cursor::Sweep;
 use meridian_wire::v1::{IndexMatch, QueryIndexResponse, ReadItemsRequest};
@@ -44,30 +44,14 @@ type ReadItems<'a> = &'a (dyn Fn((VnodeId, Transaction)) -> Transacting<'a, Repl
 
 /// An [`IndexQuery`] that fits the definition of its index.
 struct Query<'a> {
+    scans: &'a Scans,
+    budget: &'a Budget,
+    table: &'a TableRef,
+    session: MaybeSession<'a>,
     read_items: ReadItems<'a>,
+    request: &'a IndexQuery,
     range: IndexRange,
     cursor: QueryCursor,
-    limit: usize,
-    level: ConsistencyLevel,
-    with_context: bool,
-}
-
-impl<'a> Query<'a> {
-    fn new(
-        (request, read_items): (&IndexQuery, ReadItems<'a>),
-        field: &str,
-    ) -> Result<Self, RequestError> {
-        let IndexQuery { bounds: (ref lower, ref upper), limit, level, with_context, .. } =
-            *request;
-        let range = IndexRange::new(field, lower, upper).map_err(|why| invalid("bounds", why))?;
-        let cursor = match &request.cursor {
-            None => QueryCursor::default(),
-            Some(bytes) => QueryCursor::decode(bytes, &range).ok_or_else(|| {
-                invalid("cursor", "use that of the previous page of the same query")
-            })?,
-        };
-        Ok(Self { read_items, range, cursor, limit, level, with_context })
-    }
 }
 
 /// A matching key, with the lowest and the highest entry of its values.
@@ -80,44 +64,52 @@ struct Hit {
 type Validated = Result<Option<Hit>, RequestError>;
 
 impl Scans {
-    pub(crate) async fn query(
-        &self,
-        budget: &Budget,
-        table: &Arc<TableRef>,
-        request: (&IndexQuery, ReadItems<'_>),
-        session: MaybeSession<'_>,
+    pub(crate) async fn query<'a>(
+        &'a self,
+        budget: &'a Budget,
+        table: &'a TableRef,
+        (request, read_items): (&'a IndexQuery, ReadItems<'a>),
+        session: MaybeSession<'a>,
     ) -> Result<QueryIndexResponse, RequestError> {
-        let field = table.indexed_field(&request.0.index)?;
-        let page =
-            self.matches(budget, (table, field), &Query::new(request, field)?, session).await?;
+        let field = table.indexed_field(&request.index)?;
+        let (lower, upper) = &request.bounds;
+        let range = IndexRange::new(field, lower, upper).map_err(|why| invalid("bounds", why))?;
+        let cursor = match &request.cursor {
+            None => QueryCursor::default(),
+            Some(bytes) => QueryCursor::decode(bytes, &range).ok_or_else(|| {
+                invalid("cursor", "use that of the previous page of the same query")
+            })?,
+        };
+        let query =
+            Query { scans: self, budget, table, session, read_items, request, range, cursor };
+        let page = query.matches(field).await?;
         // The writes that made other keys stop matching are in no entry.
         if let Some(session) = session {
-            session.note_keyspace(&table.keyspace, request.0.level);
+            session.note_keyspace(&table.keyspace, request.level);
         }
         Ok(page)
     }
+}
 
-    async fn matches(
-        &self,
-        budget: &Budget,
-        index @ (table, _): (&TableRef, &str),
-        query: &Query<'_>,
-        session: MaybeSession<'_>,
-    ) -> Result<QueryIndexResponse, RequestError> {
-        let pause_at = budget.half(self.env.now()).deadline();
+impl Query<'_> {
+    async fn matches(&self, field: &str) -> Result<QueryIndexResponse, RequestError> {
+        let Self { budget, table, session, .. } = *self;
+        let IndexQuery { limit: most, level, .. } = *self.request;
+        let pause_at = budget.half(self.scans.env.now()).deadline();
         let (mut hits, mut keys) = (Vec::<Hit>::new(), BTreeSet::new());
-        let (mut after, mut sweep) = (query.cursor.after.clone(), query.cursor.sweep.clone());
+        let (mut after, mut sweep) = (self.cursor.after.clone(), self.cursor.sweep.clone());
         let mut room = MAX_ANSWER_BYTES;
-        for round in (0..MAX_ROUNDS).take_while(|it| *it == 0 || self.env.now() <= pause_at) {
-            let mut range = query.range.entries();
+        for round in (0..MAX_ROUNDS).take_while(|it| *it == 0 || self.scans.env.now() <= pause_at) {
+            let mut range = self.range.entries();
             range.start = range.start.max([&after[..], &[0]].concat().into());
-            let limit = if round == 0 { query.limit } else { query.limit.max(REFILL) };
+            let limit = if round == 0 { most } else { most.max(REFILL) };
             let swept = sweep.take().unwrap_or_default();
-            let (reads, wanted) = (&self.read_coordinator, (range.clone(), limit, swept.from));
+            let (reads, wanted) =
+                (&self.scans.read_coordinator, (range.clone(), limit, swept.from));
             let mut candidates =
-                reads.index_candidates(budget, index, wanted, query.level, session).await?;
+                reads.index_candidates(budget, (table, field), wanted, level, session).await?;
             let diverged = (std::mem::take(&mut candidates.diverged), pause_at);
-            let (mut positions, next) = self.sweep(budget, table, query, diverged, session).await?;
+            let (mut positions, next) = self.sweep(diverged).await?;
             positions.retain(|entry| range.contains(entry));
             positions.extend(swept.entries);
             candidates.add(positions, swept.last, limit);
@@ -134,8 +126,7 @@ impl Scans {
                     new_keys.push(key);
                 }
             }
-            let reads =
-                new_keys.into_iter().map(|key| self.validate(budget, table, query, key, session));
+            let reads = new_keys.into_iter().map(|key| self.validate(key));
             let results = read_in_order(reads, room, size).await;
             let is_full = results.len() < entries.len();
             let last =
@@ -144,29 +135,25 @@ impl Scans {
                 room = room.saturating_sub(size(&result));
                 hits.extend(result?);
             }
-            let Some(last) = last else { return Ok(page_of(query, hits, None, None)) };
+            let Some(last) = last else { return Ok(page_of(self, hits, None, None)) };
             after = last;
-            let has_enough = hits.iter().filter(|it| it.position <= after).count() >= query.limit;
+            let has_enough = hits.iter().filter(|it| it.position <= after).count() >= most;
             if has_enough || is_full || room < MAX_ANSWER_BYTES / 2 {
                 break;
             }
         }
-        Ok(page_of(query, hits, Some(after), sweep))
+        Ok(page_of(self, hits, Some(after), sweep))
     }
 
     /// Reads keys that may have no entry. Returns the positions of those that match, and where the
     /// sweep continues.
     async fn sweep(
         &self,
-        budget: &Budget,
-        table: &TableRef,
-        query: &Query<'_>,
         (diverged, pause_at): (DivergedKeys, Millis),
-        session: MaybeSession<'_>,
     ) -> Result<(Vec<Bytes>, Option<Bytes>), RequestError> {
         let reads = diverged.keys().into_iter().enumerate().map_while(|(count, key)| {
-            (count < MIN_SWEPT || self.env.now() <= pause_at).then_some(async move {
-                let hit = self.validate(budget, table, query, key, session).await;
+            (count < MIN_SWEPT || self.scans.env.now() <= pause_at).then_some(async move {
+                let hit = self.validate(key).await;
                 hit.map(|hit| hit.map(|hit| hit.position))
             })
         });
@@ -176,75 +163,62 @@ impl Scans {
     }
 
     /// Reads a candidate as a get does, but never from the L2 cache.
-    async fn validate(
-        &self,
-        budget: &Budget,
-        table: &TableRef,
-        query: &Query<'_>,
-        key: Bytes,
-        session: MaybeSession<'_>,
-    ) -> Validated {
-        if query.cursor.has_returned(&key) {
+    async fn validate(&self, key: Bytes) -> Validated {
+        if self.cursor.has_returned(&key) {
             return Ok(None);
         }
         account::charge_examined(1);
-        let found = match table.item_policy {
-            Some(_) => Box::pin(self.read_item(table, query, &key)).await?,
-            None => self.read_key(budget, table, query, key.clone(), session).await?,
+        let found = match self.table.item_policy {
+            Some(_) => Box::pin(self.read_item(&key)).await?,
+            None => self.read_key(key.clone()).await?,
         };
         let entries =
-            found.values.iter().filter_map(|it| query.range.matching_entry(&key, &it.value));
-        let mut entries = BTreeSet::from_iter(entries.filter(|it| *it > query.cursor.after));
+            found.values.iter().filter_map(|it| self.range.matching_entry(&key, &it.value));
+        let mut entries = BTreeSet::from_iter(entries.filter(|it| *it > self.cursor.after));
         let bounds = entries.first().cloned().zip(entries.pop_last());
         Ok(bounds.map(|(position, highest)| Hit { position, highest, found }))
     }
 
-    async fn read_item(
-        &self,
-        table: &TableRef,
-        query: &Query<'_>,
-        name: &Bytes,
-    ) -> Result<IndexMatch, RequestError> {
+    async fn read_item(&self, name: &Bytes) -> Result<IndexMatch, RequestError> {
         let mut found = IndexMatch::default();
         let Some((key, sort_key)) = split_name(name) else { return Ok(found) };
         let read = items::Read {
-            with_context: query.with_context,
+            with_context: self.request.with_context,
             ..items::Read::one(key.clone(), sort_key)
         };
         let program = Program::ReadItems(Arc::new(read));
-        let mut read =
-            Transaction::new(table.def.name.clone(), vec![key.clone()], program, query.level);
+        let mut read = Transaction::new(
+            self.table.def.name.clone(),
+            vec![key.clone()],
+            program,
+            self.request.level,
+        );
         read.read_only = true;
-        let reply = (query.read_items)((self.store.vnode_of(&key), read)).await?.into_program()?;
+        let reply =
+            (self.read_items)((self.scans.store.vnode_of(&key), read)).await?.into_program()?;
         let Some(Results::Replies(page)) = reply.results else { return Err(unexpected_reply()) };
         if let Some(mut item) = ReadItemsRequest::decode_response(page)?.items.pop() {
-            self.row_reader.merge_item(table, (&key, &mut item), true).await?;
+            self.scans.row_reader.merge_item(self.table, (&key, &mut item), true).await?;
             (found.key, found.sort_key, found.version) = (key, Some(item.sort_key), item.version);
             (found.values, found.context) = (item.values, item.context);
         }
         Ok(found)
     }
 
-    async fn read_key(
-        &self,
-        budget: &Budget,
-        table: &TableRef,
-        query: &Query<'_>,
-        key: Bytes,
-        session: MaybeSession<'_>,
-    ) -> Result<IndexMatch, RequestError> {
-        let (call, &Query { level, with_context, .. }) = (budget.left(self.env.now()), query);
-        let done =
-            self.row_reader.read(&call, table, key.clone(), level, with_context, session).await?;
-        let values = match self.row_reader.shown_values(table, &key, &done.row).await {
+    async fn read_key(&self, key: Bytes) -> Result<IndexMatch, RequestError> {
+        let Self { scans: Scans { env, row_reader, resolver, .. }, table, session, .. } = *self;
+        let IndexQuery { level, with_context, .. } = *self.request;
+        let call = self.budget.left(env.now());
+        let done = row_reader.read(&call, table, key.clone(), level, with_context, session).await?;
+        let values = match row_reader.shown_values(table, &key, &done.row).await {
             // As in a scan, one key must not block all later pages.
-            Err(RequestError::NotMerged { .. }) => self.resolver.visible_values(&done.row),
+            Err(RequestError::NotMerged { .. }) => resolver.visible_values(&done.row),
             shown => shown?,
         };
         let seen = done.reader.filter(|_| with_context);
         let seen = seen.map(|seen| confirmed_context(table, level, &done.row, seen));
         let mut found = IndexMatch::default();
-        found.context = seen.map(|seen| self.resolver.seal(table, &key, &seen));
+        found.context = seen.map(|seen| resolver.seal(table, &key, &seen));
         (found.key, found.values) = (key, values.into_iter().map(Into::into).collect());
         Ok(found)
     }
@@ -259,7 +233,7 @@ fn page_of(
     sweep: Option<Sweep>,
 ) -> QueryIndexResponse {
     hits.sort_unstable_by(|a, b| a.position.cmp(&b.position));
-    if let Some([cut, _, ..]) = hits.get(query.limit - 1..) {
+    if let Some([cut, _, ..]) = hits.get(query.request.limit - 1..) {
         last = last.into_iter().chain([cut.position.clone()]).min();
     }
     let mut page = QueryIndexResponse::default();

@@ -28,48 +28,24 @@ use crate::load::Budget;
 pub(super) const MAX_EXAMINED: usize = 20_000;
 
 /// A scan under way.
-pub(crate) struct Progress<'a> {
-    pub(crate) session: MaybeSession<'a>,
-    pub(crate) rows: Vec<ScanRow>,
+pub(super) struct Progress<'a> {
+    pub(super) scans: &'a Scans,
+    pub(super) budget: &'a Budget,
+    pub(super) table: &'a Arc<TableRef>,
+    pub(super) scan: &'a Scan,
+    /// The prefix of the rows' names.
+    pub(super) prefix: Bytes,
+    pub(super) session: MaybeSession<'a>,
+    pub(super) rows: Vec<ScanRow>,
     /// The size of the rows so far.
-    pub(crate) bytes: usize,
-    pub(super) examined: usize,
-    pub(crate) at: At,
+    pub(super) bytes: usize,
+    examined: usize,
+    /// Rows after this position are next; `None` at the end of the ring.
+    pub(super) at: Option<RingPosition>,
     /// A page visits one segment after another, which can take longer than any timeout in a large
     /// ring. It starts no segment after this time.
     pause_at: Millis,
     has_advanced: bool,
-}
-
-impl Progress<'_> {
-    /// Whether the page must end here, with a cursor.
-    pub(super) fn must_pause(&self, limit: usize, now: Millis) -> bool {
-        self.rows.len() >= limit
-            || self.bytes >= MAX_ANSWER_BYTES
-            || self.examined >= MAX_EXAMINED
-            || now > self.pause_at
-    }
-}
-
-/// The position of a scan.
-pub(crate) enum At {
-    /// Rows after this position are next.
-    After(RingPosition),
-    End,
-}
-
-impl Progress<'_> {
-    /// Skips the remaining rows of a typed key.
-    pub(super) fn go_behind(&mut self, token: u64, key: &[u8]) {
-        let mut end = RowName::join(key, b"").to_vec();
-        // The terminator ends in 0x01, and no row of the key sorts after that.
-        end.pop();
-        end.push(0x02);
-        let end = RingPosition { token, key: end.into() };
-        if matches!(&self.at, At::After(at) if *at < end) {
-            self.at = At::After(end);
-        }
-    }
 }
 
 /// Serves table scans.
@@ -83,73 +59,95 @@ pub(crate) struct Scans {
 }
 
 impl Scans {
-    pub(crate) fn begin<'a>(
-        &self,
-        budget: &Budget,
-        start: RingPosition,
-        session: MaybeSession<'a>,
-    ) -> Progress<'a> {
-        let context = budget.left(self.env.now());
-        let (at, pause_at) = (At::After(start), self.env.now().plus(millis(context.timeout) / 2));
-        Progress {
-            session,
-            rows: Vec::new(),
-            bytes: 0,
-            examined: 0,
-            at,
-            pause_at,
-            has_advanced: false,
-        }
-    }
-
     pub(crate) async fn scan(
-        self: &Arc<Self>,
+        &self,
         budget: &Budget,
         table: &Arc<TableRef>,
         scan: &Scan,
         session: MaybeSession<'_>,
     ) -> Result<ScanOutcome, RequestError> {
         let start = scan.cursor.as_ref().map_or(Ok(RingPosition::default()), position_of)?;
-        let mut progress = self.begin(budget, start, session);
+        let mut progress = Progress::new(self, budget, (table, scan), start, session);
         if table.item_policy.is_some() {
-            return Box::pin(self.scan_partitions(budget, table, scan, progress)).await;
-        }
-        if table.is_typed() {
-            return Box::pin(self.scan_keys(budget, table, scan, progress)).await;
-        }
-        while let At::After(after) = &progress.at {
-            if progress.must_pause(scan.limit, self.env.now()) {
-                break;
+            Box::pin(progress.scan_partitions()).await?;
+        } else if table.is_typed() {
+            Box::pin(progress.scan_keys()).await?;
+        } else {
+            while let Some(after) = progress.next_start() {
+                let items = progress.next_items(after, scan.limit - progress.rows.len()).await?;
+                progress.take_rows(items).await?;
             }
-            let wanted = scan.limit - progress.rows.len();
-            let after = after.clone();
-            let left = budget.left(self.env.now());
-            let items = self.next_items(&left, table, scan, after, wanted, &mut progress).await?;
-            let left = budget.left(self.env.now());
-            self.take_rows(&left, table, scan, items, &mut progress).await?;
         }
-        let next = match progress.at {
-            At::End => None,
-            At::After(position) => Some(cursor_of(&position)),
-        };
-        Ok(ScanOutcome { rows: progress.rows, next })
+        Ok(ScanOutcome { next: progress.at.as_ref().map(cursor_of), rows: progress.rows })
+    }
+}
+
+impl<'a> Progress<'a> {
+    pub(super) fn new(
+        scans: &'a Scans,
+        budget: &'a Budget,
+        (table, scan): (&'a Arc<TableRef>, &'a Scan),
+        start: RingPosition,
+        session: MaybeSession<'a>,
+    ) -> Self {
+        let context = budget.left(scans.env.now());
+        Self {
+            scans,
+            budget,
+            table,
+            scan,
+            prefix: scan.prefix.clone(),
+            session,
+            rows: Vec::new(),
+            bytes: 0,
+            examined: 0,
+            at: Some(start),
+            pause_at: scans.env.now().plus(millis(context.timeout) / 2),
+            has_advanced: false,
+        }
+    }
+
+    /// Whether the page must end here, with a cursor.
+    pub(super) fn must_pause(&self) -> bool {
+        self.rows.len() >= self.scan.limit
+            || self.bytes >= MAX_ANSWER_BYTES
+            || self.examined >= MAX_EXAMINED
+            || self.scans.env.now() > self.pause_at
+    }
+
+    /// Where the page continues, unless it has ended.
+    pub(super) fn next_start(&self) -> Option<RingPosition> {
+        self.at.as_ref().filter(|_| !self.must_pause()).cloned()
+    }
+
+    pub(super) fn left(&self) -> CallContext {
+        self.budget.left(self.scans.env.now())
+    }
+
+    /// Skips the remaining rows of a typed key.
+    pub(super) fn go_behind(&mut self, token: u64, key: &[u8]) {
+        let mut end = RowName::join(key, b"").to_vec();
+        // The terminator ends in 0x01, and no row of the key sorts after that.
+        end.pop();
+        end.push(0x02);
+        let end = RingPosition { token, key: end.into() };
+        if matches!(&self.at, Some(at) if *at < end) {
+            self.at = Some(end);
+        }
     }
 
     /// One page of the segment after `after`, and the position that it reached.
     pub(super) async fn next_items(
-        self: &Arc<Self>,
-        context: &CallContext,
-        table: &TableRef,
-        scan: &Scan,
+        &mut self,
         after: RingPosition,
         wanted: usize,
-        progress: &mut Progress<'_>,
     ) -> Result<Vec<PageItem>, RequestError> {
+        let (context, table) = (self.left(), self.table);
         let Some(segment) = table.keyspace.segments().at(after.token) else {
-            progress.at = At::End;
+            self.at = None;
             return Ok(Vec::new());
         };
-        let (seen, level) = seen_of(table, segment, scan.consistency, &after, progress.session);
+        let (seen, level) = seen_of(table, segment, self.scan.consistency, &after, self.session);
         let request = PageRequest {
             keyspace: table.keyspace.def.id,
             table: table.def.id,
@@ -157,54 +155,49 @@ impl Scans {
             until: segment.last,
             // One more than wanted shows where the next page starts.
             limit: wanted + 1,
-            prefix: scan.prefix.clone(),
+            prefix: self.prefix.clone(),
             kind: ReadKind::Data,
-            in_session: progress.session.is_some(),
+            in_session: self.session.is_some(),
             seen,
             class: ReadClass::of(level),
             epoch: Epoch(0),
         };
-        let page = self.read_coordinator.page_of(context, table, segment, request, level).await;
+        let page =
+            self.scans.read_coordinator.page_of(&context, table, segment, request, level).await;
         // While many vnodes move, a retry from the start would always meet one of them.
-        if progress.has_advanced && matches!(page, Err(RequestError::OwnersChanged { .. })) {
-            progress.pause_at = Millis(0);
+        if self.has_advanced && matches!(page, Err(RequestError::OwnersChanged { .. })) {
+            self.pause_at = Millis(0);
             return Ok(Vec::new());
         }
         let mut page = page?;
-        progress.has_advanced = true;
-        progress.examined += page.items.len();
+        self.has_advanced = true;
+        self.examined += page.items.len();
         account::charge_examined(page.items.len().min(wanted) + page.skipped as usize);
         let surplus = page.items.split_off(page.items.len().min(wanted));
         let last = page.items.last().map(|item| item.position().clone());
-        progress.at = match (surplus.first(), last, page.next) {
-            (Some(next), last, _) => At::After(before(next.position(), last.as_ref())),
-            (None, _, Some(next)) => At::After(next),
-            (None, _, None) => match segment.last.checked_add(1) {
-                Some(token) => At::After(RingPosition { token, key: Bytes::new() }),
-                None => At::End,
-            },
+        self.at = match (surplus.first(), last, page.next) {
+            (Some(next), last, _) => Some(before(next.position(), last.as_ref())),
+            (None, _, Some(next)) => Some(next),
+            (None, _, None) => {
+                segment.last.checked_add(1).map(|token| RingPosition { token, key: Bytes::new() })
+            }
         };
         Ok(page.items)
     }
 
     /// Adds rows to the page; one that is full ends before the first that does not fit.
-    async fn take_rows(
-        self: &Arc<Self>,
-        context: &CallContext,
-        table: &TableRef,
-        scan: &Scan,
-        items: Vec<PageItem>,
-        progress: &mut Progress<'_>,
-    ) -> Result<(), RequestError> {
-        let session = progress.session;
+    async fn take_rows(&mut self, items: Vec<PageItem>) -> Result<(), RequestError> {
+        let (context, this) = (&self.left(), &*self);
         let positions: Vec<_> = items.iter().map(|item| item.position().clone()).collect();
         let row = |item: PageItem| async move {
-            let (key, row) = self.row_of(context, table, scan, item, session).await?;
-            let mut values = self.resolver.visible_values(&row);
+            let (key, row) = this.row_of(context, item).await?;
+            let mut values = this.scans.resolver.visible_values(&row);
             let is_shown = !values.is_empty();
-            if !scan.with_values {
+            if !this.scan.with_values {
                 values.clear();
-            } else if let Ok(merged) = self.row_reader.shown_values(table, &key, &row).await {
+            } else if let Ok(merged) =
+                this.scans.row_reader.shown_values(this.table, &key, &row).await
+            {
                 // If the merge fails the siblings are returned, because an error would end the
                 // scan.
                 values = merged;
@@ -215,42 +208,40 @@ impl Scans {
             Ok(Some(row)) => row.bytes(),
             Ok(None) | Err(_) => 0,
         };
-        let room = MAX_ANSWER_BYTES.saturating_sub(progress.bytes);
+        let room = MAX_ANSWER_BYTES.saturating_sub(self.bytes);
         let read = read_in_order(items.into_iter().map(row), room, size).await;
         if let Some(next) = positions.get(read.len()) {
             let last = read.len().checked_sub(1).and_then(|last| positions.get(last));
-            progress.at = At::After(before(next, last));
+            self.at = Some(before(next, last));
         }
         for row in read {
             if let Some(row) = row? {
-                progress.bytes += row.bytes();
-                progress.rows.push(row);
+                self.bytes += row.bytes();
+                self.rows.push(row);
             }
         }
         Ok(())
     }
 
     /// The name and the row of an item, which is read again if the replicas differ.
-    pub(crate) async fn row_of(
+    pub(super) async fn row_of(
         &self,
         context: &CallContext,
-        table: &TableRef,
-        scan: &Scan,
         item: PageItem,
-        session: MaybeSession<'_>,
     ) -> Result<(Bytes, Row), RequestError> {
-        let level = scan.consistency;
+        let (table, level, session) = (self.table, self.scan.consistency, self.session);
         match item {
             PageItem::Agreed(RingPosition { key, .. }, row) => {
                 if let Some(session) = session {
-                    let vnode = self.store.row_key(&table.def, key.clone()).vnode;
+                    let vnode = self.scans.store.row_key(&table.def, key.clone()).vnode;
                     let dots = row.entries().iter().map(|entry| entry.dot);
                     session.note(table.keyspace.def.id, vnode, dots, None, level);
                 }
                 Ok((key, row))
             }
             PageItem::Differs(RingPosition { key, .. }) => {
-                let read = self.row_reader.read(context, table, key.clone(), level, false, session);
+                let read =
+                    self.scans.row_reader.read(context, table, key.clone(), level, false, session);
                 Ok((key, read.await?.row))
             }
         }

@@ -11,7 +11,7 @@ use meridian_evaluator::distinct_entries;
 use meridian_service::{CallContext, RequestError, Scan};
 use meridian_types::{ConsistencyLevel, RingPosition, RowName};
 
-use super::scan::{At, Scans};
+use super::scan::{Progress, Scans};
 use crate::cluster::TableRef;
 use crate::command::confirmed_context;
 use crate::load::Budget;
@@ -32,19 +32,18 @@ impl Scans {
     /// One page of the rows that may have siblings, and where the next starts. A row on which the
     /// replicas differ comes without its contents. The scan's prefix is one of row names.
     pub(crate) async fn rows_with_siblings(
-        self: &Arc<Self>,
+        &self,
         budget: &Budget,
-        (table, scan): (&TableRef, &Scan),
+        (table, scan): (&Arc<TableRef>, &Scan),
         after: RingPosition,
     ) -> Result<(Vec<(RingPosition, Option<Row>)>, Option<RingPosition>), RequestError> {
-        let (mut progress, call) =
-            (self.begin(budget, after.clone(), None), budget.left(self.env.now()));
-        let items = self.next_items(&call, table, scan, after, scan.limit, &mut progress).await?;
+        let mut progress = Progress::new(self, budget, (table, scan), after.clone(), None);
+        let items = progress.next_items(after, scan.limit).await?;
         let rows = items.into_iter().filter_map(|item| match item {
             PageItem::Agreed(at, row) => (row.entries().len() > 1).then_some((at, Some(row))),
             PageItem::Differs(at) => Some((at, None)),
         });
-        Ok((rows.collect(), if let At::After(next) = progress.at { Some(next) } else { None }))
+        Ok((rows.collect(), progress.at))
     }
 
     /// Reads a row, with the sealed context of a write that replaces its values.

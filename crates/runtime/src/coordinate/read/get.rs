@@ -56,17 +56,12 @@ struct GetExchange {
 impl Exchange for GetExchange {
     fn replied(&mut self, _rpc: &Rpc, call: Call, from: NodeId, reply: ReplicaReply) {
         for event in get_events(from, reply) {
-            self.coordinator.step_get_locked(call, &mut self.get, &self.target, event);
+            self.step(call, event);
         }
     }
 
     fn node_down(&mut self, _rpc: &Rpc, call: Call, node: NodeId) {
-        self.coordinator.step_get_locked(
-            call,
-            &mut self.get,
-            &self.target,
-            GetEvent::NodeDown { node },
-        );
+        self.step(call, GetEvent::NodeDown { node });
     }
 
     fn awaited(&mut self) -> Option<&mut Awaited> {
@@ -75,7 +70,27 @@ impl Exchange for GetExchange {
 
     fn time_passed(&mut self, _rpc: &Rpc, call: Call) {
         self.get.scheduled = None;
-        self.coordinator.step_get_locked(call, &mut self.get, &self.target, GetEvent::TimePassed);
+        self.step(call, GetEvent::TimePassed);
+    }
+}
+
+impl GetExchange {
+    fn step(&mut self, call: Call, event: GetEvent) {
+        let (reads, machine) = (&self.coordinator, &mut self.get.machine);
+        let now = reads.env.now();
+        if machine.hedge_is_due(now) && !reads.may_hedge(machine.awaited(), now) {
+            machine.postpone_hedge(reads.next_hedge(now));
+        }
+        let mut actions = GetActions::new();
+        machine.step(event, now, &mut actions);
+        self.advance(call, actions, now);
+    }
+
+    fn advance(&mut self, call: Call, actions: GetActions, now: Millis) {
+        let (reads, target) = (&self.coordinator, &self.target);
+        Performer { reads, call, get: &mut self.get, target }.perform(actions, now);
+        let Running { machine, scheduled, .. } = &mut self.get;
+        reads.rpc.after_step(call, machine.is_done(), machine.next_wakeup(), scheduled);
     }
 }
 
@@ -152,17 +167,13 @@ impl ReadCoordinator {
         let number = self.rpc.call_on(target.row.vnode);
         let actions = self.read_here(&mut get, &target, actions, now);
         if get.machine.is_done() {
-            self.perform_get(number, &mut get, &target, actions, now);
+            Performer { reads: self, call: number, get: &mut get, target: &target }
+                .perform(actions, now);
             return Ok(get.wait());
         }
         let waiting = get.wait();
         let exchange = GetExchange { coordinator: Arc::clone(self), get, target };
-        let exchange = self.rpc.register(number, exchange, bytes);
-        {
-            let GetExchange { get, target, .. } = &mut *exchange.lock();
-            self.perform_get(number, get, target, actions, now);
-            self.get_stepped(number, get);
-        }
+        self.rpc.register(number, exchange, bytes).lock().advance(number, actions, now);
         Ok(waiting)
     }
 
@@ -233,12 +244,9 @@ impl ReadCoordinator {
     /// The local read, and the commit that must settle before it counts.
     fn read_store(&self, target: &ReadRow, kind: ReadKind) -> (GetEvent, Option<Commit>) {
         let from = self.env.id();
-        let Reading { version, unsettled } = match self.replica.read_as(
-            &target.row,
-            target.class,
-            target.epoch,
-            target.seen.is_some(),
-        ) {
+        let read =
+            self.replica.read_as(&target.row, target.class, target.epoch, target.seen.is_some());
+        let Reading { version, unsettled } = match read {
             Ok(reading) => reading,
             Err(refusal) => return (GetEvent::ReadRefused { from, refusal }, None),
         };
@@ -265,68 +273,46 @@ impl ReadCoordinator {
     }
 
     /// Steps a waiting get. Events for finished gets are ignored.
-    fn step_get(self: &Arc<Self>, call: Call, event: GetEvent) {
-        self.rpc.with_exchange(call, |GetExchange { get, target, .. }| {
-            self.step_get_locked(call, get, target, event);
-        });
+    fn step_get(&self, call: Call, event: GetEvent) {
+        self.rpc.with_exchange(call, |it: &mut GetExchange| it.step(call, event));
     }
+}
 
-    fn step_get_locked(
-        self: &Arc<Self>,
-        call: Call,
-        get: &mut RunningGet,
-        row: &ReadRow,
-        event: GetEvent,
-    ) {
-        let now = self.env.now();
-        if get.machine.hedge_is_due(now) && !self.may_hedge(get.machine.awaited(), now) {
-            get.machine.postpone_hedge(self.next_hedge(now));
-        }
-        let mut actions = GetActions::new();
-        get.machine.step(event, now, &mut actions);
-        self.perform_get(call, get, row, actions, now);
-        self.get_stepped(call, get);
-    }
+/// Performs the actions of a get, which need not be registered if it has ended on this node.
+struct Performer<'a> {
+    reads: &'a Arc<ReadCoordinator>,
+    call: Call,
+    get: &'a mut RunningGet,
+    target: &'a ReadRow,
+}
 
-    fn get_stepped(&self, call: Call, get: &mut RunningGet) {
-        let (done, wakeup) = (get.machine.is_done(), get.machine.next_wakeup());
-        self.rpc.after_step(call, done, wakeup, &mut get.scheduled);
-    }
-
-    fn perform_get(
-        self: &Arc<Self>,
-        call: Call,
-        get: &mut RunningGet,
-        target: &ReadRow,
-        mut actions: GetActions,
-        now: Millis,
-    ) {
+impl Performer<'_> {
+    fn perform(&mut self, mut actions: GetActions, now: Millis) {
+        let (reads, row) = (self.reads, &self.target.row);
         while !actions.is_empty() {
             let mut next = GetActions::new();
             for action in actions {
                 let event = match action {
-                    GetAction::Read { from, kind, covering } => {
-                        self.read(call, get, target, from, kind, covering)
-                    }
+                    GetAction::Read { from, kind, covering } => self.read(from, kind, covering),
                     GetAction::Repair { to, version, coverage } => {
-                        self.repair(call, get, target, to, version, coverage)
+                        self.repair(to, version, coverage)
                     }
                     GetAction::Reply(result) => {
-                        let answer = self.get_answer(&target.row, result);
-                        get.reply(answer);
+                        let answer = self.answer(result);
+                        self.get.reply(answer);
                         None
                     }
                     GetAction::Done => {
                         // A verification logs the keys that differ.
-                        if get.machine.suspects_loss() && self.cluster.may_keep(target.row.keyspace)
+                        if self.get.machine.suspects_loss() && reads.cluster.may_keep(row.keyspace)
                         {
-                            self.store.suspect_loss(&target.row);
+                            reads.store.suspect_loss(row);
                         }
                         None
                     }
                 };
                 if let Some(event) = event {
-                    get.machine.step(event, now, &mut next);
+                    self.get.machine.step(event, now, &mut next);
                 }
             }
             actions = next;
@@ -334,105 +320,83 @@ impl ReadCoordinator {
     }
 
     /// Reads locally or asks another replica. An immediate result is returned as an event.
-    fn read(
-        self: &Arc<Self>,
-        call: Call,
-        get: &mut RunningGet,
-        target: &ReadRow,
-        from: NodeId,
-        kind: ReadKind,
-        covering: bool,
-    ) -> Option<GetEvent> {
-        if from == self.env.id() {
-            let read = || at_once(|| self.read_store(target, kind));
-            let Some((event, unsettled)) = self.is_ready(target, covering).then(read).flatten()
+    fn read(&mut self, from: NodeId, kind: ReadKind, covering: bool) -> Option<GetEvent> {
+        let Self { reads, call, target, .. } = *self;
+        if from == reads.env.id() {
+            let read = || at_once(|| reads.read_store(target, kind));
+            let Some((event, unsettled)) = reads.is_ready(target, covering).then(read).flatten()
             else {
-                self.read_when_ready(call, target.clone(), kind, covering, get.deadline);
+                reads.read_when_ready(call, target.clone(), kind, covering, self.get.deadline);
                 return None;
             };
             let Some(commit) = unsettled else { return Some(event) };
             let refused = move |refusal| GetEvent::ReadRefused { from, refusal };
-            self.step_get_when_committed(call, &commit, move |settled| {
+            reads.step_get_when_committed(call, &commit, move |settled| {
                 settled.map_or_else(refused, |()| event)
             });
             return None;
         }
         let ReadRow { row, class, seen, is_isolated, .. } = target.clone();
-        let epoch = get.machine.epoch_for(from);
+        let epoch = self.get.machine.epoch_for(from);
         let seen = seen.filter(|_| covering).map(|seen| Context::clone(&seen));
         let request = ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated };
-        let (trace, body) = (Some(get.trace), PeerBody::Request(request));
-        let left = get.deadline.since(self.env.now());
-        let message = encode_by(call, trace, left, body);
-        if self.rpc.send(from, Class::Foreground, message).is_err() {
+        let left = self.get.deadline.since(reads.env.now());
+        let message = encode_by(call, Some(self.get.trace), left, PeerBody::Request(request));
+        if reads.rpc.send(from, Class::Foreground, message).is_err() {
             return Some(GetEvent::SendRefused { to: from });
         }
-        get.awaited.asked(&self.rpc, from);
+        self.get.awaited.asked(&reads.rpc, from);
         None
     }
 
-    fn repair(
-        self: &Arc<Self>,
-        call: Call,
-        get: &RunningGet,
-        target: &ReadRow,
-        to: NodeId,
-        version: Row,
-        coverage: Context,
-    ) -> Option<GetEvent> {
-        if !get.machine.is_done() {
-            self.env.metrics().repairs().blocking.inc();
-        } else if self.load.repair_budget().take(self.env.now()) {
-            self.env.metrics().repairs().background.inc();
+    fn repair(&self, to: NodeId, version: Row, coverage: Context) -> Option<GetEvent> {
+        let ReadCoordinator { env, load, rpc, .. } = &**self.reads;
+        if !self.get.machine.is_done() {
+            env.metrics().repairs().blocking.inc();
+        } else if load.repair_budget().take(env.now()) {
+            env.metrics().repairs().background.inc();
         } else {
-            self.env.metrics().repairs().given_up.inc();
+            env.metrics().repairs().given_up.inc();
             return None;
         }
-        if to == self.env.id() {
-            return self.repair_here(call, target, &version, &coverage);
+        if to == env.id() {
+            return self.repair_here(&version, &coverage);
         }
-        let (row, epoch) = (target.row.clone(), get.machine.epoch_for(to));
+        let (row, epoch) = (self.target.row.clone(), self.get.machine.epoch_for(to));
         let request = ReplicaRequest::Join { row, version, coverage, epoch };
-        let message = encode(call, Some(get.trace), PeerBody::Request(request));
-        let sent = self.rpc.send(to, Class::Foreground, message);
-        sent.err().map(|_| GetEvent::SendRefused { to })
+        let message = encode(self.call, Some(self.get.trace), PeerBody::Request(request));
+        rpc.send(to, Class::Foreground, message).err().map(|_| GetEvent::SendRefused { to })
     }
 
     /// Repairs the local replica. As on any replica, the repair counts once its commit has settled.
-    fn repair_here(
-        self: &Arc<Self>,
-        call: Call,
-        target: &ReadRow,
-        version: &Row,
-        coverage: &Context,
-    ) -> Option<GetEvent> {
-        let from = self.env.id();
-        let RowKey { keyspace, vnode, .. } = target.row;
-        let joined = self.store.join(&target.row, version, coverage);
-        let joined = joined.map_err(|error| self.replica.refusal(&error));
+    fn repair_here(&self, version: &Row, coverage: &Context) -> Option<GetEvent> {
+        let (reads, from) = (self.reads, self.reads.env.id());
+        let ReadRow { row, epoch, .. } = self.target;
+        let joined =
+            reads.store.join(row, version, coverage).map_err(|it| reads.replica.refusal(&it));
         let admitted =
-            |commit| self.replica.check_epoch(keyspace, vnode, target.epoch).map(|()| commit);
+            |commit| reads.replica.check_epoch(row.keyspace, row.vnode, *epoch).map(|()| commit);
         let commit = match joined.and_then(admitted) {
             Ok(commit) => commit,
             Err(refusal) => return Some(GetEvent::RepairRefused { from, refusal }),
         };
-        if self.store.is_settled(&commit) {
+        if reads.store.is_settled(&commit) {
             return Some(GetEvent::Repaired { from });
         }
-        self.step_get_when_committed(call, &commit, move |settled| {
+        reads.step_get_when_committed(self.call, &commit, move |settled| {
             let refused = |refusal| GetEvent::RepairRefused { from, refusal };
             settled.map_or_else(refused, |()| GetEvent::Repaired { from })
         });
         None
     }
 
-    fn get_answer(self: &Arc<Self>, row: &RowKey, result: Result<GetDone, Failure>) -> GetAnswer {
+    fn answer(&self, result: Result<GetDone, Failure>) -> GetAnswer {
         let done = result.map_err(|failure| {
-            self.layout_chain.note_owners(row, &failure);
-            failure.into_error(self.cluster.topology())
+            self.reads.layout_chain.note_owners(&self.target.row, &failure);
+            failure.into_error(self.reads.cluster.topology())
         })?;
         if done.differed {
-            self.env.metrics().repairs().digest_mismatches.inc();
+            self.reads.env.metrics().repairs().digest_mismatches.inc();
         }
         Ok(done)
     }

@@ -36,11 +36,11 @@ impl Exchange for PageExchange {
             ReplicaReply::Refused(refusal) => PageEvent::ReadRefused { from, refusal },
             _ => return rpc.note_mismatched_reply(from),
         };
-        self.coordinator.step_page_locked(call, &mut self.page, event);
+        self.step(call, event);
     }
 
     fn node_down(&mut self, _rpc: &Rpc, call: Call, node: NodeId) {
-        self.coordinator.step_page_locked(call, &mut self.page, PageEvent::NodeDown { node });
+        self.step(call, PageEvent::NodeDown { node });
     }
 
     fn awaited(&mut self) -> Option<&mut Awaited> {
@@ -49,7 +49,51 @@ impl Exchange for PageExchange {
 
     fn time_passed(&mut self, _rpc: &Rpc, call: Call) {
         self.page.scheduled = None;
-        self.coordinator.step_page_locked(call, &mut self.page, PageEvent::TimePassed);
+        self.step(call, PageEvent::TimePassed);
+    }
+}
+
+impl PageExchange {
+    fn step(&mut self, call: Call, event: PageEvent) {
+        let (reads, machine) = (&self.coordinator, &mut self.page.machine);
+        let now = reads.env.now();
+        if machine.hedge_is_due(now) && !reads.may_hedge(machine.awaited(), now) {
+            machine.postpone_hedge(reads.next_hedge(now));
+        }
+        let mut actions = PageActions::new();
+        machine.step(event, now, &mut actions);
+        self.perform(call, actions, now);
+    }
+
+    fn perform(&mut self, call: Call, mut actions: PageActions, now: Millis) {
+        let Self { coordinator: reads, page } = self;
+        while !actions.is_empty() {
+            let mut next = PageActions::new();
+            for action in actions {
+                match action {
+                    PageAction::Read { from, request } if from == reads.env.id() => {
+                        reads.read_own_page(call, request);
+                    }
+                    PageAction::Read { from, request } => {
+                        let body = PeerBody::Request(ReplicaRequest::Page(request));
+                        let message =
+                            encode_by(call, Some(page.trace), page.deadline.since(now), body);
+                        if reads.rpc.send(from, Class::Foreground, message).is_err() {
+                            page.machine.step(PageEvent::SendRefused { to: from }, now, &mut next);
+                        } else {
+                            page.awaited.asked(&reads.rpc, from);
+                        }
+                    }
+                    PageAction::Reply(result) => {
+                        page.reply(result.map_err(|it| it.into_error(reads.cluster.topology())));
+                    }
+                    PageAction::Done => {}
+                }
+            }
+            actions = next;
+        }
+        let Running { machine, scheduled, .. } = page;
+        reads.rpc.after_step(call, machine.is_done(), machine.next_wakeup(), scheduled);
     }
 }
 
@@ -111,73 +155,12 @@ impl ReadCoordinator {
         let waiting = page.wait();
         let number = self.rpc.next_call();
         let exchange = PageExchange { coordinator: Arc::clone(self), page };
-        let exchange = self.rpc.register(number, exchange, 0);
-        {
-            let PageExchange { page, .. } = &mut *exchange.lock();
-            self.perform_page(number, page, actions, now);
-            self.page_stepped(number, page);
-        }
+        self.rpc.register(number, exchange, 0).lock().perform(number, actions, now);
         waiting.answer().await
     }
 
-    fn step_page(self: &Arc<Self>, call: Call, event: PageEvent) {
-        self.rpc.with_exchange(call, |PageExchange { page, .. }| {
-            self.step_page_locked(call, page, event);
-        });
-    }
-
-    fn step_page_locked(self: &Arc<Self>, call: Call, page: &mut RunningPage, event: PageEvent) {
-        let now = self.env.now();
-        if page.machine.hedge_is_due(now) && !self.may_hedge(page.machine.awaited(), now) {
-            page.machine.postpone_hedge(self.next_hedge(now));
-        }
-        let mut actions = PageActions::new();
-        page.machine.step(event, now, &mut actions);
-        self.perform_page(call, page, actions, now);
-        self.page_stepped(call, page);
-    }
-
-    fn page_stepped(&self, call: Call, page: &mut RunningPage) {
-        let (done, wakeup) = (page.machine.is_done(), page.machine.next_wakeup());
-        self.rpc.after_step(call, done, wakeup, &mut page.scheduled);
-    }
-
-    fn perform_page(
-        self: &Arc<Self>,
-        call: Call,
-        page: &mut RunningPage,
-        mut actions: PageActions,
-        now: Millis,
-    ) {
-        while !actions.is_empty() {
-            let mut next = PageActions::new();
-            for action in actions {
-                match action {
-                    PageAction::Read { from, request } if from == self.env.id() => {
-                        self.read_own_page(call, request);
-                    }
-                    PageAction::Read { from, request } => {
-                        let body = PeerBody::Request(ReplicaRequest::Page(request));
-                        let left = page.deadline.since(now);
-                        let trace = Some(page.trace);
-                        let message = encode_by(call, trace, left, body);
-                        if self.rpc.send(from, Class::Foreground, message).is_err() {
-                            let event = PageEvent::SendRefused { to: from };
-                            page.machine.step(event, now, &mut next);
-                        } else {
-                            page.awaited.asked(&self.rpc, from);
-                        }
-                    }
-                    PageAction::Reply(result) => {
-                        let answer =
-                            result.map_err(|failure| failure.into_error(self.cluster.topology()));
-                        page.reply(answer);
-                    }
-                    PageAction::Done => {}
-                }
-            }
-            actions = next;
-        }
+    fn step_page(&self, call: Call, event: PageEvent) {
+        self.rpc.with_exchange(call, |it: &mut PageExchange| it.step(call, event));
     }
 
     /// A page reads many blocks, so even the local read runs as a blocking job.

@@ -1,21 +1,16 @@
 //! Scans of typed tables: each key once, however many rows it has.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures::stream;
 use futures::stream::{StreamExt, TryStreamExt};
 use meridian_crdt::Row;
 use meridian_crdt::typed::items::Position;
 use meridian_crdt::typed::{Hiding, Kind};
-use meridian_service::{Effect, KeyPart, ReadKey, RequestError, Scan, ScanOutcome, ScanRow};
+use meridian_service::{Effect, KeyPart, ReadKey, RequestError, ScanRow};
 use meridian_types::{RingPosition, RowName};
 
 use super::string_values;
-use crate::cluster::TableRef;
-use crate::coordinate::MaybeSession;
-use crate::load::Budget;
-use crate::read::scan::{At, Progress, Scans, cursor_of};
+use crate::read::scan::Progress;
 
 /// The number of keys of a page that are read at once.
 const KEYS_AT_ONCE: usize = 64;
@@ -23,22 +18,12 @@ const KEYS_AT_ONCE: usize = 64;
 /// The fewest and the most rows that a scan of partitions asks for at once.
 const ITEM_ROWS: (usize, usize) = (16, 1_000);
 
-impl Scans {
-    pub(in crate::read) async fn scan_keys(
-        self: &Arc<Self>,
-        budget: &Budget,
-        table: &Arc<TableRef>,
-        scan: &Scan,
-        mut progress: Progress<'_>,
-    ) -> Result<ScanOutcome, RequestError> {
-        let rows = Scan { prefix: in_names(&scan.prefix), ..scan.clone() };
-        while let At::After(after) = &progress.at {
-            if progress.must_pause(scan.limit, self.env.now()) {
-                break;
-            }
-            let wanted = scan.limit - progress.rows.len();
-            let (left, after) = (budget.left(self.env.now()), after.clone());
-            let items = self.next_items(&left, table, &rows, after, wanted, &mut progress).await?;
+impl Progress<'_> {
+    pub(in crate::read) async fn scan_keys(&mut self) -> Result<(), RequestError> {
+        self.prefix = in_names(&self.prefix);
+        while let Some(after) = self.next_start() {
+            let wanted = self.scan.limit - self.rows.len();
+            let items = self.next_items(after, wanted).await?;
             let mut keys: Vec<(u64, Bytes)> = Vec::new();
             let mut is_bare_head = false;
             for item in items {
@@ -50,118 +35,84 @@ impl Scans {
                     keys.push((*token, key));
                 }
                 // A session must still note the deletion.
-                is_bare_head = subkey.is_empty() && progress.session.is_none();
+                is_bare_head = subkey.is_empty() && self.session.is_none();
             }
             if let Some((token, last)) = keys.last() {
-                progress.go_behind(*token, last);
+                self.go_behind(*token, last);
             }
-            let session = progress.session;
-            let shown =
-                keys.into_iter().map(|(_, key)| self.shown_key(budget, table, scan, key, session));
+            let shown = keys.into_iter().map(|(_, key)| self.shown_key(key));
             let shown: Vec<_> = stream::iter(shown).buffered(KEYS_AT_ONCE).try_collect().await?;
             for row in shown.into_iter().flatten() {
-                progress.bytes += row.bytes();
-                progress.rows.push(row);
+                self.bytes += row.bytes();
+                self.rows.push(row);
             }
         }
-        self.finish(budget, table, &rows, progress).await
+        self.shorten().await
     }
 
     /// Lists the partitions that have an item. A page can end among the deleted items of one.
-    pub(in crate::read) async fn scan_partitions(
-        self: &Arc<Self>,
-        budget: &Budget,
-        table: &TableRef,
-        scan: &Scan,
-        mut progress: Progress<'_>,
-    ) -> Result<ScanOutcome, RequestError> {
-        let rows = Scan { prefix: in_names(&scan.prefix), ..scan.clone() };
-        let (left, session) = (|| budget.left(self.env.now()), progress.session);
+    pub(in crate::read) async fn scan_partitions(&mut self) -> Result<(), RequestError> {
+        self.prefix = in_names(&self.prefix);
+        let Self { scans, table, scan, session, .. } = *self;
         let (mut current, mut hiding, mut dead) = (Bytes::new(), Hiding::default(), 0);
         let mut shows_item = |key: &Bytes, subkey: &[u8], row: &Row| {
             if current != key {
                 (current, hiding) = (key.clone(), Hiding::default());
             }
-            let visible = hiding.item(subkey, row, self.env.wall());
+            let visible = hiding.item(subkey, row, scans.env.wall());
             visible.map(|it| !it.is_empty()).map_err(|cause| RequestError::Storage {
                 why: format!("cannot decode a row of {key:?}: {cause}"),
                 effect: Effect::NotApplied,
             })
         };
-        if let At::After(after) = &progress.at
+        if let Some(after) = &self.at
             && let Some((key, _)) = RowName::split(&after.key)
         {
-            let (name, call) = (RowName::join(&key, &Position::Deleted.encoded()), left());
-            let read = self.row_reader.read(&call, table, name, scan.consistency, false, session);
+            let (name, call) = (RowName::join(&key, &Position::Deleted.encoded()), self.left());
+            let read = scans.row_reader.read(&call, table, name, scan.consistency, false, session);
             shows_item(&key, &Position::Deleted.encoded(), &read.await?.row)?;
         }
-        while let At::After(after) = &progress.at {
-            if progress.must_pause(scan.limit, self.env.now()) {
-                break;
-            }
-            let wanted = (scan.limit - progress.rows.len() + dead).clamp(ITEM_ROWS.0, ITEM_ROWS.1);
-            let after = after.clone();
-            for item in self.next_items(&left(), table, &rows, after, wanted, &mut progress).await?
-            {
+        while let Some(after) = self.next_start() {
+            let wanted = (scan.limit - self.rows.len() + dead).clamp(ITEM_ROWS.0, ITEM_ROWS.1);
+            for item in self.next_items(after, wanted).await? {
                 let at = item.position().clone();
                 let (key, subkey) = RowName::split(&at.key).unwrap_or_default();
-                if progress.rows.last().is_some_and(|last| last.key == key) {
+                if self.rows.last().is_some_and(|last| last.key == key) {
                     continue;
                 }
-                let (_, row) = self.row_of(&left(), table, scan, item, session).await?;
+                let (_, row) = self.row_of(&self.left(), item).await?;
                 let is_live = shows_item(&key, &subkey, &row)?;
                 dead = if is_live { 0 } else { dead + 1 };
                 if is_live {
-                    progress.bytes += key.len();
-                    progress.rows.push(ScanRow { key: key.clone(), values: Vec::new() });
+                    self.bytes += key.len();
+                    self.rows.push(ScanRow { key: key.clone(), values: Vec::new() });
                 }
-                let is_last = progress.must_pause(scan.limit, self.env.now());
+                let is_last = self.must_pause();
                 if is_last {
-                    progress.at = At::After(at.clone());
+                    self.at = Some(at.clone());
                 }
                 if is_live {
-                    progress.go_behind(at.token, &key);
+                    self.go_behind(at.token, &key);
                 }
                 if is_last {
                     break;
                 }
             }
         }
-        self.finish(budget, table, &rows, progress).await
-    }
-
-    async fn finish(
-        self: &Arc<Self>,
-        budget: &Budget,
-        table: &TableRef,
-        rows: &Scan,
-        mut progress: Progress<'_>,
-    ) -> Result<ScanOutcome, RequestError> {
-        self.shorten(budget, table, rows, &mut progress).await?;
-        let next = match progress.at {
-            At::End => None,
-            At::After(position) => Some(cursor_of(&position)),
-        };
-        Ok(ScanOutcome { rows: progress.rows, next })
+        self.shorten().await
     }
 
     /// Reads a key and, for a string, its value. Returns `None` if the key does not exist.
-    async fn shown_key(
-        self: &Arc<Self>,
-        budget: &Budget,
-        typed: &Arc<TableRef>,
-        scan: &Scan,
-        key: Bytes,
-        session: MaybeSession<'_>,
-    ) -> Result<Option<ScanRow>, RequestError> {
+    async fn shown_key(&self, key: Bytes) -> Result<Option<ScanRow>, RequestError> {
+        let Self { scans, budget, table: typed, scan, session, .. } = *self;
         let (table, consistency) = (scan.table.clone(), scan.consistency);
         // A string's value is the first row after the head, so one page has the type and the value.
         let part = KeyPart::Page { after: None, limit: 1 };
         let mut read = ReadKey { table, key: key.clone(), field: None, part, consistency };
-        let mut found = self.reads.read(budget, typed, &read, session).await?;
+        let mut found = scans.reads.read(budget, typed, &read, session).await?;
         while let (None, Some(next)) = (found.kind, found.next.take()) {
             read.part = KeyPart::Page { after: Some(next), limit: 1 };
-            found = self.reads.read(budget, typed, &read, session).await?;
+            found = scans.reads.read(budget, typed, &read, session).await?;
         }
         let Some(kind) = found.kind else { return Ok(None) };
         let is_wanted = scan.with_values && kind == Kind::Value;
@@ -170,21 +121,11 @@ impl Scans {
     }
 
     /// Shortens the cursor to a token if the next key has a different token.
-    async fn shorten(
-        self: &Arc<Self>,
-        budget: &Budget,
-        table: &TableRef,
-        rows: &Scan,
-        progress: &mut Progress<'_>,
-    ) -> Result<(), RequestError> {
-        let At::After(here) = &progress.at else { return Ok(()) };
-        if here.key.is_empty() {
-            return Ok(());
-        }
-        let (left, here) = (budget.left(self.env.now()), here.clone());
-        self.next_items(&left, table, rows, here.clone(), 0, progress).await?;
-        if matches!(&progress.at, At::After(next) if next.token == here.token) {
-            progress.at = At::After(here);
+    async fn shorten(&mut self) -> Result<(), RequestError> {
+        let Some(here) = self.at.clone().filter(|it| !it.key.is_empty()) else { return Ok(()) };
+        self.next_items(here.clone(), 0).await?;
+        if matches!(&self.at, Some(next) if next.token == here.token) {
+            self.at = Some(here);
         }
         Ok(())
     }

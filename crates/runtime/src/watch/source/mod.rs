@@ -97,15 +97,16 @@ impl WatchSource {
     ) -> Self {
         let starts = Arc::new(Starts::record(&store, env.wall()));
         Self {
-            reader: VnodeReader::new(
-                Arc::clone(&env),
-                store.clone(),
-                Arc::clone(&cluster),
-                Arc::clone(&replica),
+            reader: VnodeReader {
+                env: Arc::clone(&env),
+                store: store.clone(),
+                cluster: Arc::clone(&cluster),
+                replica: Arc::clone(&replica),
                 evaluator,
                 resolver,
-                Arc::clone(&starts),
-            ),
+                starts: Arc::clone(&starts),
+                deliveries: Leases::new(),
+            },
             confirmer: Confirmer { env: Arc::clone(&env), store: store.clone(), prober },
             poller: Poller {
                 env: Arc::clone(&env),
@@ -136,7 +137,7 @@ impl WatchSource {
         loop {
             self.env.pause(TRIM_EVERY_MS.max(TRIM_PAUSE_FACTOR * took)).await;
             let (start, mut from) = (self.env.now(), None);
-            self.reader.expire_deliveries(start);
+            self.reader.deliveries.expire(start);
             self.snapshots.expire(start);
             while let Ok(page) = self
                 .off_thread(move |this| this.store.trim_collected_keys(from, this.env.wall()))

@@ -52,7 +52,7 @@ struct Query<'a> {
 }
 
 /// A key that the next fetch continues.
-struct Unfinished {
+pub(super) struct Unfinished {
     delivery: Delivery,
     view: VnodeView,
     /// The positions before and after the key.
@@ -100,42 +100,17 @@ impl Page<'_> {
 
 /// Reads changed keys, and keeps those whose delivery spans several fetches.
 pub(super) struct VnodeReader {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    replica: Arc<Replica>,
-    evaluator: Arc<Evaluator>,
-    resolver: Arc<Resolver>,
-    starts: Arc<Starts>,
-    deliveries: Leases<Unfinished>,
+    pub(super) env: Arc<Env>,
+    pub(super) store: Store,
+    pub(super) cluster: Arc<ClusterView>,
+    pub(super) replica: Arc<Replica>,
+    pub(super) evaluator: Arc<Evaluator>,
+    pub(super) resolver: Arc<Resolver>,
+    pub(super) starts: Arc<Starts>,
+    pub(super) deliveries: Leases<Unfinished>,
 }
 
 impl VnodeReader {
-    pub(super) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        replica: Arc<Replica>,
-        evaluator: Arc<Evaluator>,
-        resolver: Arc<Resolver>,
-        starts: Arc<Starts>,
-    ) -> Self {
-        Self {
-            env,
-            store,
-            cluster,
-            replica,
-            evaluator,
-            resolver,
-            starts,
-            deliveries: Leases::new(),
-        }
-    }
-
-    pub(super) fn expire_deliveries(&self, now: Millis) {
-        self.deliveries.expire(now);
-    }
-
     pub(super) fn locate(&self, key: &Bytes) -> RingPosition {
         RingPosition {
             token: self.cluster.topology().partitioner().token(key).high(),
