@@ -98,7 +98,7 @@ impl Diagnostics {
     }
 
     /// What blocks vnode migrations, in any datacenter.
-    async fn migration_findings(self: &Arc<Self>, context: &CallContext) -> Vec<Finding> {
+    async fn migration_findings(&self, context: &CallContext) -> Vec<Finding> {
         let asked = self.cluster.topology().dcs().iter().map(|dc| {
             let change =
                 ChangeLayout { datacenter: Some(dc.name.clone()), ..ChangeLayout::default() };

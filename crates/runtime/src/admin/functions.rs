@@ -181,7 +181,7 @@ impl FunctionAdmin {
 
     /// Asks every reachable peer. `objection` extracts the problem from a reply.
     async fn ask_all(
-        self: &Arc<Self>,
+        &self,
         message: CatalogMessage,
         timeout: u64,
         objection: impl Fn(CatalogReply) -> Option<String>,

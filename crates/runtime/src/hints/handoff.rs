@@ -138,11 +138,7 @@ impl Handoff {
     }
 
     /// The hints that need not be sent. Without a reply, only a local replica is sent any.
-    async fn known_to(
-        self: &Arc<Self>,
-        target: NodeId,
-        hints: &[(HintId, GroupHint)],
-    ) -> Option<Vec<HintId>> {
+    async fn known_to(&self, target: NodeId, hints: &[(HintId, GroupHint)]) -> Option<Vec<HintId>> {
         let is_near = self.cluster.is_near(target);
         if hints.len() < if is_near { ASKED_FROM } else { 1 } {
             return Some(Vec::new());

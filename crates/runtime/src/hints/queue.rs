@@ -173,7 +173,7 @@ impl Hints {
     }
 
     /// Appends what is left, and makes the log durable. Waits for the disk.
-    pub(crate) fn flush_queue(self: &Arc<Self>) -> Result<(), HintError> {
+    pub(crate) fn flush_queue(&self) -> Result<(), HintError> {
         while self.append_batch() {}
         self.log.flush()
     }
@@ -189,7 +189,7 @@ impl Hints {
     }
 
     /// Appends a batch and notifies its requests. Returns whether more hints are queued.
-    fn append_batch(self: &Arc<Self>) -> bool {
+    fn append_batch(&self) -> bool {
         let batch: Vec<QueuedHint> = {
             let mut queue = self.queue.lock();
             let most = queue.hints.len().min(BATCH);

@@ -75,7 +75,7 @@ pub(crate) struct TopologyChanges {
 impl TopologyChanges {
     /// Has every datacenter give a keyspace its first layout, before any client can write to it.
     pub(crate) async fn begin_layouts_of(
-        self: &Arc<Self>,
+        &self,
         keyspace: &KeyspaceDef,
     ) -> Result<(), RequestError> {
         let id = keyspace.id;
@@ -100,7 +100,7 @@ impl TopologyChanges {
     }
 
     async fn ask_to_begin(
-        self: &Arc<Self>,
+        &self,
         dc: DcId,
         keyspace: KeyspaceId,
         replicas: u8,
@@ -120,7 +120,7 @@ impl TopologyChanges {
 
     /// Has this datacenter give a keyspace its first layout, if it needs one.
     pub(super) async fn begin_keyspace(
-        self: &Arc<Self>,
+        &self,
         keyspace: KeyspaceId,
         replicas: u8,
     ) -> Result<(), DecideError<NotBegun>> {
@@ -145,7 +145,7 @@ impl TopologyChanges {
     }
 
     pub(crate) async fn change_owners(
-        self: &Arc<Self>,
+        &self,
         id: WriteId,
         change: &OwnersChange,
     ) -> Result<KnownLayouts, DecideError<ChangeError>> {
@@ -175,7 +175,7 @@ impl TopologyChanges {
 
     /// Gives a keyspace a replica in this datacenter out of turn, because all its others are dead.
     pub(crate) async fn add_first_replica(
-        self: &Arc<Self>,
+        &self,
         keyspace: &KeyspaceView,
     ) -> Result<KnownLayouts, DecideError<ChangeError>> {
         let add = |latest: &DcLayouts| {
@@ -190,7 +190,7 @@ impl TopologyChanges {
 
     /// Stops all migrations in this datacenter. Vnodes that have already moved stay.
     pub(crate) async fn stop_changes(
-        self: &Arc<Self>,
+        &self,
         id: WriteId,
     ) -> Result<KnownLayouts, DecideError<ChangeError>> {
         self.layout_chain.decide_layouts(id, |latest| Ok(latest.stopped()?)).await

@@ -50,7 +50,7 @@ impl RowReader {
     /// # Errors
     /// A merge that failed, where the table wants that to be an error.
     pub(super) async fn shown_values(
-        self: &Arc<Self>,
+        &self,
         table: &TableRef,
         key: &[u8],
         row: &Row,
@@ -60,7 +60,7 @@ impl RowReader {
 
     /// As [`Self::shown_values`], from the row's visible values.
     pub(crate) async fn merge_values(
-        self: &Arc<Self>,
+        &self,
         table: &TableRef,
         key: &[u8],
         values: Vec<ReadValue>,
@@ -79,7 +79,7 @@ impl RowReader {
     /// Merges the siblings of an item. One `among_many` must not block the others, so it keeps its
     /// siblings if the merge fails.
     pub(crate) async fn merge_item(
-        self: &Arc<Self>,
+        &self,
         table: &TableRef,
         (partition, item): (&[u8], &mut Item),
         among_many: bool,
@@ -101,7 +101,7 @@ impl RowReader {
     }
 
     async fn merged(
-        self: &Arc<Self>,
+        &self,
         subject: (&TableName, &[u8]),
         merge: &TableMerge,
         siblings: Vec<ReadValue>,

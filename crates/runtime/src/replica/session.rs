@@ -1,7 +1,5 @@
 //! Waits until this replica has the writes that a read must see.
 
-use std::sync::Arc;
-
 use futures::future::{Either, select};
 use meridian_coordinator::message::{PageRequest, Refusal};
 use meridian_crdt::Context;
@@ -40,7 +38,7 @@ impl Replica {
 
     /// Waits until a vnode has the session's writes. Returns whether it does.
     pub(crate) async fn wait_for_seen(
-        self: &Arc<Self>,
+        &self,
         keyspace: KeyspaceId,
         vnode: VnodeId,
         seen: &Context,
@@ -74,7 +72,7 @@ impl Replica {
 
     /// Waits for a session's writes before a write at `level`, and refuses that write without them.
     pub(crate) async fn require_seen(
-        self: &Arc<Self>,
+        &self,
         (keyspace, vnode): (KeyspaceId, VnodeId),
         seen: &Context,
         level: ConsistencyLevel,
@@ -100,7 +98,7 @@ impl Replica {
 
     /// Waits for the staged parts that an isolated read of a plain row must see, and for its session.
     pub(crate) async fn wait_for_row(
-        self: &Arc<Self>,
+        &self,
         row: &RowKey,
         isolation: Option<ReadClass>,
         seen: Option<&Context>,
@@ -132,10 +130,7 @@ impl Replica {
     }
 
     /// Waits for the staged parts in a page's vnodes, and for what its session has seen of them.
-    pub(crate) async fn wait_for_page(
-        self: &Arc<Self>,
-        request: &PageRequest,
-    ) -> Result<(), Refusal> {
+    pub(crate) async fn wait_for_page(&self, request: &PageRequest) -> Result<(), Refusal> {
         self.wait_for_parts(self.parts_before(request)).await?;
         let until = self.session_wait();
         for (vnode, seen) in &request.seen {

@@ -308,7 +308,7 @@ impl WriteCoordinator {
         call
     }
 
-    fn send_offer(self: &Arc<Self>, call: Call, put: &mut RunningPut, offer: ReplicaRequest) {
+    fn send_offer(&self, call: Call, put: &mut RunningPut, offer: ReplicaRequest) {
         let (trace, body) = (Some(put.run.trace), PeerBody::Request(offer));
         let message = PeerMessage { call, trace, deadline_ms: None, body };
         let message = message.encode_entry_for(self.cluster.protocol());
@@ -352,13 +352,13 @@ impl WriteCoordinator {
     }
 
     /// Steps a waiting put. Events for finished puts are ignored.
-    pub(super) fn step_put(self: &Arc<Self>, call: Call, event: PutEvent) {
+    pub(super) fn step_put(&self, call: Call, event: PutEvent) {
         self.rpc.with_exchange(call, |PutExchange { put, .. }| {
             self.step_put_locked(call, put, event);
         });
     }
 
-    fn step_put_locked(self: &Arc<Self>, call: Call, put: &mut RunningPut, event: PutEvent) {
+    fn step_put_locked(&self, call: Call, put: &mut RunningPut, event: PutEvent) {
         let now = self.env.now();
         let mut actions = PutActions::new();
         let is_refused = put.offer.as_mut().is_some_and(|offer| offer.is_refused_after(&event));
@@ -376,13 +376,7 @@ impl WriteCoordinator {
     }
 
     /// Performs the machine's actions, and those that result from them.
-    fn perform_put(
-        self: &Arc<Self>,
-        call: Call,
-        put: &mut RunningPut,
-        mut actions: PutActions,
-        now: Millis,
-    ) {
+    fn perform_put(&self, call: Call, put: &mut RunningPut, mut actions: PutActions, now: Millis) {
         let mut copies = EncodedCopies { call, trace: put.run.trace, plain: None };
         while !actions.is_empty() {
             let mut next = PutActions::new();
@@ -419,11 +413,7 @@ impl WriteCoordinator {
         }
     }
 
-    fn put_answer(
-        self: &Arc<Self>,
-        machine: &PutMachine,
-        result: Result<PutDone, Failure>,
-    ) -> PutAnswer {
+    fn put_answer(&self, machine: &PutMachine, result: Result<PutDone, Failure>) -> PutAnswer {
         let done = result.map_err(|failure| self.error_of(&machine.write().row, failure))?;
         Ok(Written { done, context: machine.written_context().unwrap_or_default() })
     }

@@ -30,7 +30,7 @@ pub(crate) struct HotSpots {
 impl HotSpots {
     /// Asks every node, and reports each hot spot where its load is highest.
     pub(crate) async fn hot(
-        self: &Arc<Self>,
+        &self,
         context: &CallContext,
         hot: Hot,
     ) -> Result<Outcome, RequestError> {
@@ -60,7 +60,7 @@ impl HotSpots {
     /// The operations per second on one replica of each vnode in this datacenter, from the nodes
     /// that answer.
     pub(super) async fn loads(
-        self: &Arc<Self>,
+        &self,
         context: &CallContext,
     ) -> BTreeMap<KeyspaceId, BTreeMap<VnodeId, u64>> {
         let there = self.cluster.topology().nodes_in(self.env.dc()).map(|node| node.id);

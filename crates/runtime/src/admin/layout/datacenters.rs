@@ -38,7 +38,7 @@ pub(super) struct Awaited {
 impl LayoutAdmin {
     /// Handles a change to a whole datacenter; `None` if the change is of another kind.
     pub(super) async fn change_datacenter(
-        self: &Arc<Self>,
+        &self,
         context: &CallContext,
         change: &ChangeLayout,
     ) -> Option<Result<Outcome, RequestError>> {
@@ -70,7 +70,7 @@ impl LayoutAdmin {
 
     /// Changes the replication factor in this node's datacenter.
     async fn change_replicas(
-        self: &Arc<Self>,
+        &self,
         context: &CallContext,
         name: &str,
         replicas: u8,
@@ -104,10 +104,7 @@ impl LayoutAdmin {
 
     /// Ends replication factor changes in this datacenter after the current step. Stopping midway
     /// would leave vnodes with different replica counts.
-    pub(super) async fn stop_replicas(
-        self: &Arc<Self>,
-        context: &CallContext,
-    ) -> Result<(), RequestError> {
+    pub(super) async fn stop_replicas(&self, context: &CallContext) -> Result<(), RequestError> {
         let (view, latest) = (self.cluster.catalog_snapshot(), self.cluster.own_layouts().1);
         let dc = self.cluster.topology().dc_name(self.env.dc()).unwrap_or_default();
         let step = |keyspace: &Arc<KeyspaceView>| {
@@ -152,7 +149,7 @@ impl LayoutAdmin {
     }
 
     async fn found_datacenter(
-        self: &Arc<Self>,
+        &self,
         context: &CallContext,
         name: Option<&str>,
         (node, new): (&str, &NewNode),
@@ -211,7 +208,7 @@ impl LayoutAdmin {
     }
 
     /// Whether a new datacenter's first node knows the cluster. The next requests go to that node.
-    async fn tell_first_node(self: &Arc<Self>, context: &CallContext, node: NodeId) -> bool {
+    async fn tell_first_node(&self, context: &CallContext, node: NodeId) -> bool {
         let patience = millis(context.timeout.min(FOUND_WITHIN));
         let until = self.env.now().plus(patience);
         while self.env.now() < until {
@@ -228,7 +225,7 @@ impl LayoutAdmin {
 
     /// What a replication factor change waits for in this datacenter; `None` if it is complete.
     pub(super) async fn awaited(
-        self: &Arc<Self>,
+        &self,
         keyspace: &KeyspaceView,
         latest: &DcLayouts,
     ) -> Option<Awaited> {

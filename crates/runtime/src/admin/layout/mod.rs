@@ -51,7 +51,7 @@ impl LayoutAdmin {
     /// Runs the change on a node of the datacenter concerned, because each datacenter decides its
     /// own layout.
     pub(crate) async fn change_layout(
-        self: &Arc<Self>,
+        &self,
         context: &CallContext,
         mut change: ChangeLayout,
     ) -> Result<Outcome, RequestError> {
@@ -145,7 +145,7 @@ impl LayoutAdmin {
     /// Ensures that the layout chain has a quorum without the lost nodes. `Some` means that this
     /// completes the request.
     async fn ensure_layout_quorum(
-        self: &Arc<Self>,
+        &self,
         context: &CallContext,
         change: &ChangeLayout,
         gone: &BTreeSet<NodeId>,
@@ -295,7 +295,7 @@ impl LayoutAdmin {
         Ok(NodeInfo { id, name, dc: self.env.dc(), rack, capacity: Capacity::ONE })
     }
 
-    async fn layout_view(self: &Arc<Self>, plans: &[(KeyspaceId, Plan)]) -> LayoutView {
+    async fn layout_view(&self, plans: &[(KeyspaceId, Plan)]) -> LayoutView {
         let (version, latest) = self.cluster.own_layouts();
         let view = self.cluster.catalog_snapshot();
         let moving = view.keyspaces().map(|keyspace| self.progress_of(keyspace, &latest));
@@ -335,7 +335,7 @@ impl LayoutAdmin {
     }
 
     /// How many vnodes each node of this datacenter holds.
-    async fn node_shares(self: &Arc<Self>, latest: &DcLayouts) -> BTreeMap<String, NodeShare> {
+    async fn node_shares(&self, latest: &DcLayouts) -> BTreeMap<String, NodeShare> {
         let mut held: BTreeMap<NodeId, u64> = BTreeMap::new();
         let view = self.cluster.catalog_snapshot();
         for keyspace in view.keyspaces() {
@@ -356,7 +356,7 @@ impl LayoutAdmin {
 
     /// The vnode copies and pending writes on a node that others may still need; 0 if it does not
     /// answer.
-    async fn kept_by(self: &Arc<Self>, node: NodeId, view: &CatalogView) -> u64 {
+    async fn kept_by(&self, node: NodeId, view: &CatalogView) -> u64 {
         let asked = view.keyspaces().filter(|_| self.cluster.is_alive(node));
         let reports = join_all(asked.map(|keyspace| self.report_by(node, keyspace.def.id))).await;
         let said = || reports.iter().flatten();
@@ -366,7 +366,7 @@ impl LayoutAdmin {
     }
 
     /// Collects the vnode sizes and free space from the datacenter's nodes.
-    async fn learn_sizes(self: &Arc<Self>, known: &mut Knowledge) {
+    async fn learn_sizes(&self, known: &mut Knowledge) {
         let view = self.cluster.catalog_snapshot();
         let reports = view.keyspaces().map(|keyspace| self.reports_about(keyspace.def.id));
         for (keyspace, reports) in view.keyspaces().zip(join_all(reports).await) {
@@ -383,7 +383,7 @@ impl LayoutAdmin {
 
     /// The progress of a keyspace; `None` if nothing is left to do.
     async fn progress_of(
-        self: &Arc<Self>,
+        &self,
         keyspace: &KeyspaceView,
         latest: &DcLayouts,
     ) -> Option<LayoutProgress> {
@@ -405,7 +405,7 @@ impl LayoutAdmin {
 
     /// The progress of its migrations, from its nodes' current reports.
     async fn moves_of(
-        self: &Arc<Self>,
+        &self,
         keyspace: KeyspaceId,
         layout: &Arc<Transition>,
     ) -> Option<LayoutProgress> {
@@ -426,10 +426,7 @@ impl LayoutAdmin {
     }
 
     /// The reports of this datacenter's reachable nodes on a keyspace.
-    async fn reports_about(
-        self: &Arc<Self>,
-        keyspace: KeyspaceId,
-    ) -> Vec<(NodeId, Option<Report>)> {
+    async fn reports_about(&self, keyspace: KeyspaceId) -> Vec<(NodeId, Option<Report>)> {
         let nodes = self.cluster.topology().nodes_in(self.env.dc()).map(|node| node.id);
         let there: Vec<NodeId> = nodes.filter(|node| self.cluster.is_alive(*node)).collect();
         let reports =
@@ -437,7 +434,7 @@ impl LayoutAdmin {
         join_all(reports).await
     }
 
-    async fn report_by(self: &Arc<Self>, node: NodeId, keyspace: KeyspaceId) -> Option<Report> {
+    async fn report_by(&self, node: NodeId, keyspace: KeyspaceId) -> Option<Report> {
         match node == self.env.id() {
             true => self.migration.own_report(keyspace).await,
             false => self.migration.report_of(node, keyspace).await,

@@ -18,7 +18,7 @@ use crate::load::Budget;
 
 impl LayoutAdmin {
     pub(super) async fn remove_datacenters(
-        self: &Arc<Self>,
+        &self,
         context: &CallContext,
         change: &ChangeLayout,
     ) -> Result<LayoutView, RequestError> {
@@ -70,7 +70,7 @@ impl LayoutAdmin {
     /// Gives every keyspace a surviving replica, and syncs the survivors: a write that reached only
     /// one of them would be missing from the smaller quorums. Returns a warning if the sync fails.
     async fn prepare_survivors(
-        self: &Arc<Self>,
+        &self,
         budget: &Budget,
         dead: &[DcId],
     ) -> Result<Option<String>, RequestError> {
@@ -165,7 +165,7 @@ impl LayoutAdmin {
 
     /// The warnings before a datacenter is removed. Refused while anything needs it.
     async fn check_removable(
-        self: &Arc<Self>,
+        &self,
         context: &CallContext,
         dc: DcId,
         name: &str,
@@ -191,11 +191,7 @@ impl LayoutAdmin {
     }
 
     /// The layout status of another datacenter, from one of its nodes.
-    async fn layout_of_datacenter(
-        self: &Arc<Self>,
-        context: &CallContext,
-        dc: DcId,
-    ) -> Option<LayoutView> {
+    async fn layout_of_datacenter(&self, context: &CallContext, dc: DcId) -> Option<LayoutView> {
         let node =
             self.cluster.topology().nodes_in(dc).find(|node| self.cluster.is_alive(node.id))?.id;
         let request = Request::ChangeLayout(ChangeLayout::default());

@@ -1,7 +1,5 @@
 //! Shows what each replica stores for a key.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures::future::join_all;
 use meridian_coordinator::message::{ReadKind, ReplicaReply, ReplicaRequest};
@@ -21,7 +19,7 @@ pub(super) type ReplicaVersion = (NodeId, Result<RowVersion, String>);
 impl RepairAdmin {
     /// Asks every replica of a key for its row, reachable or not.
     pub(crate) async fn replicas(
-        self: &Arc<Self>,
+        &self,
         context: &CallContext,
         get: Get,
     ) -> Result<Outcome, RequestError> {
@@ -37,7 +35,7 @@ impl RepairAdmin {
 
     /// A key's vnode, and its row and clock on each replica.
     pub(super) async fn versions(
-        self: &Arc<Self>,
+        &self,
         context: &CallContext,
         table: &TableName,
         key: Bytes,
@@ -61,7 +59,7 @@ impl RepairAdmin {
     }
 
     async fn version_at(
-        self: &Arc<Self>,
+        &self,
         context: &CallContext,
         node: NodeId,
         row: RowKey,

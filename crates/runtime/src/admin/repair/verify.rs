@@ -1,7 +1,6 @@
 //! On-demand verification, one bounded step per request.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use meridian_repair::message::PullPosition;
@@ -61,7 +60,7 @@ impl RepairAdmin {
     /// Verifies until the reply is full or the time is up. Any node can serve this; it need not be
     /// a replica.
     pub(crate) async fn verify(
-        self: &Arc<Self>,
+        &self,
         context: &CallContext,
         verify: Verify,
     ) -> Result<Outcome, RequestError> {

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -52,7 +51,7 @@ impl ReadCoordinator {
     /// Up to `limit` entries, which must be at least one, of the index on a field, and a page of
     /// the diverged keys from a ring position on.
     pub(crate) async fn index_candidates(
-        self: &Arc<Self>,
+        &self,
         budget: &Budget,
         (table, field): (&TableRef, &str),
         (Range { start, end }, limit, changed_from): (Range<Bytes>, usize, Bytes),
@@ -101,7 +100,7 @@ impl ReadCoordinator {
     }
 
     async fn cover_ring(
-        self: &Arc<Self>,
+        &self,
         budget: &Budget,
         table: &TableRef,
         (request, seen): (&ReadIndexRequest, &[(VnodeId, Context)]),

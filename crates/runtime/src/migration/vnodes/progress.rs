@@ -51,11 +51,7 @@ impl VnodeMigration {
     }
 
     /// Asks another node for its progress.
-    pub(crate) async fn report_of(
-        self: &Arc<Self>,
-        node: NodeId,
-        keyspace: KeyspaceId,
-    ) -> Option<Report> {
+    pub(crate) async fn report_of(&self, node: NodeId, keyspace: KeyspaceId) -> Option<Report> {
         let body = PeerBody::Moves(MovesRequest::Report { keyspace });
         match self.rpc.ask(node, Class::Control, None, body, REPORT_TIMEOUT_MS).await {
             Ok(PeerBody::MovesReply(MovesReply::Reported(report))) => Some(report),

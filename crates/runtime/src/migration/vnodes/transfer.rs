@@ -105,7 +105,7 @@ impl VnodeMigration {
     }
 
     /// What is not dropped now is dropped after the next start.
-    fn drop_all(self: &Arc<Self>, mut places: Vec<Place>) {
+    fn drop_all(&self, mut places: Vec<Place>) {
         places.retain(|(keyspace, vnode)| match self.store.drop_vnode(*keyspace, *vnode) {
             Ok(()) => true,
             Err(error) => {
@@ -120,19 +120,14 @@ impl VnodeMigration {
     }
 
     /// Has an owner pull what this node has left of some vnodes. Returns whether it has all of it.
-    async fn offer(
-        self: &Arc<Self>,
-        keyspace: KeyspaceId,
-        vnodes: Vec<VnodeId>,
-        to: NodeId,
-    ) -> bool {
+    async fn offer(&self, keyspace: KeyspaceId, vnodes: Vec<VnodeId>, to: NodeId) -> bool {
         let body = PeerBody::Moves(MovesRequest::Take { keyspace, vnodes });
         let answer = self.rpc.ask(to, Class::Background, None, body, TAKE_TIMEOUT_MS).await;
         matches!(answer, Ok(PeerBody::MovesReply(MovesReply::Taken(true))))
     }
 
     /// The same for a keyspace that has left this datacenter, with the owners in other datacenters.
-    async fn offer_elsewhere(self: &Arc<Self>, keyspace: KeyspaceId, vnodes: &[VnodeId]) -> bool {
+    async fn offer_elsewhere(&self, keyspace: KeyspaceId, vnodes: &[VnodeId]) -> bool {
         let view = self.cluster.catalog_snapshot();
         let Some(view) = view.keyspace(keyspace) else { return false };
         let mut owners = BTreeMap::<NodeId, Vec<VnodeId>>::new();
@@ -151,7 +146,7 @@ impl VnodeMigration {
     }
 
     /// Stores ownership records: applies them, syncs once for all, and then tells the machine.
-    fn store_records(self: &Arc<Self>, promises: Vec<(Place, Tenure)>) {
+    fn store_records(&self, promises: Vec<(Place, Tenure)>) {
         let promise = |((keyspace, vnode), tenure): &(Place, Tenure)| {
             let Source { gate, sound } = tenure.source();
             // A new owner is intact once it has everything that the previous owners had.

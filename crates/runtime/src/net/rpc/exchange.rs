@@ -214,7 +214,7 @@ impl Rpc {
 
     /// Asks one node and waits for its answer, at most `timeout_ms` plus any [`Extension`].
     pub(crate) async fn ask(
-        self: &Arc<Self>,
+        &self,
         to: NodeId,
         class: Class,
         trace: Option<RequestId>,

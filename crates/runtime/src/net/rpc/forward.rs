@@ -1,7 +1,6 @@
 //! Forwards a client request to another node, which coordinates it.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::future::{Either, select};
@@ -57,7 +56,7 @@ impl Rpc {
 
     /// Forwards the request to a replica of its key.
     pub(crate) async fn forward(
-        self: &Arc<Self>,
+        &self,
         context: &CallContext,
         node: NodeId,
         level: ConsistencyLevel,
@@ -68,7 +67,7 @@ impl Rpc {
 
     /// As [`Self::forward`]. With an attempt, the replica offers the write before it stores it.
     pub(crate) async fn forward_attempt(
-        self: &Arc<Self>,
+        &self,
         context: &CallContext,
         node: NodeId,
         level: ConsistencyLevel,
@@ -88,7 +87,7 @@ impl Rpc {
 
     /// Forwards a transaction to the replica that runs it.
     pub(crate) async fn forward_transaction(
-        self: &Arc<Self>,
+        &self,
         context: &CallContext,
         node: NodeId,
         request: ForwardedTransaction,
@@ -177,7 +176,7 @@ impl Rpc {
     }
 
     async fn forward_request(
-        self: &Arc<Self>,
+        &self,
         context: &CallContext,
         node: NodeId,
         level: ConsistencyLevel,

@@ -1,7 +1,5 @@
 //! Forwards an admin operation to the node that runs it, and returns the response.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use meridian_coordinator::message::{Refusal, ReplicaReply};
 use meridian_service::{AdminCall, CallContext, RequestError};
@@ -34,7 +32,7 @@ pub(crate) fn operation_failed(why: String, may_apply: bool) -> RequestError {
 impl Rpc {
     /// Runs an operation on another node and returns its encoded response.
     pub(crate) async fn forward_operation(
-        self: &Arc<Self>,
+        &self,
         context: &CallContext,
         node: NodeId,
         operation: &AdminCall,

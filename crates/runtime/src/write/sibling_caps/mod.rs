@@ -76,7 +76,7 @@ impl SiblingCaps {
 
     /// Checks a put against this replica's row.
     pub(super) async fn cap_put(
-        self: &Arc<Self>,
+        &self,
         table: &TableRef,
         ValueCommand { key, write_id, .. }: &ValueCommand,
         write: &mut RowEdit,
@@ -104,7 +104,7 @@ impl SiblingCaps {
     /// Checks an atomic batch before it is logged, because a logged batch cannot be refused. The
     /// coordinator need not be a replica, so it reads the rows at ONE.
     pub(super) async fn cap_batch(
-        self: &Arc<Self>,
+        &self,
         call: &CallContext,
         tables: &[Arc<TableRef>],
         writes: &mut [BatchWrite],
