@@ -60,7 +60,7 @@ impl CacheAdmin {
         _context: CallContext,
         _request: CacheStatsRequest,
     ) -> Result<CacheStatsResponse, RequestError> {
-        let servers = self.l2.cache().servers().into_iter().map(|server| CacheServer {
+        let servers = self.l2.cache.servers().into_iter().map(|server| CacheServer {
             kind: server.backend.name().to_owned(),
             address: server.address,
             up: server.is_up,
@@ -68,7 +68,7 @@ impl CacheAdmin {
             errors: server.errors,
             last_error: server.last_error,
         });
-        let (counts, queue) = (self.l2.cache().counts(), self.hints.log().counters());
+        let (counts, queue) = (self.l2.cache.counts(), self.hints.log().counters());
         let (invalidations_pending, invalidations_dropped) = self.l2.backlog();
         Ok(CacheStatsResponse {
             node: self.node_name(),
@@ -104,8 +104,7 @@ impl CacheAdmin {
             return Ok(InvalidateCacheResponse { node: self.node_name(), keys: 0 });
         }
         self.check_servers(&policy)?;
-        let slots: Vec<_> =
-            keys.iter().filter_map(|it| self.l2.cache().slot(&policy, it)).collect();
+        let slots: Vec<_> = keys.iter().filter_map(|it| self.l2.cache.slot(&policy, it)).collect();
         let removals: Vec<_> = slots.iter().map(meridian_cache::Slot::remove).collect();
         let removed: Vec<_> = stream::iter(removals).buffer_unordered(KEYS_AT_ONCE).collect().await;
         if removed.contains(&Err(Unavailable)) {
@@ -148,7 +147,7 @@ impl CacheAdmin {
         let mut refreshes = Vec::new();
         for key in &keys {
             refreshes.push(async {
-                let slot = self.l2.cache().slot(&policy, key).ok_or_else(|| self.unavailable())?;
+                let slot = self.l2.cache.slot(&policy, key).ok_or_else(|| self.unavailable())?;
                 let refreshed = self.l2.refresh(&budget, (&table, &slot), key, level).await?;
                 refreshed.map_err(|Unavailable| self.unavailable())
             });
@@ -172,7 +171,7 @@ impl CacheAdmin {
     }
 
     fn check_servers(&self, policy: &Policy) -> Result<(), RequestError> {
-        if self.l2.cache().supports(policy.backend) {
+        if self.l2.cache.supports(policy.backend) {
             return Ok(());
         }
         let (node, kind) = (self.node_name(), policy.backend.name());

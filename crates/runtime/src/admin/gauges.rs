@@ -110,15 +110,15 @@ impl Gauges {
         self.sample_caches(&storage);
         self.sample_conflicts(&storage);
         self.env.metrics().compaction_limit().set(gauge(storage.engine.rate_limit));
-        let verified = self.verifier.results().get();
+        let verified = self.verifier.results.get();
         self.env.metrics().verification().differing.set(gauge(verified.left));
         let last = verified.last_round.map_or(0, |at| at.0 / 1_000);
         self.env.metrics().verification().last_round.set(gauge(last));
         let now = self.env.now();
         let admission = self.env.metrics().admission();
-        admission.waiting_bytes.set(gauge(self.load.admission().waiting()));
+        admission.waiting_bytes.set(gauge(self.load.admission.waiting()));
         let (resources, disk) = (self.env.metrics().resources(), self.store.room());
-        let lag_ms = self.load.admission().measured_lag_ms(now);
+        let lag_ms = self.load.admission.measured_lag_ms(now);
         admission.lag_ms.set(gauge(lag_ms));
         resources.scheduling_delay_seconds.set(lag_ms as f64 / 1e3);
         if let Some(disk) = disk {

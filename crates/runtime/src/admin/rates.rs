@@ -122,7 +122,7 @@ impl RateAdmin {
     }
 
     fn apply(&self, overrides: &Rates) -> Result<(), StoreError> {
-        let (rates, limits) = (self.in_force(overrides), self.load.rate_limits());
+        let (rates, limits) = (self.in_force(overrides), &self.load.rate_limits);
         limits.local.iter().for_each(|limit| limit.set(rates[STREAMING] << 20));
         limits.remote.iter().for_each(|limit| limit.set(rates[CROSS_DC] << 20));
         limits.verification.set(rates[VERIFICATION] << 20);

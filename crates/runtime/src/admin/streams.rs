@@ -48,7 +48,7 @@ impl Streams {
         metrics.stream_received_bytes.set(sum(|it| it.received_bytes));
         metrics.stream_remaining_bytes.set(sum(StreamStatus::remaining_bytes));
         metrics.stream_bytes_per_second.set(sum(|it| it.bytes_per_second));
-        self.anti_entropy.progress().retain(|keyspace| streams.iter().any(|it| it.0 == keyspace));
+        self.anti_entropy.progress.retain(|keyspace| streams.iter().any(|it| it.0 == keyspace));
         self.anti_entropy.expire_sources();
     }
 
@@ -70,7 +70,7 @@ impl Streams {
             }
             left.retain(|it| self.store.state(id, *it).awaits_stream());
             let is_arriving = |it: &VnodeId| self.rebuild_state.is_arriving(id, *it);
-            let estimate = self.anti_entropy.progress().estimate(id, &left, self.env.now());
+            let estimate = self.anti_entropy.progress.estimate(id, &left, self.env.now());
             let remaining = estimate.remaining_bytes.filter(|_| estimate.vnodes_to_receive > 0);
             let mut stream = StreamStatus::default();
             stream.keyspace.clone_from(&keyspace.def.name);

@@ -36,7 +36,7 @@ pub(crate) struct L2 {
     store: Store,
     cluster: Arc<ClusterView>,
     read_coordinator: Arc<ReadCoordinator>,
-    cache: Cache,
+    pub(crate) cache: Cache,
     changed: Arc<ChangedKeys>,
     fills: Arc<Semaphore>,
     metrics: CacheMetrics,
@@ -71,10 +71,6 @@ impl L2 {
             cache,
             changed,
         }
-    }
-
-    pub(crate) fn cache(&self) -> &Cache {
-        &self.cache
     }
 
     /// The hits that no replica confirmed.

@@ -68,7 +68,7 @@ pub(crate) struct ClusterView {
     pacing: Pacing,
     sealed: Sealed,
     has_fenced_each: AtomicBool,
-    resp_listeners: RespListeners,
+    pub(crate) resp_listeners: RespListeners,
     protocol: ClusterProtocol,
     removals: Removals,
 }
@@ -108,10 +108,6 @@ impl ClusterView {
 
     pub(crate) fn sealed(&self) -> &Sealed {
         &self.sealed
-    }
-
-    pub(crate) fn resp_listeners(&self) -> &RespListeners {
-        &self.resp_listeners
     }
 
     pub(crate) fn impaired(&self) -> &ImpairedNodes {

@@ -53,13 +53,13 @@ pub(crate) struct StorageLoad {
 pub(crate) struct Load {
     env: Arc<Env>,
     cluster: Arc<ClusterView>,
-    admission: Admission,
+    pub(crate) admission: Admission,
     brake: Brake,
-    hedges: HedgeBudget,
-    repair_budget: RepairBudget,
+    pub(crate) hedges: HedgeBudget,
+    pub(crate) repair_budget: RepairBudget,
     peer_limits: PeerLimits,
-    shares: Shares,
-    rate_limits: RateLimits,
+    pub(crate) shares: Shares,
+    pub(crate) rate_limits: RateLimits,
     hint_credit: HintCredit,
     /// Peers hold back hints until this monotonic time, while anti-entropy pulls the same rows.
     hints_paused_until: AtomicU64,
@@ -87,32 +87,12 @@ impl Load {
         }
     }
 
-    pub(crate) fn admission(&self) -> &Admission {
-        &self.admission
-    }
-
     pub(crate) fn brake(&self) -> &Brake {
         &self.brake
     }
 
-    pub(crate) fn hedges(&self) -> &HedgeBudget {
-        &self.hedges
-    }
-
-    pub(crate) fn repair_budget(&self) -> &RepairBudget {
-        &self.repair_budget
-    }
-
     pub(crate) fn peer_limits(&self) -> &PeerLimits {
         &self.peer_limits
-    }
-
-    pub(crate) fn shares(&self) -> &Shares {
-        &self.shares
-    }
-
-    pub(crate) fn rate_limits(&self) -> &RateLimits {
-        &self.rate_limits
     }
 
     /// Samples timer lag and throughput while the node has requests.

@@ -70,7 +70,7 @@ impl Gossiper {
             peer.set_status(PeerStatus { linked: known.linked, state, since, phi: 0.0 });
         }
         let known = node.gossip().members(self.env.now()).map(|member| member.node);
-        self.cluster.resp_listeners().show(node.gossip(), known);
+        self.cluster.resp_listeners.show(node.gossip(), known);
         for member in node.gossip().members(self.env.now()) {
             if let Some(peer) = self.cluster.peers().get(member.node) {
                 peer.set_status(PeerStatus { phi: member.phi, ..peer.status() });

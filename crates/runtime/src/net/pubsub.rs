@@ -42,7 +42,7 @@ pub(crate) struct PubSub {
     env: Arc<Env>,
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
-    subscribers: Subscribers,
+    pub(crate) subscribers: Subscribers,
     /// Each user's questions get room in the order in which they were asked.
     awaited: Pool,
 }
@@ -51,10 +51,6 @@ impl PubSub {
     pub(crate) fn new(env: Arc<Env>, cluster: Arc<ClusterView>, rpc: Arc<Rpc>) -> Self {
         let awaited = Pool::new("awaited answers", MAX_AWAITED);
         Self { subscribers: Subscribers::default(), awaited, env, cluster, rpc }
-    }
-
-    pub(crate) fn subscribers(&self) -> &Subscribers {
-        &self.subscribers
     }
 
     fn peers(&self) -> impl Iterator<Item = NodeId> {

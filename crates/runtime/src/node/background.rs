@@ -34,7 +34,7 @@ impl Subsystems {
         tasks.spawn(scope, "hold resolution", Arc::clone(&self.hold_resolver).run());
         tasks.spawn(scope, "hint maintenance", Arc::clone(&self.hints).maintain());
         tasks.spawn(scope, "bounded counter sharing", Arc::clone(&self.sharing).run());
-        if self.l2.cache().has_servers() {
+        if self.l2.cache.has_servers() {
             tasks.spawn(scope, "L2 monitor", Arc::clone(&self.l2).monitor());
             tasks.spawn(scope, "L2 invalidation", Arc::clone(&self.l2).invalidate());
         }

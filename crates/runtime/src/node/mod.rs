@@ -106,13 +106,13 @@ impl Node {
         node.tasks.lock().spawn(scope, "disk reserve", reserve.keep_filled(scope.clone()));
         node.subsystems.attach(move |generation| {
             if let Some(bytes) = merge_cache_bytes {
-                generation.merger.cache().resize(bytes);
+                generation.merger.cache.resize(bytes);
             }
             if let Some(bytes) = merge_memory_bytes {
-                generation.merger.queue().set_budget(bytes);
+                generation.merger.queue.set_budget(bytes);
             }
             if let Some(bytes) = request_bytes {
-                generation.load.admission().limit_to(bytes as u64);
+                generation.load.admission.limit_to(bytes as u64);
                 generation.rpc.in_flight().limit_to(bytes);
             }
             let monitor = Arc::clone(&generation.monitor).run(thresholds, lag_limit);

@@ -194,7 +194,7 @@ impl PeerHandler {
     /// transit time is taken as half a round trip or this node's scheduling delay.
     fn deadline_of(&self, from: NodeId, left_ms: u32, now: Millis) -> Millis {
         let way = self.cluster.peers().get(from).map_or(0, Peer::half_round_trip_ms);
-        let took = way.max(self.load.admission().lag_ms(now));
+        let took = way.max(self.load.admission.lag_ms(now));
         now.plus(u64::from(left_ms).saturating_sub(took))
     }
 

@@ -101,7 +101,7 @@ impl Service for Node {
 
     fn start_write(&self, poll: &mut dyn FnMut()) -> bool {
         // A long queue would cause refusals.
-        sequences_write(poll) && self.subsystems.load.admission().has_short_queue()
+        sequences_write(poll) && self.subsystems.load.admission.has_short_queue()
     }
 
     fn is_isolated(&self) -> bool {
@@ -109,14 +109,14 @@ impl Service for Node {
     }
 
     fn is_congested(&self) -> bool {
-        self.subsystems.load.admission().is_congested(self.subsystems.env.now())
+        self.subsystems.load.admission.is_congested(self.subsystems.env.now())
             || self.subsystems.rpc.is_congested()
     }
 
     fn sequences_writes(&self, table: &TableName) -> bool {
         let (load, cluster) = (&self.subsystems.load, &self.subsystems.cluster);
         cluster.table(table).is_ok_and(|it| load.can_sequence(&it))
-            && load.admission().has_short_queue()
+            && load.admission.has_short_queue()
     }
 
     fn batches_ordered_writes(&self, table: &TableName) -> bool {
@@ -246,7 +246,7 @@ impl Service for Node {
     }
 
     fn attend(&self, audience: Arc<dyn Audience>) {
-        self.subsystems.attach(move |it| it.pubsub.subscribers().subscribe(Arc::clone(&audience)));
+        self.subsystems.attach(move |it| it.pubsub.subscribers.subscribe(Arc::clone(&audience)));
     }
 
     fn watch_users(&self, observer: &Arc<dyn UserObserver>) {

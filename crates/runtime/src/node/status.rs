@@ -103,7 +103,7 @@ impl Node {
     /// The results of verification so far.
     #[must_use]
     pub fn verified(&self) -> Verified {
-        self.subsystems.verifier.results().get()
+        self.subsystems.verifier.results.get()
     }
 
     /// The node's current condition.

@@ -26,14 +26,6 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
-    pub(crate) fn rows(&self) -> &RowReader {
-        &self.rows
-    }
-
-    pub(crate) fn typed(&self) -> &TypedReads {
-        &self.typed
-    }
-
     /// A key's values as clients see them: one value if the table has a merge function.
     pub(crate) async fn get(
         &self,

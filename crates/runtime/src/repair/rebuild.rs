@@ -101,7 +101,7 @@ impl Rebuilder {
     /// copy from a neighbour, so that their pulls from the other datacenter find equal spans.
     async fn fill_in_turn(&self, peer: NodeId, keyspace: KeyspaceId, mut waiting: Vec<VnodeId>) {
         while !waiting.is_empty() && !self.env.is_stopping() {
-            let turn = self.anti_entropy.neighbours().claim(keyspace, &waiting).await;
+            let turn = self.anti_entropy.neighbours.claim(keyspace, &waiting).await;
             if turn.vnodes.is_empty() {
                 self.env.pause(TURN_POLL_MS).await;
                 continue;

@@ -68,12 +68,12 @@ impl RepairServer {
                         Some(&request.unsound),
                         request.gaps,
                     );
-                    this.anti_entropy.reporter().report(caller.node, &request)
+                    this.anti_entropy.reporter.report(caller.node, &request)
                 }
                 RepairRequest::Coverage(request) => {
-                    let coverage = this.anti_entropy.reporter().coverage(&request);
+                    let coverage = this.anti_entropy.reporter.coverage(&request);
                     return this.spawn(move |this| async move {
-                        if this.anti_entropy.reporter().settle().await {
+                        if this.anti_entropy.reporter.settle().await {
                             this.anti_entropy.give(caller, RepairReply::Coverage(coverage));
                         }
                         drop(permit);
@@ -96,7 +96,7 @@ impl RepairServer {
                 }
                 RepairRequest::Receipts(request) => this.anti_entropy.serve_receipts(&request),
                 RepairRequest::Claim { keyspace, vnodes } => {
-                    this.anti_entropy.neighbours().defend(caller.node, keyspace, vnodes)
+                    this.anti_entropy.neighbours.defend(caller.node, keyspace, vnodes)
                 }
                 RepairRequest::Evidence { keyspace, layout: _, vnodes } => {
                     this.gc.report_stability(keyspace, &vnodes)

@@ -67,7 +67,7 @@ impl Dispatcher {
                 return self.reads.get(budget, table, get, *session).await.map(Reply::Value);
             }
             Step::Elements(read) => {
-                let read = pin_with(|| self.reads.typed().read(budget, table, read, *session));
+                let read = pin_with(|| self.reads.typed.read(budget, table, read, *session));
                 return read.await.map(Reply::Elements);
             }
             Step::Query(query) => {
@@ -124,7 +124,7 @@ impl Dispatcher {
     async fn in_session(&self, scope: Scope<'_>, task: Task<'_>, session: &OpenSession) -> Replied {
         let (part, read_at) = match task.strategy {
             Strategy::Quorum(command) => {
-                let rows = self.reads.rows();
+                let rows = &self.reads.rows;
                 (rows.session_for_write(&scope.budget, task.table, command, session).await?, None)
             }
             other => session.split_for_write(task.table.def.keyspace, task.vnode, other.level()),

@@ -213,7 +213,7 @@ impl HealthMonitor {
 
     /// A server without errors is still being connected to for the first time.
     fn cache_findings(&self) -> Vec<Finding> {
-        let down = self.l2.cache().servers().into_iter().filter(|it| !it.is_up && it.errors > 0);
+        let down = self.l2.cache.servers().into_iter().filter(|it| !it.is_up && it.errors > 0);
         down.map(|server| Finding {
             severity: Severity::Warning,
             aspect: Aspect::Performance,

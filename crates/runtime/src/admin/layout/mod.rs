@@ -210,7 +210,7 @@ impl LayoutAdmin {
             wanted.known.gone.insert(self.node_named(name)?.id);
         }
         wanted.known.down = self.cluster.down();
-        let limits = self.load.rate_limits();
+        let limits = &self.load.rate_limits;
         let [near, far] = [&limits.local[0], &limits.remote[0]]
             .map(|limit| limit.get().unwrap_or(u64::MAX).min(STREAM_BYTES_PER_SECOND));
         wanted.known.pace = Pace { near, far, at_once: 1, ..Pace::default() };

@@ -11,7 +11,7 @@ impl Status {
         let hints = self.hints.counts();
         let datacenters = self.cluster.topology().dcs().iter();
         let lost = self.rebuild_state.status().vnodes as u64;
-        let verified = self.verifier.results().get();
+        let verified = self.verifier.results.get();
         let lag = |node| self.reporter.lag(node);
         let now = self.env.now();
         // A node counts itself as up since its start.
@@ -35,7 +35,7 @@ impl Status {
             behind_ms: lag(node.id).behind_ms,
             resp_cluster: self
                 .cluster
-                .resp_listeners()
+                .resp_listeners
                 .of(node.id)
                 .map(|address| address.to_string()),
         });

@@ -80,7 +80,7 @@ impl Status {
             unreachable: unreachable.map(|peer| self.cluster.name_of(peer.id).to_owned()).collect(),
             others: self.cluster.others().count(),
             lost: self.lost(),
-            verified: self.verifier.results().get(),
+            verified: self.verifier.results.get(),
             hints: self.hints.counts().values().sum(),
             hints_dropped: self.hints.dropped(),
             in_flight: (self.rpc.in_flight().counted(), MAX_IN_FLIGHT),

@@ -35,7 +35,7 @@ pub(crate) struct Sharing {
 
 impl Sharing {
     pub(crate) async fn run(self: Arc<Self>) {
-        let requests = self.evaluator.share_requests();
+        let requests = &self.evaluator.share_requests;
         let (mut running, mut asked) = (FuturesUnordered::new(), BTreeSet::<ShareRequest>::new());
         let mut batches = pin!(stream::repeat(()).then(|()| async {
             requests.added().await;

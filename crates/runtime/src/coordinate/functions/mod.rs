@@ -114,8 +114,8 @@ pub(crate) struct Merger {
     cluster: Arc<ClusterView>,
     rpc: Arc<Rpc>,
     functions: Functions,
-    cache: MergeCache,
-    queue: MergeQueue,
+    pub(crate) cache: MergeCache,
+    pub(crate) queue: MergeQueue,
     /// On the wall clock.
     started: Millis,
 }
@@ -137,14 +137,6 @@ impl Merger {
             cluster,
             rpc,
         }
-    }
-
-    pub(crate) fn queue(&self) -> &MergeQueue {
-        &self.queue
-    }
-
-    pub(crate) fn cache(&self) -> &MergeCache {
-        &self.cache
     }
 
     /// Loads the modules. Call it before the node serves requests.

@@ -353,7 +353,7 @@ impl Performer<'_> {
         let ReadCoordinator { env, load, rpc, .. } = &**self.reads;
         if !self.get.machine.is_done() {
             env.metrics().repairs().blocking.inc();
-        } else if load.repair_budget().take(env.now()) {
+        } else if load.repair_budget.take(env.now()) {
             env.metrics().repairs().background.inc();
         } else {
             env.metrics().repairs().given_up.inc();

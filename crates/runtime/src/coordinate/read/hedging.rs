@@ -35,7 +35,7 @@ impl ReadCoordinator {
 
     /// Credits the hedge budget with a read that starts now, and returns when its hedge is due.
     pub(crate) fn schedule_hedge(&self, now: Millis) -> Option<Millis> {
-        self.load.hedges().read_began();
+        self.load.hedges.read_began();
         self.next_hedge(now)
     }
 
@@ -53,6 +53,6 @@ impl ReadCoordinator {
             self.cluster.impaired().doubt(peer.id);
             is_stalled |= peer.silence.overdue(now, waited_ms) || self.cluster.is_stalled(peer.id);
         }
-        is_stalled || self.load.hedges().take()
+        is_stalled || self.load.hedges.take()
     }
 }

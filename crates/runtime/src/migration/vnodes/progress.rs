@@ -35,7 +35,7 @@ impl VnodeMigration {
             StewardAction::Decide { keyspace, arrived } => self.spawn(move |this| async move {
                 let (_, layouts) = this.cluster.own_layouts();
                 let left = layouts.keyspaces().get(&keyspace).map_or(0, |it| it.moving().count());
-                if !this.load.shares().may_decide(arrived.len() >= left, this.env.now()) {
+                if !this.load.shares.may_decide(arrived.len() >= left, this.env.now()) {
                     return this.env.control().tell_steward(StewardEvent::PutOff { keyspace });
                 }
                 let id = WriteId(this.env.fresh_uuid());

@@ -46,11 +46,11 @@ pub(crate) struct AntiEntropy {
     rebuild_state: Arc<RebuildState>,
     gaps: Arc<Gaps>,
     votes: Arc<Votes>,
-    reporter: Arc<Reporter>,
-    neighbours: Neighbours,
+    pub(crate) reporter: Arc<Reporter>,
+    pub(crate) neighbours: Neighbours,
     resume_points: ResumePoints,
     sources: Sources,
-    progress: StreamProgress,
+    pub(crate) progress: StreamProgress,
     next_stream: AtomicU64,
     full_pulls: Semaphore,
     early_fills: Semaphore,
@@ -91,21 +91,9 @@ impl AntiEntropy {
         }
     }
 
-    pub(crate) fn progress(&self) -> &StreamProgress {
-        &self.progress
-    }
-
     /// Releases the snapshots of streams that their pullers have given up.
     pub(crate) fn expire_sources(&self) {
         self.sources.expire(self.env.now());
-    }
-
-    pub(crate) fn neighbours(&self) -> &Neighbours {
-        &self.neighbours
-    }
-
-    pub(crate) fn reporter(&self) -> &Arc<Reporter> {
-        &self.reporter
     }
 
     /// The keyspaces of which this node has vnodes in common with each peer.

@@ -48,10 +48,6 @@ pub(crate) struct Verifier {
 }
 
 impl Verifier {
-    pub(crate) fn results(&self) -> &VerificationResults {
-        &self.results
-    }
-
     /// Runs for as long as the node does.
     pub(crate) async fn run(self: Arc<Self>) {
         let stored = self.off_thread(|this| this.load_checkpoint()).await.unwrap_or_default();

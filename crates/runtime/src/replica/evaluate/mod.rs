@@ -119,7 +119,8 @@ pub(crate) struct Evaluator {
     replica: Arc<Replica>,
     holds: Arc<KeyHolds>,
     interpreters: Arc<Interpreters>,
-    share_requests: ShareRequests,
+    /// What the bounded counters that were decremented here want of other datacenters.
+    pub(crate) share_requests: ShareRequests,
 }
 
 impl Evaluator {
@@ -129,11 +130,6 @@ impl Evaluator {
         let holds =
             Arc::new(KeyHolds::new(Arc::clone(&env), partitioner, Arc::clone(&interpreters)));
         Self { env, store, replica, holds, interpreters, share_requests: ShareRequests::default() }
-    }
-
-    /// What the bounded counters that were decremented here want of other datacenters.
-    pub(crate) const fn share_requests(&self) -> &ShareRequests {
-        &self.share_requests
     }
 
     /// The keys that staged parts hold.

@@ -25,7 +25,7 @@ impl Folder {
             return merged;
         }
         // The job holds the memory, because it outlives a writer that gives up.
-        let ((memory, max_bytes), value) = (self.merger.queue().compaction().await, merged.clone());
+        let ((memory, max_bytes), value) = (self.merger.queue.compaction().await, merged.clone());
         let job = self.off_thread(move |_| {
             let _memory = memory;
             compact_automerge_within(value, max_bytes, &resave)
