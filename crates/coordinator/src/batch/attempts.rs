@@ -10,7 +10,8 @@ use meridian_types::{BatchId, Millis, NodeId, murmur3};
 
 use crate::message::{LoggedBatch, NamedWrite};
 
-const MAX_BYTES: usize = 8 << 20;
+/// A node has four such tables.
+const MAX_BYTES: usize = 2 << 20;
 /// As long as replicas remember write IDs.
 const MAX_AGE_MS: u64 = 300_000;
 
@@ -35,6 +36,12 @@ impl BatchDigest {
             }
         }
         Self(murmur3::x64_128(&fields))
+    }
+
+    /// A byte that spreads batches over locks.
+    #[must_use]
+    pub const fn stripe(self) -> u8 {
+        self.0.to_le_bytes()[0]
     }
 }
 
@@ -90,7 +97,7 @@ impl Attempts {
         let bytes =
             ATTEMPT_BYTES + actors.map(|it| size_of::<Delta>() + it * ACTOR_BYTES).sum::<usize>();
         // Only staged parts are that large, and their holds exclude a second copy.
-        if bytes > MAX_BYTES / 4 {
+        if bytes > MAX_BYTES {
             return;
         }
         let deltas = batch.writes.iter().map(|it| with_value(&it.delta, None)).collect();

@@ -28,7 +28,7 @@ use meridian_wire::replica::PeerBody;
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, oneshot};
 
-use super::{Batchlog, logged, stripe_of};
+use super::{Batchlog, LANES, logged, stripe_of};
 use crate::cluster::ClusterView;
 use crate::env::{Env, Health, Host, Spawner, millis};
 use crate::net::{Rpc, RpcError, encode};
@@ -47,6 +47,7 @@ const GRACE_MS: u64 = 200;
 
 /// The number of batches checked or replayed at once.
 const AT_ONCE: usize = 256;
+const PER_LANE: usize = AT_ONCE / LANES as usize;
 
 /// Bytes of batches that are read from the log at a time.
 const PAGE_BYTES: usize = 4 << 20;
@@ -172,9 +173,9 @@ impl BatchCoordinator {
             BatchAction::Keep { at: by, batch } => {
                 let (id, me) = (batch.id, self.env.id());
                 // This node may have the only record of another attempt, but is asked last.
-                let attempt = (BatchDigest::of(&batch), &batch);
+                let (digest, now) = (BatchDigest::of(&batch), self.env.wall());
                 if let Some(earlier) =
-                    self.batchlog.attempts.lock().rival(attempt, me, self.env.wall())
+                    self.batchlog.attempts(digest).rival((digest, &batch), me, now)
                 {
                     return BatchEvent::KeptBefore { by: me, earlier };
                 }
@@ -350,8 +351,7 @@ impl BatchCoordinator {
                     }
                     BatchAction::Done(batch) => {
                         if let Some(batch) = batch {
-                            let attempt = (BatchDigest::of(&batch), &batch);
-                            self.batchlog.attempts.lock().note(attempt, None, self.env.wall());
+                            self.batchlog.note_sent(&batch, self.env.wall());
                             self.batchlog.finish_later(batch, self.env.now());
                         }
                         return;
@@ -379,19 +379,20 @@ impl BatchCoordinator {
     /// Completes this node's batches and removes them from the batchlog, for the node's lifetime.
     pub(crate) async fn finish(self: Arc<Self>) {
         loop {
-            if self.batchlog.finishing.lock().is_empty() {
+            if self.batchlog.finishing.each().all(|it| it.is_empty()) {
                 self.batchlog.left.notified().await;
             }
             self.env.pause(FINISH_EVERY_MS).await;
-            let waiting = self.batchlog.finishing.lock().len();
-            for _ in 0..waiting.div_ceil(AT_ONCE) {
+            let waiting = self.batchlog.finishing.each().map(|it| it.len()).max().unwrap_or(0);
+            for _ in 0..waiting.div_ceil(PER_LANE) {
                 self.finish_some().await;
             }
         }
     }
 
     async fn finish_some(self: &Arc<Self>) {
-        let some = self.batchlog.finishing.lock().take(AT_ONCE);
+        let some =
+            Vec::from_iter(self.batchlog.finishing.each().flat_map(|mut it| it.take(PER_LANE)));
         let since: BTreeMap<BatchId, Millis> =
             some.iter().map(|(batch, since)| (batch.id, *since)).collect();
         let batches = some.into_iter().map(|(batch, _)| batch).collect();

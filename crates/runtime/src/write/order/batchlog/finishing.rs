@@ -6,8 +6,9 @@ use bytes::Bytes;
 use meridian_coordinator::message::{LoggedBatch, NamedWrite};
 use meridian_types::{BatchId, Millis};
 
-const MAX_BATCHES: usize = 4_096;
-const MAX_BYTES: usize = 32 << 20;
+/// The limits of one of the batchlog's lanes.
+const MAX_BATCHES: usize = 1_024;
+const MAX_BYTES: usize = 8 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Finishing {

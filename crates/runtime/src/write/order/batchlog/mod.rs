@@ -12,7 +12,7 @@ use meridian_coordinator::message::{LoggedBatch, NamedWrite, ReplicaReply, Vnode
 use meridian_coordinator::stage::Inquiry;
 use meridian_store::{BatchError, Batches, KeptBatch, KeptWrite};
 use meridian_types::{BatchId, Millis, Mutation, NodeId, broken};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::env::Striped;
@@ -20,9 +20,12 @@ use finishing::Finishing;
 
 pub(crate) use coordinator::{BatchCoordinator, BatchRequest, batch_deadline};
 
-/// The number of released dots that are remembered, so that a batch with such a dot is refused if
-/// it arrives late. A batch is in transit for seconds.
-const MAX_GIVEN_UP: usize = 16_384;
+/// The number of released dots that a stripe remembers, so that a batch with such a dot is refused
+/// if it arrives late. A batch is in transit for seconds.
+const MAX_GIVEN_UP: usize = 4_096;
+
+/// The stripes that a table with a limit uses. Each must have room for a large batch.
+const LANES: u8 = 4;
 
 /// The batches that this node coordinates or logs.
 #[derive(Debug)]
@@ -32,11 +35,13 @@ pub(crate) struct Batchlog {
     running: Striped<BTreeMap<BatchId, Arc<Mutex<BatchMachine>>>>,
     /// The transactions across slots that this node coordinates, and when each began.
     transactions: Striped<BTreeMap<BatchId, Millis>>,
-    finishing: Mutex<Finishing>,
+    finishing: Striped<Finishing>,
     /// Notified when a batch is left to be completed.
     left: Notify,
-    given_up: Mutex<ReleasedDots>,
-    attempts: Mutex<Attempts>,
+    given_up: Striped<ReleasedDots>,
+    attempts: Striped<Attempts>,
+    /// Lets one attempt of a batch be logged at a time, while `attempts` stays free of disk waits.
+    keeping: Striped<()>,
 }
 
 #[derive(Debug, Default)]
@@ -60,16 +65,26 @@ impl ReleasedDots {
 
 impl Batchlog {
     pub(crate) fn new(log: Arc<Batches>) -> Self {
-        let (running, finishing, left) = (Striped::default(), Mutex::default(), Notify::new());
         Self {
             log,
-            running,
-            finishing,
-            left,
+            running: Striped::default(),
+            finishing: Striped::default(),
+            left: Notify::new(),
             transactions: Striped::default(),
-            given_up: Mutex::default(),
-            attempts: Mutex::default(),
+            given_up: Striped::default(),
+            attempts: Striped::default(),
+            keeping: Striped::default(),
         }
+    }
+
+    fn attempts(&self, digest: BatchDigest) -> MutexGuard<'_, Attempts> {
+        self.attempts.lock(digest.stripe() % LANES)
+    }
+
+    /// Remembers an attempt whose writes may have been sent, so that a retry adopts its dots.
+    fn note_sent(&self, batch: &LoggedBatch, now: Millis) {
+        let digest = BatchDigest::of(batch);
+        self.attempts(digest).note((digest, batch), None, now);
     }
 
     /// Tells [`Self::inquire`] that a transaction is running, until the result is dropped.
@@ -93,7 +108,7 @@ impl Batchlog {
         let Some((keyspace, vnode, dots)) = part.filter(|_| !is_running) else {
             return Ok(ReplicaReply::Needed(is_running));
         };
-        let mut given_up = self.given_up.lock();
+        let mut given_up = self.given_up.lock(lane_of(batch));
         let Some(kept) = self.log.part(batch, (keyspace, vnode), dots.first, dots.count)? else {
             given_up.insert((batch, VnodeDot { keyspace, vnode, dot: dots.first }));
             return Ok(ReplicaReply::Needed(false));
@@ -114,18 +129,19 @@ impl Batchlog {
         if broken(Mutation::ForgetBatchLog) {
             return Ok(None);
         }
-        let attempt = (BatchDigest::of(batch), batch);
+        let digest = BatchDigest::of(batch);
         let earlier = {
-            let given_up = self.given_up.lock();
+            let given_up = self.given_up.lock(lane_of(batch.id));
             if batch.writes.iter().any(|write| given_up.dots.contains(&(batch.id, write.dot()))) {
                 return Err(BatchlogError::Released);
             }
-            let mut earlier = self.attempts.lock().rival(attempt, sender, now);
+            let _turn = self.keeping.lock(digest.stripe());
+            let mut earlier = self.attempts(digest).rival((digest, batch), sender, now);
             if earlier.is_none() {
                 earlier = self.log.keep(&stored(batch, now))?.map(logged);
             }
             if earlier.is_none() {
-                self.attempts.lock().note(attempt, Some(sender), now);
+                self.attempts(digest).note((digest, batch), Some(sender), now);
             }
             earlier
         };
@@ -139,8 +155,7 @@ impl Batchlog {
         let batch = LoggedBatch { id, holders, writes };
         self.log.replace(&stored(&batch, created))?;
         // A later retry must not adopt the old dots.
-        let digest = BatchDigest::of(&batch);
-        self.attempts.lock().note((digest, &batch), None, now);
+        self.note_sent(&batch, now);
         self.log.flush()
     }
 
@@ -151,10 +166,10 @@ impl Batchlog {
         if machine.is_some_and(|machine| machine.lock().needs(dot)) {
             return Ok(true);
         }
-        if self.finishing.lock().contains(id) {
+        if self.finishing.lock(lane_of(id)).contains(id) {
             return Ok(true);
         }
-        let mut given_up = self.given_up.lock();
+        let mut given_up = self.given_up.lock(lane_of(id));
         let part = self.log.part(id, (dot.keyspace, dot.vnode), dot.dot, 1)?;
         if part.is_some_and(|batch| !batch.writes.is_empty()) {
             return Ok(true);
@@ -170,13 +185,13 @@ impl Batchlog {
 
     /// Leaves a batch to [`BatchCoordinator::finish`].
     fn finish_later(&self, batch: LoggedBatch, since: Millis) {
-        self.finishing.lock().push(batch, since);
+        self.finishing.lock(lane_of(batch.id)).push(batch, since);
         self.left.notify_one();
     }
 
     /// The number of coordinated or logged batches that are not known to be complete.
     pub(crate) fn open(&self) -> u64 {
-        self.finishing.lock().len() as u64 + self.log.counters().batches
+        self.finishing.each().map(|it| it.len() as u64).sum::<u64>() + self.log.counters().batches
     }
 }
 
@@ -194,6 +209,10 @@ pub(crate) enum BatchlogError {
 /// The last byte of an ID is random.
 fn stripe_of(id: BatchId) -> u8 {
     id.to_bytes()[15]
+}
+
+fn lane_of(id: BatchId) -> u8 {
+    stripe_of(id) % LANES
 }
 
 fn stored(batch: &LoggedBatch, created: Millis) -> KeptBatch {
