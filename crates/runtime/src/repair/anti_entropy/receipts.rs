@@ -13,7 +13,7 @@ use meridian_repair::PullError;
 use meridian_repair::message::{AskReceipts, PulledReceipts, RepairReply, RepairRequest};
 use meridian_store::{Store, StoreError};
 use meridian_transport::Class;
-use meridian_types::{KeyspaceId, Mutation, NodeId, VnodeId, broken};
+use meridian_types::{KeyspaceId, Millis, Mutation, NodeId, VnodeId, broken};
 use meridian_wire::replica::PeerBody;
 
 use super::AntiEntropy;
@@ -43,8 +43,7 @@ impl AntiEntropy {
             return Ok(());
         }
         if self.cannot_send_receipts(peer) {
-            let now = self.env.wall();
-            return self.with_store(move |store| store.note_lost_receipts(now)).await;
+            return self.note_loss(peer, self.env.wall()).await;
         }
         let (vnodes, pulled) = (Vec::from_iter(pulled.keys().copied()), Arc::new(pulled));
         let mut after = Bytes::new();
@@ -58,9 +57,7 @@ impl AntiEntropy {
             let ask = self.with_store(with_digest).await?;
             let PulledReceipts { receipts, next, lost_at } =
                 self.ask_receipts(peer, class, ask).await?;
-            if lost_at > self.store.receipts_lost_at() {
-                self.with_store(move |store| store.note_lost_receipts(lost_at)).await?;
-            }
+            self.note_loss(peer, lost_at).await?;
             if !receipts.is_empty() {
                 let pulled = Arc::clone(&pulled);
                 self.with_store(move |it| it.adopt_receipts(keyspace, &pulled, &receipts)).await?;
@@ -72,6 +69,15 @@ impl AntiEntropy {
             }
         }
         Ok(())
+    }
+
+    /// A replica vouches for the writes that its own datacenter has acknowledged, so what a distant
+    /// peer lacks is no reason to refuse any.
+    async fn note_loss(self: &Arc<Self>, peer: NodeId, at: Millis) -> Result<(), PullError> {
+        if !self.cluster.is_near(peer) || at <= self.store.receipts_lost_at() {
+            return Ok(());
+        }
+        self.with_store(move |store| store.note_lost_receipts(at)).await
     }
 
     fn cannot_send_receipts(&self, peer: NodeId) -> bool {
