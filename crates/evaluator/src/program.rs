@@ -149,6 +149,17 @@ impl<'a, S: Snapshot> Evaluation<'a, S> {
         Ok(self.read_part(key, None, &KeyPart::Kind)?.kind.is_some())
     }
 
+    /// Writes an empty label, which changes no row of the key but gives the program a delta.
+    ///
+    /// # Errors
+    /// The key is invalid or a row is unreadable.
+    pub fn leave_trace(&mut self, key: &Bytes) -> Result<(), Stop> {
+        self.overlay.atomically(|overlay| {
+            let key = overlay.key(key)?;
+            overlay.write_label(key, Bytes::new(), 0)
+        })
+    }
+
     /// Lets another program run on the writes so far, with deltas and a budget of its own. Returns the
     /// number and the size of the deltas so far.
     pub fn end_program(&mut self) -> (usize, usize) {

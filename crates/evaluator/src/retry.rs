@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use meridian_crdt::typed::{Element, Kind, Operation};
+use meridian_crdt::typed::{Element, Kind, Operation, label};
 use meridian_crdt::{Context, Delta, Row};
 use meridian_service::{
     Change, ChangeOutcome, KeyElement, Only, Outcome, Put, PutOutcome, Request, Results, Shows,
@@ -23,6 +23,12 @@ const OUTCOME_BYTES: usize = 96;
 #[must_use]
 pub fn replay(requests: &[Request], group: &[(RowKey, Delta)]) -> Option<Results> {
     let stamp = group.iter().map(|(_, delta)| delta.entry.stamp).max()?;
+    // A part of a batch that found nothing to change has only left a trace.
+    if let [(row, _)] = group
+        && RowName::split(&row.key)?.1.starts_with(label::PREFIX)
+    {
+        return requests.iter().map(replay_unchanged).collect::<Option<_>>().map(Results::Outcomes);
+    }
     let put = |existed| Outcome::Put(PutOutcome { applied: true, existed, context: None, stamp });
     let outcome = match requests {
         // A delete writes only if the key exists.
@@ -33,6 +39,16 @@ pub fn replay(requests: &[Request], group: &[(RowKey, Delta)]) -> Option<Results
         _ => return replay_puts(requests, group).map(Results::Outcomes),
     };
     Some(Results::Outcomes(vec![outcome]))
+}
+
+/// Handles a delete that found nothing.
+fn replay_unchanged(request: &Request) -> Option<Outcome> {
+    let applied = match request {
+        Request::Put(put) if put.item.value.is_none() => put.condition.is_none(),
+        Request::Delete(_) => true,
+        _ => return None,
+    };
+    Some(Outcome::Put(PutOutcome { applied, existed: Some(false), ..PutOutcome::default() }))
 }
 
 /// Handles the part of an atomic batch: unconditional puts of distinct keys.

@@ -142,7 +142,12 @@ impl<S: Snapshot> Overlay<'_, S> {
         if is_needed { self.write_label(key, Bytes::new(), 0) } else { Ok(()) }
     }
 
-    fn write_label(&mut self, key: KeyId, text: Bytes, earlier: usize) -> Result<(), Stop> {
+    pub(crate) fn write_label(
+        &mut self,
+        key: KeyId,
+        text: Bytes,
+        earlier: usize,
+    ) -> Result<(), Stop> {
         let (label, kind) =
             (Label::new(self.next_dot()?, earlier as u64, text), self.keys[key].memo.kind);
         self.write_with(key, &label.subkey(), &DotSet::default(), |seen, _| {

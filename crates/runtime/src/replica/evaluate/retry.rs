@@ -1,6 +1,8 @@
 //! Answers a retried transaction from what its first attempt wrote.
 
 use bytes::Bytes;
+use meridian_command::items::WriteAction;
+use meridian_command::steps::StepAction;
 use meridian_command::{Program, Transaction};
 use meridian_crdt::typed::{Element, Subkey};
 use meridian_crdt::{Context, Delta, Row};
@@ -36,18 +38,19 @@ pub(crate) fn earlier_reply(known: &KnownWrite) -> Option<TransactionOutcome> {
     }
 }
 
-/// Whether a client's command has changed nothing, and must not run again: a repeat could find newer
-/// data. Clients repeat a false condition or an empty pop until it succeeds, and may keep their ID.
+/// Whether a client's command has changed nothing, and must not run again.
 pub(crate) fn needs_receipt(transaction: &Transaction, outcome: &TransactionOutcome) -> bool {
+    outcome.stamp == Hlc::ZERO && is_final(transaction, outcome.results.as_ref())
+}
+
+/// Whether a client's command must not run again, because a repeat could find newer data. Clients
+/// repeat a false condition or an empty pop until it succeeds, and may keep their ID.
+pub(super) fn is_final(transaction: &Transaction, results: Option<&Results>) -> bool {
     let has_id = transaction.write_id.is_some_and(|id| !id.is_internal());
-    if !has_id
-        || transaction.read_only
-        || outcome.stamp != Hlc::ZERO
-        || broken(Mutation::ForgetEmptyWrites)
-    {
+    if !has_id || transaction.read_only || broken(Mutation::ForgetEmptyWrites) {
         return false;
     }
-    let is_final = |pair: (&Request, &Outcome)| match pair {
+    let is_done = |pair: (&Request, &Outcome)| match pair {
         (Request::Delete(_) | Request::Touch(_), _) => true,
         // A delete that reports whether the key existed runs as a conditional one.
         (Request::Put(put), _) => match put.condition {
@@ -59,13 +62,17 @@ pub(crate) fn needs_receipt(transaction: &Transaction, outcome: &TransactionOutc
         }
         _ => false,
     };
-    match (&transaction.program, &outcome.results) {
+    match (&transaction.program, results) {
         (Program::Requests(requests), Some(Results::Outcomes(outcomes))) => {
-            !requests.is_empty() && requests.iter().zip(outcomes).all(is_final)
+            !requests.is_empty() && requests.iter().zip(outcomes).all(is_done)
         }
         (Program::List(list), Some(_)) => {
             matches!(list.operation, ListOperation::Remove { .. } | ListOperation::Trim { .. })
         }
+        (Program::Steps { steps, .. }, Some(_)) => steps.iter().any(|step| match &step.action {
+            StepAction::Item(write) => !matches!(write.action, WriteAction::Check),
+            other => *other == StepAction::Delete,
+        }),
         (program, Some(Results::Replies(reply))) if program.is_on_items() => {
             WriteItemsResponse::decode(reply.clone()).is_ok_and(|it| it.applied)
         }

@@ -4,14 +4,14 @@ use bytes::Bytes;
 use meridian_command::{Program, Transaction};
 use meridian_crdt::typed::Format;
 use meridian_crdt::{Delta, Entry};
-use meridian_evaluator::{Stop, new_deadline};
+use meridian_evaluator::{Evaluation, Stop, new_deadline};
 use meridian_service::{
     Outcome, PutItem, PutOutcome, Request, RequestError, Results, TransactionOutcome,
 };
 use meridian_store::{Reserved, Reserving, StagedFor, StoreError};
-use meridian_types::{ConflictPolicy, Epoch, Hlc, KeptAs};
+use meridian_types::{ConflictPolicy, Epoch, Hlc, KeptAs, WriteId};
 
-use super::{Attempt, Evaluated, Evaluator, Uncommitted, retry, unstored};
+use super::{Attempt, Evaluated, Evaluator, Uncommitted, retry, unstored, writes_of};
 use crate::cluster::TableRef;
 use crate::env::invalid;
 use crate::replica::Siblings;
@@ -49,8 +49,14 @@ impl Evaluator {
                 }
                 settings.read_only = transaction.read_only;
                 settings.format = Format::InLane(lane);
-                let Uncommitted { results, writes, .. } =
+                let Uncommitted { results, mut writes, .. } =
                     self.run(snapshot, settings, transaction)?;
+                // The receipt must exist only if the batch commits, so it travels as a delta.
+                if writes.is_empty() && retry::is_final(transaction, results.as_ref()) {
+                    let mut evaluation = Evaluation::new(snapshot, settings);
+                    evaluation.leave_trace(first)?;
+                    writes = writes_of(evaluation.finish());
+                }
                 let group = snapshot.slot.reserve(writes, staged, now);
                 let group = group.map_err(|error| Stop::Aborted(snapshot.error(&error)))?;
                 Ok(Attempt::Done(unstored(snapshot, results, group)))
@@ -73,7 +79,7 @@ impl Evaluator {
         let value = item.and_then(|it| it.value.as_ref());
         let earlier =
             transaction.write_id.and_then(|id| self.store.earlier_write(&row, (id, value), now));
-        let is_new = earlier.is_none();
+        let (is_new, mut existed) = (earlier.is_none(), true);
         if is_new && adds_sibling && table.def.options.policy == ConflictPolicy::Siblings {
             let Siblings { count, bytes } =
                 Siblings::of(self.store.read(&row).map_err(refused)?.row.entries());
@@ -82,7 +88,9 @@ impl Evaluator {
             }
         } else if is_new && item.is_none() && !is_watched {
             let stored = self.store.read_with_commit(&row).map_err(refused)?;
-            if stored.version.row.renewed().live(now).next().is_none() {
+            existed = stored.version.row.renewed().live(now).next().is_some();
+            // A client may repeat its delete, which therefore needs a tombstone for its receipt.
+            if !existed && transaction.write_id.is_none_or(WriteId::is_internal) {
                 let outcome =
                     Ok(outcome_of(PutOutcome { existed: Some(false), ..PutOutcome::default() }));
                 let (commit, clock) = (stored.commit, stored.version.clock);
@@ -125,7 +133,7 @@ impl Evaluator {
             let version = self.replica.row_version(&row, now).map_err(refused)?;
             transaction.watched.iter().all(|(_, watched)| *watched == version)
         };
-        let (stamp, existed) = (delta.entry.stamp, item.is_none().then_some(true));
+        let (stamp, existed) = (delta.entry.stamp, item.is_none().then_some(existed));
         let mut outcome =
             outcome_of(PutOutcome { applied: true, existed, stamp, ..PutOutcome::default() });
         outcome.results.take_if(|_| !runs);

@@ -115,8 +115,7 @@ impl StagedBatches {
                 break (running, held, None);
             }
             if let Some(check) = precondition.take() {
-                let holds =
-                    check(held.iter().map(|it| DotRange::of(&it.part.group)).collect()).await;
+                let holds = check(held.iter().map(Held::changes).collect()).await;
                 if holds != Ok(true) {
                     self.abort(&budget, level, held.iter().collect()).await;
                     return holds.map(|_| None);

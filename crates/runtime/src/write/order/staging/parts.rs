@@ -11,7 +11,7 @@ use meridian_coordinator::message::NamedWrite;
 use meridian_coordinator::stage::{FinishRequest, StagedPart, Ticket};
 use meridian_crdt::Context;
 use meridian_evaluator::MAX_REPLY_BYTES;
-use meridian_service::{RequestError, Results, TransactionOutcome};
+use meridian_service::{Outcome, RequestError, Results, TransactionOutcome};
 use meridian_types::{ConsistencyLevel, NodeId, VnodeId, WriteId};
 use tokio::sync::{mpsc, oneshot};
 
@@ -79,6 +79,15 @@ pub(super) struct Held {
 impl Held {
     pub(super) fn release(&self) -> FinishRequest {
         FinishRequest::release((self.table.def.keyspace, self.vnode), self.ticket)
+    }
+
+    /// Its dots, unless it is a delete that found nothing. The delta of that is only a receipt.
+    pub(super) fn changes(&self) -> Option<DotRange> {
+        let StagedPart { outcome, group, .. } = &self.part;
+        let found_nothing = matches!(&outcome.results, Some(Results::Outcomes(all))
+            if matches!(&all[..], [Outcome::Put(put)] if put.existed == Some(false)));
+        let has_value = group.iter().any(|(_, delta)| delta.entry.value.is_some());
+        DotRange::of(group).filter(|_| has_value || !found_nothing)
     }
 
     pub(super) fn reply_bytes(&self) -> usize {
