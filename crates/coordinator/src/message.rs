@@ -93,9 +93,11 @@ pub enum ReplicaRequest {
     },
     /// Which of these dots does the receiver's disk have?
     Holds(Vec<VnodeDot>),
-    /// Asks whether another attempt has stored this write, and changes nothing. The reply is
-    /// [`ReplicaReply::Named`] with its delta, or else [`ReplicaReply::Held`]. Both deltas have a
-    /// fingerprint in place of the value.
+    /// Asks whether another attempt has stored this write. The reply is [`ReplicaReply::Named`] with
+    /// its delta, or else [`ReplicaReply::Held`]. Both deltas have a fingerprint in place of the value.
+    ///
+    /// A minter that needs a [pledge](crate::dedup::Pledge) lists its witnesses in `forward_to`. The
+    /// reply `Held([false, true])` then says that the pledge is contested. Protocol 5 gives none.
     FindRival(WriteDelta),
     /// Keep this batch, durably, and bring it about if its coordinator does not.
     KeepBatch(LoggedBatch),

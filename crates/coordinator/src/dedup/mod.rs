@@ -15,7 +15,7 @@
 //!
 //! | Ordering | Holders | Fence |
 //! |---|---|---|
-//! | An offer | A majority | A replica works on one attempt at a time |
+//! | An offer | A majority | A replica works on one attempt at a time, and keeps its [`Pledge`] |
 //! | A withdrawn offer | Any witness | [`Fences`](crate::offer::Fences) |
 //! | A vote | A majority | The [`Ledger`](crate::leadership::Ledger) |
 //! | The batchlog | A majority | The logged [`Attempts`](crate::batch::Attempts) |
@@ -25,7 +25,8 @@
 #[cfg(test)]
 mod model;
 
-use meridian_types::{Millis, Mutation, NodeId, WriteId, broken};
+use meridian_crdt::Dot;
+use meridian_types::{Hlc, Millis, Mutation, NodeId, WriteId, broken};
 use smallvec::SmallVec;
 
 use crate::leadership::Electorate;
@@ -128,12 +129,39 @@ pub enum Verdict<T> {
     Unknown,
 }
 
+/// A replica's word to accept the offer of only one attempt of a write.
+///
+/// An offer is stored by its minter and one witness. Where those are no majority, the minter first
+/// gets the pledges of one, so some replica hears of both of any two attempts. It refuses the
+/// older one, or tells the younger one that it is contested.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Pledge {
+    stamp: Hlc,
+    /// The attempt's dot.
+    pub dot: Dot,
+    /// Whether another minter had a pledge before, and so may still have its offer accepted elsewhere.
+    pub is_contested: bool,
+}
+
+impl Pledge {
+    /// The pledge that replaces `held`; `None` if that belongs to a younger attempt.
+    #[must_use]
+    pub fn after(held: Option<Self>, stamp: Hlc, dot: Dot) -> Option<Self> {
+        // A minter settles one attempt before it begins the next.
+        let is_contested = held.is_some_and(|it| it.is_contested || it.dot.actor != dot.actor);
+        let pledge = Self { stamp, dot, is_contested };
+        held.is_none_or(|it| it <= pledge).then_some(pledge)
+    }
+}
+
 /// The reports on one write.
 #[derive(Clone, Debug)]
 pub struct Lookup<T> {
     holders: Holders,
     stored: Option<T>,
     is_open: bool,
+    needs_pledges: bool,
+    is_contested: bool,
     absent: Nodes,
     forgetful: Nodes,
 }
@@ -146,9 +174,22 @@ impl<T> Lookup<T> {
             holders,
             stored: None,
             is_open: false,
+            needs_pledges: false,
+            is_contested: false,
             absent: Nodes::new(),
             forgetful: Nodes::new(),
         }
+    }
+
+    /// A lookup in which each denial is a [`Pledge`], also that of a forgetful node.
+    #[must_use]
+    pub fn with_pledges(holders: Holders) -> Self {
+        Self { needs_pledges: true, ..Self::new(holders) }
+    }
+
+    /// Notes a contested pledge. Any two replicas without a pledge may then store the other attempt.
+    pub const fn contest(&mut self) {
+        self.is_contested = true;
     }
 
     /// Adds a node's report. Of several results, the first counts.
@@ -177,31 +218,41 @@ impl<T> Lookup<T> {
     /// Whether enough nodes have no trace of the write, if one counts those that may have lost it.
     #[must_use]
     pub fn has_no_trace(&self) -> bool {
-        self.holders.are_covered_by(|it| self.absent.contains(&it) || self.forgetful.contains(&it))
+        self.holders.are_covered_by(|node| self.has_answered(node))
+    }
+
+    fn has_answered(&self, node: NodeId) -> bool {
+        self.absent.contains(&node) || self.forgetful.contains(&node)
     }
 
     fn is_denied(&self) -> bool {
-        self.holders.are_covered_by(|node| self.absent.contains(&node))
+        let is_exclusive = match &self.holders {
+            Holders::Majority(all) if self.needs_pledges => {
+                let others = all.nodes().filter(|node| !self.has_answered(*node)).count();
+                all.is_majority(|node| self.has_answered(node))
+                    && (!self.is_contested || others < 2)
+            }
+            _ => true,
+        };
+        is_exclusive && self.holders.are_covered_by(|node| self.absent.contains(&node))
     }
 
     /// The verdict of the reports so far.
     #[must_use]
     pub fn into_verdict(mut self) -> Verdict<T> {
-        let was_stored = self.stored.is_some();
-        let verdict = match self.stored.take() {
+        match self.stored.take() {
             Some(result) => Verdict::Repeated(result),
-            None if !self.is_open && self.is_denied() => Verdict::New,
-            None => Verdict::Unknown,
-        };
-        if matches!(verdict, Verdict::New) {
-            debug_assert!(!was_stored, "a stored write is never new");
-            debug_assert!(!self.is_open, "a write with an open attempt is never new");
-            self.assert_denied();
+            None if self.is_open || !self.is_denied() => Verdict::Unknown,
+            None => {
+                self.assert_denied();
+                Verdict::New
+            }
         }
-        verdict
     }
 
     fn assert_denied(&self) {
+        debug_assert!(self.stored.is_none(), "a stored write is never new");
+        debug_assert!(!self.is_open, "a write with an open attempt is never new");
         debug_assert!(
             self.forgetful.iter().all(|node| !self.absent.contains(node))
                 || broken(Mutation::IgnoreStoredAttempt)

@@ -1,13 +1,14 @@
 //! Explores one acknowledged write through a move of its vnode and any number of lost disks. In
 //! every state, every subset of the replicas answers a lookup. A set of nodes is a bit mask.
 //!
-//! `leadership/model/retries.rs` explores the attempts that are still in flight.
+//! [`Race`] explores two offers that are in flight at once, and `leadership/model/retries.rs` votes.
 
 use std::collections::BTreeSet;
 
-use meridian_types::NodeId;
+use meridian_crdt::{Actor, Dot};
+use meridian_types::{Hlc, Incarnation, NodeId};
 
-use super::{Holders, Lookup, REPEAT_MS, Report, Verdict};
+use super::{Holders, Lookup, Pledge, REPEAT_MS, Report, Verdict};
 use crate::leadership::Electorate;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,5 +152,85 @@ fn every_rule_is_needed() {
         let explored = explore(REPLACE_ONE);
         leave_out(None);
         assert_eq!(explored, Err(Violation::NewAgain), "{rule:?}");
+    }
+}
+
+/// An attempt whose minter holds its claim from its own pledge onwards.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Attempt {
+    pledged: u8,
+    is_contested: bool,
+    is_offered: bool,
+    stored: u8,
+}
+
+/// Two attempts, of which node 0 mints the older and node 1 the younger.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Race {
+    attempts: [Attempt; 2],
+    pledges: [Option<Pledge>; 5],
+}
+
+impl Race {
+    /// The states after a request of one attempt has reached `node`.
+    fn deliver(self, layout: World, (which, node): (u8, NodeId), contests: bool) -> Vec<Self> {
+        let (minter, at, bit) = (NodeId(which.into()), node.0 as usize, 1_u8 << node.0);
+        let (own, other) =
+            (self.attempts[usize::from(which)], self.attempts[usize::from(1 - which)]);
+        let is_claimed = node.0 == u32::from(1 - which) && other.pledged != 0;
+        if is_claimed
+            || (own.stored | other.stored) & bit != 0
+            || own.pledged == 0 && node != minter
+        {
+            return Vec::new();
+        }
+        let dot = Dot::new(Actor { node: minter, incarnation: Incarnation(1) }, 1);
+        let mut next = Vec::new();
+        if own.is_offered && node != minter && self.pledges[at].is_none_or(|it| it.dot == dot) {
+            let mut race = self;
+            race.attempts[usize::from(which)].stored |= bit;
+            next.push(race);
+        }
+        if let Some(pledge) = Pledge::after(self.pledges[at], Hlc(which.into()), dot) {
+            let mut race = self;
+            race.pledges[at] = Some(pledge);
+            if !own.is_offered {
+                let (pledged, is_contested) =
+                    (own.pledged | bit, own.is_contested || contests && pledge.is_contested);
+                let mut lookup = Lookup::<()>::with_pledges(Holders::Majority(layout.electorate()));
+                nodes(pledged).for_each(|node| lookup.record(node, Report::Absent));
+                if is_contested {
+                    lookup.contest();
+                }
+                let is_offered = lookup.into_verdict() == Verdict::New;
+                race.attempts[usize::from(which)] =
+                    Attempt { pledged, is_contested, is_offered, stored: 0 };
+            }
+            next.push(race);
+        }
+        next
+    }
+}
+
+#[test]
+fn of_two_attempts_in_flight_at_most_one_is_stored() {
+    for (owners, target) in [(0b1111, 0), (0b1_1111, 0), (0b0111, 0b1_1001), (0b0111, 0b1_1010)] {
+        let layout = World { owners, target, ..World::default() };
+        let reached = |contests| {
+            let (mut open, mut seen) = (vec![Race::default()], BTreeSet::new());
+            while let Some(race) = open.pop() {
+                for request in nodes(owners | target).flat_map(|node| [(0, node), (1, node)]) {
+                    let next = race.deliver(layout, request, contests);
+                    open.extend(next.into_iter().filter(|it| seen.insert(*it)));
+                }
+            }
+            BTreeSet::from_iter(seen.iter().map(|it| it.attempts.map(|it| it.stored != 0)))
+        };
+        let sound = BTreeSet::from([[false, false], [true, false], [false, true]]);
+        assert_eq!(reached(true), sound, "{owners:b} to {target:b}");
+        assert!(
+            owners != 0b1_1111 || reached(false).contains(&[true, true]),
+            "contests are needed"
+        );
     }
 }

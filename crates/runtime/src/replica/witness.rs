@@ -1,17 +1,17 @@
 //! What this replica reports on the attempts of a write ([`meridian_coordinator::dedup`]), and its
 //! part as a witness of offered writes ([`meridian_coordinator::offer`]).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use meridian_coordinator::dedup::{Holders, Report, Verdict, max_age_ms};
+use meridian_coordinator::dedup::{Holders, Pledge, Report, Verdict, max_age_ms};
 use meridian_coordinator::leadership::Electorate;
 use meridian_coordinator::message::{Refusal, ReplicaReply, WriteDelta};
 use meridian_coordinator::offer::{Fences, OfferedWrite, Withdrawal, Withdrawn, WriteAttempt};
-use meridian_crdt::Delta;
+use meridian_crdt::{Delta, Entry};
 use meridian_service::RequestError;
-use meridian_store::Store;
+use meridian_store::{Applied, Store, StoreError};
 use meridian_types::{Millis, NodeId, ReadClass, RowKey, WriteId};
 use parking_lot::{Mutex, RwLock};
 use xxhash_rust::xxh3::xxh3_64;
@@ -24,6 +24,9 @@ const STRIPES: usize = 64;
 
 /// The size of the unsettled offers above which a minter refuses further ones.
 const MAX_CLAIMED_BYTES: usize = 256 << 20;
+
+/// The most pledges in a stripe. One lasts until its write is stored, so only failed writes add up.
+const MAX_PLEDGES: usize = 1_024;
 
 impl Replica {
     /// Whether this replica would have the receipt of a write that it, or an owner before it, has
@@ -52,7 +55,7 @@ impl Replica {
         )
     }
 
-    /// The reply to `FindRival`.
+    /// The reply to a `FindRival` that needs no pledge.
     pub(crate) fn find_rival(&self, write: &WriteDelta) -> ReplicaReply {
         let WriteDelta { row, delta, write_id, epoch, .. } = write;
         let (dot, value, now) = (delta.entry.dot, delta.entry.value.as_ref(), self.env.wall());
@@ -73,22 +76,32 @@ impl Replica {
     }
 }
 
+/// The ID of a write and the hash of its key.
+type Name = (WriteId, u64);
+
 #[derive(Default)]
 struct Stripe {
     fences: RwLock<Fences>,
-    /// The ID and the hash of the key of each claimed write.
-    claims: Mutex<BTreeSet<(WriteId, u64)>>,
+    open: Mutex<OpenWrites>,
+}
+
+#[derive(Default)]
+struct OpenWrites {
+    claims: BTreeSet<Name>,
+    pledges: BTreeMap<Name, Pledge>,
 }
 
 /// Excludes other attempts of a write from this replica until it is dropped. The store knows a write
 /// ID only once it has stored the write.
 ///
 /// INVARIANT: a minter and a witness each hold the claim when they give their word for a dot. Where
-/// the two are a majority, no write is therefore stored under two dots.
+/// the two are a majority, no write is therefore stored under two dots. Elsewhere a [`Pledge`] helps.
 pub(crate) struct WriteClaim {
     witness: Arc<Witness>,
     stripe: usize,
-    name: (WriteId, u64),
+    name: Name,
+    /// This replica's pledge for the write, which no other node can change meanwhile.
+    pub(crate) pledge: Option<Pledge>,
     bytes: usize,
 }
 
@@ -100,7 +113,7 @@ impl WriteClaim {
 
 impl Drop for WriteClaim {
     fn drop(&mut self) {
-        let was_claimed = self.witness.stripes[self.stripe].claims.lock().remove(&self.name);
+        let was_claimed = self.witness.stripes[self.stripe].open.lock().claims.remove(&self.name);
         debug_assert!(was_claimed, "a write has one claim at a time");
         if self.bytes > 0 {
             self.witness.claimed_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
@@ -109,8 +122,8 @@ impl Drop for WriteClaim {
 }
 
 /// What a witness has done with an offer.
-pub(super) enum Admission<T> {
-    Applied(T),
+pub(super) enum Admission {
+    Applied(Result<Applied, StoreError>),
     /// It has stored another attempt of the write.
     Rival(Box<Delta>),
     Refused(Refusal),
@@ -134,8 +147,49 @@ impl Witness {
 
     fn try_claim(self: &Arc<Self>, row: &RowKey, id: WriteId) -> Option<WriteClaim> {
         let (stripe, name) = (stripe_of(row), (id, xxh3_64(&row.key)));
-        let is_free = self.stripes[stripe].claims.lock().insert(name);
-        is_free.then(|| WriteClaim { witness: Arc::clone(self), stripe, name, bytes: 0 })
+        let mut open = self.stripes[stripe].open.lock();
+        let pledge = open.claims.insert(name).then(|| open.pledges.get(&name).copied())?;
+        Some(WriteClaim { witness: Arc::clone(self), stripe, name, pledge, bytes: 0 })
+    }
+
+    /// The reply to `FindRival`. The pledge comes first, so no offer is stored unseen in between.
+    pub(crate) fn find_rival(&self, write: &WriteDelta) -> ReplicaReply {
+        let Some(id) = write.write_id.filter(|_| !write.forward_to.is_empty()) else {
+            return self.replica.find_rival(write);
+        };
+        let (pledge, reply) = (self.pledge(write, id), self.replica.find_rival(write));
+        let is_denial = matches!(&reply, ReplicaReply::Held(held) if *held == [false]);
+        if !is_denial && !matches!(reply, ReplicaReply::Refused(_)) {
+            self.end_pledge(&write.row, write.write_id);
+            return reply;
+        }
+        match pledge {
+            Some(pledge) if !pledge.is_contested => reply,
+            Some(_) if is_denial => ReplicaReply::Held(vec![false, true]),
+            Some(_) if matches!(reply, ReplicaReply::Refused(Refusal::StaleEpoch { .. })) => reply,
+            _ => ReplicaReply::Refused(Refusal::GivenUp),
+        }
+    }
+
+    fn pledge(&self, write: &WriteDelta, id: WriteId) -> Option<Pledge> {
+        let (name, Entry { stamp, dot, .. }) = ((id, xxh3_64(&write.row.key)), &write.delta.entry);
+        let mut open = self.stripes[stripe_of(&write.row)].open.lock();
+        if open.claims.contains(&name) && write.reply_to != self.env.id() {
+            return None;
+        }
+        let pledge = Pledge::after(open.pledges.get(&name).copied(), *stamp, *dot)?;
+        if open.pledges.len() >= MAX_PLEDGES {
+            open.pledges.pop_first();
+        }
+        open.pledges.insert(name, pledge);
+        Some(pledge)
+    }
+
+    /// Drops the pledge for a write that is stored here. Its receipt now stops other attempts.
+    pub(crate) fn end_pledge(&self, row: &RowKey, id: Option<WriteId>) {
+        if let Some(id) = id.filter(|id| !id.is_internal()) {
+            self.stripes[stripe_of(row)].open.lock().pledges.remove(&(id, xxh3_64(&row.key)));
+        }
     }
 
     /// Claims a write of this size for minting. `None` means that another attempt is unsettled here.
@@ -155,28 +209,32 @@ impl Witness {
     }
 
     /// Runs `apply`, unless the write is an offer that must not be stored. A withdrawal waits for it.
-    pub(super) fn admit<T>(
+    pub(super) fn admit(
         self: &Arc<Self>,
         write: &WriteDelta,
         offer: Option<&WriteAttempt>,
-        apply: impl FnOnce() -> T,
-    ) -> Admission<T> {
-        let Some(attempt) = offer else { return Admission::Applied(apply()) };
+        apply: impl FnOnce() -> Result<Applied, StoreError>,
+    ) -> Admission {
         let WriteDelta { row, delta, write_id, epoch, .. } = write;
+        let apply = || Admission::Applied(apply().inspect(|_| self.end_pledge(row, *write_id)));
+        let Some(attempt) = offer else { return apply() };
         let (place, claim) =
             ((row.keyspace, row.vnode), write_id.and_then(|id| self.try_claim(row, id)));
         if let Some(id) = *write_id {
             let is_forgetful =
                 || !self.replica.can_deny(place, id) && self.is_relied_on(place, attempt.minter);
+            let is_free = claim
+                .as_ref()
+                .is_some_and(|it| it.pledge.is_none_or(|it| it.dot == delta.entry.dot));
             let report = match self.store.rival_delta(row, delta, id, self.env.wall()) {
                 Some(rival) => Report::Stored(rival),
-                None if claim.is_none() => Report::Open,
+                None if !is_free => Report::Open,
                 None if is_forgetful() => Report::Forgetful,
                 None => Report::Absent,
             };
             match report.verdict() {
                 Verdict::Repeated(rival) => return Admission::Rival(Box::new(rival)),
-                Verdict::Unknown if claim.is_none() => return Admission::Refused(Refusal::GivenUp),
+                Verdict::Unknown if !is_free => return Admission::Refused(Refusal::GivenUp),
                 Verdict::Unknown => return Admission::Refused(Refusal::Rebuilding),
                 Verdict::New => {}
             }
@@ -189,7 +247,7 @@ impl Witness {
         }
         let fences = self.stripes[stripe_of(row)].fences.read();
         match fences.admit(self.store.actor(), attempt) {
-            true => Admission::Applied(apply()),
+            true => apply(),
             false => Admission::Refused(Refusal::GivenUp),
         }
     }

@@ -110,10 +110,8 @@ impl Exchange for PutExchange {
                 accept(None);
                 PutEvent::ReplicaAcked { from }
             }
-            ReplicaReply::Named(rival) => {
-                accept(Some(rival));
-                PutEvent::SendRefused { to: from }
-            }
+            // The offer ends the put once the rival is stored. A failure would end one at ALL earlier.
+            ReplicaReply::Named(rival) => return accept(Some(rival)),
             ReplicaReply::Refused(refusal) => PutEvent::ReplicaRefused { from, refusal },
             _ => return rpc.note_mismatched_reply(from),
         };

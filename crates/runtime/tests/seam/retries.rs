@@ -1,9 +1,9 @@
 //! A client's retry applies once, although no replica has its write ID in memory any more.
 
 use meridian_coordinator::message::ReplicaRequest;
-use meridian_service::{AtomicBatch, Condition, Delete, TableWrite};
+use meridian_service::{AtomicBatch, Condition, CreateKeyspace, CreateTable, Delete, TableWrite};
 use meridian_transport::Class;
-use meridian_types::ConsistencyLevel::{All, LocalQuorum, Serial};
+use meridian_types::ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum, Serial};
 use meridian_types::WriteId;
 use meridian_wire::replica::PeerMessage;
 
@@ -135,16 +135,60 @@ fn a_receipt_lasts_between_ten_and_twenty_minutes() {
 }
 
 #[test]
-fn two_of_five_replicas_that_missed_a_repeat_store_no_late_attempt() {
-    let (cluster, write) = (cluster(5), Request::Put(first("a", LocalQuorum, None)));
+fn a_minority_that_missed_a_repeat_stores_no_late_attempt() {
+    for (size, level) in [(5, LocalQuorum), (3, Quorum), (3, EachQuorum), (3, All)] {
+        let (cluster, write) = (cluster(size), |level| Request::Put(first("a", level, None)));
+        cluster.world.pass(5_000);
+        cluster.world.island.lock().extend((1..=u32::from(size / 2)).map(NodeId));
+        assert!(send(&cluster, 3, write(LocalQuorum)));
+        overwrite(&cluster, 3, "a");
+        *cluster.world.lost.lock() = Some(is_hint);
+        cluster.world.island.lock().clear();
+        assert!(send(&cluster, 1, write(level)));
+        assert_eq!(cluster.get(1, "a", All), ["second"], "{level:?}");
+    }
+}
+
+#[test]
+fn a_batch_whose_delete_found_nothing_removes_nothing_when_it_is_repeated() {
+    let item = PutItem { value: None, ..first("a", LocalQuorum, None).item };
+    let delete = TableWrite { table: counts::sets(), item };
+    let put = TableWrite { table: cities(), item: first("b", LocalQuorum, None).item };
+    for (size, writes) in [(1, vec![delete.clone()]), (3, vec![delete, put])] {
+        let cluster = cluster(size);
+        counts::create(&cluster);
+        cluster.world.pass(5_000);
+        let batch = Request::AtomicBatch(AtomicBatch { writes, consistency: LocalQuorum });
+        assert!(send(&cluster, 1, batch.clone()));
+        cluster.world.run(run_all(&cluster, 1, increments(&["a"], 1))).unwrap();
+        assert!(send(&cluster, size.into(), batch));
+        assert_eq!(number(&cluster, 1, "a"), 1, "{size} nodes");
+    }
+}
+
+#[test]
+fn an_id_without_a_time_needs_no_third_replica_after_ordinary_events() {
+    let write = |key| Request::Put(first(key, LocalQuorum, None));
+    let mut cluster = cluster(3);
     cluster.world.pass(5_000);
-    cluster.world.island.lock().extend([NodeId(1), NodeId(2)]);
-    assert!(send(&cluster, 3, write.clone()));
-    overwrite(&cluster, 3, "a");
-    *cluster.world.lost.lock() = Some(is_hint);
-    cluster.world.island.lock().clear();
-    assert!(send(&cluster, 1, write));
-    assert_eq!(cluster.get(1, "a", All), ["second"]);
+    cluster.cut(NodeId(2), 1);
+    cluster.world.pass(10_000);
+    cluster.stop(NodeId(3));
+    cluster.world.pass(100);
+    assert!(send(&cluster, 2, write("after a power cut")));
+    cluster.stop(NodeId(1));
+    cluster.start(NodeId(1), 1);
+    cluster.world.pass(3_000);
+    assert!(send(&cluster, 1, write("after a restart")));
+    let replication = BTreeMap::from([("dc".to_owned(), 3)]);
+    let keyspace = CreateKeyspace { name: "later".to_owned(), replication, if_not_exists: false };
+    let (table, options): (TableName, _) = ("later.a".parse().unwrap(), TableOptions::default());
+    let create = CreateTable { name: table.clone(), options, if_not_exists: false };
+    for request in [Request::CreateKeyspace(keyspace), Request::CreateTable(create)] {
+        cluster.world.run(cluster.call(1, request)).unwrap();
+    }
+    cluster.world.pass(3_000);
+    assert!(send(&cluster, 2, Request::Put(Put { table, ..first("new", LocalQuorum, None) })));
 }
 
 #[test]
@@ -237,28 +281,31 @@ fn an_offer_that_arrives_after_its_repeat_gets_no_second_dot() {
     fn is_offer(body: &PeerBody) -> bool {
         matches!(body, PeerBody::Request(ReplicaRequest::Offer(_)))
     }
-    let (cluster, write) = (cluster(3), Request::Put(first("a", LocalQuorum, None)));
-    let try_briefly = |node| {
-        let call = Box::pin(cluster.call(node, write.clone()));
-        drop(cluster.world.run(futures::future::select(call, cluster.world.sleep(50))));
-    };
-    cluster.world.pass(5_000);
-    *cluster.world.lost.lock() = Some(is_offer);
-    try_briefly(1);
-    let mut late = std::mem::take(&mut *cluster.world.sent.lock());
-    late.retain(|(_, to, bytes)| {
-        *to == NodeId(3) && PeerMessage::decode(bytes.clone()).is_ok_and(|it| is_offer(&it.body))
-    });
-    assert_eq!(late.len(), 1);
-    // Only the first minter could be the witness of the repeat.
-    *cluster.world.lost.lock() = None;
-    cluster.world.island.lock().insert(NodeId(3));
-    try_briefly(2);
-    cluster.world.island.lock().clear();
-    for (from, to, bytes) in late {
-        cluster.world.hand(from, to, Class::Foreground, bytes);
+    for (size, cut_off) in [(3, &[3][..]), (4, &[3, 1]), (5, &[3, 1])] {
+        let witness = NodeId(cut_off[0]);
+        let (cluster, write) = (cluster(size), Request::Put(first("a", LocalQuorum, None)));
+        let try_briefly = |node| {
+            let call = Box::pin(cluster.call(node, write.clone()));
+            drop(cluster.world.run(futures::future::select(call, cluster.world.sleep(50))));
+        };
+        cluster.world.pass(5_000);
+        *cluster.world.lost.lock() = Some(is_offer);
+        try_briefly(1);
+        let mut late = std::mem::take(&mut *cluster.world.sent.lock());
+        late.retain(|(_, to, bytes)| {
+            *to == witness && PeerMessage::decode(bytes.clone()).is_ok_and(|it| is_offer(&it.body))
+        });
+        assert_eq!(late.len(), 1);
+        // The repeat hears nothing of the witness that will get the offer.
+        *cluster.world.lost.lock() = None;
+        cluster.world.island.lock().extend(cut_off.iter().copied().map(NodeId));
+        try_briefly(2);
+        cluster.world.island.lock().clear();
+        for (from, to, bytes) in late {
+            cluster.world.hand(from, to, Class::Foreground, bytes);
+        }
+        cluster.world.pass(20_000);
+        assert!(send(&cluster, 2, write.clone()));
+        assert_eq!(cluster.stored("a"), vec![1; size.into()]);
     }
-    cluster.world.pass(20_000);
-    assert!(send(&cluster, 2, write.clone()));
-    assert_eq!(cluster.entries("a"), [1; 3]);
 }

@@ -71,7 +71,7 @@ impl ReplicaServer {
     }
 
     pub(crate) fn serve_rival(self: &Arc<Self>, caller: Caller, write: &WriteDelta) {
-        match self.replica.find_rival(write) {
+        match self.witness.find_rival(write) {
             rival @ ReplicaReply::Named(_) => {
                 self.answer_when_committed(caller, rival, &self.store.latest())
             }

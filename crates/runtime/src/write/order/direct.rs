@@ -6,7 +6,7 @@ use meridian_base::boxed::pin_with;
 use meridian_coordinator::message::NamedWrite;
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{LocalWrite, Minted};
-use meridian_types::{ConsistencyLevel, RowKey};
+use meridian_types::{ConsistencyLevel, RowKey, WriteId};
 
 use super::{LeaderRouter, Offers};
 use crate::cluster::TableRef;
@@ -59,7 +59,10 @@ impl DirectWrites {
             claim = Some(self.offers.claim((budget, level), &row, id, command.bytes()).await?);
         }
         let mut own = None;
-        if scope.origin.may_repeat && scope.origin.attempt.is_none() {
+        // No coordinator takes a write at ALL to a second minter, but a client may.
+        let is_final =
+            level == ConsistencyLevel::All && command.write_id.is_some_and(WriteId::is_internal);
+        if scope.origin.may_repeat && !is_final && scope.origin.attempt.is_none() {
             own = self.leaders.write_attempt((table, vnode, level), self.env.id());
         }
         interruption::check(&self.env, budget, level)?;

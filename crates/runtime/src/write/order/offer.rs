@@ -6,7 +6,9 @@ use std::sync::Arc;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_coordinator::dedup::{Holders, Lookup, Report, Verdict};
-use meridian_coordinator::message::{NamedWrite, ReplicaReply, ReplicaRequest, WriteDelta};
+use meridian_coordinator::message::{
+    NamedWrite, Refusal, ReplicaReply, ReplicaRequest, WriteDelta,
+};
 use meridian_coordinator::offer::{OfferedWrite, Withdrawal, WriteAttempt};
 use meridian_coordinator::{Cause, Failure, PutEvent};
 use meridian_crdt::{Delta, fingerprint};
@@ -98,8 +100,9 @@ impl Offer {
 
     fn stored(mut self: Box<Self>, put: Call, delta: Delta, applied: Result<Applied, StoreError>) {
         let (offers, RowKey { keyspace, vnode, .. }) = (Arc::clone(&self.offers), &self.write.row);
-        let Offers { env, replica, writes, .. } = &*offers;
+        let Offers { env, replica, witness, writes, .. } = &*offers;
         let commit = applied
+            .inspect(|_| witness.end_pledge(&self.write.row, self.write.write_id))
             .map_err(|error| replica.refusal(&error))
             .and_then(|it| replica.check_epoch(*keyspace, *vnode, self.epoch).map(|()| it.commit));
         match commit {
@@ -125,6 +128,12 @@ impl Drop for Unsent {
             Box::new(offer).abandon();
         }
     }
+}
+
+/// The replicas that a minter asks before it sends an offer.
+struct Inquiry {
+    holders: Holders,
+    needs_pledges: bool,
 }
 
 /// Offers writes to their witnesses, and withdraws them.
@@ -226,8 +235,8 @@ impl Offers {
             },
             claim: Some(claim),
         };
-        if let Some(holders) = self.choose_witnesses(&mut offer, id) {
-            offer = match Box::pin(self.confirm_new(offer, &write, holders)).await? {
+        if let Some(inquiry) = self.choose_witnesses(&mut offer, id) {
+            offer = match Box::pin(self.confirm_new(offer, &write, inquiry)).await? {
                 Ok(offer) => offer,
                 Err(delta) => {
                     let rival = Deltas::of_row(NamedWrite { delta, ..write });
@@ -255,11 +264,12 @@ impl Offers {
     }
 
     /// The first witness to accept an offer decides it, so its denial and this replica's must make
-    /// the write new. Returns the holders to ask first if they may not: among five replicas, while
-    /// the vnode moves, or if this replica or every witness is rebuilding.
-    fn choose_witnesses(&self, offer: &mut Offer, id: WriteId) -> Option<Holders> {
+    /// the write new. If they may not, it returns whom to ask first: among four or more replicas,
+    /// while the vnode moves, or if this replica or every witness is rebuilding.
+    fn choose_witnesses(&self, offer: &mut Offer, id: WriteId) -> Option<Inquiry> {
         if id.is_internal() {
-            return offer.witnesses.is_empty().then(|| Holders::any_of([]));
+            let nobody = || Inquiry { holders: Holders::any_of([]), needs_pledges: false };
+            return offer.witnesses.is_empty().then(nobody);
         }
         let (me, RowKey { keyspace, vnode, .. }) = (self.env.id(), &offer.write.row);
         let is_intact =
@@ -270,11 +280,13 @@ impl Offers {
             offer.witnesses.retain(|node| is_intact(*node));
         }
         let holders = self.replica.holders((*keyspace, *vnode));
-        let decides = |witness: &NodeId| holders.are_covered_by(|it| it == me || it == *witness);
-        let suffice = has_intact
-            && offer.witnesses.iter().all(decides)
-            && self.replica.can_deny((*keyspace, *vnode), id);
-        (!suffice).then_some(holders)
+        let decides = |witness: &NodeId| matches!(&holders, Holders::Majority(all) if all.is_majority(|it| it == me || it == *witness));
+        // The pledges for an earlier attempt would make the witnesses refuse this one.
+        let needs_pledges = !offer.witnesses.iter().all(decides)
+            || offer.claim.as_ref().is_some_and(|it| it.pledge.is_some());
+        let suffice =
+            has_intact && !needs_pledges && self.replica.can_deny((*keyspace, *vnode), id);
+        (!suffice).then_some(Inquiry { holders, needs_pledges })
     }
 
     /// Asks the holders for another attempt of a write, and returns the offer or that attempt's delta.
@@ -284,22 +296,30 @@ impl Offers {
         &self,
         offer: Offer,
         write: &NamedWrite,
-        holders: Holders,
+        Inquiry { holders, needs_pledges }: Inquiry,
     ) -> Result<Result<Offer, Delta>, RequestError> {
         let (call, epoch) = (offer.call, offer.epoch);
         let mut failure = Failure { write: false, ..offer.failure.clone() };
+        let forward_to = if needs_pledges { offer.witnesses.to_vec() } else { Vec::new() };
         let mut unsent = Unsent(Some(offer));
         let (me, delta) = (self.env.id(), fingerprint::strip(&write.delta));
-        let (row, write_id, forward_to) = (write.row.clone(), write.write_id, Vec::new());
+        let (row, write_id) = (write.row.clone(), write.write_id);
         let asked =
             &WriteDelta { row, delta, write_id, forward_to, reply_to: me, hinted: false, epoch };
         let ask = |node| async move {
-            if node == me {
-                return Some(self.replica.find_rival(asked));
-            }
             self.rpc.ask_replica(&call, node, ReplicaRequest::FindRival(asked.clone())).await.1
         };
-        let mut search = Search::run(&self.cluster, &self.rpc, holders, ask).await;
+        let others = holders.nodes().into_iter().filter(move |node| *node != me);
+        let mut lookup =
+            if needs_pledges { Lookup::with_pledges(holders) } else { Lookup::new(holders) };
+        let own = self.witness.find_rival(asked);
+        // A minter keeps its pledge to a younger attempt.
+        if matches!(own, ReplicaReply::Refused(Refusal::GivenUp)) {
+            lookup.record(me, Report::Open);
+        }
+        let mut search = Search::new(lookup);
+        search.record(me, Some(own));
+        search = search.run(&self.cluster, &self.rpc, others, ask).await;
         if let Some((node, refusal)) = search.refusal.take() {
             failure.cause = Cause::Refused { node, refusal };
         }

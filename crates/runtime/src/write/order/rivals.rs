@@ -31,40 +31,48 @@ pub(super) struct Search {
 }
 
 impl Search {
-    pub(super) fn new(holders: Holders) -> Self {
-        Self { lookup: Lookup::new(holders), refusal: None }
+    pub(super) const fn new(lookup: Lookup<Delta>) -> Self {
+        Self { lookup, refusal: None }
     }
 
-    /// Asks the live holders until their replies give a verdict, or the others fall silent.
+    /// Asks the live `nodes` until their replies give a verdict, or the others fall silent.
     pub(super) async fn run<F: Future<Output = Option<ReplicaReply>>>(
+        mut self,
         cluster: &ClusterView,
         rpc: &Rpc,
-        holders: Holders,
+        nodes: impl Iterator<Item = NodeId>,
         ask: impl Fn(NodeId) -> F,
     ) -> Self {
         let mut asked = FuturesUnordered::new();
-        for node in holders.nodes().into_iter().filter(|it| cluster.is_alive(*it)) {
+        for node in nodes.filter(|it| cluster.is_alive(*it)) {
             let reply = Box::pin(ask(node));
             asked.push(async move { (node, rpc.unless_silent(node, reply).await.flatten()) });
         }
-        let mut search = Self::new(holders);
-        while search.lookup.needs_reports()
+        while self.lookup.needs_reports()
             && let Some((node, reply)) = asked.next().await
         {
-            search.record(node, reply);
+            self.record(node, reply);
         }
-        search
+        self
     }
 
     pub(super) fn record(&mut self, node: NodeId, reply: Option<ReplicaReply>) {
         match reply {
             Some(ReplicaReply::Named(rival)) => self.lookup.record(node, Report::Stored(rival)),
-            Some(ReplicaReply::Held(_)) => self.lookup.record(node, Report::Absent),
-            // The sender can act on a newer layout, so that refusal is kept.
-            Some(ReplicaReply::Refused(refusal))
-                if !matches!(self.refusal, Some((_, Refusal::StaleEpoch { .. }))) =>
-            {
-                self.refusal = Some((node, refusal));
+            Some(ReplicaReply::Held(held)) => {
+                if held == [false, true] {
+                    self.lookup.contest();
+                }
+                self.lookup.record(node, Report::Absent);
+            }
+            Some(ReplicaReply::Refused(refusal)) => {
+                if matches!(refusal, Refusal::Rebuilding) {
+                    self.lookup.record(node, Report::Forgetful);
+                }
+                // The sender can act on a newer layout, so that refusal is kept.
+                if !matches!(self.refusal, Some((_, Refusal::StaleEpoch { .. }))) {
+                    self.refusal = Some((node, refusal));
+                }
             }
             _ => {}
         }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use futures::future::{Either, join_all, select};
 use futures::stream;
 use futures::stream::{FuturesUnordered, StreamExt};
-use meridian_coordinator::dedup::{Holders, Verdict};
+use meridian_coordinator::dedup::{Holders, Lookup, Verdict};
 use meridian_coordinator::leadership::GroupWrite;
 use meridian_coordinator::message::{
     NamedWrite, Refusal, ReplicaReply, ReplicaRequest, Reserve, VnodeDot, WriteDelta,
@@ -199,7 +199,7 @@ impl PendingWrites {
             (node, self.ask_about_pending(node, Class::Background, request).await.ok())
         });
         let asked = Vec::from_iter(asked);
-        let mut search = Search::new(holders);
+        let mut search = Search::new(Lookup::new(holders));
         for (node, reply) in join_all(asked).await {
             // A dot that one replica has must reach all.
             if matches!(&reply, Some(ReplicaReply::Held(held)) if *held == [true]) {
@@ -235,7 +235,8 @@ impl PendingWrites {
             let request = ReplicaRequest::FindRival(self.write_delta(write, node));
             self.ask_about_pending(node, Class::Foreground, request).await.ok()
         };
-        match Search::run(&self.cluster, &self.rpc, holders, ask).await.into_verdict() {
+        let (nodes, search) = (holders.nodes().into_iter(), Search::new(Lookup::new(holders)));
+        match search.run(&self.cluster, &self.rpc, nodes, ask).await.into_verdict() {
             Verdict::Unknown if !needs_majority => Verdict::New,
             verdict => verdict,
         }

@@ -155,12 +155,12 @@ impl LeaderRouter {
         (table, vnode, level): (&TableRef, VnodeId, ConsistencyLevel),
         minter: NodeId,
     ) -> Option<WriteAttempt> {
-        if level == ConsistencyLevel::All || !is_ordered(level) {
+        let (coordinator, is_own) = (self.env.id(), minter == self.env.id());
+        if !is_ordered(level) || level == ConsistencyLevel::All && !is_own {
             return None;
         }
-        let (coordinator, electorate) = (self.env.id(), self.electorate(table, vnode, minter));
+        let electorate = self.electorate(table, vnode, minter);
         let others = electorate.nodes().filter(|node| ![minter, coordinator].contains(node));
-        let is_own = minter == coordinator;
         let witnesses: Vec<Actor> = others
             .filter(|node| {
                 self.cluster.is_alive(*node) && (is_own || !self.cluster.is_stalled(*node))
