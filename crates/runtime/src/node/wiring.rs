@@ -221,10 +221,10 @@ impl Subsystems {
         let merger = build!(Merger: env store cluster rpc);
         let read_coordinator = build!(ReadCoordinator { env store cluster rpc load replica
             layout_chain merger });
-        let prober = build!(Prober: env store cluster rpc replica votes catch_up layout_chain
-            read_coordinator);
-        let follower = build!(Follower: env store cluster rpc load replica evaluator replica_server
-            catch_up votes);
+        let prober = build!(Prober { env store cluster rpc replica votes catch_up layout_chain
+            read_coordinator });
+        let follower = build!(Follower { env store cluster rpc load replica evaluator replica_server
+            catch_up votes });
         let sequencer = build!(Sequencer { env store cluster rpc replica evaluator votes
             writes = write_coordinator; queues });
         let leadership = build!(Leadership { env cluster load rpc replica evaluator write_coordinator
@@ -239,7 +239,7 @@ impl Subsystems {
         let intents = build!(Intents { env store intent_calls health cluster hints pending floor });
         let batches = build!(BatchCoordinator { env batchlog health cluster rpc write_coordinator
             pending floor });
-        let parts = build!(ReplicatedParts: env store health cluster leadership);
+        let parts = build!(ReplicatedParts { env store health cluster leadership });
         let hold_resolver = build!(HoldResolver: env cluster rpc votes pending parts);
         let stager = build!(Stager: env store health cluster load replica evaluator
             write_coordinator leadership pending parts);
@@ -285,8 +285,8 @@ impl Subsystems {
         let dispatcher = build!(Dispatcher { env cluster rpc leaders offers l2 resolver reads scans
             serial committer });
         let serial_batches = build!(SerialBatches { env claims serial planner dispatcher });
-        let atomic = build!(AtomicBatches: env store cluster batches staged l2 resolver row_reader
-            sibling_caps planner rows serial_batches);
+        let atomic = build!(AtomicBatches { env store cluster batches staged l2 resolver row_reader
+            sibling_caps planner rows serial = serial_batches });
         let validator = build!(Validator { env cluster merger });
         let disk = Arc::clone(&replica.disk);
         let path = build!(RequestPath { env cluster load resolver planner validator dispatcher

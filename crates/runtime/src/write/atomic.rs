@@ -65,52 +65,21 @@ struct Part {
 
 /// Applies all commands of a batch or none.
 pub(crate) struct AtomicBatches {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    batches: Arc<BatchCoordinator>,
-    staged: Arc<StagedBatches>,
-    l2: Arc<L2>,
-    resolver: Arc<Resolver>,
-    row_reader: Arc<RowReader>,
-    sibling_caps: Arc<SiblingCaps>,
-    planner: Arc<Planner>,
-    rows: Arc<RowEvaluator>,
-    serial: Arc<SerialBatches>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) batches: Arc<BatchCoordinator>,
+    pub(crate) staged: Arc<StagedBatches>,
+    pub(crate) l2: Arc<L2>,
+    pub(crate) resolver: Arc<Resolver>,
+    pub(crate) row_reader: Arc<RowReader>,
+    pub(crate) sibling_caps: Arc<SiblingCaps>,
+    pub(crate) planner: Arc<Planner>,
+    pub(crate) rows: Arc<RowEvaluator>,
+    pub(crate) serial: Arc<SerialBatches>,
 }
 
 impl AtomicBatches {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        batches: Arc<BatchCoordinator>,
-        staged: Arc<StagedBatches>,
-        l2: Arc<L2>,
-        resolver: Arc<Resolver>,
-        row_reader: Arc<RowReader>,
-        sibling_caps: Arc<SiblingCaps>,
-        planner: Arc<Planner>,
-        rows: Arc<RowEvaluator>,
-        serial: Arc<SerialBatches>,
-    ) -> Self {
-        Self {
-            env,
-            store,
-            cluster,
-            batches,
-            staged,
-            l2,
-            resolver,
-            row_reader,
-            sibling_caps,
-            planner,
-            rows,
-            serial,
-        }
-    }
-
     /// Every command must have a write ID. If a watched key has changed, no reply has results.
     pub(super) async fn commit(
         &self,

@@ -19,24 +19,14 @@ use crate::write::order::vote::{KEYS_HELD, Leadership, Led, Turn, Work};
 
 /// Stages and finishes parts by vote.
 pub(crate) struct ReplicatedParts {
-    env: Arc<Env>,
-    store: Store,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    leadership: Arc<Leadership>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) leadership: Arc<Leadership>,
 }
 
 impl ReplicatedParts {
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        store: Store,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        leadership: Arc<Leadership>,
-    ) -> Self {
-        Self { env, store, health, cluster, leadership }
-    }
-
     /// Returns `None` if another part holds one of the keys.
     pub(super) async fn stage(
         &self,

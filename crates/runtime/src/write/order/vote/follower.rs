@@ -20,35 +20,19 @@ use crate::replica::{EarlierParts, Evaluator, Prefetch, Replica, ReplicaServer, 
 
 /// This node as one of the replicas that a leader asks.
 pub(crate) struct Follower {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    load: Arc<Load>,
-    replica: Arc<Replica>,
-    evaluator: Arc<Evaluator>,
-    replica_server: Arc<ReplicaServer>,
-    catch_up: Arc<CatchUp>,
-    votes: Arc<Votes>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) evaluator: Arc<Evaluator>,
+    pub(crate) replica_server: Arc<ReplicaServer>,
+    pub(crate) catch_up: Arc<CatchUp>,
+    pub(crate) votes: Arc<Votes>,
 }
 
 impl Follower {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        replica: Arc<Replica>,
-        evaluator: Arc<Evaluator>,
-        replica_server: Arc<ReplicaServer>,
-        catch_up: Arc<CatchUp>,
-        votes: Arc<Votes>,
-    ) -> Self {
-        Self { env, store, cluster, rpc, load, replica, evaluator, replica_server, catch_up, votes }
-    }
-
     /// Answers with this replica's clock, once a crash can no longer take any of it back.
     pub(crate) fn serve_probe(self: &Arc<Self>, caller: Caller, probe: Probe) {
         let rows = probe.trial.as_ref().and_then(|(_, trial)| {

@@ -27,33 +27,18 @@ use crate::replica::{Replica, Votes, trial_of};
 
 /// Runs rounds of probes, with hedging.
 pub(crate) struct Prober {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    replica: Arc<Replica>,
-    votes: Arc<Votes>,
-    catch_up: Arc<CatchUp>,
-    layout_chain: Arc<LayoutChain>,
-    read_coordinator: Arc<ReadCoordinator>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) votes: Arc<Votes>,
+    pub(crate) catch_up: Arc<CatchUp>,
+    pub(crate) layout_chain: Arc<LayoutChain>,
+    pub(crate) read_coordinator: Arc<ReadCoordinator>,
 }
 
 impl Prober {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        replica: Arc<Replica>,
-        votes: Arc<Votes>,
-        catch_up: Arc<CatchUp>,
-        layout_chain: Arc<LayoutChain>,
-        read_coordinator: Arc<ReadCoordinator>,
-    ) -> Self {
-        Self { env, store, cluster, rpc, replica, votes, catch_up, layout_chain, read_coordinator }
-    }
-
     /// One round and the pulls that it calls for. Returns `false` if another round may succeed.
     /// `asks_all` is set if that one must wait for every local replica.
     pub(super) async fn catch_up(
