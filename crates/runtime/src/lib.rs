@@ -33,7 +33,7 @@
 //! | `api` | The router, and operations that consist of several commands |
 //! | `node` | Wiring, lifecycle and dispatch |
 //!
-//! A subsystem consists of components. A component is a struct with private state and a handle
+//! A subsystem consists of components. A component is a struct with its own state and a handle
 //! to each component that it calls, and `node::wiring` builds them all.
 //! Calls go upwards only through three traits, `net::Exchange`,
 //! `paxos::ChangeObserver` and `read::SiblingObserver`, and through the control plane's queue.

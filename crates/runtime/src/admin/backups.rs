@@ -50,7 +50,7 @@ impl BackupAdmin {
         request: RunBackupTaskRequest,
     ) -> Result<RunBackupTaskResponse, RequestError> {
         let Some(worker) = self.worker.get() else {
-            let why = format!("set `backup.location` on {}", self.cluster.name_of(self.env.id()));
+            let why = format!("set `backup.location` on {}", self.cluster.own_name());
             return Err(invalid("operation", why));
         };
         worker(request).await

@@ -71,7 +71,7 @@ impl CacheAdmin {
         let (counts, queue) = (self.l2.cache.counts(), self.hints.log().counters());
         let (invalidations_pending, invalidations_dropped) = self.l2.backlog();
         Ok(CacheStatsResponse {
-            node: self.node_name(),
+            node: self.cluster.own_name().to_owned(),
             levels: cache_levels(&self.env),
             servers: servers.collect(),
             unvalidated_hits: self.l2.unvalidated_hits(),
@@ -101,7 +101,10 @@ impl CacheAdmin {
             let set = [(TableSettings::L2_GENERATION.to_owned(), next)].into();
             let alter = AlterTableSettingsRequest { table: request.table, set, reset: Vec::new() };
             Arc::clone(&self.settings).alter(context, alter).await?;
-            return Ok(InvalidateCacheResponse { node: self.node_name(), keys: 0 });
+            return Ok(InvalidateCacheResponse {
+                node: self.cluster.own_name().to_owned(),
+                keys: 0,
+            });
         }
         self.check_servers(&policy)?;
         let slots: Vec<_> = keys.iter().filter_map(|it| self.l2.cache.slot(&policy, it)).collect();
@@ -110,7 +113,10 @@ impl CacheAdmin {
         if removed.contains(&Err(Unavailable)) {
             return Err(self.unavailable());
         }
-        Ok(InvalidateCacheResponse { node: self.node_name(), keys: keys.len() as u64 })
+        Ok(InvalidateCacheResponse {
+            node: self.cluster.own_name().to_owned(),
+            keys: keys.len() as u64,
+        })
     }
 
     pub(crate) async fn warm(
@@ -156,7 +162,7 @@ impl CacheAdmin {
             stream::iter(refreshes).buffer_unordered(KEYS_AT_ONCE).try_collect().await?;
         let stored = held.iter().filter(|is_held| **is_held).count() as u64;
         let skipped = held.len() as u64 - stored;
-        Ok(WarmCacheResponse { node: self.node_name(), stored, skipped, cursor })
+        Ok(WarmCacheResponse { node: self.cluster.own_name().to_owned(), stored, skipped, cursor })
     }
 
     fn cached_table(&self, name: &str) -> Result<(Arc<TableRef>, Policy), RequestError> {
@@ -174,7 +180,7 @@ impl CacheAdmin {
         if self.l2.cache.supports(policy.backend) {
             return Ok(());
         }
-        let (node, kind) = (self.node_name(), policy.backend.name());
+        let (node, kind) = (self.cluster.own_name().to_owned(), policy.backend.name());
         Err(invalid("node", format!("{node} has no {kind} server; set `l2.{kind}` for it")))
     }
 
@@ -199,14 +205,10 @@ impl CacheAdmin {
     }
 
     fn unavailable(&self) -> RequestError {
-        let node = self.node_name();
+        let node = self.cluster.own_name().to_owned();
         let why = format!(
             "{node} could not use a cache server for some keys; see `meridian cache stats`, then retry"
         );
         operation_failed(why, false)
-    }
-
-    fn node_name(&self) -> String {
-        self.cluster.name_of(self.env.id()).to_owned()
     }
 }

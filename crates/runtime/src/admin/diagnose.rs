@@ -9,7 +9,7 @@ use meridian_service::{
     Aspect, CallContext, ChangeLayout, Diagnose, Diagnosis, Finding, LayoutProgress, LayoutView,
     NodeFacts, Outcome, Request, RequestError, Severity,
 };
-use meridian_types::{ConsistencyLevel, Millis};
+use meridian_types::Millis;
 
 use super::describe_failure;
 use super::health::HealthMonitor;
@@ -49,16 +49,10 @@ impl Diagnostics {
         let timeout =
             context.timeout.saturating_sub(Duration::from_millis(self.env.now().since(begun)));
         let context = &CallContext { timeout: timeout / 4 * 3, ..*context };
-        let others = self
-            .cluster
-            .topology()
-            .nodes()
-            .iter()
-            .map(|node| node.id)
-            .filter(|id| *id != self.env.id());
+        let others = self.cluster.node_ids().filter(|id| *id != self.env.id());
         let answers = others.map(|node| async move {
             let (asked, request) = (self.env.wall(), Request::Diagnose(Diagnose { here: true }));
-            let answer = self.rpc.forward(context, node, ConsistencyLevel::One, request).await;
+            let answer = self.rpc.forward(context, node, request).await;
             (node, asked, answer, self.env.wall())
         });
         let racks = self.off_thread(|this| {
@@ -81,18 +75,17 @@ impl Diagnostics {
             };
             if let Some(facts) = said.nodes.get(self.cluster.name_of(node)) {
                 let off = clock_off(self.cluster.name_of(node), facts.wall, asked, answered);
-                off.into_iter()
-                    .for_each(|off| diagnosis.find(self.cluster.name_of(self.env.id()), off));
+                off.into_iter().for_each(|off| diagnosis.find(self.cluster.own_name(), off));
             }
             diagnosis.add(said);
         }
         let silent =
             silent.iter().map(|((is_linked, why), nodes)| not_responding(nodes, *is_linked, why));
         for finding in silent.chain(migrations).chain(racks.unwrap_or_default()) {
-            diagnosis.find(self.cluster.name_of(self.env.id()), finding);
+            diagnosis.find(self.cluster.own_name(), finding);
         }
         if let Some(mixed) = mixed_versions(&diagnosis.nodes) {
-            diagnosis.find(self.cluster.name_of(self.env.id()), mixed);
+            diagnosis.find(self.cluster.own_name(), mixed);
         }
         Ok(Outcome::Diagnosis(diagnosis))
     }
@@ -117,7 +110,7 @@ impl Diagnostics {
     }
 
     fn diagnosis_here(&self) -> Diagnosis {
-        let me = self.cluster.name_of(self.env.id());
+        let me = self.cluster.own_name();
         let facts =
             NodeFacts { version: env!("CARGO_PKG_VERSION").to_owned(), wall: self.env.wall() };
         let nodes = BTreeMap::from([(me.to_owned(), facts)]);
@@ -134,7 +127,7 @@ impl Diagnostics {
 
     /// Members refuse the links of a node that has not joined, so they all look unreachable to it.
     fn not_joined(&self) -> Option<Finding> {
-        let me = self.cluster.name_of(self.env.id());
+        let me = self.cluster.own_name();
         let is_waiting = !self.cluster.is_informed()
             && self.cluster.initial_topology().node(self.env.id()).is_none();
         is_waiting.then(|| Finding {

@@ -211,8 +211,7 @@ impl FunctionAdmin {
         let active: Vec<ModuleId> = catalog.functions().map(|it| it.active.at(now).id).collect();
         let mut missing: BTreeMap<ModuleId, BTreeMap<String, String>> = BTreeMap::new();
         if !active.is_empty() {
-            let nodes: Vec<NodeId> =
-                self.cluster.topology().nodes().iter().map(|node| node.id).collect();
+            let nodes: Vec<NodeId> = self.cluster.node_ids().collect();
             let asked = nodes.into_iter().map(|node| {
                 let active = active.clone();
                 async move { (node, self.unusable_at(node, active).await) }

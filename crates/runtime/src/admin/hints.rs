@@ -49,10 +49,8 @@ impl HintAdmin {
     }
 
     async fn set_paused(self: &Arc<Self>, paused: bool) -> Result<(), RequestError> {
-        let failed = |why| RequestError::Storage { why, effect: Effect::Unknown };
-        let set = self.off_thread(move |this| this.pause.set(paused, this.env.wall())).await;
-        set.map_err(|aborted| failed(aborted.to_string()))?
-            .map_err(|error| failed(error.to_string()))
+        let set = self.try_off_thread(move |this| this.pause.set(paused, this.env.wall()));
+        set.await.map_err(|why| RequestError::Storage { why, effect: Effect::Unknown })
     }
 
     fn response(&self) -> HintsResponse {

@@ -40,7 +40,7 @@ impl Maintenance {
         _context: CallContext,
         _request: PingRequest,
     ) -> Result<PingResponse, RequestError> {
-        Ok(PingResponse { node: self.node_name() })
+        Ok(PingResponse { node: self.cluster.own_name().to_owned() })
     }
 
     pub(crate) async fn flush(
@@ -51,7 +51,7 @@ impl Maintenance {
         self.on_disk(|this| {
             this.store.flush()?;
             let disk_bytes = this.store.stats().tables.iter().map(|table| table.disk_bytes).sum();
-            Ok(FlushResponse { node: this.node_name(), disk_bytes })
+            Ok(FlushResponse { node: this.cluster.own_name().to_owned(), disk_bytes })
         })
         .await
     }
@@ -72,7 +72,11 @@ impl Maintenance {
             let disk_bytes_before = this.disk_bytes(table);
             this.store.compact(table)?;
             let disk_bytes = this.disk_bytes(table);
-            Ok(CompactResponse { node: this.node_name(), disk_bytes_before, disk_bytes })
+            Ok(CompactResponse {
+                node: this.cluster.own_name().to_owned(),
+                disk_bytes_before,
+                disk_bytes,
+            })
         })
         .await
     }
@@ -96,10 +100,6 @@ impl Maintenance {
     fn disk_bytes(&self, id: TableId) -> u64 {
         let tables = self.store.stats().tables;
         tables.iter().find(|table| table.table == id).map_or(0, |table| table.disk_bytes)
-    }
-
-    fn node_name(&self) -> String {
-        self.cluster.name_of(self.env.id()).to_owned()
     }
 }
 

@@ -139,7 +139,7 @@ impl Operations {
         if bytes > limit {
             return Err(invalid("request", format!("{bytes} bytes; at most {limit} are allowed")));
         }
-        let me = self.cluster.name_of(self.env.id());
+        let me = self.cluster.own_name();
         let handler = handler.ok_or_else(|| call.unsupported(me))?;
         context.timeout = context.timeout.min(self.env.options().max_timeout);
         let Some(name) = call.node.as_deref().filter(|name| *name != me) else {
@@ -190,7 +190,7 @@ impl Operations {
             },
             () = self.env.sleep(deadline) => "exceeded the timeout and continues in the background",
         };
-        let node = self.cluster.name_of(self.env.id());
+        let node = self.cluster.own_name();
         Err(operation_failed(format!("{operation} on {node} {why}"), !read_only))
     }
 

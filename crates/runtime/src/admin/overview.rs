@@ -53,7 +53,7 @@ impl Overview {
         let nodes: Vec<_> = nodes.map(|node| self.node(&context, node)).collect();
         Ok(GetOverviewResponse {
             cluster: self.env.options().cluster.clone(),
-            node: self.cluster.name_of(self.env.id()).to_owned(),
+            node: self.cluster.own_name().to_owned(),
             nodes: join_all(nodes).await,
         })
     }
@@ -84,7 +84,7 @@ impl Overview {
         context: CallContext,
         request: GetStreamsRequest,
     ) -> Result<GetStreamsResponse, RequestError> {
-        let nodes = self.cluster.topology().nodes().iter().map(|node| node.id);
+        let nodes = self.cluster.node_ids();
         let nodes = nodes.filter(|node| !request.local || *node == self.env.id());
         let nodes = Vec::from_iter(nodes.map(|node| self.streams_of(&context, node)));
         let mut response = GetStreamsResponse::default();
@@ -117,7 +117,7 @@ impl Overview {
         request: O,
     ) -> Result<O::Response, String> {
         if !self.cluster.is_alive(node) {
-            return Err(format!("unreachable from {}", self.cluster.name_of(self.env.id())));
+            return Err(format!("unreachable from {}", self.cluster.own_name()));
         }
         let context = CallContext { timeout: (context.timeout / 2).min(PEER_TIMEOUT), ..*context };
         let reply = self.rpc.forward_operation(&context, node, &request.to_call(None), true).await;

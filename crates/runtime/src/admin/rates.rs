@@ -55,7 +55,7 @@ impl RateAdmin {
         _request: GetRatesRequest,
     ) -> Result<RatesResponse, RequestError> {
         let mut response = RatesResponse::default();
-        response.node = self.cluster.name_of(self.env.id()).into();
+        response.node = self.cluster.own_name().into();
         response.rates = self.in_force(&self.overrides.lock());
         Ok(response)
     }
@@ -66,7 +66,7 @@ impl RateAdmin {
         request: SetRatesRequest,
     ) -> Result<RatesResponse, RequestError> {
         self.check(&request)?;
-        let changed = self.off_thread(move |this| {
+        let changed = self.try_off_thread(move |this| {
             let overrides = &mut *this.overrides.lock();
             let mut next = SetRatesRequest { set: overrides.clone(), reset: Vec::new() };
             next.set.retain(|name, _| !request.reset.contains(name));
@@ -75,8 +75,7 @@ impl RateAdmin {
             *overrides = next.set;
             this.apply(overrides)
         });
-        let failed = |why| RequestError::Storage { why, effect: Effect::Unknown };
-        changed.await.map_err(|it| failed(it.to_string()))?.map_err(|it| failed(it.to_string()))?;
+        changed.await.map_err(|why| RequestError::Storage { why, effect: Effect::Unknown })?;
         self.get(context, GetRatesRequest {}).await
     }
 

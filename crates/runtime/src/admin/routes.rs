@@ -48,7 +48,7 @@ impl Routes {
         };
         let mut response = GetRoutesResponse {
             cluster_id: self.cluster_id.clone(),
-            node: self.cluster.name_of(self.env.id()).to_owned(),
+            node: self.cluster.own_name().to_owned(),
             datacenter: self.cluster.dc_name_of(self.env.id()).to_owned(),
             nodes: self.discovery.members().into_iter().map(node).collect(),
             partitioner: self.cluster.topology().partitioner().name().to_owned(),

@@ -17,8 +17,8 @@ use meridian_topology::KeyspaceMap;
 use meridian_transport::Class;
 use meridian_types::catalog::Version;
 use meridian_types::{
-    Catalog, CatalogError, ConflictPolicy, Hlc, KeyspaceDef, KeyspaceId, Millis, NodeId, TableEdit,
-    TableId, TableMerge, TableName,
+    Catalog, CatalogError, ConflictPolicy, Hlc, KeyspaceDef, KeyspaceId, NodeId, TableEdit,
+    TableMerge, TableName,
 };
 use meridian_wire::replica::{CatalogMessage, CatalogReply, FORGETS_SINCE, PeerBody};
 
@@ -37,13 +37,6 @@ const LOOK_MS: u64 = 50;
 
 /// How long a vote may stay unpublished before the acceptor takes over from the coordinator.
 const UNFINISHED_AFTER_MS: u64 = 5_000;
-
-/// The size of a table on this node.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct TableSize {
-    pub(crate) estimated_rows: u64,
-    pub(crate) disk_bytes: u64,
-}
 
 /// Creates, changes and describes keyspaces and tables.
 pub(crate) struct Schema {
@@ -164,7 +157,7 @@ impl Schema {
     ) -> Result<Outcome, RequestError> {
         let budget = Budget::new(context, self.env.now());
         let left = || budget.left(self.env.now());
-        let version = || Version { stamp: stamp_at(self.env.wall()), node: self.env.id() };
+        let version = || Version { stamp: Hlc::new(self.env.wall(), 0), node: self.env.id() };
         // A refused proposal teaches this node the change that won, and the next pass reports it.
         loop {
             let mut catalog = (*self.store.catalog()).clone();
@@ -247,9 +240,7 @@ impl Schema {
             let unpublished = vote.filter(|vote| Catalog::clone(&self.store.catalog()).join(vote));
             let is_stuck = unpublished.is_some() && unpublished == before;
             if is_stuck && self.refuse_without_majorities(Datacenters::Most).is_ok() {
-                let (id, timeout) =
-                    (self.env.fresh_request_id(), self.env.options().request_timeout);
-                let budget = Budget::new(&CallContext { id, timeout }, self.env.now());
+                let budget = Budget::new(&self.env.new_call(), self.env.now());
                 if let Err(error) = self.commit_catalog(&budget, Datacenters::Most, |_| false).await
                 {
                     tracing::warn!(%error, "cannot finish an interrupted catalog change; retrying");
@@ -310,7 +301,7 @@ impl Schema {
         catalog: Catalog,
         created: Option<KeyspaceId>,
     ) -> Result<(), RequestError> {
-        let nodes = || self.cluster.topology().nodes().iter().map(|node| node.id);
+        let nodes = || self.cluster.node_ids();
         // Read before the change applies, to include the nodes of a datacenter that it removes.
         let mut others: BTreeSet<NodeId> = nodes().collect();
         // A datacenter that the change adds need not acknowledge it.
@@ -318,12 +309,8 @@ impl Schema {
             self.cluster.topology().dcs().iter().map(|dc| dc.name.clone()).collect();
         let mine = catalog.clone();
         let joined =
-            self.off_thread(move |this| this.catalog_sync.join_catalog(&mine, created)).await;
-        if let Err(error) =
-            joined.map_err(|e| e.to_string()).and_then(|r| r.map_err(|e| e.to_string()))
-        {
-            return Err(RequestError::Storage { why: error, effect: Effect::Unknown });
-        }
+            self.try_off_thread(move |this| this.catalog_sync.join_catalog(&mine, created));
+        joined.await.map_err(|why| RequestError::Storage { why, effect: Effect::Unknown })?;
         others.extend(nodes());
         others.remove(&self.env.id());
         let asked = others.into_iter().map(|node| {
@@ -377,12 +364,14 @@ impl Schema {
 
     pub(crate) fn describe_table(&self, name: &TableName) -> Result<Outcome, RequestError> {
         let table = self.cluster.known_table(name)?;
-        let size = self.table_size(table.def.id);
+        let size = self.store.stats().tables.into_iter().find(|it| it.table == table.def.id);
+        let (estimated_rows, disk_bytes) =
+            size.map_or((0, 0), |it| (it.estimated_rows, it.disk_bytes));
         Ok(Outcome::Table(TableView {
             def: (*table.def).clone(),
             replication: table.keyspace.def.replicas().clone(),
-            estimated_rows: size.estimated_rows,
-            disk_bytes: size.disk_bytes,
+            estimated_rows,
+            disk_bytes,
         }))
     }
 
@@ -399,20 +388,6 @@ impl Schema {
             tables: catalog.tables().cloned().collect(),
         }
     }
-
-    fn table_size(&self, table: TableId) -> TableSize {
-        let stats = self.store.stats();
-        let table = stats.tables.iter().find(|stats| stats.table == table);
-        table.map_or_else(TableSize::default, |stats| TableSize {
-            estimated_rows: stats.estimated_rows,
-            disk_bytes: stats.disk_bytes,
-        })
-    }
 }
 
 spawner!(Schema);
-
-/// The HLC timestamp of a write accepted at `now`.
-fn stamp_at(now: Millis) -> Hlc {
-    Hlc::new(now, 0)
-}

@@ -20,6 +20,7 @@ use meridian_wire::operations::{
 
 use super::Schema;
 use crate::cluster::ClusterView;
+use crate::env::invalid;
 
 /// Each index slows the table's writes, and takes one of the storage engine's trees.
 const MAX_TABLE_INDEXES: usize = 8;
@@ -51,7 +52,7 @@ impl SettingsAdmin {
         let item_policy = self.cluster.known_table(&name)?.item_policy;
         let values = set.iter().map(|(name, value)| (name, Some(value.as_str())));
         for (name, value) in values.chain(reset.iter().map(|name| (name, None))) {
-            TableSettings::check(name, value).map_err(|why| invalid(why.to_string()))?;
+            TableSettings::check(name, value).map_err(|why| invalid("settings", why))?;
         }
         let alter = |catalog: &mut Catalog, version| {
             catalog.alter_table_settings(&name, &set, &reset, version)
@@ -60,16 +61,17 @@ impl SettingsAdmin {
         let changed = alter(&mut altered, Version::default());
         if altered.table_settings(&name).item_policy() != item_policy {
             let why = "`sort_key` is fixed when a table is created; use `table create --sort-key`";
-            return Err(invalid(why.to_owned()));
+            return Err(invalid("settings", why));
         }
         check_indexes(&self.cluster, &name, &altered)?;
         if let Some(def) = altered.table(&name) {
             if set.contains_key(TableSettings::KEEP_DISCARDED)
                 && item_policy.unwrap_or(def.options.policy) != ConflictPolicy::Lww
             {
-                return Err(invalid("`keep_discarded` needs the policy lww".to_owned()));
+                return Err(invalid("settings", "`keep_discarded` needs the policy lww"));
             }
-            Policy::of(def, &altered.table_settings(&name)).map_err(invalid)?;
+            Policy::of(def, &altered.table_settings(&name))
+                .map_err(|why| invalid("settings", why))?;
         }
         // Also without a change, because this node's catalog may be out of date.
         let define = |catalog: &mut Catalog, version| {
@@ -107,8 +109,7 @@ impl SettingsAdmin {
     ) -> Result<SchemaChanged, RequestError> {
         let (name, mut options) = (table_name(&request.table)?, item_options(&request)?);
         if options.default_ttl_ms == Some(0) {
-            let why = "use at least 1, or leave it out".to_owned();
-            return Err(RequestError::InvalidArgument { what: "default_ttl_ms", why });
+            return Err(invalid("default_ttl_ms", "use at least 1, or leave it out"));
         }
         let policy = std::mem::replace(&mut options.policy, ConflictPolicy::Typed);
         options.merge.iter().try_for_each(|merge| self.schema.check_merge(merge, policy))?;
@@ -188,15 +189,9 @@ pub(super) fn check_indexes(
     } else {
         return Ok(());
     };
-    Err(RequestError::InvalidArgument { what: "index", why })
+    Err(invalid("index", why))
 }
 
 pub(super) fn table_name(text: &str) -> Result<TableName, RequestError> {
-    let invalid =
-        |why: TableNameError| RequestError::InvalidArgument { what: "table", why: why.to_string() };
-    text.parse().map_err(invalid)
-}
-
-fn invalid(why: String) -> RequestError {
-    RequestError::InvalidArgument { what: "settings", why }
+    text.parse().map_err(|why: TableNameError| invalid("table", why))
 }

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use futures::future::join;
 use futures::stream::{self, StreamExt};
 use meridian_cache::{Backlog, Change, Changes};
-use meridian_service::CallContext;
 use meridian_store::{ChangeSource, RowObserver};
 use meridian_types::TableId;
 use parking_lot::Mutex;
@@ -93,8 +92,7 @@ impl L2 {
             let table = self.store.table(id).and_then(|it| self.cluster.known_table(&it.name).ok());
             let Some(table) = table.filter(|table| table.def.id == id) else { return };
             let Some(policy) = &table.l2 else { return };
-            let timeout = self.env.options().request_timeout;
-            let context = CallContext { id: self.env.fresh_request_id(), timeout };
+            let context = self.env.new_call();
             if self.follow(&context, (&table, policy), &key, change).await.is_err() {
                 self.changed.failed.lock().add(id, key, change);
             }

@@ -186,6 +186,16 @@ impl ClusterView {
         self.topology().node(node).map_or("?", |info| &info.name)
     }
 
+    /// The name of this node.
+    pub(crate) fn own_name(&self) -> &str {
+        self.name_of(self.env.id())
+    }
+
+    /// All nodes of the cluster.
+    pub(crate) fn node_ids(&self) -> impl Iterator<Item = NodeId> {
+        self.topology().nodes().iter().map(|node| node.id)
+    }
+
     /// Whether a node is in this datacenter.
     pub(crate) fn is_near(&self, node: NodeId) -> bool {
         self.topology().node(node).is_some_and(|node| node.dc == self.env.dc())

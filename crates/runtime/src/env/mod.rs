@@ -30,6 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::BoxFuture;
+use meridian_service::CallContext;
 use meridian_telemetry::{Metrics, Task};
 use meridian_types::{DcId, Millis, NodeId, RequestId, WriteId};
 use tokio::sync::oneshot;
@@ -107,6 +108,15 @@ pub(crate) trait Spawner: Send + Sync + Sized + 'static {
         // The caller may have stopped waiting.
         self.block(move |this| drop(sender.send(work(this))));
         receiver.await.map_err(|_closed| Aborted)
+    }
+
+    /// As [`Self::off_thread`], for a caller that only reports why the job failed or was aborted.
+    async fn try_off_thread<T: Send + 'static, E: ToString>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Arc<Self>) -> Result<T, E> + Send + 'static,
+    ) -> Result<T, String> {
+        let done = self.off_thread(move |this| work(this).map_err(|error| error.to_string()));
+        done.await.unwrap_or_else(|aborted| Err(aborted.to_string()))
     }
 }
 
@@ -276,6 +286,11 @@ impl Env {
     /// An ID for a request that came without one.
     pub(crate) fn fresh_request_id(&self) -> RequestId {
         RequestId(self.fresh_uuid())
+    }
+
+    /// The context of a request that the node makes for itself.
+    pub(crate) fn new_call(&self) -> CallContext {
+        CallContext { id: self.fresh_request_id(), timeout: self.options.request_timeout }
     }
 }
 

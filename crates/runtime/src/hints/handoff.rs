@@ -60,7 +60,7 @@ impl Handoff {
         }
     }
 
-    fn tell(&self, event: HandoffEvent) {
+    pub(crate) fn tell(&self, event: HandoffEvent) {
         self.env.control().tell(ControlEvent::Node(NodeEvent::Handoff(event)));
     }
 
@@ -77,27 +77,22 @@ impl Handoff {
                 this.hints.report_undelivered();
                 page
             };
-            let event = match this.off_thread(read).await {
-                Ok(Ok(mut hints)) => {
-                    let Some(known) = this.known_to(target, &hints).await else {
-                        return this.tell(HandoffEvent::LoadFailed { target });
-                    };
-                    match this.first_waiting(target, &hints, &known) {
-                        Some(0) => return this.tell(HandoffEvent::LoadFailed { target }),
-                        first => hints.truncate(first.unwrap_or(usize::MAX)),
-                    }
-                    ControlEvent::Loaded { target, after, hints, known }
-                }
+            let failed = || this.tell(HandoffEvent::LoadFailed { target });
+            let mut hints = match this.off_thread(read).await {
+                Ok(Ok(hints)) => hints,
                 Ok(Err(error)) => {
                     tracing::error!(%error, "cannot read hints");
                     this.health.note_storage_failure(&error);
-                    ControlEvent::Node(NodeEvent::Handoff(HandoffEvent::LoadFailed { target }))
+                    return failed();
                 }
-                Err(_aborted) => {
-                    ControlEvent::Node(NodeEvent::Handoff(HandoffEvent::LoadFailed { target }))
-                }
+                Err(_aborted) => return failed(),
             };
-            this.env.control().tell(event);
+            let Some(known) = this.known_to(target, &hints).await else { return failed() };
+            match this.first_waiting(target, &hints, &known) {
+                Some(0) => return failed(),
+                first => hints.truncate(first.unwrap_or(usize::MAX)),
+            }
+            this.env.control().tell(ControlEvent::Loaded { target, after, hints, known });
         });
     }
 

@@ -151,11 +151,6 @@ impl Hints {
         }
     }
 
-    /// Waits until there are hints for a node that holds nothing any more.
-    async fn obsolete_found(&self) {
-        self.obsolete.notified().await;
-    }
-
     pub(crate) fn log(&self) -> &Arc<dyn HintLog> {
         &self.log
     }
@@ -298,7 +293,7 @@ impl Hints {
             }
             tokio::select! {
                 biased;
-                () = self.obsolete_found() => {}
+                () = self.obsolete.notified() => {}
                 () = self.env.pause(EXPIRE_EVERY_MS) => {}
             }
         }

@@ -30,10 +30,7 @@ impl Load {
         let budget = Budget::new(context, self.env.now());
         self.env.clock().usable(forwarded == Forwarded::Yes, context.timeout).await.map_err(
             |why| {
-                let why = format!(
-                    "{}: {why}; the request had no effect",
-                    self.cluster.name_of(self.env.id())
-                );
+                let why = format!("{}: {why}; the request had no effect", self.cluster.own_name());
                 let level = self.env.options().default_consistency;
                 RequestError::Failed { level, acks: Vec::new(), why, write: false }
             },

@@ -84,7 +84,7 @@ impl ControlPlane {
             interval_ms: millis(self.env.options().anti_entropy_every),
             ..AntiEntropyOptions::new(seed)
         };
-        let peers = self.cluster.topology().nodes().iter().map(|node| node.id);
+        let peers = self.cluster.node_ids();
         let near = self.cluster.topology().nodes_in(self.env.dc()).map(|node| node.id);
         let gossip = self.gossiper.start_gossip(seed);
         let node = Node::new(self.env.id(), peers, near, gossip, options, self.env.now());
@@ -323,13 +323,7 @@ impl ControlLoop {
             HandoffAction::Deliver { target, id } => {
                 match self.loaded.get(&(target, HintId(id.0))) {
                     Some(hint) => self.plane.handoff.deliver(target, id, hint.clone()),
-                    None => {
-                        let refused = HandoffEvent::Refused { target, id };
-                        self.plane
-                            .env
-                            .control()
-                            .tell(ControlEvent::Node(NodeEvent::Handoff(refused)));
-                    }
+                    None => self.plane.handoff.tell(HandoffEvent::Refused { target, id }),
                 }
             }
             HandoffAction::Remove { target, delivered, superseded } => {

@@ -35,7 +35,7 @@ struct StableNodes {
 
 impl StableNodes {
     fn look(&mut self, retirement: &ActorRetirement) {
-        let nodes = retirement.cluster.topology().nodes().iter().map(|node| node.id);
+        let nodes = retirement.cluster.node_ids();
         let there = nodes.filter(|node| retirement.cluster.is_alive(*node));
         let there =
             there.filter_map(|node| Some((node, retirement.rpc.incarnation_of(node)?))).collect();

@@ -134,7 +134,7 @@ impl Replica {
         if !self.store.is_log_full() || self.cluster.others().next().is_none() {
             return Ok(());
         }
-        let node = self.cluster.name_of(self.env.id());
+        let node = self.cluster.own_name();
         let why = format!("{node}: the disk is full; writes are refused until space is freed");
         Err(RequestError::Storage { why, effect: Effect::NotApplied })
     }
@@ -157,7 +157,7 @@ impl Replica {
             }
             (_, Refusal::Storage(why)) => RequestError::Storage { why, effect: Effect::NotApplied },
             (_, refusal) => {
-                let node = self.cluster.name_of(self.env.id());
+                let node = self.cluster.own_name();
                 let why = format!("{node}: {refusal}; nothing was written");
                 RequestError::Failed { level, acks: Vec::new(), why, write: false }
             }

@@ -266,7 +266,7 @@ impl Watches {
     }
 
     fn live_nodes(&self) -> impl Iterator<Item = NodeId> {
-        let nodes = self.cluster.topology().nodes().iter().map(|node| node.id);
+        let nodes = self.cluster.node_ids();
         nodes.filter(|node| self.cluster.is_alive(*node))
     }
 

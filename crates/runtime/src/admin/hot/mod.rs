@@ -10,7 +10,7 @@ use meridian_service::{
     CallContext, Heat, Hot, HotKey, HotVnode, Outcome, Rates, Request, RequestError,
 };
 use meridian_store::{Store, VnodeLoad};
-use meridian_types::{ConsistencyLevel, KeyspaceId, NodeId, TableId, VnodeId};
+use meridian_types::{KeyspaceId, NodeId, TableId, VnodeId};
 
 use super::describe_failure;
 use crate::cluster::{ClusterView, KeyspaceView};
@@ -40,16 +40,10 @@ impl HotSpots {
         if hot.here {
             return Ok(Outcome::Heat(heat));
         }
-        let others = self
-            .cluster
-            .topology()
-            .nodes()
-            .iter()
-            .map(|node| node.id)
-            .filter(|id| *id != self.env.id());
+        let others = self.cluster.node_ids().filter(|id| *id != self.env.id());
         let answers = others.map(|node| async move {
             let request = Request::Hot(Hot { here: true, ..hot });
-            (node, self.rpc.forward(context, node, ConsistencyLevel::One, request).await)
+            (node, self.rpc.forward(context, node, request).await)
         });
         for (node, answer) in join_all(answers).await {
             heat.add(self.heat_of(node, answer), limit);
@@ -69,10 +63,7 @@ impl HotSpots {
                 return self.heat_here();
             }
             let request = Request::Hot(Hot { limit: u32::MAX, here: true });
-            self.heat_of(
-                node,
-                self.rpc.forward(context, node, ConsistencyLevel::One, request).await,
-            )
+            self.heat_of(node, self.rpc.forward(context, node, request).await)
         });
         let view = self.cluster.catalog();
         let mut loads: BTreeMap<KeyspaceId, BTreeMap<VnodeId, u64>> = BTreeMap::new();
@@ -112,7 +103,7 @@ impl HotSpots {
 
     fn heat_here(&self) -> Heat {
         let (seen, catalog) = (self.window.seen(), self.store.catalog());
-        let me = self.cluster.name_of(self.env.id());
+        let me = self.cluster.own_name();
         let keyspaces: HashMap<_, _> =
             catalog.keyspaces().map(|keyspace| (keyspace.id, &keyspace.name)).collect();
         let tables: HashMap<TableId, String> =

@@ -50,8 +50,7 @@ impl LayoutAdmin {
         };
         let edit = change.edits.iter().find(|edit| is_whole(edit))?;
         if change.edits.len() > 1 {
-            let why = "an edit that affects a whole datacenter cannot be combined with other edits"
-                .to_owned();
+            let why = "an edit that affects a whole datacenter cannot be combined with other edits";
             return Some(Err(invalid("edits", why)));
         }
         let commits = change.step == LayoutStep::Commit;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use meridian_node::layouts::{Progress, Report, Steward, StewardEvent};
 use meridian_service::{
-    CallContext, ChangeLayout, DcTally, Effect, LayoutEdit, LayoutFlow, LayoutProgress, LayoutStep,
+    CallContext, ChangeLayout, Effect, LayoutEdit, LayoutFlow, LayoutProgress, LayoutStep,
     LayoutView, NewNode, NodeShare, Outcome, Request, RequestError,
 };
 use meridian_store::Store;
@@ -75,7 +75,7 @@ impl LayoutAdmin {
                 return Err(invalid("datacenter", format!("no node of `{name}` is reachable")));
             };
             let request = Request::ChangeLayout(change);
-            return self.rpc.forward(context, node, ConsistencyLevel::One, request).await;
+            return self.rpc.forward(context, node, request).await;
         }
         if let Some(changed) = self.change_datacenter(context, &change).await {
             return changed;
@@ -157,7 +157,7 @@ impl LayoutAdmin {
             self.layout_chain.who_recovers(gone).filter(|first| *first != self.env.id())
         {
             let request = Request::ChangeLayout(change.clone());
-            return Some(self.rpc.forward(context, first, ConsistencyLevel::One, request).await);
+            return Some(self.rpc.forward(context, first, request).await);
         }
         let recovered = self.layout_chain.recover_layouts(gone).await;
         recovered.err().map(|error| Err(not_decided(error.to_string(), false)))
@@ -463,6 +463,5 @@ const STREAM_BYTES_PER_SECOND: u64 = 24 << 20;
 
 /// With `write`, the change may have been decided regardless.
 fn not_decided(why: String, write: bool) -> RequestError {
-    let (level, acks) = (ConsistencyLevel::LocalSerial, Vec::<DcTally>::new());
-    RequestError::Failed { level, acks, why, write }
+    RequestError::Failed { level: ConsistencyLevel::LocalSerial, acks: Vec::new(), why, write }
 }

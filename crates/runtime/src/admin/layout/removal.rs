@@ -9,7 +9,7 @@ use meridian_service::{
     CallContext, ChangeLayout, LayoutStep, LayoutView, Outcome, Request, RequestError,
 };
 use meridian_types::catalog::Version;
-use meridian_types::{Catalog, CatalogError, ConsistencyLevel, DcId};
+use meridian_types::{Catalog, CatalogError, DcId};
 
 use super::LayoutAdmin;
 use crate::cluster::KeyspaceView;
@@ -195,7 +195,7 @@ impl LayoutAdmin {
         let node =
             self.cluster.topology().nodes_in(dc).find(|node| self.cluster.is_alive(node.id))?.id;
         let request = Request::ChangeLayout(ChangeLayout::default());
-        match self.rpc.forward(context, node, ConsistencyLevel::One, request).await {
+        match self.rpc.forward(context, node, request).await {
             Ok(Outcome::Layout(view)) => Some(view),
             _ => None,
         }

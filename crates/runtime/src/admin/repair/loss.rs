@@ -8,7 +8,7 @@ use meridian_store::StoreError;
 use meridian_types::{KeyspaceId, VnodeId};
 
 use super::RepairAdmin;
-use crate::env::Spawner;
+use crate::env::{Spawner, invalid};
 
 impl RepairAdmin {
     /// Serves reads of these vnodes from their current data from now on. The decision is durable on
@@ -23,21 +23,15 @@ impl RepairAdmin {
         let taken = self.accept_partial_vnodes(keyspace, joining).await;
         let vnodes = self.store.unsound(keyspace, &held);
         let unsound = vnodes.len() as u64 + taken;
-        let accepted = self.off_thread(move |this| {
+        let accepted = self.try_off_thread(move |this| {
             this.store.accept_loss(keyspace, &vnodes)?;
             this.rebuild_state.judge_some(keyspace, &vnodes)?;
             this.rebuild_state.report_missing(keyspace, &vnodes);
             Ok::<_, StoreError>(())
         });
-        let judged = accepted.await.map_err(|aborted| aborted.to_string());
-        match judged.and_then(|judged| judged.map_err(|error| error.to_string())) {
-            Ok(()) => {
-                let AcceptLoss { keyspace: name, .. } = accept;
-                tracing::warn!(keyspace = name, vnodes = unsound, "accepted possible data loss");
-                Ok(Outcome::LossAccepted { vnodes: unsound })
-            }
-            Err(why) => Err(RequestError::Storage { why, effect: Effect::Unknown }),
-        }
+        accepted.await.map_err(|why| RequestError::Storage { why, effect: Effect::Unknown })?;
+        tracing::warn!(keyspace = accept.keyspace, vnodes = unsound, "accepted possible data loss");
+        Ok(Outcome::LossAccepted { vnodes: unsound })
     }
 
     /// Takes over vnodes although too few previous owners remain. Pulls from the remaining owners
@@ -59,26 +53,22 @@ impl RepairAdmin {
         &self,
         accept: &AcceptLoss,
     ) -> Result<(KeyspaceId, Vec<VnodeId>), RequestError> {
-        let invalid = |what, why| Err(RequestError::InvalidArgument { what, why });
         let AcceptLoss { node, keyspace, vnodes } = accept;
-        let me = self.cluster.name_of(self.env.id());
+        let me = self.cluster.own_name();
         if node != me {
-            return invalid(
-                "node",
-                format!("this node is {me}; send the request directly to {node}"),
-            );
+            let why = format!("this node is {me}; send the request directly to {node}");
+            return Err(invalid("node", why));
         }
         let view = self.cluster.catalog();
         let Some(known) = view.keyspaces().find(|known| known.def.name == *keyspace) else {
-            return invalid("keyspace", format!("keyspace `{keyspace}` does not exist"));
+            let why = format!("keyspace `{keyspace}` does not exist");
+            return Err(invalid("keyspace", why));
         };
         let id = known.def.id;
         let mut own: Vec<VnodeId> = known.vnodes_of_owner(self.env.id()).collect();
         if let Some(foreign) = vnodes.iter().find(|vnode| !own.contains(vnode)) {
-            return invalid(
-                "vnodes",
-                format!("{me} is not a replica of vnode {foreign} of {keyspace}"),
-            );
+            let why = format!("{me} is not a replica of vnode {foreign} of {keyspace}");
+            return Err(invalid("vnodes", why));
         }
         own.retain(|vnode| vnodes.is_empty() || vnodes.contains(vnode));
         Ok((id, own))

@@ -128,7 +128,7 @@ impl VnodeAdmin {
         let mut advice = Vec::from_iter(advice::for_nodes(vnodes.into(), dc, nodes));
         advice.extend(view.keyspaces().filter_map(|keyspace| self.size_advice(keyspace)));
         let hot = self.heat_advice();
-        let (is_hot, name) = (hot.is_some(), self.cluster.name_of(self.env.id()).to_owned());
+        let (is_hot, name) = (hot.is_some(), self.cluster.own_name().to_owned());
         advice.extend(hot);
         let wanted = advice.iter().map(|advice| advice.vnodes).max().unwrap_or(0);
         let wanted = u32::try_from(wanted).unwrap_or(u32::MAX).min(VnodeCount::MAX_AFTER_SPLIT);
@@ -170,7 +170,7 @@ impl VnodeAdmin {
         let token = |key: &[u8]| self.cluster.topology().token(key);
         let keys = keys.map(|(_, key, operations)| (token(key), per_second(*operations))).collect();
         let keyspace = Arc::clone(self.cluster.catalog().keyspace(keyspace)?);
-        let (owner, node) = (&keyspace.def.name, self.cluster.name_of(self.env.id()));
+        let (owner, node) = (&keyspace.def.name, self.cluster.own_name());
         let name = format!("vnode {vnode} of keyspace {owner} on {node}");
         let held = keyspace.placement.vnodes_of(self.env.id()).count() as u64;
         let hot = VnodeHeat { name, per_second: operations, keys };

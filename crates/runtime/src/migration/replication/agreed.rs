@@ -46,7 +46,7 @@ impl ReplicationFactors {
         let (id, view) = (keyspace.def.id, self.cluster.catalog_snapshot());
         let Some(keyspace) = view.keyspace(id) else { return false };
         let is_owner = |node: &NodeId| keyspace.placement.vnodes_of(*node).next().is_some();
-        let owners = self.cluster.topology().nodes().iter().map(|node| node.id).filter(is_owner);
+        let owners = self.cluster.node_ids().filter(is_owner);
         if agreement.begin_sync(owners.collect()) {
             self.ask_pending(&mut agreement, COMPARED_TIMEOUT_MS).await;
         }
@@ -113,7 +113,7 @@ impl ReplicationFactors {
         };
         let epochs: Vec<(DcId, Epoch)> =
             self.cluster.topology().dcs().iter().filter_map(epoch).collect();
-        let nodes = self.cluster.topology().nodes().iter().map(|node| node.id).collect();
+        let nodes = self.cluster.node_ids().collect();
         let mut agreement = Agreement::new(keyspace.def.id, epochs, nodes);
         self.ask_pending(&mut agreement, KNOWS_TIMEOUT_MS).await;
         agreement

@@ -54,18 +54,18 @@ impl Rpc {
         RequestError::Storage { why, effect: Effect::Unknown }
     }
 
-    /// Forwards the request to a replica of its key.
+    /// Forwards an admin request to the node that it concerns.
     pub(crate) async fn forward(
         &self,
         context: &CallContext,
         node: NodeId,
-        level: ConsistencyLevel,
         request: Request,
     ) -> Result<Outcome, RequestError> {
-        self.forward_attempt(context, node, level, (request, None)).await
+        self.forward_attempt(context, node, ConsistencyLevel::One, (request, None)).await
     }
 
-    /// As [`Self::forward`]. With an attempt, the replica offers the write before it stores it.
+    /// Forwards a request to a replica of its key. With an attempt, the replica offers the write
+    /// before it stores it.
     pub(crate) async fn forward_attempt(
         &self,
         context: &CallContext,

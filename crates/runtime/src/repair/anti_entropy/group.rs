@@ -128,7 +128,7 @@ impl AntiEntropy {
         }
     }
 
-    fn count(
+    pub(super) fn count(
         &self,
         peer: NodeId,
         (keyspace, vnode): (KeyspaceId, VnodeId),

@@ -105,10 +105,7 @@ impl AntiEntropy {
     ) {
         let mut session = self.start(peer, keyspace, vnode, PullKind::Missing);
         session.class = Class::Foreground;
-        match self.run(session).await {
-            Ok(pulled) => self.cluster.peers().pulled(peer, pulled.rows),
-            Err(error) => self.pull_failed(peer, keyspace, &[vnode], &error),
-        }
+        self.count(peer, (keyspace, vnode), &self.run(session).await);
     }
 
     pub(super) fn before(
@@ -186,11 +183,9 @@ impl AntiEntropy {
                 let (_, spans) = this.held((keyspace, vnode), None, 1, None)?;
                 first.extend(spans.into_iter().map(|span| (vnode, span)));
             }
-            Ok(first)
+            Ok::<_, StoreError>(first)
         };
-        let found = self.off_thread(first).await;
-        let found = found.map_err(|aborted| PullError::Store(aborted.to_string()))?;
-        found.map_err(|error: StoreError| PullError::Store(error.to_string()))
+        self.try_off_thread(first).await.map_err(PullError::Store)
     }
 
     /// Resumes an interrupted pull.
@@ -417,15 +412,11 @@ impl AntiEntropy {
         }
         let (clock, closings) = (page.clock.clone(), page.closings.clone());
         let collected = page.collected.clone();
-        let met = self.off_thread(move |this| {
-            this.store
-                .meet(keyspace, vnode, &clock, &closings)
-                .and_then(|()| {
-                    this.store.inherit_collected(keyspace, vnode, &collected, this.env.wall())
-                })
-                .map_err(|error| error.to_string())
+        let met = self.try_off_thread(move |this| {
+            this.store.meet(keyspace, vnode, &clock, &closings)?;
+            this.store.inherit_collected(keyspace, vnode, &collected, this.env.wall())
         });
-        met.await.unwrap_or_else(|aborted| Err(aborted.to_string()))
+        met.await
     }
 
     /// Counts and logs a failed pull.

@@ -109,10 +109,7 @@ impl AntiEntropy {
         self: &Arc<Self>,
         work: impl FnOnce(&Store) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, PullError> {
-        match self.off_thread(move |this| work(&this.store)).await {
-            Ok(done) => done.map_err(|error| PullError::Store(error.to_string())),
-            Err(aborted) => Err(PullError::Store(aborted.to_string())),
-        }
+        self.try_off_thread(move |this| work(&this.store)).await.map_err(PullError::Store)
     }
 
     pub(crate) fn serve_receipts(&self, ask: &AskReceipts) -> RepairReply {

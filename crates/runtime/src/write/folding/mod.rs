@@ -14,7 +14,7 @@ use meridian_command::Transaction;
 use meridian_coordinator::WritePlan;
 use meridian_crdt::typed::items::{self, Deleted, Position};
 use meridian_crdt::{Context, Delta, DotSet, Fold, Row, RowVersion};
-use meridian_service::{CallContext, RequestError};
+use meridian_service::RequestError;
 use meridian_store::Store;
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, RowKey, RowName, TableId, murmur3};
 use parking_lot::Mutex;
@@ -122,10 +122,6 @@ impl Folder {
 
     fn end(&self, task: Task, name: RowKey) {
         self.tasks.lock().remove(&(task, name.table, name.key));
-    }
-
-    fn new_call(&self) -> CallContext {
-        CallContext { id: self.env.fresh_request_id(), timeout: self.env.options().request_timeout }
     }
 
     fn lock_of(&self, name: &RowKey) -> &tokio::sync::Mutex<()> {
@@ -321,7 +317,7 @@ impl Folder {
         let group = Group { writes, write_id: None };
         if let Some(group) = group.deltas() {
             // Nobody waits for the result. Hints and repair deliver the fold where this fails.
-            self.writes.replicate(&self.new_call(), group, LocalState::Stored { plan, commit });
+            self.writes.replicate(&self.env.new_call(), group, LocalState::Stored { plan, commit });
         }
         Ok(deltas)
     }
