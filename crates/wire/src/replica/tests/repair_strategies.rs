@@ -109,6 +109,15 @@ fn pull() -> impl Strategy<Value = RepairRequest> {
     ]
 }
 
+fn receipts() -> impl Strategy<Value = RepairRequest> {
+    (any::<(u32, u64)>(), vec(any::<u32>().prop_map(VnodeId), 0..4), bytes()).prop_map(
+        |((keyspace, digest), vnodes, after)| {
+            let keyspace = KeyspaceId(keyspace);
+            RepairRequest::Receipts(AskReceipts { keyspace, vnodes, after, digest })
+        },
+    )
+}
+
 pub(super) fn repair_request() -> impl Strategy<Value = RepairRequest> {
     prop_oneof![
         (any::<(u32, u128, bool, bool)>(), option::of(unsound())).prop_map(
@@ -118,12 +127,7 @@ pub(super) fn repair_request() -> impl Strategy<Value = RepairRequest> {
             }
         ),
         pull(),
-        (any::<(u32, u64)>(), vec(any::<u32>().prop_map(VnodeId), 0..4), bytes()).prop_map(
-            |((keyspace, digest), vnodes, after)| {
-                let keyspace = KeyspaceId(keyspace);
-                RepairRequest::Receipts(AskReceipts { keyspace, vnodes, after, digest })
-            }
-        ),
+        receipts(),
         (any::<(u32, u64)>(), vec(any::<u32>(), 0..4)).prop_map(|((keyspace, layout), vnodes)| {
             let (keyspace, vnodes) = (KeyspaceId(keyspace), vnodes.into_iter().map(VnodeId));
             RepairRequest::Evidence { keyspace, layout, vnodes: vnodes.collect() }
