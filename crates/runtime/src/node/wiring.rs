@@ -208,9 +208,9 @@ impl Subsystems {
         let catalog_sync = build!(CatalogSync { env store observer cluster rpc });
         let learner = build!(LayoutLearner: env registers observer health cluster);
         let modes = build!(TableModes: env registers health cluster);
-        let acceptor = build!(Acceptor: env store registers health cluster rpc load replica
-            anti_entropy learner modes);
-        let proposer = build!(Proposer: env store cluster catalog_sync acceptor);
+        let acceptor = build!(Acceptor { env store registers health cluster rpc load replica
+            anti_entropy learner modes; joined_unnamed votes early_commits });
+        let proposer = build!(Proposer { env store cluster catalog_sync acceptor; state });
         let reconfiguration = build!(Reconfiguration: env registers health cluster rpc replica
             acceptor proposer);
         let layout_chain = build!(LayoutChain: env registers cluster catalog_sync learner acceptor
@@ -263,9 +263,10 @@ impl Subsystems {
             merger surveyor; tasks locks background });
         let row_reader = build!(RowReader { env store read_coordinator merger resolver folder;
             failures });
-        let claims = build!(Claims: env proposer hold_resolver);
-        let serial = build!(SerialOps: env store cluster rpc replica evaluator modes proposer
-            read_coordinator write_coordinator leaders leadership resolver merger row_reader claims);
+        let claims = build!(Claims { env proposer holds = hold_resolver });
+        let serial = build!(SerialOps { env store cluster rpc replica evaluator modes proposer
+            read_coordinator write_coordinator leaders leadership resolver merger row_reader claims;
+            queues contention syncs });
         let sibling_caps = build!(SiblingCaps { env store hints read_coordinator folder; tracker });
         let typed_reads = build!(TypedReads { env store cluster read_coordinator snapshots
             row_reader });

@@ -15,14 +15,21 @@ use meridian_register::{
 };
 use meridian_types::{NodeId, RowKey};
 use meridian_wire::replica::PeerBody;
+use tokio::sync::Semaphore;
 
 use super::{Acceptor, overloaded};
 use crate::env::Spawner;
 use crate::net::Caller;
 use crate::paxos::DecidedWrite;
 
-/// The number of early commits that may wait for votes.
-pub(super) const MAX_EARLY_COMMITS: usize = 4_096;
+/// Bounds the early commits that wait for votes.
+pub(crate) struct EarlyCommitRoom(Arc<Semaphore>);
+
+impl Default for EarlyCommitRoom {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(4_096)))
+    }
+}
 
 /// How long an early commit waits for votes. The ordinary commit has arrived by then.
 const VOTES_MS: u64 = 1_000;
@@ -35,7 +42,7 @@ impl Acceptor {
         commit: EarlyCommit,
         write: impl FnOnce(GroupWrite) + Send + 'static,
     ) {
-        let Ok(permit) = Arc::clone(&self.early_commits).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.early_commits.0).try_acquire_owned() else {
             return self.rpc.send_back(caller, PeerBody::RegisterReply(overloaded()));
         };
         self.spawn(move |this| async move {

@@ -20,7 +20,7 @@ use meridian_transport::Class;
 use meridian_types::varint::DecodeError;
 use meridian_types::{Incarnation, Millis, NodeId, RequestId, RowKey, VnodeId};
 use meridian_wire::replica::PeerBody;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use super::decision::DecidedWrite;
 use super::key::{RegisterGroup, SerialKey};
@@ -34,7 +34,7 @@ use crate::net::{Caller, Rounds, Rpc};
 use crate::repair::AntiEntropy;
 use crate::replica::{Replica, SyncGroup};
 use catalog::vote_on_catalog;
-use early_commit::MAX_EARLY_COMMITS;
+use early_commit::EarlyCommitRoom;
 
 pub(crate) use catalog::{CATALOG_EPOCH, CATALOG_ROW};
 pub(crate) use seats::{SCOPES, SEAT_MS, read_membership};
@@ -43,58 +43,25 @@ type Respond = Box<dyn FnOnce(&Acceptor, RegisterReply) + Send>;
 
 /// This node's Paxos acceptor, and the route to the acceptors on other nodes.
 pub(crate) struct Acceptor {
-    env: Arc<Env>,
-    store: Store,
-    registers: Arc<Registers>,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    load: Arc<Load>,
-    replica: Arc<Replica>,
-    anti_entropy: Arc<AntiEntropy>,
-    learner: Arc<LayoutLearner>,
-    modes: Arc<TableModes>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) registers: Arc<Registers>,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) anti_entropy: Arc<AntiEntropy>,
+    pub(crate) learner: Arc<LayoutLearner>,
+    pub(crate) modes: Arc<TableModes>,
     /// Whether this node has joined a group that lacks incarnations since the last check.
-    joined_unnamed: AtomicBool,
+    pub(crate) joined_unnamed: AtomicBool,
     /// The requests about keys that wait for the next sync.
-    votes: SyncGroup<(RegisterRequest, Respond)>,
-    early_commits: Arc<Semaphore>,
+    pub(crate) votes: SyncGroup<(RegisterRequest, Respond)>,
+    pub(crate) early_commits: EarlyCommitRoom,
 }
 
 impl Acceptor {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        registers: Arc<Registers>,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        replica: Arc<Replica>,
-        anti_entropy: Arc<AntiEntropy>,
-        learner: Arc<LayoutLearner>,
-        modes: Arc<TableModes>,
-    ) -> Self {
-        let joined_unnamed = AtomicBool::new(false);
-        Self {
-            env,
-            store,
-            registers,
-            health,
-            cluster,
-            rpc,
-            load,
-            replica,
-            anti_entropy,
-            learner,
-            modes,
-            joined_unnamed,
-            votes: SyncGroup::default(),
-            early_commits: Arc::new(Semaphore::new(MAX_EARLY_COMMITS)),
-        }
-    }
-
     /// Whether this node has joined a group that lacks incarnations since the last call.
     pub(super) fn has_joined_unnamed(&self) -> bool {
         self.joined_unnamed.swap(false, Ordering::AcqRel)

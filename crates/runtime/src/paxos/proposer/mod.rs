@@ -102,25 +102,15 @@ pub(super) enum Ended {
 
 /// Proposes changes to the registers of keys and of the catalog.
 pub(crate) struct Proposer {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    catalog_sync: Arc<CatalogSync>,
-    acceptor: Arc<Acceptor>,
-    state: ProposerState,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) catalog_sync: Arc<CatalogSync>,
+    pub(crate) acceptor: Arc<Acceptor>,
+    pub(crate) state: ProposerState,
 }
 
 impl Proposer {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        catalog_sync: Arc<CatalogSync>,
-        acceptor: Arc<Acceptor>,
-    ) -> Self {
-        Self { state: ProposerState::default(), env, store, cluster, catalog_sync, acceptor }
-    }
-
     /// Runs an operation until it is decided or times out.
     pub(crate) async fn decide<C: Change + Clone + Send + Sync>(
         self: &Arc<Self>,

@@ -46,20 +46,12 @@ impl Change for Edit<'_> {
 
 /// These decisions change no value, so no error here has an effect.
 pub(crate) struct Claims {
-    env: Arc<Env>,
-    proposer: Arc<Proposer>,
-    holds: Arc<HoldResolver>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) holds: Arc<HoldResolver>,
 }
 
 impl Claims {
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        proposer: Arc<Proposer>,
-        holds: Arc<HoldResolver>,
-    ) -> Self {
-        Self { env, proposer, holds }
-    }
-
     /// Places a claim if `check`, a serial read, succeeds and no other decision comes in between.
     pub(in crate::write) async fn place(
         &self,

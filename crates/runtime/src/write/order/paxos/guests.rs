@@ -33,13 +33,15 @@ const REPEAT_MS: u64 = 600_000;
 const SKEW_MS: u64 = 1_000;
 
 /// The times until which keys count as contended.
-pub(super) struct Contention(Box<[AtomicU64]>);
+pub(crate) struct Contention(Box<[AtomicU64]>);
 
-impl Contention {
-    pub(super) fn new() -> Self {
+impl Default for Contention {
+    fn default() -> Self {
         Self((0..MARKS).map(|_| AtomicU64::default()).collect())
     }
+}
 
+impl Contention {
     fn mark_of(&self, target: &Target) -> &AtomicU64 {
         let [low, high, ..] =
             xxh3_64_with_seed(target.name(), target.key.row.table.0.into()).to_le_bytes();

@@ -102,7 +102,7 @@ impl Job {
 type Name = (TableId, Scope, Bytes);
 
 /// The waiting requests of each key that has a running task. Admission control bounds them.
-pub(super) struct Queues {
+pub(crate) struct Queues {
     waiting: [Mutex<BTreeMap<Name, VecDeque<Job>>>; STRIPES],
     numbers: AtomicU64,
     /// Dropping the sender completes `closed`.
@@ -110,8 +110,8 @@ pub(super) struct Queues {
     closed: Shared<oneshot::Receiver<()>>,
 }
 
-impl Queues {
-    pub(super) fn new() -> Self {
+impl Default for Queues {
+    fn default() -> Self {
         let (open, closed) = oneshot::channel();
         Self {
             waiting: std::array::from_fn(|_| Mutex::default()),
@@ -120,7 +120,9 @@ impl Queues {
             closed: closed.shared(),
         }
     }
+}
 
+impl Queues {
     /// Ends every key's task, now and later. Unsettled dots stay held, as after a crash.
     pub(super) fn close(&self) {
         drop(self.open.lock().take());
