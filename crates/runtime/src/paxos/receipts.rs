@@ -22,8 +22,8 @@ pub(crate) fn store_receipts(replica: &Replica, key: &RowKey, decided: &[(WriteI
 /// The writes that an acceptor's `earlier` vote lists and its `later` vote has dropped.
 ///
 /// They are decided even if neither vote is known to be: a proposer drops IDs only from a value
-/// whose deltas it has found in the rows. A vote that does not descend from the earlier one proves
-/// nothing.
+/// whose deltas it has found in the rows, and a write without deltas needs no decision to be true.
+/// A vote that does not descend from the earlier one proves nothing.
 pub(super) fn dropped_writes(earlier: &KeyState, later: &KeyState) -> Vec<(WriteId, Hlc)> {
     let length = earlier.lineage.length();
     let last = earlier.lineage.at(length);

@@ -244,3 +244,17 @@ fn a_range_tombstone_stays_until_the_fold_that_it_split_is_replaced() {
     room.0.world.pass(600_000);
     room.expect(&[(20, &format!("{:?}", Vec::from_iter(7..200)).replace(' ', ""))]);
 }
+
+#[test]
+fn a_serial_delete_that_found_no_items_removes_none_when_it_is_repeated() {
+    let partition = Partition::new("lww");
+    let mut request = WriteItemsRequest::default();
+    (request.table, request.partition) = (TABLE.into(), "room".into());
+    (request.writes, request.write_id) = (vec![delete_range(0, 9)], Some(vec![1; 16].into()));
+    request.consistency = v1::Consistency::Serial.into();
+    assert!(partition.call(1, &request).unwrap().applied);
+    partition.write(1, [put(1, "kept")]);
+    partition.0.world.pass(1_000);
+    assert!(partition.call(2, &request).unwrap().applied);
+    partition.expect(&[(1, "kept")]);
+}

@@ -251,6 +251,69 @@ fn a_retry_applies_once() {
 }
 
 #[test]
+fn a_delete_that_found_nothing_removes_nothing_when_it_is_repeated() {
+    let cluster = Cluster::of(3);
+    for table in cluster.table_of_each_policy() {
+        let delete = |id: u8, report_existed| {
+            let (table, key, consistency) = (table.name.clone(), "a".into(), Serial);
+            let write_id = Some(WriteId::from_bytes([id; 16]));
+            let delete =
+                Delete { table, key, context: None, write_id, consistency, report_existed };
+            let done = done(cluster.ask(id.into(), Request::Delete(delete)).unwrap());
+            (done.applied, done.existed, done.stamp)
+        };
+        // The first finds an unused register, and the second one that holds a delete.
+        let reporting = delete(1, true);
+        assert!(table.create(1, "a", "first", Serial) && table.delete("a", Serial, None));
+        let silent = delete(2, false);
+        assert_eq!((reporting.1, silent.0), (Some(false), true));
+        assert!(table.create(1, "a", "second", Serial));
+        assert_eq!([delete(1, true), delete(2, false)], [reporting, silent]);
+        table.shows(3, "a", Serial, &["second"]);
+    }
+}
+
+#[test]
+fn a_proposer_recognises_a_retry_whose_id_another_has_dropped() {
+    // One of them is the first proposer.
+    for away in 1..=3 {
+        let (mut cluster, node) = (Cluster::of(3), away % 3 + 1);
+        let send = |cluster: &Cluster, id: u8| {
+            let Request::Put(mut put) = put("a", "old", LocalSerial) else { unreachable!() };
+            put.item.write_id = Some(WriteId::from_bytes([id; 16]));
+            assert!(done(cluster.ask(node, Request::Put(put)).unwrap()).applied);
+        };
+        let overwrite = |cluster: &Cluster, times| {
+            (0..times).for_each(|_| cluster.put(node, "a", "new", LocalSerial));
+        };
+        let stop = |cluster: &mut Cluster| {
+            cluster.stop(NodeId(away));
+            cluster.world.pass(6_000);
+        };
+        let start = |cluster: &mut Cluster, life| {
+            cluster.start(NodeId(away), life);
+            cluster.world.pass(6_000);
+        };
+        send(&cluster, 1);
+        cluster.world.pass(6_000);
+        overwrite(&cluster, 32);
+        // Its successor has only voted on the write.
+        stop(&mut cluster);
+        send(&cluster, 1);
+        assert_eq!(cluster.get(node, "a", LocalSerial), ["new"], "without node {away}");
+        send(&cluster, 2);
+        start(&mut cluster, 1);
+        overwrite(&cluster, 31);
+        // It misses the round that drops this ID.
+        stop(&mut cluster);
+        overwrite(&cluster, 1);
+        start(&mut cluster, 2);
+        send(&cluster, 2);
+        assert_eq!(cluster.get(node, "a", LocalSerial), ["new"], "with node {away} again");
+    }
+}
+
+#[test]
 fn a_decided_write_survives_its_proposer_and_a_power_cut() {
     for victim in 1..=3 {
         let mut cluster = Cluster::of(3);

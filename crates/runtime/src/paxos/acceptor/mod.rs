@@ -11,8 +11,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use meridian_register::{
     ChainRequest, Encoded, Founding, FoundingRequest, KeyReply, KeyRequest, KeyState, Membership,
-    RegisterReply, RegisterRequest, Reply, Request, Scope, Votes, answer_above_floor,
-    answer_for_vnode, promise_early,
+    RegisterReply, RegisterRequest, Request, Scope, Votes, answer_above_floor, answer_for_vnode,
+    promise_early,
 };
 use meridian_service::CallContext;
 use meridian_store::{RegisterError, Registers, Store};
@@ -197,26 +197,25 @@ impl Acceptor {
         among: &[NodeId],
         request: KeyRequest,
     ) -> Result<KeyReply, RegisterError> {
-        let (mut proposed, mut earlier) = (None, None);
+        let mut proposed = None;
         if let KeyRequest::Vote(Request::Accept(vote)) = &request {
             self.modes.note_vote(row.table, &vote.value)?;
-            // Each datacenter proposes for such a register, so each needs its receipts.
-            let is_shared = among.iter().any(|node| !self.cluster.is_near(*node));
-            proposed = is_shared.then(|| vote.value.clone());
+            proposed = Some(vote.value.clone());
         }
         let answer = |membership: Option<Bytes>, votes: Option<Bytes>| {
-            earlier.clone_from(&votes);
-            let floor = self.registers.floor();
-            answer_above_floor(floor, membership.as_ref(), votes.as_ref(), among, request)
+            let (floor, votes) = (self.registers.floor(), votes.as_ref());
+            let answer = answer_above_floor(floor, membership.as_ref(), votes, among, request)?;
+            // Any acceptor may propose next, and must find each ID in its vote or in a receipt.
+            if let ((Some(_), _), Some(proposed)) = (&answer, proposed)
+                && let Some(earlier) = read_votes(votes)?.vote
+            {
+                store_receipts(&self.replica, row, &dropped_writes(&earlier.value, &proposed));
+            }
+            Ok(answer)
         };
         let mut reply = self.registers.answer_unsynced(row, scope as u8, answer)?;
         if let KeyReply::Seen { vote: Some(vote), at_rest } = &mut reply {
             *at_rest = *at_rest && self.sync_rows(row, &vote.value);
-        }
-        if let (KeyReply::Vote(Reply::Accepted { .. }), Some(proposed)) = (&reply, proposed)
-            && let Some(earlier) = read_votes(earlier.as_ref())?.vote
-        {
-            store_receipts(&self.replica, row, &dropped_writes(&earlier.value, &proposed));
         }
         Ok(reply)
     }

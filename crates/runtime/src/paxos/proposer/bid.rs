@@ -35,6 +35,8 @@ const CHECK_MS: u64 = 10;
 /// What a proposer knows before its ballots, and collects during them. The default knows nothing.
 #[derive(Default)]
 pub(crate) struct Bid {
+    /// The value for which this node's acceptor has voted.
+    pub(crate) seen: DecidedWrite,
     /// The epoch in which this node's acceptor serves.
     pub(super) epoch: Option<Epoch>,
     /// Whether the vnode may have no group yet.
@@ -49,16 +51,10 @@ pub(crate) struct Bid {
 /// The state of a guest's own acceptor before the ballot.
 pub(super) struct Guest {
     pub(super) first_counter: u64,
-    votes: Votes<KeyState>,
+    voted_in: Option<Ballot>,
 }
 
 impl Bid {
-    /// The register's value, for a guest. Its ballot ends if any acceptor reports a later one.
-    pub(crate) fn guest_sees(&self) -> Option<DecidedWrite> {
-        let vote = self.guest.as_ref()?.votes.vote.as_ref();
-        vote.map_or_else(|| Some(DecidedWrite::default()), |it| DecidedWrite::in_state(&it.value))
-    }
-
     /// The next replica that has stored the proposed write through an early commit.
     pub(crate) async fn next_early_ack(&mut self) -> Option<NodeId> {
         self.early_commits.as_mut()?.next_ack().await
@@ -73,9 +69,7 @@ impl Bid {
         };
         match reply {
             Reply::Outbid { .. } => true,
-            Reply::Promised { vote, .. } => {
-                vote.as_ref().map(|it| it.ballot) > guest.votes.vote.as_ref().map(|it| it.ballot)
-            }
+            Reply::Promised { vote, .. } => vote.as_ref().map(|it| it.ballot) > guest.voted_in,
             Reply::Accepted { .. } => false,
         }
     }
@@ -83,15 +77,17 @@ impl Bid {
 
 impl Proposer {
     /// Prepares a round while another datacenter's round may be running: a guest then gets `None`,
-    /// and any other proposer waits briefly.
+    /// and any other proposer waits briefly. A round with a client's write ID `needs_vote`.
     pub(crate) async fn bid(
         self: &Arc<Self>,
         key: &SerialKey,
         is_guest: bool,
+        needs_vote: bool,
         deadline: Millis,
     ) -> Option<Bid> {
         let is_local = key.acceptors.iter().all(|node| self.cluster.is_near(*node));
-        if is_local && self.state.epochs.read().contains_key(&RegisterGroup::of(key)) {
+        if is_local && !needs_vote && self.state.epochs.read().contains_key(&RegisterGroup::of(key))
+        {
             return Some(Bid::default());
         }
         let now = self.env.now();
@@ -109,11 +105,13 @@ impl Proposer {
         let is_upgraded = self.cluster.all_speak(SHORT_SERIAL_SINCE);
         let promised = votes.promised.map_or(0, |ballot| ballot.counter);
         let first_counter = self.env.wall().0.saturating_sub(HANDICAP_MS).max(promised);
+        let voted_in = votes.vote.as_ref().map(|vote| vote.ballot);
         Some(Bid {
+            seen: votes.vote.and_then(|it| DecidedWrite::in_state(&it.value)).unwrap_or_default(),
             epoch: membership.seat.epoch(),
             is_first_use: is_upgraded && membership == Membership::default(),
             first_ballot: None,
-            guest: is_guest.then_some(Guest { first_counter, votes }),
+            guest: is_guest.then_some(Guest { first_counter, voted_in }),
             early_commits: (is_upgraded && !is_local).then(EarlyCommits::default),
         })
     }

@@ -8,16 +8,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_register::Scope;
 use meridian_service::RequestError;
-use meridian_types::{Millis, WriteId};
+use meridian_types::Millis;
 use meridian_wire::replica::SHORT_SERIAL_SINCE;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::SerialOps;
 use super::queue::Job;
-use super::retries::MIN_RECENT;
+use super::retries::may_have_dropped;
 use super::round::Batch;
 use super::target::Target;
-use crate::paxos::{Bid, DecidedWrite};
+use crate::paxos::Bid;
 use crate::write::order::vote::refused;
 
 /// How long a guest leaves a contended key alone.
@@ -25,12 +25,6 @@ const CONTENDED_MS: u64 = 2_000;
 
 /// Keys share this many marks. A shared mark costs a key one round trip.
 const MARKS: usize = 1_024;
-
-/// How long a client may repeat a write.
-const REPEAT_MS: u64 = 600_000;
-
-/// The allowance for a client's clock.
-const SKEW_MS: u64 = 1_000;
 
 /// The times until which keys count as contended.
 pub(crate) struct Contention(Box<[AtomicU64]>);
@@ -61,17 +55,14 @@ impl SerialOps {
         if is_guest && self.env.now().0 < self.contention.mark_of(target).load(Ordering::Relaxed) {
             return Err(yielded(target));
         }
-        let Some(bid) = self.proposer.bid(&target.key, is_guest, deadline).await else {
-            return Err(self.contended(target));
-        };
+        let ids = Vec::from_iter(batch.ids().filter(|id| !id.is_internal()));
+        let bid = self.proposer.bid(&target.key, is_guest, !ids.is_empty(), deadline).await;
+        let bid = bid.ok_or_else(|| self.contended(target))?;
         // This replica may have missed a receipt that the first proposer has.
-        let mut ids = batch.jobs.iter().filter_map(|job| job.work.write_id());
-        match bid.guest_sees() {
-            Some(last) if ids.any(|id| may_have_dropped(&last, id, self.env.wall())) => {
-                Err(yielded(target))
-            }
-            _ => Ok(bid),
+        if is_guest && ids.iter().any(|id| may_have_dropped(&bid.seen, *id, self.env.wall())) {
+            return Err(yielded(target));
         }
+        Ok(bid)
     }
 
     /// Marks a key that another datacenter uses, and returns the refusal of its writes.
@@ -105,42 +96,4 @@ fn yielded(target: &Target) -> RequestError {
         target.level(),
         "the key's first proposer, in another datacenter, must order this write",
     )
-}
-
-/// Whether the register may have dropped an earlier write with a client's ID.
-fn may_have_dropped(last: &DecidedWrite, id: WriteId, now: Millis) -> bool {
-    let Some(oldest) = last.recent.first().map(|(_, stamp)| stamp.millis()) else { return false };
-    // A UUID of version 7 begins with the time of its creation.
-    let made = Millis(id.0.as_u64_pair().0 >> 16);
-    let is_younger =
-        id.0.get_version_num() == 7 && made.since(oldest) > SKEW_MS && made.since(now) <= SKEW_MS;
-    last.recent.len() >= MIN_RECENT
-        && now.since(oldest) <= REPEAT_MS + SKEW_MS
-        && !(id.is_internal() || is_younger || last.stamp_of(id).is_some())
-}
-
-#[cfg(test)]
-mod tests {
-    use meridian_types::Hlc;
-    use uuid::Uuid;
-
-    use super::*;
-
-    #[test]
-    fn a_guest_trusts_a_register_only_as_far_as_it_reaches_back() {
-        let made_at = |ms: u64| WriteId(Uuid::from_u64_pair(ms << 16 | 0x7000, 1 << 63));
-        let listing = |count| DecidedWrite {
-            recent: vec![(made_at(10_000), Hlc::new(Millis(10_000), 0)); count],
-            ..DecidedWrite::default()
-        };
-        let (full, now) = (listing(MIN_RECENT), Millis(20_000));
-        let random = WriteId(Uuid::from_u64_pair(15_000 << 16 | 0x4000, 1 << 63));
-        for id in [random, made_at(9_000), made_at(10_500), made_at(60_000)] {
-            assert!(may_have_dropped(&full, id, now), "{id:?}");
-            assert!(!may_have_dropped(&listing(MIN_RECENT - 1), id, now));
-            assert!(!may_have_dropped(&full, id, Millis(700_000)));
-        }
-        assert!(!may_have_dropped(&full, made_at(10_000), now));
-        assert!(!may_have_dropped(&full, made_at(19_000), now));
-    }
 }

@@ -1,7 +1,7 @@
 //! Evaluates the writes of one Paxos round in order. Only the last state is stored.
 
 use meridian_service::{Condition, Mistyped, ReadValue, RequestError};
-use meridian_types::{Hlc, Millis, WriteId};
+use meridian_types::{Hlc, Millis, Mutation, WriteId, broken};
 
 use super::retries::Submitted;
 use super::state::{Expected, State};
@@ -16,6 +16,19 @@ pub(super) struct Write {
     pub(super) edit: Edit,
     /// Set if the coordinator retries after an unknown outcome.
     pub(super) submitted: Option<Submitted>,
+}
+
+impl Write {
+    /// Whether a client's write must not run again even if it changed nothing: a repeat could find
+    /// a newer value. A delete that reports whether the key existed runs as a conditional one.
+    pub(super) fn is_final(&self, step: &Step) -> bool {
+        let is_final = match self.edit {
+            Edit::Put { .. } => false,
+            Edit::Delete => self.condition == Some(Condition::Present) && !step.existed,
+            Edit::Touch(_) => true,
+        };
+        is_final && !self.id.is_internal() && !broken(Mutation::ForgetEmptyWrites)
+    }
 }
 
 /// The result of one write.

@@ -3,15 +3,15 @@
 use bytes::Bytes;
 use meridian_command::Transaction;
 use meridian_service::{RequestError, Results, TransactionOutcome};
-use meridian_types::{Epoch, Hlc, WriteId};
+use meridian_types::{Epoch, Hlc, Millis, WriteId};
 use meridian_wire::v1::WriteItemsResponse;
 use prost::Message;
 
-use super::retries::Submitted;
+use super::retries::{Submitted, has_changed, unchanged_at};
 use super::target::Target;
 use super::typed::without_index;
 use crate::paxos::DecidedWrite;
-use crate::replica::Evaluator;
+use crate::replica::{Evaluator, needs_receipt};
 
 /// A client's write of items.
 pub(super) struct ItemsWrite {
@@ -27,6 +27,7 @@ pub(super) fn evaluate(
     target: &Target,
     writes: &[&ItemsWrite],
     proposal: &mut DecidedWrite,
+    now: Millis,
 ) -> Vec<Result<TransactionOutcome, RequestError>> {
     let transactions = Vec::from_iter(writes.iter().map(|it| &it.transaction));
     let Some((first, others)) = transactions.split_first() else { return Vec::new() };
@@ -36,7 +37,13 @@ pub(super) fn evaluate(
         Err(error) => return vec![Err(error)],
     };
     let outcomes = evaluated.into_iter().zip(writes).map(|(done, write)| {
-        proposal.recent.extend(done.group.last().map(|(_, delta)| (write.id, delta.entry.stamp)));
+        let unchanged = || {
+            let mut named = write.transaction.clone();
+            named.write_id = Some(write.id);
+            needs_receipt(&named, done.outcome.as_ref().ok()?).then(|| unchanged_at(now, false))
+        };
+        let stamp = done.group.last().map(|(_, delta)| delta.entry.stamp).or_else(unchanged);
+        proposal.recent.extend(stamp.map(|stamp| (write.id, stamp)));
         proposal.deltas.extend(done.group.into_iter().map(|(row, delta)| (row.key, delta)));
         done.outcome
     });
@@ -47,6 +54,7 @@ pub(super) fn evaluate(
 pub(super) fn repeated(stamp: Hlc) -> TransactionOutcome {
     let mut response = WriteItemsResponse::default();
     response.applied = true;
+    let stamp = if has_changed(stamp) { stamp } else { Hlc::ZERO };
     TransactionOutcome { stamp, ..replying(response.encode_to_vec().into()) }
 }
 

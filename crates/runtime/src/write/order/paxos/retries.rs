@@ -3,14 +3,14 @@
 //! A retry first decides a fence, after which no earlier attempt can be decided. It then looks for
 //! its write ID in the register.
 
-use meridian_coordinator::dedup::{Report, Verdict};
+use meridian_coordinator::dedup::{Report, Verdict, max_age_ms};
 use meridian_coordinator::leadership::Submission;
 use meridian_types::{Hlc, Millis, Mutation, WriteId, broken};
 
 use crate::paxos::DecidedWrite;
 
 /// A register remembers this many write IDs, and up to [`MAX_RECENT`] of the last [`RECENT_MS`].
-pub(super) const MIN_RECENT: usize = 32;
+const MIN_RECENT: usize = 32;
 const MAX_RECENT: usize = 1_024;
 const RECENT_MS: u64 = 5_000;
 
@@ -19,6 +19,10 @@ const SKEW_MS: u64 = 1_000;
 
 /// How long a fence is kept, and so how old a submission may be. An idle register stays longer.
 const FENCE_MS: u64 = 300_000;
+
+/// In place of a timestamp, a write that changed nothing is listed with its time and these bits.
+const UNCHANGED: u64 = 1 << 63;
+const EXISTED: u64 = 1 << 62;
 
 /// Why a write whose ID the register does not list must not run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,12 +54,40 @@ impl Submitted {
             return Some(Barred::Fenced);
         }
         let age_ms = retry?.age_ms + now.since(arrived) + SKEW_MS;
-        let kept = if age_ms < RECENT_MS { MAX_RECENT } else { MIN_RECENT };
-        let oldest = last.recent.first().filter(|_| last.recent.len() >= kept);
-        let memory_ms = oldest.map_or(u64::MAX, |(_, stamp)| now.since(stamp.millis()));
-        let verdict = Report::<()>::absent(memory_ms, age_ms).verdict();
-        (verdict != Verdict::New).then_some(Barred::Forgotten)
+        (!remembers(last, age_ms, now)).then_some(Barred::Forgotten)
     }
+}
+
+/// Whether the register would list a write of this age.
+fn remembers(last: &DecidedWrite, age_ms: u64, now: Millis) -> bool {
+    let kept = if age_ms < RECENT_MS { MAX_RECENT } else { MIN_RECENT };
+    let oldest = last.recent.first().filter(|_| last.recent.len() >= kept);
+    let memory_ms = oldest.map_or(u64::MAX, |(_, stamp)| age_of(*stamp, now));
+    Report::<()>::absent(memory_ms, age_ms).verdict() == Verdict::New
+}
+
+/// Whether the register may have dropped an earlier write with a client's ID.
+pub(super) fn may_have_dropped(last: &DecidedWrite, id: WriteId, now: Millis) -> bool {
+    last.stamp_of(id).is_none() && !remembers(last, max_age_ms(id, now) + SKEW_MS, now)
+}
+
+/// What a register lists for a write that changed nothing, and must not run again.
+pub(super) fn unchanged_at(now: Millis, existed: bool) -> Hlc {
+    Hlc(Hlc::new(now, 0).0 | UNCHANGED | if existed { EXISTED } else { 0 })
+}
+
+/// Whether a listed write has changed its key.
+pub(super) const fn has_changed(stamp: Hlc) -> bool {
+    stamp.0 & UNCHANGED == 0
+}
+
+/// Whether the key of a listed write existed, if the write changed nothing.
+pub(super) fn existed_unchanged(stamp: Hlc) -> Option<bool> {
+    (!has_changed(stamp)).then_some(stamp.0 & EXISTED != 0)
+}
+
+fn age_of(stamp: Hlc, now: Millis) -> u64 {
+    now.since(Hlc(stamp.0 & !(UNCHANGED | EXISTED)).millis())
 }
 
 /// A time far in the future comes from a wrong clock.
@@ -69,7 +101,7 @@ pub(super) fn remember(
     new: &[(WriteId, Hlc)],
     now: Millis,
 ) -> Vec<(WriteId, Hlc)> {
-    let aged = old.iter().take_while(|(_, stamp)| now.since(stamp.millis()) > RECENT_MS).count();
+    let aged = old.iter().take_while(|(_, stamp)| age_of(*stamp, now) > RECENT_MS).count();
     let beyond = |limit| (old.len() + new.len()).saturating_sub(limit).min(old.len());
     [&old[aged.clamp(beyond(MAX_RECENT), beyond(MIN_RECENT))..], new].concat()
 }
@@ -78,6 +110,7 @@ pub(super) fn remember(
 mod tests {
     use meridian_coordinator::leadership::Retry;
     use meridian_types::{DcId, NodeId};
+    use uuid::Uuid;
 
     use super::*;
 
@@ -113,5 +146,23 @@ mod tests {
             }
             assert!(last.stamp_of(own).is_none() && last.recent.len() <= MAX_RECENT);
         }
+    }
+
+    #[test]
+    fn a_guest_trusts_a_register_only_as_far_as_it_reaches_back() {
+        let made_at = |ms: u64| WriteId(Uuid::from_u64_pair(ms << 16 | 0x7000, 1 << 63));
+        let listing = |count| DecidedWrite {
+            recent: vec![(made_at(10_000), unchanged_at(Millis(10_000), true)); count],
+            ..DecidedWrite::default()
+        };
+        let (full, now) = (listing(MIN_RECENT), Millis(20_000));
+        let random = WriteId(Uuid::from_u64_pair(15_000 << 16 | 0x4000, 1 << 63));
+        for id in [random, made_at(9_000), made_at(10_500), made_at(60_000)] {
+            assert!(may_have_dropped(&full, id, now), "{id:?}");
+            assert!(!may_have_dropped(&listing(MIN_RECENT - 1), id, now));
+            assert!(!may_have_dropped(&full, id, Millis(700_000)));
+        }
+        assert!(!may_have_dropped(&full, made_at(10_000), now));
+        assert!(!may_have_dropped(&full, made_at(19_000), now));
     }
 }

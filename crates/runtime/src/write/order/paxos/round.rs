@@ -12,12 +12,13 @@ use meridian_crdt::Context;
 use meridian_register::{Change, KeyError, Next, Operation, Outcome};
 use meridian_service::{CallContext, Effect, RequestError, TransactionOutcome};
 use meridian_types::{BatchId, Hlc, Millis, RequestId, WriteId};
+use meridian_wire::replica::SHORT_SERIAL_SINCE;
 use parking_lot::Mutex;
 
 use super::merging::merge_into;
 use super::plan::{Changed, Plan, Step};
 use super::queue::{Answer, Job, Work};
-use super::retries::{Barred, Submitted, remember};
+use super::retries::{Barred, Submitted, has_changed, remember, unchanged_at};
 use super::rows::{Deltas, Snapshot};
 use super::state::{Expected, State};
 use super::target::Target;
@@ -55,10 +56,22 @@ struct Proposal {
     /// The IDs of all writes.
     ids: Vec<WriteId>,
     submitted: Vec<Submitted>,
-    /// The applied writes and their deltas.
+    /// The writes that must not run again, and their deltas.
     write: DecidedWrite,
-    /// The earlier writes whose IDs make room for these in the register.
-    dropped: Mutex<Vec<(WriteId, Hlc)>>,
+    /// Whether this node's own vote lists one of the writes. If the register has dropped its ID
+    /// since, the acceptor stores the receipt only with its next vote, so this round must not write.
+    has_retry: bool,
+    /// The deltas of the previous decision, and those of its IDs that make room for these.
+    replaced: Mutex<DecidedWrite>,
+}
+
+impl Proposal {
+    /// One that writes nothing.
+    fn of(snapshot: Snapshot, steps: Vec<Result<Step, RequestError>>) -> Self {
+        let snapshot = Arc::new(snapshot);
+        let (outcomes, ids, submitted, write, replaced) = Default::default();
+        Self { snapshot, steps, outcomes, ids, submitted, write, has_retry: false, replaced }
+    }
 }
 
 /// The change of the register, known once the rows have been read.
@@ -67,22 +80,26 @@ struct Propose<'a>(&'a OnceLock<Proposal>);
 
 impl Change for Propose<'_> {
     fn next(&self, current: Option<&Bytes>, revision: u64) -> Next {
-        let (Some(proposal), Ok(Some(last))) = (self.0.get(), DecidedWrite::of(current, revision))
+        let (Some(proposal), Ok(Some(mut last))) =
+            (self.0.get(), DecidedWrite::of(current, revision))
         else {
             return Next::Refuse;
         };
-        let has_retry = proposal.ids.iter().any(|id| last.stamp_of(*id).is_some());
-        if has_retry || proposal.write.deltas.is_empty() || !proposal.snapshot.covers(&last) {
+        let (write, now) = (&proposal.write, proposal.snapshot.now);
+        if proposal.has_retry
+            || proposal.ids.iter().any(|id| last.stamp_of(*id).is_some())
+            || write.recent.is_empty()
+            || !proposal.snapshot.covers(&last)
+            || proposal.submitted.iter().any(|it| it.check(&last, now).is_some())
+        {
             return Next::Refuse;
         }
-        let now = proposal.snapshot.now;
-        if proposal.submitted.iter().any(|it| it.check(&last, now).is_some()) {
-            return Next::Refuse;
-        }
-        let recent = remember(&last.recent, &proposal.write.recent, now);
-        let kept = recent.len() - proposal.write.recent.len();
-        *proposal.dropped.lock() = last.recent[..last.recent.len() - kept].to_vec();
-        let next = DecidedWrite { recent, fences: last.fences, ..proposal.write.clone() };
+        let recent = remember(&last.recent, &write.recent, now);
+        last.recent.truncate(last.recent.len() + write.recent.len() - recent.len());
+        // Without deltas of its own, the value stays the key's last write.
+        let rest = if write.deltas.is_empty() { last.clone() } else { write.clone() };
+        let next = DecidedWrite { recent, fences: std::mem::take(&mut last.fences), ..rest };
+        *proposal.replaced.lock() = last;
         Next::Write(Some(next.to_bytes()))
     }
 }
@@ -114,7 +131,7 @@ impl SerialOps {
         if batch.jobs.iter().any(|job| self.receipt_of(target, job).is_some()) {
             return Box::pin(self.answer_from_receipts(&context, target, batch)).await;
         }
-        if batch.expects_no_change(self.env.wall()) {
+        if batch.expects_no_change(self.env.wall()) && !batch.has_retry(&bid.seen) {
             return self.answer_at_rest(&context, target, batch).await;
         }
         let cell = OnceLock::new();
@@ -124,14 +141,17 @@ impl SerialOps {
             Ok(Outcome::Written { .. }) => {
                 // Earlier proposals were either committed before this decision or never will be.
                 self.settle(target, batch, &proposal.snapshot);
-                self.store_receipts(target, &proposal.dropped.lock());
+                let replaced = std::mem::take(&mut *proposal.replaced.lock());
+                store_receipts(&self.replica, &target.key.row, &replaced.recent);
+                // An answer without deltas depends on the previous ones, which may not be synced.
+                let deltas = if deltas.is_empty() { &replaced.deltas } else { deltas };
                 let committed = self.commit(&budget, target, deltas, bid).await;
                 match committed {
-                    Ok(()) => batch.committed = proposal.write.dots().collect(),
+                    Ok(()) => batch.committed = deltas.iter().map(|(_, it)| it.entry.dot).collect(),
                     Err(_) => batch.leave_unsettled(proposal),
                 }
                 committed?;
-                self.store_receipts(target, &proposal.write.recent);
+                store_receipts(&self.replica, &target.key.row, &proposal.write.recent);
                 batch.answer(proposal);
                 Ok(())
             }
@@ -163,6 +183,7 @@ impl SerialOps {
         bid: &mut Bid,
         cell: &'a OnceLock<Proposal>,
     ) -> Result<(&'a Proposal, Result<Outcome, SerialError>), RequestError> {
+        let has_retry = batch.has_retry(&bid.seen);
         let (id, change) = (WriteId(self.env.fresh_uuid()), Propose(cell));
         let operation = Operation::Write { id, tried: None, change };
         let mut decide =
@@ -173,17 +194,12 @@ impl SerialOps {
         snapshot.covered.union_with(&batch.committed);
         snapshot.after_claim = batch.ended_claim;
         let proposal = self.evaluate(target, &batch.jobs, snapshot).await?;
-        let proposal = cell.get_or_init(|| proposal);
+        let proposal = cell.get_or_init(|| Proposal { has_retry, ..proposal });
         let outcome = match early {
             Some(outcome) => outcome,
             None => decide.await,
         };
         Ok((proposal, outcome))
-    }
-
-    /// A busy register soon drops a write ID, so a proposer keeps those that it adds or drops.
-    fn store_receipts(&self, target: &Target, committed: &[(WriteId, Hlc)]) {
-        store_receipts(&self.replica, &target.key.row, committed);
     }
 
     /// The timestamp with which a job's write was decided before.
@@ -221,22 +237,11 @@ impl SerialOps {
         let Some((snapshot, Some(last))) = self.read_at_rest(context, target).await? else {
             return Ok(());
         };
-        let mut writes = batch.jobs.iter().filter_map(|job| job.work.value());
-        let has_retry = writes.any(|write| last.stamp_of(write.id).is_some());
-        if !has_retry
+        if !batch.has_retry(&last)
             && !batch.refuse_barred(target, &last, snapshot.now)
             && let Some(steps) = batch.refusals(snapshot.state.clone(), snapshot.now)
         {
-            let (snapshot, write) = (Arc::new(snapshot), DecidedWrite::default());
-            batch.answer(&Proposal {
-                snapshot,
-                steps,
-                outcomes: Vec::new(),
-                ids: Vec::new(),
-                submitted: Vec::new(),
-                write,
-                dropped: Mutex::default(),
-            });
+            batch.answer(&Proposal::of(snapshot, steps));
         }
         Ok(())
     }
@@ -279,13 +284,14 @@ impl SerialOps {
             self.apply_here(target, &last.deltas);
             self.make_durable(target, &last.deltas).await?;
         }
-        if batch.jobs.iter().any(|job| stamp_of(job).is_some()) {
+        if batch.has_retry(&last) {
             for job in batch.jobs.extract_if(.., |job| stamp_of(job).is_some()) {
                 let stamp = stamp_of(&job).unwrap_or_default();
                 job.answer(Ok(Answer::Repeated(stamp, Arc::clone(snapshot))));
             }
-        } else if !batch.refuse_barred(target, &last, snapshot.now)
-            && proposal.write.deltas.is_empty()
+        } else if !proposal.has_retry
+            && !batch.refuse_barred(target, &last, snapshot.now)
+            && proposal.write.recent.is_empty()
         {
             batch.answer(proposal);
         }
@@ -300,7 +306,7 @@ impl SerialOps {
         snapshot: Snapshot,
     ) -> Result<Proposal, RequestError> {
         let mut plan = Plan::new(snapshot.state.clone(), snapshot.now);
-        let (mut steps, mut ids) = (Vec::new(), Vec::new());
+        let mut steps = Vec::new();
         for write in jobs.iter().filter_map(|job| job.work.value()) {
             let stamp = self.store.tick(self.env.wall());
             let mut write = write.clone();
@@ -316,7 +322,6 @@ impl SerialOps {
                 merged = Box::pin(merge_into(&mut write, &plan.state.values, merger, limits)).await;
             }
             steps.push(merged.and_then(|()| plan.step(&write, stamp)));
-            ids.push(write.id);
         }
         let mut write = DecidedWrite::default();
         if plan.changed != Changed::Nothing {
@@ -328,28 +333,22 @@ impl SerialOps {
             let stored = value.map_or(plan.state.stamp, |(_, delta)| delta.entry.stamp);
             steps.iter_mut().flatten().for_each(|step| restamp(step, plan.state.stamp, stored));
         }
-        let applied = ids.iter().zip(&steps).filter_map(|(id, step)| {
-            step.as_ref().ok().filter(|step| step.applied).map(|step| (*id, step.after.stamp))
-        });
-        write.recent = applied.collect();
+        let values = jobs.iter().filter_map(|job| job.work.value());
+        write.recent = Vec::from_iter(values.zip(&steps).filter_map(|(value, step)| {
+            let step = step.as_ref().ok()?;
+            let unchanged = value.is_final(step).then(|| unchanged_at(snapshot.now, step.existed));
+            Some((value.id, step.applied.then_some(step.after.stamp).or(unchanged)?))
+        }));
         let items = Vec::from_iter(jobs.iter().filter_map(|job| job.work.items()));
-        ids.extend(items.iter().map(|it| it.id));
-        let outcomes = programs::evaluate(
-            (&self.evaluator, self.epoch_here(target)),
-            target,
-            &items,
-            &mut write,
-        );
+        let evaluator = (&*self.evaluator, self.epoch_here(target));
+        let outcomes = programs::evaluate(evaluator, target, &items, &mut write, snapshot.now);
+        // An older proposer would report that such a write was applied.
+        if !self.cluster.all_speak(SHORT_SERIAL_SINCE) {
+            write.recent.retain(|(_, stamp)| has_changed(*stamp));
+        }
+        let ids = jobs.iter().filter_map(|job| job.work.write_id()).collect();
         let submitted = jobs.iter().filter_map(Job::submitted).collect();
-        Ok(Proposal {
-            snapshot: Arc::new(snapshot),
-            steps,
-            outcomes,
-            ids,
-            submitted,
-            write,
-            dropped: Mutex::default(),
-        })
+        Ok(Proposal { outcomes, ids, submitted, write, ..Proposal::of(snapshot, steps) })
     }
 
     /// Frees the dots of earlier rounds. `snapshot` must cover a decision with a higher ballot.
@@ -364,6 +363,14 @@ impl SerialOps {
 }
 
 impl Batch {
+    pub(super) fn ids(&self) -> impl Iterator<Item = WriteId> {
+        self.jobs.iter().filter_map(|job| job.work.write_id())
+    }
+
+    fn has_retry(&self, last: &DecidedWrite) -> bool {
+        self.ids().any(|id| last.stamp_of(id).is_some())
+    }
+
     /// Answers the writes that must not run, and returns whether there were any.
     fn refuse_barred(&mut self, target: &Target, last: &DecidedWrite, now: Millis) -> bool {
         let (check, before) = (|job: &Job| job.submitted()?.check(last, now), self.jobs.len());
@@ -389,12 +396,15 @@ impl Batch {
             && latest.is_some_and(|state| self.refusals(state, now).is_some())
     }
 
-    /// The results of the writes, if none of them changes this state.
+    /// The results of the writes, if none of them changes this state or must be remembered.
     fn refusals(&self, state: State, now: Millis) -> Option<Vec<Result<Step, RequestError>>> {
         let mut plan = Plan::new(state, now);
         let writes = self.jobs.iter().filter_map(|job| job.work.value());
-        let steps = writes.map(|write| plan.step(write, Hlc::ZERO)).collect();
-        (plan.changed == Changed::Nothing).then_some(steps)
+        let steps = writes.map(|write| match plan.step(write, Hlc::ZERO) {
+            Ok(step) if write.is_final(&step) => None,
+            step => Some(step),
+        });
+        steps.collect::<Option<_>>().filter(|_| plan.changed == Changed::Nothing)
     }
 
     fn leave_unsettled(&mut self, proposal: &Proposal) {

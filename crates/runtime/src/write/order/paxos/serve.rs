@@ -14,7 +14,7 @@ use super::SerialOps;
 use super::plan::{Step, Write};
 use super::programs::{self, ItemsWrite};
 use super::queue::{Answer, Work};
-use super::retries::Submitted;
+use super::retries::{Submitted, existed_unchanged, has_changed};
 use super::rows::Snapshot;
 use super::state::{Expected, State};
 use super::target::{Target, scope_of};
@@ -197,8 +197,9 @@ impl SerialOps {
                     // The write has been replaced, so its context must match no later state.
                     false => (State::replaced(stamp), Context::default()),
                 };
-                let existed = command.condition != Some(Condition::Absent);
-                (Step { applied: true, existed, after }, context)
+                let existed = existed_unchanged(stamp)
+                    .unwrap_or(command.condition != Some(Condition::Absent));
+                (Step { applied: has_changed(stamp), existed, after }, context)
             }
         };
         let reply = write_reply(command, applied.then_some(after.stamp), existed);
