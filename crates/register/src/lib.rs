@@ -48,7 +48,7 @@ pub use durable::AcceptorAction;
 pub use group::{Group, GroupError};
 pub use key::{
     Change, Course, FirstBallot, Founder, Founding, FoundingAction, FoundingError, FoundingReply,
-    FoundingRequest, HandOver, HandOverError, KeyAcceptor, KeyAction, KeyError, KeyEvent,
+    FoundingRequest, Guest, HandOver, HandOverError, KeyAcceptor, KeyAction, KeyError, KeyEvent,
     KeyProposer, KeyReply, KeyRequest, KeyState, Membership, Next, Operation, Outcome, Seat,
     Succession, Tried,
 };

@@ -11,7 +11,8 @@ use crate::group::Group;
 use crate::key::{
     Founding, FoundingReply, FoundingRequest, KeyReply, KeyRequest, KeyState, Membership,
 };
-use crate::votes::Request;
+use crate::mutation::{Rule, broken};
+use crate::votes::{Reply, Request, Vote};
 
 /// The register of a key: whose replicas decide.
 ///
@@ -135,19 +136,43 @@ pub struct EarlyCommit {
     pub among: Vec<NodeId>,
     /// The ballot.
     pub ballot: Ballot,
-    /// The acceptors whose votes the proposer has received.
+    /// The acceptors that are known to have voted in it.
     pub voters: BTreeSet<NodeId>,
     /// The layout epoch with which the proposer would send the write to this replica.
     pub layout: Epoch,
 }
 
 impl EarlyCommit {
+    /// The ballot's vote, if the receiver's own acceptor shows it in answer to a read.
+    #[must_use]
+    pub fn vote_in(&self, own: KeyReply) -> Option<Vote<KeyState>> {
+        let KeyReply::Seen { vote, .. } = own else { return None };
+        vote.filter(|vote| self.is_about(vote.ballot))
+    }
+
+    /// Adds an acceptor to the voters if it has voted in the ballot.
+    pub fn count(&mut self, from: NodeId, reply: &KeyReply) {
+        if matches!(reply, KeyReply::Vote(Reply::Accepted { ballot }) if self.is_about(*ballot)) {
+            self.voters.insert(from);
+        }
+    }
+
+    fn is_about(&self, ballot: Ballot) -> bool {
+        ballot == self.ballot || broken(Rule::CommitCountsOneBallot)
+    }
+
+    /// Whether the voters so far are a majority.
+    #[must_use]
+    pub fn is_decided(&self) -> bool {
+        self.is_decided_with(&BTreeSet::new())
+    }
+
     /// Whether the ballot is decided if these acceptors have voted in it too.
     #[must_use]
     pub fn is_decided_with(&self, others: &BTreeSet<NodeId>) -> bool {
         Group::new(self.among.iter().map(|node| (*node, Incarnation(0)))).is_ok_and(|group| {
-            self.voters.union(others).filter(|node| group.contains(**node)).count()
-                >= group.quorum()
+            let votes = self.voters.union(others).filter(|node| group.contains(**node)).count();
+            votes + usize::from(broken(Rule::CommitNeedsMajority)) >= group.quorum()
         })
     }
 }

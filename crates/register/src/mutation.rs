@@ -34,6 +34,16 @@ pub(crate) enum Rule {
     AllAgree,
     /// A replica agrees to one founding.
     AgreeOnce,
+    /// A replica promises early only in the group that it has agreed to.
+    PromiseWhereAgreed,
+    /// An early promise is stored like any other.
+    EarlyPromiseBinds,
+    /// An early commit waits for a majority of the votes.
+    CommitNeedsMajority,
+    /// An early commit counts the votes of one ballot.
+    CommitCountsOneBallot,
+    /// A guest that has proposed no longer gives way.
+    GuestStaysOnceProposed,
     /// A forced decree is the highest vote of the surviving acceptors, if there is one.
     RecoveryAdoptsVote,
     /// A recovery's fence is above ordinary ballots, whatever the clocks say.

@@ -16,6 +16,7 @@ use crate::key::{
     Founding, FoundingReply, FoundingRequest, KeyAcceptor, KeyReply, KeyRequest, KeyState,
     Membership, Seat,
 };
+use crate::mutation::{Rule, broken};
 use crate::votes::{Reply, Request, Votes};
 
 /// What is to be stored, if anything, and then the answer.
@@ -80,7 +81,9 @@ pub fn promise_early(
     ballot: Ballot,
 ) -> Result<Answer<KeyReply>, DecodeError> {
     let mut membership = read::<Membership>(membership)?;
-    if membership.founding.as_ref() != Some(group) || !group.acceptors.names(node, life) {
+    let has_agreed =
+        membership.founding.as_ref() == Some(group) || broken(Rule::PromiseWhereAgreed);
+    if !has_agreed || !group.acceptors.names(node, life) {
         return Ok((None, KeyReply::NotReady));
     }
     if membership.seat == Seat::default() && membership.before.is_none() {
@@ -89,7 +92,8 @@ pub fn promise_early(
     let (membership, among) =
         (membership.to_bytes().into(), Vec::from_iter(group.acceptors.nodes()));
     let prepare = KeyRequest::Vote(Request::Prepare { ballot });
-    answer_above_floor(floor, Some(&membership), votes, &among, prepare)
+    let (promise, reply) = answer_above_floor(floor, Some(&membership), votes, &among, prepare)?;
+    Ok((promise.filter(|_| !broken(Rule::EarlyPromiseBinds)), reply))
 }
 
 /// Answers for a register whose acceptors the caller determines.

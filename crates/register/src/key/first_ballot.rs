@@ -16,6 +16,7 @@ use meridian_types::{Epoch, NodeId};
 
 use super::{Founding, FoundingReply, KeyEvent, KeyReply, Membership};
 use crate::group::Group;
+use crate::mutation::{Rule, broken};
 
 /// Holds back the answers to a first ballot until all replicas have agreed to its group.
 #[derive(Clone, Debug)]
@@ -62,7 +63,9 @@ impl FirstBallot {
             return None;
         };
         held.insert(from, reply);
-        if !self.founding.acceptors.nodes().all(|node| held.contains_key(&node)) {
+        let group = &self.founding.acceptors;
+        let is_enough = broken(Rule::AllAgree) && held.len() >= group.quorum();
+        if !is_enough && !group.nodes().all(|node| held.contains_key(&node)) {
             return Some(Vec::new());
         }
         let held = self.held.take().into_iter().flatten();

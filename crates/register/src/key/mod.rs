@@ -29,6 +29,7 @@ mod acceptor;
 mod first_ballot;
 mod forced;
 mod founding;
+mod guest;
 mod hand_over;
 mod proposer;
 mod provisional;
@@ -41,6 +42,7 @@ pub use first_ballot::FirstBallot;
 pub use founding::{
     Founder, Founding, FoundingAction, FoundingError, FoundingReply, FoundingRequest, Membership,
 };
+pub use guest::Guest;
 pub use hand_over::{HandOver, HandOverError};
 pub use proposer::{Change, KeyProposer, Next, Operation, Tried};
 pub use succession::{Course, Succession};

@@ -4,7 +4,8 @@
 //! histories from seeds. Both run a [`Protocol`](explore::Protocol): [`key`] checks that clients
 //! see one register, strictly linearizable ([`history`]); [`chain`] that no version has two
 //! decrees, and that what was said never to be decided is not. Both try from many states whether
-//! somebody who is alone gets done. [`recovery`] checks forced reconfiguration of a chain.
+//! somebody who is alone gets done. [`recovery`] checks forced reconfiguration of a chain,
+//! and [`overlap`] first ballots, early commits and guests.
 //!
 //! Each rule of the machines is left out once ([`Rule`]), and then the same checks must fail. The
 //! two rules that only a change of acceptors with clocks apart needs are left out in
@@ -15,6 +16,7 @@ mod explore;
 mod founding;
 mod history;
 mod key;
+mod overlap;
 mod recovery;
 mod visited;
 mod walk;
@@ -24,6 +26,7 @@ use explore::{Protocol, Search};
 use founding::FoundingModel;
 use history::Do;
 use key::{KeyModel, Patience};
+use overlap::OverlapModel;
 use recovery::RecoveryModel;
 use walk::walk;
 
@@ -127,6 +130,34 @@ fn registers_begin_with_one_group() {
     let small = FoundingModel { replicas: 2, ..wiped };
     fails(&small, &[Rule::AgreeOnce]);
     fails(&small, &[Rule::PersistFirst]);
+}
+
+/// Searches a model of overlapping steps, which must break this assertion without a rule.
+fn breaks(model: OverlapModel, rule: &'static [Rule], assertion: &str) {
+    let found = without(rule, || Search::run(&model, MOST_STATES)).violation;
+    assert!(found.as_ref().is_some_and(|why| why.starts_with(assertion)), "{rule:?}: {found:?}");
+}
+
+#[test]
+fn first_ballots_begin_one_group_and_decide_one_value() {
+    let same = OverlapModel { founds: true, rivals: false, wipes: false };
+    let rivals = OverlapModel { rivals: true, ..same };
+    let wiped = OverlapModel { wipes: true, ..rivals };
+    for model in [same, rivals, wiped, OverlapModel { wipes: true, ..same }] {
+        holds(&model, 100);
+    }
+    breaks(same, &[Rule::EarlyPromiseBinds], "forked");
+    breaks(rivals, &[Rule::PromiseWhereAgreed], "two groups");
+    breaks(wiped, &[Rule::AllAgree], "two groups");
+}
+
+#[test]
+fn a_guest_and_its_early_commits_report_only_what_is_true() {
+    let model = OverlapModel { founds: false, rivals: false, wipes: false };
+    holds(&model, 500);
+    breaks(model, &[Rule::CommitNeedsMajority], "undecided");
+    breaks(model, &[Rule::CommitCountsOneBallot], "undecided");
+    breaks(model, &[Rule::GuestStaysOnceProposed], "revived");
 }
 
 /// Proposers that each try some times, and whom they want to decide the version after.

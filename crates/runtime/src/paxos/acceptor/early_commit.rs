@@ -4,14 +4,13 @@
 //! Accept to those in this one, which Paxos allows. If both are a majority, the write is decided, and
 //! this replica stores it one WAN round trip before the commit could ask it to.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_coordinator::leadership::GroupWrite;
 use meridian_coordinator::message::WriteDelta;
 use meridian_register::{
-    EarlyCommit, KeyReply, KeyRequest, KeyState, RegisterReply, RegisterRequest, Reply, Request,
+    EarlyCommit, KeyRequest, KeyState, RegisterReply, RegisterRequest, Request,
 };
 use meridian_types::{NodeId, RowKey};
 use meridian_wire::replica::PeerBody;
@@ -39,14 +38,14 @@ impl Acceptor {
     pub(crate) fn commit_early(
         self: &Arc<Self>,
         caller: Caller,
-        commit: EarlyCommit,
+        mut commit: EarlyCommit,
         write: impl FnOnce(GroupWrite) + Send + 'static,
     ) {
         let Ok(permit) = Arc::clone(&self.early_commits.0).try_acquire_owned() else {
             return self.rpc.send_back(caller, PeerBody::RegisterReply(overloaded()));
         };
         self.spawn(move |this| async move {
-            let decided = this.learn(caller, &commit).await;
+            let decided = this.learn(caller, &mut commit).await;
             drop(permit);
             match decided.and_then(|state| replica_write(&state, commit, caller.node)) {
                 Some(group) => write(group),
@@ -59,7 +58,7 @@ impl Acceptor {
     }
 
     /// The ballot's value, if the votes in this datacenter complete a majority.
-    async fn learn(self: &Arc<Self>, caller: Caller, commit: &EarlyCommit) -> Option<KeyState> {
+    async fn learn(self: &Arc<Self>, caller: Caller, commit: &mut EarlyCommit) -> Option<KeyState> {
         let deadline = self.env.now().plus(VOTES_MS);
         let ask = |to: NodeId, request: KeyRequest| {
             let (row, scope, among) = (commit.row.clone(), commit.scope, commit.among.clone());
@@ -68,17 +67,16 @@ impl Acceptor {
         };
         // The Accept was sent earlier on the same link, so the value need not cross the WAN again.
         let own = ask(self.env.id(), KeyRequest::Read { epoch: commit.ballot.epoch }).await.1?;
-        let RegisterReply::Key(KeyReply::Seen { vote, .. }) = own else { return None };
-        let vote = vote.filter(|vote| vote.ballot == commit.ballot)?;
+        let RegisterReply::Key(own) = own else { return None };
+        let vote = commit.vote_in(own)?;
         let mut asked = FuturesUnordered::new();
         for &node in commit.among.iter().filter(|node| self.cluster.is_near(**node)) {
             asked.push(ask(node, KeyRequest::Vote(Request::Accept(vote.clone()))));
         }
-        let accepted = KeyReply::Vote(Reply::Accepted { ballot: commit.ballot });
-        let (accepted, mut voters) = (Some(RegisterReply::Key(accepted)), BTreeSet::new());
-        while !commit.is_decided_with(&voters) {
-            let (from, reply) = asked.next().await?;
-            voters.extend((reply == accepted).then_some(from));
+        while !commit.is_decided() {
+            if let (from, Some(RegisterReply::Key(reply))) = asked.next().await? {
+                commit.count(from, &reply);
+            }
         }
         Some(vote.value)
     }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use meridian_register::{
-    Change, FirstBallot, Group, KeyAction, KeyError, KeyEvent, KeyProposer, KeyReply, KeyRequest,
-    KeyState, Operation, RegisterReply, RegisterRequest, Request, Vote,
+    Change, FirstBallot, Group, Guest, KeyAction, KeyError, KeyEvent, KeyProposer, KeyReply,
+    KeyRequest, KeyState, Operation, RegisterReply, RegisterRequest, Request, Vote,
 };
 use meridian_service::CallContext;
 use meridian_types::{Epoch, Incarnation, Millis, NodeId};
@@ -107,8 +107,8 @@ impl Proposer {
         };
         let write = if let Operation::Write { id, .. } = &operation { Some(*id) } else { None };
         let (mut attempt, mut out) = (self.new_attempt(resend_ms(key.scope), deadline), Vec::new());
-        if let Some(guest) = &bid.guest {
-            attempt.first_counter = guest.first_counter;
+        if let Some(counter) = bid.guest.as_ref().and_then(Guest::first_counter) {
+            attempt.first_counter = counter;
         }
         let (now, members) = (self.env.now(), (key.epoch, group.clone()));
         let mut machine = KeyProposer::start(operation, members, attempt, now, &mut out);
@@ -130,7 +130,8 @@ impl Proposer {
         loop {
             if let Some(vote) = proposal_in(&out).filter(|it| Some(it.ballot) != last_proposal) {
                 last_proposal = Some(vote.ballot);
-                if bid.guest.take().is_some() && self.is_outbid_here(key, vote.ballot).await {
+                let is_first = bid.guest.as_mut().is_some_and(Guest::proposes);
+                if is_first && self.is_outbid_here(key, vote.ballot).await {
                     return Ended::Contended;
                 }
                 bid.early_commits.iter_mut().for_each(|early| early.proposed(vote, write));
@@ -147,7 +148,8 @@ impl Proposer {
                 }
             }
             let event = conversation.next_event(machine.next_wakeup()).await;
-            if bid.yields_to(&event) {
+            if bid.guest.as_ref().is_some_and(|guest| guest.yields_to(&event)) {
+                assert!(!conversation.has_proposed, "a guest that has proposed learns the outcome");
                 return Ended::Contended;
             }
             bid.early_commits.iter_mut().for_each(|early| early.count(self, context, key, &event));

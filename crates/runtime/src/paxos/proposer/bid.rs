@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use meridian_register::{
-    Ballot, FirstBallot, FoundingRequest, KeyEvent, KeyReply, KeyState, Membership, RegisterReply,
-    RegisterRequest, Reply, Votes,
+    Ballot, FirstBallot, FoundingRequest, Guest, KeyState, Membership, RegisterReply,
+    RegisterRequest, Votes,
 };
 use meridian_service::CallContext;
 use meridian_types::{Epoch, Millis, NodeId};
@@ -43,35 +43,14 @@ pub(crate) struct Bid {
     pub(super) is_first_use: bool,
     /// Set if the next attempt founds the group.
     pub(super) first_ballot: Option<FirstBallot>,
-    /// Set until a guest has proposed. From then on it must learn the outcome.
     pub(super) guest: Option<Guest>,
     pub(super) early_commits: Option<EarlyCommits>,
-}
-
-/// The state of a guest's own acceptor before the ballot.
-pub(super) struct Guest {
-    pub(super) first_counter: u64,
-    voted_in: Option<Ballot>,
 }
 
 impl Bid {
     /// The next replica that has stored the proposed write through an early commit.
     pub(crate) async fn next_early_ack(&mut self) -> Option<NodeId> {
         self.early_commits.as_mut()?.next_ack().await
-    }
-
-    /// Whether a guest has met a ballot that its own acceptor had not seen.
-    pub(super) fn yields_to(&self, event: &KeyEvent) -> bool {
-        let (Some(guest), KeyEvent::Answered { reply: KeyReply::Vote(reply), .. }) =
-            (&self.guest, event)
-        else {
-            return false;
-        };
-        match reply {
-            Reply::Outbid { .. } => true,
-            Reply::Promised { vote, .. } => vote.as_ref().map(|it| it.ballot) > guest.voted_in,
-            Reply::Accepted { .. } => false,
-        }
     }
 }
 
@@ -103,15 +82,14 @@ impl Proposer {
             }
         };
         let is_upgraded = self.cluster.all_speak(SHORT_SERIAL_SINCE);
-        let promised = votes.promised.map_or(0, |ballot| ballot.counter);
-        let first_counter = self.env.wall().0.saturating_sub(HANDICAP_MS).max(promised);
-        let voted_in = votes.vote.as_ref().map(|vote| vote.ballot);
+        let counter = self.env.wall().0.saturating_sub(HANDICAP_MS);
+        let guest = is_guest.then(|| Guest::new(counter, &votes));
         Some(Bid {
             seen: votes.vote.and_then(|it| DecidedWrite::in_state(&it.value)).unwrap_or_default(),
             epoch: membership.seat.epoch(),
             is_first_use: is_upgraded && membership == Membership::default(),
             first_ballot: None,
-            guest: is_guest.then_some(Guest { first_counter, voted_in }),
+            guest,
             early_commits: (is_upgraded && !is_local).then(EarlyCommits::default),
         })
     }

@@ -70,9 +70,7 @@ impl EarlyCommits {
                 layout: cluster.epoch_for(key.row.keyspace, key.row.vnode, to),
             };
             let beside = far.iter().filter(|node| topology.dc_of(**node) == topology.dc_of(to));
-            if commit.is_decided_with(&BTreeSet::new())
-                || !commit.is_decided_with(&beside.copied().collect())
-            {
+            if commit.is_decided() || !commit.is_decided_with(&beside.copied().collect()) {
                 continue;
             }
             let body = PeerBody::Register(RegisterRequest::EarlyCommit(Box::new(commit)));
