@@ -26,14 +26,13 @@ pub(crate) fn store_receipts(replica: &Replica, key: &RowKey, decided: &[(WriteI
 /// A vote that does not descend from the earlier one proves nothing.
 pub(super) fn dropped_writes(earlier: &KeyState, later: &KeyState) -> Vec<(WriteId, Hlc)> {
     let length = earlier.lineage.length();
-    let last = earlier.lineage.at(length);
-    if last.is_none() || later.lineage.at(length) != last || later.lineage.length() == length {
-        return Vec::new();
-    }
+    let descends = length > 0 && later.lineage.at(length) == earlier.lineage.at(length);
     let both = DecidedWrite::in_state(earlier).zip(DecidedWrite::in_state(later));
-    let Some((earlier, later)) = both else { return Vec::new() };
-    // A register drops its oldest IDs.
-    earlier.recent.into_iter().take_while(|it| Some(it) != later.recent.first()).collect()
+    let Some((DecidedWrite { mut recent, .. }, later)) = both else { return Vec::new() };
+    // A register drops its oldest IDs. A shared one shows descent further back than the lineage.
+    let first_kept = recent.iter().position(|it| Some(it) == later.recent.first());
+    recent.truncate(first_kept.unwrap_or(if descends { recent.len() } else { 0 }));
+    recent
 }
 
 #[cfg(test)]
@@ -56,6 +55,8 @@ mod tests {
         assert_eq!(dropped_writes(&first, &second), []);
         assert_eq!(dropped_writes(&second, &after(&second, 3, &[3, 4])), writes(&[1, 2]));
         assert_eq!(dropped_writes(&first, &after(&second, 3, &[4, 5])), writes(&[1, 2]));
+        let distant = (10..30).fold(second.clone(), |state, round| after(&state, round, &[3, 4]));
+        assert_eq!(dropped_writes(&second, &distant), writes(&[1, 2]));
         // Write 3 has lost.
         let rival = after(&after(&first, 4, &[2, 6]), 5, &[6, 7]);
         assert_eq!(dropped_writes(&second, &rival), []);
