@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use meridian_coordinator::message::{PageRequest, ReadKind};
+use meridian_coordinator::message::PageRequest;
 use meridian_coordinator::page::{PageDone, PageItem};
 use meridian_crdt::typed::Subkey;
 use meridian_crdt::typed::items::Position;
@@ -16,7 +16,7 @@ use meridian_crdt::typed::stream::{HEADER, Section, subkey_at};
 use meridian_crdt::{DecodeError, Entry, Row, VnodeClock};
 use meridian_evaluator::distinct_values;
 use meridian_service::{Effect, ReadValue, RequestError};
-use meridian_types::{Epoch, Millis, ReadClass, RingPosition, RowName};
+use meridian_types::{Millis, RingPosition, RowName};
 use meridian_wire::records::Record;
 
 use super::cursor::Cursor;
@@ -29,6 +29,7 @@ use super::sources::Sources;
 use crate::cluster::TableRef;
 use crate::env::invalid;
 use crate::load::Budget;
+use crate::read::page_request;
 
 /// The number of rows in a page.
 const PAGE_ROWS: usize = 2_048;
@@ -318,19 +319,8 @@ impl RangeReader<'_> {
         })?;
         let plan = self.exporter.plan(table, segment.vnode, self.sources)?;
         let until = segment.last.min(last_token);
-        let request = PageRequest {
-            keyspace: table.keyspace.def.id,
-            table: table.def.id,
-            after: Some(after),
-            until,
-            limit,
-            prefix,
-            kind: ReadKind::Data,
-            in_session: false,
-            seen: Vec::new(),
-            class: ReadClass::of(plan.level),
-            epoch: Epoch(0),
-        };
+        let (rest, _) = page_request(table, segment, plan.level, after, None);
+        let request = PageRequest { until, limit, prefix, ..rest };
         let left = self.budget.left(env.now());
         let mut page = read_coordinator.page_by_plan(&left, segment, request, plan).await?;
         if page.next.is_none() && until < last_token {

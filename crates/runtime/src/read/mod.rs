@@ -15,7 +15,7 @@ mod versions;
 
 pub(crate) use lifetimes::{Lifetimes, RowError};
 pub(crate) use rows::{RowReader, SiblingObserver};
-pub(crate) use scan::{Scans, cursor_of, position_of};
+pub(crate) use scan::{Scans, cursor_of, page_request, position_of};
 pub(crate) use sibling_names::{SiblingName, name_sibling};
 pub(crate) use typed::{TypedReads, string_read, string_values};
 pub(crate) use value::Reads;

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use meridian_coordinator::Segment;
 use meridian_coordinator::message::{PageRequest, ReadKind};
 use meridian_coordinator::page::PageItem;
-use meridian_crdt::{Context, Row};
+use meridian_crdt::Row;
 use meridian_service::{CallContext, RequestError, Scan, ScanOutcome, ScanRow};
 use meridian_store::Store;
-use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RingPosition, RowName, VnodeId};
+use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RingPosition, RowName};
 
 use super::rows::RowReader;
 use super::typed::TypedReads;
@@ -147,21 +147,10 @@ impl<'a> Progress<'a> {
             self.at = None;
             return Ok(Vec::new());
         };
-        let (seen, level) = seen_of(table, segment, self.scan.consistency, &after, self.session);
-        let request = PageRequest {
-            keyspace: table.keyspace.def.id,
-            table: table.def.id,
-            after: Some(after),
-            until: segment.last,
-            // One more than wanted shows where the next page starts.
-            limit: wanted + 1,
-            prefix: self.prefix.clone(),
-            kind: ReadKind::Data,
-            in_session: self.session.is_some(),
-            seen,
-            class: ReadClass::of(level),
-            epoch: Epoch(0),
-        };
+        let (rest, level) =
+            page_request(table, segment, self.scan.consistency, after, self.session);
+        // One more than wanted shows where the next page starts.
+        let request = PageRequest { limit: wanted + 1, prefix: self.prefix.clone(), ..rest };
         let page =
             self.scans.read_coordinator.page_of(&context, table, segment, request, level).await;
         // While many vnodes move, a retry from the start would always meet one of them.
@@ -248,25 +237,39 @@ impl<'a> Progress<'a> {
     }
 }
 
-/// What the session has seen of the vnodes that a page may show, and the level of the page: where
-/// the session has folded vnodes, the level must find what it saw there.
-pub(super) fn seen_of(
+/// The request for the rest of a segment, without its limit, and the level of the page. It has what
+/// the session has seen of the vnodes that the page may show. Where the session has folded vnodes,
+/// the level must find what it saw there.
+pub(crate) fn page_request(
     table: &TableRef,
     segment: Segment,
-    level: ConsistencyLevel,
-    after: &RingPosition,
+    mut level: ConsistencyLevel,
+    after: RingPosition,
     session: MaybeSession<'_>,
-) -> (Vec<(VnodeId, Context)>, ConsistencyLevel) {
-    let Some(session) = session else { return (Vec::new(), level) };
-    let count = table.keyspace.placement.vnode_count();
+) -> (PageRequest, ConsistencyLevel) {
+    let (keyspace, count) = (table.keyspace.def.id, table.keyspace.placement.vnode_count());
     let shown = |vnode| {
         let range = count.token_range(vnode);
         range.is_some_and(|r| r.end().high() >= after.token && r.start().high() <= segment.last)
     };
-    match session.needs(table.keyspace.def.id, shown) {
-        Some(seen) => (seen, level),
-        None => (Vec::new(), session.level_for_folded(level)),
+    let seen = session.and_then(|session| session.needs(keyspace, shown));
+    if let (Some(session), None) = (session, &seen) {
+        level = session.level_for_folded(level);
     }
+    let request = PageRequest {
+        keyspace,
+        table: table.def.id,
+        after: Some(after),
+        until: segment.last,
+        limit: 0,
+        prefix: Bytes::new(),
+        kind: ReadKind::Data,
+        in_session: session.is_some(),
+        seen: seen.unwrap_or_default(),
+        class: ReadClass::of(level),
+        epoch: Epoch(0),
+    };
+    (request, level)
 }
 
 /// A position with nothing between it and `next`, as short as it can be.

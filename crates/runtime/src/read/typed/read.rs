@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{try_join, try_join_all};
-use meridian_coordinator::message::{PageRequest, ReadKind};
+use meridian_coordinator::message::PageRequest;
 use meridian_coordinator::page::PageItem;
 use meridian_crdt::typed::{Kind, Part, Subkey};
 use meridian_crdt::{DecodeError, Row};
 use meridian_service::{Effect, KeyElement, KeyOutcome, KeyPart, Mistyped, RequestError};
-use meridian_types::{ConsistencyLevel, Epoch, ReadClass, RingPosition, RowName};
+use meridian_types::{ConsistencyLevel, RingPosition, RowName};
 
 use super::TypedReads;
 use super::shown::Shown;
@@ -22,7 +22,7 @@ use crate::command::{MAX_ANSWER_BYTES, read_in_order};
 use crate::coordinate::MaybeSession;
 use crate::env::invalid;
 use crate::load::Budget;
-use crate::read::scan::{MAX_EXAMINED, seen_of};
+use crate::read::scan::{MAX_EXAMINED, page_request};
 
 /// The minimum number of rows per page request, so that a few tombstones need no second request.
 const FEW: usize = 4;
@@ -163,13 +163,10 @@ impl KeyReader<'_> {
 
     fn of_field(&self, field: Bytes) -> KeyReader<'_> {
         KeyReader {
-            reads: self.reads,
             table: Arc::clone(&self.table),
             key: self.key.clone(),
             field: Some(field),
-            level: self.level,
-            session: self.session,
-            budget: self.budget,
+            ..*self
         }
     }
 
@@ -246,20 +243,9 @@ impl KeyReader<'_> {
             let why = format!("no vnode has the token {token}");
             RequestError::Storage { why, effect: Effect::NotApplied }
         })?;
-        let (seen, level) = seen_of(&self.table, segment, self.level, after, self.session);
-        let request = PageRequest {
-            keyspace: self.table.keyspace.def.id,
-            table: self.table.def.id,
-            after: Some(after.clone()),
-            until: token,
-            limit,
-            prefix: prefix.clone(),
-            kind: ReadKind::Data,
-            in_session: self.session.is_some(),
-            seen,
-            class: ReadClass::of(level),
-            epoch: Epoch(0),
-        };
+        let (rest, level) =
+            page_request(&self.table, segment, self.level, after.clone(), self.session);
+        let request = PageRequest { until: token, limit, prefix: prefix.clone(), ..rest };
         let left = self.budget.left(self.reads.env.now());
         let page = self
             .reads

@@ -286,8 +286,7 @@ impl VnodeReader {
     }
 
     fn summary(&self, query: &Query<'_>, key: &Bytes) -> Result<Summary, RequestError> {
-        let (state, next_expiry) =
-            self.examine(query.table, key, query.expired_since, query.watch)?;
+        let (state, next_expiry) = self.examine(query, key)?;
         let now = self.env.wall();
         let since = Millis(now.0.saturating_sub(self.expired_parts_kept_ms()));
         let expired = match state {
@@ -326,7 +325,7 @@ impl VnodeReader {
             } else if !self.add_delta(query, &view, &key, page).map_err(|it| self.row_error(it))? {
                 let (state, expiry) = match query.keys_only {
                     true => (Some(WatchedState::Deleted), None),
-                    false => self.examine(query.table, &key, query.expired_since, query.watch)?,
+                    false => self.examine(query, &key)?,
                 };
                 let state = state.map(|state| match state {
                     // It was created after the snapshot, so the next pass delivers its entries.
@@ -471,11 +470,10 @@ impl VnodeReader {
     /// the state only if a part may have expired since then.
     fn examine(
         &self,
-        table: &TableRef,
+        query: &Query<'_>,
         key: &Bytes,
-        expired_since: Option<Millis>,
-        &Watch { expiries, summaries, .. }: &Watch,
     ) -> Result<(Option<WatchedState>, Option<Millis>), RequestError> {
+        let &Query { table, expired_since, watch: &Watch { expiries, summaries, .. }, .. } = query;
         let now = self.env.wall();
         let expiry_at =
             |at| PartialExpiry::of(&self.store, table, key, (at, now), expiries).map_err(failed);
