@@ -67,6 +67,25 @@ test("a reader sees items, indexes and bounded counters but no way to change the
   });
 });
 
+test("empty Redis databases are listed only on request", async () => {
+  await cluster.meridian("counter", "increment", "redis.db15", "visits");
+  await withPage(browser, `${cluster.url}#keys`, { expected: /401/ }, async (page) => {
+    await logIn(page, "", "bootstrap-password");
+    const databases = page.getByLabel("Table", { exact: true }).getByRole("option", { name: /^redis\./ });
+    // The page checks the databases in order, so this one is the last.
+    await databases.filter({ hasText: "db15" }).waitFor({ state: "attached" });
+    assert.deepEqual(await databases.allInnerTexts(), ["redis.db15"]);
+
+    await page.goto(`${cluster.url}#keys/redis.db3`);
+    await shows(page, "No keys found.");
+    await databases.filter({ hasText: "db3" }).waitFor({ state: "attached" });
+    assert.deepEqual(await databases.allInnerTexts(), ["redis.db3", "redis.db15"]);
+
+    await button(page, "Show all Redis databases").click();
+    assert.equal(await databases.count(), 16);
+  });
+});
+
 test("a monitor sees the cluster but no values and no faults", () =>
   asUser("watcher", "", async (page) => {
     await button(page, "local-1: up").waitFor();

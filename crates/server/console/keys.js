@@ -25,6 +25,22 @@ function listKeys(table, prefix) {
   return list;
 }
 
+/** Every cluster has sixteen of these tables, and most stay empty. @param {string} table */
+const isRedisDatabase = (table) => /^redis\.db\d+$/.test(table);
+
+/** Whether the user may find keys in a table. A scan that fails or ends early cannot rule that out. @param {string} table */
+async function mayHaveKeys(table) {
+  try {
+    /** @type {Caller} */
+    const caller = await request(`v1/whoami?table=${table}`);
+    if (!caller.table?.read) return false;
+    const { rows, next } = await request(`${tablePath(table)}?limit=1`);
+    return rows.length > 0 || Boolean(next);
+  } catch {
+    return true;
+  }
+}
+
 export class KeysPage {
   #cluster;
   /** @type {Poll<{ tables: Table[] }>} */
@@ -37,6 +53,9 @@ export class KeysPage {
   #open;
   /** @type {{ link: string, view: OpenKey | OpenPartition } | undefined} */
   #key;
+  /** Whether to list each Redis database that was checked or opened. @type {Map<string, boolean>} */
+  #databases = new Map();
+  #checking = new Task();
   #search = "";
   #newTable = { name: "", policy: "siblings" };
   #creating = new Task();
@@ -51,7 +70,9 @@ export class KeysPage {
     this.#tables.tick();
     const route = currentRoute();
     const tables = this.#tables.value?.tables ?? [];
-    const table = route.table ? tables.find((it) => it.name === route.table) : tables[0];
+    const table = route.table ? tables.find((it) => it.name === route.table) : (tables.find((it) => !isRedisDatabase(it.name)) ?? tables[0]);
+    if (table && isRedisDatabase(table.name)) this.#databases.set(table.name, true);
+    this.#checkDatabases();
     if (table?.name !== this.#open?.table.name) {
       this.#search = "";
       this.#open = table && {
@@ -73,6 +94,23 @@ export class KeysPage {
     else if (this.#key?.link !== link) this.#key = { link, view: new View(this.#cluster, open.table, route.key, () => open.list?.load()) };
     this.#key?.view.tick();
     if (route.key.length === 0 && (open.table.sort_key || open.table.options.policy !== "typed")) open.indexes.tick();
+  }
+
+  #tableNames() {
+    return this.#tables.value?.tables.map((table) => table.name) ?? [];
+  }
+
+  /** Checks each Redis database only once, and one at a time, because the scan of an empty table visits every vnode. */
+  #checkDatabases() {
+    const unchecked = this.#tableNames().filter((name) => isRedisDatabase(name) && !this.#databases.has(name));
+    if (unchecked.length === 0) return;
+    void this.#checking.run("Checking…", async () => {
+      for (const name of unchecked) {
+        const isListed = this.#databases.has(name) || (await mayHaveKeys(name));
+        // The user may have opened it meanwhile.
+        if (!this.#databases.has(name)) this.#databases.set(name, isListed);
+      }
+    });
   }
 
   /** Creates a table and, if needed, its keyspace. @param {string} name @param {string} policy @param {string} [key] */
@@ -111,12 +149,15 @@ export class KeysPage {
 
   #sidebar() {
     const open = this.#open;
-    const names = this.#tables.value?.tables.map((table) => table.name) ?? [];
+    const hidden = this.#tableNames().filter((name) => isRedisDatabase(name) && !this.#databases.get(name));
+    const names = this.#tableNames().filter((name) => !hidden.includes(name));
+    const showAll = () => hidden.forEach((name) => this.#databases.set(name, true));
     const options = open?.table.options;
     const items = open?.table.sort_key;
     return card("Keys", note(options?.merge ? `merged by ${options.merge.function}` : (items ?? options?.policy), items && SORTED),
       problem(this.#tables.error || (open?.rights.error ?? "")),
       select("Table", names, open?.table.name ?? "", (name) => (location.hash = keyLink(name))),
+      hidden.length > 0 && button("Show all Redis databases", showAll, { kind: "small" }),
       open && this.#key && (items || options?.policy !== "typed") && h("a", { href: keyLink(open.table.name) }, "Indexes"),
       open && this.#key && (items || options?.policy !== "typed") && h("a", { href: keyLink(open.table.name) }, "Conflicts"),
       open?.list && this.#list(open, open.list));
