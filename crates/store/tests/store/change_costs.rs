@@ -248,6 +248,7 @@ fn a_start_reads_neither_the_rows_nor_each_unflushed_write() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "a scoped thread would make a failure hang")]
 fn a_pull_does_not_hold_the_vnode_while_it_waits_for_the_disk() {
     for policy in [Policy::Lww, Policy::Siblings] {
         let replica = Replica::filled(policy, 20).after_restart();
