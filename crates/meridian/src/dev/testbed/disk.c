@@ -34,11 +34,13 @@ __attribute__((constructor)) static void hide_page_cache(void) {
 }
 
 // A thread that reads a file in sequence waits once for each readahead window, as under Linux.
+// The reads may overlap: sled reads past the header of each record of its log.
 static void await_cold_read(int fd, off64_t offset, size_t size) {
-    static __thread struct stream { int fd; off64_t next, fetched; } streams[STREAMS];
+    static __thread struct stream { int fd; off64_t last, next, fetched; } streams[STREAMS];
     struct stream *stream = &streams[(unsigned)fd % STREAMS];
-    int is_sequential = stream->fd == fd && stream->next == offset;
+    int is_sequential = stream->fd == fd && stream->last < offset && offset <= stream->next;
     stream->fd = fd;
+    stream->last = offset;
     stream->next = offset + size;
     if (is_sequential && stream->next <= stream->fetched) return;
     stream->fetched = stream->next + (is_sequential ? READAHEAD_BYTES : 0);
