@@ -179,7 +179,7 @@ impl Subsystems {
         let evaluator = build!(Evaluator: env store replica);
         let votes = Votes::open(env.clone(), store.clone(), cluster.clone(), replica.clone())?;
         let votes = Arc::new(votes);
-        let witness = build!(Witness: env store replica);
+        let witness = build!(Witness: env store replica; is_first_start);
         let replica_server = build!(ReplicaServer { env store cluster rpc load replica witness });
 
         let pause = build!(HandoffPause: store);

@@ -89,6 +89,8 @@ struct Stripe {
 struct OpenWrites {
     claims: BTreeSet<Name>,
     pledges: BTreeMap<Name, Pledge>,
+    /// The last time at which a restart or the bound on `pledges` may have lost one.
+    lost_at: Option<Millis>,
 }
 
 /// Excludes other attempts of a write from this replica until it is dropped. The store knows a write
@@ -140,8 +142,18 @@ pub(crate) struct Witness {
 }
 
 impl Witness {
-    pub(crate) fn new(env: Arc<Env>, store: Store, replica: Arc<Replica>) -> Self {
-        let (stripes, started) = (std::array::from_fn(|_| Stripe::default()), env.now());
+    pub(crate) fn new(
+        env: Arc<Env>,
+        store: Store,
+        replica: Arc<Replica>,
+        is_first_start: bool,
+    ) -> Self {
+        let started = env.now();
+        let stripes = std::array::from_fn(|_| {
+            let lost_at = (!is_first_start).then_some(started);
+            let open = Mutex::new(OpenWrites { lost_at, ..OpenWrites::default() });
+            Stripe { fences: RwLock::default(), open }
+        });
         Self { env, store, replica, stripes, claimed_bytes: AtomicUsize::new(0), started }
     }
 
@@ -177,9 +189,15 @@ impl Witness {
         if open.claims.contains(&name) && write.reply_to != self.env.id() {
             return None;
         }
-        let pledge = Pledge::after(open.pledges.get(&name).copied(), *stamp, *dot)?;
+        let mut pledge = Pledge::after(open.pledges.get(&name).copied(), *stamp, *dot)?;
+        let (now, age_ms) = (self.env.now(), max_age_ms(id, self.env.wall()));
+        // A pledge that was lost may have gone to another attempt of this write.
+        pledge.is_contested |= open
+            .lost_at
+            .is_some_and(|at| Report::<()>::absent(now.since(at), age_ms) == Report::Forgetful);
         if open.pledges.len() >= MAX_PLEDGES {
             open.pledges.pop_first();
+            open.lost_at = Some(now);
         }
         open.pledges.insert(name, pledge);
         Some(pledge)

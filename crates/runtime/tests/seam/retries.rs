@@ -281,16 +281,18 @@ fn an_offer_that_arrives_after_its_repeat_gets_no_second_dot() {
     fn is_offer(body: &PeerBody) -> bool {
         matches!(body, PeerBody::Request(ReplicaRequest::Offer(_)))
     }
-    for (size, cut_off) in [(3, &[3][..]), (4, &[3, 1]), (5, &[3, 1])] {
+    let cases: [(u8, &[u32], &[u32]); 4] =
+        [(3, &[3], &[]), (4, &[3, 1], &[]), (5, &[3, 1], &[]), (5, &[3, 1], &[2, 4, 5])];
+    for (size, cut_off, restarted) in cases {
         let witness = NodeId(cut_off[0]);
-        let (cluster, write) = (cluster(size), Request::Put(first("a", LocalQuorum, None)));
-        let try_briefly = |node| {
+        let (mut cluster, write) = (cluster(size), Request::Put(first("a", LocalQuorum, None)));
+        let try_briefly = |cluster: &Cluster, node| {
             let call = Box::pin(cluster.call(node, write.clone()));
             drop(cluster.world.run(futures::future::select(call, cluster.world.sleep(50))));
         };
         cluster.world.pass(5_000);
         *cluster.world.lost.lock() = Some(is_offer);
-        try_briefly(1);
+        try_briefly(&cluster, 1);
         let mut late = std::mem::take(&mut *cluster.world.sent.lock());
         late.retain(|(_, to, bytes)| {
             *to == witness && PeerMessage::decode(bytes.clone()).is_ok_and(|it| is_offer(&it.body))
@@ -299,7 +301,12 @@ fn an_offer_that_arrives_after_its_repeat_gets_no_second_dot() {
         // The repeat hears nothing of the witness that will get the offer.
         *cluster.world.lost.lock() = None;
         cluster.world.island.lock().extend(cut_off.iter().copied().map(NodeId));
-        try_briefly(2);
+        for node in restarted.iter().copied().map(NodeId) {
+            cluster.stop(node);
+            cluster.start(node, 1);
+            cluster.world.pass(500);
+        }
+        try_briefly(&cluster, 2);
         cluster.world.island.lock().clear();
         for (from, to, bytes) in late {
             cluster.world.hand(from, to, Class::Foreground, bytes);
