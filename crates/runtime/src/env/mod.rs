@@ -165,7 +165,7 @@ impl Env {
             dc,
             options,
             accepted_secret,
-            started: clock.now(),
+            started: scope.now(),
             host: scope.clone(),
             scope,
             clock,

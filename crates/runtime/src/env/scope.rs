@@ -55,24 +55,24 @@ impl Scope {
 #[deny(clippy::missing_trait_methods, reason = "a default would hide the real host's method")]
 impl Host for Scope {
     fn wall(&self) -> Millis {
-        self.clock.wall()
+        self.clock.time()
     }
 
     fn now(&self) -> Millis {
-        self.clock.now()
+        self.clock.host.now()
     }
 
     fn nanos(&self) -> u64 {
-        self.clock.nanos()
+        self.clock.host.nanos()
     }
 
     fn random(&self) -> u64 {
-        self.clock.random()
+        self.clock.host.random()
     }
 
     fn spawn(&self, mut task: BoxFuture<'static, ()>) {
         let (state, parent) = (Arc::clone(&self.state), Task::current());
-        self.clock.spawn(Box::pin(poll_fn(move |context| {
+        self.clock.host.spawn(Box::pin(poll_fn(move |context| {
             match state.has_ended.load(Ordering::Relaxed) {
                 true => Poll::Ready(()),
                 false => state.panics.run(parent, || task.as_mut().poll(context)),
@@ -82,7 +82,7 @@ impl Host for Scope {
 
     fn block(&self, work: Box<dyn FnOnce() + Send>) {
         let (state, parent) = (Arc::clone(&self.state), Task::current());
-        self.clock.block(Box::new(move || {
+        self.clock.host.block(Box::new(move || {
             state.running_jobs.fetch_add(1, Ordering::SeqCst);
             let _running = RunningJob(&state);
             if !state.has_ended.load(Ordering::SeqCst) {
@@ -92,30 +92,30 @@ impl Host for Scope {
     }
 
     fn shards(&self) -> usize {
-        self.clock.shards()
+        self.clock.host.shards()
     }
 
     fn yield_now(&self) -> BoxFuture<'static, ()> {
-        self.clock.yield_now()
+        self.clock.host.yield_now()
     }
 
     fn behind(&self, begin: &mut dyn FnMut()) {
-        self.clock.behind(begin);
+        self.clock.host.behind(begin);
     }
 
     fn in_front(&self, begin: &mut dyn FnMut()) {
-        self.clock.in_front(begin);
+        self.clock.host.in_front(begin);
     }
 
     fn streams(&self) {
-        self.clock.streams();
+        self.clock.host.streams();
     }
 
     fn clients_ask(&self, ask: bool) {
-        self.clock.clients_ask(ask);
+        self.clock.host.clients_ask(ask);
     }
 
     fn sleep(&self, until: Millis) -> BoxFuture<'static, ()> {
-        self.clock.sleep(until)
+        self.clock.host.sleep(until)
     }
 }

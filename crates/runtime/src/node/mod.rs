@@ -158,7 +158,8 @@ impl Node {
         let Parts { host, fs, metadata, hints, batches, registers, links } = parts;
         metrics.panics().clear();
         let clock = Arc::new(Clock::new(host));
-        let (store, opened) = open_store(&options, &*clock, fs, metadata)?;
+        let scope = Arc::new(Scope::new(Arc::clone(&clock), metrics.panics().clone()));
+        let (store, opened) = open_store(&options, &*scope, fs, metadata)?;
         let registers = match store.splits() {
             0 => registers,
             _ => Arc::new(split_registers(&registers, &store)?),
@@ -168,7 +169,7 @@ impl Node {
         let (cluster, node) = (options.cluster.clone(), options.node);
         let blueprint = Blueprint {
             options,
-            scope: Arc::new(Scope::new(Arc::clone(&clock), metrics.panics().clone())),
+            scope,
             clock,
             metrics,
             ring: ring.clone(),

@@ -1,7 +1,5 @@
 //! The node's checked wall clock. [`meridian_node::clock`] has the rules, and the clock poller feeds them.
 
-mod host;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
@@ -18,7 +16,7 @@ use super::millis;
 
 /// The time for timestamps, expiry and garbage collection.
 pub(crate) struct Clock {
-    host: Arc<dyn Host>,
+    pub(super) host: Arc<dyn Host>,
     /// The system clock when the node started.
     first_reading: Millis,
     state: Mutex<State>,
