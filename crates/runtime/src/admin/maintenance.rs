@@ -8,33 +8,23 @@ use meridian_types::{TableId, TableNameError};
 use meridian_wire::operations::{
     CompactRequest, CompactResponse, FlushRequest, FlushResponse, PingRequest, PingResponse,
 };
-use tokio::sync::Semaphore;
 
 use crate::cluster::ClusterView;
-use crate::env::{Env, Health, Spawner, invalid, spawner};
+use crate::env::{Env, Health, Permits, Spawner, invalid, spawner};
 
 /// A manual compaction needs free space for a copy of its table, so they do not overlap.
 const MAX_COMPACTIONS: usize = 1;
 
 /// Runs manual flushes and compactions on this node.
 pub(crate) struct Maintenance {
-    env: Arc<Env>,
-    store: Store,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    compactions: Semaphore,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) compactions: Permits<MAX_COMPACTIONS>,
 }
 
 impl Maintenance {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-    ) -> Self {
-        Self { compactions: Semaphore::new(MAX_COMPACTIONS), env, store, health, cluster }
-    }
-
     pub(crate) async fn ping(
         self: Arc<Self>,
         _context: CallContext,

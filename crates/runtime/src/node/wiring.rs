@@ -36,8 +36,8 @@ use crate::paxos::{
 use crate::read::{Reads, RowReader, Scans, TypedReads};
 use crate::repair::{
     ActorRetirement, AntiEntropy, CatchUp, Completeness, DueIndexUpkeep, Gaps, GcBacklog,
-    PendingFloor, RebuildState, Rebuilder, ReceiptExpiry, RepairServer, Reporter, TombstoneGc,
-    Verifier,
+    Neighbours, PendingFloor, RebuildState, Rebuilder, ReceiptExpiry, RepairServer, Reporter,
+    TombstoneGc, Verifier,
 };
 use crate::replica::{Evaluator, Replica, ReplicaServer, Votes, Witness};
 use crate::watch::{WatchSource, Watches};
@@ -192,8 +192,11 @@ impl Subsystems {
         let gaps = Arc::new(Gaps::default());
         let reporter = build!(Reporter: env store cluster rpc replica rebuild_state);
         let completeness = build!(Completeness { env cluster rpc reporter; claims });
-        let anti_entropy = build!(AntiEntropy: env store health cluster rpc load rebuild_state gaps votes reporter);
-        let catch_up = build!(CatchUp: env store replica anti_entropy);
+        let neighbours = build!(Neighbours { env cluster rpc; claims });
+        let anti_entropy = build!(AntiEntropy { env store health cluster rpc load rebuild_state gaps
+            votes reporter neighbours; resume_points sources progress last_stream full_pulls
+            early_fills });
+        let catch_up = build!(CatchUp { env store replica anti_entropy; pulls permits });
         let rebuilder = build!(Rebuilder { env store health cluster rebuild_state anti_entropy });
         let floor = build!(PendingFloor: env store);
         let receipt_expiry = build!(ReceiptExpiry { env store health cluster rpc floor });
@@ -258,7 +261,7 @@ impl Subsystems {
         let catalog_server = build!(CatalogServer { env store rpc catalog_sync merger });
 
         let resolver = build!(Resolver: env cluster);
-        let surveyor = build!(Surveyor: env store cluster rpc completeness);
+        let surveyor = build!(Surveyor { env store cluster rpc completeness; durable_surveys });
         let folder = build!(Folder { env store cluster replica writes = write_coordinator resolver
             merger surveyor; tasks locks background });
         let row_reader = build!(RowReader { env store read_coordinator merger resolver folder;
@@ -325,7 +328,7 @@ impl Subsystems {
         let repair_admin = build!(RepairAdmin { env store cluster rpc replica rebuild_state verifier
             migration resolver });
         let diagnostics = build!(Diagnostics { env cluster rpc monitor layout_admin });
-        let maintenance = build!(Maintenance: env store health cluster);
+        let maintenance = build!(Maintenance { env store health cluster; compactions });
         let settings_admin = build!(SettingsAdmin { store cluster schema });
         let index_admin = build!(IndexAdmin { env store cluster rpc schema });
         let keyspace_admin = build!(KeyspaceAdmin { env store cluster schema });

@@ -9,10 +9,10 @@ use meridian_crdt::Context;
 use meridian_store::Store;
 use meridian_types::{KeyspaceId, Millis, NodeId, VnodeId};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use super::AntiEntropy;
-use crate::env::{Env, Spawner, spawner};
+use crate::env::{Env, Permits, Spawner, spawner};
 use crate::replica::Replica;
 
 /// How long missing writes may take to arrive by replication before they are pulled.
@@ -26,26 +26,16 @@ type PullEnd = Shared<oneshot::Receiver<()>>;
 
 /// Waits for writes that a peer has, and pulls them without throttling if they do not arrive.
 pub(crate) struct CatchUp {
-    env: Arc<Env>,
-    store: Store,
-    replica: Arc<Replica>,
-    anti_entropy: Arc<AntiEntropy>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) anti_entropy: Arc<AntiEntropy>,
     /// At most one pull per vnode and peer, which all of its waiting requests share.
-    pulls: Mutex<BTreeMap<(KeyspaceId, VnodeId, NodeId), PullEnd>>,
-    permits: Semaphore,
+    pub(crate) pulls: Mutex<BTreeMap<(KeyspaceId, VnodeId, NodeId), PullEnd>>,
+    pub(crate) permits: Permits<MAX_PULLS>,
 }
 
 impl CatchUp {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        replica: Arc<Replica>,
-        anti_entropy: Arc<AntiEntropy>,
-    ) -> Self {
-        let (pulls, permits) = (Mutex::default(), Semaphore::new(MAX_PULLS));
-        Self { env, store, replica, anti_entropy, pulls, permits }
-    }
-
     /// Returns whether the vnode has all of `wanted` by `until`. `peer` is known to have it.
     pub(crate) async fn reach(
         self: &Arc<Self>,

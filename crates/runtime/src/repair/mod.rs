@@ -23,7 +23,7 @@ mod server;
 mod tombstone_gc;
 mod verification;
 
-pub(crate) use anti_entropy::AntiEntropy;
+pub(crate) use anti_entropy::{AntiEntropy, Neighbours};
 pub(crate) use catch_up::CatchUp;
 pub(crate) use completeness::Completeness;
 pub(crate) use gaps::Gaps;

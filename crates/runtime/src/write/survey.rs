@@ -11,10 +11,9 @@ use meridian_topology::Reach;
 use meridian_transport::Class;
 use meridian_types::{Incarnation, KeyspaceId, Millis, NodeId, ReadClass, VnodeId};
 use meridian_wire::replica::PeerBody;
-use tokio::sync::Semaphore;
 
 use crate::cluster::{ClusterView, TableRef};
-use crate::env::{Env, Spawner, spawner};
+use crate::env::{Env, Permits, Spawner, spawner};
 use crate::net::Rpc;
 use crate::repair::{Completeness, ask_stability};
 
@@ -31,26 +30,15 @@ pub(crate) struct Survey {
 
 /// Asks how far replication has come.
 pub(crate) struct Surveyor {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    completeness: Arc<Completeness>,
-    durable_surveys: Semaphore,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) completeness: Arc<Completeness>,
+    pub(crate) durable_surveys: Permits<MAX_DURABLE_SURVEYS>,
 }
 
 impl Surveyor {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        completeness: Arc<Completeness>,
-    ) -> Self {
-        let durable_surveys = Semaphore::new(MAX_DURABLE_SURVEYS);
-        Self { env, store, cluster, rpc, completeness, durable_surveys }
-    }
-
     /// Combines this replica's clock with those of the others. `None` unless all of them answer.
     pub(crate) async fn survey(
         &self,

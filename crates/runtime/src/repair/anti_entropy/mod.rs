@@ -18,79 +18,44 @@ use meridian_node::limits::COMPARE_TIMEOUT_MS;
 use meridian_node::{AntiEntropyAction, AntiEntropyEvent, NodeEvent};
 use meridian_store::Store;
 use meridian_types::{KeyspaceId, NodeId};
-use tokio::sync::Semaphore;
 
 use super::progress::StreamProgress;
 use super::rebuild_state::RebuildState;
 use super::{Gaps, Reporter};
 use crate::cluster::ClusterView;
-use crate::env::{ControlEvent, Env, Health, Spawner, spawner};
+use crate::env::{ControlEvent, Env, Health, Permits, Spawner, spawner};
 use crate::load::Load;
 use crate::net::Rpc;
 use crate::replica::Votes;
-use neighbours::Neighbours;
 use resume::ResumePoints;
 use sources::Sources;
 
 pub(crate) use compare::Comparison;
+pub(crate) use neighbours::Neighbours;
 pub(super) use receipts::ReceiptCopy;
 
 /// Compares vnode clocks with peers, pulls missing rows, and serves the peers' pulls.
 pub(crate) struct AntiEntropy {
-    env: Arc<Env>,
-    store: Store,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    load: Arc<Load>,
-    rebuild_state: Arc<RebuildState>,
-    gaps: Arc<Gaps>,
-    votes: Arc<Votes>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) rebuild_state: Arc<RebuildState>,
+    pub(crate) gaps: Arc<Gaps>,
+    pub(crate) votes: Arc<Votes>,
     pub(crate) reporter: Arc<Reporter>,
-    pub(crate) neighbours: Neighbours,
-    resume_points: ResumePoints,
-    sources: Sources,
+    pub(crate) neighbours: Arc<Neighbours>,
+    pub(crate) resume_points: ResumePoints,
+    pub(crate) sources: Sources,
     pub(crate) progress: StreamProgress,
-    next_stream: AtomicU64,
-    full_pulls: Semaphore,
-    early_fills: Semaphore,
+    pub(crate) last_stream: AtomicU64,
+    pub(crate) full_pulls: Permits<{ group::MAX_FULL_PULLS }>,
+    pub(crate) early_fills: Permits<{ group::TOGETHER }>,
 }
 
 impl AntiEntropy {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        rebuild_state: Arc<RebuildState>,
-        gaps: Arc<Gaps>,
-        votes: Arc<Votes>,
-        reporter: Arc<Reporter>,
-    ) -> Self {
-        Self {
-            reporter,
-            neighbours: Neighbours::new(Arc::clone(&env), Arc::clone(&cluster), Arc::clone(&rpc)),
-            resume_points: ResumePoints::default(),
-            sources: Sources::default(),
-            progress: StreamProgress::default(),
-            next_stream: AtomicU64::new(1),
-            full_pulls: Semaphore::new(group::MAX_FULL_PULLS),
-            early_fills: Semaphore::new(group::TOGETHER),
-            env,
-            store,
-            health,
-            cluster,
-            rpc,
-            load,
-            rebuild_state,
-            gaps,
-            votes,
-        }
-    }
-
     /// Releases the snapshots of streams that their pullers have given up.
     pub(crate) fn expire_sources(&self) {
         self.sources.expire(self.env.now());

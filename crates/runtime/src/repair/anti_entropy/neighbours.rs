@@ -21,10 +21,10 @@ const CLAIM_TIMEOUT_MS: u64 = 2_000;
 
 /// This node's claims, and the exchange of them.
 pub(crate) struct Neighbours {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    claims: Mutex<Claims>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) claims: Mutex<Claims>,
 }
 
 /// The vnodes that this node pulls for its datacenter, until it drops this.
@@ -37,10 +37,6 @@ pub(crate) struct Turn<'a> {
 }
 
 impl Neighbours {
-    pub(super) fn new(env: Arc<Env>, cluster: Arc<ClusterView>, rpc: Arc<Rpc>) -> Self {
-        Self { env, cluster, rpc, claims: Mutex::default() }
-    }
-
     /// Claims those of some vnodes that no neighbour is pulling.
     pub(crate) async fn claim(&self, keyspace: KeyspaceId, vnodes: &[VnodeId]) -> Turn<'_> {
         let mut turn =

@@ -218,7 +218,7 @@ impl AntiEntropy {
     }
 
     fn stream_number(&self, may_stream: bool) -> u64 {
-        if may_stream { self.next_stream.fetch_add(1, Ordering::Relaxed) } else { 0 }
+        if may_stream { self.last_stream.fetch_add(1, Ordering::Relaxed) + 1 } else { 0 }
     }
 
     fn start(&self, peer: NodeId, keyspace: KeyspaceId, vnode: VnodeId, kind: PullKind) -> Session {

@@ -16,7 +16,7 @@ const KEEP_MS: u64 = 120_000;
 pub(super) type StreamName = (NodeId, u64, (KeyspaceId, VnodeId), u64);
 
 #[derive(Default)]
-pub(super) struct Sources(Mutex<BTreeMap<StreamName, (PullSource, Millis)>>);
+pub(crate) struct Sources(Mutex<BTreeMap<StreamName, (PullSource, Millis)>>);
 
 impl Sources {
     pub(super) fn take(&self, name: StreamName) -> Option<PullSource> {
