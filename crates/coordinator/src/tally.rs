@@ -46,6 +46,7 @@ impl DcCount {
 /// Who may ack or fail, and that a replica does so once, is for the machines to see to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tally {
+    /// The answers needed over all datacenters; 0 where only those of single datacenters count.
     total: u16,
     /// At ANY: whether a durable hint is as good as a replica; and whether there is one.
     hint: Option<bool>,
@@ -68,13 +69,6 @@ impl Tally {
     #[must_use]
     pub fn dcs(&self) -> &[DcCount] {
         &self.dcs
-    }
-
-    /// How many answers are needed over all datacenters together; 0 where only those of single
-    /// datacenters count.
-    #[must_use]
-    pub fn total_required(&self) -> u16 {
-        self.total
     }
 
     /// How many answered, in all datacenters.
