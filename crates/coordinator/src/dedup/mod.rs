@@ -19,7 +19,7 @@
 //! | A withdrawn offer | Any witness | [`Fences`](crate::offer::Fences) |
 //! | A vote | A majority | The [`Ledger`](crate::leadership::Ledger) |
 //! | The batchlog | A majority | The logged [`Attempts`](crate::batch::Attempts) |
-//! | Paxos | The register | A decision of the register |
+//! | Paxos | The register, and then a majority | A decision of the register |
 //! | A restore | The node that got the batch | One attempt runs at a time |
 
 #[cfg(test)]

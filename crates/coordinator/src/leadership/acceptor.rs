@@ -126,6 +126,12 @@ impl Electorate {
         Self { owners: replicas.in_dc(dc).into(), target }
     }
 
+    /// The acceptors of a register, which may be in several datacenters.
+    #[must_use]
+    pub fn among(acceptors: &[NodeId]) -> Self {
+        Self { owners: acceptors.into(), target: SmallVec::new() }
+    }
+
     /// Whether `node` is the only voter.
     #[must_use]
     pub fn is_only(replicas: Replicas<'_>, dc: DcId, node: NodeId) -> bool {

@@ -37,6 +37,6 @@ pub(crate) use modes::{Mode, SCAN_BYTES, TableModes};
 pub(crate) use observer::{ChangeObserver, ObserverSlot};
 pub(crate) use operation::CellWrite;
 pub(crate) use proposer::{Bid, CatalogProposer, Decision, Needs, Proposer, SerialError};
-pub(crate) use receipts::store_receipts;
+pub(crate) use receipts::{ROUND_REQUESTS, store_receipts};
 pub(crate) use reconfiguration::Reconfiguration;
 pub(crate) use split::split_registers;

@@ -124,9 +124,15 @@ fn a_retry_through_any_datacenter_applies_once_after_the_register_has_dropped_it
     let mut first = serial_put("a", "first");
     first.item.write_id = Some(WriteId::from_bytes([7; 16]));
     cluster.ask(1, Request::Put(first.clone())).unwrap();
-    (0..40).for_each(|_| cluster.put(4, "a", "second", Serial));
+    (0..66).for_each(|_| cluster.put(4, "a", "second", Serial));
     for node in [7, 4, 1] {
         assert!(done(cluster.ask(node, Request::Put(first.clone())).unwrap()).applied);
         assert_eq!(cluster.get(node, "a", Serial), ["second"], "through {node}");
+    }
+    // The question for the receipt of a new ID travels beside the prepare phase.
+    for node in [7, 4, 1] {
+        cluster.world.pass(3_000);
+        first.item.write_id = Some(WriteId(Uuid::from_u64_pair(1, node.into())));
+        assert_eq!(cluster.round_trips_of_write(node, first.clone()), 2, "through {node}");
     }
 }

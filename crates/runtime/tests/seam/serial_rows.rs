@@ -296,20 +296,23 @@ fn a_proposer_recognises_a_retry_whose_id_another_has_dropped() {
         };
         send(&cluster, 1);
         cluster.world.pass(6_000);
-        overwrite(&cluster, 32);
+        overwrite(&cluster, 66);
         // Its successor has only voted on the write.
         stop(&mut cluster);
         send(&cluster, 1);
         assert_eq!(cluster.get(node, "a", LocalSerial), ["new"], "without node {away}");
+        // It misses both this write and the round that drops its ID.
         send(&cluster, 2);
+        cluster.world.pass(6_000);
+        overwrite(&cluster, 66);
         start(&mut cluster, 1);
-        overwrite(&cluster, 31);
-        // It misses the round that drops this ID.
-        stop(&mut cluster);
-        overwrite(&cluster, 1);
-        start(&mut cluster, 2);
+        // Of the two nodes with the receipt, only the client's is left.
+        cluster.stop(NodeId(node % 3 + 1));
+        cluster.world.pass(6_000);
         send(&cluster, 2);
         assert_eq!(cluster.get(node, "a", LocalSerial), ["new"], "with node {away} again");
+        send(&cluster, 3);
+        assert_eq!(cluster.get(node, "a", LocalSerial), ["old"], "a new ID with node {away}");
     }
 }
 

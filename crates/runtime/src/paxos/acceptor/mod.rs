@@ -26,7 +26,7 @@ use super::decision::DecidedWrite;
 use super::key::{RegisterGroup, SerialKey};
 use super::learner::LayoutLearner;
 use super::modes::TableModes;
-use super::receipts::{dropped_writes, store_receipts};
+use super::receipts::{due_receipts, store_receipts};
 use crate::cluster::{ClusterView, chain_of};
 use crate::env::{Env, Health, Host, Spawner, millis};
 use crate::load::{Load, holder_of};
@@ -200,16 +200,15 @@ impl Acceptor {
         let mut proposed = None;
         if let KeyRequest::Vote(Request::Accept(vote)) = &request {
             self.modes.note_vote(row.table, &vote.value)?;
-            proposed = Some(vote.value.clone());
+            proposed = Some(vote.clone());
         }
         let answer = |membership: Option<Bytes>, votes: Option<Bytes>| {
             let (floor, votes) = (self.registers.floor(), votes.as_ref());
             let answer = answer_above_floor(floor, membership.as_ref(), votes, among, request)?;
-            // Any acceptor may propose next, and must find each ID in its vote or in a receipt.
-            if let ((Some(_), _), Some(proposed)) = (&answer, proposed)
-                && let Some(earlier) = read_votes(votes)?.vote
-            {
-                store_receipts(&self.replica, row, &dropped_writes(&earlier.value, &proposed));
+            // The next round may drop IDs on the strength of this vote.
+            if let ((Some(_), _), Some(proposed)) = (&answer, proposed) {
+                let due = due_receipts(read_votes(votes)?.vote.as_ref(), &proposed);
+                store_receipts(&self.replica, row, &due);
             }
             Ok(answer)
         };

@@ -14,7 +14,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::SerialOps;
 use super::queue::Job;
-use super::retries::may_have_dropped;
 use super::round::Batch;
 use super::target::Target;
 use crate::paxos::Bid;
@@ -55,14 +54,9 @@ impl SerialOps {
         if is_guest && self.env.now().0 < self.contention.mark_of(target).load(Ordering::Relaxed) {
             return Err(yielded(target));
         }
-        let ids = Vec::from_iter(batch.ids().filter(|id| !id.is_internal()));
-        let bid = self.proposer.bid(&target.key, is_guest, !ids.is_empty(), deadline).await;
-        let bid = bid.ok_or_else(|| self.contended(target))?;
-        // This replica may have missed a receipt that the first proposer has.
-        if is_guest && ids.iter().any(|id| may_have_dropped(&bid.seen, *id, self.env.wall())) {
-            return Err(yielded(target));
-        }
-        Ok(bid)
+        let needs_vote = batch.ids().any(|id| !id.is_internal());
+        let bid = self.proposer.bid(&target.key, is_guest, needs_vote, deadline).await;
+        bid.ok_or_else(|| self.contended(target))
     }
 
     /// Marks a key that another datacenter uses, and returns the refusal of its writes.

@@ -10,6 +10,7 @@ mod merging;
 mod plan;
 mod programs;
 mod queue;
+mod recall;
 mod retries;
 mod round;
 mod rows;

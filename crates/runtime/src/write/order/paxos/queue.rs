@@ -25,9 +25,7 @@ use super::round::Batch;
 use super::rows::Snapshot;
 use super::target::Target;
 use crate::env::{Spawner, millis};
-
-/// The number of requests in one round.
-const ROUND_REQUESTS: usize = 64;
+use crate::paxos::ROUND_REQUESTS;
 
 /// Queues share this many locks.
 const STRIPES: usize = 16;

@@ -3,13 +3,13 @@
 //! A retry first decides a fence, after which no earlier attempt can be decided. It then looks for
 //! its write ID in the register.
 
-use meridian_coordinator::dedup::{Report, Verdict, max_age_ms};
+use meridian_coordinator::dedup::{REPEAT_MS, Report, Verdict, max_age_ms};
 use meridian_coordinator::leadership::Submission;
 use meridian_types::{Hlc, Millis, Mutation, WriteId, broken};
 
-use crate::paxos::DecidedWrite;
+use crate::paxos::{DecidedWrite, ROUND_REQUESTS};
 
-/// A register remembers this many write IDs, and up to [`MAX_RECENT`] of the last [`RECENT_MS`].
+/// A register remembers at least this many write IDs, and up to [`MAX_RECENT`] of the last [`RECENT_MS`].
 const MIN_RECENT: usize = 32;
 const MAX_RECENT: usize = 1_024;
 const RECENT_MS: u64 = 5_000;
@@ -68,7 +68,9 @@ fn remembers(last: &DecidedWrite, age_ms: u64, now: Millis) -> bool {
 
 /// Whether the register may have dropped an earlier write with a client's ID.
 pub(super) fn may_have_dropped(last: &DecidedWrite, id: WriteId, now: Millis) -> bool {
-    last.stamp_of(id).is_none() && !remembers(last, max_age_ms(id, now) + SKEW_MS, now)
+    !id.is_internal()
+        && last.stamp_of(id).is_none()
+        && !remembers(last, max_age_ms(id, now) + SKEW_MS, now)
 }
 
 /// What a register lists for a write that changed nothing, and must not run again.
@@ -101,9 +103,13 @@ pub(super) fn remember(
     new: &[(WriteId, Hlc)],
     now: Millis,
 ) -> Vec<(WriteId, Hlc)> {
-    let aged = old.iter().take_while(|(_, stamp)| age_of(*stamp, now) > RECENT_MS).count();
+    let older_than = |ms| old.iter().take_while(|(_, stamp)| age_of(*stamp, now) > ms).count();
+    // Only deltas in the rows prove that a majority has voted, and so has stored receipts.
+    let decided = old.iter().rposition(|(_, stamp)| has_changed(*stamp)).map_or(0, |at| at + 1);
+    let spare = decided.saturating_sub(ROUND_REQUESTS).max(older_than(REPEAT_MS + SKEW_MS));
     let beyond = |limit| (old.len() + new.len()).saturating_sub(limit).min(old.len());
-    [&old[aged.clamp(beyond(MAX_RECENT), beyond(MIN_RECENT))..], new].concat()
+    let dropped = older_than(RECENT_MS).min(spare).clamp(beyond(MAX_RECENT), beyond(MIN_RECENT));
+    [&old[dropped..], new].concat()
 }
 
 #[cfg(test)]
@@ -149,7 +155,16 @@ mod tests {
     }
 
     #[test]
-    fn a_guest_trusts_a_register_only_as_far_as_it_reaches_back() {
+    fn a_register_drops_only_ids_whose_receipts_a_majority_has() {
+        let id = WriteId::from_bytes([1; 16]);
+        let [changed, unchanged] = [(id, Hlc::ZERO), (id, unchanged_at(Millis(0), false))];
+        let old = [vec![changed; ROUND_REQUESTS + 3], vec![unchanged; 10]].concat();
+        assert_eq!(remember(&old, &[], Millis(10_000)), old[3..]);
+        assert_eq!(remember(&old, &[], Millis(700_000)).len(), MIN_RECENT);
+    }
+
+    #[test]
+    fn a_proposer_trusts_a_register_only_as_far_as_it_reaches_back() {
         let made_at = |ms: u64| WriteId(Uuid::from_u64_pair(ms << 16 | 0x7000, 1 << 63));
         let listing = |count| DecidedWrite {
             recent: vec![(made_at(10_000), unchanged_at(Millis(10_000), true)); count],

@@ -8,6 +8,8 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::join;
+use meridian_coordinator::dedup::Verdict;
 use meridian_crdt::Context;
 use meridian_register::{Change, KeyError, Next, Operation, Outcome};
 use meridian_service::{CallContext, Effect, RequestError, TransactionOutcome};
@@ -18,7 +20,8 @@ use parking_lot::Mutex;
 use super::merging::merge_into;
 use super::plan::{Changed, Plan, Step};
 use super::queue::{Answer, Job, Work};
-use super::retries::{Barred, Submitted, has_changed, remember, unchanged_at};
+use super::recall::Recall;
+use super::retries::{Barred, Submitted, has_changed, may_have_dropped, remember, unchanged_at};
 use super::rows::{Deltas, Snapshot};
 use super::state::{Expected, State};
 use super::target::Target;
@@ -26,7 +29,7 @@ use super::{SerialOps, programs};
 use crate::load::Budget;
 use crate::paxos::{Bid, DecidedWrite, Needs, SerialError, store_receipts};
 use crate::replica::{earlier_reply, reply_lost};
-use crate::write::order::vote::refused;
+use crate::write::order::vote::{refused, undecided};
 
 /// The pause between two rounds while a transaction that has claimed the key is undecided.
 const CLAIM_PAUSE_MS: u64 = 20;
@@ -44,6 +47,8 @@ pub(super) struct Batch {
     ended_claim: Option<BatchId>,
     /// The key's state after the previous round, if that round answered its requests.
     latest: Option<State>,
+    /// The register's value, if the previous round decided it again.
+    seen: Option<DecidedWrite>,
 }
 
 /// A round's evaluated requests.
@@ -58,19 +63,17 @@ struct Proposal {
     submitted: Vec<Submitted>,
     /// The writes that must not run again, and their deltas.
     write: DecidedWrite,
-    /// Whether this node's own vote lists one of the writes. If the register has dropped its ID
-    /// since, the acceptor stores the receipt only with its next vote, so this round must not write.
-    has_retry: bool,
-    /// The deltas of the previous decision, and those of its IDs that make room for these.
-    replaced: Mutex<DecidedWrite>,
+    recall: Recall,
+    /// The deltas of the previous decision.
+    replaced: Mutex<Deltas>,
 }
 
 impl Proposal {
     /// One that writes nothing.
     fn of(snapshot: Snapshot, steps: Vec<Result<Step, RequestError>>) -> Self {
         let snapshot = Arc::new(snapshot);
-        let (outcomes, ids, submitted, write, replaced) = Default::default();
-        Self { snapshot, steps, outcomes, ids, submitted, write, has_retry: false, replaced }
+        let (outcomes, ids, submitted, write, recall, replaced) = Default::default();
+        Self { snapshot, steps, outcomes, ids, submitted, write, recall, replaced }
     }
 }
 
@@ -86,8 +89,10 @@ impl Change for Propose<'_> {
             return Next::Refuse;
         };
         let (write, now) = (&proposal.write, proposal.snapshot.now);
-        if proposal.has_retry
-            || proposal.ids.iter().any(|id| last.stamp_of(*id).is_some())
+        if proposal
+            .ids
+            .iter()
+            .any(|id| proposal.recall.verdict(*id, &last, now) != Some(Verdict::New))
             || write.recent.is_empty()
             || !proposal.snapshot.covers(&last)
             || proposal.submitted.iter().any(|it| it.check(&last, now).is_some())
@@ -95,11 +100,10 @@ impl Change for Propose<'_> {
             return Next::Refuse;
         }
         let recent = remember(&last.recent, &write.recent, now);
-        last.recent.truncate(last.recent.len() + write.recent.len() - recent.len());
         // Without deltas of its own, the value stays the key's last write.
         let rest = if write.deltas.is_empty() { last.clone() } else { write.clone() };
         let next = DecidedWrite { recent, fences: std::mem::take(&mut last.fences), ..rest };
-        *proposal.replaced.lock() = last;
+        *proposal.replaced.lock() = last.deltas;
         Next::Write(Some(next.to_bytes()))
     }
 }
@@ -114,6 +118,9 @@ impl SerialOps {
         deadline: Millis,
     ) -> Result<(), RequestError> {
         let mut bid = self.bid(target, batch, deadline).await?;
+        if let Some(seen) = batch.seen.take() {
+            bid.seen = seen;
+        }
         let now = self.env.now();
         if now >= deadline {
             return Err(target.timeout(false));
@@ -131,7 +138,8 @@ impl SerialOps {
         if batch.jobs.iter().any(|job| self.receipt_of(target, job).is_some()) {
             return Box::pin(self.answer_from_receipts(&context, target, batch)).await;
         }
-        if batch.expects_no_change(self.env.wall()) && !batch.has_retry(&bid.seen) {
+        let wall = self.env.wall();
+        if batch.expects_no_change(wall) && !batch.may_repeat(&bid.seen, wall) {
             return self.answer_at_rest(&context, target, batch).await;
         }
         let cell = OnceLock::new();
@@ -142,9 +150,8 @@ impl SerialOps {
                 // Earlier proposals were either committed before this decision or never will be.
                 self.settle(target, batch, &proposal.snapshot);
                 let replaced = std::mem::take(&mut *proposal.replaced.lock());
-                store_receipts(&self.replica, &target.key.row, &replaced.recent);
                 // An answer without deltas depends on the previous ones, which may not be synced.
-                let deltas = if deltas.is_empty() { &replaced.deltas } else { deltas };
+                let deltas = if deltas.is_empty() { &replaced } else { deltas };
                 let committed = self.commit(&budget, target, deltas, bid).await;
                 match committed {
                     Ok(()) => batch.committed = deltas.iter().map(|(_, it)| it.entry.dot).collect(),
@@ -183,18 +190,20 @@ impl SerialOps {
         bid: &mut Bid,
         cell: &'a OnceLock<Proposal>,
     ) -> Result<(&'a Proposal, Result<Outcome, SerialError>), RequestError> {
-        let has_retry = batch.has_retry(&bid.seen);
+        let recall =
+            self.recall(context, target, batch.ids().collect(), std::mem::take(&mut bid.seen));
         let (id, change) = (WriteId(self.env.fresh_uuid()), Propose(cell));
         let operation = Operation::Write { id, tried: None, change };
         let mut decide =
             pin!(self.proposer.decide_with(context, &target.key, operation, Needs::Majority, bid));
         // Sends the prepare messages, so that they travel while the rows are read.
         let early = decide.as_mut().now_or_never();
-        let mut snapshot = self.snapshot(context, target).await?;
+        let (snapshot, recall) = join(self.snapshot(context, target), recall).await;
+        let mut snapshot = snapshot?;
         snapshot.covered.union_with(&batch.committed);
         snapshot.after_claim = batch.ended_claim;
         let proposal = self.evaluate(target, &batch.jobs, snapshot).await?;
-        let proposal = cell.get_or_init(|| Proposal { has_retry, ..proposal });
+        let proposal = cell.get_or_init(|| Proposal { recall, ..proposal });
         let outcome = match early {
             Some(outcome) => outcome,
             None => decide.await,
@@ -237,7 +246,7 @@ impl SerialOps {
         let Some((snapshot, Some(last))) = self.read_at_rest(context, target).await? else {
             return Ok(());
         };
-        if !batch.has_retry(&last)
+        if !batch.may_repeat(&last, snapshot.now)
             && !batch.refuse_barred(target, &last, snapshot.now)
             && let Some(steps) = batch.refusals(snapshot.state.clone(), snapshot.now)
         {
@@ -262,8 +271,12 @@ impl SerialOps {
             return Ok(());
         };
         // From here on, an error must not tell the retry of a decided write that it had no effect.
-        let stamp_of = |job: &Job| last.stamp_of(job.work.write_id()?);
-        batch.jobs.iter_mut().for_each(|job| job.is_proposed |= stamp_of(job).is_some());
+        let verdict = |job: &Job| match job.work.write_id() {
+            Some(id) => proposal.recall.verdict(id, &last, snapshot.now),
+            None => Some(Verdict::New),
+        };
+        let is_retry = |job: &Job| verdict(job).is_some_and(|it| it != Verdict::New);
+        batch.jobs.iter_mut().for_each(|job| job.is_proposed |= is_retry(job));
         if !snapshot.covers(&last) {
             self.commit(budget, target, &last.deltas, Bid::default()).await?;
             batch.committed = last.dots().collect();
@@ -284,13 +297,21 @@ impl SerialOps {
             self.apply_here(target, &last.deltas);
             self.make_durable(target, &last.deltas).await?;
         }
-        if batch.has_retry(&last) {
-            for job in batch.jobs.extract_if(.., |job| stamp_of(job).is_some()) {
-                let stamp = stamp_of(&job).unwrap_or_default();
-                job.answer(Ok(Answer::Repeated(stamp, Arc::clone(snapshot))));
+        if batch.jobs.iter().any(|job| verdict(job) != Some(Verdict::New)) {
+            for job in batch.jobs.extract_if(.., |job| is_retry(job)) {
+                let answer = match verdict(&job) {
+                    Some(Verdict::Repeated(stamp)) => {
+                        Ok(Answer::Repeated(stamp, Arc::clone(snapshot)))
+                    }
+                    _ => Err(undecided(
+                        target.level(),
+                        "too few replicas can tell whether the write is a retry",
+                    )),
+                };
+                job.answer(answer);
             }
-        } else if !proposal.has_retry
-            && !batch.refuse_barred(target, &last, snapshot.now)
+            batch.seen = Some(last).filter(|_| !batch.jobs.is_empty());
+        } else if !batch.refuse_barred(target, &last, snapshot.now)
             && proposal.write.recent.is_empty()
         {
             batch.answer(proposal);
@@ -367,8 +388,9 @@ impl Batch {
         self.jobs.iter().filter_map(|job| job.work.write_id())
     }
 
-    fn has_retry(&self, last: &DecidedWrite) -> bool {
-        self.ids().any(|id| last.stamp_of(id).is_some())
+    /// Whether the register lists one of the writes, or may have dropped one.
+    fn may_repeat(&self, last: &DecidedWrite, now: Millis) -> bool {
+        self.ids().any(|id| last.stamp_of(id).is_some() || may_have_dropped(last, id, now))
     }
 
     /// Answers the writes that must not run, and returns whether there were any.

@@ -10,6 +10,7 @@ use meridian_crdt::{Context, Delta, DotSet, VnodeClock};
 use meridian_store::{Commit, Store};
 use meridian_types::ConflictPolicy::Typed;
 use meridian_types::{KeyspaceId, ReadClass, RowKey, VnodeId};
+use meridian_wire::replica::SHORT_SERIAL_SINCE;
 
 use crate::cluster::ClusterView;
 use crate::env::{Env, Host, Spawner, millis};
@@ -118,6 +119,7 @@ impl Follower {
 
     /// A replica that cannot promise still counts for the probe as a read.
     fn promise(&self, voter: &mut Voter<'_>, probe: &Probe) -> Result<Option<Promise>, Refusal> {
+        let command = probe.command.as_ref().map(|(table, key, id)| (*table, &key[..], *id));
         match probe.term.map(|term| voter.promise(term)) {
             Some(Err(refusal @ Refusal::LaterTerm(_))) => Err(refusal),
             Some(Ok(()))
@@ -126,9 +128,11 @@ impl Follower {
                     .check_read(probe.keyspace, probe.vnode, probe.epoch, ReadClass::Local)
                     .is_ok() =>
             {
-                Ok(Some(voter.report(
-                    probe.command.as_ref().map(|(table, key, id)| (*table, &key[..], *id)),
-                )))
+                Ok(Some(voter.report(command)))
+            }
+            // A Paxos proposer asks only for the receipt. An older leader names its command to all.
+            None if command.is_some() && self.cluster.all_speak(SHORT_SERIAL_SINCE) => {
+                Ok(Some(Promise { vote: None, ..voter.report(command) }))
             }
             _ => Ok(None),
         }

@@ -60,7 +60,10 @@ impl Probing {
                 continue;
             }
             let term = self.probe.term.filter(|_| self.prober.is_voter(node));
-            let request = ReplicaRequest::Probe(Probe { epoch, term, ..self.probe.clone() });
+            let mut probe = Probe { epoch, term, ..self.probe.clone() };
+            // Only the voters report on the command.
+            probe.command = probe.command.filter(|_| term.is_some());
+            let request = ReplicaRequest::Probe(probe);
             let left = self.deadline.since(env.now());
             let message = encode_by(call, Some(self.trace), left, PeerBody::Request(request));
             if left == 0 || rpc.send(node, Class::Foreground, message).is_err() {

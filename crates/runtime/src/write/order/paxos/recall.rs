@@ -1,0 +1,145 @@
+//! Asks the acceptors for the receipts of write IDs that a busy register may have dropped.
+//!
+//! A majority has such a receipt before the ID is dropped. The question travels beside the prepare
+//! phase, so its answers cover only the IDs that had been dropped from a value seen earlier.
+
+use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt};
+use meridian_coordinator::dedup::{Holders, Lookup, Report, Verdict};
+use meridian_coordinator::leadership::{Earlier, Electorate, Probe};
+use meridian_coordinator::message::{ReplicaReply, ReplicaRequest};
+use meridian_service::CallContext;
+use meridian_types::{Hlc, Millis, NodeId, ReadClass, RowKey, WriteId};
+use meridian_wire::replica::SHORT_SERIAL_SINCE;
+
+use super::SerialOps;
+use super::retries::may_have_dropped;
+use super::target::Target;
+use crate::paxos::DecidedWrite;
+
+/// What a round has learned about its clients' write IDs.
+#[derive(Default)]
+pub(super) struct Recall {
+    /// The IDs that the register listed before the acceptors were asked.
+    seen: Vec<(WriteId, Hlc)>,
+    /// The verdicts on the IDs that it did not list.
+    verdicts: Vec<(WriteId, Verdict<Hlc>)>,
+}
+
+impl Recall {
+    /// The verdict on a write that would follow `last`; `None` if the next round must ask again.
+    pub(super) fn verdict(
+        &self,
+        id: WriteId,
+        last: &DecidedWrite,
+        now: Millis,
+    ) -> Option<Verdict<Hlc>> {
+        let asked = self.verdicts.iter().find(|it| it.0 == id).map(|it| it.1.clone());
+        let has_no_gap = || last.recent.first().is_some_and(|oldest| self.seen.contains(oldest));
+        match (last.stamp_of(id), asked) {
+            (Some(stamp), _) | (_, Some(Verdict::Repeated(stamp))) => {
+                Some(Verdict::Repeated(stamp))
+            }
+            _ if !may_have_dropped(last, id, now) => Some(Verdict::New),
+            (_, Some(Verdict::New)) => has_no_gap().then_some(Verdict::New),
+            (_, unknown) => unknown,
+        }
+    }
+}
+
+impl SerialOps {
+    /// Decides on the IDs that `seen` does not list. This node has no receipt for any of them.
+    pub(super) async fn recall(
+        &self,
+        context: &CallContext,
+        target: &Target,
+        ids: Vec<WriteId>,
+        seen: DecidedWrite,
+    ) -> Recall {
+        // Older nodes neither keep these receipts nor answer the question.
+        let (now, can_ask) = (self.env.wall(), self.cluster.all_speak(SHORT_SERIAL_SINCE));
+        let unlisted =
+            ids.into_iter().filter(|id| !id.is_internal() && seen.stamp_of(*id).is_none());
+        let (doubtful, new): (Vec<_>, Vec<_>) =
+            unlisted.partition(|id| can_ask && may_have_dropped(&seen, *id, now));
+        let asked = Vec::from_iter(doubtful.iter().map(|id| self.look_up(context, target, *id)));
+        let found = join_all(asked).await;
+        let mut verdicts = Vec::from_iter(doubtful.into_iter().zip(found));
+        verdicts.extend(new.into_iter().map(|id| (id, Verdict::New)));
+        Recall { seen: seen.recent, verdicts }
+    }
+
+    async fn look_up(&self, context: &CallContext, target: &Target, id: WriteId) -> Verdict<Hlc> {
+        let RowKey { keyspace, vnode, .. } = target.key.row;
+        let (me, acceptors) = (self.env.id(), &target.key.acceptors);
+        let mut lookup = Lookup::new(Holders::Majority(Electorate::among(acceptors)));
+        let (epoch, class) = (self.epoch_here(target), ReadClass::of(target.quorum()));
+        if self.replica.check_read(keyspace, vnode, epoch, class).is_ok() {
+            lookup.record(me, denial(self.replica.can_deny((keyspace, vnode), id)));
+        }
+        let mut asked = FuturesUnordered::new();
+        for &node in acceptors {
+            if node != me && self.cluster.is_alive(node) {
+                asked.push(self.report_of(context, target, node, id));
+            }
+        }
+        while lookup.needs_reports()
+            && let Some(reply) = asked.next().await
+        {
+            if let Some((node, report)) = reply {
+                lookup.record(node, report);
+            }
+        }
+        lookup.into_verdict()
+    }
+
+    async fn report_of(
+        &self,
+        context: &CallContext,
+        target: &Target,
+        node: NodeId,
+        id: WriteId,
+    ) -> Option<(NodeId, Report<Hlc>)> {
+        let RowKey { keyspace, table, vnode, .. } = target.key.row;
+        let epoch = self.cluster.epoch_for(keyspace, vnode, node);
+        let probe = Probe {
+            command: Some((table, target.name().clone(), id)),
+            ..Probe::new((keyspace, vnode), ReadClass::of(target.quorum()), epoch)
+        };
+        let reply = Box::pin(self.rpc.ask_replica(context, node, ReplicaRequest::Probe(probe)));
+        let (_, reply) = self.rpc.unless_silent(node, reply).await?;
+        let ReplicaReply::Probed(reply) = reply? else { return None };
+        let promise = *reply.promise?;
+        let report = match promise.earlier {
+            Some(Earlier::Replied(outcome)) => Report::Stored(outcome.stamp),
+            Some(Earlier::Unanswered | Earlier::Pending(_)) => Report::Open,
+            None => denial(promise.memory_ms > 0),
+        };
+        Some((node, report))
+    }
+}
+
+fn denial(can_deny: bool) -> Report<Hlc> {
+    Report::absent(u64::from(can_deny), 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use super::*;
+
+    #[test]
+    fn a_denial_covers_only_the_ids_that_were_dropped_before_it() {
+        let listing = |numbers: Range<u8>| DecidedWrite {
+            recent: numbers.map(|n| (WriteId::from_bytes([1; 16]), Hlc(n.into()))).collect(),
+            ..DecidedWrite::default()
+        };
+        let (id, now) = (WriteId::from_bytes([2; 16]), Millis(10_000));
+        let recall = Recall { seen: listing(0..70).recent, verdicts: vec![(id, Verdict::New)] };
+        assert_eq!(recall.verdict(id, &listing(10..80), now), Some(Verdict::New));
+        assert_eq!(recall.verdict(id, &listing(80..150), now), None);
+        assert_eq!(Recall::default().verdict(id, &listing(0..70), now), None);
+        assert_eq!(Recall::default().verdict(id, &listing(0..5), now), Some(Verdict::New));
+    }
+}
