@@ -28,18 +28,14 @@ pub type BackupWorker = Arc<
 
 /// Serves `ReportBackup` and `RunBackupTask`.
 pub(crate) struct BackupAdmin {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    worker: OnceLock<BackupWorker>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) worker: OnceLock<BackupWorker>,
     /// The latest first.
-    reports: Mutex<VecDeque<(Millis, BackupStatus)>>,
+    pub(crate) reports: Mutex<VecDeque<(Millis, BackupStatus)>>,
 }
 
 impl BackupAdmin {
-    pub(crate) fn new(env: Arc<Env>, cluster: Arc<ClusterView>) -> Self {
-        Self { env, cluster, worker: OnceLock::new(), reports: Mutex::default() }
-    }
-
     pub(crate) fn install(&self, worker: &BackupWorker) {
         self.worker.get_or_init(|| Arc::clone(worker));
     }

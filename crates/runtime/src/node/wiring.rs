@@ -40,7 +40,7 @@ use crate::repair::{
     TombstoneGc, Verifier,
 };
 use crate::replica::{Evaluator, Replica, ReplicaServer, Votes, Witness};
-use crate::watch::{WatchSource, Watches};
+use crate::watch::{Starts, WatchSource, Watches};
 use crate::write::{
     AtomicBatches, BatchCoordinator, Batchlog, Claims, Committer, DirectWrites, Dispatcher, Drain,
     Folder, Follower, HoldResolver, IntentCalls, Intents, LeaderRouter, Leadership, LedWrites,
@@ -155,7 +155,8 @@ impl Subsystems {
         let peers = Peers::new(env.id(), topology.now(), env.metrics(), env.now());
         let protocol = ClusterProtocol::open(&store)?;
         let observer = Arc::new(ObserverSlot::default());
-        let batchlog = Arc::new(Batchlog::new(batches));
+        let batchlog = build!(Batchlog { log = batches; running transactions finishing left given_up
+            attempts keeping });
         let intent_calls = Arc::new(IntentCalls::default());
 
         let health = build!(Health: env store);
@@ -168,7 +169,7 @@ impl Subsystems {
         let progress = build!(ProgressChecks: env cluster rpc);
         let pubsub = build!(PubSub: env cluster rpc);
         let gossiper = build!(Gossiper { env store cluster rpc });
-        let discovery = build!(Discovery: env cluster rpc; bootstrap);
+        let discovery = build!(Discovery { env cluster rpc bootstrap; waiting confirmed changed });
         let clock_poller = build!(ClockPoller { env store health cluster rpc });
         let is_first_start = opened.first;
         let identity_check = build!(IdentityCheck { env store cluster rpc is_first_start });
@@ -198,11 +199,12 @@ impl Subsystems {
             early_fills });
         let catch_up = build!(CatchUp { env store replica anti_entropy; pulls permits });
         let rebuilder = build!(Rebuilder { env store health cluster rebuild_state anti_entropy });
-        let floor = build!(PendingFloor: env store);
+        let floor = build!(PendingFloor { env store; state });
         let receipt_expiry = build!(ReceiptExpiry { env store health cluster rpc floor });
         let gc_backlog = build!(GcBacklog: env store health cluster);
         let due_upkeep = build!(DueIndexUpkeep { env store health cluster });
-        let gc = build!(TombstoneGc: env store health cluster rpc load replica floor gc_backlog);
+        let gc = build!(TombstoneGc { env store health cluster rpc load replica floor
+            backlog = gc_backlog });
         let retirement = build!(ActorRetirement { env store health cluster rpc votes });
         let verifier = build!(Verifier { env store health cluster rpc load gaps; results });
         let repair_server = build!(RepairServer { env store cluster rpc load anti_entropy gc
@@ -234,7 +236,7 @@ impl Subsystems {
             votes prober sequencer });
         let offers = build!(Offers { env store cluster rpc load replica witness layout_chain
             writes = write_coordinator });
-        let leaders = build!(LeaderRouter: env cluster rpc replica);
+        let leaders = build!(LeaderRouter { env cluster rpc replica; last_sent });
         let snapshots = build!(SnapshotReads { env store cluster rpc load replica evaluator catch_up
             layout_chain coordinator = read_coordinator });
         let pending = build!(PendingWrites { env store batchlog intent_calls health cluster rpc load
@@ -243,9 +245,10 @@ impl Subsystems {
         let batches = build!(BatchCoordinator { env batchlog health cluster rpc write_coordinator
             pending floor });
         let parts = build!(ReplicatedParts { env store health cluster leadership });
-        let hold_resolver = build!(HoldResolver: env cluster rpc votes pending parts);
-        let stager = build!(Stager: env store health cluster load replica evaluator
-            write_coordinator leadership pending parts);
+        let hold_resolver = build!(HoldResolver { env cluster rpc votes pending parts; waiting
+            permits });
+        let stager = build!(Stager { env store health cluster load replica evaluator
+            write_coordinator leadership pending replicated = parts; parts added memory });
         let staged = build!(StagedBatches { env store cluster rpc load leaders batches stager });
 
         let l2 = build!(L2: env store cluster read_coordinator; cache);
@@ -280,7 +283,7 @@ impl Subsystems {
         let put_contexts = build!(PutContexts { env store cluster surveyor; tasks });
         let rows = build!(RowEvaluator { env store replica resolver row_reader sibling_caps
             put_contexts });
-        let drain = build!(Drain: env);
+        let drain = build!(Drain { env; running busy_until });
         let direct =
             build!(DirectWrites { env load replica write_coordinator offers leaders rows });
         let logged = build!(LoggedWrites { env intents l2 resolver sibling_caps rows });
@@ -299,15 +302,17 @@ impl Subsystems {
             dispatcher });
         let importer = build!(Importer { env store cluster rpc load replica modes write_coordinator
             path evaluator leadership; receipts });
-        let watch_source = build!(WatchSource: env store cluster rpc replica evaluator resolver
-            row_reader merger prober);
-        let watches = build!(Watches: env store cluster rpc modes resolver watch_source);
+        let starts = Arc::new(Starts::record(&store, env.wall()));
+        let watch_source = build!(WatchSource { env store cluster rpc replica evaluator resolver
+            row_reader merger prober starts; start pools reading parked deliveries snapshots });
+        let watches = build!(Watches { env store cluster rpc modes resolver source = watch_source;
+            lookout });
         let exporter = build!(Exporter { env store cluster rpc replica hints batchlog catalog_sync
             modes read_coordinator watches });
         let changes = build!(ChangeLister { cluster exporter watches });
         let activity = build!(TableActivity { env store cluster rpc exporter; start
             first_incarnation });
-        let backups = build!(BackupAdmin: env cluster);
+        let backups = build!(BackupAdmin { env cluster; worker reports });
         let status = build!(Status { env health cluster rpc load hints rebuild_state reporter
             verifier });
         let survey = build!(ReplicaSurvey { env store cluster rebuild_state; last });
@@ -320,7 +325,7 @@ impl Subsystems {
             topology_changes });
         let users = UserReplica::open(env.clone(), store.clone(), cluster.clone(), rpc.clone())?;
         let users = Arc::new(users);
-        let user_admin = build!(UserAdmin: env users);
+        let user_admin = build!(UserAdmin { env replica = users; hashing author });
         let function_admin = build!(FunctionAdmin { env store cluster rpc merger schema });
         let hot_spots = build!(HotSpots { env store cluster rpc; window });
         let layout_admin = build!(LayoutAdmin { env store cluster rpc load layout_chain

@@ -26,7 +26,7 @@ pub(crate) enum PendingLog {
 }
 
 #[derive(Debug, Default)]
-struct State {
+pub(crate) struct State {
     /// The timestamps of the writes that are on their way into a log.
     logging: BTreeSet<Hlc>,
     /// The result of the last complete scan of each log.
@@ -36,16 +36,12 @@ struct State {
 
 /// Follows the scans that deliver this node's pending writes.
 pub(crate) struct PendingFloor {
-    env: Arc<Env>,
-    store: Store,
-    state: Mutex<State>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) state: Mutex<State>,
 }
 
 impl PendingFloor {
-    pub(crate) fn new(env: Arc<Env>, store: Store) -> Self {
-        Self { env, store, state: Mutex::default() }
-    }
-
     /// Issues the timestamp of a write that is about to be logged. [`Self::logged`] must follow.
     pub(crate) fn begin_logging(&self, now: Millis) -> Result<Hlc, StoreError> {
         let mut state = self.state.lock();

@@ -12,13 +12,15 @@ const LEASE_MS: u64 = 300_000;
 const MAX_LEASES: usize = 2_048;
 
 /// Values by a random id, each with the time of its last use.
-pub(super) struct Leases<T>(Mutex<BTreeMap<u64, (Millis, T)>>);
+pub(crate) struct Leases<T>(Mutex<BTreeMap<u64, (Millis, T)>>);
+
+impl<T> Default for Leases<T> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
 
 impl<T> Leases<T> {
-    pub(super) const fn new() -> Self {
-        Self(Mutex::new(BTreeMap::new()))
-    }
-
     pub(super) fn insert(&self, id: u64, value: T, now: Millis) {
         let mut leases = self.0.lock();
         if leases.len() >= MAX_LEASES

@@ -13,7 +13,7 @@ pub(super) const REVIEW_MS: u64 = 500;
 
 /// Runs one task while any watch holds an [`Alert`].
 #[derive(Default)]
-pub(super) struct Lookout(Mutex<Weak<Semaphore>>);
+pub(crate) struct Lookout(Mutex<Weak<Semaphore>>);
 
 /// A semaphore without permits, which is closed to raise it. It wakes in order, as the simulator needs.
 pub(super) struct Alert(Arc<Semaphore>);

@@ -50,6 +50,7 @@ use self::merging::merge_digest;
 use self::parked::Reference;
 pub(crate) use self::seen::common;
 pub(crate) use self::source::WatchSource;
+pub(crate) use self::starts::Starts;
 use self::stream::Stream;
 use crate::cluster::{ClusterView, TableRef};
 use crate::command::Resolver;
@@ -69,6 +70,9 @@ const MAX_VNODES: u32 = 65_536;
 /// The maximum number of requests that watches have open at other nodes.
 const MAX_REMOTE_CALLS: usize = 4_096;
 
+/// The maximum number of other nodes' requests that wait or run here.
+const MAX_PEER_REQUESTS: usize = 16_384;
+
 /// How long a replica may take for a request, besides the wait of a poll.
 const CALL_TIMEOUT_MS: u64 = 3_000;
 
@@ -83,36 +87,36 @@ const LEARN_MS: u64 = 30_000;
 /// The number of other nodes that keep a parked cursor.
 const PARKED_COPIES: usize = 2;
 
-/// Opens watches, and carries their requests to the replicas.
-pub(crate) struct Watches {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    modes: Arc<TableModes>,
-    resolver: Arc<Resolver>,
-    source: Arc<WatchSource>,
+/// The room for watches and their requests on this node.
+pub(crate) struct Pools {
     open: Pool,
     remote_calls: Pool,
-    lookout: Lookout,
+    peer_requests: Pool,
+}
+
+impl Default for Pools {
+    fn default() -> Self {
+        Self {
+            open: Pool::new("watches", MAX_WATCHES),
+            remote_calls: Pool::new("requests of watches", MAX_REMOTE_CALLS),
+            peer_requests: Pool::new("requests of watches", MAX_PEER_REQUESTS),
+        }
+    }
+}
+
+/// Opens watches, and carries their requests to the replicas.
+pub(crate) struct Watches {
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) modes: Arc<TableModes>,
+    pub(crate) resolver: Arc<Resolver>,
+    pub(crate) source: Arc<WatchSource>,
+    pub(crate) lookout: Lookout,
 }
 
 impl Watches {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        modes: Arc<TableModes>,
-        resolver: Arc<Resolver>,
-        source: Arc<WatchSource>,
-    ) -> Self {
-        let open = Pool::new("watches", MAX_WATCHES);
-        let remote_calls = Pool::new("requests of watches", MAX_REMOTE_CALLS);
-        let lookout = Lookout::default();
-        Self { env, store, cluster, rpc, modes, resolver, source, open, remote_calls, lookout }
-    }
-
     /// Returns once a replica of every vnode has accepted the watch.
     pub(crate) async fn open(
         self: &Arc<Self>,
@@ -128,7 +132,7 @@ impl Watches {
         }
         let vnodes = self.vnodes_of(&watch.keys)?;
         let weight = (vnodes.end - vnodes.start).div_ceil(VNODES_PER_WATCH);
-        let permit = self.open.try_claim(watch.holder, weight as usize)?;
+        let permit = self.source.pools.open.try_claim(watch.holder, weight as usize)?;
         let vnodes = vnodes.map(VnodeId);
         let (progress, annex) = match watch.cursor.take() {
             Some(sealed) => {
@@ -290,7 +294,8 @@ impl Watches {
         let response = if node == self.env.id() {
             self.source.serve(request).await?
         } else {
-            let _permit = self.rpc.in_flight().exempt(self.remote_calls.try_claim(holder, 1)?);
+            let _permit =
+                self.rpc.in_flight().exempt(self.source.pools.remote_calls.try_claim(holder, 1)?);
             let timeout = match &request {
                 ReplicaRequest::Fetch(_) | ReplicaRequest::Rows(_) => FETCH_TIMEOUT_MS,
                 ReplicaRequest::Poll(poll) if poll.since.is_some() => {

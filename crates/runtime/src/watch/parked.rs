@@ -50,7 +50,7 @@ impl Reference {
 
 /// The cursors that this node keeps.
 #[derive(Debug, Default)]
-pub(super) struct Parked {
+pub(crate) struct Parked {
     /// By stream and slot, each with the number of the `insert` that stored it.
     slots: BTreeMap<(Bytes, u32), (u64, ParkedCursor)>,
     inserts: u64,

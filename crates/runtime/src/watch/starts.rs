@@ -11,11 +11,11 @@ use meridian_types::Millis;
 const MAX_STARTS: usize = 1_024;
 
 /// A time at which the directory existed, and then the times of its starts, ascending.
-pub(super) struct Starts(Vec<u64>);
+pub(crate) struct Starts(Vec<u64>);
 
 impl Starts {
     /// Adds this start. If that fails, as on a full disk, it counts as a part of the previous one.
-    pub(super) fn record(store: &Store, now: Millis) -> Self {
+    pub(crate) fn record(store: &Store, now: Millis) -> Self {
         let mut times = Vec::new();
         let recorded = store.starts().and_then(|stored| {
             times.extend(stored.as_chunks().0.iter().copied().map(u64::from_be_bytes));

@@ -16,10 +16,10 @@ const MAX_DRAIN_MS: u64 = 1_000;
 
 /// Counts the commands that this replica executes.
 pub(crate) struct Drain {
-    env: Arc<Env>,
-    running: AtomicUsize,
+    pub(crate) env: Arc<Env>,
+    pub(crate) running: AtomicUsize,
     /// The time until which a stopping node keeps its links.
-    busy_until: AtomicU64,
+    pub(crate) busy_until: AtomicU64,
 }
 
 /// A running command.
@@ -32,10 +32,6 @@ impl Drop for Running<'_> {
 }
 
 impl Drain {
-    pub(crate) const fn new(env: Arc<Env>) -> Self {
-        Self { env, running: AtomicUsize::new(0), busy_until: AtomicU64::new(0) }
-    }
-
     /// A stopping node refuses a forwarded command, whose coordinator then tries the next replica.
     pub(super) fn enter(&self, is_forwarded: bool) -> Result<Running<'_>, RequestError> {
         if is_forwarded {

@@ -19,9 +19,8 @@ use meridian_wire::operations::{
     RevokeTokenRequest, User, UserLimits, UserToken, UsersChanged,
 };
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
-use crate::env::{Env, Spawner, invalid, spawner};
+use crate::env::{Env, Permits, Spawner, invalid, spawner};
 use replica::Snapshot;
 pub(crate) use replica::UserReplica;
 
@@ -65,19 +64,15 @@ impl Growth {
 
 /// Validates and applies the changes that clients request.
 pub(crate) struct UserAdmin {
-    env: Arc<Env>,
-    replica: Arc<UserReplica>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) replica: Arc<UserReplica>,
     /// Bounds the memory of password hashing.
-    hashing: Semaphore,
+    pub(crate) hashing: Permits<1>,
     /// Created by the first change.
-    author: Arc<Mutex<Option<Author>>>,
+    pub(crate) author: Arc<Mutex<Option<Author>>>,
 }
 
 impl UserAdmin {
-    pub(crate) fn new(env: Arc<Env>, replica: Arc<UserReplica>) -> Self {
-        Self { env, replica, hashing: Semaphore::new(1), author: Arc::default() }
-    }
-
     pub(crate) async fn create_user(
         self: Arc<Self>,
         _context: CallContext,

@@ -50,7 +50,7 @@ impl Known<'_> {
 
 /// The running nodes that are not members, by name, each with the time of its last report.
 #[derive(Default)]
-pub(super) struct Waiting(BTreeMap<String, (Member, Millis)>);
+pub(crate) struct Waiting(BTreeMap<String, (Member, Millis)>);
 
 impl Waiting {
     pub(super) fn list(&mut self, known: Known<'_>, now: Millis) -> Vec<Member> {

@@ -43,28 +43,18 @@ const WARN_EVERY_MS: u64 = 60_000;
 
 /// Advertises this node's addresses, learns those of its peers, and answers as a seed.
 pub(crate) struct Discovery {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
     /// `None` on a host without discovery, such as the simulator.
-    bootstrap: Option<Bootstrap>,
-    waiting: Mutex<Waiting>,
+    pub(crate) bootstrap: Option<Bootstrap>,
+    pub(crate) waiting: Mutex<Waiting>,
     /// The peers whose records came from the address that this node dials.
-    confirmed: Mutex<BTreeSet<NodeId>>,
-    changed: Notify,
+    pub(crate) confirmed: Mutex<BTreeSet<NodeId>>,
+    pub(crate) changed: Notify,
 }
 
 impl Discovery {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        bootstrap: Option<Bootstrap>,
-    ) -> Self {
-        let (waiting, confirmed, changed) = Default::default();
-        Self { env, cluster, rpc, bootstrap, waiting, confirmed, changed }
-    }
-
     /// Runs until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         if let Some(bootstrap) = &self.bootstrap {

@@ -10,7 +10,7 @@ use meridian_types::Millis;
 use parking_lot::Mutex;
 
 use crate::cluster::ClusterView;
-use crate::env::{Env, Health, Host, Spawner, millis};
+use crate::env::{Env, Health, Spawner, millis, spawner};
 
 const SAMPLE_EVERY_MS: u64 = 5_000;
 
@@ -210,11 +210,7 @@ impl GcBacklog {
     }
 }
 
-impl Spawner for GcBacklog {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(GcBacklog);
 
 #[cfg(test)]
 mod tests {

@@ -22,7 +22,7 @@ pub(crate) use self::stability::ask_stability;
 pub(crate) use self::tending::DueIndexUpkeep;
 use super::PendingFloor;
 use crate::cluster::ClusterView;
-use crate::env::{Alarm, Env, Health, Host, Spawner, millis};
+use crate::env::{Alarm, Env, Health, Spawner, millis, spawner};
 use crate::load::Load;
 use crate::net::Rpc;
 use crate::replica::Replica;
@@ -39,33 +39,18 @@ const PART_PAUSE_MS: u64 = 20;
 
 /// Collects tombstones that every replica has stored durably.
 pub(crate) struct TombstoneGc {
-    env: Arc<Env>,
-    store: Store,
-    health: Arc<Health>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    load: Arc<Load>,
-    replica: Arc<Replica>,
-    floor: Arc<PendingFloor>,
-    backlog: Arc<GcBacklog>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) floor: Arc<PendingFloor>,
+    pub(crate) backlog: Arc<GcBacklog>,
 }
 
 impl TombstoneGc {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        load: Arc<Load>,
-        replica: Arc<Replica>,
-        floor: Arc<PendingFloor>,
-        backlog: Arc<GcBacklog>,
-    ) -> Self {
-        Self { env, store, health, cluster, rpc, load, replica, floor, backlog }
-    }
-
     /// Runs for as long as the node does.
     pub(crate) async fn run(self: Arc<Self>) {
         let settings = self.env.options().forgetting;
@@ -91,11 +76,7 @@ impl TombstoneGc {
     }
 }
 
-impl Spawner for TombstoneGc {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(TombstoneGc);
 
 /// The collection machine and the state of its round.
 struct Round {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use meridian_store::Store;
 
 use crate::cluster::ClusterView;
-use crate::env::{Env, Health, Host, Spawner};
+use crate::env::{Env, Health, Spawner, spawner};
 
 const CHECK_EVERY_MS: u64 = 1_000;
 
@@ -47,8 +47,4 @@ impl DueIndexUpkeep {
     }
 }
 
-impl Spawner for DueIndexUpkeep {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(DueIndexUpkeep);

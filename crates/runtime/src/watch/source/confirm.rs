@@ -8,14 +8,12 @@ use std::time::Duration;
 use futures::StreamExt;
 use meridian_crdt::VnodeClock;
 use meridian_service::{CallContext, Watch};
-use meridian_store::Store;
 use meridian_types::{Millis, VnodeId};
 use meridian_wire::v1::watch_fetch::Vnode;
 
+use super::WatchSource;
 use crate::cluster::TableRef;
-use crate::env::Env;
 use crate::load::Budget;
-use crate::write::Prober;
 
 /// The probes get half the request timeout, because a node that is slower also sheds its writes.
 /// They must end well before the fetch times out.
@@ -35,13 +33,7 @@ pub(super) struct Confirmation {
 /// The probed vnodes; `None` if one has no quorum. Those that ran out of time are left out.
 pub(super) type Confirmed = BTreeMap<VnodeId, Option<Confirmation>>;
 
-pub(super) struct Confirmer {
-    pub(super) env: Arc<Env>,
-    pub(super) store: Store,
-    pub(super) prober: Arc<Prober>,
-}
-
-impl Confirmer {
+impl WatchSource {
     /// Probes the vnodes of a fetch that have expiries or events to report.
     pub(super) async fn confirm(
         &self,

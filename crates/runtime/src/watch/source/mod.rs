@@ -4,10 +4,10 @@ mod confirm;
 mod poll;
 mod vnode;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use meridian_service::pool::{Holder, Pool};
+use meridian_service::pool::Holder;
 use meridian_service::{KeyChange, RequestError, Watch, WatchedState};
 use meridian_store::{Store, VnodeView};
 use meridian_types::{Epoch, ReadClass};
@@ -15,11 +15,9 @@ use meridian_wire::v1;
 use meridian_wire::v1::watch_replica_request::Request;
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::sync::Semaphore;
 
-use self::confirm::Confirmer;
-use self::poll::Poller;
-use self::vnode::VnodeReader;
+use self::vnode::Unfinished;
+use super::Pools;
 use super::items::ChangedItems;
 use super::key_rows::KeyRows;
 use super::leases::Leases;
@@ -29,7 +27,7 @@ use super::starts::Starts;
 use crate::cluster::{ClusterView, TableRef};
 use crate::command::Resolver;
 use crate::coordinate::Merger;
-use crate::env::{Env, Spawner, invalid, spawner};
+use crate::env::{Env, Permits, Spawner, invalid, spawner};
 use crate::net::{Caller, Rpc, operation_failed};
 use crate::read::RowReader;
 use crate::replica::{Evaluator, Replica, is_lattice};
@@ -37,9 +35,6 @@ use crate::write::Prober;
 
 /// How long a poll waits for a change.
 pub(super) const POLL_MS: u64 = 5_000;
-
-/// The maximum number of other nodes' requests that wait or run here.
-const MAX_PEER_REQUESTS: usize = 16_384;
 
 /// The number of fetches that read rows at once.
 const MAX_READING: usize = 4;
@@ -63,88 +58,43 @@ pub(super) enum Changed {
 
 /// Serves polls and fetches, and keeps parked cursors.
 pub(crate) struct WatchSource {
-    env: Arc<Env>,
-    store: Store,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    replica: Arc<Replica>,
-    reader: VnodeReader,
-    confirmer: Confirmer,
-    poller: Poller,
-    row_reader: Arc<RowReader>,
-    merger: Arc<Merger>,
-    starts: Arc<Starts>,
-    peer_requests: Pool,
-    reading: Semaphore,
-    parked: Mutex<Parked>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) evaluator: Arc<Evaluator>,
+    pub(crate) resolver: Arc<Resolver>,
+    pub(crate) prober: Arc<Prober>,
+    pub(crate) row_reader: Arc<RowReader>,
+    pub(crate) merger: Arc<Merger>,
+    pub(crate) starts: Arc<Starts>,
+    /// Tells this start's feed positions from those of earlier ones. It is drawn on first use.
+    pub(crate) start: OnceLock<u64>,
+    pub(crate) pools: Pools,
+    pub(crate) reading: Permits<MAX_READING>,
+    pub(crate) parked: Mutex<Parked>,
+    /// The changed keys whose delivery spans several fetches.
+    pub(crate) deliveries: Leases<Unfinished>,
     /// The snapshots of the large keys that backups are reading.
-    snapshots: Leases<Arc<VnodeView>>,
+    pub(crate) snapshots: Leases<Arc<VnodeView>>,
 }
 
 impl WatchSource {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        replica: Arc<Replica>,
-        evaluator: Arc<Evaluator>,
-        resolver: Arc<Resolver>,
-        row_reader: Arc<RowReader>,
-        merger: Arc<Merger>,
-        prober: Arc<Prober>,
-    ) -> Self {
-        let starts = Arc::new(Starts::record(&store, env.wall()));
-        Self {
-            reader: VnodeReader {
-                env: Arc::clone(&env),
-                store: store.clone(),
-                cluster: Arc::clone(&cluster),
-                replica: Arc::clone(&replica),
-                evaluator,
-                resolver,
-                starts: Arc::clone(&starts),
-                deliveries: Leases::new(),
-            },
-            confirmer: Confirmer { env: Arc::clone(&env), store: store.clone(), prober },
-            poller: Poller {
-                env: Arc::clone(&env),
-                store: store.clone(),
-                cluster: Arc::clone(&cluster),
-                replica: Arc::clone(&replica),
-                starts: Arc::clone(&starts),
-                start: std::sync::OnceLock::new(),
-            },
-            starts,
-            env,
-            store,
-            cluster,
-            rpc,
-            replica,
-            row_reader,
-            merger,
-            peer_requests: Pool::new("requests of watches", MAX_PEER_REQUESTS),
-            reading: Semaphore::new(MAX_READING),
-            parked: Mutex::default(),
-            snapshots: Leases::new(),
-        }
-    }
-
     /// Forgets abandoned snapshots, and the collected keys that no cursor may ask for any more.
     pub(crate) async fn trim_collected_keys(self: Arc<Self>) {
         let mut took = 0;
         loop {
             self.env.pause(TRIM_EVERY_MS.max(TRIM_PAUSE_FACTOR * took)).await;
             let (start, mut from) = (self.env.now(), None);
-            self.reader.deliveries.expire(start);
+            self.deliveries.expire(start);
             self.snapshots.expire(start);
             while let Ok(page) = self
                 .off_thread(move |this| this.store.trim_collected_keys(from, this.env.wall()))
                 .await
             {
                 from = page.unwrap_or_else(|error| {
-                    tracing::warn!(error = %self.reader.unreadable(&error), "cannot trim the collected keys");
+                    tracing::warn!(error = %self.unreadable(&error), "cannot trim the collected keys");
                     None
                 });
                 if from.is_none() {
@@ -157,7 +107,7 @@ impl WatchSource {
 
     /// Serves another node. Polls wait for seconds, so they do not count as forwarded requests.
     pub(crate) fn serve_peer(self: &Arc<Self>, caller: Caller, holder: Holder, request: Request) {
-        let permit = match self.peer_requests.try_claim(holder, 1) {
+        let permit = match self.pools.peer_requests.try_claim(holder, 1) {
             Ok(permit) => permit,
             Err(error) => return self.rpc.answer_operation(caller, Err(error)),
         };
@@ -174,7 +124,7 @@ impl WatchSource {
             return Err(RequestError::Stopping);
         }
         Ok(Bytes::from(match request {
-            Request::Poll(poll) => self.poller.poll(poll).await?.encode_to_vec(),
+            Request::Poll(poll) => self.poll(poll).await?.encode_to_vec(),
             Request::Fetch(fetch) => Box::pin(self.fetch(fetch)).await?.encode_to_vec(),
             Request::Rows(rows) => Box::pin(self.key_rows(rows)).await?.encode_to_vec(),
             Request::Release(id) => {
@@ -215,11 +165,10 @@ impl WatchSource {
         let (expected, keys_only) = (fetch.merge_digest, fetch.keys_only);
         let check_merge = || if keys_only { Ok(()) } else { self.check_merge(&table, expected) };
         check_merge()?;
-        let confirmed = self.confirmer.confirm(&table, &watch, &fetch.vnodes).await;
+        let confirmed = self.confirm(&table, &watch, &fetch.vnodes).await;
         let (permit, of) = (self.reading.acquire().await, Arc::clone(&table));
-        let read = self
-            .off_thread(move |this| this.reader.read_vnodes(&of, &watch, &fetch, &confirmed))
-            .await;
+        let read =
+            self.off_thread(move |this| this.read_vnodes(&of, &watch, &fetch, &confirmed)).await;
         drop(permit);
         let read = read.map_err(|_aborted| RequestError::Stopping)?;
         // A crash of this process must not expire a cursor.
@@ -251,15 +200,14 @@ impl WatchSource {
         check()?;
         let permit = self.reading.acquire().await;
         let read = self.off_thread(move |this| {
-            let (store, key, snapshots) =
-                (&this.store, this.reader.locate(&request.key), &this.snapshots);
+            let (store, key, snapshots) = (&this.store, this.locate(&request.key), &this.snapshots);
             KeyRows { store, table: &table, key, snapshots }.read(&request, this.env.now())
         });
         let page = read.await.map_err(|_aborted| RequestError::Stopping)?;
         drop(permit);
         check()?;
         self.replica.committed(&self.store.latest()).await.map_err(failed)?;
-        page.map_err(|error| self.reader.row_error(error))
+        page.map_err(|error| self.row_error(error))
     }
 
     /// Merges the siblings of a change, and encodes it.

@@ -4,31 +4,15 @@
 //! a cursor that fell behind them would expire. So every [`POLL_MS`] an answer is a *refresh*: it
 //! carries the clocks of the vnodes that had only such writes.
 
-use std::sync::{Arc, OnceLock};
-
 use meridian_service::RequestError;
-use meridian_store::{Interest, Store};
+use meridian_store::Interest;
 use meridian_types::{Epoch, KeyspaceId, Millis, ReadClass, VnodeId};
 use meridian_wire::v1;
 use meridian_wire::v1::watch_polled::Unaffected;
 
-use super::{POLL_MS, RESPONSE_BYTES, failed};
-use crate::cluster::ClusterView;
-use crate::env::Env;
-use crate::replica::Replica;
-use crate::watch::starts::Starts;
+use super::{POLL_MS, RESPONSE_BYTES, WatchSource, failed};
 
-pub(super) struct Poller {
-    pub(super) env: Arc<Env>,
-    pub(super) store: Store,
-    pub(super) cluster: Arc<ClusterView>,
-    pub(super) replica: Arc<Replica>,
-    pub(super) starts: Arc<Starts>,
-    /// Tells this start's feed positions from those of earlier ones. It is drawn on first use.
-    pub(super) start: OnceLock<u64>,
-}
-
-impl Poller {
+impl WatchSource {
     pub(super) async fn poll(&self, poll: v1::WatchPoll) -> Result<v1::WatchPolled, RequestError> {
         let start = *self.start.get_or_init(|| self.env.random() ^ self.env.wall().0);
         let (keyspace, since) = (KeyspaceId(poll.keyspace), poll.since);

@@ -19,20 +19,17 @@ use meridian_wire::v1;
 use meridian_wire::v1::watch_fetched::{Status, Vnode as Answer};
 
 use super::confirm::{Confirmation, Confirmed};
-use super::{CHANGE_BYTES, Changed, RESPONSE_BYTES, failed};
-use crate::cluster::{ClusterView, TableRef};
-use crate::command::Resolver;
-use crate::env::{Env, millis};
+use super::{CHANGE_BYTES, Changed, RESPONSE_BYTES, WatchSource, failed};
+use crate::cluster::TableRef;
+use crate::env::millis;
 use crate::read::RowError;
-use crate::replica::{Attempt, Evaluator, Replica};
+use crate::replica::Attempt;
 use crate::watch::by_row::{Delivery, Rows, Within};
 use crate::watch::deltas::{Deltas, ItemDeltas};
 use crate::watch::entries::Entries;
 use crate::watch::events::{Events, Summary};
 use crate::watch::expiry::{ELEMENTS, PartialExpiry, earlier};
 use crate::watch::items::Items;
-use crate::watch::leases::Leases;
-use crate::watch::starts::Starts;
 
 /// A response ends with the vnode that brings its reading time to this.
 const RESPONSE_MS: u64 = 100;
@@ -52,7 +49,7 @@ struct Query<'a> {
 }
 
 /// A key that the next fetch continues.
-pub(super) struct Unfinished {
+pub(crate) struct Unfinished {
     delivery: Delivery,
     view: VnodeView,
     /// The positions before and after the key.
@@ -98,19 +95,7 @@ impl Page<'_> {
     }
 }
 
-/// Reads changed keys, and keeps those whose delivery spans several fetches.
-pub(super) struct VnodeReader {
-    pub(super) env: Arc<Env>,
-    pub(super) store: Store,
-    pub(super) cluster: Arc<ClusterView>,
-    pub(super) replica: Arc<Replica>,
-    pub(super) evaluator: Arc<Evaluator>,
-    pub(super) resolver: Arc<Resolver>,
-    pub(super) starts: Arc<Starts>,
-    pub(super) deliveries: Leases<Unfinished>,
-}
-
-impl VnodeReader {
+impl WatchSource {
     pub(super) fn locate(&self, key: &Bytes) -> RingPosition {
         RingPosition {
             token: self.cluster.topology().partitioner().token(key).high(),

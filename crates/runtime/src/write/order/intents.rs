@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::pending::{PendingWrites, Rivals};
 use crate::cluster::ClusterView;
-use crate::env::{Env, Health, Host, Spawner};
+use crate::env::{Env, Health, Spawner, spawner};
 use crate::hints::Hints;
 use crate::repair::{PendingFloor, PendingLog};
 
@@ -294,8 +294,4 @@ impl Intents {
     }
 }
 
-impl Spawner for Intents {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Intents);

@@ -22,7 +22,7 @@ use super::rivals::{self, Search};
 use super::vote::undecided;
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{Candidates, Waiting};
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 use crate::load::{Budget, Load};
 use crate::net::{Call, Rpc};
 use crate::paxos::LayoutChain;
@@ -396,8 +396,4 @@ impl Offers {
     }
 }
 
-impl Spawner for Offers {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Offers);

@@ -30,7 +30,7 @@ use tokio::sync::{OnceCell, oneshot};
 
 use super::{Batchlog, LANES, logged, stripe_of};
 use crate::cluster::ClusterView;
-use crate::env::{Env, Health, Host, Spawner, millis};
+use crate::env::{Env, Health, Spawner, millis, spawner};
 use crate::net::{Rpc, RpcError, encode};
 use crate::repair::{PendingFloor, PendingLog};
 use crate::write::group::Deltas;
@@ -472,11 +472,7 @@ impl BatchCoordinator {
     }
 }
 
-impl Spawner for BatchCoordinator {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(BatchCoordinator);
 
 /// The reasons that nodes gave for refusing their part of a batch.
 #[derive(Clone, Copy, Debug, Default)]

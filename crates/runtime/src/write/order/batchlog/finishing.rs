@@ -11,7 +11,7 @@ const MAX_BATCHES: usize = 1_024;
 const MAX_BYTES: usize = 8 << 20;
 
 #[derive(Debug, Default)]
-pub(super) struct Finishing {
+pub(crate) struct Finishing {
     /// Each with the time at which it was written.
     batches: VecDeque<(LoggedBatch, Millis)>,
     bytes: usize,

@@ -30,22 +30,22 @@ const LANES: u8 = 4;
 /// The batches that this node coordinates or logs.
 #[derive(Debug)]
 pub(crate) struct Batchlog {
-    log: Arc<Batches>,
+    pub(crate) log: Arc<Batches>,
     /// Those that this node coordinates.
-    running: Striped<BTreeMap<BatchId, Arc<Mutex<BatchMachine>>>>,
+    pub(crate) running: Striped<BTreeMap<BatchId, Arc<Mutex<BatchMachine>>>>,
     /// The transactions across slots that this node coordinates, and when each began.
-    transactions: Striped<BTreeMap<BatchId, Millis>>,
-    finishing: Striped<Finishing>,
+    pub(crate) transactions: Striped<BTreeMap<BatchId, Millis>>,
+    pub(crate) finishing: Striped<Finishing>,
     /// Notified when a batch is left to be completed.
-    left: Notify,
-    given_up: Striped<ReleasedDots>,
-    attempts: Striped<Attempts>,
+    pub(crate) left: Notify,
+    pub(crate) given_up: Striped<ReleasedDots>,
+    pub(crate) attempts: Striped<Attempts>,
     /// Lets one attempt of a batch be logged at a time, while `attempts` stays free of disk waits.
-    keeping: Striped<()>,
+    pub(crate) keeping: Striped<()>,
 }
 
 #[derive(Debug, Default)]
-struct ReleasedDots {
+pub(crate) struct ReleasedDots {
     dots: BTreeSet<(BatchId, VnodeDot)>,
     oldest: VecDeque<(BatchId, VnodeDot)>,
 }
@@ -64,19 +64,6 @@ impl ReleasedDots {
 }
 
 impl Batchlog {
-    pub(crate) fn new(log: Arc<Batches>) -> Self {
-        Self {
-            log,
-            running: Striped::default(),
-            finishing: Striped::default(),
-            left: Notify::new(),
-            transactions: Striped::default(),
-            given_up: Striped::default(),
-            attempts: Striped::default(),
-            keeping: Striped::default(),
-        }
-    }
-
     fn attempts(&self, digest: BatchDigest) -> MutexGuard<'_, Attempts> {
         self.attempts.lock(digest.stripe() % LANES)
     }

@@ -34,7 +34,7 @@ use super::batchlog::Batchlog;
 use super::intents::IntentCalls;
 use super::rivals::{self, Search};
 use crate::cluster::ClusterView;
-use crate::env::{Env, Health, Host, Spawner};
+use crate::env::{Env, Health, Spawner, spawner};
 use crate::hints::Hints;
 use crate::load::Load;
 use crate::net::{Rpc, RpcError};
@@ -448,8 +448,4 @@ impl PendingWrites {
     }
 }
 
-impl Spawner for PendingWrites {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(PendingWrites);

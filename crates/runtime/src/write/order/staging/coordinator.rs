@@ -28,7 +28,7 @@ use super::parts::{
 use super::{Stager, WAIT_MS, not_applied, unknown};
 use crate::cluster::{ClusterView, TableRef};
 use crate::coordinate::{ReplicaAttempt, RetryRule, Route, fail_over};
-use crate::env::{Env, Host, Spawner, millis};
+use crate::env::{Env, Spawner, millis, spawner};
 use crate::load::{Budget, Load};
 use crate::net::{MAX_FORWARDED, Rpc, encode};
 use crate::replica::{is_ordered, reply_lost};
@@ -505,11 +505,7 @@ impl StagedBatches {
     }
 }
 
-impl Spawner for StagedBatches {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(StagedBatches);
 
 /// Runs steps concurrently.
 async fn all<F: Future>(steps: Vec<F>) -> Vec<F::Output> {

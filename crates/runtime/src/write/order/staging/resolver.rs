@@ -12,11 +12,10 @@ use meridian_service::CallContext;
 use meridian_transport::Class;
 use meridian_types::{BatchId, Millis, NodeId};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 use super::ReplicatedParts;
 use crate::cluster::ClusterView;
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Permits, Spawner, spawner};
 use crate::load::Budget;
 use crate::net::Rpc;
 use crate::replica::{Place, Votes};
@@ -35,7 +34,7 @@ const FOLLOWER_WAIT_MS: u64 = 1_500;
 const AT_ONCE: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Leftover {
+pub(crate) enum Leftover {
     Vote(Ballot),
     Hold(Ticket),
 }
@@ -45,30 +44,18 @@ type Due = (Place, Leftover, Option<SlotHold>);
 
 /// Watches this replica's unsettled vnodes.
 pub(crate) struct HoldResolver {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    votes: Arc<Votes>,
-    pending: Arc<PendingWrites>,
-    parts: Arc<ReplicatedParts>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) votes: Arc<Votes>,
+    pub(crate) pending: Arc<PendingWrites>,
+    pub(crate) parts: Arc<ReplicatedParts>,
     /// When each was first seen or last tried; `None` during an attempt.
-    waiting: Mutex<BTreeMap<(Place, Leftover), Option<Millis>>>,
-    permits: Semaphore,
+    pub(crate) waiting: Mutex<BTreeMap<(Place, Leftover), Option<Millis>>>,
+    pub(crate) permits: Permits<AT_ONCE>,
 }
 
 impl HoldResolver {
-    pub(crate) fn new(
-        env: Arc<Env>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        votes: Arc<Votes>,
-        pending: Arc<PendingWrites>,
-        parts: Arc<ReplicatedParts>,
-    ) -> Self {
-        let (waiting, permits) = (Mutex::default(), Semaphore::new(AT_ONCE));
-        Self { env, cluster, rpc, votes, pending, parts, waiting, permits }
-    }
-
     /// Runs for the node's lifetime.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
@@ -228,8 +215,4 @@ impl HoldResolver {
     }
 }
 
-impl Spawner for HoldResolver {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(HoldResolver);

@@ -13,12 +13,12 @@ use meridian_crdt::Dot;
 use meridian_service::{CallContext, RequestError};
 use meridian_store::{StagedFor, Store};
 use meridian_types::{BatchId, ConsistencyLevel, Millis, NodeId, VnodeId};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 use super::replicated::turn_of;
 use super::{ReplicatedParts, WAIT_MS, not_applied};
 use crate::cluster::{ClusterView, TableRef};
-use crate::env::{Env, Health, Host, Spawner, Striped, account};
+use crate::env::{Env, Health, Permits, Spawner, Striped, account, spawner};
 use crate::load::{Budget, Forwarded, Load};
 use crate::replica::{Evaluated, Evaluator, Hold, Replica};
 use crate::write::group::Group;
@@ -34,7 +34,7 @@ const MAX_DRAIN_MS: u64 = 1_000;
 const DRAIN_PAUSE_MS: u64 = 20;
 
 /// A part that waits for its coordinator's decision.
-pub(super) struct Part {
+pub(crate) struct Part {
     pub(super) hold: Hold,
     pub(super) table: Arc<TableRef>,
     pub(super) vnode: VnodeId,
@@ -60,22 +60,22 @@ impl Part {
 
 /// Stages, commits and aborts the parts that this replica leads.
 pub(crate) struct Stager {
-    pub(super) env: Arc<Env>,
-    pub(super) store: Store,
-    health: Arc<Health>,
-    pub(super) cluster: Arc<ClusterView>,
-    pub(super) load: Arc<Load>,
-    pub(super) replica: Arc<Replica>,
-    pub(super) evaluator: Arc<Evaluator>,
-    pub(super) write_coordinator: Arc<WriteCoordinator>,
-    pub(super) leadership: Arc<Leadership>,
-    pub(super) pending: Arc<PendingWrites>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) health: Arc<Health>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) evaluator: Arc<Evaluator>,
+    pub(crate) write_coordinator: Arc<WriteCoordinator>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) pending: Arc<PendingWrites>,
     pub(crate) replicated: Arc<ReplicatedParts>,
     /// `None` while a part is being staged or committed.
-    pub(super) parts: Striped<BTreeMap<Ticket, Option<Box<Part>>>>,
+    pub(crate) parts: Striped<BTreeMap<Ticket, Option<Box<Part>>>>,
     /// Notified when a part is added.
-    pub(super) added: Notify,
-    memory: Arc<Semaphore>,
+    pub(crate) added: Notify,
+    pub(crate) memory: Permits<MAX_STAGED_KIB>,
 }
 
 /// Keeps a ticket registered while its request is served, so that an abort or a duplicate finds it.
@@ -95,38 +95,6 @@ impl Drop for Announced {
 }
 
 impl Stager {
-    #[expect(clippy::too_many_arguments, reason = "one argument for each dependency")]
-    pub(crate) fn new(
-        env: Arc<Env>,
-        store: Store,
-        health: Arc<Health>,
-        cluster: Arc<ClusterView>,
-        load: Arc<Load>,
-        replica: Arc<Replica>,
-        evaluator: Arc<Evaluator>,
-        write_coordinator: Arc<WriteCoordinator>,
-        leadership: Arc<Leadership>,
-        pending: Arc<PendingWrites>,
-        replicated: Arc<ReplicatedParts>,
-    ) -> Self {
-        Self {
-            parts: Striped::default(),
-            added: Notify::new(),
-            memory: Arc::new(Semaphore::new(MAX_STAGED_KIB)),
-            env,
-            store,
-            health,
-            cluster,
-            load,
-            replica,
-            evaluator,
-            write_coordinator,
-            leadership,
-            pending,
-            replicated,
-        }
-    }
-
     /// Registers a ticket before [`Self::stage`] runs in another task. Returns `None` for a
     /// duplicate request.
     pub(crate) fn announce(self: &Arc<Self>, ticket: Ticket) -> Option<Announced> {
@@ -281,8 +249,4 @@ impl Stager {
     }
 }
 
-impl Spawner for Stager {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Stager);

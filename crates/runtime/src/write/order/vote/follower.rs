@@ -13,7 +13,7 @@ use meridian_types::{KeyspaceId, ReadClass, RowKey, VnodeId};
 use meridian_wire::replica::SHORT_SERIAL_SINCE;
 
 use crate::cluster::ClusterView;
-use crate::env::{Env, Host, Spawner, millis};
+use crate::env::{Env, Spawner, millis, spawner};
 use crate::load::{Load, holder_of};
 use crate::net::{Caller, Rpc};
 use crate::repair::CatchUp;
@@ -258,8 +258,4 @@ impl Follower {
     }
 }
 
-impl Spawner for Follower {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Follower);

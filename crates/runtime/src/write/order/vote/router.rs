@@ -26,23 +26,14 @@ const MAX_AHEAD_MS: u64 = 600_000;
 
 /// Takes commands to their leading replicas.
 pub(crate) struct LeaderRouter {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    replica: Arc<Replica>,
-    last_sent: AtomicU64,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) last_sent: AtomicU64,
 }
 
 impl LeaderRouter {
-    pub(crate) const fn new(
-        env: Arc<Env>,
-        cluster: Arc<ClusterView>,
-        rpc: Arc<Rpc>,
-        replica: Arc<Replica>,
-    ) -> Self {
-        Self { env, cluster, rpc, replica, last_sent: AtomicU64::new(0) }
-    }
-
     /// The replicas that may lead a vnode, in the order in which every coordinator of this
     /// datacenter tries them.
     pub(crate) fn candidates(
