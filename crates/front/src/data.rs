@@ -1,7 +1,9 @@
 //! Requests on items, indexes and bounded counters.
 
 use bytes::Bytes;
-use meridian_service::{CallContext, DataCall, DataReply, MergeFailure, RequestError, Transacting};
+use meridian_service::{
+    CallContext, DataCall, DataReply, DataResponse, MergeFailure, RequestError, Transacting,
+};
 use meridian_telemetry::{Level, Operation};
 use meridian_types::{ConflictPolicy, TableName};
 use meridian_wire::client::{DataOperation, Defaults, batches};
@@ -15,6 +17,8 @@ use crate::{Cost, DoorLimits, Front, LaterPage, weight};
 pub trait DataRequest: DataOperation {
     /// Its label in metrics and traces.
     const OPERATION: Operation;
+    /// Whether its response is a page, which costs [`Self::read_keys`].
+    const IS_PAGED: bool = false;
 
     /// Checks the limits that all requests share. The service checks the rest.
     ///
@@ -56,9 +60,9 @@ pub trait DataRequest: DataOperation {
 
 /// The result of [`Front::data`].
 #[non_exhaustive]
-pub struct DataOutcome<R> {
+pub struct DataOutcome {
     /// The response message.
-    pub response: R,
+    pub response: DataResponse,
     /// The updated session token, if the request was part of a session.
     pub session: Option<Bytes>,
     /// Set if the table's merge function failed.
@@ -90,8 +94,8 @@ impl Front {
         caller: &Principal,
         mut context: CallContext,
         session: Option<Vec<Bytes>>,
-        request: &O,
-    ) -> Result<DataOutcome<O::Response>, RequestError> {
+        request: O,
+    ) -> Result<DataOutcome, RequestError> {
         let others = request.other_tables()?;
         let call = request.to_call(&self.defaults(), session)?;
         if let Some(cursor) = request.later_page()
@@ -101,14 +105,15 @@ impl Front {
         {
             let mut response = O::Response::default();
             O::set_next(&mut response, empty.next);
+            let response = DataResponse::of(response);
             return Ok(DataOutcome { response, session: empty.session, merge_failure: None });
         }
-        let cost = Cost { keys: request.named_keys().max(1), bytes: call.request.len() };
+        let cost = Cost { keys: request.named_keys().max(1), bytes: request.encoded_len() };
         let size =
             request.check(self.limits()).map(|()| Size { elements: request.elements(), cost });
         let (front, caller) = (self.clone(), caller.clone());
         self.to_the_end(async move {
-            front.serve_data::<O>(&caller, context, (call, others), size).await
+            front.serve_data(&caller, context, request, (call, others), size).await
         })
         .await
     }
@@ -117,9 +122,10 @@ impl Front {
         &self,
         caller: &Principal,
         context: CallContext,
+        request: O,
         (call, other_tables): (DataCall, Vec<TableName>),
         size: Result<Size, RequestError>,
-    ) -> Result<DataOutcome<O::Response>, RequestError> {
+    ) -> Result<DataOutcome, RequestError> {
         let (level, writes) = (Level::from_number(call.consistency as u8), call.writes);
         let run = async {
             let permission = if writes { permissions::write } else { permissions::read };
@@ -138,15 +144,16 @@ impl Front {
             } else {
                 None
             };
-            let decoded: Transacting<'_, (Cost, O::Response, Option<Bytes>)> = Box::pin(async {
-                let DataReply { response, session } = self.service.data(context, call).await?;
-                let (bytes, response) = (response.len(), O::decode_response(response)?);
-                self.reads.note(bytes);
-                Ok((Cost { keys: O::read_keys(&response), bytes }, response, session))
+            let served: Transacting<'_, (Cost, DataResponse, Option<Bytes>)> = Box::pin(async {
+                let DataReply { response, session } =
+                    self.service.data(context, call, Box::new(request)).await?;
+                let (cost, response) = with_cost::<O>(response, self.limiter().has_users())?;
+                self.reads.note(cost.bytes);
+                Ok((cost, response, session))
             });
-            let mut result = Ok((Cost::default(), O::Response::default(), None));
+            let mut result = Ok((Cost::default(), DataResponse::Encoded(Bytes::new()), None));
             let serving =
-                async { result = self.limiter().metered(caller, cost, decoded, |it| it.0).await };
+                async { result = self.limiter().metered(caller, cost, served, |it| it.0).await };
             let merge_failure = self.report_merges(Box::pin(serving)).await;
             result.map(|(_, response, session)| DataOutcome { response, session, merge_failure })
         };
@@ -156,6 +163,23 @@ impl Front {
     /// The policy of the items, if the table has sort keys.
     pub fn item_policy_of(&self, table: &TableName) -> Option<ConflictPolicy> {
         self.service.item_policy_of(table)
+    }
+}
+
+/// Decodes a response only to count the keys of a page that a user is charged for.
+fn with_cost<O: DataRequest>(
+    response: DataResponse,
+    is_charged: bool,
+) -> Result<(Cost, DataResponse), RequestError> {
+    match response {
+        DataResponse::Encoded(bytes) if !(O::IS_PAGED && is_charged) => {
+            Ok((Cost { keys: 0, bytes: bytes.len() }, DataResponse::Encoded(bytes)))
+        }
+        response => {
+            let message = O::response_of(response)?;
+            let cost = Cost { keys: O::read_keys(&message), bytes: O::response_len(&message) };
+            Ok((cost, DataResponse::of(message)))
+        }
     }
 }
 
@@ -169,6 +193,7 @@ fn check_page(limits: &DoorLimits, limit: u32, cursor: Option<&Bytes>) -> Result
 
 impl DataRequest for v1::ReadItemsRequest {
     const OPERATION: Operation = Operation::Get;
+    const IS_PAGED: bool = true;
 
     fn named_keys(&self) -> usize {
         // Each page repeats the sort keys of the first.
@@ -271,6 +296,7 @@ impl DataRequest for v1::CommitBatchRequest {
 
 impl DataRequest for v1::QueryIndexRequest {
     const OPERATION: Operation = Operation::Scan;
+    const IS_PAGED: bool = true;
 
     fn read_keys(page: &Self::Response) -> usize {
         page.matches.len()
@@ -305,5 +331,30 @@ impl DataRequest for v1::AddBoundedRequest {
 
     fn check(&self, limits: &DoorLimits) -> Result<(), RequestError> {
         Ok(limits.data.check_key(&self.key)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Read = v1::ReadItemsRequest;
+
+    #[test]
+    fn a_page_is_decoded_only_to_be_charged_and_costs_the_same_in_both_forms() {
+        let mut page = v1::ReadItemsResponse::default();
+        page.items.resize(3, v1::Item::default());
+        let bytes = Read::encode_response(DataResponse::of(page.clone())).unwrap();
+        let encoded = || DataResponse::Encoded(bytes.clone());
+
+        let (cost, response) = with_cost::<Read>(encoded(), false).unwrap();
+        assert_eq!(cost.bytes, bytes.len());
+        assert_eq!(Read::encode_response(response).unwrap().as_ptr(), bytes.as_ptr());
+
+        for form in [encoded(), DataResponse::of(page.clone())] {
+            let (cost, response) = with_cost::<Read>(form, true).unwrap();
+            assert_eq!((cost.keys, cost.bytes), (3, bytes.len()));
+            assert_eq!(Read::response_of(response).unwrap(), page);
+        }
     }
 }

@@ -41,7 +41,7 @@ mod watch;
 pub use admin::{AdminCall, AdminServing};
 pub use channel::{Answers, Asking, Audience, Publication};
 #[doc(hidden)]
-pub use data::{DataCall, DataReply};
+pub use data::{DataCall, DataMessage, DataReply, DataResponse};
 pub use diagnosis::{Aspect, Diagnose, Diagnosis, Finding, NodeFacts, Severity};
 pub use error::{DcShortfall, DcTally, Effect, ErrorCode, RequestError};
 pub use function::{
@@ -210,7 +210,12 @@ pub trait Service: Send + Sync + 'static {
 
     /// Serves one call on items, indexes or bounded counters. The default refuses it.
     #[doc(hidden)]
-    fn data(&self, _context: CallContext, _call: DataCall) -> Transacting<'_, DataReply> {
+    fn data(
+        &self,
+        _context: CallContext,
+        _call: DataCall,
+        _request: DataMessage,
+    ) -> Transacting<'_, DataReply> {
         transaction::unsupported()
     }
 

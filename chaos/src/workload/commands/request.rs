@@ -68,8 +68,8 @@ impl Connection for Node {
         let defaults =
             Defaults { consistency: target.consistency, page_rows: PAGE, now: target.epoch };
         let call = request.to_call(&defaults, None).map_err(|error| failure(&error))?;
-        let reply = Service::data(self, target.context, call).await;
-        reply.and_then(|it| O::decode_response(it.response)).map_err(|error| failure(&error))
+        let reply = Service::data(self, target.context, call, Box::new(request)).await;
+        reply.and_then(|it| O::response_of(it.response)).map_err(|error| failure(&error))
     }
 
     async fn transaction(

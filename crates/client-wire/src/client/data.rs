@@ -1,7 +1,7 @@
 //! The RPCs that reach a node as a [`DataCall`].
 
 use bytes::Bytes;
-use meridian_service::{DataCall, RequestError};
+use meridian_service::{DataCall, DataMessage, DataResponse, Effect, RequestError};
 use prost::Message;
 
 use super::request::{Defaults, invalid, table, write_id};
@@ -19,7 +19,7 @@ pub trait DataOperation: Message + Default + 'static {
     /// The table, the consistency level and the write ID.
     fn common_fields(&self) -> (&str, i32, Option<&[u8]>);
 
-    /// Encodes a call.
+    /// The call that accompanies this message.
     ///
     /// # Errors
     /// One of the common fields is invalid.
@@ -31,7 +31,6 @@ pub trait DataOperation: Message + Default + 'static {
         let (name, level, id) = self.common_fields();
         Ok(DataCall {
             operation: Self::NAME,
-            request: self.encode_to_vec().into(),
             table: table(name)?,
             writes: Self::WRITES,
             consistency: defaults.level(level)?,
@@ -53,11 +52,52 @@ pub trait DataOperation: Message + Default + 'static {
     /// # Errors
     /// The bytes are not this operation's response.
     fn decode_response(bytes: Bytes) -> Result<Self::Response, RequestError> {
-        Self::Response::decode(bytes).map_err(|why| RequestError::Storage {
-            why: format!("the response to {} is malformed: {why}", Self::NAME),
-            effect: meridian_service::Effect::Unknown,
-        })
+        Self::Response::decode(bytes).map_err(|why| malformed(Self::NAME, &why.to_string()))
     }
+
+    /// A node's response as a message.
+    ///
+    /// # Errors
+    /// It is not this operation's response.
+    fn response_of(response: DataResponse) -> Result<Self::Response, RequestError> {
+        match response {
+            DataResponse::Encoded(bytes) => Self::decode_response(bytes),
+            DataResponse::Decoded(message) => match message.downcast::<Self::Response>() {
+                Ok(message) => Ok(*message),
+                Err(_) => Err(malformed(Self::NAME, "it has another type")),
+            },
+        }
+    }
+
+    /// A node's response as bytes.
+    ///
+    /// # Errors
+    /// It is a message of another operation.
+    fn encode_response(response: DataResponse) -> Result<Bytes, RequestError> {
+        match response {
+            DataResponse::Encoded(bytes) => Ok(bytes),
+            decoded => Ok(Self::response_of(decoded)?.encode_to_vec().into()),
+        }
+    }
+
+    /// The size that a response has once it is encoded.
+    fn response_len(response: &Self::Response) -> usize {
+        response.encoded_len()
+    }
+}
+
+/// The request message of a [`DataCall`].
+///
+/// # Errors
+/// It belongs to another operation.
+pub fn unbox<O: DataOperation>(request: DataMessage) -> Result<O, RequestError> {
+    let other = |_other| invalid("request", format!("it is not that of {}", O::NAME));
+    request.downcast::<O>().map(|it| *it).map_err(other)
+}
+
+fn malformed(operation: &str, why: &str) -> RequestError {
+    let why = format!("the response to {operation} is malformed: {why}");
+    RequestError::Storage { why, effect: Effect::Unknown }
 }
 
 macro_rules! operation {

@@ -32,7 +32,7 @@ mod watch;
 mod words;
 
 #[doc(hidden)]
-pub use data::DataOperation;
+pub use data::{DataOperation, unbox};
 pub use error::{error_of, status_of};
 pub use merge_failure::{MERGE_FAULT, decode_merge_failure, encode_merge_failure};
 pub use request::{Defaults, IntoRequest};

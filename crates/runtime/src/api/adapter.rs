@@ -5,9 +5,9 @@ use meridian_command::{Program, Transaction};
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_crdt::typed::{Element, Kind};
 use meridian_service::{
-    BatchOutcome, CallContext, DataCall, DataReply, InSession, KeyElement, KeyOutcome, KeyPart,
-    MultiGet, Outcome, PutOutcome, ReadValue, Request, RequestError, Results, Reviser,
-    SessionOutcome, TransactionOutcome,
+    BatchOutcome, CallContext, DataCall, DataReply, DataResponse, InSession, KeyElement,
+    KeyOutcome, KeyPart, MultiGet, Outcome, PutOutcome, ReadValue, Request, RequestError, Results,
+    Reviser, SessionOutcome, TransactionOutcome,
 };
 use meridian_types::ConsistencyLevel;
 
@@ -131,7 +131,9 @@ pub(super) async fn transact_data(
     let writes = !transaction.read_only;
     let outcome = transact(path, context, transaction, Origin::CLIENT).await?;
     match outcome.results {
-        Some(Results::Replies(response)) => Ok(DataReply { response, session: outcome.session }),
+        Some(Results::Replies(reply)) => {
+            Ok(DataReply { response: DataResponse::Encoded(reply), session: outcome.session })
+        }
         _ => Err(operation_failed("the leading replica sent no reply".to_owned(), writes)),
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use meridian_command::steps::Step;
 use meridian_command::{Program, Transaction};
 use meridian_service::{
-    CallContext, DataCall, DataReply, RequestError, Results, Reviser, Transacting,
+    CallContext, DataCall, DataReply, DataResponse, RequestError, Results, Reviser, Transacting,
     TransactionOutcome,
 };
 use meridian_store::Store;
@@ -79,12 +79,12 @@ impl MixedBatches {
         &self,
         context: CallContext,
         call: DataCall,
+        request: CommitBatchRequest,
     ) -> Result<DataReply, RequestError> {
         if scope_of(call.consistency).is_some() {
             let why = "is for single keys and partitions; use QUORUM, LOCAL_QUORUM or EACH_QUORUM";
             return Err(RequestError::Level { level: call.consistency, why });
         }
-        let request = CommitBatchRequest::decode_request(call.request.clone())?;
         let divided = self.divide(&call, &request.steps)?;
         for (part, _) in &divided.parts {
             self.folder.make_room_for_items(part).await;
@@ -147,10 +147,8 @@ impl MixedBatches {
         let result = Box::pin(self.path.run(context, &mut batch)).await;
         let Some(replies) = veto.0.lock().take() else {
             response.applied = true;
-            return Ok((
-                DataReply { response: response.encode_to_vec().into(), session: result?.session },
-                false,
-            ));
+            let (response, session) = (DataResponse::of(response), result?.session);
+            return Ok((DataReply { response, session }, false));
         };
         let mut expects_shares = !request.local;
         for (BatchPartReply { failed, refused, .. }, (_, positions)) in
@@ -171,6 +169,6 @@ impl MixedBatches {
         }
         response.failed.sort_unstable();
         let session = self.path.resealed(call.session.as_deref())?;
-        Ok((DataReply { response: response.encode_to_vec().into(), session }, expects_shares))
+        Ok((DataReply { response: DataResponse::of(response), session }, expects_shares))
     }
 }

@@ -2,11 +2,9 @@
 
 use std::ops::Bound;
 
-use meridian_service::{CallContext, DataCall, DataReply, RequestError};
+use meridian_service::{CallContext, DataCall, DataReply, DataResponse, RequestError};
 use meridian_store::{IndexBound, IndexTerm};
-use meridian_wire::client::DataOperation;
 use meridian_wire::v1::QueryIndexRequest;
-use prost::Message;
 
 use crate::command::{Command, IndexQuery, Reply};
 use crate::env::invalid;
@@ -22,8 +20,8 @@ pub(crate) async fn query_index(
     path: &RequestPath,
     context: CallContext,
     call: DataCall,
+    request: QueryIndexRequest,
 ) -> Result<DataReply, RequestError> {
-    let request = QueryIndexRequest::decode_request(call.request)?;
     let bounds = bounds_of(&request)?;
     let mut batch = Batch::new(Origin::CLIENT);
     batch.session = call.session;
@@ -40,7 +38,7 @@ pub(crate) async fn query_index(
     let Reply::Matches(page) = replies.take_only()? else {
         return Err(operation_failed("the query returned no page".to_owned(), false));
     };
-    Ok(DataReply { response: page.encode_to_vec().into(), session: replies.session })
+    Ok(DataReply { response: DataResponse::of(page), session: replies.session })
 }
 
 fn bounds_of(request: &QueryIndexRequest) -> Result<(IndexBound, IndexBound), RequestError> {

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_command::items::Read;
 use meridian_command::{Program, Transaction};
-use meridian_service::{CallContext, DataCall, DataReply, RequestError};
+use meridian_service::{CallContext, DataCall, DataReply, DataResponse, RequestError};
 use meridian_types::ConsistencyLevel;
 use meridian_wire::client::DataOperation;
 use meridian_wire::command::{read_of, write_of};
 use meridian_wire::v1::{ReadItemsRequest, WriteItemsRequest};
-use prost::Message;
 
 use super::adapter::{transact_data, transaction_of};
 use crate::cluster::ClusterView;
@@ -32,9 +31,8 @@ impl Items {
         &self,
         context: CallContext,
         call: DataCall,
+        WriteItemsRequest { partition, writes, .. }: WriteItemsRequest,
     ) -> Result<DataReply, RequestError> {
-        let WriteItemsRequest { partition, writes, .. } =
-            WriteItemsRequest::decode_request(call.request.clone())?;
         let writes = writes.into_iter().map(write_of).collect();
         let program =
             Program::WriteItems { partition: partition.clone(), writes, is_restore: false };
@@ -58,9 +56,9 @@ impl Items {
         &self,
         mut context: CallContext,
         call: DataCall,
+        request: ReadItemsRequest,
     ) -> Result<DataReply, RequestError> {
-        let table = self.cluster.known_table(&call.table)?;
-        let read = read_of(ReadItemsRequest::decode_request(call.request.clone())?);
+        let (table, read) = (self.cluster.known_table(&call.table)?, read_of(request));
         let (partition, is_range) = (read.partition.clone(), read.range.equals.is_none());
         let mut read = transaction_of(call, partition.clone(), Program::ReadItems(Arc::new(read)));
         if let Some(quorum) = quorum_below(&read) {
@@ -73,11 +71,11 @@ impl Items {
         let mut reply = transact_data(&self.path, context, read).await?;
         // A merge function may take long, so it runs here and not under the vnode lock.
         if table.def.options.merge.is_some() {
-            let mut page = ReadItemsRequest::decode_response(reply.response)?;
+            let mut page = ReadItemsRequest::response_of(reply.response)?;
             for item in &mut page.items {
                 self.rows.merge_item(&table, (&partition, item), is_range).await?;
             }
-            reply.response = page.encode_to_vec().into();
+            reply.response = DataResponse::of(page);
         }
         Ok(reply)
     }

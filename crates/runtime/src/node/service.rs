@@ -6,13 +6,13 @@ use bytes::Bytes;
 use meridian_base::boxed::pin_with;
 use meridian_service::account::Account;
 use meridian_service::{
-    AdminCall, AdminServing, Audience, CallContext, DataCall, DataReply, Interpreter, KeyWait,
-    MergeFailure, Publication, Reporting, Request, RequestError, Reviser, Service, Serving,
-    ServingAll, Shard, Transacting, Transaction, TransactionOutcome, UserObserver, Waiter, Watch,
-    WatchStream, Watching,
+    AdminCall, AdminServing, Audience, CallContext, DataCall, DataMessage, DataReply, Interpreter,
+    KeyWait, MergeFailure, Publication, Reporting, Request, RequestError, Reviser, Service,
+    Serving, ServingAll, Shard, Transacting, Transaction, TransactionOutcome, UserObserver, Waiter,
+    Watch, WatchStream, Watching,
 };
 use meridian_types::{ConflictPolicy, Millis, Partitioner, TableName, crc16};
-use meridian_wire::client::DataOperation;
+use meridian_wire::client::{DataOperation, unbox};
 use meridian_wire::v1;
 
 use super::Node;
@@ -172,18 +172,25 @@ impl Service for Node {
         Box::pin(transact_all(self, context, parts, Some(reviser)))
     }
 
-    fn data(&self, context: CallContext, call: DataCall) -> Transacting<'_, DataReply> {
+    fn data(
+        &self,
+        context: CallContext,
+        call: DataCall,
+        body: DataMessage,
+    ) -> Transacting<'_, DataReply> {
         Box::pin(async move {
             let admitted = self.subsystems.admit(context).await?;
             let (node, context, writes) = (admitted.generation, admitted.context, call.writes);
+            let (items, batches, bounded) = (&node.items, &node.mixed_batches, &node.bounded);
             let result = match call.operation {
-                v1::QueryIndexRequest::NAME => query_index(&node.path, context, call).await,
-                v1::ReadItemsRequest::NAME => node.items.read(context, call).await,
-                v1::CommitBatchRequest::NAME => node.mixed_batches.commit(context, call).await,
-                v1::WriteItemsRequest::NAME => node.items.write(context, call).await,
-                v1::GetBoundedRequest::NAME | v1::AddBoundedRequest::NAME => {
-                    node.bounded.call(context, call).await
+                v1::QueryIndexRequest::NAME => {
+                    query_index(&node.path, context, call, unbox(body)?).await
                 }
+                v1::ReadItemsRequest::NAME => items.read(context, call, unbox(body)?).await,
+                v1::CommitBatchRequest::NAME => batches.commit(context, call, unbox(body)?).await,
+                v1::WriteItemsRequest::NAME => items.write(context, call, unbox(body)?).await,
+                v1::GetBoundedRequest::NAME => bounded.get(context, call, unbox(body)?).await,
+                v1::AddBoundedRequest::NAME => bounded.add(context, call, unbox(body)?).await,
                 unknown => {
                     Err(invalid("operation", format!("this node does not support {unknown}")))
                 }

@@ -47,7 +47,11 @@ impl Stock {
         let defaults = Defaults { consistency, page_rows: 1, now: self.0.world.wall() };
         let (node, call) =
             (Arc::clone(&self.0.nodes[&NodeId(node)]), request.to_call(&defaults, None));
-        async move { AddBoundedRequest::decode_response(node.data(context(), call?).await?.response) }
+        async move {
+            AddBoundedRequest::response_of(
+                node.data(context(), call?, Box::new(request)).await?.response,
+            )
+        }
     }
 
     pub(super) fn add(&self, node: u32, amount: i64) -> (BoundedRefusal, i64) {

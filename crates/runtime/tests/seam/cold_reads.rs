@@ -151,12 +151,14 @@ impl Cold {
         self.cluster.world.run(async move { node.admin(context(), call).await }).unwrap();
     }
 
-    fn data<O: DataOperation>(&self, request: &O) -> O::Response {
+    fn data<O: DataOperation + Clone>(&self, request: &O) -> O::Response {
         let now = self.cluster.world.wall();
         let defaults = Defaults { consistency: LocalQuorum, page_rows: 100, now };
         let (node, call) = (self.node(), request.to_call(&defaults, None).unwrap());
-        let reply = self.cluster.world.run(async move { node.data(context(), call).await });
-        O::decode_response(reply.unwrap().response).unwrap()
+        let request = Box::new(request.clone());
+        let reply =
+            self.cluster.world.run(async move { node.data(context(), call, request).await });
+        O::response_of(reply.unwrap().response).unwrap()
     }
 
     fn pipeline(&self, requests: impl Iterator<Item = Request>, is_ordered: bool) -> Vec<Outcome> {

@@ -10,7 +10,6 @@ use meridian_wire::operations::{
 };
 use meridian_wire::replica::{OperationBody, OperationMessage};
 use meridian_wire::v1::{QueryIndexRequest, QueryIndexResponse};
-use prost::Message;
 
 use super::*;
 
@@ -80,7 +79,6 @@ fn page(
 ) -> Result<QueryIndexResponse, RequestError> {
     let call = meridian_service::DataCall {
         operation: QueryIndexRequest::NAME,
-        request: query.encode_to_vec().into(),
         table: cities(),
         writes: false,
         consistency,
@@ -88,8 +86,9 @@ fn page(
         session,
     };
     let node = Arc::clone(&cluster.nodes[&NodeId(node)]);
-    let reply = cluster.world.run(async move { node.data(CONTEXT, call).await })?;
-    QueryIndexRequest::decode_response(reply.response)
+    let query = Box::new(query.clone());
+    let reply = cluster.world.run(async move { node.data(CONTEXT, call, query).await })?;
+    QueryIndexRequest::response_of(reply.response)
 }
 
 /// The keys of all pages.

@@ -59,7 +59,11 @@ impl Partition {
         Self(cluster)
     }
 
-    fn call<O: DataOperation>(&self, node: u32, request: &O) -> Result<O::Response, RequestError> {
+    fn call<O: DataOperation + Clone>(
+        &self,
+        node: u32,
+        request: &O,
+    ) -> Result<O::Response, RequestError> {
         let defaults = Defaults {
             consistency: ConsistencyLevel::LocalQuorum,
             page_rows: 100,
@@ -67,8 +71,9 @@ impl Partition {
         };
         let (node, call) =
             (Arc::clone(&self.0.nodes[&NodeId(node)]), request.to_call(&defaults, None)?);
-        O::decode_response(
-            self.0.world.run(async move { node.data(context(), call).await })?.response,
+        let request = Box::new(request.clone());
+        O::response_of(
+            self.0.world.run(async move { node.data(context(), call, request).await })?.response,
         )
     }
 

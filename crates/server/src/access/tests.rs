@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use meridian_auth::{Directory, PasswordHash, Token};
 use meridian_service::{
-    AdminCall, AdminServing, CallContext, DataCall, DataReply, Request, RequestError, Service,
-    Serving, Transacting, UserObserver,
+    AdminCall, AdminServing, CallContext, DataCall, DataMessage, DataReply, Request, RequestError,
+    Service, Serving, Transacting, UserObserver,
 };
 use meridian_telemetry::Metrics;
 use meridian_types::Millis;
@@ -29,7 +29,7 @@ impl Service for Recorder {
         Box::pin(ready(Err(RequestError::Stopping)))
     }
 
-    fn data(&self, _: CallContext, call: DataCall) -> Transacting<'_, DataReply> {
+    fn data(&self, _: CallContext, call: DataCall, _: DataMessage) -> Transacting<'_, DataReply> {
         self.0.lock().push(call.operation.to_owned());
         Box::pin(ready(Err(RequestError::Stopping)))
     }

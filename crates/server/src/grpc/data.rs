@@ -7,7 +7,6 @@ use futures::FutureExt;
 use meridian_wire::client::status_of;
 use meridian_wire::operations::RawCodec;
 use meridian_wire::v1;
-use prost::Message;
 use tonic::codegen::BoxFuture;
 use tonic::server::{Grpc, UnaryService};
 use tonic::{Request, Response, Status};
@@ -104,7 +103,8 @@ async fn serve<O: Rpc>(front: Front, request: Request<Bytes>) -> Result<Response
     if let Some((key, field)) = key.zip(request.write_id_mut()) {
         field.get_or_insert_with(|| Bytes::copy_from_slice(&key.write_id().to_bytes()));
     }
-    let done = front.data(&caller, context, session, &request).await.map_err(failed)?;
-    let response = with_metadata(done.response.encode_to_vec().into(), context.id, done.session);
+    let done = front.data(&caller, context, session, request).await.map_err(failed)?;
+    let response = O::encode_response(done.response).map_err(failed)?;
+    let response = with_metadata(response, context.id, done.session);
     Ok(with_merge_fault(response, done.merge_failure))
 }

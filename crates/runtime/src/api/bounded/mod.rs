@@ -7,7 +7,9 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use futures::stream::{self, StreamExt};
 use meridian_command::{Program, Transaction};
-use meridian_service::{CallContext, DataCall, DataReply, RequestError, Results, Scan};
+use meridian_service::{
+    CallContext, DataCall, DataReply, DataResponse, RequestError, Results, Scan,
+};
 use meridian_types::{ConsistencyLevel, TableName};
 use meridian_wire::client::DataOperation;
 use meridian_wire::operations::{ReclaimBoundedRequest, ReclaimBoundedResponse};
@@ -47,29 +49,30 @@ impl BoundedCounters {
         Ok(())
     }
 
-    /// Serves `Get` and `Add`.
-    pub(crate) async fn call(
+    pub(crate) async fn get(
         &self,
         context: CallContext,
         call: DataCall,
+        GetBoundedRequest { key, .. }: GetBoundedRequest,
     ) -> Result<DataReply, RequestError> {
         Self::check(&*self.cluster.known_table(&call.table)?)?;
-        if call.operation == AddBoundedRequest::NAME {
-            return self.add(context, call).await;
-        }
-        let key = GetBoundedRequest::decode_request(call.request.clone())?.key;
         let read = transaction_of(call, key.clone(), Program::GetBounded(key));
         transact_data(&self.path, context, read).await
     }
 
-    async fn add(&self, context: CallContext, call: DataCall) -> Result<DataReply, RequestError> {
-        let AddBoundedRequest { key, amount, bound, local, .. } =
-            AddBoundedRequest::decode_request(call.request.clone())?;
+    pub(crate) async fn add(
+        &self,
+        context: CallContext,
+        call: DataCall,
+        AddBoundedRequest { key, amount, bound, local, .. }: AddBoundedRequest,
+    ) -> Result<DataReply, RequestError> {
+        Self::check(&*self.cluster.known_table(&call.table)?)?;
         let add = &transaction_of(call, key.clone(), Program::AddBounded { key, amount, bound });
         let attempt = |left| async move {
             let reply = transact_data(&self.path, left, add.clone()).await?;
-            let done = AddBoundedRequest::decode_response(reply.response.clone())?;
-            Ok((reply, !local && self.expects_share(&done, amount)))
+            let done = AddBoundedRequest::response_of(reply.response)?;
+            let expects_share = !local && self.expects_share(&done, amount);
+            Ok((DataReply { response: DataResponse::of(done), ..reply }, expects_share))
         };
         self.until_shared(context, attempt).await
     }

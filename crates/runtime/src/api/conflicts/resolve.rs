@@ -164,8 +164,8 @@ impl Conflicts {
         (request.partition, request.writes) = (found.key.clone(), vec![write]);
         let defaults = Defaults { consistency: call.level, page_rows: 1, now: self.env.wall() };
         let left = call.budget.left(self.env.now());
-        let reply = self.items.write(left, request.to_call(&defaults, None)?).await?;
-        let done = v1::WriteItemsRequest::decode_response(reply.response)?;
+        let reply = self.items.write(left, request.to_call(&defaults, None)?, request).await?;
+        let done = v1::WriteItemsRequest::response_of(reply.response)?;
         done.applied.then_some(()).ok_or_else(changed)
     }
 }

@@ -58,8 +58,9 @@ async fn handle<E: Endpoint>(
 ) -> Response {
     let serve = async {
         let (request, session) = (E::parse(&call, &body?)?, call.session.clone());
-        let done = desk.front.data(&call.caller, call.context, session, &request).await?;
-        let response = with_session(Json(E::reply(done.response)).into_response(), done.session);
+        let done = desk.front.data(&call.caller, call.context, session, request).await?;
+        let reply = E::reply(E::response_of(done.response)?);
+        let response = with_session(Json(reply).into_response(), done.session);
         Ok::<_, Refusal>(with_merge_fault(response, done.merge_failure))
     };
     with_id(serve.await.into_response(), call.context.id)
