@@ -353,7 +353,14 @@ impl RangeReader<'_> {
         let row = store.row_key(&table.def, name);
         let plan = self.exporter.plan(table, row.vnode, self.sources)?;
         let left = self.budget.left(env.now());
-        let read = read_coordinator.get_by_plan(&left, table, row, &plan, false, None)?;
+        let read = read_coordinator.start_get(
+            &left,
+            (table, row),
+            &plan,
+            false,
+            None,
+            !table.is_typed(),
+        )?;
         Ok(read.answer().await?.row)
     }
 

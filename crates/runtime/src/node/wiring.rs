@@ -166,7 +166,7 @@ impl Subsystems {
 
         let rounds = build!(Rounds: env store);
         let rpc = build!(Rpc: env store cluster rounds);
-        let progress = build!(ProgressChecks: env cluster rpc);
+        let progress = build!(ProgressChecks { env cluster rpc; disk waiting nodes });
         let pubsub = build!(PubSub: env cluster rpc);
         let gossiper = build!(Gossiper { env store cluster rpc });
         let discovery = build!(Discovery { env cluster rpc bootstrap; waiting confirmed changed });

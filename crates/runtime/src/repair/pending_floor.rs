@@ -8,9 +8,7 @@ use std::sync::Arc;
 
 use meridian_repair::message::{RepairReply, RepairRequest};
 use meridian_store::{Store, StoreError};
-use meridian_transport::Class;
 use meridian_types::{Hlc, Millis, NodeId};
-use meridian_wire::replica::PeerBody;
 use parking_lot::Mutex;
 
 use crate::env::{Env, millis};
@@ -72,10 +70,9 @@ impl PendingFloor {
 
     /// The floor of another node.
     pub(super) async fn ask(rpc: &Arc<Rpc>, node: NodeId) -> Option<Millis> {
-        let body = PeerBody::Repair(RepairRequest::PendingSince);
-        match rpc.ask(node, Class::Background, None, body, ASK_TIMEOUT_MS).await {
-            Ok(PeerBody::RepairReply(RepairReply::PendingSince(floor))) => Some(floor),
-            Ok(_) | Err(_) => None,
+        match rpc.ask_repair(node, RepairRequest::PendingSince, ASK_TIMEOUT_MS).await? {
+            RepairReply::PendingSince(floor) => Some(floor),
+            _ => None,
         }
     }
 

@@ -12,9 +12,8 @@ use meridian_repair::message::{
 use meridian_repair::{Asked, Missing, OwnVnode, Reached, Reports};
 use meridian_store::Store;
 use meridian_topology::{Placement, Reach};
-use meridian_transport::Class;
 use meridian_types::{DcId, KeyspaceId, Millis, NodeId, PeerStanding, ReadClass, VnodeId};
-use meridian_wire::replica::{PeerBody, decode_reached, encode_reached};
+use meridian_wire::replica::{decode_reached, encode_reached};
 use parking_lot::Mutex;
 
 use super::moments::Moments;
@@ -173,9 +172,8 @@ impl Reporter {
         };
         let request = self.off_thread(prepare).await.ok()?;
         let (since, at) = (request.since, self.now());
-        let body = PeerBody::Repair(RepairRequest::Report(request));
-        let reply = self.rpc.ask(peer, Class::Background, None, body, COMPARE_TIMEOUT_MS).await;
-        let Ok(PeerBody::RepairReply(RepairReply::Report(report))) = reply else { return None };
+        let reply = self.rpc.ask_repair(peer, RepairRequest::Report(request), COMPARE_TIMEOUT_MS);
+        let RepairReply::Report(report) = reply.await? else { return None };
         let ClockReport { changes, unsound, keyspaces, moment } = report;
         self.moments.lock().heard(peer, moment, self.now());
         self.cluster.peers().note_replica_states(peer, keyspace, &unsound);

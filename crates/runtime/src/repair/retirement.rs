@@ -8,11 +8,9 @@ use meridian_crdt::Actor;
 use meridian_node::{Closing, ClosingAction, ClosingEvent, ClosingOptions};
 use meridian_repair::message::{RepairReply, RepairRequest};
 use meridian_store::{Store, StoreError};
-use meridian_transport::Class;
 use meridian_types::{
     Asked, EndedLives, Incarnation, KeyspaceId, Lives, Mutation, NodeId, VnodeId, broken,
 };
-use meridian_wire::replica::PeerBody;
 
 use crate::cluster::ClusterView;
 use crate::env::{Alarm, Env, Health, Spawner, millis, spawner};
@@ -220,11 +218,7 @@ impl ActorRetirement {
             let served = self.off_thread(move |this| this.serve_lives(this.env.id(), &request));
             served.await.ok()
         } else {
-            let body = PeerBody::Repair(request);
-            match self.rpc.ask(replica, Class::Background, None, body, FENCE_TIMEOUT_MS).await {
-                Ok(PeerBody::RepairReply(reply)) => Some(reply),
-                Ok(_) | Err(_) => None,
-            }
+            self.rpc.ask_repair(replica, request, FENCE_TIMEOUT_MS).await
         };
         match answer {
             Some(RepairReply::Lives(lives)) => lives,

@@ -109,20 +109,7 @@ impl ReadCoordinator {
     ) -> Result<Waiting<GetAnswer>, RequestError> {
         let row = self.store.row_key(&table.def, key);
         let plan = self.plan_read(table, row.vnode, level)?;
-        self.get_by_plan(call, table, row, &plan, with_context, seen)
-    }
-
-    /// Reads one row from the replicas of a plan.
-    pub(crate) fn get_by_plan(
-        self: &Arc<Self>,
-        call: &CallContext,
-        table: &TableRef,
-        row: RowKey,
-        plan: &ReadPlan,
-        with_context: bool,
-        seen: Option<Arc<Context>>,
-    ) -> Result<Waiting<GetAnswer>, RequestError> {
-        self.start_get(call, (table, row), plan, with_context, seen, !table.is_typed())
+        self.start_get(call, (table, row), &plan, with_context, seen, !table.is_typed())
     }
 
     /// Reads a row with its context for Paxos, whose caller may itself hold the key.
@@ -138,7 +125,8 @@ impl ReadCoordinator {
         self.start_get(call, (table, row), &plan, true, None, false)
     }
 
-    fn start_get(
+    /// Reads one row from the replicas of a plan.
+    pub(crate) fn start_get(
         self: &Arc<Self>,
         call: &CallContext,
         (table, row): (&TableRef, RowKey),

@@ -94,15 +94,9 @@ impl SnapshotReads {
             if let Some(snapshot) = self.read_alone(&attempt, &mut request) {
                 return Ok(SnapshotAnswer::Settled(attempt.state(snapshot, None)));
             }
-            let round = self
-                .run_round(
-                    &call,
-                    (attempt.table, attempt.vnode, &attempt.plan),
-                    request,
-                    Fanout::Contacts,
-                )
-                .await?;
-            let RoundResult { mut snapshots, failure } = round;
+            let place = (attempt.table, attempt.vnode, &attempt.plan);
+            let RoundResult { mut snapshots, failure } =
+                self.run_round(&call, place, request, Fanout::Contacts).await?;
             if let Some(failure) = failure {
                 return Err(self.error(&attempt, failure));
             }

@@ -9,38 +9,35 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Mutex;
 
-use crate::env::{Env, Spawner, spawner};
+use super::ProgressChecks;
+use crate::env::Spawner;
 
 const FILE: &str = "PROBE";
 
 /// Writes, syncs and reads one block. A hanging disk occupies at most one thread.
-pub(super) struct DiskProbe {
-    env: Arc<Env>,
+#[derive(Default)]
+pub(crate) struct DiskProbe {
     /// Unset on a simulated disk, where any job takes the disk's time.
     path: OnceLock<PathBuf>,
     started: AtomicU64,
     running: Arc<Mutex<()>>,
 }
 
-impl DiskProbe {
-    pub(super) fn new(env: Arc<Env>) -> Self {
-        Self { env, path: OnceLock::new(), started: AtomicU64::new(0), running: Arc::default() }
-    }
-
+impl ProgressChecks {
     pub(super) fn use_data_dir(&self) {
-        self.path.get_or_init(|| self.env.options().data_dir.join(FILE));
+        self.disk.path.get_or_init(|| self.env.options().data_dir.join(FILE));
     }
 
     /// Waits for the end of a probe that starts after this call.
-    pub(super) async fn run(self: &Arc<Self>) {
-        let earlier = self.started.load(Ordering::Relaxed);
-        let running = Arc::clone(&self.running).lock_owned().await;
-        if self.started.fetch_max(earlier + 1, Ordering::Relaxed) > earlier {
+    pub(super) async fn probe_disk(self: &Arc<Self>) {
+        let earlier = self.disk.started.load(Ordering::Relaxed);
+        let running = Arc::clone(&self.disk.running).lock_owned().await;
+        if self.disk.started.fetch_max(earlier + 1, Ordering::Relaxed) > earlier {
             return;
         }
         let job = move |this: &Arc<Self>| {
             // A disk that fails keeps nobody waiting, and the store reports it.
-            if let Some(Err(error)) = this.path.get().map(|path| rewrite(path)) {
+            if let Some(Err(error)) = this.disk.path.get().map(|path| rewrite(path)) {
                 tracing::debug!(%error, "cannot probe the disk");
             }
             drop(running);
@@ -57,5 +54,3 @@ fn rewrite(path: &Path) -> io::Result<()> {
     file.sync_data()?;
     file.read_exact_at(&mut block, 0)
 }
-
-spawner!(DiskProbe);

@@ -25,11 +25,10 @@ use meridian_transport::Class;
 use meridian_types::{Mutation, NodeId, broken};
 use meridian_wire::replica::{OperationBody, OperationMessage, PeerCall};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 use super::{Caller, Rpc};
 use crate::cluster::ClusterView;
-use crate::env::{Env, Spawner, spawner};
+use crate::env::{Env, Permits, Spawner, spawner};
 use disk::DiskProbe;
 
 /// More than a jumbo frame holds.
@@ -55,21 +54,15 @@ const MAX_WAITING: usize = 256;
 
 /// Probes the nodes of this datacenter, answers their probes, and publishes the impaired nodes.
 pub(crate) struct ProgressChecks {
-    env: Arc<Env>,
-    cluster: Arc<ClusterView>,
-    rpc: Arc<Rpc>,
-    disk: Arc<DiskProbe>,
-    waiting: Arc<Semaphore>,
-    nodes: Mutex<BTreeMap<NodeId, Impairment>>,
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: Arc<ClusterView>,
+    pub(crate) rpc: Arc<Rpc>,
+    pub(crate) disk: DiskProbe,
+    pub(crate) waiting: Permits<MAX_WAITING>,
+    pub(crate) nodes: Mutex<BTreeMap<NodeId, Impairment>>,
 }
 
 impl ProgressChecks {
-    pub(crate) fn new(env: Arc<Env>, cluster: Arc<ClusterView>, rpc: Arc<Rpc>) -> Self {
-        let (disk, waiting) =
-            (DiskProbe::new(Arc::clone(&env)).into(), Semaphore::new(MAX_WAITING).into());
-        Self { env, cluster, rpc, disk, waiting, nodes: Mutex::default() }
-    }
-
     /// Follows each doubted node until it is healthy.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut running, mut followed) = (FuturesUnordered::new(), BTreeSet::new());
@@ -90,7 +83,7 @@ impl ProgressChecks {
 
     /// On a real machine, probes the next node of the datacenter, so that faults show without requests.
     pub(crate) async fn probe_routinely(self: Arc<Self>) {
-        self.disk.use_data_dir();
+        self.use_data_dir();
         loop {
             self.cluster.pause_routine(ROUTINE_EVERY_MS).await;
             let next = self.successors(self.env.id()).next().filter(|it| self.may_judge(*it));
@@ -105,7 +98,7 @@ impl ProgressChecks {
     pub(crate) fn serve_probe(self: &Arc<Self>, caller: Caller) {
         let Ok(permit) = Arc::clone(&self.waiting).try_acquire_owned() else { return };
         self.spawn(move |this| async move {
-            this.disk.run().await;
+            this.probe_disk().await;
             this.rpc.answer_operation(caller, Ok(Bytes::from_static(&PADDING)));
             drop(permit);
         });
@@ -123,7 +116,7 @@ impl ProgressChecks {
     }
 
     /// A node that others have excluded needs no probes from here, but their reports may expire.
-    async fn follow(&self, node: NodeId) -> NodeId {
+    async fn follow(self: &Arc<Self>, node: NodeId) -> NodeId {
         let mut was_slow = false;
         let mut probes = self.may_judge(node) && !self.cluster.impaired().contains(node);
         loop {
@@ -153,7 +146,7 @@ impl ProgressChecks {
         self.rpc.patience_ms() * 3 / 2
     }
 
-    async fn check(&self, node: NodeId) -> Probed {
+    async fn check(self: &Arc<Self>, node: NodeId) -> Probed {
         let (is_impaired, limit_ms) = (self.cluster.impaired().contains(node), self.limit_ms());
         let (me, timeout_ms) = (self.env.id(), TIMEOUT_FACTOR * limit_ms);
         let fellows_win = async {
@@ -180,9 +173,9 @@ impl ProgressChecks {
     }
 
     /// Returns whether the node has answered.
-    async fn probe(&self, node: NodeId, timeout_ms: u64) -> bool {
+    async fn probe(self: &Arc<Self>, node: NodeId, timeout_ms: u64) -> bool {
         if node == self.env.id() {
-            self.disk.run().await;
+            self.probe_disk().await;
             return true;
         }
         let (id, timeout) = (self.env.fresh_request_id(), Duration::from_millis(timeout_ms));

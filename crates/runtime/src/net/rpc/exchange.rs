@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_coordinator::message::{ReplicaReply, ReplicaRequest};
 use meridian_register::RegisterRequest;
+use meridian_repair::message::{RepairReply, RepairRequest};
 use meridian_service::CallContext;
 use meridian_service::account::{Account, Work};
 use meridian_transport::Class;
@@ -237,6 +238,19 @@ impl Rpc {
         let reply =
             self.start_ask((call, to), class, timeout_ms, encode_by(call, trace, timeout_ms, body));
         async { reply.await.unwrap_or(Err(RpcError::Down)) }
+    }
+
+    /// Sends a repair request in the background. `None` if no repair reply arrives.
+    pub(crate) async fn ask_repair(
+        &self,
+        to: NodeId,
+        request: RepairRequest,
+        timeout_ms: u64,
+    ) -> Option<RepairReply> {
+        match self.ask(to, Class::Background, None, PeerBody::Repair(request), timeout_ms).await {
+            Ok(PeerBody::RepairReply(reply)) => Some(reply),
+            Ok(_) | Err(_) => None,
+        }
     }
 
     /// Sends a request to a replica at once, and measures its reply.

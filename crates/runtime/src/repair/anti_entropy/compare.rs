@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use meridian_repair::differing;
 use meridian_repair::message::{RepairReply, RepairRequest};
-use meridian_transport::Class;
 use meridian_types::{KeyspaceId, NodeId, PeerStanding, VnodeId};
-use meridian_wire::replica::PeerBody;
 
 use super::AntiEntropy;
 use super::clocks::OwnClocks;
@@ -59,15 +57,11 @@ impl AntiEntropy {
         let OwnClocks { digest, each: mine, unsound } = self.off_thread(look).await.ok()?;
         let unsound = Some(unsound);
         let request = RepairRequest::Compare { keyspace, digest, gaps: false, losses, unsound };
-        let body = PeerBody::Repair(request);
-        match self.rpc.ask(peer, Class::Background, None, body, timeout_ms).await {
-            Ok(PeerBody::RepairReply(RepairReply::Same { unsound })) => {
-                Some(Comparison { mine, theirs: None, unsound })
-            }
-            Ok(PeerBody::RepairReply(RepairReply::Differs { digests, unsound })) => {
-                Some(Comparison { mine, theirs: Some(digests), unsound })
-            }
-            _ => None,
-        }
+        let (theirs, unsound) = match self.rpc.ask_repair(peer, request, timeout_ms).await? {
+            RepairReply::Same { unsound } => (None, unsound),
+            RepairReply::Differs { digests, unsound } => (Some(digests), unsound),
+            _ => return None,
+        };
+        Some(Comparison { mine, theirs, unsound })
     }
 }

@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use meridian_node::limits::FORGETTING_ROUND;
 use meridian_repair::message::{RepairReply, RepairRequest, ToldEvidence};
-use meridian_transport::Class;
 use meridian_types::{KeyspaceId, NodeId, VnodeId};
-use meridian_wire::replica::PeerBody;
 
 use super::{TELL_TIMEOUT_MS, TombstoneGc};
 use crate::cluster::ClusterView;
@@ -21,13 +19,17 @@ pub(crate) async fn ask_stability(
     vnodes: Vec<VnodeId>,
 ) -> Option<ToldEvidence> {
     let layout = cluster.layout_of(keyspace)?;
-    let body = PeerBody::Repair(RepairRequest::Evidence { keyspace, layout, vnodes });
-    match rpc.ask(peer, Class::Background, None, body, TELL_TIMEOUT_MS).await {
-        Ok(PeerBody::RepairReply(RepairReply::Evidence(told))) => {
-            (rpc.incarnation_of(peer) == Some(told.incarnation)).then_some(told)
-        }
-        Ok(_) | Err(_) => None,
-    }
+    ask_evidence(rpc, peer, RepairRequest::Evidence { keyspace, layout, vnodes }).await
+}
+
+pub(super) async fn ask_evidence(
+    rpc: &Rpc,
+    peer: NodeId,
+    ask: RepairRequest,
+) -> Option<ToldEvidence> {
+    let reply = rpc.ask_repair(peer, ask, TELL_TIMEOUT_MS).await?;
+    let RepairReply::Evidence(told) = reply else { return None };
+    (rpc.incarnation_of(peer) == Some(told.incarnation)).then_some(told)
 }
 
 impl TombstoneGc {

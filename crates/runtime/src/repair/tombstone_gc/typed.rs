@@ -12,6 +12,7 @@ use meridian_transport::Class;
 use meridian_types::{KeyspaceId, NodeId, RowKey, VnodeId};
 use meridian_wire::replica::PeerBody;
 
+use super::stability::ask_evidence;
 use super::{TELL_TIMEOUT_MS, TombstoneGc};
 
 /// The most rewrites in one message.
@@ -50,15 +51,8 @@ impl TombstoneGc {
         if vnodes.is_empty() || !self.store.has_typed_tables(keyspace) {
             return Vec::new();
         }
-        let body = PeerBody::Repair(RepairRequest::Sweeps { keyspace, vnodes: vnodes.to_vec() });
-        match self.rpc.ask(peer, Class::Background, None, body, TELL_TIMEOUT_MS).await {
-            Ok(PeerBody::RepairReply(RepairReply::Evidence(told)))
-                if self.rpc.incarnation_of(peer) == Some(told.incarnation) =>
-            {
-                told.vnodes
-            }
-            Ok(_) | Err(_) => Vec::new(),
-        }
+        let request = RepairRequest::Sweeps { keyspace, vnodes: vnodes.to_vec() };
+        ask_evidence(&self.rpc, peer, request).await.map(|told| told.vnodes).unwrap_or_default()
     }
 
     /// Sends rewrites to the other replicas once, so that commands do not have to pull them.

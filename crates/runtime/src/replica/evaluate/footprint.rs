@@ -7,6 +7,7 @@ use meridian_service::Request;
 use meridian_types::{Partitioner, TableId, Token};
 
 use super::interpreters::Interpreters;
+use super::wanted::key_of;
 
 /// The keys that a transaction declares or watches.
 pub(crate) fn keys_of(transaction: &Transaction) -> impl Iterator<Item = &Bytes> {
@@ -62,14 +63,8 @@ impl Footprint {
 
 fn uses_only(request: &Request, is_declared: impl Fn(&Bytes) -> bool) -> bool {
     match request {
-        Request::Get(it) => is_declared(&it.key),
-        Request::ReadKey(it) => is_declared(&it.key),
-        Request::Change(it) => is_declared(&it.key),
-        Request::Touch(it) => is_declared(&it.key),
-        Request::Delete(it) => is_declared(&it.key),
-        Request::Put(it) => is_declared(&it.item.key),
         Request::MultiGet(it) => it.keys.iter().all(is_declared),
         Request::Batch(it) => it.items.iter().all(|item| is_declared(&item.key)),
-        _ => false,
+        _ => key_of(request).is_some_and(is_declared),
     }
 }

@@ -63,7 +63,7 @@ fn start_of(table: TableId, key: &Bytes, may_delete: bool) -> WantedRow {
     }
 }
 
-const fn key_of(request: &Request) -> Option<&Bytes> {
+pub(super) const fn key_of(request: &Request) -> Option<&Bytes> {
     Some(match request {
         Request::Get(it) => &it.key,
         Request::ReadKey(it) => &it.key,

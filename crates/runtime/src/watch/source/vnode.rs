@@ -11,8 +11,7 @@ use meridian_service::{
     WatchedState,
 };
 use meridian_store::{
-    ChangePage, Changes, ChangesSince, ExpirySearch, Listing, Store, StoreError, ViewedKeys,
-    VnodeView,
+    ChangePage, Changes, ChangesSince, ExpirySearch, Listing, StoreError, ViewedKeys, VnodeView,
 };
 use meridian_types::{ConsistencyLevel, Epoch, Millis, ReadClass, RingPosition, VnodeId};
 use meridian_wire::v1;

@@ -105,10 +105,7 @@ impl Stager {
         if !self.pending.is_logged(part.batch, VnodeDot::of(row, delta), holders).await {
             return;
         }
-        let call = CallContext {
-            id: self.env.fresh_request_id(),
-            timeout: self.env.options().request_timeout,
-        };
+        let call = self.env.new_call();
         if let Err(error) = self.commit_part(&Budget::new(&call, self.env.now()), part).await {
             tracing::debug!(%error, "cannot commit an abandoned part; the batchlog will replay it");
         }

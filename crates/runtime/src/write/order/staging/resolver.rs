@@ -8,7 +8,6 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_coordinator::leadership::{Ballot, DotRange, SlotHold};
 use meridian_coordinator::message::{NamedWrite, ReplicaReply, ReplicaRequest};
 use meridian_coordinator::stage::{FinishRequest, Inquiry, Ticket};
-use meridian_service::CallContext;
 use meridian_transport::Class;
 use meridian_types::{BatchId, Millis, NodeId};
 use parking_lot::Mutex;
@@ -134,10 +133,7 @@ impl HoldResolver {
             request.write_id = logged.first().and_then(|write| write.write_id);
             request.writes = logged.into_iter().map(|write| (write.row, write.delta)).collect();
         }
-        let call = CallContext {
-            id: self.env.fresh_request_id(),
-            timeout: self.env.options().request_timeout,
-        };
+        let call = self.env.new_call();
         if let Err(error) =
             self.parts.finish(&Budget::new(&call, self.env.now()), request, true).await
         {

@@ -18,7 +18,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 use super::replicated::turn_of;
 use super::{ReplicatedParts, WAIT_MS, not_applied};
 use crate::cluster::{ClusterView, TableRef};
-use crate::env::{Env, Health, Permits, Spawner, Striped, account, spawner};
+use crate::env::{Env, Health, Permits, Striped, account, spawner};
 use crate::load::{Budget, Forwarded, Load};
 use crate::replica::{Evaluated, Evaluator, Hold, Replica};
 use crate::write::group::Group;

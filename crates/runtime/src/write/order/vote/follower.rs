@@ -19,6 +19,13 @@ use crate::net::{Caller, Rpc};
 use crate::repair::CatchUp;
 use crate::replica::{EarlierParts, Evaluator, Prefetch, Replica, ReplicaServer, Voter, Votes};
 
+/// What a request waits for.
+enum Missing {
+    Parts(EarlierParts),
+    /// Writes that the caller has.
+    Writes((KeyspaceId, VnodeId), Context),
+}
+
 /// This node as one of the replicas that a leader asks.
 pub(crate) struct Follower {
     pub(crate) env: Arc<Env>,
@@ -89,19 +96,21 @@ impl Follower {
             };
             this.replica_server.answer_when_committed(caller, reply, &commit);
         };
-        match needs.filter(|needs| !self.store.clock(keyspace, vnode).has_all(needs)) {
-            None => self.after_parts(caller, earlier, answer),
-            Some(needs) => self.after_catching_up(caller, (keyspace, vnode), needs, answer),
+        let lacking = needs.filter(|needs| !self.store.clock(keyspace, vnode).has_all(needs));
+        let writes = lacking.map(|needs| Missing::Writes((keyspace, vnode), needs));
+        match writes.or(earlier.map(Missing::Parts)) {
+            None => answer(self),
+            Some(missing) => self.after(caller, missing, answer),
         }
     }
 
-    fn after_parts(
+    /// Calls `then` once this replica has what it misses. Refuses the request if that takes too long.
+    fn after(
         self: &Arc<Self>,
         caller: Caller,
-        parts: Option<EarlierParts>,
+        missing: Missing,
         then: impl FnOnce(&Arc<Self>) + Send + 'static,
     ) {
-        let Some(parts) = parts else { return then(self) };
         let Ok(permit) = self.load.peer_limits().lagging.try_claim(holder_of(caller.node), 1)
         else {
             return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
@@ -109,9 +118,16 @@ impl Follower {
         let timeout = millis(self.env.options().request_timeout);
         let until = caller.deadline.unwrap_or_else(|| self.env.now().plus(timeout));
         self.spawn(move |this| async move {
-            match parts.wait(until).await {
+            let (has_all, refusal) = match missing {
+                Missing::Parts(parts) => (parts.wait(until).await, Refusal::DeadlinePassed),
+                Missing::Writes((keyspace, vnode), wanted) => {
+                    let reached = this.catch_up.reach(keyspace, vnode, &wanted, caller.node, until);
+                    (reached.await, Refusal::Rebuilding)
+                }
+            };
+            match has_all {
                 true => then(&this),
-                false => this.rpc.answer(caller, ReplicaReply::Refused(Refusal::DeadlinePassed)),
+                false => this.rpc.answer(caller, ReplicaReply::Refused(refusal)),
             }
             drop(permit);
         });
@@ -162,7 +178,11 @@ impl Follower {
             }
             Ok(None) => {
                 let again = move |this: &Arc<Self>| this.answer_proposal(caller, proposal);
-                self.after_catching_up(caller, place, VnodeClock::from(local).to_context(), again);
+                self.after(
+                    caller,
+                    Missing::Writes(place, VnodeClock::from(local).to_context()),
+                    again,
+                );
             }
             Err(refusal) => self.rpc.answer(caller, ReplicaReply::Refused(refusal)),
         }
@@ -231,30 +251,6 @@ impl Follower {
         };
         let bytes = writes.iter().map(|(row, delta)| ReplicaServer::bytes_of(row, delta)).sum();
         self.replica_server.acknowledge(caller, last, applied, bytes);
-    }
-
-    /// Calls `then` once this replica has `wanted`, which the caller has. Refuses the request if
-    /// that takes too long.
-    fn after_catching_up(
-        self: &Arc<Self>,
-        caller: Caller,
-        (keyspace, vnode): (KeyspaceId, VnodeId),
-        wanted: Context,
-        then: impl FnOnce(&Arc<Self>) + Send + 'static,
-    ) {
-        let Ok(permit) = self.load.peer_limits().lagging.try_claim(holder_of(caller.node), 1)
-        else {
-            return self.rpc.answer(caller, ReplicaReply::Refused(Refusal::Overloaded));
-        };
-        let timeout = millis(self.env.options().request_timeout);
-        let until = caller.deadline.unwrap_or_else(|| self.env.now().plus(timeout));
-        self.spawn(move |this| async move {
-            match this.catch_up.reach(keyspace, vnode, &wanted, caller.node, until).await {
-                true => then(&this),
-                false => this.rpc.answer(caller, ReplicaReply::Refused(Refusal::Rebuilding)),
-            }
-            drop(permit);
-        });
     }
 }
 
