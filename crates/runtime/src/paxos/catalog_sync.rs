@@ -9,7 +9,7 @@ use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody, catalog_dig
 
 use super::observer::ObserverSlot;
 use crate::cluster::ClusterView;
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, Spawner, spawner};
 use crate::net::Rpc;
 
 /// How often a node asks one other for its catalog's digest.
@@ -83,8 +83,4 @@ impl CatalogSync {
     }
 }
 
-impl Spawner for CatalogSync {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(CatalogSync);

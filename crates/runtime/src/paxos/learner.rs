@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 
 use super::observer::ObserverSlot;
 use crate::cluster::{ClusterView, KnownLayouts, chain_of, dc_of, stored_decree};
-use crate::env::{Env, Health, Host, Spawner};
+use crate::env::{Env, Health, Spawner, spawner};
 
 /// A decree was not learned.
 #[derive(Debug, thiserror::Error)]
@@ -202,8 +202,4 @@ impl LayoutLearner {
     }
 }
 
-impl Spawner for LayoutLearner {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(LayoutLearner);

@@ -16,7 +16,7 @@ use parking_lot::RwLock;
 use super::decision::is_separate;
 use super::key::OF_THE_VNODE;
 use crate::cluster::{ClusterView, TableRef};
-use crate::env::{ControlEvent, Env, Health, Host, Spawner};
+use crate::env::{ControlEvent, Env, Health, Spawner, spawner};
 
 /// The gossip keys, enough for the most tables that a cluster can have. A value has eight hexadecimal
 /// digits of a table ID and one of a mode per mark. The first key is always published, and last.
@@ -213,11 +213,7 @@ fn parse(mark: &[u8]) -> Option<(TableId, Mode)> {
     Some((TableId(table), Mode::from_number(mode.checked_sub(b'0')?)?))
 }
 
-impl Spawner for TableModes {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(TableModes);
 
 #[cfg(test)]
 mod tests {

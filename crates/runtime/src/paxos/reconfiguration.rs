@@ -20,7 +20,7 @@ use super::acceptor::{Acceptor, SCOPES, SEAT_MS, read_membership};
 use super::key::RegisterGroup;
 use super::proposer::{Needs, Proposer};
 use crate::cluster::ClusterView;
-use crate::env::{Env, Health, Host, Spawner, millis};
+use crate::env::{Env, Health, Spawner, millis, spawner};
 use crate::net::Rpc;
 use crate::replica::Replica;
 
@@ -312,8 +312,4 @@ impl Reconfiguration {
     }
 }
 
-impl Spawner for Reconfiguration {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Reconfiguration);

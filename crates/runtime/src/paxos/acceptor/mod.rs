@@ -28,7 +28,7 @@ use super::learner::LayoutLearner;
 use super::modes::TableModes;
 use super::receipts::{due_receipts, store_receipts};
 use crate::cluster::{ClusterView, chain_of};
-use crate::env::{Env, Health, Host, Spawner, millis};
+use crate::env::{Env, Health, Spawner, millis, spawner};
 use crate::load::{Load, holder_of};
 use crate::net::{Caller, Rounds, Rpc};
 use crate::repair::AntiEntropy;
@@ -362,11 +362,7 @@ fn overloaded() -> RegisterReply {
     RegisterReply::Failed("the node is overloaded".to_owned())
 }
 
-impl Spawner for Acceptor {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Acceptor);
 
 /// An acceptor and its reply.
 pub(crate) type Answer = (NodeId, Option<RegisterReply>);

@@ -20,7 +20,7 @@ use super::catalog_sync::CatalogSync;
 use super::learner::LayoutLearner;
 use super::proposer::Proposer;
 use crate::cluster::ClusterView;
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, spawner};
 
 pub use bootstrap::BeginError;
 pub use decide::DecideError;
@@ -65,8 +65,4 @@ impl LayoutChain {
     }
 }
 
-impl Spawner for LayoutChain {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(LayoutChain);

@@ -27,7 +27,7 @@ use super::acceptor::{Acceptor, Answer};
 use super::catalog_sync::CatalogSync;
 use super::key::{RegisterGroup, SerialKey};
 use crate::cluster::ClusterView;
-use crate::env::{Env, Host, Spawner, millis};
+use crate::env::{Env, Spawner, millis, spawner};
 
 pub(crate) use bid::Bid;
 pub(crate) use catalog::{CatalogProposer, Decision};
@@ -307,8 +307,4 @@ async fn next_answer(
     }
 }
 
-impl Spawner for Proposer {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(Proposer);

@@ -29,7 +29,7 @@ use super::vote::{LeaderRouter, Leadership};
 use crate::cluster::ClusterView;
 use crate::command::Resolver;
 use crate::coordinate::{Merger, ReadCoordinator};
-use crate::env::{Env, Host, Spawner};
+use crate::env::{Env, spawner};
 use crate::net::Rpc;
 use crate::paxos::{Proposer, TableModes};
 use crate::read::RowReader;
@@ -63,8 +63,4 @@ pub(crate) struct SerialOps {
     pub(crate) syncs: SyncGroup<rows::Unsynced>,
 }
 
-impl Spawner for SerialOps {
-    fn host(&self) -> &dyn Host {
-        self.env.host().as_ref()
-    }
-}
+spawner!(SerialOps);
