@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::future::{Either, select};
+use futures::future::{Either, join_all, select};
 use futures::stream::{Stream, StreamExt};
 use futures::{FutureExt, stream};
 use meridian_repair::{PullError, PullKind, Pulled};
@@ -172,13 +172,11 @@ impl AntiEntropy {
         let joined = self.off_thread(install).await.unwrap_or_else(|aborted| {
             vnodes.iter().map(|_| Err(PullError::Store(aborted.to_string()))).collect()
         });
-        for (vnode, session) in vnodes.into_iter().zip(joined) {
-            let result = match session {
-                Ok(session) => self.run(session).await,
-                Err(error) => Err(error),
-            };
-            ended.push((vnode, result));
-        }
+        // Each session still needs a round trip for its receipts.
+        let finish = |(vnode, session): (VnodeId, Result<Session, PullError>)| async move {
+            (vnode, async { self.run(session?).await }.await)
+        };
+        ended.extend(join_all(vnodes.into_iter().zip(joined).map(finish)).await);
         ended
     }
 }

@@ -212,9 +212,16 @@ impl Session {
                         Err(error) => Err(error),
                     }
                 }
-                PullAction::JoinClock { .. } if self.lacks_receipts => {
+                PullAction::JoinClock { standing, .. } if self.lacks_receipts => {
+                    // Each replica of a new cluster pulls from all others in turn, and a second
+                    // WAN round trip for each would double the time until it serves.
+                    self.lacks_receipts = standing.kind != VnodeKind::Fresh
+                        || anti_entropy.cluster.is_near(self.peer);
                     self.actions.push(action);
-                    return Ok(());
+                    if self.lacks_receipts {
+                        return Ok(());
+                    }
+                    continue;
                 }
                 PullAction::JoinClock { clock, standing, own_entries } => {
                     let (peer, round) = (self.peer, self.round);
