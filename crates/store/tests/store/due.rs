@@ -376,10 +376,11 @@ fn a_deadline_returns_when_the_orphan_that_renewed_it_is_discarded() {
     let row = rows.find(|row| row.vnode == VnodeId(0)).unwrap();
     let value = LocalWrite { expires: Some(at(5_000)), ..write("v", WriteContext::None) };
     let minted = from.node.store.mint(&row, value, NOW).unwrap();
-    to.store.apply(&row, &minted.delta, None, NOW).unwrap();
     from.touch(&row, None);
     write_expiring(&from.node, LWW, "other", 40, HOUR_MS);
     drop(stream_pages(&to, &from.node, 1 << 20, || {}));
+    // A stream leaves orphans only in a row that was empty, so the value is confirmed afterwards.
+    to.store.apply(&row, &minted.delta, None, NOW).unwrap();
     for minute in 1..=3 {
         while to.store.tend_due_index(at(minute * 60_000), 50).unwrap() {}
     }

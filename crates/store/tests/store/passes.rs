@@ -127,8 +127,8 @@ fn a_drop_that_a_crash_interrupts_leaves_no_clock_without_its_rows() {
     });
     node.store.drop_vnode(keyspace(), vnode).unwrap();
     node.fs.clear_sync_hook();
-    let rows =
-        |node: &Node| node.store.page(table(LWW), None, u64::MAX, 99, b"").unwrap().rows.len();
+    // A page hides the rows that have lost their clock, but counts them as examined.
+    let rows = |node: &Node| node.store.page(table(LWW), None, u64::MAX, 99, b"").unwrap().examined;
     let mut interrupted = 0;
     for disks in std::mem::take(&mut *cuts.lock()) {
         let node = Node::with(1, disks, options(), 9);
