@@ -96,7 +96,7 @@ macro_rules! judged {
 
 judged! {
     anti_entropy_alone;
-    any_intents;
+    any_intents seeds [1, 2, 3, 4];
     bank;
     bank_cross_slot;
     bounded_counters;
