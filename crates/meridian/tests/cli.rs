@@ -21,6 +21,21 @@ fn wrong_usage_is_exit_code_2() {
 }
 
 #[test]
+fn an_error_shortens_the_argument_that_it_quotes() {
+    let long = "x".repeat(20_000);
+    for (arguments, code) in [
+        (&["get", "a.b", "k", "--consistency", &long][..], 2),
+        (&["chaos", "check", &long], 1),
+        (&["chaos", "check", &long, "--json"], 1),
+    ] {
+        let output = meridian(arguments);
+        let errors = errors(&output);
+        assert!(errors.len() < 3_000 && errors.contains("x[...]x"), "{} bytes", errors.len());
+        assert_eq!(output.status.code(), Some(code), "{errors}");
+    }
+}
+
+#[test]
 fn a_node_that_cannot_be_reached_is_exit_code_3() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path().to_str().unwrap();

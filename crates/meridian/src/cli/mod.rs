@@ -245,8 +245,9 @@ enum Command {
 /// Reads the command line and does what it says.
 pub(crate) fn run() -> ExitCode {
     let mut root = help::grouped(spelling::ignoring_case(Cli::command()));
-    let matches = root.get_matches_mut();
-    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let matches = root.try_get_matches_from_mut(std::env::args_os());
+    let matches = matches.unwrap_or_else(|error| output::exit_with(&error));
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| output::exit_with(&error));
     let output = Output { json: cli.json };
     ineffective::warn(&root, &matches, output);
     match dispatch(cli.command, output) {

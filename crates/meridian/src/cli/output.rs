@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use comfy_table::{Table, presets};
+use meridian_service::quote::{MAX_MESSAGE_BYTES, shorten};
 use meridian_service::{Effect, RequestError};
 use serde_json::{Value, json};
 
@@ -52,11 +53,32 @@ impl Output {
     pub(crate) fn failed(self, failure: &Failure) -> ExitCode {
         match failure {
             Failure::Quiet => return ExitCode::SUCCESS,
-            _ if self.json => say(json!({ "error": failure.json() })),
-            _ => say(format_args!("error: {failure}")),
+            _ if self.json => {
+                let mut error = failure.json();
+                if let Some(Value::String(message)) = error.get_mut("message") {
+                    *message = with_short_lines(message);
+                }
+                say(json!({ "error": error }));
+            }
+            _ => say(with_short_lines(&format!("error: {failure}"))),
         }
         ExitCode::from(failure.exit_code())
     }
+}
+
+/// Shortens the lines that quote long input. A node's longest message fits, with our additions.
+fn with_short_lines(text: &str) -> String {
+    Vec::from_iter(text.split('\n').map(|line| shorten(line, 2 * MAX_MESSAGE_BYTES))).join("\n")
+}
+
+/// Exits as clap does, but without repeating a long argument in full.
+pub(super) fn exit_with(error: &clap::Error) -> ! {
+    let text = error.to_string();
+    let short = with_short_lines(&text);
+    if !error.use_stderr() || short == text {
+        error.exit()
+    }
+    clap::Error::raw(error.kind(), short.trim_start_matches("error: ")).exit()
 }
 
 /// A line on standard error. Nobody can be told when that fails.
