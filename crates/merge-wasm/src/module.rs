@@ -1,7 +1,7 @@
 //! A registered merge function: WebAssembly, or a rules file that is stored and versioned alike.
 
 use bytes::Bytes;
-use meridian_merge::{MergeFault, MergeFn, Rules};
+use meridian_merge::{Log, MergeFault, MergeFn, Rules};
 use meridian_types::ModuleId;
 
 use crate::abi::{self, ABI_VERSION};
@@ -152,6 +152,25 @@ impl MergeFn for MergeModule {
         match &self.code {
             Code::Wasm(wasm) => wasm.samples.clone(),
             Code::Rules(rules) => rules.samples(),
+        }
+    }
+
+    fn strings(&self) -> Vec<String> {
+        match &self.code {
+            Code::Wasm(_) => Vec::new(),
+            Code::Rules(rules) => rules.strings(),
+        }
+    }
+
+    fn log(&self, siblings: &[Bytes]) -> Log {
+        let bytes = abi::list_bytes(siblings);
+        if bytes > self.limits.input_bytes {
+            return Log::default();
+        }
+        let limits = self.budget.limits(self.limits, bytes);
+        match &self.code {
+            Code::Wasm(wasm) => wasm.log(siblings, limits),
+            Code::Rules(_) => Log::default(),
         }
     }
 }

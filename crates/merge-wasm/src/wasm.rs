@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_merge::MergeFault;
+use meridian_merge::{Log, MergeFault};
 use wasmi::ValType::{self, I32, I64};
 use wasmi::{ExternType, TrapCode};
 
@@ -29,6 +29,7 @@ const MERGE: Signature = Signature("merge", &[I32, I32], &[I64]);
 const SAMPLES: Signature = Signature("samples", &[], &[I64]);
 const INITIALIZE: Signature = Signature("_initialize", &[], &[]);
 const ERROR: Signature = Signature("meridian_error", &[], &[I64]);
+const LOG: Signature = Signature("meridian_log", &[], &[I64]);
 
 #[derive(Debug)]
 struct Exports(BTreeMap<String, ExternType>);
@@ -113,12 +114,24 @@ impl Wasm {
         is_cancelled: &dyn Fn() -> bool,
     ) -> (Result<Bytes, MergeFault>, u64) {
         match self.start(limits, is_cancelled) {
-            Ok(mut run) => match run.merge(siblings) {
+            Ok(mut run) => match run.initialize().and_then(|()| run.merge(siblings)) {
                 Err(fault @ MergeFault::OutOfFuel { fuel }) => (Err(fault), fuel),
                 merged => (merged, run.instance.fuel_used()),
             },
             Err(fault) => (Err(fault), 0),
         }
+    }
+
+    /// Merges siblings that fit the input limit, and returns what the module logged.
+    pub(crate) fn log(&self, siblings: &[Bytes], limits: Limits) -> Log {
+        let mut log = Log::default();
+        if self.exports.has_name(LOG)
+            && let Err(fault) =
+                self.start(limits, &|| false).and_then(|mut run| run.log(siblings, &mut log))
+        {
+            log.write(format!("cannot read the log: {fault}"));
+        }
+        log
     }
 }
 
@@ -139,8 +152,23 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn merge(&mut self, siblings: &[Bytes]) -> Result<Bytes, MergeFault> {
+    /// Asks for the log buffer before the merge, because a module without fuel answers no call.
+    fn log(&mut self, siblings: &[Bytes], log: &mut Log) -> Result<(), MergeFault> {
         self.initialize()?;
+        let buffer = self.call(LOG, &[])?;
+        // The caller has the outcome from a merge without logging.
+        drop(self.merge(siblings));
+        let buffer = self.answer(buffer)?;
+        if let Some(last) = buffer.iter().rposition(|&byte| byte != 0) {
+            log.write(&buffer[..=last]);
+            if last + 1 == buffer.len() {
+                log.mark_truncated();
+            }
+        }
+        Ok(())
+    }
+
+    fn merge(&mut self, siblings: &[Bytes]) -> Result<Bytes, MergeFault> {
         let mut input = Vec::with_capacity(abi::list_bytes(siblings));
         abi::write_list(siblings, &mut input);
         // Limits keep it far below 2 GiB.

@@ -31,6 +31,7 @@ mod difference;
 mod fault;
 mod json;
 pub mod laws;
+mod log;
 mod number;
 mod rules;
 
@@ -46,6 +47,7 @@ pub use cvrdt::StateMerge;
 #[doc(hidden)]
 pub use difference::difference;
 pub use fault::MergeFault;
+pub use log::Log;
 pub use meridian_types::Strength;
 pub use rules::{Rules, RulesError};
 
@@ -65,6 +67,20 @@ pub trait MergeFn: Send + Sync {
     /// Values that show what the function takes. [`laws::check`] begins with them.
     fn samples(&self) -> Vec<Bytes> {
         Vec::new()
+    }
+
+    /// Strings in the function's code, such as its literals and the names of the fields that it
+    /// reads. [`laws::check`] tries them as values and as field names. It uses a bounded number, so
+    /// the likeliest come first.
+    fn strings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Repeats a merge with logging on, and returns what was logged, also if the merge fails.
+    ///
+    /// Only debugging tools call this. [`Self::merge`] keeps no log, so nodes do not pay for one.
+    fn log(&self, _siblings: &[Bytes]) -> Log {
+        Log::default()
     }
 }
 
