@@ -1,0 +1,83 @@
+//! Compiles the QuickJS of the `rquickjs-sys` crate with `src/meter.h` and [`PATCHES`]
+//! (`docs/adr/0128-javascript-merge-functions.md`).
+
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+const SOURCES: [&str; 4] = ["quickjs.c", "libregexp.c", "libunicode.c", "dtoa.c"];
+
+/// A text that occurs once in `quickjs.c`, and its replacement.
+const PATCHES: [(&str, &str); 7] = [
+    // Collisions cost steps, so a hash must not depend on where the heap is.
+    ("hash32(1 + (uintptr_t)proto)", "hash32(1 + METER_OFFSET(proto))"),
+    ("((uint64_t)(uintptr_t)proto >> 32)", "((uint64_t)METER_OFFSET(proto) >> 32)"),
+    ("hash_uintptr((uintptr_t)p)", "hash_uintptr(METER_OFFSET(p))"),
+    ("u.u64 = (uintptr_t)JS_VALUE_GET_PTR(key);", "u.u64 = METER_OFFSET(JS_VALUE_GET_PTR(key));"),
+    // `new Date()`, `Date()` and `Date.now()`.
+    ("val = date_now();", r#"return JS_ThrowTypeError(ctx, "a merge function has no clock");"#),
+    (
+        "return js_int64(date_now());",
+        r#"return JS_ThrowTypeError(ctx, "a merge function has no clock");"#,
+    ),
+    // `Atomics.wait` would block the thread.
+    ("#define CONFIG_ATOMICS\n", "\n"),
+];
+
+/// What separates the signature of a function from its body.
+const BODY: &str = ")\n{\n";
+
+fn main() -> Result<(), Box<dyn Error>> {
+    println!("cargo::rerun-if-changed=src/meter.h");
+    let (original, out) =
+        (find_sources()?, PathBuf::from(env::var_os("OUT_DIR").ok_or("OUT_DIR")?));
+    let mut build = cc::Build::new();
+    for name in SOURCES {
+        let mut text = fs::read_to_string(original.join(name))?;
+        if name == "quickjs.c" {
+            text = patch(text)?;
+        }
+        fs::write(out.join(name), format!("#include \"meter.h\"\n{}", count_frames(&text)))?;
+        build.file(out.join(name));
+    }
+    build.include("src").include(&original).define("_GNU_SOURCE", None).define("NDEBUG", None);
+    // Arithmetic must give the same results on every processor.
+    build.flag("-ffp-contract=off").flag("-fsigned-char").flag("-fwrapv");
+    Ok(build.flag("-U_FORTIFY_SOURCE").flag("-w").try_compile("meridian_quickjs")?)
+}
+
+/// `rquickjs-sys` does not export the path of its sources. It copies them beside its library,
+/// whose directory Cargo adds to the library path of this script.
+fn find_sources() -> Result<PathBuf, &'static str> {
+    let paths = ["LD_LIBRARY_PATH", "DYLD_FALLBACK_LIBRARY_PATH"].map(env::var_os);
+    let has_sources = |dir: &Path| dir.join("quickjs.bind.h").is_file();
+    let mut dirs = paths.iter().flatten().flat_map(env::split_paths);
+    dirs.find(|dir| has_sources(dir)).ok_or("cannot find the sources of rquickjs-sys")
+}
+
+fn patch(mut text: String) -> Result<String, String> {
+    for (old, new) in PATCHES {
+        let count = text.matches(old).count();
+        if count != 1 {
+            return Err(format!("expected `{old}` once in QuickJS, but found it {count} times"));
+        }
+        text = text.replace(old, new);
+    }
+    Ok(text)
+}
+
+/// Counts a frame in each function that checks the stack. The parser and proxies leave that check
+/// to a function that they call, so they are selected by name.
+fn count_frames(text: &str) -> String {
+    let mut parts = text.split(BODY);
+    let mut counted = String::from(parts.next().unwrap_or_default());
+    for part in parts {
+        let signature = counted.rsplit("\n\n").next().unwrap_or_default();
+        let body = part.split("\n}\n").next().unwrap_or_default();
+        let recurses = body.contains("_check_stack_overflow(")
+            || ["js_parse_", "js_proxy_"].iter().any(|name| signature.contains(name));
+        counted.push_str(if recurses { ")\n{ METER_FRAME\n" } else { BODY });
+        counted.push_str(part);
+    }
+    counted
+}
