@@ -1,9 +1,9 @@
 //! Moves of a value to another key, beside writes that take another path.
 
 use futures::future::join3;
-use meridian_service::{CreateTable, Program, Transaction};
-use meridian_types::ConflictPolicy;
+use meridian_service::{CreateTable, Program, PutOutcome, Results, Transaction};
 use meridian_types::ConsistencyLevel::{All, LocalQuorum, LocalSerial, One, Serial};
+use meridian_types::{ConflictPolicy, WriteId};
 
 use super::across_slots::{context, run_all};
 use super::failover::{cut_off_after, heal};
@@ -142,4 +142,30 @@ fn a_move_spares_an_lww_put_that_it_has_not_seen() {
     heal(&cluster);
     cluster.world.pass(20_000);
     assert_eq!(["{k}from", "to"].map(|key| read(&cluster, 2, key, All).0), ["new", "old"]);
+}
+
+#[test]
+fn a_part_that_finds_nothing_to_delete_spares_earlier_and_later_puts() {
+    for policy in [ConflictPolicy::Lww, ConflictPolicy::Siblings] {
+        let cluster = cluster(policy);
+        cluster.world.island.lock().insert(NodeId(4));
+        set(&cluster, 4, write("earlier", Some("kept"), One));
+        cluster.world.pass(60_000);
+        let mut parts = ["earlier", "later"].map(|key| part(write(key, None, LocalQuorum)));
+        parts.iter_mut().for_each(|it| it.write_id = Some(WriteId::from_bytes([7; 16])));
+        let delete = || {
+            let nothing = PutOutcome { existed: Some(false), ..PutOutcome::default() };
+            let expected = Some(Results::Outcomes(vec![Outcome::Put(nothing)]));
+            for done in cluster.world.run(run_all(&cluster, 1, parts.to_vec())).unwrap() {
+                assert_eq!(done.results, expected, "{policy:?}");
+            }
+        };
+        delete();
+        set(&cluster, 2, write("later", Some("kept"), LocalQuorum));
+        delete();
+        heal(&cluster);
+        cluster.world.pass(20_000);
+        let values = ["earlier", "later"].map(|key| read(&cluster, 2, key, All).0);
+        assert_eq!(values, ["kept"; 2], "{policy:?}");
+    }
 }

@@ -6,7 +6,7 @@
 use meridian_crdt::typed::items::Position;
 use meridian_crdt::typed::{Expiry, Head, Leftovers, Part, TOMBSTONE_EXPIRY};
 use meridian_crdt::{ConflictPolicy, DotSet, Entry, Renewal, Row};
-use meridian_types::Millis;
+use meridian_types::{Hlc, Millis};
 use smallvec::SmallVec;
 
 use super::DueIndex;
@@ -129,7 +129,7 @@ pub(crate) fn deadlines(table: &Table, stored: &[u8], row: &Row) -> Deadlines {
     deadlines
 }
 
-/// The time of a row's last write.
+/// The time of a row's last write. A tombstone that only carries a receipt has none.
 pub(crate) fn written(row: &Row) -> Option<Millis> {
-    row.entries().iter().map(|entry| entry.stamp.millis()).max()
+    row.entries().iter().map(|entry| entry.stamp).max().filter(|it| it.0 > 0).map(Hlc::millis)
 }

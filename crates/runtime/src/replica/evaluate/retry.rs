@@ -12,7 +12,7 @@ use meridian_service::{
     TransactionOutcome,
 };
 use meridian_store::{KnownWrite, SavedReply};
-use meridian_types::{ConsistencyLevel, Hlc, Mutation, RowKey, RowName, broken};
+use meridian_types::{ConsistencyLevel, Hlc, Mutation, RowKey, RowName, WriteId, broken};
 use meridian_wire::replica::decode_reply;
 use meridian_wire::v1::WriteItemsResponse;
 use prost::Message;
@@ -38,6 +38,11 @@ pub(crate) fn earlier_reply(known: &KnownWrite) -> Option<TransactionOutcome> {
     }
 }
 
+/// Whether a client may repeat a write with this ID, which then matters even if nothing was changed.
+pub(crate) fn is_repeatable(id: Option<WriteId>) -> bool {
+    id.is_some_and(|id| !id.is_internal()) && !broken(Mutation::ForgetEmptyWrites)
+}
+
 /// Whether a client's command has changed nothing, and must not run again.
 pub(crate) fn needs_receipt(transaction: &Transaction, outcome: &TransactionOutcome) -> bool {
     outcome.stamp == Hlc::ZERO && is_final(transaction, outcome.results.as_ref())
@@ -46,8 +51,7 @@ pub(crate) fn needs_receipt(transaction: &Transaction, outcome: &TransactionOutc
 /// Whether a client's command must not run again, because a repeat could find newer data. Clients
 /// repeat a false condition or an empty pop until it succeeds, and may keep their ID.
 pub(super) fn is_final(transaction: &Transaction, results: Option<&Results>) -> bool {
-    let has_id = transaction.write_id.is_some_and(|id| !id.is_internal());
-    if !has_id || transaction.read_only || broken(Mutation::ForgetEmptyWrites) {
+    if !is_repeatable(transaction.write_id) || transaction.read_only {
         return false;
     }
     let is_done = |pair: (&Request, &Outcome)| match pair {

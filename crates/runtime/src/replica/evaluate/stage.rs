@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use meridian_command::{Program, Transaction};
 use meridian_crdt::typed::Format;
-use meridian_crdt::{Delta, Entry};
+use meridian_crdt::{Delta, Entry, Row};
 use meridian_evaluator::{Evaluation, Stop, new_deadline};
 use meridian_service::{
     Outcome, PutItem, PutOutcome, Request, RequestError, Results, TransactionOutcome,
 };
 use meridian_store::{Reserved, Reserving, StagedFor, StoreError};
-use meridian_types::{ConflictPolicy, Epoch, Hlc, KeptAs, WriteId};
+use meridian_types::{ConflictPolicy, Epoch, Hlc, KeptAs};
 
 use super::{Attempt, Evaluated, Evaluator, Uncommitted, retry, unstored, writes_of};
 use crate::cluster::TableRef;
@@ -79,22 +79,18 @@ impl Evaluator {
         let value = item.and_then(|it| it.value.as_ref());
         let earlier =
             transaction.write_id.and_then(|id| self.store.earlier_write(&row, (id, value), now));
-        let (is_new, mut existed) = (earlier.is_none(), true);
+        let (is_new, is_plain_delete) = (earlier.is_none(), item.is_none() && !is_watched);
+        let mut found_nothing =
+            is_plain_delete && earlier.as_ref().is_some_and(|it| it.entry.stamp == Hlc::ZERO);
         if is_new && adds_sibling && table.def.options.policy == ConflictPolicy::Siblings {
-            let Siblings { count, bytes } =
-                Siblings::of(self.store.read(&row).map_err(refused)?.row.entries());
-            if count >= FEW_SIBLINGS.count || bytes >= FEW_SIBLINGS.bytes {
-                return Err(RequestError::Siblings { count });
-            }
-        } else if is_new && item.is_none() && !is_watched {
+            check_few_siblings(&self.store.read(&row).map_err(refused)?.row)?;
+        } else if is_new && is_plain_delete {
             let stored = self.store.read_with_commit(&row).map_err(refused)?;
-            existed = stored.version.row.renewed().live(now).next().is_some();
-            // A client may repeat its delete, which therefore needs a tombstone for its receipt.
-            if !existed && transaction.write_id.is_none_or(WriteId::is_internal) {
-                let outcome =
-                    Ok(outcome_of(PutOutcome { existed: Some(false), ..PutOutcome::default() }));
-                let (commit, clock) = (stored.commit, stored.version.clock);
-                return Ok(Evaluated { outcome, group: Vec::new(), commit, clock, retried: false });
+            found_nothing = stored.version.row.renewed().live(now).next().is_none();
+            if found_nothing && !retry::is_repeatable(transaction.write_id) {
+                let (outcome, clock) = (Ok(outcome_of(nothing_deleted())), stored.version.clock);
+                let (group, commit) = (Vec::new(), stored.commit);
+                return Ok(Evaluated { outcome, group, commit, clock, retried: false });
             }
         }
         let asked = Reserving {
@@ -110,7 +106,9 @@ impl Evaluator {
         // tombstone therefore follows that version, even below a closed timestamp.
         let follows_version =
             table.def.options.policy == ConflictPolicy::Lww && item.is_none() && is_watched;
-        let accepted = follows_version.then_some(Hlc::ZERO);
+        // A delete that found nothing needs a delta only for its receipt. Its tombstone dates from
+        // before every write, so it replaces none.
+        let accepted = (follows_version || found_nothing).then_some(Hlc::ZERO);
         let reserved = match earlier {
             Some(delta) => Reserved::Written { delta, commit: self.store.latest() },
             None => self.store.reserve_as_of(asked, accepted, now).map_err(refused)?,
@@ -122,6 +120,7 @@ impl Evaluator {
                 let expires = item.and_then(|it| new_deadline(it.expiry, default)?);
                 let value = value.cloned();
                 let stamp = match follows_version {
+                    _ if found_nothing => Hlc::ZERO,
                     true => not_below,
                     false => self.store.tick(now).map_err(refused)?.max(not_below),
                 };
@@ -133,9 +132,9 @@ impl Evaluator {
             let version = self.replica.row_version(&row, now).map_err(refused)?;
             transaction.watched.iter().all(|(_, watched)| *watched == version)
         };
-        let (stamp, existed) = (delta.entry.stamp, item.is_none().then_some(existed));
-        let mut outcome =
-            outcome_of(PutOutcome { applied: true, existed, stamp, ..PutOutcome::default() });
+        let (stamp, existed) = (delta.entry.stamp, item.is_none().then_some(true));
+        let written = PutOutcome { applied: true, existed, stamp, ..PutOutcome::default() };
+        let mut outcome = outcome_of(if found_nothing { nothing_deleted() } else { written });
         outcome.results.take_if(|_| !runs);
         let (clock, commit) =
             self.store.clock_with_commit(row.keyspace, row.vnode).unwrap_or_default();
@@ -143,11 +142,23 @@ impl Evaluator {
     }
 }
 
+fn check_few_siblings(row: &Row) -> Result<(), RequestError> {
+    let Siblings { count, bytes } = Siblings::of(row.entries());
+    if count >= FEW_SIBLINGS.count || bytes >= FEW_SIBLINGS.bytes {
+        return Err(RequestError::Siblings { count });
+    }
+    Ok(())
+}
+
 /// What a transaction of one request writes, unless it deletes.
 fn put_of(transaction: &Transaction) -> Option<&PutItem> {
     let Program::Requests(requests) = &transaction.program else { return None };
     let Request::Put(put) = requests.first()? else { return None };
     put.item.value.is_some().then_some(&put.item)
+}
+
+fn nothing_deleted() -> PutOutcome {
+    PutOutcome { existed: Some(false), ..PutOutcome::default() }
 }
 
 fn outcome_of(put: PutOutcome) -> TransactionOutcome {
