@@ -241,6 +241,15 @@ fn readers_see_whole_transactions(clients: &mut [Client]) {
     });
 }
 
+fn a_block_that_watches_another_table_reads_one_state(clients: &mut [Client]) {
+    let read = "SELECT redis.plain;WATCH idle;SELECT 0;MULTI;GET left;GET right;EXEC";
+    while_writing(clients, (40, |n| format!("MSET left {n} right {n}")), |client| {
+        let values = client.tell(read);
+        assert!(values.is_null() || all_equal(values.items()), "{values:?}");
+    });
+    assert!(clients[0].tell(&read.replace("WATCH idle", "WATCH idle;SET idle 1")).is_null());
+}
+
 fn a_later_write_implies_the_earlier_ones(clients: &mut [Client]) {
     // The earlier write is the slower one, because it first reads a large set.
     let members: Vec<_> = (0..1_000).map(|n| n.to_string()).collect();
@@ -363,6 +372,7 @@ async fn concurrent_clients_see_atomic_and_ordered_writes() -> Result<()> {
         a_pipelined_unlock_follows_the_write,
         watch_loses_no_update,
         watch_loses_no_update_on_an_lww_table_at_one,
+        a_block_that_watches_another_table_reads_one_state,
         a_refused_command_changes_nothing,
         a_block_renames_its_own_write_to_another_slot,
         a_block_takes_twelve_thousand_commands

@@ -224,16 +224,28 @@ async fn run_by_slot(db: Db<'_>, commands: &[&Queued], watched: &[WatchedKey]) -
     replies.map(Attempt::Done).ok_or(CommandError::UnexpectedOutcome)
 }
 
-/// Runs the parts. Those of a block that only reads run separately if they cannot be held together.
+/// Runs the parts, and returns first the outcomes of those with commands, in their order.
 async fn commit(db: Db<'_>, parts: Vec<Part>) -> Result<Vec<TransactionOutcome>, RequestError> {
-    let has_several = parts.len() > 1;
-    let can_hold = matches!(db.level, LocalQuorum | Quorum | EachQuorum | All)
-        && parts.len() <= db.limits().data.block_commands()
-        && parts.iter().all(|part| part.table == *db.table);
-    if has_several && (can_hold || parts.iter().any(|part| part.writes)) {
-        let parts = parts.into_iter().map(|part| part.transaction(db.level)).collect();
-        return db.caller()?.transact_all(parts).await;
+    if parts.iter().any(|part| part.writes) {
+        return if parts.len() > 1 { together(db, parts).await } else { apart(db, parts).await };
     }
+    // Another table may be unable to hold keys, so its watches are checked after the reads.
+    let (own, others): (Vec<_>, Vec<_>) =
+        parts.into_iter().partition(|part| part.table == *db.table);
+    let can_hold = matches!(db.level, LocalQuorum | Quorum | EachQuorum | All)
+        && (2..=db.limits().data.block_commands()).contains(&own.len());
+    let mut outcomes = if can_hold { together(db, own).await? } else { apart(db, own).await? };
+    outcomes.extend(apart(db, others).await?);
+    Ok(outcomes)
+}
+
+async fn together(db: Db<'_>, parts: Vec<Part>) -> Result<Vec<TransactionOutcome>, RequestError> {
+    let parts = parts.into_iter().map(|part| part.transaction(db.level)).collect();
+    db.caller()?.transact_all(parts).await
+}
+
+async fn apart(db: Db<'_>, parts: Vec<Part>) -> Result<Vec<TransactionOutcome>, RequestError> {
+    let has_several = parts.len() > 1;
     let mut outcomes = Vec::with_capacity(parts.len());
     let run = |part: Part| (part.max_reply_bytes, db.transact(part.transaction(db.level)));
     let mut runs = Window::new(parts.into_iter().map(run));
