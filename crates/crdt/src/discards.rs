@@ -7,8 +7,7 @@ use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
 use meridian_types::{ConflictPolicy, Incarnation, Millis, NodeId};
 
 use crate::typed::TOMBSTONE_EXPIRY;
-use crate::write_contexts::{ranges, without_gaps};
-use crate::{Actor, Context, Delta, Dot, DotSet, Entry, Row};
+use crate::{Actor, Context, CounterSet, Delta, Dot, DotSet, Entry, Row};
 
 const VERSION: u8 = 1;
 
@@ -20,7 +19,8 @@ const HAS_ORIGIN: u8 = 2;
 const MAX_WRITES: usize = 16;
 const MAX_BYTES: usize = 8 << 20;
 
-/// Beyond this the gaps of a context are closed, which can hide a conflict but not invent one.
+/// A context keeps each actor's base and this many of its latest ranges. A replica that is further
+/// behind may then list an overwritten value, whereas closing the gaps would hide conflicts.
 const MAX_CONTEXT_RANGES: usize = 64;
 
 /// The context of a writer that has seen nothing. An empty one means that nobody recorded it.
@@ -35,9 +35,19 @@ pub fn context_over(row: &Row, mut seen: Context) -> Context {
     let (nothing, dots) = (DotSet::from_iter([NOTHING]), seen.dots());
     match dots.difference(&nothing) {
         dots if dots.is_empty() => nothing.into(),
-        dots if ranges(&dots) > MAX_CONTEXT_RANGES => without_gaps(&dots).into(),
-        dots => dots.into(),
+        dots => dots.difference(&old_ranges(&dots)).into(),
     }
+}
+
+fn old_ranges(dots: &DotSet) -> DotSet {
+    let mut old = DotSet::default();
+    for (actor, counters) in dots.actors() {
+        let surplus = counters.ranges().len().saturating_sub(MAX_CONTEXT_RANGES);
+        if let Some((_, last)) = counters.ranges().take(surplus).last() {
+            old.insert_counters(actor, &CounterSet::up_to(last).above(counters.base()));
+        }
+    }
+    old
 }
 
 /// A delta as an LWW row that remembers what its writer had seen.
@@ -287,6 +297,17 @@ mod tests {
         assert_eq!(lost(&[(&eu3, &us4), (&eu5, &us6)]), [5, 3], "two partitions");
         let untracked = Row::new(us2.entries().to_vec(), Context::default());
         assert!(lost(&[(&eu1, &untracked)]).is_empty());
+    }
+
+    #[test]
+    fn a_context_with_many_gaps_stays_bounded_and_hides_no_conflict() {
+        let first = write(1, 1, &Row::default());
+        let missed = write(1, 2, &first);
+        let before = (2..200).fold(first.clone(), |row, n| write(1, 2 * n, &row));
+        let last = write(1, 400, &before);
+        assert_eq!(lost(&[(&missed, &last), (&first, &last), (&before, &last)]), [2]);
+        let context = last.write_contexts.get(last.entries()[0].dot).unwrap();
+        assert_eq!(context.dots().len(), MAX_CONTEXT_RANGES as u64 + 1);
     }
 
     #[test]
