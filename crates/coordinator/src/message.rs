@@ -95,10 +95,12 @@ pub enum ReplicaRequest {
     Holds(Vec<VnodeDot>),
     /// Asks whether another attempt has stored this write. The reply is [`ReplicaReply::Named`] with
     /// its delta, or else [`ReplicaReply::Held`]. Both deltas have a fingerprint in place of the value.
-    ///
-    /// A minter that needs a [pledge](crate::dedup::Pledge) lists its witnesses in `forward_to`. The
-    /// reply `Held([false, true])` then says that the pledge is contested. Protocol 5 gives none.
-    FindRival(WriteDelta),
+    FindRival {
+        /// This attempt.
+        write: WriteDelta,
+        /// Whether a denial must also be a [pledge](crate::dedup::Pledge). Protocol 5 gives none.
+        needs_pledge: bool,
+    },
     /// Keep this batch, durably, and bring it about if its coordinator does not.
     KeepBatch(LoggedBatch),
     /// These batches are whole. Not answered.
@@ -277,6 +279,8 @@ pub enum ReplicaReply {
     Needed(bool),
     /// For each dot, whether the replica's disk has it.
     Held(Vec<bool>),
+    /// The replica lacks the write and gives its pledge, but another minter may have had one.
+    Contested,
     /// The batch is durable.
     BatchKept,
     /// Another try of the same writes is, which has a lower name, and the batch is not kept beside it.

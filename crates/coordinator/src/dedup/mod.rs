@@ -57,8 +57,13 @@ impl<T> Report<T> {
     /// the first attempt is at most `age_ms` old.
     #[must_use]
     pub fn absent(memory_ms: u64, age_ms: u64) -> Self {
-        let remembers = memory_ms > age_ms || broken(Mutation::TrustShortMemory);
-        if remembers { Self::Absent } else { Self::Forgetful }
+        Self::denial(memory_ms > age_ms)
+    }
+
+    /// As [`Self::absent`], for a node that knows whether it would remember the write.
+    #[must_use]
+    pub fn denial(remembers: bool) -> Self {
+        if remembers || broken(Mutation::TrustShortMemory) { Self::Absent } else { Self::Forgetful }
     }
 
     /// The verdict if no other node can have the write.

@@ -77,9 +77,10 @@ pub struct Promise {
     pub vote: Option<VnodeVote>,
     /// What it knows of the probe's command.
     pub earlier: Option<Earlier>,
-    /// It remembers every command that it has voted for within this time. For a client's ID this is
-    /// 0 only if it may lack the receipt.
+    /// It remembers every command that it has voted for within this time.
     pub memory_ms: u64,
+    /// Whether it may have lost the receipt of the probe's command, whose ID is a client's.
+    pub may_lack_receipt: bool,
 }
 
 /// An earlier attempt of a command.

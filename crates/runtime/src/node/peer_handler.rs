@@ -308,7 +308,9 @@ impl PeerHandler {
         match request {
             ReplicaRequest::Write(write) => self.replica_server.serve_write(caller, write, None),
             ReplicaRequest::Offer(it) => self.replica_server.serve_write(caller, it.0, Some(it.1)),
-            ReplicaRequest::FindRival(write) => self.replica_server.serve_rival(caller, &write),
+            ReplicaRequest::FindRival { write, needs_pledge } => {
+                self.replica_server.serve_rival(caller, &write, needs_pledge);
+            }
             ReplicaRequest::Withdraw(asked) => self.replica_server.serve_withdrawal(caller, &asked),
             ReplicaRequest::WriteGroup(group) => self.follower.serve_group(caller, *group),
             ReplicaRequest::Probe(probe) => self.follower.serve_probe(caller, probe),

@@ -165,8 +165,8 @@ impl Witness {
     }
 
     /// The reply to `FindRival`. The pledge comes first, so no offer is stored unseen in between.
-    pub(crate) fn find_rival(&self, write: &WriteDelta) -> ReplicaReply {
-        let Some(id) = write.write_id.filter(|_| !write.forward_to.is_empty()) else {
+    pub(crate) fn find_rival(&self, write: &WriteDelta, needs_pledge: bool) -> ReplicaReply {
+        let Some(id) = write.write_id.filter(|_| needs_pledge) else {
             return self.replica.find_rival(write);
         };
         let (pledge, reply) = (self.pledge(write, id), self.replica.find_rival(write));
@@ -177,7 +177,7 @@ impl Witness {
         }
         match pledge {
             Some(pledge) if !pledge.is_contested => reply,
-            Some(_) if is_denial => ReplicaReply::Held(vec![false, true]),
+            Some(_) if is_denial => ReplicaReply::Contested,
             Some(_) if matches!(reply, ReplicaReply::Refused(Refusal::StaleEpoch { .. })) => reply,
             _ => ReplicaReply::Refused(Refusal::GivenUp),
         }

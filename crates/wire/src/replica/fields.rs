@@ -164,7 +164,7 @@ structs! {
     Ballot { term, index };
     Probe { keyspace, vnode, class, epoch, term, command, needs, trial };
     LiveEntry { row, dot, stamp };
-    Promise { memory_ms } without vote, earlier;
+    Promise { memory_ms } without vote, earlier, may_lack_receipt;
     ProbeReply { clock, entries, promise };
     PendingGroup { writes, write_id, key, reply } without table;
     VnodeVote { ballot, pending } without state;

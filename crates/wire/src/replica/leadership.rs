@@ -300,7 +300,12 @@ mod tests {
             Probe { keyspace, vnode, class, epoch, term: Some(term), command, needs, trial };
         round_trip(PeerBody::Request(ReplicaRequest::Probe(probe)));
         let entries = vec![LiveEntry { row: KEY, dot: DOT, stamp: Hlc(4) }];
-        let promise = Promise { vote: None, earlier: Some(Earlier::Pending(DOT)), memory_ms: 8 };
+        let promise = Promise {
+            vote: None,
+            earlier: Some(Earlier::Pending(DOT)),
+            memory_ms: 8,
+            may_lack_receipt: true,
+        };
         let reply = ProbeReply { clock: a_clock(), entries, promise: Some(Box::new(promise)) };
         round_trip(PeerBody::Reply(ReplicaReply::Probed(reply)));
         round_trip(PeerBody::Reply(ReplicaReply::Refused(Refusal::LaterTerm(term))));

@@ -30,6 +30,7 @@ impl From<&ReplicaReply> for v1::ReplicaReply {
                 Kind::Withdrawn(v1::Withdrawn { has_write, memory_ms })
             }
             ReplicaReply::Voted => Kind::Voted(v1::Nothing {}),
+            ReplicaReply::Contested => Kind::Contested(v1::Nothing {}),
             ReplicaReply::Joined => Kind::Joined(v1::Nothing {}),
             ReplicaReply::Snapshot(read) => Kind::Snapshot((&**read).into()),
             ReplicaReply::Staged(part) => Kind::Staged((&**part).into()),
@@ -76,6 +77,7 @@ impl TryFrom<v1::ReplicaReply> for ReplicaReply {
                 Self::Withdrawn(Withdrawn { has_write, memory_ms })
             }
             Kind::Voted(v1::Nothing {}) => Self::Voted,
+            Kind::Contested(v1::Nothing {}) => Self::Contested,
             Kind::Joined(v1::Nothing {}) => Self::Joined,
             Kind::Snapshot(read) => Self::Snapshot(Box::new(read.try_into()?)),
             Kind::Staged(part) => Self::Staged(Box::new(part.into_result()?)),

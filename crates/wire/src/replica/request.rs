@@ -67,7 +67,9 @@ impl From<&ReplicaRequest> for v1::ReplicaRequest {
                 Kind::Holds(v1::DotList { dots: dots.iter().map(|dot| (*dot).into()).collect() })
             }
             ReplicaRequest::ReadClock => Kind::ReadClock(v1::Nothing {}),
-            ReplicaRequest::FindRival(write) => Kind::FindRival(write.into()),
+            ReplicaRequest::FindRival { write, needs_pledge } => {
+                Kind::FindRival(v1::WriteDelta { needs_pledge: *needs_pledge, ..write.into() })
+            }
             ReplicaRequest::KeepBatch(batch) => Kind::KeepBatch(batch.into()),
             ReplicaRequest::ForgetBatches(ids) => {
                 let ids = ids.iter().map(|id| (*id).into()).collect();
@@ -136,7 +138,9 @@ impl TryFrom<v1::ReplicaRequest> for ReplicaRequest {
                 Self::Holds(dots.collect::<Result<_, _>>()?)
             }
             Kind::ReadClock(v1::Nothing {}) => Self::ReadClock,
-            Kind::FindRival(write) => Self::FindRival(write.try_into()?),
+            Kind::FindRival(write) => {
+                Self::FindRival { needs_pledge: write.needs_pledge, write: write.try_into()? }
+            }
             Kind::KeepBatch(batch) => Self::KeepBatch(batch.try_into()?),
             Kind::ForgetBatches(list) => {
                 Self::ForgetBatches(list.ids.into_iter().map(Into::into).collect())
@@ -155,6 +159,7 @@ impl From<&WriteDelta> for v1::WriteDelta {
             reply_to: write.reply_to.0,
             hinted: write.hinted,
             epoch: write.epoch.0,
+            needs_pledge: false,
         }
     }
 }

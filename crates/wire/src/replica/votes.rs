@@ -206,13 +206,18 @@ impl TryFrom<v1::GroupVote> for VnodeVote {
 }
 
 impl From<&Promise> for v1::TermPromise {
-    fn from(Promise { vote, earlier, memory_ms }: &Promise) -> Self {
+    fn from(Promise { vote, earlier, memory_ms, may_lack_receipt }: &Promise) -> Self {
         let earlier = earlier.clone().map(|earlier| match earlier {
             Earlier::Replied(reply) => WireEarlier::Replied(Ok(reply).into()),
             Earlier::Unanswered => WireEarlier::Unanswered(v1::Nothing {}),
             Earlier::Pending(dot) => WireEarlier::Pending(dot.into()),
         });
-        Self { vote: vote.as_ref().map(Into::into), earlier, memory_ms: *memory_ms }
+        Self {
+            vote: vote.as_ref().map(Into::into),
+            earlier,
+            memory_ms: *memory_ms,
+            may_lack_receipt: *may_lack_receipt,
+        }
     }
 }
 
@@ -220,7 +225,7 @@ impl TryFrom<v1::TermPromise> for Promise {
     type Error = WireFault;
 
     fn try_from(
-        v1::TermPromise { vote, earlier, memory_ms }: v1::TermPromise,
+        v1::TermPromise { vote, earlier, memory_ms, may_lack_receipt }: v1::TermPromise,
     ) -> Result<Self, WireFault> {
         let earlier = earlier.map(|earlier| match earlier {
             WireEarlier::Replied(result) => reply(result).map(Earlier::Replied),
@@ -231,6 +236,7 @@ impl TryFrom<v1::TermPromise> for Promise {
             vote: vote.map(TryInto::try_into).transpose()?,
             earlier: earlier.transpose()?,
             memory_ms,
+            may_lack_receipt,
         })
     }
 }

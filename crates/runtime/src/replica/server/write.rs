@@ -70,8 +70,13 @@ impl ReplicaServer {
         }
     }
 
-    pub(crate) fn serve_rival(self: &Arc<Self>, caller: Caller, write: &WriteDelta) {
-        match self.witness.find_rival(write) {
+    pub(crate) fn serve_rival(
+        self: &Arc<Self>,
+        caller: Caller,
+        write: &WriteDelta,
+        needs_pledge: bool,
+    ) {
+        match self.witness.find_rival(write, needs_pledge) {
             rival @ ReplicaReply::Named(_) => {
                 self.answer_when_committed(caller, rival, &self.store.latest())
             }

@@ -114,13 +114,11 @@ impl<'a> Voter<'a> {
     pub(crate) fn report(&self, command: Option<(TableId, &[u8], WriteId)>) -> Promise {
         let (VnodeAcceptor { promised, vote }, env) = (self.acceptor(), &self.votes.env);
         let (mut earlier, mut memory_ms) = (None, env.now().since(self.state.remembers_since));
+        let mut may_lack_receipt = false;
         if let Some(command @ (_, key, id)) = command {
             let (known, forgotten) = self.votes.store.recall_command(command, env.wall());
             memory_ms = memory_ms.min(env.wall().since(forgotten));
-            if !id.is_internal() {
-                let can_deny = self.votes.replica.can_deny(self.place, id);
-                memory_ms = if can_deny { memory_ms.max(1) } else { 0 };
-            }
+            may_lack_receipt = !self.votes.replica.can_deny(self.place, id);
             let applied =
                 known.map(|it| earlier_reply(&it).map_or(Earlier::Unanswered, Earlier::Replied));
             let pending =
@@ -128,7 +126,8 @@ impl<'a> Voter<'a> {
             earlier =
                 applied.or_else(|| Some(Earlier::Pending(DotRange::of(&pending?.writes)?.first)));
         }
-        Promise { vote: (vote.ballot.term != *promised).then(|| vote.clone()), earlier, memory_ms }
+        let vote = (vote.ballot.term != *promised).then(|| vote.clone());
+        Promise { vote, earlier, memory_ms, may_lack_receipt }
     }
 
     /// Takes office with the votes of a majority, whose writes this replica has.

@@ -300,19 +300,21 @@ impl Offers {
     ) -> Result<Result<Offer, Delta>, RequestError> {
         let (call, epoch) = (offer.call, offer.epoch);
         let mut failure = Failure { write: false, ..offer.failure.clone() };
-        let forward_to = if needs_pledges { offer.witnesses.to_vec() } else { Vec::new() };
+        // An offer without a witness is never sent.
+        let needs_pledge = needs_pledges && !offer.witnesses.is_empty();
         let mut unsent = Unsent(Some(offer));
         let (me, delta) = (self.env.id(), fingerprint::strip(&write.delta));
-        let (row, write_id) = (write.row.clone(), write.write_id);
+        let (row, write_id, forward_to) = (write.row.clone(), write.write_id, Vec::new());
         let asked =
             &WriteDelta { row, delta, write_id, forward_to, reply_to: me, hinted: false, epoch };
         let ask = |node| async move {
-            self.rpc.ask_replica(&call, node, ReplicaRequest::FindRival(asked.clone())).await.1
+            let request = ReplicaRequest::FindRival { write: asked.clone(), needs_pledge };
+            self.rpc.ask_replica(&call, node, request).await.1
         };
         let others = holders.nodes().into_iter().filter(move |node| *node != me);
         let mut lookup =
             if needs_pledges { Lookup::with_pledges(holders) } else { Lookup::new(holders) };
-        let own = self.witness.find_rival(asked);
+        let own = self.witness.find_rival(asked, needs_pledge);
         // A minter keeps its pledge to a younger attempt.
         if matches!(own, ReplicaReply::Refused(Refusal::GivenUp)) {
             lookup.record(me, Report::Open);

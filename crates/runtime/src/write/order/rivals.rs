@@ -23,15 +23,32 @@ pub(super) fn holders_of(cluster: &ClusterView, write: &NamedWrite, here: DcId) 
     )
 }
 
-/// The replies to `FindRival`. A rival has a fingerprint for a value.
-pub(super) struct Search {
-    lookup: Lookup<Delta>,
+/// What a replica can have of an earlier attempt.
+pub(super) trait Trace: Sized {
+    /// `None` if the reply says nothing about the write.
+    fn report(reply: ReplicaReply) -> Option<Report<Self>>;
+}
+
+/// A rival, from the reply to `FindRival`. It has a fingerprint for a value.
+impl Trace for Delta {
+    fn report(reply: ReplicaReply) -> Option<Report<Self>> {
+        match reply {
+            ReplicaReply::Named(rival) => Some(Report::Stored(rival)),
+            ReplicaReply::Held(_) | ReplicaReply::Contested => Some(Report::Absent),
+            _ => None,
+        }
+    }
+}
+
+/// The replicas' replies to a question about one write.
+pub(super) struct Search<T> {
+    lookup: Lookup<T>,
     /// Why a replica could not tell.
     pub(super) refusal: Option<(NodeId, Refusal)>,
 }
 
-impl Search {
-    pub(super) const fn new(lookup: Lookup<Delta>) -> Self {
+impl<T: Trace> Search<T> {
+    pub(super) const fn new(lookup: Lookup<T>) -> Self {
         Self { lookup, refusal: None }
     }
 
@@ -58,13 +75,6 @@ impl Search {
 
     pub(super) fn record(&mut self, node: NodeId, reply: Option<ReplicaReply>) {
         match reply {
-            Some(ReplicaReply::Named(rival)) => self.lookup.record(node, Report::Stored(rival)),
-            Some(ReplicaReply::Held(held)) => {
-                if held == [false, true] {
-                    self.lookup.contest();
-                }
-                self.lookup.record(node, Report::Absent);
-            }
             Some(ReplicaReply::Refused(refusal)) => {
                 if matches!(refusal, Refusal::Rebuilding) {
                     self.lookup.record(node, Report::Forgetful);
@@ -74,11 +84,19 @@ impl Search {
                     self.refusal = Some((node, refusal));
                 }
             }
-            _ => {}
+            Some(reply) => {
+                if matches!(reply, ReplicaReply::Contested) {
+                    self.lookup.contest();
+                }
+                if let Some(report) = T::report(reply) {
+                    self.lookup.record(node, report);
+                }
+            }
+            None => {}
         }
     }
 
-    pub(super) fn into_verdict(self) -> Verdict<Delta> {
+    pub(super) fn into_verdict(self) -> Verdict<T> {
         self.lookup.into_verdict()
     }
 }

@@ -333,6 +333,7 @@ fn a_write_that_somebody_keeps() {
     );
     golden(PeerBody::Reply(ReplicaReply::Needed(true)), "08ac0222025001");
     golden(PeerBody::Reply(ReplicaReply::Held(vec![true, false])), "08ac0222045a020100");
+    golden(PeerBody::Reply(ReplicaReply::Contested), "08ac022203c20600");
     golden(PeerBody::Reply(ReplicaReply::BatchKept), "08ac0222026200");
     golden(PeerBody::Reply(ReplicaReply::Refused(Refusal::GivenUp)), "08ac0222043a023a00");
 }

@@ -156,7 +156,8 @@ fn reserve() -> impl Strategy<Value = Reserve> {
 fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
     prop_oneof![
         write().prop_map(ReplicaRequest::Write),
-        write().prop_map(ReplicaRequest::FindRival),
+        (write(), any::<bool>())
+            .prop_map(|(write, needs_pledge)| ReplicaRequest::FindRival { write, needs_pledge }),
         (row_key(), kind(), class(), any::<u64>(), option::of(context()), any::<bool>()).prop_map(
             |(row, kind, class, epoch, seen, is_isolated)| {
                 ReplicaRequest::Read { row, kind, class, epoch: Epoch(epoch), seen, is_isolated }

@@ -4,18 +4,18 @@
 //! phase, so its answers cover only the IDs that had been dropped from a value seen earlier.
 
 use futures::future::join_all;
-use futures::stream::{FuturesUnordered, StreamExt};
 use meridian_coordinator::dedup::{Holders, Lookup, Report, Verdict};
 use meridian_coordinator::leadership::{Earlier, Electorate, Probe};
 use meridian_coordinator::message::{ReplicaReply, ReplicaRequest};
 use meridian_service::CallContext;
-use meridian_types::{Hlc, Millis, NodeId, ReadClass, RowKey, WriteId};
+use meridian_types::{Hlc, Millis, ReadClass, RowKey, WriteId};
 use meridian_wire::replica::SHORT_SERIAL_SINCE;
 
 use super::SerialOps;
 use super::retries::may_have_dropped;
 use super::target::Target;
 use crate::paxos::DecidedWrite;
+use crate::write::order::rivals::{Search, Trace};
 
 /// What a round has learned about its clients' write IDs.
 #[derive(Default)]
@@ -70,57 +70,36 @@ impl SerialOps {
     }
 
     async fn look_up(&self, context: &CallContext, target: &Target, id: WriteId) -> Verdict<Hlc> {
-        let RowKey { keyspace, vnode, .. } = target.key.row;
+        let RowKey { keyspace, table, vnode, .. } = target.key.row;
         let (me, acceptors) = (self.env.id(), &target.key.acceptors);
         let mut lookup = Lookup::new(Holders::Majority(Electorate::among(acceptors)));
         let (epoch, class) = (self.epoch_here(target), ReadClass::of(target.quorum()));
         if self.replica.check_read(keyspace, vnode, epoch, class).is_ok() {
-            lookup.record(me, denial(self.replica.can_deny((keyspace, vnode), id)));
+            lookup.record(me, Report::denial(self.replica.can_deny((keyspace, vnode), id)));
         }
-        let mut asked = FuturesUnordered::new();
-        for &node in acceptors {
-            if node != me && self.cluster.is_alive(node) {
-                asked.push(self.report_of(context, target, node, id));
-            }
-        }
-        while lookup.needs_reports()
-            && let Some(reply) = asked.next().await
-        {
-            if let Some((node, report)) = reply {
-                lookup.record(node, report);
-            }
-        }
-        lookup.into_verdict()
-    }
-
-    async fn report_of(
-        &self,
-        context: &CallContext,
-        target: &Target,
-        node: NodeId,
-        id: WriteId,
-    ) -> Option<(NodeId, Report<Hlc>)> {
-        let RowKey { keyspace, table, vnode, .. } = target.key.row;
-        let epoch = self.cluster.epoch_for(keyspace, vnode, node);
-        let probe = Probe {
-            command: Some((table, target.name().clone(), id)),
-            ..Probe::new((keyspace, vnode), ReadClass::of(target.quorum()), epoch)
+        let ask = |node| {
+            let epoch = self.cluster.epoch_for(keyspace, vnode, node);
+            let command = Some((table, target.name().clone(), id));
+            let probe = Probe { command, ..Probe::new((keyspace, vnode), class, epoch) };
+            async move { self.rpc.ask_replica(context, node, ReplicaRequest::Probe(probe)).await.1 }
         };
-        let reply = Box::pin(self.rpc.ask_replica(context, node, ReplicaRequest::Probe(probe)));
-        let (_, reply) = self.rpc.unless_silent(node, reply).await?;
-        let ReplicaReply::Probed(reply) = reply? else { return None };
-        let promise = *reply.promise?;
-        let report = match promise.earlier {
-            Some(Earlier::Replied(outcome)) => Report::Stored(outcome.stamp),
-            Some(Earlier::Unanswered | Earlier::Pending(_)) => Report::Open,
-            None => denial(promise.memory_ms > 0),
-        };
-        Some((node, report))
+        let others =
+            Vec::from_iter(acceptors.iter().copied().filter(|node| *node != me)).into_iter();
+        Search::new(lookup).run(&self.cluster, &self.rpc, others, ask).await.into_verdict()
     }
 }
 
-fn denial(can_deny: bool) -> Report<Hlc> {
-    Report::absent(u64::from(can_deny), 0)
+/// The timestamp in a receipt, from the reply to a probe.
+impl Trace for Hlc {
+    fn report(reply: ReplicaReply) -> Option<Report<Self>> {
+        let ReplicaReply::Probed(reply) = reply else { return None };
+        let promise = *reply.promise?;
+        Some(match promise.earlier {
+            Some(Earlier::Replied(outcome)) => Report::Stored(outcome.stamp),
+            Some(Earlier::Unanswered | Earlier::Pending(_)) => Report::Open,
+            None => Report::denial(!promise.may_lack_receipt),
+        })
+    }
 }
 
 #[cfg(test)]

@@ -195,7 +195,7 @@ impl PendingWrites {
         let stripped = &NamedWrite { delta: fingerprint::strip(&write.delta), ..write.clone() };
         let live = holders.nodes().into_iter().filter(|node| self.cluster.is_alive(*node));
         let asked = live.map(|node| async move {
-            let request = ReplicaRequest::FindRival(self.write_delta(stripped, node));
+            let request = self.rival_request(stripped, node);
             (node, self.ask_about_pending(node, Class::Background, request).await.ok())
         });
         let asked = Vec::from_iter(asked);
@@ -232,7 +232,7 @@ impl PendingWrites {
             _ => is_ordered(level),
         };
         let ask = |node| async move {
-            let request = ReplicaRequest::FindRival(self.write_delta(write, node));
+            let request = self.rival_request(write, node);
             self.ask_about_pending(node, Class::Foreground, request).await.ok()
         };
         let (nodes, search) = (holders.nodes().into_iter(), Search::new(Lookup::new(holders)));
@@ -240,6 +240,10 @@ impl PendingWrites {
             Verdict::Unknown if !needs_majority => Verdict::New,
             verdict => verdict,
         }
+    }
+
+    fn rival_request(&self, write: &NamedWrite, node: NodeId) -> ReplicaRequest {
+        ReplicaRequest::FindRival { write: self.write_delta(write, node), needs_pledge: false }
     }
 
     fn is_typed(&self, write: &NamedWrite) -> bool {

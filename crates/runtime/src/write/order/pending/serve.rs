@@ -49,7 +49,7 @@ impl PendingWrites {
             }
             ReplicaRequest::Inquire(inquiry) => self.inquire(from, inquiry).await,
             ReplicaRequest::Holds(dots) => self.held(dots).await,
-            ReplicaRequest::FindRival(write) => match self.replica.find_rival(&write) {
+            ReplicaRequest::FindRival { write, .. } => match self.replica.find_rival(&write) {
                 ReplicaReply::Named(rival) => self.named(rival).await,
                 denial => Ok(denial),
             },

@@ -98,16 +98,17 @@ impl Prober {
         if retry.is_some_and(|it| it.dc != self.env.dc()) {
             attempts.lookup.record(self.env.id(), Report::Open);
         }
-        let age_ms = retry.map_or(0, |it| it.age_ms + budget.spent_ms(self.env.now()));
-        for (node, Promise { earlier, memory_ms, .. }) in promises {
+        let age_ms = retry.map(|it| it.age_ms + budget.spent_ms(self.env.now()));
+        for (node, Promise { earlier, memory_ms, may_lack_receipt, .. }) in promises {
+            let remembers = !may_lack_receipt && age_ms.is_none_or(|age_ms| memory_ms > age_ms);
             let report = match earlier {
                 Some(Earlier::Replied(outcome)) => Report::Stored(Arc::new(outcome)),
                 Some(Earlier::Unanswered) => Report::Open,
                 Some(Earlier::Pending(dot)) => {
                     attempts.pending.push(dot);
-                    Report::absent(memory_ms, age_ms)
+                    Report::denial(remembers)
                 }
-                None => Report::absent(memory_ms, age_ms),
+                None => Report::denial(remembers),
             };
             attempts.lookup.record(node, report);
         }
