@@ -40,8 +40,9 @@ pub(crate) use disk::{DiskReads, Prefetch};
 pub(crate) use edit::row_write;
 pub(crate) use evaluate::{
     Attempt, Evaluated, Evaluator, Footprint, Hold, LocalRead, Observed, ShareRequest,
-    earlier_reply, has_settled_datacenters, held_unit, is_ordered, keys_of, merged_items,
-    needs_receipt, open_item_context, reply_lost, trial_of, wanted_by, wanted_by_read,
+    earlier_reply, has_settled_datacenters, held_unit, is_final_and_empty, is_ordered,
+    is_repeatable, keys_of, merged_items, needs_receipt, open_item_context, reply_lost, trial_of,
+    wanted_by, wanted_by_read,
 };
 pub(crate) use lattices::{is_lattice, is_lattice_function};
 pub(crate) use meridian_evaluator::edit::{Edit, Update, last_deadline};

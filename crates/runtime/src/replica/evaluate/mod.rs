@@ -41,7 +41,9 @@ use self::interpreters::Interpreters;
 pub(crate) use self::items::open_item_context;
 pub(crate) use self::merged::merged_items;
 pub(crate) use self::observed::Observed;
-pub(crate) use self::retry::{earlier_reply, needs_receipt, reply_lost, saved_reply};
+pub(crate) use self::retry::{
+    earlier_reply, is_final_and_empty, is_repeatable, needs_receipt, reply_lost, saved_reply,
+};
 use self::shares::ShareRequests;
 pub(crate) use self::shares::{ShareRequest, has_settled_datacenters};
 use self::snapshot::SlotSnapshot;

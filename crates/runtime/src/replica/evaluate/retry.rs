@@ -45,13 +45,18 @@ pub(crate) fn is_repeatable(id: Option<WriteId>) -> bool {
 
 /// Whether a client's command has changed nothing, and must not run again.
 pub(crate) fn needs_receipt(transaction: &Transaction, outcome: &TransactionOutcome) -> bool {
+    is_repeatable(transaction.write_id) && is_final_and_empty(transaction, outcome)
+}
+
+/// As [`needs_receipt`], whatever the transaction's ID.
+pub(crate) fn is_final_and_empty(transaction: &Transaction, outcome: &TransactionOutcome) -> bool {
     outcome.stamp == Hlc::ZERO && is_final(transaction, outcome.results.as_ref())
 }
 
 /// Whether a client's command must not run again, because a repeat could find newer data. Clients
 /// repeat a false condition or an empty pop until it succeeds, and may keep their ID.
 pub(super) fn is_final(transaction: &Transaction, results: Option<&Results>) -> bool {
-    if !is_repeatable(transaction.write_id) || transaction.read_only {
+    if transaction.read_only {
         return false;
     }
     let is_done = |pair: (&Request, &Outcome)| match pair {

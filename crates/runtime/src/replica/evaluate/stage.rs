@@ -52,7 +52,10 @@ impl Evaluator {
                 let Uncommitted { results, mut writes, .. } =
                     self.run(snapshot, settings, transaction)?;
                 // The receipt must exist only if the batch commits, so it travels as a delta.
-                if writes.is_empty() && retry::is_final(transaction, results.as_ref()) {
+                if writes.is_empty()
+                    && retry::is_repeatable(transaction.write_id)
+                    && retry::is_final(transaction, results.as_ref())
+                {
                     let mut evaluation = Evaluation::new(snapshot, settings);
                     evaluation.leave_trace(first)?;
                     writes = writes_of(evaluation.finish());

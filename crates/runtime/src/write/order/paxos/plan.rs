@@ -1,11 +1,11 @@
 //! Evaluates the writes of one Paxos round in order. Only the last state is stored.
 
 use meridian_service::{Condition, Mistyped, ReadValue, RequestError};
-use meridian_types::{Hlc, Millis, Mutation, WriteId, broken};
+use meridian_types::{Hlc, Millis, WriteId};
 
 use super::retries::Submitted;
 use super::state::{Expected, State};
-use crate::replica::{Edit, Update};
+use crate::replica::{Edit, Update, is_repeatable};
 
 /// A client's write.
 #[derive(Clone, Debug)]
@@ -27,7 +27,7 @@ impl Write {
             Edit::Delete => self.condition == Some(Condition::Present) && !step.existed,
             Edit::Touch(_) => true,
         };
-        is_final && !self.id.is_internal() && !broken(Mutation::ForgetEmptyWrites)
+        is_final && is_repeatable(Some(self.id))
     }
 }
 

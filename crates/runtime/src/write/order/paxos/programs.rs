@@ -11,7 +11,7 @@ use super::retries::{Submitted, has_changed, unchanged_at};
 use super::target::Target;
 use super::typed::without_index;
 use crate::paxos::DecidedWrite;
-use crate::replica::{Evaluator, needs_receipt};
+use crate::replica::{Evaluator, is_final_and_empty, is_repeatable};
 
 /// A client's write of items.
 pub(super) struct ItemsWrite {
@@ -38,9 +38,8 @@ pub(super) fn evaluate(
     };
     let outcomes = evaluated.into_iter().zip(writes).map(|(done, write)| {
         let unchanged = || {
-            let mut named = write.transaction.clone();
-            named.write_id = Some(write.id);
-            needs_receipt(&named, done.outcome.as_ref().ok()?).then(|| unchanged_at(now, false))
+            let is_final = is_final_and_empty(&write.transaction, done.outcome.as_ref().ok()?);
+            (is_final && is_repeatable(Some(write.id))).then(|| unchanged_at(now, false))
         };
         let stamp = done.group.last().map(|(_, delta)| delta.entry.stamp).or_else(unchanged);
         proposal.recent.extend(stamp.map(|stamp| (write.id, stamp)));
