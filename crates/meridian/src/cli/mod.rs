@@ -244,8 +244,12 @@ enum Command {
 
 /// Reads the command line and does what it says.
 pub(crate) fn run() -> ExitCode {
-    let mut root = help::grouped(spelling::ignoring_case(Cli::command()));
-    let matches = root.try_get_matches_from_mut(std::env::args_os());
+    let command = || spelling::ignoring_case(Cli::command());
+    let mut root = command();
+    // clap reports a request for help as an error, and only then is the layout needed.
+    let matches = root
+        .try_get_matches_from_mut(std::env::args_os())
+        .or_else(|_| help::grouped(command()).try_get_matches_from(std::env::args_os()));
     let matches = matches.unwrap_or_else(|error| output::exit_with(&error));
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| output::exit_with(&error));
     let output = Output { json: cli.json };

@@ -53,14 +53,8 @@ impl Output {
     pub(crate) fn failed(self, failure: &Failure) -> ExitCode {
         match failure {
             Failure::Quiet => return ExitCode::SUCCESS,
-            _ if self.json => {
-                let mut error = failure.json();
-                if let Some(Value::String(message)) = error.get_mut("message") {
-                    *message = with_short_lines(message);
-                }
-                say(json!({ "error": error }));
-            }
-            _ => say(with_short_lines(&format!("error: {failure}"))),
+            _ if self.json => say(json!({ "error": failure.json() })),
+            _ => say(format_args!("error: {failure}")),
         }
         ExitCode::from(failure.exit_code())
     }
@@ -133,25 +127,43 @@ impl Failure {
         }
     }
 
+    /// What went wrong, without repeating a long input in full.
+    fn message(&self) -> String {
+        with_short_lines(&match self {
+            Self::Request(error) => error.to_string(),
+            Self::No(message)
+            | Self::Unreachable(message)
+            | Self::Unknown(message)
+            | Self::Refused(message)
+            | Self::Usage(message)
+            | Self::Undecided(message)
+            | Self::Partial(message) => message.clone(),
+            Self::Quiet => String::new(),
+            Self::Other(error) => with_causes(error),
+        })
+    }
+
     pub(super) fn json(&self) -> Value {
-        match self {
-            Self::Request(error) => request_error(error),
-            Self::Unknown(message) => json!({
-                "name": "no_answer", "effect": Effect::Unknown.name(), "message": message
+        let with_effect = |name: &str, it: Effect| json!({ "name": name, "effect": it.name() });
+        let mut fields = match self {
+            Self::Request(error) => json!({
+                "code": error.code().id,
+                "name": error.code().name,
+                "effect": error.effect().name(),
+                "retryable": error.is_retryable(),
             }),
-            Self::No(message) => json!({ "name": "no", "message": message }),
-            Self::Unreachable(message) => json!({
-                "name": "unreachable", "effect": Effect::NotApplied.name(), "message": message
-            }),
-            Self::Refused(message) => json!({
-                "name": "failed", "effect": Effect::NotApplied.name(), "message": message
-            }),
-            Self::Usage(message) => json!({ "name": "usage", "message": message }),
-            Self::Partial(message) => json!({ "name": "partial", "message": message }),
-            Self::Undecided(message) => json!({ "name": "undecided", "message": message }),
-            Self::Quiet => Value::Null,
-            Self::Other(error) => json!({ "name": "failed", "message": with_causes(error) }),
-        }
+            Self::Unknown(_) => with_effect("no_answer", Effect::Unknown),
+            Self::Unreachable(_) => with_effect("unreachable", Effect::NotApplied),
+            Self::Refused(_) => with_effect("failed", Effect::NotApplied),
+            Self::No(_) => json!({ "name": "no" }),
+            Self::Usage(_) => json!({ "name": "usage" }),
+            Self::Partial(_) => json!({ "name": "partial" }),
+            Self::Undecided(_) => json!({ "name": "undecided" }),
+            Self::Other(_) => json!({ "name": "failed" }),
+            Self::Quiet => return Value::Null,
+        };
+        fields["message"] = self.message().into();
+        fields
     }
 }
 
@@ -163,38 +175,17 @@ fn with_causes(error: &anyhow::Error) -> String {
     })
 }
 
-/// An error of a node for programs.
-pub(crate) fn request_error(error: &RequestError) -> Value {
-    let code = error.code();
-    json!({
-        "code": code.id,
-        "name": code.name,
-        "effect": error.effect().name(),
-        "retryable": error.is_retryable(),
-        "message": error.to_string(),
-    })
-}
-
 /// An error of a node for people: its code and what it did to the data come along.
 pub(crate) fn request_error_line(error: &RequestError) -> String {
-    let code = error.code();
-    format!("{error} [{} {}, {}]", code.id, code.name, error.effect().name())
+    Failure::Request(error.clone()).to_string()
 }
 
 impl Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Request(error) => f.write_str(&request_error_line(error)),
-            Self::No(message)
-            | Self::Unreachable(message)
-            | Self::Unknown(message)
-            | Self::Refused(message)
-            | Self::Usage(message)
-            | Self::Undecided(message)
-            | Self::Partial(message) => f.write_str(message),
-            Self::Quiet => Ok(()),
-            Self::Other(error) => f.write_str(&with_causes(error)),
-        }
+        f.write_str(&self.message())?;
+        let Self::Request(error) = self else { return Ok(()) };
+        let code = error.code();
+        write!(f, " [{} {}, {}]", code.id, code.name, error.effect().name())
     }
 }
 
