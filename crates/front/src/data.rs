@@ -17,8 +17,8 @@ use crate::{Cost, DoorLimits, Front, LaterPage, weight};
 pub trait DataRequest: DataOperation {
     /// Its label in metrics and traces.
     const OPERATION: Operation;
-    /// Whether its response is a page, which costs [`Self::read_keys`].
-    const IS_PAGED: bool = false;
+    /// Counts the keys or items that were read, if its response is a page.
+    const READ_KEYS: Option<fn(&Self::Response) -> usize> = None;
 
     /// Checks the limits that all requests share. The service checks the rest.
     ///
@@ -34,11 +34,6 @@ pub trait DataRequest: DataOperation {
     /// The number of keys or items that it names.
     fn named_keys(&self) -> usize {
         self.elements()
-    }
-
-    /// The number of keys or items that were read for a response.
-    fn read_keys(_response: &Self::Response) -> usize {
-        0
     }
 
     /// Its cursor, if it asks for a later page.
@@ -172,12 +167,13 @@ fn with_cost<O: DataRequest>(
     is_charged: bool,
 ) -> Result<(Cost, DataResponse), RequestError> {
     match response {
-        DataResponse::Encoded(bytes) if !(O::IS_PAGED && is_charged) => {
+        DataResponse::Encoded(bytes) if !(O::READ_KEYS.is_some() && is_charged) => {
             Ok((Cost { keys: 0, bytes: bytes.len() }, DataResponse::Encoded(bytes)))
         }
         response => {
             let message = O::response_of(response)?;
-            let cost = Cost { keys: O::read_keys(&message), bytes: O::response_len(&message) };
+            let keys = O::READ_KEYS.map_or(0, |count| count(&message));
+            let cost = Cost { keys, bytes: O::response_len(&message) };
             Ok((cost, DataResponse::of(message)))
         }
     }
@@ -193,15 +189,12 @@ fn check_page(limits: &DoorLimits, limit: u32, cursor: Option<&Bytes>) -> Result
 
 impl DataRequest for v1::ReadItemsRequest {
     const OPERATION: Operation = Operation::Get;
-    const IS_PAGED: bool = true;
+    const READ_KEYS: Option<fn(&Self::Response) -> usize> =
+        Some(|page| page.items.len().max(usize::try_from(page.count).unwrap_or(usize::MAX)));
 
     fn named_keys(&self) -> usize {
         // Each page repeats the sort keys of the first.
         if self.cursor.is_none() { self.sort_keys.len() } else { 0 }
-    }
-
-    fn read_keys(page: &Self::Response) -> usize {
-        page.items.len().max(usize::try_from(page.count).unwrap_or(usize::MAX))
     }
 
     fn later_page(&self) -> Option<&Bytes> {
@@ -296,11 +289,7 @@ impl DataRequest for v1::CommitBatchRequest {
 
 impl DataRequest for v1::QueryIndexRequest {
     const OPERATION: Operation = Operation::Scan;
-    const IS_PAGED: bool = true;
-
-    fn read_keys(page: &Self::Response) -> usize {
-        page.matches.len()
-    }
+    const READ_KEYS: Option<fn(&Self::Response) -> usize> = Some(|page| page.matches.len());
 
     fn later_page(&self) -> Option<&Bytes> {
         self.cursor.as_ref()
