@@ -164,15 +164,13 @@ impl DueIndex {
 /// Makes an entry known to its vnode's schedule. `written` is the time of its row's last write.
 pub(crate) fn schedule(vnode: &mut Vnode, slot: Slot, written: Option<Millis>) {
     let is_retired = matches!(slot, Slot::Counter(it) if vnode.clock().dots().is_closed(it));
-    let schedule = &mut vnode.gc.schedule;
-    match slot {
+    vnode.change_schedule(|schedule| match slot {
         Slot::Far { opens, .. } => schedule.far.note(opens),
         Slot::Near(second) => schedule.near.note(second),
         Slot::Counter(_) if is_retired => schedule.ask_for_pass(),
         Slot::Counter(_) => {}
         Slot::Sweep | Slot::Context | Slot::Waiting => schedule.note_waiting(written),
-    }
-    vnode.reschedule();
+    });
 }
 
 /// The tables that have a tree, even if the catalog does not know them.

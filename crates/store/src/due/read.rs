@@ -273,5 +273,5 @@ impl DueIndex {
 /// Where scans of a vnode's windows and seconds may start.
 fn floors(table: &Table, vnode: VnodeId, at: &Snapshot) -> (Millis, Millis) {
     let vnode = table.vnodes.lock(vnode);
-    (vnode.gc.schedule.far.floor(at.seqno()), vnode.gc.schedule.near.floor(at.seqno()))
+    (vnode.schedule().far.floor(at.seqno()), vnode.schedule().near.floor(at.seqno()))
 }

@@ -140,10 +140,9 @@ impl Collector<'_> {
         let stable = if is_complete { judged.horizon.stable() } else { &none };
         let mut vnode = vnodes.lock(part.vnode);
         match part.after {
-            None => vnode.gc.begin_pass(stable),
+            None => vnode.begin_pass(stable),
             Some(_) => vnode.gc.continue_pass(stable),
         }
-        vnode.reschedule();
     }
 
     fn end_pass(
@@ -161,11 +160,9 @@ impl Collector<'_> {
         self.refiler.find_first((vnodes, part.vnode), Section::Near, part.now)?;
         let mut vnode = vnodes.lock(part.vnode);
         if done.left > 0 {
-            vnode.gc.schedule.ask_for_pass();
+            vnode.ask_for_pass();
         }
-        let seqno = vnode.commit().seqno();
-        vnode.gc.end_pass(seqno, part.now);
-        vnode.reschedule();
+        vnode.end_pass(part.now);
         Ok(())
     }
 }
@@ -212,7 +209,7 @@ impl Scope<'_> {
     fn spans(self) -> Vec<Span> {
         let (due, place) = (self.collector.writer.due(), (self.table.def.id, self.part.vnode));
         let vnode = self.table.vnodes.lock(self.part.vnode);
-        let schedule = &vnode.gc.schedule;
+        let schedule = vnode.schedule();
         let (far, near) = (schedule.far.floor(u64::MAX), schedule.near.floor(u64::MAX));
         // An opened window adds seconds, which all come after its own time.
         let mut spans = vec![

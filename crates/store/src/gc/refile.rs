@@ -15,7 +15,7 @@ use crate::format::due::{Due, Section, Slot};
 use crate::tables::Tables;
 use crate::tables::table::Table;
 use crate::vnode::locks::{Vnode, Vnodes};
-use crate::vnode::schedule::Earliest;
+use crate::vnode::schedule::{Earliest, Schedule};
 use crate::write::Writer;
 
 /// The most entries that are settled under one lock and in one WAL batch.
@@ -168,7 +168,8 @@ impl Refiler<'_> {
     ) -> Result<(), StoreError> {
         let mut locked = vnodes.lock(vnode);
         let snapshot = self.engine.snapshot();
-        let from = earliest(&mut locked, section).begin_search(snapshot.seqno());
+        let from =
+            locked.change_schedule(|it| earliest(it, section).begin_search(snapshot.seqno()));
         drop(locked);
         let mut first: Option<Millis> = None;
         for table in self.tables.of_keyspace(vnodes.keyspace, None) {
@@ -179,13 +180,11 @@ impl Refiler<'_> {
             first = first.into_iter().chain(found).min();
         }
         let mut locked = vnodes.lock(vnode);
-        earliest(&mut locked, section).end_search(snapshot.seqno(), first);
-        locked.reschedule();
+        locked.change_schedule(|it| earliest(it, section).end_search(snapshot.seqno(), first));
         Ok(())
     }
 }
 
-fn earliest(vnode: &mut Vnode, section: Section) -> &mut Earliest {
-    let schedule = &mut vnode.gc.schedule;
+fn earliest(schedule: &mut Schedule, section: Section) -> &mut Earliest {
     if section == Section::Far { &mut schedule.far } else { &mut schedule.near }
 }

@@ -118,8 +118,7 @@ impl Reporter<'_> {
         let report = |id: &VnodeId| {
             let mut vnode = known.lock(*id);
             vnode.is_proven().then(|| {
-                let swept = vnode.gc.report_sweep(self.engine.durable_seqno());
-                vnode.reschedule();
+                let swept = vnode.report_sweep(self.engine.durable_seqno());
                 let promise = Promise {
                     counter: self.minter.last_counter(&vnode, vnode.clock()),
                     stamp: Hlc::ZERO,

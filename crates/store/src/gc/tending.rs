@@ -150,9 +150,7 @@ impl Tender<'_> {
         }
         self.refiler.find_first((vnodes, vnode), Section::Far, now)?;
         self.survey(vnodes, vnode, now)?;
-        let mut locked = vnodes.lock(vnode);
-        let schedule = &mut locked.gc.schedule;
-        schedule.pruned = visit.prunes.unwrap_or(schedule.pruned);
+        vnodes.lock(vnode).change_schedule(|it| it.pruned = visit.prunes.unwrap_or(it.pruned));
         Ok(true)
     }
 
@@ -160,7 +158,7 @@ impl Tender<'_> {
     fn spans(&self, table: &Table, visit: &Visit, now: Millis, moment: &Moment) -> Vec<Span> {
         let (due, at) = (self.refiler.due, moment.snapshot.seqno());
         let (place, vnode) = ((table.def.id, visit.name.1), table.vnodes.lock(visit.name.1));
-        let schedule = &vnode.gc.schedule;
+        let schedule = vnode.schedule();
         let far = due.timed(Section::Far, place, schedule.far.floor(at)..=now);
         let first = schedule.near.floor(at).max(schedule.pruned);
         let near = visit.prunes.map(|last| due.timed(Section::Near, place, first..=last));
@@ -170,7 +168,7 @@ impl Tender<'_> {
     /// Learns after a start whether a vnode has a backlog, even if no pass can run.
     fn survey(&self, vnodes: &Vnodes, vnode: VnodeId, now: Millis) -> Result<(), StoreError> {
         let Refiler { engine, tables, due, .. } = self.refiler;
-        if vnodes.lock(vnode).gc.schedule.near.is_known() {
+        if vnodes.lock(vnode).schedule().near.is_known() {
             return Ok(());
         }
         for table in tables.of_keyspace(vnodes.keyspace, None) {

@@ -54,7 +54,7 @@ impl Agenda {
 mod tests {
     use std::sync::Arc;
 
-    use meridian_crdt::{Actor, Dot};
+    use meridian_crdt::{Actor, Dot, DotSet};
     use meridian_topology::VnodeCount;
     use meridian_types::{Hlc, Incarnation, KeyspaceId, NodeId};
     use meridian_vfs::MemFs;
@@ -70,7 +70,7 @@ mod tests {
         vnodes.lock(VnodeId(3)).ask_for_pass();
         for (vnode, written) in [(1, 30), (1, 10), (2, 90)] {
             let mut locked = vnodes.lock(VnodeId(vnode));
-            locked.gc.schedule.note_waiting(Some(Millis(written)));
+            locked.change_schedule(|it| it.note_waiting(Some(Millis(written))));
             let actor = Actor { node: NodeId(1), incarnation: Incarnation(1) };
             locked.insert(Dot::new(actor, written));
         }
@@ -78,9 +78,8 @@ mod tests {
         assert_eq!(listed(Work::Pass), [1, 2].map(|vnode| (Millis(0), VnodeId(vnode))));
         vnodes.lock(VnodeId(2)).dropped(0);
         let mut locked = vnodes.lock(VnodeId(1));
-        locked.gc.schedule.begin_pass();
-        locked.gc.schedule.end_pass(Millis(40));
-        locked.reschedule();
+        locked.begin_pass(&DotSet::default());
+        locked.end_pass(Millis(40));
         assert!(!vnodes.agenda.has(Work::Backlog, NEVER) && !vnodes.agenda.has(Work::Pass, NEVER));
     }
 }

@@ -6,6 +6,7 @@ use meridian_crdt::{DotSet, Entry, Evidence, Promise, VnodeClock};
 use meridian_lsm::Commit;
 use meridian_types::{Hlc, Millis, Mutation, broken};
 
+use super::locks::Vnode;
 use super::schedule::Schedule;
 
 /// How long a promise waits at least before it is told, in milliseconds: by then the others
@@ -19,7 +20,7 @@ pub(crate) struct GcState {
     said: Option<Box<Said>>,
     /// This life gives no stamp up to here to a write of the vnode any more.
     promised: Hlc,
-    pub(crate) schedule: Schedule,
+    pub(super) schedule: Schedule,
     /// What every replica durably had when something was forgotten here, in this life or before.
     agreed: VnodeClock,
     sweeps: Sweeps,
@@ -48,6 +49,50 @@ struct Said {
 pub(crate) struct PromisedStamp {
     pub(crate) stamp: Hlc,
     pub(crate) now: Millis,
+}
+
+impl Vnode {
+    pub(crate) const fn schedule(&self) -> &Schedule {
+        &self.gc.schedule
+    }
+
+    /// Changes the schedule, and keeps the keyspace's agenda in step with it.
+    pub(crate) fn change_schedule<T>(&mut self, change: impl FnOnce(&mut Schedule) -> T) -> T {
+        let result = change(&mut self.gc.schedule);
+        self.reschedule();
+        result
+    }
+
+    pub(crate) fn ask_for_pass(&mut self) {
+        self.change_schedule(Schedule::ask_for_pass);
+    }
+
+    /// Notes the first part of a pass.
+    pub(crate) fn begin_pass(&mut self, stable: &DotSet) {
+        self.change_schedule(Schedule::begin_pass);
+        self.gc.sweeps.running.clone_from(stable);
+    }
+
+    /// Notes the end of a pass.
+    pub(crate) fn end_pass(&mut self, now: Millis) {
+        self.change_schedule(|it| it.end_pass(now));
+        let running = std::mem::take(&mut self.gc.sweeps.running);
+        if !running.is_empty() {
+            self.gc.sweeps.ended = Some((running, self.commit().seqno()));
+        }
+    }
+
+    /// The stable dots of the last pass that is durable. If there was none, one becomes due.
+    pub(crate) fn report_sweep(&mut self, durable_seqno: u64) -> DotSet {
+        let sweeps = &mut self.gc.sweeps;
+        if let Some((swept, _)) = sweeps.ended.take_if(|(_, at)| *at <= durable_seqno) {
+            sweeps.durable = swept;
+        }
+        if sweeps.durable.is_empty() && sweeps.ended.is_none() {
+            self.ask_for_pass();
+        }
+        self.gc.sweeps.durable.clone()
+    }
 }
 
 impl GcState {
@@ -79,12 +124,6 @@ impl GcState {
         self.agreed = agreed;
     }
 
-    /// Notes the first part of a pass.
-    pub(crate) fn begin_pass(&mut self, stable: &DotSet) {
-        self.schedule.begin_pass();
-        self.sweeps.running.clone_from(stable);
-    }
-
     /// Notes a later part. The pass proves nothing if this part knows less than the first.
     pub(crate) fn continue_pass(&mut self, stable: &DotSet) {
         if !self.sweeps.running.is_subset(stable) {
@@ -92,29 +131,9 @@ impl GcState {
         }
     }
 
-    /// Notes the end of a pass, whose writes end at `seqno`.
-    pub(crate) fn end_pass(&mut self, seqno: u64, now: Millis) {
-        self.schedule.end_pass(now);
-        let running = std::mem::take(&mut self.sweeps.running);
-        if !running.is_empty() {
-            self.sweeps.ended = Some((running, seqno));
-        }
-    }
-
     /// Forgets earlier passes, because a rebuild may bring back the rows that they purged.
     pub(crate) fn forget_sweeps(&mut self) {
         self.sweeps = Sweeps::default();
-    }
-
-    /// The stable dots of the last pass that is durable. If there was none, one becomes due.
-    pub(crate) fn report_sweep(&mut self, durable_seqno: u64) -> DotSet {
-        if let Some((swept, _)) = self.sweeps.ended.take_if(|(_, at)| *at <= durable_seqno) {
-            self.sweeps.durable = swept;
-        }
-        if self.sweeps.durable.is_empty() && self.sweeps.ended.is_none() {
-            self.schedule.ask_for_pass();
-        }
-        self.sweeps.durable.clone()
     }
 
     /// What is durable of the vnode's clock now or was when somebody asked before, and the promise

@@ -145,7 +145,7 @@ impl Vnode {
     }
 
     /// Brings the agenda up to date with its schedule.
-    pub(crate) fn reschedule(&mut self) {
+    pub(super) fn reschedule(&mut self) {
         let times = match self.is_unrecorded() {
             true => [NEVER; 4],
             false => self.gc.schedule.times(!self.clock.is_empty()),
@@ -153,11 +153,6 @@ impl Vnode {
         if times != self.listed {
             self.agenda.relist(self.id.1, std::mem::replace(&mut self.listed, times), times);
         }
-    }
-
-    pub(crate) fn ask_for_pass(&mut self) {
-        self.gc.schedule.ask_for_pass();
-        self.reschedule();
     }
 
     /// Whether its first change must be recorded with what the replica can prove of it: later a

@@ -60,7 +60,7 @@ impl Earliest {
     }
 }
 
-/// What is due in one vnode, in all tables of its keyspace. Call `Vnode::reschedule` after a change.
+/// What is due in one vnode, in all tables of its keyspace.
 #[derive(Debug)]
 pub(crate) struct Schedule {
     pub(crate) near: Earliest,
