@@ -3,11 +3,7 @@ package meridian
 import (
 	"context"
 
-	"github.com/google/uuid"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -23,6 +19,7 @@ type call struct {
 	level      Consistency
 	safety     safety
 
+	requestID  [16]byte
 	failure    *Error // The most important error so far.
 	mergeFault *MergeFault
 }
@@ -32,15 +29,18 @@ func (c *Client) call(method string, safety safety) *call {
 }
 
 // send runs a unary call. The response is nil after an error.
-func send[Response any](ctx context.Context, c *call, request proto.Message) (*Response, error) {
+func send[Response any, Message interface {
+	*Response
+	proto.Message
+}](ctx context.Context, c *call, request proto.Message) (*Response, error) {
 	response := new(Response)
-	if err := c.run(ctx, request, response); err != nil {
+	if err := c.run(ctx, request, Message(response)); err != nil {
 		return nil, err
 	}
 	return response, nil
 }
 
-func (c *call) run(ctx context.Context, request proto.Message, response any) error {
+func (c *call) run(ctx context.Context, request, response proto.Message) error {
 	ctx, cancel := context.WithTimeout(ctx, c.client.config.Timeout)
 	defer cancel()
 	if c.session != nil {
@@ -57,31 +57,25 @@ func (c *call) run(ctx context.Context, request proto.Message, response any) err
 		}
 		defer c.client.router.Writes.Leave()
 	}
-	ctx = metadata.AppendToOutgoingContext(ctx, "meridian-request-id", uuid.NewString())
-	return c.retry(ctx, c.plan(), func(ctx context.Context, node *routing.Node) *Error {
-		return c.invoke(ctx, node, request, response)
+	c.requestID = newRequestID()
+	return c.retry(ctx, c.plan(), func(attempt *routing.Attempt, node *routing.Node) *Error {
+		return c.invoke(attempt, node, request, response)
 	})
 }
 
-func (c *call) invoke(ctx context.Context, node *routing.Node, request proto.Message, response any) *Error {
-	var tokens []string
+func (c *call) invoke(attempt *routing.Attempt, node *routing.Node, request, response proto.Message) *Error {
+	e := exchange{call: c, attempt: attempt, node: node, request: request, response: response}
 	if c.session != nil {
-		tokens = c.session.toSend()
+		e.tokens = c.session.toSend()
 	}
-	for _, token := range tokens {
-		ctx = metadata.AppendToOutgoingContext(ctx, sessionHeader, token)
+	if err := e.run(); err != nil {
+		return c.translate(attempt, node, request, err, e.wasSent)
 	}
-	var header metadata.MD
-	var receiver peer.Peer
-	if err := node.Conn.Invoke(ctx, c.method, request, response, grpc.Header(&header), grpc.Peer(&receiver)); err != nil {
-		// gRPC names the peer of every request that it has handed to a connection.
-		return c.translate(ctx, node, request, err, receiver.Addr != nil)
+	if c.session != nil && e.nextToken != "" {
+		c.session.answered(e.tokens, e.nextToken)
 	}
-	if token := header[sessionHeader]; c.session != nil && len(token) > 0 {
-		c.session.answered(tokens, token[0])
-	}
-	if fault := header[mergeFaultHeader]; len(fault) > 0 {
-		c.mergeFault = parseMergeFault(fault[0])
+	if e.mergeFault != "" {
+		c.mergeFault = parseMergeFault(e.mergeFault)
 		c.client.config.OnMergeFault(c.table, *c.mergeFault)
 	}
 	return quorumRefusal(response)

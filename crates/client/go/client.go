@@ -14,6 +14,8 @@ import (
 	"errors"
 	"slices"
 
+	"google.golang.org/grpc"
+
 	"meridian.example/meridian/internal/routing"
 	pb "meridian.example/meridian/meridianpb"
 )
@@ -26,6 +28,10 @@ type Client struct {
 
 // Connect discovers the cluster's nodes and checks the login. The client outlives ctx.
 func Connect(ctx context.Context, config Config) (*Client, error) {
+	return connect(ctx, config)
+}
+
+func connect(ctx context.Context, config Config, options ...grpc.DialOption) (*Client, error) {
 	if err := config.validate(); err != nil {
 		return nil, err
 	}
@@ -40,7 +46,8 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 		Timeout:         config.Timeout,
 		ConnectTimeout:  config.ConnectTimeout,
 		RefreshInterval: config.RefreshInterval,
-		DialOptions:     config.dialOptions(),
+		Credentials:     config.credentials(),
+		DialOptions:     append(config.dialOptions(), options...),
 		OnMove:          config.OnMove,
 	})
 	switch detail := routing.Detail(err); {

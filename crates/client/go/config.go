@@ -17,11 +17,9 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 
+	"meridian.example/meridian/internal/calls"
 	"meridian.example/meridian/internal/routing"
 )
-
-// A client must read all siblings of a key to resolve them.
-const maxResponseBytes = 1 << 30
 
 // Config configures a [Client]. Only Endpoints is required.
 type Config struct {
@@ -54,6 +52,7 @@ type Config struct {
 	OnMergeFault func(table string, fault MergeFault)
 
 	// DialOptions are added to the client's own, for example for tracing. They must not add retries.
+	// With any of them, each call is an RPC of its own, which they can observe, and costs more CPU time.
 	DialOptions []grpc.DialOption
 }
 
@@ -96,18 +95,20 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-func (c Config) dialOptions() []grpc.DialOption {
-	transport := insecure.NewCredentials()
-	if c.TLS != nil {
-		transport = credentials.NewTLS(c.TLS)
+func (c Config) credentials() credentials.TransportCredentials {
+	if c.TLS == nil {
+		return insecure.NewCredentials()
 	}
+	return credentials.NewTLS(c.TLS)
+}
+
+func (c Config) dialOptions() []grpc.DialOption {
 	reconnect := backoff.DefaultConfig
 	reconnect.BaseDelay, reconnect.MaxDelay = firstPause, time.Second
 	options := []grpc.DialOption{
-		grpc.WithTransportCredentials(transport),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: c.ConnectTimeout}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseBytes)),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(calls.MaxResponseBytes)),
 		grpc.WithNoProxy(),
 	}
 	if c.User != "" {

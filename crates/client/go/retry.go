@@ -44,7 +44,7 @@ func (c *call) plan() *routing.Plan {
 	return c.client.router.Plan(keyspace, c.key)
 }
 
-type attemptFunc func(context.Context, *routing.Node) *Error
+type attemptFunc func(*routing.Attempt, *routing.Node) *Error
 
 // retry follows the table in docs/reference/failover.md#retries.
 func (c *call) retry(ctx context.Context, plan *routing.Plan, request attemptFunc) error {
@@ -106,10 +106,10 @@ func (c *call) attempt(ctx context.Context, plan *routing.Plan, node *routing.No
 		err := c.translate(ctx, node, nil, cause, false)
 		return classify(err, cause), err
 	}
-	ctx, end := plan.Attempt(ctx, node, c.repeatScope(), isLast || c.table == "")
-	defer end()
-	if err := request(ctx, node); err != nil {
-		return classify(err, context.Cause(ctx)), err
+	attempt := plan.Attempt(ctx, node, c.repeatScope(), isLast || c.table == "")
+	defer attempt.End()
+	if err := request(attempt, node); err != nil {
+		return classify(err, context.Cause(attempt)), err
 	}
 	return 0, nil
 }

@@ -65,9 +65,7 @@ func TestRetries(t *testing.T) {
 					options = append(options, meridian.IfAbsent())
 				}
 				err := client.Table("app.kv").Put(t.Context(), "k", nil, options...)
-				if !errors.Is(err, c.want) || errors.Is(err, unknown) != (c.want == unknown) {
-					t.Errorf("got %v, want %v", err, c.want)
-				}
+				expectError(t, err, c.want)
 				if bodies := s.expect(t, c.asked); len(slices.Compact(bodies)) > 1 {
 					t.Error("the attempts have different write ids")
 				}

@@ -6,10 +6,13 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/types/known/emptypb"
@@ -56,25 +59,69 @@ type scripted struct {
 	impostor string     // This node belongs to another cluster.
 	await    func() any // Answers AwaitReplication.
 
+	timePerByte time.Duration    // Slows both directions down, behind large buffers.
+	event       *pb.WatchEvent   // Each watch gets it after its checkpoint.
+	streams     chan *nodeStream // Gets the streams of calls to us-1. Without it, no node offers them.
+	connections atomic.Int32     // Counts the client's open ones.
+
 	mu            sync.Mutex
 	asked, bodies []string
 }
 
+// A link is one end of a connection.
+type link struct {
+	net.Conn
+	timePerByte time.Duration
+	onClose     func()
+}
+
+func (l link) Read(buffer []byte) (int, error) {
+	n, err := l.Conn.Read(buffer[:min(len(buffer), 8192)])
+	time.Sleep(time.Duration(n) * l.timePerByte)
+	return n, err
+}
+
+func (l link) Close() error {
+	l.onClose()
+	return l.Conn.Close()
+}
+
+type linkListener struct {
+	*bufconn.Listener
+	timePerByte time.Duration
+}
+
+func (l linkListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	return link{conn, l.timePerByte, func() {}}, err
+}
+
 func (s *scripted) connect(t *testing.T, config meridian.Config) *meridian.Client {
-	listeners := map[string]*bufconn.Listener{}
+	listeners, bufferBytes := map[string]*bufconn.Listener{}, 1<<16
+	if s.timePerByte > 0 {
+		bufferBytes = 1 << 20
+		t.Cleanup(func() { time.Sleep(time.Minute) }) // The links empty their buffers.
+	}
 	for _, name := range scriptNodes {
-		server := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
-			return s.serve(name, stream)
-		}))
-		listeners[name+":1"] = bufconn.Listen(1 << 16)
-		go server.Serve(listeners[name+":1"])
+		server := grpc.NewServer(grpc.MaxConcurrentStreams(128), grpc.StaticStreamWindowSize(16<<20), grpc.StaticConnWindowSize(16<<20),
+			grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second}),
+			grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error { return s.serve(name, stream) }))
+		listeners[name] = bufconn.Listen(bufferBytes)
+		go server.Serve(linkListener{listeners[name], s.timePerByte})
 		t.Cleanup(server.Stop)
 	}
-	config.Endpoints, config.OnMove = []string{"us-1:1", "eu-1:1"}, func(_, _ string) {}
-	config.DialOptions = []grpc.DialOption{grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
-		return listeners[address].DialContext(ctx)
-	})}
-	client, err := meridian.Connect(t.Context(), config)
+	if config.OnMove = func(_, _ string) {}; config.Endpoints == nil {
+		config.Endpoints = []string{"us-1:1", "eu-1:1"}
+	}
+	client, err := meridian.ConnectWith(t.Context(), config, grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
+		host, _, _ := strings.Cut(address, ":")
+		conn, err := listeners[host].DialContext(ctx)
+		if err != nil {
+			return nil, err
+		}
+		s.connections.Add(1)
+		return link{conn, s.timePerByte, sync.OnceFunc(func() { s.connections.Add(-1) })}, nil
+	}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -83,15 +130,25 @@ func (s *scripted) connect(t *testing.T, config meridian.Config) *meridian.Clien
 }
 
 func (s *scripted) serve(node string, stream grpc.ServerStream) error {
+	method, _ := grpc.MethodFromServerStream(stream)
+	if method == pb.Calls_Open_FullMethodName {
+		return s.serveCalls(node, stream)
+	}
 	var request emptypb.Empty
 	if err := stream.RecvMsg(&request); err != nil {
 		return err
 	}
 	var step any
-	if method, _ := grpc.MethodFromServerStream(stream); method == pb.Operations_AwaitReplication_FullMethodName {
+	if method == pb.Operations_AwaitReplication_FullMethodName {
 		step = s.await()
 	} else {
 		step = s.step(node, method, string(request.ProtoReflect().GetUnknown()))
+	}
+	if method == pb.Watcher_Watch_FullMethodName {
+		stream.SendMsg(&pb.WatchEvent{Event: &pb.WatchEvent_Checkpoint{Checkpoint: &pb.Checkpoint{}}})
+		if step = (stall{}); s.event != nil {
+			stream.SendMsg(s.event)
+		}
 	}
 	switch step := step.(type) {
 	case error:

@@ -13,8 +13,12 @@ import (
 	pb "meridian.example/meridian/meridianpb"
 )
 
-// A node sends an event at least every 5 s.
-const watchSilence = 6 * time.Second
+const (
+	// A node sends an event at least every 5 s.
+	watchSilence = 6 * time.Second
+	// Heartbeats alone bring a connection far less in that time.
+	busyConnectionBytes = 64 << 10
+)
 
 var errWatchClosed = errors.New("the watch is closed")
 
@@ -36,6 +40,7 @@ type Watch struct {
 	cancel  context.CancelCauseFunc
 
 	node      *routing.Node
+	conn      *routing.WatchConn
 	stream    pb.Watcher_WatchClient // Nil while the watch has to resume.
 	endStream context.CancelFunc
 	first     *pb.WatchEvent // Received while opening the stream.
@@ -111,9 +116,7 @@ func (w *Watch) receive() (*pb.WatchEvent, error) {
 			}
 			continue
 		}
-		silence := time.AfterFunc(watchSilence, w.endStream)
-		message, err := w.stream.Recv()
-		silence.Stop()
+		message, err := w.receiveUnlessSilent()
 		if err == nil {
 			return message, nil
 		}
@@ -131,6 +134,24 @@ func (w *Watch) receive() (*pb.WatchEvent, error) {
 	return message, nil
 }
 
+// receiveUnlessSilent waits on while the connection is busy, because a large event can take long.
+func (w *Watch) receiveUnlessSilent() (*pb.WatchEvent, error) {
+	received, end, done := &w.conn.ReceivedBytes, w.endStream, make(chan struct{})
+	defer close(done)
+	before := received.Load()
+	defer time.AfterFunc(watchSilence, func() {
+		for now := received.Load(); now-before >= busyConnectionBytes; before, now = now, received.Load() {
+			select {
+			case <-done:
+				return
+			case <-time.After(watchSilence):
+			}
+		}
+		end()
+	}).Stop()
+	return w.stream.Recv()
+}
+
 func (w *Watch) dropStream() {
 	w.endStream()
 	w.stream = nil
@@ -146,12 +167,16 @@ func (w *Watch) open() error {
 	defer cancel()
 	plan := c.plan()
 	plan.ForWatch(w.node)
-	return c.retry(ctx, plan, func(attempt context.Context, node *routing.Node) *Error {
+	return c.retry(ctx, plan, func(attempt *routing.Attempt, node *routing.Node) *Error {
 		// The stream must outlive the attempt that opens it.
 		ctx, end := context.WithCancel(w.ctx)
 		detach := context.AfterFunc(attempt, end)
 		defer detach()
-		stream, err := pb.NewWatcherClient(node.Conn).Watch(ctx, w.request)
+		var stream pb.Watcher_WatchClient
+		conn, err := node.WatchConn(ctx)
+		if err == nil {
+			stream, err = pb.NewWatcherClient(conn).Watch(ctx, w.request)
+		}
 		if err == nil {
 			w.first, err = w.accepted(stream)
 		}
@@ -159,7 +184,7 @@ func (w *Watch) open() error {
 			end()
 			return c.translate(attempt, node, w.request, err, stream != nil)
 		}
-		w.node, w.stream, w.endStream = node, stream, end
+		w.node, w.conn, w.stream, w.endStream = node, conn, stream, end
 		return nil
 	})
 }

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"strings"
 	"testing"
 
 	"meridian.example/meridian"
@@ -20,22 +21,31 @@ type testCase struct {
 	Stock   bool
 	Steps   []step
 	Client  struct {
-		Endpoints []string
-		Discover  *bool
-		Session   bool
-		TimeoutMs int `json:"timeout_ms"`
+		Endpoints  []string
+		Datacenter string
+		Failover   []string
+		Discover   *bool
+		Session    bool
+		TimeoutMs  int `json:"timeout_ms"`
 	}
 }
 
 type step struct {
-	Call                []any
-	Expect              json.RawMessage
-	Error, Fails, Level string
+	Call                          []any
+	Expect                        json.RawMessage
+	Error, Fails, Mentions, Level string
 
 	Dev, Moves   []string
 	Watch        *string
 	Watched      map[string]string
 	WhileWriting string `json:"while_writing"`
+
+	Open            string
+	WhileCancelling int `json:"while_cancelling"`
+	PutKeys         int `json:"put_keys"`
+	GetKeysAtOnce   int `json:"get_keys_at_once"`
+	LargeValue      int `json:"large_value"`
+	WatchKeys       int `json:"watch_keys"`
 }
 
 func readCases(t *testing.T, file string) (cases []testCase) {
@@ -89,7 +99,7 @@ func (s step) checkError(t *testing.T, err error) {
 	ok := err == nil
 	if s.Error != "" || s.Fails != "" {
 		var e *meridian.Error
-		ok = errors.As(err, &e) && (s.Error == "" || s.Error == e.Code) &&
+		ok = errors.As(err, &e) && (s.Error == "" || s.Error == e.Code) && strings.Contains(e.Message, s.Mentions) &&
 			errors.Is(err, meridian.ErrOutcomeUnknown) == (s.Fails == "unknown")
 	}
 	if !ok {

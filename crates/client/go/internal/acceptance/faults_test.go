@@ -1,13 +1,15 @@
 package acceptance
 
 import (
+	"bytes"
 	"context"
+	"fmt"
 	"maps"
-	"net"
 	"net/http"
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -45,25 +47,6 @@ func (c *cluster) awaitHealth(t *testing.T, table string) {
 	}
 }
 
-func listen(t *testing.T) net.Listener {
-	listener := must(net.Listen("tcp", "127.0.0.1:0"))(t)
-	t.Cleanup(func() { listener.Close() })
-	return listener
-}
-
-func (c *cluster) endpoint(t *testing.T, name string) string {
-	switch name {
-	case "mute":
-		return listen(t).Addr().String()
-	case "closed":
-		// The local port of a connection refuses others, and no other process can take it.
-		conn := must(net.Dial("tcp", listen(t).Addr().String()))(t)
-		t.Cleanup(func() { conn.Close() })
-		return conn.LocalAddr().String()
-	}
-	return c.nodes[name].GRPC
-}
-
 // A recorder collects what other goroutines report.
 type recorder[T any] struct {
 	mu    sync.Mutex
@@ -86,8 +69,11 @@ func (c *cluster) runFaults(t *testing.T, tc testCase) {
 	name := "faults." + tc.Name
 	c.awaitHealth(t, name)
 	var moves recorder[string]
+	var isOpen atomic.Bool
 	client, err := connect(t, meridian.Config{
-		Endpoints:        each(tc.Client.Endpoints, func(name string) string { return c.endpoint(t, name) }),
+		Endpoints:        each(tc.Client.Endpoints, func(name string) string { return c.endpoint(t, name, &isOpen) }),
+		Datacenter:       tc.Client.Datacenter,
+		Failover:         tc.Client.Failover,
 		DisableDiscovery: tc.Client.Discover != nil && !*tc.Client.Discover,
 		Timeout:          time.Duration(tc.Client.TimeoutMs) * time.Millisecond,
 		ConnectTimeout:   5 * time.Second,
@@ -111,6 +97,14 @@ func (c *cluster) runFaults(t *testing.T, tc testCase) {
 			must(c.run(t, append([]string{"dev"}, s.Dev...)...))(t)
 		case s.Watch != nil:
 			watch = must(table.Watch(ctx, meridian.WatchOptions{Prefix: *s.Watch}))(t)
+		case s.WatchKeys > 0:
+			for n := range s.WatchKeys {
+				watch = must(table.Watch(ctx, meridian.WatchOptions{Key: numbered(n)}))(t)
+			}
+		case s.Open != "":
+			isOpen.Store(true)
+		case s.PutKeys+s.GetKeysAtOnce+s.LargeValue > 0:
+			s.runLoad(ctx, t, table)
 		case s.Watched != nil:
 			isMissing := func(key string) bool { return !slices.Equal(delivered[key], []string{s.Watched[key]}) }
 			for slices.ContainsFunc(slices.Collect(maps.Keys(s.Watched)), isMissing) {
@@ -126,8 +120,48 @@ func (c *cluster) runFaults(t *testing.T, tc testCase) {
 			if r.table = table; s.Level != "" {
 				r.table = table.At(meridian.Consistency(pb.Consistency_value["CONSISTENCY_"+s.Level]))
 			}
-			r.check(ctx, t, s)
+			if s.WhileCancelling > 0 {
+				r.checkWhileCancelling(ctx, t, s)
+			} else {
+				r.check(ctx, t, s)
+			}
 		}
+	}
+}
+
+func numbered(n int) string { return fmt.Sprint("k", n) }
+
+func (s step) runLoad(ctx context.Context, t *testing.T, table *meridian.Table) {
+	expect := func(key string, want []byte) {
+		row, err := table.Get(ctx, key)
+		if got, _ := row.Value(); !bytes.Equal(got, want) {
+			t.Errorf("%s has %d bytes, want %d: %v", key, len(got), len(want), err)
+		}
+	}
+	for n := range s.PutKeys {
+		check(t, table.Put(ctx, numbered(n), []byte("v")))
+	}
+	var reads sync.WaitGroup
+	for n := range s.GetKeysAtOnce {
+		reads.Go(func() { expect(numbered(n), []byte("v")) })
+	}
+	reads.Wait()
+	if value := bytes.Repeat([]byte("v"), s.LargeValue); s.LargeValue > 0 {
+		check(t, table.Put(ctx, "large", value))
+		expect("large", value)
+	}
+}
+
+func (r *runner) checkWhileCancelling(ctx context.Context, t *testing.T, s step) {
+	for range 10 {
+		var reads sync.WaitGroup
+		group, cancel := context.WithCancel(ctx)
+		for n := range s.WhileCancelling {
+			reads.Go(func() { r.table.Get(group, numbered(n)) })
+		}
+		time.AfterFunc(time.Millisecond, cancel)
+		r.check(ctx, t, s)
+		reads.Wait()
 	}
 }
 

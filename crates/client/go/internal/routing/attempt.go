@@ -3,6 +3,7 @@ package routing
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 )
 
@@ -34,23 +35,80 @@ func (p *Plan) Reach(ctx context.Context, node *Node) (err error) {
 	return err
 }
 
-// Attempt returns the context of one request. If the call could repeat the request elsewhere, the
-// context ends with the cause ErrSilent when the node is silent. Unless the attempt gets all of the
-// remaining time, it also ends after half of that.
-func (p *Plan) Attempt(ctx context.Context, node *Node, scope Scope, getsAllTime bool) (context.Context, context.CancelFunc) {
-	canLeave, stopDeadline := p.hasAlternative(node, scope), func() {}
-	if deadline, ok := ctx.Deadline(); ok && canLeave && !getsAllTime {
-		ctx, stopDeadline = context.WithTimeout(ctx, time.Until(deadline)/2)
+// An Attempt is the context of one request.
+type Attempt struct {
+	context.Context
+
+	cancel      context.CancelCauseFunc
+	node        *Node
+	canLeave    bool
+	leaveAt     time.Time // Zero if the attempt gets all of the remaining time.
+	monitor     *time.Timer
+	isAnswering atomic.Bool
+	uploadBytes int64
+}
+
+// Attempt starts a request, and End must follow. If the call could repeat the request elsewhere, the
+// attempt ends with the cause ErrSilent when the node is silent. Unless it gets all of the remaining
+// time, it also ends if the response has not begun after half of that.
+func (p *Plan) Attempt(ctx context.Context, node *Node, scope Scope, getsAllTime bool) *Attempt {
+	a, firstLook := &Attempt{node: node, canLeave: p.hasAlternative(node, scope)}, probeInterval
+	if deadline, ok := ctx.Deadline(); ok && a.canLeave && !getsAllTime {
+		half := time.Until(deadline) / 2
+		a.leaveAt, firstLook = deadline.Add(-half), min(firstLook, half)
 	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	monitor := node.monitor(ctx, func() {
-		if canLeave {
-			cancel(ErrSilent)
+	a.Context, a.cancel = context.WithCancelCause(ctx)
+	a.monitor = time.AfterFunc(firstLook, a.watch) // The timer saves quick requests a goroutine.
+	return a
+}
+
+// Deadline returns the time by which the node must answer.
+func (a *Attempt) Deadline() (time.Time, bool) {
+	if a.leaveAt.IsZero() {
+		return a.Context.Deadline()
+	}
+	return a.leaveAt, true
+}
+
+// Sending tells the attempt the size of a request that is about to be sent.
+func (a *Attempt) Sending(bytes int) {
+	if bytes >= largeRequestBytes {
+		a.uploadBytes += int64(bytes)
+		a.node.uploading.Add(int64(bytes))
+	}
+}
+
+// Answering gives the attempt all of the remaining time, because its response has begun.
+func (a *Attempt) Answering() { a.isAnswering.Store(true) }
+
+// End releases the attempt.
+func (a *Attempt) End() {
+	a.monitor.Stop()
+	a.cancel(nil)
+	if a.uploadBytes > 0 {
+		a.node.uploading.Add(-a.uploadBytes)
+	}
+}
+
+// watch probes the node until the attempt ends or the node is silent.
+func (a *Attempt) watch() {
+	if !a.leaveAt.IsZero() {
+		defer time.AfterFunc(time.Until(a.leaveAt), func() {
+			if !a.isAnswering.Load() {
+				a.cancel(context.DeadlineExceeded)
+			}
+		}).Stop()
+	}
+	for a.Err() == nil {
+		if errors.Is(a.node.probe().waitBriefly(a), ErrSilent) {
+			if a.node.Avoid(); a.canLeave {
+				a.cancel(ErrSilent)
+			}
+			return
 		}
-	})
-	return ctx, func() {
-		monitor.Stop()
-		cancel(nil)
-		stopDeadline()
+		select {
+		case <-a.Done():
+		case <-time.After(probeInterval):
+		}
 	}
 }

@@ -113,7 +113,7 @@ func (r *Router) setMembers(routes *pb.GetRoutesResponse) {
 	r.members.Store(next)
 	for name, node := range old.byName {
 		if !node.isEndpoint && next.byName[name] != node {
-			node.Conn.Close()
+			node.close()
 		}
 	}
 }

@@ -1,18 +1,18 @@
 package routing
 
 import (
-	"fmt"
 	"net"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 
+	"meridian.example/meridian/internal/calls"
 	pb "meridian.example/meridian/meridianpb"
 )
 
@@ -30,10 +30,13 @@ func (i identity) matches(routes *pb.GetRoutesResponse) bool {
 // A Node is a configured endpoint or an advertised address.
 type Node struct {
 	Address string
-	Conn    *grpc.ClientConn
+	Conn    *grpc.ClientConn // For everything but watches.
+	Calls   calls.Carrier
 
 	router     *Router
 	isEndpoint bool
+	heardAt    atomic.Int64 // Nanoseconds since Router.createdAt.
+	uploading  atomic.Int64 // The bytes of the unanswered large requests.
 
 	mu           sync.Mutex
 	identity     identity // What an advertised address must report, or what is known of an endpoint.
@@ -42,6 +45,8 @@ type Node struct {
 	avoidedUntil time.Time
 	fastestProbe time.Duration
 	runningProbe *probe
+	watchConns   []*WatchConn
+	isClosed     bool
 }
 
 // IsAddress reports whether text has the form host:port.
@@ -49,16 +54,6 @@ func IsAddress(text string) bool {
 	host, port, _ := net.SplitHostPort(text)
 	number, err := strconv.ParseUint(port, 10, 16)
 	return err == nil && number > 0 && host != "" && !strings.ContainsAny(host, "/?# \t\r\n")
-}
-
-func (r *Router) newNode(address string, isEndpoint bool) (*Node, error) {
-	// The scheme keeps an address such as unix:1 from choosing a resolver, and makes every new
-	// connection resolve the host again.
-	conn, err := grpc.NewClient("passthrough:///"+url.PathEscape(address), r.config.DialOptions...)
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", address, err)
-	}
-	return &Node{Address: address, Conn: conn, router: r, isEndpoint: isEndpoint}, nil
 }
 
 // datacenter is empty while that of an endpoint is unknown.

@@ -13,13 +13,18 @@ import (
 const (
 	probeInterval = 100 * time.Millisecond
 	silentAfter   = 200 * time.Millisecond
+	// A probe queues behind large requests, for this long on a link of 4 Mbit/s.
+	uploadTimePerByte = 2 * time.Microsecond
+	largeRequestBytes = 64 << 10
 )
 
-// ErrSilent reports a node that did not answer a probe in time.
+// ErrSilent reports a node that has sent nothing for a while, although a probe is waiting.
 var ErrSilent = errors.New("the node is silent")
 
 type probe struct {
-	silentAt time.Time
+	node     *Node
+	start    time.Time
+	patience time.Duration
 	done     chan struct{} // Closed once routes or err is set.
 	routes   *pb.GetRoutesResponse
 	err      error
@@ -30,7 +35,7 @@ func (n *Node) probe() *probe {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.runningProbe == nil {
-		n.runningProbe = &probe{silentAt: time.Now().Add(silentAfter + 2*n.fastestProbe), done: make(chan struct{})}
+		n.runningProbe = &probe{node: n, start: time.Now(), patience: silentAfter + 2*n.fastestProbe, done: make(chan struct{})}
 		go n.runProbe(n.runningProbe)
 	}
 	return n.runningProbe
@@ -38,14 +43,14 @@ func (n *Node) probe() *probe {
 
 func (n *Node) runProbe(p *probe) {
 	defer close(p.done)
-	start, config := time.Now(), n.router.config
+	config := n.router.config
 	p.routes, p.err = n.getRoutes(&pb.GetRoutesRequest{}, max(config.Timeout, config.ConnectTimeout))
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.runningProbe = nil
 	if p.err == nil {
 		// The limit keeps a first probe that spanned a hang from hiding the next hang.
-		n.fastestProbe = min(time.Since(start), cmp.Or(n.fastestProbe, config.ConnectTimeout))
+		n.fastestProbe = min(time.Since(p.start), cmp.Or(n.fastestProbe, config.ConnectTimeout))
 	}
 }
 
@@ -88,29 +93,36 @@ func (p *probe) wait(ctx context.Context) error {
 	}
 }
 
-// waitBriefly gives up with ErrSilent, but leaves the probe running.
-func (p *probe) waitBriefly(ctx context.Context) error {
-	ctx, cancel := context.WithDeadlineCause(ctx, p.silentAt, ErrSilent)
-	defer cancel()
-	return p.wait(ctx)
+// untilSilent returns how much longer the node may send nothing. Any bytes count, because the answer
+// to the probe queues behind them.
+func (p *probe) untilSilent() time.Duration {
+	upload := time.Duration(p.node.uploading.Load()) * uploadTimePerByte
+	return p.patience + upload - min(time.Since(p.start), time.Since(p.node.lastHeard()))
 }
 
-// monitor probes the node while a request is unanswered. It calls onSilence at most once, and ends
-// with ctx. The timer saves quick requests a goroutine.
-func (n *Node) monitor(ctx context.Context, onSilence func()) *time.Timer {
-	return time.AfterFunc(probeInterval, func() {
-		for ctx.Err() == nil {
-			if errors.Is(n.probe().waitBriefly(ctx), ErrSilent) {
-				n.Avoid()
-				onSilence()
-				return
-			}
-			select {
-			case <-ctx.Done():
-			case <-time.After(probeInterval):
-			}
+// waitBriefly gives up with ErrSilent, but leaves the probe running.
+func (p *probe) waitBriefly(ctx context.Context) error {
+	for left := p.untilSilent(); left > 0; left = p.untilSilent() {
+		select {
+		case <-p.done:
+			return p.err
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-time.After(min(left, p.patience)):
 		}
-	})
+	}
+	return ErrSilent
+}
+
+// showsLife waits for the probe. Bytes that are still arriving when ctx ends count as an answer.
+func (p *probe) showsLife(ctx context.Context) bool {
+	select {
+	case <-p.done:
+		return p.err == nil || Detail(p.err) != nil
+	case <-ctx.Done():
+		heard := p.node.lastHeard()
+		return heard.After(p.start) && time.Since(heard) < p.patience
+	}
 }
 
 // firstToAnswer probes all nodes at once. It returns the first that answers and is wanted, or nil.
@@ -120,7 +132,7 @@ func firstToAnswer(ctx context.Context, nodes []*Node, isWanted func(*Node) bool
 	answers := make(chan *Node, len(nodes))
 	for _, node := range nodes {
 		go func() {
-			if err := node.probe().wait(ctx); err == nil || Detail(err) != nil {
+			if node.probe().showsLife(ctx) {
 				answers <- node
 			} else {
 				answers <- nil

@@ -25,8 +25,8 @@ type returnCheck struct {
 }
 
 func (r *Router) considerReturning() {
-	away, check := r.Current(), &r.returning
-	if away == r.home || !check.TryLock() {
+	check := &r.returning
+	if (r.Current() == r.homeName() && r.unplaced.Load() == 0) || !check.TryLock() {
 		return
 	}
 	if time.Now().Before(check.notBefore) {
@@ -35,9 +35,27 @@ func (r *Router) considerReturning() {
 	}
 	go func() {
 		defer check.Unlock()
-		pause := r.tryReturning(away)
+		r.findHome()
+		pause := checkInterval
+		if away := r.Current(); away != r.homeName() {
+			pause = r.tryReturning(away)
+		}
 		check.notBefore = time.Now().Add(pause)
 	}()
+}
+
+// findHome lets an endpoint that was down at the start decide where home is.
+func (r *Router) findHome() {
+	for i, node := range r.endpoints[:r.unplaced.Load()] {
+		if node.datacenter() == "" {
+			node.probe().waitBriefly(r.lifetime) // A later check sees a late answer.
+		}
+		if name := node.datacenter(); name != "" {
+			r.home.Store(&name)
+			r.unplaced.Store(int32(i))
+			return
+		}
+	}
 }
 
 // tryReturning returns the pause before the next check.
@@ -60,7 +78,7 @@ func (r *Router) tryReturning(away string) time.Duration {
 	case time.Since(refusedSince) < returnAfterRefusals:
 		r.returning.refusedSince = refusedSince
 	default:
-		r.move(away, r.home)
+		r.move(away, r.homeName())
 	}
 	return checkInterval
 }
@@ -81,15 +99,15 @@ func (r *Router) returnBetweenWrites(node *Node, away string, replicated uint64)
 			return false
 		}
 	}
-	r.move(away, r.home)
+	r.move(away, r.homeName())
 	return true
 }
 
 // liveHomeNode chooses at random, so that one isolated node cannot keep the client away.
 func (r *Router) liveHomeNode() *Node {
-	nodes := slices.Collect(r.nodesIn(r.home))
+	nodes := slices.Collect(r.nodesIn(r.homeName()))
 	for _, i := range rand.Perm(len(nodes)) {
-		if node := nodes[i]; node.probe().waitBriefly(r.lifetime) == nil && node.datacenter() == r.home {
+		if node := nodes[i]; node.probe().waitBriefly(r.lifetime) == nil && node.datacenter() == r.homeName() {
 			return node
 		}
 	}
@@ -100,6 +118,6 @@ func (r *Router) homeHasWrites(ctx context.Context, node *Node, away string) (bo
 	ctx, cancel := context.WithTimeout(ctx, replicationWait)
 	defer cancel()
 	answer, err := pb.NewOperationsClient(node.Conn).AwaitReplication(ctx,
-		&pb.AwaitReplicationRequest{Datacenters: []string{r.home}, Sources: []string{away}})
+		&pb.AwaitReplicationRequest{Datacenters: []string{r.homeName()}, Sources: []string{away}})
 	return answer.GetComplete(), err
 }

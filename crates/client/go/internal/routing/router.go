@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 
 	pb "meridian.example/meridian/meridianpb"
 )
@@ -24,6 +25,7 @@ type Config struct {
 	Datacenter                               string
 	Discover                                 bool
 	Timeout, ConnectTimeout, RefreshInterval time.Duration
+	Credentials                              credentials.TransportCredentials
 	DialOptions                              []grpc.DialOption
 	OnMove                                   func(from, to string)
 }
@@ -33,10 +35,12 @@ type Router struct {
 	Writes Gate
 
 	config    Config
+	createdAt time.Time
 	lifetime  context.Context
 	cancel    context.CancelFunc
 	endpoints []*Node
-	home      string
+	home      atomic.Pointer[string]
+	unplaced  atomic.Int32 // How many of the first endpoints could still name a better home.
 	current   atomic.Pointer[string]
 	members   atomic.Pointer[members]
 	failures  atomic.Uint64 // A new failure brings the next refresh forward.
@@ -50,7 +54,7 @@ type Router struct {
 
 // Connect asks an endpoint for the cluster's nodes, and chooses the home datacenter.
 func Connect(ctx context.Context, config Config) (*Router, error) {
-	r := &Router{config: config, keyspaces: map[string]*keyspace{}}
+	r := &Router{config: config, createdAt: time.Now(), keyspaces: map[string]*keyspace{}}
 	r.lifetime, r.cancel = context.WithCancel(context.Background())
 	r.members.Store(&members{})
 	if err := r.connect(ctx); err != nil {
@@ -80,19 +84,21 @@ func (r *Router) connect(ctx context.Context) error {
 		}
 	}
 	r.setMembers(routes)
-	r.home = r.config.Datacenter
-	for _, node := range r.endpoints {
+	home := r.config.Datacenter
+	for i, node := range r.endpoints {
 		if node.datacenter() == "" {
 			// A first endpoint that is only slow must still decide where home is.
-			if p := node.probe(); r.home == "" && p.wait(connecting) != nil {
+			if p := node.probe(); home == "" && p.wait(connecting) != nil {
 				node.Avoid()
 			}
 		}
-		if r.home == "" {
-			r.home = node.datacenter()
+		if home == "" {
+			home = node.datacenter()
+			r.unplaced.Store(int32(i))
 		}
 	}
-	r.current.Store(&r.home)
+	r.home.Store(&home)
+	r.current.Store(&home)
 	return nil
 }
 
@@ -128,7 +134,7 @@ func (r *Router) Close() {
 	defer r.mu.Unlock()
 	r.cancel()
 	for _, node := range slices.Concat(r.endpoints, r.members.Load().all) {
-		node.Conn.Close() // Fails only if it is closed already.
+		node.close()
 	}
 }
 
@@ -137,6 +143,8 @@ func (r *Router) IsClosed() bool { return r.lifetime.Err() != nil }
 
 // Current returns the datacenter in which calls start.
 func (r *Router) Current() string { return *r.current.Load() }
+
+func (r *Router) homeName() string { return *r.home.Load() }
 
 // move does nothing if another call has moved the client meanwhile.
 func (r *Router) move(from, to string) {
@@ -150,7 +158,7 @@ func (r *Router) move(from, to string) {
 
 // datacenters lists those that the client may use, in order. A name can repeat.
 func (r *Router) datacenters() []string {
-	names := []string{r.home}
+	names := []string{r.homeName()}
 	for _, node := range r.endpoints {
 		if name := node.datacenter(); name != "" && r.config.Datacenter == "" {
 			names = append(names, name)
