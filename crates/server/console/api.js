@@ -37,6 +37,7 @@ export const messageOf = (error) => (error instanceof Error ? error.message : St
  * @property {boolean} [changes] whether the request changes anything
  * @property {boolean} [once] adds a write ID, because a browser may resend a request by itself
  * @property {boolean} [exact] returns numbers as their digits, which can exceed a double
+ * @property {(message: string) => unknown} [onMergeFault] hears that the table's merge function failed on this read
  */
 
 /** `crypto.randomUUID` is missing on a page without TLS. */
@@ -45,12 +46,18 @@ const writeId = () => [4, 2, 2, 2, 6].map((size) => Array.from(crypto.getRandomV
 /** @param {string} json */
 const quoteNumbers = (json) => json.replace(/"(?:[^"\\]|\\.)*"|(-?\d[\d.e+-]*)/g, (token, digits) => (digits ? `"${digits}"` : token));
 
+/** @param {string} header the value of `Meridian-Merge-Fault` */
+function describeMergeFault(header) {
+  const parts = new URLSearchParams(header.replaceAll("+", "%2B").replaceAll("&", "%26").replaceAll("; ", "&"));
+  return `The merge function ${parts.get("function")} failed: ${parts.get("reason")}`;
+}
+
 /**
  * Returns the JSON response, or throws an error whose message is meant for the user.
  * @param {string} path relative to the page, so that a proxy can add a prefix
  * @param {Options} [options] @returns {Promise<any>}
  */
-export async function request(path, { method, json, body, context, via, changes, once, exact } = {}) {
+export async function request(path, { method, json, body, context, via, changes, once, exact, onMergeFault } = {}) {
   const headers = new Headers({ Accept: "application/json", "X-Requested-With": "console" });
   if (connection.authorization) headers.set("Authorization", connection.authorization);
   if (context) headers.set("Meridian-Context", context);
@@ -76,6 +83,8 @@ export async function request(path, { method, json, body, context, via, changes,
   }
   [connection.lostAt, answeredAt] = [0, performance.now()];
   if (response.status === 401 && !via) connection.needsLogin = true;
+  const mergeFault = response.headers.get("Meridian-Merge-Fault");
+  if (mergeFault) onMergeFault?.(describeMergeFault(mergeFault));
   // `/health` reports a failed check with status 503.
   if (response.ok || (path === "health" && !reply.detail)) return reply;
   throw new Error(reply.detail ?? `HTTP ${response.status}`);

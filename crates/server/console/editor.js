@@ -18,6 +18,7 @@ export class Editor {
   /** @type {KeyRead | undefined} */
   #read;
   #readError = "";
+  #mergeFault = "";
   #draft = "";
   /**
    * The read on which the draft is based. A write replaces only these values, so that one which
@@ -53,11 +54,12 @@ export class Editor {
   /** @param {string} level */
   async load(level) {
     try {
-      const read = await request(`${this.#path}?consistency=${level}`, { via: this.via });
+      let mergeFault = "";
+      const read = await request(`${this.#path}?consistency=${level}`, { via: this.via, onMergeFault: (message) => (mergeFault = message) });
       if (read.type === "bounded") await this.#counter?.load(level, this.via);
-      [this.#read, this.#readError] = [read, ""];
+      [this.#read, this.#readError, this.#mergeFault] = [read, "", mergeFault];
     } catch (error) {
-      [this.#read, this.#readError] = [undefined, messageOf(error)];
+      [this.#read, this.#readError, this.#mergeFault] = [undefined, messageOf(error), ""];
     }
   }
 
@@ -132,7 +134,7 @@ export class Editor {
         note(coordinator && `via ${coordinator}`),
         canWrite && (siblings > 0 || !!read?.type) && button("Delete", remove, { kind: "small", off: this.#write.running !== "" })),
       siblings > 1 && h("div", {}, badge("warn", `${siblings} siblings`)),
-      problem(this.#readError),
+      problem(this.#readError || this.#mergeFault),
       h("div", {}, read ? this.#contents(read, canWrite) : !this.hasFailed && note("Loading…")),
       canWrite ? this.#form(read) : note("Writing needs the role write on this table."),
       canWrite && read && !read.type && siblings === 0 && this.#counter?.creator(this.#level, this.via));

@@ -12,13 +12,15 @@ const MAX_REQUESTS_PER_PAGE = 20;
 /** @typedef {{ limit: number, cursor: string | null }} PageQuery */
 
 /** @param {string} url */
-const fromUrl = (url) => (/** @type {PageQuery} */ { limit, cursor }) =>
-  request(`${url}&${new URLSearchParams({ limit: String(limit), ...(cursor && { cursor }) })}`);
+const fromUrl = (url) => (/** @type {PageQuery} */ { limit, cursor }, /** @type {(message: string) => unknown} */ onMergeFault) =>
+  request(`${url}&${new URLSearchParams({ limit: String(limit), ...(cursor && { cursor }) })}`, { onMergeFault });
 
 /** @template T */
 export class Pager {
   /** @type {T[]} */
   rows = [];
+  /** Why the merge function failed on one of the rows, or an empty string. */
+  mergeFault = "";
   /** @type {string | null} */
   #start = null;
   /** @type {string | null} */
@@ -28,7 +30,7 @@ export class Pager {
   #field;
 
   /**
-   * @param {string | ((page: PageQuery) => ReturnType<typeof request>)} source a URL with a query, or what fetches a page
+   * @param {string | ((page: PageQuery, onMergeFault: (message: string) => unknown) => ReturnType<typeof request>)} source a URL with a query, or what fetches a page
    * @param {string} field where a response has its rows
    */
   constructor(source, field) {
@@ -42,13 +44,14 @@ export class Pager {
     return task.run("Loading…", async () => {
       const rows = [];
       let cursor = start;
+      let mergeFault = "";
       for (let requests = 0; requests < MAX_REQUESTS_PER_PAGE && rows.length < PAGE_ROWS; requests++) {
-        const page = await this.#fetch({ limit: PAGE_ROWS - rows.length, cursor });
+        const page = await this.#fetch({ limit: PAGE_ROWS - rows.length, cursor }, (message) => (mergeFault ||= message));
         rows.push(...page[this.#field]);
         cursor = page.next;
         if (!cursor) break;
       }
-      if (task === this.#task) [this.rows, this.#start, this.#next] = [rows, start, cursor];
+      if (task === this.#task) [this.rows, this.#start, this.#next, this.mergeFault] = [rows, start, cursor, mergeFault];
     });
   }
 

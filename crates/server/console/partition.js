@@ -175,7 +175,7 @@ export class OpenPartition {
       canWrite ? this.#editor() : note("Writing needs the role write on this table."),
       card("Items", canWrite && !!range?.items.rows.length && this.#deleteButton(range.bounds),
         this.#filterForm(),
-        problem(this.#listing.error),
+        problem(this.#listing.error || (range?.items.mergeFault ?? "")),
         range?.items.render("items", (items) =>
           h("div", { class: "listing" }, table(["Sort key", "Value", ">"], items.map((item) => this.#row(item, canWrite)))))),
     ];
