@@ -69,11 +69,16 @@ async fn rules_are_previewed_on_stored_siblings_promoted_and_kept_across_a_resta
         cluster.meridian(&["merge", "test", &second, "--table", "app.games", "--limit", "2"])?;
     assert_eq!((&part["table"]["keys"], &part["table"]["complete"]), (&json!(2), &json!(false)));
 
-    cluster.meridian(&["merge", "promote", "game"])?;
+    let promoted = cluster.meridian(&["merge", "promote", "game"])?;
     cluster.restart().await?;
     assert_eq!(read(&cluster)?, example["candidate"]["value"]);
-    cluster.meridian(&["merge", "rollback", "game"])?;
+    let rolled_back = cluster.meridian(&["merge", "rollback", "game"])?;
+    assert_ne!(rolled_back["active"], promoted["active"]);
     assert_eq!(read(&cluster)?, before);
+    // A named version stays active, where a plain rollback would return to the other one.
+    let module = &rolled_back["active"].as_str().unwrap()[..12];
+    let (_, text, _) = run(&cluster, &["merge", "rollback", "game", module])?;
+    assert!(text.contains(&format!("game now uses module {module}, as a lattice")), "{text}");
     Ok(())
 }
 

@@ -78,10 +78,13 @@ enum MergeCommand {
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Reactivate the previous version of a function.
+    /// Reactivate an earlier version of a function.
     Rollback {
         /// Function name.
         name: String,
+        /// Prefix of the module's BLAKE3 hash. Default: the module that was active before this one.
+        #[arg(default_value = "", hide_default_value = true)]
+        module: String,
         #[command(flatten)]
         connect: ConnectArgs,
     },
@@ -146,10 +149,15 @@ pub(super) fn run(args: MergeArgs, output: Output) -> Result<(), Failure> {
         MergeCommand::Register(args) => wait(registered::register(args, output)),
         MergeCommand::List(connect) => wait(registered::list(&connect, output)),
         MergeCommand::Promote { name, module, connect } => {
-            wait(registered::change(MergeFunctions::Promote { name, module }, &connect, output))
+            let change = MergeFunctions::Promote { name: name.clone(), module };
+            wait(registered::activate(&name, change, &connect, output))
         }
-        MergeCommand::Rollback { name, connect } => {
-            wait(registered::change(MergeFunctions::Rollback(name), &connect, output))
+        MergeCommand::Rollback { name, module, connect } => {
+            let change = match module.is_empty() {
+                true => MergeFunctions::Rollback(name.clone()),
+                false => MergeFunctions::Promote { name: name.clone(), module },
+            };
+            wait(registered::activate(&name, change, &connect, output))
         }
     }
 }

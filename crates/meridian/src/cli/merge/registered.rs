@@ -5,7 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use meridian_merge::laws::{Golden, check};
 use meridian_service::{
-    FunctionView, GoldenMerge, MergeFunctions, ModuleState, Outcome, RegisterModule, Request,
+    FunctionView, GoldenMerge, MergeFunctions, ModuleState, ModuleView, Outcome, RegisterModule,
+    Request,
 };
 use serde_json::{Value, json};
 
@@ -50,12 +51,8 @@ pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), F
         only_samples: test.only_samples,
     };
     let functions = ask(MergeFunctions::Register(register), &connect).await?;
-    let function = functions.iter().find(|function| function.name == name);
-    let this = |function: &&FunctionView| {
-        let states = |state| function.modules.iter().find(|module| module.state == state);
-        states(ModuleState::Active).is_some_and(|active| active.id == module.id())
-    };
-    let told = match function.filter(this) {
+    let active = active_module(&functions, &name);
+    let told = match active.filter(|it| (it.id, it.strength) == (module.id(), test.strength)) {
         Some(_) => format!("{name} is active for tables with --policy merge:{name}"),
         None => format!(
             "registered; activate it with `{}`",
@@ -69,12 +66,26 @@ pub(super) async fn list(connect: &ConnectArgs, output: Output) -> Result<(), Fa
     show(&ask(MergeFunctions::List, connect).await?, output)
 }
 
-pub(super) async fn change(
+/// Promotes or rolls back a function, and names the version that is active afterwards.
+pub(super) async fn activate(
+    name: &str,
     change: MergeFunctions,
     connect: &ConnectArgs,
     output: Output,
 ) -> Result<(), Failure> {
-    show(&ask(change, connect).await?, output)
+    let functions = ask(change, connect).await?;
+    let (mut json, mut told) = (functions_json(&functions), listing(&functions));
+    if let Some(ModuleView { id, strength, .. }) = active_module(&functions, name) {
+        let id = id.to_string();
+        told = format!("{told}\n{name} now uses module {}, as a {strength}", &id[..DIGITS]);
+        json["active"] = json!(id);
+    }
+    output.answer(&json, told)
+}
+
+fn active_module<'a>(functions: &'a [FunctionView], name: &str) -> Option<&'a ModuleView> {
+    let function = functions.iter().find(|function| function.name == name)?;
+    function.modules.iter().find(|module| module.state == ModuleState::Active)
 }
 
 pub(super) async fn inspect(
@@ -115,11 +126,12 @@ pub(super) async fn send(
 }
 
 fn show(functions: &[FunctionView], output: Output) -> Result<(), Failure> {
+    output.answer(&functions_json(functions), listing(functions))
+}
+
+fn listing(functions: &[FunctionView]) -> String {
     if functions.is_empty() {
-        return output.answer(
-            &functions_json(functions),
-            "no functions registered; see `meridian merge register`",
-        );
+        return "no functions registered; see `meridian merge register`".to_owned();
     }
     let mut rows = table(["function", "module", "kind", "bytes", "state"]);
     let mut missing = Vec::new();
@@ -134,8 +146,7 @@ fn show(functions: &[FunctionView], output: Output) -> Result<(), Failure> {
             );
         }
     }
-    let told = [vec![rows.to_string()], missing].concat().join("\n");
-    output.answer(&functions_json(functions), told)
+    [vec![rows.to_string()], missing].concat().join("\n")
 }
 
 fn functions_json(functions: &[FunctionView]) -> Value {
