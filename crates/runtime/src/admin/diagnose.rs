@@ -18,6 +18,7 @@ use super::racks::rack_findings;
 use crate::cluster::ClusterView;
 use crate::env::{Env, Spawner, spawner};
 use crate::net::{Rpc, handshake_findings, tls_findings};
+use crate::read::RowReader;
 
 /// The clock offset, in milliseconds, above which `doctor` warns. LWW tables depend on clocks, and
 /// synchronised clocks agree within tens of milliseconds.
@@ -30,6 +31,7 @@ pub(crate) struct Diagnostics {
     pub(crate) rpc: Arc<Rpc>,
     pub(crate) monitor: Arc<HealthMonitor>,
     pub(crate) layout_admin: Arc<LayoutAdmin>,
+    pub(crate) row_reader: Arc<RowReader>,
 }
 
 impl Diagnostics {
@@ -121,6 +123,8 @@ impl Diagnostics {
         refused.into_iter().flatten().for_each(|finding| diagnosis.find(me, finding));
         let tls = self.rpc.links().map(|it| tls_findings(&**it, self.cluster.topology()));
         tls.into_iter().flatten().for_each(|finding| diagnosis.find(me, finding));
+        let merges = self.row_reader.failures.findings(self.env.now());
+        merges.into_iter().for_each(|finding| diagnosis.find(me, finding));
         self.not_joined().into_iter().for_each(|finding| diagnosis.find(me, finding));
         diagnosis
     }

@@ -332,7 +332,7 @@ impl Subsystems {
             topology_changes replication migration schema hot_spots completeness });
         let repair_admin = build!(RepairAdmin { env store cluster rpc replica rebuild_state verifier
             migration resolver });
-        let diagnostics = build!(Diagnostics { env cluster rpc monitor layout_admin });
+        let diagnostics = build!(Diagnostics { env cluster rpc monitor layout_admin row_reader });
         let maintenance = build!(Maintenance { env store health cluster; compactions });
         let settings_admin = build!(SettingsAdmin { store cluster schema });
         let index_admin = build!(IndexAdmin { env store cluster rpc schema });

@@ -1,7 +1,7 @@
 //! Concurrent values that a merge function makes one of: every way to read them, and what it leaves alone.
 
 use bytes::Bytes;
-use meridian_service::{CreateTable, GetOutcome, MultiGet, Scan};
+use meridian_service::{CreateTable, Diagnose, GetOutcome, MultiGet, Scan};
 use meridian_types::{OnMergeFault, TableMerge};
 
 use super::*;
@@ -140,6 +140,8 @@ fn where_a_merge_fails_the_table_says_what_readers_get() {
             }
         }
         assert_eq!(table.stored(), [2, 2, 2]);
+        let diagnosis = format!("{:?}", table.ask(1, Request::Diagnose(Diagnose { here: false })));
+        assert!(diagnosis.contains(&format!("union-json fails on reads of {name}")), "{diagnosis}");
     }
 }
 
