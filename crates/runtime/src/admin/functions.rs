@@ -1,7 +1,7 @@
 //! User-supplied merge functions: checked on this node, reproduced on every node, and then added to
 //! the catalog.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -18,14 +18,14 @@ use meridian_service::{
 use meridian_store::Store;
 use meridian_transport::Class;
 use meridian_types::catalog::ActiveModule;
-use meridian_types::{Catalog, FunctionDef, Millis, ModuleDef, ModuleId, NodeId};
-use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody};
+use meridian_types::{Catalog, FunctionDef, ModuleDef, ModuleId, NodeId};
+use meridian_wire::replica::{CATALOG_MARKS_SINCE, CatalogMessage, CatalogReply, PeerBody};
 
 use super::schema::Schema;
 use crate::cluster::ClusterView;
 use crate::coordinate::Merger;
 use crate::env::{Aborted, Env, Spawner, invalid, millis, spawner};
-use crate::net::Rpc;
+use crate::net::{Rpc, RpcError};
 
 /// The maximum number of sibling groups that a node tests a module with. `meridian merge test` uses
 /// more.
@@ -56,6 +56,10 @@ impl FunctionAdmin {
         context: &CallContext,
         request: MergeFunctions,
     ) -> Result<Outcome, RequestError> {
+        let context = &match request {
+            MergeFunctions::List => *context,
+            _ => self.schema.catch_up(context).await,
+        };
         match request {
             MergeFunctions::List => {}
             MergeFunctions::Register(register) => self.register_module(context, register).await?,
@@ -103,7 +107,7 @@ impl FunctionAdmin {
             return Err(invalid("name", format!("`{name}` is the name of a built-in function")));
         }
         // Checked before any work is done or anything is sent.
-        self.schema.refuse_without_majorities(Datacenters::All)?;
+        self.schema.refuse_without_majorities(Datacenters::Most)?;
         let register = self.off_thread(|this| this.inherit_budget(register)).await;
         let register = register.map_err(stopping)??;
         let (bytes, strength) = (register.module.len(), register.strength);
@@ -124,7 +128,7 @@ impl FunctionAdmin {
             let module = ModuleDef { id, bytes, strength, registered };
             catalog.register_module(&name, module).map(|()| None)
         };
-        self.schema.define(context, false, Datacenters::All, register).await.map(drop)
+        self.schema.define(context, false, Datacenters::Most, register).await.map(drop)
     }
 
     /// Gives a new version the fuel and memory settings of the active one, except those that it sets.
@@ -146,37 +150,29 @@ impl FunctionAdmin {
         function: &FunctionDef,
         module: ModuleDef,
     ) -> Result<(), RequestError> {
-        if function.active.module.id == module.id {
-            self.wait_until_active(&function.name).await;
+        if function.active.module.is_same_version(&module) {
             return Ok(());
         }
         let id = module.id;
-        let mine = self.off_thread(move |this| this.merger.prove_module(id).map(drop)).await;
-        mine.map_err(stopping)?.map_err(not_kept)?;
+        let mine = self.off_thread(move |this| this.merger.unusable_modules(&[id])).await;
+        if let Some((_, why)) = mine.map_err(stopping)?.pop() {
+            return Err(not_kept(why));
+        }
         let message = CatalogMessage::Check(vec![id]);
         self.ask_all(message, millis(context.timeout), |reply| match reply {
             CatalogReply::Unusable(why) => why.into_iter().next().map(|(_, why)| why),
             _ => Some("unexpected reply".to_owned()),
         })
         .await?;
-        // Changes are serialised, because the active module would be ambiguous between two
-        // overlapping ones.
-        self.wait_until_active(&function.name).await;
         let promote = |catalog: &mut Catalog, version| {
             catalog.promote_module(&function.name, module.clone(), version);
             Ok(None)
         };
-        self.schema.define(context, false, Datacenters::All, promote).await?;
-        self.wait_until_active(&function.name).await;
+        self.schema.define(context, false, Datacenters::Most, promote).await?;
+        if !self.cluster.all_speak(CATALOG_MARKS_SINCE) {
+            self.env.pause(ActiveModule::TAKES_OVER_AFTER_MS).await;
+        }
         Ok(())
-    }
-
-    /// Waits until the active module of a function has taken over from the one before it.
-    async fn wait_until_active(&self, function: &str) {
-        let since = self.store.catalog().function(function).map(|it| it.active.since());
-        let left = since.map_or(0, |since| since.0.saturating_sub(self.env.wall().0));
-        // The wait is capped, in case the clock was set back.
-        self.env.pause(left.min(ActiveModule::TAKES_OVER_AFTER_MS)).await;
     }
 
     /// Asks every reachable peer. `objection` extracts the problem from a reply.
@@ -194,6 +190,8 @@ impl FunctionAdmin {
         for (node, answer) in join_all(asked).await {
             let objection = match answer {
                 Ok(PeerBody::CatalogReply(reply)) => objection(reply),
+                // It has just become unreachable, and checks the module when it loads it.
+                Err(RpcError::Down | RpcError::NotSent) => None,
                 _ => Some("the node did not respond".to_owned()),
             };
             if let Some(why) = objection {
@@ -207,8 +205,7 @@ impl FunctionAdmin {
     /// The functions by name, with the nodes that cannot use their active modules.
     async fn list_functions(self: &Arc<Self>) -> Vec<FunctionView> {
         let catalog = self.store.catalog();
-        let now = self.env.wall();
-        let active: Vec<ModuleId> = catalog.functions().map(|it| it.active.at(now).id).collect();
+        let active: Vec<ModuleId> = catalog.functions().map(|it| it.active.module.id).collect();
         let mut missing: BTreeMap<ModuleId, BTreeMap<String, String>> = BTreeMap::new();
         if !active.is_empty() {
             let nodes: Vec<NodeId> = self.cluster.node_ids().collect();
@@ -225,7 +222,7 @@ impl FunctionAdmin {
                 }
             }
         }
-        catalog.functions().map(|function| view(function, now, &missing)).collect()
+        catalog.functions().map(|function| view(function, &missing)).collect()
     }
 
     async fn unusable_at(
@@ -350,14 +347,13 @@ impl MergeFn for Metered {
 
 fn view(
     function: &FunctionDef,
-    now: Millis,
     missing: &BTreeMap<ModuleId, BTreeMap<String, String>>,
 ) -> FunctionView {
-    let before = function.active.before.as_ref().map(|before| before.id);
+    let ActiveModule { module: active, before, .. } = &function.active;
     let module = |module: &ModuleDef| {
-        let state = match module.id {
-            id if id == function.active.at(now).id => ModuleState::Active,
-            id if Some(id) == before => ModuleState::Before,
+        let state = match before {
+            _ if module.is_same_version(active) => ModuleState::Active,
+            Some(before) if module.is_same_version(before) => ModuleState::Before,
             _ => ModuleState::Registered,
         };
         let missing = match state {
@@ -373,7 +369,11 @@ fn view(
             missing,
         }
     };
-    let mut modules: Vec<ModuleView> = function.needed().map(module).collect();
+    // A module that was registered again with another strength is listed with each.
+    let mut seen = BTreeSet::new();
+    let all = function.modules.iter().chain([active]).chain(before);
+    let mut modules =
+        Vec::from_iter(all.filter(|it| seen.insert((it.id, it.strength))).map(module));
     modules.sort_by_key(|module| std::cmp::Reverse((module.registered, module.id)));
     FunctionView { name: function.name.clone(), modules }
 }

@@ -111,6 +111,7 @@ impl Schema {
         change: ChangeTable,
     ) -> Result<Outcome, RequestError> {
         let ChangeTable { name, change, if_exists } = change;
+        let context = &self.catch_up(context).await;
         let policy = self.store.catalog().table(&name).map(|def| def.options.policy);
         let Some(policy) = policy else {
             return match if_exists {
@@ -145,6 +146,16 @@ impl Schema {
             _ => Datacenters::All,
         };
         self.define(context, false, needs, define).await
+    }
+
+    /// Learns the changes that this node has missed, if a majority is reachable, so that a command
+    /// is not judged by an outdated catalog. Returns the command's remaining time.
+    pub(super) async fn catch_up(&self, context: &CallContext) -> CallContext {
+        let budget = Budget::new(context, self.env.now());
+        if self.refuse_without_majorities(Datacenters::Most).is_ok() {
+            CatalogProposer::new(&self.proposer, *context, &[]).await;
+        }
+        budget.left(self.env.now())
     }
 
     /// Commits a catalog change.

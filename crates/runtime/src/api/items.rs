@@ -70,7 +70,7 @@ impl Items {
         }
         let mut reply = transact_data(&self.path, context, read).await?;
         // A merge function may take long, so it runs here and not under the vnode lock.
-        if table.def.options.merge.is_some() {
+        if self.rows.current_def(&table).options.merge.is_some() {
             let mut page = ReadItemsRequest::response_of(reply.response)?;
             for item in &mut page.items {
                 self.rows.merge_item(&table, (&partition, item), is_range).await?;

@@ -199,6 +199,10 @@ pub(crate) struct CatalogView {
     pub(crate) has_changed: bool,
     /// Equal on nodes that know the same keyspaces, with the same datacenters.
     pub(crate) keyspaces_digest: u64,
+    /// Equal on nodes that know the same tables and active merge modules (ADR 0129).
+    pub(crate) mark: u32,
+    /// The mark before the last change, which peers may still have.
+    previous_mark: u32,
 }
 
 impl CatalogView {
@@ -254,7 +258,15 @@ impl CatalogView {
                 digest.update(dc.as_bytes());
             }
         }
-        Self { tables: tables.collect(), keyspaces, has_changed, keyspaces_digest: digest.digest() }
+        let (tables, keyspaces_digest) = (tables.collect(), digest.digest());
+        let mark = catalog_mark(catalog);
+        let previous_mark = if mark == before.mark { before.previous_mark } else { before.mark };
+        Self { tables, keyspaces, has_changed, keyspaces_digest, mark, previous_mark }
+    }
+
+    /// Whether this view is known to have every change of a catalog with this mark.
+    pub(crate) const fn covers(&self, mark: u32) -> bool {
+        mark == self.mark || mark == self.previous_mark
     }
 
     pub(crate) fn table(&self, name: &TableName) -> Option<&Arc<TableRef>> {
@@ -275,6 +287,31 @@ impl CatalogView {
     pub(crate) fn keyspaces(&self) -> impl Iterator<Item = &Arc<KeyspaceView>> {
         self.keyspaces.values()
     }
+}
+
+/// Peers compare this, so it is part of the internode protocol. It leaves out keyspaces: a node
+/// that fetched a new one, instead of being told of its creation, would rebuild it.
+fn catalog_mark(catalog: &Catalog) -> u32 {
+    let mut digest = Xxh3::new();
+    let mut add = |name: &str, number: u64| {
+        digest.update(name.as_bytes());
+        digest.update(&number.to_be_bytes());
+    };
+    for def in catalog.tables() {
+        add(def.name.as_str(), def.generation.into());
+        add("", def.version.stamp.0);
+    }
+    for (name, settings) in catalog.all_table_settings() {
+        add(name.as_str(), settings.version().stamp.0);
+    }
+    // With these, a mark does not return when a new table is dropped.
+    for (name, times) in catalog.dropped() {
+        add(name.as_str(), times.into());
+    }
+    for function in catalog.functions() {
+        add(&function.name, function.active.version.stamp.0);
+    }
+    (digest.digest() >> 32) as u32
 }
 
 /// Keyspaces with equal replication maps share one placement: it is the largest thing in the view.

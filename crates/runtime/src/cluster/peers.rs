@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -44,6 +44,10 @@ pub(crate) struct Peer {
     pub(crate) silence: PeerSilence,
     /// How often it was fenced since it last confirmed the replication factors.
     pub(crate) fences: AtomicU64,
+    /// The mark of the peer's catalog when this node last fetched it for a reply.
+    pub(crate) fetched_mark: AtomicU32,
+    /// Held during such a fetch, so that the other replies share it.
+    pub(crate) fetching_catalog: tokio::sync::Mutex<()>,
     differing_vnodes: AtomicU64,
     /// The read eligibility that the peer reported for its vnodes that are not intact.
     unsound: ArcSwapOption<Unsound>,
@@ -136,6 +140,8 @@ impl Peers {
                 repair_warnings: WarningLimit::default(),
                 silence: PeerSilence::default(),
                 fences: AtomicU64::new(0),
+                fetched_mark: AtomicU32::new(0),
+                fetching_catalog: tokio::sync::Mutex::default(),
                 differing_vnodes,
                 unsound,
                 half_round_trip_ms: AtomicU64::new(0),

@@ -19,7 +19,7 @@ use meridian_transport::{Class, Inbound, LinkState, NodeProfile};
 use meridian_types::{Millis, NodeId, TableId};
 use meridian_wire::replica::{
     BatchItem, OperationBody, OperationMessage, PeerBody, PeerCall, PeerMessage, Received,
-    WireError, annex,
+    WireError, annex, mark_of,
 };
 use meridian_wire::v1::{DiscoveryRequest, DiscoveryResponse};
 
@@ -168,6 +168,11 @@ impl PeerHandler {
         {
             return self.rpc.forward_answered(call, body, failure);
         }
+        if let Some(mark) = mark_of(bytes).filter(|&mark| !self.catalog_sync.covers(from, mark))
+            && let PeerBody::Reply(reply) = body
+        {
+            return self.answer_after_catalog(caller, mark, reply);
+        }
         let is_replication =
             matches!(body, PeerBody::Request(_) | PeerBody::Reply(_) | PeerBody::Register(_));
         if class != Class::Foreground || !is_replication {
@@ -175,6 +180,23 @@ impl PeerHandler {
         }
         let (shard, this) = (self.rpc.rounds().of(call), Arc::clone(self));
         shard.receive(bytes.len(), move || this.dispatch_for(user, caller, body));
+    }
+
+    /// Holds a reply until this node has the sender's catalog, which may change what its rows read as.
+    fn answer_after_catalog(self: &Arc<Self>, sender: Caller, mark: u32, reply: ReplicaReply) {
+        let Caller { node, call, .. } = sender;
+        let permit = self.load.peer_limits().forwarded.try_claim(holder_of(node), 1).ok();
+        self.spawn(move |this| async move {
+            let reply = match permit.is_some() && this.catalog_sync.cover(node, mark, call).await {
+                true => reply,
+                // Other refusals would deny a transaction that has run.
+                false => ReplicaReply::Refused(Refusal::Storage(
+                    "the coordinator could not fetch the replica's catalog".to_owned(),
+                )),
+            };
+            this.rpc.replica_answered(node, call, reply);
+            drop(permit);
+        });
     }
 
     /// Handles a message on a new account of the user that it names.

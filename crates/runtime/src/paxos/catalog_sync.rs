@@ -1,6 +1,8 @@
-//! Spreads the decided catalog: each node periodically compares its catalog with one peer's.
+//! Spreads the decided catalog: each node compares its catalog with one peer's periodically, and
+//! when a reply shows that they differ (ADR 0129).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use meridian_store::{Store, StoreError};
 use meridian_transport::Class;
@@ -10,7 +12,7 @@ use meridian_wire::replica::{CatalogMessage, CatalogReply, PeerBody, catalog_dig
 use super::observer::ObserverSlot;
 use crate::cluster::ClusterView;
 use crate::env::{Env, Spawner, spawner};
-use crate::net::Rpc;
+use crate::net::{Call, Rpc};
 
 /// How often a node asks one other for its catalog's digest.
 const CATALOG_EVERY_MS: u64 = 2_000;
@@ -42,6 +44,27 @@ impl CatalogSync {
                 self.compare_catalog(peer).await;
             }
         }
+    }
+
+    /// Whether this node has every change that a peer had when its catalog had this mark.
+    pub(crate) fn covers(&self, peer: NodeId, mark: u32) -> bool {
+        let fetched = self.cluster.peers().get(peer).map(|it| &it.fetched_mark);
+        self.cluster.catalog().covers(mark)
+            || fetched.is_none_or(|fetched| fetched.load(Ordering::Acquire) == mark)
+    }
+
+    /// Fetches the catalog behind the mark of a reply to `call`. Returns whether this node has it.
+    pub(crate) async fn cover(self: &Arc<Self>, node: NodeId, mark: u32, call: Call) -> bool {
+        let Some(peer) = self.cluster.peers().get(node) else { return false };
+        let _turn = peer.fetching_catalog.lock().await;
+        if self.covers(node, mark) {
+            return true;
+        }
+        let is_fetched = self.rpc.is_waiting(call) && self.compare_catalog(node).await;
+        if is_fetched {
+            peer.fetched_mark.store(mark, Ordering::Release);
+        }
+        is_fetched
     }
 
     /// Merges a peer's catalog into this node's. Returns whether this node now has all of it.

@@ -13,7 +13,9 @@ use meridian_crdt::typed::items::row_name;
 use meridian_service::{CallContext, ReadValue, RequestError};
 use meridian_store::Store;
 use meridian_telemetry::span::MERGE;
-use meridian_types::{ConsistencyLevel, Mutation, OnMergeFault, TableMerge, TableName, broken};
+use meridian_types::{
+    ConsistencyLevel, Mutation, OnMergeFault, TableDef, TableMerge, TableName, broken,
+};
 use meridian_wire::v1::Item;
 use tracing::Instrument;
 
@@ -65,15 +67,22 @@ impl RowReader {
         key: &[u8],
         values: Vec<ReadValue>,
     ) -> Result<Vec<ReadValue>, RequestError> {
-        match &table.def.options.merge {
-            Some(merge) if values.len() > 1 && !broken(Mutation::ShowSiblings) => {
-                if !table.is_typed() {
-                    Arc::clone(&self.folder).note_siblings(table, key, values.len());
-                }
-                Box::pin(self.merged((&table.def.name, key), merge, values)).await
-            }
-            _ => Ok(values),
+        if values.len() < 2 || broken(Mutation::ShowSiblings) {
+            return Ok(values);
         }
+        let def = self.current_def(table);
+        let Some(merge) = &def.options.merge else { return Ok(values) };
+        if !table.is_typed() {
+            Arc::clone(&self.folder).note_siblings(table, key, values.len());
+        }
+        Box::pin(self.merged((&def.name, key), merge, values)).await
+    }
+
+    /// The table's definition after a read, whose replies may have taught this node a later one.
+    pub(crate) fn current_def(&self, table: &TableRef) -> Arc<TableDef> {
+        // A node outside the table's residency must not start to merge, because it would cache.
+        let current = self.store.table(table.def.id).filter(|_| table.restriction.is_none());
+        current.unwrap_or_else(|| Arc::clone(&table.def))
     }
 
     /// Merges the siblings of an item. One `among_many` must not block the others, so it keeps its
@@ -106,6 +115,8 @@ impl RowReader {
         merge: &TableMerge,
         siblings: Vec<ReadValue>,
     ) -> Result<Vec<ReadValue>, RequestError> {
+        // A module that is on its way is no reason to fall back.
+        self.merger.await_active(&merge.function).await?;
         let values = siblings.iter().map(|sibling| sibling.value.clone()).collect();
         let span =
             tracing::debug_span!(MERGE, function = merge.function, siblings = siblings.len());

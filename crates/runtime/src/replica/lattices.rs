@@ -12,7 +12,7 @@ pub(crate) fn is_lattice(env: &Env, store: &Store, table: &TableDef) -> bool {
 }
 
 pub(crate) fn is_lattice_function(env: &Env, store: &Store, function: &str) -> bool {
-    let registered = store.catalog().function(function).map(|it| it.active.at(env.wall()).strength);
+    let registered = store.catalog().function(function).map(|it| it.active.module.strength);
     let strength = registered
         .or_else(|| env.options().merge_functions.get(function).map(|own| own.strength))
         .or_else(|| builtin(function).map(|it| it.strength));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meridian_service::{MergeFailure, ReadValue};
 use meridian_store::Store;
-use meridian_types::{Millis, ModuleId};
+use meridian_types::ModuleId;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cluster::TableRef;
@@ -32,9 +32,9 @@ pub(super) async fn merge(
 }
 
 /// The module of the table's merge function by the catalog, if that is a registered function.
-pub(super) fn active_module(store: &Store, table: &TableRef, now: Millis) -> Option<ModuleId> {
+pub(super) fn active_module(store: &Store, table: &TableRef) -> Option<ModuleId> {
     let merge = table.def.options.merge.as_ref()?;
-    Some(store.catalog().function(&merge.function)?.active.at(now).id)
+    Some(store.catalog().function(&merge.function)?.active.module.id)
 }
 
 /// Whether the embedding program supplies the table's merge function without a version. Any restart
@@ -47,11 +47,11 @@ pub(super) fn is_unversioned(env: &Env, table: &TableRef) -> bool {
 
 /// A digest of the policy, the merge function's module or version, and its fallback. No other
 /// setting affects what readers get of stored rows.
-pub(super) fn merge_digest(env: &Env, store: &Store, table: &TableRef, now: Millis) -> u64 {
+pub(super) fn merge_digest(env: &Env, store: &Store, table: &TableRef) -> u64 {
     let merge = table.def.options.merge.as_ref();
     let mut bytes = table.def.options.policy_name().into_bytes();
     bytes.extend(merge.map(|merge| merge.on_fault as u8));
-    bytes.extend(active_module(store, table, now).into_iter().flat_map(|id| id.0));
+    bytes.extend(active_module(store, table).into_iter().flat_map(|id| id.0));
     if let Some(own) = merge.and_then(|merge| env.options().merge_functions.get(&merge.function)) {
         bytes.push(own.version.is_some().into());
         bytes.extend(own.version.iter().flat_map(|version| version.bytes()));

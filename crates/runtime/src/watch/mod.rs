@@ -148,11 +148,7 @@ impl Watches {
         };
         let annex = annex.unwrap_or_else(|| {
             let (issued, starts) = (self.env.wall(), BTreeMap::new());
-            Annex {
-                merge_digest: merge_digest(&self.env, &self.store, &table, issued),
-                issued,
-                starts,
-            }
+            Annex { merge_digest: merge_digest(&self.env, &self.store, &table), issued, starts }
         });
         let position = (progress, annex);
         let mut stream = Box::new(Stream::new(self, context, (&table, watch), position, permit));

@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 
 use super::cursor::{Annex, Origin, seal};
 use super::lookout::{Alert, REVIEW_MS};
-use super::merging::{active_module, is_unversioned, merge_digest};
+use super::merging::{is_unversioned, merge_digest};
 use super::parked::{MAX_SHORT_BYTES, Reference};
 use super::progress::{Ask, Fetched, Page, Progress, Refusal, Stall, Wanted};
 use super::seen::Seen;
@@ -218,9 +218,7 @@ impl Stream {
             return Err(error);
         }
         let wall = self.watches.env.wall();
-        if merge_digest(&self.watches.env, &self.watches.store, &table, wall)
-            != self.annex.merge_digest
-        {
+        if merge_digest(&self.watches.env, &self.watches.store, &table) != self.annex.merge_digest {
             let why = format!("the merge function of {} has changed", self.watch.table);
             return Err(RequestError::cursor_expired(&why));
         }
@@ -245,8 +243,6 @@ impl Stream {
             && self.isolated_since.is_none()
             && self.unconfirmed.is_empty()
             && !is_unversioned(&self.watches.env, table)
-            // The next version of a module takes over at a set time.
-            && active_module(&self.watches.store, table, wall).is_none()
             && self.progress.seen().all(|(_, seen)| is_quiet(seen))
     }
 

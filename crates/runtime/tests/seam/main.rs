@@ -52,6 +52,7 @@ mod space;
 mod stale_replica;
 mod stalled;
 mod verification;
+mod versions;
 mod watch;
 mod world;
 

@@ -69,10 +69,10 @@ fn the_first_module_answers_readers_at_once_and_a_later_one_when_it_is_promoted(
     assert_eq!(states(&functions[0]), [ModuleState::Before, ModuleState::Active]);
 }
 
-/// Reads go on at two nodes in every millisecond while another module is promoted: no two of them that begin
-/// together are answered by two modules.
+/// Reads go on while another module is promoted. Each gets the result of one of the two, and never
+/// the fallback.
 #[test]
-fn all_nodes_change_to_another_module_at_once() {
+fn every_node_uses_a_module_once_its_promotion_has_returned() {
     let cluster = Cluster::of(3);
     cluster.register("newest", NEWEST).unwrap();
     let table = Table::create(&cluster, "geo.places", "newest", OnMergeFault::Error).unwrap();
@@ -84,27 +84,26 @@ fn all_nodes_change_to_another_module_at_once() {
     let name = "newest".to_owned();
     let promote = MergeFunctions::Promote { name, module: String::new() };
     let promoted = cluster.call(2, Request::MergeFunctions(promote));
-    let reads = (0..1_500).map(|at| {
-        let begins = cluster.world.sleep(at);
-        let (one, other) = (
-            cluster.call(2, Request::Get(table.read())),
-            cluster.call(3, Request::Get(table.read())),
-        );
+    let after = join_all((1..=3).map(|node| cluster.call(node, Request::Get(table.read()))));
+    let promotion = async move {
+        promoted.await.unwrap();
+        after.await
+    };
+    let during = (0..100).map(|at| {
+        let (begins, read) = (cluster.world.sleep(at), cluster.call(3, Request::Get(table.read())));
         async move {
             begins.await;
-            let (one, other) = join(one, other).await;
-            assert_eq!(one, other, "after {at} ms");
-            one
+            read.await
         }
     });
-    let (promoted, read) = cluster.world.run(join(promoted, join_all(reads)));
-    promoted.unwrap();
-    let answers = |text: &str| {
+    let (after, during) = cluster.world.run(join(promotion, join_all(during)));
+    let count = |reads: &[Result<Outcome, RequestError>], text: &str| {
         let is = |read: &&Result<Outcome, _>| matches!(read, Ok(Outcome::Got(got)) if texts(got) == [text]);
-        read.iter().filter(is).count()
+        reads.iter().filter(is).count()
     };
-    let (before, after) = (answers("12 Paris\n"), answers("12 Paris\n7 Oslo\n"));
-    assert!(before >= 1_000 && after > 0 && before + after == 1_500, "{before} and {after}");
+    let (old, new) = ("12 Paris\n", "12 Paris\n7 Oslo\n");
+    assert_eq!(count(&after, new), 3, "{after:?}");
+    assert!(count(&during, old) > 0 && count(&during, old) + count(&during, new) == 100);
 }
 
 #[test]

@@ -117,10 +117,18 @@ pub struct ModuleDef {
     pub registered: Version,
 }
 
+impl ModuleDef {
+    /// Whether both are the same code with the same strength.
+    #[must_use]
+    pub fn is_same_version(&self, other: &Self) -> bool {
+        (self.id, self.strength) == (other.id, other.strength)
+    }
+}
+
 /// The module that answers readers, and the one before it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActiveModule {
-    /// The one that does, from [`Self::since`] on.
+    /// The one that does.
     pub module: ModuleDef,
     /// The one that did: where a way back leads.
     pub before: Option<ModuleDef>,
@@ -129,12 +137,11 @@ pub struct ActiveModule {
 }
 
 impl ActiveModule {
-    /// How long after the decision a module takes over from another one, in milliseconds. All nodes that can be
-    /// reached have heard of it by then, so all of them change at once, as far as their clocks agree.
+    /// How long after the decision a node of 0.1.2 or earlier switches to the module, in milliseconds. Later
+    /// releases switch when they learn of the decision.
     pub const TAKES_OVER_AFTER_MS: u64 = 1_000;
 
-    /// From when on the module answers readers, by the clocks of the nodes. The first one of a function need not
-    /// wait.
+    /// When such a node switches, by its clock. The first module of a function need not wait.
     #[must_use]
     pub fn since(&self) -> Millis {
         let decided = self.version.stamp.millis();
@@ -144,7 +151,7 @@ impl ActiveModule {
         }
     }
 
-    /// The module that answers readers at a time.
+    /// The module that such a node uses at a time.
     #[must_use]
     pub fn at(&self, now: Millis) -> &ModuleDef {
         self.before.as_ref().filter(|_| now < self.since()).unwrap_or(&self.module)
@@ -180,6 +187,11 @@ impl FunctionDef {
         let mut seen = BTreeSet::new();
         let chosen = std::iter::once(&self.active.module).chain(&self.active.before);
         self.modules.iter().chain(chosen).filter(move |module| seen.insert(module.id))
+    }
+
+    /// The version of the last registration or promotion.
+    pub(super) fn latest_version(&self) -> Version {
+        self.modules.iter().map(|module| module.registered).fold(self.active.version, Version::max)
     }
 
     /// Adds a module. One that is there already counts as registered anew.
@@ -278,6 +290,22 @@ mod tests {
         assert_eq!(function.needed().count(), FunctionDef::MAX_MODULES + 1, "none twice");
         function.promote(module(3, 3), version(19));
         assert_eq!(function.active.module, module(19, 19), "an older decision changes nothing");
+    }
+
+    #[test]
+    fn the_last_command_wins_although_its_clock_is_behind() {
+        let mut ahead = crate::Catalog::default();
+        ahead.register_module("f", module(1, 900)).unwrap();
+        let mut behind = ahead.clone();
+        behind.register_module("f", module(2, 5)).unwrap();
+        let newest = behind.function("f").unwrap().modules.last().unwrap().clone();
+        // The second promotion must not replace the way back.
+        for at in [6, 7] {
+            behind.promote_module("f", newest.clone(), version(at));
+        }
+        ahead.join(&behind);
+        let active = &ahead.function("f").unwrap().active;
+        assert_eq!((active.module.id, &active.before), (module(2, 5).id, &Some(module(1, 900))));
     }
 
     #[test]

@@ -158,14 +158,16 @@ impl Catalog {
         self.functions.values()
     }
 
-    /// Adds a module to a merge function, which it begins where there is none.
+    /// Adds a module to a merge function, which it begins where there is none. The module becomes the
+    /// newest one, whatever its time.
     ///
     /// # Errors
     /// A name that is not allowed, or no room for one more function. The catalog is unchanged.
     pub fn register_module(&mut self, name: &str, module: ModuleDef) -> Result<(), CatalogError> {
         crate::key::check_function_name(name)?;
         if let Some(function) = self.functions.get_mut(name) {
-            function.add(module);
+            let registered = module.registered.after(function.latest_version());
+            function.add(ModuleDef { registered, ..module });
             return Ok(());
         }
         if self.functions.len() >= Self::MAX_FUNCTIONS {
@@ -175,10 +177,13 @@ impl Catalog {
         Ok(())
     }
 
-    /// Has another module of a merge function answer readers. Nothing happens where the function is not
-    /// there or a later decision is known.
+    /// Activates a module of a merge function, whatever the time of the last such decision. Nothing
+    /// happens if the function does not exist, or the module is active.
     pub fn promote_module(&mut self, name: &str, module: ModuleDef, version: Version) {
-        if let Some(function) = self.functions.get_mut(name) {
+        if let Some(function) = self.functions.get_mut(name)
+            && !function.active.module.is_same_version(&module)
+        {
+            let version = version.after(function.latest_version());
             function.promote(module, version);
         }
     }

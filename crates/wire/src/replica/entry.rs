@@ -34,6 +34,10 @@ const PROBED: u8 = 68;
 const TRANSACTED: u8 = 69;
 const NAMED: u8 = 70;
 
+/// Set in the kind of an entry that ends with its sender's catalog mark.
+const MARKED: u8 = 128;
+const MARK_BYTES: usize = 4;
+
 /// The first protocol version with the kinds [`OFFER`] and [`NAMED`].
 const OFFERS_SINCE: u32 = 6;
 
@@ -50,7 +54,7 @@ impl EntryHeader {
     #[must_use]
     pub fn of(message: &[u8]) -> Option<Self> {
         let [TAG, kind, call @ ..] = *message.first_chunk::<HEADER>()? else { return None };
-        Some(Self { call: u64::from_le_bytes(call), kind })
+        Some(Self { call: u64::from_le_bytes(call), kind: kind & !MARKED })
     }
 
     /// Whether the entry answers a call of its receiver.
@@ -88,7 +92,7 @@ impl PeerMessage {
         } else {
             let message = self.to_protobuf();
             out.truncate(HEADER);
-            out.reserve_exact(message.encoded_len());
+            out.reserve_exact(message.encoded_len() + MARK_BYTES);
             message.encode_raw(&mut out);
         }
         out.into()
@@ -161,8 +165,9 @@ fn pack_reply(reply: &ReplicaReply, protocol: u32, out: &mut Vec<u8>) -> Option<
 
 /// Decodes a packed entry.
 pub(super) fn unpack(header: EntryHeader, bytes: &Bytes) -> Result<PeerMessage, WireError> {
+    let unmarked = mark_of(bytes).map(|_| bytes.slice(..bytes.len() - MARK_BYTES));
     let read = || {
-        let from = &mut Source::new(bytes, HEADER)?;
+        let from = &mut Source::new(unmarked.as_ref().unwrap_or(bytes), HEADER)?;
         let (trace, deadline_ms) = if header.is_reply() { (None, None) } else { from.get()? };
         let body = unpack_body(header.kind, from).filter(|_| from.is_empty())?;
         Some(PeerMessage { call: header.call, trace, deadline_ms, body })
@@ -204,9 +209,32 @@ fn unpack_body(kind: u8, from: &mut Source<'_>) -> Option<PeerBody> {
 pub(super) fn protobuf_of(message: &[u8]) -> Option<&[u8]> {
     match EntryHeader::of(message) {
         None => Some(message),
-        Some(EntryHeader { kind: REQUEST | REPLY, .. }) => message.get(HEADER..),
+        Some(EntryHeader { kind: REQUEST | REPLY, .. }) => {
+            message.get(HEADER..message.len() - mark_of(message).map_or(0, |_| MARK_BYTES))
+        }
         Some(_) => None,
     }
+}
+
+/// Ends an entry with the sender's catalog mark, after any annex. Other messages stay as they are.
+/// The receiver must speak [`super::CATALOG_MARKS_SINCE`].
+#[must_use]
+pub fn with_mark(entry: Bytes, mark: u32) -> Bytes {
+    if EntryHeader::of(&entry).is_none() {
+        return entry;
+    }
+    let mut out = Vec::from(entry);
+    out[1] |= MARKED;
+    out.extend_from_slice(&mark.to_le_bytes());
+    out.into()
+}
+
+/// Reverses [`with_mark`].
+#[must_use]
+pub fn mark_of(message: &[u8]) -> Option<u32> {
+    let ([tag, kind, ..], body) = message.split_first_chunk::<HEADER>()?;
+    let mark = body.last_chunk::<MARK_BYTES>().filter(|_| *tag == TAG && kind & MARKED != 0)?;
+    Some(u32::from_le_bytes(*mark))
 }
 
 /// The client request of a packed entry.

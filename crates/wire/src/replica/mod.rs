@@ -38,7 +38,7 @@ mod votes;
 pub use batch::{BatchItem, BatchWriter, Received};
 pub use call::PeerCall;
 pub use catalog::{catalog_digest, decode_catalog, encode_catalog};
-pub use entry::EntryHeader;
+pub use entry::{EntryHeader, mark_of, with_mark};
 pub use guard::MAX_PARTS;
 pub(crate) use guard::check_list;
 pub use operation::{OperationBody, OperationMessage};
@@ -75,6 +75,10 @@ pub const PACKED_CONTEXTS_SINCE: u32 = 6;
 /// The first version whose nodes propose SERIAL writes in the coordinator's datacenter, commit them
 /// early, and found a Paxos group with its first ballot.
 pub const SHORT_SERIAL_SINCE: u32 = 6;
+
+/// The first version whose nodes read the catalog mark of a reply, and use a promoted merge module
+/// as soon as they know of it.
+pub const CATALOG_MARKS_SINCE: u32 = 6;
 
 /// The oldest version that this one speaks too, so that a cluster is upgraded node by node.
 pub const OLDEST_PROTOCOL: u32 = 5;

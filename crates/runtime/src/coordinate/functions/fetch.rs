@@ -1,9 +1,11 @@
 //! Fetches the merge modules that the catalog needs and this node lacks, because it was down when
 //! they were registered or has lost its metadata.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::select;
 use meridian_merge_wasm::{Package, module_id};
 use meridian_transport::Class;
 use meridian_types::{ModuleId, NodeId};
@@ -24,7 +26,8 @@ impl Merger {
         loop {
             self.functions.lacking.notified().await;
             while !self.fetch_lacking().await {
-                self.env.pause(AGAIN_AFTER_MS).await;
+                let again = self.env.sleep(self.env.now().plus(AGAIN_AFTER_MS));
+                select(pin!(self.functions.lacking.notified()), again).await;
             }
         }
     }
@@ -32,18 +35,16 @@ impl Merger {
     /// Fetches the missing modules. Returns whether none is missing any more.
     async fn fetch_lacking(self: &Arc<Self>) -> bool {
         let lacking = self.off_thread(|this| this.lacking_modules()).await.unwrap_or_default();
-        if lacking.is_empty() {
-            return true;
-        }
         let mut found = 0;
         for id in &lacking {
             found += usize::from(self.fetch(*id).await);
         }
-        if found > 0 {
+        let is_complete = found == lacking.len();
+        if found > 0 || self.functions.is_any_awaited() {
             // The job is aborted only when the node stops.
-            self.off_thread(|this| this.load_functions()).await.unwrap_or_default();
+            self.off_thread(move |this| this.load_active(&lacking)).await.unwrap_or_default();
         }
-        found == lacking.len()
+        is_complete
     }
 
     /// Asks one node after the other.

@@ -28,7 +28,7 @@ impl Merger {
     /// Returns `None` if the table has no function, or this node cannot run it.
     pub(crate) fn function_of(self: &Arc<Self>, table: &TableDef) -> Option<TableFunction> {
         let name = &table.options.merge.as_ref()?.function;
-        let function = self.functions.serving(name, self.env.wall()).ok()?;
+        let function = self.functions.serving(name).ok()?;
         let own = self.env.options().merge_functions.get(name).map(|it| it.version.as_deref());
         let version =
             xxh3_64(&[&function.key(&[])[..], own.flatten().unwrap_or("").as_bytes()].concat());

@@ -1,8 +1,8 @@
 //! The merge functions of this node: built-in ones and registered modules.
 //!
 //! The catalog maps each function to a module, and the store holds the modules. A module serves
-//! reads once this node has compiled it and reproduced the results of its samples. Until then
-//! merges fail cleanly, and readers get the table's fallback.
+//! reads once this node has compiled it and reproduced the results of its samples. Merges wait for
+//! that. If the module cannot be found or used they fail, and readers get the table's fallback.
 
 mod cache;
 mod fetch;
@@ -15,8 +15,10 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use futures::future::select;
 use meridian_merge::{MergeFault, builtins};
 use meridian_merge_wasm::{Limits, MergeModule, Package};
+use meridian_service::RequestError;
 use meridian_store::{Store, StoreError};
 use meridian_telemetry::Merges;
 use meridian_types::{Millis, ModuleId};
@@ -27,8 +29,8 @@ use self::cache::MergeCache;
 use self::queue::MergeQueue;
 use self::run::{Code, Loaded};
 use crate::cluster::ClusterView;
-use crate::env::{Env, OwnFunctions, spawner};
-use crate::net::Rpc;
+use crate::env::{Env, OwnFunctions, millis, spawner};
+use crate::net::{Rpc, operation_failed};
 
 type Merged = Result<Bytes, MergeFault>;
 
@@ -38,6 +40,10 @@ pub(crate) struct Functions {
     active: ArcSwap<BTreeMap<String, Active>>,
     /// Held while they are replaced.
     change: Mutex<()>,
+    /// Notified after they are replaced.
+    replaced: Notify,
+    /// The module that was last checked for a promotion, so that reads need not wait for the compiler.
+    checked: Mutex<Option<MergeModule>>,
     /// Notified when a needed module is missing.
     lacking: Notify,
     /// The built-in functions and those that the embedding program supplies.
@@ -47,29 +53,11 @@ pub(crate) struct Functions {
 /// The active module of a function.
 #[derive(Clone)]
 struct Active {
-    module: Compiled,
-    /// The previous module and the time of the switch, if that was still ahead at load time.
-    before: Option<(Millis, Compiled)>,
-}
-
-impl Active {
-    fn at(&self, now: Millis) -> &Compiled {
-        match &self.before {
-            Some((until, before)) if now < *until => before,
-            _ => &self.module,
-        }
-    }
-
-    fn both(&self) -> impl Iterator<Item = &Compiled> {
-        std::iter::once(&self.module).chain(self.before.iter().map(|(_, before)| before))
-    }
-}
-
-#[derive(Clone)]
-struct Compiled {
     id: ModuleId,
     /// The compiled module, or why it cannot be used.
     module: Result<Arc<Loaded>, String>,
+    /// Whether this node lacks the module, and has not asked its peers for it yet.
+    is_awaited: bool,
 }
 
 impl Functions {
@@ -83,26 +71,32 @@ impl Functions {
         Self {
             active: ArcSwap::default(),
             change: Mutex::default(),
+            replaced: Notify::default(),
+            checked: Mutex::default(),
             lacking: Notify::default(),
             here: here.collect(),
         }
     }
 
-    /// The version of a function that merges at this time.
-    fn serving(&self, name: &str, now: Millis) -> Result<Arc<Loaded>, MergeFault> {
+    /// The version of a function that is loaded.
+    fn serving(&self, name: &str) -> Result<Arc<Loaded>, MergeFault> {
         // A newer node may know functions that this one does not.
         let unknown = || "the function is not available on this node".to_owned();
         let loaded = match self.active.load().get(name) {
-            Some(active) => active.at(now).module.clone(),
+            Some(active) => active.module.clone(),
             None => self.here.get(name).cloned().ok_or_else(unknown),
         };
         loaded.map_err(MergeFault::Crashed)
     }
 
+    fn is_any_awaited(&self) -> bool {
+        self.active.load().values().any(|active| active.is_awaited)
+    }
+
     /// Whether a module can be used, or why not; `None` if it is not loaded.
     pub(crate) fn is_usable(&self, id: ModuleId) -> Option<Result<(), String>> {
         let active = self.active.load();
-        let loaded = active.values().flat_map(Active::both).find(|loaded| loaded.id == id)?;
+        let loaded = active.values().find(|loaded| loaded.id == id)?;
         Some(loaded.module.as_ref().map(drop).map_err(String::clone))
     }
 }
@@ -146,39 +140,77 @@ impl Merger {
         Ok(())
     }
 
-    /// Loads the catalog's active modules. It compiles and reads the metadata, so it must run as a
-    /// blocking job.
+    /// Loads the catalog's active modules, and starts to fetch the missing ones. It compiles and
+    /// reads the metadata, so it must run as a blocking job.
     pub(crate) fn load_functions(&self) {
+        self.load_active(&[]);
+        if self.functions.is_any_awaited() || !self.lacking_modules().is_empty() {
+            self.functions.lacking.notify_one();
+        }
+    }
+
+    /// Loads the catalog's active modules. Merges wait for a missing one, unless it was `asked_for`.
+    fn load_active(&self, asked_for: &[ModuleId]) {
         let _change = self.functions.change.lock();
         let before = self.functions.active.load_full();
         let catalog = self.store.catalog();
         let load = |name: &str, id: ModuleId| {
-            let mut known = before.get(name).into_iter().flat_map(Active::both);
-            let known = known.find(|known| known.id == id && known.module.is_ok());
+            let known = before.get(name).filter(|known| known.id == id && known.module.is_ok());
             known.cloned().unwrap_or_else(|| {
-                let module = self.prove_module(id).map(|module| {
+                let is_missing = !matches!(self.store.module(id), Ok(Some(_)));
+                let checked = self.functions.checked.lock().take_if(|module| module.id() == id);
+                let module = checked.map_or_else(|| self.prove_module(id), Ok).map(|module| {
                     Loaded::new(name, Code::Module(Box::new(module)), self.env.metrics().merges())
                 });
-                if let Err(why) = &module {
+                let is_awaited = is_missing && module.is_err() && !asked_for.contains(&id);
+                if !is_awaited && let Err(why) = &module {
                     tracing::warn!(
                         function = name, module = %id, why,
                         "the merge function is currently unavailable on this node"
                     );
                 }
-                Compiled { id, module }
+                Active { id, module, is_awaited }
             })
         };
-        let now = self.env.wall();
-        let active = catalog.functions().map(|it| {
-            let (module, since) = (load(&it.name, it.active.module.id), it.active.since());
-            let before = it.active.before.as_ref().filter(|_| now < since);
-            let before = before.map(|before| (since, load(&it.name, before.id)));
-            (it.name.clone(), Active { module, before })
-        });
+        let active =
+            catalog.functions().map(|it| (it.name.clone(), load(&it.name, it.active.module.id)));
         self.functions.active.store(Arc::new(active.collect()));
-        if !self.lacking_modules().is_empty() {
-            self.functions.lacking.notify_one();
+        self.functions.replaced.notify_waiters();
+    }
+
+    /// Whether this node is still fetching or compiling the module that its catalog names.
+    fn is_loading(&self, name: &str) -> bool {
+        self.store.catalog().function(name).is_some_and(|function| {
+            let (active, id) = (self.functions.active.load(), function.active.module.id);
+            active.get(name).is_none_or(|loaded| loaded.id != id || loaded.is_awaited)
+        })
+    }
+
+    /// Waits until the active version of a function is loaded, or known to be unusable.
+    ///
+    /// # Errors
+    /// That takes longer than a request may.
+    pub(crate) async fn await_active(&self, name: &str) -> Result<(), RequestError> {
+        let mut deadline = None;
+        while self.is_loading(name) {
+            let timeout = millis(self.env.options().request_timeout);
+            let until = *deadline.get_or_insert_with(|| self.env.now().plus(timeout));
+            if self.env.now() >= until {
+                let why = format!("this node is still loading the merge function {name}");
+                return Err(operation_failed(why, false));
+            }
+            let replaced = Box::pin(self.functions.replaced.notified());
+            if self.is_loading(name) {
+                select(replaced, self.env.sleep(until)).await;
+            }
         }
+        Ok(())
+    }
+
+    /// The active version of a function, once it is loaded.
+    async fn active(&self, name: &str) -> Result<Arc<Loaded>, MergeFault> {
+        self.await_active(name).await.map_err(|error| MergeFault::Crashed(error.to_string()))?;
+        self.functions.serving(name)
     }
 
     /// Compiles a stored module and checks it against its samples.
@@ -193,7 +225,7 @@ impl Merger {
     /// The module with which a function merges now, if it is a usable one.
     pub(crate) fn serving_module(&self, function: &str) -> Option<ModuleId> {
         let active = self.functions.active.load();
-        let compiled = active.get(function)?.at(self.env.wall());
+        let compiled = active.get(function)?;
         compiled.module.is_ok().then_some(compiled.id)
     }
 
@@ -202,7 +234,9 @@ impl Merger {
     pub(crate) fn unusable_modules(&self, modules: &[ModuleId]) -> Vec<(ModuleId, String)> {
         let usable = |id| {
             let active = self.functions.is_usable(id);
-            active.unwrap_or_else(|| self.prove_module(id).map(drop))
+            active.unwrap_or_else(|| {
+                self.prove_module(id).map(|module| *self.functions.checked.lock() = Some(module))
+            })
         };
         modules.iter().filter_map(|&id| Some((id, usable(id).err()?))).collect()
     }

@@ -71,7 +71,7 @@ impl Merger {
     /// Why there is no merged value. A missing function is a fault like any other.
     pub(crate) async fn merge(self: &Arc<Self>, function: &str, siblings: Vec<Bytes>) -> Merged {
         let holder = holder_of(function);
-        let function = self.functions.serving(function, self.env.wall())?;
+        let function = self.active(function).await?;
         let merged = self.merge_once(Arc::clone(&function), holder, siblings).await;
         if merged.is_err() {
             function.metrics.failed.inc();
@@ -117,7 +117,7 @@ impl Merger {
         value: Bytes,
     ) -> Result<(), MergeFault> {
         let holder = holder_of(function);
-        let (function, bytes) = (self.functions.serving(function, self.env.wall())?, value.len());
+        let (function, bytes) = (self.active(function).await?, value.len());
         let result = match function.runs_inline(bytes) {
             true => self.call(&function, &[value]).0,
             false => {

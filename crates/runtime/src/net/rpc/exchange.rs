@@ -299,6 +299,11 @@ impl Rpc {
         receiver
     }
 
+    /// Whether a request still waits for replies.
+    pub(crate) fn is_waiting(&self, call: Call) -> bool {
+        self.in_flight.get(call).is_some()
+    }
+
     /// Runs `then` on a request under its lock, if the request still waits.
     pub(crate) fn with_exchange<X: Exchange>(&self, call: Call, then: impl FnOnce(&mut X)) {
         let Some(exchange) = self.in_flight.get(call) else { return };

@@ -6,7 +6,7 @@ use meridian_service::MergeFailure;
 use meridian_topology::Gate;
 use meridian_transport::Class;
 use meridian_types::{Epoch, Millis, Mutation, NodeId, RequestId, broken};
-use meridian_wire::replica::{PeerBody, PeerMessage, annex};
+use meridian_wire::replica::{CATALOG_MARKS_SINCE, PeerBody, PeerMessage, annex, with_mark};
 
 use super::Rpc;
 use super::in_flight::Call;
@@ -71,6 +71,24 @@ pub(crate) const fn reports_work(body: &PeerBody) -> bool {
     matches!(body, PeerBody::Reply(ReplicaReply::Transacted(_) | ReplicaReply::Staged(_)))
 }
 
+/// Whether the receiver of a reply needs the sender's catalog to interpret it.
+fn depends_on_catalog(body: &PeerBody) -> bool {
+    use ReplicaReply::{Digest, Page, Probed, Refused, Row, Snapshot, Transacted};
+    match body {
+        PeerBody::Reply(
+            Row(_)
+            | Digest(_)
+            | Page(_)
+            | Snapshot(_)
+            | Probed(_)
+            | Refused(Refusal::UnknownTable(_)),
+        ) => true,
+        // Items are read by a transaction, and merged by the node that forwarded it.
+        PeerBody::Reply(Transacted(result)) => result.is_ok(),
+        _ => false,
+    }
+}
+
 impl Rpc {
     /// Whether the sender has stopped waiting. Handlers check this on arrival, before reading the
     /// store and before building the reply.
@@ -119,7 +137,10 @@ impl Rpc {
             Some(work) => annex::with_work(&message, work),
             None => message.encode_entry_for(self.cluster.protocol()),
         };
-        let bytes = report.map(|it| annex::with_merge_failure(&bytes, &it)).unwrap_or(bytes);
+        let mut bytes = report.map(|it| annex::with_merge_failure(&bytes, &it)).unwrap_or(bytes);
+        if depends_on_catalog(&message.body) && self.cluster.all_speak(CATALOG_MARKS_SINCE) {
+            bytes = with_mark(bytes, self.cluster.catalog().mark);
+        }
         if let Err(why) = self.send_untraced(node, class, bytes) {
             self.refuse_instead((node, class, call), &message.body, why);
         }

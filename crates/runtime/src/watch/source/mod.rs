@@ -235,11 +235,11 @@ impl WatchSource {
     /// Refuses to merge differently than the watcher expects, because no later event would correct
     /// the result.
     fn check_merge(&self, table: &TableRef, expected: Option<u64>) -> Result<(), RequestError> {
-        let (now, merge) = (self.env.wall(), table.def.options.merge.as_ref());
+        let merge = table.def.options.merge.as_ref();
         let serving = merge.and_then(|merge| self.merger.serving_module(&merge.function));
-        if serving != active_module(&self.store, table, now)
-            || expected
-                .is_some_and(|digest| digest != merge_digest(&self.env, &self.store, table, now))
+        if serving != active_module(&self.store, table)
+            || self.row_reader.current_def(table).options.merge.as_ref() != merge
+            || expected.is_some_and(|digest| digest != merge_digest(&self.env, &self.store, table))
         {
             return Err(failed("the replica has not loaded the watch's merge function"));
         }

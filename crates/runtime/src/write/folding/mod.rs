@@ -300,6 +300,10 @@ impl Folder {
             Err(values) => self.merger.merge(function, values).await,
         };
         let mut merged = merged.map_err(|fault| not_merged(fault.to_string()))?;
+        // A resolver may have been promoted meanwhile, and made this value.
+        if self.lattice(table).is_none() {
+            return Ok(Vec::new());
+        }
         let limits = &self.env.options().limits;
         // Compaction is slow, so a writer waits for it only if the fold would otherwise fail.
         if task == Task::Background || limits.check_value(merged.len()).is_err() {

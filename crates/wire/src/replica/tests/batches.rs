@@ -46,6 +46,18 @@ proptest! {
     }
 
     #[test]
+    fn a_catalog_mark_changes_nothing_else(message in message().prop_map(as_sent), mark in any::<u32>()) {
+        let work = meridian_service::account::Work { keys: 1, bytes: 2, examined: 3 };
+        for plain in [message.encode_entry(), annex::with_work(&message, work)] {
+            let (header, marked) = (EntryHeader::of(&plain), with_mark(plain.clone(), mark));
+            prop_assert_eq!((mark_of(&plain), mark_of(&marked)), (None, header.map(|_| mark)));
+            prop_assert_eq!(EntryHeader::of(&marked), header);
+            prop_assert_eq!(annex::work_of(&marked), annex::work_of(&plain));
+            prop_assert_eq!(&PeerMessage::decode(marked).unwrap(), &message);
+        }
+    }
+
+    #[test]
     fn a_message_survives_a_batch_and_its_translation(message in message().prop_map(as_sent)) {
         let [item] = items(&batch(std::slice::from_ref(&message))).try_into().unwrap();
         prop_assert_eq!(&item.decode().unwrap(), &message);

@@ -1,0 +1,164 @@
+//! The active version of a merge function follows the commands: not the clocks, and not what a
+//! node has missed.
+
+use meridian_service::{
+    ChangeTable, MergeFunctions, ModuleState, ModuleView, RegisterModule, TableChange,
+};
+use meridian_types::{Hlc, OnMergeFault, TableEdit, TableMerge};
+
+use super::merging::{Table, texts};
+use super::*;
+
+const MIN: &str = r#"{"n": "min"}"#;
+const MAX: &str = r#"{"n": "max"}"#;
+
+/// Runs a command on the function `f`, and returns its versions, newest first.
+fn command(cluster: &Cluster, node: u32, request: MergeFunctions) -> Vec<ModuleView> {
+    // Versions are listed by their time of registration.
+    cluster.world.pass(10);
+    match cluster.world.run(cluster.call(node, Request::MergeFunctions(request))) {
+        Ok(Outcome::Functions(mut functions)) => functions.remove(0).modules,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn register(cluster: &Cluster, rules: &'static str, strength: Strength) -> Vec<ModuleView> {
+    let (name, module) = ("f".to_owned(), Bytes::from(rules));
+    let register = RegisterModule { name, module, strength, ..RegisterModule::default() };
+    command(cluster, 1, MergeFunctions::Register(register))
+}
+
+fn promote(cluster: &Cluster) -> Vec<ModuleView> {
+    command(cluster, 1, MergeFunctions::Promote { name: "f".to_owned(), module: String::new() })
+}
+
+fn roll_back(cluster: &Cluster, node: u32) -> Vec<ModuleView> {
+    command(cluster, node, MergeFunctions::Rollback("f".to_owned()))
+}
+
+fn scores(cluster: &Cluster) -> Table<'_> {
+    Table { cluster, name: "geo.scores".parse().unwrap() }
+}
+
+fn document(number: u32) -> String {
+    format!(r#"{{"n":{number}}}"#)
+}
+
+/// Gives the key the siblings 1 and 9, under a first version of `f`.
+fn begin(cluster: &Cluster, rules: &'static str) {
+    cluster.world.pass(10_000);
+    register(cluster, rules, Strength::Lattice);
+    let table = Table::create(cluster, "geo.scores", "f", OnMergeFault::Siblings).unwrap();
+    table.put(1, &document(1), None);
+    table.put(2, &document(9), None);
+}
+
+#[track_caller]
+fn assert_reads(cluster: &Cluster, node: u32, number: u32) {
+    assert_eq!(texts(&scores(cluster).get_from(node).unwrap()), [document(number)]);
+}
+
+/// Node 3 misses a change, and has not compared catalogs by itself yet when this returns.
+fn after_missing(change: impl FnOnce(&Cluster)) -> Cluster {
+    let mut cluster = Cluster::of(3);
+    begin(&cluster, MIN);
+    cluster.stop(NodeId(3));
+    cluster.world.pass(5_000);
+    change(&cluster);
+    cluster.start(NodeId(3), 1);
+    cluster.world.pass(100);
+    cluster
+}
+
+fn promote_max(cluster: &Cluster) {
+    register(cluster, MAX, Strength::Lattice);
+    promote(cluster);
+}
+
+#[test]
+fn a_node_that_missed_a_promotion_fetches_the_module_for_its_first_read() {
+    assert_reads(&after_missing(promote_max), 3, 9);
+}
+
+#[test]
+fn a_node_that_missed_a_promotion_can_roll_it_back() {
+    let cluster = after_missing(promote_max);
+    roll_back(&cluster, 3);
+    assert_reads(&cluster, 1, 1);
+}
+
+#[test]
+fn a_node_that_missed_another_function_for_a_table_uses_it_for_its_first_read() {
+    let cluster = after_missing(|cluster| {
+        let merge = TableMerge { function: "joined".to_owned(), on_fault: OnMergeFault::Error };
+        let change = TableChange::Alter(vec![TableEdit::Merge(Some(merge))]);
+        let change = ChangeTable { name: scores(cluster).name, change, if_exists: false };
+        cluster.world.run(cluster.call(1, Request::ChangeTable(change))).unwrap();
+    });
+    assert_eq!(texts(&scores(&cluster).get_from(3).unwrap()), [r#"{"n":1}+{"n":9}"#]);
+}
+
+#[test]
+fn most_datacenters_change_versions_and_the_other_one_follows_with_its_writes() {
+    let dcs = [(DcId(1), "us", 1), (DcId(2), "eu", 1), (DcId(3), "sa", 1)];
+    let replication = [("us", 1), ("eu", 1), ("sa", 1)];
+    let mut cluster = Cluster::replicated(&dcs, &replication, SyncPolicy::Always);
+    begin(&cluster, MAX);
+    register(&cluster, MIN, Strength::Lattice);
+    promote(&cluster);
+
+    cluster.world.island.lock().insert(NodeId(3));
+    let Request::Put(mut write) = put("key", &document(20), ConsistencyLevel::LocalOne) else {
+        unreachable!()
+    };
+    write.table = scores(&cluster).name;
+    cluster.world.run(cluster.call(3, Request::Put(write))).unwrap();
+    cluster.stop(NodeId(3));
+    cluster.world.pass(5_000);
+    let states = Vec::from_iter(roll_back(&cluster, 2).iter().map(|module| module.state));
+    assert_eq!(states, [ModuleState::Before, ModuleState::Active]);
+    register(&cluster, r#"{"n": "max", "tags": "union"}"#, Strength::Lattice);
+    assert_eq!(promote(&cluster)[0].state, ModuleState::Active);
+
+    cluster.world.island.lock().clear();
+    cluster.start(NodeId(3), 1);
+    cluster.world.pass(20_000);
+    (1..=3).for_each(|node| assert_reads(&cluster, node, 20));
+}
+
+#[test]
+fn a_promotion_with_a_future_time_is_active_and_can_be_changed() {
+    let cluster = Cluster::of(3);
+    begin(&cluster, MIN);
+    register(&cluster, MAX, Strength::Lattice);
+    let store = cluster.nodes[&NodeId(1)].store();
+    let mut catalog = Catalog::clone(&store.catalog());
+    let newest = catalog.function("f").unwrap().modules.last().unwrap().clone();
+    let stamp = Hlc::new(cluster.world.wall().plus(8 * 3_600_000), 0);
+    catalog.promote_module("f", newest, Version { stamp, node: NodeId(1) });
+    store.join_catalog(&catalog).unwrap();
+    cluster.world.pass(10_000);
+    assert_reads(&cluster, 2, 9);
+    roll_back(&cluster, 2);
+    assert_reads(&cluster, 3, 1);
+}
+
+#[test]
+fn a_lattice_that_is_promoted_as_a_resolver_keeps_every_sibling() {
+    use ModuleState::{Active, Before, Registered};
+    use Strength::{Lattice, Resolver};
+    let kinds = |modules: Vec<ModuleView>| {
+        Vec::from_iter(modules.into_iter().map(|module| (module.strength, module.state)))
+    };
+    let cluster = Cluster::of(3);
+    begin(&cluster, MAX);
+    let registered = register(&cluster, MAX, Resolver);
+    assert_eq!(kinds(registered), [(Resolver, Registered), (Lattice, Active)]);
+    assert_eq!(kinds(promote(&cluster)), [(Resolver, Active), (Lattice, Before)]);
+    let table = scores(&cluster);
+    (10..28).for_each(|number| table.put(1, &document(number), None));
+    assert_reads(&cluster, 1, 27);
+    cluster.world.pass(60_000);
+    assert_eq!(table.stored(), [20; 3]);
+    assert_eq!(kinds(roll_back(&cluster, 1)), [(Resolver, Before), (Lattice, Active)]);
+}
