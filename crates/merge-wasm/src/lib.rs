@@ -38,6 +38,7 @@ mod guarded;
 mod limits;
 mod module;
 mod package;
+mod strings;
 mod wasm;
 
 pub use abi::ABI_VERSION;

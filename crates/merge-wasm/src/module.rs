@@ -157,7 +157,7 @@ impl MergeFn for MergeModule {
 
     fn strings(&self) -> Vec<String> {
         match &self.code {
-            Code::Wasm(_) => Vec::new(),
+            Code::Wasm(wasm) => wasm.strings(),
             Code::Rules(rules) => rules.strings(),
         }
     }

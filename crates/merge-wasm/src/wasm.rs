@@ -12,6 +12,7 @@ use crate::abi::{self, ABI_VERSION};
 use crate::engine::{self, Engine, Instance, Limiter, Program, Stop};
 use crate::limits::Limits;
 use crate::module::ModuleError;
+use crate::strings;
 
 /// The maximum length of a module's own error message.
 const MAX_MESSAGE_BYTES: usize = 256;
@@ -67,6 +68,7 @@ impl Exports {
 pub(crate) struct Wasm {
     program: Arc<dyn Program>,
     exports: Exports,
+    source: Bytes,
     pub(crate) samples: Vec<Bytes>,
 }
 
@@ -74,7 +76,8 @@ impl Wasm {
     /// Compiles a module, and asks it for its version and its samples.
     pub(crate) fn new(wasm: &[u8], limits: Limits, engine: Engine) -> Result<Self, ModuleError> {
         let exports = Exports::read(wasm)?;
-        let mut loaded = Self { program: engine.load(wasm)?, exports, samples: Vec::new() };
+        let source = Bytes::copy_from_slice(wasm);
+        let mut loaded = Self { program: engine.load(wasm)?, exports, source, samples: Vec::new() };
         let mut run = loaded.start(limits, &|| false).map_err(ModuleError::Unusable)?;
         run.initialize().map_err(ModuleError::Unusable)?;
         let found = run.call_i32(ABI, &[]).map_err(ModuleError::Unusable)?;
@@ -92,6 +95,12 @@ impl Wasm {
     /// The names of all that it exports.
     pub(crate) fn exports(&self) -> impl Iterator<Item = &str> {
         self.exports.0.keys().map(String::as_str)
+    }
+
+    /// The short strings in its code and data.
+    pub(crate) fn strings(&self) -> Vec<String> {
+        // The module is valid, so it parses.
+        strings::of(&self.source).unwrap_or_default()
     }
 
     fn start<'a>(

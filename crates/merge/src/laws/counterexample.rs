@@ -1,5 +1,7 @@
 //! Values that break a law: made small, and told so that a person sees what is wrong.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
@@ -33,6 +35,22 @@ pub struct Counterexample {
     pub calls: [Call; 2],
 }
 
+impl Counterexample {
+    /// Repeats the check to find the siblings of each call, which follow the call's text.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn siblings_of_calls(&self, function: &dyn MergeFn) -> Vec<(String, Vec<Bytes>)> {
+        let seen = RefCell::new(BTreeMap::new());
+        let observe = |text: &str, siblings: &[Bytes]| {
+            seen.borrow_mut().insert(text.to_owned(), siblings.to_vec());
+        };
+        // A resolver's laws are the first of a lattice's.
+        drop(law::hold_observed(function, Strength::Lattice, &self.values, &observe));
+        let mut seen = seen.into_inner();
+        self.calls.iter().filter_map(|call| seen.remove_entry(&call.text)).collect()
+    }
+}
+
 impl fmt::Display for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "the function is not {}", self.law.name())?;
@@ -45,7 +63,9 @@ impl fmt::Display for Counterexample {
         }
         writeln!(f)?;
         let width = self.calls.iter().map(|call| call.text.len()).max().unwrap_or_default();
-        for call in &self.calls {
+        // The calls are equal if the function fails on a single value.
+        let count = if self.calls[0] == self.calls[1] { 1 } else { 2 };
+        for call in &self.calls[..count] {
             writeln!(f, "  {:width$} = {}", call.text, outcome(&call.outcome))?;
         }
         write!(f, "\n{}", self.law.consequence())

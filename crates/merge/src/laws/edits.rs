@@ -19,16 +19,20 @@ const MAX_PLACES: usize = 32;
 /// bytes one by one.
 #[must_use]
 pub fn edits(value: &[u8]) -> Vec<Bytes> {
-    let mut all: Vec<Bytes> = match (Json::read(value), std::str::from_utf8(value)) {
+    let mut all: Vec<Bytes> = match (Json::read(value), as_text(value)) {
         (Ok(document), _) => of_json(&document).iter().map(Json::to_bytes).collect(),
-        (_, Ok(text)) if !text.contains(|c: char| c.is_control() && !c.is_whitespace()) => {
-            of_text(text).into_iter().map(Bytes::from).collect()
-        }
+        (_, Some(text)) => of_text(text).into_iter().map(Bytes::from).collect(),
         _ => of_bytes(value).into_iter().map(Bytes::from).collect(),
     };
     all.retain(|edited| edited != value);
     all.truncate(MAX_EDITS);
     all
+}
+
+/// The value as text, unless it is binary.
+pub(super) fn as_text(value: &[u8]) -> Option<&str> {
+    let text = std::str::from_utf8(value).ok();
+    text.filter(|text| !text.contains(|c: char| c.is_control() && !c.is_whitespace()))
 }
 
 fn of_json(document: &Json) -> Vec<Json> {

@@ -77,7 +77,7 @@ impl Growth {
     }
 }
 
-fn members(value: &mut Json) -> Vec<&mut Json> {
+pub(super) fn members(value: &mut Json) -> Vec<&mut Json> {
     match value {
         Json::Array(items) => items.iter_mut().collect(),
         Json::Object(fields) => fields.values_mut().collect(),

@@ -65,14 +65,20 @@ impl Law {
 struct Trial<'a> {
     function: &'a dyn MergeFn,
     values: &'a [Bytes],
+    observe: Observer<'a>,
 }
+
+/// Receives the text and the siblings of each call.
+type Observer<'a> = &'a dyn Fn(&str, &[Bytes]);
 
 type Broken = Result<(), Box<Counterexample>>;
 
 impl Trial<'_> {
     fn call(&self, names: &str, siblings: &[&Bytes]) -> Call {
         let siblings: Vec<Bytes> = siblings.iter().map(|&value| value.clone()).collect();
-        Call { text: format!("merge({names})"), outcome: self.function.merge(&siblings) }
+        let text = format!("merge({names})");
+        (self.observe)(&text, &siblings);
+        Call { text, outcome: self.function.merge(&siblings) }
     }
 
     fn broken(&self, law: Law, calls: [Call; 2]) -> Broken {
@@ -102,7 +108,16 @@ impl Trial<'_> {
 /// # Errors
 /// The first law that does not.
 pub(super) fn hold(function: &dyn MergeFn, strength: Strength, values: &[Bytes]) -> Broken {
-    let trial = Trial { function, values };
+    hold_observed(function, strength, values, &|_, _| {})
+}
+
+pub(super) fn hold_observed(
+    function: &dyn MergeFn,
+    strength: Strength,
+    values: &[Bytes],
+    observe: Observer<'_>,
+) -> Broken {
+    let trial = Trial { function, values, observe };
     let all: Vec<&Bytes> = values.iter().collect();
     let names = ["a", "a, b", "a, b, c", "all"][values.len().min(4) - 1];
     let whole = trial.call(names, &all);

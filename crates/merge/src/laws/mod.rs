@@ -4,7 +4,8 @@
 //! the same values in another order and keep different answers for good. So before a function is used, it
 //! is asked to merge many small values that are likely to catch it: [`samples`](Samples) that show what it
 //! takes, and edits of them ([`edits`](edits::edits)): ties, two changes of one ancestor, subsets,
-//! deletions, and the function's own answers fed back. Large values and many siblings follow.
+//! deletions, and the function's own answers fed back. Large values and many siblings follow, and then
+//! unusual ones: non-ASCII text, empty and missing fields, extreme numbers and the function's own strings.
 //!
 //! What breaks a law is made smaller as long as it still does, and explained ([`Counterexample`]).
 //!
@@ -16,6 +17,7 @@ pub mod edits;
 mod growth;
 mod large;
 mod law;
+mod unusual;
 
 #[cfg(test)]
 mod tests;
@@ -38,6 +40,16 @@ pub struct Samples {
     pub golden: Vec<Golden>,
 }
 
+impl Samples {
+    /// All values, after the function's own.
+    fn all_values(&self, function: &dyn MergeFn) -> Vec<Bytes> {
+        let mut values = function.samples();
+        values.extend(self.values.iter().cloned());
+        values.extend(self.golden.iter().flat_map(|golden| golden.siblings.iter().cloned()));
+        values
+    }
+}
+
 /// Siblings and their merged value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Golden {
@@ -53,7 +65,7 @@ pub struct Golden {
 #[derive(Clone, Copy, Debug)]
 pub struct Effort {
     /// How many groups of one to three siblings are tried. Each costs about ten merges. The work on
-    /// large values grows with this number too.
+    /// large and unusual values grows with this number too.
     pub cases: u32,
     /// Decides which.
     pub seed: u64,
@@ -132,6 +144,43 @@ pub fn check(
     samples: &Samples,
     effort: Effort,
 ) -> Result<Passed, Refusal> {
+    let mut passed = check_ordinary(function, strength, samples, effort)?;
+    passed.values += check_unusual(function, strength, samples, effort)?;
+    Ok(passed)
+}
+
+/// The second part of [`check`]. Returns the number of values that the function accepted.
+///
+/// An application may never write these values, so a finding does not prevent registration.
+///
+/// # Errors
+/// [`Refusal::Broken`].
+#[doc(hidden)]
+pub fn check_unusual(
+    function: &dyn MergeFn,
+    strength: Strength,
+    samples: &Samples,
+    effort: Effort,
+) -> Result<usize, Refusal> {
+    if !effort.edits {
+        return Ok(0);
+    }
+    unusual::hold(function, strength, &samples.all_values(function), effort)
+        .map_err(Refusal::Broken)
+}
+
+/// The first part of [`check`], which a function must pass to be registered. Its cases must not
+/// change, because a function that a release registered has to register again.
+///
+/// # Errors
+/// As [`check`].
+#[doc(hidden)]
+pub fn check_ordinary(
+    function: &dyn MergeFn,
+    strength: Strength,
+    samples: &Samples,
+    effort: Effort,
+) -> Result<Passed, Refusal> {
     for golden in &samples.golden {
         let got = function.merge(&golden.siblings);
         if got.as_ref() != Ok(&golden.merged) {
@@ -139,9 +188,7 @@ pub fn check(
             return Err(Refusal::Golden { name, expected, got });
         }
     }
-    let mut values = function.samples();
-    values.extend(samples.values.iter().cloned());
-    values.extend(samples.golden.iter().flat_map(|golden| golden.siblings.iter().cloned()));
+    let values = samples.all_values(function);
     let mut cases = Cases::new(function, &values, effort)?;
     for _ in 0..effort.cases {
         let case = cases.next_case();

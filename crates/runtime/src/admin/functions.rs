@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures::future::join_all;
 use meridian_coordinator::majority::Datacenters;
-use meridian_merge::laws::{Effort, Golden, Samples, check};
+use meridian_merge::laws::{Effort, Golden, Samples, check_ordinary};
 use meridian_merge::{MergeFault, MergeFn, builtin};
 use meridian_merge_wasm::{Budget, Limits, MergeModule, Package};
 use meridian_service::{
@@ -290,7 +290,7 @@ fn examined(register: RegisterModule) -> Result<(ModuleId, Bytes), RequestError>
     let samples = Samples { values, golden: golden.collect() };
     let metered = Metered { module, left: AtomicU64::new(EXAMINATION_FUEL) };
     let effort = Effort { cases: CASES, edits: !only_samples, ..Effort::default() };
-    let passed = check(&metered, strength, &samples, effort);
+    let passed = check_ordinary(&metered, strength, &samples, effort);
     if metered.left.load(Ordering::Relaxed) == 0 {
         let why = "checking the merge laws timed out; use smaller samples";
         return Err(no_function(format!("{why}; nothing was registered")));
