@@ -3,6 +3,7 @@
 import { merge as mergeValues, samples as sampleValues } from "../assembly/merge";
 import { reject, rejection } from "./error";
 import { Json } from "./json";
+import { LOG_BYTES, startLog } from "./log";
 import { parse } from "./parse";
 
 const REJECTED: i64 = -1;
@@ -45,6 +46,10 @@ export function samples(): i64 {
 export function meridian_error(): i64 {
   const reason = rejection();
   return packText(reason === null ? "" : reason);
+}
+
+export function meridian_log(): i64 {
+  return pack(startLog(), LOG_BYTES);
 }
 
 // Replaces the `abort` import, which a module may not have.

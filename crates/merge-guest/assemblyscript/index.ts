@@ -2,3 +2,4 @@
 
 export { reject } from "./error";
 export { Json, Kind } from "./json";
+export { log } from "./log";

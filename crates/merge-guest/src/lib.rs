@@ -55,6 +55,11 @@ macro_rules! export {
             extern "C" fn __error() -> i64 {
                 $crate::abi::error()
             }
+
+            #[cfg_attr(target_arch = "wasm32", unsafe(export_name = "meridian_log"))]
+            extern "C" fn __log() -> i64 {
+                $crate::abi::start_log()
+            }
         };
     };
     ($merge:expr, samples = [$($sample:expr),* $(,)?] $(,)?) => {
@@ -62,6 +67,21 @@ macro_rules! export {
             bytes = |siblings: Vec<Vec<u8>>| $crate::merge_json($merge, &siblings),
             samples = [$($sample),*]
         );
+    };
+}
+
+/// Logs a line, with the arguments of [`println!`], which prints nothing in a module.
+///
+/// `meridian merge run` and `meridian merge test` show the line. Nodes do not format it. Native code,
+/// such as a unit test, prints it on standard error.
+///
+/// ```
+/// meridian_merge_guest::log!("merging {} siblings", 2);
+/// ```
+#[macro_export]
+macro_rules! log {
+    ($($argument:tt)+) => {
+        $crate::abi::log(::core::format_args!($($argument)+))
     };
 }
 
@@ -112,13 +132,18 @@ pub fn merge_json<T: Serialize + DeserializeOwned, R: Merged<T>>(
 /// Version 1 of the module interface. Each merge runs in a new instance, so nothing is freed.
 #[doc(hidden)]
 pub mod abi {
-    use std::cell::RefCell;
+    use std::cell::{Cell, RefCell};
+    use std::fmt::Arguments;
+    use std::io::Write as _;
 
     const REJECTED: i64 = -1;
+    const LOG_BYTES: usize = 64 << 10;
 
     thread_local! {
         static INPUT: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
         static ERROR: RefCell<String> = const { RefCell::new(String::new()) };
+        /// The unused part of the log buffer, if logging is on.
+        static LOG: Cell<Option<&'static mut [u8]>> = const { Cell::new(None) };
     }
 
     /// Returns the buffer into which the node writes the siblings.
@@ -147,6 +172,24 @@ pub mod abi {
         pack(ERROR.take().into_bytes())
     }
 
+    /// Turns logging on, and returns the buffer, which the caller reads after the merge.
+    pub fn start_log() -> i64 {
+        let buffer = vec![0; LOG_BYTES].leak();
+        let packed = locate(buffer);
+        LOG.set(Some(buffer));
+        packed
+    }
+
+    pub fn log(line: Arguments<'_>) {
+        if let Some(mut unused) = LOG.take() {
+            // Writing fails once the buffer is full.
+            let has_room = writeln!(unused, "{line}").is_ok();
+            LOG.set(has_room.then_some(unused));
+        } else if cfg!(not(target_arch = "wasm32")) {
+            eprintln!("{line}");
+        }
+    }
+
     fn reject(reason: String) -> i64 {
         ERROR.set(reason);
         REJECTED
@@ -164,9 +207,12 @@ pub mod abi {
         Some(values)
     }
 
-    /// Puts the address in the upper half and the length in the lower half.
     fn pack(bytes: Vec<u8>) -> i64 {
-        let bytes = bytes.leak();
+        locate(bytes.leak())
+    }
+
+    /// Puts the address in the upper half and the length in the lower half.
+    fn locate(bytes: &[u8]) -> i64 {
         (((bytes.as_ptr() as u64) << 32) | bytes.len() as u64) as i64
     }
 }

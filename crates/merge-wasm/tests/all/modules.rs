@@ -186,6 +186,33 @@ fn a_module_that_breaks_a_law_is_no_lattice_and_may_be_a_resolver() {
 }
 
 #[test]
+fn a_log_survives_every_end_of_a_merge_and_is_off_otherwise() {
+    let logging = |buffer: &str, end: &str| {
+        let text = format!(
+            r#"(module {MEMORY} {ABI} {ALLOC} (global $log (mut i32) (i32.const 0))
+                (func (export "meridian_log") (result i64)
+                    (global.set $log (i32.const 16)) (i64.const {buffer}))
+                (func (export "merge") (param i32 i32) (result i64)
+                    (if (global.get $log) (then (i32.store (global.get $log) (i32.const 0x0a620a61))))
+                    {end}))"#
+        );
+        load(&text).unwrap()
+    };
+    for end in ["(i64.const 0)", "(i64.const -1)", "(unreachable)", ENDLESS] {
+        let log = logging("0x10_0000_0008", end).log(&siblings());
+        assert_eq!(log.lines(), ["a", "b"], "{end}");
+        assert!(!log.is_truncated(), "{end}");
+    }
+    let returns_its_buffer = logging("0x10_0000_0004", "(i64.const 0x10_0000_0004)");
+    assert!(returns_its_buffer.log(&siblings()).is_truncated());
+    assert_eq!(returns_its_buffer.merge(&siblings()).unwrap(), [0_u8; 4][..]);
+
+    let outside = logging("0x7000_0000_0000_0008", "(i64.const 0)").log(&siblings());
+    assert!(outside.lines()[0].starts_with("cannot read the log"), "{outside:?}");
+    assert!(merging(FIRST).log(&siblings()).lines().is_empty());
+}
+
+#[test]
 fn a_module_is_named_by_its_bytes() {
     let (one, same, other) = (merging("(i64.const 0)"), merging("(i64.const 0)"), merging(FIRST));
     assert_eq!(one.id(), same.id());

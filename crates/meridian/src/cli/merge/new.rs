@@ -76,6 +76,7 @@ const ASSEMBLYSCRIPT: Template = Template {
         ("meridian/error.ts", guest!("assemblyscript/error.ts")),
         ("meridian/index.ts", guest!("assemblyscript/index.ts")),
         ("meridian/json.ts", guest!("assemblyscript/json.ts")),
+        ("meridian/log.ts", guest!("assemblyscript/log.ts")),
         ("meridian/parse.ts", guest!("assemblyscript/parse.ts")),
         ("meridian/text.ts", guest!("assemblyscript/text.ts")),
     ],
