@@ -69,6 +69,57 @@ async fn a_merge_module_without_samples_is_not_accused_of_breaking_a_law() {
     }
 }
 
+/// Logs the start of its first sibling, and traps if that is `done`. Its result is empty.
+const TRAPS_WHEN_DONE: &str = r#"(module (memory (export "memory") 1)
+    (func (export "meridian_abi") (result i32) (i32.const 1))
+    (func (export "alloc") (param i32) (result i32) (i32.const 1024))
+    (func (export "meridian_log") (result i64) (i64.const 0x10_0000_0008))
+    (func (export "merge") (param i32 i32) (result i64)
+        (i32.store (i32.const 16) (i32.load (i32.const 1032)))
+        (if (i32.eq (i32.load (i32.const 1032)) (i32.const 0x656e6f64)) (then unreachable))
+        (i64.const 0)))"#;
+
+#[test]
+fn merge_run_and_merge_test_show_the_log_with_its_control_characters_escaped() {
+    let folder = tempfile::tempdir().unwrap();
+    let module = folder.path().join("task.wat").display().to_string();
+    fs::write(&module, TRAPS_WHEN_DONE).unwrap();
+    for (command, arguments, expected_code, expected) in [
+        ("run", "\u{1b}\u{9b}c", 0, "log of merge:\n  \\u001b\\u009bc\n"),
+        ("run", "\u{1b}\u{9b}c --json", 0, r#""log":["\u001b\u009bc"]"#),
+        ("run", "done", 1, "log of merge:\n  done\n"),
+        ("run", "done --json", 1, r#""log":["done"]"#),
+        ("test", "--sample open --only-samples", 0, "log of merge(samples):\n  open\n"),
+        ("test", "--sample open", 1, "log of merge(a):\n  done\n"),
+        ("test", "--sample open --json", 1, r#""call":"merge(a)","log":["done"]"#),
+    ] {
+        let cases = ["--cases", "300"].into_iter().filter(|_| command == "test");
+        let line = ["merge", command, &module].into_iter().chain(arguments.split(' '));
+        let (code, text) = run(&Vec::from_iter(line.chain(cases)));
+        assert!(code == expected_code && text.contains(expected), "{arguments:?}: {text}");
+        assert!(!text.contains(['\u{1b}', '\u{9b}']), "{text:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_function_registers_despite_unusual_values_and_is_inspected_beside_its_folder() {
+    let cluster = Cluster::start("one-node").await.unwrap();
+    let (grpc, folder) = (cluster.nodes().unwrap().remove(0).grpc, tempfile::tempdir().unwrap());
+    fs::create_dir(folder.path().join("task")).unwrap();
+    fs::write(folder.path().join("task/task.wat"), TRAPS_WHEN_DONE).unwrap();
+    for (line, expected) in [
+        ("merge register task task/task.wat --sample open --cases 300", "a = done"),
+        ("merge inspect task --json", r#""state":"active""#),
+        ("merge inspect task/task.wat", "meridian_log"),
+    ] {
+        let mut command = Command::new(binary().unwrap());
+        command.args(line.split(' ')).args(["--address", &grpc]).current_dir(folder.path());
+        let output = command.output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(output.status.success() && text.contains(expected), "{line}: {text}");
+    }
+}
+
 #[test]
 fn help_lists_every_policy_and_consistency_level() {
     let lists = |help: &str, name: &str| {

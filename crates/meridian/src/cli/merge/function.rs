@@ -12,6 +12,12 @@ use crate::cli::output::Failure;
 /// The most that is read of a file. WebAssembly text is larger than the module that it describes.
 const MAX_FILE_BYTES: u64 = 64 << 20;
 
+/// Whether an argument that may be a name is a file or a pipe. A folder does not hide a name:
+/// `merge new` names the project after its function.
+pub(super) fn is_file(argument: &str) -> bool {
+    std::fs::metadata(argument).is_ok_and(|found| !found.is_dir())
+}
+
 /// A merge function that was named on the command line.
 pub(in crate::cli) enum Function {
     Builtin(&'static Builtin),
@@ -26,7 +32,7 @@ impl Function {
     /// Opens a built-in function by its name, or a module or rules file by its path.
     pub(in crate::cli) fn open(name: &str) -> Result<Self, Failure> {
         let path = Path::new(name);
-        if let Some(builtin) = builtin(name).filter(|it| it.is_reserved() || !path.is_file()) {
+        if let Some(builtin) = builtin(name).filter(|it| it.is_reserved() || !is_file(name)) {
             return Ok(Self::Builtin(builtin));
         }
         if !path.exists() {

@@ -3,6 +3,7 @@
 mod comparison;
 mod function;
 mod limits;
+mod logs;
 mod new;
 mod preview;
 mod registered;
@@ -10,7 +11,8 @@ mod run;
 mod samples;
 mod warning;
 
-use std::path::{Path, PathBuf};
+use std::fmt::Display;
+use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -19,11 +21,14 @@ use clap::{Args, Subcommand};
 use meridian_merge::laws::{Call, Counterexample, Effort, Passed, Refusal, Samples, check};
 use meridian_merge::{MergeFault, MergeFn, Rules, Strength};
 use meridian_service::MergeFunctions;
+use meridian_types::key::check_function_name;
 use serde_json::{Value, json};
 
+use self::logs::CallLog;
 use super::connect::ConnectArgs;
 use super::output::{Failure, Output, table};
 use super::wait;
+use crate::escape;
 pub(super) use function::Function;
 pub(super) use samples::read as read_samples;
 pub(super) use warning::{MergeWarning, warn_of_failure};
@@ -141,10 +146,12 @@ pub(super) fn run(args: MergeArgs, output: Output) -> Result<(), Failure> {
         },
         MergeCommand::Run(args) => run::run(args, output),
         MergeCommand::Limits(args) => wait(limits::run(args, output)),
-        MergeCommand::Inspect { function, connect } => match Path::new(&function).exists() {
-            true => inspect(&function, output),
-            false => wait(registered::inspect(&function, &connect, output)),
-        },
+        MergeCommand::Inspect { function, connect } => {
+            match function::is_file(&function) || check_function_name(&function).is_err() {
+                true => inspect(&function, output),
+                false => wait(registered::inspect(&function, &connect, output)),
+            }
+        }
         MergeCommand::Builtins => builtins(output),
         MergeCommand::Register(args) => wait(registered::register(args, output)),
         MergeCommand::List(connect) => wait(registered::list(&connect, output)),
@@ -178,6 +185,7 @@ impl TestArgs {
 struct Verdict {
     json: Value,
     text: String,
+    logs: Vec<CallLog>,
     /// Why the command fails, if it does.
     failure: Option<String>,
 }
@@ -188,7 +196,8 @@ impl Verdict {
         let refusal = match check(function, args.strength, samples, args.effort()) {
             Ok(passed) => {
                 let (json, text) = (passed_json(name, &passed), told(name, &passed));
-                return Self { json, text, failure: None };
+                let logs = CallLog::of_check(function, samples, None);
+                return Self { json, text, logs, failure: None };
             }
             Err(refusal) => refusal,
         };
@@ -199,16 +208,33 @@ impl Verdict {
             true => "; it passes with --as resolver, which merges only on reads",
             false => "",
         };
+        Self::refused(args, &refusal, CallLog::of_check(function, samples, Some(&refusal)), hint)
+    }
+
+    /// `suffix` ends the error message.
+    fn refused(args: &TestArgs, refusal: &Refusal, logs: Vec<CallLog>, suffix: &str) -> Self {
         Self {
-            json: refusal_json(name, args.strength, &refusal),
+            json: refusal_json(&args.function, args.strength, refusal),
             text: refusal.to_string(),
-            failure: Some(format!("{}{hint}", verdict(args, &refusal))),
+            logs,
+            failure: Some(format!("{}{suffix}", verdict(args, refusal))),
         }
     }
 
-    fn print(self, output: Output) -> Result<(), Failure> {
-        output.answer(&self.json, self.text)?;
+    fn print(mut self, output: Output) -> Result<(), Failure> {
+        self.json["logs"] = self.logs.iter().map(CallLog::json).collect();
+        answer(output, &self.json, escape::message(&self.text))?;
+        self.logs.iter().for_each(|log| log.print(output));
         self.failure.map_or(Ok(()), |why| Err(Failure::No(why)))
+    }
+}
+
+/// As [`Output::answer`], for JSON with a function's text: JSON itself escapes only some control
+/// characters.
+fn answer(output: Output, json: &Value, text: impl Display) -> Result<(), Failure> {
+    match output.json {
+        true => output.line(escape::message(&json.to_string())),
+        false => output.line(text),
     }
 }
 

@@ -1,6 +1,5 @@
 //! `merge test --table`: runs a candidate on a table's stored siblings, and writes nothing.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
@@ -17,6 +16,7 @@ use meridian_types::{ConflictPolicy, TableDef, TableName};
 use meridian_wire::records::{Records, from_base64};
 
 use super::comparison::Comparison;
+use super::function::is_file;
 use super::{Function, TestArgs, Verdict, registered};
 use crate::cli::connect::{ConnectArgs, Session};
 use crate::cli::output::{Failure, Output};
@@ -61,7 +61,7 @@ pub(super) async fn run(
     let candidate = match (test.budget.apply(&test.function, candidate)?, &current) {
         // A file inherits the active version's limits, as it will when it is registered.
         (Function::Module { wasm, .. }, Some(Function::Module { wasm: active, .. }))
-            if Path::new(&test.function).is_file() =>
+            if is_file(&test.function) =>
         {
             Function::load(&test.function, Budget::of(&wasm).or(Budget::of(active)).attach(&wasm))?
         }
@@ -106,7 +106,7 @@ fn find_version<'a>(
 ) -> Result<Option<&'a ModuleView>, Failure> {
     let (name, digits) = named.split_once('@').unwrap_or((named, ""));
     let function = functions.iter().find(|function| function.name == name);
-    let Some(function) = function.filter(|_| !Path::new(named).is_file()) else { return Ok(None) };
+    let Some(function) = function.filter(|_| !is_file(named)) else { return Ok(None) };
     let mut found = function.modules.iter().filter(|it| it.id.to_string().starts_with(digits));
     match (found.next(), found.next()) {
         (Some(first), second) if digits.is_empty() || second.is_none() => Ok(Some(first)),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use meridian_merge::laws::{Golden, check};
+use meridian_merge::laws::{Golden, check_ordinary, check_unusual};
 use meridian_service::{
     FunctionView, GoldenMerge, MergeFunctions, ModuleState, ModuleView, Outcome, RegisterModule,
     Request,
@@ -11,7 +11,8 @@ use meridian_service::{
 use serde_json::{Value, json};
 
 use super::function::Function;
-use super::{RegisterArgs, refusal_json, verdict};
+use super::logs::CallLog;
+use super::{RegisterArgs, Verdict, refusal_json};
 use crate::cli::connect::{ConnectArgs, Session};
 use crate::cli::output::{Failure, Output, table};
 use crate::shell;
@@ -23,7 +24,8 @@ const DIGITS: usize = 12;
 /// seconds of a processor, and more where nodes are busy.
 pub(super) const TRIED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Checks the module here first, as `merge test` does: a node tries fewer values.
+/// Checks the module here first, as `merge test` does: a node tries fewer values. A failure on
+/// unusual values is only a warning, because the function may be right for the application's data.
 pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), Failure> {
     let RegisterArgs { name, test, connect } = args;
     let Function::Module { module, wasm } = test.budget.open(&test.function)? else {
@@ -33,10 +35,16 @@ pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), F
         )));
     };
     let samples = test.read_samples()?;
-    if let Err(refusal) = check(&*module, test.strength, &samples, test.effort()) {
-        output.answer(&refusal_json(&test.function, test.strength, &refusal), &refusal)?;
-        let why = format!("{}; nothing was registered", verdict(&test, &refusal));
-        return Err(Failure::No(why));
+    if let Err(refusal) = check_ordinary(&*module, test.strength, &samples, test.effort()) {
+        let logs = CallLog::of_check(&*module, &samples, Some(&refusal));
+        return Verdict::refused(&test, &refusal, logs, "; nothing was registered").print(output);
+    }
+    if let Err(refusal) = check_unusual(&*module, test.strength, &samples, test.effort()) {
+        let warning = format!(
+            "{} fails `merge test` on unusual values; fix it unless no client writes them: {refusal}",
+            test.function
+        );
+        output.warn_with(warning, refusal_json(&test.function, test.strength, &refusal));
     }
     let golden = samples.golden.into_iter().map(|golden| {
         let Golden { name, siblings, merged } = golden;

@@ -8,9 +8,11 @@ use bytes::Bytes;
 use clap::Args;
 use meridian_merge::MergeFn;
 use meridian_merge_wasm::Limits;
+use serde_json::json;
 
 use super::limits::BudgetArgs;
-use super::{Function, bytes_json};
+use super::logs::CallLog;
+use super::{Function, answer, bytes_json};
 use crate::cli::output::{Failure, Output};
 
 #[derive(Debug, Args)]
@@ -33,16 +35,25 @@ pub(super) fn run(args: RunArgs, output: Output) -> Result<(), Failure> {
         true => read_files(&values)?,
         false => values.into_iter().map(Bytes::from).collect(),
     };
-    let merged = match budget.open(&function)? {
+    let opened = budget.open(&function)?;
+    let log = CallLog::new(opened.merge_fn(), "merge", &siblings);
+    log.print(output);
+    let merged = match opened {
         Function::Builtin(builtin) => builtin.merge(&siblings).map(|merged| (merged, 0)),
         Function::Module { module, .. } => module.merge_measured(&siblings),
     };
+    if let Err(fault) = &merged
+        && output.json
+        && !log.is_empty()
+    {
+        answer(output, &log.add_to(json!({ "fault": fault.to_string() })), "")?;
+    }
     let (merged, fuel) = merged.map_err(|fault| Failure::No(format!("{function}: {fault}")))?;
-    let mut json = bytes_json(&merged);
+    let mut json = log.add_to(bytes_json(&merged));
     json["fuel"] = fuel.into();
     match std::str::from_utf8(&merged) {
-        Ok(text) => output.answer(&json, text),
-        Err(_) => output.answer(&json, merged.escape_ascii()),
+        Ok(text) => answer(output, &json, text),
+        Err(_) => answer(output, &json, merged.escape_ascii()),
     }
 }
 
