@@ -58,20 +58,24 @@ use crate::env::{Env, Spawner, invalid, spawner};
 use crate::net::{Rpc, operation_failed};
 use crate::paxos::TableModes;
 
-/// The maximum number of watches on one node.
-const MAX_WATCHES: usize = 1_024;
+/// The maximum number of watches of one key on one node.
+const MAX_WATCHES: usize = 16_384;
 
-/// A watch counts once for each so many vnodes, because it holds a clock of each.
+/// A watch of a prefix or table counts as so many. It polls every node, and buffers more changes.
+const PREFIX_WEIGHT: u32 = 16;
+
+/// It counts that much for each so many vnodes, because it holds a clock of each.
 const VNODES_PER_WATCH: u32 = 1_024;
 
 /// The maximum number of vnodes of one watch. Its cursor then has a few megabytes.
 const MAX_VNODES: u32 = 65_536;
 
-/// The maximum number of requests that watches have open at other nodes.
-const MAX_REMOTE_CALLS: usize = 4_096;
+/// The maximum number of requests that watches have open at other nodes: a poll and a fetch for
+/// each key.
+const MAX_REMOTE_CALLS: usize = 2 * MAX_WATCHES;
 
 /// The maximum number of other nodes' requests that wait or run here.
-const MAX_PEER_REQUESTS: usize = 16_384;
+const MAX_PEER_REQUESTS: usize = 4 * MAX_WATCHES;
 
 /// How long a replica may take for a request, besides the wait of a poll.
 const CALL_TIMEOUT_MS: u64 = 3_000;
@@ -131,7 +135,10 @@ impl Watches {
             (watch.initial, watch.expiries) = (true, true);
         }
         let vnodes = self.vnodes_of(&watch.keys)?;
-        let weight = (vnodes.end - vnodes.start).div_ceil(VNODES_PER_WATCH);
+        let weight = match watch.keys {
+            WatchedKeys::Key(_) => 1,
+            WatchedKeys::Prefix(_) => PREFIX_WEIGHT * vnodes.end.div_ceil(VNODES_PER_WATCH),
+        };
         let permit = self.source.pools.open.try_claim(watch.holder, weight as usize)?;
         let vnodes = vnodes.map(VnodeId);
         let (progress, annex) = match watch.cursor.take() {

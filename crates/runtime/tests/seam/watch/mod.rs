@@ -341,17 +341,20 @@ fn a_vnode_without_a_live_replica_ends_the_watch_with_a_retryable_error() {
 #[test]
 fn the_number_of_watches_is_limited() {
     let watched = Watched::of(1, 1, ConflictPolicy::Lww);
-    let open = || {
-        let mut mirror = Mirror::new(WatchedKeys::Key("k".into()), false);
+    let open = |keys: WatchedKeys| {
+        let mut mirror = Mirror::new(keys, false);
         mirror.connect(&watched.cluster, 1).map(|()| mirror)
     };
-    let mut mirrors: Vec<Mirror> = (0..1_024).map(|_| open().unwrap()).collect();
-    assert!(matches!(open(), Err(RequestError::Overloaded { .. })));
+    let key = || WatchedKeys::Key("k".into());
+    // A watch of a table counts as 16 of a key.
+    let all = (0..1_023).map(|_| WatchedKeys::ALL).chain((0..16).map(|_| key()));
+    let mut mirrors: Vec<Mirror> = all.map(|keys| open(keys).unwrap()).collect();
+    assert!(matches!(open(key()), Err(RequestError::Overloaded { .. })));
     let mut other = Watch::new(table(), WatchedKeys::Key("k".into()));
     other.holder = meridian_service::pool::Holder::of("another user");
     let node = Arc::clone(&watched.cluster.nodes[&NodeId(1)]);
     let context = CallContext { id: RequestId(Uuid::nil()), timeout: Duration::from_secs(1) };
     watched.cluster.world.run(async move { node.watch(context, other).await.map(drop) }).unwrap();
     mirrors.pop();
-    open().unwrap();
+    open(key()).unwrap();
 }
