@@ -42,9 +42,9 @@ pub struct SessionLimits {
 }
 
 impl Default for SessionLimits {
-    /// 64 vnodes, and 4 KiB: a header of 5.4 KiB, below what HTTP servers and proxies take.
+    /// 64 vnodes, and 3 KiB in base64. By default nginx takes 4 KiB for all headers of a response.
     fn default() -> Self {
-        Self { vnodes: 64, bytes: 4 << 10 }
+        Self { vnodes: 64, bytes: 2_304 }
     }
 }
 

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::Request;
-use axum::http::Method;
-use meridian_service::RequestError;
+use axum::http::{HeaderMap, Method};
+use meridian_service::{InSession, RequestError};
 use meridian_wire::client::SESSION as GRPC_SESSION;
 use meridian_wire::operations::NODE;
 use serde::de::IgnoredAny;
 
+use super::extract;
 use super::parameters::{Place, SESSION, WRITE_ID, pairs};
 use super::problem::invalid;
 use super::route::Route;
@@ -97,6 +98,31 @@ fn field_names(body: &[u8]) -> Vec<String> {
     form.split('&').filter_map(|pair| Some(pair.split_once('=')?.0.to_owned())).collect()
 }
 
+/// Replaces `Meridian-Session: parts=N` with the values of the numbered headers. A proxy limits the
+/// length of a header, and `fetch` joins those of one name.
+fn gather_session(headers: &mut HeaderMap) -> Result<(), RequestError> {
+    let announced = headers.get(&extract::SESSION).and_then(|it| it.to_str().ok());
+    let Some(count) = announced.and_then(|it| it.strip_prefix("parts=")) else { return Ok(()) };
+    let most = InSession::MAX_TOKENS;
+    let count = count.parse::<usize>().ok().filter(|it| (1..=most).contains(it));
+    let count = count.ok_or_else(|| invalid("session", format!("`parts` must be 1 to {most}")))?;
+    if headers.get_all(&extract::SESSION).iter().count() > 1 {
+        return Err(invalid("session", "`parts` must be the only value".to_owned()));
+    }
+    headers.remove(&extract::SESSION);
+    for part in 1..=count {
+        let name = format!("{}-{part}", extract::SESSION);
+        let values = Vec::from_iter(headers.get_all(&name).iter().cloned());
+        if values.is_empty() {
+            return Err(invalid("session", format!("the header `{name}` is missing")));
+        }
+        for value in values {
+            headers.append(extract::SESSION, value);
+        }
+    }
+    Ok(())
+}
+
 impl Accepted {
     pub(super) fn new(route: &Route) -> Self {
         Self {
@@ -111,6 +137,9 @@ impl Accepted {
 
     pub(super) async fn check(&self, mut request: Request) -> Result<Request, RequestError> {
         let is_refused = |name: &str| self.refused.contains(&name);
+        if self.headers.contains(&SESSION.name) {
+            gather_session(request.headers_mut())?;
+        }
         option_headers::filter(request.headers_mut(), &self.headers, is_refused)?;
         let Some(ignored) = self.ignored else { return Ok(request) };
         for (name, _) in pairs(request.uri()) {

@@ -94,6 +94,22 @@ async fn a_session_goes_from_door_to_door() {
 }
 
 #[tokio::test]
+async fn rest_takes_the_tokens_of_a_session_in_numbered_headers() {
+    let (service, house) = house().await;
+    let path = format!("/v1/kv/geo/cities/a%2Fb%20c%25%FF%00?consistency={}", LEVEL.name());
+    let (first, second) = (text(7), text(8));
+    for (parts, status) in [("parts=3", 400), ("parts=0", 400), ("parts=2", 200)] {
+        let headers = [
+            ("meridian-session", parts),
+            ("meridian-session-1", &*first),
+            ("meridian-session-2", &*second),
+        ];
+        assert_eq!(ask(house.at.rest.unwrap(), "GET", &path, &headers, b"").await.status, status);
+    }
+    assert_eq!(asked_in(&service).0, [given(7), given(8)]);
+}
+
+#[tokio::test]
 async fn every_command_of_a_resp_session_is_part_of_it() {
     let (service, house) = house().await;
     let mut resp = Client::connect(house.at.resp.unwrap()).await;
