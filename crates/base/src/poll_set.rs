@@ -86,6 +86,15 @@ impl<F: Future + Unpin> PollSet<F> {
         }
     }
 
+    /// Drops the futures for which `keep` returns false.
+    pub fn retain(&mut self, mut keep: impl FnMut(&mut F) -> bool) {
+        for (at, future) in self.futures.iter_mut().enumerate() {
+            if future.take_if(|it| !keep(it)).is_some() {
+                self.free.push(at);
+            }
+        }
+    }
+
     /// Polls the woken futures, and is ready if any of them has ended.
     pub fn poll(&mut self, cx: &Context<'_>, mut ended: impl FnMut(F::Output)) -> Poll<()> {
         if !self.task.as_ref().is_some_and(|task| task.will_wake(cx.waker())) {

@@ -7,7 +7,7 @@ use crate::{DoorLimits, codes};
 /// More JSON values than one write of a batch can have.
 const PER_KEY: usize = 12;
 /// Enough for the lists of admin requests.
-const BASE: usize = 1 << 16;
+pub(crate) const BASE: usize = 1 << 16;
 
 /// The most JSON values, or elements of protobuf repeated fields, in one request.
 pub(crate) fn limit(limits: &DoorLimits) -> usize {

@@ -38,6 +38,10 @@ const MAX_HEAD_BYTES: usize = 128 << 10;
 /// The largest HTTP/2 frame from a client. Each costs both sides a system call.
 const MAX_FRAME_BYTES: u32 = 128 << 10;
 
+/// A client may cancel all its streams this often before the node has looked at them. More is a flood
+/// of resets, and closes the connection.
+const RESETS_PER_STREAM: usize = 2;
+
 /// How long a closing connection may do nothing before it is dropped.
 const CLOSE_WHEN_QUIET_FOR: Duration = Duration::from_secs(1);
 
@@ -75,9 +79,9 @@ pub(crate) async fn serve(
 ) {
     let Ok(peer) = stream.socket().peer_addr() else { return };
     let closing = admitted.as_ref().map_or(&hall.stopping, |it| &it.closing).clone();
-    let activity = Arc::new(Activity { admitted, ..Activity::default() });
-    let (router, of_requests) = (TowerToHyperService::new(router), Arc::clone(&activity));
     let account = hall.memory.open(&hall.metrics);
+    let activity = Arc::new(Activity::new(admitted, Arc::clone(&account)));
+    let (router, of_requests) = (TowerToHyperService::new(router), Arc::clone(&activity));
     let io = TokioIo::new(Watched {
         stream,
         activity: Arc::clone(&activity),
@@ -87,8 +91,7 @@ pub(crate) async fn serve(
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(ConnectInfo::<SocketAddr>(peer));
         request.extensions_mut().insert(Arc::clone(&of_requests));
-        let (request, account) =
-            (request.map(|body| Upload::new(body, &account)), Arc::clone(&account));
+        let (request, account) = (Upload::wrap(request, &account), Arc::clone(&account));
         let (running, response) = (Running::new(&of_requests), router.call(request));
         async move {
             let _running = running;
@@ -140,17 +143,18 @@ fn builder(executor: Executor, limits: &DoorLimits, window: u32) -> auto::Builde
         .initial_connection_window_size(window)
         .max_frame_size(MAX_FRAME_BYTES.min(window / 4))
         .max_header_list_size(u32::try_from(MAX_HEAD_BYTES).unwrap_or(u32::MAX))
+        .max_pending_accept_reset_streams(RESETS_PER_STREAM * limits.streams as usize)
         .max_concurrent_streams(limits.streams);
     builder
 }
 
 /// What happens on one connection.
-#[derive(Default)]
-struct Activity {
+pub(crate) struct Activity {
     /// `None` if the connection is over the limit.
     admitted: Option<Admitted>,
+    account: Arc<Account>,
     authenticated: AtomicBool,
-    /// Requests that have no response yet.
+    /// Requests that have no response yet, and streamed calls whose reply has not left.
     running: AtomicUsize,
     /// Whether a response was produced, written or waiting for the socket since the last look.
     busy: AtomicBool,
@@ -159,6 +163,21 @@ struct Activity {
 }
 
 impl Activity {
+    fn new(admitted: Option<Admitted>, account: Arc<Account>) -> Self {
+        let (authenticated, running, busy, blocked) = Default::default();
+        Self { admitted, account, authenticated, running, busy, blocked }
+    }
+
+    /// An empty buffer that counts as this connection's.
+    pub(crate) fn hold(&self) -> Held {
+        self.account.hold(0)
+    }
+
+    /// Counts a streamed call, unless the connection has `limit` requests already.
+    pub(crate) fn try_run(self: &Arc<Self>, limit: usize) -> Option<Running> {
+        (self.running.load(Relaxed) < limit).then(|| Running::new(self))
+    }
+
     async fn unauthenticated_for(&self, limit: Duration) {
         sleep(limit).await;
         if self.authenticated.load(Relaxed) {
@@ -184,7 +203,7 @@ impl Activity {
 }
 
 /// Counts a request until it is dropped.
-struct Running(Arc<Activity>);
+pub(crate) struct Running(Arc<Activity>);
 
 impl Running {
     fn new(activity: &Arc<Activity>) -> Self {

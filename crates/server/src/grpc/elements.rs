@@ -13,10 +13,9 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FileDescriptorSet};
 
 use crate::access::http::Refusal;
+use crate::counted_body::PREFIX_BYTES;
 use crate::{DoorLimits, codes};
 
-/// A compression flag and a length precede each message of a body.
-const PREFIX_BYTES: usize = 5;
 /// More nesting than any request has.
 const MAX_DEPTH: usize = 16;
 
@@ -45,7 +44,7 @@ impl Schema {
         for file in &set.file {
             for service in &file.service {
                 for rpc in &service.method {
-                    if schema.has_lists(rpc.input_type(), MAX_DEPTH) {
+                    if !rpc.client_streaming() && schema.has_lists(rpc.input_type(), MAX_DEPTH) {
                         let path = format!("/{}.{}/{}", file.package(), service.name(), rpc.name());
                         schema.requests.insert(path, rpc.input_type().to_owned());
                     }
@@ -74,7 +73,7 @@ impl Schema {
     }
 
     /// Reads the body of a request that can have repeated fields, and refuses it if it has too many
-    /// elements. All such methods are unary.
+    /// elements. The messages of a stream of calls are too small to need this.
     pub(super) async fn limit_elements(
         &self,
         request: Request,

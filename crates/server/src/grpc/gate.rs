@@ -16,15 +16,12 @@ use meridian_wire::v1::WatchRequest;
 use tonic::{Code, Status};
 
 use super::elements::Schema;
-use super::{
-    BATCHES, BOUNDED, CONDITIONAL, INDEXES, ITEMS, KEY_TYPES, KV, LISTS, OPERATIONS, STREAMS,
-    WATCHER,
-};
+use super::{OPERATIONS, WATCHER, is_data_service};
 use crate::access::http::{Gate, Refusal};
-use crate::codes;
 use crate::front::Front;
 use crate::idempotency::IDEMPOTENCY_KEY;
 use crate::option_headers::{self, PRECONDITIONS};
+use crate::{DoorLimits, codes};
 
 /// A load balancer has no credentials.
 const PUBLIC: &str = "/grpc.health.v1.Health/";
@@ -46,10 +43,7 @@ pub(super) fn protect(router: Router, front: Front) -> Router {
 fn filter_metadata(request: &mut Request) -> Result<(), RequestError> {
     let uri = request.uri().clone();
     let (service, method) = uri.path().trim_start_matches('/').split_once('/').unwrap_or_default();
-    let is_data = matches!(
-        service,
-        KV | CONDITIONAL | LISTS | STREAMS | ITEMS | BATCHES | INDEXES | BOUNDED | KEY_TYPES
-    );
+    let is_data = is_data_service(service);
     let supported: &[&str] = match service {
         _ if is_data => &[REQUEST_ID, SESSION, IDEMPOTENCY_KEY],
         OPERATIONS => &[REQUEST_ID, NODE],
@@ -78,6 +72,23 @@ fn is_too_large(response: &Response) -> bool {
     })
 }
 
+pub(super) fn too_large(limits: &DoorLimits) -> Refusal {
+    let why = format!("the request is too large; the limit is {} bytes", limits.request_bytes);
+    Refusal::Door(codes::TOO_LARGE, why)
+}
+
+impl From<Refusal> for Status {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::Request(error) => status_of(&error),
+            Refusal::Door(code, why) => {
+                let message = format!("{} not_applied: {why}", code.id);
+                Self::new(Code::from_i32(code.grpc.into()), shorten(&message, MAX_MESSAGE_BYTES))
+            }
+        }
+    }
+}
+
 async fn check(State(checks): State<Arc<Checks>>, mut request: Request, next: Next) -> Response {
     let limits = checks.gate.front.limits();
     let serve = async {
@@ -88,19 +99,13 @@ async fn check(State(checks): State<Arc<Checks>>, mut request: Request, next: Ne
         }
         let response = next.run(request).await;
         if is_too_large(&response) {
-            let why =
-                format!("the request is too large; the limit is {} bytes", limits.request_bytes);
-            return Err(Refusal::Door(codes::TOO_LARGE, why));
+            return Err(too_large(limits));
         }
         Ok(response)
     };
     let status = match checks.gate.in_time(serve).await {
         Some(Ok(response)) => return response,
-        Some(Err(Refusal::Request(error))) => status_of(&error),
-        Some(Err(Refusal::Door(code, why))) => {
-            let message = format!("{} not_applied: {why}", code.id);
-            Status::new(Code::from_i32(code.grpc.into()), shorten(&message, MAX_MESSAGE_BYTES))
-        }
+        Some(Err(refusal)) => Status::from(refusal),
         None => Status::deadline_exceeded(format!(
             "{} unknown: timed out receiving or serving the request",
             codes::TOO_SLOW.id

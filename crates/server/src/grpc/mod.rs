@@ -2,27 +2,27 @@
 //!
 //! The conversions are in `meridian-wire`; here is only who is asked, and for how long.
 
+mod admin;
+mod calls;
 mod data;
 mod elements;
 mod gate;
 mod key_types;
+mod methods;
 mod operations;
-mod services;
 mod streams;
+mod unary;
 mod watch;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_types::RequestId;
-use meridian_wire::client::{Defaults, REQUEST_ID, SESSION, status_of};
+use meridian_wire::client::{REQUEST_ID, SESSION, status_of};
 use meridian_wire::operations::SERVICE as OPERATIONS;
 use meridian_wire::v1::admin_server::AdminServer;
-use meridian_wire::v1::conditional_server::ConditionalServer;
-use meridian_wire::v1::key_types_server::KeyTypesServer;
-use meridian_wire::v1::kv_server::KvServer;
-use meridian_wire::v1::lists_server::ListsServer;
-use meridian_wire::v1::streams_server::StreamsServer;
+use meridian_wire::v1::calls_server::CallsServer;
 use meridian_wire::v1::watcher_server::WatcherServer;
 use tokio::net::TcpListener;
 use tonic::metadata::MetadataMap;
@@ -59,7 +59,8 @@ const BATCHES: &str = "meridian.v1.Batches";
 const INDEXES: &str = "meridian.v1.Indexes";
 const BOUNDED: &str = "meridian.v1.BoundedCounters";
 const KEY_TYPES: &str = "meridian.v1.KeyTypes";
-const SERVICES: [&str; 13] = [
+const CALLS: &str = "meridian.v1.Calls";
+const SERVICES: [&str; 14] = [
     "",
     KV,
     "meridian.v1.Admin",
@@ -73,7 +74,16 @@ const SERVICES: [&str; 13] = [
     INDEXES,
     BOUNDED,
     KEY_TYPES,
+    CALLS,
 ];
+
+/// Whether [`methods`] has the methods of this service.
+fn is_data_service(service: &str) -> bool {
+    matches!(
+        service,
+        KV | CONDITIONAL | LISTS | STREAMS | ITEMS | BATCHES | INDEXES | BOUNDED | KEY_TYPES
+    )
+}
 
 impl HealthReporter {
     pub(crate) async fn not_serving(&self) {
@@ -83,15 +93,9 @@ impl HealthReporter {
     }
 }
 
-/// The services behind this door.
+/// The services whose servers are generated.
 struct Desk {
-    front: Front,
-}
-
-impl Desk {
-    fn defaults(&self) -> Defaults {
-        self.front.defaults()
-    }
+    front: Arc<Front>,
 }
 
 fn caller<M>(front: &Front, request: &tonic::Request<M>) -> Result<Principal, tonic::Status> {
@@ -132,7 +136,11 @@ fn timeout(metadata: &MetadataMap) -> Result<Option<Duration>, tonic::Status> {
     let timeout = parsed.ok_or_else(|| {
         tonic::Status::invalid_argument(format!("{TIMEOUT}: not a valid gRPC timeout; not_applied"))
     })?;
-    Ok(Some(timeout - (timeout / WAY_BACK_SHARE).min(WAY_BACK_MOST)))
+    Ok(Some(time_for_service(timeout)))
+}
+
+fn time_for_service(timeout: Duration) -> Duration {
+    timeout - (timeout / WAY_BACK_SHARE).min(WAY_BACK_MOST)
 }
 
 /// At most eight digits and a unit.
@@ -164,24 +172,13 @@ pub(crate) async fn open(
     }
     let limits = *front.limits();
     let bytes = limits.request_bytes;
-    let kv = KvServer::new(Desk { front: front.clone() })
+    let shared = Arc::new(front.clone());
+    let desk = || Desk { front: Arc::clone(&shared) };
+    let admin = AdminServer::new(desk()).max_decoding_message_size(bytes);
+    let watcher = WatcherServer::new(desk())
         .max_decoding_message_size(bytes)
         .max_encoding_message_size(usize::MAX);
-    let admin = AdminServer::new(Desk { front: front.clone() }).max_decoding_message_size(bytes);
-    let watcher = WatcherServer::new(Desk { front: front.clone() })
-        .max_decoding_message_size(bytes)
-        .max_encoding_message_size(usize::MAX);
-    let conditional = ConditionalServer::new(Desk { front: front.clone() })
-        .max_decoding_message_size(bytes)
-        .max_encoding_message_size(usize::MAX);
-    let lists = ListsServer::new(Desk { front: front.clone() })
-        .max_decoding_message_size(bytes)
-        .max_encoding_message_size(usize::MAX);
-    let streams = StreamsServer::new(Desk { front: front.clone() })
-        .max_decoding_message_size(bytes)
-        .max_encoding_message_size(usize::MAX);
-    let key_types =
-        KeyTypesServer::new(Desk { front: front.clone() }).max_decoding_message_size(bytes);
+    let calls = CallsServer::new(desk()).max_decoding_message_size(calls::BATCH_BYTES as usize);
     let reflection = || {
         let builder = tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(meridian_wire::FILE_DESCRIPTOR_SET)
@@ -191,19 +188,15 @@ pub(crate) async fn open(
     };
     // Many tools still know only the older version.
     let (reflection, reflection_alpha) = (reflection().build_v1()?, reflection().build_v1alpha()?);
-    let routes = tonic::service::Routes::new(kv)
-        .add_service(admin)
+    let routes = tonic::service::Routes::new(admin)
         .add_service(watcher)
-        .add_service(conditional)
-        .add_service(lists)
-        .add_service(streams)
-        .add_service(key_types)
+        .add_service(calls)
         .add_service(reflection.max_decoding_message_size(SMALL_MESSAGE_BYTES))
         .add_service(reflection_alpha.max_decoding_message_size(SMALL_MESSAGE_BYTES))
         .add_service(health.max_decoding_message_size(SMALL_MESSAGE_BYTES))
         .prepare()
         .into_axum_router();
-    let routes = data::add_routes(operations::add_routes(routes, &front), &front);
+    let routes = unary::add_routes(operations::add_routes(routes, &front), &shared);
     let router = gate::protect(routes, front);
     let inside = hall.clone();
     let welcome = move |stream, admitted| {

@@ -10,7 +10,7 @@ use tonic::codegen::BoxFuture;
 use tonic::server::{Grpc, UnaryService};
 use tonic::{Request, Response, Status};
 
-use super::services::with_id;
+use super::unary::with_id;
 use super::{caller, request_id, timeout};
 use crate::front::Front;
 

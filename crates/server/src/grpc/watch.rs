@@ -8,7 +8,7 @@ use meridian_wire::v1;
 use meridian_wire::v1::watcher_server::Watcher;
 use tonic::{Request, Response, Status};
 
-use super::services::with_id;
+use super::unary::with_id;
 use super::{Desk, caller, request_id};
 
 #[tonic::async_trait]

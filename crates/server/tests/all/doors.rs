@@ -323,6 +323,7 @@ async fn reflection_shows_the_clients_services() {
             "meridian.v1.Indexes",
             "meridian.v1.BoundedCounters",
             "meridian.v1.KeyTypes",
+            "meridian.v1.Calls",
             "grpc.health.v1.Health"
         ]
     );

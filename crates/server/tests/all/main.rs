@@ -8,6 +8,7 @@
 )]
 
 mod access;
+mod calls;
 mod channels;
 mod cluster;
 mod common;
