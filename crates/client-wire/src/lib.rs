@@ -13,6 +13,8 @@ pub mod operations;
 mod sort_key;
 
 pub use causes::{causes, why};
+#[doc(hidden)]
+pub use prost::Message;
 pub use sort_key::{SortKey, SortKeyPart};
 
 /// Generated from the files that `proto/client-files.txt` lists.

@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::pin::Pin;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,9 +9,7 @@ use meridian_client_wire::client::{MERGE_FAULT, decode_merge_failure};
 use meridian_client_wire::client::{Malformed, REQUEST_ID, SESSION, error_of};
 use meridian_client_wire::operations::{NODE, RawCodec, grpc_path};
 use meridian_client_wire::v1::admin_client::AdminClient;
-use meridian_client_wire::v1::conditional_client::ConditionalClient;
-use meridian_client_wire::v1::kv_client::KvClient;
-use meridian_client_wire::{v1, why};
+use meridian_client_wire::{Message, v1, why};
 use meridian_service::{
     AdminCall, Effect, InSession, MergeFailure, Outcome, Precondition, Request, RequestError,
     SessionOutcome,
@@ -23,6 +20,7 @@ use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Status};
 
 use crate::ClientError;
+use crate::connection::Connection;
 use crate::retry::{Repeat, is_idempotent, repeat, settles_unknown, without_quorum, writes};
 use crate::routing::Destination;
 
@@ -91,7 +89,11 @@ pub(crate) trait Sendable: Sync {
     }
 
     /// Makes one attempt.
-    fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a, Self::Response>;
+    fn send<'a>(
+        &'a self,
+        envelope: &'a Envelope<'_>,
+        to: &'a Connection,
+    ) -> Asking<'a, Self::Response>;
 }
 
 impl Sendable for Request {
@@ -122,7 +124,7 @@ impl Sendable for Request {
         without_quorum(outcome).cloned()
     }
 
-    fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a> {
+    fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: &'a Connection) -> Asking<'a> {
         Box::pin(envelope.ask(to, self.clone(), None))
     }
 }
@@ -152,7 +154,7 @@ impl Sendable for ConditionalCall<'_> {
         Destination::of(&self.0)
     }
 
-    fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a> {
+    fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: &'a Connection) -> Asking<'a> {
         Box::pin(envelope.ask(to, self.0.clone(), Some(self.1)))
     }
 }
@@ -182,7 +184,7 @@ impl Sendable for OperationCall {
         if self.call.node.is_some() { Destination::Datacenter } else { Destination::Endpoint }
     }
 
-    fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a, Bytes> {
+    fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: &'a Connection) -> Asking<'a, Bytes> {
         Box::pin(async move {
             let AdminCall { operation, request, node, .. } = &self.call;
             let mut request = envelope.around::<Bytes>(request.clone());
@@ -192,7 +194,7 @@ impl Sendable for OperationCall {
                 let value = node.parse().map_err(invalid)?;
                 request.metadata_mut().insert(NODE, value);
             }
-            Ok(envelope.send_encoded(to, &grpc_path(operation), request).await?.into_inner())
+            Ok(envelope.unary(to, &grpc_path(operation), request).await?.into_inner())
         })
     }
 }
@@ -203,30 +205,112 @@ pub(crate) struct Envelope<'a> {
     pub(crate) timeout: Duration,
     pub(crate) authorization: Option<&'a MetadataValue<Ascii>>,
     pub(crate) answer_bytes: usize,
-    pub(crate) session: Option<&'a SessionCall>,
     pub(crate) merge_observer: Option<&'a MergeObserver>,
 }
 
 /// See [`crate::Client::on_merge_failure`].
 pub(crate) type MergeObserver = dyn Fn(MergeFailure) + Send + Sync;
 
-/// A session while one of its requests is asked.
-pub(crate) struct SessionCall {
-    tokens: Vec<Bytes>,
-    /// The one that came with the answer.
-    token: Mutex<Option<Bytes>>,
+/// A call of a data service.
+pub(crate) struct DataCall<'a> {
+    pub(crate) path: &'a str,
+    pub(crate) request: Bytes,
+    /// The tokens of its session, if it is part of one.
+    pub(crate) session: Option<&'a [Bytes]>,
 }
 
-/// Makes a request part of a session. An empty token begins one.
-pub(crate) fn add_session<M>(request: &mut tonic::Request<M>, tokens: &[Bytes]) {
-    let first = tokens.is_empty().then(Bytes::new);
-    for token in tokens.iter().chain(&first) {
-        request.metadata_mut().append_bin(SESSION, BinaryMetadataValue::from_bytes(token));
+/// The encoded response of a [`DataCall`], and its session's next token.
+pub(crate) type DataReply = (Bytes, Option<Bytes>);
+
+pub(crate) fn decode<M: Message + Default>(response: Bytes) -> Result<M, Malformed> {
+    M::decode(response).map_err(|_invalid| Malformed { what: "message" })
+}
+
+/// Reads an encoded response.
+type Reader = fn(Bytes) -> Result<Outcome, Malformed>;
+
+fn encode<M: Message>(request: impl Into<M>) -> Bytes {
+    request.into().encode_to_vec().into()
+}
+
+fn written(response: Bytes) -> Result<Outcome, Malformed> {
+    Ok(Outcome::Put(decode::<v1::WriteResponse>(response)?.into()))
+}
+
+fn batched(response: Bytes) -> Result<Outcome, Malformed> {
+    Ok(Outcome::Batch(decode::<v1::BatchResponse>(response)?.try_into()?))
+}
+
+/// A request for a method of `Kv` or `Conditional`.
+struct Encoded {
+    path: &'static str,
+    request: Bytes,
+    read: Reader,
+}
+
+impl Encoded {
+    fn new(path: &'static str, request: Bytes, read: Reader) -> Self {
+        Self { path, request, read }
     }
-}
 
-pub(crate) fn session_token<M>(response: &tonic::Response<M>) -> Option<Bytes> {
-    response.metadata().get_bin(SESSION).and_then(|value| value.to_bytes().ok())
+    /// Gives an administrative request back.
+    fn of(request: Request, precondition: Option<&Precondition>) -> Result<Self, Box<Request>> {
+        Ok(match request {
+            Request::Get(it) => {
+                Self::new("/meridian.v1.Kv/Get", encode::<v1::GetRequest>(it), |it| {
+                    Ok(Outcome::Got(decode::<v1::GetResponse>(it)?.into()))
+                })
+            }
+            Request::Put(it) => match precondition {
+                Some(precondition) => {
+                    let request = encode::<v1::PutIfRequest>((it, precondition));
+                    Self::new("/meridian.v1.Conditional/PutIf", request, written)
+                }
+                None => Self::new("/meridian.v1.Kv/Put", encode::<v1::PutRequest>(it), written),
+            },
+            Request::Delete(it) => {
+                Self::new("/meridian.v1.Kv/Delete", encode::<v1::DeleteRequest>(it), written)
+            }
+            Request::Touch(it) => {
+                Self::new("/meridian.v1.Kv/Touch", encode::<v1::TouchRequest>(it), |it| {
+                    Ok(Outcome::Touched(decode::<v1::TouchResponse>(it)?.into()))
+                })
+            }
+            Request::MultiGet(it) => {
+                Self::new("/meridian.v1.Kv/MultiGet", encode::<v1::MultiGetRequest>(it), |it| {
+                    Ok(Outcome::MultiGot(decode::<v1::MultiGetResponse>(it)?.try_into()?))
+                })
+            }
+            Request::Batch(it) => {
+                Self::new("/meridian.v1.Kv/Batch", encode::<v1::BatchRequest>(it), batched)
+            }
+            Request::AtomicBatch(it) => {
+                let request = encode::<v1::AtomicBatchRequest>(it);
+                Self::new("/meridian.v1.Kv/AtomicBatch", request, batched)
+            }
+            Request::Change(it) => {
+                Self::new("/meridian.v1.Kv/Change", encode::<v1::ChangeRequest>(it), |it| {
+                    Ok(Outcome::Changed(decode::<v1::ChangeResponse>(it)?.try_into()?))
+                })
+            }
+            Request::ReadKey(it) => {
+                Self::new("/meridian.v1.Kv/ReadKey", encode::<v1::ReadKeyRequest>(it), |it| {
+                    Ok(Outcome::Key(decode::<v1::ReadKeyResponse>(it)?.try_into()?))
+                })
+            }
+            Request::Scan(it) => {
+                Self::new("/meridian.v1.Kv/Scan", encode::<v1::ScanRequest>(it), |it| {
+                    Ok(Outcome::Page(decode::<v1::ScanResponse>(it)?.into()))
+                })
+            }
+            Request::Replicas(it) => {
+                Self::new("/meridian.v1.Kv/Replicas", encode::<v1::GetRequest>(it), |it| {
+                    Ok(Outcome::Replicas(decode::<v1::ReplicasResponse>(it)?.try_into()?))
+                })
+            }
+            other => return Err(Box::new(other)),
+        })
+    }
 }
 
 impl Envelope<'_> {
@@ -239,131 +323,90 @@ impl Envelope<'_> {
         if let Some(authorization) = self.authorization {
             request.metadata_mut().insert("authorization", authorization.clone());
         }
-        if let Some(session) = self.session {
-            add_session(&mut request, &session.tokens);
-        }
         request
     }
 
-    /// Calls the RPC at `path` with an encoded message.
-    pub(crate) async fn send_encoded(
+    async fn unary(
         &self,
-        to: Channel,
+        to: &Connection,
         path: &str,
         request: tonic::Request<Bytes>,
     ) -> Result<tonic::Response<Bytes>, Status> {
         let invalid = |_uri| Status::invalid_argument(format!("invalid RPC {path:?}"));
         let path = path.parse().map_err(invalid)?;
-        let mut grpc = tonic::client::Grpc::new(to).max_decoding_message_size(self.answer_bytes);
+        let mut grpc = tonic::client::Grpc::new(to.channel.clone())
+            .max_decoding_message_size(self.answer_bytes);
         grpc.ready().await.map_err(|why| Status::from_error(why.into()))?;
         grpc.unary(request, path, RawCodec).await
     }
 
-    /// What is answered; the session's token is kept.
-    pub(crate) fn answered<M>(&self, response: tonic::Response<M>) -> M {
-        if let Some(session) = self.session {
-            let token = session_token(&response);
-            *session.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
+    /// Makes the call on the node's stream if that takes it, and otherwise as a unary call.
+    pub(crate) async fn call(
+        &self,
+        to: &Connection,
+        call: DataCall<'_>,
+    ) -> Result<DataReply, Status> {
+        // An empty token begins a session.
+        let tokens = match call.session {
+            Some([]) => vec![Bytes::new()],
+            other => other.unwrap_or_default().to_vec(),
+        };
+        let mut streamed = v1::Call::default();
+        (streamed.method, streamed.request) = (call.path.to_owned(), call.request.clone());
+        streamed.timeout_micros = self.timeout.as_micros().max(1).try_into().unwrap_or(u64::MAX);
+        streamed.request_id = Bytes::copy_from_slice(self.id.0.as_bytes());
+        streamed.session.clone_from(&tokens);
+        if let Some(reply) = to.stream_call(streamed, self.answer_bytes, self.authorization).await {
+            let v1::CallReply { response, session, merge_fault, .. } = reply?;
+            self.report_merge_fault(&merge_fault);
+            return Ok((response, (!session.is_empty()).then_some(session)));
         }
+
+        let mut request = self.around::<Bytes>(call.request);
+        for token in &tokens {
+            request.metadata_mut().append_bin(SESSION, BinaryMetadataValue::from_bytes(token));
+        }
+        let (metadata, response, _) =
+            Box::pin(self.unary(to, call.path, request)).await?.into_parts();
+        to.unary_call_succeeded();
+        if let Some(header) = metadata.get(MERGE_FAULT).and_then(|it| it.to_str().ok()) {
+            self.report_merge_fault(header);
+        }
+        Ok((response, metadata.get_bin(SESSION).and_then(|it| it.to_bytes().ok())))
+    }
+
+    fn report_merge_fault(&self, header: &str) {
         if let Some(observer) = self.merge_observer
-            && let Some(header) = response.metadata().get(MERGE_FAULT)
-            && let Some(failure) = header.to_str().ok().and_then(decode_merge_failure)
+            && let Some(failure) = decode_merge_failure(header)
         {
             observer(failure);
         }
-        response.into_inner()
     }
 
     /// Asks a node, as part of a session where the request is.
     async fn ask(
         &self,
-        channel: Channel,
+        to: &Connection,
         request: Request,
         precondition: Option<&Precondition>,
     ) -> Result<Outcome, Failure> {
-        let Request::InSession(InSession { tokens, request }) = request else {
-            return self.ask_one(channel, request, precondition).await;
+        let (request, tokens) = match request {
+            Request::InSession(InSession { tokens, request }) => (*request, Some(tokens)),
+            plain => (plain, None),
         };
-        let session = SessionCall { tokens, token: Mutex::default() };
-        let inside = Envelope { session: Some(&session), ..*self };
-        let outcome = Box::new(inside.ask_one(channel, *request, precondition).await?);
-        match session.token.into_inner().unwrap_or_else(PoisonError::into_inner) {
-            Some(token) => Ok(Outcome::InSession(SessionOutcome { token, outcome })),
-            None => Err(Failure::Malformed(Malformed { what: "session" })),
+        let (outcome, token) = match Encoded::of(request, precondition) {
+            Ok(Encoded { path, request, read }) => {
+                let call = DataCall { path, request, session: tokens.as_deref() };
+                let (response, token) = self.call(to, call).await?;
+                (read(response)?, token)
+            }
+            Err(admin) => (Box::pin(self.ask_admin(to.channel.clone(), *admin)).await?, None),
+        };
+        if tokens.is_none() {
+            return Ok(outcome);
         }
-    }
-
-    async fn put_if(&self, channel: Channel, put: v1::PutIfRequest) -> Result<Outcome, Failure> {
-        let mut client = ConditionalClient::new(channel).max_encoding_message_size(usize::MAX);
-        Ok(Outcome::Put(self.answered(client.put_if(self.around(put)).await?).into()))
-    }
-
-    fn ask_one(
-        &self,
-        channel: Channel,
-        request: Request,
-        precondition: Option<&Precondition>,
-    ) -> Asking<'_> {
-        if let (Request::Put(put), Some(precondition)) = (&request, precondition) {
-            return Box::pin(self.put_if(channel, (put.clone(), precondition).into()));
-        }
-        match request {
-            Request::Get(_)
-            | Request::Put(_)
-            | Request::Delete(_)
-            | Request::Touch(_)
-            | Request::MultiGet(_)
-            | Request::Batch(_)
-            | Request::AtomicBatch(_)
-            | Request::Change(_)
-            | Request::ReadKey(_)
-            | Request::Scan(_)
-            | Request::Replicas(_) => Box::pin(self.ask_kv(channel, request)),
-            other => Box::pin(self.ask_admin(channel, other)),
-        }
-    }
-
-    async fn ask_kv(&self, channel: Channel, request: Request) -> Result<Outcome, Failure> {
-        let mut kv = KvClient::new(channel)
-            .max_decoding_message_size(self.answer_bytes)
-            .max_encoding_message_size(usize::MAX);
-        Ok(match request {
-            Request::Get(get) => {
-                Outcome::Got(self.answered(kv.get(self.around(get)).await?).into())
-            }
-            Request::Put(put) => {
-                Outcome::Put(self.answered(kv.put(self.around(put)).await?).into())
-            }
-            Request::Delete(delete) => {
-                Outcome::Put(self.answered(kv.delete(self.around(delete)).await?).into())
-            }
-            Request::Touch(touch) => {
-                Outcome::Touched(self.answered(kv.touch(self.around(touch)).await?).into())
-            }
-            Request::MultiGet(get) => {
-                Outcome::MultiGot(self.answered(kv.multi_get(self.around(get)).await?).try_into()?)
-            }
-            Request::Batch(batch) => {
-                Outcome::Batch(self.answered(kv.batch(self.around(batch)).await?).try_into()?)
-            }
-            Request::AtomicBatch(batch) => {
-                let answer = kv.atomic_batch(self.around(batch)).await?;
-                Outcome::Batch(self.answered(answer).try_into()?)
-            }
-            Request::Change(change) => {
-                Outcome::Changed(self.answered(kv.change(self.around(change)).await?).try_into()?)
-            }
-            Request::ReadKey(read) => {
-                Outcome::Key(self.answered(kv.read_key(self.around(read)).await?).try_into()?)
-            }
-            Request::Scan(scan) => {
-                Outcome::Page(self.answered(kv.scan(self.around(scan)).await?).into())
-            }
-            Request::Replicas(get) => {
-                Outcome::Replicas(self.answered(kv.replicas(self.around(get)).await?).try_into()?)
-            }
-            _ => return Err(Failure::Malformed(Malformed { what: "kind of request" })),
-        })
+        let token = token.ok_or(Malformed { what: "session" })?;
+        Ok(Outcome::InSession(SessionOutcome { token, outcome: Box::new(outcome) }))
     }
 
     async fn ask_admin(&self, channel: Channel, request: Request) -> Result<Outcome, Failure> {

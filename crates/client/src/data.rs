@@ -4,10 +4,10 @@ use bytes::Bytes;
 use meridian_client_wire::client::{DataOperation, level_of};
 use meridian_client_wire::v1::{self, item_write::Action};
 use meridian_types::TableName;
-use tonic::transport::Channel;
 use uuid::Uuid;
 
-use crate::call::{Asking, Envelope, Sendable, add_session, session_token};
+use crate::call::{Asking, DataCall, DataReply, Envelope, Sendable};
+use crate::connection::Connection;
 use crate::retry::Repeat;
 use crate::routing::Destination;
 use crate::{Client, ClientError};
@@ -143,8 +143,7 @@ struct EncodedCall<'a> {
 }
 
 impl Sendable for EncodedCall<'_> {
-    /// The encoded response, and the session's next token.
-    type Response = (Bytes, Option<Bytes>);
+    type Response = DataReply;
 
     fn writes(&self) -> bool {
         self.writes
@@ -162,15 +161,14 @@ impl Sendable for EncodedCall<'_> {
         self.destination
     }
 
-    fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a, Self::Response> {
+    fn send<'a>(
+        &'a self,
+        envelope: &'a Envelope<'_>,
+        to: &'a Connection,
+    ) -> Asking<'a, Self::Response> {
         Box::pin(async move {
-            let mut request = envelope.around::<Bytes>(self.request.clone());
-            if let Some(tokens) = &self.tokens {
-                add_session(&mut request, tokens);
-            }
-            let response = envelope.send_encoded(to, &self.path, request).await?;
-            let token = session_token(&response);
-            Ok((envelope.answered(response), token))
+            let (request, session) = (self.request.clone(), self.tokens.as_deref());
+            Ok(envelope.call(to, DataCall { path: &self.path, request, session }).await?)
         })
     }
 }

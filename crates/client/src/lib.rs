@@ -109,6 +109,7 @@ mod builder;
 mod call;
 mod client;
 mod conflicts;
+mod connection;
 mod data;
 mod data_type;
 mod dial;

@@ -2,14 +2,13 @@
 
 use bytes::Bytes;
 use meridian_client_wire::client::consistency;
-use meridian_client_wire::v1;
-use meridian_client_wire::v1::lists_client::ListsClient;
+use meridian_client_wire::{Message, v1};
 use meridian_crdt::typed::list::Side;
 use meridian_service::{ListCommand, ListOperation, ListOutcome};
 use meridian_types::{ConsistencyLevel, TableName};
-use tonic::transport::Channel;
 
-use crate::call::{Asking, Envelope, Sendable};
+use crate::call::{Asking, DataCall, Envelope, Sendable, decode};
+use crate::connection::Connection;
 use crate::retry::Repeat;
 use crate::routing::Destination;
 use crate::{Client, ClientError};
@@ -136,7 +135,11 @@ impl Sendable for ListCall<'_> {
         Destination::Key { keyspace: self.table.keyspace(), key: &self.command.key }
     }
 
-    fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a, Self::Response> {
+    fn send<'a>(
+        &'a self,
+        envelope: &'a Envelope<'_>,
+        to: &'a Connection,
+    ) -> Asking<'a, Self::Response> {
         Box::pin(async move {
             let request = v1::ListRequest {
                 table: self.table.to_string(),
@@ -144,16 +147,10 @@ impl Sendable for ListCall<'_> {
                 consistency: consistency(self.level).into(),
                 write_id: self.write_id.clone(),
             };
-            let mut request = envelope.around::<v1::ListRequest>(request);
-            if let Some(tokens) = &self.tokens {
-                crate::call::add_session(&mut request, tokens);
-            }
-            let mut lists = ListsClient::new(to)
-                .max_decoding_message_size(envelope.answer_bytes)
-                .max_encoding_message_size(usize::MAX);
-            let response = lists.run(request).await?;
-            let token = crate::call::session_token(&response);
-            Ok((ListOutcome::from(response.into_inner()), token))
+            let (request, session) = (request.encode_to_vec().into(), self.tokens.as_deref());
+            let call = DataCall { path: "/meridian.v1.Lists/Run", request, session };
+            let (response, token) = envelope.call(to, call).await?;
+            Ok((ListOutcome::from(decode::<v1::ListResponse>(response)?), token))
         })
     }
 }

@@ -1,21 +1,22 @@
 //! The connection to one address, and whether it works.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use meridian_client_wire::causes;
 use meridian_tls::Connector;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 
-use crate::dial::TlsDialer;
+use crate::connection::{Connection, WatchChannels};
+use crate::dial::{Dialer, Traffic};
 use crate::{ClientError, ClientOptions};
 
 /// Bytes that may be on their way to the client: answers with large values come in one go.
 const WINDOW_BYTES: u32 = 4 << 20;
 
-/// Room for all 256 streams, so that a watch that is not being read blocks no other call.
+/// Room for all 256 streams, so that a watch that is not being read blocks no other watch.
 const CONNECTION_WINDOW_BYTES: u32 = 256 * WINDOW_BYTES;
 
 /// Time between keep-alives on a connection that carries something.
@@ -52,9 +53,10 @@ impl Probe {
 
 /// A given endpoint or an advertised address.
 pub(crate) struct Node {
-    address: String,
     endpoint: Endpoint,
-    tls: Option<Connector>,
+    dialer: Dialer,
+    /// They outlast a failure, which each of their watches reports on its own.
+    watches: Arc<WatchChannels>,
     avoid: Duration,
     state: Mutex<State>,
 }
@@ -81,7 +83,7 @@ pub(crate) fn is_same_cluster(a: &str, b: &str) -> bool {
 
 #[derive(Default)]
 struct State {
-    channel: Option<Channel>,
+    connection: Option<Arc<Connection>>,
     identity: Option<Identity>,
     /// Why the last connection failed, until another one succeeds.
     failure: Option<String>,
@@ -105,42 +107,52 @@ impl Node {
         let scheme = if tls.is_some() { "https" } else { "http" };
         let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
             .map_err(|why| bad(why.to_string()))?
-            .connect_timeout(options.connect_timeout)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE)
-            .tcp_nodelay(true);
-        let (address, tls) = (address.to_owned(), tls.cloned());
-        Ok(Self { address, endpoint, tls, avoid: options.avoid, state: Mutex::default() })
+            .keep_alive_timeout(KEEP_ALIVE);
+        let dialer = || Dialer {
+            address: address.to_owned(),
+            tls: tls.cloned(),
+            timeout: options.connect_timeout,
+            traffic: Arc::default(),
+        };
+        // The traffic of watches says nothing about the connection for calls.
+        let watches = Arc::new(WatchChannels::new(endpoint.clone(), dialer()));
+        Ok(Self {
+            endpoint,
+            dialer: dialer(),
+            watches,
+            avoid: options.avoid,
+            state: Mutex::default(),
+        })
     }
 
     pub(crate) fn address(&self) -> &str {
-        &self.address
+        &self.dialer.address
+    }
+
+    pub(crate) fn traffic(&self) -> &Traffic {
+        &self.dialer.traffic
     }
 
     /// The open connection, or a new one.
-    pub(crate) async fn channel(&self) -> Result<Channel, ClientError> {
-        if let Some(channel) = self.state().channel.clone() {
-            return Ok(channel);
+    pub(crate) async fn connection(&self) -> Result<Arc<Connection>, ClientError> {
+        if let Some(connection) = self.state().connection.clone() {
+            return Ok(connection);
         }
-        let connected = match self.tls.clone() {
-            Some(connector) => {
-                let dialer = TlsDialer { address: self.address.clone(), connector };
-                self.endpoint.connect_with_connector(dialer).await
-            }
-            None => self.endpoint.connect().await,
-        };
+        let connected = self.endpoint.connect_with_connector(self.dialer.clone()).await;
         let channel = connected.map_err(|why| self.unreachable(causes(&why)))?;
-        self.state().channel = Some(channel.clone());
-        Ok(channel)
+        let connection = Arc::new(Connection::new(channel, Arc::clone(&self.watches)));
+        self.state().connection = Some(Arc::clone(&connection));
+        Ok(connection)
     }
 
     /// Drops the connection and avoids the address for a while.
     pub(crate) fn fail(&self, why: impl ToString) {
         self.avoid();
         let mut state = self.state();
-        (state.channel, state.identity, state.is_alive) = (None, None, false);
+        (state.connection, state.identity, state.is_alive) = (None, None, false);
         state.failure = Some(why.to_string());
     }
 
@@ -156,7 +168,7 @@ impl Node {
     }
 
     pub(crate) fn not_reached(&self, why: &str) -> ClientError {
-        ClientError::NotReached { why: format!("{}: {why}", self.address) }
+        ClientError::NotReached { why: format!("{}: {why}", self.address()) }
     }
 
     pub(crate) fn is_avoided(&self, now: Instant) -> bool {
@@ -173,6 +185,10 @@ impl Node {
         (state.probe.insert(Probe { started: Instant::now(), answered }).clone(), Some(sender))
     }
 
+    pub(crate) fn was_probed_within(&self, time: Duration) -> bool {
+        self.state().probe.as_ref().is_some_and(|it| it.started.elapsed() < time)
+    }
+
     pub(crate) fn answered(&self, took: Option<Duration>) {
         let mut state = self.state();
         state.is_alive = true;
@@ -183,7 +199,7 @@ impl Node {
         self.state().is_alive
     }
 
-    /// How long a probe may take before the node counts as silent.
+    /// How long a node may send nothing, while it has a probe, before it counts as silent.
     pub(crate) fn patience(&self, at_least: Duration) -> Duration {
         at_least.max(SILENCE + 2 * self.state().fastest_probe.unwrap_or_default())
     }

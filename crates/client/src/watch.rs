@@ -14,7 +14,7 @@ use tonic::{Status, Streaming};
 use crate::call::{Asking, Envelope, Failure, Kind, Sendable, error_from};
 use crate::retry::{Repeat, is_retryable};
 use crate::routing::Target;
-use crate::{Client, ClientError};
+use crate::{Client, ClientError, connection};
 
 /// How long a stream may be silent. A node sends an event at least every 5 s.
 const SILENCE: Duration = Duration::from_secs(6);
@@ -53,6 +53,8 @@ struct Connection {
     events: Streaming<v1::WatchEvent>,
     /// It outlasts a dropped future, so that a reader that polls also notices silence.
     waiting_since: Option<Instant>,
+    /// The watch's place on its connection.
+    _channel: Arc<Channel>,
 }
 
 impl Client {
@@ -204,7 +206,11 @@ impl Sendable for Open<'_> {
         Kind::Watch
     }
 
-    fn send<'a>(&'a self, envelope: &'a Envelope<'_>, to: Channel) -> Asking<'a, Connection> {
+    fn send<'a>(
+        &'a self,
+        envelope: &'a Envelope<'_>,
+        to: &'a connection::Connection,
+    ) -> Asking<'a, Connection> {
         Box::pin(async move {
             let mut request = envelope.around::<v1::WatchRequest>(self.0.clone());
             // The timeout is for opening; a proxy would apply it to the whole stream.
@@ -214,11 +220,13 @@ impl Sendable for Open<'_> {
                     .metadata_mut()
                     .insert(v1::WatchRequest::DELTAS, MetadataValue::from_static("true"));
             }
-            let mut client =
-                WatcherClient::new(to).max_decoding_message_size(envelope.answer_bytes);
+            let channel = to.watches.claim();
+            let mut client = WatcherClient::new(Channel::clone(&channel))
+                .max_decoding_message_size(envelope.answer_bytes);
             let mut events = client.watch(request).await?.into_inner();
             let first = Some(read(&mut events).await?);
-            Ok(Connection { opened: Instant::now(), first, events, waiting_since: None })
+            let opened = Instant::now();
+            Ok(Connection { opened, first, events, waiting_since: None, _channel: channel })
         })
     }
 }

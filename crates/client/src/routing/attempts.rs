@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use meridian_service::{Effect, RequestError};
 use meridian_types::RequestId;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 use uuid::Uuid;
 
@@ -101,7 +101,6 @@ impl Router {
             timeout,
             authorization: self.authorization.as_ref(),
             answer_bytes: self.options.answer_bytes,
-            session: None,
             merge_observer: None,
         }
     }
@@ -149,7 +148,8 @@ impl<'a> Attempts<'a> {
     ) -> Result<R::Response, ClientError> {
         let (router, node) = (self.router, &target.node);
         let opened = timeout_at(self.deadline, Box::pin(router.open(target, self.patience))).await;
-        let channel = opened.unwrap_or_else(|_| Err(node.not_reached("connection timed out")))?;
+        let connection =
+            opened.unwrap_or_else(|_| Err(node.not_reached("connection timed out")))?;
         // The probe may have been the first to name a datacenter.
         self.locate();
         if !self.may_use(target) {
@@ -168,11 +168,13 @@ impl<'a> Attempts<'a> {
         let envelope = Envelope { timeout: time, ..*envelope };
         let failure = tokio::select! {
             biased;
-            result = timeout(time, request.send(&envelope, channel)) => match result {
-                Ok(Ok(response)) => return Ok(response),
-                Ok(Err(failure)) => failure,
-                Err(_elapsed) => Status::deadline_exceeded("the request timed out").into(),
+            result = request.send(&envelope, &connection) => match result {
+                Ok(response) => return Ok(response),
+                Err(failure) => failure,
             },
+            () = Router::overdue(target, time, self.deadline) => {
+                Status::deadline_exceeded("the request timed out").into()
+            }
             () = router.silence(target, self.patience), if can_move_on => {
                 self.was_silent = true;
                 Status::unavailable(SILENT).into()

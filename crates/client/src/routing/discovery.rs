@@ -94,10 +94,13 @@ impl Router {
         request: &O,
         limit: Duration,
     ) -> Result<O::Response, ClientError> {
-        let (channel, envelope) = (node.channel().await?, self.envelope(limit));
+        let (connection, envelope) = (node.connection().await?, self.envelope(limit));
         let call = OperationCall { call: request.to_call(None), read_only: true };
-        let Ok(result) = timeout(limit, call.send(&envelope, channel)).await else {
-            return Err(node.unreachable("node discovery timed out"));
+        let Ok(result) = timeout(limit, call.send(&envelope, &connection)).await else {
+            let why = "node discovery timed out";
+            // The answer may only be queued behind a large value.
+            let is_busy = node.traffic().has_bulk_within(node.patience(Duration::ZERO));
+            return Err(if is_busy { node.not_reached(why) } else { node.unreachable(why) });
         };
         let response = result.and_then(|bytes| Ok(O::decode_response(bytes)?));
         response.map_err(|failure| error_from(failure, false, node.address())).inspect_err(

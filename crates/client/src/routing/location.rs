@@ -92,6 +92,7 @@ impl Router {
     pub(super) fn start_call(self: &Arc<Self>) -> Option<String> {
         let view = self.view();
         let home = view.local.as_ref()?;
+        self.look_for_home(&view);
         let current = self.location.state().current.get_or_insert_with(|| home.clone()).clone();
         if current != *home
             && let Ok(mut next_check) = Arc::clone(&self.location.next_check).try_lock_owned()

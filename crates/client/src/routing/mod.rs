@@ -84,6 +84,8 @@ struct State {
     /// By name. The entry for the empty name times the refresh for calls without a key.
     keyspaces: BTreeMap<String, Keyspace>,
     failed_at: Option<Instant>,
+    /// Whether the cluster has had all named datacenters. One that is removed later fails no call.
+    has_found_names: bool,
 }
 
 struct Keyspace {
@@ -147,7 +149,7 @@ impl Router {
         self.find_home(Instant::now() + self.options.timeout).await;
         let mut reasons = Vec::new();
         for target in self.order(None, Destination::Endpoint, |_| true, usize::MAX) {
-            match target.node.channel().await {
+            match target.node.connection().await {
                 Ok(_) => return self.discover_at_start().await,
                 Err(ClientError::NotReached { why }) => reasons.push(why),
                 Err(other) => return Err(other),
@@ -163,16 +165,25 @@ impl Router {
         self.state().claim_refresh("", self.policy.refresh, Instant::now());
         // Calls repeat a failed discovery, and report its cause if it affects them.
         drop(self.first_discovery("", Instant::now() + self.options.timeout).await);
-        let view = self.view();
-        let mut named = self.policy.datacenter.iter().chain(&self.policy.failover);
-        match named.find(|name| view.local.is_some() && !view.datacenters.contains(name)) {
-            Some(name) => Err(unknown_datacenter(name, &view)),
-            None => Ok(()),
+        self.check_names()
+    }
+
+    /// Reports a misspelt datacenter, which would otherwise be noticed only in a failover.
+    fn check_names(&self) -> Result<(), ClientError> {
+        let State { view, has_found_names, .. } = &mut *self.state();
+        if *has_found_names || view.local.is_none() {
+            return Ok(());
         }
+        let mut named = self.policy.datacenter.iter().chain(&self.policy.failover);
+        if let Some(name) = named.find(|name| !view.datacenters.contains(name)) {
+            return Err(unknown_datacenter(name, view));
+        }
+        *has_found_names = true;
+        Ok(())
     }
 
     /// Starts a refresh if one is due. With a named datacenter it waits for the first discovery,
-    /// because the endpoints may be elsewhere.
+    /// because the endpoints may be elsewhere or the name may be wrong.
     async fn prepare(
         self: &Arc<Self>,
         destination: Destination<'_>,
@@ -187,13 +198,15 @@ impl Router {
             (state.claim_refresh(keyspace, self.policy.refresh, Instant::now()), state.is_known())
         };
         if !is_known && self.policy.datacenter.is_some() {
-            return self.first_discovery(keyspace, deadline).await;
-        }
-        if is_due {
+            self.first_discovery(keyspace, deadline).await?;
+        } else if !is_known && !self.policy.failover.is_empty() && is_due {
+            // The endpoints can serve the call without it.
+            drop(self.first_discovery(keyspace, deadline).await);
+        } else if is_due {
             let (this, keyspace) = (Arc::clone(self), keyspace.to_owned());
             tokio::spawn(async move { this.refresh(&keyspace).await });
         }
-        Ok(())
+        self.check_names()
     }
 
     async fn first_discovery(&self, keyspace: &str, deadline: Instant) -> Result<(), ClientError> {

@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use meridian_client_wire::operations::GetRoutesRequest;
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::transport::Channel;
 
 use super::Router;
-use super::view::Target;
+use super::view::{Target, View};
 use crate::ClientError;
+use crate::connection::Connection;
 use crate::node::{Identity, Probe, is_same_cluster};
 
 const PROBE_EVERY: Duration = Duration::from_millis(100);
+
+const LOOK_FOR_HOME_EVERY: Duration = Duration::from_secs(1);
 
 /// Nodes that answer within one such period count as equally fast, and keep their order.
 const POLL: Duration = Duration::from_millis(10);
@@ -72,7 +74,7 @@ impl Router {
         self: &Arc<Self>,
         target: &Arc<Target>,
         patience: Duration,
-    ) -> Result<Channel, ClientError> {
+    ) -> Result<Arc<Connection>, ClientError> {
         let node = &target.node;
         if !self.is_verified(target) {
             let is_alone = self.view().is_alone();
@@ -86,10 +88,10 @@ impl Router {
                 }
             }
         }
-        node.channel().await
+        node.connection().await
     }
 
-    /// Ends when a node that keeps a request waiting no longer answers probes.
+    /// Ends when a node that keeps a request waiting sends nothing, although it has a probe.
     pub(super) async fn silence(self: &Arc<Self>, target: &Arc<Target>, patience: Duration) {
         loop {
             sleep(PROBE_EVERY).await;
@@ -97,7 +99,35 @@ impl Router {
             let end = probe.started + limit;
             if !probe.answered_within(limit).await {
                 // A node that is shutting down refuses probes, but finishes its requests.
-                return tokio::time::sleep_until(end).await;
+                tokio::time::sleep_until(end).await;
+                // The probe may only be queued behind a large value.
+                if !target.node.traffic().has_moved_within(limit) {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Ends after an attempt's share of the time. While a large value is moving it waits until the
+    /// deadline, because another attempt would have to move it again.
+    pub(super) async fn overdue(target: &Target, share: Duration, deadline: Instant) {
+        sleep(share).await;
+        let node = &target.node;
+        while Instant::now() < deadline
+            && node.traffic().has_bulk_within(node.patience(Duration::ZERO))
+        {
+            tokio::time::sleep_until(deadline.min(Instant::now() + PROBE_EVERY)).await;
+        }
+    }
+
+    /// Probes the endpoints that precede home and have never answered. The first that does is home.
+    pub(super) fn look_for_home(self: &Arc<Self>, view: &View) {
+        if self.policy.datacenter.is_some() {
+            return;
+        }
+        for target in view.given.iter().take_while(|it| it.datacenter.is_none()) {
+            if !target.node.is_alive() && !target.node.was_probed_within(LOOK_FOR_HOME_EVERY) {
+                drop(self.probe(target));
             }
         }
     }

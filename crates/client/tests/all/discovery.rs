@@ -106,6 +106,18 @@ async fn a_datacenter_must_exist_unless_the_cluster_is_too_old_to_tell() {
 }
 
 #[tokio::test]
+async fn a_misspelt_failover_datacenter_fails_the_first_call() {
+    let node = Node::start(|_| done()).await;
+    node.routes.set(routes("a", "us-1", &[("us-1", node.addr)]));
+    let builder = Client::builder(options([&node.addr])).failover(["europe"]);
+    for builder in [builder.clone(), builder.datacenter("us")] {
+        let error = put(&builder.build().unwrap()).await.unwrap_err();
+        assert!(error.to_string().contains("no datacenter `europe`; it has us"), "{error}");
+    }
+    assert!(node.asked().is_empty());
+}
+
+#[tokio::test]
 async fn a_write_on_a_connection_that_cannot_be_reopened_was_not_sent() {
     let node = Node::start(|_| Outcome::Touched(TouchOutcome::default()).into()).await;
     let client = Client::connect(options([&node.addr])).await.unwrap();
