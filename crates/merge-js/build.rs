@@ -24,11 +24,9 @@ const PATCHES: [(&str, &str); 7] = [
     ("#define CONFIG_ATOMICS\n", "\n"),
 ];
 
-/// What separates the signature of a function from its body.
-const BODY: &str = ")\n{\n";
-
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=src/meter.h");
+    println!("cargo::rerun-if-changed=src/sandbox.c");
     let (original, out) =
         (find_sources()?, PathBuf::from(env::var_os("OUT_DIR").ok_or("OUT_DIR")?));
     let mut build = cc::Build::new();
@@ -40,6 +38,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         fs::write(out.join(name), format!("#include \"meter.h\"\n{}", count_frames(&text)))?;
         build.file(out.join(name));
     }
+    build.file("src/sandbox.c");
     build.include("src").include(&original).define("_GNU_SOURCE", None).define("NDEBUG", None);
     // Arithmetic must give the same results on every processor.
     build.flag("-ffp-contract=off").flag("-fsigned-char").flag("-fwrapv");
@@ -66,18 +65,25 @@ fn patch(mut text: String) -> Result<String, String> {
     Ok(text)
 }
 
-/// Counts a frame in each function that checks the stack. The parser and proxies leave that check
-/// to a function that they call, so they are selected by name.
+/// Counts a frame in every function that is not inline. QuickJS's own checks of the stack miss
+/// some recursions, such as that of a chain of bound functions.
 fn count_frames(text: &str) -> String {
-    let mut parts = text.split(BODY);
-    let mut counted = String::from(parts.next().unwrap_or_default());
-    for part in parts {
-        let signature = counted.rsplit("\n\n").next().unwrap_or_default();
-        let body = part.split("\n}\n").next().unwrap_or_default();
-        let recurses = body.contains("_check_stack_overflow(")
-            || ["js_parse_", "js_proxy_"].iter().any(|name| signature.contains(name));
-        counted.push_str(if recurses { ")\n{ METER_FRAME\n" } else { BODY });
-        counted.push_str(part);
+    let (mut counted, mut signature) = (String::new(), String::new());
+    for line in text.lines() {
+        counted.push_str(line);
+        if !signature.is_empty() || line.starts_with(char::is_alphabetic) {
+            signature.push_str(line);
+        }
+        let opens_body = signature.ends_with("){") || signature.ends_with(") {");
+        if opens_body
+            && !signature.split(' ').any(|word| ["inline", "force_inline"].contains(&word))
+        {
+            counted.push_str(" METER_FRAME");
+        }
+        if line.is_empty() || line.ends_with([';', '{', '}', ':']) {
+            signature.clear();
+        }
+        counted.push('\n');
     }
     counted
 }

@@ -12,8 +12,10 @@
 struct meter {
     // What is left of the current slice of steps.
     int64_t steps;
-    // The counted stack: a fixed size for each frame, and what it allocates.
-    size_t stack;
+    // What is left of the counted stack. A frame takes a fixed size, and what it allocates.
+    ptrdiff_t stack;
+    // The lowest address of the thread's stack that may be used.
+    uintptr_t stack_floor;
     // The start of the heap. Hashes of addresses are relative to it.
     uintptr_t heap;
 };
@@ -22,13 +24,13 @@ extern _Thread_local struct meter meridian_meter __attribute__((tls_model("initi
 
 // These leave the engine with `longjmp` when a limit is exceeded.
 __attribute__((cold)) void meridian_next_slice(void);
-size_t meridian_push(size_t bytes);
+__attribute__((cold, noreturn)) void meridian_overflow(void);
 
 double meridian_pow(double base, double exponent);
 
 #ifndef METER_DECLARATIONS_ONLY
 
-#define METER_FRAME_BYTES 512
+#define METER_FRAME_BYTES 256
 #define METER_BYTES_PER_STEP 32
 
 static inline __attribute__((always_inline)) int meter_charge(size_t steps) {
@@ -41,7 +43,14 @@ static inline size_t meter_bytes(size_t bytes) {
     return bytes;
 }
 
-static inline void meter_pop(size_t *before) { meridian_meter.stack = *before; }
+static inline __attribute__((always_inline)) ptrdiff_t meter_push(size_t bytes) {
+    ptrdiff_t before = meridian_meter.stack;
+    uintptr_t top = (uintptr_t)__builtin_frame_address(0) - bytes;
+    if ((meridian_meter.stack -= bytes) < 0 || top < meridian_meter.stack_floor) meridian_overflow();
+    return before;
+}
+
+static inline void meter_pop(ptrdiff_t *before) { meridian_meter.stack = *before; }
 
 // A search pays for the bytes that it passed.
 static inline void *meter_memchr(const void *bytes, int wanted, size_t length) {
@@ -50,9 +59,9 @@ static inline void *meter_memchr(const void *bytes, int wanted, size_t length) {
     return (void *)found;
 }
 
-// `build.rs` puts this at the start of each function that may recurse.
+// `build.rs` puts this at the start of each function.
 #define METER_FRAME \
-    size_t meter_before __attribute__((cleanup(meter_pop))) = meridian_push(METER_FRAME_BYTES);
+    ptrdiff_t meter_before __attribute__((cleanup(meter_pop))) = meter_push(METER_FRAME_BYTES);
 #define METER_OFFSET(pointer) ((pointer) ? (uintptr_t)(pointer) - meridian_meter.heap : 0)
 
 // Every repetition is a step. The interpreter reaches each instruction by a `goto`.
@@ -67,7 +76,7 @@ static inline void *meter_memchr(const void *bytes, int wanted, size_t length) {
 #undef memmove
 #undef memset
 #undef strlen
-#define alloca(bytes) (meridian_push(bytes), __builtin_alloca(bytes))
+#define alloca(bytes) (meter_push(bytes), __builtin_alloca(bytes))
 #define memchr(bytes, wanted, length) meter_memchr(bytes, wanted, length)
 #define memcmp(a, b, length) memcmp(a, b, meter_bytes(length))
 #define memcpy(to, from, length) memcpy(to, from, meter_bytes(length))
