@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MergeSpec {
-    /// The path of a WebAssembly module, or the name of a built-in function.
+    /// The path of a script, a module or a rules file, or the name of a built-in function.
     pub function: String,
     /// A directory with one sample value per file. Default: the function's own samples.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,4 +1,5 @@
-//! The Rust template as a module in each engine, beside the same code run natively.
+//! The Rust template as a module in each engine, beside the same code run natively and the
+//! JavaScript template.
 //! `docs/internals/benchmarks.md` has the commands.
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 #![allow(clippy::print_stdout, reason = "a benchmark prints its figures")]
@@ -90,6 +91,8 @@ fn main() {
         );
         modules.push((name, module));
     }
+    let script = include_bytes!("../../merge-guest/templates/javascript/merge.js");
+    modules.push(("JavaScript", MergeModule::new(script, Limits::default()).unwrap()));
     for (bytes, is_sorted) in [(1_000, true), (1_000_000, true), (1_000_000, false)] {
         println!("two siblings of {bytes} bytes, sorted: {is_sorted}; median of {ROUNDS}");
         compare(&modules, &siblings(bytes, is_sorted));

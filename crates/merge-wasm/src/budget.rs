@@ -1,15 +1,19 @@
 //! A module's own fuel and memory settings, and the limits that they give for an input.
 //!
-//! The settings are the module's last custom section (`docs/formats/merge-package.md`). They are
-//! thus part of its hash, so all nodes apply the same limits to a version.
+//! The settings are a module's last custom section, or the last line of JavaScript
+//! (`docs/formats/merge-package.md`). They are thus part of its hash, so all nodes apply the same
+//! limits to a version.
 
-use crate::Limits;
+use crate::{Limits, is_javascript};
 
 /// The section's id, its size, and its name with that name's length.
 const HEADER: &[u8] = b"\x00\x22\x11meridian.limits.1";
 
 /// The length of the four settings that follow the header.
 const BODY_BYTES: usize = 16;
+
+/// What precedes the settings in JavaScript, where each is eight hexadecimal digits.
+const COMMENT: &[u8] = b"\n//# meridian.limits.1=";
 
 const MILLION: u64 = 1_000_000;
 /// Covers serde JSON with ordered collections, which takes about 1,200.
@@ -20,7 +24,7 @@ const DEFAULT_MEMORY_PER_BYTE: u32 = 128;
 const MAX_FUEL: u64 = 200_000 * MILLION;
 const MAX_MEMORY_BYTES: usize = 2 << 30;
 
-/// The fuel and memory of a WebAssembly module. A merge gets so much per input byte, but at least
+/// The fuel and memory of a module or script. A merge gets so much per input byte, but at least
 /// the minimum. `None` selects the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -46,12 +50,18 @@ impl Budget {
     #[must_use]
     pub fn attach(self, module: &[u8]) -> Vec<u8> {
         let mut module = split(module).map_or(module, |(code, _)| code).to_vec();
-        if self != Self::default() && module.starts_with(b"\0asm") {
-            let Self { min_fuel_millions, fuel_per_byte, min_memory_mb, memory_per_byte } = self;
+        if self == Self::default() {
+            return module;
+        }
+        let Self { min_fuel_millions, fuel_per_byte, min_memory_mb, memory_per_byte } = self;
+        let settings = [min_fuel_millions, fuel_per_byte, min_memory_mb, memory_per_byte];
+        let settings = settings.map(Option::unwrap_or_default);
+        if module.starts_with(b"\0asm") {
             module.extend(HEADER);
-            for setting in [min_fuel_millions, fuel_per_byte, min_memory_mb, memory_per_byte] {
-                module.extend(setting.unwrap_or(0).to_le_bytes());
-            }
+            module.extend(settings.map(u32::to_le_bytes).concat());
+        } else if is_javascript(&module) {
+            module.extend(COMMENT);
+            module.extend(settings.map(|setting| format!("{setting:08x}")).concat().into_bytes());
         }
         module
     }
@@ -95,9 +105,16 @@ impl Budget {
 
 /// Separates a module from its settings, if it has any.
 fn split(module: &[u8]) -> Option<(&[u8], Budget)> {
-    let (rest, body) = module.split_last_chunk::<BODY_BYTES>()?;
-    let code = rest.strip_suffix(HEADER)?;
-    let mut settings = body.as_chunks().0.iter().map(|bytes| u32::from_le_bytes(*bytes));
+    let (code, settings): (&[u8], Vec<u32>) = if is_javascript(module) {
+        let (rest, body) = module.split_last_chunk::<{ 2 * BODY_BYTES }>()?;
+        let read = |digits: &[u8]| u32::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok();
+        (rest.strip_suffix(COMMENT)?, body.chunks(8).map(read).collect::<Option<Vec<u32>>>()?)
+    } else {
+        let (rest, body) = module.split_last_chunk::<BODY_BYTES>()?;
+        let settings = body.as_chunks().0.iter().map(|bytes| u32::from_le_bytes(*bytes));
+        (rest.strip_suffix(HEADER)?, settings.collect())
+    };
+    let mut settings = settings.into_iter();
     let mut next = || settings.next().filter(|&setting| setting > 0);
     let budget = Budget {
         min_fuel_millions: next(),

@@ -3,7 +3,7 @@
 //! A module is bytes, and its identity is their BLAKE3 ([`module_id`]): the same name of a module is the
 //! same function on every node for ever. It imports nothing, so it sees no clock, no randomness, no file and
 //! no other key; every merge runs in a fresh instance, so nothing is left from the one before. A file of
-//! [`meridian_merge::Rules`] can take the place of a module.
+//! JavaScript or of [`meridian_merge::Rules`] can take the place of a module.
 //!
 //! ```
 //! use meridian_merge::MergeFn;
@@ -35,6 +35,7 @@ mod abi;
 mod budget;
 mod engine;
 mod guarded;
+mod javascript;
 mod limits;
 mod module;
 mod package;
@@ -45,6 +46,7 @@ pub use abi::ABI_VERSION;
 pub use budget::Budget;
 #[expect(deprecated, reason = "a released name")]
 pub use guarded::Guarded;
+pub use javascript::is_javascript;
 pub use limits::Limits;
 pub use module::{MergeModule, ModuleError, module_id};
 pub use package::{Package, PackageError};

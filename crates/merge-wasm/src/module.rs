@@ -1,4 +1,4 @@
-//! A registered merge function: WebAssembly, or a rules file that is stored and versioned alike.
+//! A registered merge function: WebAssembly, JavaScript or rules, which are stored and versioned alike.
 
 use bytes::Bytes;
 use meridian_merge::{Log, MergeFault, MergeFn, Rules};
@@ -7,6 +7,7 @@ use meridian_types::ModuleId;
 use crate::abi::{self, ABI_VERSION};
 use crate::budget::Budget;
 use crate::engine::Engine;
+use crate::javascript::{JavaScript, is_javascript};
 use crate::limits::Limits;
 use crate::wasm::Wasm;
 
@@ -30,7 +31,7 @@ pub enum ModuleError {
         /// The limit.
         most: usize,
     },
-    /// It is neither supported WebAssembly nor a valid rules file.
+    /// It is not valid as WebAssembly, JavaScript or rules.
     #[error("invalid or unsupported module: {0}")]
     Invalid(String),
     /// It wants something from outside. A merge may depend on the siblings and on nothing else.
@@ -62,11 +63,12 @@ pub struct MergeModule {
 #[derive(Debug)]
 enum Code {
     Wasm(Wasm),
+    JavaScript(JavaScript),
     Rules(Rules),
 }
 
 impl MergeModule {
-    /// Loads a binary WebAssembly module or a file of [`Rules`]. Compiling can take seconds.
+    /// Loads a binary WebAssembly module, JavaScript or a file of [`Rules`]. Compiling can take seconds.
     ///
     /// # Errors
     /// Why these bytes are no merge function.
@@ -87,6 +89,8 @@ impl MergeModule {
         let budget = Budget::of(source);
         let code = if Rules::detect(source) {
             Code::Rules(Rules::parse(source).map_err(|why| ModuleError::Invalid(why.to_string()))?)
+        } else if is_javascript(source) {
+            Code::JavaScript(JavaScript::new(source, budget.limits(limits, 0))?)
         } else {
             Code::Wasm(Wasm::new(source, budget.limits(limits, 0), engine)?)
         };
@@ -108,10 +112,11 @@ impl MergeModule {
     /// The names of its exports. Rules have none.
     pub fn exports(&self) -> impl Iterator<Item = &str> {
         let exports = match &self.code {
-            Code::Wasm(wasm) => Some(wasm.exports()),
-            Code::Rules(_) => None,
+            Code::Wasm(wasm) => Vec::from_iter(wasm.exports()),
+            Code::JavaScript(script) => Vec::from_iter(script.exports()),
+            Code::Rules(_) => Vec::new(),
         };
-        exports.into_iter().flatten()
+        exports.into_iter()
     }
 
     /// Merges, and says how much fuel that took.
@@ -123,7 +128,7 @@ impl MergeModule {
         Ok((merged?, fuel))
     }
 
-    /// Merges, and returns the fuel used also after a fault. A WebAssembly module polls
+    /// Merges, and returns the fuel used also after a fault. A module or script polls
     /// `is_cancelled` several times a second, and fails once it returns true.
     pub fn run(
         &self,
@@ -134,10 +139,10 @@ impl MergeModule {
         if bytes > most {
             return (Err(MergeFault::TooLarge { what: "siblings", bytes, most }), 0);
         }
+        let limits = self.budget.limits(self.limits, bytes);
         match &self.code {
-            Code::Wasm(wasm) => {
-                wasm.merge(siblings, self.budget.limits(self.limits, bytes), is_cancelled)
-            }
+            Code::Wasm(wasm) => wasm.merge(siblings, limits, is_cancelled),
+            Code::JavaScript(script) => script.merge(siblings, limits, is_cancelled),
             Code::Rules(rules) => (rules.merge(siblings), bytes as u64 * RULES_FUEL_PER_BYTE),
         }
     }
@@ -151,6 +156,7 @@ impl MergeFn for MergeModule {
     fn samples(&self) -> Vec<Bytes> {
         match &self.code {
             Code::Wasm(wasm) => wasm.samples.clone(),
+            Code::JavaScript(script) => script.samples(),
             Code::Rules(rules) => rules.samples(),
         }
     }
@@ -158,6 +164,7 @@ impl MergeFn for MergeModule {
     fn strings(&self) -> Vec<String> {
         match &self.code {
             Code::Wasm(wasm) => wasm.strings(),
+            Code::JavaScript(script) => script.strings(),
             Code::Rules(rules) => rules.strings(),
         }
     }
@@ -170,6 +177,7 @@ impl MergeFn for MergeModule {
         let limits = self.budget.limits(self.limits, bytes);
         match &self.code {
             Code::Wasm(wasm) => wasm.log(siblings, limits),
+            Code::JavaScript(script) => script.log(siblings, limits),
             Code::Rules(_) => Log::default(),
         }
     }

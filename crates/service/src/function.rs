@@ -30,7 +30,7 @@ pub enum MergeFunctions {
 pub struct RegisterModule {
     /// The function's name.
     pub name: String,
-    /// The WebAssembly module.
+    /// The WebAssembly module, the JavaScript or the rules.
     pub module: Bytes,
     /// The set of merge laws that the module must satisfy.
     pub strength: Strength,

@@ -39,6 +39,7 @@ mod lost_nodes;
 mod lost_rows;
 mod membership;
 mod merge_functions;
+mod merge_javascript;
 mod merge_limits;
 mod merge_upgrade;
 mod merging;

@@ -63,11 +63,23 @@ async fn both_versions_use_each_others_folds_and_functions() -> Result<()> {
     servers.run(&newer, "table create app.notes --policy merge:yjs")?;
     rest(&nodes[0], "DELETE /v1/tables/app.notes", "")?;
     registered_functions_hide_builtins(&servers)?;
+    let script = "export const samples = [1, 2]; export const merge = (all) => Math.max(...all);";
+    std::fs::write(servers.folder().join("most.js"), script)?;
+    let register = "merge register most most.js --cases 10";
+    if older != newer {
+        for node in &nodes[..2] {
+            let output =
+                servers.command(&newer, register)?.env("MERIDIAN_ADDRESS", &node.grpc).output()?;
+            let errors = String::from_utf8_lossy(&output.stderr);
+            ensure!(errors.contains("JavaScript needs version 0.1.3"), "{}: {errors}", node.name);
+        }
+    }
     for index in 1..nodes.len() {
         servers.stop(index).await?;
         servers.start(&newer).await?;
     }
     add(&nodes, 900..1200)?;
+    servers.run(&newer, register)?;
     expect(&nodes, 600..1200)
 }
 

@@ -3,4 +3,5 @@
 #[cfg(feature = "compiled-merges")]
 mod engines;
 mod examples;
+mod javascript;
 mod modules;

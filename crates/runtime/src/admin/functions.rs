@@ -10,7 +10,7 @@ use futures::future::join_all;
 use meridian_coordinator::majority::Datacenters;
 use meridian_merge::laws::{Effort, Golden, Samples, check_ordinary};
 use meridian_merge::{MergeFault, MergeFn, builtin};
-use meridian_merge_wasm::{Budget, Limits, MergeModule, Package};
+use meridian_merge_wasm::{Budget, Limits, MergeModule, Package, is_javascript};
 use meridian_service::{
     CallContext, Effect, FunctionView, GoldenMerge, MergeFunctions, ModuleState, ModuleView,
     Outcome, RegisterModule, RequestError,
@@ -19,7 +19,9 @@ use meridian_store::Store;
 use meridian_transport::Class;
 use meridian_types::catalog::ActiveModule;
 use meridian_types::{Catalog, FunctionDef, ModuleDef, ModuleId, NodeId};
-use meridian_wire::replica::{CATALOG_MARKS_SINCE, CatalogMessage, CatalogReply, PeerBody};
+use meridian_wire::replica::{
+    CATALOG_MARKS_SINCE, CatalogMessage, CatalogReply, JAVASCRIPT_SINCE, PeerBody,
+};
 
 use super::schema::Schema;
 use crate::cluster::ClusterView;
@@ -39,6 +41,11 @@ const OWN_SAMPLES: usize = 32;
 
 /// How long a node may take to report unusable modules for a listing, in milliseconds.
 const LISTED_WITHIN_MS: u64 = 2_000;
+
+/// How long a registration waits for the cluster protocol, in milliseconds. A new cluster learns it
+/// within a round of gossip.
+const PROTOCOL_KNOWN_WITHIN_MS: u64 = 5_000;
+const PROTOCOL_POLL_MS: u64 = 100;
 
 /// Registers, promotes and lists merge functions.
 pub(crate) struct FunctionAdmin {
@@ -108,6 +115,9 @@ impl FunctionAdmin {
         }
         // Checked before any work is done or anything is sent.
         self.schema.refuse_without_majorities(Datacenters::Most)?;
+        if is_javascript(&register.module) {
+            self.require_javascript().await?;
+        }
         let register = self.off_thread(|this| this.inherit_budget(register)).await;
         let register = register.map_err(stopping)??;
         let (bytes, strength) = (register.module.len(), register.strength);
@@ -129,6 +139,19 @@ impl FunctionAdmin {
             catalog.register_module(&name, module).map(|()| None)
         };
         self.schema.define(context, false, Datacenters::Most, register).await.map(drop)
+    }
+
+    /// Asking the reachable nodes is not enough, because one that is down may be of an older version.
+    async fn require_javascript(&self) -> Result<(), RequestError> {
+        for _ in 0..PROTOCOL_KNOWN_WITHIN_MS / PROTOCOL_POLL_MS {
+            if self.cluster.all_speak(JAVASCRIPT_SINCE) {
+                return Ok(());
+            }
+            self.env.pause(PROTOCOL_POLL_MS).await;
+        }
+        let why = "JavaScript needs version 0.1.3 or later on every node, and one is older or has \
+                   not been reached; nothing was registered";
+        Err(invalid("module", why))
     }
 
     /// Gives a new version the fuel and memory settings of the active one, except those that it sets.

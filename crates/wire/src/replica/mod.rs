@@ -80,6 +80,9 @@ pub const SHORT_SERIAL_SINCE: u32 = 6;
 /// as soon as they know of it.
 pub const CATALOG_MARKS_SINCE: u32 = 6;
 
+/// The first version whose nodes run merge functions in JavaScript.
+pub const JAVASCRIPT_SINCE: u32 = 6;
+
 /// The oldest version that this one speaks too, so that a cluster is upgraded node by node.
 pub const OLDEST_PROTOCOL: u32 = 5;
 

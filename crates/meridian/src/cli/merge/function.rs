@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use meridian_merge::{Builtin, MergeFn, Rules, builtin};
-use meridian_merge_wasm::{Limits, MergeModule};
+use meridian_merge_wasm::{Limits, MergeModule, is_javascript};
 
 use crate::cli::output::Failure;
 
@@ -23,13 +23,13 @@ pub(in crate::cli) enum Function {
     Builtin(&'static Builtin),
     Module {
         module: Box<MergeModule>,
-        /// The binary module, or the rules in canonical form.
+        /// The binary module, the JavaScript, or the rules in canonical form.
         wasm: Vec<u8>,
     },
 }
 
 impl Function {
-    /// Opens a built-in function by its name, or a module or rules file by its path.
+    /// Opens a built-in function by its name, or a script, module or rules file by its path.
     pub(in crate::cli) fn open(name: &str) -> Result<Self, Failure> {
         let path = Path::new(name);
         if let Some(builtin) = builtin(name).filter(|it| it.is_reserved() || !is_file(name)) {
@@ -43,19 +43,25 @@ impl Function {
         let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
         if path.is_dir() || extension == "rs" || extension == "ts" {
             return Err(Failure::No(format!(
-                "{name} is not a compiled module; build it and pass the .wasm file (`meridian \
-                 merge new` writes a project with the build commands)"
+                "{name} is not a compiled module; build it and pass the .js or .wasm file \
+                 (`meridian merge new` writes a project with the build commands)"
             )));
         }
         let mut read = Vec::new();
         std::fs::File::open(path)
             .and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut read))
             .with_context(|| format!("cannot read {name}"))?;
-        let source = if extension == "json" || Rules::detect(&read) {
+        let source = if ["js", "mjs", "cjs"].iter().any(|script| extension == *script) {
+            if !is_javascript(&read) {
+                return Err(Failure::No(format!("{name} is not a JavaScript module in UTF-8")));
+            }
+            read
+        } else if extension == "json" || Rules::detect(&read) {
             let rules = Rules::parse(&read).map_err(|why| Failure::No(format!("{name}: {why}")))?;
             rules.to_bytes().to_vec()
         } else {
-            let neither = || format!("{name} is neither a WebAssembly module nor JSON rules");
+            let neither =
+                || format!("{name} is not a .js file, a WebAssembly module or JSON rules");
             wat::parse_bytes(&read).with_context(neither)?.into_owned()
         };
         Self::load(name, source)

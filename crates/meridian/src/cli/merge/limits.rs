@@ -111,5 +111,7 @@ fn show(name: &str, module: &MergeModule, budget: Budget, output: Output) -> Res
 }
 
 fn no_module(name: &str) -> Failure {
-    Failure::No(format!("`{name}` is not a WebAssembly module, so it has no fuel or memory limit"))
+    Failure::No(format!(
+        "`{name}` is neither JavaScript nor WebAssembly, so it has no fuel or memory limit"
+    ))
 }

@@ -41,7 +41,7 @@ pub(super) struct MergeArgs {
 
 #[derive(Debug, Subcommand)]
 enum MergeCommand {
-    /// Create a Rust or AssemblyScript project for a merge function. Needs no cluster.
+    /// Create a project for a merge function. Needs no cluster.
     New(new::NewArgs),
     /// Property-test a merge function against the merge laws. Needs a cluster only with --table.
     Test {
@@ -107,7 +107,8 @@ struct RegisterArgs {
 
 #[derive(Debug, Args)]
 struct TestArgs {
-    /// WebAssembly module (`.wasm` or `.wat`), JSON rules file or name of a built-in function.
+    /// JavaScript file (`.js`), WebAssembly module (`.wasm` or `.wat`), JSON rules file or name of
+    /// a built-in function.
     function: String,
     /// Laws to check: a `lattice` may also fold stored siblings; a `resolver` only combines
     /// them on reads.

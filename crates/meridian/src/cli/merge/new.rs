@@ -1,4 +1,4 @@
-//! `merge new`: writes a project for a merge function, with its own copy of the guest library.
+//! `merge new`: writes a project for a merge function.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,6 +23,8 @@ pub(super) struct NewArgs {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Language {
+    Javascript,
+    Typescript,
     Rust,
     Assemblyscript,
 }
@@ -30,10 +32,11 @@ enum Language {
 struct Template {
     /// The file that the user edits.
     source: &'static str,
-    library: &'static str,
+    /// The directory with the project's own copy of the guest library.
+    library: Option<&'static str>,
     /// The built module, in which `{{crate}}` is the name with underscores.
     module: &'static str,
-    build: [&'static str; 2],
+    build: &'static [&'static str],
     files: &'static [(&'static str, &'static str)],
 }
 
@@ -43,11 +46,36 @@ macro_rules! guest {
     };
 }
 
+const JAVASCRIPT: Template = Template {
+    source: "merge.js",
+    library: None,
+    module: "merge.js",
+    build: &[],
+    files: &[
+        ("README.md", guest!("templates/javascript/README.md.in")),
+        ("package.json", guest!("templates/javascript/package.json.in")),
+        ("merge.js", guest!("templates/javascript/merge.js")),
+    ],
+};
+
+const TYPESCRIPT: Template = Template {
+    source: "merge.ts",
+    library: None,
+    module: "build/{{crate}}.js",
+    build: &["npm install", "npm run build"],
+    files: &[
+        (".gitignore", "/build\n/node_modules\n"),
+        ("README.md", guest!("templates/javascript/README.md.in")),
+        ("package.json", guest!("templates/typescript/package.json.in")),
+        ("merge.ts", guest!("templates/typescript/merge.ts")),
+    ],
+};
+
 const RUST: Template = Template {
     source: "src/lib.rs",
-    library: "meridian-merge-guest",
+    library: Some("meridian-merge-guest"),
     module: "target/wasm32-unknown-unknown/release/{{crate}}.wasm",
-    build: [
+    build: &[
         "rustup target add wasm32-unknown-unknown",
         "cargo build --release --target wasm32-unknown-unknown",
     ],
@@ -63,9 +91,9 @@ const RUST: Template = Template {
 
 const ASSEMBLYSCRIPT: Template = Template {
     source: "assembly/merge.ts",
-    library: "meridian",
+    library: Some("meridian"),
     module: "build/{{crate}}.wasm",
-    build: ["npm install", "npm run build"],
+    build: &["npm install", "npm run build"],
     files: &[
         (".gitignore", "/build\n/node_modules\n"),
         ("README.md", guest!("templates/README.md.in")),
@@ -86,6 +114,8 @@ pub(super) fn create(args: &NewArgs, output: Output) -> Result<(), Failure> {
     let folder = &args.name;
     let name = function_name(folder)?;
     let template = match args.lang {
+        Language::Javascript => &JAVASCRIPT,
+        Language::Typescript => &TYPESCRIPT,
         Language::Rust => &RUST,
         Language::Assemblyscript => &ASSEMBLYSCRIPT,
     };
@@ -95,13 +125,13 @@ pub(super) fn create(args: &NewArgs, output: Output) -> Result<(), Failure> {
     }
     let module = template.module.replace("{{crate}}", &name.replace('-', "_"));
     let test = shell::command("merge test", &[&module], &[]);
-    let commands = [template.build[0], template.build[1], &test];
+    let commands = Vec::from_iter(template.build.iter().copied().chain([test.as_str()]));
     for (path, text) in template.files {
         let text = text
             .replace("{{name}}", name)
             .replace("{{module}}", &module)
             .replace("{{source}}", template.source)
-            .replace("{{library}}", template.library)
+            .replace("{{library}}", template.library.unwrap_or_default())
             .replace("{{commands}}", &commands.join("\n"));
         let path = folder.join(path);
         fs::create_dir_all(path.parent().unwrap_or(folder))
@@ -126,7 +156,7 @@ fn function_name(folder: &Path) -> Result<&str, Failure> {
     } else if !name.starts_with(|first: char| first.is_ascii_lowercase()) {
         format!("the name `{name}` must start with a letter")
     } else if builtin(name).is_some_and(|it| it.is_reserved())
-        || name.replace('_', "-") == RUST.library
+        || Some(name.replace('_', "-").as_str()) == RUST.library
     {
         format!("the name `{name}` is reserved; choose another")
     } else {

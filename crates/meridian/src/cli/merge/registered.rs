@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_merge::laws::{Golden, check_ordinary, check_unusual};
+use meridian_merge_wasm::is_javascript;
 use meridian_service::{
     FunctionView, GoldenMerge, MergeFunctions, ModuleState, ModuleView, Outcome, RegisterModule,
     Request,
@@ -50,6 +51,7 @@ pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), F
         let Golden { name, siblings, merged } = golden;
         GoldenMerge { name, siblings, merged }
     });
+    let is_script = is_javascript(&wasm);
     let register = RegisterModule {
         name: name.clone(),
         module: Bytes::from(wasm),
@@ -58,7 +60,17 @@ pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), F
         golden: golden.collect(),
         only_samples: test.only_samples,
     };
-    let functions = ask(MergeFunctions::Register(register), &connect).await?;
+    let functions = match ask(MergeFunctions::Register(register), &connect).await {
+        // The script was loaded above, so the node has taken it for WebAssembly.
+        Err(Failure::Request(why))
+            if is_script && why.to_string().contains("unsupported module") =>
+        {
+            let why =
+                "JavaScript needs version 0.1.3 or later on every node; nothing was registered";
+            return Err(Failure::No(why.to_owned()));
+        }
+        answer => answer?,
+    };
     let active = active_module(&functions, &name);
     let told = match active.filter(|it| (it.id, it.strength) == (module.id(), test.strength)) {
         Some(_) => format!("{name} is active for tables with --policy merge:{name}"),

@@ -17,7 +17,8 @@ use crate::cli::output::{Failure, Output};
 
 #[derive(Debug, Args)]
 pub(super) struct RunArgs {
-    /// WebAssembly module (`.wasm` or `.wat`), JSON rules file or name of a built-in function.
+    /// JavaScript file (`.js`), WebAssembly module (`.wasm` or `.wat`), JSON rules file or name of
+    /// a built-in function.
     function: String,
     /// Sibling values to merge.
     #[arg(required = true)]

@@ -1,0 +1,11 @@
+const STEPS = ["placed", "paid", "shipped", "delivered"];
+
+/** @param {{status: string, notes?: string[]}[]} siblings */
+export function merge(siblings) {
+  const steps = siblings.map((order) => STEPS.indexOf(order.status));
+  if (steps.includes(-1)) throw new Error("unknown status");
+  const notes = new Set(siblings.flatMap((order) => order.notes ?? []));
+  return { status: STEPS[Math.max(...steps)], notes: [...notes].sort() };
+}
+
+export const samples = [{ status: "paid", notes: ["gift"] }, { status: "shipped", notes: ["fragile"] }];

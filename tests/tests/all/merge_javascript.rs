@@ -1,0 +1,63 @@
+//! A JavaScript merge function on real nodes.
+
+use std::fs;
+
+use anyhow::Result;
+use meridian_tests::Cluster;
+use serde_json::Value;
+
+use crate::merge_functions::run;
+
+const UNION: &str = r#"export const samples = [["a"], ["b"]];
+export function merge(siblings) {
+  if (!siblings.every(Array.isArray)) throw new Error("not an array");
+  while (siblings.flat().includes(true)) {}
+  return [...new Set(siblings.flat())].sort();
+}"#;
+
+fn register(cluster: &Cluster, source: &str) -> Result<()> {
+    let path = cluster.folder().join("tags.js").display().to_string();
+    fs::write(&path, source)?;
+    let check = ["--only-samples", "--cases", "10"];
+    cluster.meridian(&[&["merge", "register", "tags", &path][..], &check].concat()).map(drop)
+}
+
+fn read(cluster: &Cluster) -> Result<Value> {
+    Ok(cluster.meridian(&["get", "app.tags", "post"])?["values"][0]["value"].take())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_script_merges_validates_changes_and_is_restored_from_a_backup() -> Result<()> {
+    let mut cluster = Cluster::start("one-node").await?;
+    register(&cluster, UNION)?;
+    let policy = ["--policy", "merge:tags", "--set", "validate=true"];
+    cluster.meridian(&[&["table", "create", "app.tags"][..], &policy].concat())?;
+    for value in [r#"["sun"]"#, r#"["sea"]"#] {
+        cluster.meridian(&["put", "app.tags", "post", value])?;
+    }
+    assert_eq!(read(&cluster)?, r#"["sea","sun"]"#);
+
+    cluster.meridian(&["merge", "limits", "tags", "--min-fuel-millions", "5"])?;
+    for (value, reason) in [
+        ("{}", "not an array (line 3,"),
+        ("[9007199254740993]", "beyond 2^53"),
+        ("[true]", "within 5000000 units of fuel"),
+    ] {
+        let (code, _, errors) = run(&cluster, &["put", "app.tags", "post", value])?;
+        assert!(code == Some(1) && errors.contains(reason), "{value}: {errors}");
+    }
+
+    register(&cluster, &UNION.replace(".sort()", ".sort().reverse()"))?;
+    cluster.meridian(&["merge", "promote", "tags"])?;
+    cluster.restart().await?;
+    assert_eq!(read(&cluster)?, r#"["sun","sea"]"#);
+
+    let folder = tempfile::tempdir()?;
+    let location = folder.path().display().to_string();
+    cluster.meridian(&["backup", "create", &location, "--keyspace", "app"])?;
+    let other = Cluster::start("one-node").await?;
+    other.meridian(&["restore", &location])?;
+    assert_eq!(read(&other)?, r#"["sun","sea"]"#);
+    assert_eq!(other.meridian(&["merge", "limits", "tags"])?["min_fuel_millions"], 5);
+    Ok(())
+}
