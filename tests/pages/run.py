@@ -44,6 +44,9 @@ RESULTS = {
     "one value on nine replicas": Result(
         {"hello, all": 9, "howdy|good day": 0, "^all replicas agree$": 1}
     ),
+    "shipped, with both notes": Result(
+        {r'^{"notes":\["fragile","gift"\],"status":"shipped"}$': 1, "placed|paid": 0}
+    ),
     "Oslo": Result({'^{"city":"Oslo"}$': 1}),
     "one row": Result({r'^ann +{"city":"Oslo"}$': 1, "^1 rows?$": 1}),
     "Lima": Result({'{"city":"Lima"}': 1}),
