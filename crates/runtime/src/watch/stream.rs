@@ -71,9 +71,10 @@ pub(super) struct Stream {
     surroundings: Surroundings,
     /// Fetched changes that the client has not taken yet.
     changes: VecDeque<WatchEvent>,
-    /// Holds at most one poll per source and the fetches that `progress` allows.
-    replies: mpsc::UnboundedReceiver<(NodeId, Reply)>,
-    reply_to: mpsc::UnboundedSender<(NodeId, Reply)>,
+    /// Holds at most one poll per source and the fetches that `progress` allows. They are boxed,
+    /// because a channel allocates room for 32.
+    replies: mpsc::UnboundedReceiver<(NodeId, Box<Reply>)>,
+    reply_to: mpsc::UnboundedSender<(NodeId, Box<Reply>)>,
     /// Why a request failed last, for the error of a stalled vnode.
     last_failure: Option<RequestError>,
     /// Names the last parked cursor.
@@ -177,7 +178,7 @@ impl Stream {
         let mut is_raised = false;
         let reply = tokio::select! {
             biased;
-            reply = self.replies.recv() => reply,
+            reply = self.replies.recv() => reply.map(|(node, reply)| (node, *reply)),
             Some(()) = alert => {
                 is_raised = true;
                 None
@@ -312,7 +313,7 @@ impl Stream {
             };
             tokio::select! {
                 biased;
-                reply = call => drop(replies.send((node, reply))),
+                reply = call => drop(replies.send((node, Box::new(reply)))),
                 () = is_cancelled => {}
             }
         });

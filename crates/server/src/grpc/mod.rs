@@ -23,7 +23,6 @@ use meridian_wire::client::{REQUEST_ID, SESSION, status_of};
 use meridian_wire::operations::SERVICE as OPERATIONS;
 use meridian_wire::v1::admin_server::AdminServer;
 use meridian_wire::v1::calls_server::CallsServer;
-use meridian_wire::v1::watcher_server::WatcherServer;
 use tokio::net::TcpListener;
 use tonic::metadata::MetadataMap;
 
@@ -175,9 +174,6 @@ pub(crate) async fn open(
     let shared = Arc::new(front.clone());
     let desk = || Desk { front: Arc::clone(&shared) };
     let admin = AdminServer::new(desk()).max_decoding_message_size(bytes);
-    let watcher = WatcherServer::new(desk())
-        .max_decoding_message_size(bytes)
-        .max_encoding_message_size(usize::MAX);
     let calls = CallsServer::new(desk()).max_decoding_message_size(calls::BATCH_BYTES as usize);
     let reflection = || {
         let builder = tonic_reflection::server::Builder::configure()
@@ -189,14 +185,14 @@ pub(crate) async fn open(
     // Many tools still know only the older version.
     let (reflection, reflection_alpha) = (reflection().build_v1()?, reflection().build_v1alpha()?);
     let routes = tonic::service::Routes::new(admin)
-        .add_service(watcher)
         .add_service(calls)
         .add_service(reflection.max_decoding_message_size(SMALL_MESSAGE_BYTES))
         .add_service(reflection_alpha.max_decoding_message_size(SMALL_MESSAGE_BYTES))
         .add_service(health.max_decoding_message_size(SMALL_MESSAGE_BYTES))
         .prepare()
         .into_axum_router();
-    let routes = unary::add_routes(operations::add_routes(routes, &front), &shared);
+    let routes = operations::add_routes(routes, &front);
+    let routes = watch::add_route(unary::add_routes(routes, &shared), &shared);
     let router = gate::protect(routes, front);
     let inside = hall.clone();
     let welcome = move |stream, admitted| {
