@@ -326,6 +326,13 @@ impl Tree {
         self.view().active.buffer_overwrites(first_bytes, self.inner.shared.supply.clone());
     }
 
+    /// Makes lookups of absent keys cheap in the first memtable, which will get about so many entries.
+    /// Later ones learn that from their predecessors. Call it while nothing writes.
+    #[doc(hidden)]
+    pub fn expect_entries(&self, entries: usize) {
+        self.view().active.expect_entries(entries);
+    }
+
     pub(crate) fn partition_bits(&self) -> u32 {
         self.inner.partition_bits.load(Ordering::Relaxed)
     }

@@ -33,7 +33,7 @@ const MIN_FILTERED_ENTRIES: usize = 1_024;
 pub(crate) struct Memtable {
     list: SkipList,
     overwrites: OnceLock<OverwriteBuffer>,
-    filter: Option<KeyFilter>,
+    filter: OnceLock<KeyFilter>,
     /// The number of its predecessors.
     pub(crate) number: usize,
     entries: AtomicUsize,
@@ -50,7 +50,7 @@ impl Memtable {
         Self {
             list: SkipList::new(supply),
             overwrites: OnceLock::new(),
-            filter: None,
+            filter: OnceLock::new(),
             number: 0,
             entries: AtomicUsize::new(0),
             deletes: AtomicU64::new(0),
@@ -63,15 +63,25 @@ impl Memtable {
     /// that is rarely written spends no memory on a filter.
     pub(crate) fn successor(&self, supply: Arc<Supply>) -> Self {
         let entries = self.entries();
-        let mut next = Self { number: self.number + 1, ..Self::new(supply.clone()) };
+        let next = Self { number: self.number + 1, ..Self::new(supply.clone()) };
         match self.overwrites.get() {
             // Most entries never reach the list, so their number would oversize a filter.
             Some(buffer) => next.buffer_overwrites(buffer.first_bytes, supply),
-            None => {
-                next.filter = (entries >= MIN_FILTERED_ENTRIES).then(|| KeyFilter::new(entries))
-            }
+            None => next.expect_entries(entries),
         }
         next
+    }
+
+    /// Gives it a filter, if so many entries need one. Nothing may insert meanwhile.
+    pub(crate) fn expect_entries(&self, entries: usize) {
+        if entries >= MIN_FILTERED_ENTRIES && self.overwrites.get().is_none() {
+            self.filter.get_or_init(|| {
+                let filter = KeyFilter::new(entries);
+                let nodes = std::iter::successors(self.list.first(), |node| self.list.next(*node));
+                nodes.for_each(|node| filter.add(node.key()));
+                filter
+            });
+        }
     }
 
     /// Gives this memtable and its successors an [`OverwriteBuffer`].
@@ -137,7 +147,7 @@ impl Memtable {
         if kind == ValueKind::Delete {
             self.deletes.fetch_add(1, Ordering::Relaxed);
         }
-        if let Some(filter) = &self.filter {
+        if let Some(filter) = self.filter.get() {
             filter.add(key);
         }
         if self.overwrites.get().is_some_and(|buffer| buffer.absorb(key, seqno, kind, value)) {
@@ -153,7 +163,7 @@ impl Memtable {
         at: Seqno,
         visit: &mut impl FnMut(Seqno, ValueKind, &[u8]) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
-        if self.filter.as_ref().is_some_and(|filter| !filter.may_contain(key)) {
+        if self.filter.get().is_some_and(|filter| !filter.may_contain(key)) {
             return ControlFlow::Continue(());
         }
         if let Some(&first) = key.first() {

@@ -126,7 +126,7 @@ fn a_filter_hides_no_key_and_rejects_most_absent_ones() {
         (1..=keys).for_each(|n| _ = table.insert(&n.to_be_bytes(), n, ValueKind::Put, b""));
     };
     let first = Memtable::new(Arc::default());
-    assert!(first.successor(Arc::default()).filter.is_none());
+    assert!(first.successor(Arc::default()).filter.get().is_none());
     fill(&first, 2_000);
     // The second memtable gets five times the expected keys.
     for (keys, most_false_positives) in [(2_000, 40), (10_000, 1_000)] {
@@ -136,10 +136,13 @@ fn a_filter_hides_no_key_and_rejects_most_absent_ones() {
             table.visit(&n.to_be_bytes(), keys, &mut |_, _, _| ControlFlow::Break(())).is_break()
         };
         assert!((1..=keys).all(finds));
-        let filter = table.filter.as_ref().unwrap();
+        let filter = table.filter.get().unwrap();
         let passed = (keys + 1..=keys + 2_000).filter(|n| filter.may_contain(&n.to_be_bytes()));
         assert!(passed.count() < most_false_positives);
     }
+    first.expect_entries(2_000);
+    let late = first.filter.get().unwrap();
+    assert!((1..=2_000_u64).all(|n| late.may_contain(&n.to_be_bytes())));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use meridian_coordinator::dedup::{Holders, Pledge, Report, Verdict, max_age_ms};
 use meridian_coordinator::leadership::Electorate;
@@ -83,6 +83,9 @@ type Name = (WriteId, u64);
 struct Stripe {
     fences: RwLock<Fences>,
     open: Mutex<OpenWrites>,
+    /// Changes under that lock. A replica pledges before it looks for the write, so a write that
+    /// misses the change is found, and its pledge ended there.
+    has_pledges: AtomicBool,
 }
 
 #[derive(Default)]
@@ -152,7 +155,7 @@ impl Witness {
         let stripes = std::array::from_fn(|_| {
             let lost_at = (!is_first_start).then_some(started);
             let open = Mutex::new(OpenWrites { lost_at, ..OpenWrites::default() });
-            Stripe { fences: RwLock::default(), open }
+            Stripe { open, ..Stripe::default() }
         });
         Self { env, store, replica, stripes, claimed_bytes: AtomicUsize::new(0), started }
     }
@@ -185,7 +188,8 @@ impl Witness {
 
     fn pledge(&self, write: &WriteDelta, id: WriteId) -> Option<Pledge> {
         let (name, Entry { stamp, dot, .. }) = ((id, xxh3_64(&write.row.key)), &write.delta.entry);
-        let mut open = self.stripes[stripe_of(&write.row)].open.lock();
+        let stripe = &self.stripes[stripe_of(&write.row)];
+        let mut open = stripe.open.lock();
         if open.claims.contains(&name) && write.reply_to != self.env.id() {
             return None;
         }
@@ -200,13 +204,17 @@ impl Witness {
             open.lost_at = Some(now);
         }
         open.pledges.insert(name, pledge);
+        stripe.has_pledges.store(true, Ordering::SeqCst);
         Some(pledge)
     }
 
     /// Drops the pledge for a write that is stored here. Its receipt now stops other attempts.
     pub(crate) fn end_pledge(&self, row: &RowKey, id: Option<WriteId>) {
-        if let Some(id) = id.filter(|id| !id.is_internal()) {
-            self.stripes[stripe_of(row)].open.lock().pledges.remove(&(id, xxh3_64(&row.key)));
+        let stripe = &self.stripes[stripe_of(row)];
+        if let Some(id) = id.filter(|_| stripe.has_pledges.load(Ordering::SeqCst)) {
+            let mut open = stripe.open.lock();
+            open.pledges.remove(&(id, xxh3_64(&row.key)));
+            stripe.has_pledges.store(!open.pledges.is_empty(), Ordering::SeqCst);
         }
     }
 

@@ -184,7 +184,7 @@ impl Start<'_> {
         // Cached counts name the vnodes of the ring that they were saved on.
         let has_caches = opened.clean && !opened.data_lost && !was_split;
         self.activate(&owners, found_catalog, last, has_caches)?;
-        owners.minter.receipts().convert(self.now);
+        owners.minter.receipts().start(self.now);
         Ok((Store { owners: Arc::new(owners) }, opened))
     }
 

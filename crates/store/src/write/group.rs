@@ -25,6 +25,7 @@ use crate::due::needs::Filed;
 use crate::error::StoreError;
 use crate::format::key::{self, StoredKey};
 use crate::mint::hlc::HlcBounds;
+use crate::mint::receipts::Receipt;
 use crate::tables::indexes::IndexedRow;
 use crate::tables::table::{Place, put_stored};
 use crate::vnode::gc_state::passes;
@@ -229,7 +230,8 @@ pub(crate) fn store_delta(
 ) -> Result<Commit, StoreError> {
     let (writer, table, dot) = (vnode.writer(), &*place.table, delta.entry.dot);
     let value_bytes = value_bytes(delta);
-    let mut batch = WriteBatch::with_capacity(ROW_OVERHEAD + place.key.len() + value_bytes);
+    let other_bytes = ROW_OVERHEAD + vnode.receipt.as_ref().map_or(0, Receipt::bytes);
+    let mut batch = WriteBatch::with_capacity(place.key.len() + value_bytes + other_bytes);
     let (conflicts, is_lww) = (writer.conflicts(), table.policy() == ConflictPolicy::Lww);
     let is_blind = (is_lww || delta.context.is_empty()) && !table.conflicts.keeps();
     let has_caches = table.is_typed() && vnode.has_caches();

@@ -38,6 +38,9 @@ const CONVERSION_BYTES: usize = 1 << 20;
 
 const MEMTABLE_BYTES: usize = 4 << 20;
 
+/// About what a receipt without a reply takes in a memtable.
+const ENTRY_BYTES: usize = 128;
+
 /// A larger reply is left out, and a retry then learns only that it must not run.
 const MAX_REPLY_BYTES: usize = 64 << 10;
 
@@ -63,6 +66,11 @@ pub(crate) struct Receipt {
 }
 
 impl Receipt {
+    /// The room that it needs in a batch.
+    pub(crate) const fn bytes(&self) -> usize {
+        KEY_BYTES + self.value.len() + 16
+    }
+
     pub(crate) fn add_to(self, batch: &mut WriteBatch) {
         batch.put(&self.tree, self.key, self.value);
     }
@@ -89,8 +97,19 @@ impl Receipts {
         Self { db, configs: tree_configs(options), trees: ArcSwap::from_pointee(trees), lost_at }
     }
 
+    /// Readies the trees after a start, before anything else writes to them.
+    pub(crate) fn start(&self, now: Millis) {
+        self.trees.load().iter().for_each(|tree| self.expect_misses(tree));
+        self.convert(now);
+    }
+
+    /// Nearly every lookup is for a new write.
+    fn expect_misses(&self, tree: &Tree) {
+        tree.expect_entries(self.configs[0].memtable_bytes / ENTRY_BYTES);
+    }
+
     /// Moves the receipts of format 1 to the present trees. Those that it cannot move count as lost.
-    pub(crate) fn convert(&self, now: Millis) {
+    fn convert(&self, now: Millis) {
         for old in VERSION_1_TREES.iter().filter_map(|name| self.db.tree(name)) {
             let copied = self.copy_version_1(&old).or_else(|error| {
                 tracing::warn!(%error, "cannot convert all receipts of writes");
@@ -174,7 +193,9 @@ impl Receipts {
         if self.entries(&other.name) > 0 {
             self.db.drop_tree(&other.name)?;
         }
-        self.trees.store(Arc::new(vec![self.db.create_tree(other.clone())?, current]));
+        let fresh = self.db.create_tree(other.clone())?;
+        self.expect_misses(&fresh);
+        self.trees.store(Arc::new(vec![fresh, current]));
         Ok(())
     }
 }
