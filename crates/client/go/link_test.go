@@ -28,7 +28,8 @@ func expectError(t *testing.T, err, want error) {
 func TestASlowLinkIsNotASilentNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &scripted{script: []any{found(megabyte)}, timePerByte: 1600 * time.Nanosecond}
-		table := s.connect(t, meridian.Config{}).Table("app.kv")
+		// Each transfer takes more than half of the timeout.
+		table := s.connect(t, meridian.Config{Timeout: 2 * time.Second}).Table("app.kv")
 		_, err := table.Get(t.Context(), "k")
 		expectError(t, err, nil)
 		expectError(t, table.Put(t.Context(), "k", megabyte), nil)

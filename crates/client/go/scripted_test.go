@@ -103,7 +103,7 @@ func (s *scripted) connect(t *testing.T, config meridian.Config) *meridian.Clien
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // The links empty their buffers.
 	}
 	for _, name := range scriptNodes {
-		server := grpc.NewServer(grpc.MaxConcurrentStreams(128), grpc.StaticStreamWindowSize(16<<20), grpc.StaticConnWindowSize(16<<20),
+		server := grpc.NewServer(grpc.MaxConcurrentStreams(128), grpc.StaticStreamWindowSize(768<<10), grpc.StaticConnWindowSize(768<<10),
 			grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second}),
 			grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error { return s.serve(name, stream) }))
 		listeners[name] = bufconn.Listen(bufferBytes)

@@ -45,12 +45,12 @@ type Attempt struct {
 	leaveAt     time.Time // Zero if the attempt gets all of the remaining time.
 	monitor     *time.Timer
 	isAnswering atomic.Bool
-	uploadBytes int64
+	uploadBytes atomic.Int64
 }
 
 // Attempt starts a request, and End must follow. If the call could repeat the request elsewhere, the
 // attempt ends with the cause ErrSilent when the node is silent. Unless it gets all of the remaining
-// time, it also ends if the response has not begun after half of that.
+// time, it also ends after half of that, unless its response has begun or the link is busy.
 func (p *Plan) Attempt(ctx context.Context, node *Node, scope Scope, getsAllTime bool) *Attempt {
 	a, firstLook := &Attempt{node: node, canLeave: p.hasAlternative(node, scope)}, probeInterval
 	if deadline, ok := ctx.Deadline(); ok && a.canLeave && !getsAllTime {
@@ -62,9 +62,9 @@ func (p *Plan) Attempt(ctx context.Context, node *Node, scope Scope, getsAllTime
 	return a
 }
 
-// Deadline returns the time by which the node must answer.
+// Deadline returns the time by which the node must answer. The node's clock also runs during an upload.
 func (a *Attempt) Deadline() (time.Time, bool) {
-	if a.leaveAt.IsZero() {
+	if a.leaveAt.IsZero() || a.uploadBytes.Load() > 0 {
 		return a.Context.Deadline()
 	}
 	return a.leaveAt, true
@@ -73,7 +73,7 @@ func (a *Attempt) Deadline() (time.Time, bool) {
 // Sending tells the attempt the size of a request that is about to be sent.
 func (a *Attempt) Sending(bytes int) {
 	if bytes >= largeRequestBytes {
-		a.uploadBytes += int64(bytes)
+		a.uploadBytes.Add(int64(bytes))
 		a.node.uploading.Add(int64(bytes))
 	}
 }
@@ -85,8 +85,8 @@ func (a *Attempt) Answering() { a.isAnswering.Store(true) }
 func (a *Attempt) End() {
 	a.monitor.Stop()
 	a.cancel(nil)
-	if a.uploadBytes > 0 {
-		a.node.uploading.Add(-a.uploadBytes)
+	if bytes := a.uploadBytes.Load(); bytes > 0 {
+		a.node.uploading.Add(-bytes)
 	}
 }
 
@@ -94,7 +94,7 @@ func (a *Attempt) End() {
 func (a *Attempt) watch() {
 	if !a.leaveAt.IsZero() {
 		defer time.AfterFunc(time.Until(a.leaveAt), func() {
-			if !a.isAnswering.Load() {
+			if !a.isAnswering.Load() && !a.node.isLinkBusy() {
 				a.cancel(context.DeadlineExceeded)
 			}
 		}).Stop()

@@ -100,6 +100,14 @@ func (p *probe) untilSilent() time.Duration {
 	return p.patience + upload - min(time.Since(p.start), time.Since(p.node.lastHeard()))
 }
 
+// isLinkBusy reports whether a probe is late although the node has sent bytes since it began.
+func (n *Node) isLinkBusy() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	p := n.runningProbe
+	return p != nil && time.Since(p.start) > p.patience && n.lastHeard().After(p.start)
+}
+
 // waitBriefly gives up with ErrSilent, but leaves the probe running.
 func (p *probe) waitBriefly(ctx context.Context) error {
 	for left := p.untilSilent(); left > 0; left = p.untilSilent() {
