@@ -26,6 +26,7 @@ type bench struct {
 	requests  int
 	keys      int
 	megabytes int
+	nodes     int
 	warmup    time.Duration
 	loads     regexp.Regexp
 	// settings holds the --set options of `meridian dev`.
@@ -45,6 +46,10 @@ var suites = map[string]suite{
 	"lists":        measureLists,
 	"replicated":   compareReplicated,
 	"datacenters":  compareDatacenters,
+	"protocols":    compareProtocols,
+	"clients":      compareClients,
+	"scaling":      compareScaling,
+	"documents":    compareDocuments,
 	"wan":          measureWAN,
 	"cluster":      compareCluster,
 	"growth":       measureGrowth,
@@ -74,24 +79,25 @@ func main() {
 	asJSON := flag.Bool("json", false, "print JSON instead of tables")
 	flag.IntVar(&b.rounds, "rounds", 3, "rounds per figure, of which the median is reported")
 	flag.DurationVar(&b.duration, "duration", 10*time.Second, "length of a timed round")
-	flag.IntVar(&b.requests, "requests", 100_000, "requests per round of redis-benchmark; three times as many with pipelining")
-	flag.IntVar(&b.keys, "keys", 100_000, "distinct keys; the growth suite uses 3 and 30 times as many, LOCAL_SERIAL and the datacenters suite a twentieth")
+	flag.IntVar(&b.requests, "requests", 100_000, "requests per round of redis-benchmark and of the TypeScript client; a tenth for Python, and three times as many with pipelining")
+	flag.IntVar(&b.keys, "keys", 100_000, "distinct keys; the growth suite uses 3 and 30 times as many, LOCAL_SERIAL and the datacenters, protocols, clients and scaling suites a twentieth")
 	flag.IntVar(&b.megabytes, "megabytes", 1000, "data in the topology suite; the large suite loads this and ten times as much")
+	flag.IntVar(&b.nodes, "nodes", 12, "nodes in the scaling suite, a multiple of 3")
 	flag.IntVar(&clients, "clients", clients, "concurrent clients, in the suites that compare stores or datacenters")
 	flag.IntVar(&valueBytes, "value-bytes", valueBytes, "size of a value, in the suites that compare stores or datacenters")
-	flag.Func("set", "a node setting as `KEY=VALUE`, for the replicated, datacenters, wan and soak suites; can be repeated", func(setting string) error {
+	flag.Func("set", "a node setting as `KEY=VALUE`, for the replicated, datacenters, protocols, clients, scaling, documents, wan and soak suites; can be repeated", func(setting string) error {
 		b.settings = append(b.settings, "--set="+setting)
 		return nil
 	})
 	flag.DurationVar(&b.warmup, "warmup", 20*time.Minute, "the longest time to warm Cassandra up")
-	flag.TextVar(&b.loads, "loads", regexp.MustCompile(""), "a regular expression that selects loads of the memory suite")
+	flag.TextVar(&b.loads, "loads", regexp.MustCompile(""), "a regular expression that selects loads of the memory and documents suites")
 	b.soak.register()
 	flag.Usage = func() {
 		fmt.Fprintln(os.Stderr, "usage: peers [options] MERIDIAN_BINARY")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
-	if flag.NArg() != 1 || b.rounds < 1 || b.requests < 1 || b.keys < 2 || b.megabytes < 1 || b.duration <= 0 || clients < 1 || valueBytes < 1 || !b.soak.isValid() {
+	if flag.NArg() != 1 || b.rounds < 1 || b.requests < 1 || b.keys < 2 || b.megabytes < 1 || b.nodes < 3 || b.nodes%3 != 0 || b.duration <= 0 || clients < 1 || valueBytes < 1 || !b.soak.isValid() {
 		flag.Usage()
 		os.Exit(2)
 	}

@@ -104,6 +104,16 @@ func (s *sandbox) output(program string, args ...string) ([]byte, error) {
 	return text, err
 }
 
+// runAll runs commands until one fails.
+func (s *sandbox) runAll(commands ...[]string) error {
+	for _, words := range commands {
+		if _, err := s.output(words[0], words[1:]...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // wait ends early if the run is interrupted.
 func (s *sandbox) wait(duration time.Duration) {
 	select {

@@ -19,13 +19,14 @@ type meridian struct {
 	dir   string
 	Ready bool `json:"ready"`
 	Nodes []struct {
-		Name      string `json:"name"`
-		Rest      string `json:"rest"`
-		Resp      string `json:"resp"`
-		Grpc      string `json:"grpc"`
-		State     string `json:"state"`
-		Internode string `json:"links"`
-		Pid       int    `json:"pid"`
+		Name       string `json:"name"`
+		Datacenter string `json:"datacenter"`
+		Rest       string `json:"rest"`
+		Resp       string `json:"resp"`
+		Grpc       string `json:"grpc"`
+		State      string `json:"state"`
+		Internode  string `json:"links"`
+		Pid        int    `json:"pid"`
 	} `json:"nodes"`
 	Links []struct {
 		PassedBytes float64 `json:"passed_bytes"`
