@@ -1,6 +1,7 @@
 """What only the asyncio client has: tasks, cancellation and a deferred connection."""
 
 import asyncio
+import socket
 
 import pytest
 from cluster import PATIENCE, Cluster
@@ -30,6 +31,18 @@ def test_the_first_call_checks_the_datacenter(cluster: Cluster) -> None:
     client = cluster.client("us-1", api=aio, datacenter="mars")
     with pytest.raises(meridian.InvalidRequestError, match="mars"):
         asyncio.run(client.table("app.any").get("k"))
+
+
+def test_watches_that_wait_for_their_turn_fail_if_none_opens() -> None:
+    async def run(address: str) -> list[object]:
+        async with aio.Client(address, discover=False, timeout=0.2) as client:
+            opening = (anext(client.table("app.any").watch(key=str(it))) for it in range(100))
+            return await asyncio.gather(*opening, return_exceptions=True)
+
+    with socket.create_server(("127.0.0.1", 0)) as mute:
+        errors = asyncio.run(run(f"127.0.0.1:{mute.getsockname()[1]}"))
+    assert all(isinstance(it, meridian.MeridianError) and it.retryable for it in errors)
+    assert "no node has accepted a watch" in str(errors[-1])
 
 
 async def next_key(watch: aio.Watch) -> bytes | None:

@@ -26,7 +26,10 @@ APPLIED, CONFLICT, LOST = pb.WriteResponse(applied=True), pb.WriteResponse(), No
 
 
 class ScriptedNode(grpc.GenericRpcHandler):
-    """Answers from `script` and records the requests. Without `routes` it has no discovery."""
+    """Answers from `script` and records the requests. Without `routes` it has no discovery.
+
+    Like a node on 0.1.2, it has no stream of calls.
+    """
 
     def __init__(self, script: list[Message | None]) -> None:
         self.script = script
@@ -36,6 +39,8 @@ class ScriptedNode(grpc.GenericRpcHandler):
         self.dies = False
 
     def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler | None:
+        if details.method.endswith("Calls/Open"):
+            return None
         if not details.method.endswith("GetRoutes") or (self.dies and self.requests):
             return grpc.unary_unary_rpc_method_handler(self.answer)
         if self.routes is None:

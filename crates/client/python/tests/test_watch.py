@@ -10,6 +10,7 @@ from cluster import PATIENCE, Cluster
 
 import meridian
 from meridian import Change, Checkpoint, Client, Consistency, Watch
+from meridian._dialer import WatchChannels
 
 
 def events(watch: Watch) -> Iterator[Change | Checkpoint]:
@@ -22,6 +23,19 @@ def events(watch: Watch) -> Iterator[Change | Checkpoint]:
 
 def change_of(key: bytes, watch: Watch) -> Change:
     return next(it for it in events(watch) if isinstance(it, Change) and it.key == key)
+
+
+def test_a_connection_holds_100_watches_and_reuses_their_places() -> None:
+    class Held:
+        def __init__(self, channel: object) -> None:
+            self.channel = channel
+
+    pool = WatchChannels()
+    held = [pool.place(object, Held) for _ in range(201)]
+    first, second, third = pool.channels()
+    assert [it.channel for it in held] == [first] * 100 + [second] * 100 + [third]
+    del held[150]
+    assert pool.place(object, Held).channel is second
 
 
 def test_a_watch_of_a_lattice_delivers_deltas(client: Client) -> None:

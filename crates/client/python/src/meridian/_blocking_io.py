@@ -1,16 +1,20 @@
 """How the blocking client waits. `_async_io` has the same names."""
 
 import contextlib
+import os
+import queue
 import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 import grpc
-from google.protobuf.message import Message
 
-from meridian._dialer import CHECK_AFTER, CHECK_EVERY, Check, Dialer, Metadata, Response
+from meridian._call import CHECK_AFTER, Call, Check, Metadata, Traffic, Wait, failed_rpc
+from meridian._call_stream import NOT_DATA, PATH, CallStream, CallStreams
+from meridian._dialer import Dialer, WatchChannels
+from meridian.v1.calls_pb2 import CallReply
 
 First = TypeVar("First")
 Second = TypeVar("Second")
@@ -21,6 +25,8 @@ Work = Callable[[], object]
 
 Semaphore = threading.Semaphore
 sleep = time.sleep
+
+_STOP_SECONDS = 1.0
 
 
 def run_if_blocking(work: Work) -> None:
@@ -49,22 +55,17 @@ class Background:
 
 
 @dataclass(eq=False)
-class _Wait:
+class _Guarded:
+    wait: Wait
     cancel: Callable[[], object]
-    check: Check | None
-    check_at: float
-    deadline: float
     error: Exception | None = None
 
     def inspect(self, now: float) -> None:
         try:
-            if now >= self.deadline:
-                raise TimeoutError
-            if self.check is not None and now >= self.check_at:
-                self.check_at = now + CHECK_EVERY
-                self.check()
+            if now >= self.wait.due:
+                self.wait.inspect(now)
         except Exception as error:
-            self.error, self.check = error, None
+            self.error, self.wait = error, Wait(float("inf"), None)
             self.cancel()
 
 
@@ -73,27 +74,24 @@ class _Watchdog:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._waits: set[_Wait] = set()
+        self._waits: set[_Guarded] = set()
         self._is_running = False
 
     @contextlib.contextmanager
-    def guard(
-        self, cancel: Callable[[], object], timeout: float, check: Check | None
-    ) -> Iterator[None]:
-        now = time.monotonic()
-        wait = _Wait(cancel, check, now + CHECK_AFTER, now + timeout)
+    def guard(self, wait: Wait, cancel: Callable[[], object]) -> Iterator[None]:
+        guarded = _Guarded(wait, cancel)
         with self._lock:
             if not self._is_running:
                 threading.Thread(target=self._run, name="meridian-watchdog", daemon=True).start()
                 self._is_running = True
-            self._waits.add(wait)
+            self._waits.add(guarded)
         try:
             yield
         except grpc.RpcError as error:
-            raise wait.error or error from None
+            raise guarded.error or error from None
         finally:
             with self._lock:
-                self._waits.remove(wait)
+                self._waits.remove(guarded)
 
     def _run(self) -> None:
         pause = CHECK_AFTER
@@ -104,61 +102,160 @@ class _Watchdog:
                     self._is_running = False
                     return
             now = time.monotonic()
-            for wait in waits:
-                wait.inspect(now)
-            pause = min((it.check_at - now for it in waits if it.check), default=CHECK_AFTER)
+            for guarded in waits:
+                guarded.inspect(now)
+            pause = max(min(CHECK_AFTER, *(it.wait.due - now for it in waits)), 0.0)
 
 
-class Stream(Generic[Response]):
-    def __init__(self, call: "grpc._CallIterator[Response]", watchdog: _Watchdog) -> None:
-        self._call = call
+class Stream:
+    def __init__(self, rpc: "grpc._CallIterator[bytes]", watchdog: _Watchdog) -> None:
+        self._rpc = rpc
         self._watchdog = watchdog
 
-    def read(self, timeout: float, check: Check | None) -> Response | None:
-        with self._watchdog.guard(self.cancel, timeout, check):
-            return next(self._call, None)
+    def read(self, wait: Wait) -> bytes | None:
+        with self._watchdog.guard(wait, self.cancel):
+            return next(self._rpc, None)
 
     def cancel(self) -> None:
-        self._call.cancel()
+        self._rpc.cancel()
+
+
+def _has_headers(rpc: object) -> bool:
+    """The public `initial_metadata` would wait for them while holding the lock of `cancel`."""
+    return getattr(getattr(rpc, "_state", None), "initial_metadata", None) is not None
+
+
+def _batches(stream: CallStream, signals: queue.SimpleQueue[None]) -> Iterator[bytes]:
+    while (batch := stream.next_batch()) is not None:
+        if batch:
+            yield batch
+        else:
+            signals.get()
+
+
+class _Carrier:
+    """Runs a stream of calls. Its thread, and two of gRPC, end with the stream."""
+
+    def __init__(self, channel: grpc.Channel, login: Metadata, traffic: Traffic) -> None:
+        signals: queue.SimpleQueue[None] = queue.SimpleQueue()
+        self.stream = CallStream(traffic, lambda: signals.put(None))
+        stub: grpc.StreamStreamMultiCallable[bytes, bytes] = channel.stream_stream(PATH)
+        self._rpc = stub(_batches(self.stream, signals), metadata=tuple(login))
+        self._ended = threading.Event()
+        if not self._rpc.add_callback(self._ended.set):
+            self._ended.set()
+        _carriers.add(self)
+        threading.Thread(target=self._read, name="meridian-replies", daemon=True).start()
+
+    def _read(self) -> None:
+        error = None
+        try:
+            for message in self._rpc:
+                self.stream.receive(message)
+        except grpc.RpcError as cause:
+            error = cause
+        finally:
+            self._rpc.cancel()
+            self.stream.end(error)
+            _carriers.discard(self)
+
+    def stop_if_idle(self) -> None:
+        self.stream.retire()
+        if not self.stream.has_callers():
+            self._rpc.cancel()
+            self._ended.wait(_STOP_SECONDS)
+
+
+_carriers: set[_Carrier] = set()
+
+
+def _stop_idle_streams() -> None:
+    """gRPC does not prepare for a fork while it polls a stream, and the child would then share
+    its parent's descriptors."""
+    for carrier in list(_carriers):
+        carrier.stop_if_idle()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_stop_idle_streams, after_in_child=_carriers.clear)
 
 
 class Channel:
+    """The connections to one address."""
+
     def __init__(self, address: str, dialer: Dialer) -> None:
-        self._channel = dialer.open(address, grpc.insecure_channel, grpc.secure_channel)
+        self.traffic = Traffic()
+        self._address = address
+        self._dialer = dialer
+        self._is_closed = False
+        self._channel = self._dial(for_watches=False)
+        self._streams = CallStreams()
+        self._watches: WatchChannels[grpc.Channel] = WatchChannels()
         self._watchdog = _Watchdog()
 
-    def call(
-        self,
-        path: str,
-        request: Message,
-        response: type[Response],
-        timeout: float,
-        metadata: Metadata,
-        check: Check | None,
-    ) -> tuple[Response, Metadata]:
-        codec = type(request).SerializeToString, response.FromString
-        if check is None:
-            unary: grpc.UnaryUnaryMultiCallable[Message, Response]
-            unary = self._channel.unary_unary(path, *codec)
-            result, ended = unary.with_call(request, timeout, metadata=tuple(metadata))
-            return result, ended.initial_metadata() or ()
+    def _dial(self, *, for_watches: bool = True) -> grpc.Channel:
+        if self._is_closed:
+            raise ValueError("the client is closed")
+        return self._dialer.open(
+            self._address, grpc.insecure_channel, grpc.secure_channel, for_watches=for_watches
+        )
+
+    def _open_stream(self) -> CallStream:
+        return _Carrier(self._channel, self._dialer.login, self.traffic).stream
+
+    def call(self, call: Call) -> CallReply:
+        stream = None if call.path.startswith(NOT_DATA) else self._streams.usable(self._open_stream)
+        done = threading.Lock()
+        done.acquire()
+        if stream is not None and (ticket := stream.add(call, done.release)) is not None:
+            try:
+                while not done.acquire(True, min(max(call.due - time.monotonic(), 0.0), 3600.0)):
+                    call.inspect(time.monotonic())
+            except BaseException:
+                stream.cancel(ticket)
+                raise
+            if ticket.reply is not None:
+                return ticket.reply
+        try:
+            self.traffic.transfers.add(call)
+            return self._unary(call)
+        except grpc.RpcError as error:
+            return failed_rpc(error)
+        finally:
+            self.traffic.transfers.discard(call)
+
+    def _unary(self, call: Call) -> CallReply:
+        timeout, metadata = call.unary_timeout(), call.metadata(self._dialer.login)
+        if (check := call.check) is None:
+            unary: grpc.UnaryUnaryMultiCallable[bytes, bytes] = self._channel.unary_unary(call.path)
+            response, ended = unary.with_call(call.request, timeout, metadata)
+            return self.traffic.unary_reply(response, ended.initial_metadata())
         # A blocking unary call cannot be cancelled, and a future costs a thread. On the wire, a
         # stream of one response is the same.
-        stub: grpc.UnaryStreamMultiCallable[Message, Response]
-        stub = self._channel.unary_stream(path, *codec)
-        call = stub(request, timeout, metadata=tuple(metadata))
-        with self._watchdog.guard(call.cancel, float("inf"), check):
-            [result] = call
-        return result, call.initial_metadata() or ()
+        stub: grpc.UnaryStreamMultiCallable[bytes, bytes] = self._channel.unary_stream(call.path)
+        rpc = stub(call.request, timeout, metadata)
 
-    def stream(
-        self, path: str, request: Message, response: type[Response], metadata: Metadata
-    ) -> Stream[Response]:
-        stub: grpc.UnaryStreamMultiCallable[Message, Response]
-        stub = self._channel.unary_stream(
-            path, type(request).SerializeToString, response.FromString
-        )
-        return Stream(stub(request, metadata=tuple(metadata)), self._watchdog)
+        def check_reply(now: float) -> float:
+            if _has_headers(rpc):
+                call.reply_begins()
+            return check(now)
+
+        call.check = check_reply
+        try:
+            with self._watchdog.guard(call, rpc.cancel):
+                [response] = rpc
+        finally:
+            call.check = None  # Breaks the reference cycle.
+        return self.traffic.unary_reply(response, rpc.initial_metadata())
+
+    def watch(self, path: str, request: bytes, metadata: Metadata) -> Stream:
+        def start(channel: grpc.Channel) -> Stream:
+            stub: grpc.UnaryStreamMultiCallable[bytes, bytes] = channel.unary_stream(path)
+            return Stream(stub(request, None, (*self._dialer.login, *metadata)), self._watchdog)
+
+        return self._watches.place(self._dial, start)
 
     def close(self) -> None:
-        self._channel.close()
+        self._is_closed = True
+        for channel in (self._channel, *self._watches.channels()):
+            channel.close()

@@ -1,20 +1,24 @@
-"""The settings of gRPC channels."""
+"""The settings of gRPC channels, and the connections that hold watches."""
 
-from collections.abc import Callable, Sequence
+import threading
+import weakref
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TypeVar
+from typing import Generic, TypeVar
 
 import grpc
-from google.protobuf.message import Message
+
+from meridian._call import Metadata
 
 Opened = TypeVar("Opened")
-Response = TypeVar("Response", bound=Message)
-Metadata = Sequence[tuple[str, str | bytes]]
-Check = Callable[[], None]
-"""Runs repeatedly during a long wait for a node, and raises to end the wait."""
+Held = TypeVar("Held")
 
-CHECK_AFTER = 0.1
-CHECK_EVERY = 0.025
+MAX_RESPONSE_BYTES = 1 << 30
+"""A client must read all siblings of a key to resolve them."""
+
+# nginx allows 128 HTTP/2 streams on a connection, and a node 256.
+_WATCHES_PER_CONNECTION = 100
+_IDLE_WATCH_CONNECTION_MS = 10_000
 
 
 @dataclass(frozen=True)
@@ -27,11 +31,15 @@ class Dialer:
     login: Metadata = field(repr=False)
 
     def open(
-        self, address: str, insecure: Callable[..., Opened], secure: Callable[..., Opened]
+        self,
+        address: str,
+        insecure: Callable[..., Opened],
+        secure: Callable[..., Opened],
+        *,
+        for_watches: bool,
     ) -> Opened:
         options: list[tuple[str, int | str]] = [
-            # A client must read all siblings of a key to resolve them.
-            ("grpc.max_receive_message_length", 1 << 30),
+            ("grpc.max_receive_message_length", MAX_RESPONSE_BYTES),
             # Despite its name, this is the time limit of a connection attempt.
             ("grpc.min_reconnect_backoff_ms", max(100, round(self.connect_timeout * 1000))),
             ("grpc.max_reconnect_backoff_ms", 1000),
@@ -44,6 +52,8 @@ class Dialer:
             # The blocking client reads a stream on the caller's thread.
             ("SingleThreadedUnaryStream", 1),
         ]
+        if for_watches:
+            options.append(("grpc.client_idle_timeout_ms", _IDLE_WATCH_CONNECTION_MS))
         # The scheme keeps an advertised address such as `unix:1` from choosing another resolver.
         target = f"dns:///{address}"
         if self.credentials is None:
@@ -51,3 +61,27 @@ class Dialer:
         if self.server_name is not None:
             options.append(("grpc.ssl_target_name_override", self.server_name))
         return secure(target, self.credentials, options)
+
+
+class WatchChannels(Generic[Opened]):
+    """Further connections to a node, so that watches leave the HTTP/2 streams of calls free.
+
+    gRPC disconnects a channel that has no watch left, and connects it again for the next.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        # gRPC cancels a watch that the application drops without closing it.
+        self._watches: dict[Opened, weakref.WeakSet[object]] = {}
+
+    def place(self, dial: Callable[[], Opened], start: Callable[[Opened], Held]) -> Held:
+        with self._lock:
+            free = (it for it, held in self._watches.items() if len(held) < _WATCHES_PER_CONNECTION)
+            channel = next(free, None) or dial()
+            held = self._watches.setdefault(channel, weakref.WeakSet())
+            held.add(watch := start(channel))
+            return watch
+
+    def channels(self) -> list[Opened]:
+        with self._lock:
+            return list(self._watches)

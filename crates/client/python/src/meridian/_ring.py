@@ -2,7 +2,7 @@
 
 import binascii
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import mmh3
 
@@ -31,12 +31,24 @@ PARTITIONERS: dict[str, Callable[[bytes], int]] = {
 """The top 64 bits of a key's token."""
 
 
-def replicas(routes: operations_pb2.GetRoutesResponse, key: bytes, datacenter: str) -> list[str]:
-    """The names of a key's replicas in a datacenter, the leading one first."""
-    token = PARTITIONERS.get(routes.partitioner)
-    for ring in routes.rings:
-        if ring.datacenter == datacenter and ring.width and token is not None:
-            start = (token(key) * (len(ring.replicas) // ring.width) >> 64) * ring.width
-            numbers = ring.replicas[start : start + ring.width]
-            return [ring.nodes[number - 1] for number in numbers if 0 < number <= len(ring.nodes)]
-    return []
+class Routes:
+    """A keyspace's rings, in a form that is cheap to look up."""
+
+    def __init__(self, routes: operations_pb2.GetRoutesResponse) -> None:
+        self.version = routes.version
+        self._token = PARTITIONERS.get(routes.partitioner)
+        self._rings = {it.datacenter: it for it in routes.rings if it.width}
+        self._vnodes = {name: len(it.replicas) // it.width for name, it in self._rings.items()}
+        self._known: dict[tuple[str, int], list[str]] = {}
+
+    def replicas(self, key: bytes, datacenter: str) -> Sequence[str]:
+        """The names of a key's replicas in a datacenter, the leading one first."""
+        if self._token is None or datacenter not in self._rings:
+            return ()
+        vnode = self._token(key) * self._vnodes[datacenter] >> 64
+        if (names := self._known.get((datacenter, vnode))) is None:
+            ring = self._rings[datacenter]
+            numbers = ring.replicas[vnode * ring.width : (vnode + 1) * ring.width]
+            names = [ring.nodes[number - 1] for number in numbers if 0 < number <= len(ring.nodes)]
+            self._known[datacenter, vnode] = names
+        return names

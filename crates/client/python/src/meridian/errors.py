@@ -2,13 +2,12 @@
 
 import enum
 import re
-from collections.abc import Iterable
-from typing import cast
 
 import grpc
 from google.rpc import status_pb2
 
 from meridian.v1 import client_pb2
+from meridian.v1.calls_pb2 import CallFailure
 
 
 class Effect(enum.Enum):
@@ -128,10 +127,12 @@ _REFUSAL = re.compile(r"(MER-\d{4}) not_applied: ")
 # counts as an unknown effect, which is the safe side.
 _NOT_SENT = ("failed to connect to all addresses", "DNS resolution failed", "errors resolving")
 
+_STATUSES = {it.value[0]: it for it in grpc.StatusCode}
 
-def _from_rpc(error: grpc.RpcError, address: str, *, writes: bool) -> MeridianError:
-    status, message = error.code(), error.details() or ""
-    detail = _detail(error)
+
+def _from_failure(failure: CallFailure, address: str, *, writes: bool) -> MeridianError:
+    status, message = _STATUSES.get(failure.code), failure.message
+    detail = _detail(failure)
     if detail is not None:
         return _from_detail(detail)
     if refusal := _REFUSAL.match(message):
@@ -182,12 +183,7 @@ def _refuses_write_id(error: MeridianError) -> bool:
     return error._detail is not None and error._detail.argument.what == "write_id"
 
 
-def _detail(error: grpc.RpcError) -> client_pb2.ErrorDetail | None:
+def _detail(failure: CallFailure) -> client_pb2.ErrorDetail | None:
     detail = client_pb2.ErrorDetail()
-    trailers = cast(Iterable[tuple[str, str | bytes]], error.trailing_metadata() or ())
-    for name, value in trailers:
-        if name == "grpc-status-details-bin" and isinstance(value, bytes):
-            packed = status_pb2.Status.FromString(value).details
-            if any(it.Unpack(detail) for it in packed):
-                return detail
-    return None
+    packed = status_pb2.Status.FromString(failure.details).details
+    return detail if any(it.Unpack(detail) for it in packed) else None

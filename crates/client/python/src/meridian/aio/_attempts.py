@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import TypeVar
 
 from meridian import _async_io as io
-from meridian._dialer import CHECK_AFTER, Check
+from meridian._call import CHECK_AFTER, CHECK_EVERY, SLOW_BYTES_PER_SECOND, Check
 from meridian._repeat import Repeat
 from meridian.aio._node import STOPPING, Node, Probe
 from meridian.aio._router import Router
@@ -17,6 +17,8 @@ Result = TypeVar("Result")
 PAUSE_SECONDS = 0.02
 # The number of failed nodes that puts their datacenter in doubt.
 _WITNESSES = 3
+# The most of a call's remaining time that an upload gets, if the call has another node to try.
+_UPLOAD_SHARE = 0.8
 _TIMEOUT_OR_FAILED = ("MER-2002", "MER-2003")
 
 
@@ -43,12 +45,14 @@ class Attempts:
         *,
         writes: bool = False,
         repeat: Repeat = Repeat.ANYWHERE,
+        request_bytes: int = 0,
     ) -> None:
         self._router, self._kind, self._key, self._writes = router, kind, key, writes
         self._keyspace = "" if key is None else table.partition(".")[0]
+        self._upload_seconds = request_bytes / SLOW_BYTES_PER_SECOND
         self._left = router.policy.attempts
         self._repeat = repeat if self._left > 1 else Repeat.NEVER
-        self._deadline = time.monotonic() + router.policy.timeout
+        self.deadline = time.monotonic() + router.policy.timeout
         self._datacenter: str | None = None
         self._given_up: list[str | None] = []
         self._verdicts: dict[Node, _Verdict] = {}
@@ -67,7 +71,7 @@ class Attempts:
     async def run(self, send: io.Send[Node, Result], shunned: Node | None = None) -> Result:
         """`shunned` is tried only after all other nodes, in any datacenter."""
         router, pause, may_insist = self._router, PAUSE_SECONDS, self._writes
-        await router.connect(self._deadline)
+        await router.connect(self.deadline)
         origin = self._datacenter = router.start_call()
         self._shunned = shunned
         node = await self._next() or self._start_over()
@@ -88,7 +92,7 @@ class Attempts:
             insists = may_insist and last.code in _TIMEOUT_OR_FAILED
             other = await self._next() if not insists and (is_free or self._left > 1) else None
             self._left -= other is None or not is_free
-            if self._left == 0 or time.monotonic() + pause >= self._deadline:
+            if self._left == 0 or time.monotonic() + pause >= self.deadline:
                 break
             if other is None:
                 await io.sleep(pause)
@@ -99,13 +103,13 @@ class Attempts:
 
     async def _attempt(self, node: Node, send: io.Send[Node, Result]) -> Result:
         self._was_silent = False
-        await self._router.verify(node, self._patience, self._deadline)
+        await self._router.verify(node, self._patience, self.deadline)
         # The probe may have been the first to name a datacenter.
         self._datacenter = self._datacenter or self._router.start_call()
         if not self._may_use(node):
             why = f"{node.address} is not in datacenter `{self._datacenter}`"
             raise NotReachedError(why, retryable=True)
-        timeout = self._deadline - time.monotonic()
+        timeout = self.deadline - time.monotonic()
         if timeout <= 0:
             raise NotReachedError(f"{node.address}: no time was left", retryable=True)
         can_move_on = self._repeat is not Repeat.NEVER and (
@@ -113,20 +117,28 @@ class Attempts:
             or (self._repeat is Repeat.ANYWHERE and self._next_datacenter() is not None)
         )
         if can_move_on and self._left > 1 and self._kind is not Kind.ADMIN:
-            timeout /= 2
+            timeout = min(timeout / 2 + self._upload_seconds, _UPLOAD_SHARE * timeout)
         return await send(node, timeout, self._silence_check(node) if can_move_on else None)
 
     def _silence_check(self, node: Node) -> Check:
         probe: Probe | None = None
+        checked = quiet = 0.0
 
-        def check() -> None:
-            nonlocal probe
-            now = time.monotonic()
+        def check(now: float) -> float:
+            nonlocal probe, checked, quiet
+            traffic = node.channel.traffic
+            # Time in which the client itself did not run says nothing about the node.
+            quiet = 0.0 if traffic.heard > checked else quiet + min(now - checked, 2 * CHECK_EVERY)
+            checked = now
+            if now < traffic.heard + CHECK_AFTER:
+                return traffic.heard + CHECK_AFTER
             if probe is None or (probe.is_answered and now >= probe.started + CHECK_AFTER):
-                probe = self._router.probe(node)
-            if not probe.is_answered and now >= probe.started + node.patience(self._patience):
+                probe, quiet = self._router.probe(node), 0.0
+            late, at_most = quiet - node.patience(self._patience), self._router.policy.timeout / 2
+            if not probe.is_answered and late >= 0 and late >= traffic.allowance(at_most):
                 self._was_silent = True
                 raise node.silent(writes=self._writes)
+            return now + CHECK_EVERY
 
         return check
 
@@ -135,7 +147,7 @@ class Attempts:
         if self._repeat is Repeat.NEVER or self._router.is_alone():
             return False
         try:
-            await self._router.verify(node, self._patience, self._deadline)
+            await self._router.verify(node, self._patience, self.deadline)
         except MeridianError:
             return True
         return False
@@ -180,7 +192,7 @@ class Attempts:
         down = _Verdict.DOWN
         nodes = [it for it in self._nodes() if self._verdicts.get(it, down) is down]
         limit = policy.connect_timeout if has_choice else policy.timeout
-        node = await self._router.first_alive(nodes, self._datacenter, limit, self._deadline)
+        node = await self._router.first_alive(nodes, self._datacenter, limit, self.deadline)
         if node is not None:
             self._patience = max(2 * self._patience, policy.connect_timeout)
         return node

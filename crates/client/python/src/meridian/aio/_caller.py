@@ -1,24 +1,22 @@
 """Sends a call with retries, failover and its session."""
 
 import threading
-import uuid
 from collections.abc import Iterable
 from dataclasses import dataclass
 
 from google.protobuf.message import Message
 
 from meridian import _async_io as io
-from meridian._dialer import Check, Metadata, Response
+from meridian._call import Call, Check
 from meridian._repeat import Repeat, is_declined
+from meridian._write_id import new_write_id
 from meridian.aio._attempts import Attempts, Kind
-from meridian.aio._node import Node
+from meridian.aio._node import Node, Response
 from meridian.aio._router import Router
 from meridian.errors import MeridianError, _from_detail, _lacks_quorum
 from meridian.merge_fault import MergeFault, _parse, _warn
 from meridian.v1.client_pb2 import BatchResponse, MultiGetResponse
 
-_SESSION = "meridian-session-bin"
-_MERGE_FAULT = "meridian-merge-fault"
 _MAX_SESSION_TOKENS = 8
 
 
@@ -63,30 +61,39 @@ class Caller:
     ) -> Response:
         kind = Kind.ADMIN if method.startswith(("Admin/", "Operations/")) else Kind.DATA
         refused: Response | None = None
-        request_id, session = ("meridian-request-id", str(uuid.uuid4())), self.session
+        data, request_id, session = request.SerializeToString(), new_write_id(), self.session
+        attempts: Attempts
 
         async def attempt(node: Node, timeout: float, check: Check | None) -> Response:
             nonlocal refused
             sent = [] if session is None else session.tokens or [b""]
-            metadata: Metadata = [request_id, *((_SESSION, token) for token in sent)]
-            result, headers = await node.call(
-                method, request, response, timeout, writes=writes, metadata=metadata, check=check
+            call = Call(
+                method,
+                data,
+                timeout,
+                check,
+                deadline=attempts.deadline,
+                writes=writes,
+                request_id=request_id,
+                session=sent,
             )
-            for name, value in headers:
-                if session is not None and name == _SESSION and isinstance(value, bytes):
-                    session.answered(sent, value)
-                elif name == _MERGE_FAULT and isinstance(value, str):
-                    fault = _parse(value)
-                    _warn(fault)
-                    if report is not None:
-                        report.merge_fault = fault
+            result, reply = await node.call(call, response)
+            if session is not None and reply.session:
+                session.answered(sent, reply.session)
+            if reply.merge_fault:
+                _warn(fault := _parse(reply.merge_fault))
+                if report is not None:
+                    report.merge_fault = fault
             if error := _without_quorum(result):
                 refused = result
                 raise error
             return result
 
         async def run() -> Response:
-            attempts = Attempts(self.router, kind, table, key, writes=writes, repeat=repeat)
+            nonlocal attempts
+            attempts = Attempts(
+                self.router, kind, table, key, writes=writes, repeat=repeat, request_bytes=len(data)
+            )
             if writes:
                 await self.router.location.begin_write()
             try:

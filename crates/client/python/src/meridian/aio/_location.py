@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 
 from meridian import _async_io as io
+from meridian._call import Call
 from meridian.aio._node import POLL_SECONDS, Node
 from meridian.errors import MeridianError
 from meridian.v1.operations_pb2 import AwaitReplicationRequest, AwaitReplicationResponse
@@ -94,8 +95,8 @@ class Location:
 
 
 async def _is_complete(node: Node, request: AwaitReplicationRequest, timeout: float) -> bool:
-    method = "Operations/AwaitReplication"
-    response, _ = await node.call(method, request, AwaitReplicationResponse, timeout)
+    call = Call("Operations/AwaitReplication", request.SerializeToString(), timeout)
+    response, _ = await node.call(call, AwaitReplicationResponse)
     if not response.complete:
         # It may be cut off, so the next check asks another.
         node.avoid()

@@ -1,14 +1,24 @@
 """The connection to one address, and whether it works."""
 
 import time
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 import grpc
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError, Message
 
 from meridian import _async_io as io
-from meridian._dialer import Check, Dialer, Metadata, Response
-from meridian.errors import MeridianError, NoAnswerError, NotReachedError, _from_rpc, _no_answer
+from meridian._call import Call, failed
+from meridian._dialer import Dialer
+from meridian.errors import (
+    MeridianError,
+    NoAnswerError,
+    NotReachedError,
+    _from_failure,
+    _no_answer,
+)
+from meridian.v1.calls_pb2 import CallFailure, CallReply
+
+Response = TypeVar("Response", bound=Message)
 
 AVOID_SECONDS = 10.0
 POLL_SECONDS = 0.01
@@ -53,6 +63,7 @@ class Node:
         self.address = address
         self.expected = expected
         self.identity: Identity | None = None
+        """Set only if it matches `expected`."""
         self.datacenter = expected.datacenter if expected else None
         self.is_up = True
         self.failure: str | None = None
@@ -61,7 +72,6 @@ class Node:
         self.fastest_probe: float | None = None
         self.probe: Probe | None = None
         self._avoided_until = 0.0
-        self.login = dialer.login
         # The channel connects on its first call.
         self.channel = io.Channel(address, dialer)
 
@@ -77,7 +87,7 @@ class Node:
 
     def is_ready(self) -> bool:
         """Whether a request need not wait for a connection that may never come."""
-        return not self.is_avoided() and (not self.expected or self.expected.matches(self.identity))
+        return not self.is_avoided() and (self.identity is not None or self.expected is None)
 
     def fail(self, why: str) -> None:
         self.identity, self.failure, self.is_alive = None, why, False
@@ -88,26 +98,20 @@ class Node:
         self.fail(f"{self.address} is silent")
         return _no_answer(self.address, "the node is silent", writes=writes, retryable=True)
 
-    def error(self, cause: grpc.RpcError, *, writes: bool) -> MeridianError:
+    def error(self, cause: CallFailure, *, writes: bool) -> MeridianError:
         """Translates a gRPC error, and avoids the node if it is gone."""
-        error = _from_rpc(cause, self.address, writes=writes)
+        error = _from_failure(cause, self.address, writes=writes)
         if isinstance(error, NotReachedError | NoAnswerError) or error.code == STOPPING:
             self.fail(str(error))
         return error
 
-    async def call(
-        self,
-        method: str,
-        request: Message,
-        response: type[Response],
-        timeout: float,
-        *,
-        writes: bool = False,
-        metadata: Metadata = (),
-        check: Check | None = None,
-    ) -> tuple[Response, Metadata]:
-        path, metadata = f"/meridian.v1.{method}", (*self.login, *metadata)
+    async def call(self, call: Call, response: type[Response]) -> tuple[Response, CallReply]:
         try:
-            return await self.channel.call(path, request, response, timeout, metadata, check)
-        except grpc.RpcError as cause:
-            raise self.error(cause, writes=writes) from None
+            reply = await self.channel.call(call)
+            if not reply.HasField("failure"):
+                return response.FromString(reply.response), reply
+        except TimeoutError:
+            reply = failed(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
+        except DecodeError as error:
+            reply = failed(grpc.StatusCode.INTERNAL, str(error))
+        raise self.error(reply.failure, writes=call.writes)

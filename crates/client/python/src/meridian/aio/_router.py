@@ -5,11 +5,12 @@ import itertools
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from meridian import _async_io as io
-from meridian import _ring
+from meridian._call import Call
 from meridian._dialer import Dialer
+from meridian._ring import Routes
 from meridian.aio._location import Location
 from meridian.aio._node import POLL_SECONDS, Identity, Node, Probe, is_address
 from meridian.errors import (
@@ -24,6 +25,8 @@ from meridian.values import KnownNode
 
 _MAX_KEYSPACES = 256
 _REFRESH_AFTER_FAILURE = 1.0
+_OPENING_WATCHES = 32
+_NO_ROUTES = Routes(GetRoutesResponse())
 
 
 @dataclass(frozen=True)
@@ -41,7 +44,7 @@ class Policy:
 @dataclass
 class _Keyspace:
     asked_at: float
-    routes: GetRoutesResponse = field(default_factory=GetRoutesResponse)
+    routes: Routes = _NO_ROUTES
 
 
 class Router:
@@ -63,6 +66,9 @@ class Router:
         self.datacenter: str | None = None
         """The home datacenter."""
         self.location = Location(policy.on_datacenter_change, policy.timeout)
+        self.watch_turns = io.Semaphore(_OPENING_WATCHES)
+        """Thousands of watches that open at once would delay calls, and time out together."""
+        self.watch_opened_at = float("-inf")
 
     async def connect(self, deadline: float) -> None:
         if self._is_connected or self.is_closed:
@@ -97,6 +103,8 @@ class Router:
         if location.current is None:
             location.current = home
         current = location.current
+        if self._given[0].datacenter is None and self.policy.datacenter is None:
+            self._place_endpoints()
         if home and current and current != home and location.claim_check():
 
             async def check() -> None:
@@ -106,6 +114,13 @@ class Router:
 
             self._start(check)
         return current
+
+    def _place_endpoints(self) -> None:
+        """Endpoints that were down from the start decide where home is once they are back."""
+        for node in itertools.takewhile(lambda it: it.datacenter is None, self._given):
+            is_due = node.probe and time.monotonic() >= node.probe.started + _REFRESH_AFTER_FAILURE
+            if is_due and not node.is_alive:
+                self.probe(node)
 
     async def close(self) -> None:
         with self._lock:
@@ -143,10 +158,12 @@ class Router:
             yield from sorted(self._given, key=Node.is_avoided)
             return
         members = self._members if datacenter in (self.datacenter, *self.policy.failover) else {}
-        names = [] if key is None else _ring.replicas(routes, key, datacenter)
-        known = (*(members[it] for it in names if it in members), *self._given, *members.values())
-        nodes = [node for node in known if node.datacenter == datacenter]
-        for node in nodes:
+        names = () if key is None else routes.replicas(key, datacenter)
+        nodes = []
+        for node in itertools.chain(map(members.get, names), self._given, members.values()):
+            if node is None or node.datacenter != datacenter:
+                continue
+            nodes.append(node)
             if node.is_up and node.is_ready():
                 yield node
             elif node.is_up and not node.is_avoided():
@@ -222,7 +239,8 @@ class Router:
     async def _ask(
         self, node: Node, request: GetRoutesRequest, timeout: float
     ) -> GetRoutesResponse:
-        routes, _ = await node.call("Operations/GetRoutes", request, GetRoutesResponse, timeout)
+        call = Call("Operations/GetRoutes", request.SerializeToString(), timeout)
+        routes, _ = await node.call(call, GetRoutesResponse)
         identity = Identity(routes.cluster_id, routes.node, routes.datacenter)
         # Behind a tunnel or NAT, an advertised address can lead to another node or cluster.
         if node.expected and not identity.matches(node.expected):
@@ -237,16 +255,19 @@ class Router:
         self.datacenter = self.policy.datacenter or of_endpoints
         return routes
 
-    def _routes(self, name: str) -> GetRoutesResponse:
+    def _routes(self, name: str) -> Routes:
         """The known routes of a keyspace. Starts a refresh if one is due."""
         now, interval = time.monotonic(), self.policy.refresh_interval
+        fresh = self._keyspaces.get(name)
+        if fresh is not None and self._failed_at < fresh.asked_at > now - interval:
+            return fresh.routes
         with self._lock:
             if name not in self._keyspaces and len(self._keyspaces) >= _MAX_KEYSPACES:
                 known = self._keyspaces.items()
                 self._keyspaces = {k: it for k, it in known if now < it.asked_at + 2 * interval}
             has_room = name in self._keyspaces or len(self._keyspaces) < _MAX_KEYSPACES
             if not (self.policy.discovers and has_room):
-                return GetRoutesResponse()
+                return _NO_ROUTES
             keyspace = self._keyspaces.get(name) or _Keyspace(float("-inf"))
             self._keyspaces[name] = keyspace
             if self._failed_at >= keyspace.asked_at:
@@ -273,7 +294,7 @@ class Router:
                 reasons.append(str(error))
                 continue
             if routes.version != request.known_version:
-                keyspace.routes = routes
+                keyspace.routes = Routes(routes)
             self._apply(routes)
             return routes
         self.failed()

@@ -6,11 +6,11 @@ from typing import Self
 import grpc
 
 from meridian import _async_io as io
-from meridian._dialer import Check
+from meridian._call import Check, Wait, failed_rpc
 from meridian.aio._attempts import PAUSE_SECONDS, Attempts, Kind
 from meridian.aio._caller import Caller
 from meridian.aio._node import Node
-from meridian.errors import MeridianError, NoAnswerError
+from meridian.errors import MeridianError, NoAnswerError, NotReachedError
 from meridian.events import Change, Checkpoint, _change
 from meridian.v1.watch_pb2 import WatchEvent, WatchRequest
 from meridian.values import Data, _encode
@@ -47,7 +47,7 @@ class Watch:
             self._request.prefix = _encode(prefix)
         self._caller = caller
         self._is_closed = False
-        self._stream: tuple[Node, io.Stream[WatchEvent]] | None = None
+        self._stream: tuple[Node, io.Stream] | None = None
         self._failed_node: Node | None = None
         self._waited = 0.0
         self._is_started = False
@@ -63,24 +63,31 @@ class Watch:
     async def _open(self) -> WatchEvent:
         async def attempt(node: Node, timeout: float, check: Check | None) -> WatchEvent:
             self._cancel()
-            path, metadata = "/meridian.v1.Watcher/Watch", (*node.login, *self._metadata)
-            self._stream = node, node.channel.stream(path, self._request, WatchEvent, metadata)
-            self._waited = 0.0
-            return await self._receive(*self._stream, timeout, check)
+            path, request = "/meridian.v1.Watcher/Watch", self._request.SerializeToString()
+            stream = node.channel.watch(path, request, self._metadata)
+            self._stream, self._waited = (node, stream), 0.0
+            first = await self._receive(node, stream, Wait(timeout, check))
+            # Later events may have waited in a buffer, so they do not show that the node is alive.
+            node.channel.traffic.heard = router.watch_opened_at = time.monotonic()
+            return first
 
         key = self._request.key if self._request.HasField("key") else None
-        attempts = Attempts(self._caller.router, Kind.WATCH, self._request.table, key)
-        return await attempts.run(attempt, self._failed_node)
+        router, asked_at = self._caller.router, time.monotonic()
+        async with router.watch_turns:
+            attempts = Attempts(router, Kind.WATCH, self._request.table, key)
+            # The wait for a turn counts against the timeout only while no watch opens.
+            attempts.deadline = max(asked_at, router.watch_opened_at) + router.policy.timeout
+            if time.monotonic() >= attempts.deadline:
+                raise NotReachedError("no node has accepted a watch in time", retryable=True)
+            return await attempts.run(attempt, self._failed_node)
 
-    async def _receive(
-        self, node: Node, stream: io.Stream[WatchEvent], timeout: float, check: Check | None
-    ) -> WatchEvent:
+    async def _receive(self, node: Node, stream: io.Stream, wait: Wait) -> WatchEvent:
         started, event = time.monotonic(), None
         try:
             if self._is_closed:
                 stream.cancel()
-            if (event := await stream.read(timeout, check)) is not None:
-                return event
+            if (event := await stream.read(wait)) is not None:
+                return WatchEvent.FromString(event)
             raise NoAnswerError(f"{node.address} ended the watch", retryable=True)
         except (grpc.RpcError, TimeoutError, MeridianError) as cause:
             stream.cancel()
@@ -89,7 +96,7 @@ class Watch:
                 self._is_closed = True
                 return WatchEvent()
             if isinstance(cause, grpc.RpcError):
-                raise node.error(cause, writes=False) from None
+                raise node.error(failed_rpc(cause).failure, writes=False) from None
             if isinstance(cause, TimeoutError):
                 raise node.silent(writes=False) from None
             raise
@@ -101,11 +108,11 @@ class Watch:
         if self._first is not None:
             event, self._first = self._first, None
             return event
-        if self._stream is not None:
-            node, stream = self._stream
+        if (opened := self._stream) is not None:
+            node, stream = opened
             try:
                 timeout = max(_SILENCE_SECONDS - self._waited, 0.001)
-                return await self._receive(node, stream, timeout, None)
+                return await self._receive(node, stream, Wait(timeout, None))
             except MeridianError as error:
                 if not error.retryable:
                     raise
@@ -131,7 +138,8 @@ class Watch:
         self._cancel()
 
     def _cancel(self) -> None:
-        if (stream := self._stream) is not None:
+        stream, self._stream = self._stream, None
+        if stream is not None:
             stream[1].cancel()
 
     def __aiter__(self) -> Self:
