@@ -1,6 +1,5 @@
 // Atomic batches with items or bounded counters.
 
-import { v7 as uuid } from "uuid";
 import type { BoundedResult } from "./bounded.js";
 import { type Data, int64, positive, type Schemas, toJson } from "./encoding.js";
 import { refusedRepeat } from "./errors.js";
@@ -8,6 +7,7 @@ import { type BatchResult, encodeWrite, type ItemWrite, withTypedBounds } from "
 import { json, post } from "./request.js";
 import type { Scope } from "./scope.js";
 import type { Write } from "./table.js";
+import { writeId } from "./write-id.js";
 
 /** A write to a key, to an item of the partition `key`, or to a bounded counter, which a negative `add` decrements. */
 export type BatchStep =
@@ -30,7 +30,7 @@ export function commit(scope: Scope, given: readonly BatchStep[], local: boolean
 }
 
 function send(scope: Scope, steps: Schemas["BatchStep"][], local: boolean | undefined): Promise<AtomicBatchResult> {
-  const request = { ...post<"AtomicBatch">("batches", { steps, local }), headers: { "idempotency-key": uuid() } };
+  const request = { ...post<"AtomicBatch">("batches", { steps, local }), headers: { "idempotency-key": writeId() } };
   return scope.call({ ...request, write: "command" }, (reply) => {
     const { applied, failed, refusal } = json<"BatchResult">(reply);
     if (reply.isRepeat && !applied) throw refusedRepeat();

@@ -1,26 +1,30 @@
 // The attempts of one request (docs/reference/failover.md).
 
+import type { Datacenters } from "./datacenters.js";
 import type { Endpoint } from "./endpoint.js";
 import { fromFailure, lacksLocalQuorum, MeridianError } from "./errors.js";
-import type { Send } from "./http.js";
-import { effectOf, repeatScope, type Request } from "./request.js";
+import { Exchange } from "./exchange.js";
+import type { Http, Prepared } from "./http.js";
+import { effectOf, repeatScope } from "./request.js";
 import type { Fault, Route } from "./route.js";
 import { PAUSE_MS, sleep, within } from "./time.js";
 
 const PROBE_INTERVAL_MS = 100;
+/** A node counts the upload towards its timeout, which matters from this size. */
+const LARGE_BODY_BYTES = 64 << 10;
 const SILENT = new Error("the node is silent");
 
 /** `isRepeat` says that an earlier attempt may have taken effect. */
-export type Receive<T> = (response: Response, attempt: { endpoint: Endpoint; isRepeat: boolean }) => Promise<T>;
+export type Receive<T> = (exchange: Exchange, attempt: { endpoint: Endpoint; isRepeat: boolean }) => Promise<T>;
 
 interface Plan<T> {
-  request: Request;
-  send: Send;
+  http: Http;
+  prepared: Prepared;
   receive: Receive<T>;
+  datacenters: Datacenters;
   route: Route;
   deadline: number;
   attempts: number;
-  needsProbes: boolean;
   /** Set for a watch, and aborted when that is closed. */
   watch?: AbortSignal;
 }
@@ -33,7 +37,7 @@ export class Call<T> {
 
   constructor(plan: Plan<T>) {
     this.#plan = plan;
-    this.#scope = plan.attempts > 1 ? repeatScope(plan.request) : "nowhere";
+    this.#scope = plan.attempts > 1 ? repeatScope(plan.prepared.request) : "nowhere";
   }
 
   get #remainingMs(): number {
@@ -41,14 +45,16 @@ export class Call<T> {
   }
 
   async run(): Promise<T> {
-    const { request, route, deadline, attempts, watch } = this.#plan;
+    const { prepared: { request }, datacenters, route, deadline, attempts, watch } = this.#plan;
     let mayStay = request.write !== undefined;
     let pause = PAUSE_MS;
-    for (let next = await route.next(deadline); next; ) {
+    for (let next = route.isLeaving ? await route.next(deadline) : route.best(); next; ) {
       const endpoint = next;
       let error: MeridianError;
       try {
-        if (!(await this.#reach(endpoint))) {
+        if (datacenters.needsProbes && !(endpoint.isAlive && route.accepts(endpoint))) await this.#reach(endpoint);
+        datacenters.checkFailover(endpoint);
+        if (!route.accepts(endpoint)) {
           next = await route.next(deadline);
           continue;
         }
@@ -82,69 +88,74 @@ export class Call<T> {
     throw this.#worst ?? new MeridianError("not_reached", "no endpoint is in the configured datacenter or its failover datacenters");
   }
 
-  /**
-   * Probes a node that is new or has failed, because `fetch` does not tell whether it has sent a
-   * request. Returns false if the node turns out to be in another datacenter.
-   */
-  async #reach(endpoint: Endpoint): Promise<boolean> {
-    const { route, needsProbes, watch } = this.#plan;
-    if (needsProbes && !(endpoint.isAlive && route.accepts(endpoint))) {
-      const probe = endpoint.probe();
-      let answered = await within(this.#remainingMs / 2, endpoint.check());
-      while (answered === undefined && this.#remainingMs > 0 && !route.hasAlternative(endpoint, "anywhere")) {
-        watch?.throwIfAborted();
-        answered = await within(Math.min(PROBE_INTERVAL_MS, this.#remainingMs), probe);
-      }
-      if (!answered || (endpoint.datacenter === undefined && !route.accepts(endpoint))) {
-        const error = answered === undefined ? undefined : endpoint.probeError;
-        throw error ?? new MeridianError("not_reached", `${endpoint.url} did not answer a probe`, { retryable: true });
-      }
+  /** Probes a node that is new or has failed, to learn its datacenter, and so that a hung one gets no write. */
+  async #reach(endpoint: Endpoint): Promise<void> {
+    const { route, watch } = this.#plan;
+    const probe = endpoint.probe();
+    let answered = await within(this.#remainingMs / 2, endpoint.check());
+    while (answered === undefined && this.#remainingMs > 0 && !route.hasAlternative(endpoint, "anywhere")) {
+      watch?.throwIfAborted();
+      answered = await within(Math.min(PROBE_INTERVAL_MS, this.#remainingMs), probe);
     }
-    return route.accepts(endpoint);
+    if (!answered || (endpoint.datacenter === undefined && !route.accepts(endpoint))) {
+      const error = answered === undefined ? undefined : endpoint.probeError;
+      throw error ?? new MeridianError("not_reached", `${endpoint.url} did not answer a probe`, { retryable: true });
+    }
   }
 
   /** Dying nodes must not use up the attempts before the call can leave their datacenter. */
   async #faultOfLoss(endpoint: Endpoint, error: MeridianError): Promise<Fault | undefined> {
-    if (error.reason !== "no_answer" || this.#scope === "nowhere" || !this.#plan.needsProbes || this.#remainingMs <= 0) return undefined;
+    if (error.reason !== "no_answer" || this.#scope === "nowhere" || !this.#plan.datacenters.needsProbes || this.#remainingMs <= 0) return undefined;
     return (await within(this.#remainingMs / 2, endpoint.check())) ? undefined : "down";
   }
 
   async #attempt(endpoint: Endpoint): Promise<T> {
-    const { request, send, receive, route, attempts, needsProbes, watch } = this.#plan;
+    const { http, prepared, receive, route, deadline, attempts, watch } = this.#plan;
+    const { consistency, body } = prepared.request;
     watch?.throwIfAborted();
+    const exchange = new Exchange(endpoint);
+    const remainingMs = Math.max(deadline - exchange.startedAt, 1);
     // A node with a hung disk answers probes, so keep time for another one.
     const mayRepeat = this.#scope !== "nowhere" && this.#spent + 1 < attempts && route.hasAlternative(endpoint, "datacenter");
-    const timeoutMs = Math.max(this.#remainingMs / (mayRepeat && (request.consistency ?? watch) ? 2 : 1), 1);
-    const controller = new AbortController();
-    const abort = (): void => controller.abort(new Error("timed out"));
-    const timer = setTimeout(abort, timeoutMs);
-    const stopProbes = needsProbes ? this.#monitor(endpoint, controller) : undefined;
-    watch?.addEventListener("abort", abort);
+    const shareMs = mayRepeat && (consistency ?? watch) ? remainingMs / 2 : remainingMs;
+    const stopMonitor = this.#monitor(endpoint, exchange, shareMs);
+    const abort = watch && ((): void => exchange.fail(watch.reason));
+    if (abort) watch.addEventListener("abort", abort);
     try {
-      const response = await send(endpoint.url, timeoutMs, controller.signal);
-      endpoint.heard();
-      return await receive(response, { endpoint, isRepeat: this.#worst?.effect === "unknown" });
+      await http.send(prepared, endpoint, (body?.length ?? 0) > LARGE_BODY_BYTES ? remainingMs : shareMs, exchange);
+      endpoint.isAlive = true;
+      return await receive(exchange, { endpoint, isRepeat: this.#worst?.effect === "unknown" });
     } catch (cause) {
-      controller.abort();
-      throw controller.signal.reason === SILENT ? SILENT : cause;
+      exchange.fail(cause);
+      throw cause;
     } finally {
-      clearTimeout(timer);
-      stopProbes?.();
-      watch?.removeEventListener("abort", abort);
+      stopMonitor();
+      if (abort) watch.removeEventListener("abort", abort);
     }
   }
 
-  /** Probes the node until the returned function is called, and aborts an attempt that can move on. */
-  #monitor(endpoint: Endpoint, attempt: AbortController): () => void {
-    let isOver = false;
-    const check = async (): Promise<void> => {
-      const answered = await endpoint.check();
-      if (isOver) return;
-      if (!answered) endpoint.avoid();
-      if (!answered && this.#plan.route.hasAlternative(endpoint, this.#scope)) attempt.abort(SILENT);
-      else timer = setTimeout(() => void check(), PROBE_INTERVAL_MS);
+  /**
+   * Until the returned function is called, ends the attempt when its share of the time is over, or its
+   * node is silent and the call can move on. While bytes are moving, only the call's deadline ends it.
+   */
+  #monitor(endpoint: Endpoint, exchange: Exchange, shareMs: number): () => void {
+    const { datacenters, route, deadline } = this.#plan;
+    let [isOver, isChecking] = [false, false];
+    const tick = (): void => {
+      const { isMoving } = exchange;
+      const leftMs = (isMoving ? deadline : exchange.startedAt + shareMs) - performance.now();
+      if (leftMs <= 0) return exchange.fail(new Error("timed out"));
+      timer = setTimeout(tick, Math.min(PROBE_INTERVAL_MS, leftMs));
+      if (!datacenters.needsProbes || isMoving || isChecking) return;
+      isChecking = true;
+      void endpoint.check().then((answered) => {
+        isChecking = false;
+        if (isOver || answered || exchange.isMoving) return;
+        endpoint.avoid();
+        if (route.hasAlternative(endpoint, this.#scope)) exchange.fail(SILENT);
+      });
     };
-    let timer = setTimeout(() => void check(), PROBE_INTERVAL_MS);
+    let timer = setTimeout(tick, Math.min(PROBE_INTERVAL_MS, shareMs));
     return () => {
       isOver = true;
       clearTimeout(timer);

@@ -1,8 +1,11 @@
 // The datacenters that a client may use, and the one that it is in.
 
 import type { Endpoint } from "./endpoint.js";
+import { MeridianError } from "./errors.js";
 import type { ClientOptions, DatacenterChange } from "./options.js";
 import { within } from "./time.js";
+
+const LOOK_INTERVAL_MS = 1000;
 
 export class Datacenters {
   readonly #endpoints: Endpoint[];
@@ -10,7 +13,10 @@ export class Datacenters {
   readonly #failover: readonly string[];
   readonly #onChange: (change: DatacenterChange) => void;
   #current: string | undefined;
-  #located: Promise<void> | undefined;
+  #locating: Promise<void> | undefined;
+  #isLocated = false;
+  #isFailoverChecked = false;
+  #nextLook = 0;
 
   constructor(endpoints: Endpoint[], readonly connectTimeoutMs: number, { datacenter, failover = [], onDatacenterChange }: ClientOptions) {
     if (typeof failover === "string") throw new TypeError("failover must be an array of datacenters");
@@ -22,7 +28,7 @@ export class Datacenters {
 
   /** A single endpoint, which may be a load balancer, leaves nothing to choose. */
   get needsProbes(): boolean {
-    return this.#endpoints.length > 1 || this.#configured !== undefined;
+    return this.#endpoints.length > 1 || this.#configured !== undefined || this.#failover.length > 0;
   }
 
   /** It changes if an earlier endpoint answers late, so that a slow start does not decide it. */
@@ -50,14 +56,40 @@ export class Datacenters {
     return endpoint.datacenter === undefined ? this.#configured === undefined : endpoint.datacenter === datacenter;
   }
 
-  /** Learns the datacenters of the endpoints, and waits until home is known. */
-  locate(): Promise<void> {
-    return (this.#located ??= this.#findHome());
+  /**
+   * Throws if the node's cluster lacks a failover datacenter. One success ends the checks, so that
+   * the removal of a datacenter does not stop running clients.
+   */
+  checkFailover(endpoint: Endpoint): void {
+    if (this.#isFailoverChecked || endpoint.cluster.length === 0) return;
+    const unknown = this.#failover.find((it) => !endpoint.cluster.includes(it));
+    this.#isFailoverChecked = unknown === undefined;
+    if (unknown === undefined) return;
+    // The next call probes again, and so finds a datacenter that has joined since.
+    endpoint.isAlive = false;
+    throw new MeridianError("invalid_argument", `failover: the cluster has no datacenter "${unknown}"; it has ${endpoint.cluster.join(", ")}`);
+  }
+
+  /** Probes in the background the endpoints that would decide home, but have never answered. */
+  lookForHome(): void {
+    if (this.#configured !== undefined || !this.needsProbes || this.#endpoints[0]?.datacenter !== undefined) return;
+    if (performance.now() < this.#nextLook) return;
+    this.#nextLook = performance.now() + LOOK_INTERVAL_MS;
+    for (const endpoint of this.#endpoints) {
+      if (endpoint.datacenter !== undefined) return;
+      if (!endpoint.isAlive) void endpoint.probe();
+    }
+  }
+
+  /** Learns the datacenters of the endpoints. Until home is known, it returns a promise to wait for. */
+  locate(): Promise<void> | undefined {
+    return this.#isLocated ? undefined : (this.#locating ??= this.#findHome().finally(() => (this.#isLocated = true)));
   }
 
   async #findHome(): Promise<void> {
     if (!this.needsProbes) return;
     const deadline = performance.now() + this.connectTimeoutMs;
+    this.#nextLook = performance.now() + LOOK_INTERVAL_MS;
     const probes = this.#endpoints.map((it) => it.probe());
     if (this.#configured !== undefined) return;
     for (const [index, endpoint] of this.#endpoints.entries()) {

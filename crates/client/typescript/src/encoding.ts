@@ -23,9 +23,21 @@ function wellFormed(data: string): string {
   return data;
 }
 
+/** A call of `TextEncoder` costs more than a loop over a short text. */
+function shortAscii(data: string): Uint8Array<ArrayBuffer> | undefined {
+  if (data.length > 256) return undefined;
+  const encoded = new Uint8Array(data.length);
+  for (let at = 0; at < data.length; at++) {
+    const code = data.charCodeAt(at);
+    if (code >= 0x80) return undefined;
+    encoded[at] = code;
+  }
+  return encoded;
+}
+
 /** Returns a copy, so that a retry is unaffected by later changes to the caller's array. */
 export function bytes(data: Data): Uint8Array<ArrayBuffer> {
-  if (typeof data === "string") return encoder.encode(wellFormed(data));
+  if (typeof data === "string") return shortAscii(data) ?? encoder.encode(wellFormed(data));
   if (data instanceof Uint8Array) return new Uint8Array(data);
   throw new TypeError(`expected a string or Uint8Array, not ${typeof data}`);
 }
@@ -39,6 +51,7 @@ export function fromJson(data: Schemas["Bytes"]): Uint8Array {
 }
 
 export function percentEncode(data: Data): string {
+  if (typeof data === "string") return encodeURIComponent(wellFormed(data));
   return Array.from(bytes(data), (byte) =>
     byte < 0x80 ? encodeURIComponent(String.fromCharCode(byte)) : `%${byte.toString(16)}`,
   ).join("");
@@ -46,7 +59,8 @@ export function percentEncode(data: Data): string {
 
 /** `fetch` removes the segments `.` and `..` from a path, even if they are percent-encoded. */
 export function isDotSegment(key: Data): boolean {
-  return [".", ".."].includes(percentEncode(key));
+  if (typeof key === "string") return key === "." || key === "..";
+  return !(key.length > 2) && [".", ".."].includes(percentEncode(key));
 }
 
 export function keySegment(key: Data): string {

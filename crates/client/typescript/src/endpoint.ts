@@ -1,6 +1,7 @@
 // What the client knows about one node, and the probes that tell it.
 
 import { fromFailure, MeridianError } from "./errors.js";
+import type { Peer, Wire } from "./exchange.js";
 import type { Http } from "./http.js";
 import { json, post } from "./request.js";
 import { within } from "./time.js";
@@ -8,8 +9,15 @@ import { within } from "./time.js";
 const SILENCE_MS = 200;
 const AVOID_MS = 10_000;
 
-export class Endpoint {
+export class Endpoint implements Peer {
+  readonly wire: Wire;
   datacenter: string | undefined;
+  /** The datacenters of the cluster, as the last probe listed them. */
+  cluster: string[] = [];
+  /** Any bytes count, because a probe can queue behind other requests, in a browser or on a slow link. */
+  heardAt = 0;
+  /** Until then, the node is taken to know only the joined form of session tokens. */
+  joinsTokensUntil = 0;
   /** Whether the node has answered since it last failed. */
   isAlive = false;
   /** Why the last probe named no datacenter. */
@@ -18,27 +26,22 @@ export class Endpoint {
   readonly #probeTimeoutMs: number;
   #probe: Promise<boolean> | undefined;
   #fastestMs: number | undefined;
-  #quietSince = 0;
+  #probedAt = 0;
   #avoidedUntil = 0;
 
   constructor(readonly url: string, http: Http, probeTimeoutMs: number) {
+    this.wire = http.wire(url);
     this.#http = http;
     this.#probeTimeoutMs = probeTimeoutMs;
   }
 
   get isAvoided(): boolean {
-    return performance.now() < this.#avoidedUntil;
+    return this.#avoidedUntil > 0 && performance.now() < this.#avoidedUntil;
   }
 
   avoid(): void {
     this.isAlive = false;
     this.#avoidedUntil = performance.now() + AVOID_MS;
-  }
-
-  /** Any response counts, because a browser queues a probe behind the other requests to the node. */
-  heard(): void {
-    this.isAlive = true;
-    this.#quietSince = performance.now();
   }
 
   /** Returns whether the node answered. Concurrent calls share a probe. */
@@ -49,16 +52,18 @@ export class Endpoint {
   /** As `probe`, but returns undefined as soon as the node is silent. The probe continues. */
   async check(): Promise<boolean | undefined> {
     const probe = this.probe();
-    const since = this.#quietSince;
+    const since = Math.max(this.#probedAt, this.heardAt);
     const answered = await within(since + SILENCE_MS + 2 * (this.#fastestMs ?? 0) - performance.now(), probe);
-    return answered ?? (this.#quietSince > since || undefined);
+    return answered ?? (this.heardAt > since || undefined);
   }
 
   async #ask(): Promise<boolean> {
-    const started = (this.#quietSince = performance.now());
+    const started = (this.#probedAt = performance.now());
     try {
-      const reply = await this.#http.ask(this.url, post<"v1.GetRoutesRequest">("routes", {}), this.#probeTimeoutMs);
-      this.datacenter = json<"v1.GetRoutesResponse">(reply).datacenter;
+      const reply = await this.#http.ask(this, post<"v1.GetRoutesRequest">("routes", {}), this.#probeTimeoutMs);
+      const { datacenter, nodes = [] } = json<"v1.GetRoutesResponse">(reply);
+      this.datacenter = datacenter;
+      this.cluster = [...new Set(nodes.map((it) => it.datacenter))];
       this.probeError = undefined;
     } catch (cause) {
       const error = fromFailure(cause, this.url, "not_applied");
@@ -71,7 +76,7 @@ export class Endpoint {
       }
     }
     this.#fastestMs = Math.min(this.#fastestMs ?? Infinity, performance.now() - started);
-    this.heard();
+    this.isAlive = true;
     return true;
   }
 }

@@ -57,13 +57,15 @@ export function hasReason(error: unknown, reason: string): boolean {
   return error instanceof MeridianError && error.reason === reason;
 }
 
-/** Only Node tells that a connection was never made. Every other failure has the effect `ifSent`. */
+export function notReached(cause: unknown, endpoint: string, inner = cause): MeridianError {
+  return new MeridianError("not_reached", `cannot connect to ${endpoint}: ${String(inner)}`, { cause, retryable: true });
+}
+
+/** Only the `fetch` of Node tells that a connection was never made. Every other failure has the effect `ifSent`. */
 export function fromFailure(cause: unknown, endpoint: string, ifSent: Effect): MeridianError {
   if (cause instanceof MeridianError) return cause;
   const inner = cause instanceof Error ? (cause.cause ?? cause) : cause;
-  if (isUnconnected(inner)) {
-    return new MeridianError("not_reached", `cannot connect to ${endpoint}: ${String(inner)}`, { cause, retryable: true });
-  }
+  if (isUnconnected(inner)) return notReached(cause, endpoint, inner);
   const consequence = ifSent === "unknown" ? "; the write may have been applied" : "";
   const message = `${endpoint} did not answer: ${String(inner)}${consequence}`;
   return new MeridianError("no_answer", message, { cause, effect: ifSent, retryable: true });

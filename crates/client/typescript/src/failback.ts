@@ -30,16 +30,21 @@ export class Failback {
   }
 
   /** Runs a write, which waits while the client is about to return. */
-  async write<T>(run: () => Promise<T>): Promise<T> {
+  async write<T>(call: { run(): Promise<T> }): Promise<T> {
     if (this.#hold) await this.#hold;
-    const write = run();
+    const write = call.run();
     this.#hasWritten = true;
     this.#writes.add(write);
-    return write.finally(() => this.#writes.delete(write));
+    try {
+      return await write;
+    } finally {
+      this.#writes.delete(write);
+    }
   }
 
   /** Starts a check in the background if one is due. Calls drive it, so a client needs no closing. */
   poll(): void {
+    this.#datacenters.lookForHome();
     const { home, current } = this.#datacenters;
     if (home === undefined || current === undefined || home === current) {
       this.#refusedSince = undefined;
@@ -80,7 +85,7 @@ export class Failback {
     const request = post<"v1.AwaitReplicationRequest">("lag/wait", { datacenters: [home], sources: [away] });
     let isComplete = false;
     try {
-      isComplete = json<"v1.AwaitReplicationResponse">(await this.#http.ask(node.url, request, WAIT_MS)).complete ?? false;
+      isComplete = json<"v1.AwaitReplicationResponse">(await this.#http.ask(node, request, WAIT_MS)).complete ?? false;
     } catch (error) {
       if (error instanceof MeridianError && !error.retryable) {
         this.#refusedSince ??= performance.now();

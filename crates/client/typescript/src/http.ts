@@ -1,78 +1,117 @@
-// One HTTP exchange with a node.
+// Turns requests into HTTP, and responses into results or errors.
 
 import { base64 } from "@scure/base";
 import { bytes, percentEncode, positive } from "./encoding.js";
+import type { Endpoint } from "./endpoint.js";
 import { fromFailure, fromProblem, MeridianError } from "./errors.js";
+import { Exchange, type Wire } from "./exchange.js";
+import { sendByFetch } from "./fetch.js";
+import { HAS_SOCKETS, unref } from "./node.js";
 import type { ClientOptions } from "./options.js";
-import { effectOf, json, type Query, type Request } from "./request.js";
+import { Pool } from "./pool.js";
+import { effectOf, json, type Request } from "./request.js";
+import { isRefusalOfParts } from "./session-tokens.js";
+import { WatchPool } from "./watch-pool.js";
 
-export type Send = (endpoint: string, timeoutMs: number, signal: AbortSignal) => Promise<Response>;
+/** A node that has refused a session in parts is asked again after this time, because it may have been upgraded. */
+const JOINED_MS = 60_000;
+const ORIGINAL_FETCH = globalThis.fetch;
+
+/** A request that is checked and encoded, except for what differs between attempts. */
+export interface Prepared {
+  request: Request;
+  query: string;
+  headers: Record<string, string>;
+}
 
 export class Http {
   readonly maxResponseBytes: number;
   readonly #authorization: string | undefined;
-  readonly #fetch: typeof fetch;
+  readonly #fetch: typeof fetch | undefined;
 
   constructor(options: ClientOptions) {
     this.maxResponseBytes = positive("maxResponseBytes", options.maxResponseBytes ?? 256 << 20);
     this.#authorization = authorization(options);
-    this.#fetch = (url, init) => (options.fetch ?? fetch)(url, init);
+    this.#fetch = options.fetch;
   }
 
-  /** Makes a single attempt. */
-  async ask(endpoint: string, request: Request, timeoutMs: number): Promise<{ body: Uint8Array }> {
-    const controller = new AbortController();
-    const timer = setTimeout(() => controller.abort(new Error("timed out")), timeoutMs);
+  /** An application that replaces the global `fetch`, for example with a mock, expects requests to use it. */
+  wire(endpoint: string): Wire {
+    const url = new URL(endpoint);
+    const calls = HAS_SOCKETS && !this.#fetch ? new Pool(url) : undefined;
+    const watches = calls && new WatchPool(url, calls);
+    return (message, exchange) => {
+      if (!watches || globalThis.fetch !== ORIGINAL_FETCH) void sendByFetch(this.#fetch ?? fetch, message, exchange);
+      else (message.isWatch ? watches : calls).send(message, exchange);
+    };
+  }
+
+  /** Makes a single attempt in the background. A call that waits for it has its own timer. */
+  async ask(endpoint: Endpoint, request: Request, timeoutMs: number): Promise<{ body: Uint8Array }> {
+    const exchange = new Exchange(endpoint);
+    const timer = unref(setTimeout(() => exchange.fail(new Error("timed out")), timeoutMs));
     try {
-      return { body: await this.read(await this.prepare(request)(endpoint, timeoutMs, controller.signal), request) };
+      await this.send(this.prepare(request), endpoint, timeoutMs, exchange);
+      return { body: await this.read(exchange, request) };
     } catch (cause) {
-      controller.abort();
-      throw fromFailure(cause, endpoint, effectOf(request));
+      exchange.fail(cause);
+      throw fromFailure(cause, endpoint.url, effectOf(request));
     } finally {
       clearTimeout(timer);
     }
   }
 
   /** Encodes the request first, so that a bad argument is not taken for a network failure. */
-  prepare(request: Request): Send {
-    const { method, path, body, consistency, session } = request;
-    const headers = new Headers(typeof body === "string" ? { "content-type": "application/json" } : {});
-    for (const [name, value] of Object.entries({ ...request.headers, authorization: this.#authorization })) {
-      if (value !== undefined) headers.set(name, value);
+  prepare(request: Request): Prepared {
+    const headers: Record<string, string> = typeof request.body === "string" ? { "content-type": "application/json" } : {};
+    for (const name in request.headers) {
+      const value = request.headers[name];
+      if (value !== undefined) headers[name] = fieldValue(name, value);
     }
+    if (this.#authorization !== undefined) headers.authorization = this.#authorization;
     let query = "";
-    for (const [name, given] of Object.entries({ ...request.query, consistency } as Query)) {
+    for (const name in request.query) {
+      const given = request.query[name];
       if (given === undefined) continue;
-      for (const value of [given].flat()) query += `&${name}=${percentEncode(typeof value === "object" ? value : String(value))}`;
+      for (const value of Array.isArray(given) ? given : [given]) query += `&${name}=${percentEncode(typeof value === "object" ? value : String(value))}`;
     }
-    return async (endpoint, timeoutMs, signal) => {
-      // The node gives up first, so that its error can state the effect.
-      const url = `${endpoint}/v1/${path}?timeout=${Math.ceil(timeoutMs * 0.9)}ms${query}`;
-      const send = (): Promise<Response> => this.#fetch(url, { method, headers, body, signal, cache: "no-store", redirect: "manual" });
-      const response = await (session?.exchange(headers, send) ?? send());
-      const code = response.headers.get("meridian-error");
-      // Siblings and a missing key are results of a read.
-      if (response.ok || response.status === 300 || code === "MER-0006") return response;
-      if (code !== null) throw fromProblem(json<"Problem">({ body: await this.read(response, request) }));
-      // A proxy may fail after it has passed the request on.
-      const details = { effect: effectOf(request), retryable: response.status >= 500 };
-      throw new MeridianError("bad_response", `${endpoint} answered HTTP ${response.status}`, details);
-    };
+    if (request.consistency !== undefined) query += `&consistency=${percentEncode(request.consistency)}`;
+    return { request, query, headers };
   }
 
-  async read(response: Response, request: Request): Promise<Uint8Array> {
-    let size = 0;
-    const limited = new TransformStream<Uint8Array, Uint8Array>({
-      transform: (chunk, output) => {
-        size += chunk.length;
-        if (size > this.maxResponseBytes) output.terminate();
-        else output.enqueue(chunk);
-      },
-    });
-    const body = await new Response(response.body?.pipeThrough(limited)).arrayBuffer();
-    if (size <= this.maxResponseBytes) return new Uint8Array(body);
+  /** Waits for the headers of a result, and throws the error of any other response. */
+  async send(prepared: Prepared, endpoint: Endpoint, timeoutMs: number, exchange: Exchange, isJoined = false): Promise<void> {
+    const { request, query } = prepared;
+    const { method, body, session, isWatch = false } = request;
+    // The node gives up first, so that its error can state the effect.
+    const target = `/v1/${request.path}?timeout=${Math.ceil(timeoutMs * 0.9)}ms${query}`;
+    const sent = session?.encode(!isJoined && exchange.startedAt >= endpoint.joinsTokensUntil);
+    await exchange.send({ method, target, headers: sent ? { ...prepared.headers, ...sent.headers } : prepared.headers, body, isWatch });
+    const { status, headers } = exchange;
+    if (sent) session?.advance(sent, headers);
+    const code = headers.get("meridian-error");
+    // Siblings and a missing key are results of a read.
+    if (status <= 300 || code === "MER-0006") return;
+    // A proxy may fail after it has passed the request on.
+    if (!code) throw new MeridianError("bad_response", `${endpoint.url} answered HTTP ${status}`, { effect: effectOf(request), retryable: status >= 500 });
+    const error = fromProblem(json<"Problem">({ body: await this.read(exchange, request) }));
+    if (!sent || !isRefusalOfParts(sent, error)) throw error;
+    await this.send(prepared, endpoint, timeoutMs, exchange, true);
+    endpoint.joinsTokensUntil = performance.now() + JOINED_MS;
+  }
+
+  async read(exchange: Exchange, request: Request): Promise<Uint8Array> {
+    const body = await exchange.body(this.maxResponseBytes);
+    if (body) return body;
     throw new MeridianError("bad_response", "the response exceeds maxResponseBytes", { effect: effectOf(request) });
   }
+}
+
+/** Trims as `fetch` does. A line break would start another header. */
+function fieldValue(name: string, value: string): string {
+  const trimmed = String(value).trim();
+  if (/[^\t -~\x80-\xff]/.test(trimmed)) throw new TypeError(`invalid character in the header ${name}`);
+  return trimmed;
 }
 
 function authorization({ user, password, token }: ClientOptions): string | undefined {

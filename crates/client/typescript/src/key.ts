@@ -1,8 +1,8 @@
-import { v7 as uuid } from "uuid";
 import { bytes, type Data, type Schemas } from "./encoding.js";
 import { MeridianError } from "./errors.js";
 import { json, post, type Query, type Reply } from "./request.js";
 import type { Scope } from "./scope.js";
+import { writeId } from "./write-id.js";
 
 /** The requests that all data types are built on, for a key or a field of its map. */
 export class Key {
@@ -34,7 +34,7 @@ export class Key {
   async change<T>(body: Schemas[(keyof Schemas & `${string}Update`) | "Flag"], decode: (reply: Reply) => T): Promise<T> {
     const request = { ...post(this.#path, body), query: this.#query };
     try {
-      return await this.#scope.call({ ...request, headers: { "idempotency-key": uuid() }, write: "command" }, decode);
+      return await this.#scope.call({ ...request, headers: { "idempotency-key": writeId() }, write: "command" }, decode);
     } catch (error) {
       // Release 0.1.1 refuses the write id of a move between slots.
       if (!("move" in body && refusesWriteId(error))) throw error;

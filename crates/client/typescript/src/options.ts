@@ -18,7 +18,7 @@ export interface DatacenterChange {
 export interface ClientOptions {
   /** The home datacenter. Default: that of the first endpoint, with failover to all other endpoints. */
   datacenter?: string;
-  /** The datacenters to use, in order, while home cannot serve. Each needs an endpoint. */
+  /** The datacenters to use, in order, while home cannot serve. Each needs an endpoint. Calls fail if the cluster lacks one. */
   failover?: readonly string[];
   /** Called when the client leaves a datacenter or returns. Default: a warning on the console. */
   onDatacenterChange?: (change: DatacenterChange) => void;
@@ -40,6 +40,6 @@ export interface ClientOptions {
   maxResponseBytes?: number;
   /** Called for each read on which a merge function failed. Default: a warning on the console. */
   onMergeFault?: (fault: MergeFault) => void;
-  /** Replaces the global `fetch`, for example to add a client certificate. It must not retry. */
+  /** Sends the requests, for example with a client certificate. It must not retry. Default: pooled connections on Node, or else the global `fetch`. */
   fetch?: typeof fetch;
 }

@@ -1,7 +1,6 @@
 // Reads and writes of one partition of a table with sort keys.
 
 import { hex } from "@scure/base";
-import { v7 as uuid } from "uuid";
 import { type Data, positive, type Schemas, toJson } from "./encoding.js";
 import { MeridianError, refusedRepeat } from "./errors.js";
 import { entries, type Limits, type Page, type PageOptions } from "./pages.js";
@@ -9,6 +8,7 @@ import { json, post, type Query } from "./request.js";
 import { Item } from "./row.js";
 import type { Scope } from "./scope.js";
 import { encodeSortKey, type SortKey } from "./sort-key.js";
+import { writeId } from "./write-id.js";
 
 /** The sort keys from `start`, before `end` and with `prefix`, in either direction. */
 export interface SortKeyRange {
@@ -109,7 +109,7 @@ export class Partition {
     // At a replica without the write id, a condition could fail on the first attempt's own write,
     // and a touch or the delete of a range would affect newer items too.
     const isPlain = writes.every((it) => (it.condition ?? it.if_version ?? it.touch ?? it.delete_range) === undefined);
-    const request = { ...post<"ItemBatch">(this.#path, { writes }), headers: { "idempotency-key": uuid() } };
+    const request = { ...post<"ItemBatch">(this.#path, { writes }), headers: { "idempotency-key": writeId() } };
     return this.#scope.call({ ...request, write: isPlain ? "plain" : "command" }, (reply) => {
       const result = json<"ItemsWritten">(reply);
       if (reply.isRepeat && !result.applied) throw refusedRepeat();

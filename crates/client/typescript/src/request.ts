@@ -3,6 +3,7 @@
 import { stringify } from "lossless-json";
 import { type Data, type Schemas, text } from "./encoding.js";
 import type { Effect } from "./errors.js";
+import type { ResponseHeaders } from "./exchange.js";
 import type { Consistency } from "./options.js";
 import type { SessionTokens } from "./session-tokens.js";
 
@@ -20,11 +21,12 @@ export interface Request {
   /** Unset for administration and watches. */
   consistency?: Consistency;
   session?: SessionTokens;
+  isWatch?: boolean;
 }
 
 export interface Reply {
   status: number;
-  headers: Headers;
+  headers: ResponseHeaders;
   body: Uint8Array;
   /** Whether an earlier attempt may have taken effect. */
   isRepeat: boolean;

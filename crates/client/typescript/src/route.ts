@@ -29,16 +29,28 @@ export class Route {
     return (this.#chosen ??= this.#datacenters.enter());
   }
 
+  /** Whether the call is about to give up on its datacenter. Otherwise `next` is `best`. */
+  get isLeaving(): boolean {
+    return !this.isPinned && this.#isFailing() && this.#datacenters.allowed.length > 1;
+  }
+
   /** Returns undefined if no endpoint is in a datacenter that the call may use. */
   async next(deadline: number): Promise<Endpoint | undefined> {
-    while (!this.isPinned && this.#datacenters.allowed.length > 1 && this.#isFailing()) {
+    while (this.isLeaving) {
       const survivor = await this.#lastCheck(deadline);
       if (survivor) return survivor;
       this.#abandoned.add(this.#datacenter);
       this.#chosen = this.#otherDatacenter();
       if (this.#chosen === undefined) return this.#startOver();
     }
-    return this.#best();
+    return this.best();
+  }
+
+  /** The node to ask in the call's datacenter. */
+  best(): Endpoint | undefined {
+    let best: Endpoint | undefined;
+    for (const endpoint of this.#candidates()) if (!best || this.#isBetter(endpoint, best)) best = endpoint;
+    return best;
   }
 
   visits(endpoint: Endpoint): number {
@@ -100,16 +112,15 @@ export class Route {
     this.#abandoned.clear();
     this.#faults.clear();
     this.#chosen = this.#lastResort?.datacenter;
-    return this.#lastResort ?? this.#best();
+    return this.#lastResort ?? this.best();
   }
 
-  #best(): Endpoint | undefined {
-    const ranks: ((it: Endpoint) => number | boolean)[] = [
-      (it) => this.#isOut(it),
-      (it) => this.visits(it),
-      (it) => it.isAvoided,
-      (it) => it.datacenter === undefined,
-    ];
-    return this.#candidates().sort((a, b) => ranks.reduce((order, rank) => order || Number(rank(a)) - Number(rank(b)), 0))[0];
+  #isBetter(a: Endpoint, b: Endpoint): boolean {
+    const order =
+      Number(this.#isOut(a)) - Number(this.#isOut(b)) ||
+      this.visits(a) - this.visits(b) ||
+      Number(a.isAvoided) - Number(b.isAvoided) ||
+      Number(a.datacenter === undefined) - Number(b.datacenter === undefined);
+    return order < 0;
   }
 }

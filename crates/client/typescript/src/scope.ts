@@ -34,8 +34,10 @@ export class Scope {
 
   call<T>(request: Request, decode: (reply: Reply) => T): Promise<T> {
     const { session, consistency } = this;
-    const call = (): Promise<T> => this.transport.call({ ...request, session, consistency }, decode);
-    return session ? session.admit(call) : call();
+    // V8 copies by spread on a slow path.
+    const { method, path, query, headers, body, write } = request;
+    const addressed = { method, path, query, headers, body, write, consistency, session };
+    return session ? session.admit(() => this.transport.call(addressed, decode)) : this.transport.call(addressed, decode);
   }
 
   /** For a reply with a result per key. A node that has a local quorum for none of them is left. */

@@ -1,8 +1,24 @@
 // The state of a session, which parallel requests share.
 
+import type { MeridianError } from "./errors.js";
+import type { ResponseHeaders } from "./exchange.js";
+
 /** A request can carry this many tokens, and each parallel request leaves one. */
 const MAX_TOKENS = 8;
 const HEADER = "meridian-session";
+/** nginx refuses a header over 8 KiB, so longer tokens go in one header each. */
+const MAX_JOINED = 7000;
+
+/** The session as one attempt has sent it. */
+export interface SentTokens {
+  tokens: readonly string[];
+  headers: Record<string, string>;
+}
+
+/** Release 0.1.2 takes `parts=N` for a malformed token. */
+export function isRefusalOfParts({ headers }: SentTokens, error: MeridianError): boolean {
+  return `${HEADER}-1` in headers && error.reason === "invalid_argument" && error.message.includes("session");
+}
 
 export class SessionTokens {
   #tokens: readonly string[];
@@ -20,14 +36,18 @@ export class SessionTokens {
     return [...this.#tokens];
   }
 
-  /** Sends the tokens, and replaces them with that of the response. A failed condition has one too. */
-  async exchange(headers: Headers, send: () => Promise<Response>): Promise<Response> {
-    const sent = this.#tokens;
-    headers.set(HEADER, sent.join() || "new");
-    const response = await send();
-    const token = response.headers.get(HEADER);
-    if (token) this.#tokens = [...this.#tokens.filter((it) => it !== token && !sent.includes(it)), token];
-    return response;
+  encode(mayUseParts: boolean): SentTokens {
+    const tokens = this.#tokens;
+    const joined = tokens.join() || "new";
+    if (!mayUseParts || tokens.length < 2 || joined.length <= MAX_JOINED) return { tokens, headers: { [HEADER]: joined } };
+    const parts = tokens.map((token, index) => [`${HEADER}-${index + 1}`, token] as const);
+    return { tokens, headers: { [HEADER]: `parts=${tokens.length}`, ...Object.fromEntries(parts) } };
+  }
+
+  /** Replaces the tokens that were sent with that of the response. A failed condition has one too. */
+  advance(sent: SentTokens, response: ResponseHeaders): void {
+    const token = response.get(HEADER);
+    if (token) this.#tokens = [...this.#tokens.filter((it) => it !== token && !sent.tokens.includes(it)), token];
   }
 
   /** Runs a request when there is room for its token, in the order of the calls. */

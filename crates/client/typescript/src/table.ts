@@ -1,6 +1,5 @@
 // Reads and writes of one table.
 
-import { v7 as uuid } from "uuid";
 import { type AtomicBatchResult, type BatchStep, commit, isKeyWrite } from "./batch.js";
 import { BoundedCounter } from "./bounded.js";
 import { type ConflictPage, listConflicts, resolveConflict } from "./conflicts.js";
@@ -16,6 +15,7 @@ import { Row, valuesOf, versioned } from "./row.js";
 import { Scope } from "./scope.js";
 import { DELETE, type Update, update, write } from "./update.js";
 import { Watch, type WatchOptions } from "./watch.js";
+import { writeId } from "./write-id.js";
 
 export interface PutOptions {
   /** In a siblings table, values that this `Row.context` does not cover remain as siblings. */
@@ -61,16 +61,14 @@ export class Table {
   /** Returns false if a condition fails: `ifAbsent`, or at a serial level the context. */
   async put(key: Data, value: Data, { context, ttlMs, ifAbsent }: PutOptions = {}): Promise<boolean> {
     if (isDotSegment(key) && !ifAbsent) return only(await this.batch([{ key, value: bytes(value), context, ttlMs }]));
-    return write(this.#scope, key, value, {
-      headers: { "meridian-context": context, "if-none-match": ifAbsent ? "*" : undefined },
-      query: ttlMs === undefined ? {} : { ttl: `${positive("ttlMs", ttlMs)}ms` },
-    });
+    const query = ttlMs === undefined ? undefined : { ttl: `${positive("ttlMs", ttlMs)}ms` };
+    return await write(this.#scope, key, value, { context, ifAbsent, query });
   }
 
   /** Deletes the values that `context` covers, or else those that a read would return. */
   async delete(key: Data, { context }: Pick<PutOptions, "context"> = {}): Promise<boolean> {
     if (isDotSegment(key)) return only(await this.batch([{ key, value: null, context }]));
-    return write(this.#scope, key, DELETE, { headers: { "meridian-context": context } });
+    return write(this.#scope, key, DELETE, { context });
   }
 
   /**
@@ -130,7 +128,7 @@ export class Table {
         value: value === null ? null : toJson(value),
         context,
         ttl_ms: ttlMs === undefined ? undefined : positive("ttlMs", ttlMs),
-        write_id: uuid(),
+        write_id: writeId(),
       };
     });
     const request = post<"Batch">(`${this.#scope.path("kv")}:batch`, { items, atomic });

@@ -11,7 +11,7 @@ import type { Reply, Request } from "./request.js";
 import { Route } from "./route.js";
 import { MAX_TIMER_MS } from "./time.js";
 
-/** A probe outlives its call, and keeps a Node process from exiting. */
+/** A probe outlives its call, and can keep a Node process from exiting while it connects. */
 const MAX_PROBE_MS = 5000;
 
 export class Transport {
@@ -37,12 +37,13 @@ export class Transport {
 
   /** A reply that `decode` throws on counts as lost. */
   async call<T>(request: Request, decode: (reply: Reply) => T): Promise<T> {
-    const [result, fault] = await this.retry(request, async (response, { isRepeat }) => {
-      const { status, headers } = response;
-      const body = await this.http.read(response, request);
-      return [decode({ status, headers, body, isRepeat }), headers.get("meridian-merge-fault")] as const;
+    let fault: string | null | undefined;
+    const result = await this.retry(request, async (exchange, { isRepeat }) => {
+      const { status, headers } = exchange;
+      fault = headers.get("meridian-merge-fault");
+      return decode({ status, headers, body: await this.http.read(exchange, request), isRepeat });
     });
-    if (fault !== null) {
+    if (typeof fault === "string") {
       const parts = new URLSearchParams(fault.replace(/[&+]/g, encodeURIComponent).replaceAll("; ", "&"));
       this.#onMergeFault({ function: parts.get("function") ?? "", reason: parts.get("reason") ?? "" });
     }
@@ -51,13 +52,15 @@ export class Transport {
 
   /** Sends a request until `receive` accepts a response, or another attempt is unsafe or useless. */
   async retry<T>(request: Request, receive: Receive<T>, watch?: { closed: AbortSignal; failedAt?: Endpoint }): Promise<T> {
-    const { datacenters, attempts } = this;
-    const plan = { request, send: this.http.prepare(request), receive, attempts, deadline: performance.now() + this.timeoutMs };
+    const { http, datacenters, attempts } = this;
+    const prepared = http.prepare(request);
+    const deadline = performance.now() + this.timeoutMs;
     watch?.closed.throwIfAborted();
-    await datacenters.locate();
+    const locating = datacenters.locate();
+    if (locating) await locating;
     this.#failback.poll();
     const route = new Route(datacenters, watch?.failedAt);
-    const call = new Call({ ...plan, route, needsProbes: datacenters.needsProbes, watch: watch?.closed });
-    return request.write ? this.#failback.write(() => call.run()) : call.run();
+    const call = new Call({ http, prepared, receive, datacenters, route, deadline, attempts, watch: watch?.closed });
+    return await (request.write ? this.#failback.write(call) : call.run());
   }
 }

@@ -1,12 +1,12 @@
 // Writes of one key, and read-modify-write on top of them (ADR 0057).
 
-import { v7 as uuid } from "uuid";
 import { bytes, type Data } from "./encoding.js";
 import { hasReason, MeridianError } from "./errors.js";
-import type { Request } from "./request.js";
+import type { Query, Request } from "./request.js";
 import { type Versioned, versioned } from "./row.js";
 import type { Scope } from "./scope.js";
 import { PAUSE_MS, sleep } from "./time.js";
+import { writeId } from "./write-id.js";
 
 const MAX_PAUSE_MS = 250;
 
@@ -16,18 +16,23 @@ export const DELETE: unique symbol = Symbol("delete");
 export const KEEP: unique symbol = Symbol("keep");
 export type Update = Data | typeof DELETE | typeof KEEP;
 
+interface WriteOptions {
+  context?: string;
+  ifMatch?: string;
+  ifAbsent?: boolean;
+  /** Sets the expiry of a put. */
+  query?: Query;
+}
+
 /** Returns false only if a condition failed and no attempt can have taken effect. */
-export async function write(
-  scope: Scope,
-  key: Data,
-  value: Data | typeof DELETE,
-  { headers, query }: Pick<Request, "headers" | "query">,
-): Promise<boolean> {
-  const isConditional = headers?.["if-match"] ?? headers?.["if-none-match"] ?? scope.isCondition(headers?.["meridian-context"]);
+export async function write(scope: Scope, key: Data, value: Data | typeof DELETE, { context, ifMatch, ifAbsent, query }: WriteOptions): Promise<boolean> {
+  const isConditional = ifMatch !== undefined || ifAbsent || scope.isCondition(context);
   const request: Request = {
-    ...(value === DELETE ? { method: "DELETE" } : { method: "PUT", body: bytes(value), query }),
+    method: value === DELETE ? "DELETE" : "PUT",
     path: scope.keyPath("kv", key),
-    headers: { ...headers, "idempotency-key": uuid() },
+    query: value === DELETE ? undefined : query,
+    headers: { "meridian-context": context, "if-match": ifMatch, "if-none-match": ifAbsent ? "*" : undefined, "idempotency-key": writeId() },
+    body: value === DELETE ? undefined : bytes(value),
     write: isConditional ? "command" : "plain",
   };
   try {
@@ -61,16 +66,16 @@ export async function update<T extends Update>(
 
 async function replace(scope: Scope, key: Data, { values, etags }: Versioned, value: Update): Promise<boolean> {
   if (value === KEEP) return true;
-  if (values.length === 0) return value === DELETE || write(scope, key, value, { headers: { "if-none-match": "*" } });
-  const headers = { "if-match": etags.join(",") };
+  if (values.length === 0) return value === DELETE || write(scope, key, value, { ifAbsent: true });
+  const ifMatch = etags.join(",");
   if (values.length === 1) {
     try {
-      return await write(scope, key, value, { headers, query: { ttl: "keep" } });
+      return await write(scope, key, value, { ifMatch, query: { ttl: "keep" } });
     } catch (error) {
       // A merge function can show several stored values as one.
       if (!hasReason(error, "siblings")) throw error;
     }
   }
   const expires = Math.max(...values.map((it) => it.expiresMs ?? Infinity));
-  return write(scope, key, value, { headers, query: Number.isSafeInteger(expires) ? { expires } : { ttl: "never" } });
+  return write(scope, key, value, { ifMatch, query: Number.isSafeInteger(expires) ? { expires } : { ttl: "never" } });
 }

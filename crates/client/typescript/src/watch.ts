@@ -6,6 +6,7 @@ import type { BoundedState } from "./bounded.js";
 import { type Data, fromJson, type Schemas } from "./encoding.js";
 import type { Endpoint } from "./endpoint.js";
 import { fromFailure, fromProblem, MeridianError } from "./errors.js";
+import type { Exchange } from "./exchange.js";
 import type { MergeFault } from "./options.js";
 import type { Request } from "./request.js";
 import { Item, type Value, valuesOf } from "./row.js";
@@ -88,13 +89,13 @@ class Connection {
   readonly messages: EventSourceMessage[] = [];
   readonly #decoder = new TextDecoder();
   readonly #parser;
-  readonly #reader;
+  readonly #exchange: Exchange;
 
-  constructor(response: Response, readonly endpoint: Endpoint, maxBufferSize: number) {
-    if (!response.body || !response.headers.get("content-type")?.startsWith("text/event-stream")) {
+  constructor(exchange: Exchange, readonly endpoint: Endpoint, maxBufferSize: number) {
+    if (!exchange.headers.get("content-type")?.startsWith("text/event-stream")) {
       throw new MeridianError("bad_response", `${endpoint.url} sent no event stream`);
     }
-    this.#reader = response.body.getReader();
+    this.#exchange = exchange;
     this.#parser = createParser({
       maxBufferSize,
       onEvent: (message) => this.messages.push(message),
@@ -106,15 +107,14 @@ class Connection {
   }
 
   async read(): Promise<void> {
-    const timer = setTimeout(() => this.close(), SILENCE_MS);
-    const { done, value } = await this.#reader.read().finally(() => clearTimeout(timer));
-    if (done) throw new Error("the stream ended or fell silent");
-    this.#parser.feed(this.#decoder.decode(value, { stream: true }));
+    const timer = setTimeout(() => this.#exchange.fail(new Error("the stream fell silent")), SILENCE_MS);
+    const chunk = await this.#exchange.read().finally(() => clearTimeout(timer));
+    if (!chunk) throw new Error("the stream ended");
+    this.#parser.feed(this.#decoder.decode(chunk, { stream: true }));
   }
 
   close(): void {
-    // Cancelling a broken stream only repeats its error.
-    this.#reader.cancel().catch(() => undefined);
+    this.#exchange.fail(new Error("the watch was closed"));
   }
 }
 
@@ -136,7 +136,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent> {
     const path = key === undefined ? scope.path("watch") : scope.keyPath("watch", key);
     this.#transport = scope.transport;
     const query = deltas ? { prefix, deltas, initial: true, expiries: true } : { prefix, initial, expiries };
-    this.#request = { method: "GET", path, query };
+    this.#request = { method: "GET", path, query, isWatch: true };
     this.#cursor = cursor;
   }
 
@@ -149,8 +149,8 @@ export class Watch implements AsyncIterableIterator<WatchEvent> {
   #connect(): Promise<Connection> {
     return this.#transport.retry(
       { ...this.#request, headers: { "last-event-id": this.#cursor } },
-      async (response, { endpoint }) => {
-        const connection = new Connection(response, endpoint, this.#transport.http.maxResponseBytes);
+      async (exchange, { endpoint }) => {
+        const connection = new Connection(exchange, endpoint, this.#transport.http.maxResponseBytes);
         // A new watch reports the writes after its first checkpoint.
         while (this.#cursor === undefined && connection.messages.length === 0) await connection.read();
         this.#connection = connection;

@@ -147,7 +147,7 @@ export function stepRunner(table, stock) {
     const [operation, ...args] = step.call;
     const result = json[operation]?.(...args) ?? plain[operation]?.(...fromJson(args)) ?? typed(table, operation, ...fromJson(args));
     if ("error" in step) await assert.rejects(result, { code: step.error, effect: "not_applied" });
-    else if ("fails" in step) await assert.rejects(result, { effect: step.fails });
+    else if ("fails" in step) await assert.rejects(result, { effect: step.fails, message: new RegExp(step.mentions ?? "") });
     else if ("expect" in step) assert.deepEqual({ ...step, expect: toJson(await result) }, step);
     else await result;
   };

@@ -54,6 +54,19 @@ test("a configured datacenter is left only for its failover datacenters", async 
   assert.deepEqual([sent, moves], [["us1", "eu1"], ["us>eu"]]);
 });
 
+test("a failover datacenter that the cluster lacks fails calls until it has joined, and never again", async () => {
+  let names = ["us", "eu"];
+  const us1 = { routes: () => Response.json({ datacenter: "us", nodes: names.map((datacenter) => ({ datacenter })) }) };
+  const { kv, sent } = connect({ us1 }, { failover: ["eu", "ap"] });
+  await assert.rejects(kv.put("k", "v"), { effect: "not_applied", retryable: false, message: /no datacenter "ap"; it has us, eu/ });
+  names = ["us", "eu", "ap"];
+  await kv.put("k", "v");
+  names = ["us"];
+  us1.data = () => ((us1.data = STORED), LOST());
+  await kv.put("k", "v");
+  assert.deepEqual(sent, ["us1", "us1", "us1"]);
+});
+
 test("a call ends when every datacenter fails", async () => {
   for (const node of [{ data: NO_QUORUM }, { routes: LOST }, { routes: refuse("overloaded") }]) {
     for (const options of [{}, { datacenter: "us", failover: ["eu"] }]) {

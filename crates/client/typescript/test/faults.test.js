@@ -10,7 +10,7 @@ import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { FOLDER, stepRunner } from "./conformance.js";
 import { Client, PATIENCE_MS, text, until } from "./installed.js";
-import { serve } from "./servers.js";
+import { forwardTo, relayTo, serve, serveTcp, slowly, strictly } from "./servers.js";
 
 const CASES = JSON.parse(readFileSync(new URL("faults.json", FOLDER)));
 const TOPOLOGY = fileURLToPath(new URL("faults.toml", FOLDER));
@@ -37,11 +37,26 @@ async function isReady(url, table) {
   return (await fetch(`${url}/health/ready`)).ok;
 }
 
-async function endpoint(t, name) {
-  if (name !== "mute" && name !== "closed") return urls[name];
-  const server = await serve(t, () => {});
+async function endpoint(t, name, opened) {
+  if (name in urls) return urls[name];
+  const start = {
+    mute: () => serve(t, () => {}),
+    closed: () => serve(t, () => {}),
+    late: () => serveTcp(t, (socket) => (opened.has(name) ? relayTo(urls["eu-1"])(socket) : socket.destroy())),
+    slow: () => serveTcp(t, relayTo(urls["us-1"], slowly)),
+    strict: () => serve(t, strictly(forwardTo(urls["us-1"]))),
+  };
+  const server = await start[name]();
   if (name === "closed") server.stop();
   return server.url;
+}
+
+const keys = (count) => Array.from({ length: count }, (_, number) => `k${number}`);
+
+async function putLarge(table, size) {
+  const value = new Uint8Array(size).map((_, index) => index % 251);
+  await table.put("large", value);
+  assert.deepEqual((await table.get("large")).value, value);
 }
 
 async function writeUntil(table, key, isDone) {
@@ -56,19 +71,24 @@ async function writeUntil(table, key, isDone) {
 
 async function run(t, name, options, steps) {
   for (const url of Object.values(urls)) await until(() => isReady(url, name).catch(() => false));
-  const [moves, delivered] = [[], {}];
-  const endpoints = await Promise.all(options.endpoints.map((it) => endpoint(t, it)));
-  const client = new Client(endpoints, { timeoutMs: options.timeout_ms ?? 600_000, onDatacenterChange: ({ to }) => moves.push(to) });
+  const [moves, delivered, opened, watches] = [[], {}, new Set(), []];
+  const endpoints = await Promise.all(options.endpoints.map((it) => endpoint(t, it, opened)));
+  const { datacenter, failover } = options;
+  const client = new Client(endpoints, { datacenter, failover, timeoutMs: options.timeout_ms ?? 600_000, onDatacenterChange: ({ to }) => moves.push(to) });
   const table = (options.session ? client.session() : client).table(name);
-  let watch;
-  t.after(() => watch?.close());
+  t.after(() => watches.forEach((it) => it.close()));
   for (const step of steps) {
     if (step.call) await stepRunner(table.at(step.level ?? "LOCAL_QUORUM"))(step);
     else if (step.dev) await dev(...step.dev);
-    else if ("watch" in step) watch = await table.watch({ prefix: step.watch });
+    else if (step.open) opened.add(step.open);
+    else if (step.large_value) await putLarge(table, step.large_value);
+    else if (step.put_keys) for (const key of keys(step.put_keys)) await table.put(key, "v");
+    else if (step.get_keys_at_once) await Promise.all(keys(step.get_keys_at_once).map(async (key) => assert.equal((await table.get(key)).text, "v")));
+    else if (step.watch_keys) for (const key of keys(step.watch_keys)) watches.push(await table.watch({ key }));
+    else if ("watch" in step) watches.push(await table.watch({ prefix: step.watch }));
     else if (step.watched) {
       while (Object.entries(step.watched).some(([key, value]) => delivered[key] !== value)) {
-        const { type, key, values } = (await watch.next()).value;
+        const { type, key, values } = (await watches.at(-1).next()).value;
         if (type === "change") delivered[text(key)] = values.map((it) => text(it.data)).join();
       }
     } else {
