@@ -53,7 +53,7 @@ export class Call<T> {
       let error: MeridianError;
       try {
         if (datacenters.needsProbes && !(endpoint.isAlive && route.accepts(endpoint))) await this.#reach(endpoint);
-        datacenters.checkFailover(endpoint);
+        datacenters.checkNames(endpoint);
         if (!route.accepts(endpoint)) {
           next = await route.next(deadline);
           continue;

@@ -15,7 +15,7 @@ export class Datacenters {
   #current: string | undefined;
   #locating: Promise<void> | undefined;
   #isLocated = false;
-  #isFailoverChecked = false;
+  #areNamesChecked = false;
   #nextLook = 0;
 
   constructor(endpoints: Endpoint[], readonly connectTimeoutMs: number, { datacenter, failover = [], onDatacenterChange }: ClientOptions) {
@@ -57,17 +57,17 @@ export class Datacenters {
   }
 
   /**
-   * Throws if the node's cluster lacks a failover datacenter. One success ends the checks, so that
+   * Throws if the node's cluster lacks a datacenter of the options. One success ends the checks, so that
    * the removal of a datacenter does not stop running clients.
    */
-  checkFailover(endpoint: Endpoint): void {
-    if (this.#isFailoverChecked || endpoint.cluster.length === 0) return;
-    const unknown = this.#failover.find((it) => !endpoint.cluster.includes(it));
-    this.#isFailoverChecked = unknown === undefined;
+  checkNames(endpoint: Endpoint): void {
+    if (this.#areNamesChecked || endpoint.cluster.length === 0) return;
+    const unknown = [this.#configured, ...this.#failover].find((it) => it !== undefined && !endpoint.cluster.includes(it));
+    this.#areNamesChecked = unknown === undefined;
     if (unknown === undefined) return;
     // The next call probes again, and so finds a datacenter that has joined since.
     endpoint.isAlive = false;
-    throw new MeridianError("invalid_argument", `failover: the cluster has no datacenter "${unknown}"; it has ${endpoint.cluster.join(", ")}`);
+    throw new MeridianError("invalid_argument", `the cluster has no datacenter "${unknown}"; it has ${endpoint.cluster.join(", ")}`);
   }
 
   /** Probes in the background the endpoints that would decide home, but have never answered. */

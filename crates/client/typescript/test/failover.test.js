@@ -54,11 +54,12 @@ test("a configured datacenter is left only for its failover datacenters", async 
   assert.deepEqual([sent, moves], [["us1", "eu1"], ["us>eu"]]);
 });
 
-test("a failover datacenter that the cluster lacks fails calls until it has joined, and never again", async () => {
+test("a named datacenter that the cluster lacks fails calls until it has joined, and never again", async () => {
   let names = ["us", "eu"];
   const us1 = { routes: () => Response.json({ datacenter: "us", nodes: names.map((datacenter) => ({ datacenter })) }) };
   const { kv, sent } = connect({ us1 }, { failover: ["eu", "ap"] });
   await assert.rejects(kv.put("k", "v"), { effect: "not_applied", retryable: false, message: /no datacenter "ap"; it has us, eu/ });
+  await assert.rejects(connect({ us1 }, { datacenter: "europe", failover: ["us"] }).kv.get("k"), /no datacenter "europe"/);
   names = ["us", "eu", "ap"];
   await kv.put("k", "v");
   names = ["us"];
