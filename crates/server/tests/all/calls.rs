@@ -25,7 +25,7 @@ use crate::common::{House, everywhere, open};
 
 const LARGE_BYTES: usize = 200_000;
 
-/// Returns the key of a get as its context, except for the keys `held`, `large` and `failing`.
+/// Returns the key of a get as its context, except for `held`, `large`, `timeout` and `failing`.
 struct Echo {
     /// Each read of `held` takes one.
     release: Semaphore,
@@ -51,7 +51,11 @@ impl Service for Echo {
             } else if get.key == "failing" {
                 return Err(RequestError::UnknownTable(get.table));
             }
-            let context = if get.key == "large" { vec![7; LARGE_BYTES].into() } else { get.key };
+            let context = match &get.key[..] {
+                b"large" => Bytes::from(vec![7; LARGE_BYTES]),
+                b"timeout" => Bytes::from(context.timeout.as_millis().to_string()),
+                _ => get.key.clone(),
+            };
             Ok(Outcome::Got(GetOutcome { values: Vec::new(), context: Some(context) }))
         })
     }
@@ -144,8 +148,9 @@ async fn calls_get_the_results_of_unary_calls() {
     let (_, house) = house().await;
     let channel = connect(&house).await;
     let mut stream = Stream::open(&channel, None).await;
-    let (mut in_session, mut unknown, mut misnamed) = (get(4, "b"), get(5, "c"), get(6, "d"));
+    let (mut in_session, mut unknown, mut misnamed) = (get(4, "timeout"), get(5, "c"), get(6, "d"));
     in_session.session = vec![Bytes::new(), "token".into()];
+    in_session.timeout_micros = 100_000;
     unknown.method = "/meridian.v1.Admin/ListTables".to_owned();
     misnamed.request_id = "short".into();
     let calls = [get(1, "a"), get(2, "large"), get(3, "failing"), in_session, unknown, misnamed];
@@ -160,6 +165,7 @@ async fn calls_get_the_results_of_unary_calls() {
         (unary.code(), unary.message(), unary.details())
     );
     assert_eq!(replies[3].session, "after 1");
+    assert_eq!(echo(&replies[3].response), "90");
     assert_eq!(
         [code(&replies[4]), code(&replies[5])],
         [Code::Unimplemented, Code::InvalidArgument]
