@@ -15,6 +15,7 @@ mod duty_cycle;
 mod error;
 mod health;
 mod host;
+mod job_queue;
 mod merge_report;
 mod options;
 mod own_functions;

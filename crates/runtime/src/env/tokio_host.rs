@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use super::duty_cycle::DutyCycle;
 use super::error::StartError;
 use super::host::Host;
+use super::job_queue::{self, JobQueue};
 
 /// The interval at which the scheduling delay is sampled under client load.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -41,6 +42,8 @@ thread_local! {
     static IS_BACKGROUND: Cell<bool> = const { Cell::new(false) };
     /// The throttling sleep that this thread has accumulated.
     static OWED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    /// How long this thread has waited in [`block_in_place`], which is not throttled.
+    static WAITED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     static BLOCKING_HOOK: Cell<Option<BlockingHook>> = const { Cell::new(None) };
     /// Seeded from a host's generator, so that requests need not lock that.
     static RANDOM: RefCell<Option<ChaCha8Rng>> = const { RefCell::new(None) };
@@ -64,6 +67,7 @@ pub struct TokioHost {
     runtime: Handle,
     /// The background runtime; `None` only while the host is dropped.
     behind: Option<Runtime>,
+    background_jobs: Arc<JobQueue>,
     duty_cycle: Arc<DutyCycle>,
     clients_ask: watch::Sender<bool>,
     started: Instant,
@@ -87,14 +91,16 @@ impl TokioHost {
         let random = Mutex::new(ChaCha8Rng::from_seed(seed));
         let threads = runtime.metrics().num_workers();
         let mut behind = Builder::new_multi_thread();
-        behind.worker_threads(threads).max_blocking_threads(threads).thread_name("behind");
+        behind.worker_threads(threads).thread_name("behind");
         behind.on_thread_start(|| IS_BACKGROUND.set(true)).enable_all();
-        let behind = Some(behind.build().map_err(StartError::Threads)?);
+        let behind = behind.build().map_err(StartError::Threads)?;
+        let background_jobs = JobQueue::new(behind.handle().clone(), threads);
         let (clients_ask, asked) = watch::channel(false);
         let duty_cycle = Arc::default();
         let measure = measure_scheduling_delay(asked, Arc::clone(&duty_cycle));
         runtime.spawn(panics.watch(Task::critical("duty cycle"), measure));
-        Ok(Self { runtime, behind, duty_cycle, clients_ask, started: Instant::now(), random })
+        let (behind, started) = (Some(behind), Instant::now());
+        Ok(Self { runtime, behind, background_jobs, duty_cycle, clients_ask, started, random })
     }
 
     /// The background runtime.
@@ -104,20 +110,23 @@ impl TokioHost {
 }
 
 /// Runs a slow call, such as a disk read, inside a task. Another thread takes over this thread's
-/// tasks meanwhile.
+/// tasks meanwhile, or another background job starts.
 pub(crate) fn block_in_place(wait: &mut dyn FnMut()) {
     if let Some(hook) = BLOCKING_HOOK.take() {
         hook();
     }
     let is_worker = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
-    match Handle::try_current().is_ok_and(is_worker) {
+    let (waited, begun) = (WAITED.get(), Instant::now());
+    job_queue::while_waiting(|| match Handle::try_current().is_ok_and(is_worker) {
         true => tokio::task::block_in_place(wait),
         false => wait(),
-    }
+    });
+    WAITED.set(waited + begun.elapsed());
 }
 
 impl Drop for TokioHost {
     fn drop(&mut self) {
+        self.background_jobs.close();
         // A background task may be dropping the host, and cannot wait for itself.
         if let Some(behind) = self.behind.take() {
             behind.shutdown_background();
@@ -147,9 +156,10 @@ fn run_throttled<T>(duty_cycle: &DutyCycle, work: impl FnOnce() -> T) -> T {
     if duty_cycle.is_all() {
         return work();
     }
-    let begun = Instant::now();
+    let (waited, begun) = (WAITED.get(), Instant::now());
     let done = work();
-    let owed = OWED.get() + duty_cycle.rest_after(begun.elapsed());
+    let worked = begun.elapsed().saturating_sub(WAITED.get().saturating_sub(waited));
+    let owed = OWED.get() + duty_cycle.rest_after(worked);
     let rest = if owed < LEAST_REST { Duration::ZERO } else { owed.min(LONGEST_REST) };
     // Debt beyond the longest sleep is dropped.
     OWED.set(if rest.is_zero() { owed } else { Duration::ZERO });
@@ -221,10 +231,7 @@ impl Host for TokioHost {
         match IS_BACKGROUND.get() {
             true => {
                 let duty_cycle = Arc::clone(&self.duty_cycle);
-                drop(
-                    self.background_threads()
-                        .spawn_blocking(move || run_throttled(&duty_cycle, work)),
-                );
+                self.background_jobs.submit(Box::new(move || run_throttled(&duty_cycle, work)));
             }
             false => drop(self.runtime.spawn_blocking(work)),
         }
@@ -298,6 +305,26 @@ mod tests {
         let mut done = false;
         block_in_place(&mut || done = true);
         assert!(done, "here is no task");
+    }
+
+    #[tokio::test]
+    async fn background_jobs_that_wait_for_the_disk_overlap() {
+        let (host, jobs) = (TokioHost::new().unwrap(), job_queue::MAX_WAITING);
+        let (tell, mut told) = unbounded_channel();
+        let disk = Arc::new(tokio::sync::RwLock::new(()));
+        let busy = disk.write().await;
+        for _ in 0..jobs {
+            host.behind(&mut || {
+                let (tell, disk) = (tell.clone(), Arc::clone(&disk));
+                host.block(Box::new(move || {
+                    block_in_place(&mut || drop((tell.send(()), disk.blocking_read())));
+                }));
+            });
+        }
+        for _ in 0..jobs {
+            tokio::time::timeout(Duration::from_secs(60), told.recv()).await.unwrap();
+        }
+        drop(busy);
     }
 
     fn stands_back() -> bool {
