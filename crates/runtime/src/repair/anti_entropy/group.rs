@@ -21,7 +21,7 @@ pub(super) const TOGETHER: usize = 8;
 /// The same for the full pulls of all groups. Each may be writing an SSTable.
 pub(super) const MAX_FULL_PULLS: usize = 4 * TOGETHER;
 
-/// How long a finished full pull waits for others. Every later step has its messages and syncs once
+/// How long a finished pull waits for others. Every later step has its messages and syncs once
 /// for the vnodes that are reported together.
 const GATHER_MS: u64 = 1_000;
 
@@ -31,7 +31,8 @@ const STREAM_POLL_MS: u64 = 50;
 /// A pull that needs no further page.
 enum Received {
     Ended(Pulled),
-    Uninstalled(Box<Session>),
+    /// It waits for its installation or its receipts.
+    Waiting(Box<Session>),
 }
 
 impl AntiEntropy {
@@ -73,15 +74,13 @@ impl AntiEntropy {
                 turn = self.full_pulls.acquire_many(width).await.ok();
             }
             let mut group = vec![ended.next().await?];
-            if is_full {
-                let mut late = self.env.sleep(self.env.now().plus(GATHER_MS));
-                while let Either::Left((Some(next), _)) = select(ended.next(), &mut late).await {
-                    group.push(next);
-                }
+            let mut late = self.env.sleep(self.env.now().plus(GATHER_MS));
+            while let Either::Left((Some(next), _)) = select(ended.next(), &mut late).await {
+                group.push(next);
             }
             group.extend(std::iter::from_fn(|| ended.next().now_or_never().flatten()));
             let mut reports = Vec::with_capacity(group.len());
-            for (vnode, result) in self.install(group).await {
+            for (vnode, result) in self.end_together(group).await {
                 self.count(peer, (keyspace, vnode), &result);
                 if may_stream && result.is_err() {
                     self.progress.ended((keyspace, vnode), false);
@@ -111,7 +110,7 @@ impl AntiEntropy {
             let mut session = self.start_alone(peer, keyspace, vnode, PullKind::Full);
             session.class = Class::Foreground;
             let received = self.receive(session).await;
-            for (_, result) in self.install(vec![(vnode, received)]).await {
+            for (_, result) in self.end_together(vec![(vnode, received)]).await {
                 self.count(peer, (keyspace, vnode), &result);
             }
         }
@@ -142,41 +141,61 @@ impl AntiEntropy {
 
     async fn receive(self: &Arc<Self>, session: Session) -> Result<Received, PullError> {
         let session = self.advance(session).await?;
-        match session.awaits_install() {
-            true => Ok(Received::Uninstalled(Box::new(session))),
+        match session.awaits_install() || session.awaits_receipts().is_some() {
+            true => Ok(Received::Waiting(Box::new(session))),
             false => self.run(session).await.map(Received::Ended),
         }
     }
 
-    /// Installs the SSTables of a group's streams, and ends these.
-    async fn install(
+    /// Installs the SSTables of a group's streams, copies its receipts, and ends its pulls.
+    async fn end_together(
         self: &Arc<Self>,
         group: Vec<(VnodeId, Result<Received, PullError>)>,
     ) -> Vec<(VnodeId, Result<Pulled, PullError>)> {
-        let (mut ended, mut sessions) = (Vec::new(), Vec::new());
+        let (mut ended, mut streams, mut installed) = (Vec::new(), Vec::new(), Vec::new());
         for (vnode, received) in group {
             match received {
-                Ok(Received::Uninstalled(session)) => sessions.push(*session),
+                Ok(Received::Waiting(it)) if it.awaits_install() => streams.push(*it),
+                Ok(Received::Waiting(session)) => installed.push(*session),
                 Ok(Received::Ended(pulled)) => ended.push((vnode, Ok(pulled))),
                 Err(error) => ended.push((vnode, Err(error))),
             }
         }
-        if sessions.is_empty() {
-            return ended;
+        for (vnode, session) in vnodes_of(&streams).into_iter().zip(self.install(streams).await) {
+            match session {
+                Ok(session) => installed.push(session),
+                Err(error) => ended.push((vnode, Err(error))),
+            }
         }
-        let vnodes = Vec::from_iter(sessions.iter().map(|session| session.place().2));
-        let install = move |this: &Arc<Self>| {
-            Session::install(&mut sessions, this);
-            Vec::from_iter(sessions.into_iter().map(|mut it| it.join(this).map(|()| it)))
-        };
-        let joined = self.off_thread(install).await.unwrap_or_else(|aborted| {
-            vnodes.iter().map(|_| Err(PullError::Store(aborted.to_string()))).collect()
-        });
-        // Each session still needs a round trip for its receipts.
-        let finish = |(vnode, session): (VnodeId, Result<Session, PullError>)| async move {
-            (vnode, async { self.run(session?).await }.await)
-        };
-        ended.extend(join_all(vnodes.into_iter().zip(joined).map(finish)).await);
+        let vnodes = vnodes_of(&installed).into_iter();
+        match self.with_receipts(installed).await {
+            Ok(sessions) => {
+                let results = join_all(sessions.into_iter().map(|it| self.run(it))).await;
+                ended.extend(vnodes.zip(results));
+            }
+            Err(error) => ended.extend(vnodes.map(|vnode| (vnode, Err(error.clone())))),
+        }
         ended
     }
+
+    async fn install(
+        self: &Arc<Self>,
+        mut streams: Vec<Session>,
+    ) -> Vec<Result<Session, PullError>> {
+        let count = streams.len();
+        if count == 0 {
+            return Vec::new();
+        }
+        let install = move |this: &Arc<Self>| {
+            Session::install(&mut streams, this);
+            Vec::from_iter(streams.into_iter().map(|mut it| it.join(this).map(|()| it)))
+        };
+        self.off_thread(install).await.unwrap_or_else(|aborted| {
+            (0..count).map(|_| Err(PullError::Store(aborted.to_string()))).collect()
+        })
+    }
+}
+
+fn vnodes_of(sessions: &[Session]) -> Vec<VnodeId> {
+    sessions.iter().map(|session| session.place().2).collect()
 }

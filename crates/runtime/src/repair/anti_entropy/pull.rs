@@ -168,7 +168,7 @@ impl AntiEntropy {
                 sessions.push(session);
             }
         }
-        self.join_all(sessions).await
+        self.with_receipts(self.join_all(sessions).await?).await
     }
 
     /// The digest of the first span of each local vnode.
@@ -256,7 +256,8 @@ impl AntiEntropy {
     }
 
     async fn run_to_end(self: &Arc<Self>, session: Session) -> Result<Pulled, PullError> {
-        let mut session = self.advance(session).await?;
+        let sessions = self.with_receipts(vec![self.advance(session).await?]).await?;
+        let mut session = sessions.into_iter().next().ok_or(PullError::PeerDown)?;
         if let Some(rest) = session.machine.rest() {
             self.save_resume_point(session.place(), rest);
         }
@@ -266,7 +267,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Runs a session until it has ended or waits for its group.
+    /// Runs a session until it has ended, or waits for its installation or its receipts.
     pub(super) async fn advance(
         self: &Arc<Self>,
         mut session: Session,
@@ -289,14 +290,16 @@ impl AntiEntropy {
                         return Err(PullError::PeerDown);
                     };
                     session = joined;
+                    if session.awaits_receipts().is_some() {
+                        break;
+                    }
                 }
             }
         }
         Ok(session)
     }
 
-    /// Joins the pages of several sessions until each is finished or needs its peer. They have
-    /// one peer and one keyspace, so those that finish together share their pages of receipts.
+    /// Joins the pages of several sessions until each is finished or needs its peer.
     async fn join_all(self: &Arc<Self>, sessions: Vec<Session>) -> Result<Vec<Session>, PullError> {
         if sessions.iter().any(Session::is_full) {
             let unstarted = sessions.iter().filter(|it| it.stream != 0 && !it.is_stream());
@@ -311,7 +314,15 @@ impl AntiEntropy {
         } else if sessions.iter().all(|session| session.class == Class::Background) {
             self.load.throttle_repair(sessions.iter().map(Session::bytes).sum()).await;
         }
-        let mut sessions = self.join_in_one_job(sessions).await?;
+        self.join_in_one_job(sessions).await
+    }
+
+    /// Ends those sessions that wait only for receipts. They have one peer and one keyspace, and
+    /// share one copy, which seeks once in every period of receipts however few vnodes it covers.
+    pub(super) async fn with_receipts(
+        self: &Arc<Self>,
+        mut sessions: Vec<Session>,
+    ) -> Result<Vec<Session>, PullError> {
         let (mut pulled, mut source) = (BTreeMap::new(), None);
         for session in &mut sessions {
             if let Some(clock) = session.awaits_receipts().cloned() {
