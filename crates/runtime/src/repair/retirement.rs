@@ -142,6 +142,9 @@ impl ActorRetirement {
         let mut machine = Closing::new(options, self.env.now());
         let mut alarm = Alarm::new(Arc::clone(self.env.host()));
         let mut walk = Walk { steady: StableNodes::default(), of: self.store.ended_lives() };
+        // Otherwise the first pass would only find out which nodes are up.
+        self.env.pause(options.first_ms).await;
+        walk.steady.look(&self);
         loop {
             alarm.until(machine.next_wakeup()).await;
             let mut events = VecDeque::from([ClosingEvent::TimePassed]);

@@ -111,6 +111,14 @@ impl Judged {
         is_same && vnode.is_proven()
     }
 
+    /// Whether nothing of a table can go, whatever its rows hold. That is so on an LWW table from
+    /// a crash until the ended incarnation is retired.
+    pub(super) fn holds_all_of(&self, table: &Table) -> bool {
+        table.policy() == ConflictPolicy::Lww
+            && self.stable == Hlc::ZERO
+            && !broken(Mutation::CollectByDot)
+    }
+
     pub(super) fn is_known(&self, dot: Dot) -> bool {
         Evidence::is_known(self.told.iter().map(|told| &**told), dot)
     }

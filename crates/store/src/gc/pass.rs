@@ -186,6 +186,9 @@ impl Scope<'_> {
                 if span.section == Section::Far {
                     refiler.refile(place, &entries, &moment)?;
                     done.visited += entries.len() as u64;
+                } else if self.judged.holds_all_of(self.table) {
+                    self.leave(entries.len() as u64, done);
+                    break;
                 } else if let Some(stop) = self.visit(&entries, &from, &moment, done)? {
                     return Ok(Some(stop));
                 }
@@ -199,6 +202,13 @@ impl Scope<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// Leaves rows unread, for a pass that is due soon.
+    fn leave(self, rows: u64, done: &mut Reclaimed) {
+        done.collected.left += rows;
+        done.is_retiring = true;
+        self.table.vnodes.lock(self.part.vnode).leave_unread();
     }
 
     fn rows_left(self, done: &Reclaimed) -> usize {

@@ -67,6 +67,11 @@ impl Vnode {
         self.change_schedule(Schedule::ask_for_pass);
     }
 
+    /// Notes that the running pass has skipped rows, which therefore still wait.
+    pub(crate) fn leave_unread(&mut self) {
+        self.change_schedule(Schedule::leave_unread);
+    }
+
     /// Notes the first part of a pass.
     pub(crate) fn begin_pass(&mut self, stable: &DotSet) {
         self.change_schedule(Schedule::begin_pass);

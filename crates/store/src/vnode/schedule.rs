@@ -111,6 +111,11 @@ impl Schedule {
         (self.is_asked, self.is_unfinished, self.oldest[1]) = (false, true, NEVER);
     }
 
+    /// The rows that waited before the running pass still do.
+    pub(crate) fn leave_unread(&mut self) {
+        self.note_waiting(Some(self.oldest[0]));
+    }
+
     pub(crate) const fn end_pass(&mut self, now: Millis) {
         (self.is_unfinished, self.oldest[0], self.passed) = (false, self.oldest[1], now);
     }

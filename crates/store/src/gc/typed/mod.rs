@@ -51,7 +51,8 @@ pub struct Reclaimed {
     pub written: Vec<(RowKey, Delta)>,
     /// Must settle before `written` leaves this node.
     pub commit: Commit,
-    /// Whether a head row is between the steps of its removal, so that the next pass is due soon.
+    /// Whether the next pass is due soon: a head row is between the steps of its removal, or rows
+    /// were left unread until an incarnation is retired.
     pub is_retiring: bool,
     /// The rows that it looked at.
     pub visited: u64,
