@@ -38,6 +38,10 @@ func (b *bench) startMeridian(s *sandbox, topology string, options ...string) (*
 	if err != nil {
 		return nil, err
 	}
+	return b.startMeridianIn(s, dir, topology, options...)
+}
+
+func (b *bench) startMeridianIn(s *sandbox, dir, topology string, options ...string) (*meridian, error) {
 	m := &meridian{dir: dir}
 	isReady := func() bool { return b.readStatus(s, m) == nil && m.Ready }
 	args := []string{"dev", "--topology", topology, "--ports", "auto", "--data", dir}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -25,7 +26,7 @@ type soakOptions struct {
 	keys, memoryMiB, rate                  int
 	duration, readLatency, ttl, crashEvery time.Duration
 	retention                              time.Duration
-	policy, plot                           string
+	policy, plot, data                     string
 }
 
 func (o *soakOptions) register() {
@@ -36,8 +37,9 @@ func (o *soakOptions) register() {
 	flag.DurationVar(&o.readLatency, "soak-read-latency", time.Millisecond, "latency of a read that misses the node's own caches; 0 leaves the disk and page cache as they are")
 	flag.DurationVar(&o.ttl, "soak-ttl", time.Minute, "TTL of the expiring writes")
 	flag.DurationVar(&o.retention, "soak-retention", 10*time.Minute, "watch_retention of the table; disk use cannot level off sooner")
-	flag.DurationVar(&o.crashEvery, "soak-crash-every", 5*time.Minute, "time between crashes, of which a node is down for a tenth; 0 for none")
+	flag.DurationVar(&o.crashEvery, "soak-crash-every", 10*time.Minute, "time between crashes, of which a node is down for a tenth; 0 for none")
 	flag.StringVar(&o.policy, "soak-policy", "lww", "policy of the table: lww, siblings or typed")
+	flag.StringVar(&o.data, "soak-data", "", "a `folder` that keeps the nodes' data; a later run with the same keys and clients goes on from it without a load")
 	flag.StringVar(&o.plot, "soak-plot", filepath.Join(os.TempDir(), "meridian-soak.svg"), "the SVG `file` that is redrawn during the run")
 }
 
@@ -67,11 +69,15 @@ func soakCluster(b *bench, s *sandbox) ([]table, error) {
 	if err := run.timeline.plot(); err != nil {
 		return nil, err
 	}
+	prepare := (*workload).load
+	if _, err := os.Stat(filepath.Join(b.soak.data, "dev.json")); b.soak.data != "" && err == nil {
+		prepare = (*workload).resume
+	}
 	if err := run.start(); err != nil {
 		return nil, err
 	}
 	defer run.work.client.Close()
-	if err := run.work.load(s.ctx); err != nil {
+	if err := prepare(run.work, s.ctx); err != nil {
 		return nil, err
 	}
 	err := run.churn()
@@ -97,8 +103,9 @@ func (r *soak) start() (err error) {
 		}
 		r.box.wrapper = []string{"env", "LD_PRELOAD=" + library, fmt.Sprint("CHAOS_COLD_READ_US=", r.soak.readLatency.Microseconds())}
 	}
+	dir := cmp.Or(r.soak.data, filepath.Join(r.box.dir, "soak"))
 	settings := append([]string{fmt.Sprint("--set=storage.memory_mb=", r.soak.memoryMiB)}, r.settings...)
-	if r.cluster, err = r.startMeridian(r.box, "three-node", settings...); err != nil {
+	if r.cluster, err = r.startMeridianIn(r.box, dir, "three-node", settings...); err != nil {
 		return err
 	}
 	// Fails early on a binary that lacks a metric.

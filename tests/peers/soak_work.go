@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -8,6 +9,7 @@ import (
 	"log"
 	"math/rand"
 	"slices"
+	"sort"
 	"sync/atomic"
 	"time"
 
@@ -83,6 +85,13 @@ func (w *writer) value(version uint64, size int) []byte {
 	w.random.Read(value)
 	binary.BigEndian.PutUint64(value, version)
 	return value
+}
+
+func versionIn(value []byte) uint64 {
+	if len(value) < 8 {
+		return damaged
+	}
+	return binary.BigEndian.Uint64(value)
 }
 
 // eachWriter runs body for all writers at once, logs the progress, and stops at the first error.
@@ -183,6 +192,36 @@ func loadInto(ctx context.Context, node pb.KvClient, writes []*pb.Write) error {
 	return err
 }
 
+// resume finds the live keys of an earlier run, and reads what the tracked ones hold.
+func (w *workload) resume(ctx context.Context) error {
+	table := w.table.At(sdk.All)
+	return w.eachWriter(ctx, "resumed", w.options.keys, func(ctx context.Context, w *writer, done *atomic.Int64) (err error) {
+		versionOf := func(n int) (version uint64) {
+			err = cmp.Or(err, insist(ctx, func() error {
+				row, err := table.Get(ctx, w.key(n))
+				if version = absent; err == nil && len(row.Values) > 0 {
+					version = versionIn(row.Values[0].Data)
+				}
+				return err
+			}))
+			return version
+		}
+		last := w.next - 1
+		if versionOf(last) == absent {
+			return cmp.Or(err, fmt.Errorf("-soak-data lacks the key %s; remove that folder", w.key(last)))
+		}
+		w.oldest = sort.Search(last, func(n int) bool { return versionOf(n) != absent })
+		w.next = last + sort.Search(last+2, func(n int) bool { return versionOf(last+n) == absent })
+		// Neither versions nor expiring keys may repeat those of the earlier run.
+		w.version, w.expiring = uint64(time.Now().UnixMicro()), int(time.Now().UnixMilli())
+		for n := 0; n < w.next && err == nil; n += w.trackEvery {
+			w.ledger.record(w.key(n), write{version: versionOf(n)}, nil)
+			done.Add(int64(w.trackEvery))
+		}
+		return err
+	})
+}
+
 // run sends requests at the offered rate until ctx ends. A writer that falls behind does not catch up.
 func (w *workload) run(ctx context.Context) {
 	pause := max(time.Second*time.Duration(clients)/time.Duration(w.options.rate), time.Microsecond)
@@ -259,11 +298,7 @@ func (w *writer) check(ctx context.Context, table *sdk.Table, key string) error 
 	}
 	answer.ended = time.Now()
 	for _, value := range row.Values {
-		version := uint64(damaged)
-		if len(value.Data) >= 8 {
-			version = binary.BigEndian.Uint64(value.Data)
-		}
-		answer.versions = append(answer.versions, version)
+		answer.versions = append(answer.versions, versionIn(value.Data))
 	}
 	w.tally.addCheck(key, w.ledger.keys[key], answer)
 	return nil
