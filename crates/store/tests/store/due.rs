@@ -53,16 +53,25 @@ impl Sole {
         Self { node, disk, now }
     }
 
-    /// Starts with cold caches after a power cut, and retires the incarnation before.
-    fn crashed(self) -> Self {
+    /// Starts with cold caches after a power cut.
+    fn restarted(self) -> Self {
         self.node.store.flush().unwrap();
         self.node.store.sync().unwrap();
         let fs = self.node.fs.crash_clone(CrashChoice::LoseUnsynced);
-        let sole = Self::on(fs, self.node.metadata.crash_clone(), self.now);
-        let (store, vnodes) = (&sole.node.store, sole.vnodes());
+        Self::on(fs, self.node.metadata.crash_clone(), self.now)
+    }
+
+    /// The same, and retires the incarnation before.
+    fn crashed(self) -> Self {
+        let sole = self.restarted();
+        sole.retire();
+        sole
+    }
+
+    fn retire(&self) {
+        let (store, vnodes) = (&self.node.store, self.vnodes());
         store.fence(keyspace(), &vnodes, store.ended_lives(), 1).unwrap();
         store.end_round(keyspace(), &vnodes, store.ended_lives(), 1, Verdict::Close).unwrap();
-        sole
     }
 
     fn vnodes(&self) -> Vec<VnodeId> {
@@ -247,6 +256,20 @@ fn collection_after_a_crash_reads_as_much_beside_ten_times_the_data() {
         });
         assert!(large.0 <= 2 * small.0 && large.1 <= 2 * small.1, "{table}: {small:?}, {large:?}");
     }
+}
+
+#[test]
+fn lww_garbage_stays_unread_until_the_crashed_incarnation_is_retired() {
+    let sole = Sole::new();
+    let left = litter(&sole, LWW);
+    let mut sole = sole.restarted();
+    // The first passes turn windows of deadlines into seconds.
+    (0..3).for_each(|_| _ = sole.pass(1_000));
+    assert_eq!((sole.pass(1_000), left(&sole)), (0, 20));
+    assert!(!sole.node.store.backlog(sole.now).is_empty());
+    sole.retire();
+    sole.collect();
+    assert_eq!(left(&sole), 0);
 }
 
 #[test]

@@ -68,8 +68,8 @@ impl Cause {
             Self::Migration => ("their vnodes are moving", "let the topology change finish"),
             Self::Rebuild => ("this node is rebuilding their vnodes", "let the rebuild finish"),
             Self::Replication => (
-                "some replica lacks them, or a node holds undelivered writes",
-                "run `meridian lag`, and check the hints and the clock of each node",
+                "some replica lacks them or keeps crashing, or a node holds undelivered writes",
+                "run `meridian lag`, and check the uptime, the hints and the clock of each node",
             ),
         })
     }
