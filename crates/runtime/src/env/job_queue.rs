@@ -85,12 +85,13 @@ impl Place {
     fn run(self, job: Job) {
         CURRENT.set(Some(Arc::clone(&self.0)));
         job();
-        CURRENT.set(None);
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
+        // Tokio may reuse the thread as a worker, whose waits are not a job's.
+        CURRENT.set(None);
         self.0.update(|state| state.started -= 1);
     }
 }
