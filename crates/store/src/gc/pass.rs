@@ -208,7 +208,7 @@ impl Scope<'_> {
     fn leave(self, rows: u64, done: &mut Reclaimed) {
         done.collected.left += rows;
         done.is_retiring = true;
-        self.table.vnodes.lock(self.part.vnode).leave_unread();
+        self.table.vnodes.lock(self.part.vnode).leave_unread(self.part.now);
     }
 
     fn rows_left(self, done: &Reclaimed) -> usize {

@@ -68,8 +68,8 @@ impl Vnode {
     }
 
     /// Notes that the running pass has skipped rows, which therefore still wait.
-    pub(crate) fn leave_unread(&mut self) {
-        self.change_schedule(Schedule::leave_unread);
+    pub(crate) fn leave_unread(&mut self, now: Millis) {
+        self.change_schedule(|schedule| schedule.leave_unread(now));
     }
 
     /// Notes the first part of a pass.

@@ -111,9 +111,10 @@ impl Schedule {
         (self.is_asked, self.is_unfinished, self.oldest[1]) = (false, true, NEVER);
     }
 
-    /// The rows that waited before the running pass still do.
-    pub(crate) fn leave_unread(&mut self) {
-        self.note_waiting(Some(self.oldest[0]));
+    /// The rows that waited before the running pass still do. After a start their age is unknown,
+    /// so it counts from `now`.
+    pub(crate) fn leave_unread(&mut self, now: Millis) {
+        self.note_waiting(Some(self.oldest[0].min(now)));
     }
 
     pub(crate) const fn end_pass(&mut self, now: Millis) {

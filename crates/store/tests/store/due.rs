@@ -273,6 +273,15 @@ fn lww_garbage_stays_unread_until_the_crashed_incarnation_is_retired() {
 }
 
 #[test]
+fn an_unread_tombstone_from_before_a_crash_counts_as_backlog() {
+    let sole = Sole::new();
+    sole.write(&sole.row(LWW, "gone"), None, None);
+    let mut sole = sole.restarted();
+    (0..3).for_each(|_| _ = sole.pass(1_000));
+    assert_eq!(sole.node.store.backlog(sole.now).len(), 1);
+}
+
+#[test]
 fn a_plain_put_adds_no_entry_and_renewals_share_a_few() {
     for table in [LWW, SIBLINGS] {
         let mut sole = Sole::new();
