@@ -26,6 +26,20 @@ fn read(cluster: &Cluster) -> Result<Value> {
     Ok(cluster.meridian(&["get", "app.tags", "post"])?["values"][0]["value"].take())
 }
 
+/// Registers a file that exports only `merge`, and writes two siblings to a table that uses it.
+fn use_script_without_samples(cluster: &Cluster) -> Result<()> {
+    let path = cluster.folder().join("most.js").display().to_string();
+    fs::write(&path, "export const merge = (siblings) => Math.max(...siblings);")?;
+    let (code, told, errors) = run(cluster, &["merge", "register", "most", &path])?;
+    assert!(code == Some(0) && told.contains("most is active"), "{told}{errors}");
+    assert!(errors.contains("was not tested"), "{errors}");
+    cluster.meridian(&["table", "create", "app.scores", "--policy", "merge:most"])?;
+    for value in ["7", "3"] {
+        cluster.meridian(&["put", "app.scores", "ann", value])?;
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_script_merges_validates_changes_and_is_restored_from_a_backup() -> Result<()> {
     let mut cluster = Cluster::start("one-node").await?;
@@ -52,6 +66,8 @@ async fn a_script_merges_validates_changes_and_is_restored_from_a_backup() -> Re
     cluster.restart().await?;
     assert_eq!(read(&cluster)?, r#"["sun","sea"]"#);
 
+    use_script_without_samples(&cluster)?;
+
     let folder = tempfile::tempdir()?;
     let location = folder.path().display().to_string();
     cluster.meridian(&["backup", "create", &location, "--keyspace", "app"])?;
@@ -59,5 +75,8 @@ async fn a_script_merges_validates_changes_and_is_restored_from_a_backup() -> Re
     other.meridian(&["restore", &location])?;
     assert_eq!(read(&other)?, r#"["sun","sea"]"#);
     assert_eq!(other.meridian(&["merge", "limits", "tags"])?["min_fuel_millions"], 5);
+    assert_eq!(other.meridian(&["get", "app.scores", "ann"])?["values"][0]["value"], "7");
+    let listed = other.meridian(&["merge", "inspect", "most"])?.to_string();
+    assert!(listed.contains("resolver") && !listed.contains("lattice"), "{listed}");
     Ok(())
 }

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures::future::join_all;
 use meridian_coordinator::majority::Datacenters;
-use meridian_merge::laws::{Effort, Golden, Samples, check_ordinary};
-use meridian_merge::{MergeFault, MergeFn, builtin};
+use meridian_merge::laws::{Effort, Golden, Refusal, Samples, check_ordinary};
+use meridian_merge::{MergeFault, MergeFn, Strength, builtin};
 use meridian_merge_wasm::{Budget, Limits, MergeModule, Package, is_javascript};
 use meridian_service::{
     CallContext, Effect, FunctionView, GoldenMerge, MergeFunctions, ModuleState, ModuleView,
@@ -313,7 +313,11 @@ fn examined(register: RegisterModule) -> Result<(ModuleId, Bytes), RequestError>
     let samples = Samples { values, golden: golden.collect() };
     let metered = Metered { module, left: AtomicU64::new(EXAMINATION_FUEL) };
     let effort = Effort { cases: CASES, edits: !only_samples, ..Effort::default() };
-    let passed = check_ordinary(&metered, strength, &samples, effort);
+    let passed = match check_ordinary(&metered, strength, &samples, effort) {
+        // A resolver need only be deterministic, which the sandbox ensures.
+        Err(Refusal::NoSamples) if strength == Strength::Resolver && is_javascript(&wasm) => Ok(()),
+        checked => checked.map(drop),
+    };
     if metered.left.load(Ordering::Relaxed) == 0 {
         let why = "checking the merge laws timed out; use smaller samples";
         return Err(no_function(format!("{why}; nothing was registered")));

@@ -114,7 +114,7 @@ struct TestArgs {
     /// them on reads.
     #[arg(long = "as", value_name = "STRENGTH", default_value = "lattice")]
     strength: Strength,
-    /// Directory of samples; required unless the function provides its own. Each file is a value
+    /// Directory of samples; testing needs some unless the function has its own. Each file is a value
     /// and each subdirectory a set of siblings, with the expected result in an optional file
     /// `merged`.
     #[arg(long, value_name = "DIR")]

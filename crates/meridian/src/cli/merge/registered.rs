@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use meridian_merge::laws::{Golden, check_ordinary, check_unusual};
+use meridian_merge::laws::{Golden, Refusal, Samples, check_ordinary, check_unusual};
+use meridian_merge::{MergeFn, Strength};
 use meridian_merge_wasm::is_javascript;
 use meridian_service::{
     FunctionView, GoldenMerge, MergeFunctions, ModuleState, ModuleView, Outcome, RegisterModule,
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::function::Function;
 use super::logs::CallLog;
-use super::{RegisterArgs, Verdict, refusal_json};
+use super::{RegisterArgs, TestArgs, Verdict, refusal_json};
 use crate::cli::connect::{ConnectArgs, Session};
 use crate::cli::output::{Failure, Output, table};
 use crate::shell;
@@ -25,8 +26,8 @@ const DIGITS: usize = 12;
 /// seconds of a processor, and more where nodes are busy.
 pub(super) const TRIED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Checks the module here first, as `merge test` does: a node tries fewer values. A failure on
-/// unusual values is only a warning, because the function may be right for the application's data.
+/// Checks the module here first, as `merge test` does: a node tries fewer values. A script without
+/// samples cannot be checked, so it becomes a resolver, whose results never replace stored siblings.
 pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), Failure> {
     let RegisterArgs { name, test, connect } = args;
     let Function::Module { module, wasm } = test.budget.open(&test.function)? else {
@@ -36,26 +37,35 @@ pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), F
         )));
     };
     let samples = test.read_samples()?;
-    if let Err(refusal) = check_ordinary(&*module, test.strength, &samples, test.effort()) {
-        let logs = CallLog::of_check(&*module, &samples, Some(&refusal));
-        return Verdict::refused(&test, &refusal, logs, "; nothing was registered").print(output);
-    }
-    if let Err(refusal) = check_unusual(&*module, test.strength, &samples, test.effort()) {
-        let warning = format!(
-            "{} fails `merge test` on unusual values; fix it unless no client writes them: {refusal}",
-            test.function
-        );
-        output.warn_with(warning, refusal_json(&test.function, test.strength, &refusal));
-    }
+    let is_script = is_javascript(&wasm);
+    let strength = match check_ordinary(&*module, test.strength, &samples, test.effort()) {
+        Ok(_) => {
+            warn_of_unusual_values(&*module, &test, &samples, output);
+            test.strength
+        }
+        Err(Refusal::NoSamples) if is_script => {
+            output.warn(format!(
+                "{} has no samples, so it was not tested. It registers as a resolver, which merges \
+                 on reads but never folds stored siblings. To test the merge laws, export \
+                 `samples` or pass --sample VALUE",
+                test.function
+            ));
+            Strength::Resolver
+        }
+        Err(refusal) => {
+            let logs = CallLog::of_check(&*module, &samples, Some(&refusal));
+            let verdict = Verdict::refused(&test, &refusal, logs, "; nothing was registered");
+            return verdict.print(output);
+        }
+    };
     let golden = samples.golden.into_iter().map(|golden| {
         let Golden { name, siblings, merged } = golden;
         GoldenMerge { name, siblings, merged }
     });
-    let is_script = is_javascript(&wasm);
     let register = RegisterModule {
         name: name.clone(),
         module: Bytes::from(wasm),
-        strength: test.strength,
+        strength,
         values: samples.values,
         golden: golden.collect(),
         only_samples: test.only_samples,
@@ -72,7 +82,7 @@ pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), F
         answer => answer?,
     };
     let active = active_module(&functions, &name);
-    let told = match active.filter(|it| (it.id, it.strength) == (module.id(), test.strength)) {
+    let told = match active.filter(|it| (it.id, it.strength) == (module.id(), strength)) {
         Some(_) => format!("{name} is active for tables with --policy merge:{name}"),
         None => format!(
             "registered; activate it with `{}`",
@@ -80,6 +90,23 @@ pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), F
         ),
     };
     output.answer(&functions_json(&functions), told)
+}
+
+/// A failure on unusual values is only a warning, because the function may be right for the
+/// application's data.
+fn warn_of_unusual_values(
+    function: &dyn MergeFn,
+    test: &TestArgs,
+    samples: &Samples,
+    output: Output,
+) {
+    if let Err(refusal) = check_unusual(function, test.strength, samples, test.effort()) {
+        let warning = format!(
+            "{} fails `merge test` on unusual values; fix it unless no client writes them: {refusal}",
+            test.function
+        );
+        output.warn_with(warning, refusal_json(&test.function, test.strength, &refusal));
+    }
 }
 
 pub(super) async fn list(connect: &ConnectArgs, output: Output) -> Result<(), Failure> {
