@@ -359,6 +359,16 @@ fn a_users_merge_function_is_tested_in_both_modes() {
     assert!(ended.code == 1 && ended.text.contains("visibility"), "{}", ended.text);
 }
 
+#[test]
+fn a_scenario_can_name_a_script_with_its_own_samples() {
+    let table = "[[table]]\nname = 't'\nmerge = { function = 'order.js' }\n";
+    let workspace = Workspace::with_scenario(&format!("mix = {{ merge-commands = 1 }}\n{table}"));
+    workspace.write("order.js", include_str!("../../../examples/merge/order.js"));
+    let ended = workspace.chaos(&["sim", "--scenario", "test.toml", "--until", "500ms"]);
+    assert_eq!(ended.code, 0, "{}", ended.text);
+    assert!(ended.answer["checked"]["visibility"]["times"].as_u64() > Some(0), "{}", ended.text);
+}
+
 #[tokio::test]
 async fn dev_shows_link_faults_until_they_are_healed() {
     let cluster = Cluster::start("two-dc-uneven").await.unwrap();
