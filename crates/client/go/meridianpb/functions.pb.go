@@ -233,7 +233,7 @@ type RegisterModule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The function's name.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The WebAssembly module.
+	// The JavaScript, the WebAssembly module or the rules.
 	Module   []byte   `protobuf:"bytes,2,opt,name=module,proto3" json:"module,omitempty"`
 	Strength Strength `protobuf:"varint,3,opt,name=strength,proto3,enum=meridian.v1.Strength" json:"strength,omitempty"`
 	// Sample values that the function must accept, in addition to those that the module exports.
