@@ -1,14 +1,16 @@
 //! The stream of calls, and cancelled unary calls.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_auth::{Directory, Token};
-use meridian_server::{DoorLimits, DoorsOptions};
+use meridian_server::{DoorLimits, Doors, DoorsOptions, Health, ListenerSettings};
 use meridian_service::{
     CallContext, GetOutcome, InSession, Outcome, Request, RequestError, Service, Serving,
     SessionOutcome, UserObserver,
 };
+use meridian_telemetry::{Door, Metrics};
 use meridian_types::Millis;
 use meridian_wire::v1;
 use meridian_wire::v1::calls_client::CallsClient;
@@ -21,7 +23,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Streaming};
 
-use crate::common::{House, everywhere, open};
+use crate::common::{House, Mood, everywhere, open};
 
 const LARGE_BYTES: usize = 200_000;
 
@@ -66,14 +68,24 @@ impl Service for Echo {
 }
 
 async fn house() -> (Arc<Echo>, House) {
+    house_with(ListenerSettings::default()).await
+}
+
+async fn house_with(settings: ListenerSettings) -> (Arc<Echo>, House) {
     let (release, held) = (Semaphore::new(0), Semaphore::new(0));
     let service = Arc::new(Echo { release, held, users: Mutex::default() });
     let limits = DoorLimits { streams: 8, ..DoorLimits::DEFAULT };
-    (Arc::clone(&service), open(service, DoorsOptions { limits, ..everywhere() }).await)
+    let options = DoorsOptions { limits, ..everywhere() };
+    let (metrics, mood) = (Arc::new(Metrics::new()), Arc::new(Mood(Mutex::new(Health::ok()))));
+    let doors = Doors::open_with(service.clone(), metrics.clone(), mood.clone(), options, settings);
+    let doors = doors.await.unwrap();
+    (service, House { at: doors.addresses(), doors, metrics, mood })
 }
 
 async fn connect(house: &House) -> Channel {
-    Endpoint::new(format!("http://{}", house.at.grpc.unwrap())).unwrap().connect().await.unwrap()
+    let endpoint = Endpoint::new(format!("http://{}", house.at.grpc.unwrap())).unwrap();
+    // With a small window, unread replies wait in the node.
+    endpoint.initial_stream_window_size(65_535_u32).connect().await.unwrap()
 }
 
 fn request(key: &'static str) -> v1::GetRequest {
@@ -233,6 +245,30 @@ async fn the_calls_of_a_stream_and_of_a_connection_are_bounded() {
     assert_eq!(third.next().await.closing_after, Some(0));
     full[0].send([get(9, "a")], &[]);
     assert_eq!(full[0].replies.message().await.unwrap_err().code(), Code::ResourceExhausted);
+}
+
+#[tokio::test]
+async fn a_client_that_stops_reading_is_closed_once_the_memory_for_clients_is_full() {
+    let mut settings = ListenerSettings::default();
+    settings.client_memory_bytes = Some(2 * LARGE_BYTES);
+    let (_, house) = house_with(settings).await;
+    let mut healthy = Stream::open(&connect(&house).await, None).await;
+    // The largest holder does not count, so it takes two.
+    let first = Stream::open(&connect(&house).await, None).await;
+    let second = Stream::open(&connect(&house).await, None).await;
+    for stream in [&first, &second] {
+        stream.send((1..=8).map(|id| get(id, "large")), &[]);
+    }
+    let closed = async {
+        tokio::select! {
+            () = first.calls.closed() => {}
+            () = second.calls.closed() => {}
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), closed).await.unwrap();
+    assert!(house.metrics.door(Door::Grpc).slow.get() > 0);
+    healthy.send([get(1, "a")], &[]);
+    assert_eq!(echo(&healthy.take(1).await[0].response), "a");
 }
 
 /// Opens and resets so many HTTP/2 streams at once, and returns whether a ping is still answered.
