@@ -89,6 +89,10 @@ impl Functions {
         loaded.map_err(MergeFault::Crashed)
     }
 
+    fn is_awaited(&self, id: ModuleId) -> bool {
+        self.active.load().values().any(|active| active.id == id && active.is_awaited)
+    }
+
     fn is_any_awaited(&self) -> bool {
         self.active.load().values().any(|active| active.is_awaited)
     }
