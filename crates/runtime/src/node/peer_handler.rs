@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_base::boxed::pin_with;
+use meridian_command::Program;
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
 use meridian_coordinator::offer::WriteAttempt;
 use meridian_coordinator::stage::{FinishRequest, StageRequest, Ticket};
@@ -189,7 +190,6 @@ impl PeerHandler {
         self.spawn(move |this| async move {
             let reply = match permit.is_some() && this.catalog_sync.cover(node, mark, call).await {
                 true => reply,
-                // Other refusals would deny a transaction that has run.
                 false => ReplicaReply::Refused(Refusal::Storage(
                     "the coordinator could not fetch the replica's catalog".to_owned(),
                 )),
@@ -339,12 +339,15 @@ impl PeerHandler {
             ReplicaRequest::Propose(proposal) => self.follower.serve_proposal(caller, proposal),
             ReplicaRequest::Finish(request) => self.finish_part(caller, *request),
             ReplicaRequest::Transact(forwarded) => {
+                // The sender merges the items, and needs this node's catalog for that.
+                let reads_items = matches!(forwarded.transaction.program, Program::ReadItems(_));
                 self.serve_forwarded(caller, move |this, context| async move {
                     let serving =
                         pin_with(|| adapter::transact_forwarded(&this.path, context, *forwarded));
                     let (result, report) = with_merge_report(serving).await;
+                    let is_marked = reads_items && result.is_ok();
                     let reply = PeerBody::Reply(ReplicaReply::Transacted(Box::new(result)));
-                    this.rpc.send_reporting(caller, reply, report);
+                    this.rpc.send_reporting(caller, reply, report, is_marked);
                 });
             }
             ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated } => {
@@ -391,7 +394,7 @@ impl PeerHandler {
             let serving = pin_with(|| this.router.serve(context, Box::new(request), &origin));
             let (result, report) = with_merge_report(serving).await;
             let reply = PeerBody::Reply(ReplicaReply::Coordinated(Box::new(result)));
-            this.rpc.send_reporting(caller, reply, report);
+            this.rpc.send_reporting(caller, reply, report, false);
         });
     }
 

@@ -2,10 +2,12 @@
 //! node has missed.
 
 use meridian_service::{
-    ChangeTable, MergeFunctions, ModuleState, ModuleView, RegisterModule, TableChange,
+    ChangeTable, CreateTable, MergeFunctions, ModuleState, ModuleView, RegisterModule, TableChange,
 };
 use meridian_types::{Hlc, OnMergeFault, TableEdit, TableMerge};
 
+use super::across_slots::increments;
+use super::evaluation::transact;
 use super::merging::{Table, texts};
 use super::*;
 
@@ -78,6 +80,39 @@ fn promote_max(cluster: &Cluster) {
 #[test]
 fn a_node_that_missed_a_promotion_fetches_the_module_for_its_first_read() {
     assert_reads(&after_missing(promote_max), 3, 9);
+}
+
+#[test]
+fn a_silent_peer_does_not_keep_the_module_from_a_read() {
+    let cluster = after_missing(promote_max);
+    cluster.world.island.lock().insert(NodeId(1));
+    let read = Get { consistency: ConsistencyLevel::Quorum, ..scores(&cluster).read() };
+    match cluster.world.run(cluster.call(3, Request::Get(read))) {
+        Ok(Outcome::Got(got)) => assert_eq!(texts(&got), [document(9)]),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_forwarded_write_succeeds_although_its_replica_has_a_catalog_that_cannot_be_fetched() {
+    let cluster = Cluster::of(4);
+    counts::create(&cluster);
+    cluster.world.pass(30_000);
+    cluster.put(1, "key", "value", ConsistencyLevel::All);
+    let outsider = (1..=4).find(|&node| cluster.entries_at(node, "key") == 0).unwrap();
+    cluster.world.island.lock().insert(NodeId(outsider));
+    cluster.world.pass(10_000);
+    let (name, options) = (scores(&cluster).name, TableOptions::default());
+    let create = CreateTable { name: name.clone(), options, if_not_exists: false };
+    cluster.world.run(cluster.call(outsider % 4 + 1, Request::CreateTable(create))).unwrap();
+    *cluster.world.lost.lock() =
+        Some(|body| matches!(body, PeerBody::Catalog(_) | PeerBody::CatalogReply(_)));
+    cluster.world.island.lock().clear();
+    cluster.world.pass(10_000);
+
+    let write = increments(&["key"], 1).remove(0);
+    assert!(transact(&cluster, outsider, write).results.is_some());
+    assert!(cluster.nodes[&NodeId(outsider)].store().catalog().table(&name).is_none());
 }
 
 #[test]

@@ -73,20 +73,18 @@ pub(crate) const fn reports_work(body: &PeerBody) -> bool {
 
 /// Whether the receiver of a reply needs the sender's catalog to interpret it.
 fn depends_on_catalog(body: &PeerBody) -> bool {
-    use ReplicaReply::{Digest, Page, Probed, Refused, Row, Snapshot, Transacted};
-    match body {
+    use ReplicaReply::{Digest, Page, Probed, Refused, Row, Snapshot};
+    matches!(
+        body,
         PeerBody::Reply(
             Row(_)
-            | Digest(_)
-            | Page(_)
-            | Snapshot(_)
-            | Probed(_)
-            | Refused(Refusal::UnknownTable(_)),
-        ) => true,
-        // Items are read by a transaction, and merged by the node that forwarded it.
-        PeerBody::Reply(Transacted(result)) => result.is_ok(),
-        _ => false,
-    }
+                | Digest(_)
+                | Page(_)
+                | Snapshot(_)
+                | Probed(_)
+                | Refused(Refusal::UnknownTable(_))
+        )
+    )
 }
 
 impl Rpc {
@@ -120,15 +118,19 @@ impl Rpc {
     }
 
     pub(crate) fn send_back(&self, caller: Caller, body: PeerBody) {
-        self.send_reporting(caller, body, None);
+        let is_marked = depends_on_catalog(&body);
+        self.send_reporting(caller, body, None, is_marked);
     }
 
     /// Sends a reply with the report of the merges that failed while this node served the request.
+    ///
+    /// The receiver may discard a reply that `is_marked`, so such a reply must not report a write.
     pub(crate) fn send_reporting(
         &self,
         caller: Caller,
         body: PeerBody,
         report: Option<MergeFailure>,
+        is_marked: bool,
     ) {
         self.end_span(caller, &body);
         let Caller { node, class, call, .. } = caller;
@@ -138,7 +140,7 @@ impl Rpc {
             None => message.encode_entry_for(self.cluster.protocol()),
         };
         let mut bytes = report.map(|it| annex::with_merge_failure(&bytes, &it)).unwrap_or(bytes);
-        if depends_on_catalog(&message.body) && self.cluster.all_speak(CATALOG_MARKS_SINCE) {
+        if is_marked && self.cluster.all_speak(CATALOG_MARKS_SINCE) {
             bytes = with_mark(bytes, self.cluster.catalog().mark);
         }
         if let Err(why) = self.send_untraced(node, class, bytes) {
