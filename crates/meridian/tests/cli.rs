@@ -176,6 +176,11 @@ fn rules_are_tested_and_run_without_a_compiler() {
     assert!(String::from_utf8_lossy(&refused.stdout).contains("`age` has no rule"));
     let source = meridian(&["merge", "test", &example("metadata.ts")]);
     assert!(errors(&source).contains("not a compiled module"), "{}", errors(&source));
+    let folder = tempfile::tempdir().unwrap();
+    let script = folder.path().join("merge.cjs");
+    std::fs::write(&script, "exports.merge = (all) => all[0];").unwrap();
+    let common = meridian(&["merge", "test", script.to_str().unwrap()]);
+    assert!(errors(&common).contains("pass an ES module"), "{}", errors(&common));
 }
 
 #[test]

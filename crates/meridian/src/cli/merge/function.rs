@@ -47,11 +47,16 @@ impl Function {
                  (`meridian merge new` writes a project with the build commands)"
             )));
         }
+        if extension == "cjs" {
+            return Err(Failure::No(format!(
+                "{name} is CommonJS; pass an ES module (.js or .mjs) that exports `merge`"
+            )));
+        }
         let mut read = Vec::new();
         std::fs::File::open(path)
             .and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut read))
             .with_context(|| format!("cannot read {name}"))?;
-        let source = if ["js", "mjs", "cjs"].iter().any(|script| extension == *script) {
+        let source = if extension == "js" || extension == "mjs" {
             if !is_javascript(&read) {
                 return Err(Failure::No(format!("{name} is not a JavaScript module in UTF-8")));
             }
