@@ -69,7 +69,7 @@ pub enum Failure {
 pub struct Outcome {
     /// JSON with sorted keys and no spaces.
     pub merged: Result<Vec<u8>, Failure>,
-    /// The steps that it took.
+    /// The steps that it took; 0 if the machine lacked the memory or a thread for it.
     pub steps: u64,
     /// The start of what it logged, also if it failed.
     pub log: Vec<u8>,

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 const MAX_STRINGS: usize = 512;
 const MAX_STRING_BYTES: usize = 64;
 
-/// The string literals, and the names that follow a dot and are not called. The last come first,
-/// because a bundle ends with its author's code. A quote in a regular expression hides the rest
-/// of its line.
+/// The string literals, the names that follow a dot and are not called, and destructured fields.
+/// The last come first, because a bundle ends with its author's code. A quote in a regular
+/// expression hides the rest of its line.
 pub(crate) fn find(source: &str) -> Vec<String> {
     let (mut found, mut rest) = (Vec::new(), source);
-    while let Some(at) = rest.find(['"', '\'', '`', '/', '.']) {
+    while let Some(at) = rest.find(['"', '\'', '`', '/', '.', '{']) {
         let (mark, after) = rest[at..].split_at(1);
         rest = match mark {
             "/" if after.starts_with('/') => after.split_once('\n').unwrap_or_default().1,
@@ -24,6 +24,10 @@ pub(crate) fn find(source: &str) -> Vec<String> {
                 }
                 tail
             }
+            "{" => {
+                found.extend(destructured(after).map(str::to_owned));
+                after
+            }
             quote => {
                 let (text, tail) = literal(after, quote);
                 found.push(text);
@@ -35,6 +39,20 @@ pub(crate) fn find(source: &str) -> Vec<String> {
     let is_new =
         |it: &String| (1..=MAX_STRING_BYTES).contains(&it.len()) && seen.insert(it.clone());
     found.into_iter().rev().filter(is_new).take(MAX_STRINGS).collect()
+}
+
+/// The fields of a pattern that has begun, up to the next brace: `a`, `a = 1` and `a: b`.
+fn destructured(source: &str) -> impl Iterator<Item = &str> {
+    let end = source.find(['{', '}', ';']).filter(|&at| !source[at..].starts_with(';'));
+    source[..end.unwrap_or(0)].split(',').filter_map(|member| {
+        let target = member.split('=').next()?;
+        let (field, alias) = target.split_once(':').unwrap_or((target, ""));
+        (is_name(field.trim()) && is_name(alias.trim())).then_some(field.trim())
+    })
+}
+
+fn is_name(text: &str) -> bool {
+    !text.starts_with(char::is_numeric) && text.chars().all(|it| it.is_alphanumeric() || it == '_')
 }
 
 /// Reads a literal that has begun. Returns its text and what follows it.

@@ -171,6 +171,16 @@ fn steps_and_depth_are_the_same_in_every_build_heap_and_thread() {
     });
 }
 
+/// Nodes do not cache a failure without steps.
+#[test]
+fn a_failure_of_the_machine_takes_no_steps() {
+    let (first, vast) = (script(FIRST), Limits { memory_bytes: usize::MAX / 2 + 1, ..LIMITS });
+    let outcome = first.merge(&["0"], vast, &|| false);
+    assert_eq!(outcome.steps, 0);
+    assert_fails(outcome.merged, "Crashed", "cannot reserve its memory");
+    assert_eq!(text(&first, &["0"]).unwrap(), "0");
+}
+
 #[test]
 fn a_merge_can_be_cancelled_at_any_depth() {
     let spin = script("(function f(n) { while (n === 0) {} f(n - 1) })(siblings[0])");
@@ -207,4 +217,10 @@ fn a_script_shows_its_exports_samples_and_strings() {
     let samples = Vec::from_iter(script.samples());
     assert_eq!(samples, [r#"{"a":"Zürich","b":1.5}"#, "18446744073709551616"]);
     assert_eq!(script.strings(), ["döne", "state", "Zürich"]);
+}
+
+#[test]
+fn the_strings_include_destructured_fields() {
+    let source = "for (const { a, b: other, c = 0, d: { e }, ...rest } of all) { total = 1; }";
+    assert_eq!(strings::find(source), ["e", "d", "c", "b", "a"]);
 }

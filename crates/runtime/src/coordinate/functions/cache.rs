@@ -1,7 +1,8 @@
 //! The results of merge functions, by function version and siblings.
 //!
 //! A result depends on nothing else, so an entry never becomes stale. That includes a fault,
-//! so siblings on which a module loops cost their fuel only once.
+//! so siblings on which a module loops cost their fuel only once. A module's failure to start may
+//! depend on the machine, and is not stored.
 
 use bytes::Bytes;
 use meridian_telemetry::CacheMetrics;

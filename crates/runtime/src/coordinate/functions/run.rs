@@ -157,10 +157,14 @@ impl Merger {
         metrics.time.inc_by(time.as_secs_f64());
         metrics.siblings.inc_by(siblings.len() as u64);
         metrics.merged.inc_by(merged.is_ok().into());
-        self.cache.insert(key, &merged);
+        // A module that failed without using fuel did not start, perhaps for want of memory or a thread.
+        if merged.is_ok() || fuel > 0 || !matches!(function.code, Code::Module(_)) {
+            self.cache.insert(key, &merged);
+        }
         merged
     }
 
+    /// Returns the result and the fuel that it took, which is 0 if a round could not start.
     fn call_in_rounds(&self, function: &Loaded, siblings: &[Bytes]) -> (Merged, u64) {
         if siblings.len() <= SIBLINGS_PER_CALL
             || !is_lattice_function(&self.env, &self.store, &function.name)
@@ -176,6 +180,7 @@ impl Merger {
             total_fuel += fuel;
             match merged {
                 Ok(value) if !queue.is_empty() => queue.push_back(value),
+                Err(fault) if fuel == 0 => return (Err(fault), 0),
                 last => return (last, total_fuel),
             }
         }
