@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use meridian_base::poll_set::{PollSet, when_woken};
+use meridian_front::memory::Held;
 use meridian_service::CallContext;
 use meridian_types::RequestId;
 use meridian_wire::client::{REQUEST_ID, encode_merge_failure};
@@ -52,7 +53,8 @@ const MIN_STREAMS: u32 = 8;
 /// A connection may have the calls of so many full streams: one, and its successor.
 const FULL_STREAMS: usize = 2;
 
-type Replies = mpsc::Sender<Result<CallReplyBatch, Status>>;
+/// A batch counts towards the memory for slow clients until the response takes it.
+type Replies = mpsc::Sender<Result<(CallReplyBatch, Held), Status>>;
 
 #[tonic::async_trait]
 impl Calls for Desk {
@@ -76,7 +78,7 @@ impl Calls for Desk {
             last_id: 0,
             is_open: true,
         };
-        let (replies, mut unsent) = mpsc::channel(1);
+        let (replies, mut unsent): (Replies, _) = mpsc::channel(1);
         tokio::spawn(
             self.front.panics.watch(CONNECTION, stream.run(request.into_inner(), replies)),
         );
@@ -86,6 +88,7 @@ impl Calls for Desk {
             (calls, BATCH_BYTES, STREAM_BYTES);
         first.limits = Some(limits);
         let rest = futures::stream::poll_fn(move |cx| unsent.poll_recv(cx));
+        let rest = rest.map(|next| next.map(|(batch, _held)| batch));
         Ok(Response::new(futures::stream::iter([Ok(first)]).chain(rest).boxed()))
     }
 }
@@ -144,7 +147,7 @@ impl CallStream {
                     }
                 }
                 room = replies.reserve(), if had_replies => match room {
-                    Ok(room) => room.send(Ok(self.outbox.next_batch())),
+                    Ok(room) => room.send(Ok(self.next_batch(&mut held))),
                     Err(_gone) => break,
                 },
                 () = &mut idle, if self.is_open => {
@@ -157,6 +160,15 @@ impl CallStream {
             held.resize(self.outbox.bytes());
         }
         Ok(())
+    }
+
+    /// Moves the count of the batch's bytes out of `held`. A last part keeps its whole response.
+    fn next_batch(&mut self, held: &mut Held) -> (CallReplyBatch, Held) {
+        let before = self.outbox.bytes();
+        let (batch, mut moved) = (self.outbox.next_batch(), self.connection.hold());
+        held.resize(self.outbox.bytes());
+        moved.resize(before - self.outbox.bytes());
+        (batch, moved)
     }
 
     /// Leaves all further calls to the client, which makes them as unary calls.
