@@ -27,6 +27,9 @@ use crate::routing::Destination;
 const UNKNOWN_METHOD: &str = "unknown gRPC method; the address is not a client listener \
                               (`listen.grpc`), or the node is too old for this request";
 
+/// A larger request may take long to upload.
+const LARGE_REQUEST_BYTES: usize = 64 << 10;
+
 /// What a failed call brought.
 pub(crate) enum Failure {
     Status(Status),
@@ -202,7 +205,9 @@ impl Sendable for OperationCall {
 /// What goes with the request.
 pub(crate) struct Envelope<'a> {
     pub(crate) id: RequestId,
+    /// The attempt's share of `time_left`.
     pub(crate) timeout: Duration,
+    pub(crate) time_left: Duration,
     pub(crate) authorization: Option<&'a MetadataValue<Ascii>>,
     pub(crate) answer_bytes: usize,
     pub(crate) merge_observer: Option<&'a MergeObserver>,
@@ -363,6 +368,10 @@ impl Envelope<'_> {
         }
 
         let mut request = self.around::<Bytes>(call.request);
+        if request.get_ref().len() > LARGE_REQUEST_BYTES {
+            // tonic enforces the timeout even during the upload. The router ends a stalled attempt.
+            request.set_timeout(self.time_left);
+        }
         for token in &tokens {
             request.metadata_mut().append_bin(SESSION, BinaryMetadataValue::from_bytes(token));
         }

@@ -3,7 +3,7 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -25,6 +25,7 @@ pub(crate) struct Dialer {
     /// For the connection and its TLS handshake together.
     pub(crate) timeout: Duration,
     pub(crate) traffic: Arc<Traffic>,
+    pub(crate) cutoff: Arc<Cutoff>,
 }
 
 impl Dialer {
@@ -35,7 +36,7 @@ impl Dialer {
         // It divides this time among the addresses of a name.
         tcp.set_connect_timeout(Some(self.timeout));
         let tcp = tcp.call(uri).await?.into_inner();
-        let socket = Socket { tcp, traffic: self.traffic, was_full: false };
+        let socket = Socket { tcp, traffic: self.traffic, cutoff: self.cutoff, was_full: false };
         Ok(TokioIo::new(match self.tls {
             Some(tls) => tls.connect(&self.address, socket).await?,
             None => Stream::plain(socket),
@@ -95,9 +96,42 @@ impl Traffic {
     }
 }
 
+/// Closes the socket of one channel, for good.
+#[derive(Default)]
+pub(crate) struct Cutoff(Mutex<CutoffState>);
+
+#[derive(Default)]
+struct CutoffState {
+    is_cut: bool,
+    reader: Option<Waker>,
+}
+
+impl Cutoff {
+    pub(crate) fn cut(&self) {
+        let cut = CutoffState { is_cut: true, reader: None };
+        let before = std::mem::replace(&mut *self.state(), cut);
+        if let Some(reader) = before.reader {
+            reader.wake();
+        }
+    }
+
+    fn is_cut(&self, cx: &Context<'_>) -> bool {
+        let mut state = self.state();
+        if !state.reader.as_ref().is_some_and(|it| it.will_wake(cx.waker())) {
+            state.reader = Some(cx.waker().clone());
+        }
+        state.is_cut
+    }
+
+    fn state(&self) -> MutexGuard<'_, CutoffState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 pub(crate) struct Socket {
     tcp: TcpStream,
     traffic: Arc<Traffic>,
+    cutoff: Arc<Cutoff>,
     /// Whether the last write had to wait. Any other write only fills this machine's buffer.
     was_full: bool,
 }
@@ -118,6 +152,9 @@ impl AsyncRead for Socket {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if self.cutoff.is_cut(cx) {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         let before = buf.remaining();
         let result = Pin::new(&mut self.tcp).poll_read(cx, buf);
         if buf.remaining() < before {

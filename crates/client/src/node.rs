@@ -84,6 +84,8 @@ pub(crate) fn is_same_cluster(a: &str, b: &str) -> bool {
 #[derive(Default)]
 struct State {
     connection: Option<Arc<Connection>>,
+    /// It outlasts the connection, which a broken stream takes with it.
+    no_stream_before: Option<Instant>,
     identity: Option<Identity>,
     /// Why the last connection failed, until another one succeeds.
     failure: Option<String>,
@@ -116,6 +118,7 @@ impl Node {
             tls: tls.cloned(),
             timeout: options.connect_timeout,
             traffic: Arc::default(),
+            cutoff: Arc::default(),
         };
         // The traffic of watches says nothing about the connection for calls.
         let watches = Arc::new(WatchChannels::new(endpoint.clone(), dialer()));
@@ -141,10 +144,14 @@ impl Node {
         if let Some(connection) = self.state().connection.clone() {
             return Ok(connection);
         }
-        let connected = self.endpoint.connect_with_connector(self.dialer.clone()).await;
+        let dialer = Dialer { cutoff: Arc::default(), ..self.dialer.clone() };
+        let cutoff = Arc::clone(&dialer.cutoff);
+        let connected = self.endpoint.connect_with_connector(dialer).await;
         let channel = connected.map_err(|why| self.unreachable(causes(&why)))?;
-        let connection = Arc::new(Connection::new(channel, Arc::clone(&self.watches)));
-        self.state().connection = Some(Arc::clone(&connection));
+        let (watches, mut state) = (Arc::clone(&self.watches), self.state());
+        let connection =
+            Arc::new(Connection::new(channel, cutoff, watches, state.no_stream_before));
+        state.connection = Some(Arc::clone(&connection));
         Ok(connection)
     }
 
@@ -152,7 +159,10 @@ impl Node {
     pub(crate) fn fail(&self, why: impl ToString) {
         self.avoid();
         let mut state = self.state();
-        (state.connection, state.identity, state.is_alive) = (None, None, false);
+        if let Some(connection) = state.connection.take() {
+            state.no_stream_before = connection.no_stream_before();
+        }
+        (state.identity, state.is_alive) = (None, false);
         state.failure = Some(why.to_string());
     }
 

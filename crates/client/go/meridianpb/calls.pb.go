@@ -25,6 +25,11 @@
 // Breaking. If a stream ends in any other way, its unanswered calls are cancelled, and the client
 // treats them as unary calls whose connection was lost: their effect is unknown. The stream's
 // status is never the status of a call. The node breaks a stream whose client violates this file.
+// The client then makes unary calls for 10 seconds, because a proxy may break every stream.
+//
+// Leaving. A cancellation can wait behind HTTP/2 flow control, so a frozen node could start its call
+// when it resumes. A client that gives up on a silent node therefore resets the stream, or closes
+// the connection, as soon as no caller waits there.
 //
 // Silence. The node sends no heartbeats. Any bytes from it, such as a part of a response, show that
 // it is alive. Probes (Operations.GetRoutes) stay unary calls.

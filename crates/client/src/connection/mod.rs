@@ -12,18 +12,20 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 
 use self::stream::{CallStream, Phase};
-use crate::dial::Dialer;
+use crate::dial::{Cutoff, Dialer};
 
-/// The pause after a node or proxy has refused a stream of calls.
+/// The pause after a node or proxy has refused or broken a stream of calls.
 const REOPEN_AFTER: Duration = Duration::from_secs(10);
 
 /// Each watch takes an HTTP/2 stream. A node allows 256 on a connection, and nginx 128.
 const WATCHES_PER_CONNECTION: usize = 100;
 
-/// The connection for calls. It reconnects by itself.
+/// The connection for calls. It reconnects by itself. Its node holds it until the node fails, and
+/// each attempt until it ends.
 pub(crate) struct Connection {
     pub(crate) channel: Channel,
     pub(crate) watches: Arc<WatchChannels>,
+    cutoff: Arc<Cutoff>,
     streams: Mutex<Streams>,
 }
 
@@ -34,26 +36,56 @@ struct Streams {
     current: Option<CallStream>,
     /// Takes over once the node has accepted it.
     next: Option<CallStream>,
+    /// A proxy that breaks every stream must not fail every call.
+    not_before: Option<Instant>,
 }
 
 impl Streams {
     fn advance(&mut self, open: impl FnOnce() -> CallStream) {
-        match self.next.as_ref().map(CallStream::phase) {
-            Some(Phase::Opening) | None => {}
-            Some(Phase::Refused(at)) if Instant::now() < at + REOPEN_AFTER => {}
-            Some(Phase::Refused(_)) => self.next = None,
-            Some(Phase::Fresh | Phase::Spent) => self.current = self.next.take(),
+        if let Some(Phase::Fresh | Phase::Spent) = self.next.as_ref().map(CallStream::phase) {
+            self.current = self.next.take();
         }
-        let is_fresh = self.current.as_ref().is_some_and(|it| it.phase() == Phase::Fresh);
-        if self.is_wanted && !is_fresh && self.next.is_none() {
+        if self.current.as_ref().is_some_and(|it| it.phase() == Phase::Fresh) {
+            return;
+        }
+        self.remove_failed();
+        let is_due = self.not_before.is_none_or(|at| Instant::now() >= at);
+        if self.is_wanted && is_due && self.next.is_none() {
             self.next = Some(open());
+        }
+    }
+
+    fn remove_failed(&mut self) {
+        for stream in [&mut self.current, &mut self.next] {
+            if let Some(Phase::Failed(at)) = stream.as_ref().map(CallStream::phase) {
+                *stream = None;
+                self.not_before = Some(at + REOPEN_AFTER);
+            }
         }
     }
 }
 
 impl Connection {
-    pub(crate) fn new(channel: Channel, watches: Arc<WatchChannels>) -> Self {
-        Self { channel, watches, streams: Mutex::default() }
+    pub(crate) fn new(
+        channel: Channel,
+        cutoff: Arc<Cutoff>,
+        watches: Arc<WatchChannels>,
+        no_stream_before: Option<Instant>,
+    ) -> Self {
+        let streams = Mutex::new(Streams { not_before: no_stream_before, ..Streams::default() });
+        Self { channel, watches, cutoff, streams }
+    }
+
+    /// The same channel for a probe, which must not keep abandoned calls alive.
+    pub(crate) fn for_probe(&self) -> Self {
+        Self::new(self.channel.clone(), Arc::default(), Arc::clone(&self.watches), None)
+    }
+
+    /// The end of the pause after the last failed stream.
+    pub(crate) fn no_stream_before(&self) -> Option<Instant> {
+        let mut streams = self.streams();
+        streams.remove_failed();
+        streams.not_before
     }
 
     /// Makes a call on the stream. `None` means that the node has not started it, and that it must
@@ -78,6 +110,17 @@ impl Connection {
 
     fn streams(&self) -> MutexGuard<'_, Streams> {
         self.streams.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Connection {
+    /// No caller is left, so any unanswered call was abandoned. Its cancellation may wait behind flow
+    /// control, and a frozen node would start the call when it resumes. Resetting only the stream is
+    /// not possible, because hyper does not poll a request's body while that waits for the window.
+    fn drop(&mut self) {
+        if self.streams().current.as_ref().is_some_and(CallStream::has_unanswered) {
+            self.cutoff.cut();
+        }
     }
 }
 
@@ -114,7 +157,8 @@ mod tests {
     #[tokio::test]
     async fn watches_fill_one_connection_after_another() {
         let (address, timeout) = (String::new(), Duration::ZERO);
-        let dialer = Dialer { address, tls: None, timeout, traffic: Arc::default() };
+        let (traffic, cutoff) = Default::default();
+        let dialer = Dialer { address, tls: None, timeout, traffic, cutoff };
         // A channel connects only when it is used.
         let channels = WatchChannels::new(Endpoint::from_static("http://localhost"), dialer);
         let mut watches = Vec::from_iter((0..250).map(|_| channels.claim()));

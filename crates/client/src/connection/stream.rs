@@ -25,8 +25,8 @@ const MAX_CANCELS: usize = 4_096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Opening,
-    /// It ended at this time, without having been accepted.
-    Refused(Instant),
+    /// It was refused, or broke, at this time.
+    Failed(Instant),
     Fresh,
     /// It needs a successor, but may take calls until then.
     Spent,
@@ -38,7 +38,7 @@ type Ended = Option<Result<CallReply, Status>>;
 #[derive(Default)]
 struct State {
     limits: Option<CallLimits>,
-    refused_at: Option<Instant>,
+    failed_at: Option<Instant>,
     /// Whether it takes no more calls.
     is_closed: bool,
     last_id: u64,
@@ -95,8 +95,11 @@ impl Unanswered {
 
 impl State {
     fn phase(&self) -> Phase {
+        if let Some(at) = self.failed_at {
+            return Phase::Failed(at);
+        }
         match &self.limits {
-            None => self.refused_at.map_or(Phase::Opening, Phase::Refused),
+            None => Phase::Opening,
             Some(it) if self.is_closed || self.sent_bytes >= it.stream_bytes / 2 => Phase::Spent,
             Some(_) => Phase::Fresh,
         }
@@ -177,7 +180,7 @@ impl State {
     }
 
     fn end(&mut self, why: &str) {
-        self.refused_at = Some(Instant::now());
+        self.failed_at = (self.limits.is_none() || !self.is_closed).then(Instant::now);
         self.close_from(u64::MAX);
         for mut unanswered in std::mem::take(&mut self.unanswered).into_values() {
             unanswered.end(Some(Err(Status::unavailable(why))));
@@ -252,6 +255,10 @@ impl CallStream {
         self.0.lock().phase()
     }
 
+    pub(super) fn has_unanswered(&self) -> bool {
+        !self.0.lock().unanswered.is_empty()
+    }
+
     /// Returns `None` if the stream cannot take the call.
     pub(super) fn send(&self, call: Call, answer_bytes: usize) -> Option<Sent> {
         let (reply, id) = self.0.change(|it| Some((it.add(call, answer_bytes)?, it.last_id)))?;
@@ -291,7 +298,12 @@ impl Drop for Sent {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::AsyncReadExt;
+    use tokio::net::TcpListener;
+
     use super::*;
+    use crate::ClientOptions;
+    use crate::node::Node;
 
     fn accepted() -> State {
         let mut limits = CallLimits::default();
@@ -321,6 +333,44 @@ mod tests {
     fn ended(call: &mut oneshot::Receiver<Ended>) -> Option<Result<Vec<u8>, Code>> {
         let result = call.try_recv().unwrap()?;
         Some(result.map(|it| it.response.to_vec()).map_err(|it| it.code()))
+    }
+
+    /// A node that never answers, and whose connection has this stream.
+    async fn frozen_node(state: State) -> (Node, TcpListener) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let node = Node::new(&address, &ClientOptions::new([address.clone()]), None).unwrap();
+        let stream = CallStream(Shared(Arc::new(Mutex::new(state))));
+        node.connection().await.unwrap().streams().current = Some(stream);
+        (node, listener)
+    }
+
+    #[tokio::test]
+    async fn leaving_a_node_with_abandoned_calls_closes_the_socket_despite_a_probe() {
+        let mut state = accepted();
+        add(&mut state, 0).unwrap();
+        write(&mut state);
+        state.abandon(1);
+        let (node, listener) = frozen_node(state).await;
+        let (mut socket, _) = listener.accept().await.unwrap();
+        let _probe = node.connection().await.unwrap().for_probe();
+        node.fail("silent");
+        let (mut bytes, limit) = (Vec::new(), std::time::Duration::from_secs(60));
+        assert!(tokio::time::timeout(limit, socket.read_to_end(&mut bytes)).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_pause_follows_a_broken_stream_even_on_a_new_connection() {
+        for was_closed in [false, true] {
+            let mut state = State { is_closed: was_closed, ..accepted() };
+            state.end("ended");
+            let (node, _listener) = frozen_node(state).await;
+            node.fail("no answer");
+            let connection = node.connection().await.unwrap();
+            connection.unary_call_succeeded();
+            connection.streams().advance(|| CallStream(Shared::default()));
+            assert_eq!(connection.streams().next.is_some(), was_closed);
+        }
     }
 
     #[test]

@@ -99,6 +99,7 @@ impl Router {
         Envelope {
             id: RequestId(Uuid::now_v7()),
             timeout,
+            time_left: timeout,
             authorization: self.authorization.as_ref(),
             answer_bytes: self.options.answer_bytes,
             merge_observer: None,
@@ -155,7 +156,8 @@ impl<'a> Attempts<'a> {
         if !self.may_use(target) {
             return Err(node.not_reached("the node is in another datacenter"));
         }
-        let mut time = self.deadline.saturating_duration_since(Instant::now());
+        let time_left = self.deadline.saturating_duration_since(Instant::now());
+        let mut time = time_left;
         if time.is_zero() {
             return Err(node.not_reached("the request timed out"));
         }
@@ -165,7 +167,7 @@ impl<'a> Attempts<'a> {
         if can_move_on && self.left > 1 && request.kind() != Kind::Admin {
             time /= 2;
         }
-        let envelope = Envelope { timeout: time, ..*envelope };
+        let envelope = Envelope { timeout: time, time_left, ..*envelope };
         let failure = tokio::select! {
             biased;
             result = request.send(&envelope, &connection) => match result {
@@ -181,8 +183,13 @@ impl<'a> Attempts<'a> {
             }
         };
         let error = error_from(failure, request.writes(), node.address());
-        if matches!(verdict_of(&error), Verdict::Down | Verdict::Stopping) {
-            router.failed(target, &error);
+        match verdict_of(&error) {
+            // A watch has another connection, so a probe decides about the one for calls.
+            Verdict::Down if request.kind() == Kind::Watch && !self.was_silent => {
+                drop(router.probe(target));
+            }
+            Verdict::Down | Verdict::Stopping => router.failed(target, &error),
+            Verdict::NoQuorum | Verdict::Serving => {}
         }
         Err(error)
     }

@@ -94,7 +94,8 @@ impl Router {
         request: &O,
         limit: Duration,
     ) -> Result<O::Response, ClientError> {
-        let (connection, envelope) = (node.connection().await?, self.envelope(limit));
+        let connection = node.connection().await?.for_probe();
+        let envelope = self.envelope(limit);
         let call = OperationCall { call: request.to_call(None), read_only: true };
         let Ok(result) = timeout(limit, call.send(&envelope, &connection)).await else {
             let why = "node discovery timed out";

@@ -1,12 +1,15 @@
 //! Nodes that fail, refuse, or are not there.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use meridian_client::{
     BatchOutcome, Client, ClientError, Condition, ConsistencyLevel, Delete, Effect, Expiry,
-    GetOutcome, Outcome, Put, PutItem, PutOutcome, Request, RequestError,
+    GetOutcome, Outcome, Put, PutItem, PutOutcome, Request, RequestError, Watch, WatchedKeys,
 };
 use meridian_types::WriteId;
+use tokio::net::{TcpListener, TcpStream};
 use tonic::Status;
 
 use crate::fake::{Answer, Node, client, nobody, options};
@@ -253,4 +256,42 @@ async fn a_refused_batch_item_stays_unknown_after_an_unknown_attempt() {
         let effects = done.results.iter().map(|it| it.as_ref().err().map(RequestError::effect));
         assert_eq!(Vec::from_iter(effects), [None, Some(effect)]);
     }
+}
+
+#[tokio::test]
+async fn a_large_upload_gets_the_whole_timeout() {
+    let (first, second) = (Node::start(|_| done()).await, Node::start(|_| done()).await);
+    let mut options = options([&first.addr, &second.addr]);
+    options.timeout = Duration::from_secs(90);
+    let cities = Client::connect(options).await.unwrap().table("geo.cities").unwrap();
+    cities.put("k", vec![0_u8; 100_000]).await.unwrap();
+    let (_, metadata) = first.asked().into_iter().chain(second.asked()).next().unwrap();
+    let timeout = metadata.get("grpc-timeout").unwrap().to_str().unwrap();
+    assert!(timeout.strip_suffix('u').unwrap().parse::<u32>().unwrap() > 45_000_000, "{timeout}");
+}
+
+#[tokio::test]
+async fn a_refused_watch_spares_the_connection_for_calls() {
+    let node = Node::start(|_| done()).await;
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut options = options([&proxy.local_addr().unwrap()]);
+    options.attempts = 1;
+    let is_full = Arc::new(AtomicBool::new(false));
+    let (refuses, addr) = (Arc::clone(&is_full), node.addr);
+    tokio::spawn(async move {
+        while let Ok((mut near, _)) = proxy.accept().await {
+            if !refuses.load(Ordering::Relaxed) {
+                tokio::spawn(async move {
+                    let mut far = TcpStream::connect(addr).await.unwrap();
+                    drop(tokio::io::copy_bidirectional(&mut near, &mut far).await);
+                });
+            }
+        }
+    });
+    let client = Client::connect(options).await.unwrap();
+    client.put(put(None)).await.unwrap();
+    is_full.store(true, Ordering::Relaxed);
+    let watch = Watch::new("geo.cities".parse().unwrap(), WatchedKeys::Prefix("k".into()));
+    assert!(client.watch(watch).await.is_err());
+    client.put(put(None)).await.unwrap();
 }
