@@ -20,7 +20,7 @@ from relay import Relay
 import meridian
 from meridian import Consistency, Effect
 from meridian._call import Call, Traffic
-from meridian._call_stream import PATH, CallStream
+from meridian._call_stream import PATH, CallStream, CallStreams
 from meridian.v1 import calls_pb2
 from meridian.v1 import client_pb2 as pb
 from meridian.v1.calls_pb2 import CallBatch, CallLimits, CallReply, CallReplyBatch
@@ -32,7 +32,7 @@ LIMITS = CallLimits(calls=4, batch_bytes=1 << 16, stream_bytes=1 << 20)
 @pytest.mark.parametrize("seed", range(20))
 def test_a_stream_keeps_its_limits_and_ends_each_call_once(seed: int) -> None:
     rng, traffic, woken = random.Random(seed), Traffic(), []
-    stream = CallStream(traffic, lambda: None)
+    stream = CallStream(traffic, lambda: None, lambda: None)
     assert stream.add(Call("Kv/Put", b"", 60), lambda: None) is None
     stream.receive(CallReplyBatch(limits=LIMITS).SerializeToString())
     tickets, cancelled, running, last_id, written = {}, set(), {}, 0, 0
@@ -73,6 +73,22 @@ def test_a_stream_keeps_its_limits_and_ends_each_call_once(seed: int) -> None:
             assert ticket.reply.response == ticket.call.request
 
 
+@pytest.mark.parametrize("is_announced", [True, False])
+def test_only_a_stream_that_breaks_delays_the_next(is_announced: bool) -> None:
+    streams, opened = CallStreams(), []
+
+    def open_stream() -> CallStream:
+        opened.append(CallStream(Traffic(), lambda: None, lambda: None))
+        return opened[-1]
+
+    assert streams.usable(open_stream) is None
+    last = CallReplyBatch(limits=LIMITS, closing_after=0 if is_announced else None)
+    opened[0].receive(last.SerializeToString())
+    opened[0].end(None)
+    assert streams.usable(open_stream).add(Call("Kv/Get", b"", 1), lambda: None) is None
+    assert len(opened) == 1 + is_announced
+
+
 Answer = Callable[[calls_pb2.Call, grpc.ServicerContext], list[CallReplyBatch]]
 
 
@@ -104,6 +120,7 @@ class StreamingNode(grpc.GenericRpcHandler):
         self.cancelled: list[int] = []
         self.stream_bytes: list[int] = []
         self.closed_streams = 0
+        self.ended_streams: list[int] = []
         self.is_running = threading.Event()
         self.is_running.set()
 
@@ -123,6 +140,7 @@ class StreamingNode(grpc.GenericRpcHandler):
     def serve(self, batches: Iterator[CallBatch], context: Any) -> Iterator[CallReplyBatch]:
         number = len(self.stream_bytes)
         self.stream_bytes.append(0)
+        context.add_callback(lambda: self.ended_streams.append(number))
         if self.limits is not None:
             yield CallReplyBatch(limits=self.limits)
         for batch in batches:
@@ -254,7 +272,7 @@ def test_calls_are_unary_until_the_limits_arrive(start: Start, api: Any) -> None
     assert (len(node.unary), node.stream_bytes) == (2, [0])
 
 
-def test_a_call_that_leaves_a_silent_node_is_cancelled(start: Start, api: Any) -> None:
+def test_a_call_that_leaves_a_silent_node_resets_its_stream(start: Start, api: Any) -> None:
     node, other = start(), start("us-2")
 
     async def test(client: Any) -> None:
@@ -262,10 +280,10 @@ def test_a_call_that_leaves_a_silent_node_is_cancelled(start: Start, api: Any) -
         node.is_running.clear()
         node.script.append(lambda *_: [])
         assert await done(table.put("k", "v"))
-        await until(lambda: node.cancelled)
+        await until(lambda: node.ended_streams)
 
     run(api, [node.address, other.address], test)
-    assert node.cancelled == [it.id for it in node.streamed]
+    assert (len(node.streamed), node.unary) == (1, [])
 
 
 def test_a_unary_call_leaves_a_silent_node(start: Start, api: Any) -> None:
@@ -285,15 +303,16 @@ def test_a_cancelled_task_cancels_only_its_call(start: Start) -> None:
 
     async def test(client: Any) -> None:
         table = await reaching(client, node)
-        node.script.append(lambda *_: [])
-        read = asyncio.create_task(table.get("k"))
-        await until(lambda: node.streamed)
-        read.cancel()
+        node.script += [lambda *_: []] * 2
+        cancelled, waiting = (asyncio.create_task(table.get(it)) for it in "ab")
+        await until(lambda: len(node.streamed) == 2)
+        cancelled.cancel()
         await until(lambda: node.cancelled)
         assert await table.put("k", "v")
+        assert (node.cancelled, waiting.done()) == ([node.streamed[0].id], False)
+        waiting.cancel()
 
     run(meridian.aio, [node.address], test)
-    assert (node.cancelled, node.unary) == ([node.streamed[0].id], [])
 
 
 def test_a_large_unary_call_on_a_slow_link_stays_with_its_node(start: Start, api: Any) -> None:

@@ -207,7 +207,7 @@ class Channel:
     def _open_stream(self) -> CallStream:
         stub: grpc.aio.StreamStreamMultiCallable[bytes, bytes] = self._open().stream_stream(PATH)
         rpc, ready = stub(metadata=tuple(self._dialer.login)), asyncio.Event()
-        stream = CallStream(self.traffic, ready.set)
+        stream = CallStream(self.traffic, ready.set, rpc.cancel)
         self._background.spawn(_write_calls(rpc, stream, ready), "meridian-calls")
         self._background.spawn(_read_replies(rpc, stream), "meridian-replies")
         return stream

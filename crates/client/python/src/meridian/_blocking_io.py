@@ -138,7 +138,7 @@ class _Carrier:
 
     def __init__(self, channel: grpc.Channel, login: Metadata, traffic: Traffic) -> None:
         signals: queue.SimpleQueue[None] = queue.SimpleQueue()
-        self.stream = CallStream(traffic, lambda: signals.put(None))
+        self.stream = CallStream(traffic, lambda: signals.put(None), self._reset)
         stub: grpc.StreamStreamMultiCallable[bytes, bytes] = channel.stream_stream(PATH)
         self._rpc = stub(_batches(self.stream, signals), metadata=tuple(login))
         self._ended = threading.Event()
@@ -146,6 +146,9 @@ class _Carrier:
             self._ended.set()
         _carriers.add(self)
         threading.Thread(target=self._read, name="meridian-replies", daemon=True).start()
+
+    def _reset(self) -> None:
+        self._rpc.cancel()
 
     def _read(self) -> None:
         error = None
@@ -161,8 +164,7 @@ class _Carrier:
 
     def stop_if_idle(self) -> None:
         self.stream.retire()
-        if not self.stream.has_callers():
-            self._rpc.cancel()
+        if self.stream.reset_if_unused():
             self._ended.wait(_STOP_SECONDS)
 
 

@@ -1,13 +1,12 @@
 """The client's side of `Calls.Open` (proto/meridian/v1/calls.proto). This module does no I/O."""
 
-import math
 import threading
 import time
 from collections.abc import Callable
 
 import grpc
 
-from meridian._call import Call, Traffic, failed
+from meridian._call import CHECK_AFTER, Call, Traffic, failed
 from meridian._dialer import MAX_RESPONSE_BYTES
 from meridian.v1.calls_pb2 import CallBatch, CallLimits, CallReply, CallReplyBatch
 
@@ -15,7 +14,6 @@ PATH = "/meridian.v1.Calls/Open"
 NOT_DATA = ("/meridian.v1.Admin/", "/meridian.v1.Operations/")
 
 _RETRY_SECONDS = 10.0
-_RECONNECT_SECONDS = 1.0
 _LARGE_BYTES = 16 << 10
 # Upper bounds of what the encoding adds.
 _CALL_BYTES, _TOKEN_BYTES, _CANCEL_BYTES = 64, 6, 16
@@ -24,12 +22,13 @@ _CALL_BYTES, _TOKEN_BYTES, _CANCEL_BYTES = 64, 6, 16
 class Ticket:
     """A call on a stream. If `wake` runs without a `reply`, the node has not started the call."""
 
-    __slots__ = ("call", "id", "is_cancelled", "parts", "reply", "size", "wake")
+    __slots__ = ("call", "id", "is_cancelled", "parts", "reply", "sent_at", "size", "wake")
 
     def __init__(self, call: Call, wake: Callable[[], object]) -> None:
         self.call = call
         self.wake = wake
         self.id = 0
+        self.sent_at = 0.0
         self.is_cancelled = False
         self.parts: bytearray | None = None
         self.reply: CallReply | None = None
@@ -41,12 +40,16 @@ class Ticket:
 class CallStream:
     """The state of one stream, which its writer, its reader and the callers share."""
 
-    def __init__(self, traffic: Traffic, wake_writer: Callable[[], object]) -> None:
+    def __init__(
+        self, traffic: Traffic, wake_writer: Callable[[], object], reset: Callable[[], object]
+    ) -> None:
         self.limits: CallLimits | None = None
         self.is_worn = False
         """Whether another stream should take over."""
-        self.retry_at = math.inf
-        """When to open another, if this one has ended without limits."""
+        self.is_ended = False
+        self.retry_at = 0.0
+        """When another may be opened. A proxy may refuse or break every stream."""
+        self._reset = reset
         self._traffic = traffic
         self._wake_writer = wake_writer
         self._lock = threading.Lock()
@@ -78,7 +81,13 @@ class CallStream:
             self._queued.pop(ticket, None)
             if ticket.id in self._sent:
                 self._cancels.append(ticket.id)
+                # The cancellation may be stuck behind flow control, and a frozen node would start
+                # the call when it resumes. A reset is never held back.
+                if time.monotonic() >= max(ticket.sent_at, self._traffic.heard) + CHECK_AFTER:
+                    self._is_retired = self.is_worn = True
             self._notify()
+        if self._is_retired:
+            self.reset_if_unused()
 
     def retire(self) -> None:
         """The stream takes no further call, and closes once the others have their replies."""
@@ -86,9 +95,13 @@ class CallStream:
             self._is_retired = self.is_worn = True
             self._notify()
 
-    def has_callers(self) -> bool:
+    def reset_if_unused(self) -> bool:
+        """Resets a retired stream unless a caller waits there."""
         with self._lock:
-            return bool(self._queued) or not all(it.is_cancelled for it in self._sent.values())
+            if self._queued or not all(it.is_cancelled for it in self._sent.values()):
+                return False
+        self._reset()
+        return True
 
     def _notify(self) -> None:
         if self._is_writer_idle:
@@ -122,7 +135,7 @@ class CallStream:
         for ticket in taken:
             call = ticket.call
             ticket.id = self._last_id = self._last_id + 1
-            self._sent[ticket.id] = ticket
+            self._sent[ticket.id], ticket.sent_at = ticket, now
             del self._queued[ticket]
             if ticket.size >= _LARGE_BYTES:
                 self._traffic.transfers.add(call)
@@ -185,13 +198,14 @@ class CallStream:
     def end(self, error: grpc.RpcError | None) -> None:
         """The stream's status is never that of a call, whose effect is unknown."""
         why = "the stream of calls ended" + (f": {error.details()}" if error else "")
-        is_lost = error is not None and error.code() == grpc.StatusCode.UNAVAILABLE
         with self._lock:
+            if not self._is_retired:
+                self.retry_at = time.monotonic() + _RETRY_SECONDS
+            self.is_ended = True
             self._close(self._last_id)
             for ticket in list(self._sent.values()):
                 self._finish(ticket, failed(grpc.StatusCode.UNAVAILABLE, why))
             self._cancels.clear()
-            self.retry_at = time.monotonic() + (_RECONNECT_SECONDS if is_lost else _RETRY_SECONDS)
             self._notify()
 
 
@@ -211,7 +225,11 @@ class CallStreams:
                 if self._current is not None:
                     self._current.retire()
                 self._current, self._next = self._next, None
-            is_needed = self._current is None or self._current.is_worn
-            if is_needed and (self._next is None or time.monotonic() >= self._next.retry_at):
+            streams = [it for it in (self._current, self._next) if it is not None]
+            if (
+                (self._current is None or self._current.is_worn)
+                and (self._next is None or self._next.is_ended)
+                and all(time.monotonic() >= it.retry_at for it in streams)
+            ):
                 self._next = open_stream()
             return self._current
