@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -126,6 +127,7 @@ func (s *scripted) connect(t *testing.T, config meridian.Config) *meridian.Clien
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { client.Close() })
+	synctest.Wait() // Until both endpoints have answered, a refresh of the routes may ask any node.
 	return client
 }
 

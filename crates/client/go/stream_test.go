@@ -171,10 +171,19 @@ func TestACallLeavesTheStreamOfASilentNode(t *testing.T) {
 	withStream(t, meridian.Config{Timeout: time.Hour}, func(t *testing.T, s *streaming) {
 		s.hung = []string{"us-1"}
 		put := s.put(t.Context(), nil)
+		unrepeatable := start(func() error {
+			_, err := s.table.Persist(t.Context(), "k")
+			return err
+		})
 		<-time.After(time.Second)
 		s.expect(t, "us-2")
 		expectError(t, <-put, nil)
-		s.node.expect(t, []uint64{1}, []uint64{1})
+		s.node.expect(t, []uint64{1, 2}, []uint64{1})
+		s.node.reply(&pb.CallReply{Id: 2})
+		expectError(t, <-unrepeatable, nil)
+		if s.node.Context().Err() == nil {
+			t.Error("the stream was not reset when its last caller had left")
+		}
 	})
 }
 

@@ -79,7 +79,7 @@ func (c *Carrier) open() {
 func (c *Carrier) run() {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	s, first := openStream(ctx, c.Conn)
+	s, first := openStream(ctx, cancel, c.Conn)
 	c.mu.Lock()
 	if c.isOpening = false; s == nil {
 		c.notBefore = time.Now().Add(reopenAfter)

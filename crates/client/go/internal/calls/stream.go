@@ -34,6 +34,8 @@ type Attempt interface {
 	context.Context
 	// Answering is called when a part of the response has arrived, and more will follow.
 	Answering()
+	// IsSilent reports whether the attempt has ended because the node was silent.
+	IsSilent() bool
 }
 
 // A pending call has no last reply yet.
@@ -51,6 +53,7 @@ type pending struct {
 
 type stream struct {
 	link       pb.Calls_OpenClient
+	reset      context.CancelFunc
 	limits     *pb.CallLimits
 	slots      chan struct{} // Holds an element for each pending call.
 	wake       chan struct{} // Tells the writer to look for work.
@@ -63,10 +66,11 @@ type stream struct {
 	cancelled []uint64
 	lastID    uint64
 	usedBytes uint64
+	isLeft    bool // A caller has given up on the node.
 }
 
 // openStream returns the stream with its first message, or nil if the node offers none.
-func openStream(ctx context.Context, conn *grpc.ClientConn) (*stream, *pb.CallReplyBatch) {
+func openStream(ctx context.Context, reset context.CancelFunc, conn *grpc.ClientConn) (*stream, *pb.CallReplyBatch) {
 	link, err := pb.NewCallsClient(conn).Open(ctx)
 	if err != nil {
 		return nil, nil
@@ -77,6 +81,7 @@ func openStream(ctx context.Context, conn *grpc.ClientConn) (*stream, *pb.CallRe
 	}
 	return &stream{
 		link:    link,
+		reset:   reset,
 		limits:  first.Limits,
 		slots:   make(chan struct{}, first.Limits.Calls),
 		wake:    make(chan struct{}, 1),
@@ -105,6 +110,9 @@ func (s *stream) send(attempt Attempt, call *pb.Call) (reply *pb.CallReply, wasS
 	case <-p.done:
 		return p.reply, p.isSent, p.err
 	case <-attempt.Done():
+		if attempt.IsSilent() {
+			s.leave()
+		}
 		return nil, s.cancel(p), status.FromContextError(attempt.Err()).Err()
 	}
 }
@@ -158,7 +166,30 @@ func (s *stream) cancel(p *pending) bool {
 		s.unsent = slices.DeleteFunc(s.unsent, func(other *pending) bool { return other == p })
 		s.finish(id, nil)
 	}
+	s.resetIfDeserted()
 	return p.isSent
+}
+
+// leave gives up on a silent node. Cancellations can wait behind flow control, so that a frozen node
+// would start their calls when it resumes, but a reset of the stream cannot.
+func (s *stream) leave() {
+	s.retire()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.isLeft = true
+}
+
+// resetIfDeserted needs the lock.
+func (s *stream) resetIfDeserted() {
+	if !s.isLeft {
+		return
+	}
+	for _, p := range s.pending {
+		if !p.isCancelled {
+			return
+		}
+	}
+	s.reset()
 }
 
 // finish needs the lock.
@@ -262,6 +293,7 @@ func (s *stream) deliver(batch *pb.CallReplyBatch) {
 	if batch.ClosingAfter != nil {
 		s.handBack(*batch.ClosingAfter)
 	}
+	s.resetIfDeserted()
 }
 
 // receive reports whether the reply is the call's last.

@@ -81,6 +81,9 @@ func (a *Attempt) Sending(bytes int) {
 // Answering gives the attempt all of the remaining time, because its response has begun.
 func (a *Attempt) Answering() { a.isAnswering.Store(true) }
 
+// IsSilent reports whether the attempt has ended because the node was silent.
+func (a *Attempt) IsSilent() bool { return context.Cause(a) == ErrSilent }
+
 // End releases the attempt.
 func (a *Attempt) End() {
 	a.monitor.Stop()
