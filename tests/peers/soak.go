@@ -112,7 +112,7 @@ func (r *soak) start() (err error) {
 	if _, err := r.measure(); err != nil {
 		return err
 	}
-	create := fmt.Sprintf("table create %s --policy %s --set watch_retention=%dms", soakTable, r.soak.policy, r.soak.retention.Milliseconds())
+	create := fmt.Sprintf("table create %s --if-not-exists --policy %s --set watch_retention=%dms", soakTable, r.soak.policy, r.soak.retention.Milliseconds())
 	if err := r.commands(r.box, r.cluster, create); err != nil {
 		return err
 	}
