@@ -22,6 +22,8 @@ pub struct Case {
     pub scenario: Arc<Scenario>,
     /// How the command line names it: a shipped scenario's name or the path of a file, quoted.
     pub named: Arc<str>,
+    /// The topology that the command line puts in the place of the scenario's, quoted.
+    pub topology: Option<Arc<str>>,
     /// The seed.
     pub seed: u64,
     /// The faults that happen; nothing said is all of them.
@@ -36,7 +38,8 @@ impl Case {
     /// All of a scenario and a seed.
     #[must_use]
     pub fn whole(scenario: Arc<Scenario>, named: &str, seed: u64) -> Self {
-        Self { scenario, named: named.into(), seed, kept: None, clients: None, until: None }
+        let named = named.into();
+        Self { scenario, named, topology: None, seed, kept: None, clients: None, until: None }
     }
 
     /// The scenario without what is left out. Its faults are those of [`Self::schedule`] alone.
@@ -70,6 +73,9 @@ impl Case {
     pub fn replay(&self) -> String {
         let mut command =
             format!("meridian chaos sim --scenario {} --seeds {}", self.named, self.seed);
+        if let Some(topology) = &self.topology {
+            command.push_str(&format!(" --topology {topology}"));
+        }
         if let Some(kept) = &self.kept {
             command.push_str(&format!(" --faults {kept}"));
         }
@@ -126,7 +132,8 @@ pub struct Checked {
 
 impl Checked {
     /// Whether the invariant applied to anything in the run.
-    pub(crate) fn applies(&self) -> bool {
+    #[must_use]
+    pub fn applies(&self) -> bool {
         self.times > 0 || self.coverage.unjudged() > 0
     }
 

@@ -9,7 +9,7 @@ mod traffic;
 use std::fmt::{self, Write};
 
 pub use self::html::write_html;
-pub use self::junit::write_junit;
+pub use self::junit::{Suite, write_junit};
 use crate::run::Verdict;
 use crate::sim::Micros;
 

@@ -101,6 +101,12 @@ impl FaultKind {
         NODE_KINDS.into_iter().chain(WAY_KINDS)
     }
 
+    /// The name of the kind that `word` stands for: `partition` is `cut`, as in `meridian dev`.
+    #[must_use]
+    pub fn canonical(word: &str) -> &str {
+        if word == "partition" { "cut" } else { word }
+    }
+
     /// Its name.
     #[must_use]
     pub fn name(&self) -> &'static str {
@@ -114,9 +120,11 @@ impl FaultKind {
 impl TryFrom<Table> for FaultKind {
     type Error = toml::de::Error;
 
-    fn try_from(table: Table) -> Result<Self, toml::de::Error> {
+    fn try_from(mut table: Table) -> Result<Self, toml::de::Error> {
         let kind = table.get("kind").ok_or_else(|| toml::de::Error::missing_field("kind"))?;
         let kind = kind.as_str().map_or_else(|| kind.to_string(), str::to_owned);
+        let kind = Self::canonical(&kind).to_owned();
+        table.insert("kind".to_owned(), kind.as_str().into());
         if NODE_KINDS.contains(&kind.as_str()) {
             NodeFault::deserialize(table).map(Self::Node)
         } else if WAY_KINDS.contains(&kind.as_str()) {

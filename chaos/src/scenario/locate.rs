@@ -37,7 +37,7 @@ impl Mistake {
     }
 }
 
-fn line_at(text: &str, offset: usize) -> Option<usize> {
+pub(super) fn line_at(text: &str, offset: usize) -> Option<usize> {
     Some(text.get(..offset)?.matches('\n').count() + 1)
 }
 

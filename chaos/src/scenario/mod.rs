@@ -4,6 +4,7 @@
 //! A scenario and a seed are one history. What a scenario leaves open (who is hit, when, by what)
 //! is drawn from the seed, all of it before the run begins.
 
+mod defaults;
 mod expect;
 mod fault_line;
 mod invariant;
@@ -15,15 +16,16 @@ mod place;
 mod span;
 #[cfg(test)]
 mod tests;
+mod topology;
 mod workload;
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use meridian_topology::{Shape, VnodeCount};
 use meridian_types::{ConflictPolicy, TableName};
 use serde::{Deserialize, Serialize};
-use toml::Spanned;
-use toml::de::{DeTable, DeValue};
+use toml::de::DeTable;
 
 use crate::sim::Micros;
 
@@ -36,6 +38,7 @@ pub use mode::Mode;
 pub(crate) use place::Ranks;
 pub use place::{Place, PlaceError};
 pub use span::SpanError;
+pub use topology::read_topology;
 pub use workload::{OpKind, Workload};
 
 /// The most clients of a world. Each is a task and a stream of chance; beyond this many a history is
@@ -49,19 +52,28 @@ pub const MAX_FAULTS: u32 = 1_000;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// Its name; a shipped one's is its file's.
+    /// Its name. Default: that of its file.
+    #[serde(default)]
     pub name: String,
     /// What it is for, in a line.
+    #[serde(default)]
     pub about: String,
-    /// The cluster, by the name of a shape that comes with the program.
-    #[serde(with = "shape_by_name")]
+    /// The cluster: a built-in topology, or a file whose path is relative to the scenario's.
+    #[serde(
+        rename = "topology",
+        alias = "shape",
+        with = "topology",
+        default = "topology::default"
+    )]
     pub shape: Shape,
     /// Vnodes of the whole cluster. Few, so that clients meet: shapes are made for real clusters.
     #[serde(with = "vnode_count", default = "default_vnodes")]
     pub vnodes: VnodeCount,
     /// How long clients work and faults happen.
+    #[serde(default = "defaults::sim")]
     pub sim: Micros,
     /// How long, after the last fault, the world has to heal.
+    #[serde(default = "defaults::heal")]
     pub heal: Micros,
     /// Seeds that CI runs.
     #[serde(default)]
@@ -76,9 +88,10 @@ pub struct Scenario {
     #[serde(default)]
     pub node: NodeSettings,
     /// The tables, each in a keyspace of its name that is replicated as the shape says.
-    #[serde(rename = "table")]
+    #[serde(rename = "table", default = "defaults::tables")]
     pub tables: Vec<TableSpec>,
     /// What clients do.
+    #[serde(default)]
     pub workload: Workload,
     /// What goes wrong, line by line.
     #[serde(rename = "fault", default, skip_serializing_if = "Vec::is_empty")]
@@ -291,6 +304,12 @@ pub enum ScenarioError {
         /// What and where, with the line.
         message: String,
     },
+    /// The topology does not exist, or its file is invalid.
+    #[error("{message}")]
+    Topology {
+        /// Which, and why.
+        message: String,
+    },
     /// A value that is not possible.
     #[error("`{key}` of scenario {name} is {value}; allowed: {allowed}")]
     Invalid {
@@ -318,23 +337,37 @@ impl Scenario {
     /// It is no TOML, has unknown keys, or values that are not possible; the error names the key and
     /// what is allowed.
     pub fn parse(text: &str) -> Result<Self, ScenarioError> {
-        let scenario = Self::decode(text, None).map_err(|mistake| mistake.error)?;
+        let scenario = Self::decode(text, Path::new(""), None).map_err(|mistake| mistake.error)?;
         scenario.check().map_err(|(error, _)| error)?;
         Ok(scenario)
     }
 
-    /// Reads a scenario file's text for one mode. `shape` replaces the file's, which is then optional.
+    /// Reads a scenario's text for one mode. `shape` replaces the topology that it names.
     ///
     /// # Errors
     /// As [`Self::parse`], or the mode cannot inject one of its faults. The error has the line.
     pub fn parse_for(text: &str, mode: &Mode, shape: Option<Shape>) -> Result<Self, Mistake> {
-        let mut scenario = Self::decode(text, shape)?;
+        Self::parse_file(text, Path::new(""), mode, shape)
+    }
+
+    /// As [`Self::parse_for`], for the text of `file`, which gives the default name and the directory
+    /// of a topology file.
+    ///
+    /// # Errors
+    /// As [`Self::parse_for`].
+    pub fn parse_file(
+        text: &str,
+        file: &Path,
+        mode: &Mode,
+        shape: Option<Shape>,
+    ) -> Result<Self, Mistake> {
+        let mut scenario = Self::decode(text, file, shape)?;
         let checked = scenario.check().and_then(|()| mode.admit(&mut scenario));
         checked.map_err(|(error, entry)| Mistake::locate(error, entry, text))?;
         Ok(scenario)
     }
 
-    fn decode(text: &str, shape: Option<Shape>) -> Result<Self, Mistake> {
+    fn decode(text: &str, file: &Path, shape: Option<Shape>) -> Result<Self, Mistake> {
         if text.len() > Self::MAX_BYTES {
             return Err(Mistake {
                 line: None,
@@ -343,15 +376,29 @@ impl Scenario {
         }
         let mistake = |error| Mistake::of_syntax(error, text);
         let mut root = DeTable::parse(text).map_err(mistake)?;
-        if shape.is_some() {
-            let stand_in = Spanned::new(0..0, DeValue::String("one-node".into()));
-            root.get_mut().insert(Spanned::new(0..0, "shape".into()), stand_in);
+        let shape = topology::take(root.get_mut(), text, file.parent().unwrap_or(file), shape)?;
+        let has_sim = root.get_ref().contains_key("sim");
+        let workload = root.get_ref().get("workload").and_then(|it| it.get_ref().as_table());
+        let has_mix = workload.is_some_and(|it| it.contains_key("mix"));
+        let mut scenario =
+            Self::deserialize(toml::de::Deserializer::from(root)).map_err(mistake)?;
+        if let Some(shape) = shape {
+            scenario.shape = shape;
         }
-        let scenario = Self::deserialize(toml::de::Deserializer::from(root)).map_err(mistake)?;
-        Ok(match shape {
-            Some(shape) => Self { shape, ..scenario },
-            None => scenario,
-        })
+        if scenario.name.is_empty() {
+            scenario.name =
+                file.file_stem().map_or("unnamed".into(), |it| it.display().to_string());
+        }
+        if !has_sim {
+            scenario.sim = defaults::sim_for_faults(&scenario);
+        }
+        if !has_mix {
+            scenario.workload.mix = defaults::mix(&scenario.tables);
+        }
+        if let Some(NemesisBudget { kinds, .. }) = &mut scenario.nemesis {
+            *kinds = kinds.iter().map(|kind| FaultKind::canonical(kind).to_owned()).collect();
+        }
+        Ok(scenario)
     }
 
     /// The scenario as a file.
@@ -463,20 +510,6 @@ fn default_shortest() -> Micros {
 
 fn default_longest() -> Micros {
     Micros::from_secs(3)
-}
-
-mod shape_by_name {
-    use serde::{Deserializer, Serializer, de};
-
-    use super::{Deserialize, Shape};
-
-    pub(super) fn serialize<S: Serializer>(shape: &Shape, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(shape.name())
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Shape, D::Error> {
-        Shape::named(&String::deserialize(from)?).map_err(de::Error::custom)
-    }
 }
 
 mod vnode_count {

@@ -1,7 +1,7 @@
 use super::*;
 use crate::fault::{Loss, NodeFault, WayFault};
 
-/// The least that a scenario says, and lines that a test adds to its end.
+/// A small scenario, and lines that a test adds to its end.
 fn small(more: &str) -> String {
     let text = r#"
         name = "small"
@@ -218,11 +218,64 @@ fn an_unknown_node_is_refused_with_the_known_ones() {
 }
 
 #[test]
-fn a_given_shape_makes_that_of_the_file_optional() {
-    let (text, shape) = (small("").replace("shape = ", "# "), Shape::named("three-node").unwrap());
-    assert!(refused(&text).contains("missing field `shape`"));
-    let scenario = Scenario::parse_for(&text, &Mode::Local, Some(shape.clone())).unwrap();
-    assert_eq!(scenario.shape, shape);
+fn a_given_topology_replaces_that_of_the_file() {
+    let shape = Shape::named("three-node").unwrap();
+    for text in [String::new(), small(""), small("").replace("three-dc", "missing.toml")] {
+        let scenario = Scenario::parse_for(&text, &Mode::Local, Some(shape.clone())).unwrap();
+        assert_eq!(scenario.shape, shape);
+    }
+}
+
+#[test]
+fn a_topology_file_is_relative_to_the_scenario() {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../dc-topology/mine.toml");
+    let parse = |text: &str| Scenario::parse_file(text, &file, &Mode::Local, None);
+    for key in ["topology", "shape"] {
+        let scenario = parse(&format!("{key} = 'shapes/five-dc.toml'")).unwrap();
+        assert_eq!((&*scenario.name, scenario.shape), ("mine", Shape::named("five-dc").unwrap()));
+    }
+    for (text, error) in [
+        ("\ntopology = 'missing.toml'", "line 2: cannot read topology file"),
+        ("topology = 'Cargo.toml'", "line 1: invalid topology file"),
+        ("topology = 'four-dc'", "line 1: unknown topology `four-dc`"),
+        ("topology = 3", "expected a string"),
+        ("topology = 'one-node'\nshape = 'five-dc'", "duplicate field"),
+    ] {
+        let mistake = parse(text).unwrap_err().to_string();
+        assert!(mistake.contains(error), "{mistake}");
+    }
+}
+
+#[test]
+fn the_default_duration_outlasts_the_faults() {
+    let sim = |text: &str| Scenario::parse(text).unwrap().sim.to_string();
+    let fault = "[[fault]]\nkind = 'stop'\nnode = 'us'\nat = '10s'\nfor = '20s'\n";
+    assert_eq!(sim(""), "20s");
+    assert_eq!(sim(fault), "35s");
+    assert_eq!(sim(&format!("{fault}stagger = '3s'\ntimes = 2\nevery = '30s'")), "71s");
+    assert_eq!(sim(&format!("sim = '12s'\n{fault}")), "12s");
+}
+
+#[test]
+fn the_default_mix_fits_every_table() {
+    let tables = "table = [{ name = 'a' }, { name = 'b', sort_key = true }, \
+        { name = 'c', index = true }, { name = 'd', merge.function = 'union-json' }, \
+        { name = 'e', merges = true }, { name = 'f', policy = 'typed', default_ttl = '9s' }]";
+    for text in ["", "workload.keys = 1", tables] {
+        let Scenario { tables, workload, .. } = Scenario::parse(text).unwrap();
+        for table in &tables {
+            assert!(workload.mix.keys().any(|kind| table.fits(*kind)), "{table:?}");
+        }
+    }
+    assert!(refused("workload.mix = {}").contains("workload.mix"));
+}
+
+#[test]
+fn a_partition_is_a_cut() {
+    let text = "fault = [{ kind = 'cut', from = 'us', to = '*', at = '1s' }]\n\
+        nemesis = { faults = 1, kinds = ['cut'] }";
+    let cut = Scenario::parse(text).unwrap();
+    assert_eq!(Scenario::parse(&text.replace("cut", "partition")).unwrap(), cut);
 }
 
 #[test]

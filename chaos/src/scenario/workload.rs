@@ -11,7 +11,7 @@ use crate::sim::Micros;
 /// What the clients of a world do until its time is over. Each has a stream of chance of its own, so
 /// that fewer clients do what they did before.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, default)]
 pub struct Workload {
     /// How many clients, spread over the datacenters.
     pub clients: u32,
@@ -21,50 +21,67 @@ pub struct Workload {
     pub pause: Micros,
     /// How many operations are begun in a second, all clients together, whether or not those before
     /// them are answered: an open loop. Nothing said: each client waits for its answer and pauses.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub rate: Option<u32>,
     /// How long an operation may take.
     pub deadline: Micros,
     /// Of a hundred operations that failed, how many are tried again, with the same write id.
-    #[serde(default)]
     pub retry_percent: u32,
     /// If set, a client repeats each write that was acknowledged at a quorum level, with its write id,
     /// at a random time within this span and through any node of the same datacenter.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub repeat_within: Option<Micros>,
     /// How many clients, the first ones, put without a write id and never retry a put, as Redis
     /// clients do. A minter stores such a write before it sends it.
-    #[serde(default)]
     pub without_write_ids: u32,
     /// Of a hundred operations, after how many the client goes to another node.
-    #[serde(default)]
     pub hop_percent: u32,
     /// How many of the clients, the first ones, keep sessions.
-    #[serde(default)]
     pub sessions: u32,
     /// How long values live that are put with an expiry, and typed keys at most that are given an end.
-    #[serde(default = "default_ttl")]
     pub ttl: Micros,
     /// How many bytes values have at least; the unique part comes first.
-    #[serde(default = "default_value_bytes")]
     pub value_bytes: u32,
     /// How many items a batch has.
-    #[serde(default = "default_batch")]
     pub batch: u32,
     /// Which operations, by weight.
     pub mix: BTreeMap<OpKind, u32>,
     /// The operations that begin later, and when.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub after: BTreeMap<OpKind, Micros>,
     /// Levels of reads, by weight.
-    #[serde(default = "default_levels")]
     pub reads: BTreeMap<ConsistencyLevel, u32>,
     /// Levels of writes, by weight.
-    #[serde(default = "default_levels")]
     pub writes: BTreeMap<ConsistencyLevel, u32>,
     /// Levels of what is about registers, by weight.
-    #[serde(default = "serial_levels")]
     pub serial: BTreeMap<ConsistencyLevel, u32>,
+}
+
+impl Default for Workload {
+    fn default() -> Self {
+        use ConsistencyLevel as L;
+        let quorums = BTreeMap::from([(L::Quorum, 1), (L::LocalQuorum, 1)]);
+        Self {
+            clients: 6,
+            keys: 2,
+            pause: Micros::from_millis(100),
+            rate: None,
+            deadline: Micros::from_secs(2),
+            retry_percent: 0,
+            repeat_within: None,
+            without_write_ids: 0,
+            hop_percent: 0,
+            sessions: 0,
+            ttl: Micros::from_secs(2),
+            value_bytes: 24,
+            batch: 4,
+            mix: BTreeMap::from([(OpKind::StringCommands, 1)]),
+            after: BTreeMap::new(),
+            reads: quorums.clone(),
+            writes: quorums,
+            serial: BTreeMap::from([(L::Serial, 1), (L::LocalSerial, 1)]),
+        }
+    }
 }
 
 /// A kind of operation.
@@ -342,24 +359,4 @@ impl Workload {
         }
         Ok(())
     }
-}
-
-fn default_ttl() -> Micros {
-    Micros::from_secs(2)
-}
-
-fn default_value_bytes() -> u32 {
-    24
-}
-
-fn default_batch() -> u32 {
-    4
-}
-
-fn serial_levels() -> BTreeMap<ConsistencyLevel, u32> {
-    BTreeMap::from([(ConsistencyLevel::Serial, 1), (ConsistencyLevel::LocalSerial, 1)])
-}
-
-fn default_levels() -> BTreeMap<ConsistencyLevel, u32> {
-    BTreeMap::from([(ConsistencyLevel::Quorum, 1), (ConsistencyLevel::LocalQuorum, 1)])
 }

@@ -80,7 +80,7 @@ fn completions_end_quietly_when_their_reader_has_gone() {
 #[test]
 fn a_seed_is_the_same_history_in_two_processes() {
     let trace = |seed| {
-        let arguments = ["chaos", "sim", "--seeds", seed, "--until", "4s"];
+        let arguments = ["chaos", "sim", "--seeds", seed, "--until", "4s", "--verbose"];
         let output = meridian(&arguments);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let line = text.lines().find(|line| line.starts_with("trace ")).map(str::to_owned);

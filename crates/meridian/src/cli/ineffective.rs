@@ -14,8 +14,8 @@ use super::output::Output;
 pub(super) const CLUSTER_ACCESS_HEADING: &str = "Access to --cluster";
 
 /// The options of `chaos` that a fault schedule depends on.
-const SCHEDULE_INPUTS: [&str; 7] =
-    ["schedule", "scenario", "seed", "seeds", "faults", "until", "cluster"];
+const SCHEDULE_INPUTS: [&str; 8] =
+    ["schedule", "scenario", "scenario_option", "topology", "seeds", "faults", "until", "cluster"];
 
 /// Warns of each such option.
 pub(super) fn warn(mut command: &Command, mut matches: &ArgMatches, output: Output) {

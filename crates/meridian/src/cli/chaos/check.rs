@@ -9,13 +9,14 @@ use anyhow::Context;
 use clap::Args;
 use meridian_chaos::check::{CheckResult, Coverage, Judgement, judge};
 use meridian_chaos::history::{Expectation, History};
-use meridian_chaos::report::{verdict_name, write_html, write_junit};
+use meridian_chaos::report::{Suite, verdict_name, write_html};
 use meridian_chaos::run::{Case, Outcome, Seeds, Verdict};
-use meridian_chaos::scenario::InvariantName;
+use meridian_chaos::scenario::Scenario;
 use meridian_chaos::sim::{Order, Trace};
 use meridian_chaos::simulate::simulate_recorded;
 use serde_json::{Value, json};
 
+use super::series::Series;
 use crate::cli::output::{Failure, Output, table};
 use crate::cli::show::count;
 
@@ -37,15 +38,18 @@ pub(super) struct ReportArgs {
     /// Write a self-contained HTML report.
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
-    /// Write the results as JUnit XML.
+    /// Write the results as JUnit XML, with one test suite for each seed.
     #[arg(long, value_name = "FILE")]
-    junit: Option<PathBuf>,
+    pub(super) junit: Option<PathBuf>,
     /// Write the history as JSON Lines, for `meridian chaos check`.
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
     /// Write the history as Jepsen EDN.
     #[arg(long, value_name = "FILE")]
     edn: Option<PathBuf>,
+    /// Also print the checks that had nothing to check, and a simulation's trace hash and last events.
+    #[arg(long)]
+    pub(super) verbose: bool,
 }
 
 impl ReportArgs {
@@ -58,7 +62,13 @@ impl ReportArgs {
     }
 
     /// Checks before a run that the files can be written. Existing files keep their contents.
-    pub(super) fn prepare(&self) -> Result<(), Failure> {
+    pub(super) fn prepare(&self, seeds: Seeds) -> Result<(), Failure> {
+        if seeds.count() > 1
+            && [&self.report, &self.history, &self.edn].iter().any(|it| it.is_some())
+        {
+            let why = "--report, --history and --edn require a single seed, such as --seed 1";
+            return Err(Failure::No(why.to_owned()));
+        }
         let mut seen = Vec::new();
         for path in self.paths() {
             let existed = path.symlink_metadata().is_ok();
@@ -76,38 +86,33 @@ impl ReportArgs {
         Ok(())
     }
 
-    /// As [`Self::prepare`], for a simulation of these seeds.
-    pub(super) fn prepare_for(&self, seeds: Seeds) -> Result<(), Failure> {
-        if !self.is_empty() && seeds.count() > 1 {
-            let why =
-                "--report, --junit, --history and --edn require a single seed, such as --seeds 1";
-            return Err(Failure::No(why.to_owned()));
-        }
-        self.prepare()
-    }
-
+    /// Writes the files that describe a single run.
     fn write(
         &self,
         history: &History,
         judgement: &Judgement,
-        expected: Option<InvariantName>,
         output: Output,
     ) -> Result<(), Failure> {
-        let save = |path: &Option<PathBuf>, write: &dyn Fn(&mut dyn Write) -> io::Result<()>| {
-            let Some(path) = path else { return Ok(()) };
-            let written = File::create(path).map(BufWriter::new).and_then(|mut file| {
-                write(&mut file)?;
-                file.flush()
-            });
-            written.with_context(|| format!("cannot write {}", path.display()))?;
-            output.note(format_args!("wrote {}", path.display()));
-            Ok::<_, Failure>(())
-        };
-        save(&self.history, &|out| history.write_jsonl(out))?;
-        save(&self.edn, &|out| history.write_edn(out))?;
-        save(&self.junit, &|out| write_junit(history, judgement, expected, out))?;
-        save(&self.report, &|out| write_html(history, judgement, out))
+        save(self.history.as_deref(), |out| history.write_jsonl(out), output)?;
+        save(self.edn.as_deref(), |out| history.write_edn(out), output)?;
+        save(self.report.as_deref(), |out| write_html(history, judgement, out), output)
     }
+}
+
+/// Writes an output file, if the user asked for it.
+pub(super) fn save(
+    path: Option<&Path>,
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    output: Output,
+) -> Result<(), Failure> {
+    let Some(path) = path else { return Ok(()) };
+    let written = File::create(path).map(BufWriter::new).and_then(|mut file| {
+        write(&mut file)?;
+        file.flush()
+    });
+    written.with_context(|| format!("cannot write {}", path.display()))?;
+    output.note(format_args!("wrote {}", path.display()));
+    Ok(())
 }
 
 fn resolve(path: &Path) -> PathBuf {
@@ -120,7 +125,7 @@ pub(super) fn run(args: &CheckArgs, output: Output) -> Result<(), Failure> {
     if args.reports.paths().any(|path| resolve(path) == resolve(&args.file)) {
         return Err(Failure::No(format!("an output would overwrite the history {name}")));
     }
-    args.reports.prepare()?;
+    let mut series = Series::prepare(&args.reports, "", Seeds { first: 1, last: 1 }, output)?;
     let history = History::read_jsonl(&mut BufReader::new(file));
     let mut history = history.with_context(|| format!("cannot read the history {name}"))?;
     let dcs: Vec<_> = history.dcs.values().map(String::as_str).collect();
@@ -131,16 +136,18 @@ pub(super) fn run(args: &CheckArgs, output: Output) -> Result<(), Failure> {
         )));
     }
     history.expectations.extend(args.expect.iter().cloned());
-    finish(&history, None, &args.reports, output)
+    let verdict = finish(&history, None, &mut series);
+    series.conclude(verdict)
 }
 
 /// Simulates one case and writes its reports. A panic of a node is a failure without a history.
 pub(super) fn simulate_and_report(
     case: &Case,
     trace: Trace,
+    seeds: Seeds,
     reports: &ReportArgs,
     output: Output,
-) -> Result<Outcome, Failure> {
+) -> Result<(Outcome, Suite), Failure> {
     let run = AssertUnwindSafe(|| simulate_recorded(case, Order::Seeded, trace));
     let (outcome, history) = std::panic::catch_unwind(run).unwrap_or_else(|panic| {
         let incomplete = Some("a node panicked".to_owned());
@@ -148,26 +155,32 @@ pub(super) fn simulate_and_report(
         (Outcome::panicked(&*panic), history)
     });
     let judgement = Judgement::of_simulation(&history, &outcome);
-    reports.write(&history, &judgement, case.scenario.expect.violation, output)?;
-    Ok(outcome)
+    reports.write(&history, &judgement, output)?;
+    // Of several seeds, only one needs to show an expected violation.
+    let is_due = seeds.count() == 1 || matches!(outcome.verdict, Verdict::Fail(_));
+    let expected = case.scenario.expect.violation.filter(|_| is_due);
+    Ok((outcome, Suite::of_run(&history, &judgement, expected)))
 }
 
 /// Judges a history, writes the reports and prints the results.
 ///
-/// If a violation is `expected`, the run succeeds only if that invariant, and no other, fails.
+/// If the scenario expects a violation, the run succeeds only if that invariant, and no other, fails.
 pub(super) fn finish(
     history: &History,
-    expected: Option<InvariantName>,
-    reports: &ReportArgs,
-    output: Output,
+    scenario: Option<&Scenario>,
+    series: &mut Series<'_>,
 ) -> Result<(), Failure> {
-    let judgement = judge(history);
+    let Series { reports, output, .. } = *series;
+    let (judgement, expected) = (judge(history), scenario.and_then(|it| it.expect.violation));
+    series.suites.push(Suite::of_run(history, &judgement, expected));
     // A closed pipe must neither prevent the files nor hide the verdict.
-    match output.answer(&as_json(history, &judgement), as_text(history, &judgement)) {
+    match output
+        .answer(&as_json(history, &judgement), as_text(history, &judgement, reports.verbose))
+    {
         Ok(()) | Err(Failure::Quiet) => {}
         Err(failure) => return Err(failure),
     }
-    reports.write(history, &judgement, expected, output)?;
+    reports.write(history, &judgement, output)?;
     let unexpected = judgement.violations().filter(|(_, it)| Some(it.invariant) != expected);
     let unexpected: Vec<_> = unexpected.map(|(check, _)| check.title()).collect();
     if !unexpected.is_empty() {
@@ -190,10 +203,13 @@ pub(super) fn finish(
     }
 }
 
-fn as_text(history: &History, judgement: &Judgement) -> String {
+fn as_text(history: &History, judgement: &Judgement, verbose: bool) -> String {
     let mut rows =
         table(["check", "table", "checked", "judged", "unjudged", "exempt", "result", "detail"]);
-    for check in &judgement.checks {
+    let says_something = |check: &&CheckResult| {
+        check.verdict != Verdict::Pass || check.checked.applies() || !check.detail.is_empty()
+    };
+    for check in judgement.checks.iter().filter(|check| verbose || says_something(check)) {
         let CheckResult { name, table, verdict, checked, detail, .. } = check;
         let (table, times) = (table.as_deref().unwrap_or_default(), checked.times.to_string());
         let ([judged, unjudged, exempt], result) =

@@ -4,6 +4,7 @@ mod check;
 mod report;
 mod run;
 mod scenario;
+mod series;
 mod tally;
 mod watch;
 
@@ -13,10 +14,10 @@ use std::num::NonZeroUsize;
 use std::ops::ControlFlow;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use meridian_chaos::parallel::run_seeds;
+use meridian_chaos::report::Suite;
 use meridian_chaos::run::{Case, Outcome, Seeds};
 use meridian_chaos::scenario::{Mode, Scenario, names};
 use meridian_chaos::schedule::Kept;
@@ -27,7 +28,7 @@ use serde_json::json;
 
 use super::figures::{self, FiguresArgs};
 use super::output::{Failure, Output};
-use crate::shell;
+use series::Series;
 use tally::Tally;
 use watch::{Interruption, Watch};
 
@@ -63,11 +64,10 @@ enum ChaosCommand {
 
 #[derive(Debug, Args)]
 struct SimArgs {
-    /// Built-in scenario (see --list) or path of a .toml file.
-    #[arg(long, default_value = DEFAULT_SCENARIO, value_name = "NAME|FILE")]
-    scenario: String,
+    #[command(flatten)]
+    scenario: scenario::ScenarioArgs,
     /// One seed, or an inclusive range such as 1..1000. Default: the scenario's CI seeds.
-    #[arg(long)]
+    #[arg(long, visible_alias = "seed")]
     seeds: Option<Seeds>,
     /// Inject only these faults of the schedule, each with an optional maximum duration, such as
     /// `3,17:500ms`; or `none`.
@@ -113,59 +113,77 @@ fn list(output: Output) -> Result<(), Failure> {
 }
 
 fn sim(args: &SimArgs, output: Output) -> Result<(), Failure> {
-    let scenario = Arc::new(scenario::read(&args.scenario, &Mode::Simulated, None)?);
-    let seeds = match args.seeds {
-        Some(seeds) => seeds,
-        None => Seeds { first: 1, last: u64::from(scenario.seeds_ci.max(1)) },
-    };
     let whole = Case {
         kept: args.faults.clone(),
         clients: args.clients,
         until: args.until,
-        ..Case::whole(Arc::clone(&scenario), &shell::quote(&args.scenario), seeds.first)
+        ..args.scenario.case(DEFAULT_SCENARIO, &Mode::Simulated, None)?
     };
+    let ci_seeds = Seeds { first: 1, last: u64::from(whole.scenario.seeds_ci.max(1)) };
+    let seeds = args.seeds.unwrap_or(ci_seeds);
     if args.schedule {
         return show_schedules(&whole, seeds, output);
     }
     if args.trace.is_some() && seeds.count() > 1 {
         return Err(Failure::No("--trace requires a single seed".to_owned()));
     }
-    args.reports.prepare_for(seeds)?;
-    let tally = run_all(&whole, seeds, args, output)?;
+    let mut series = Series::prepare(&args.reports, &whole.scenario.name, seeds, output)?;
+    let tally = run_all(&whole, seeds, args, &mut series, output);
+    series.conclude(tally.and_then(|tally| summarize(&whole, seeds, &tally, args, output)))
+}
+
+/// Shrinks the first failure and prints the results. Returns the verdict over all seeds.
+fn summarize(
+    whole: &Case,
+    seeds: Seeds,
+    tally: &Tally,
+    args: &SimArgs,
+    output: Output,
+) -> Result<(), Failure> {
+    let verbose = args.reports.verbose;
     if let Some(rest) = tally.rest(seeds) {
-        return Err(report::interrupted(&whole, &tally, rest, output));
+        return Err(report::interrupted(whole, tally, rest, verbose, output));
     }
     let smallest = match tally.failed.first_key_value() {
         None => None,
         Some((&seed, (violation, _))) => {
             output.note(format_args!("seed {seed} failed; shrinking the failing case"));
             let run = |case: &Case| judged(case, Trace::default()).verdict;
-            let small = shrunk(&Case { seed, ..whole }, violation.clone(), run);
+            let small = shrunk(&Case { seed, ..whole.clone() }, violation.clone(), run);
             Some(small.map_err(|error| Failure::Other(error.into()))?)
         }
     };
-    report::report(&scenario, seeds, &tally, smallest.as_ref(), output)
+    report::report(&whole.scenario, seeds, tally, smallest.as_ref(), verbose, output)
 }
 
 /// Runs the seeds, or as many of them as there is time for until somebody interrupts.
-fn run_all(whole: &Case, seeds: Seeds, args: &SimArgs, output: Output) -> Result<Tally, Failure> {
+fn run_all(
+    whole: &Case,
+    seeds: Seeds,
+    args: &SimArgs,
+    series: &mut Series<'_>,
+    output: Output,
+) -> Result<Tally, Failure> {
     let jobs = args.jobs.or_else(|| std::thread::available_parallelism().ok());
-    let one = |seed| -> Result<Outcome, Failure> {
+    let one = |seed| -> Result<(Outcome, Option<Suite>), Failure> {
         let trace = match &args.trace {
             Some(path) => Trace::writing_to(Box::new(BufWriter::new(File::create(path)?))),
             None => Trace::default(),
         };
         let case = Case { seed, ..whole.clone() };
         if args.reports.is_empty() {
-            return Ok(judged(&case, trace));
+            return Ok((judged(&case, trace), None));
         }
-        check::simulate_and_report(&case, trace, &args.reports, output)
+        let (outcome, suite) =
+            check::simulate_and_report(&case, trace, seeds, &args.reports, output)?;
+        Ok((outcome, Some(suite)))
     };
     let interruption = Interruption::watched()?;
     let mut watch = Watch::new(seeds, output);
     let (mut tally, mut broken) = (Tally::default(), None);
     run_seeds(seeds, jobs.unwrap_or(NonZeroUsize::MIN), one, |seed, outcome| {
-        let told = outcome.and_then(|outcome| {
+        let told = outcome.and_then(|(outcome, suite)| {
+            series.suites.extend(suite);
             watch.ended(&Case { seed, ..whole.clone() }, &outcome)?;
             tally.count(seed, outcome);
             watch.counted(&tally);

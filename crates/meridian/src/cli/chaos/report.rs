@@ -20,25 +20,32 @@ pub(super) fn report(
     seeds: Seeds,
     tally: &Tally,
     smallest: Option<&Shrunk>,
+    verbose: bool,
     output: Output,
 ) -> Result<(), Failure> {
     if output.json {
         output.line(as_json(scenario, tally, smallest))?;
     } else {
-        as_text(scenario, tally, smallest, output)?;
+        as_text(scenario, tally, smallest, verbose, output)?;
     }
-    if seeds.count() == 1 && !output.json {
+    if verbose && seeds.count() == 1 && !output.json {
         output.line(format_args!("trace {:016x}", tally.trace_hash))?;
     }
     tally.end(scenario, seeds)
 }
 
 /// Says how far the seeds came before somebody interrupted, and how the rest is run.
-pub(super) fn interrupted(whole: &Case, tally: &Tally, rest: Seeds, output: Output) -> Failure {
+pub(super) fn interrupted(
+    whole: &Case,
+    tally: &Tally,
+    rest: Seeds,
+    verbose: bool,
+    output: Output,
+) -> Failure {
     let said = if output.json {
         output.line(as_json(&whole.scenario, tally, None))
     } else {
-        as_text(&whole.scenario, tally, None, output)
+        as_text(&whole.scenario, tally, None, verbose, output)
     };
     if let Err(failure) = said {
         return failure;
@@ -87,15 +94,19 @@ fn as_text(
     scenario: &Scenario,
     tally: &Tally,
     smallest: Option<&Shrunk>,
+    verbose: bool,
     output: Output,
 ) -> Result<(), Failure> {
     let mut rows = table(["invariant", "checked", "excused", "judged", "unjudged", "exempt"]);
-    for (invariant, checked) in &tally.checked {
+    let shown = Vec::from_iter(tally.checked.iter().filter(|it| verbose || it.1.applies()));
+    for (invariant, checked) in &shown {
         let (times, excused) = (checked.times.to_string(), checked.excused().to_string());
         let [judged, unjudged, exempt] = checked.coverage.cells();
         rows.add_row([invariant.name().to_owned(), times, excused, judged, unjudged, exempt]);
     }
-    output.line(rows)?;
+    if !shown.is_empty() {
+        output.line(rows)?;
+    }
     let (failed, unknown) = (tally.failed.len(), tally.unknown.len());
     let Scenario { name, .. } = scenario;
     output.line(format_args!(
@@ -109,7 +120,7 @@ fn as_text(
         output.line(format_args!("seed {seed}: unknown: {why}"))?;
     }
     let Some(small) = smallest else { return Ok(()) };
-    if let Some((_, (_, outcome))) = tally.failed.first_key_value() {
+    if let Some((_, (_, outcome))) = tally.failed.first_key_value().filter(|_| verbose) {
         output.line(format_args!("\nend of the trace:\n{}", outcome.last_lines.join("\n")))?;
     }
     let schedule = small.case.schedule().map_err(anyhow::Error::new)?;

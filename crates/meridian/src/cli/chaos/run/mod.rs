@@ -13,7 +13,7 @@ use anyhow::Context;
 use clap::Args;
 use meridian_chaos::history::History;
 use meridian_chaos::live::{Access, Deployment, Endpoints, Experiment, Injector, Start, updates};
-use meridian_chaos::run::Case;
+use meridian_chaos::run::{Case, Seeds};
 use meridian_chaos::scenario::{Mode, Scenario, experiments};
 use meridian_chaos::schedule::Schedule;
 use meridian_chaos::sim::Micros;
@@ -23,7 +23,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::check::{ReportArgs, finish};
-use super::scenario;
+use super::scenario::{self, ScenarioArgs};
+use super::series::Series;
 use super::watch::Interruption;
 use crate::cli::credentials::CredentialArgs;
 use crate::cli::ineffective::CLUSTER_ACCESS_HEADING;
@@ -42,16 +43,18 @@ const LOCAL_SKEW: Micros = Micros::from_millis(10);
 /// The variable with the password of the user's cluster, as for the other commands.
 const PASSWORD_VARIABLE: &str = "MERIDIAN_PASSWORD";
 
+const DEFAULT_SCENARIO: &str = "partition";
+
 const KEYSPACE: &str = "chaos";
 
 #[derive(Debug, Args)]
 pub(super) struct RunArgs {
-    /// Built-in scenario (see --list) or path of a .toml file.
-    #[arg(default_value = "partition", value_name = "SCENARIO")]
-    scenario: String,
-    /// Seed of the fault schedule and of the clients' choices.
-    #[arg(long, default_value_t = 1)]
-    seed: u64,
+    #[command(flatten)]
+    scenario: ScenarioArgs,
+    /// Seed of the fault schedule and of the clients' choices, or an inclusive range such as 1..5 for
+    /// one run after another.
+    #[arg(long, visible_alias = "seed", default_value = "1")]
+    seeds: Seeds,
     /// Run the nodes from this executable, such as another release.
     #[arg(long, value_name = "FILE", conflicts_with = "cluster")]
     binary: Option<PathBuf>,
@@ -68,7 +71,7 @@ pub(super) struct RunArgs {
     #[arg(long, value_name = "DIR", conflicts_with = "cluster")]
     keep: Option<PathBuf>,
     /// Test your own cluster. The file lists its addresses and the commands that inject faults.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", conflicts_with = "topology")]
     cluster: Option<PathBuf>,
     /// Print the fault schedule without running it.
     #[arg(long)]
@@ -90,6 +93,7 @@ pub(super) struct RunArgs {
 struct Runner<'a> {
     args: &'a RunArgs,
     scenario: Arc<Scenario>,
+    seed: u64,
     schedule: Schedule,
     interrupt: watch::Receiver<bool>,
     output: Output,
@@ -102,41 +106,64 @@ pub(super) fn run(args: &RunArgs, output: Output) -> Result<(), Failure> {
     let external = args.cluster.as_deref().map(External::read).transpose()?;
     let mode = external.as_ref().map_or(Mode::Local, External::mode);
     let shape = external.as_ref().map(|cluster| cluster.shape.clone());
-    let scenario = Arc::new(scenario::read(&args.scenario, &mode, shape)?);
-    let case = Case {
-        until: args.until,
-        ..Case::whole(scenario, &shell::quote(&args.scenario), args.seed)
-    };
-    let (scenario, schedule) =
-        (Arc::new(case.reduced()), case.schedule().map_err(anyhow::Error::new)?);
+    let whole = Case { until: args.until, ..args.scenario.case(DEFAULT_SCENARIO, &mode, shape)? };
+    let Seeds { first, last } = args.seeds;
+    if args.schedule {
+        return (first..=last).try_for_each(|seed| show_schedule(args, &whole, seed, output));
+    }
+    if args.keep.is_some() && first != last {
+        return Err(Failure::No("--keep requires a single seed".to_owned()));
+    }
+    let series = Series::prepare(&args.reports, &whole.scenario.name, args.seeds, output)?;
+    raise_limits();
+    let (interruption, scenario) = (Interruption::watched()?, Arc::new(whole.reduced()));
+    series.run_each(&interruption, |seed, series| {
+        let (scenario, schedule) = (Arc::clone(&scenario), schedule(args, &whole, seed)?);
+        let interrupt = interruption.receiver();
+        let runner = Runner { args, scenario, seed, schedule, interrupt, output };
+        run_seed(&runner, external.as_ref(), series)
+    })
+}
+
+fn schedule(args: &RunArgs, whole: &Case, seed: u64) -> Result<Schedule, Failure> {
+    let schedule = Case { seed, ..whole.clone() }.schedule().map_err(anyhow::Error::new)?;
     if args.upgrade_from.is_some() && schedule.planned().iter().all(|it| it.fault.kind() != "stop")
     {
         let why = "--upgrade-from needs a `stop` fault, and this run has none; try the scenario `upgrade`";
         return Err(Failure::No(why.to_owned()));
     }
-    if args.schedule {
-        let text = schedule.text(scenario.shape.topology());
-        let faults: Vec<_> = text.lines().map(str::trim).collect();
-        return output.answer(&json!({ "seed": args.seed, "faults": faults }), text.trim_end());
-    }
-    args.reports.prepare()?;
-    raise_limits();
-    let (interruption, runtime) = (Interruption::watched()?, runtime()?);
-    let runner = Runner { args, scenario, schedule, interrupt: interruption.receiver(), output };
+    Ok(schedule)
+}
+
+fn show_schedule(args: &RunArgs, whole: &Case, seed: u64, output: Output) -> Result<(), Failure> {
+    let text = schedule(args, whole, seed)?.text(whole.scenario.shape.topology());
+    let faults: Vec<_> = text.lines().map(str::trim).collect();
+    let title = if args.seeds.count() > 1 { format!("seed {seed}\n") } else { String::new() };
+    output.answer(&json!({ "seed": seed, "faults": faults }), title + text.trim_end())
+}
+
+fn run_seed(
+    runner: &Runner<'_>,
+    external: Option<&External>,
+    series: &mut Series<'_>,
+) -> Result<(), Failure> {
+    let (args, output, runtime) = (runner.args, runner.output, runtime()?);
     runner.note_substitutions();
-    let mut history = match &external {
+    let mut history = match external {
         Some(cluster) => runtime.block_on(runner.on_external(cluster))?,
         None => runtime.block_on(runner.on_local())?,
     };
-    history.source =
-        shell::command("chaos run", &[&args.scenario], &[("--seed", &args.seed.to_string())]);
+    let (named, seed) = (args.scenario.named(DEFAULT_SCENARIO), runner.seed.to_string());
+    let mut options = vec![("--seed", seed.as_str())];
+    options.extend(args.scenario.topology.as_deref().map(|named| ("--topology", named)));
+    history.source = shell::command("chaos run", &[named], &options);
     history.source.extend(args.until.map(|until| format!(" --until {until}")));
     for (table, updates) in updates(&history) {
         let name = history.tables.get(&table).map_or("", |(name, _)| name);
         let (lost, all) = (updates.lost, updates.acknowledged);
         output.note(format_args!("table {name}: {lost} of {all} acknowledged updates were lost"));
     }
-    finish(&history, runner.scenario.expect.violation, &args.reports, output)
+    finish(&history, Some(&runner.scenario), series)
 }
 
 fn list(output: Output) -> Result<(), Failure> {
@@ -226,7 +253,7 @@ impl Runner<'_> {
         let suffix = format!("{:08x}", getrandom::u32().context("cannot draw a table name")?);
         let deployment = Deployment { nodes, access, keyspace: keyspace.to_owned(), suffix, skew };
         let (scenario, schedule) = (Arc::clone(&self.scenario), self.schedule.clone());
-        let experiment = Experiment::new(scenario, self.args.seed, schedule, &deployment);
+        let experiment = Experiment::new(scenario, self.seed, schedule, &deployment);
         Ok(experiment.map_err(|error| anyhow::anyhow!("{error}"))?)
     }
 
