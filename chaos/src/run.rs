@@ -11,6 +11,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use crate::check::Coverage;
+use crate::history::moment;
 use crate::scenario::{InvariantName, Scenario, ScenarioError};
 use crate::schedule::{Kept, Schedule};
 use crate::sim::Micros;
@@ -115,7 +116,8 @@ pub struct Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "invariant `{}` was violated at {}: {}", self.invariant, self.at, self.what)
+        let Self { invariant, at, what, .. } = self;
+        write!(f, "invariant `{invariant}` was violated at {}: {what}", moment(*at))
     }
 }
 

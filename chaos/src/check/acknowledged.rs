@@ -63,8 +63,9 @@ fn is_known_in_the_end(
         writes: vec![write.name],
         at,
         what: format!(
-            "the write was acknowledged at {} by node {}, but no intact replica has it",
-            ack.level, ack.node
+            "the write was acknowledged at {} by {}, but no intact replica has it",
+            ack.level,
+            oracle.labels().node(ack.node)
         ),
     })
 }
@@ -102,7 +103,11 @@ fn no_crash_took_it_back(
                     key: Some(write.key),
                     writes: vec![write.name],
                     at: loss.since,
-                    what: format!("node {} lost {dot}", loss.node),
+                    what: format!(
+                        "{} lost {}",
+                        oracle.labels().node(loss.node),
+                        oracle.labels().dot(*dot)
+                    ),
                 });
             }
         }

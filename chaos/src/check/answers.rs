@@ -82,12 +82,9 @@ impl Invariant for Answers {
             if read.seen.foreign > 0 || !read.seen.values.iter().all(|value| written(&value)) {
                 let what =
                     format!("{} returned a value that no client had written", read.attempt.op);
-                return Err(violation(
-                    "reads return only written values",
-                    read.returned,
-                    None,
-                    what,
-                ));
+                let wrong =
+                    violation("reads return only written values", read.returned, None, what);
+                return Err(Violation { key: Some(read.key), ..wrong });
             }
         }
         Ok(report)
@@ -121,6 +118,10 @@ fn enough_have_it(
     if holders.len() >= need.total && in_each {
         return Ok(());
     }
-    let what = format!("the write was acknowledged at {}, but only {holders:?} had it", one.level);
+    let what = format!(
+        "the write was acknowledged at {}, but only [{}] had it",
+        one.level,
+        oracle.labels().nodes(&holders)
+    );
     Err(violation("an acknowledged write has met its consistency level", at, Some(write), what))
 }

@@ -11,7 +11,7 @@ use meridian_types::{ConsistencyLevel as Level, DcId, NodeId};
 
 use super::reads::{Reads, miss};
 use super::{Invariant, Report, Violation};
-use crate::history::{Final, Observation, Oracle, What};
+use crate::history::{Final, Observation, Oracle, What, moment};
 use crate::sim::Micros;
 
 const NAME: &str = "completeness";
@@ -79,8 +79,10 @@ impl Invariant for Completeness {
                         writes: vec![write.name],
                         at: read.returned,
                         what: format!(
-                            "node {} claimed all writes up to {} at {}, but {why}",
-                            claim.node, claim.until, claim.at
+                            "{} claimed all writes up to {} at {}, but {why}",
+                            oracle.labels().node(claim.node),
+                            moment(claim.until),
+                            moment(claim.at)
                         ),
                     });
                 }

@@ -126,7 +126,10 @@ impl Invariant for Convergence {
                 key: None,
                 writes: Vec::new(),
                 at,
-                what: format!("node {node} reported inconsistent rows, although no row was lost"),
+                what: format!(
+                    "{} reported inconsistent rows, although no row was lost",
+                    oracle.labels().node(node)
+                ),
             });
         }
         for difference in &self.differ {
@@ -142,10 +145,10 @@ impl Invariant for Convergence {
                 writes: dots.iter().filter_map(|d| oracle.mint(*key, *d)?.write).collect(),
                 at: *at,
                 what: format!(
-                    "nodes {} and {} disagree on {}; their vnode clocks {}",
-                    nodes.0,
-                    nodes.1,
-                    dots.iter().map(Dot::to_string).collect::<Vec<_>>().join(", "),
+                    "{} and {} disagree on {}; their vnode clocks {}",
+                    oracle.labels().node(nodes.0),
+                    oracle.labels().node(nodes.1),
+                    dots.iter().map(|dot| oracle.labels().dot(*dot)).collect::<Vec<_>>().join(", "),
                     if *clocks { "are equal" } else { "also differ" },
                 ),
             });

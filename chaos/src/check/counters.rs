@@ -65,8 +65,9 @@ impl Invariant for Counters {
                 writes: reused.one.1.into_iter().chain(reused.other.1).collect(),
                 at: end.at,
                 what: format!(
-                    "dot {} also identifies a write to {}",
-                    reused.dot.dot, reused.other.0
+                    "{} also identifies a write to {}",
+                    oracle.labels().dot(reused.dot.dot),
+                    oracle.labels().key(reused.other.0)
                 ),
             });
         }
@@ -82,7 +83,10 @@ impl Invariant for Counters {
                     key: Some(write.key),
                     writes: vec![write.name],
                     at: write.invoked(),
-                    what: format!("{dot} is the write's second dot from that incarnation"),
+                    what: format!(
+                        "{} is the write's second dot from that incarnation",
+                        oracle.labels().dot(*dot)
+                    ),
                 });
             }
         }
@@ -130,11 +134,18 @@ fn must_apply_once(oracle: &Oracle, write: &Write) -> bool {
 fn second_effect(oracle: &Oracle, write: &Write) -> Option<String> {
     if write.tries.first().is_some_and(|first| oracle.changed_nothing(first.attempt)) {
         let dot = write.dots.first()?;
-        return Some(format!("the write changed nothing, and was then applied as {dot}"));
+        return Some(format!(
+            "the write changed nothing, and was then applied as {}",
+            oracle.labels().dot(*dot)
+        ));
     }
     let mut by_row = BTreeMap::new();
     write.dots.iter().find_map(|dot| {
         let other = by_row.insert(oracle.mint(write.key, *dot)?.key, dot)?;
-        Some(format!("the write was applied as {other} and as {dot}"))
+        Some(format!(
+            "the write was applied as {} and as {}",
+            oracle.labels().dot(*other),
+            oracle.labels().dot(*dot)
+        ))
     })
 }

@@ -29,7 +29,8 @@ impl Invariant for Counts {
                 writes: Vec::new(),
                 at: end.at,
                 what: format!(
-                    "node {node} reports a cardinality of {} but returns {} elements",
+                    "{} reports a cardinality of {} but returns {} elements",
+                    oracle.labels().node(node),
                     shown.count,
                     shown.rows.len()
                 ),

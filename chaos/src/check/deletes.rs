@@ -93,8 +93,10 @@ impl Invariant for Deletes {
                     writes: shown.and_then(|m| m.write).into_iter().chain(delete.write).collect(),
                     at: *at,
                     what: format!(
-                        "node {node} has seen the delete {} but returns {dot}",
-                        delete.dot
+                        "{} has seen the delete ({}) but returns {}",
+                        oracle.labels().node(*node),
+                        oracle.labels().dot(delete.dot),
+                        oracle.labels().dot(*dot)
                     ),
                 });
             }

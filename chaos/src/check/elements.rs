@@ -33,8 +33,14 @@ pub(super) fn check(
         calls.extend(final_reads(oracle, end, key));
         calls.iter_mut().zip(0..).for_each(|(call, id)| call.id = OpId(id));
         if let Some(table) = TableFacts::of(oracle.setting(), object(key)) {
-            let result = Contract::Visibility.check(&calls, &table, &mut report);
-            result.map_err(|violation| Violation { invariant, key: Some(key), ..violation })?;
+            let result = Contract::Visibility.check_labelled(
+                &calls,
+                &table,
+                oracle.labels(),
+                Some(key),
+                &mut report,
+            );
+            result.map_err(|violation| Violation { invariant, ..violation })?;
         }
     }
     Ok(report)

@@ -20,7 +20,18 @@ pub struct Hints {
     checked: u64,
     /// How many hints of its present life each node was told of that their targets took them.
     taken: BTreeMap<NodeId, u64>,
-    wrong: Option<Violation>,
+    wrong: Option<Miscount>,
+}
+
+/// The first count that did not add up.
+#[derive(Clone, Debug)]
+struct Miscount {
+    property: &'static str,
+    at: Micros,
+    node: NodeId,
+    target: NodeId,
+    tally: HintTally,
+    taken: u64,
 }
 
 impl Hints {
@@ -36,14 +47,7 @@ impl Hints {
         } else {
             return;
         };
-        self.wrong.get_or_insert_with(|| Violation {
-            invariant: NAME,
-            property,
-            key: None,
-            writes: Vec::new(),
-            at,
-            what: format!("hints on node {node} for node {target}: {tally:?}; {taken} deliveries were acknowledged"),
-        });
+        self.wrong.get_or_insert(Miscount { property, at, node, target, tally: *tally, taken });
     }
 }
 
@@ -65,7 +69,14 @@ impl Invariant for Hints {
         }
     }
 
-    fn finish(&mut self, _: &Oracle, _: &Final) -> Result<Report, Violation> {
-        self.wrong.take().map_or(Ok(Report { checked: self.checked, ..Report::default() }), Err)
+    fn finish(&mut self, oracle: &Oracle, _: &Final) -> Result<Report, Violation> {
+        let Some(Miscount { property, at, node, target, tally, taken }) = self.wrong.take() else {
+            return Ok(Report { checked: self.checked, ..Report::default() });
+        };
+        let (node, target) = (oracle.labels().node(node), oracle.labels().node(target));
+        let what = format!(
+            "hints on {node} for {target}: {tally:?}; {taken} deliveries were acknowledged"
+        );
+        Err(Violation { invariant: NAME, property, key: None, writes: Vec::new(), at, what })
     }
 }

@@ -92,7 +92,7 @@ impl Invariants {
             invariant,
             key: violation.key,
             at: violation.at,
-            what: violation.to_string(),
+            what: violation.explained(&self.checks.oracle),
         };
         results
             .filter_map(|(name, result)| {

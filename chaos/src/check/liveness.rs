@@ -89,7 +89,7 @@ impl Invariant for Liveness {
             return Err(violation(
                 "every node recovers",
                 end.at,
-                format!("node {node} has not recovered: {why}"),
+                format!("{} has not recovered: {why}", oracle.labels().node(*node)),
             ));
         }
         let late = self.failed.iter().find(|attempt| self.asked[attempt] >= healed);
@@ -105,14 +105,18 @@ impl Invariant for Liveness {
             return Err(violation(
                 "every node serves reads after recovery",
                 at,
-                format!("node {node} failed to read {key}"),
+                format!(
+                    "{} failed to read {}",
+                    oracle.labels().node(node),
+                    oracle.labels().key(key)
+                ),
             ));
         }
         for (node, (at, backlog)) in &self.backlogs {
             // Requests under way are no sign: replicas never stop comparing their clocks.
             let left = Backlog { requests: 0, ..*backlog };
             if *at >= healed && !left.is_empty() {
-                let what = format!("node {node} still has {backlog:?}");
+                let what = format!("{} still has {backlog:?}", oracle.labels().node(*node));
                 return Err(violation("all background work finishes", *at, what));
             }
         }

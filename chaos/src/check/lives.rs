@@ -12,7 +12,7 @@ use meridian_crdt::Actor;
 use meridian_types::{Incarnation, NodeId};
 
 use super::{Invariant, Report, Violation};
-use crate::history::{Final, Observation, Oracle, What};
+use crate::history::{Final, Observation, Oracle, What, moment};
 use crate::sim::Micros;
 
 const NAME: &str = "lives";
@@ -65,6 +65,11 @@ impl Invariant for Lives {
                     report.excuse("the incarnation ended too recently");
                     continue;
                 }
+                let table = setting.tables.iter().find(|(_, table)| table.keyspace == place.0);
+                let table = table.map_or_else(
+                    || format!("keyspace {}", place.0),
+                    |(id, _)| setting.labels.table(*id),
+                );
                 return Err(Violation {
                     invariant: NAME,
                     property: "ended incarnations are retired",
@@ -72,8 +77,11 @@ impl Invariant for Lives {
                     writes: Vec::new(),
                     at: end.at,
                     what: format!(
-                        "node {node} still tracks {actor} in vnode {} of keyspace {}, although that incarnation ended at {ended}",
-                        place.1, place.0
+                        "{} still tracks an incarnation of {} in vnode {} of {table}, although it ended at {}",
+                        setting.labels.node(*node),
+                        setting.labels.node(actor.node),
+                        place.1,
+                        moment(ended)
                     ),
                 });
             }

@@ -48,7 +48,7 @@ impl Invariant for Members {
                     key: Some(row),
                     writes: vec![why],
                     at: end.at,
-                    what: format!("on node {node}"),
+                    what: format!("on {}", oracle.labels().node(node)),
                 });
             }
         }

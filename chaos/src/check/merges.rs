@@ -31,7 +31,14 @@ impl Invariant for Merges {
                 key: Some(key),
                 writes,
                 at: end.at,
-                what: format!("on node {node}"),
+                what: format!(
+                    "{} returns {}",
+                    oracle.labels().node(node),
+                    shown
+                        .rows
+                        .get(&key)
+                        .map_or_else(|| "nothing".to_owned(), |it| it.escape_ascii().to_string())
+                ),
             };
             let Some(names) = united(shown, key) else {
                 return Err(wrong("reads return one merged value", Vec::new()));

@@ -20,6 +20,7 @@ mod coverage;
 mod deletes;
 mod elements;
 mod ends;
+mod explain;
 mod hints;
 mod history;
 mod judge;

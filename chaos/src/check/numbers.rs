@@ -70,7 +70,11 @@ impl Invariant for Numbers {
                         key: Some(row),
                         writes: Vec::new(),
                         at: end.at,
-                        what: format!("node {node} returns {number:?}; expected one of {sums:?}"),
+                        what: format!(
+                            "{} returns {}; expected one of {sums:?}",
+                            oracle.labels().node(node),
+                            number.map_or_else(|| "no number".to_owned(), |it| it.to_string())
+                        ),
                     });
                 }
             }
@@ -102,7 +106,8 @@ impl Numbers {
                     at,
                     what: format!(
                         "the increment was applied as {} and again as {}",
-                        first.dot, again.dot
+                        oracle.labels().dot(first.dot),
+                        oracle.labels().dot(again.dot)
                     ),
                 });
             }

@@ -166,9 +166,9 @@ fn sight_of_last(oracle: &Oracle, read: &Read, write: &Write, stamp: Hlc) -> Sig
     let shown = read.seen.values.iter().map(|(_, stamp)| *stamp).max();
     match shown {
         Some(shown) if shown >= stamp => Sight::Seen,
-        Some(shown) => Sight::Missed(format!(
-            "the read returned timestamp {shown:?}, but the write has {stamp:?}"
-        )),
+        Some(shown) => {
+            Sight::Missed(format!("the read returned timestamp {shown}, but the write has {stamp}"))
+        }
         None if write.is_delete() || may_have_ended(oracle, write, read.returned) => Sight::Seen,
         None => {
             let ends = |by: &Write| {

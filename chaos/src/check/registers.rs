@@ -18,7 +18,7 @@ use meridian_types::{ConsistencyLevel, DcId};
 use super::{Invariant, Report, Treatment, Violation};
 use crate::history::{
     Answer, Ask, Attempt, Failure, Final, Key, Observation, OnlyIf, OpId, Oracle, RegisterAnswer,
-    RegisterChange, What, WriteName,
+    RegisterChange, What, WriteName, moment,
 };
 use crate::sim::Micros;
 
@@ -196,13 +196,21 @@ const SHOWN: usize = 12;
 impl fmt::Display for Search<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (explained, at, value) = self.stuck;
+        let value = value_text(value);
         write!(
             f,
-            "after {explained} operations the value was {value:?}, and no order explains the last of these:"
+            "after {explained} operations the value was {value}, and no order explains the last of these:"
         )?;
         for (op, call) in self.calls.iter().take(at + 1).skip((at + 1).saturating_sub(SHOWN)) {
             let Call { change, began, ended, told, unknown, lost } = call;
-            write!(f, "\n  {began} .. {ended} {op}: {change:?}, reply {told:?}")?;
+            let (began, ended, request) = (moment(*began), moment(*ended), request_text(*change));
+            let reply = match told {
+                Some(RegisterAnswer::Has(value)) => value_text(*value),
+                Some(RegisterAnswer::Changed(true)) => "applied".to_owned(),
+                Some(RegisterAnswer::Changed(false)) => "refused".to_owned(),
+                None => "no result".to_owned(),
+            };
+            write!(f, "\n  {began} .. {ended} {op}: {request} -> {reply}")?;
             write!(
                 f,
                 "{}{}",
@@ -211,6 +219,21 @@ impl fmt::Display for Search<'_> {
             )?;
         }
         Ok(())
+    }
+}
+
+fn value_text(value: Option<WriteName>) -> String {
+    value.map_or_else(|| "absent".to_owned(), |write| write.to_string())
+}
+
+fn request_text(change: Option<RegisterChange>) -> String {
+    let Some(RegisterChange { write, only, deletes }) = change else { return "get".to_owned() };
+    let request = if deletes { "delete".to_owned() } else { format!("put {write}") };
+    match only {
+        OnlyIf::Always => request,
+        OnlyIf::Absent => format!("{request} if absent"),
+        OnlyIf::Present => format!("{request} if present"),
+        OnlyIf::Is(value) => format!("{request} if the value is {value}"),
     }
 }
 
@@ -258,15 +281,17 @@ impl Invariant for Registers {
         }
     }
 
-    fn finish(&mut self, _: &Oracle, end: &Final) -> Result<Report, Violation> {
+    fn finish(&mut self, oracle: &Oracle, end: &Final) -> Result<Report, Violation> {
         let mut report = Report::default();
         for ((key, dc), calls) in &self.calls {
             let mut search = Search::of(calls);
             if search.passes(&mut report) {
                 continue;
             }
-            let place =
-                dc.map_or_else(|| "SERIAL".to_owned(), |dc| format!("LOCAL_SERIAL in {dc}"));
+            let place = dc.map_or_else(
+                || "SERIAL".to_owned(),
+                |dc| format!("LOCAL_SERIAL in {}", oracle.labels().dc(dc)),
+            );
             return Err(Violation {
                 invariant: NAME,
                 property: "the history is linearizable",

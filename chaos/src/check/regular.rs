@@ -85,6 +85,7 @@ impl Scope {
 }
 
 fn missed(
+    oracle: &Oracle,
     invariant: &'static str,
     property: &'static str,
     read: &Read,
@@ -97,7 +98,12 @@ fn missed(
         key: Some(read.key),
         writes: vec![write],
         at: read.returned,
-        what: format!("{} at {} in {}: {why}", read.attempt.op, read.level, read.dc),
+        what: format!(
+            "{} at {} in {}: {why}",
+            read.attempt.op,
+            read.level,
+            oracle.labels().dc(read.dc)
+        ),
     }
 }
 
@@ -140,7 +146,7 @@ impl Invariant for Regular {
                 }
                 if let Some(why) = miss(oracle, read, (write, stamp), &mut report) {
                     let property = "a read sees earlier acknowledged writes";
-                    return Err(missed(self.name(), property, read, write.name, &why));
+                    return Err(missed(oracle, self.name(), property, read, write.name, &why));
                 }
             }
             overlaps.count(oracle, self.scope, read, &earlier, &mut report);
@@ -217,7 +223,7 @@ impl Invariant for Monotonic {
                     }
                     Sight::Missed(why) => {
                         let property = "reads are monotonic";
-                        return Err(missed(self.name(), property, read, *name, &why));
+                        return Err(missed(oracle, self.name(), property, read, *name, &why));
                     }
                 }
             }

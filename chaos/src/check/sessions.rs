@@ -173,7 +173,12 @@ fn shows(
         Sight::Excused(why) => report.excuse(why),
         Sight::Missed(_) if write.dots.len() > 1 => report.excuse("the write was stored twice"),
         Sight::Missed(why) => {
-            let what = format!("{} at {} in {}: {why}", read.attempt.op, read.level, read.dc);
+            let what = format!(
+                "{} at {} in {}: {why}",
+                read.attempt.op,
+                read.level,
+                oracle.labels().dc(read.dc)
+            );
             return Err(violation(property, read.key, vec![write.name], read.returned, what));
         }
     }
@@ -244,7 +249,7 @@ fn comes_after(
         ConflictPolicy::Lww => {
             report.checked += 1;
             if later.stamp <= stamp {
-                return wrong(format!("timestamp {:?} is not later than {stamp:?}", later.stamp));
+                return wrong(format!("timestamp {} is not later than {stamp}", later.stamp));
             }
         }
         // Who gives a key an end leaves what it holds.

@@ -60,7 +60,7 @@ fn check(
         key: Some(key),
         writes: dots.iter().filter_map(|dot| oracle.mint(key, *dot)?.write).collect(),
         at: end.at,
-        what: format!("on node {node}"),
+        what: format!("on {}", oracle.labels().node(node)),
     };
     let is_lww = oracle.setting().policy(key) == ConflictPolicy::Lww;
     let winner = alive.iter().map(|mint| (mint.stamp, mint.dot)).max();

@@ -2,13 +2,11 @@
 //!
 //! Nothing here comes from inside a node, so a client of real processes can record the same history.
 
-use std::fmt;
-
 use meridian_service::Effect;
 use meridian_types::{ConsistencyLevel, DcId, NodeId, TableId};
 use serde::{Deserialize, Serialize};
 
-use super::{Failure, OpId, SessionId};
+use super::{CallText, Failure, Labels, OpId, SessionId};
 use crate::sim::Micros;
 
 /// A few keys that no other object's calls use. Each object's history is checked separately.
@@ -77,20 +75,7 @@ impl Call {
     /// The commands and their result, without times and place.
     #[must_use]
     pub fn summary(&self) -> String {
-        let commands: Vec<_> = self.commands.iter().map(ToString::to_string).collect();
-        let text = |(command, reply): (&Command, &Reply)| match (command.data, reply) {
-            (DataType::Account | DataType::Bounded, Reply::Sum(balance)) => balance.to_string(),
-            (DataType::Account | DataType::Bounded, Reply::Elements(all)) => {
-                format!("{:?}", Vec::from_iter(all.iter().map(|it| it.1)))
-            }
-            _ => reply.to_string(),
-        };
-        let result = match &self.result {
-            Ok(replies) => Vec::from_iter(self.commands.iter().zip(replies).map(text)).join("; "),
-            Err(failure) if self.may_have_run() => format!("unknown ({})", failure.code),
-            Err(failure) => format!("not applied ({})", failure.code),
-        };
-        format!("{} -> {result}", commands.join("; "))
+        CallText { labels: &Labels::default(), object: self.object, key: None }.summary(self)
     }
 
     /// Whether the call may have had an effect.
@@ -329,78 +314,5 @@ impl Reply {
     /// The balance in the reply to a read of an account.
     pub(crate) fn balance(&self) -> i64 {
         if let Self::Elements(all) = self { all.first().map_or(0, |it| it.1) } else { 0 }
-    }
-}
-
-/// Prints a number as its parts: `v3+i5` is the value of call 3 plus the increment of call 5.
-struct Parts(i64);
-
-impl fmt::Display for Parts {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0 <= 0 {
-            return write!(f, "{}", self.0);
-        }
-        let value = self.0 >> Object::MAX_CALLS;
-        let value = (value > 0).then(|| format!("v{}", value - 1));
-        let increments = (0..Object::MAX_CALLS).filter(|nth| self.0 & Op::increment(*nth) != 0);
-        let parts: Vec<_> = value.into_iter().chain(increments.map(|n| format!("i{n}"))).collect();
-        f.write_str(&parts.join("+"))
-    }
-}
-
-impl fmt::Display for Command {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} k{}", self.name(), self.key)?;
-        match (self.op, self.data) {
-            (Op::AssignFrom(source, by), _) => write!(f, " (watched k{source}){by:+}"),
-            (Op::Add(_, by), DataType::Bounded) => write!(f, " {}", by.unsigned_abs()),
-            (Op::ReadRange(first, last) | Op::RemoveRange(first, last), _) => {
-                write!(f, " e{first} to e{last}")
-            }
-            (Op::Query(low, high), _) => write!(f, " {} to {}", Parts(low), Parts(high)),
-            (Op::Add(_, by), DataType::Account) => write!(f, " {by}"),
-            (Op::Assign(element, _), DataType::Set) | (Op::Remove(element), _) => {
-                write!(f, " e{element}")
-            }
-            (
-                Op::Assign(element, value) | Op::Add(element, value),
-                DataType::Hash | DataType::Partition | DataType::Indexed,
-            ) => {
-                write!(f, " e{element} {}", Parts(value))
-            }
-            (Op::Assign(_, n) | Op::Add(_, n) | Op::AssignIfAbsent(n) | Op::Swap(n), _) => {
-                write!(f, " {}", Parts(n))
-            }
-            (Op::AssignUntil(value, at), _) => write!(f, " {} {at}", Parts(value)),
-            (Op::Update(bit), _) => write!(f, " {}", Parts(bit)),
-            (Op::CompareAndSet(old, new), _) => write!(f, " {} {}", Parts(old), Parts(new)),
-            (Op::Expire(at), _) => write!(f, " {at}"),
-            (Op::Move(to), _) => write!(f, " k{to}"),
-            (Op::Read | Op::Pop | Op::Delete, _) => Ok(()),
-        }
-    }
-}
-
-impl fmt::Display for Reply {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Done => f.write_str("ok"),
-            Self::Existed(existed) => f.write_str(if *existed { "existed" } else { "was absent" }),
-            Self::Applied(applied) => f.write_str(if *applied { "applied" } else { "refused" }),
-            Self::SoldOut => f.write_str("sold out"),
-            Self::NoneLeftHere => f.write_str("none left here"),
-            Self::Sum(sum) => Parts(*sum).fmt(f),
-            Self::Elements(all) => {
-                let all = all.iter().map(|(element, n)| format!("e{element}={}", Parts(*n)));
-                write!(f, "[{}]", all.collect::<Vec<_>>().join(" "))
-            }
-        }
-    }
-}
-
-impl fmt::Display for Call {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { began, ended, node, level, .. } = self;
-        write!(f, "{began} .. {ended} node {node} {level}: {}", self.summary())
     }
 }

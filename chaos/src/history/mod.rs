@@ -9,9 +9,11 @@
 //! Must not know: how the world runs them. Everything here is a value; no time, no chance.
 
 mod call;
+mod call_text;
 mod client;
 mod end;
 mod key;
+mod labels;
 mod name;
 mod observation;
 mod oracle;
@@ -20,6 +22,7 @@ mod setting;
 pub(crate) mod testing;
 
 pub use call::{Call, Command, DataType, Object, Op, Reply};
+pub(crate) use call_text::CallText;
 pub(crate) use client::Recorder;
 pub use client::{
     Expectation, ExpectationError, FaultEffect, FaultWindow, History, LagSample, ReadError,
@@ -27,6 +30,8 @@ pub use client::{
 };
 pub use end::{Final, ReplicaState, VnodeState};
 pub use key::{Key, KeyRow};
+pub use labels::Labels;
+pub(crate) use labels::moment;
 pub use name::{ClientId, FaultId, OpId, SessionId, WriteName};
 pub use observation::{
     Answer, Ask, Attempt, Backlog, Failure, HintTally, Invocation, Loss, LossCause, Observation,

@@ -6,7 +6,7 @@ use meridian_types::{
     ConflictPolicy, ConsistencyLevel, DcId, KeyspaceId, NodeId, TableId, VnodeId,
 };
 
-use super::Key;
+use super::{Key, Labels};
 use crate::sim::Micros;
 
 /// What a replica's acknowledgement is worth.
@@ -58,6 +58,8 @@ pub struct Setting {
     pub heal: Micros,
     /// How long closing a life takes at most, once its node begins with it; `None`: longer than a run.
     pub closes_within: Option<Micros>,
+    /// The names for messages.
+    pub labels: Labels,
 }
 
 impl Setting {

@@ -50,6 +50,7 @@ pub(crate) fn setting(sync: SyncPromise) -> Arc<Setting> {
         skew_ms: 0,
         heal: Micros::from_secs(60),
         closes_within: Some(Micros::from_secs(10)),
+        labels: super::Labels::default(),
     })
 }
 

@@ -7,6 +7,8 @@ use bytes::Bytes;
 use meridian_merge::MergeFn;
 use serde::{Deserialize, Serialize};
 
+use crate::history::Object;
+
 /// The `merge` key of a table. Paths are relative to the scenario file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -29,6 +31,13 @@ pub struct Merge {
     pub module: Option<Bytes>,
     /// The values that clients write.
     pub samples: Vec<Bytes>,
+}
+
+impl Merge {
+    /// The value that an object's `nth` call writes.
+    pub(crate) fn sample(&self, object: Object, nth: u32) -> Option<&Bytes> {
+        self.samples.get((object.number as usize + nth as usize).checked_rem(self.samples.len())?)
+    }
 }
 
 impl fmt::Debug for Merge {

@@ -37,7 +37,7 @@ fn every_shipped_scenario_can_be_read_and_written() {
 
 #[test]
 fn the_shipped_scenarios_are_the_files_of_the_folder() {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
     let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name());
     let stem = |name: String| name.strip_suffix(".toml").map(str::to_owned);
     let files = entries.map(|name| stem(name.into_string().unwrap()));
@@ -174,7 +174,7 @@ fn every_kind_of_fault_reads_back_as_it_was_written() {
 
 #[test]
 fn every_experiment_can_run_on_local_processes() {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("experiments");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("experiments");
     assert_eq!(std::fs::read_dir(folder).unwrap().count(), experiments().len());
     for name in experiments() {
         let scenario = Scenario::parse_for(source(name).unwrap(), &Mode::Local, None).unwrap();

@@ -21,7 +21,7 @@ use meridian_types::{
     TableSettings, VnodeId, broken,
 };
 
-use crate::history::{Key, Place, Setting, SyncPromise, TableSetting};
+use crate::history::{Key, Labels, Place, Setting, SyncPromise, TableSetting};
 use crate::scenario::{NodeSettings, OpKind, Scenario, Sync, TableSpec};
 use crate::sim::{LinkTiming, Micros, Way};
 use crate::workload::Table;
@@ -125,7 +125,7 @@ impl Cluster {
         let placement = Placement::initial(&finest, scenario.shape.replication())?;
         let (catalog, tables) = catalog(scenario, &topology)?;
         let (setting, vnodes) =
-            setting(scenario, &topology.clone().with_splits(splits), &placement, &catalog);
+            setting(scenario, &topology.clone().with_splits(splits), &placement, &catalog, &tables);
         let settings = scenario.node.clone();
         let defaults = HintLimits::default();
         let hints = HintLimits {
@@ -398,6 +398,7 @@ fn setting(
     topology: &Topology,
     placement: &Placement,
     catalog: &Catalog,
+    specs: &[Table],
 ) -> (Setting, Vnodes) {
     let (mut keys, mut vnodes, mut tables) = (BTreeMap::new(), Vnodes::new(), BTreeMap::new());
     for table in catalog.tables() {
@@ -441,6 +442,7 @@ fn setting(
         skew_ms: 2 * skew.to_millis(),
         heal: scenario.heal,
         closes_within,
+        labels: Labels::of_scenario(scenario, specs.iter().map(|it| (it.id, &it.spec))),
     };
     (setting, vnodes)
 }

@@ -95,7 +95,7 @@ fn the_exit_code_is_the_verdict() {
     let (code, text) = check(LOST_UPDATE);
     assert_eq!(code, 1, "{text}");
     assert!(text.contains("an acknowledged update is never lost"), "{text}");
-    assert!(text.contains("eu-1 LOCAL_QUORUM: UPDATE k0 i0 -> ok"), "{text}");
+    assert!(text.contains("eu-1 LOCAL_QUORUM: UPDATE {c0.0}0 i0 -> ok"), "{text}");
     assert_eq!(check(repaired()).0, 0);
     let (code, text) =
         check(repaired().replace(r#"{"end":{"#, r#"{"end":{"incomplete":"Ctrl-C","#));

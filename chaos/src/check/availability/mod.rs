@@ -170,14 +170,14 @@ impl Invariant for Availability {
                 Some(_) | None => continue,
             };
             let Invocation { attempt, node, level, ask, .. } = invocation;
-            let healthy: Vec<_> = view.healthy.iter().map(NodeId::to_string).collect();
             let what = format!(
-                "{} ({} at {level}) failed on node {node} with `{}`, although nodes {} were \
+                "{} ({} at {level}) failed on {} with `{}`, although {} were \
                  healthy and reachable",
                 attempt.op,
                 super::vacuous::kind(ask),
+                oracle.labels().node(*node),
                 error.unwrap_or_default(),
-                healthy.join(", "),
+                oracle.labels().nodes(&view.healthy),
             );
             let key = keys(ask).first().copied();
             let (writes, at) = (Vec::new(), *ended);

@@ -24,7 +24,9 @@ use meridian_types::{ConflictPolicy, ConsistencyLevel, DcId, TableId};
 
 use super::reads::reaches_majority;
 use super::{Invariant, Report, Treatment, Violation};
-use crate::history::{Call, Final, Need, Object, Observation, Oracle, Setting, What, overlap};
+use crate::history::{
+    Call, CallText, Final, Key, Labels, Need, Object, Observation, Oracle, Setting, What, overlap,
+};
 use crate::scenario::InvariantName;
 use crate::sim::Micros;
 
@@ -114,17 +116,36 @@ impl Contract {
         table: &TableFacts,
         report: &mut Report,
     ) -> Result<(), Violation> {
+        self.check_labelled(calls, table, &Labels::default(), None, report)
+    }
+
+    /// As [`Self::check`], with names in the error. The calls may stand for requests on a `key`.
+    pub(super) fn check_labelled(
+        self,
+        calls: &[Call],
+        table: &TableFacts,
+        labels: &Labels,
+        key: Option<Key>,
+        report: &mut Report,
+    ) -> Result<(), Violation> {
         let mut calls: Vec<_> = calls.iter().filter(|call| call.may_have_run()).collect();
         calls.sort_by_key(|call| (call.began, call.id));
         self.find(&calls, table, report).map_err(|Anomaly { property, call, cause }| {
-            let Object { table, number } = call.object;
-            let mut what = format!("object c{number} of table {table}");
-            for other in calls.iter().filter(|other| other.began <= call.ended) {
-                let is_proof = other.id == call.id || cause.is_some_and(|it| it.id == other.id);
-                what.push_str(&format!("\n{} {other}", if is_proof { '>' } else { ' ' }));
+            let text = CallText { labels, object: call.object, key };
+            let shown = calls.iter().copied().filter(|other| other.began <= call.ended);
+            let is_proof =
+                |it: &Call| it.id == call.id || cause.is_some_and(|cause| cause.id == it.id);
+            let mut what = match key {
+                Some(_) => "the marked calls show it".to_owned(),
+                None => text.title(shown.clone().filter(|it| is_proof(it))),
+            };
+            for other in shown.clone() {
+                let mark = if is_proof(other) { '>' } else { ' ' };
+                what.push_str(&format!("\n{mark} {}", text.line(other)));
             }
+            what.push_str(text.note(shown));
             let (invariant, writes) = (self.name(), Vec::new());
-            Violation { invariant, property, key: None, writes, at: call.ended, what }
+            Violation { invariant, property, key, writes, at: call.ended, what }
         })
     }
 }
@@ -219,7 +240,7 @@ impl Invariant for Commands {
         let mut report = Report::default();
         for (object, calls) in &self.calls {
             if let Some(table) = TableFacts::of(oracle.setting(), *object) {
-                self.contract.check(calls, &table, &mut report)?;
+                self.contract.check_labelled(calls, &table, oracle.labels(), None, &mut report)?;
             }
         }
         Ok(report)

@@ -313,7 +313,10 @@ fn a_violation_marks_the_calls_that_prove_it() {
     let what = history.gets(&[B + 4]).check(Visibility).unwrap_err().what;
     let marked: Vec<_> = what.lines().filter(|line| line.starts_with('>')).collect();
     let [reset, read] = marked[..] else { panic!("{what}") };
-    assert!(reset.ends_with("SET k0 v1 -> ok") && read.ends_with("GET k0 -> [e0=v1+i2]"), "{what}");
+    assert!(
+        reset.ends_with("SET {c0.0}0 v1 -> ok") && read.ends_with("GET {c0.0}0 -> v1+i2"),
+        "{what}"
+    );
 }
 
 #[test]
@@ -383,8 +386,8 @@ fn transactions_that_watch_each_others_key_do_not_both_commit() {
     second(Err(Failure::ABORTED)).passes();
     second(Err(Failure::ABORTED)).balances(&[(2, 12)]).fails(Order, UNORDERED);
     let skewed = second(Ok(vec![Sum(7)])).check(Order).unwrap_err().what;
-    assert!(skewed.contains("SET k0 (watched k2)+5 -> 5"), "{skewed}");
-    assert!(skewed.contains("SET k2 (watched k0)+7 -> 7"), "{skewed}");
+    assert!(skewed.contains("SET {c0.0}0 (watched {c0.1}2)+5 -> 5"), "{skewed}");
+    assert!(skewed.contains("SET {c0.1}2 (watched {c0.0}0)+7 -> 7"), "{skewed}");
 }
 
 #[test]

@@ -119,6 +119,10 @@ impl Oracle {
         &self.setting
     }
 
+    pub(crate) fn labels(&self) -> &super::Labels {
+        &self.setting().labels
+    }
+
     /// All writes.
     pub fn writes(&self) -> impl Iterator<Item = &Write> {
         self.writes.values()

@@ -47,7 +47,8 @@ pub(super) struct ReportArgs {
     /// Write the history as Jepsen EDN.
     #[arg(long, value_name = "FILE")]
     edn: Option<PathBuf>,
-    /// Also print the checks that had nothing to check, and a simulation's trace hash and last events.
+    /// Also print the checks that had nothing to check. For a simulation, also print each failed seed
+    /// in full, the last events and the hash of the trace.
     #[arg(long)]
     pub(super) verbose: bool,
 }
@@ -154,7 +155,8 @@ pub(super) fn simulate_and_report(
         let history = History { incomplete, ..History::new(&case.scenario, case.seed) };
         (Outcome::panicked(&*panic), history)
     });
-    let judgement = Judgement::of_simulation(&history, &outcome);
+    let judgement =
+        Judgement::of_simulation(&history, &outcome).explained(&history, Some(&case.scenario));
     reports.write(&history, &judgement, output)?;
     // Of several seeds, only one needs to show an expected violation.
     let is_due = seeds.count() == 1 || matches!(outcome.verdict, Verdict::Fail(_));
@@ -171,7 +173,8 @@ pub(super) fn finish(
     series: &mut Series<'_>,
 ) -> Result<(), Failure> {
     let Series { reports, output, .. } = *series;
-    let (judgement, expected) = (judge(history), scenario.and_then(|it| it.expect.violation));
+    let judgement = judge(history).explained(history, scenario);
+    let expected = scenario.and_then(|it| it.expect.violation);
     series.suites.push(Suite::of_run(history, &judgement, expected));
     // A closed pipe must neither prevent the files nor hide the verdict.
     match output

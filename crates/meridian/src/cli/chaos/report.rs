@@ -114,7 +114,9 @@ fn as_text(
         tally.passed
     ))?;
     for (seed, (violation, _)) in tally.failed.iter().take(LISTED) {
-        output.line(format_args!("seed {seed}: {violation}"))?;
+        let text = violation.to_string();
+        let first_line = text.lines().next().unwrap_or_default();
+        output.line(format_args!("seed {seed}: {}", if verbose { &text } else { first_line }))?;
     }
     for (seed, why) in tally.unknown.iter().take(LISTED) {
         output.line(format_args!("seed {seed}: unknown: {why}"))?;

@@ -59,6 +59,8 @@ impl Watch {
             });
             return self.output.line(line);
         }
+        // The summary has the details.
+        let what = what.lines().next().unwrap_or_default();
         self.bar.suspend(|| say(format_args!("seed {seed}: {verdict}: {what}\n  {replay}")));
         Ok(())
     }
