@@ -8,6 +8,7 @@ mod build;
 mod caches;
 mod chaos_reports;
 mod chaos_run;
+mod chaos_scenarios;
 mod cli;
 mod clocks;
 mod combinations;
