@@ -9,6 +9,7 @@ use meridian_chaos::sim::Micros;
 use super::control::Command;
 use super::folder::{DEFAULT_FOLDER, FOLDER_VARIABLE};
 use super::ports::PortChoice;
+use super::temporary::Datacenter;
 
 /// See `meridian dev --help`.
 #[derive(Debug, Args)]
@@ -38,6 +39,20 @@ pub(crate) struct DevArgs {
     /// Delete the existing cluster first. Refuses a directory not created by `meridian dev`.
     #[arg(long)]
     pub(super) fresh: bool,
+    /// Run a cluster for a test, on free ports and in a new directory. When standard input ends,
+    /// kill the nodes and delete the directory. The default topology is then `--datacenters us,eu`.
+    #[arg(long, conflicts_with_all = ["fresh", "ports", "base_port"])]
+    pub(super) temporary: bool,
+    /// Datacenters of a temporary cluster, such as us=3,eu. Each has one node unless it gives a
+    /// number, and up to three replicas.
+    #[arg(
+        long,
+        value_name = "NAME[=NODES],...",
+        value_delimiter = ',',
+        requires = "temporary",
+        conflicts_with = "shape"
+    )]
+    pub(super) datacenters: Vec<Datacenter>,
     /// Port assignment. Default: as in the previous run, otherwise stable.
     #[arg(long, value_enum)]
     pub(super) ports: Option<PortChoice>,
@@ -120,24 +135,31 @@ pub(super) enum DevCommand {
         #[arg(long)]
         wait: bool,
     },
+    /// Wait until all nodes are ready and every datacenter has the others' writes. Fails at once
+    /// during a partition, or if a node is stopped or paused.
+    Converge,
     /// Kill a node (SIGKILL).
     Kill {
         /// Node name.
+        /// A datacenter, DATACENTER/@RACK or `*` selects all its nodes.
         node: String,
     },
     /// Start a stopped node and wait until it responds.
     Start {
         /// Node name.
+        /// A datacenter, DATACENTER/@RACK or `*` selects all its nodes.
         node: String,
     },
     /// Pause a node (SIGSTOP), leaving its connections open.
     Pause {
         /// Node name.
+        /// A datacenter, DATACENTER/@RACK or `*` selects all its nodes.
         node: String,
     },
     /// Resume a paused node (SIGCONT).
     Resume {
         /// Node name.
+        /// A datacenter, DATACENTER/@RACK or `*` selects all its nodes.
         node: String,
     },
     /// Shut down the cluster cleanly.
@@ -184,6 +206,7 @@ impl From<DevCommand> for Command {
                 Self::Impair { from, to, one_way: false, what: WayFault::Reset {} }
             }
             DevCommand::Heal { from, to, wait } => Self::Heal { between: from.zip(to), wait },
+            DevCommand::Converge => Self::Converge,
             DevCommand::Kill { node } => Self::Kill { node },
             DevCommand::Start { node } => Self::Start { node },
             DevCommand::Pause { node } => Self::Pause { node },

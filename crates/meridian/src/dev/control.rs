@@ -42,6 +42,7 @@ pub(super) enum Command {
     Cut { from: String, to: String, one_way: bool, wait: bool, flap: Option<Micros> },
     Impair { from: String, to: String, one_way: bool, what: WayFault },
     Heal { between: Option<(String, String)>, wait: bool },
+    Converge,
     Kill { node: String },
     Start { node: String },
     Pause { node: String },
@@ -92,6 +93,9 @@ pub(super) struct Status {
     pub(super) folder: PathBuf,
     pub(super) shape: String,
     pub(super) wan: bool,
+    /// The folder is deleted when the cluster stops.
+    #[serde(default)]
+    pub(super) temporary: bool,
     /// Every node answered since the start.
     pub(super) ready: bool,
     pub(super) nodes: Vec<NodeStatus>,
@@ -168,7 +172,9 @@ async fn read_line(stream: &mut TcpStream) -> Result<String> {
 /// Asks the cluster that runs in a folder, and prints what it answers.
 pub(super) async fn ask(folder: &Path, command: Command, output: Output) -> Result<(), Failure> {
     let awaited = match command {
-        Command::Heal { wait: true, .. } => "the datacenters to receive each other's writes",
+        Command::Heal { wait: true, .. } | Command::Converge => {
+            "the datacenters to receive each other's writes"
+        }
         Command::Cut { wait: true, .. } => "the nodes to detect the partition",
         _ => "the cluster",
     };

@@ -11,6 +11,7 @@ use meridian_tls::TlsOptions;
 use meridian_topology::Shape;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tempfile::TempDir;
 
 use super::control::{Contact, NodeStatus};
 use super::ports::{self, DEFAULT_BASE_PORT, PortChoice, Ports, local};
@@ -50,6 +51,8 @@ pub(super) struct Folder {
     released_keys: bool,
     /// Released by the system when this process ends, however it ends.
     _lock: File,
+    /// Deletes a temporary folder.
+    temporary: Option<TempDir>,
 }
 
 impl Folder {
@@ -70,7 +73,19 @@ impl Folder {
             clear(&path)?;
         }
         let memory = memory(&path, shape)?;
-        Ok(Self { path, memory, released_keys: false, _lock: lock })
+        Ok(Self { path, memory, released_keys: false, _lock: lock, temporary: None })
+    }
+
+    /// Takes a new folder, whose cluster uses free ports.
+    pub(super) fn temporary(home: TempDir, shape: &str) -> Result<Self> {
+        let mut folder = Self::take(home.path(), false, Some(shape))?;
+        folder.memory.choice = PortChoice::Auto;
+        folder.temporary = Some(home);
+        Ok(folder)
+    }
+
+    pub(super) fn is_temporary(&self) -> bool {
+        self.temporary.is_some()
     }
 
     /// Writes configuration files that every release can read.

@@ -16,6 +16,7 @@ mod ports;
 mod process;
 mod report;
 mod supervisor;
+mod temporary;
 mod testbed;
 mod tls;
 

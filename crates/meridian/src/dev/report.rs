@@ -133,8 +133,9 @@ fn try_next(status: &Status) -> String {
         line(command("dev kill", &[&node.name]), "then: meridian dev start ...");
     }
     line(command("dev status", &[]), "nodes, memory, links");
+    let fate = if status.temporary { "deletes" } else { "keeps" };
     text.push_str(&format!(
-        "\nData, configuration and logs are in {}. Ctrl-C stops the cluster and keeps the data.",
+        "\nData, configuration and logs are in {}. Ctrl-C stops the cluster and {fate} the data.",
         status.folder.display()
     ));
     text

@@ -5,12 +5,15 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use meridian_chaos::fault::{WayFault, Ways};
+use meridian_chaos::scenario::Place;
 use meridian_chaos::sim::Micros;
+use meridian_topology::Shape;
 use tokio::sync::{mpsc, oneshot};
 
 use super::start::wait_for_answer;
-use super::{catch_up, notice};
+use super::{catch_up, converge, notice};
 use crate::cli::credentials::Credentials;
 use crate::dev::control::{Command, NodeStatus, Reply, Status};
 use crate::dev::folder::{Folder, suggest};
@@ -37,7 +40,7 @@ pub(super) enum State {
         paused: bool,
         end_expected: bool,
         /// Who wants to know when it has ended.
-        killers: Vec<oneshot::Sender<Reply>>,
+        killers: Vec<oneshot::Sender<()>>,
     },
     Ended(String),
 }
@@ -50,7 +53,7 @@ impl State {
 
 pub(super) struct Cluster {
     pub(super) folder: Folder,
-    pub(super) shape: String,
+    pub(super) shape: Shape,
     pub(super) wan: bool,
     pub(super) credentials: Credentials,
     pub(super) tls: Option<ClientFiles>,
@@ -89,11 +92,18 @@ impl Cluster {
                 }
                 said => said.map(Reply::Done),
             },
-            Command::Kill { node } => return self.kill(&node, reply),
+            Command::Converge => match self.converge() {
+                Ok(wait) => return answer_with(reply, wait),
+                Err(why) => Err(why),
+            },
+            Command::Kill { node } => match self.kill(&node) {
+                Ok(wait) => return answer_with(reply, wait),
+                Err(why) => Err(why),
+            },
             Command::Pause { node } => self.pause(&node, true),
             Command::Resume { node } => self.pause(&node, false),
             Command::Start { node } => match self.start(&node) {
-                Ok(()) => return self.answer_when_up(&node, reply),
+                Ok(wait) => return answer_with(reply, wait),
                 Err(why) => Err(why),
             },
             Command::Stop => Err("only the supervisor can stop the cluster".to_owned()),
@@ -179,85 +189,101 @@ impl Cluster {
         names.into_iter().map(describe).collect()
     }
 
-    /// Answers once the process has ended, so that a start may follow at once.
-    fn kill(&mut self, name: &str, reply: oneshot::Sender<Reply>) {
-        let refused = match self.node(name) {
-            Ok(Node { state: State::Running { process, end_expected, killers, .. }, .. }) => {
-                if process.order(Order::Kill) {
-                    *end_expected = true;
-                    return killers.push(reply);
-                }
-                format!("{name} cannot be signalled right now; try again")
+    fn converge(&self) -> Result<impl Answer + use<>, String> {
+        let datacenters = self.datacenters();
+        if let Some(cut) = datacenters.iter().find(|it| !it.cut_from.is_empty()) {
+            return Err(format!("cannot converge while {} is partitioned; heal it", cut.name));
+        }
+        if let Some(node) = self.nodes.iter().find(|node| !node.is_running()) {
+            let name = &node.plan.name;
+            return Err(format!("cannot converge while {name} is not running; start or resume it"));
+        }
+        let listener = |node: &Node| (node.plan.name.clone(), local(node.ports.rest));
+        let listeners = self.nodes.iter().map(listener).collect();
+        let views = self.views(&self.network.open_pairs());
+        Ok(converge::wait(listeners, views, datacenters, self.credentials.clone()))
+    }
+
+    /// Answers once the processes have ended, so that a start may follow at once.
+    fn kill(&mut self, target: &str) -> Result<impl Answer + use<>, String> {
+        let mut ends = Vec::new();
+        for node in self.select(target)? {
+            if let State::Running { process, end_expected, killers, .. } = &mut node.state {
+                order(process, Order::Kill, &node.plan.name)?;
+                *end_expected = true;
+                let (killer, end) = oneshot::channel();
+                killers.push(killer);
+                ends.push(end);
             }
-            Ok(_) => format!("{name} is not running"),
-            Err(why) => why,
-        };
-        // A caller that left does not read the answer.
-        let _ = reply.send(Reply::Refused(refused));
-    }
-
-    fn pause(&mut self, name: &str, pause: bool) -> Result<Reply, String> {
-        let node = self.node(name)?;
-        let State::Running { process, paused, .. } = &mut node.state else {
-            return Err(format!("{name} is not running"));
-        };
-        if !process.order(if pause { Order::Pause } else { Order::Resume }) {
-            return Err(format!("{name} cannot be signalled right now; try again"));
         }
-        *paused = pause;
-        let now = if pause { "paused" } else { "resumed" };
-        Ok(Reply::Done(format!("{name} {now}")))
-    }
-
-    fn start(&mut self, name: &str) -> Result<(), String> {
-        let ended = self.ended.clone();
-        let node = self.node(name)?;
-        if matches!(node.state, State::Running { .. }) {
-            return Err(format!("{name} is already running"));
+        if ends.is_empty() {
+            return Err(format!("{target} is not running"));
         }
-        // Another process on these ports would pass for the node.
-        node.ports.check_free(name).map_err(|error| error.to_string())?;
-        let process = Process::start(&node.plan, ended).map_err(|error| format!("{error:#}"))?;
-        node.state = State::running(process);
-        Ok(())
+        let start = suggest(self.folder.path(), "dev start", &[target]);
+        let said = format!("{target} killed; restart it with `{start}`");
+        Ok(async move {
+            join_all(ends).await;
+            Ok(said)
+        })
     }
 
-    fn answer_when_up(&mut self, name: &str, reply: oneshot::Sender<Reply>) {
-        let Ok(Node { state: State::Running { process, .. }, ports, .. }) = self.node(name) else {
-            return;
-        };
-        let (name, rest, ended) = (name.to_owned(), local(ports.rest), process.ended.clone());
-        let credentials = self.credentials.clone();
-        tokio::spawn(async move {
-            let answer = match wait_for_answer(rest, ended, &credentials).await {
-                true => Reply::Done(format!("{name} is up")),
-                false => Reply::Refused(format!("{name} failed to start; see its log")),
-            };
-            let _ = reply.send(answer);
-        });
+    fn pause(&mut self, target: &str, pause: bool) -> Result<Reply, String> {
+        let mut answer = Err(format!("{target} is not running"));
+        let (what, now) = if pause { (Order::Pause, "paused") } else { (Order::Resume, "resumed") };
+        for node in self.select(target)? {
+            if let State::Running { process, paused, .. } = &mut node.state {
+                order(process, what, &node.plan.name)?;
+                *paused = pause;
+                answer = Ok(Reply::Done(format!("{target} {now}")));
+            }
+        }
+        answer
     }
 
-    fn node(&mut self, name: &str) -> Result<&mut Node, String> {
-        let names: Vec<_> = self.nodes.iter().map(|node| node.plan.name.clone()).collect();
-        let node = self.nodes.iter_mut().find(|node| node.plan.name == name);
-        node.ok_or_else(|| format!("unknown node `{name}`; available: {}", names.join(", ")))
+    /// Starts the stopped nodes of a target, and answers once they do.
+    fn start(&mut self, target: &str) -> Result<impl Answer + use<>, String> {
+        let (ended, credentials) = (self.ended.clone(), self.credentials.clone());
+        let mut stopped = self.select(target)?;
+        stopped.retain(|node| matches!(node.state, State::Ended(_)));
+        if stopped.is_empty() {
+            return Err(format!("{target} is already running"));
+        }
+        let mut started = Vec::new();
+        for node in stopped {
+            // Another process on these ports would pass for the node.
+            node.ports.check_free(&node.plan.name).map_err(|error| error.to_string())?;
+            let process = Process::start(&node.plan, ended.clone());
+            let process = process.map_err(|error| format!("{error:#}"))?;
+            started.push((node.plan.name.clone(), local(node.ports.rest), process.ended.clone()));
+            node.state = State::running(process);
+        }
+        let said = format!("{target} is up");
+        Ok(async move {
+            for (name, rest, ended) in started {
+                if !wait_for_answer(rest, ended, &credentials).await {
+                    return Err(format!("{name} failed to start; see its log"));
+                }
+            }
+            Ok(said)
+        })
+    }
+
+    /// The nodes of a target, as a scenario names it.
+    fn select(&mut self, target: &str) -> Result<Vec<&mut Node>, String> {
+        let ids = target.parse::<Place>().and_then(|place| place.select(self.shape.topology()));
+        let ids = ids.map_err(|error| error.to_string())?;
+        let names = BTreeSet::from_iter(ids.into_iter().map(|id| self.network.name(id)));
+        Ok(self.nodes.iter_mut().filter(|node| names.contains(&*node.plan.name)).collect())
     }
 
     /// Takes note of a node's end; whether somebody had asked for it.
     pub(super) fn ended(&mut self, ended: &Ended) -> bool {
-        let Ok(node) = self.node(&ended.name) else { return false };
-        let expected = matches!(node.state, State::Running { end_expected: true, .. });
+        let Some(node) = self.nodes.iter_mut().find(|node| node.plan.name == ended.name) else {
+            return false;
+        };
+        // Dropping the old state wakes its killers.
         let before = std::mem::replace(&mut node.state, State::Ended(ended.how.clone()));
-        if let State::Running { killers, .. } = before {
-            let name = &ended.name;
-            let start = suggest(self.folder.path(), "dev start", &[name]);
-            let text = format!("{name} killed; restart it with `{start}`");
-            for killer in killers {
-                // A caller that left does not read the answer.
-                let _ = killer.send(Reply::Done(text.clone()));
-            }
-        }
-        expected
+        matches!(before, State::Running { end_expected: true, .. })
     }
 
     pub(super) fn any_running(&self) -> bool {
@@ -293,8 +319,9 @@ impl Cluster {
     pub(super) fn status(&self) -> Status {
         Status {
             folder: self.folder.path().to_owned(),
-            shape: self.shape.clone(),
+            shape: self.shape.name().to_owned(),
             wan: self.wan,
+            temporary: self.folder.is_temporary(),
             ready: self.ready,
             nodes: self.nodes.iter().map(Node::status).collect(),
             links: self.network.status(),
@@ -304,19 +331,35 @@ impl Cluster {
     }
 }
 
+fn order(process: &Process, order: Order, name: &str) -> Result<(), String> {
+    let taken = process.order(order).then_some(());
+    taken.ok_or_else(|| format!("{name} cannot be signalled right now; try again"))
+}
+
+/// The rest of a command, which runs beside the supervisor: what was done, or why not.
+trait Answer: Future<Output = Result<String, String>> + Send + 'static {}
+
+impl<F: Future<Output = Result<String, String>> + Send + 'static> Answer for F {}
+
+fn answer_with(reply: oneshot::Sender<Reply>, answer: impl Answer) {
+    tokio::spawn(async move {
+        // A caller that left does not read the answer.
+        let _ = reply.send(answer.await.map_or_else(Reply::Refused, Reply::Done));
+    });
+}
+
 /// Answers with `said` once `wait` has ended, and adds its remark or error.
 fn answer_after(
     said: String,
     reply: oneshot::Sender<Reply>,
     wait: impl Future<Output = Result<Option<String>, String>> + Send + 'static,
 ) {
-    tokio::spawn(async move {
-        // A caller that left does not read the answer.
-        let _ = reply.send(match wait.await {
-            Ok(None) => Reply::Done(said),
-            Ok(Some(remark)) => Reply::Done(format!("{said}; {remark}")),
-            Err(why) => Reply::Refused(format!("{said}; but {why}")),
-        });
+    answer_with(reply, async move {
+        match wait.await {
+            Ok(None) => Ok(said),
+            Ok(Some(remark)) => Ok(format!("{said}; {remark}")),
+            Err(why) => Err(format!("{said}; but {why}")),
+        }
     });
 }
 

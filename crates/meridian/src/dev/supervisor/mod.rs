@@ -3,13 +3,16 @@
 
 mod catch_up;
 mod cluster;
+mod converge;
 mod notice;
 mod start;
 
 use std::path::Path;
+use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::Context;
+use futures::future::OptionFuture;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
@@ -19,7 +22,7 @@ use super::args::DevArgs;
 use super::control::{Asked, Command, Reply};
 use super::folder::suggest;
 use super::process::Ended;
-use super::report;
+use super::{report, temporary};
 use crate::cli::output::{Failure, Output};
 use cluster::Cluster;
 use start::Readiness;
@@ -44,15 +47,20 @@ struct Inbox {
 pub(super) async fn run(args: &DevArgs, output: Output) -> Result<(), Failure> {
     crate::logging::start("warn", meridian_options::LogFormat::Text)?;
     let begun = Instant::now();
+    let dismissed = dismissal(args)?;
     let (mut cluster, mut inbox) = start::start(args, output).await?;
-    let served = serve(&mut cluster, &mut inbox, begun, output).await;
+    let served = serve(&mut cluster, &mut inbox, dismissed, begun, output).await;
     let asked = match &served {
         Ok(asked) => asked.is_some(),
         Err(_) => false,
     };
     output.note(if asked { "stopping (`meridian dev stop`) ..." } else { "stopping ..." });
-    let killed = stop(&mut cluster, &mut inbox).await;
+    let killed = match args.temporary {
+        true => kill(&mut cluster, &mut inbox).await,
+        false => stop(&mut cluster, &mut inbox).await,
+    };
     let stopped = match killed.as_slice() {
+        _ if args.temporary => "all nodes stopped; their data is deleted".to_owned(),
         [] => "all nodes stopped cleanly".to_owned(),
         names => format!("stopped; killed after the shutdown timeout: {}", names.join(", ")),
     };
@@ -69,19 +77,33 @@ pub(super) async fn run(args: &DevArgs, output: Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Until a signal or a command ends it; the one who asked for the end.
+/// Resolves at a signal to stop, or when the parent of a temporary cluster is gone. It listens from
+/// this call on, so that a signal during the start leaves nothing behind.
+fn dismissal(args: &DevArgs) -> Result<impl Future<Output = ()>, Failure> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let parent = args.temporary.then(temporary::watch_parent).transpose()?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+            Some(_) = OptionFuture::from(parent) => {}
+        }
+    })
+}
+
+/// Until it is dismissed or a command ends it; the one who asked for the end.
 async fn serve(
     cluster: &mut Cluster,
     inbox: &mut Inbox,
+    dismissed: impl Future<Output = ()>,
     begun: Instant,
     output: Output,
 ) -> Result<Option<oneshot::Sender<Reply>>, Failure> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
+    let mut dismissed = pin!(dismissed);
     loop {
         tokio::select! {
-            _ = interrupt.recv() => return Ok(None),
-            _ = terminate.recv() => return Ok(None),
+            () = &mut dismissed => return Ok(None),
             Some(ended) = inbox.ended.recv() => {
                 let expected = cluster.ended(&ended);
                 if !expected {
@@ -137,15 +159,18 @@ async fn stop(cluster: &mut Cluster, inbox: &mut Inbox) -> Vec<String> {
                 cluster.ended(&ended);
             }
             Ok(None) => break,
-            Err(_elapsed) => {
-                let late = cluster.kill_all();
-                while cluster.any_running() {
-                    let Some(ended) = inbox.ended.recv().await else { break };
-                    cluster.ended(&ended);
-                }
-                return late;
-            }
+            Err(_elapsed) => return kill(cluster, inbox).await,
         }
     }
     Vec::new()
+}
+
+/// Kills every node that still runs, and waits until they have ended; their names.
+async fn kill(cluster: &mut Cluster, inbox: &mut Inbox) -> Vec<String> {
+    let killed = cluster.kill_all();
+    while cluster.any_running() {
+        let Some(ended) = inbox.ended.recv().await else { break };
+        cluster.ended(&ended);
+    }
+    killed
 }

@@ -18,11 +18,11 @@ use crate::cli::output::{Failure, Output};
 use crate::dev::args::DevArgs;
 use crate::dev::control::{self, Contact, WAITING_COMMANDS};
 use crate::dev::folder::Folder;
-use crate::dev::health;
 use crate::dev::network::{Network, Proxied};
 use crate::dev::ports::local;
 use crate::dev::process::{Plan, Process};
 use crate::dev::tls::{ClientFiles, secure_node};
+use crate::dev::{health, temporary};
 
 /// How long a node may take until it answers: a replay of its whole log fits.
 pub(super) const START_PATIENCE: Duration = Duration::from_secs(120);
@@ -47,7 +47,10 @@ pub(super) struct Readiness {
 }
 
 pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, Inbox), Failure> {
-    let mut folder = Folder::take(&args.data, args.fresh, args.shape.as_deref())?;
+    let mut folder = match args.temporary {
+        true => temporary::folder(args)?,
+        false => Folder::take(&args.data, args.fresh, args.shape.as_deref())?,
+    };
     let shape = folder.shape()?;
     let topology = shape.topology();
     let names: Vec<String> = topology.nodes().iter().map(|node| node.name.clone()).collect();
@@ -99,7 +102,7 @@ pub(super) async fn start(args: &DevArgs, output: Output) -> Result<(Cluster, In
     let ready = watch_start(&nodes, credentials.clone(), progress(output));
     let cluster = Cluster {
         folder,
-        shape: shape.name().to_owned(),
+        shape: shape.clone(),
         wan: args.wan,
         credentials,
         tls,
