@@ -1,9 +1,10 @@
 //! Nodes that a cluster began without.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
+use serde_json::Value;
 
 use crate::release::free_address;
 use crate::{Cluster, binary, eventually};
@@ -44,26 +45,34 @@ impl Newcomer {
     /// # Errors
     /// The process cannot be started.
     pub fn start(cluster: &Cluster, name: &str, joins: &str) -> Result<Self> {
-        let status = cluster.meridian(&["dev", "status"])?;
+        Self::beside(cluster.folder(), name, joins)
+    }
+
+    /// The same for the cluster that runs in a folder.
+    ///
+    /// # Errors
+    /// No cluster runs there, or the process cannot be started.
+    pub fn beside(folder: &Path, name: &str, joins: &str) -> Result<Self> {
+        let status: Value = serde_json::from_slice(&std::fs::read(folder.join("control.json"))?)?;
         let first = &status["nodes"][0];
-        let text = |key: &str| first[key].as_str().context("dev status tells of the first node");
+        let text = |key: &str| first[key].as_str().context("control.json names the first node");
         let (first, its_links) = (text("name")?, text("links")?);
         let (links, grpc) = (free_address()?, free_address()?);
         let settings = [
             format!("node.name={name}"),
             format!("node.joins={joins}"),
-            format!("node.data_dir={}", cluster.folder().join(name).display()),
+            format!("node.data_dir={}", folder.join(name).display()),
             format!("links.listen={links}"),
             format!("doors.grpc={grpc}"),
             "doors.resp=off".to_owned(),
             "doors.rest=off".to_owned(),
             format!("peers.{first}={its_links}"),
         ];
-        let log_path = cluster.folder().join(format!("{name}.log"));
+        let log_path = folder.join(format!("{name}.log"));
         let log = std::fs::File::create(&log_path)?;
         let process = Command::new(binary()?)
             .args(["server", "--config"])
-            .arg(cluster.folder().join(first).join("node.toml"))
+            .arg(folder.join(first).join("node.toml"))
             .args(settings.iter().flat_map(|setting| ["--set", setting]))
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)

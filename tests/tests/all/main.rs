@@ -22,6 +22,7 @@ mod disk_faults;
 mod disk_space;
 mod docs;
 mod doors;
+mod fixtures;
 mod health;
 mod hint_backlog;
 mod hint_pause;

@@ -9,14 +9,17 @@ use meridian_client::{
     Client, ClientBuilder, ClientError, ClientOptions, ConsistencyLevel, Effect, Expiry, Millis,
     ReadValue, RequestError, Security, Table, TlsOptions, Update,
 };
+use meridian_testing::{Cluster, Node};
 use meridian_tests::sockets::http;
-use meridian_tests::{Cluster, Newcomer, Node, PATIENCE, eventually};
+use meridian_tests::{Newcomer, PATIENCE, binary, eventually};
 use tokio::task::JoinSet;
-
-use crate::tls::{Dev, expect};
 
 const TOPOLOGY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/sdk.toml");
 const KEYS: usize = 40;
+
+async fn start(flags: &[&str]) -> Result<Cluster> {
+    Ok(Cluster::with_program(binary()?, flags).await?)
+}
 
 fn through(endpoint: &str) -> ClientBuilder {
     let options = ClientOptions { timeout: PATIENCE, ..ClientOptions::new([endpoint]) };
@@ -54,38 +57,38 @@ async fn routed_by_token(table: &Table, nodes: &[Node]) -> Result<BTreeSet<Strin
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_follow_their_replicas_and_leave_the_datacenter_only_by_choice() -> Result<()> {
-    let cluster = Cluster::start(TOPOLOGY).await?;
-    let nodes = cluster.nodes()?;
-    let (us, eu) = (&nodes[0].grpc, &nodes[3].grpc);
-    cluster.meridian(&["keyspace", "create", "single", "--replication", "us=1,eu=1"])?;
-    cluster.meridian(&["table", "create", "single.kv", "--policy", "lww"])?;
-    cluster.meridian(&["table", "create", "triple.kv", "--policy", "lww"])?;
+    let cluster = start(&["--topology", TOPOLOGY]).await?;
+    let nodes = cluster.nodes();
+    let (us, eu) = (&cluster.node("us-1")?.grpc, &cluster.node("eu-1")?.grpc);
+    cluster.run(&["keyspace", "create", "single", "--replication", "us=1,eu=1"]).await?;
+    cluster.run(&["table", "create", "single.kv", "--policy", "lww"]).await?;
+    cluster.run(&["table", "create", "triple.kv", "--policy", "lww"]).await?;
 
     let by_default =
         Client::connect(ClientOptions { timeout: PATIENCE, ..ClientOptions::new([us]) });
     let by_default = by_default.await?;
     let strict = through(eu).datacenter("us").connect().await?;
     let flexible = through(us).datacenter("us").failover(["eu"]).connect().await?;
-    assert_eq!(routed_by_token(&by_default.table("single.kv")?, &nodes).await?.len(), 3);
-    routed_by_token(&strict.table("single.kv")?, &nodes).await?;
+    assert_eq!(routed_by_token(&by_default.table("single.kv")?, nodes).await?.len(), 3);
+    routed_by_token(&strict.table("single.kv")?, nodes).await?;
     // A call about a node goes to the endpoint.
     assert_eq!(strict.admin(&PingRequest {}).await?.node, "eu-1");
 
     let put = async |client: &Client| client.table("triple.kv")?.put("key", "value").await;
-    cluster.meridian(&["dev", "kill", "us-1"])?;
+    cluster.kill("us-1").await?;
     for client in [&by_default, &strict, &flexible] {
         put(client).await?;
     }
     assert!(by_default.cluster().await.is_err());
     assert_eq!(puts_at(&nodes[3]), 0);
 
-    cluster.meridian(&["dev", "kill", "us-2"])?;
+    cluster.kill("us-2").await?;
     eventually("us has no quorum", async || {
         matches!(put(&strict).await, Err(ClientError::Request(RequestError::Unavailable { .. })))
     })
     .await?;
     put(&flexible).await?;
-    cluster.meridian(&["dev", "kill", "us-3"])?;
+    cluster.kill("us-3").await?;
     assert!(put(&by_default).await.is_err() && put(&strict).await.is_err());
     put(&flexible).await?;
     assert_eq!(puts_at(&nodes[3]), 2);
@@ -94,34 +97,34 @@ async fn requests_follow_their_replicas_and_leave_the_datacenter_only_by_choice(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_follows_vnodes_to_a_node_that_joins() -> Result<()> {
-    let cluster = Cluster::start(TOPOLOGY).await?;
-    let nodes = cluster.nodes()?;
-    cluster.meridian(&["keyspace", "create", "single", "--replication", "us=1"])?;
-    cluster.meridian(&["table", "create", "single.kv", "--policy", "lww"])?;
+    let cluster = start(&["--topology", TOPOLOGY]).await?;
+    let nodes = cluster.nodes();
+    cluster.run(&["keyspace", "create", "single", "--replication", "us=1"]).await?;
+    cluster.run(&["table", "create", "single.kv", "--policy", "lww"]).await?;
     let table = through(&nodes[0].grpc).connect().await?.table("single.kv")?;
-    routed_by_token(&table, &nodes).await?;
+    routed_by_token(&table, nodes).await?;
 
-    let new = Newcomer::start(&cluster, "us-4", "us/a/10")?;
+    let new = Newcomer::beside(cluster.directory(), "us-4", "us/a/10")?;
     let join = ["layout", "join", "us-4", "--datacenter", "us", "--number", "10", "--rack", "a"];
-    cluster.meridian(&[&join[..], &["--links", &new.links, "--commit", "--wait"]].concat())?;
-    assert!(routed_by_token(&table, &nodes).await?.contains("us-4"));
+    cluster.run(&[&join[..], &["--links", &new.links, "--commit", "--wait"]].concat()).await?;
+    assert!(routed_by_token(&table, nodes).await?.contains("us-4"));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_with_one_table_reaches_discovered_nodes_over_tls() -> Result<()> {
-    let home = tempfile::tempdir()?;
-    let dir = home.path();
-    let flags = "--topology three-node --set listen.password=bootstrap-secret";
-    let (_dev, [_, _, grpc]) = Dev::start(dir, flags).await?;
-    std::fs::write(dir.join("ann"), "correct horse")?;
-    let admin = |line| expect(dir, &format!("{line} --password bootstrap-secret"), 0, "");
-    admin("table create shop.kv --policy lww");
-    admin("user create ann --role write:shop.kv --new-password-file ann");
+    let flags = ["--datacenters", "us=3", "--secure", "--set", "listen.password=bootstrap-secret"];
+    let cluster = start(&flags).await?;
+    let (grpc, file) = (&cluster.nodes()[0].grpc, cluster.directory().join("ann"));
+    std::fs::write(&file, "correct horse")?;
+    let admin = ["--password", "bootstrap-secret"];
+    cluster.run(&[&["table", "create", "shop.kv", "--policy", "lww"][..], &admin].concat()).await?;
+    let user = ["user", "create", "ann", "--role", "write:shop.kv", "--new-password-file"];
+    cluster.run(&[&user[..], &[file.to_str().unwrap()], &admin].concat()).await?;
 
-    let tls = TlsOptions::default().with_ca_file(dir.join(".meridian-dev/certs/ca.crt"));
+    let tls = TlsOptions::default().with_ca_file(cluster.directory().join("certs/ca.crt"));
     let login = |password| Security::default().with_tls(tls.clone()).with_user("ann", password);
-    let client = through(&grpc).security(&login("correct horse")).connect().await?;
+    let client = through(grpc).security(&login("correct horse")).connect().await?;
     let routes = |name: &str| GetRoutesRequest { keyspace: name.to_owned(), ..Default::default() };
     let shop = client.admin(&routes("shop")).await?;
     assert_eq!((shop.nodes.len(), shop.rings.len()), (3, 1));
@@ -131,11 +134,11 @@ async fn a_user_with_one_table_reaches_discovered_nodes_over_tls() -> Result<()>
     assert!(denied.to_string().contains("needs the role read:redis"), "{denied}");
     assert!(client.admin(&AwaitReplicationRequest::default()).await?.complete);
 
-    let wrong = through(&grpc).security(&login("wrong horse")).datacenter(&shop.datacenter);
+    let wrong = through(grpc).security(&login("wrong horse")).datacenter(&shop.datacenter);
     let refused = wrong.connect().await?.table("shop.kv")?.get("key").await.unwrap_err();
     assert!(matches!(refused, ClientError::Refused { .. }), "{refused}");
 
-    expect(dir, &format!("dev kill {}", shop.node), 0, "");
+    cluster.kill(&shop.node).await?;
     client.table("shop.kv")?.put("key", "value").await?;
     Ok(())
 }
@@ -155,11 +158,11 @@ async fn texts(table: &Table, key: &'static str) -> Result<Vec<String>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_updates_each_count_once_and_keep_the_expiry() -> Result<()> {
-    let cluster = Cluster::start("three-node").await?;
-    let client = through(&cluster.nodes()?[0].grpc).connect().await?;
+    let cluster = start(&["--datacenters", "us=3"]).await?;
+    let client = through(&cluster.nodes()[0].grpc).connect().await?;
     let end = Millis(4_000_000_000_000);
     for policy in ["siblings", "lww", "typed"] {
-        cluster.meridian(&["table", "create", &format!("app.{policy}"), "--policy", policy])?;
+        cluster.run(&["table", "create", &format!("app.{policy}"), "--policy", policy]).await?;
         for (key, level) in [("a", ConsistencyLevel::LocalQuorum), ("b", ConsistencyLevel::Serial)]
         {
             let (table, mut writers) =

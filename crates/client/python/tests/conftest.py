@@ -1,16 +1,15 @@
 from collections.abc import Iterator
-from pathlib import Path
 from types import ModuleType
 
 import pytest
-from cluster import TOPOLOGY, Cluster, running
+from cluster import DATACENTERS, Cluster
 
 import meridian
 
 
 @pytest.fixture(scope="session")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with running(tmp_path_factory.mktemp("cluster"), "--topology", TOPOLOGY) as cluster:
+def cluster() -> Iterator[Cluster]:
+    with Cluster(*DATACENTERS) as cluster:
         yield cluster
 
 
@@ -21,9 +20,9 @@ def client(cluster: Cluster) -> Iterator[meridian.Client]:
 
 
 @pytest.fixture
-def own_cluster(tmp_path: Path) -> Iterator[Cluster]:
+def own_cluster() -> Iterator[Cluster]:
     """For a test that kills nodes."""
-    with running(tmp_path, "--topology", TOPOLOGY) as cluster:
+    with Cluster(*DATACENTERS) as cluster:
         yield cluster
 
 

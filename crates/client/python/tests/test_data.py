@@ -58,7 +58,8 @@ def test_a_table_gets_all_its_options(client: Client, cluster: Cluster) -> None:
         "compaction": "size_tiered",
         "merge": {"function": "union-json", "on_fault": "error"},
     }
-    assert cluster.run("table", "describe", "app.tuned")["settings"] == {"block_size": "16KiB"}
+    described = json.loads(cluster.run("table", "describe", "app.tuned", "--json"))
+    assert described["settings"] == {"block_size": "16KiB"}
 
 
 def test_only_an_atomic_batch_spans_tables(client: Client) -> None:
@@ -138,22 +139,22 @@ def test_each_key_goes_to_its_replica_in_the_named_datacenter(cluster: Cluster) 
     keys = [*(f"key {n}" for n in range(20)), "{tag}a", "b{tag}", "{}a", "{open", "a}{b}", "é"]
     with cluster.client("eu-1", datacenter="us") as client:
         table = client.create_table("single.kv", policy="lww", replication={"us": 1})
-        rows = (cluster.run("replicas", "single.kv", key) for key in keys)
+        rows = (json.loads(cluster.run("replicas", "single.kv", key, "--json")) for key in keys)
         owners = Counter(row["replicas"][0]["node"] for row in rows)
         assert len(owners) == 3
 
         def is_routed() -> bool:
-            before = {name: cluster.puts(name) for name in cluster.nodes}
+            before = {it.name: cluster.puts(it.name) for it in cluster.nodes}
             for key in keys:
                 table.put(key, "value")
-            return all(cluster.puts(it) - before[it] == owners[it] for it in cluster.nodes)
+            return all(cluster.puts(it) - before[it] == owners[it] for it in before)
 
         eventually("each put goes to its replica", is_routed)
 
 
 def test_a_session_is_never_served_older_data(client: Client, cluster: Cluster) -> None:
     client.create_table("app.profiles", policy="lww")
-    cluster.run("dev", "partition", "us", "eu", "--wait")
+    cluster.partition("us", "eu")
     try:
         session = client.session()
         session.table("app.profiles").put("ann", "tea")
@@ -164,5 +165,6 @@ def test_a_session_is_never_served_older_data(client: Client, cluster: Cluster) 
                 resumed.get("ann")
             assert raised.value.code == "MER-2006"
     finally:
-        cluster.run("dev", "heal", "--wait")
+        cluster.heal()
+        cluster.converge()
     assert session.table("app.profiles").at(Consistency.ONE).get("ann").value == b"tea"

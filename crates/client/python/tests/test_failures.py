@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from cluster import Cluster, eventually, running
+from cluster import PATIENCE, Cluster, eventually
 
 import meridian
 from meridian import Client, Effect, Tls
@@ -20,22 +20,23 @@ def error_of(client: Client) -> meridian.MeridianError | None:
 
 def test_a_client_leaves_its_datacenter_only_by_choice(own_cluster: Cluster) -> None:
     cluster = own_cluster
+    both = [cluster.node(it).grpc for it in ("us-1", "eu-1")]
     with (
         cluster.client("us-1") as client,
-        cluster.client("us-1", "eu-1", datacenter="us") as strict,
+        Client(both, datacenter="us", timeout=PATIENCE, connect_timeout=10) as strict,
         cluster.client("us-1", failover=["eu"]) as flexible,
     ):
         settings = {"block_size": "16KiB"}
         client.create_table("app.kv", policy="lww", settings=settings, if_not_exists=True)
-        cluster.run("dev", "kill", "us-1")
+        cluster.kill("us-1")
         assert [error_of(it) for it in (client, strict, flexible)] == [None] * 3
         assert cluster.puts("eu-1") == 0
 
-        cluster.run("dev", "kill", "us-2")
+        cluster.kill("us-2")
         eventually("no quorum", lambda: isinstance(error_of(strict), meridian.UnavailableError))
         assert error_of(flexible) is None
 
-        cluster.run("dev", "kill", "us-3")
+        cluster.kill("us-3")
         eventually("no node", lambda: isinstance(error_of(strict), meridian.NotReachedError))
         assert error_of(strict).effect is Effect.NOT_APPLIED
         assert error_of(client) is not None
@@ -50,8 +51,8 @@ def test_a_client_leaves_its_datacenter_only_by_choice(own_cluster: Cluster) -> 
 
 def test_tls_and_logins_also_apply_to_discovered_nodes(tmp_path: Path) -> None:
     flags = ["--topology", "three-node", "--secure", "--set", "listen.password=bootstrap-secret"]
-    with running(tmp_path, *flags) as cluster:
-        first, tls = next(iter(cluster.nodes)), Tls(ca_file=cluster.folder / "certs" / "ca.crt")
+    with Cluster(*flags) as cluster:
+        first, tls = cluster.nodes[0].name, Tls(ca_file=cluster.directory / "certs" / "ca.crt")
         with cluster.client(first, tls=tls, password="bootstrap-secret") as admin:
             admin.create_table("app.kv", policy="lww")
         (tmp_path / "ann").write_text("correct hörse")
@@ -71,5 +72,5 @@ def test_tls_and_logins_also_apply_to_discovered_nodes(tmp_path: Path) -> None:
         with cluster.client(first, tls=tls, user="ann", password="correct hörse") as ann:
             with pytest.raises(meridian.ForbiddenError):
                 ann.table("redis.db0").get("key")
-            cluster.run("dev", "kill", first)
+            cluster.kill(first)
             assert error_of(ann) is None

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import PATIENCE, Cluster, eventually, running
+from cluster import PATIENCE, Cluster, eventually
 from either import done, each
 from relay import Relay
 from test_conformance import Runner, to_json
@@ -25,9 +25,9 @@ APIS = {"blocking": meridian, "asyncio": meridian.aio}
 
 
 @pytest.fixture(scope="module")
-def faulty(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def faulty() -> Iterator[Cluster]:
     flags = ["--topology", str(FOLDER / "faults.toml"), "--proxy-all"]
-    with running(tmp_path_factory.mktemp("faults"), *flags) as cluster:
+    with Cluster(*flags) as cluster:
         with cluster.client("us-1") as client:
             for case, api in itertools.product(CASES, APIS):
                 client.create_table(f"app.{api}-{case['name']}", policy=case["policy"])
@@ -36,7 +36,7 @@ def faulty(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def late(faulty: Cluster) -> Iterator[Relay]:
-    with Relay(faulty.nodes["eu-1"]["grpc"], is_open=False) as relay:
+    with Relay(faulty.node("eu-1").grpc, is_open=False) as relay:
         yield relay
 
 
@@ -45,7 +45,7 @@ def addresses(faulty: Cluster, late: Relay) -> Iterator[dict[str, str]]:
     with (
         socket.create_server(("127.0.0.1", 0)) as mute,
         socket.socket() as closed,
-        Relay(faulty.nodes["us-1"]["grpc"], down=2e-6) as slow,
+        Relay(faulty.node("us-1").grpc, down=2e-6) as slow,
     ):
         closed.bind(("127.0.0.1", 0))
         yield {
@@ -53,16 +53,16 @@ def addresses(faulty: Cluster, late: Relay) -> Iterator[dict[str, str]]:
             "closed": f"127.0.0.1:{closed.getsockname()[1]}",
             "late": late.address,
             "slow": slow.address,
-            "strict": faulty.nodes["us-1"]["grpc"],
-            **{name: it["grpc"] for name, it in faulty.nodes.items()},
+            "strict": faulty.node("us-1").grpc,
+            **{it.name: it.grpc for it in faulty.nodes},
         }
 
 
 def is_whole(cluster: Cluster, table: str) -> bool:
     with contextlib.suppress(OSError, MeridianError):
-        for name in cluster.nodes:
-            cluster.http_get(name, "/health/ready")
-            with cluster.client(name, discover=False) as client:
+        for node in cluster.nodes:
+            cluster.http_get(node.name, "/health/ready")
+            with cluster.client(node.name, discover=False) as client:
                 client.table(table).at(Consistency.ALL).get("ready")
         return True
     return False

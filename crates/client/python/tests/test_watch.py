@@ -89,7 +89,7 @@ def test_a_watch_delivers_merged_and_deleted_items(client: Client) -> None:
 
 def test_a_watch_delivers_the_entries_of_a_stream(client: Client, cluster: Cluster) -> None:
     table, value = client.create_table("app.logs", policy="typed"), b"x" * 200
-    host, port = cluster.nodes["us-1"]["resp"].split(":")
+    host, port = cluster.node("us-1").resp.split(":")
     with table.watch() as watch, socket.create_connection((host, int(port))) as redis:
         redis.sendall(b"SELECT app.logs\r\nXADD log 300-1 a 1\r\n")
         change_of(b"log", watch)
@@ -107,7 +107,7 @@ def test_a_watch_survives_its_node(own_cluster: Cluster) -> None:
             own_cluster.client("us-1", api=meridian.aio) as other,
             other.table(table.name).watch() as watch,
         ):
-            own_cluster.run("dev", "kill", "us-1")
+            own_cluster.kill("us-1")
             await other.table(table.name).put("key", "value")
             return await anext(it async for it in watch if isinstance(it, Change))
 

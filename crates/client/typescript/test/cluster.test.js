@@ -5,15 +5,14 @@ import { readFile } from "node:fs/promises";
 import { after, test } from "node:test";
 import { build } from "esbuild";
 import { chromium } from "playwright-core";
-import { startCluster } from "../../../../tests/console/cluster.js";
 import { generateTypes, TYPES_FILE } from "../scripts/types.js";
 import { CASES, runCase } from "./conformance.js";
-import { Client, decodeSortKey, ENTRY, KEEP, PATIENCE_MS, text } from "./installed.js";
+import { Client, Cluster, decodeSortKey, ENTRY, KEEP, PATIENCE_MS, text } from "./installed.js";
 import { forwardTo, serve } from "./servers.js";
 
-const cluster = await startCluster("one-node");
-after(() => cluster.stop());
-const endpoint = new URL(cluster.url).origin;
+const cluster = await Cluster.create("--topology", "one-node", "--set", "replication.request_timeout_ms=60000");
+after(() => cluster.close());
+const [endpoint] = cluster.endpoints("local");
 const connect = (endpoints, options) => new Client(endpoints, { timeoutMs: PATIENCE_MS, ...options });
 const client = connect(endpoint);
 const increment = (siblings) => String(siblings.reduce((sum, it) => sum + Number(text(it)), 1));
@@ -87,7 +86,7 @@ test("a table gets its options, and a failed merge is reported", async () => {
   const faults = [];
   const options = { merge: "union-json", onMergeFault: "lww", defaultTtlMs: 1e6, settings: { block_size: "16KiB" } };
   const table = await connect(endpoint, { onMergeFault: (it) => faults.push(it) }).createTable("app.merged", options);
-  assert.match(await cluster.meridian("table", "describe", table.name), /16KiB/);
+  assert.match(await cluster.run("table", "describe", table.name), /16KiB/);
   for (const value of ["[1]", "[2]"]) await table.put("k", value);
   assert.equal(await table.update("k", ([merged]) => text(merged)), "[1,2]");
   await table.put("k", "{}");

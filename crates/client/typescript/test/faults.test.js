@@ -1,35 +1,19 @@
 // Runs crates/client/conformance/faults.json on real processes.
 
 import assert from "node:assert/strict";
-import { execFile, spawn } from "node:child_process";
-import { once } from "node:events";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { readFileSync } from "node:fs";
 import { after, test } from "node:test";
 import { fileURLToPath } from "node:url";
-import { promisify } from "node:util";
 import { FOLDER, stepRunner } from "./conformance.js";
-import { Client, PATIENCE_MS, text, until } from "./installed.js";
+import { Client, Cluster, PATIENCE_MS, text, until } from "./installed.js";
 import { forwardTo, relayTo, serve, serveTcp, slowly, strictly } from "./servers.js";
 
 const CASES = JSON.parse(readFileSync(new URL("faults.json", FOLDER)));
 const TOPOLOGY = fileURLToPath(new URL("faults.toml", FOLDER));
-const env = { ...process.env, MERIDIAN_DEV: mkdtempSync(`${tmpdir()}/meridian-faults-`) };
-const dev = (...words) => promisify(execFile)(env.MERIDIAN_BINARY, ["dev", ...words], { env });
-const cluster = spawn(env.MERIDIAN_BINARY, ["dev", "--topology", TOPOLOGY, "--proxy-all", "--ports", "auto"], { env });
-const exited = once(cluster, "exit");
-process.on("exit", () => cluster.kill());
-after(async () => {
-  cluster.kill();
-  await exited;
-  rmSync(env.MERIDIAN_DEV, { recursive: true });
-});
-let output = "";
-for (const stream of [cluster.stdout, cluster.stderr]) stream.on("data", (data) => (output += data));
-await until(() => (cluster.exitCode === null ? output.includes("Web console") : assert.fail(output)));
-const { nodes } = JSON.parse((await dev("status", "--json")).stdout);
-const urls = Object.fromEntries(nodes.map((it) => [it.name, `http://${it.rest}`]));
-const admin = new Client(urls["us-1"], { timeoutMs: PATIENCE_MS });
+const cluster = await Cluster.create("--topology", TOPOLOGY, "--proxy-all");
+after(() => cluster.close());
+const urls = Object.fromEntries(cluster.nodes.map((it) => [it.name, `http://${it.rest}`]));
+const admin = cluster.client("us-1", { timeoutMs: PATIENCE_MS });
 for (const { name, policy } of CASES) await admin.createTable(`faults.${name}`, { policy });
 
 async function isReady(url, table) {
@@ -79,7 +63,7 @@ async function run(t, name, options, steps) {
   t.after(() => watches.forEach((it) => it.close()));
   for (const step of steps) {
     if (step.call) await stepRunner(table.at(step.level ?? "LOCAL_QUORUM"))(step);
-    else if (step.dev) await dev(...step.dev);
+    else if (step.dev) await cluster.run("dev", ...step.dev);
     else if (step.open) opened.add(step.open);
     else if (step.large_value) await putLarge(table, step.large_value);
     else if (step.put_keys) for (const key of keys(step.put_keys)) await table.put(key, "v");

@@ -6,8 +6,11 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 const application = process.env.MERIDIAN_APPLICATION ?? assert.fail("run the tests through `check`");
 
-export const ENTRY = createRequire(`${application}/`).resolve("meridian-client");
+const { resolve } = createRequire(`${application}/`);
+
+export const ENTRY = resolve("meridian-client");
 export const { Client, decodeSortKey, DELETE, encodeSortKey, Item, KEEP, Row, text } = await import(ENTRY);
+export const { Cluster } = await import(resolve("meridian-client/testing"));
 
 /** Fails a test that hangs; no result depends on it. */
 export const PATIENCE_MS = 60_000;

@@ -47,11 +47,11 @@ func (c *cluster) testUpdate(t *testing.T) {
 func (c *cluster) testSession(t *testing.T) {
 	ctx, name := patiently(t), c.table(t, meridian.TableOptions{}).Name()
 	session, eu := c.client(t, "us-1").Session(), c.client(t, "eu-1")
-	must(c.run(t, "dev", "cut", "us", "eu", "--wait"))(t)
+	c.Partition(t, "us", "eu")
 	concurrently(t, 30, func(i int) error { return session.Table(name).Put(ctx, fmt.Sprint(i), []byte("v")) })
 	resumed := eu.Session(session.Tokens()...).Table(name)
 	_, err := resumed.Get(ctx, "7")
-	must(c.run(t, "dev", "heal"))(t)
+	c.Heal(t)
 	failsWith(t, err, meridian.ErrSessionBehind)
 
 	c.awaitHealth(t, name)
@@ -104,8 +104,8 @@ func (c *cluster) testArguments(t *testing.T) {
 		errorOf(table.Set("s").Pop(ctx, -1)),
 		errorOf(client.CreateTable(ctx, "app.bad", meridian.TableOptions{Compression: "zip"})),
 		errorOf(connect(t, meridian.Config{})),
-		errorOf(connect(t, meridian.Config{Endpoints: []string{"http://" + c.nodes["us-1"].GRPC}})),
-		errorOf(connect(t, meridian.Config{Endpoints: []string{c.nodes["us-1"].GRPC}, Datacenter: "mars"})),
+		errorOf(connect(t, meridian.Config{Endpoints: []string{"http://" + c.Node(t, "us-1").GRPC}})),
+		errorOf(connect(t, meridian.Config{Endpoints: []string{c.Node(t, "us-1").GRPC}, Datacenter: "mars"})),
 	} {
 		t.Log(err)
 		failsWith(t, err, meridian.ErrInvalid)

@@ -30,8 +30,8 @@ func (c *cluster) testFaults(t *testing.T) {
 }
 
 func (c *cluster) awaitHealth(t *testing.T, table string) {
-	for name, node := range c.nodes {
-		eventually(t, name+" is healthy", func() bool {
+	for _, node := range c.Nodes {
+		eventually(t, node.Name+" is healthy", func() bool {
 			response, err := http.Get("http://" + node.REST + "/health/ready")
 			if err != nil {
 				return false
@@ -94,7 +94,7 @@ func (c *cluster) runFaults(t *testing.T, tc testCase) {
 		t.Logf("%+v", s)
 		switch {
 		case s.Dev != nil:
-			must(c.run(t, append([]string{"dev"}, s.Dev...)...))(t)
+			c.Run(t, append([]string{"dev"}, s.Dev...)...)
 		case s.Watch != nil:
 			watch = must(table.Watch(ctx, meridian.WatchOptions{Prefix: *s.Watch}))(t)
 		case s.WatchKeys > 0:

@@ -19,7 +19,7 @@ func (c *cluster) testManual(t *testing.T) {
 	}
 	before, after, ok := strings.Cut(firstBlock("go"), "127.0.0.1:9001")
 	equal(t, ok, true)
-	check(t, os.WriteFile(filepath.Join(module, "main.go"), []byte(before+c.nodes["us-1"].GRPC+after), 0o600))
+	check(t, os.WriteFile(filepath.Join(module, "main.go"), []byte(before+c.Node(t, "us-1").GRPC+after), 0o600))
 
 	shell := exec.CommandContext(t.Context(), "sh", "-ec", "go mod init shop\n"+firstBlock("sh")+"go run .")
 	shell.Dir, shell.Stderr = module, t.Output()

@@ -25,13 +25,13 @@ func (c *cluster) endpoint(t *testing.T, name string, isOpen *atomic.Bool) strin
 		t.Cleanup(func() { conn.Close() })
 		return conn.LocalAddr().String()
 	case "late":
-		return relay{c.nodes["eu-1"].GRPC, isOpen.Load, 0}.start(t)
+		return relay{c.Node(t, "eu-1").GRPC, isOpen.Load, 0}.start(t)
 	case "slow":
-		return relay{c.nodes["us-1"].GRPC, func() bool { return true }, 2 * time.Microsecond}.start(t)
+		return relay{c.Node(t, "us-1").GRPC, func() bool { return true }, 2 * time.Microsecond}.start(t)
 	case "strict":
-		return c.nodes["us-1"].GRPC
+		return c.Node(t, "us-1").GRPC
 	}
-	return c.nodes[name].GRPC
+	return c.Node(t, name).GRPC
 }
 
 type relay struct {

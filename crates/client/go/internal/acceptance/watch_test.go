@@ -57,7 +57,7 @@ func (c *cluster) testDeltas(t *testing.T) {
 func (c *cluster) testStream(t *testing.T) {
 	ctx, table := patiently(t), c.table(t, meridian.TableOptions{Policy: meridian.Typed}).At(meridian.All)
 	watch := must(table.Watch(ctx, meridian.WatchOptions{}))(t)
-	redis := must(net.Dial("tcp", c.nodes["us-1"].RESP))(t)
+	redis := must(net.Dial("tcp", c.Node(t, "us-1").RESP))(t)
 	defer redis.Close()
 	value := strings.Repeat("x", 200)
 	must(fmt.Fprintf(redis, "SELECT %s\r\nXADD log 300-1 a %s\r\n", table.Name(), value))(t)
