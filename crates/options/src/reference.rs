@@ -57,6 +57,7 @@ unless it is one that the node advertised earlier. A node ignores its own entry,
 [`storage.memory_mb`](../sizing.md#memory-budget) is the budget of the process. These parts have limits of their own, so they can exceed a small budget:
 
 - About 6 KiB per idle Redis connection, and 25 KiB per HTTP connection
+- The [open watches](limits.md#requests), each of which has its position and the buffers of its stream
 - About 1.7 bytes per stored key for filters and indexes
 - Two WAL buffers, each an eighth of the memtables (4 to 32 MiB) plus one write, and internode messages in flight
 - 128 MiB if `SPOP`, `ZPOPMIN` or similar commands are used on large sets
