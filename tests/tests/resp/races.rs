@@ -243,7 +243,7 @@ fn readers_see_whole_transactions(clients: &mut [Client]) {
 
 fn a_block_that_watches_another_table_reads_one_state(clients: &mut [Client]) {
     let read = "SELECT redis.plain;WATCH idle;SELECT 0;MULTI;GET left;GET right;EXEC";
-    while_writing(clients, (40, |n| format!("MSET left {n} right {n}")), |client| {
+    while_writing(clients, (40, |n| format!("MULTI;MSET left {n} right {n};EXEC")), |client| {
         let values = client.tell(read);
         assert!(values.is_null() || all_equal(values.items()), "{values:?}");
     });
