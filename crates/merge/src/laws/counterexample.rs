@@ -78,12 +78,20 @@ pub(super) fn shown(value: &[u8]) -> String {
     let mut text = match std::str::from_utf8(part) {
         Ok("") => "(empty)".to_owned(),
         Ok(text) if !text.contains(char::is_control) && text.trim() == text => text.to_owned(),
-        _ => format!("\"{}\"", part.escape_ascii()),
+        Ok(text) => format!("\"{}\"", String::from_iter(text.chars().map(escaped))),
+        Err(_) => format!("\"{}\"", part.escape_ascii()),
     };
     if part.len() < value.len() {
         text.push_str(&format!("... ({} bytes)", value.len()));
     }
     text
+}
+
+fn escaped(letter: char) -> String {
+    match letter.is_ascii() || letter.is_control() {
+        true => letter.to_string().as_bytes().escape_ascii().to_string(),
+        false => letter.to_string(),
+    }
 }
 
 pub(super) fn outcome(outcome: &Result<Bytes, MergeFault>) -> String {

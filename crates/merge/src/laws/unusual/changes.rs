@@ -1,4 +1,4 @@
-//! The changes that are tried on a part. None changes its type.
+//! The changes that are tried on a part. None changes its type, except to `null`.
 //!
 //! Neighbours in a list are merged with each other, so values that a function may confuse are
 //! adjacent.
@@ -43,7 +43,8 @@ const TEXTS: [&str; 11] = [
     "a\"b\\c\nd",
 ];
 
-const NAMES: [&str; 3] = ["Zürich", "", "10"];
+/// Every JavaScript object inherits the last one.
+const NAMES: [&str; 4] = ["Zürich", "", "10", "constructor"];
 
 /// The number of two-byte characters in a long text.
 const LONG: usize = 150;
@@ -67,6 +68,11 @@ pub(super) fn of(part: &Json, strings: &[String]) -> Vec<Change> {
         Json::Object(fields) => {
             let mut all = vec![Change::Set(Json::Object(BTreeMap::new()))];
             all.extend(fields.keys().take(MAX_REMOVALS).cloned().map(Change::Remove));
+            // Go writes an empty list or map as `null`.
+            let nested =
+                fields.iter().filter(|it| matches!(it.1, Json::Array(_) | Json::Object(_)));
+            let nested = nested.take(MAX_REMOVALS);
+            all.extend(nested.map(|(name, _)| Change::Insert(name.clone(), Json::Null)));
             all.extend(NAMES.map(str::to_owned).map(Change::CopyAs));
             all.extend(fields.keys().next().map(|name| Change::CopyAs(name.to_uppercase())));
             all
@@ -80,6 +86,10 @@ fn texts(old: &str, strings: &[String]) -> Vec<String> {
     // Every byte offset falls inside a character of one of these.
     let long = "é".repeat(LONG);
     all.extend([format!("a{long}"), format!("{long}a"), format!("{long}b")]);
+    // Other spellings of a time in UTC.
+    if let Some(time) = old.strip_suffix('Z').filter(|it| it.contains(':')) {
+        all.extend([format!("{time}+00:00"), format!("{time}.000Z")]);
+    }
     if old.parse::<i128>().is_ok() {
         all.extend(INTEGERS.map(str::to_owned));
     }

@@ -213,7 +213,7 @@ fn a_function_may_reject_an_unusual_value_but_not_fail_on_it() {
     assert!(finding(MergeFault::OutOfFuel { fuel: 1 }).is_some());
     let expected = r#"the function is not total
 
-  a = "7 Fix Z\xc3\xbcrich\n"
+  a = "7 Fix Zürich\n"
 
   merge(a) = an error: the function crashed: here
 
@@ -229,6 +229,29 @@ fn the_two_zeros_of_a_float_are_a_tie() {
     };
     let found = caught(&greatest, &["1.5"]).unwrap();
     assert!(found.values.iter().any(|value| value.starts_with(b"-")), "{found}");
+}
+
+#[test]
+fn two_spellings_of_a_time_are_a_tie() {
+    let latest = |all: &[Bytes]| {
+        let time = |it: &Bytes| String::from_utf8_lossy(it).replace("+00:00", "Z");
+        Ok(all.iter().max_by_key(|it| time(it)).cloned().unwrap())
+    };
+    let found = caught(&latest, &[r#""2024-01-01T10:00:00Z""#]).unwrap();
+    assert!(found.to_string().contains("+00:00"), "{found}");
+}
+
+#[test]
+fn null_for_a_list_and_an_inherited_name_are_tried() {
+    for fatal in [r#""tags":null"#, r#""constructor":"#] {
+        let greatest = |all: &[Bytes]| {
+            if all.iter().any(|it| String::from_utf8_lossy(it).contains(fatal)) {
+                return Err(MergeFault::Crashed("TypeError".into()));
+            }
+            Ok(all.iter().max().cloned().unwrap())
+        };
+        assert!(caught(&greatest, &[r#"{"tags":["a"]}"#]).is_some(), "{fatal}");
+    }
 }
 
 /// Unites `tags`, and crashes unless that optional field is an array of strings.
