@@ -142,7 +142,9 @@
   }
 
   const print = (/** @type {unknown[]} */ ...values) => log(`${values.map(show).join(" ")}\n`);
-  globalThis.console = { log: print, info: print, warn: print, error: print, debug: print };
+  globalThis.console = { assert: (holds, ...values) => void (holds || print("Assertion failed:", ...values)) };
+  for (const name of "log info warn error debug trace dir table group".split(" ")) console[name] = print;
+  for (const name of "count groupEnd time timeEnd".split(" ")) console[name] = () => {};
   globalThis.structuredClone = (value) => clone(value, new Map());
   Math.random = () => {
     throw new TypeError("a merge function has no randomness");
@@ -160,7 +162,9 @@
     load(/** @type {typeof exported} */ module) {
       exported = module;
       const { merge, samples = [] } = module;
-      if (typeof merge !== "function") return "Cthe file does not export a function `merge`";
+      if (typeof merge !== "function") {
+        return "Cthe file does not export a function `merge`; write `export function merge(siblings)`";
+      }
       if (!isArray(samples)) return "Cthe export `samples` is not an array";
       return `V${[keys(module).join(" ").replaceAll("\n", " "), ...Array.from(samples, write)].join("\n")}`;
     },
@@ -173,7 +177,10 @@
     explain(/** @type {{error: any, stack: unknown}} */ { error, stack }) {
       if (error instanceof Refusal) return error.answer;
       const isMistake = MISTAKES.some((kind) => error instanceof kind);
-      const message = error instanceof Error && !isMistake ? error.message : show(error);
+      let message = error instanceof Error && !isMistake ? error.message : show(error);
+      if (/^ReferenceError: (module|exports|require) is not defined/.test(message)) {
+        message += "; use `export` instead of CommonJS, and bundle any packages";
+      }
       const place = /merge\.js:(\d+):(\d+)/.exec(`${error?.stack}${stack}`);
       return `${isMistake ? "C" : "R"}${message.slice(0, 200)}${place ? ` (line ${place[1]}, column ${place[2]})` : ""}`;
     },

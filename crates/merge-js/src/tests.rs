@@ -78,6 +78,8 @@ fn an_exception_names_its_line() {
         ("\nexport function merge(a: number) {}", "(line 2, column"),
         ("export const merge = 1;\nnull.a", "(line 2, column"),
         ("export const other = 1", "does not export a function `merge`"),
+        ("export default function merge() {}", "write `export function merge"),
+        ("module.exports = { merge() {} }", "instead of CommonJS"),
         ("import 'fs'; export function merge() {}", "cannot import 'fs'"),
         ("await new Promise(() => {}); export function merge() {}", "never settles"),
     ] {
@@ -156,7 +158,7 @@ fn steps_and_depth_are_the_same_in_every_build_heap_and_thread() {
     let check = |script: &Script| {
         let merge = |depth, steps| script.merge(&[depth], Limits { steps, ..LIMITS }, &|| false);
         let shallow = merge("10", LIMITS.steps);
-        assert_eq!((shallow.merged.is_ok(), shallow.steps), (true, 20042));
+        assert_eq!((shallow.merged.is_ok(), shallow.steps), (true, 20759));
         assert_eq!(merge("10", shallow.steps), shallow);
         assert_eq!(merge("10", shallow.steps - 1).merged, Err(Failure::OutOfSteps));
         assert!(merge("3000", LIMITS.steps).merged.is_ok());
@@ -197,6 +199,15 @@ fn the_log_is_bounded_survives_a_limit_and_changes_nothing() {
     assert_eq!(logged.log, b"got [{\"a\":1}] [\"1n\"]\nx\nx");
     let silent = logs.merge(&[r#"{"a":1}"#], LIMITS, &|| false);
     assert_eq!(silent, Outcome { log: Vec::new(), ..logged });
+}
+
+#[test]
+fn the_other_usual_methods_of_the_console_work() {
+    let body =
+        "console.time(); console.table([1]); console.assert(1, 2); console.assert(0, 3); return 0";
+    let logged = script(body).merge(&["1"], Limits { log_bytes: 99, ..LIMITS }, &|| false);
+    assert_eq!(logged.log, b"[1]\nAssertion failed: 3\n");
+    assert_eq!(logged.merged.unwrap(), b"0");
 }
 
 #[test]

@@ -6,10 +6,14 @@
  * @returns {Player}
  */
 export function merge(siblings) {
-  for (const { badges, best_score, ...others } of siblings) {
+  for (const player of siblings) {
+    if (typeof player !== "object" || player === null || Array.isArray(player)) throw new Error("not an object");
+    const { badges = [], best_score = 0, ...others } = player;
     // Without this check, a merge would drop the fields that it does not know.
     const [unknown] = Object.keys(others);
     if (unknown !== undefined) throw new Error(`unknown field ${unknown}`);
+    if (!Array.isArray(badges) || badges.some((it) => typeof it !== "string")) throw new Error("invalid badges");
+    if (typeof best_score !== "number") throw new Error("invalid best_score");
   }
   const badges = new Set(siblings.flatMap((player) => player.badges ?? []));
   return {

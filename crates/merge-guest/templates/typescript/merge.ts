@@ -8,10 +8,12 @@ export interface Player {
 
 /** Gets the concurrent values of a key as parsed JSON, and returns the merged value. */
 export function merge(siblings: Player[]): Player {
-  const versions = siblings.map(({ badges, app_version = "0.0.0", ...others }) => {
+  const versions = siblings.map(({ badges = [], app_version = "0.0.0", ...others }) => {
     // Without this check, a merge would drop the fields that it does not know.
     const [unknown] = Object.keys(others);
     if (unknown !== undefined) throw new Error(`unknown field ${unknown}`);
+    // Types are not checked when the function runs.
+    if (!Array.isArray(badges) || badges.some((it) => typeof it !== "string")) throw new Error("invalid badges");
     // `valid` gives equal versions one spelling, which breaks ties.
     const version = valid(app_version);
     if (version === null) throw new Error(`invalid version ${app_version}`);
