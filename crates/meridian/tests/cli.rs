@@ -151,6 +151,12 @@ fn own_samples_are_tried_and_golden_ones_must_come_out_to_the_byte() {
     let refused = meridian(&test);
     assert_eq!(refused.status.code(), Some(1));
     assert!(answer(&refused)["why"].as_str().unwrap().contains("paid-twice"));
+
+    std::fs::write(case.join("merged"), "a +1\nb +2").unwrap();
+    assert!(errors(&meridian(&test)).contains("only in its final line end"));
+    std::fs::remove_file(case.join("merged")).unwrap();
+    std::fs::write(case.join("odd-one"), "?").unwrap();
+    assert!(errors(&meridian(&test)).contains("odd-one"));
 }
 
 #[test]

@@ -41,7 +41,12 @@ impl Function {
             )));
         }
         let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
-        if path.is_dir() || extension == "rs" || extension == "ts" {
+        if path.is_dir() {
+            return Err(Failure::No(format!(
+                "{name} is a folder, not a compiled module; pass the function's .js or .wasm file"
+            )));
+        }
+        if extension == "rs" || extension == "ts" {
             return Err(Failure::No(format!(
                 "{name} is not a compiled module; build it and pass the .js or .wasm file \
                  (`meridian merge new` writes a project with the build commands)"
@@ -58,7 +63,9 @@ impl Function {
             .with_context(|| format!("cannot read {name}"))?;
         let source = if extension == "js" || extension == "mjs" {
             if !is_javascript(&read) {
-                return Err(Failure::No(format!("{name} is not a JavaScript module in UTF-8")));
+                return Err(Failure::No(format!(
+                    "{name} is not a JavaScript module in UTF-8, or starts like JSON or WebAssembly"
+                )));
             }
             read
         } else if extension == "json" || Rules::detect(&read) {

@@ -61,7 +61,7 @@ enum MergeCommand {
     },
     /// List the built-in merge functions.
     Builtins,
-    /// Test a module or rules file and distribute it to all nodes, for the policy `merge:NAME`.
+    /// Test a script, module or rules file and distribute it to all nodes, for the policy `merge:NAME`.
     ///
     /// The first module registered under a name is active immediately. Activate later versions with
     /// `merge promote`.
@@ -247,7 +247,19 @@ fn verdict(args: &TestArgs, refusal: &Refusal) -> String {
             "cannot test {function} without sample values; pass --sample VALUE or --samples DIR \
              (one value per file), or export `samples` from the module"
         ),
-        Refusal::SampleRefused { .. } => format!("{function} rejected a sample value"),
+        Refusal::SampleRefused { value, .. } => {
+            let file = args.samples.as_deref().and_then(|folder| samples::file_of(folder, value));
+            let place = file.map(|file| format!(" in {}", file.display())).unwrap_or_default();
+            format!("{function} rejected a sample value{place}")
+        }
+        Refusal::Golden { name, expected, got: Ok(got) }
+            if expected.trim_ascii_end() == got.trim_ascii_end() =>
+        {
+            format!(
+                "the result of {function} for sample `{name}` differs from the file `merged` only \
+                 in its final line end or spaces; they must be equal to the byte"
+            )
+        }
         Refusal::Golden { name, .. } => {
             format!("{function} did not produce the expected result for sample `{name}`")
         }

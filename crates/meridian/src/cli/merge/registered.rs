@@ -38,6 +38,7 @@ pub(super) async fn register(args: RegisterArgs, output: Output) -> Result<(), F
     };
     let samples = test.read_samples()?;
     let is_script = is_javascript(&wasm);
+    output.note(format_args!("testing {} here, and then on every node", test.function));
     let strength = match check_ordinary(&*module, test.strength, &samples, test.effort()) {
         Ok(_) => {
             warn_of_unusual_values(&*module, &test, &samples, output);

@@ -43,6 +43,13 @@ fn read_case(folder: &Path, samples: &mut Samples) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The first file of a folder of samples that holds this value.
+pub(super) fn file_of(folder: &Path, wanted: &[u8]) -> Option<PathBuf> {
+    let files = |path: PathBuf| list(&path).unwrap_or_else(|_not_a_folder| vec![path]);
+    let mut files = list(folder).ok()?.into_iter().flat_map(files);
+    files.find(|path| value(path).is_ok_and(|value| value == wanted))
+}
+
 /// What a folder holds, by name. Hidden files are not the user's samples.
 fn list(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let entries =
