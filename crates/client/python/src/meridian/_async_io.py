@@ -165,15 +165,15 @@ async def _write_calls(
 
 
 async def _read_replies(rpc: "grpc.aio.StreamStreamCall[bytes, bytes]", stream: CallStream) -> None:
-    error = None
+    details = None
     try:
         while isinstance(message := await rpc.read(), bytes):
             stream.receive(message)
-    except grpc.RpcError as cause:
-        error = cause
+    except grpc.RpcError as error:
+        details = error.details()
     finally:
         rpc.cancel()
-        stream.end(error)
+        stream.end(details)
 
 
 class Channel:

@@ -1,8 +1,6 @@
 """How the blocking client waits. `_async_io` has the same names."""
 
 import contextlib
-import os
-import queue
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -12,7 +10,8 @@ from typing import TypeVar
 import grpc
 
 from meridian._call import CHECK_AFTER, Call, Check, Metadata, Traffic, Wait, failed_rpc
-from meridian._call_stream import NOT_DATA, PATH, CallStream, CallStreams
+from meridian._call_stream import NOT_DATA, CallStream, CallStreams
+from meridian._carrier import Carrier, end_rests
 from meridian._dialer import Dialer, WatchChannels
 from meridian.v1.calls_pb2 import CallReply
 
@@ -25,8 +24,6 @@ Work = Callable[[], object]
 
 Semaphore = threading.Semaphore
 sleep = time.sleep
-
-_STOP_SECONDS = 1.0
 
 
 def run_if_blocking(work: Work) -> None:
@@ -125,63 +122,6 @@ def _has_headers(rpc: object) -> bool:
     return getattr(getattr(rpc, "_state", None), "initial_metadata", None) is not None
 
 
-def _batches(stream: CallStream, signals: queue.SimpleQueue[None]) -> Iterator[bytes]:
-    while (batch := stream.next_batch()) is not None:
-        if batch:
-            yield batch
-        else:
-            signals.get()
-
-
-class _Carrier:
-    """Runs a stream of calls. Its thread, and two of gRPC, end with the stream."""
-
-    def __init__(self, channel: grpc.Channel, login: Metadata, traffic: Traffic) -> None:
-        signals: queue.SimpleQueue[None] = queue.SimpleQueue()
-        self.stream = CallStream(traffic, lambda: signals.put(None), self._reset)
-        stub: grpc.StreamStreamMultiCallable[bytes, bytes] = channel.stream_stream(PATH)
-        self._rpc = stub(_batches(self.stream, signals), metadata=tuple(login))
-        self._ended = threading.Event()
-        if not self._rpc.add_callback(self._ended.set):
-            self._ended.set()
-        _carriers.add(self)
-        threading.Thread(target=self._read, name="meridian-replies", daemon=True).start()
-
-    def _reset(self) -> None:
-        self._rpc.cancel()
-
-    def _read(self) -> None:
-        error = None
-        try:
-            for message in self._rpc:
-                self.stream.receive(message)
-        except grpc.RpcError as cause:
-            error = cause
-        finally:
-            self._rpc.cancel()
-            self.stream.end(error)
-            _carriers.discard(self)
-
-    def stop_if_idle(self) -> None:
-        self.stream.retire()
-        if self.stream.reset_if_unused():
-            self._ended.wait(_STOP_SECONDS)
-
-
-_carriers: set[_Carrier] = set()
-
-
-def _stop_idle_streams() -> None:
-    """gRPC does not prepare for a fork while it polls a stream, and the child would then share
-    its parent's descriptors."""
-    for carrier in list(_carriers):
-        carrier.stop_if_idle()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_stop_idle_streams, after_in_child=_carriers.clear)
-
-
 class Channel:
     """The connections to one address."""
 
@@ -203,7 +143,7 @@ class Channel:
         )
 
     def _open_stream(self) -> CallStream:
-        return _Carrier(self._channel, self._dialer.login, self.traffic).stream
+        return Carrier(self._channel, self._dialer.login, self.traffic).stream
 
     def call(self, call: Call) -> CallReply:
         stream = None if call.path.startswith(NOT_DATA) else self._streams.usable(self._open_stream)
@@ -259,5 +199,6 @@ class Channel:
 
     def close(self) -> None:
         self._is_closed = True
+        end_rests(self._channel)
         for channel in (self._channel, *self._watches.channels()):
             channel.close()

@@ -3,12 +3,13 @@
 import threading
 import time
 from collections.abc import Callable
+from dataclasses import dataclass
 
 import grpc
 
 from meridian._call import CHECK_AFTER, Call, Traffic, failed
 from meridian._dialer import MAX_RESPONSE_BYTES
-from meridian.v1.calls_pb2 import CallBatch, CallLimits, CallReply, CallReplyBatch
+from meridian.v1.calls_pb2 import CallBatch, CallReply, CallReplyBatch
 
 PATH = "/meridian.v1.Calls/Open"
 NOT_DATA = ("/meridian.v1.Admin/", "/meridian.v1.Operations/")
@@ -17,6 +18,15 @@ _RETRY_SECONDS = 10.0
 _LARGE_BYTES = 16 << 10
 # Upper bounds of what the encoding adds.
 _CALL_BYTES, _TOKEN_BYTES, _CANCEL_BYTES = 64, 6, 16
+
+
+@dataclass(frozen=True, slots=True)
+class _Limits:
+    """A copy of `CallLimits`, whose fields are slow to read."""
+
+    calls: int
+    batch_bytes: int
+    stream_bytes: int
 
 
 class Ticket:
@@ -43,7 +53,7 @@ class CallStream:
     def __init__(
         self, traffic: Traffic, wake_writer: Callable[[], object], reset: Callable[[], object]
     ) -> None:
-        self.limits: CallLimits | None = None
+        self.limits: _Limits | None = None
         self.is_worn = False
         """Whether another stream should take over."""
         self.is_ended = False
@@ -59,7 +69,7 @@ class CallStream:
         self._last_id = 0
         self._bytes = 0
         self._is_retired = False
-        self._is_writer_idle = False
+        self._is_writer_idle = True
 
     def add(self, call: Call, wake: Callable[[], object]) -> Ticket | None:
         """Returns None if the call must be a unary one."""
@@ -103,10 +113,14 @@ class CallStream:
         self._reset()
         return True
 
+    def is_idle(self) -> bool:
+        """Whether no reply is due."""
+        return not self._sent
+
     def _notify(self) -> None:
         if self._is_writer_idle:
-            self._is_writer_idle = False
             self._wake_writer()
+            self._is_writer_idle = False
 
     def next_batch(self) -> bytes | None:
         """The next message. It is empty if the writer must wait, and None if it must close."""
@@ -121,7 +135,7 @@ class CallStream:
             self._is_writer_idle = not batch
             return batch
 
-    def _fill(self, limits: CallLimits) -> bytes:
+    def _fill(self, limits: _Limits) -> bytes:
         batch, room, now = CallBatch(), limits.batch_bytes, time.monotonic()
         while self._cancels and room >= _CANCEL_BYTES:
             batch.cancel.append(self._cancels.pop())
@@ -154,8 +168,9 @@ class CallStream:
         self._traffic.heard = time.monotonic()
         with self._lock:
             if self.limits is None and batch.HasField("limits"):
-                self.limits = batch.limits
-            for reply in batch.replies:
+                given = batch.limits
+                self.limits = _Limits(given.calls, given.batch_bytes, given.stream_bytes)
+            for reply in batch.replies[:]:  # A slice is cheaper to iterate.
                 if (ticket := self._sent.get(reply.id)) is None:
                     continue
                 if ticket.parts is None and not reply.more:
@@ -195,9 +210,9 @@ class CallStream:
             ticket.wake()
         self._queued.clear()
 
-    def end(self, error: grpc.RpcError | None) -> None:
+    def end(self, details: str | None) -> None:
         """The stream's status is never that of a call, whose effect is unknown."""
-        why = "the stream of calls ended" + (f": {error.details()}" if error else "")
+        why = "the stream of calls ended" + (f": {details}" if details else "")
         with self._lock:
             if not self._is_retired:
                 self.retry_at = time.monotonic() + _RETRY_SECONDS
