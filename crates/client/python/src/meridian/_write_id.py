@@ -3,13 +3,14 @@
 import os
 import time
 
+_FREE_BITS = ~(0xF << 76 | 0x3 << 62)
+_VERSION_AND_VARIANT = 0x7 << 76 | 0x2 << 62
+
 
 def new_write_id() -> bytes:
     """Returns a version 7 UUID (RFC 9562), which the standard library has only from Python 3.14.
 
     Its time tells a replica that has lost its receipts that the write is newer than that loss.
     """
-    made = bytearray((time.time_ns() // 1_000_000).to_bytes(6, "big") + os.urandom(10))
-    made[6] = 0x70 | (made[6] & 0x0F)
-    made[8] = 0x80 | (made[8] & 0x3F)
-    return bytes(made)
+    made = time.time_ns() // 1_000_000 << 80 | int.from_bytes(os.urandom(10))
+    return (made & _FREE_BITS | _VERSION_AND_VARIANT).to_bytes(16)

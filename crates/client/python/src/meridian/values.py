@@ -2,7 +2,7 @@
 
 import enum
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from typing import Generic, TypeVar
 
@@ -177,11 +177,13 @@ def _encode(data: Data) -> bytes:
     return data
 
 
-def _values(values: Iterable[client_pb2.Value]) -> tuple[Value, ...]:
-    return tuple(
+def _values(values: Sequence[client_pb2.Value]) -> tuple[Value, ...]:
+    # protobuf ends an iteration with a costly exception, which a slice avoids.
+    found = [
         Value(it.value, it.stamp, it.expires_ms if it.HasField("expires_ms") else None)
-        for it in values
-    )
+        for it in values[:]
+    ]
+    return tuple(found)
 
 
 def _row(key: bytes, got: client_pb2.GetResponse, fault: MergeFault | None = None) -> Row:
@@ -198,12 +200,18 @@ def _after(ttl: float) -> client_pb2.Expiry:
     return client_pb2.Expiry(kind=client_pb2.Expiry.KIND_AFTER, millis=_millis(ttl))
 
 
-def _write(write: Put | Delete) -> client_pb2.Write:
-    if not isinstance(write, Put | Delete):
-        raise TypeError(f"expected Put or Delete, not {type(write).__name__}")
-    item = client_pb2.Write(key=_encode(write.key), context=write.context, write_id=new_write_id())
-    if isinstance(write, Put):
-        item.value = _encode(write.value)
-        if write.ttl is not None:
-            item.expiry.CopyFrom(_after(write.ttl))
+def _put(key: Data, value: Data, context: bytes | None, ttl: float | None) -> client_pb2.Write:
+    item = client_pb2.Write(
+        key=_encode(key), value=_encode(value), context=context, write_id=new_write_id()
+    )
+    if ttl is not None:
+        item.expiry.CopyFrom(_after(ttl))
     return item
+
+
+def _write(write: Put | Delete) -> client_pb2.Write:
+    if isinstance(write, Put):
+        return _put(write.key, write.value, write.context, write.ttl)
+    if not isinstance(write, Delete):
+        raise TypeError(f"expected Put or Delete, not {type(write).__name__}")
+    return client_pb2.Write(key=_encode(write.key), context=write.context, write_id=new_write_id())

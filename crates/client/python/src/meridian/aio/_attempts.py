@@ -3,6 +3,7 @@
 import enum
 import time
 from collections.abc import Iterator
+from operator import countOf
 from typing import TypeVar
 
 from meridian import _async_io as io
@@ -57,6 +58,8 @@ class Attempts:
         self._given_up: list[str | None] = []
         self._verdicts: dict[Node, _Verdict] = {}
         self._shunned: Node | None = None
+        # The nodes behind the one that `_next` has just chosen.
+        self._others: Iterator[Node] | None = None
         # The node that may have applied a write which must stay in its datacenter.
         self._pinned: Node | None = None
         self._patience = 0.0
@@ -71,7 +74,8 @@ class Attempts:
     async def run(self, send: io.Send[Node, Result], shunned: Node | None = None) -> Result:
         """`shunned` is tried only after all other nodes, in any datacenter."""
         router, pause, may_insist = self._router, PAUSE_SECONDS, self._writes
-        await router.connect(self.deadline)
+        if not router.is_connected:
+            await router.connect(self.deadline)
         origin = self._datacenter = router.start_call()
         self._shunned = shunned
         node = await self._next() or self._start_over()
@@ -103,22 +107,28 @@ class Attempts:
 
     async def _attempt(self, node: Node, send: io.Send[Node, Result]) -> Result:
         self._was_silent = False
+        others, self._others = self._others, None
+        if not (others and self._datacenter and self._router.is_verified(node)):
+            await self._verify(node)
+            others = None
+        timeout = self.deadline - time.monotonic()
+        if timeout <= 0:
+            raise NotReachedError(f"{node.address}: no time was left", retryable=True)
+        can_move_on = self._repeat is not Repeat.NEVER and (
+            self._untried(others or self._order(), node) is not None
+            or (self._repeat is Repeat.ANYWHERE and self._next_datacenter() is not None)
+        )
+        if can_move_on and self._left > 1 and self._kind is not Kind.ADMIN:
+            timeout = min(timeout / 2 + self._upload_seconds, _UPLOAD_SHARE * timeout)
+        return await send(node, timeout, self._silence_check(node) if can_move_on else None)
+
+    async def _verify(self, node: Node) -> None:
         await self._router.verify(node, self._patience, self.deadline)
         # The probe may have been the first to name a datacenter.
         self._datacenter = self._datacenter or self._router.start_call()
         if not self._may_use(node):
             why = f"{node.address} is not in datacenter `{self._datacenter}`"
             raise NotReachedError(why, retryable=True)
-        timeout = self.deadline - time.monotonic()
-        if timeout <= 0:
-            raise NotReachedError(f"{node.address}: no time was left", retryable=True)
-        can_move_on = self._repeat is not Repeat.NEVER and (
-            any(it is not node for it in self._untried())
-            or (self._repeat is Repeat.ANYWHERE and self._next_datacenter() is not None)
-        )
-        if can_move_on and self._left > 1 and self._kind is not Kind.ADMIN:
-            timeout = min(timeout / 2 + self._upload_seconds, _UPLOAD_SHARE * timeout)
-        return await send(node, timeout, self._silence_check(node) if can_move_on else None)
 
     def _silence_check(self, node: Node) -> Check:
         probe: Probe | None = None
@@ -171,10 +181,11 @@ class Attempts:
     async def _next(self) -> Node | None:
         """The node for the next attempt, or None if the call must start over."""
         while True:
-            verdicts = list(self._verdicts.values())
-            if verdicts.count(_Verdict.NO_QUORUM) < _WITNESSES:
-                node = next(self._untried(), None)
-                if node and (len(verdicts) < _WITNESSES or self._next_datacenter() is None):
+            in_doubt = len(self._verdicts) >= _WITNESSES
+            if not in_doubt or countOf(self._verdicts.values(), _Verdict.NO_QUORUM) < _WITNESSES:
+                node = self._untried(nodes := self._order())
+                if node and (not in_doubt or self._next_datacenter() is None):
+                    self._others = nodes
                     return node
                 if node := await self._last_check():
                     return node
@@ -207,7 +218,10 @@ class Attempts:
         if self._pinned or not self._datacenter or _Verdict.SERVING in self._verdicts.values():
             return None
         seen = (self._datacenter, *self._given_up)
-        return next((it for it in self._router.datacenters() if it not in seen), None)
+        for datacenter in self._router.datacenters():
+            if datacenter not in seen:
+                return datacenter
+        return None
 
     def _has_answer(self) -> bool:
         return any(it in (_Verdict.NO_QUORUM, _Verdict.SERVING) for it in self._verdicts.values())
@@ -220,17 +234,21 @@ class Attempts:
             return self._pinned in (None, node) or not node.is_alive
         return self._datacenter in (None, node.datacenter)
 
-    def _nodes(self) -> Iterator[Node]:
-        nodes = self._router.order(self._datacenter, self._keyspace, self._key)
-        return filter(self._may_use, nodes)
+    def _order(self) -> Iterator[Node]:
+        return self._router.order(self._datacenter, self._keyspace, self._key)
 
-    def _untried(self) -> Iterator[Node]:
-        for node in self._nodes():
+    def _nodes(self) -> Iterator[Node]:
+        return filter(self._may_use, self._order())
+
+    def _untried(self, nodes: Iterator[Node], besides: Node | None = None) -> Node | None:
+        for node in nodes:
+            if node is besides or node in self._verdicts or not self._may_use(node):
+                continue
             # An advertised address that failed may be unroutable, so a call that can reach another
             # node does not wait for it.
-            is_hopeless = node.expected and node.failure and self._has_answer()
-            if node not in self._verdicts and not is_hopeless:
-                yield node
+            if not (node.failure and node.expected and self._has_answer()):
+                return node
+        return None
 
 
 def _importance(error: MeridianError) -> tuple[bool, bool]:

@@ -18,6 +18,7 @@ from meridian.merge_fault import MergeFault, _parse, _warn
 from meridian.v1.client_pb2 import BatchResponse, MultiGetResponse
 
 _MAX_SESSION_TOKENS = 8
+_SEVERAL_KEYS = (BatchResponse, MultiGetResponse)
 
 
 class SessionState:
@@ -33,7 +34,6 @@ class SessionState:
             self.tokens = [*(it for it in self.tokens if it not in sent), token]
 
 
-@dataclass
 class Report:
     """What a call found out besides its response."""
 
@@ -62,7 +62,6 @@ class Caller:
         kind = Kind.ADMIN if method.startswith(("Admin/", "Operations/")) else Kind.DATA
         refused: Response | None = None
         data, request_id, session = request.SerializeToString(), new_write_id(), self.session
-        attempts: Attempts
 
         async def attempt(node: Node, timeout: float, check: Check | None) -> Response:
             nonlocal refused
@@ -84,13 +83,14 @@ class Caller:
                 _warn(fault := _parse(reply.merge_fault))
                 if report is not None:
                     report.merge_fault = fault
-            if error := _without_quorum(result):
+            if isinstance(result, _SEVERAL_KEYS) and (error := _without_quorum(result)):
                 refused = result
                 raise error
             return result
 
-        async def run() -> Response:
-            nonlocal attempts
+        if session is not None:
+            await session.room.acquire()
+        try:
             attempts = Attempts(
                 self.router, kind, table, key, writes=writes, repeat=repeat, request_bytes=len(data)
             )
@@ -105,24 +105,21 @@ class Caller:
             finally:
                 if writes:
                     self.router.location.end_write()
-            if unknown := attempts.unknown:
-                if is_declined(result):
-                    raise unknown
-                if report is not None:
-                    report.unknown = unknown
-            return result
-
-        if session is None:
-            return await run()
-        async with session.room:
-            return await run()
+        finally:
+            if session is not None:
+                session.room.release()
+        if unknown := attempts.unknown:
+            if is_declined(result):
+                raise unknown
+            if report is not None:
+                report.unknown = unknown
+        return result
 
 
-def _without_quorum(response: Message) -> MeridianError | None:
+def _without_quorum(response: BatchResponse | MultiGetResponse) -> MeridianError | None:
     """The error of a request for several keys, if the node had a local quorum for none."""
     error = None
-    if isinstance(response, BatchResponse | MultiGetResponse):
-        for result in response.results:
-            if not _lacks_quorum(error := _from_detail(result.error)):
-                return None
+    for result in response.results:
+        if not _lacks_quorum(error := _from_detail(result.error)):
+            return None
     return error

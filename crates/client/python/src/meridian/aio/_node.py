@@ -87,7 +87,8 @@ class Node:
 
     def is_ready(self) -> bool:
         """Whether a request need not wait for a connection that may never come."""
-        return not self.is_avoided() and (self.identity is not None or self.expected is None)
+        is_known = self.identity is not None or self.expected is None
+        return is_known and time.monotonic() >= self._avoided_until
 
     def fail(self, why: str) -> None:
         self.identity, self.failure, self.is_alive = None, why, False

@@ -47,6 +47,10 @@ class _Keyspace:
     routes: Routes = _NO_ROUTES
 
 
+def _last_resort_rank(node: Node) -> tuple[bool, bool, bool]:
+    return not node.is_up, bool(node.failure), node.is_avoided()
+
+
 class Router:
     """Calls start all background work, so an idle client has no thread or task."""
 
@@ -61,7 +65,7 @@ class Router:
         self._cluster_id = ""
         self._failed_at = float("-inf")
         self._background = io.Background()
-        self._is_connected = False
+        self.is_connected = False
         self.is_closed = False
         self.datacenter: str | None = None
         """The home datacenter."""
@@ -71,7 +75,7 @@ class Router:
         self.watch_opened_at = float("-inf")
 
     async def connect(self, deadline: float) -> None:
-        if self._is_connected or self.is_closed:
+        if self.is_connected or self.is_closed:
             return
         if len(self._given) > 1:
             await self._find_home(deadline)
@@ -81,7 +85,7 @@ class Router:
             if names and name not in names:
                 known = ", ".join(sorted(names))
                 raise InvalidRequestError(f"the cluster has no datacenter `{name}`; it has {known}")
-        self._is_connected = True
+        self.is_connected = True
 
     async def _find_home(self, deadline: float) -> None:
         silent = []
@@ -146,7 +150,7 @@ class Router:
     def datacenters(self) -> Iterator[str]:
         """The datacenters that calls may use, best first."""
         # Without a named datacenter, listing an endpoint is the choice to fail over to it.
-        listed = () if self.policy.datacenter else (it.datacenter for it in self._given)
+        listed = () if self.policy.datacenter else [it.datacenter for it in self._given]
         return filter(None, (self.datacenter, *listed, *self.policy.failover))
 
     def order(self, datacenter: str | None, keyspace: str, key: bytes | None) -> Iterator[Node]:
@@ -159,33 +163,35 @@ class Router:
             return
         members = self._members if datacenter in (self.datacenter, *self.policy.failover) else {}
         names = () if key is None else routes.replicas(key, datacenter)
-        nodes = []
+        nodes: dict[Node, None] = {}
         for node in itertools.chain(map(members.get, names), self._given, members.values()):
-            if node is None or node.datacenter != datacenter:
+            if node is None or node.datacenter != datacenter or node in nodes:
                 continue
-            nodes.append(node)
+            nodes[node] = None
             if node.is_up and node.is_ready():
                 yield node
             elif node.is_up and not node.is_avoided():
                 self.probe(node)
-        nodes += (node for node in self._given if node.datacenter is None)
-        yield from sorted(nodes, key=lambda it: (not it.is_up, bool(it.failure), it.is_avoided()))
+        for node in self._given:
+            if node.datacenter is None:
+                nodes[node] = None
+        yield from nodes if len(nodes) == 1 else sorted(nodes, key=_last_resort_rank)
 
     def _needs_identity(self, node: Node) -> bool:
         return bool(node.expected or (self.policy.datacenter and self.datacenter))
 
-    def _is_verified(self, node: Node) -> bool:
+    def is_verified(self, node: Node) -> bool:
         return node.identity is not None or (node.is_alive and not self._needs_identity(node))
 
     async def verify(self, node: Node, patience: float, deadline: float) -> None:
         """Raises `NotReachedError` unless the expected node has answered since it last failed."""
-        if self._is_verified(node) or (self.is_alone() and not self._needs_identity(node)):
+        if self.is_verified(node) or (self.is_alone() and not self._needs_identity(node)):
             return
         probe = self.probe(node)
         if not self.is_alone():
             deadline = min(deadline, probe.started + node.patience(patience))
         await probe.job.wait(max(deadline - time.monotonic(), 0.0))
-        if not self._is_verified(node):
+        if not self.is_verified(node):
             why = node.failure or f"{node.address} is silent"
             node.fail(why)
             raise NotReachedError(why, retryable=True)
@@ -201,7 +207,7 @@ class Router:
                 if probe.job.is_done() or time.monotonic() >= probe.started + limit:
                     del probes[node]
                 is_there = datacenter is None or node.datacenter in (None, datacenter)
-                if probe.is_answered and is_there and self._is_verified(node):
+                if probe.is_answered and is_there and self.is_verified(node):
                     return node
         return None
 
@@ -308,7 +314,7 @@ class Router:
             is_remote = node.datacenter != self.datacenter
             return (
                 not node.is_ready(),
-                node.identity is None and not self._is_connected,
+                node.identity is None and not self.is_connected,
                 is_remote and bool(self.policy.datacenter or node.expected),
             )
 

@@ -31,6 +31,7 @@ from meridian.values import (
     Row,
     _after,
     _encode,
+    _put,
     _row,
     _values,
     _write,
@@ -77,7 +78,7 @@ class Table:
         In a siblings table, values that `context` does not cover remain as siblings. Returns false
         if a condition fails: `if_absent`, or at a serial level the context.
         """
-        item = _write(Put(key, value, context=context, ttl=ttl))
+        item = _put(key, value, context, ttl)
         request = pb.PutRequest(table=self.name, item=item, consistency=self.consistency.value)
         repeat = Repeat.by_context(request.consistency, item)
         if if_absent:
