@@ -10,9 +10,10 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-import meridian
 import redis
 import redis.asyncio
+
+import meridian
 
 API, LIBRARY, ADDRESSES, TABLE = sys.argv[1:5]
 CLIENTS, EACH, KEYS, VALUE_BYTES = map(int, sys.argv[5:])
