@@ -1,6 +1,6 @@
 //! Puts violations in the user's terms: tables, keys, merge functions and values.
 
-use super::{Judgement, Violation};
+use super::{Judgement, ProofLine, Violation};
 use crate::history::{CallText, History, Labels, Oracle, Told, Write, WriteKind, moment};
 use crate::run::Verdict;
 use crate::scenario::Scenario;
@@ -12,24 +12,26 @@ impl Judgement {
     pub fn explained(mut self, history: &History, scenario: Option<&Scenario>) -> Self {
         let labels = Labels::of_history(history, scenario);
         for check in &mut self.checks {
-            let calls = check.proof.iter().filter(|it| it.is_essential).map(|it| &it.call);
             let is_overall = check.verdict == self.verdict;
-            let (Verdict::Fail(violation), Some(first)) =
-                (&mut check.verdict, calls.clone().next())
-            else {
-                continue;
-            };
-            let text = CallText { labels: &labels, object: first.object, key: None };
+            let Verdict::Fail(violation) = &mut check.verdict else { continue };
             let property = violation.what.split(": ").next().unwrap_or_default();
-            let lines: String = calls.clone().map(|it| format!("\n  {}", text.line(it))).collect();
-            let (title, note) = (text.title(calls.clone()), text.note(calls));
-            violation.what = format!("{property}: {title}{lines}{note}");
+            let Some(what) = proof_text(&labels, property, &check.proof) else { continue };
+            violation.what = what;
             if is_overall {
                 self.verdict = check.verdict.clone();
             }
         }
         self
     }
+}
+
+/// The property, the keys and a line for each essential call, if the proof has any.
+pub(super) fn proof_text(labels: &Labels, property: &str, proof: &[ProofLine]) -> Option<String> {
+    let calls = proof.iter().filter(|it| it.is_essential).map(|it| &it.call);
+    let text = CallText { labels, object: calls.clone().next()?.object, key: None };
+    let lines = String::from_iter(calls.clone().map(|it| format!("\n  {}", text.line(it))));
+    let (title, note) = (text.title(calls.clone()), text.note(calls));
+    Some(format!("{property}: {title}{lines}{note}"))
 }
 
 impl Violation {

@@ -1,11 +1,10 @@
 //! Applies every [`Contract`] to every object of a history.
 
-use std::fmt::Write;
-
 use super::{CheckResult, ProofLine, failed, is_wanted};
 use crate::check::commands::Anomaly;
+use crate::check::explain::proof_text;
 use crate::check::{Contract, Report, TableFacts, Treatment};
-use crate::history::{Call, History};
+use crate::history::{Call, History, Labels};
 use crate::run::{Checked, Verdict};
 use crate::scenario::{Expect, InvariantName};
 
@@ -67,12 +66,13 @@ fn check_table(
     if let Some((anomaly, calls)) = anomalies.iter().min_by_key(|(it, _)| it.call.ended) {
         result.proof = proof(anomaly, calls, facts);
         result.detail = format!(
-            "{} of {} objects violate: {}",
+            "{} of {} groups of keys violate: {}",
             anomalies.len(),
             objects.len(),
             anomaly.property
         );
-        let what = describe(history, anomaly, &result.proof);
+        let labels = Labels::of_history(history, None);
+        let what = proof_text(&labels, anomaly.property, &result.proof).unwrap_or_default();
         result.verdict = failed(contract.invariant(), anomaly.call.ended, what);
     } else if !checked.applies() {
         return None;
@@ -108,23 +108,4 @@ fn proof<'a>(anomaly: &Anomaly<'a>, calls: &[&'a Call], facts: &TableFacts) -> V
         is_shown.then(|| ProofLine { call: call.clone(), is_essential })
     });
     lines.collect()
-}
-
-fn describe(history: &History, anomaly: &Anomaly<'_>, proof: &[ProofLine]) -> String {
-    let object = anomaly.call.object;
-    let table = history.table_name(object.table);
-    let mut text = format!("{}: object c{} of table {table}", anomaly.property, object.number);
-    for ProofLine { call, .. } in proof.iter().filter(|line| line.is_essential) {
-        let Call { began, ended, level, .. } = call;
-        let node = history.node_name(call.node);
-        let session = call.session.map(|it| format!(" session {}", it.0)).unwrap_or_default();
-        let last = if call.is_final { " final" } else { "" };
-        // Writing to a string cannot fail.
-        let _ = write!(
-            text,
-            "\n  {began} .. {ended} {node} {level}{session}{last}: {}",
-            call.summary()
-        );
-    }
-    text
 }

@@ -8,7 +8,7 @@ use meridian_service::{Effect, Expiry, Get, GetOutcome, Outcome, Put, PutItem, R
 use meridian_types::ConsistencyLevel;
 
 use super::request::{Connection, FOREIGN, Target, foreign, number, text};
-use crate::history::{Command, Failure, Object, Op, Reply};
+use crate::history::{Command, Failure, Op, Reply};
 use crate::scenario::{Merge, OpKind};
 
 const WRONG_REPLY: Failure = Failure { effect: Effect::Unknown, code: "malformed reply" };
@@ -102,9 +102,7 @@ impl Target {
     /// The value that the object's `nth` call writes.
     fn sample<'a>(&self, merge: &'a Merge, nth: u32) -> &'a Bytes {
         static EMPTY: Bytes = Bytes::new();
-        let Object { number, .. } = self.object;
-        let index = (number as usize + nth as usize).checked_rem(merge.samples.len());
-        index.and_then(|index| merge.samples.get(index)).unwrap_or(&EMPTY)
+        merge.sample(self.object, nth).unwrap_or(&EMPTY)
     }
 }
 
