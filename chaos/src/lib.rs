@@ -4,10 +4,11 @@
 //! their links slow, jittery or cut ([`LinkProxies`]), without root or kernel modules. `meridian
 //! dev` routes every link between datacenters through them. And a simulated world:
 //! whole nodes ([`world`]) on time, chance, tasks, disks and links that are the same for the same
-//! seed ([`sim`]). [`live`] runs the same scenarios on real processes.
+//! seed ([`sim`]). [`live`] runs the same scenarios on real processes, and [`application`] sees
+//! the requests of a user's application there.
 //!
 //! Knows: links, and what may happen to them.
-//! Must not know: what is said over them.
+//! The proxies must not know: what is said over them.
 //!
 //! Invariants:
 //! - A connection that both ends keep open delivers every byte, in order, once, whatever happened
@@ -15,6 +16,7 @@
 //! - Nothing passes a cut link, not even the end of a connection.
 #![deny(missing_docs)]
 
+pub mod application;
 pub mod check;
 pub mod fault;
 pub mod figures;

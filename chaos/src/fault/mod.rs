@@ -111,6 +111,7 @@ impl Ways {
 /// | `slow-disk` | every sync and read takes longer | as before |
 /// | `stall-disk` | no write, sync or read returns | they return |
 /// | `truncate` | the process ends, and a file loses its second half | it starts, after `lsm repair` if it refuses |
+/// | `cut-clients` | its clients get silence, while its links to other nodes work | what was held back arrives |
 /// | `clock-step` | the wall clock jumps | it jumps back, if asked |
 /// | `clock-drift` | the wall clock gains or loses | it keeps what it gained and runs true |
 ///
@@ -203,6 +204,8 @@ pub enum NodeFault {
         /// Which kind.
         file: DataFile,
     },
+    /// Nothing passes between the node and its clients. Only real processes have this fault.
+    CutClients {},
 }
 
 /// What a power cut leaves of what was written and not synced.

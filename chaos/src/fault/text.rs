@@ -79,6 +79,7 @@ impl NodeFault {
             Self::Split {} => "split",
             Self::StallDisk {} => "stall-disk",
             Self::Truncate { .. } => "truncate",
+            Self::CutClients {} => "cut-clients",
         }
     }
 }
@@ -102,6 +103,7 @@ impl fmt::Display for NodeFault {
             Self::Truncate { file } => write!(f, " ({file})"),
             Self::Kill {}
             | Self::StallDisk {}
+            | Self::CutClients {}
             | Self::Stop {}
             | Self::Leave {}
             | Self::Remove {}

@@ -23,11 +23,14 @@ pub(crate) mod testing;
 
 pub use call::{Call, Command, DataType, Object, Op, Reply};
 pub(crate) use call_text::CallText;
-pub(crate) use client::Recorder;
+pub use client::application::{
+    Application, Exchange, Exit, Finding, FindingKind, Findings, FoundWrite, Gap, Phase, Step,
+};
 pub use client::{
     Expectation, ExpectationError, FaultEffect, FaultWindow, History, LagSample, ReadError,
     Request, WanSample,
 };
+pub(crate) use client::{Recorder, intern};
 pub use end::{Final, ReplicaState, VnodeState};
 pub use key::{Key, KeyRow};
 pub use labels::Labels;

@@ -8,6 +8,7 @@
 
 mod client;
 mod converge;
+mod inspector;
 mod lag;
 mod observer;
 mod remote;
@@ -33,6 +34,7 @@ use crate::schedule::{Planned, Schedule};
 use crate::sim::Micros;
 use crate::workload::Table;
 
+pub use inspector::Inspector;
 use remote::Remote;
 pub use updates::{Updates, updates};
 

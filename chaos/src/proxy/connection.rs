@@ -9,10 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::Tap;
 use super::way::{Arrivals, Way};
 
 /// Most bytes that one direction of a connection holds: at 75 ms this still carries 55 MB/s.
@@ -47,6 +49,7 @@ impl Drop for Chunk {
 struct Direction {
     way: Arc<Way>,
     seed: u64,
+    is_from_client: bool,
 }
 
 pub(super) struct Connection {
@@ -54,15 +57,29 @@ pub(super) struct Connection {
     backward: Direction,
     /// How many of the two readers have seen the end.
     ended: watch::Sender<u8>,
+    tap: Option<Mutex<Box<dyn Tap>>>,
 }
 
 impl Connection {
     pub(super) fn new(forward: &Arc<Way>, backward: &Arc<Way>, seed: u64) -> Self {
         Self {
-            forward: Direction { way: Arc::clone(forward), seed: seed ^ (1 << 62) },
-            backward: Direction { way: Arc::clone(backward), seed: seed ^ (1 << 63) },
+            forward: Direction {
+                way: Arc::clone(forward),
+                seed: seed ^ (1 << 62),
+                is_from_client: true,
+            },
+            backward: Direction {
+                way: Arc::clone(backward),
+                seed: seed ^ (1 << 63),
+                is_from_client: false,
+            },
             ended: watch::Sender::new(0),
+            tap: None,
         }
+    }
+
+    pub(super) fn tapped(self, tap: Option<Box<dyn Tap>>) -> Self {
+        Self { tap: tap.map(Mutex::new), ..self }
     }
 
     /// Runs until both directions have ended, or the target does not answer.
@@ -81,7 +98,9 @@ impl Connection {
             if !self.handshake().await {
                 return;
             }
-            let Ok((from_target, to_target)) = dial.await else { return };
+            let Ok((from_target, to_target)) = dial.await else {
+                return self.tap.iter().for_each(|tap| tap.lock().refused());
+            };
             let (back_sender, back_receiver) = mpsc::unbounded_channel();
             tokio::join!(
                 self.write(&self.forward, to_target, receiver),
@@ -163,6 +182,9 @@ impl Connection {
                 _room: Some(permit),
             };
             direction.way.took(length as u64);
+            if let Some(tap) = self.tap.as_ref().filter(|_| direction.is_from_client) {
+                tap.lock().sent(&chunk.bytes);
+            }
             if line.send(chunk).is_err() || length == 0 {
                 break;
             }
@@ -189,6 +211,9 @@ impl Connection {
                     return;
                 }
                 direction.way.passed(part.len() as u64);
+                if let Some(tap) = self.tap.as_ref().filter(|_| !direction.is_from_client) {
+                    tap.lock().received(part);
+                }
                 if rest.is_empty() {
                     break;
                 }

@@ -29,6 +29,9 @@ use way::Way;
 /// nodes, and what redials leave behind during a cut. A further one is closed at once.
 const MAX_CONNECTIONS: usize = 256;
 
+/// The same for a proxy with taps, which an application's connection pools use.
+const MAX_TAPPED_CONNECTIONS: usize = 4_096;
+
 /// A failed accept fails again until a file is closed, so retrying at once would flood the log.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(250);
 
@@ -74,15 +77,26 @@ pub enum ProxyError {
     },
 }
 
+/// Sees one connection from its client's side. No bytes mean the end of a direction.
+pub(crate) trait Tap: Send {
+    fn sent(&mut self, bytes: &[u8]);
+    fn received(&mut self, bytes: &[u8]);
+    /// The target did not accept the connection.
+    fn refused(&mut self);
+}
+
+/// Makes the tap of each new connection.
+pub(crate) type Taps = Box<dyn Fn() -> Box<dyn Tap> + Send + Sync>;
+
 type Ways = BTreeMap<(String, String), Arc<Way>>;
 
 /// Running proxies, and the controls of the links that they stand for. Dropping it closes all.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct LinkProxies {
     ways: Ways,
     addresses: BTreeMap<(String, String), SocketAddr>,
     /// Each owns its connections; aborted when dropped.
-    _listeners: JoinSet<()>,
+    listeners: JoinSet<()>,
 }
 
 impl LinkProxies {
@@ -96,28 +110,33 @@ impl LinkProxies {
         conditions: impl Fn(&str, &str) -> Conditions,
         seed: u64,
     ) -> Result<Self, ProxyError> {
-        let mut ways = Ways::new();
-        for spec in &specs {
-            for (from, to) in [(&spec.from, &spec.to), (&spec.to, &spec.from)] {
-                ways.entry((from.clone(), to.clone()))
-                    .or_insert_with(|| Arc::new(Way::new(conditions(from, to))));
-            }
-        }
-        let (mut addresses, mut listeners) = (BTreeMap::new(), JoinSet::new());
+        let mut proxies = Self::default();
         for (number, spec) in (0u64..).zip(specs) {
-            let ProxySpec { from, to, node, listen, target } = spec;
-            let bound = bind(listen).await;
-            let (listener, address) = bound.map_err(|source| {
-                let (from, node) = (from.clone(), node.clone());
-                ProxyError::Listen { from, node, listen, source }
-            })?;
-            let forward = Arc::clone(&ways[&(from.clone(), to.clone())]);
-            let backward = Arc::clone(&ways[&(to, from.clone())]);
-            let seed = seed.wrapping_add(number << 32);
-            listeners.spawn(serve(listener, target, forward, backward, seed));
-            addresses.insert((from, node), address);
+            proxies.add(spec, &conditions, seed.wrapping_add(number << 32), None).await?;
         }
-        Ok(Self { ways, addresses, _listeners: listeners })
+        Ok(proxies)
+    }
+
+    /// Starts one more proxy, and returns where it listens. `conditions` applies to new links.
+    pub(crate) async fn add(
+        &mut self,
+        spec: ProxySpec,
+        conditions: impl Fn(&str, &str) -> Conditions,
+        seed: u64,
+        taps: Option<Taps>,
+    ) -> Result<SocketAddr, ProxyError> {
+        let ProxySpec { from, to, node, listen, target } = spec;
+        let (listener, address) = bind(listen).await.map_err(|source| {
+            let (from, node) = (from.clone(), node.clone());
+            ProxyError::Listen { from, node, listen, source }
+        })?;
+        let [forward, backward] = [(&from, &to), (&to, &from)].map(|(from, to)| {
+            let way = self.ways.entry((from.clone(), to.clone()));
+            Arc::clone(way.or_insert_with(|| Arc::new(Way::new(conditions(from, to)))))
+        });
+        self.listeners.spawn(serve(listener, target, forward, backward, seed, taps));
+        self.addresses.insert((from, node), address);
+        Ok(address)
     }
 
     /// Where nodes of datacenter `from` dial `node`; `None` where no proxy stands between.
@@ -240,7 +259,9 @@ async fn serve(
     forward: Arc<Way>,
     backward: Arc<Way>,
     seed: u64,
+    taps: Option<Taps>,
 ) {
+    let limit = if taps.is_some() { MAX_TAPPED_CONNECTIONS } else { MAX_CONNECTIONS };
     let mut connections = JoinSet::new();
     for number in 0u64.. {
         let accepted = tokio::select! {
@@ -256,11 +277,12 @@ async fn serve(
                 continue;
             }
         };
-        if connections.len() >= MAX_CONNECTIONS {
-            tracing::warn!(%target, limit = MAX_CONNECTIONS, "link proxy: too many connections");
+        if connections.len() >= limit {
+            tracing::warn!(%target, limit, "link proxy: too many connections");
             continue;
         }
         let connection = Connection::new(&forward, &backward, seed.wrapping_add(number));
+        let connection = connection.tapped(taps.as_ref().map(|taps| taps()));
         connections.spawn(async move {
             // A socket that does not take the option is slower, not wrong.
             let _ = client.set_nodelay(true);

@@ -2,6 +2,8 @@
 
 use std::io::{self, Write};
 
+use meridian_types::DcId;
+
 use super::traffic::round_up;
 use super::{Escaped, duration, seconds};
 use crate::history::History;
@@ -17,8 +19,11 @@ const TOP: f64 = 20.0;
 const CHARACTER: f64 = 6.0;
 const BOTTOM: f64 = HEIGHT - 22.0;
 
-/// The number of `.s0`, `.s1`, ... classes in the style sheet.
+/// The number of `.s0`, `.s1`, ... classes in the style sheet, and of `.e0`, `.e1`, ....
 const COLORS: usize = 6;
+
+/// The dashes that tell lines of one colour apart.
+const PATTERNS: [&str; 6] = ["none", "7 4", "1 4", "9 4 1 4", "14 4", "3 7"];
 
 /// The vertical axis. Times are in microseconds.
 #[derive(Clone, Copy, Debug)]
@@ -29,13 +34,46 @@ pub(super) enum Scale {
     LogTime,
 }
 
+/// Datacenters and errors have palettes of their own, so that neither is mistaken for the other.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Color {
+    Datacenter(usize),
+    Error(usize),
+}
+
 #[derive(Debug)]
 pub(super) struct Line {
     pub(super) label: String,
-    pub(super) color: usize,
+    pub(super) color: Color,
+    /// An index of [`PATTERNS`].
+    pub(super) pattern: usize,
+    /// A thin line that accompanies another one, and has no entry in the legend.
     pub(super) is_dashed: bool,
     /// A point without a value interrupts the line.
     pub(super) points: Vec<(Micros, Option<f64>)>,
+}
+
+impl Line {
+    pub(super) fn new(label: &str, color: Color) -> Self {
+        Self { label: label.to_owned(), color, pattern: 0, is_dashed: false, points: Vec::new() }
+    }
+
+    /// The colour follows from the name, which a saved history keeps, unlike the id.
+    pub(super) fn of_dc(history: &History, dc: DcId) -> Self {
+        let name = history.dc_name(dc);
+        Self::new(&name, Color::Datacenter(history.dcs.values().filter(|it| **it < name).count()))
+    }
+
+    /// The attributes of a path that looks like this line.
+    fn style(&self) -> String {
+        let (palette, nth) = match self.color {
+            Color::Datacenter(nth) => ('s', nth),
+            Color::Error(nth) => ('e', nth),
+        };
+        let dashed = if self.is_dashed { " dashed" } else { "" };
+        let (color, pattern) = (nth % COLORS, PATTERNS[self.pattern % PATTERNS.len()]);
+        format!(r#"class="line {palette}{color}{dashed}" stroke-dasharray="{pattern}""#)
+    }
 }
 
 /// What all charts of a report share: the time axis and the faults.
@@ -48,6 +86,7 @@ pub(super) struct Timeline<'a> {
 impl<'a> Timeline<'a> {
     pub(super) fn of(history: &'a History) -> Self {
         let requests = history.traffic().map(|request| request.ended);
+        let requests = requests.chain(history.application.requests.iter().map(|it| it.ended));
         let faults = history.faults.iter().map(|fault| fault.ended);
         let lag = history
             .lag
@@ -76,8 +115,9 @@ impl<'a> Timeline<'a> {
         let title = Escaped(title);
         write!(out, "<figure><figcaption><b>{title}</b>")?;
         for line in lines.iter().filter(|line| !line.is_dashed) {
-            let (color, label) = (line.color % COLORS, Escaped(&line.label));
-            write!(out, r#" <span class="key s{color}">{label}</span>"#)?;
+            let (style, label) = (line.style(), Escaped(&line.label));
+            write!(out, r#" <span class="key"><svg viewBox="0 0 24 8"><path {style} "#)?;
+            write!(out, r#"d="M1 4H23"/></svg>{label}</span>"#)?;
         }
         write!(
             out,
@@ -132,8 +172,7 @@ impl<'a> Timeline<'a> {
     }
 
     fn draw_line(&self, out: &mut dyn Write, axis: &Axis, line: &Line) -> io::Result<()> {
-        let dashed = if line.is_dashed { " dashed" } else { "" };
-        write!(out, r#"<path class="line s{}{dashed}" d=""#, line.color % COLORS)?;
+        write!(out, r#"<path {} d=""#, line.style())?;
         let mut command = 'M';
         for (at, value) in &line.points {
             if let Some(value) = value {

@@ -1,94 +1,100 @@
 //! The figures that explain a dip: throughput, errors and the traffic between datacenters.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_service::Effect;
 
-use super::chart::Line;
+use super::chart::{Color, Line};
 use super::{duration, seconds};
 use crate::check::percentile;
 use crate::history::{History, Request};
 use crate::sim::Micros;
 
-/// Up to this many nodes, each has its own line. There are no more colours.
+/// Up to this many nodes, each has its own line. There are no more patterns.
 const MAX_NODE_LINES: usize = 6;
 
 /// Successful requests per second, by node or else by datacenter.
 pub(super) fn throughput(history: &History, interval: Micros) -> Vec<Line> {
-    let label = |it: &Request| match history.nodes.len() <= MAX_NODE_LINES {
-        true => history.node_name(it.node),
-        false => history.dc_name(it.dc),
-    };
-    let served = history.traffic().map(|it| (label(&it), it.ended, it.failure.is_none().into()));
-    rates(
-        served.filter(|it| it.1.0 < history.healed.0 / interval.0 * interval.0),
-        interval,
-        Micros::ZERO,
-    )
+    let by_node = history.nodes.len() <= MAX_NODE_LINES;
+    let served = history
+        .traffic()
+        .filter(|it| it.ended.0 < history.healed.0 / interval.0 * interval.0)
+        .map(|it| ((it.dc, by_node.then_some(it.node)), it.ended, it.failure.is_none().into()));
+    rates(served, interval, Micros::ZERO, |(dc, node)| {
+        let line = Line::of_dc(history, dc);
+        let Some(node) = node else { return line };
+        let pattern = history.nodes.range(..node).filter(|(_, it)| it.1 == dc).count();
+        Line { label: history.node_name(node), pattern, ..line }
+    })
 }
 
 /// Failed requests per second, by code.
 pub(super) fn errors(history: &History, interval: Micros) -> Vec<Line> {
-    let failed =
-        history.traffic().filter_map(|it| Some((it.failure?.code.to_owned(), it.ended, 1)));
-    rates(failed, interval, history.healed)
+    let failed = history.traffic().filter_map(|it| Some((it.failure?.code, it.ended, 1)));
+    rates(failed, interval, history.healed, error_line(history))
+}
+
+/// Gives a code the same colour in all charts.
+pub(super) fn error_line(history: &History) -> impl Fn(&str) -> Line {
+    let built_in = history.traffic().filter_map(|it| Some(it.failure?.code));
+    let codes = history.application.requests.iter().filter_map(|it| it.error).chain(built_in);
+    let codes = BTreeSet::from_iter(codes);
+    move |code| Line::new(code, Color::Error(codes.iter().take_while(|it| **it < code).count()))
 }
 
 /// How long the slowest failed request of each interval took, by code.
 pub(super) fn failed_latency(history: &History, interval: Micros) -> Vec<Line> {
     let mut codes = BTreeMap::<_, BTreeMap<u64, u64>>::new();
     for (failure, request) in history.traffic().filter_map(|it| Some((it.failure?, it))) {
-        let longest = codes
-            .entry(failure.code.to_owned())
-            .or_default()
-            .entry(request.ended.0 / interval.0)
-            .or_default();
+        let longest =
+            codes.entry(failure.code).or_default().entry(request.ended.0 / interval.0).or_default();
         *longest = (request.ended - request.began).0.max(*longest);
     }
-    lines(codes, interval, Micros::ZERO, |longest| longest.map(|it| it as f64))
+    lines(codes, interval, Micros::ZERO, error_line(history), |longest| longest.map(|it| it as f64))
 }
 
-/// Bytes per second, by direction.
+/// Bytes per second, by direction, in the colour of the sender.
 pub(super) fn wan(history: &History, interval: Micros) -> Vec<Line> {
-    let samples = history.wan.iter().map(|it| {
-        (
-            format!("{} → {}", history.dc_name(it.from), history.dc_name(it.to)),
-            it.at - Micros(1),
-            it.bytes,
-        )
-    });
-    rates(samples, interval.max(Micros::from_secs(1)), Micros::ZERO)
+    let samples = history.wan.iter().map(|it| ((it.from, it.to), it.at - Micros(1), it.bytes));
+    rates(samples, interval.max(Micros::from_secs(1)), Micros::ZERO, |(from, to)| Line {
+        label: format!("{} → {}", history.dc_name(from), history.dc_name(to)),
+        pattern: history.dcs.range(..to).filter(|(dc, _)| **dc != from).count(),
+        ..Line::of_dc(history, from)
+    })
 }
 
-fn rates(
-    amounts: impl Iterator<Item = (String, Micros, u64)>,
+/// Amounts per second. `style` gets the key of each series.
+pub(super) fn rates<K: Ord>(
+    amounts: impl Iterator<Item = (K, Micros, u64)>,
     interval: Micros,
     until: Micros,
+    style: impl Fn(K) -> Line,
 ) -> Vec<Line> {
     let mut series = BTreeMap::<_, BTreeMap<u64, u64>>::new();
-    for (label, at, amount) in amounts {
-        let sum = series.entry(label).or_default().entry(at.0 / interval.0).or_default();
+    for (key, at, amount) in amounts {
+        let sum = series.entry(key).or_default().entry(at.0 / interval.0).or_default();
         *sum = sum.saturating_add(amount);
     }
-    lines(series, interval, until, |sum| Some(sum.unwrap_or(0) as f64 / seconds(interval)))
+    lines(series, interval, until, style, |sum| Some(sum.unwrap_or(0) as f64 / seconds(interval)))
 }
 
 /// A point for each interval up to the last with data, and at least up to `until`.
-fn lines(
-    series: BTreeMap<String, BTreeMap<u64, u64>>,
+fn lines<K>(
+    series: BTreeMap<K, BTreeMap<u64, u64>>,
     interval: Micros,
     until: Micros,
+    style: impl Fn(K) -> Line,
     value: impl Fn(Option<u64>) -> Option<f64>,
 ) -> Vec<Line> {
     let last =
         series.values().flat_map(BTreeMap::keys).copied().fold(until.0 / interval.0, u64::max);
-    let line = |(color, (label, known)): (usize, (String, BTreeMap<u64, u64>))| {
+    let line = |(key, known): (K, BTreeMap<u64, u64>)| {
         let point = |nth| {
             (Micros(nth * interval.0) + Micros(interval.0 / 2), value(known.get(&nth).copied()))
         };
-        Line { label, color, is_dashed: false, points: (0..=last).map(point).collect() }
+        Line { points: (0..=last).map(point).collect(), ..style(key) }
     };
-    series.into_iter().enumerate().map(line).collect()
+    series.into_iter().map(line).collect()
 }
 
 pub(super) const ERROR_COLUMNS: [&str; 8] =

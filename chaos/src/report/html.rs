@@ -9,7 +9,7 @@ use super::chart::{Line, Scale, Timeline};
 use super::traffic::{Stream, Tally, Traffic, round_up};
 use super::{Escaped, dips, duration, seconds, verdict_name};
 use crate::check::{CheckResult, Judgement, ProofLine};
-use crate::history::History;
+use crate::history::{Expectation, History};
 use crate::run::Verdict;
 use crate::sim::Micros;
 
@@ -38,9 +38,17 @@ pub fn write_html(history: &History, judgement: &Judgement, out: &mut dyn Write)
     let mut page = Page { history, timeline: Timeline::of(history), out };
     let traffic = Traffic::of(history);
     page.summary(judgement)?;
-    for (check, violation) in judgement.violations() {
+    // Findings have their own sections, whether or not they fail the run.
+    let about_findings =
+        history.expectations.iter().filter(|it| matches!(it, Expectation::Without(_)));
+    let about_findings = Vec::from_iter(about_findings.map(Expectation::to_string));
+    for (check, violation) in
+        judgement.violations().filter(|it| !about_findings.contains(&it.0.name))
+    {
         page.violation(check, &violation.what)?;
     }
+    page.findings()?;
+    page.application()?;
     page.dips()?;
     page.traffic_charts(&traffic)?;
     page.lag()?;
@@ -50,17 +58,17 @@ pub fn write_html(history: &History, judgement: &Judgement, out: &mut dyn Write)
     writeln!(page.out, "</body></html>")
 }
 
-struct Page<'a> {
-    history: &'a History,
-    timeline: Timeline<'a>,
-    out: &'a mut dyn Write,
+pub(super) struct Page<'a> {
+    pub(super) history: &'a History,
+    pub(super) timeline: Timeline<'a>,
+    pub(super) out: &'a mut dyn Write,
 }
 
 /// The class of a table row, and the text of its cells.
 type Row<const N: usize> = (&'static str, [String; N]);
 
 impl Page<'_> {
-    fn table<const N: usize>(
+    pub(super) fn table<const N: usize>(
         &mut self,
         headings: [&str; N],
         rows: impl IntoIterator<Item = Row<N>>,
@@ -108,9 +116,9 @@ impl Page<'_> {
         self.calls(check.proof.iter().filter(|line| line.is_essential))?;
         writeln!(
             self.out,
-            "<p class=\"note\"><code>k0</code> is a key of the object, <code>e0</code> an element, \
+            "<p class=\"note\"><code>e0</code> is an element, \
              <code>v3</code> the value that call 3 assigned, and <code>i5</code> what call 5 added.\
-             </p><details><summary>All {} calls on this object up to then</summary>",
+             </p><details><summary>All {} calls on these keys up to then</summary>",
             check.proof.len()
         )?;
         self.calls(check.proof.iter())?;
@@ -126,20 +134,19 @@ impl Page<'_> {
                 (false, Some(session)) => format!("{}, session {}", call.level, session.0),
                 (false, None) => call.level.to_string(),
             };
-            let (node, object) = (history.node_name(call.node), format!("c{}", call.object.number));
-            let cells = [time(call.began), time(call.ended), node, level, object, call.summary()];
+            let node = history.node_name(call.node);
+            let cells = [time(call.began), time(call.ended), node, level, call.summary()];
             (if *is_essential { "call proof" } else { "call" }, cells)
         });
-        self.table(["Sent", "Ended", "Node", "Level", "Object", "Call and reply"], rows)
+        self.table(["Sent", "Ended", "Node", "Level", "Call and reply"], rows)
     }
 
-    fn color(&self, dc: DcId) -> usize {
-        self.history.dcs.keys().position(|it| *it == dc).unwrap_or_default()
+    pub(super) fn rate_interval(&self) -> Micros {
+        Micros(round_up(self.timeline.end().0 / MAX_RATE_POINTS))
     }
 
     fn dips(&mut self) -> io::Result<()> {
-        let (history, interval) =
-            (self.history, Micros(round_up(self.timeline.end().0 / MAX_RATE_POINTS)));
+        let (history, interval) = (self.history, self.rate_interval());
         writeln!(
             self.out,
             "<h2>Throughput and errors</h2><p class=\"note\">By the time of the reply, in intervals of {}. \
@@ -159,7 +166,7 @@ impl Page<'_> {
         writeln!(self.out, "</div>")?;
         let rows = dips::error_rows(history);
         if rows.is_empty() {
-            return writeln!(self.out, "<p>No request failed.</p>");
+            return writeln!(self.out, "<p>No request of the built-in clients failed.</p>");
         }
         self.table(dips::ERROR_COLUMNS, rows.into_iter().map(|cells| ("", cells)))
     }
@@ -176,10 +183,9 @@ impl Page<'_> {
         for (level, dcs) in &traffic.levels {
             let lines = |is_dashed, value: &dyn Fn(&Tally) -> Option<f64>| -> Vec<Line> {
                 let line = |(dc, stream): (&DcId, &Stream)| Line {
-                    label: self.history.dc_name(*dc),
-                    color: self.color(*dc),
                     is_dashed,
                     points: stream.intervals.iter().map(|(at, it)| (*at, value(it))).collect(),
+                    ..Line::of_dc(self.history, *dc)
                 };
                 dcs.iter().map(line).collect()
             };
@@ -212,9 +218,8 @@ impl Page<'_> {
         for (to, sources) in &worst {
             let line = |(from, points): (&DcId, &BTreeMap<Micros, Micros>)| Line {
                 label: format!("from {}", self.history.dc_name(*from)),
-                color: self.color(*from),
-                is_dashed: false,
                 points: points.iter().map(|(at, lag)| (*at, Some(lag.0 as f64))).collect(),
+                ..Line::of_dc(self.history, *from)
             };
             let lines: Vec<_> = sources.iter().map(line).collect();
             let title = format!("Lag in {}", self.history.dc_name(*to));
@@ -225,7 +230,8 @@ impl Page<'_> {
 
     fn checks(&mut self, judgement: &Judgement) -> io::Result<()> {
         writeln!(self.out, "<h2>Checks</h2>")?;
-        let rows = judgement.checks.iter().map(|check| {
+        let (idle, checks): (Vec<_>, Vec<_>) = judgement.checks.iter().partition(|it| it.is_idle());
+        let rows = checks.into_iter().map(|check| {
             let CheckResult { name, table, verdict, checked, detail, .. } = check.clone();
             let (result, table) = (verdict_name(&verdict), table.unwrap_or_default());
             let (times, excused) = (checked.times.to_string(), checked.excused().to_string());
@@ -239,7 +245,13 @@ impl Page<'_> {
             "Result", "Check", "Table", "Checked", "Excused", "Judged", "Unjudged", "Exempt",
             "Detail",
         ];
-        self.table(header, rows)
+        self.table(header, rows)?;
+        if idle.is_empty() {
+            return Ok(());
+        }
+        let titles = Vec::from_iter(idle.into_iter().map(CheckResult::title)).join(", ");
+        let summary = "Checks that had nothing to check";
+        writeln!(self.out, "<details><summary>{summary}</summary>{}</details>", Escaped(&titles))
     }
 
     fn totals(&mut self, traffic: &Traffic) -> io::Result<()> {

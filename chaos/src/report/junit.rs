@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use super::{Escaped, seconds};
+use super::{Escaped, application_text, seconds};
 use crate::check::Judgement;
 use crate::history::History;
 use crate::run::Verdict;
@@ -41,8 +41,11 @@ impl Suite {
                 Verdict::Fail(violation) => (FAILED, &violation.what),
                 Verdict::Unknown(why) => (INCONCLUSIVE, why),
             };
-            cases.push((check.title(), tag, text.clone()));
+            let parts = [text, &check.output].into_iter().filter(|part| !part.is_empty());
+            cases.push((check.title(), tag, Vec::from_iter(parts.cloned()).join("\n\n")));
         }
+        let findings = application_text(history).join("\n");
+        cases.extend((!findings.is_empty()).then(|| ("findings".to_owned(), PASSED, findings)));
         if let Some(expected) =
             expected.filter(|it| !judgement.violations().any(|v| v.1.invariant == *it))
         {

@@ -1,13 +1,17 @@
 //! Reports on a history and its [`Judgement`](crate::check::Judgement), as HTML and JUnit XML.
 
+mod application;
 mod chart;
 mod dips;
+mod findings;
 mod html;
 mod junit;
 mod traffic;
 
 use std::fmt::{self, Write};
 
+pub use self::findings::application_text;
+pub(crate) use self::findings::findings_text;
 pub use self::html::write_html;
 pub use self::junit::{Suite, write_junit};
 use crate::run::Verdict;

@@ -28,6 +28,17 @@ impl Scenario {
         Ok(())
     }
 
+    /// Findings are about an application's data, and the simulator has no application.
+    pub(super) fn check_without_application(&self) -> Result<(), Refusal> {
+        let mut expectations = self.expect.that.iter().enumerate();
+        let Some((entry, found)) = expectations.find(|it| matches!(it.1, Expectation::Without(_)))
+        else {
+            return Ok(());
+        };
+        let allowed = "the other expectations; this one needs `chaos run -- COMMAND`";
+        Err((self.invalid("expect.that", format!("`{found}`"), allowed), entry))
+    }
+
     /// Real processes are checked from the client history, which has fewer invariants.
     pub(super) fn check_for_real_processes(&self) -> Result<(), Refusal> {
         if self.workload.clients == 0 {
@@ -39,11 +50,12 @@ impl Scenario {
             let allowed = format!("with `chaos run`, at least one of {}", names(contracts));
             return Err((self.invalid("invariants", names(self.invariants.clone()), &allowed), 0));
         }
-        possible.push(InvariantName::Liveness);
+        possible.extend([InvariantName::Liveness, InvariantName::Application]);
         possible.extend(self.expect.that.iter().map(|it| match it {
             Expectation::Converges(_) | Expectation::Lag(_) | Expectation::WanBytes(_) => {
                 InvariantName::Convergence
             }
+            Expectation::Without(_) => InvariantName::Application,
             _ => InvariantName::Availability,
         }));
         match self.expect.violation.filter(|it| !possible.contains(it)) {

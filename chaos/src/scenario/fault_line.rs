@@ -68,7 +68,7 @@ pub enum FaultKind {
 }
 
 /// The kinds of faults of nodes.
-const NODE_KINDS: [&str; 21] = [
+const NODE_KINDS: [&str; 22] = [
     "crash",
     "kill",
     "crash-at-sync",
@@ -90,6 +90,7 @@ const NODE_KINDS: [&str; 21] = [
     "split",
     "stall-disk",
     "truncate",
+    "cut-clients",
 ];
 
 /// The kinds of faults of ways.

@@ -60,10 +60,12 @@ pub enum InvariantName {
     Atomicity,
     /// A datacenter shows the writes that its reported lag promises.
     Completeness,
+    /// The user's application passes, and its data has no finding that the scenario rules out.
+    Application,
 }
 
 impl InvariantName {
-    /// All of them, in the order of the list above.
+    /// Those that the simulator checks, in the order of the list above.
     pub const EVERY: [Self; 26] = [
         Self::Acknowledged,
         Self::Convergence,
@@ -123,6 +125,7 @@ impl InvariantName {
             Self::Order => "order",
             Self::Atomicity => "atomicity",
             Self::Completeness => "completeness",
+            Self::Application => "application",
         }
     }
 }

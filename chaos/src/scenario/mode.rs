@@ -24,7 +24,7 @@ pub enum Mode {
 impl Mode {
     fn injects(&self, kind: &str) -> bool {
         match self {
-            Self::Simulated => kind != "reset",
+            Self::Simulated => !["reset", "cut-clients"].contains(&kind),
             Self::Local => !SIMULATED_ONLY.contains(&kind),
             Self::External(kinds) => kinds.contains(kind),
         }
@@ -50,6 +50,7 @@ impl Mode {
             return Err((scenario.invalid("nemesis.kinds", kind.clone(), &allowed), 0));
         }
         if *self == Self::Simulated {
+            scenario.check_without_application()?;
             if scenario.workload.mix.contains_key(&OpKind::StreamCommands) {
                 let allowed = "the other workloads; this one needs `chaos run`";
                 return Err((scenario.invalid("workload.mix", "stream-commands", allowed), 0));

@@ -126,6 +126,7 @@ fn every_kind_of_fault_reads_back_as_it_was_written() {
         "split",
         "lose-row",
         "stall-disk",
+        "cut-clients",
         "wipe\"\npart = \"both",
         "restore\"\npart = \"metadata",
     ];

@@ -121,6 +121,7 @@ impl<'a> Budget<'a> {
             NodeFault::Stop {}
             | NodeFault::Pause {}
             | NodeFault::StallDisk {}
+            | NodeFault::CutClients {}
             | NodeFault::SlowDisk { .. } => (at, until + BACK_AFTER),
             NodeFault::HandOver {}
             | NodeFault::Join {}

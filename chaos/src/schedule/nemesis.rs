@@ -11,7 +11,7 @@ use crate::scenario::{FaultKind, NemesisBudget, Scenario};
 use crate::sim::{Draw, Micros};
 
 /// The faults that a nemesis draws only if it names them.
-pub(crate) const ASKED_FOR: [&str; 11] = [
+pub(crate) const ASKED_FOR: [&str; 12] = [
     "leave",
     "remove",
     "join",
@@ -23,6 +23,7 @@ pub(crate) const ASKED_FOR: [&str; 11] = [
     "stall-disk",
     "truncate",
     "bottleneck",
+    "cut-clients",
 ];
 
 /// How often a fault is drawn again that the budget has no room for, before it is given up.
@@ -114,6 +115,7 @@ fn node_fault(kind: &str, draw: &mut Draw) -> Option<NodeFault> {
         "wipe" => NodeFault::Wipe { part: part(draw)? },
         "restore" => NodeFault::Restore { part: part(draw)? },
         "rot" => NodeFault::Rot { bits: u32::try_from(draw.between(1, 4)).unwrap_or(1) },
+        "cut-clients" => NodeFault::CutClients {},
         "stall-disk" => NodeFault::StallDisk {},
         "truncate" => NodeFault::Truncate {
             file: *draw.pick(&[DataFile::Manifest, DataFile::Sstable, DataFile::Wal])?,

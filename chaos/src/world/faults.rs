@@ -198,6 +198,7 @@ impl World {
             }
             NodeFault::StallDisk {} => drop(self.faults.stalled_disks.insert(fault, id)),
             NodeFault::Truncate { file } => self.truncate(id, *file),
+            NodeFault::CutClients {} => {}
             NodeFault::Restore { .. } => {
                 let snapshot = machine.disk.snapshot();
                 machine.snapshots.insert(fault, snapshot);
@@ -239,7 +240,7 @@ impl World {
                 effect = if machine.life.is_none() { lasted } else { 0 };
                 self.release(id);
             }
-            NodeFault::Leave {} => {}
+            NodeFault::Leave {} | NodeFault::CutClients {} => {}
             NodeFault::StallDisk {} => {
                 self.faults.stalled_disks.remove(&fault);
                 self.stalled.drain(..).for_each(|event| self.queue.push(now, event));

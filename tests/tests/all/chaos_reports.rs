@@ -194,7 +194,7 @@ fn a_simulated_run_is_reported_and_its_saved_history_passes() {
     for part in ["QUORUM availability", "LOCAL_QUORUM latency", "Lag in eu", "time to converge"] {
         assert!(page.contains(part), "{part}");
     }
-    let charts = page.matches("<svg").count();
+    let charts = page.matches("<figure>").count();
     assert_eq!((charts, page.matches(r#"<rect class="fault""#).count()), (11, 11));
     assert!(!["NaN", "src=", "href=", "url("].iter().any(|it| page.contains(it)), "{page}");
 }

@@ -280,7 +280,7 @@ async fn fault_commands_must_take_effect() {
     let faults = [
         ("slow", format!("{link}\nby = '400ms'"), "slow us eu --by $CHAOS_BY", "heal"),
         ("lossy", format!("{link}\nppm = 10000"), "lossy us eu --percent 1", "heal"),
-        ("cut", link.to_owned(), "partition $CHAOS_FROM $CHAOS_TO", "heal --wait"),
+        ("partition", link.to_owned(), "partition $CHAOS_FROM $CHAOS_TO", "heal --wait"),
         ("kill", "node = 'eu-1'".to_owned(), "kill $CHAOS_NODE", "start $CHAOS_NODE"),
     ];
     let workspace = Workspace::with_scenario("");

@@ -6,6 +6,7 @@ mod api;
 mod backup;
 mod build;
 mod caches;
+mod chaos_application;
 mod chaos_reports;
 mod chaos_run;
 mod chaos_scenarios;

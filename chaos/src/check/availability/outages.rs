@@ -85,6 +85,7 @@ impl Outages {
             NodeFault::SlowDisk { by } => (Impairment::Degraded(node), until + *by),
             NodeFault::FullDisk { .. }
             | NodeFault::StallDisk {}
+            | NodeFault::CutClients {}
             | NodeFault::ClockStep { returns: true, .. } => (Impairment::Degraded(node), until),
             // The node may notice these at any later time.
             NodeFault::Rot { .. } | NodeFault::LoseRow {} | NodeFault::ClockStep { .. } => {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use meridian_types::{ConsistencyLevel, DcId};
 
-use super::{CheckResult, failed, progress, worst};
+use super::{CheckResult, application, failed, progress, worst};
 use crate::history::{Expectation, FaultWindow, History, Request};
 use crate::report::duration;
 use crate::run::Verdict;
@@ -39,6 +39,7 @@ pub(super) fn check(history: &History) -> Vec<CheckResult> {
         Expectation::Throughput { ppm, during } => {
             progress::throughput(expectation, history, *ppm, during.as_deref())
         }
+        Expectation::Without(kind) => application::without(expectation, history, *kind),
         Expectation::Lag(under) => progress::lag(expectation, history, *under),
         Expectation::WanBytes(under) => progress::wan_bytes(expectation, history, *under),
         Expectation::Available { level, ppm, dc } => {

@@ -3,6 +3,7 @@
 //! The contracts are the ones that the simulator checks. Each object has a bounded number of calls
 //! and is checked separately, so the time is linear in the length of the history.
 
+mod application;
 mod contracts;
 mod expectations;
 mod faults;
@@ -45,6 +46,8 @@ pub struct CheckResult {
     pub checked: Checked,
     /// What was measured or found, in one line.
     pub detail: String,
+    /// Longer text for the report files: the output of a step, or the keys of findings.
+    pub output: String,
     /// The calls on the object of the first violation, up to the reply that shows it.
     pub proof: Vec<ProofLine>,
 }
@@ -72,8 +75,15 @@ impl CheckResult {
             detail: detail.to_owned(),
             verdict,
             checked: Checked { times, ..Checked::default() },
+            output: String::new(),
             proof: Vec::new(),
         }
+    }
+
+    /// Whether it passed because it had nothing to check.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.verdict == Verdict::Pass && !self.checked.applies() && self.detail.is_empty()
     }
 
     /// The name, with the table if there is one.
@@ -129,6 +139,7 @@ impl Judgement {
 pub fn judge(history: &History) -> Judgement {
     let mut checks = contracts::check(history);
     let checked_replies = !checks.is_empty();
+    checks.splice(..0, application::steps(history));
     if is_wanted(history, InvariantName::Convergence) {
         checks.push(expectations::converged(InvariantName::Convergence, history, None));
     }

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use meridian_types::ConsistencyLevel;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use super::application::FindingKind;
 use crate::scenario::FaultKind;
 use crate::sim::Micros;
 
@@ -59,6 +60,8 @@ pub enum Expectation {
     Lag(Micros),
     /// `WAN traffic stays under 2000 bytes per write`, into each datacenter.
     WanBytes(u64),
+    /// `no discarded writes` in the application's data, or `no findings` of any kind.
+    Without(Option<FindingKind>),
 }
 
 impl Expectation {
@@ -98,7 +101,8 @@ impl Expectation {
     "invalid expectation `{text}`: {why}; write it like `LOCAL_QUORUM stays 99.9% available in \
      every DC`, `QUORUM p99 stays under 300ms in eu`, `LOCAL_QUORUM succeeds within 1s on \
      healthy nodes during pause`, `throughput stays above 80% on healthy nodes`, `lag stays under \
-     20s`, `WAN traffic stays under 2000 bytes per write` or `converges within 10s`"
+     20s`, `WAN traffic stays under 2000 bytes per write`, `converges within 10s` or \
+     `no discarded writes`"
 )]
 pub struct ExpectationError {
     text: String,
@@ -122,7 +126,7 @@ fn parse(words: &[&str]) -> Result<Expectation, String> {
     };
     let (words, during) = match words {
         [rest @ .., "during", kind] if rest.ends_with(&["nodes"]) => {
-            let known = FaultKind::names().find(|known| known == kind);
+            let known = FaultKind::names().find(|known| *known == FaultKind::canonical(kind));
             (rest, Some(known.ok_or_else(|| format!("unknown fault kind `{kind}`"))?.to_owned()))
         }
         _ => (words, None),
@@ -133,6 +137,13 @@ fn parse(words: &[&str]) -> Result<Expectation, String> {
     let share =
         |words: &[&str]| percent(words.concat().strip_suffix('%').ok_or("the share has no `%`")?);
     match words {
+        ["no", "findings"] if dc.is_none() => Ok(Expectation::Without(None)),
+        ["no", kind @ ..] if dc.is_none() => {
+            let known = FindingKind::ALL.into_iter().find(|it| it.name() == kind.join(" "));
+            let names = FindingKind::ALL.map(FindingKind::name).join(", ");
+            let unknown = || format!("`no` takes `findings` or one of {names}");
+            Ok(Expectation::Without(Some(known.ok_or_else(unknown)?)))
+        }
         ["converges", "within", time @ ..] if dc.is_none() => {
             Ok(Expectation::Converges(span(time)?))
         }
@@ -174,6 +185,9 @@ impl fmt::Display for Expectation {
         let percent = |ppm: &u32| f64::from(*ppm) / 10_000.0;
         let dc = match self {
             Self::Converges(within) => return write!(f, "converges within {within}"),
+            Self::Without(kind) => {
+                return write!(f, "no {}", kind.map_or("findings", FindingKind::name));
+            }
             Self::Lag(under) => return write!(f, "lag stays under {under}"),
             Self::WanBytes(under) => {
                 return write!(f, "WAN traffic stays under {under} bytes per write");
@@ -229,6 +243,8 @@ mod tests {
                 "ONE succeeds within 1 s on healthy nodes during kill",
                 "ONE succeeds within 1s on healthy nodes during kill in every DC",
             ),
+            ("no  double grants", "no double grants"),
+            ("no findings", "no findings"),
             ("lag stays under 2 s", "lag stays under 2s"),
             (
                 "WAN traffic stays under 9 bytes per write",
@@ -236,6 +252,10 @@ mod tests {
             ),
             (
                 "throughput stays above 80 % on healthy nodes during cut",
+                "throughput stays above 80% on healthy nodes during cut",
+            ),
+            (
+                "throughput stays above 80% on healthy nodes during partition",
                 "throughput stays above 80% on healthy nodes during cut",
             ),
             ("converges within 10 s", "converges within 10s"),
@@ -257,6 +277,7 @@ mod tests {
             ("MOST stays 99% available", "unknown consistency level `MOST`"),
             ("ONE succeeds within 1s on healthy nodes during kil", "unknown fault kind `kil`"),
             ("ONE stays 9% available during kill", "unknown form"),
+            ("no siblings", "one of discarded writes, unresolved siblings"),
             ("converges within 10", "invalid duration `10`"),
             ("converges within 10s in eu", "unknown form"),
         ] {

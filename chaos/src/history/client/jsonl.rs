@@ -7,6 +7,7 @@ use meridian_service::Effect;
 use meridian_types::{ConflictPolicy, ConsistencyLevel, DcId, NodeId, TableId};
 use serde::{Deserialize, Serialize};
 
+use super::application::{Exchange, Findings, Gap, Step};
 use super::{
     Expectation, FaultEffect, FaultWindow, History, LagSample, Request, WanSample, intern,
 };
@@ -45,6 +46,10 @@ enum Line {
     Lag { at_us: u64, from: String, to: String, lag_us: u64 },
     Wan { at_us: u64, from: String, to: String, bytes: u64 },
     Crash { at_us: u64, what: String },
+    Step(Step),
+    Exchange(ExchangeLine),
+    Findings(Findings),
+    Gap(Gap),
     End { healed_us: u64, converged_us: Option<u64>, incomplete: Option<String> },
 }
 
@@ -118,6 +123,17 @@ struct RequestLine {
     level: ConsistencyLevel,
     kind: String,
     result: ResultLine,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ExchangeLine {
+    began_us: u64,
+    ended_us: u64,
+    node: String,
+    operation: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -206,8 +222,24 @@ impl History {
         for (at, what) in &self.crashes {
             write(Line::Crash { at_us: at.0, what: what.clone() })?;
         }
+        self.application_lines().try_for_each(&mut write)?;
         let (converged_us, incomplete) = (self.converged.map(|at| at.0), self.incomplete.clone());
         write(Line::End { healed_us: self.healed.0, converged_us, incomplete })
+    }
+
+    fn application_lines(&self) -> impl Iterator<Item = Line> {
+        let application = &self.application;
+        let requests = application.requests.iter().map(|request| ExchangeLine {
+            began_us: request.began.0,
+            ended_us: request.ended.0,
+            node: self.node_name(request.node),
+            operation: request.operation.to_owned(),
+            error: request.error.map(str::to_owned),
+        });
+        let steps = application.steps.iter().cloned().map(Line::Step);
+        let findings = application.findings.iter().cloned().map(Line::Findings);
+        let gaps = application.gaps.iter().cloned().map(Line::Gap);
+        steps.chain(findings).chain(gaps).chain(requests.map(Line::Exchange))
     }
 
     fn header(&self) -> Header {
@@ -337,6 +369,10 @@ impl Reader {
                 });
             }
             Line::Crash { at_us, what } => self.history.crashes.push((Micros(at_us), what)),
+            Line::Step(step) => self.history.application.steps.push(step),
+            Line::Exchange(line) => self.add_exchange(&line)?,
+            Line::Findings(findings) => self.history.application.findings.push(findings),
+            Line::Gap(gap) => self.history.application.gaps.push(gap),
             Line::End { healed_us, converged_us, incomplete } => {
                 self.history.healed = Micros(healed_us);
                 self.history.converged = converged_us.map(Micros);
@@ -382,6 +418,14 @@ impl Reader {
             history.tables.insert(id, (name, facts));
         }
         (self.history, self.has_header) = (history, true);
+        Ok(())
+    }
+
+    fn add_exchange(&mut self, line: &ExchangeLine) -> Result<(), String> {
+        let (node, _) = find(&self.nodes, "node", &line.node)?;
+        let (began, ended) = interval(line.began_us, line.ended_us)?;
+        let (operation, error) = (intern(&line.operation), line.error.as_deref().map(intern));
+        self.history.application.requests.push(Exchange { operation, node, began, ended, error });
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 //! Simulated and real runs produce the same [`History`]. Its calls contain only what a client can
 //! know. All times are measured from the start of the run on one monotonic clock.
 
+pub(super) mod application;
 mod edn;
 mod expectation;
 mod jsonl;
@@ -15,6 +16,7 @@ use meridian_types::{ConsistencyLevel, DcId, NodeId, TableId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use self::application::Application;
 pub use self::expectation::{Expectation, ExpectationError};
 pub use self::jsonl::ReadError;
 pub(crate) use self::recorder::Recorder;
@@ -65,6 +67,8 @@ pub struct History {
     pub converged: Option<Micros>,
     /// Processes that failed by themselves: when, and how.
     pub crashes: Vec<(Micros, String)>,
+    /// What the user's application did, and what happened to its data.
+    pub application: Application,
     /// Why the run did not finish. Such a history can fail, but it cannot pass.
     pub incomplete: Option<String>,
 }
@@ -205,7 +209,7 @@ pub struct WanSample {
 }
 
 /// Returns a static copy of a short name. Memory is bounded: further names become `other`.
-pub(super) fn intern(name: &str) -> &'static str {
+pub(crate) fn intern(name: &str) -> &'static str {
     static NAMES: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
     let mut names = NAMES.lock();
     match names.get(name) {

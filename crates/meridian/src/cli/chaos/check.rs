@@ -9,7 +9,7 @@ use anyhow::Context;
 use clap::Args;
 use meridian_chaos::check::{CheckResult, Coverage, Judgement, judge};
 use meridian_chaos::history::{Expectation, History};
-use meridian_chaos::report::{Suite, verdict_name, write_html};
+use meridian_chaos::report::{Suite, application_text, verdict_name, write_html};
 use meridian_chaos::run::{Case, Outcome, Seeds, Verdict};
 use meridian_chaos::scenario::Scenario;
 use meridian_chaos::sim::{Order, Trace};
@@ -209,10 +209,7 @@ pub(super) fn finish(
 fn as_text(history: &History, judgement: &Judgement, verbose: bool) -> String {
     let mut rows =
         table(["check", "table", "checked", "judged", "unjudged", "exempt", "result", "detail"]);
-    let says_something = |check: &&CheckResult| {
-        check.verdict != Verdict::Pass || check.checked.applies() || !check.detail.is_empty()
-    };
-    for check in judgement.checks.iter().filter(|check| verbose || says_something(check)) {
+    for check in judgement.checks.iter().filter(|check| verbose || !check.is_idle()) {
         let CheckResult { name, table, verdict, checked, detail, .. } = check;
         let (table, times) = (table.as_deref().unwrap_or_default(), checked.times.to_string());
         let ([judged, unjudged, exempt], result) =
@@ -220,6 +217,7 @@ fn as_text(history: &History, judgement: &Judgement, verbose: bool) -> String {
         rows.add_row([name.as_str(), table, &times, &judged, &unjudged, &exempt, result, detail]);
     }
     let mut parts = vec![rows.to_string()];
+    parts.extend(application_text(history));
     parts.extend(judgement.violations().map(|(_, violation)| format!("{violation}\n")));
     let operations = count(history.calls.len() + history.requests.len(), "operation");
     let (faults, verdict) =
@@ -263,6 +261,8 @@ fn as_json(history: &History, judgement: &Judgement) -> Value {
         "operations": history.calls.len() + history.requests.len(),
         "faults": history.faults.len(),
         "converged_after_us": history.time_to_converge().map(|time| time.0),
+        "findings": history.application.findings,
+        "not_seen": history.application.gaps,
         "checks": checks.collect::<Vec<_>>(),
     })
 }

@@ -1,6 +1,7 @@
 //! Translates a scenario into a topology file and configuration keys.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
@@ -77,7 +78,11 @@ pub(super) fn write_topology(
 }
 
 /// The keys that the scenario sets, by the names that every release accepts.
-pub(super) fn settings(scenario: &Scenario, newcomer: Option<&NodeInfo>) -> Vec<(String, String)> {
+pub(super) fn settings(
+    scenario: &Scenario,
+    newcomer: Option<&NodeInfo>,
+    advertised: Option<Ipv4Addr>,
+) -> Vec<(String, String)> {
     let node = &scenario.node;
     let millis = |span: Micros| span.to_millis().to_string();
     let seconds = |span: Micros| span.to_millis().div_ceil(1_000).to_string();
@@ -102,6 +107,7 @@ pub(super) fn settings(scenario: &Scenario, newcomer: Option<&NodeInfo>) -> Vec<
         ("links.down_after_ms", node.down_after.map(millis)),
         ("links.keep_alive_ms", node.down_after.map(|after| millis(Micros(after.0 / 6)))),
         ("node.joins", joins),
+        ("doors.advertise", advertised.map(|host| host.to_string())),
     ];
     keys.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
 }

@@ -48,6 +48,9 @@ impl Testbed {
                 Ok(())
             }
             (Fault::Ways { .. }, Edge::End) => Ok(()),
+            (Fault::Node { node, what: NodeFault::CutClients {} }, _) => {
+                Ok(self.clients.links.cut(*node, edge)?)
+            }
             (Fault::Node { node, what }, _) => {
                 let node = self.nodes.get(node).context("the node is not in the topology")?;
                 if let (NodeFault::SlowDisk { .. } | NodeFault::StallDisk {}, Some(disk)) =

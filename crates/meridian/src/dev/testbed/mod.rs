@@ -1,6 +1,7 @@
 //! The local cluster of `meridian chaos run`: the processes and proxies of `meridian dev`, controlled
 //! by a fault schedule.
 
+mod clients;
 mod clock;
 mod config;
 mod disk;
@@ -32,6 +33,7 @@ use super::process::{Ended, Order, Plan, Process};
 use super::supervisor::wait_for_life;
 use crate::allocator::use_small_pages;
 use crate::cli::SourceArgs;
+use clients::{ADVERTISED_HOST, Clients};
 use clock::Clock;
 use disk::Disk;
 
@@ -54,6 +56,8 @@ pub(crate) struct Settings<'a> {
     pub(crate) upgrade_from: Option<&'a Path>,
     /// Configuration keys of all nodes.
     pub(crate) set: &'a [(String, String)],
+    /// Whether the user's application will connect.
+    pub(crate) has_application: bool,
     /// Becomes true when topology changes should no longer be waited for.
     pub(crate) interrupt: watch::Receiver<bool>,
 }
@@ -108,6 +112,7 @@ pub(crate) struct Testbed {
     scenario: Arc<Scenario>,
     nodes: BTreeMap<NodeId, Node>,
     network: Arc<Network>,
+    pub(crate) clients: Clients,
     pub(crate) password: Option<String>,
     ended: mpsc::Sender<Ended>,
     exits: Arc<Mutex<Exits>>,
@@ -145,11 +150,13 @@ impl Testbed {
         ports.retain(|name, _| {
             topology.node_named(name).is_some_and(|it| !newcomers.contains(&it.id))
         });
-        let (mut nodes, mut password) = (BTreeMap::new(), None);
+        let (mut nodes, mut password, mut clients) = (BTreeMap::new(), None, Clients::default());
         for info in topology.nodes() {
             let (name, is_new) = (&info.name, newcomers.contains(&info.id));
             let config = folder.write_config(name, all[name], &network.peers(name, &ports))?;
-            let mut set = config::settings(scenario, is_new.then_some(info));
+            clients.add((info.id, all[name]), schedule, settings.has_application).await?;
+            let advertised = settings.has_application.then_some(ADVERTISED_HOST);
+            let mut set = config::settings(scenario, is_new.then_some(info), advertised);
             set.extend_from_slice(settings.set);
             let mut plan = Plan::of_node(name, program.clone(), &config, &set);
             let options = SourceArgs { config: Some(config), set }.load()?.options;
@@ -175,6 +182,7 @@ impl Testbed {
             scenario: Arc::clone(scenario),
             nodes,
             network,
+            clients,
             password,
             ended,
             exits,
@@ -218,14 +226,6 @@ impl Testbed {
     pub(crate) async fn stop(&self) -> Result<()> {
         let stopped = join_all(self.nodes.values().map(|node| self.hold(node, Order::Kill))).await;
         stopped.into_iter().collect()
-    }
-
-    pub(crate) fn addresses(&self) -> BTreeMap<NodeId, Addresses> {
-        let of = |Ports { grpc, resp, rest, .. }| {
-            let [grpc, resp, rest] = [grpc, resp, rest].map(|port| local(port).to_string());
-            Addresses { grpc, resp, rest }
-        };
-        self.nodes.iter().map(|(id, node)| (*id, of(node.ports))).collect()
     }
 
     /// The nodes that exited by themselves: when, and how.

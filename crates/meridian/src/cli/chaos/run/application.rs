@@ -1,108 +1,135 @@
-//! The user's application, which runs beside the built-in clients.
+//! The user's application: a setup step, a command beside the built-in clients, and a verify step.
 
 use std::collections::BTreeMap;
-use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
-use meridian_chaos::history::History;
-use meridian_chaos::live::Start;
+use clap::Args;
+use meridian_chaos::application::ClientLinks;
+use meridian_chaos::history::{Exit, History, Phase, Step};
+use meridian_chaos::live::{Experiment, Inspector, Start};
 use meridian_chaos::scenario::Scenario;
 use meridian_types::NodeId;
-use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::process::{Child, Command};
-use tokio::sync::{oneshot, watch};
-use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
+use super::Runner;
+use super::step::Running;
 use crate::dev::Addresses;
+use crate::shell;
 
-pub(super) struct Application {
-    exit: JoinHandle<Exit>,
-    /// Dropping it kills the application.
-    running: oneshot::Sender<()>,
+#[derive(Debug, Args)]
+pub(super) struct ApplicationArgs {
+    /// Run this shell command before the faults, such as to create the application's tables.
+    #[arg(long, value_name = "COMMAND", requires = "command")]
+    setup: Option<String>,
+    /// Run this shell command when the application has exited and all datacenters have its writes.
+    #[arg(long, value_name = "COMMAND", requires = "command")]
+    verify: Option<String>,
+    /// Also run this application during the faults, and report its requests and the conflicts in
+    /// its data. It gets the endpoints in its environment and must exit with 0.
+    #[arg(last = true, value_name = "COMMAND")]
+    command: Vec<String>,
 }
 
-/// How the application ended.
-pub(super) enum Exit {
-    Exited(Instant, ExitStatus),
-    /// The runner killed it, or lost track of it.
-    Unfinished,
-}
-
-impl Application {
-    /// Starts the command, if there is one. Its output goes to standard error.
-    pub(super) fn start(
-        command: &[String],
-        scenario: &Scenario,
-        addresses: &BTreeMap<NodeId, Addresses>,
-    ) -> Result<Option<Self>> {
-        let Some((program, arguments)) = command.split_first() else { return Ok(None) };
-        let child = Command::new(program)
-            .args(arguments)
-            .envs(environment(scenario, addresses))
-            .stdin(Stdio::null())
-            .stdout(std::io::stderr())
-            .process_group(0)
-            .kill_on_drop(true)
-            .spawn()
-            .with_context(|| format!("cannot start the application `{program}`"))?;
-        let (running, stop) = oneshot::channel();
-        Ok(Some(Self { exit: tokio::spawn(attend(child, stop)), running }))
+impl ApplicationArgs {
+    pub(super) fn is_given(&self) -> bool {
+        !self.command.is_empty()
     }
 
-    /// Waits for the application, and kills it at the deadline or on an interrupt.
-    pub(super) async fn finish(
-        mut self,
-        deadline: Instant,
-        mut interrupt: watch::Receiver<bool>,
-    ) -> Exit {
-        tokio::select! {
-            biased;
-            exit = &mut self.exit => return exit.unwrap_or(Exit::Unfinished),
-            () = sleep_until(deadline) => {}
-            Ok(_) = interrupt.wait_for(|interrupted| *interrupted) => {}
+    /// What a command line ends with to run the application again.
+    pub(super) fn replay(&self) -> String {
+        let steps = [("--setup", &self.setup), ("--verify", &self.verify)].into_iter();
+        let steps = steps.filter_map(|(name, step)| Some(shell::option(name, step.as_ref()?)));
+        let command = self.is_given().then(|| format!("-- {}", self.command_line()));
+        steps.chain(command).map(|words| format!(" {words}")).collect()
+    }
+
+    fn command_line(&self) -> String {
+        Vec::from_iter(self.command.iter().map(shell::quote)).join(" ")
+    }
+}
+
+/// How the application reaches the cluster.
+pub(super) struct Route<'a> {
+    pub(super) addresses: &'a BTreeMap<NodeId, Addresses>,
+    /// The proxies at those addresses, if there are any.
+    pub(super) links: Option<&'a ClientLinks>,
+}
+
+impl Runner<'_> {
+    /// Runs the application's steps around `faults`, which runs the built-in clients too.
+    pub(super) async fn with_application(
+        &self,
+        experiment: &Experiment,
+        route: Route<'_>,
+        faults: impl AsyncFnOnce(Start) -> History,
+    ) -> Result<(History, Start)> {
+        let args = &self.args.application;
+        let Some((program, arguments)) = args.command.split_first() else {
+            let start = super::start()?;
+            return Ok((faults(start).await, start));
+        };
+        let environment = environment(&self.scenario, route.addresses);
+        let inspector = Inspector::new(experiment, route.links).await;
+        let inspector = inspector.context("cannot list the tables")?;
+        let setup = self.shell_step(Phase::Setup, &args.setup, &environment, None).await?;
+        if let Some(setup) = setup.as_ref().filter(|step| step.exit != Exit::Passed) {
+            let mut history = History::new(&self.scenario, self.seed);
+            history.incomplete = Some("the setup step did not pass".to_owned());
+            history.application.steps.push(setup.clone());
+            return Ok((history, super::start()?));
+        } else if setup.is_some() {
+            // The faults notice an interrupt too.
+            let _ = self.until_interrupted(inspector.prepare()).await;
         }
-        drop(self.running);
-        self.exit.await.unwrap_or(Exit::Unfinished)
-    }
-}
-
-impl Exit {
-    pub(super) fn record(self, history: &mut History, start: &Start) {
-        match self {
-            Self::Exited(_, status) if status.success() => {}
-            Self::Exited(instant, status) => {
-                history
-                    .crashes
-                    .push((start.at(instant), format!("the application failed ({status})")));
+        let start = super::start()?;
+        let running =
+            Running::start(Phase::Run, args.command_line(), (program, arguments), &environment)?;
+        let run = async {
+            let history = faults(start).await;
+            let limit = Duration::from_micros((history.healed + self.scenario.heal).0);
+            let step = running.finish(start.instant + limit, Some(&start), self.interrupt.clone());
+            (step.await, history)
+        };
+        let (step, mut history) = tokio::select! {
+            ended = Box::pin(run) => ended,
+            never = Box::pin(inspector.follow_schema()) => match never {},
+        };
+        if history.incomplete.is_none() {
+            self.output.note("examining the application's data ...");
+            if self.until_interrupted(Box::pin(inspector.examine(&start))).await.is_none() {
+                history.incomplete = Some("interrupted".to_owned());
             }
-            Self::Unfinished => {
-                let why = "the application did not exit within `heal` and was killed";
-                history.incomplete.get_or_insert_with(|| why.to_owned());
+        }
+        history.application = inspector.finish(&start, &history.faults);
+        let verify = match history.incomplete.is_none() && step.exit != Exit::Killed {
+            true => {
+                self.shell_step(Phase::Verify, &args.verify, &environment, Some(&start)).await?
             }
+            false => None,
+        };
+        history.application.steps.extend([setup, Some(step), verify].into_iter().flatten());
+        if *self.interrupt.borrow() {
+            history.incomplete.get_or_insert_with(|| "interrupted".to_owned());
         }
+        Ok((history, start))
     }
-}
 
-async fn attend(mut child: Child, stop: oneshot::Receiver<()>) -> Exit {
-    tokio::select! {
-        status = child.wait() => {
-            return status.map_or(Exit::Unfinished, |status| Exit::Exited(Instant::now(), status));
-        }
-        _ = stop => {}
+    /// Runs the setup or verify step, if there is one, for at most the scenario's `heal` time.
+    async fn shell_step(
+        &self,
+        phase: Phase,
+        command: &Option<String>,
+        environment: &BTreeMap<String, String>,
+        start: Option<&Start>,
+    ) -> Result<Option<Step>> {
+        let Some(command) = command else { return Ok(None) };
+        self.output.note(format_args!("running {phase} ..."));
+        let arguments = ["-c".to_owned(), command.clone()];
+        let running = Running::start(phase, command.clone(), ("sh", &arguments), environment)?;
+        let deadline = Instant::now() + Duration::from_micros(self.scenario.heal.0);
+        Ok(Some(running.finish(deadline, start, self.interrupt.clone()).await))
     }
-    kill_group(&mut child).await;
-    Exit::Unfinished
-}
-
-/// Kills a child that leads a process group, and the processes that it started.
-pub(super) async fn kill_group(child: &mut Child) {
-    // The child has not been waited for, so its id is still its own.
-    if let Some(group) = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)) {
-        // It may just have exited.
-        let _ = kill_process_group(group, Signal::KILL);
-    }
-    let _ = child.wait().await;
 }
 
 /// Comma-separated addresses for each protocol, of the cluster and of each datacenter.

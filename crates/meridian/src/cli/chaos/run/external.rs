@@ -20,7 +20,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::KEYSPACE;
-use super::application::kill_group;
+use super::step::kill_group;
 use crate::dev::Addresses;
 
 /// How long a fault command may run.
@@ -77,8 +77,8 @@ impl External {
 
     fn parse(text: &str) -> Result<Self> {
         let file: File = toml::from_str(text)?;
-        if let Some(kind) =
-            file.faults.keys().find(|it| FaultKind::names().all(|n| n != it.get_ref()))
+        let name = |kind: &toml::Spanned<String>| FaultKind::canonical(kind.get_ref()).to_owned();
+        if let Some(kind) = file.faults.keys().find(|it| FaultKind::names().all(|n| n != name(it)))
         {
             let line = text.get(..kind.span().start).unwrap_or_default().matches('\n').count() + 1;
             let known: Vec<_> = FaultKind::names().collect();
@@ -94,7 +94,7 @@ impl External {
             shape,
             keyspace: file.keyspace.unwrap_or_else(|| KEYSPACE.to_owned()),
             skew: file.max_skew.unwrap_or(DEFAULT_SKEW),
-            commands: file.faults.into_iter().map(|(kind, it)| (kind.into_inner(), it)).collect(),
+            commands: file.faults.into_iter().map(|(kind, it)| (name(&kind), it)).collect(),
         })
     }
 

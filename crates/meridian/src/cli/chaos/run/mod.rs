@@ -3,15 +3,16 @@
 mod application;
 mod external;
 mod progress;
+mod step;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use anyhow::Context;
 use clap::Args;
-use meridian_chaos::history::History;
+use meridian_chaos::history::{Expectation, History};
 use meridian_chaos::live::{Access, Deployment, Endpoints, Experiment, Injector, Start, updates};
 use meridian_chaos::run::{Case, Seeds};
 use meridian_chaos::scenario::{Mode, Scenario, experiments};
@@ -32,7 +33,7 @@ use crate::cli::output::{Failure, Output};
 use crate::cli::{key_and_value, raise_limits, runtime};
 use crate::dev::{Addresses, Settings, Testbed};
 use crate::shell;
-use application::Application;
+use application::{ApplicationArgs, Route};
 use external::External;
 use progress::Progress;
 
@@ -81,10 +82,8 @@ pub(super) struct RunArgs {
     list: bool,
     #[command(flatten)]
     reports: ReportArgs,
-    /// Also run this application during the faults. It gets the endpoints in its environment and
-    /// must exit with 0.
-    #[arg(last = true, value_name = "COMMAND")]
-    application: Vec<String>,
+    #[command(flatten)]
+    application: ApplicationArgs,
     #[command(flatten, next_help_heading = CLUSTER_ACCESS_HEADING)]
     credentials: CredentialArgs,
 }
@@ -113,6 +112,14 @@ pub(super) fn run(args: &RunArgs, output: Output) -> Result<(), Failure> {
     }
     if args.keep.is_some() && first != last {
         return Err(Failure::No("--keep requires a single seed".to_owned()));
+    }
+    let mut expectations = whole.scenario.expect.that.iter();
+    if let Some(expectation) = expectations.find(|it| matches!(it, Expectation::Without(_)))
+        && !args.application.is_given()
+    {
+        let why =
+            format!("the scenario expects `{expectation}`; add your application as -- COMMAND");
+        return Err(Failure::No(why));
     }
     let series = Series::prepare(&args.reports, &whole.scenario.name, args.seeds, output)?;
     raise_limits();
@@ -156,8 +163,10 @@ fn run_seed(
     let (named, seed) = (args.scenario.named(DEFAULT_SCENARIO), runner.seed.to_string());
     let mut options = vec![("--seed", seed.as_str())];
     options.extend(args.scenario.topology.as_deref().map(|named| ("--topology", named)));
+    options.extend(args.cluster.as_deref().and_then(Path::to_str).map(|file| ("--cluster", file)));
     history.source = shell::command("chaos run", &[named], &options);
     history.source.extend(args.until.map(|until| format!(" --until {until}")));
+    history.source.push_str(&args.application.replay());
     for (table, updates) in updates(&history) {
         let name = history.tables.get(&table).map_or("", |(name, _)| name);
         let (lost, all) = (updates.lost, updates.acknowledged);
@@ -194,7 +203,9 @@ impl Runner<'_> {
         };
         let (binary, set) = (self.args.binary.as_deref(), self.args.set.as_slice());
         let (upgrade_from, interrupt) = (self.args.upgrade_from.as_deref(), self.interrupt.clone());
-        let settings = Settings { folder: &folder, binary, upgrade_from, set, interrupt };
+        let has_application = self.args.application.is_given();
+        let settings =
+            Settings { folder: &folder, binary, upgrade_from, set, has_application, interrupt };
         let testbed = Testbed::prepare(&self.scenario, &self.schedule, settings).await?;
         let shape = &self.scenario.shape;
         self.output.note(format_args!("starting {} ...", shape.title()));
@@ -207,16 +218,17 @@ impl Runner<'_> {
 
     async fn on_testbed(&self, testbed: &Testbed) -> Result<History, Failure> {
         let clock_skew = self.scenario.node.clock_skew.unwrap_or_default();
-        let (addresses, skew) = (testbed.addresses(), LOCAL_SKEW + clock_skew + clock_skew);
+        let (clients, skew) = (&testbed.clients, LOCAL_SKEW + clock_skew + clock_skew);
         let access =
             Access { secret: testbed.password.clone().map(Into::into), ..Access::default() };
-        let experiment = self.experiment(&addresses, access, KEYSPACE, skew)?;
+        let experiment = self.experiment(&clients.built_in, access, KEYSPACE, skew)?;
         self.unless_interrupted(testbed.start()).await?;
         self.create_tables(&experiment).await?;
         let restarting =
             |name: &str| self.output.note(format_args!("{name} exited; restarting it"));
+        let route = Route { addresses: &clients.application, links: Some(&clients.links) };
         let (mut history, start) = tokio::select! {
-            recorded = self.record(&experiment, &addresses, testbed) => recorded?,
+            recorded = self.record(&experiment, route, testbed) => recorded?,
             error = testbed.supervise(restarting) => return Err(error.into()),
         };
         let crashes = testbed.crashes().into_iter();
@@ -232,7 +244,7 @@ impl Runner<'_> {
         let experiment = self.experiment(addresses, access, keyspace, *skew)?;
         self.output.note(format_args!("creating tables in keyspace {keyspace} ..."));
         let result = match self.create_tables(&experiment).await {
-            Ok(()) => self.record(&experiment, addresses, cluster).await,
+            Ok(()) => self.record(&experiment, Route { addresses, links: None }, cluster).await,
             Err(failure) => Err(failure),
         };
         if let Err(error) = experiment.drop_tables().await {
@@ -267,12 +279,15 @@ impl Runner<'_> {
         &self,
         step: impl Future<Output = anyhow::Result<()>>,
     ) -> Result<(), Failure> {
+        let interrupted = || Failure::Undecided("interrupted before the first fault".to_owned());
+        Ok(self.until_interrupted(step).await.ok_or_else(interrupted)??)
+    }
+
+    async fn until_interrupted<T>(&self, step: impl Future<Output = T>) -> Option<T> {
         let mut interrupt = self.interrupt.clone();
         tokio::select! {
-            result = step => Ok(result?),
-            Ok(_) = interrupt.wait_for(|interrupted| *interrupted) => {
-                Err(Failure::Undecided("interrupted before the first fault".to_owned()))
-            }
+            result = step => Some(result),
+            Ok(_) = interrupt.wait_for(|interrupted| *interrupted) => None,
         }
     }
 
@@ -280,24 +295,25 @@ impl Runner<'_> {
     async fn record(
         &self,
         experiment: &Experiment,
-        addresses: &BTreeMap<NodeId, Addresses>,
+        route: Route<'_>,
         injector: &dyn Injector,
     ) -> Result<(History, Start), Failure> {
-        let application = Application::start(&self.args.application, &self.scenario, addresses)?;
-        let wall = SystemTime::UNIX_EPOCH.elapsed().context("the system clock is before 1970")?;
-        let wall = Millis(u64::try_from(wall.as_millis()).unwrap_or(u64::MAX));
-        let start = Start { instant: Instant::now(), wall };
-        let progress = Progress::new(&self.scenario, self.output);
-        let report = |at, event| progress.show(at, &event);
-        let mut history = experiment.run(start, injector, self.interrupt.clone(), &report).await;
-        progress.finish();
-        if let Some(application) = application {
-            let limit = Duration::from_micros((history.healed + self.scenario.heal).0);
-            let ended = application.finish(start.instant + limit, self.interrupt.clone()).await;
-            ended.record(&mut history, &start);
-        }
-        Ok((history, start))
+        let faults = async |start| {
+            let progress = Progress::new(&self.scenario, self.output);
+            let report = |at, event| progress.show(at, &event);
+            let history = experiment.run(start, injector, self.interrupt.clone(), &report).await;
+            progress.finish();
+            history
+        };
+        Ok(Box::pin(self.with_application(experiment, route, faults)).await?)
     }
+}
+
+/// This moment, as the start of a run.
+fn start() -> anyhow::Result<Start> {
+    let wall = SystemTime::UNIX_EPOCH.elapsed().context("the system clock is before 1970")?;
+    let wall = Millis(u64::try_from(wall.as_millis()).unwrap_or(u64::MAX));
+    Ok(Start { instant: Instant::now(), wall })
 }
 
 fn empty_folder(path: &Path) -> anyhow::Result<PathBuf> {

@@ -1,0 +1,219 @@
+//! The meaning of Redis commands and their replies.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::resp_frame::{Frame, Parser, number};
+use super::{Decoder, Intent, Outcome, Pending, Unreadable, name};
+use crate::application::grants::{Row, State, Write, until};
+
+/// The most watched keys, and the most writes of a transaction, that are followed.
+const MAX_KEYS: usize = 1_024;
+
+/// Commands that change no key. A command that is missing here can only hide a double grant.
+const READS: &str = "GET MGET STRLEN GETRANGE EXISTS TYPE TTL PTTL EXPIRETIME PEXPIRETIME KEYS \
+    SCAN HGET HMGET HGETALL HEXISTS HLEN SMEMBERS SISMEMBER SCARD LRANGE LLEN ZRANGE ZSCORE \
+    MERIDIAN.GET PING ECHO AUTH HELLO CLIENT SCRIPT PUBLISH INFO";
+
+/// Commands whose keys are not just their first argument.
+const SEVERAL_KEYS: &str =
+    "DEL UNLINK MSET MSETNX RENAME RENAMENX COPY EVAL EVALSHA MERIDIAN.FIELD";
+
+/// Commands after which replies no longer match commands one to one.
+const STREAMING: &str = "SUBSCRIBE PSUBSCRIBE SSUBSCRIBE MONITOR";
+
+/// What a reply that is no error says about its command.
+enum Reply {
+    Success,
+    /// The value of a watched key.
+    Value(Row),
+    /// The write applied unless the reply is null or 0.
+    Applied,
+    /// The write applied if the reply, which is the old value, is null.
+    OldValue,
+}
+
+pub(super) struct Connection {
+    commands: Parser,
+    replies: Parser,
+    expected: VecDeque<Reply>,
+    answered: u64,
+    table: String,
+    /// The watched keys, with what the client has read of them.
+    watched: BTreeMap<Row, Option<State>>,
+    /// The writes of an open transaction.
+    queued: Option<Vec<Write>>,
+    is_streaming: bool,
+}
+
+impl Default for Connection {
+    fn default() -> Self {
+        Self {
+            commands: Parser::default(),
+            replies: Parser::default(),
+            expected: VecDeque::new(),
+            answered: 0,
+            table: "redis.db0".to_owned(),
+            watched: BTreeMap::new(),
+            queued: None,
+            is_streaming: false,
+        }
+    }
+}
+
+fn is_one_of(list: &str, command: &str) -> bool {
+    list.split(' ').any(|it| it == command)
+}
+
+impl Connection {
+    fn row(&self, key: &[u8]) -> Row {
+        Row::new(&self.table, key)
+    }
+
+    /// Follows the state of the connection, and returns what the command writes when it runs.
+    fn read(&mut self, command: &str, frame: &Frame) -> (Vec<Write>, Reply) {
+        let arguments = frame.parts.get(1..).unwrap_or_default();
+        match (command, arguments) {
+            ("SELECT", [table]) => {
+                self.table = match number(table) {
+                    Some(number) => format!("redis.db{number}"),
+                    None => String::from_utf8_lossy(table).into_owned(),
+                };
+            }
+            ("WATCH", keys) => {
+                for key in keys.iter().take(MAX_KEYS.saturating_sub(self.watched.len())) {
+                    self.watched.entry(self.row(key)).or_default();
+                }
+            }
+            ("MULTI", _) => self.queued = Some(Vec::new()),
+            ("UNWATCH", _) => self.watched.clear(),
+            ("DISCARD", _) => (self.watched, self.queued) = Default::default(),
+            ("RESET", _) => {
+                (self.watched, self.queued) = Default::default();
+                self.table = Self::default().table;
+            }
+            ("EXEC", _) => {
+                self.watched.clear();
+                return (self.queued.take().unwrap_or_default(), Reply::Applied);
+            }
+            ("GET", [key]) if self.queued.is_none() => {
+                return (Vec::new(), Reply::Value(self.row(key)));
+            }
+            _ if is_one_of(READS, command) => {}
+            _ => {
+                let (writes, reply) = self.writes(command, arguments, frame.is_cut);
+                match &mut self.queued {
+                    None => return (writes, reply),
+                    Some(queued) if queued.len() < MAX_KEYS => queued.extend(writes),
+                    Some(queued) => *queued = vec![Write::default()],
+                }
+            }
+        }
+        (Vec::new(), Reply::Success)
+    }
+
+    fn writes(&self, command: &str, arguments: &[Vec<u8>], is_cut: bool) -> (Vec<Write>, Reply) {
+        let change = |key: &Vec<u8>| Write::change(self.row(key));
+        let writes = match (command, arguments) {
+            ("SET" | "MERIDIAN.SET" | "SETNX", [key, value, options @ ..]) if !is_cut => {
+                return self.set(command, self.row(key), value, options);
+            }
+            ("INCR" | "DECR" | "INCRBY" | "DECRBY", [key, amount @ ..]) => {
+                let text = [command.as_bytes(), &amount.concat()].join(&b' ');
+                vec![change(key).only_if(self.read_of(key), Some(text.trim_ascii()), None)]
+            }
+            ("FLUSHDB" | "FLUSHALL", _) => vec![Write::default()],
+            _ if is_cut && (arguments.is_empty() || is_one_of(SEVERAL_KEYS, command)) => {
+                vec![Write::default()]
+            }
+            _ if is_one_of(SEVERAL_KEYS, command) => arguments.iter().map(change).collect(),
+            _ => arguments.iter().take(1).map(change).collect(),
+        };
+        (writes, Reply::Success)
+    }
+
+    /// The condition that `WATCH` and `GET` put on a write in a transaction.
+    fn read_of(&self, key: &[u8]) -> Option<State> {
+        self.queued.as_ref().and(*self.watched.get(&self.row(key))?)
+    }
+
+    fn set(
+        &self,
+        command: &str,
+        row: Row,
+        value: &[u8],
+        options: &[Vec<u8>],
+    ) -> (Vec<Write>, Reply) {
+        let find =
+            |name: &str| options.iter().position(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+        let after = |name| number(options.get(find(name)? + 1)?);
+        let ttl = after("EX").map(Duration::from_secs).or(after("PX").map(Duration::from_millis));
+        let at = after("EXAT").map(|seconds| seconds.saturating_mul(1_000)).or(after("PXAT"));
+        let if_absent = command == "SETNX" || find("NX").is_some();
+        let expects = match self.queued {
+            None => if_absent.then_some(State::Absent),
+            // `EXEC` succeeds whether or not the command's own condition holds.
+            Some(_) => self.read_of(&row.key).filter(|_| !if_absent && find("XX").is_none()),
+        };
+        let write = Write::put(row, Some(value), ttl.or(at.map(until)));
+        let reply = match (if_absent, find("GET")) {
+            (false, _) => Reply::Success,
+            (true, None) => Reply::Applied,
+            (true, Some(_)) => Reply::OldValue,
+        };
+        (vec![write.only_if(expects, Some(value), None)], reply)
+    }
+
+    fn outcome(&mut self, expected: Reply, frame: &Frame) -> Outcome {
+        let (first, is_null) = (frame.parts.first().map(Vec::as_slice), frame.kind == b'_');
+        if let (b'-' | b'!', text) = (frame.kind, first.unwrap_or_default()) {
+            let word = text.split(|byte| *byte == b' ').next().unwrap_or_default();
+            return Outcome::error(text, &String::from_utf8_lossy(word));
+        }
+        match expected {
+            Reply::Success => Outcome::Done,
+            Reply::Value(row) => {
+                if let Some(read) = self.watched.get_mut(&row).filter(|_| !frame.is_cut) {
+                    *read = Some(State::of(first.filter(|_| !is_null)));
+                }
+                Outcome::Done
+            }
+            Reply::Applied => {
+                Outcome::applied(!is_null && (frame.kind, first) != (b':', Some(b"0")))
+            }
+            Reply::OldValue => Outcome::applied(is_null),
+        }
+    }
+}
+
+impl Decoder for Connection {
+    fn sent(&mut self, mut bytes: &[u8], pending: &mut Pending) -> Result<(), Unreadable> {
+        while !self.is_streaming
+            && let Some(frame) = self.commands.next(&mut bytes)?
+        {
+            let Some(command) = frame.parts.first() else { continue };
+            let command = String::from_utf8_lossy(command).to_ascii_uppercase();
+            self.is_streaming = is_one_of(STREAMING, &command);
+            let (writes, reply) = self.read(&command, &frame);
+            let operation = name(&format!("RESP {command}"));
+            let id = (0, self.answered + self.expected.len() as u64);
+            pending.begin(id, Intent { operation, writes, changes_schema: false })?;
+            self.expected.push_back(reply);
+        }
+        Ok(())
+    }
+
+    fn received(&mut self, mut bytes: &[u8], pending: &mut Pending) -> Result<(), Unreadable> {
+        while let Some(frame) = self.replies.next(&mut bytes)? {
+            let confirms_subscription = self.is_streaming && self.expected.len() == 1;
+            if frame.kind == b'|' || frame.kind == b'>' && !confirms_subscription {
+                continue;
+            }
+            let Some(expected) = self.expected.pop_front() else { continue };
+            let outcome = self.outcome(expected, &frame);
+            pending.end((0, self.answered), outcome);
+            self.answered += 1;
+        }
+        Ok(())
+    }
+}

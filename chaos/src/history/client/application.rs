@@ -1,0 +1,264 @@
+//! What a run learned about the user's application: its steps, its requests and its data.
+
+use std::fmt;
+
+use meridian_types::NodeId;
+use serde::{Deserialize, Serialize};
+
+use crate::sim::Micros;
+
+/// The application's part of a history. It is empty if the run had no application.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Application {
+    /// The commands that ran, in order.
+    pub steps: Vec<Step>,
+    /// The requests between setup and verify.
+    pub requests: Vec<Exchange>,
+    /// What concurrent writes did to its data, by table and kind.
+    pub findings: Vec<Findings>,
+    /// What the run could not see.
+    pub gaps: Vec<Gap>,
+}
+
+/// When a command of the application runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Phase {
+    /// Before the faults.
+    Setup,
+    /// During the faults.
+    Run,
+    /// After convergence.
+    Verify,
+}
+
+impl Phase {
+    /// The name of the check that reports this step.
+    #[must_use]
+    pub fn check(self) -> &'static str {
+        match self {
+            Self::Setup => "application-setup",
+            Self::Run => "application",
+            Self::Verify => "application-verify",
+        }
+    }
+}
+
+impl fmt::Display for Phase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Setup => "the setup step",
+            Self::Run => "the application",
+            Self::Verify => "the verify step",
+        })
+    }
+}
+
+/// One command of the application.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Step {
+    /// When it ran.
+    pub phase: Phase,
+    /// The command, as a shell would take it.
+    pub command: String,
+    /// When it ended. Setup ends at zero.
+    pub ended_us: u64,
+    /// How it ended.
+    pub exit: Exit,
+    /// The end of its standard output and standard error.
+    pub output: String,
+}
+
+impl Step {
+    /// A step that has ended.
+    #[must_use]
+    pub fn new(phase: Phase, command: String, ended: Micros, exit: Exit, output: String) -> Self {
+        Self { phase, command, ended_us: ended.0, exit, output }
+    }
+}
+
+/// How a step ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Exit {
+    /// It exited with 0.
+    Passed,
+    /// It exited with this other status.
+    Failed(String),
+    /// The runner killed it, at its time limit or on an interrupt.
+    Killed,
+}
+
+/// A request of the application to one node, as the application saw it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Exchange {
+    /// The protocol and the operation, such as `RESP SET`.
+    pub operation: &'static str,
+    /// The node that it was sent to.
+    pub node: NodeId,
+    /// When it was sent.
+    pub began: Micros,
+    /// When the reply arrived or the client gave up.
+    pub ended: Micros,
+    /// The name of the error, if it failed.
+    pub error: Option<&'static str>,
+}
+
+/// A way in which concurrent writes harm an application's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum FindingKind {
+    /// Last-write-wins dropped a write that the winner had not seen.
+    DiscardedWrites,
+    /// A key has several values after convergence.
+    UnresolvedSiblings,
+    /// The table's merge function fails on a key's values.
+    FailedMerges,
+    /// Two datacenters both granted a conditional write.
+    DoubleGrants,
+}
+
+impl FindingKind {
+    pub(crate) const ALL: [Self; 4] =
+        [Self::DiscardedWrites, Self::UnresolvedSiblings, Self::FailedMerges, Self::DoubleGrants];
+
+    /// Its name in expectations and reports.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::DiscardedWrites => "discarded writes",
+            Self::UnresolvedSiblings => "unresolved siblings",
+            Self::FailedMerges => "failed merges",
+            Self::DoubleGrants => "double grants",
+        }
+    }
+
+    pub(crate) fn cause(self) -> &'static str {
+        match self {
+            Self::DiscardedWrites => {
+                "Clients wrote a key without having seen each other's writes, and `lww` kept only \
+                 the latest."
+            }
+            Self::UnresolvedSiblings => {
+                "Clients wrote a key without having seen each other's writes, and nothing merged \
+                 the values."
+            }
+            Self::FailedMerges => "The table's merge function fails on the values of a key.",
+            Self::DoubleGrants => {
+                "Two datacenters each told a client that the same condition held, because neither \
+                 had the other's write yet."
+            }
+        }
+    }
+
+    /// What to change in the application.
+    #[must_use]
+    pub fn remedy(self) -> &'static str {
+        match self {
+            Self::DiscardedWrites => {
+                "Give the table a merge function (policy `merge:NAME`), use a counter, set or map \
+                 of a `typed` table, or write each key in one datacenter with a condition."
+            }
+            Self::UnresolvedSiblings => {
+                "Give the table a merge function (`meridian table alter --merge`), or merge the \
+                 values when you read them and write the result with the context of that read."
+            }
+            Self::FailedMerges => {
+                "Pass these values to `meridian merge run` and correct the function, or set \
+                 `validate=true` on the table so that such values are refused."
+            }
+            Self::DoubleGrants => {
+                "Make every write of the key at `SERIAL`, which a minority refuses, send them all \
+                 to one datacenter, or use a bounded counter for stock."
+            }
+        }
+    }
+}
+
+/// The keys of one table that have one kind of finding.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Findings {
+    /// The kind.
+    pub kind: FindingKind,
+    /// The table, as `keyspace.table`.
+    pub table: String,
+    /// The number of keys that were found.
+    pub keys: u64,
+    /// The first of them.
+    pub examples: Vec<Finding>,
+}
+
+impl Findings {
+    const MAX_EXAMPLES: usize = 20;
+
+    pub(crate) fn new(kind: FindingKind, table: &str) -> Self {
+        Self { kind, table: table.to_owned(), keys: 0, examples: Vec::new() }
+    }
+
+    pub(crate) fn add(&mut self, finding: Finding) {
+        self.keys += 1;
+        if self.examples.len() < Self::MAX_EXAMPLES {
+            self.examples.push(finding);
+        }
+    }
+
+    /// The kind, the table and the number of keys in one line.
+    #[must_use]
+    pub fn title(&self) -> String {
+        let (Self { kind, table, keys, .. }, plural) =
+            (self, if self.keys == 1 { "" } else { "s" });
+        format!("{} in {keys} key{plural} of table {table}", kind.name())
+    }
+}
+
+/// One key with a finding. Its texts are shortened and printable.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Finding {
+    /// The key, followed by the sort key of an item.
+    pub key: String,
+    /// The merge function and its error, or the condition that was granted twice.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reason: String,
+    /// The writes that conflict.
+    pub writes: Vec<FoundWrite>,
+}
+
+/// One of the writes of a finding.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct FoundWrite {
+    /// `current`, `discarded`, `sibling` or `granted`.
+    pub fate: String,
+    /// Where it was written. Empty for a key that has no value any more.
+    pub datacenter: String,
+    /// When it was written; `None` if that is unknown or was before the run.
+    pub at_us: Option<u64>,
+    /// The value; `None` for a delete.
+    pub value: Option<String>,
+    /// What changes from the first write's value to this one.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub difference: String,
+}
+
+/// Something that the run could not see.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Gap {
+    /// The kinds of findings that may be missing.
+    pub hides: Vec<FindingKind>,
+    /// What was not seen, and why.
+    pub text: String,
+}

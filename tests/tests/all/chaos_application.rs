@@ -1,0 +1,162 @@
+//! What `meridian chaos run` sees of a user's application.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use meridian_client::{Client, ClientOptions, Update};
+use meridian_tests::{binary, eventually};
+use serde_json::Value;
+
+const ONE_NODE: &str = "topology = 'one-node'\nsim = '1s'\ntable = [{ name = 't' }]\n";
+
+const TWO_SITES: &str = r#"
+sim = "10s"
+table = [{ name = "t" }]
+workload = { clients = 2, writes = { LOCAL_QUORUM = 1 }, reads = { LOCAL_QUORUM = 1 }, deadline = "500ms" }
+fault = [
+  { kind = "partition", from = "us", to = "eu", at = "3s", for = "3s" },
+  { kind = "cut-clients", node = "us", at = "7s", for = "3s" },
+]
+expect.that = ["no double grants"]
+"#;
+
+const SETUP: &str = r#"export MERIDIAN_ADDRESS=$CHAOS_GRPC_US
+"$MERIDIAN" table create app.lists --policy siblings &&
+"$MERIDIAN" table create app.tags --policy merge:union-json &&
+"$MERIDIAN" table create app.stock --policy merge:max &&
+"$MERIDIAN" table create app.chat --policy lww --sort-key &&
+"$MERIDIAN" put app.stock tea 10 && mkfifo done"#;
+
+/// Creates one more table, and leaves the requests to the test.
+const APPLICATION: &str = r#""$MERIDIAN" table create app.homes --policy lww --address $CHAOS_GRPC_EU; env > env; cat done"#;
+
+fn chaos(folder: &Path, arguments: &[&str]) -> Command {
+    let mut command = Command::new(binary().unwrap());
+    command.arg("chaos").args(arguments).current_dir(folder).stdin(Stdio::null());
+    command.env("MERIDIAN", binary().unwrap());
+    command
+}
+
+fn ended(mut command: Command) -> (i32, String) {
+    let output = command.output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code().unwrap(), text)
+}
+
+/// Sends a request whose last part makes the node close the connection.
+fn send(address: &str, request: &str) -> String {
+    let (mut stream, mut reply) = (TcpStream::connect(address).unwrap(), String::new());
+    stream.write_all(request.replace('\n', "\r\n").as_bytes()).unwrap();
+    stream.read_to_string(&mut reply).unwrap();
+    reply
+}
+
+/// Writes the same keys as the other datacenter does, over all protocols.
+async fn write_in(dc: &str, client: &Client, variable: impl Fn(&str) -> String) {
+    let table = |name| client.table(name).unwrap();
+    for name in ["app.homes", "app.lists", "app.tags"] {
+        table(name).put("<ann>", format!("from {dc}")).await.unwrap();
+    }
+    table("app.chat").partition("lobby").put("m1", format!("from {dc}")).await.unwrap();
+    table("app.stock").update("tea", |_| Update::put("9")).await.unwrap();
+    let address = |protocol| variable(&format!("CHAOS_{protocol}_{}", dc.to_uppercase()));
+    assert!(send(&address("RESP"), &format!("SET lock {dc} NX EX 60\nQUIT\n")).starts_with("+OK"));
+    let head = "Host: localhost\nIf-None-Match: *\nConnection: close\nContent-Length: 1";
+    let reply = send(&address("REST"), &format!("PUT /v1/kv/app/stock/jam HTTP/1.1\n{head}\n\n5"));
+    assert!(reply.starts_with("HTTP/1.1 2"), "{reply}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_over_all_protocols_and_all_kinds_of_findings_are_reported() {
+    let folder = tempfile::tempdir().unwrap();
+    let (path, topology) =
+        (folder.path(), concat!(env!("CARGO_MANIFEST_DIR"), "/chaos/two-nodes.toml"));
+    let read = |name| fs::read_to_string(path.join(name)).unwrap_or_default();
+    fs::write(path.join("s.toml"), TWO_SITES).unwrap();
+    let options = ["--topology", topology, "--history", "h", "--report", "r", "--setup", SETUP];
+    let mut run =
+        chaos(path, &[&["run", "s.toml"], &options[..], &["--", "sh", "-c", APPLICATION]].concat());
+    let log = fs::File::create(path.join("log")).unwrap();
+    let mut run = run.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
+    let logged = async |line: &str| {
+        let found = eventually(line, || async { read("log").contains(line) }).await;
+        found.unwrap_or_else(|error| panic!("{error}: {}", read("log")));
+    };
+    logged("fault: us-1 <-> eu-1 cut").await;
+    let variable = |name: &str| {
+        let all = read("env");
+        all.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix('=')).unwrap().to_owned()
+    };
+    let connect = |name| Client::builder(ClientOptions::new([variable(name)]));
+    // It knows only the node in `us`, and discovers the other.
+    let us = connect("CHAOS_GRPC_US").datacenter("us").failover(["eu"]).connect().await.unwrap();
+    write_in("us", &us, variable).await;
+    write_in("eu", &connect("CHAOS_GRPC_EU").connect().await.unwrap(), variable).await;
+    logged("fault: us-1 cut-clients").await;
+    us.table("app.homes").unwrap().delete("bob").await.unwrap();
+    assert_eq!(us.current_datacenter().as_deref(), Some("eu"));
+    fs::write(path.join("done"), "").unwrap();
+    assert_eq!(run.wait().unwrap().code(), Some(1), "{}", read("log"));
+
+    let log = read("log");
+    for part in [
+        "discarded writes in 1 key of table app.homes\n  key <ann>\n    current    eu",
+        "from us  (during us-1 <-> eu-1 cut)",
+        "discarded writes in 1 key of table app.chat\n  key lobby / m1",
+        "unresolved siblings in 1 key of table app.lists",
+        "failed merges in 1 key of table app.tags\n  key <ann>: function `union-json`: ",
+        "double grants in 1 key of table redis.db0\n  key lock: both writes required the key to be",
+        "key jam: both writes required the key to be absent",
+        "key tea: both writes required the same version",
+        "failed: no double grants\n",
+    ] {
+        assert!(log.contains(part), "{part}: {log}");
+    }
+    assert!(!log.contains("not seen"), "{log}");
+    let history =
+        Vec::from_iter(read("h").lines().map(|it| serde_json::from_str::<Value>(it).unwrap()));
+    let has = |node: &str, operation: &str, error: Option<&str>| {
+        let mut requests = history.iter().map(|record| &record["exchange"]);
+        requests.any(|it| {
+            it["node"] == node && it["operation"] == operation && it["error"].as_str() == error
+        })
+    };
+    assert!(has("us-1", "RESP SET", None) && has("eu-1", "REST PUT /v1/kv", None));
+    assert!(has("us-1", "gRPC Kv/Delete", Some("no reply")) && has("eu-1", "gRPC Kv/Delete", None));
+    let is_cut = |it: &Value| it["call"]["node"] == "us-1" && it["call"]["result"]["ok"].is_null();
+    assert!(history.iter().any(is_cut), "the built-in clients are cut too");
+    assert!(read("r").contains("<td>&lt;ann&gt;</td>") && !read("r").contains("<ann>"));
+    let (code, text) = ended(chaos(path, &["check", "h", "--expect", "no failed merges"]));
+    assert!(code == 1 && text.contains("failed: no double grants; no failed merges"), "{text}");
+}
+
+#[test]
+fn a_step_that_fails_has_its_own_name_and_its_output_in_the_reports() {
+    let folder = tempfile::tempdir().unwrap();
+    let (path, files) = (folder.path(), ["--report", "r", "--junit", "j"]);
+    let read = |name| fs::read_to_string(path.join(name)).unwrap();
+    fs::write(path.join("s.toml"), ONE_NODE).unwrap();
+    let run =
+        |steps: &[&str]| ended(chaos(path, &[&["run", "s.toml"], &files[..], steps].concat()));
+    let failing = "echo \"<b>oversold by $((3 + 4))\" >&2; exit 3";
+    let (code, text) = run(&["--verify", "echo checked $((1 + 1))", "--", "sh", "-c", failing]);
+    assert!(code == 1 && text.contains("failed: application\n"), "{text}");
+    assert!(text.contains("not seen: the application sent no request"), "{text}");
+    for file in [read("r"), read("j")] {
+        assert!(file.contains("&lt;b&gt;oversold by 7") && file.contains("checked 2"), "{file}");
+    }
+    assert!(read("r").contains("--verify &#39;echo checked $((1 + 1))&#39; -- sh -c &#39;echo "));
+
+    let (code, text) = run(&["--setup", failing, "--", "touch", "ran"]);
+    assert!(code == 1 && text.contains("failed: application-setup\n"), "{text}");
+    assert!(read("j").contains("oversold by 7") && !path.join("ran").exists());
+
+    fs::write(path.join("s.toml"), format!("{ONE_NODE}expect.that = ['no findings']")).unwrap();
+    for command in ["run", "sim"] {
+        let (code, text) = ended(chaos(path, &[command, "s.toml"]));
+        assert!(code == 1 && text.contains("-- COMMAND"), "{text}");
+    }
+}
