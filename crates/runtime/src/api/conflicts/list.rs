@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::stream::{self, StreamExt};
 use meridian_crdt::Row;
 use meridian_crdt::discards::Discards;
 use meridian_service::{CallContext, RequestError, Scan};
@@ -21,6 +22,9 @@ const PAGE_BYTES: usize = 1 << 20;
 
 /// The number of rows that the scan asks for at once.
 const SCAN_ROWS: usize = 1_000;
+
+/// The number of rows that are examined at once. Each can take a round trip between datacenters.
+const ROWS_AT_ONCE: usize = 32;
 
 struct Page {
     conflicts: Vec<Conflict>,
@@ -110,25 +114,40 @@ impl Conflicts {
         page: &mut Page,
         rows: Vec<(RingPosition, Option<Row>, Discards)>,
     ) -> Result<Option<RingPosition>, RequestError> {
-        let mut last = None;
-        for (at, row, discarded) in rows {
+        let reads =
+            rows.iter().map(|(at, row, kept)| self.conflict(call, &at.key, row.as_ref(), kept));
+        let mut conflicts = stream::iter(Vec::from_iter(reads)).buffered(ROWS_AT_ONCE);
+        let mut last: Option<&RingPosition> = None;
+        for (at, ..) in &rows {
             if last.is_some() && page.must_end(self.env.now()) {
-                return Ok(last);
+                return Ok(last.cloned());
             }
-            let left = call.budget.left(self.env.now());
-            let row = match row {
-                Some(row) => row,
-                None => {
-                    self.scans.read_unmerged((&left, call.level), &call.table, &at.key).await?.0
-                }
-            };
-            if let Some(found) = self.examine(call, (&at.key, &row), &discarded).await? {
-                let conflict = self.describe(call, found, &discarded);
+            if let Some(conflict) = conflicts.next().await.transpose()?.flatten() {
                 page.bytes += conflict.encoded_len();
                 page.conflicts.push(conflict);
             }
             last = Some(at);
         }
         Ok(None)
+    }
+
+    /// The conflict of a row, which is read if the caller does not have it.
+    async fn conflict(
+        &self,
+        call: &Call,
+        name: &Bytes,
+        row: Option<&Row>,
+        discarded: &Discards,
+    ) -> Result<Option<Conflict>, RequestError> {
+        let (left, read);
+        let row = if let Some(row) = row {
+            row
+        } else {
+            left = call.budget.left(self.env.now());
+            read = self.scans.read_unmerged((&left, call.level), &call.table, name).await?;
+            &read.0
+        };
+        let found = self.examine(call, (name, row), discarded).await?;
+        Ok(found.map(|found| self.describe(call, found, discarded)))
     }
 }

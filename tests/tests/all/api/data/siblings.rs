@@ -219,3 +219,25 @@ async fn resolving_loses_no_write_that_was_not_listed() -> Result<()> {
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_link_does_not_shorten_a_page_of_conflicts() -> Result<()> {
+    let cluster =
+        Cluster::start(concat!(env!("CARGO_MANIFEST_DIR"), "/chaos/two-nodes.toml")).await?;
+    cluster.wait_until_whole().await?;
+    let nodes = cluster.nodes()?;
+    cli(&nodes[0], "table create app.keys --policy lww --set keep_discarded=1d");
+    cluster.meridian(&["dev", "heal", "--wait"])?;
+    cluster.meridian(&["dev", "partition", "us", "eu", "--wait"])?;
+    for target in (0..90).map(|key| Target { table: "keys", key }) {
+        target.write(&nodes[0], Some("lost"));
+        target.write(&nodes[1], Some("won"));
+    }
+    cluster.meridian(&["dev", "heal", "--wait"])?;
+    let listed = |level| conflicts(&nodes[0], "app.keys", level).len();
+    eventually("all conflicts are listed", async || listed("LOCAL_QUORUM") == 90).await?;
+    // A page ends after half of its timeout, which is too little for a round trip for each key.
+    cluster.meridian(&["dev", "slow", "us", "eu", "--by", "200ms"])?;
+    assert_eq!(listed("EACH_QUORUM"), 90);
+    Ok(())
+}
