@@ -29,6 +29,8 @@ pub(crate) struct Log {
     pub(crate) grants: Grants,
     /// Connections whose bytes could not be decoded.
     pub(super) unreadable: u64,
+    /// Whether there was a `SET` without a condition in a Redis database.
+    pub(super) overwrites_typed_keys: bool,
     /// Requests that are changing the schema.
     pub(super) schema_changes: u32,
     /// When and where the last of them ended, until the run has dealt with it.
@@ -46,6 +48,7 @@ impl Log {
     /// Forgets the requests so far, but not the conditional writes among them.
     pub(crate) fn restart(&mut self) {
         (self.requests, self.dropped, self.schema_changed) = (Vec::new(), 0, None);
+        self.overwrites_typed_keys = false;
     }
 
     /// The node through which the application changed the schema, once it has stopped doing so.
@@ -71,6 +74,11 @@ impl Log {
         if self.requests.is_empty() {
             let text = "the application sent no request to the addresses in its environment";
             add(&FindingKind::ALL, text.to_owned());
+        }
+        if self.overwrites_typed_keys {
+            let text = "a Redis database keeps no record of a `SET` that lost to a concurrent one; \
+                        check such keys with --verify";
+            add(&[], text.to_owned());
         }
         if self.dropped > 0 {
             add(

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use meridian_client_wire::{SortKey, SortKeyPart};
 use meridian_types::NodeId;
 use parking_lot::Mutex;
 
@@ -102,7 +103,41 @@ pub(crate) fn shown(bytes: &[u8]) -> String {
 /// A key as findings name it.
 pub(crate) fn shown_key(key: &[u8], sort_key: Option<&[u8]>) -> String {
     match sort_key {
-        Some(sort_key) => format!("{} / {}", shown(key), shown(sort_key)),
+        Some(sort_key) => format!("{} / {}", shown(key), shown_sort_key(sort_key)),
         None => shown(key),
+    }
+}
+
+/// The parts of an encoded tuple, unless the bytes are plain text.
+fn shown_sort_key(bytes: &[u8]) -> String {
+    let part = |part| match part {
+        SortKeyPart::Bytes(bytes) => bytes.into(),
+        SortKeyPart::Text(text) => text.into_bytes(),
+        SortKeyPart::Integer(number) => number.to_string().into_bytes(),
+        SortKeyPart::Unsigned(number) => number.to_string().into_bytes(),
+        SortKeyPart::Float(number) => number.to_string().into_bytes(),
+        SortKeyPart::Bool(value) => value.to_string().into_bytes(),
+        other => format!("{other:?}").into_bytes(),
+    };
+    match SortKey::decode(bytes).filter(|_| bytes.iter().any(u8::is_ascii_control)) {
+        Some(parts) => {
+            let parts: Vec<Vec<u8>> = parts.into_iter().map(part).collect();
+            format!("({})", shown(&parts.join(&b", "[..])))
+        }
+        None => shown(bytes),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn a_sort_key_is_shown_as_its_parts_or_its_text() {
+        let tuple = Bytes::from(SortKey::of("a").with(1042));
+        assert_eq!(shown_key(b"ann", Some(&tuple)), "ann / (a, 1042)");
+        assert_eq!(shown_key(b"ann", Some(b"&'")), "ann / &'");
     }
 }

@@ -47,6 +47,8 @@ impl Row {
 pub(super) enum State {
     Absent,
     Value(u64),
+    /// The name of one field of a hash, and its value.
+    Field(u64, Option<u64>),
     /// No write brings a version back.
     Version(u64),
 }
@@ -54,6 +56,14 @@ pub(super) enum State {
 impl State {
     pub(super) fn of(value: Option<&[u8]>) -> Self {
         value.map_or(Self::Absent, |value| Self::Value(xxh3_64(value)))
+    }
+
+    pub(super) fn of_field(name: &[u8], value: Option<&[u8]>) -> Self {
+        Self::Field(xxh3_64(name), value.map(xxh3_64))
+    }
+
+    pub(super) fn is_of_field(self, name: &[u8]) -> bool {
+        matches!(self, Self::Field(hash, _) if hash == xxh3_64(name))
     }
 
     pub(super) fn version<'a>(names: impl IntoIterator<Item = &'a str>) -> Self {
@@ -172,7 +182,10 @@ impl Grants {
     pub(super) fn record(&mut self, write: Write, attempt: Attempt) {
         let Write { row, leaves, ttl, condition } = write;
         match &row {
-            Some(row) if attempt.fate == Fate::Open => self.follow(row, attempt.began),
+            // Both can change the key at any later time.
+            Some(row) if attempt.fate == Fate::Open || ttl.is_some() && leaves.is_none() => {
+                self.follow(row, attempt.began)
+            }
             // It ended before any conditional write of its key began.
             Some(row) if !self.rows.contains_key(row) => return,
             _ => {}
@@ -211,10 +224,13 @@ impl Grants {
         let mut tables: BTreeMap<&str, Findings> = BTreeMap::new();
         for (row, events) in &self.rows {
             let default_ttl = (context.default_ttl)(&row.table);
+            // The deadline of a hash may have been set long before a write of its field.
+            let may_expire = default_ttl.is_some() || events.iter().any(|it| it.ttl.is_some());
             let is_double = |a: &Event, b: &Event| {
                 let (from, to) = (a.attempt.began.min(b.attempt.began), b.attempt.ended);
                 let ttl = [a.ttl, b.ttl, default_ttl].into_iter().flatten().min();
                 (context.datacenter)(a.attempt.node) != (context.datacenter)(b.attempt.node)
+                    && !(may_expire && matches!(b.expects(), Some(State::Field(_, None))))
                     && self.full_at.is_none_or(|at| to < at)
                     && (matches!(b.expects(), Some(State::Version(_)))
                         || ttl.is_none_or(|ttl| to - from < ttl) && anywhere.within(from, to) == 0)
@@ -296,6 +312,10 @@ fn describe(row: &Row, pair: [&Event; 2], context: &Context<'_>) -> Finding {
     let reason = match pair[0].expects() {
         Some(State::Version(_)) => "both writes required the same version",
         Some(State::Value(_)) => "both transactions watched the key and read the same value",
+        Some(State::Field(_, Some(_))) => {
+            "both transactions watched the key and read the same field"
+        }
+        Some(State::Field(_, None)) => "both writes required the field to be absent",
         _ => "both writes required the key to be absent",
     };
     Finding {

@@ -82,6 +82,16 @@ fn a_value_can_come_back_but_a_version_cannot() {
 }
 
 #[test]
+fn an_earlier_deadline_may_have_removed_a_field() {
+    let change = || Write::change(Row::new("a.t", b"k"));
+    let absent = Some(State::of_field(b"f", None));
+    let add =
+        |node, second| (change().only_if(absent, None, None), node, second, Fate::Acknowledged);
+    let expire = (Write { ttl: Some(Duration::ZERO), ..change() }, US, 0, Fate::Acknowledged);
+    assert!(is_found([add(US, 1), add(EU, 3)]) && !is_found([expire, add(US, 1), add(EU, 3)]));
+}
+
+#[test]
 fn nothing_is_concluded_about_the_time_after_memory_ran_out() {
     let (now, mut grants) = (Instant::now(), Grants::default());
     for (write, node, second, fate) in [claim(US, 1), claim(EU, 3)] {

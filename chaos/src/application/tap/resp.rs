@@ -22,11 +22,19 @@ const SEVERAL_KEYS: &str =
 /// Commands after which replies no longer match commands one to one.
 const STREAMING: &str = "SUBSCRIBE PSUBSCRIBE SSUBSCRIBE MONITOR";
 
+/// Commands that give an existing key a deadline.
+const EXPIRING: &str = "EXPIRE PEXPIRE EXPIREAT PEXPIREAT";
+
+/// Subcommands of `CLIENT` that libraries try on each connection, and whose errors they ignore.
+const HANDSHAKE: &str = "SETINFO MAINT_NOTIFICATIONS";
+
 /// What a reply that is no error says about its command.
 enum Reply {
     Success,
-    /// The value of a watched key.
-    Value(Row),
+    /// The value of a watched key, or of one of its fields.
+    Value(Row, Option<Vec<u8>>),
+    /// Whether a watched key exists.
+    Exists(Row),
     /// The write applied unless the reply is null or 0.
     Applied,
     /// The write applied if the reply, which is the old value, is null.
@@ -97,7 +105,13 @@ impl Connection {
                 return (self.queued.take().unwrap_or_default(), Reply::Applied);
             }
             ("GET", [key]) if self.queued.is_none() => {
-                return (Vec::new(), Reply::Value(self.row(key)));
+                return (Vec::new(), Reply::Value(self.row(key), None));
+            }
+            ("HGET", [key, field]) if self.queued.is_none() => {
+                return (Vec::new(), Reply::Value(self.row(key), Some(field.clone())));
+            }
+            ("EXISTS", [key]) if self.queued.is_none() => {
+                return (Vec::new(), Reply::Exists(self.row(key)));
             }
             _ if is_one_of(READS, command) => {}
             _ => {
@@ -122,6 +136,38 @@ impl Connection {
                 let text = [command.as_bytes(), &amount.concat()].join(&b' ');
                 vec![change(key).only_if(self.read_of(key), Some(text.trim_ascii()), None)]
             }
+            ("MSETNX", pairs) if !is_cut && self.queued.is_none() => {
+                let create = |[key, value]: &[Vec<u8>; 2]| {
+                    let write = Write::put(self.row(key), Some(value), None);
+                    write.only_if(Some(State::Absent), Some(value), None)
+                };
+                return (pairs.as_chunks().0.iter().map(create).collect(), Reply::Applied);
+            }
+            ("HSETNX", [key, field, value]) if self.queued.is_none() => {
+                let (absent, text) =
+                    (State::of_field(field, None), [&field[..], value].join(&b' '));
+                return (
+                    vec![change(key).only_if(Some(absent), Some(&text), None)],
+                    Reply::Applied,
+                );
+            }
+            ("HSET" | "HMSET" | "HINCRBY", [key, pairs @ ..]) if !is_cut => {
+                let changes_read = |read: &State| {
+                    let mut pairs = pairs.as_chunks().0.iter();
+                    pairs.any(|[field, value]| match command {
+                        "HINCRBY" => read.is_of_field(field) && value != b"0",
+                        _ => {
+                            read.is_of_field(field) && *read != State::of_field(field, Some(value))
+                        }
+                    })
+                };
+                let read = self.read_of(key).filter(|it| *it == State::Absent || changes_read(it));
+                let text = [command.as_bytes(), &pairs.join(&b' ')].join(&b' ');
+                vec![change(key).only_if(read, Some(&text), None)]
+            }
+            (_, [key, ..]) if is_one_of(EXPIRING, command) => {
+                vec![Write { ttl: Some(Duration::ZERO), ..change(key) }]
+            }
             ("FLUSHDB" | "FLUSHALL", _) => vec![Write::default()],
             _ if is_cut && (arguments.is_empty() || is_one_of(SEVERAL_KEYS, command)) => {
                 vec![Write::default()]
@@ -132,7 +178,7 @@ impl Connection {
         (writes, Reply::Success)
     }
 
-    /// The condition that `WATCH` and `GET` put on a write in a transaction.
+    /// The condition that `WATCH` and a read put on a write in a transaction.
     fn read_of(&self, key: &[u8]) -> Option<State> {
         self.queued.as_ref().and(*self.watched.get(&self.row(key))?)
     }
@@ -166,15 +212,22 @@ impl Connection {
 
     fn outcome(&mut self, expected: Reply, frame: &Frame) -> Outcome {
         let (first, is_null) = (frame.parts.first().map(Vec::as_slice), frame.kind == b'_');
-        if let (b'-' | b'!', text) = (frame.kind, first.unwrap_or_default()) {
+        if let Some(text) = frame.error.as_deref().or(first.filter(|_| frame.kind == b'!')) {
             let word = text.split(|byte| *byte == b' ').next().unwrap_or_default();
             return Outcome::error(text, &String::from_utf8_lossy(word));
         }
         match expected {
             Reply::Success => Outcome::Done,
-            Reply::Value(row) => {
+            Reply::Value(row, field) => {
                 if let Some(read) = self.watched.get_mut(&row).filter(|_| !frame.is_cut) {
-                    *read = Some(State::of(first.filter(|_| !is_null)));
+                    let value = first.filter(|_| !is_null);
+                    *read = Some(field.map_or(State::of(value), |it| State::of_field(&it, value)));
+                }
+                Outcome::Done
+            }
+            Reply::Exists(row) => {
+                if let Some(read) = self.watched.get_mut(&row).filter(|_| first == Some(b"0")) {
+                    *read = Some(State::Absent);
                 }
                 Outcome::Done
             }
@@ -197,7 +250,17 @@ impl Decoder for Connection {
             let (writes, reply) = self.read(&command, &frame);
             let operation = name(&format!("RESP {command}"));
             let id = (0, self.answered + self.expected.len() as u64);
-            pending.begin(id, Intent { operation, writes, changes_schema: false })?;
+            let subcommand = frame.parts.get(1).filter(|_| command == "CLIENT");
+            let subcommand = subcommand.map(|it| String::from_utf8_lossy(it).to_ascii_uppercase());
+            if command == "SET"
+                && self.table.starts_with("redis.db")
+                && writes.iter().any(|it| it.condition.is_none())
+            {
+                pending.log.lock().overwrites_typed_keys = true;
+            }
+            if !subcommand.is_some_and(|it| is_one_of(HANDSHAKE, &it)) {
+                pending.begin(id, Intent { operation, writes, changes_schema: false })?;
+            }
             self.expected.push_back(reply);
         }
         Ok(())

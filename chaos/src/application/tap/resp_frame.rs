@@ -15,6 +15,8 @@ pub(super) struct Frame {
     pub(super) kind: u8,
     /// Its strings and numbers, without their nesting.
     pub(super) parts: Vec<Vec<u8>>,
+    /// Its first error, which in the reply to `EXEC` is that of a queued command.
+    pub(super) error: Option<Vec<u8>>,
     /// Whether it has more than `parts`.
     pub(super) is_cut: bool,
 }
@@ -63,6 +65,9 @@ impl Parser {
             self.frame.kind = if rest == b"-1" && b"$*".contains(&kind) { b'_' } else { kind };
         }
         self.missing = self.missing.saturating_sub(1);
+        if kind == b'-' {
+            self.frame.error.get_or_insert_with(|| rest.to_vec());
+        }
         let length = || number(rest).ok_or(Unreadable);
         match kind {
             b'$' | b'*' if rest == b"-1" => {}

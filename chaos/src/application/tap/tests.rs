@@ -48,9 +48,17 @@ fn redis_replies_are_matched_with_their_commands() {
             "|1\n+a\n+b\n$-1\n>1\n+push\n*2\n*0\n%1\n:1\n_\n",
         ),
         turn("INCR n\nNOPE\n", "-UNAVAILABLE MER-2001 not_applied: x\n-ERR unknown\n"),
+        turn("CLIENT SETINFO a b\nEXEC\n", "-ERR unknown\n*2\n+OK\n-WRONGTYPE x\n"),
         turn("GET lost\n", ""),
     ];
-    let expected = ["GET: ok", "LRANGE: ok", "INCR: unavailable", "NOPE: ERR", "GET: no reply"];
+    let expected = [
+        "GET: ok",
+        "LRANGE: ok",
+        "INCR: unavailable",
+        "NOPE: ERR",
+        "EXEC: WRONGTYPE",
+        "GET: no reply",
+    ];
     assert_eq!(play(Traffic::Resp, &turns).0, expected.map(|it| format!("RESP {it}")));
     let subscription = [turn("SUBSCRIBE a b\nPING\n", ">1\n+a\n>1\n+b\n+PONG\n")];
     assert_eq!(play(Traffic::Resp, &subscription).0, ["RESP SUBSCRIBE: ok"]);
@@ -67,6 +75,32 @@ fn redis_conditions_are_followed() {
         turn("MULTI\nSET fig 4\nEXEC\n", "+OK\n+QUEUED\n*-1\n"),
     ];
     assert_eq!(play(Traffic::Resp, &turns).1, ["redis.db0 won", "shop.stock tea"]);
+}
+
+#[test]
+fn conditions_on_fields_and_several_keys_are_followed() {
+    let block = |key: &str, read: &str, reply: &str, write: &str| {
+        [
+            turn(&format!("WATCH {key}\n{read}\n"), &format!("+OK\n{reply}\n")),
+            turn(&format!("MULTI\n{write}\nEXEC\n"), "+OK\n+QUEUED\n*1\n:1\n"),
+        ]
+    };
+    let turns = [
+        [
+            turn("MSETNX m1 a m2 b\nMSETNX lost a\n", ":1\n:0\n"),
+            turn("HSETNX h f a\nHSETNX had f a\n", ":1\n:0\n"),
+        ],
+        block("seat", "EXISTS seat", ":0", "SET seat ann"),
+        block("taken", "EXISTS taken", ":1", "SET taken ann"),
+        block("paid", "HGET paid n", "$1\n5", "HSET paid n 4"),
+        block("spent", "HGET spent n", "$1\n5", "HINCRBY spent n -1"),
+        block("same", "HGET same n", "$1\n5", "HSET same n 5 other 1"),
+    ];
+    let expected = ["h", "m1", "m2", "paid", "seat", "spent"];
+    assert_eq!(
+        play(Traffic::Resp, &turns.concat()).1,
+        expected.map(|it| format!("redis.db0 {it}"))
+    );
 }
 
 #[test]
