@@ -26,7 +26,10 @@ fn run(word: &str, file: &str) -> Result<(Option<i32>, String, String)> {
 #[test]
 fn the_shop_loses_updates_on_an_lww_table_and_the_report_shows_why() -> Result<()> {
     let (code, text, report) = run("setup.sh lww", "report.html")?;
-    assert!(code == Some(1) && text.contains("failed: application-verify; no findings"), "{text}");
+    assert!(
+        code == Some(1) && text.contains("failed: application-verify; expected no findings"),
+        "{text}"
+    );
     for part in [
         "Failed: discarded writes in ",
         "of table shop.carts",

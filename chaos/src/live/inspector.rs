@@ -109,21 +109,19 @@ impl<'a> Inspector<'a> {
     pub async fn examine(&self, start: &Start) {
         let replicated = async { await_replication(self.any_node().await?).await };
         self.in_time("wait for the application's writes to replicate", replicated).await;
-        let examined = async {
+        let listed = async {
             let node = self.any_node().await?;
-            let tables = self.tables(node).await?;
-            self.compare_grants(&tables, start);
-            if tables.is_empty() && self.log.is_none() {
-                self.gap(&LISTED, "no table was created during the run".to_owned());
-            }
-            for table in &tables {
-                if let Err(error) = self.list_conflicts(node, table, start).await {
-                    self.gap(&LISTED, format!("cannot examine table {}: {error}", table.name));
-                }
-            }
-            Ok(())
+            Ok((node, self.tables(node).await?))
         };
-        self.in_time("examine the application's tables", examined).await;
+        let Some((node, tables)) = self.in_time("list the tables", listed).await else { return };
+        self.compare_grants(&tables, start);
+        if tables.is_empty() && self.log.is_none() {
+            self.gap(&LISTED, "no table was created during the run".to_owned());
+        }
+        for table in &tables {
+            let action = format!("count all conflicts of table {}", table.name);
+            self.in_time(&action, self.list_conflicts(node, table, start)).await;
+        }
     }
 
     /// The requests and findings so far. The caller adds the steps.
@@ -138,14 +136,19 @@ impl<'a> Inspector<'a> {
         application
     }
 
-    async fn in_time(&self, action: &str, step: impl Future<Output = Result<(), ClientError>>) {
+    async fn in_time<T>(
+        &self,
+        action: &str,
+        step: impl Future<Output = Result<T, ClientError>>,
+    ) -> Option<T> {
         let heal = self.experiment.scenario.heal;
         let why = match timeout(Duration::from_micros(heal.0), step).await {
-            Ok(Ok(())) => return,
+            Ok(Ok(result)) => return Some(result),
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("it took longer than `heal` ({heal})"),
         };
         self.gap(&FindingKind::ALL, format!("cannot {action}: {why}"));
+        None
     }
 
     fn gap(&self, hides: &[FindingKind], text: String) {

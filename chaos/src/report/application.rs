@@ -61,7 +61,7 @@ impl Page<'_> {
             if keys.is_empty() {
                 continue;
             } else if is_folded {
-                write!(self.out, "<details><summary>{} more keys</summary>", keys.len())?;
+                write!(self.out, "<details><summary>{} more</summary>", keys.len())?;
             }
             let rows = keys.iter().flat_map(|finding| {
                 finding.writes.iter().enumerate().map(move |(nth, write)| {
@@ -133,6 +133,7 @@ impl Page<'_> {
                 Exit::Passed => ("", "passed"),
                 Exit::Failed(status) => (" open", status.as_str()),
                 Exit::Killed => (" open", "killed"),
+                Exit::Interrupted => (" open", "interrupted"),
             };
             writeln!(
                 self.out,
@@ -186,9 +187,10 @@ fn latency(history: &History, interval: Micros) -> Vec<Line> {
     for (dc, mut intervals) in dcs {
         intervals.values_mut().for_each(|times| times.sort_unstable());
         for (ppm, is_dashed) in [(990_000, false), (500_000, true)] {
-            let points = intervals.iter().map(|(nth, times)| {
+            let points = (0..=intervals.keys().last().copied().unwrap_or(0)).map(|nth| {
                 let middle = Micros(nth * interval.0) + Micros(interval.0 / 2);
-                (middle, percentile(times, ppm).map(|time| time.0 as f64))
+                let time = intervals.get(&nth).and_then(|times| percentile(times, ppm));
+                (middle, time.map(|time| time.0 as f64))
             });
             lines.push(Line { is_dashed, points: points.collect(), ..Line::of_dc(history, dc) });
         }

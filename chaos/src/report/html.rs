@@ -90,8 +90,10 @@ impl Page<'_> {
         }
         let missing = if history.incomplete.is_some() { "not measured" } else { "not reached" };
         write!(self.out, "<dl>")?;
+        let has_steps = !history.application.steps.is_empty();
+        let operations = if has_steps { "built-in operations" } else { "operations" };
         for (label, value) in [
-            ("operations", (history.calls.len() + history.requests.len()).to_string()),
+            (operations, (history.calls.len() + history.requests.len()).to_string()),
             ("duration", duration(history.healed)),
             ("nodes", history.nodes.len().to_string()),
             ("faults", history.faults.len().to_string()),

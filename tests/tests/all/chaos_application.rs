@@ -111,7 +111,7 @@ async fn requests_over_all_protocols_and_all_kinds_of_findings_are_reported() {
         "double grants in 1 key of table redis.db0\n  key lock: both writes required the key to be",
         "key jam: both writes required the key to be absent",
         "key tea: both writes required the same version",
-        "failed: no double grants\n",
+        "failed: expected no double grants\n",
     ] {
         assert!(log.contains(part), "{part}: {log}");
     }
@@ -130,7 +130,7 @@ async fn requests_over_all_protocols_and_all_kinds_of_findings_are_reported() {
     assert!(history.iter().any(is_cut), "the built-in clients are cut too");
     assert!(read("r").contains("<td>&lt;ann&gt;</td>") && !read("r").contains("<ann>"));
     let (code, text) = ended(chaos(path, &["check", "h", "--expect", "no failed merges"]));
-    assert!(code == 1 && text.contains("failed: no double grants; no failed merges"), "{text}");
+    assert!(code == 1 && text.contains("no double grants; expected no failed merges"), "{text}");
 }
 
 #[test]
@@ -142,12 +142,22 @@ fn a_step_that_fails_has_its_own_name_and_its_output_in_the_reports() {
     let run =
         |steps: &[&str]| ended(chaos(path, &[&["run", "s.toml"], &files[..], steps].concat()));
     let failing = "echo \"<b>oversold by $((3 + 4))\" >&2; exit 3";
-    let (code, text) = run(&["--verify", "echo checked $((1 + 1))", "--", "sh", "-c", failing]);
+    let (code, text) = run(&[
+        "--set",
+        "storage.sync=os",
+        "--verify",
+        "echo checked $((1 + 1))",
+        "--",
+        "sh",
+        "-c",
+        failing,
+    ]);
     assert!(code == 1 && text.contains("failed: application\n"), "{text}");
     assert!(text.contains("not seen: the application sent no request"), "{text}");
     for file in [read("r"), read("j")] {
         assert!(file.contains("&lt;b&gt;oversold by 7") && file.contains("checked 2"), "{file}");
     }
+    assert!(read("r").contains("--set &#39;storage.sync=os&#39; --verify"));
     assert!(read("r").contains("--verify &#39;echo checked $((1 + 1))&#39; -- sh -c &#39;echo "));
 
     let (code, text) = run(&["--setup", failing, "--", "touch", "ran"]);
@@ -158,5 +168,34 @@ fn a_step_that_fails_has_its_own_name_and_its_output_in_the_reports() {
     for command in ["run", "sim"] {
         let (code, text) = ended(chaos(path, &[command, "s.toml"]));
         assert!(code == 1 && text.contains("-- COMMAND"), "{text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_process_of_a_step_outlives_the_run() {
+    for signal in ["0", "INT", "KILL"] {
+        let folder = tempfile::tempdir().unwrap();
+        let read = |name| fs::read_to_string(folder.path().join(name)).unwrap_or_default();
+        fs::write(folder.path().join("s.toml"), ONE_NODE).unwrap();
+        let wait = if signal == "0" { "" } else { "wait;" };
+        let application = format!(
+            "kill -0 $(cat a) && {{ sleep 600 & echo $! > b; kill -{signal} $PPID; {wait} }}"
+        );
+        let steps = ["--setup", "sleep 600 & echo $! > a", "--", "sh", "-c", &application];
+        let mut run =
+            chaos(folder.path(), &[&["run", "s.toml", "--keep", "data"], &steps[..]].concat());
+        run.stdout(Stdio::null()).stderr(fs::File::create(folder.path().join("log")).unwrap());
+        let (code, log) = (run.status().unwrap().code(), read("log"));
+        match signal {
+            "0" => assert_eq!(code, Some(0), "{log}"),
+            "INT" => assert!(code == Some(2) && !log.contains("within `heal`"), "{log}"),
+            _ => assert_eq!(code, None, "{log}"),
+        }
+        for id in ["a", "b"].map(|name| read(name).trim().parse::<u32>().unwrap()) {
+            // A process that has exited has no command line, even before it is reaped.
+            let has_ended =
+                async || fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default().is_empty();
+            eventually("the step's child has ended", has_ended).await.unwrap();
+        }
     }
 }

@@ -21,6 +21,7 @@ pub(super) fn steps(history: &History) -> Vec<CheckResult> {
                 let what = format!("{phase} failed ({status}){quoted}");
                 failed(InvariantName::Application, Micros(*ended_us), what)
             }
+            Exit::Interrupted => Verdict::Unknown(format!("{phase} was interrupted")),
             Exit::Killed => {
                 Verdict::Unknown(format!("{phase} did not exit within `heal` and was killed"))
             }

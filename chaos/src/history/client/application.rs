@@ -90,8 +90,10 @@ pub enum Exit {
     Passed,
     /// It exited with this other status.
     Failed(String),
-    /// The runner killed it, at its time limit or on an interrupt.
+    /// The runner killed it at its time limit.
     Killed,
+    /// The runner killed it because the user interrupted the run.
+    Interrupted,
 }
 
 /// A request of the application to one node, as the application saw it.

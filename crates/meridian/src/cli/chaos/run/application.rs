@@ -13,7 +13,7 @@ use meridian_types::NodeId;
 use tokio::time::Instant;
 
 use super::Runner;
-use super::step::Running;
+use super::step::Launcher;
 use crate::dev::Addresses;
 use crate::shell;
 
@@ -69,10 +69,10 @@ impl Runner<'_> {
             let start = super::start()?;
             return Ok((faults(start).await, start));
         };
-        let environment = environment(&self.scenario, route.addresses);
+        let mut launcher = Launcher::new(environment(&self.scenario, route.addresses));
         let inspector = Inspector::new(experiment, route.links).await;
         let inspector = inspector.context("cannot list the tables")?;
-        let setup = self.shell_step(Phase::Setup, &args.setup, &environment, None).await?;
+        let setup = self.shell_step(Phase::Setup, &args.setup, &mut launcher, None).await?;
         if let Some(setup) = setup.as_ref().filter(|step| step.exit != Exit::Passed) {
             let mut history = History::new(&self.scenario, self.seed);
             history.incomplete = Some("the setup step did not pass".to_owned());
@@ -83,8 +83,7 @@ impl Runner<'_> {
             let _ = self.until_interrupted(inspector.prepare()).await;
         }
         let start = super::start()?;
-        let running =
-            Running::start(Phase::Run, args.command_line(), (program, arguments), &environment)?;
+        let running = launcher.start(Phase::Run, args.command_line(), (program, arguments))?;
         let run = async {
             let history = faults(start).await;
             let limit = Duration::from_micros((history.healed + self.scenario.heal).0);
@@ -104,7 +103,7 @@ impl Runner<'_> {
         history.application = inspector.finish(&start, &history.faults);
         let verify = match history.incomplete.is_none() && step.exit != Exit::Killed {
             true => {
-                self.shell_step(Phase::Verify, &args.verify, &environment, Some(&start)).await?
+                self.shell_step(Phase::Verify, &args.verify, &mut launcher, Some(&start)).await?
             }
             false => None,
         };
@@ -120,13 +119,13 @@ impl Runner<'_> {
         &self,
         phase: Phase,
         command: &Option<String>,
-        environment: &BTreeMap<String, String>,
+        launcher: &mut Launcher,
         start: Option<&Start>,
     ) -> Result<Option<Step>> {
         let Some(command) = command else { return Ok(None) };
         self.output.note(format_args!("running {phase} ..."));
         let arguments = ["-c".to_owned(), command.clone()];
-        let running = Running::start(phase, command.clone(), ("sh", &arguments), environment)?;
+        let running = launcher.start(phase, command.clone(), ("sh", &arguments))?;
         let deadline = Instant::now() + Duration::from_micros(self.scenario.heal.0);
         Ok(Some(running.finish(deadline, start, self.interrupt.clone()).await))
     }

@@ -163,7 +163,14 @@ fn run_seed(
     let (named, seed) = (args.scenario.named(DEFAULT_SCENARIO), runner.seed.to_string());
     let mut options = vec![("--seed", seed.as_str())];
     options.extend(args.scenario.topology.as_deref().map(|named| ("--topology", named)));
-    options.extend(args.cluster.as_deref().and_then(Path::to_str).map(|file| ("--cluster", file)));
+    let files = [
+        ("--cluster", &args.cluster),
+        ("--binary", &args.binary),
+        ("--upgrade-from", &args.upgrade_from),
+    ];
+    options.extend(files.iter().filter_map(|(name, file)| Some((*name, file.as_ref()?.to_str()?))));
+    let settings = Vec::from_iter(args.set.iter().map(|(key, value)| format!("{key}={value}")));
+    options.extend(settings.iter().map(|setting| ("--set", setting.as_str())));
     history.source = shell::command("chaos run", &[named], &options);
     history.source.extend(args.until.map(|until| format!(" --until {until}")));
     history.source.push_str(&args.application.replay());

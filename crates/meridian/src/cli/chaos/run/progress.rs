@@ -21,7 +21,8 @@ pub(super) struct Progress {
 impl Progress {
     pub(super) fn new(scenario: &Scenario, output: Output) -> Self {
         let Scenario { name, about, sim, workload, .. } = scenario;
-        output.note(format_args!("{name}: {about} ({} clients, {sim})", workload.clients));
+        let about = if about.is_empty() { String::new() } else { format!(": {about}") };
+        output.note(format_args!("{name}{about} ({} clients, {sim})", workload.clients));
         let bar = match output.json || !std::io::stderr().is_terminal() {
             true => ProgressBar::hidden(),
             false => ProgressBar::new(sim.to_millis() / 1_000),

@@ -27,6 +27,17 @@ const MAX_OUTPUT_BYTES: usize = 64 << 10;
 /// How long the rest of the output may take. A process in the background can keep the pipe open.
 const DRAIN: Duration = Duration::from_millis(500);
 
+/// Runs in a step's process group, and kills the group when its input closes. That also happens if
+/// this process is killed. It ignores the signals with which a script may end its own children.
+const WATCHDOG: &str = "trap '' HUP INT TERM; read -r line; kill -s KILL 0";
+
+/// Starts the steps of one run. What they leave in the background lives until this is dropped, so
+/// that a setup step can start a server.
+pub(super) struct Launcher {
+    environment: BTreeMap<String, String>,
+    watchdogs: Vec<Child>,
+}
+
 /// A step that has started.
 pub(super) struct Running {
     phase: Phase,
@@ -38,19 +49,23 @@ pub(super) struct Running {
     copying: JoinHandle<()>,
 }
 
-impl Running {
+impl Launcher {
+    pub(super) fn new(environment: BTreeMap<String, String>) -> Self {
+        Self { environment, watchdogs: Vec::new() }
+    }
+
     /// Starts a program with its arguments, which reports show as `command`. Its output also goes
     /// to standard error.
     pub(super) fn start(
+        &mut self,
         phase: Phase,
         command: String,
         (program, arguments): (&str, &[String]),
-        environment: &BTreeMap<String, String>,
-    ) -> Result<Self> {
+    ) -> Result<Running> {
         let (reader, writer) = io::pipe()?;
         let child = Command::new(program)
             .args(arguments)
-            .envs(environment)
+            .envs(&self.environment)
             .stdin(Stdio::null())
             .stdout(writer.try_clone()?)
             .stderr(writer)
@@ -58,12 +73,23 @@ impl Running {
             .kill_on_drop(true)
             .spawn()
             .with_context(|| format!("cannot start {phase} `{program}`"))?;
+        let watchdog = Command::new("/bin/sh")
+            .args(["-c", WATCHDOG])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .process_group(group_of(&child).context("the step has no id")?.as_raw_nonzero().get())
+            .spawn();
+        self.watchdogs.push(watchdog.with_context(|| format!("cannot supervise {phase}"))?);
         let (tail, (running, stop)) = (Arc::default(), oneshot::channel());
         let copying =
             tokio::spawn(copy(Receiver::from_owned_fd(reader.into())?, Arc::clone(&tail)));
-        Ok(Self { phase, command, exit: tokio::spawn(attend(child, stop)), running, tail, copying })
+        let exit = tokio::spawn(attend(child, stop));
+        Ok(Running { phase, command, exit, running, tail, copying })
     }
+}
 
+impl Running {
     /// Waits for the step, and kills it at the deadline or on an interrupt. A step that ends before
     /// the run has a `start` ends at zero.
     pub(super) async fn finish(
@@ -83,7 +109,10 @@ impl Running {
             Some(ended) => ended,
             None => self.exit.await,
         };
-        let (instant, exit) = ended.unwrap_or((deadline, Exit::Killed));
+        let (instant, mut exit) = ended.unwrap_or((deadline, Exit::Killed));
+        if exit == Exit::Killed && *interrupt.borrow() {
+            exit = Exit::Interrupted;
+        }
         let _ = timeout(DRAIN, self.copying).await;
         let ended = start.map_or(Micros::ZERO, |start| start.at(instant));
         let output = self.tail.lock().text();
@@ -141,12 +170,16 @@ async fn attend(mut child: Child, stop: oneshot::Receiver<()>) -> (Instant, Exit
 
 /// Kills a child that leads a process group, and the processes that it started.
 pub(super) async fn kill_group(child: &mut Child) {
-    // The child has not been waited for, so its id is still its own.
-    if let Some(group) = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)) {
+    if let Some(group) = group_of(child) {
         // It may just have exited.
         let _ = kill_process_group(group, Signal::KILL);
     }
     let _ = child.wait().await;
+}
+
+/// `None` once the child has been waited for, when its id may belong to another process.
+fn group_of(child: &Child) -> Option<Pid> {
+    Pid::from_raw(i32::try_from(child.id()?).ok()?)
 }
 
 #[cfg(test)]
