@@ -186,8 +186,8 @@ pub enum RequestError {
     },
     /// The merge function failed, and the table is configured to return an error in that case.
     #[error(
-        "the merge function `{function}` failed: {why}; what the key had is still stored, and \
-         `meridian replicas` shows it"
+        "`{function}` cannot merge the key's siblings: {why}; all siblings are still stored, and \
+         `meridian replicas` shows them"
     )]
     NotMerged {
         /// The merge function.
