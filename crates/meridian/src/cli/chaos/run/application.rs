@@ -20,14 +20,14 @@ use crate::shell;
 #[derive(Debug, Args)]
 pub(super) struct ApplicationArgs {
     /// Run this shell command before the faults, such as to create the application's tables.
-    #[arg(long, value_name = "COMMAND", requires = "command")]
+    #[arg(long, value_name = "COMMAND", requires = "application")]
     setup: Option<String>,
     /// Run this shell command when the application has exited and all datacenters have its writes.
-    #[arg(long, value_name = "COMMAND", requires = "command")]
+    #[arg(long, value_name = "COMMAND", requires = "application")]
     verify: Option<String>,
     /// Also run this application during the faults, and report its requests and the conflicts in
     /// its data. It gets the endpoints in its environment and must exit with 0.
-    #[arg(last = true, value_name = "COMMAND")]
+    #[arg(id = "application", last = true, value_name = "COMMAND")]
     command: Vec<String>,
 }
 
