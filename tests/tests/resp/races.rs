@@ -241,6 +241,21 @@ fn readers_see_whole_transactions(clients: &mut [Client]) {
     });
 }
 
+fn a_block_of_one_command_is_one_step(clients: &mut [Client]) {
+    let write = |n| match n % 2 {
+        0 => "MULTI;DEL east west;EXEC".to_owned(),
+        _ => format!("MULTI;MSET east {n} west {n};EXEC"),
+    };
+    while_writing(clients, (100, write), |client| {
+        let values = client.tell("MULTI;MGET east west;EXEC");
+        assert!(all_equal(values.items()[0].items()), "{values:?}");
+        assert_ne!(client.tell("MULTI;EXISTS east west;EXEC").items(), [Integer(1)]);
+    });
+    let serial =
+        "SELECT redis.plain;CONSISTENCY SERIAL;MULTI;MSET east 1 west 2;EXEC;MGET east west";
+    assert_eq!(words(&clients[0].tell(serial)), "1 2");
+}
+
 fn a_block_that_watches_another_table_reads_one_state(clients: &mut [Client]) {
     let read = "SELECT redis.plain;WATCH idle;SELECT 0;MULTI;GET left;GET right;EXEC";
     while_writing(clients, (40, |n| format!("MULTI;MSET left {n} right {n};EXEC")), |client| {
@@ -372,6 +387,7 @@ async fn concurrent_clients_see_atomic_and_ordered_writes() -> Result<()> {
         a_pipelined_unlock_follows_the_write,
         watch_loses_no_update,
         watch_loses_no_update_on_an_lww_table_at_one,
+        a_block_of_one_command_is_one_step,
         a_block_that_watches_another_table_reads_one_state,
         a_refused_command_changes_nothing,
         a_block_renames_its_own_write_to_another_slot,

@@ -110,10 +110,15 @@ async fn execute(
     mut replies: Vec<Reply>,
     watched: &Watches,
 ) -> Replied {
-    if commands.len() > 1 || !watched.is_empty() {
+    if !watched.is_empty()
+        || commands.len() > 1
+        || commands.iter().any(|it| takes_steps(db, &it.plan))
+    {
         let (attempt, mut later) = atomically(db, &commands, watched).await?;
+        // A lone command that no transaction can hold is as valid in a block as outside.
         let may_pipeline = watched.is_empty()
-            && db.shared.options.resp_transactions == RespTransactions::Pipelined;
+            && (commands.len() == 1
+                || db.shared.options.resp_transactions == RespTransactions::Pipelined);
         match attempt {
             Attempt::Done(done) => {
                 done.into_iter().for_each(|(at, reply)| replies[at] = reply);
@@ -132,6 +137,17 @@ async fn execute(
     }
     one_by_one(db, commands, &mut replies).await?;
     Ok(Reply::Array(replies))
+}
+
+/// Whether a command by itself reads or writes its keys at different moments, where a transaction
+/// could use one. The serial levels have no transactions of several keys.
+fn takes_steps(db: Db<'_>, plan: &Plan) -> bool {
+    let (keys, is_batch) = (plan.keys(), matches!(plan.as_request(), Some(Request::Batch(_))));
+    let is_read = !plan.writes() && !matches!(plan.body, Body::Script(_));
+    let is_one_step = keys.len() < 2 || db.support() == Support::Programs && db.is_one_slot(&keys);
+    !is_one_step
+        && db.support() != Support::Serial
+        && (is_read || is_batch || plan.has(Flags::PER_KEY))
 }
 
 /// Runs what a transaction can, and returns the positions of the other commands too.
