@@ -178,8 +178,10 @@ async fn no_process_of_a_step_outlives_the_run() {
         let read = |name| fs::read_to_string(folder.path().join(name)).unwrap_or_default();
         fs::write(folder.path().join("s.toml"), ONE_NODE).unwrap();
         let wait = if signal == "0" { "" } else { "wait;" };
+        // The run announces its clients once it has started the application.
+        let started = "until grep -q clients log; do :; done";
         let application = format!(
-            "kill -0 $(cat a) && {{ sleep 600 & echo $! > b; kill -{signal} $PPID; {wait} }}"
+            "kill -0 $(cat a) && {{ sleep 600 & echo $! > b; {started}; kill -{signal} $PPID; {wait} }}"
         );
         let steps = ["--setup", "sleep 600 & echo $! > a", "--", "sh", "-c", &application];
         let mut run =
