@@ -20,6 +20,7 @@ pub(crate) use self::grants::Context;
 pub(crate) use self::log::Log;
 use self::tap::Reader;
 use crate::fault::Edge;
+use crate::history::escaped;
 use crate::proxy::{Conditions, LinkProxies, ProxyError, ProxySpec, Tap, Taps};
 
 /// The name of the clients' end of every link.
@@ -89,10 +90,7 @@ impl ClientLinks {
 /// A user's bytes as short text that is safe on a terminal.
 pub(crate) fn shown(bytes: &[u8]) -> String {
     let mut letters = bytes.utf8_chunks().flat_map(|chunk| {
-        let valid = chunk.valid().chars().map(|letter| match letter {
-            '"' | '\'' | '\\' => letter.to_string(),
-            _ => letter.escape_debug().to_string(),
-        });
+        let valid = chunk.valid().chars().map(escaped);
         valid.chain(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")))
     });
     let mut text: String = letters.by_ref().take(SHOWN_CHARACTERS).collect();

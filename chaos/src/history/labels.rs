@@ -113,15 +113,17 @@ pub(crate) fn moment(at: Micros) -> String {
 
 /// A user's text on one short line, without control characters.
 pub(super) fn printable(text: &str) -> String {
-    let mut shown = String::new();
-    for (count, letter) in text.chars().enumerate() {
-        match letter {
-            _ if count == MAX_CHARS => return shown + "...",
-            '"' | '\'' | '\\' => shown.push(letter),
-            _ => shown.extend(letter.escape_debug()),
-        }
+    let mut letters = text.chars();
+    let shown = String::from_iter(letters.by_ref().take(MAX_CHARS).map(escaped));
+    if letters.next().is_some() { shown + "..." } else { shown }
+}
+
+/// A character of a user's text, as it is safe on a terminal. Quotes stay, so JSON stays readable.
+pub(crate) fn escaped(letter: char) -> String {
+    match letter {
+        '"' | '\'' | '\\' => letter.to_string(),
+        _ => letter.escape_debug().to_string(),
     }
-    shown
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ pub(crate) use client::{Recorder, intern};
 pub use end::{Final, ReplicaState, VnodeState};
 pub use key::{Key, KeyRow};
 pub use labels::Labels;
-pub(crate) use labels::moment;
+pub(crate) use labels::{escaped, moment};
 pub use name::{ClientId, FaultId, OpId, SessionId, WriteName};
 pub use observation::{
     Answer, Ask, Attempt, Backlog, Failure, HintTally, Invocation, Loss, LossCause, Observation,
