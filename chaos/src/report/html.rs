@@ -9,7 +9,7 @@ use super::chart::{Line, Scale, Timeline};
 use super::traffic::{Stream, Tally, Traffic, round_up};
 use super::{Escaped, dips, duration, seconds, verdict_name};
 use crate::check::{CheckResult, Judgement, ProofLine};
-use crate::history::{Expectation, History};
+use crate::history::History;
 use crate::run::Verdict;
 use crate::sim::Micros;
 
@@ -39,12 +39,7 @@ pub fn write_html(history: &History, judgement: &Judgement, out: &mut dyn Write)
     let traffic = Traffic::of(history);
     page.summary(judgement)?;
     // Findings have their own sections, whether or not they fail the run.
-    let about_findings =
-        history.expectations.iter().filter(|it| matches!(it, Expectation::Without(_)));
-    let about_findings = Vec::from_iter(about_findings.map(Expectation::to_string));
-    for (check, violation) in
-        judgement.violations().filter(|it| !about_findings.contains(&it.0.name))
-    {
+    for (check, violation) in judgement.violations().filter(|it| !it.0.is_about_findings(history)) {
         page.violation(check, &violation.what)?;
     }
     page.findings()?;

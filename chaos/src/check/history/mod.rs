@@ -14,7 +14,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 pub(crate) use self::expectations::percentile;
-use crate::history::{History, Object};
+use crate::history::{Expectation, History, Object};
 use crate::run::{Checked, Outcome, Verdict, Violation};
 use crate::scenario::InvariantName;
 use crate::sim::Micros;
@@ -84,6 +84,13 @@ impl CheckResult {
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.verdict == Verdict::Pass && !self.checked.applies() && self.detail.is_empty()
+    }
+
+    /// Whether it checks an expectation of the history that rules out findings.
+    #[must_use]
+    pub fn is_about_findings(&self, history: &History) -> bool {
+        let mut expectations = history.expectations.iter();
+        expectations.any(|it| matches!(it, Expectation::Without(_)) && it.to_string() == self.name)
     }
 
     /// The name, with the table if there is one.

@@ -186,11 +186,11 @@ pub(super) fn finish(
     reports.write(history, &judgement, output)?;
     let unexpected = judgement.violations().filter(|(_, it)| Some(it.invariant) != expected);
     // "failed: no findings" would read as its opposite.
-    let ruled_out = history.expectations.iter().filter(|it| matches!(it, Expectation::Without(_)));
-    let ruled_out = Vec::from_iter(ruled_out.map(ToString::to_string));
-    let worded =
-        |title| if ruled_out.contains(&title) { format!("expected {title}") } else { title };
-    let unexpected: Vec<_> = unexpected.map(|(check, _)| worded(check.title())).collect();
+    let worded = |check: &CheckResult| match check.is_about_findings(history) {
+        true => format!("expected {}", check.title()),
+        false => check.title(),
+    };
+    let unexpected: Vec<_> = unexpected.map(|(check, _)| worded(check)).collect();
     if !unexpected.is_empty() {
         return Err(Failure::Partial(format!("failed: {}", unexpected.join("; "))));
     }
