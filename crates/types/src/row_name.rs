@@ -3,6 +3,8 @@
 //! The key, each 0x00 in it followed by 0xff; then 0x00 0x01; then the subkey as it is. So names are in
 //! the order of (key, subkey), and those of one key begin alike.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 
 const ESCAPE: u8 = 0x00;
@@ -40,21 +42,32 @@ impl RowName {
     /// has no 0x00 in it.
     #[must_use]
     pub fn split(name: &Bytes) -> Option<(Bytes, Bytes)> {
+        let (key, subkey) = Self::parts(name)?;
+        let key = match key {
+            Cow::Borrowed(key) => name.slice(..key.len()),
+            Cow::Owned(key) => key.into(),
+        };
+        Some((key, name.slice(name.len() - subkey.len()..)))
+    }
+
+    /// As [`Self::split`], for parts that need not outlive the name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn parts(name: &[u8]) -> Option<(Cow<'_, [u8]>, &[u8])> {
         let mut unescaped: Option<Vec<u8>> = None;
         let mut from = 0;
         loop {
-            let zero = from + name[from..].iter().position(|byte| *byte == ESCAPE)?;
+            let zero = from + memchr::memchr(ESCAPE, &name[from..])?;
             match name.get(zero + 1)? {
                 1 => {
-                    let subkey = name.slice(zero + 2..);
                     let key = match unescaped {
-                        None => name.slice(..zero),
+                        None => Cow::Borrowed(&name[..zero]),
                         Some(mut key) => {
                             key.extend_from_slice(&name[from..zero]);
-                            key.into()
+                            Cow::Owned(key)
                         }
                     };
-                    return Some((key, subkey));
+                    return Some((key, &name[zero + 2..]));
                 }
                 &ESCAPED_ZERO => {
                     let key = unescaped.get_or_insert_default();

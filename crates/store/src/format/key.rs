@@ -24,6 +24,8 @@ pub(crate) const END_OF_KEY: [u8; 2] = [0, 1];
 /// Gives all rows of a typed key the prefix that [`head_len`] measures.
 pub(crate) const KEY_PREFIX: PrefixRule = PrefixRule::new(TOKEN_BYTES.to_le_bytes()[0], END_OF_KEY);
 
+const NO_TOKEN: DecodeError = DecodeError::Truncated { at: 0, what: "token of a stored key" };
+
 #[inline]
 pub(crate) fn concat<const N: usize>(parts: [&[u8]; N]) -> StoredKey {
     let (mut inline, mut len) = ([0; 64], 0);
@@ -102,17 +104,15 @@ pub(crate) fn decode_name(stored: &Bytes) -> Result<RingPosition, DecodeError> {
 }
 
 /// The subkey of a row of a typed table.
-pub(crate) fn subkey_of(stored: &Bytes) -> Result<Bytes, DecodeError> {
-    match RowName::split(&split(stored)?.1) {
+pub(crate) fn subkey_of(stored: &[u8]) -> Result<&[u8], DecodeError> {
+    match RowName::parts(stored.get(TOKEN_BYTES..).ok_or(NO_TOKEN)?) {
         Some((_, subkey)) => Ok(subkey),
         None => Err(DecodeError::Invalid { at: TOKEN_BYTES, what: "stored name of a row" }),
     }
 }
 
 fn split(stored: &Bytes) -> Result<(u64, Bytes), DecodeError> {
-    let Some((token, _)) = stored.split_first_chunk::<TOKEN_BYTES>() else {
-        return Err(DecodeError::Truncated { at: 0, what: "token of a stored key" });
-    };
+    let (token, _) = stored.split_first_chunk::<TOKEN_BYTES>().ok_or(NO_TOKEN)?;
     Ok((u64::from_be_bytes(*token), stored.slice(TOKEN_BYTES..)))
 }
 

@@ -191,7 +191,7 @@ impl Tables {
     /// Where a key lies on the ring. In a typed table all rows of a key lie together.
     pub(crate) fn token_of(&self, table: &TableDef, key: &Bytes) -> Result<Token, StoreError> {
         if table.options.policy == ConflictPolicy::Typed {
-            let (key, _) = RowName::split(key).ok_or(StoreError::NoRowName(table.id))?;
+            let (key, _) = RowName::parts(key).ok_or(StoreError::NoRowName(table.id))?;
             return Ok(self.token(&key));
         }
         Ok(self.token(key))

@@ -135,7 +135,7 @@ impl Table {
             return Ok(None);
         }
         let corrupt = self.undecodable(stored);
-        let subkey = key::subkey_of(&Bytes::copy_from_slice(stored)).map_err(corrupt)?;
+        let subkey = Bytes::copy_from_slice(key::subkey_of(stored).map_err(corrupt)?);
         Subkey::from_bytes(&subkey).map(Some).map_err(corrupt)
     }
 
