@@ -9,7 +9,7 @@ use bytes::Bytes;
 use meridian_types::varint::DecodeError;
 use meridian_types::{Hlc, Millis};
 
-use super::bounded::Counter;
+use super::bounded::{self, Counter};
 use super::cell;
 use crate::typed::{Cell, Expiry, Head, Kind, Mask, Part, Subkey, TOMBSTONE_EXPIRY};
 use crate::{Actor, Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
@@ -122,12 +122,12 @@ impl Leftovers {
     ///
     /// # Errors
     /// A value that the row cannot have.
-    pub fn of(subkey: &Subkey, entries: &[Entry]) -> Result<Self, DecodeError> {
-        if subkey.is_bounded() {
+    pub fn of((kind, member): (Kind, &[u8]), entries: &[Entry]) -> Result<Self, DecodeError> {
+        if kind == Kind::LIST && bounded::is_position(member) {
             let is_deleted = !Counter::of(entries, |_| false)?.exists();
             return Ok(Self { is_deleted, ..Self::default() });
         }
-        if !subkey.is_cell() || entries.iter().all(cell::is_plain) {
+        if !kind.has_cells() || entries.iter().all(cell::is_plain) {
             return Ok(Self::default());
         }
         let cell = Cell::of(entries)?;

@@ -54,6 +54,11 @@ impl Kind {
         Self::ALL.into_iter().find(|kind| *kind as u8 == number)
     }
 
+    /// Whether its rows hold a [`crate::typed::Cell`].
+    pub(super) const fn has_cells(self) -> bool {
+        matches!(self, Self::Value | Self::GCounter | Self::SortedSet)
+    }
+
     /// Whether it can have a row for this member. What has a single row has it for an empty one.
     fn has_row(self, member: &[u8]) -> bool {
         match self {
@@ -97,6 +102,9 @@ pub enum Part {
     /// A member; an empty one where the kind has a single row.
     Row(Kind, Bytes),
 }
+
+/// A [`Part`] that borrows its member; `None` for a head row.
+type BorrowedPart<'a> = Option<(Kind, &'a [u8])>;
 
 const WHAT: &str = "subkey";
 
@@ -158,7 +166,7 @@ impl Subkey {
     /// Whether the row holds a [`crate::typed::Cell`].
     #[must_use]
     pub const fn is_cell(&self) -> bool {
-        matches!(self.part, Part::Row(Kind::Value | Kind::GCounter | Kind::SortedSet, _))
+        matches!(self.part, Part::Row(kind, _) if kind.has_cells())
     }
 
     /// The bytes behind the key. None of them: the key's head row.
@@ -186,24 +194,29 @@ impl Subkey {
     /// # Errors
     /// Bytes that no subkey encodes to.
     pub fn from_bytes(bytes: &Bytes) -> Result<Self, DecodeError> {
+        let (field, part) = Self::parse(bytes)?;
+        let part = part.map_or(Part::Head, |(kind, it)| Part::Row(kind, bytes.slice_ref(it)));
+        Ok(Self { field: field.map(|it| bytes.slice_ref(it)), part })
+    }
+
+    /// As [`Self::from_bytes`], but borrows the field and the part.
+    #[doc(hidden)]
+    pub fn parse(bytes: &[u8]) -> Result<(Option<&[u8]>, BorrowedPart<'_>), DecodeError> {
         let mut reader = Reader::new(bytes);
         let mut field = None;
         let mut kind = Self::kind_in(&mut reader)?;
         if kind == Some(Kind::Map) {
-            field = Some(reader.shared_bytes(bytes, WHAT)?);
+            field = Some(reader.bytes(WHAT)?);
             kind = Self::kind_in(&mut reader)?;
         }
-        let member = bytes.slice(reader.position()..);
-        let part = match kind {
-            None => Part::Head,
+        let member = &bytes[reader.position()..];
+        match kind {
+            None => Ok((field, None)),
             // A map field cannot hold a list.
-            Some(Kind::LIST) if field.is_some() && !member.is_empty() => {
-                return Err(reader.invalid(WHAT));
-            }
-            Some(kind) if kind.has_row(&member) => Part::Row(kind, member),
-            Some(_) => return Err(reader.invalid(WHAT)),
-        };
-        Ok(Self { field, part })
+            Some(Kind::LIST) if field.is_some() && !member.is_empty() => Err(reader.invalid(WHAT)),
+            Some(kind) if kind.has_row(member) => Ok((field, Some((kind, member)))),
+            Some(_) => Err(reader.invalid(WHAT)),
+        }
     }
 
     fn kind_in(reader: &mut Reader<'_>) -> Result<Option<Kind>, DecodeError> {

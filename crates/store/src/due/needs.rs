@@ -4,14 +4,14 @@
 //! only makes its row wait, and the collector reports it.
 
 use meridian_crdt::typed::items::Position;
-use meridian_crdt::typed::{Expiry, Head, Leftovers, Part, TOMBSTONE_EXPIRY};
+use meridian_crdt::typed::{Expiry, Head, Kind, Leftovers, Subkey, TOMBSTONE_EXPIRY};
 use meridian_crdt::{ConflictPolicy, DotSet, Entry, Renewal, Row};
 use meridian_types::{Hlc, Millis};
 use smallvec::SmallVec;
 
 use super::DueIndex;
 use crate::format::due::Slot;
-use crate::format::key::head_len;
+use crate::format::key::{is_head, subkey_of};
 use crate::tables::table::Table;
 
 pub(crate) type Slots = SmallVec<[Slot; 2]>;
@@ -50,10 +50,14 @@ impl DueIndex {
         let mut slots = Slots::new();
         let mut waits = row.entries().iter().any(is_never_shown);
         if table.is_typed() {
-            waits |= add_typed(&mut slots, (table, stored), row, before).unwrap_or(true);
+            waits |= add_typed(&mut slots, stored, row, before).unwrap_or(true);
         }
-        slots.extend(waits.then_some(Slot::Waiting));
-        slots.extend((!row.context().is_empty()).then_some(Slot::Context));
+        if waits {
+            slots.push(Slot::Waiting);
+        }
+        if !row.context().is_empty() {
+            slots.push(Slot::Context);
+        }
         let new = deadlines(table, stored, row).into_iter();
         for deadline in new.filter(|it| before.deadlines.binary_search(it).is_err()) {
             let slot = self.slot_of(deadline, written(row).unwrap_or_default(), stored);
@@ -70,30 +74,24 @@ impl DueIndex {
 }
 
 /// Adds the entries that only typed rows need. Returns whether the row waits, if it can be decoded.
-fn add_typed(
-    slots: &mut Slots,
-    (table, stored): (&Table, &[u8]),
-    row: &Row,
-    before: &Filed,
-) -> Option<bool> {
+fn add_typed(slots: &mut Slots, stored: &[u8], row: &Row, before: &Filed) -> Option<bool> {
     // A row that a join has removed may have been the last one of its head.
     if row.entries().is_empty() {
         return Some(true);
     }
-    let subkey = table.subkey(stored).ok()??;
-    if subkey.part == Part::Head {
+    let (_, Some((kind, member))) = subkey_of(stored).and_then(Subkey::parse).ok()? else {
         let cleared = Head::of(row.entries()).ok()?.cleared;
         slots.extend((!cleared.is_subset(&before.cleared)).then_some(Slot::Sweep));
         return Some(true);
-    }
-    match subkey.list_position().and_then(|position| Position::of(position)) {
+    };
+    match Position::of(member).filter(|_| kind == Kind::LIST) {
         Some(Position::Deleted) => Some(true),
         Some(Position::Item(policy, _)) => {
             Some(policy == ConflictPolicy::Lww && row.entries().len() > 1)
         }
         None => {
-            let leftovers = Leftovers::of(&subkey, row.entries()).ok()?;
-            slots.extend(leftovers.foldable.iter().copied().map(Slot::Counter));
+            let leftovers = Leftovers::of((kind, member), row.entries()).ok()?;
+            leftovers.foldable.iter().for_each(|actor| slots.push(Slot::Counter(*actor)));
             Some(leftovers.is_deleted)
         }
     }
@@ -115,9 +113,10 @@ pub(crate) fn deadlines(table: &Table, stored: &[u8], row: &Row) -> Deadlines {
         row.entries().iter().filter(|it| it.value.is_some()).filter_map(|it| it.expires).collect()
     };
     let mut deadlines = match row.entries() {
-        entries if table.is_typed() && head_len(stored) == Some(stored.len()) => {
+        entries if table.is_typed() && is_head(stored) => {
             Expiry::deadlines_of(entries).unwrap_or_default().into()
         }
+        entries if entries.iter().all(|it| it.expires.is_none()) => return Deadlines::new(),
         _ if !is_annotated(row) => own(row),
         // A blind write cannot see the values that it renews.
         [entry] => entry.renewal().and_then(|it| it.until()).into_iter().collect(),

@@ -94,6 +94,11 @@ pub(crate) fn head_len(stored: &[u8]) -> Option<usize> {
     Some(TOKEN_BYTES + end + 2)
 }
 
+/// Whether this is the stored key of a key's head row. The last bytes rule out most other rows.
+pub(crate) fn is_head(stored: &[u8]) -> bool {
+    stored.ends_with(&END_OF_KEY) && head_len(stored) == Some(stored.len())
+}
+
 /// The place of a row of a typed table: its key is the row's name.
 pub(crate) fn decode_name(stored: &Bytes) -> Result<RingPosition, DecodeError> {
     let (token, key) = split(stored)?;
