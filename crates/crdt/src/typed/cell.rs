@@ -396,6 +396,24 @@ pub(super) fn is_plain(entry: &Entry) -> bool {
     entry.value.as_ref().and_then(|value| value.first()) == Some(&(VERSION | TEXT))
 }
 
+/// Whether an entry of a cell's row is a number that was only incremented, and has
+/// [tidy counts](Counts::are_tidy). This builds no cell, because a replica asks after each increment.
+pub(super) fn is_tidy_counter(entry: &Entry) -> bool {
+    let Some([CURRENT, rest @ ..]) = entry.value.as_deref() else { return false };
+    let mut reader = Reader::new(rest);
+    let mut is_tidy = || -> Result<bool, DecodeError> {
+        Slots::decode(&mut reader, true, false)?;
+        Ok(decode_replaced(&mut reader)?.is_empty() && Counts::are_tidy(&mut reader)?)
+    };
+    entry.expires != Some(TOMBSTONE_EXPIRY) && is_tidy() == Ok(true) && reader.remaining() == 0
+}
+
+fn decode_replaced(reader: &mut Reader<'_>) -> Result<DotSet, DecodeError> {
+    let version = reader.u8(WHAT)?;
+    check_version(WHAT, version)?;
+    DotSet::decode(reader, version)
+}
+
 /// A text that is a whole number.
 pub(super) fn parsed(text: &[u8]) -> Option<i64> {
     let number: i64 = std::str::from_utf8(text).ok()?.parse().ok()?;
@@ -505,9 +523,7 @@ impl Cell {
         let slots = Slots::decode(&mut reader, version != VERSION, header & SLOTS != 0)?;
         let mut cell = Self { slots, ..Self::default() };
         if version == CURRENT {
-            let dots_version = reader.u8(WHAT)?;
-            check_version(WHAT, dots_version)?;
-            cell.replaced = DotSet::decode(&mut reader, dots_version)?;
+            cell.replaced = decode_replaced(&mut reader)?;
             cell.counts = Counts::decode(&mut reader)?;
         }
         let rest = bytes.slice(reader.position()..);

@@ -105,21 +105,28 @@ impl Run {
         }
     }
 
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    /// Also returns the number of steps. They are checked even if the run does not `keep` them.
+    #[inline]
+    fn decode(reader: &mut Reader<'_>, keep: bool) -> Result<(Self, usize), DecodeError> {
         let (opened, lane) = (Dot::decode(reader)?, reader.u64(WHAT)?);
         let reset = Step { counter: reader.u64(WHAT)?, amount: Decimal::decode(reader)? };
         let count = reader.count(2, WHAT)?;
         // One more for the increment that usually follows.
-        let mut run = Self { opened, lane, reset, steps: Vec::with_capacity(count + 1) };
-        let mut counter = run.reset.counter;
+        let mut steps = Vec::with_capacity(if keep { count + 1 } else { 0 });
+        let mut counter = reset.counter;
         for _ in 0..count {
             let gap = reader.u64(WHAT)?;
             let next = counter.checked_add(gap).filter(|it| gap > 0 && *it >= opened.counter);
             counter = next.ok_or_else(|| reader.invalid(WHAT))?;
-            run.steps.push(Step { counter, amount: Decimal::decode(reader)? });
+            let amount = Decimal::decode(reader)?;
+            if keep {
+                steps.push(Step { counter, amount });
+            }
         }
-        let is_sound = count <= MAX_STEPS && run.last() >= opened;
-        if is_sound { Ok(run) } else { Err(reader.invalid(WHAT)) }
+        if count > MAX_STEPS || counter < opened.counter {
+            return Err(reader.invalid(WHAT));
+        }
+        Ok((Self { opened, lane, reset, steps }, count))
     }
 }
 
@@ -325,12 +332,26 @@ impl Counts {
         }
     }
 
+    /// Whether encoded counts have a live increment, at most one run of each node, and no folded sum.
+    pub(super) fn are_tidy(reader: &mut Reader<'_>) -> Result<bool, DecodeError> {
+        let (mut is_live, mut last) = (false, None);
+        for _ in 0..reader.count(Actor::MIN_BYTES, WHAT)? {
+            let (run, steps) = Run::decode(reader, false)?;
+            let node = Some(run.opened.actor.node);
+            if node <= last {
+                return Ok(false);
+            }
+            (is_live, last) = (is_live || steps > 0, node);
+        }
+        Ok(is_live && reader.u64(WHAT)? == 0)
+    }
+
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let mut counts = Self::default();
         let runs = reader.count(Actor::MIN_BYTES, WHAT)?;
         counts.runs = Vec::with_capacity(runs);
         for _ in 0..runs {
-            counts.runs.push(Run::decode(reader)?);
+            counts.runs.push(Run::decode(reader, true)?.0);
         }
         for _ in 0..reader.count(Actor::MIN_BYTES, WHAT)? {
             let through = Actor::decode(reader)?;
@@ -355,6 +376,30 @@ mod tests {
     use meridian_types::Incarnation;
 
     use super::*;
+
+    #[test]
+    fn counts_are_tidy_only_if_they_show_a_number_and_cannot_be_folded() {
+        let actor = |node, life| Actor { node: NodeId(node), incarnation: Incarnation(life) };
+        let counted_by = |actors: &[Actor]| {
+            let mut counts = Counts::default();
+            actors.iter().for_each(|it| counts.add(1.into(), Dot::new(*it, 1), 0));
+            counts
+        };
+        let are_tidy = |counts: &Counts| {
+            let mut bytes = Vec::new();
+            counts.encode(&mut bytes);
+            Counts::are_tidy(&mut Reader::new(&bytes)).unwrap()
+        };
+        let mut counts = counted_by(&[actor(0, 1), actor(1, 1)]);
+        counts.reset(|dot| dot.actor == actor(1, 1));
+        assert!(are_tidy(&counts));
+        counts.reset(|_| true);
+        assert!(!are_tidy(&counts), "it is deleted");
+        let mut counts = counted_by(&[actor(1, 1), actor(1, 2)]);
+        assert!(!are_tidy(&counts), "a node has two runs");
+        counts.fold(actor(1, 1), Vec::new());
+        assert!(!are_tidy(&counts), "the second run may join the folded sum");
+    }
 
     #[test]
     fn a_void_increment_counts_once_after_its_incarnation_was_folded() {

@@ -130,6 +130,14 @@ impl Leftovers {
         if !kind.has_cells() || entries.iter().all(cell::is_plain) {
             return Ok(Self::default());
         }
+        if matches!(entries, [only] if cell::is_tidy_counter(only)) {
+            debug_assert_eq!(Self::of_cell(entries), Ok(Self::default()));
+            return Ok(Self::default());
+        }
+        Self::of_cell(entries)
+    }
+
+    fn of_cell(entries: &[Entry]) -> Result<Self, DecodeError> {
         let cell = Cell::of(entries)?;
         Ok(Self { is_deleted: cell.is_empty(), foldable: cell.foldable_actors() })
     }
