@@ -99,11 +99,13 @@ impl DiskReads {
     /// wait for: all are cached, or too much waits already.
     pub(crate) fn prefetch(
         self: &Arc<Self>,
-        rows: impl IntoIterator<Item = WantedRow>,
+        rows: &[WantedRow],
         held_bytes: impl FnOnce() -> usize,
     ) -> Option<Prefetch> {
-        let rows = rows.into_iter().take(MAX_ROWS);
-        let missing = Vec::from_iter(rows.filter(|row| !self.store.load_at_once(row)));
+        if rows.is_empty() {
+            return None;
+        }
+        let missing = self.store.load_at_once(&rows[..rows.len().min(MAX_ROWS)]);
         if missing.is_empty() { None } else { self.fetch(missing, held_bytes()) }
     }
 
@@ -142,8 +144,7 @@ impl DiskReads {
             }
         }
         self.load_together(firsts).await;
-        others.retain(|row| !self.store.load_at_once(row));
-        self.load_together(others).await;
+        self.load_together(self.store.load_at_once(&others)).await;
     }
 
     async fn load_together(&self, rows: Vec<WantedRow>) {

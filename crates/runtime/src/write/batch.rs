@@ -182,7 +182,7 @@ impl RequestPath {
                 _ => {}
             }
         }
-        self.disk.prefetch(rows, || 0)
+        self.disk.prefetch(&rows, || 0)
     }
 
     async fn run_command(

@@ -4,6 +4,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use meridian_crdt::typed::Kind;
+use meridian_vfs::at_once;
 
 use crate::engine::Engine;
 use crate::error::StoreError;
@@ -19,30 +20,31 @@ pub(crate) struct RowLoader<'a> {
 }
 
 impl RowLoader<'_> {
-    /// A row in the row cache counts as loaded, so that a hot key costs one lookup.
-    pub(crate) fn load_unless_cached(&self, wanted: &WantedRow) -> Result<(), StoreError> {
-        let (table, stored) = (self.tables.get(wanted.table)?, self.stored_key(wanted));
-        let is_key = table.is_typed() && wanted.subkey.is_empty();
-        // A head row is small and often used, so it can stay cached long after the key's string.
-        if table.tree.has_cached(&stored) && (!is_key || table.tree.has_cached(&string_of(&stored)))
-        {
-            return Ok(());
+    /// Returns the rows that need the disk. Neighbours with one key share the work of locating it.
+    pub(crate) fn load_at_once(&self, rows: &[WantedRow]) -> Vec<WantedRow> {
+        let (view, mut missing) = (self.tables.view(), Vec::new());
+        for rows in rows.chunk_by(WantedRow::shares_key) {
+            let Some(table) = view.tables.get(&rows[0].table) else { continue };
+            let head = self.head_of(&rows[0]);
+            for wanted in rows.iter().filter(|it| !is_cached(table, &head, it)) {
+                if at_once(|| self.read(table, &head, wanted)).is_none() {
+                    missing.push(wanted.clone());
+                }
+            }
         }
-        self.read(&table, wanted, &stored)
+        missing
     }
 
     pub(crate) fn load(&self, wanted: &WantedRow) -> Result<(), StoreError> {
-        self.read(&*self.tables.get(wanted.table)?, wanted, &self.stored_key(wanted))
+        self.read(&*self.tables.get(wanted.table)?, &self.head_of(wanted), wanted)
     }
 
-    fn stored_key(&self, WantedRow { key, subkey, .. }: &WantedRow) -> StoredKey {
-        let mut stored = key::encode(self.tables.token(key).high(), key);
-        stored.extend_from_slice(subkey);
-        stored
+    fn head_of(&self, WantedRow { key, .. }: &WantedRow) -> StoredKey {
+        key::encode(self.tables.token(key).high(), key)
     }
 
-    fn read(&self, table: &Table, wanted: &WantedRow, stored: &[u8]) -> Result<(), StoreError> {
-        let (tree, head) = (&table.tree, &stored[..stored.len() - wanted.subkey.len()]);
+    fn read(&self, table: &Table, head: &[u8], wanted: &WantedRow) -> Result<(), StoreError> {
+        let (tree, stored) = (&table.tree, &key::concat([head, &wanted.subkey]));
         let seek = |start| {
             let range = (start, Bound::Excluded(end_behind(head)));
             tree.scan_cached(range, &self.engine.snapshot()).next().transpose().map(drop)
@@ -62,6 +64,16 @@ impl RowLoader<'_> {
         }
         Ok(())
     }
+}
+
+/// A row in the row cache counts as loaded, so that a hot key costs one lookup.
+fn is_cached(table: &Table, head: &[u8], WantedRow { subkey, .. }: &WantedRow) -> bool {
+    let tree = &table.tree;
+    if !subkey.is_empty() {
+        return tree.has_cached(&key::concat([head, subkey]));
+    }
+    // A head row is small and often used, so it can stay cached long after the key's string.
+    tree.has_cached(head) && (!table.is_typed() || tree.has_cached(&string_of(head)))
 }
 
 /// The stored key of the row in which a typed key has its string.

@@ -1,7 +1,6 @@
 //! Loading rows ahead of a command. Errors are left to the command, which reads the rows again.
 
 use meridian_types::{RowKey, TableId};
-use meridian_vfs::at_once;
 
 use super::Store;
 use crate::index::IndexScan;
@@ -13,11 +12,11 @@ impl Store {
         RowLoader { engine: &self.owners.engine, tables: &self.owners.tables }
     }
 
-    /// Caches a row if that needs no wait for the disk. Returns false if it does.
+    /// Caches the rows that need no wait for the disk, and returns the others.
     #[doc(hidden)]
     #[must_use]
-    pub fn load_at_once(&self, wanted: &WantedRow) -> bool {
-        at_once(|| self.loader().load_unless_cached(wanted)).is_some()
+    pub fn load_at_once(&self, rows: &[WantedRow]) -> Vec<WantedRow> {
+        self.loader().load_at_once(rows)
     }
 
     /// Caches a row, and may wait for the disk. It takes no lock.

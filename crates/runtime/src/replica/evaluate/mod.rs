@@ -48,7 +48,7 @@ use self::shares::ShareRequests;
 pub(crate) use self::shares::{ShareRequest, has_settled_datacenters};
 use self::snapshot::SlotSnapshot;
 pub(crate) use self::trial::trial_of;
-pub(crate) use self::wanted::{wanted_by, wanted_by_read};
+pub(crate) use self::wanted::{WantedRows, wanted_by, wanted_by_read};
 use super::{EarlierParts, Place, Replica};
 use crate::cluster::TableRef;
 use crate::env::{Env, invalid};

@@ -131,7 +131,7 @@ impl Replica {
             match read? {
                 IndexRead::Done(response) => break response,
                 IndexRead::Uncached(rows) => {
-                    if let Some(rows) = self.disk.prefetch(rows, || 0) {
+                    if let Some(rows) = self.disk.prefetch(&rows, || 0) {
                         rows.wait().await;
                     }
                     may_wait = true;

@@ -13,6 +13,7 @@ use super::ReplicaServer;
 use crate::env::Spawner;
 use crate::net::{Caller, encode};
 use crate::replica::Prefetch;
+use crate::replica::evaluate::WantedRows;
 use crate::replica::witness::Admission;
 
 impl ReplicaServer {
@@ -42,8 +43,9 @@ impl ReplicaServer {
     ) -> Option<Prefetch> {
         let read = writes.clone().filter(|(_, delta)| all || !delta.context.is_empty());
         let bytes = || writes.map(|(row, delta)| Self::bytes_of(row, delta)).sum::<u64>();
-        let rows = read.filter_map(|(row, _)| self.store.wanted_row(row));
-        self.replica.disk.prefetch(rows, || usize::try_from(bytes()).unwrap_or(usize::MAX / 2))
+        let mut rows = WantedRows::new();
+        read.filter_map(|(row, _)| self.store.wanted_row(row)).for_each(|it| rows.push(it));
+        self.replica.disk.prefetch(&rows, || usize::try_from(bytes()).unwrap_or(usize::MAX / 2))
     }
 
     fn apply_write(

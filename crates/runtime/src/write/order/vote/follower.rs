@@ -45,7 +45,7 @@ impl Follower {
     pub(crate) fn serve_probe(self: &Arc<Self>, caller: Caller, probe: Probe) {
         let rows = probe.trial.as_ref().and_then(|(_, trial)| {
             let table = self.cluster.table(&trial.table).ok()?;
-            self.replica.disk.prefetch(self.evaluator.foresee(&table, trial), || trial.bytes())
+            self.replica.disk.prefetch(&self.evaluator.foresee(&table, trial), || trial.bytes())
         });
         self.after_loading(rows, move |this| this.answer_probe(caller, probe));
     }

@@ -229,10 +229,8 @@ impl Leadership {
     ) -> Result<LeaderPermit, RequestError> {
         let Turn { level, read_at, .. } = *turn;
         // Before the probe, whose answer is checked against these rows.
-        if let Some(transaction) = turn.transaction
-            && let Some(rows) =
-                self.replica.disk.prefetch(self.evaluator.foresee(turn.table, transaction), || 0)
-        {
+        let load = |it| self.replica.disk.prefetch(&self.evaluator.foresee(turn.table, it), || 0);
+        if let Some(rows) = turn.transaction.and_then(load) {
             Box::pin(rows.wait_until(&self.env, budget.deadline())).await;
             self.load.check_step(budget, level)?;
         }
