@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use super::across::call::decode_access;
 use super::db::slot::Access;
-use super::interpreter::parse;
+use super::interpreter::{parse, parse_as};
 use super::prelude::*;
 use super::shared::Shared;
-use super::spec::find_command;
+use super::spec::{Spec, find_command};
 use crate::codec::program::{self, Decoded, Job};
 
 /// A replica loads no more rows than this ahead.
@@ -25,23 +25,24 @@ pub(crate) fn foresee(shared: &Arc<Shared>, table: &TableName, commands: &Bytes)
     let lists = lists.iter().take(MAX_COMMANDS);
     match job {
         // These declare their keys, so most of them need no parsing.
-        Job::Commands(_) => lists
-            .filter(|words| may_name_elements(words))
-            .filter_map(|words| request_of(plan_of(cx, words)?))
-            .collect(),
+        Job::Commands(_) => lists.filter_map(|words| on_elements(cx, words)).collect(),
         // The first list holds the expected answer.
         Job::Calls => lists.skip(1).filter_map(|call| of_call(cx, call)).flatten().collect(),
         Job::Dump | Job::Restore => Vec::new(),
     }
 }
 
-fn may_name_elements(words: &[Bytes]) -> bool {
-    let [name, _key, _element, ..] = words else { return false };
-    find_command(name).is_some_and(|it| matches!(it.group, "hash" | "set" | "sorted-set"))
+/// The request of a command that may name elements.
+fn on_elements(cx: &mut Ctx<'_>, words: &[Bytes]) -> Option<Request> {
+    let [name, _key, _element, ..] = words else { return None };
+    let command =
+        find_command(name).filter(|it| matches!(it.group, "hash" | "set" | "sorted-set"))?;
+    let args = Args::Words(words);
+    request_of(plan_of(parse_as(Spec::of(command, args), cx, args))?)
 }
 
-fn plan_of(cx: &mut Ctx<'_>, words: &[Bytes]) -> Option<Plan> {
-    if let Ok(Action::Run(plan)) = parse(cx, Args::Words(words)) { Some(plan) } else { None }
+fn plan_of(parsed: Parsed) -> Option<Plan> {
+    if let Ok(Action::Run(plan)) = parsed { Some(plan) } else { None }
 }
 
 fn request_of(plan: Plan) -> Option<Request> {
@@ -57,7 +58,9 @@ fn of_call(cx: &mut Ctx<'_>, call: &[Bytes]) -> Option<Vec<Request>> {
         Some(Access::Stream(key, _) | Access::Bounded(key, _) | Access::Label(key, _)) => {
             (vec![key], None)
         }
-        None => plan_of(cx, words).map(|plan| (plan.keys(), request_of(plan)))?,
+        None => {
+            plan_of(parse(cx, Args::Words(words))).map(|plan| (plan.keys(), request_of(plan)))?
+        }
     };
     let read = |key| Request::ReadKey(cx.target().read(key, KeyPart::Kind));
     Some(keys.into_iter().map(read).chain(request).collect())

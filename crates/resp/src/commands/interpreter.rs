@@ -198,7 +198,11 @@ fn leave_worker() {
 }
 
 pub(super) fn parse(cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
-    let spec = Spec::find(args)?;
+    parse_as(Spec::find(args)?, cx, args)
+}
+
+/// As [`parse`], for a command that has been looked up.
+pub(super) fn parse_as(spec: Spec, cx: &mut Ctx<'_>, args: Args<'_>) -> Parsed {
     if !spec.command.is_data() {
         return Err(unknown_command(args));
     }

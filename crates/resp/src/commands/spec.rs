@@ -3,9 +3,11 @@
 use std::ops::RangeInclusive;
 use std::sync::LazyLock;
 
+use hashbrown::HashTable;
 use meridian_auth::{Level, Permission};
 use meridian_front::Front;
 use meridian_front::access::{Audit, permissions};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::prelude::*;
 use super::shared::Shared;
@@ -136,8 +138,12 @@ pub(crate) struct Spec {
 
 impl Spec {
     pub(crate) fn find(args: Args<'_>) -> Result<Self> {
-        let command = find_command(args.get(0)).ok_or_else(|| unknown_command(args))?;
-        Ok(Self { command, subcommand: command.subcommands.iter().find(|it| args.is(1, it.name)) })
+        Ok(Self::of(find_command(args.get(0)).ok_or_else(|| unknown_command(args))?, args))
+    }
+
+    /// As [`Self::find`], for a call whose command is known.
+    pub(crate) fn of(command: &'static Command, args: Args<'_>) -> Self {
+        Self { command, subcommand: command.subcommands.iter().find(|it| args.is(1, it.name)) }
     }
 
     pub(crate) fn check_arity(self, args: Args<'_>) -> Result<()> {
@@ -199,20 +205,27 @@ impl Spec {
     }
 }
 
-/// The lower-case name as a number that sorts as the name does. No name exceeds 16 bytes.
-fn sort_key(name: &[u8]) -> Option<u128> {
-    let mut padded = [0; 16];
+/// A name in lower case, padded with zeros. No command's name is longer.
+type PaddedName = [u8; 16];
+
+fn padded(name: &[u8]) -> Option<PaddedName> {
+    let mut padded = PaddedName::default();
     padded.get_mut(..name.len())?.copy_from_slice(name);
     padded.make_ascii_lowercase();
-    Some(u128::from_be_bytes(padded))
+    Some(padded)
 }
 
 /// The command with this name, in any case.
 pub(crate) fn find_command(name: &[u8]) -> Option<&'static Command> {
-    static KEYS: LazyLock<Vec<u128>> = LazyLock::new(|| {
-        COMMANDS.iter().map(|it| sort_key(it.name.as_bytes()).unwrap_or(u128::MAX)).collect()
+    static BY_NAME: LazyLock<HashTable<(PaddedName, &Command)>> = LazyLock::new(|| {
+        let mut table = HashTable::new();
+        for entry in COMMANDS.iter().filter_map(|it| Some((padded(it.name.as_bytes())?, it))) {
+            table.insert_unique(xxh3_64(&entry.0), entry, |(name, _)| xxh3_64(name));
+        }
+        table
     });
-    let command = &COMMANDS[KEYS.binary_search(&sort_key(name)?).ok()?];
+    let wanted = padded(name)?;
+    let &(_, command) = BY_NAME.find(xxh3_64(&wanted), |(name, _)| *name == wanted)?;
     // The padding hides trailing zero bytes.
     (command.name.len() == name.len()).then_some(command)
 }
