@@ -141,6 +141,9 @@ pub(crate) fn parse_float(text: &[u8]) -> Option<f64> {
     (!number.is_nan() && !overflows).then_some(number + 0.0)
 }
 
+/// Few commands have more words.
+const USUAL_WORDS: usize = 8;
+
 /// A command as the client sent it. It shares the input buffer, and is split only on demand.
 #[derive(Clone, Debug)]
 pub(crate) enum RawCommand {
@@ -184,7 +187,8 @@ impl RawCommand {
         };
         // A name contains no line break, and each argument has a length prefix.
         let name = rest.iter().position(|byte| *byte == b'\r').unwrap_or(rest.len());
-        let mut words = vec![&rest[..name]];
+        let mut words = Vec::with_capacity(USUAL_WORDS);
+        words.push(&rest[..name]);
         rest = &rest[name..];
         while let Some((word, behind)) = next(rest) {
             words.push(word);

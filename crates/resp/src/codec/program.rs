@@ -135,8 +135,11 @@ fn put_words(out: &mut BytesMut, words: &[impl AsRef<[u8]>]) {
 }
 
 pub(crate) fn take_words(input: &mut Bytes) -> Option<Vec<Bytes>> {
-    let mut words = Vec::new();
-    for _ in 0..input.try_get_u32().ok()? {
+    // Each word takes at least the four bytes of its length.
+    let count =
+        usize::try_from(input.try_get_u32().ok()?).ok().filter(|it| *it <= input.len() / 4)?;
+    let mut words = Vec::with_capacity(count);
+    for _ in 0..count {
         let length = usize::try_from(input.try_get_u32().ok()?).ok()?;
         words.push((length <= input.len()).then(|| input.split_to(length))?);
     }

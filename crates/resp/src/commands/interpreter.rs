@@ -27,6 +27,9 @@ use crate::codec::program;
 use crate::codec::program::{Decoded, Job};
 use crate::codec::reply::Protocol;
 
+/// Room for a status or a number, so that the replies of most writes share one buffer.
+const SHORT_REPLY_BYTES: usize = 24;
+
 pub(crate) struct RedisInterpreter(pub(crate) Arc<Shared>);
 
 impl Interpreter for RedisInterpreter {
@@ -162,7 +165,8 @@ pub(crate) fn run_commands(
     commands: &[Vec<Bytes>],
     keys: &mut Keys<'_>,
 ) -> Result<Vec<Bytes>, RequestError> {
-    let (mut replies, mut out, mut bytes) = (Vec::new(), BytesMut::new(), 0);
+    let (mut replies, mut bytes) = (Vec::with_capacity(commands.len()), 0);
+    let mut out = BytesMut::with_capacity(SHORT_REPLY_BYTES * commands.len());
     let mut budget = match keys {
         // The leader waits for a trial.
         Keys::Slot(slot, _) if slot.is_trial() => Budget::brief(),
