@@ -6,7 +6,7 @@
 
 use std::any::Any;
 use std::collections::VecDeque;
-use std::hash::{BuildHasher, RandomState};
+use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -170,7 +170,7 @@ impl WriteIds {
         let find = |stripe: &Mutex<Stripe>| {
             let mut stripe = stripe.lock();
             stripe.forget_before(now, self.ttl_ms);
-            let at = stripe.position(name, stripe.hasher.hash_one(name))?;
+            let at = stripe.position(name, stripe.hash_of(name))?;
             Some(stripe.records[at].write.share())
         };
         let known = find(self.stripe(name.0))?;
@@ -290,6 +290,17 @@ fn cost(delta: &Delta) -> usize {
 }
 
 impl Stripe {
+    /// The parts are joined first, because each write to the hasher costs more than its bytes do.
+    fn hash_of(&self, (id, table, token): Name) -> u64 {
+        let mut name = [0; 36];
+        name[..16].copy_from_slice(&id.to_bytes());
+        name[16..32].copy_from_slice(&token.0.to_le_bytes());
+        name[32..].copy_from_slice(&table.0.to_le_bytes());
+        let mut hasher = self.hasher.build_hasher();
+        hasher.write(&name);
+        hasher.finish()
+    }
+
     fn position(&self, name: Name, hash: u64) -> Option<usize> {
         let position = |number: &u32| number.wrapping_sub(self.first) as usize;
         self.index.find(hash, |number| self.records[position(number)].name == name).map(position)
@@ -302,7 +313,7 @@ impl Stripe {
         capacity: usize,
         now: Millis,
     ) {
-        let hash = self.hasher.hash_one(name);
+        let hash = self.hash_of(name);
         if let Some(at) = self.position(name, hash) {
             let record = &mut self.records[at];
             // A hint can bring a group before the proposal that has its reply.
