@@ -239,6 +239,7 @@ impl Witness {
         self: &Arc<Self>,
         write: &WriteDelta,
         offer: Option<&WriteAttempt>,
+        now: Millis,
         apply: impl FnOnce() -> Result<Applied, StoreError>,
     ) -> Admission {
         let WriteDelta { row, delta, write_id, epoch, .. } = write;
@@ -252,7 +253,7 @@ impl Witness {
             let is_free = claim
                 .as_ref()
                 .is_some_and(|it| it.pledge.is_none_or(|it| it.dot == delta.entry.dot));
-            let report = match self.store.rival_delta(row, delta, id, self.env.wall()) {
+            let report = match self.store.rival_delta(row, delta, id, now) {
                 Some(rival) => Report::Stored(rival),
                 None if !is_free => Report::Open,
                 None if is_forgetful() => Report::Forgetful,

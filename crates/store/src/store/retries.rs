@@ -13,7 +13,9 @@ use crate::mint::write_ids::{KnownWrite, SavedReply};
 
 impl Store {
     fn recall_row(&self, row: &RowKey, id: WriteId, now: Millis) -> Option<KnownWrite> {
-        self.owners.minter.recall((id, row.table, self.owners.tables.locate(row).ok()?.token), now)
+        let tables = &self.owners.tables;
+        let token = tables.checked_token(tables.view().tables.get(&row.table)?, row).ok()?;
+        self.owners.minter.recall((id, row.table, token), now)
     }
 
     /// The delta that an earlier attempt with this write ID wrote to a row, if it is remembered.

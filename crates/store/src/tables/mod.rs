@@ -205,6 +205,13 @@ impl Tables {
 
     pub(crate) fn locate(&self, row: &RowKey) -> Result<Place, StoreError> {
         let table = self.get(row.table)?;
+        let token = self.checked_token(&table, row)?;
+        let key = table.stored_key(token.high(), &row.key);
+        Ok(Place { table, vnode: row.vnode, token, key })
+    }
+
+    /// The token of a row, unless the row's address is wrong.
+    pub(crate) fn checked_token(&self, table: &Table, row: &RowKey) -> Result<Token, StoreError> {
         if table.def.keyspace != row.keyspace {
             let (given, actual) = (row.keyspace, table.def.keyspace);
             return Err(StoreError::WrongKeyspace { table: row.table, given, actual });
@@ -217,8 +224,7 @@ impl Tables {
         if vnode != row.vnode {
             return Err(StoreError::WrongVnode { given: row.vnode, actual: vnode });
         }
-        let key = table.stored_key(token.high(), &row.key);
-        Ok(Place { table, vnode, token, key })
+        Ok(token)
     }
 
     /// As [`Self::locate`], but returns `None` for a dropped table.

@@ -59,7 +59,7 @@ impl ReplicaServer {
             return self.write_applied(caller, write, Err(None));
         }
         let apply = || self.replica.timed(row, |it| it.apply(row, delta, *write_id, now));
-        match self.witness.admit(&write, offer.as_ref(), apply) {
+        match self.witness.admit(&write, offer.as_ref(), now, apply) {
             Admission::Applied(applied) => self.write_applied(caller, write, applied.map_err(Some)),
             Admission::Rival(rival) => {
                 self.answer_when_committed(

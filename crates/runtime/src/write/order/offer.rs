@@ -250,8 +250,8 @@ impl Offers {
         let answer = self.writes.replicate(&call, Deltas::of_row(write.clone()), offered).answer;
         let answer = answer.written(level).await;
         // If another attempt has been stored instead, its delta is brought to the level.
-        let call = budget.left(self.env.now());
         if answer.is_err()
+            && let call = budget.left(self.env.now())
             && let Some(delta) =
                 self.store.rival_delta(&write.row, &write.delta, id, self.env.wall())
             && let Ok(plan) = self.writes.plan(&call, table, write.row.vnode, level)
