@@ -7,6 +7,10 @@ use std::{env, fs};
 
 const SOURCES: [&str; 4] = ["quickjs.c", "libregexp.c", "libunicode.c", "dtoa.c"];
 
+/// How `quickjs.h` states the version that the pinned `rquickjs-sys` has.
+const VERSION: &str =
+    "#define QJS_VERSION_MAJOR 0\n#define QJS_VERSION_MINOR 18\n#define QJS_VERSION_PATCH 0\n";
+
 /// A text that occurs once in `quickjs.c`, and its replacement.
 const PATCHES: [(&str, &str); 7] = [
     // Collisions cost steps, so a hash must not depend on where the heap is.
@@ -45,13 +49,17 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(build.flag("-U_FORTIFY_SOURCE").flag("-w").try_compile("meridian_quickjs")?)
 }
 
-/// `rquickjs-sys` does not export the path of its sources. It copies them beside its library,
-/// whose directory Cargo adds to the library path of this script.
-fn find_sources() -> Result<PathBuf, &'static str> {
-    let paths = ["LD_LIBRARY_PATH", "DYLD_FALLBACK_LIBRARY_PATH"].map(env::var_os);
-    let has_sources = |dir: &Path| dir.join("quickjs.bind.h").is_file();
-    let mut dirs = paths.iter().flatten().flat_map(env::split_paths);
-    dirs.find(|dir| has_sources(dir)).ok_or("cannot find the sources of rquickjs-sys")
+/// `rquickjs-sys` does not export the path of its sources. It copies them to its own output, in the
+/// directory that also has this script. Earlier builds may have left other versions there.
+fn find_sources() -> Result<PathBuf, Box<dyn Error>> {
+    let script = env::current_exe()?;
+    let builds = script.ancestors().nth(2).ok_or("the script is in no build directory")?;
+    let has_sources = |dir: &Path| {
+        dir.join("libquickjs.a").is_file()
+            && fs::read_to_string(dir.join("quickjs.h")).is_ok_and(|it| it.contains(VERSION))
+    };
+    let mut dirs = fs::read_dir(builds)?.flatten().map(|it| it.path().join("out"));
+    Ok(dirs.find(|dir| has_sources(dir)).ok_or("cannot find the sources of rquickjs-sys")?)
 }
 
 fn patch(mut text: String) -> Result<String, String> {
