@@ -22,10 +22,15 @@ pub enum ParseDurationError {
 /// # Errors
 /// The text is malformed, or the duration is zero or exceeds `u64::MAX` milliseconds.
 pub fn parse(text: &str) -> Result<Duration, ParseDurationError> {
-    match parse_with_units(text, &MILLIS)? {
+    match parse_millis(text)? {
         0 => Err(ParseDurationError::Number),
         millis => Ok(Duration::from_millis(millis)),
     }
+}
+
+/// As [`parse`], in milliseconds. Zero is valid.
+pub(crate) fn parse_millis(text: &str) -> Result<u64, ParseDurationError> {
+    parse_with_units(text, &MILLIS)
 }
 
 /// Returns the number in `text` times the factor that `units` lists for its unit. Zero is valid.

@@ -44,6 +44,11 @@ pub(super) fn check_new(
     if settings.validates() && !merges {
         return Err(refused("`validate` needs the policy merge:NAME".to_owned()));
     }
+    let of_folds =
+        [TableSettings::HISTORY, TableSettings::HISTORY_BYTES, TableSettings::PARTIAL_CONTEXT];
+    if let Some(name) = of_folds.iter().find(|name| !merges && settings.get(name).is_some()) {
+        return Err(refused(format!("`{name}` needs the policy merge:NAME")));
+    }
     if settings.keep_discarded().is_some() && given != ConflictPolicy::Lww {
         return Err(refused("`keep_discarded` needs the policy lww".to_owned()));
     }

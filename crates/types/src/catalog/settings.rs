@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, Version};
+use super::{Catalog, TableOptions, Version};
 use crate::TableName;
 
 type Check = fn(&str) -> Result<(), String>;
@@ -17,6 +17,8 @@ type Check = fn(&str) -> Result<(), String>;
 const KNOWN: &[(&str, Check)] = &[
     (TableSettings::BLOB_THRESHOLD, |value| check_size(value, 1 << 10..=64 << 20)),
     (TableSettings::BLOCK_SIZE, |value| check_size(value, 1 << 10..=64 << 10)),
+    (TableSettings::HISTORY, check_history),
+    (TableSettings::HISTORY_BYTES, |value| check_size(value, 0..=MAX_HISTORY_BYTES)),
     (TableSettings::KEEP_DISCARDED, check_cache_time),
     (TableSettings::L2, |value| check_word(value, &["redis", "memcached"])),
     (TableSettings::L2_GENERATION, |value| {
@@ -28,12 +30,20 @@ const KNOWN: &[(&str, Check)] = &[
     }),
     (TableSettings::L2_TTL, check_cache_time),
     (TableSettings::MEMTABLE_SIZE, |value| check_size(value, 1 << 20..=1 << 30)),
+    (TableSettings::PARTIAL_CONTEXT, |value| check_word(value, &["accept", "refuse"])),
     (TableSettings::SORT_KEY, |value| check_word(value, &["siblings", "lww"])),
     (TableSettings::VALIDATE, |value| check_word(value, &["true", "false"])),
     (TableSettings::WATCH_RETENTION, check_cache_time),
 ];
 
 const MAX_VALUE_BYTES: usize = 1 << 10;
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+const MAX_HISTORY_BYTES: u64 = 8 << 20;
+
+/// These functions record removals in the value, so a fold cannot bring removed data back.
+const DOCUMENT_FUNCTIONS: [&str; 2] = ["yjs", "automerge"];
+const DOCUMENT_HISTORY_MS: u64 = 10_000;
 
 const UNITS: [(&str, u64); 4] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
@@ -54,6 +64,10 @@ impl TableSettings {
     pub const BLOB_THRESHOLD: &'static str = "blob_threshold";
     /// The uncompressed size of an SSTable block.
     pub const BLOCK_SIZE: &'static str = "block_size";
+    /// How long a table with a lattice keeps its original writes.
+    pub const HISTORY: &'static str = "history";
+    /// The most bytes of original writes that one key keeps.
+    pub const HISTORY_BYTES: &'static str = "history_bytes";
     /// How long replicas keep the concurrent writes that last-write-wins has discarded.
     pub const KEEP_DISCARDED: &'static str = "keep_discarded";
     /// The kind of server that holds the table's L2 cache.
@@ -68,6 +82,8 @@ impl TableSettings {
     pub const L2_TTL: &'static str = "l2_ttl";
     /// The size at which the table's memtable is flushed.
     pub const MEMTABLE_SIZE: &'static str = "memtable_size";
+    /// Whether a write is accepted if its context covers only part of a final fold.
+    pub const PARTIAL_CONTEXT: &'static str = "partial_context";
     /// The policy of the items in a table with sort keys. It is fixed when the table is created.
     pub const SORT_KEY: &'static str = "sort_key";
     /// Whether the table's merge function must accept each written value.
@@ -128,6 +144,28 @@ impl TableSettings {
         crate::duration::parse(self.get(Self::KEEP_DISCARDED)?).ok()
     }
 
+    /// The value of [`Self::HISTORY`], or its default for a table with these options.
+    #[must_use]
+    pub fn history_ms(&self, options: &TableOptions) -> u64 {
+        let function = options.merge.as_ref().map(|merge| merge.function.as_str());
+        let is_document = function.is_some_and(|name| DOCUMENT_FUNCTIONS.contains(&name));
+        let default = if is_document { DOCUMENT_HISTORY_MS } else { DAY_MS };
+        self.get(Self::HISTORY).and_then(parse_history).unwrap_or(default)
+    }
+
+    /// The value of [`Self::HISTORY_BYTES`], or its default.
+    #[must_use]
+    pub fn history_bytes(&self) -> u64 {
+        let set = self.get(Self::HISTORY_BYTES).and_then(parse_size);
+        set.map_or(MAX_HISTORY_BYTES, |bytes| bytes.min(MAX_HISTORY_BYTES))
+    }
+
+    /// Whether [`Self::PARTIAL_CONTEXT`] is `refuse`.
+    #[must_use]
+    pub fn refuses_partial_context(&self) -> bool {
+        self.get(Self::PARTIAL_CONTEXT) == Some("refuse")
+    }
+
     /// The value of a size setting, in bytes.
     #[must_use]
     pub fn bytes(&self, name: &str) -> Option<usize> {
@@ -167,6 +205,18 @@ fn check_size(text: &str, allowed: RangeInclusive<u64>) -> Result<(), String> {
 
 fn check_word(text: &str, allowed: &[&str]) -> Result<(), String> {
     if allowed.contains(&text) { Ok(()) } else { Err(format!("use one of {}", allowed.join(", "))) }
+}
+
+/// Parses a duration into milliseconds. Zero needs no unit.
+fn parse_history(text: &str) -> Option<u64> {
+    if text == "0" { Some(0) } else { crate::duration::parse_millis(text).ok() }
+}
+
+fn check_history(text: &str) -> Result<(), String> {
+    match parse_history(text) {
+        Some(millis) if millis <= 30 * DAY_MS => Ok(()),
+        _ => Err("use a duration from 0 to 30d".to_owned()),
+    }
 }
 
 /// Memcached takes a TTL of more than 30 days for a point in time.
@@ -254,7 +304,7 @@ impl Catalog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::TableOptions;
+    use crate::TableMerge;
 
     #[test]
     fn settings_survive_a_truncate_and_end_with_a_drop() {
@@ -278,6 +328,41 @@ mod tests {
         assert!(!catalog.join(&peer));
         peer.join(&catalog);
         assert_eq!((block_size(&peer), &peer), (None, &catalog));
+    }
+
+    #[test]
+    fn the_history_has_defaults_and_bounds() {
+        let merging = |function: &str| TableOptions {
+            merge: Some(TableMerge {
+                function: function.to_owned(),
+                on_fault: crate::OnMergeFault::Siblings,
+            }),
+            ..TableOptions::default()
+        };
+        let with = |name: &str, value: &str| {
+            assert_eq!(TableSettings::check(name, Some(value)), Ok(()));
+            TableSettings::new([(name.to_owned(), value.to_owned())].into(), Version::default())
+        };
+        let unset = TableSettings::default();
+        assert_eq!(unset.history_ms(&merging("union-json")), 86_400_000);
+        assert_eq!(unset.history_ms(&merging("yjs")), 10_000);
+        assert_eq!(unset.history_ms(&merging("automerge")), 10_000);
+        assert_eq!((unset.history_bytes(), unset.refuses_partial_context()), (8 << 20, false));
+
+        for (text, millis) in [("0", 0), ("0s", 0), ("1h", 3_600_000)] {
+            assert_eq!(with("history", text).history_ms(&merging("yjs")), millis);
+        }
+        assert_eq!(with("history_bytes", "64KiB").history_bytes(), 64 << 10);
+        assert!(with("partial_context", "refuse").refuses_partial_context());
+        assert!(!with("partial_context", "accept").refuses_partial_context());
+        for (name, bad) in [
+            ("history", "5"),
+            ("history", "31d"),
+            ("history_bytes", "9MiB"),
+            ("partial_context", "warn"),
+        ] {
+            assert!(TableSettings::check(name, Some(bad)).is_err(), "{name}={bad}");
+        }
     }
 
     #[test]
