@@ -7,6 +7,7 @@
 //! `docs/internals/folding.md`.
 
 mod additions;
+mod partial;
 mod plan;
 mod record;
 
