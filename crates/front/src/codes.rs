@@ -47,6 +47,7 @@ mod tests {
             TOO_SLOW,
             ErrorCode::FORBIDDEN,
             ErrorCode::CURSOR_EXPIRED,
+            ErrorCode::PARTIAL_CONTEXT,
             LOGIN_THROTTLED,
         ];
         for code in own.iter().chain(&ErrorCode::EVERY) {

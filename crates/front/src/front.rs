@@ -1,6 +1,7 @@
 //! What all doors share: the service behind them, the permissions and limits in front of it, and
 //! the measuring.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -8,8 +9,8 @@ use bytes::Bytes;
 use meridian_service::pool::Holder;
 use meridian_service::{
     AdminCall, Answers, Audience, CallContext, Effect, InSession, Interpreter, KeyWait,
-    MergeFailure, Outcome, Publication, Reporting, Request, RequestError, Reviser, Service,
-    SessionOutcome, Shard, Transaction, TransactionOutcome, UserObserver, Waiter, Watch,
+    MergeFailure, Outcome, PartialContext, Publication, Reporting, Request, RequestError, Reviser,
+    Service, SessionOutcome, Shard, Transaction, TransactionOutcome, UserObserver, Waiter, Watch,
     WatchStream, Watching,
 };
 use meridian_telemetry::{Level, Operation, Panics, Requests, Task};
@@ -289,16 +290,20 @@ impl Front {
         // Its client may have repeated it elsewhere, so it could undo later writes.
         tokio::task::yield_now().await;
         let (caller, (reply, result)) = (Arc::new(()), oneshot::channel());
-        let steps = Box::pin(async move { drop(reply.send(steps.await)) });
+        let steps =
+            Box::pin(async move { drop(reply.send(PartialContext::observe(pin!(steps)).await)) });
         let steps = self.service.for_caller(Arc::downgrade(&caller), steps);
         let ended = self.tasks.spawn(self.panics.watch(Task::isolated("request"), steps)).await;
-        result.await.unwrap_or_else(|_cancelled| {
+        let (result, report) = result.await.unwrap_or_else(|_cancelled| {
             let why = match ended.is_err_and(|it| it.is_panic()) {
                 true => "the request panicked; see the node's log",
                 false => "the process is shutting down",
             };
-            Err(RequestError::Storage { why: why.to_owned(), effect: Effect::Unknown })
-        })
+            (Err(RequestError::Storage { why: why.to_owned(), effect: Effect::Unknown }), None)
+        });
+        // The listener observes its own task.
+        report.into_iter().for_each(PartialContext::report);
+        result
     }
 
     /// Checks, serves and measures one request.

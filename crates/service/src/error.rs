@@ -6,7 +6,7 @@ use std::fmt;
 use meridian_crdt::{SessionTokenError, TokenError};
 use meridian_types::{CatalogError, ConsistencyLevel, KeyError, TableName};
 
-use crate::Mistyped;
+use crate::{Mistyped, PartialContext};
 
 /// What a failed request did to the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -254,6 +254,10 @@ impl ErrorCode {
     pub const CURSOR_EXPIRED: Self =
         Self::new("MER-1012", "cursor_expired", 410, grpc::OUT_OF_RANGE, "ERR");
 
+    /// The code of [`RequestError::partial_context`].
+    pub const PARTIAL_CONTEXT: Self =
+        Self::new("MER-1013", "partial_context", 409, grpc::FAILED_PRECONDITION, "BADCONTEXT");
+
     /// Every code of the service, in the order of their ids.
     pub const EVERY: [Self; 20] = [
         Self::new("MER-1001", "invalid_argument", 400, grpc::INVALID_ARGUMENT, "ERR"),
@@ -291,6 +295,9 @@ const FORBIDDEN: &str = "permission denied";
 /// The argument name that marks [`RequestError::cursor_expired`].
 const CURSOR_EXPIRED: &str = "cursor expired";
 
+/// The argument name that marks [`RequestError::partial_context`].
+const PARTIAL_CONTEXT: &str = "partial context";
+
 impl RequestError {
     /// The `what` of a request that is refused only because of nodes or data of an older release.
     #[doc(hidden)]
@@ -314,6 +321,18 @@ impl RequestError {
     #[must_use]
     pub fn is_cursor_expired(&self) -> bool {
         self.code() == ErrorCode::CURSOR_EXPIRED
+    }
+
+    /// The refusal of a write by a table with `partial_context=refuse`. Its code is
+    /// [`ErrorCode::PARTIAL_CONTEXT`].
+    #[must_use]
+    pub fn partial_context(PartialContext { table, key, .. }: &PartialContext) -> Self {
+        let why = format!(
+            "the context covers only part of a final fold of `{}` in {table}, so it cannot remove \
+             what it saw; nothing was written; read again, and write with the new context",
+            key.escape_ascii()
+        );
+        Self::InvalidArgument { what: PARTIAL_CONTEXT, why }
     }
 
     /// The refusal of a transaction whose replica still runs the first release. It has no effect.
@@ -341,6 +360,9 @@ impl RequestError {
         let at = match self {
             Self::InvalidArgument { what: FORBIDDEN, .. } => return ErrorCode::FORBIDDEN,
             Self::InvalidArgument { what: CURSOR_EXPIRED, .. } => return ErrorCode::CURSOR_EXPIRED,
+            Self::InvalidArgument { what: PARTIAL_CONTEXT, .. } => {
+                return ErrorCode::PARTIAL_CONTEXT;
+            }
             Self::InvalidArgument { .. } => 0,
             Self::Key(_) => 1,
             Self::Context(_) => 2,

@@ -24,6 +24,7 @@ mod layout;
 mod list;
 mod merge_failure;
 mod outcome;
+mod partial_context;
 #[doc(hidden)]
 pub mod pool;
 mod precondition;
@@ -58,6 +59,7 @@ pub use outcome::{
     BatchOutcome, ClusterView, DcView, DifferingRow, GetOutcome, NodeView, Outcome, PutOutcome,
     ReadValue, ReplicaRow, ScanOutcome, ScanRow, SessionOutcome, TableView, TouchOutcome, Verified,
 };
+pub use partial_context::PartialContext;
 pub use precondition::{Precondition, ValueVersion, Versions};
 pub use request::{
     AcceptLoss, AtomicBatch, Batch, CallContext, ChangeTable, Condition, CreateKeyspace,

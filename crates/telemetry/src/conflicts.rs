@@ -14,6 +14,7 @@ type ByTable = Family<[(&'static str, String); 1], Counter>;
 pub(crate) struct ConflictMetrics {
     families: [ByTable; 2],
     shown: Mutex<Vec<String>>,
+    partial_contexts: ByTable,
 }
 
 impl ConflictMetrics {
@@ -27,6 +28,12 @@ impl ConflictMetrics {
             "Concurrent writes that last-write-wins discarded",
             discarded,
         );
+        let help = "Writes whose context covered only part of a final fold, including refused ones";
+        registry.register("partial_contexts", help, self.partial_contexts.clone());
+    }
+
+    pub(crate) fn count_partial_context(&self, table: &str) {
+        self.partial_contexts.get_or_create(&[("table", table.to_owned())]).inc();
     }
 
     pub(crate) fn set(&self, tables: &[(String, [u64; 2])]) {

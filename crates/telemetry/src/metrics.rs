@@ -168,6 +168,12 @@ impl Metrics {
         self.conflicts.set(tables);
     }
 
+    /// Counts a write whose context covered only part of a final fold.
+    #[doc(hidden)]
+    pub fn count_partial_context(&self, table: &str) {
+        self.conflicts.count_partial_context(table);
+    }
+
     /// The results of the health checks.
     #[must_use]
     pub fn health(&self) -> &HealthMetrics {

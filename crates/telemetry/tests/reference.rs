@@ -29,6 +29,7 @@ fn scrape() -> String {
     metrics.storage().set(StorageGauge::WalBytes, 1);
     metrics.hints().set(HintFate::Superseded, 1);
     metrics.set_conflicts(&[("app.kv".to_owned(), [1, 1])]);
+    metrics.count_partial_context("app.kv");
     metrics.set_connection_limit(Door::Resp, 1);
     metrics.health().set_status("node", 0);
     metrics.health().set_certificate_expiry("ca_file", 1);

@@ -115,8 +115,8 @@ fn check_configuration(lines: &[String]) -> Result<()> {
 fn error_codes_keep_their_names_and_statuses() {
     let line =
         |ErrorCode { id, name, http, grpc, resp }| format!("{id} {name} {http} {grpc} {resp}");
-    let service =
-        Vec::from_iter(ErrorCode::EVERY.into_iter().chain([ErrorCode::CURSOR_EXPIRED]).map(line));
+    let later = [ErrorCode::CURSOR_EXPIRED, ErrorCode::PARTIAL_CONTEXT];
+    let service = Vec::from_iter(ErrorCode::EVERY.into_iter().chain(later).map(line));
     // The listeners' codes are private. A test in `meridian-server` compares them with this page.
     let page =
         include_str!("../../../docs/reference/errors.md").replace(" | ", " ").replace('`', "");

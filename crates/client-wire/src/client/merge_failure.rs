@@ -1,12 +1,12 @@
 //! A [`MergeFailure`] as the value of a REST header or a gRPC metadata field.
 
 use meridian_service::MergeFailure;
-use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, PercentDecode, percent_decode_str, percent_encode};
 
 /// The response header and metadata field that reports a failed merge.
 pub const MERGE_FAULT: &str = "meridian-merge-fault";
 
-const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b';');
+pub(super) const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b';');
 
 /// Writes `function=F; keys=N; key=K; reason=R` in printable ASCII, with percent-encoding.
 #[must_use]
@@ -20,15 +20,17 @@ pub fn encode_merge_failure(failure: &MergeFailure) -> String {
 /// Reverses [`encode_merge_failure`], ignoring unknown parts.
 #[must_use]
 pub fn decode_merge_failure(header: &str) -> Option<MergeFailure> {
-    let part = |name: &str| {
-        let value = header.split("; ").find_map(|part| part.strip_prefix(name)?.strip_prefix('='));
-        value.map(percent_decode_str)
-    };
-    let text = |name| part(name).map(|value| value.decode_utf8_lossy());
-    let key: Vec<u8> = part("key")?.collect();
+    let text = |name| part_of(header, name).map(|value| value.decode_utf8_lossy());
+    let key: Vec<u8> = part_of(header, "key")?.collect();
     let mut failure = MergeFailure::new(&text("function")?, &key, &text("reason")?);
     failure.keys = text("keys")?.parse().ok()?;
     Some(failure)
+}
+
+/// The value of `name` in a header of the form `name=value; name=value`.
+pub(super) fn part_of<'a>(header: &'a str, name: &str) -> Option<PercentDecode<'a>> {
+    let value = header.split("; ").find_map(|part| part.strip_prefix(name)?.strip_prefix('='));
+    value.map(percent_decode_str)
 }
 
 #[cfg(test)]

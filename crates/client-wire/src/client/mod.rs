@@ -22,6 +22,7 @@ mod layout;
 mod list;
 mod merge_failure;
 mod outcome;
+mod partial_context;
 mod request;
 mod selection;
 #[cfg(test)]
@@ -35,6 +36,7 @@ mod words;
 pub use data::{DataOperation, unbox};
 pub use error::{error_of, status_of};
 pub use merge_failure::{MERGE_FAULT, decode_merge_failure, encode_merge_failure};
+pub use partial_context::{PARTIAL_CONTEXT, decode_partial_context, encode_partial_context};
 pub use request::{Defaults, IntoRequest};
 
 use meridian_types::ConsistencyLevel;

@@ -374,9 +374,11 @@ type CallReply struct {
 	// As `meridian-merge-fault`, or empty.
 	MergeFault string `protobuf:"bytes,6,opt,name=merge_fault,json=mergeFault,proto3" json:"merge_fault,omitempty"`
 	// As `meridian-request-id`: 16 bytes. It may be empty if the call had one.
-	RequestId     []byte `protobuf:"bytes,7,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RequestId []byte `protobuf:"bytes,7,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// As `meridian-partial-context`, or empty.
+	PartialContext string `protobuf:"bytes,8,opt,name=partial_context,json=partialContext,proto3" json:"partial_context,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CallReply) Reset() {
@@ -456,6 +458,13 @@ func (x *CallReply) GetRequestId() []byte {
 		return x.RequestId
 	}
 	return nil
+}
+
+func (x *CallReply) GetPartialContext() string {
+	if x != nil {
+		return x.PartialContext
+	}
+	return ""
 }
 
 // The status of a failed call.
@@ -550,7 +559,7 @@ const file_meridian_v1_calls_proto_rawDesc = "" +
 	"\x05calls\x18\x01 \x01(\rR\x05calls\x12\x1f\n" +
 	"\vbatch_bytes\x18\x02 \x01(\rR\n" +
 	"batchBytes\x12!\n" +
-	"\fstream_bytes\x18\x03 \x01(\x04R\vstreamBytes\"\xd9\x01\n" +
+	"\fstream_bytes\x18\x03 \x01(\x04R\vstreamBytes\"\x82\x02\n" +
 	"\tCallReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1a\n" +
 	"\bresponse\x18\x02 \x01(\fR\bresponse\x12\x12\n" +
@@ -560,7 +569,8 @@ const file_meridian_v1_calls_proto_rawDesc = "" +
 	"\vmerge_fault\x18\x06 \x01(\tR\n" +
 	"mergeFault\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\a \x01(\fR\trequestId\"U\n" +
+	"request_id\x18\a \x01(\fR\trequestId\x12'\n" +
+	"\x0fpartial_context\x18\b \x01(\tR\x0epartialContext\"U\n" +
 	"\vCallFailure\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x18\n" +

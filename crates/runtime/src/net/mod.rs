@@ -30,7 +30,7 @@ pub(crate) use pubsub::PubSub;
 pub(crate) use ring::{RingLinks, RingNetwork};
 pub(crate) use rounds::{Rounds, Shard};
 pub(crate) use rpc::{
-    Awaited, Call, Caller, Exchange, MAX_FORWARDED, MAX_IN_FLIGHT, Rpc, RpcError, UNHURRIED,
-    encode, encode_by, names_user, operation_failed, reports_work,
+    Awaited, Call, Caller, Exchange, MAX_FORWARDED, MAX_IN_FLIGHT, Reports, Rpc, RpcError,
+    UNHURRIED, encode, encode_by, names_user, operation_failed, reports_work,
 };
 pub(crate) use tls::{certificate_findings, tls_findings};

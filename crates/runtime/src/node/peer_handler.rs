@@ -29,11 +29,11 @@ use crate::api::wait_line::WaitLineHost;
 use crate::api::{Router, adapter};
 use crate::cluster::{ClusterView, Peer};
 use crate::coordinate::{Merger, SnapshotReads};
-use crate::env::{ControlEvent, Env, Spawner, account, spawner, with_merge_report};
+use crate::env::{ControlEvent, Env, Spawner, account, spawner};
 use crate::load::{Budget, Load, holder_of};
 use crate::migration::{CatalogServer, VnodeMigration};
 use crate::net::{
-    Caller, Discovery, ProgressChecks, PubSub, Rpc, handshake_profile, names_user,
+    Caller, Discovery, ProgressChecks, PubSub, Reports, Rpc, handshake_profile, names_user,
     operation_failed, reports_work,
 };
 use crate::paxos::{Acceptor, CatalogSync};
@@ -165,9 +165,9 @@ impl PeerHandler {
         }
         let user = names_user(&body).then(|| annex::holder_of(bytes)).flatten();
         if let PeerBody::Reply(ReplicaReply::Coordinated(_) | ReplicaReply::Transacted(_)) = body
-            && let Some(failure) = annex::merge_failure_of(bytes)
+            && let Some(reports) = Reports::of(bytes)
         {
-            return self.rpc.forward_answered(call, body, failure);
+            return self.rpc.forward_answered(call, body, reports);
         }
         if let Some(mark) = mark_of(bytes).filter(|&mark| !self.catalog_sync.covers(from, mark))
             && let PeerBody::Reply(reply) = body
@@ -342,12 +342,12 @@ impl PeerHandler {
                 // The sender merges the items, and needs this node's catalog for that.
                 let reads_items = matches!(forwarded.transaction.program, Program::ReadItems(_));
                 self.serve_forwarded(caller, move |this, context| async move {
-                    let serving =
+                    let mut serving =
                         pin_with(|| adapter::transact_forwarded(&this.path, context, *forwarded));
-                    let (result, report) = with_merge_report(serving).await;
+                    let (result, reports) = Reports::collect(serving.as_mut()).await;
                     let is_marked = reads_items && result.is_ok();
                     let reply = PeerBody::Reply(ReplicaReply::Transacted(Box::new(result)));
-                    this.rpc.send_reporting(caller, reply, report, is_marked);
+                    this.rpc.send_reporting(caller, reply, &reports, is_marked);
                 });
             }
             ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated } => {
@@ -391,10 +391,10 @@ impl PeerHandler {
     ) {
         self.serve_forwarded(caller, move |this, context| async move {
             let origin = Origin { attempt: attempt.as_ref(), ..Origin::PEER };
-            let serving = pin_with(|| this.router.serve(context, Box::new(request), &origin));
-            let (result, report) = with_merge_report(serving).await;
+            let mut serving = pin_with(|| this.router.serve(context, Box::new(request), &origin));
+            let (result, reports) = Reports::collect(serving.as_mut()).await;
             let reply = PeerBody::Reply(ReplicaReply::Coordinated(Box::new(result)));
-            this.rpc.send_reporting(caller, reply, report, false);
+            this.rpc.send_reporting(caller, reply, &reports, false);
         });
     }
 

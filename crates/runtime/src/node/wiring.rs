@@ -44,9 +44,9 @@ use crate::watch::{Starts, WatchSource, Watches};
 use crate::write::{
     AtomicBatches, BatchCoordinator, Batchlog, Claims, Committer, DirectWrites, Dispatcher, Drain,
     Folder, Follower, HoldResolver, IntentCalls, Intents, LeaderRouter, Leadership, LedWrites,
-    LoggedWrites, Offers, PendingWrites, Planner, Prober, PutContexts, ReplicatedParts,
-    RequestPath, RowEvaluator, Sequencer, SerialBatches, SerialOps, SerialUpkeep, SiblingCaps,
-    StagedBatches, Stager, Surveyor, Validator, WriteCoordinator,
+    LoggedWrites, Offers, PartialContexts, PendingWrites, Planner, Prober, PutContexts,
+    ReplicatedParts, RequestPath, RowEvaluator, Sequencer, SerialBatches, SerialOps, SerialUpkeep,
+    SiblingCaps, StagedBatches, Stager, Surveyor, Validator, WriteCoordinator,
 };
 
 /// Builds a component from clones of the handles that it depends on, followed by its own arguments.
@@ -288,12 +288,13 @@ impl Subsystems {
             build!(DirectWrites { env load replica write_coordinator offers leaders rows });
         let logged = build!(LoggedWrites { env intents l2 resolver sibling_caps rows });
         let led = build!(LedWrites { load replica typed = evaluator leadership row_reader rows });
-        let committer = build!(Committer { drain folder direct logged led paxos = serial });
+        let partial = build!(PartialContexts { env store replica resolver read_coordinator });
+        let committer = build!(Committer { drain folder partial direct logged led paxos = serial });
         let dispatcher = build!(Dispatcher { env cluster rpc leaders offers l2 resolver reads scans
             serial committer });
         let serial_batches = build!(SerialBatches { env claims serial planner dispatcher });
         let atomic = build!(AtomicBatches { env store cluster batches staged l2 resolver row_reader
-            sibling_caps planner rows serial = serial_batches });
+            sibling_caps partial planner rows serial = serial_batches });
         let validator = build!(Validator { env cluster merger });
         let disk = Arc::clone(&replica.disk);
         let path = build!(RequestPath { env cluster load resolver planner validator dispatcher

@@ -12,7 +12,9 @@ use meridian_command::{Program, Transaction};
 use meridian_coordinator::batch::keepers;
 use meridian_coordinator::{BatchPlan, BatchWrite, WritePlan};
 use meridian_crdt::Context;
-use meridian_service::{Effect, Outcome, RequestError, Results, Reviser, TransactionOutcome};
+use meridian_service::{
+    Effect, Outcome, PartialContext, RequestError, Results, Reviser, TransactionOutcome,
+};
 use meridian_store::{LocalWrite, Store, WriteContext};
 use meridian_types::{
     BatchId, ConflictPolicy, ConsistencyLevel, Hlc, KeyspaceId, TableId, VnodeId, WriteId,
@@ -24,6 +26,7 @@ use super::order::{
     BatchCoordinator, BatchRequest, Committed, Gate, PartPlan, Revision, StagedBatches,
     batch_deadline, refused, scope_of, undecided,
 };
+use super::partial_contexts::PartialContexts;
 use super::plan::Planner;
 use super::scope::Scope;
 use super::serial_batch::{SerialBatches, SerialGuard};
@@ -74,6 +77,7 @@ pub(crate) struct AtomicBatches {
     pub(crate) resolver: Arc<Resolver>,
     pub(crate) row_reader: Arc<RowReader>,
     pub(crate) sibling_caps: Arc<SiblingCaps>,
+    pub(crate) partial: Arc<PartialContexts>,
     pub(crate) planner: Arc<Planner>,
     pub(crate) rows: Arc<RowEvaluator>,
     pub(crate) serial: Arc<SerialBatches>,
@@ -113,6 +117,7 @@ impl AtomicBatches {
         may_merge: bool,
     ) -> Result<Vec<Reply>, RequestError> {
         let mut sorted = self.sort(commands)?;
+        let reports = self.check_contexts(&scope.budget, &sorted).await?;
         let batch = self.log_record(scope, &sorted, (level, first)).await?;
         let (plans, id) = (plans_of(scope, &sorted.parts), batch.plan.id);
         let precondition = (!guards.is_empty()).then(|| {
@@ -143,6 +148,7 @@ impl AtomicBatches {
             Reply::Program(TransactionOutcome::default())
         });
         let Some((staged, done)) = committed else { return Ok(replies) };
+        self.partial.report(reports);
         for ((at, table, command), (dot, stamp)) in sorted.rows.iter().zip(done.writes) {
             if let Some(session) = scope.session {
                 let vnode = self.store.vnode_of(&command.key);
@@ -168,6 +174,23 @@ impl AtomicBatches {
             }
         }
         Ok(replies)
+    }
+
+    /// A logged batch cannot be refused, so its contexts are checked first.
+    async fn check_contexts(
+        &self,
+        budget: &Budget,
+        Sorted { rows, parts }: &Sorted<'_>,
+    ) -> Result<Vec<PartialContext>, RequestError> {
+        let mut writes = Vec::new();
+        writes.extend(rows.iter().filter_map(|(_, table, it)| self.partial.of_key(table, it)));
+        writes.extend(
+            parts.values().flat_map(|it| self.partial.of_items(&it.table, &it.transaction)),
+        );
+        if writes.is_empty() {
+            return Ok(Vec::new());
+        }
+        Box::pin(self.partial.check(budget, &writes)).await
     }
 
     /// Commits the parts that `reviser` accepts, and leaves them in `parts`.

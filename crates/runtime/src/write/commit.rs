@@ -9,6 +9,7 @@ use meridian_types::{RowKey, VnodeId, WriteId};
 use super::drain::Drain;
 use super::folding::Folder;
 use super::order::{DirectWrites, LedWrites, LoggedWrites, SerialOps, scope_of};
+use super::partial_contexts::{PartialContexts, is_applied};
 use super::plan::Strategy;
 use super::scope::Scope;
 use crate::cluster::TableRef;
@@ -28,6 +29,7 @@ pub(super) struct Task<'a> {
 pub(crate) struct Committer {
     pub(crate) drain: Arc<Drain>,
     pub(crate) folder: Arc<Folder>,
+    pub(crate) partial: Arc<PartialContexts>,
     pub(crate) direct: Arc<DirectWrites>,
     pub(crate) logged: Arc<LoggedWrites>,
     pub(crate) led: Arc<LedWrites>,
@@ -41,7 +43,14 @@ impl Committer {
         task: Task<'_>,
     ) -> Result<Reply, RequestError> {
         let _running = self.drain.enter(scope.is_forwarded())?;
-        Ok(match task.strategy {
+        let mut reports = Vec::new();
+        if task.table.def.options.merge.is_some()
+            && let writes = self.partial.of_strategy(task.table, task.strategy)
+            && !writes.is_empty()
+        {
+            reports = Box::pin(self.partial.check(&scope.budget, &writes)).await?;
+        }
+        let reply = match task.strategy {
             Strategy::Quorum(command) => {
                 Reply::Value(self.direct.write(scope, task, command).await?)
             }
@@ -72,7 +81,11 @@ impl Committer {
                 ))
                 .await?,
             ),
-        })
+        };
+        if !reports.is_empty() && is_applied(&reply) {
+            self.partial.report(reports);
+        }
+        Ok(reply)
     }
 }
 

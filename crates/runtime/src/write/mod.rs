@@ -55,6 +55,7 @@ mod evaluate;
 mod folding;
 mod group;
 mod order;
+mod partial_contexts;
 mod plan;
 mod put_contexts;
 mod replicate;
@@ -78,6 +79,7 @@ pub(crate) use order::{
     ReplicatedParts, Sequencer, SerialOps, SerialUpkeep, StagedBatches, Stager, Turn, Work,
     quorum_of, refused, scope_of, undecided, unreplicated,
 };
+pub(crate) use partial_contexts::PartialContexts;
 pub(crate) use plan::{Planner, is_serial_assignment, only_command};
 pub(crate) use put_contexts::PutContexts;
 pub(crate) use replicate::{LocalState, WriteCoordinator};

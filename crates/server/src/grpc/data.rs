@@ -46,5 +46,6 @@ pub(super) async fn serve<O: Rpc>(front: Arc<Front>, asked: Asked, request: Byte
     }
     let done = front.data(&caller, context, session, request).await.map_err(failed)?;
     let response = O::encode_response(done.response).map_err(failed)?;
-    Ok(Answered { response, session: done.session, merge_fault: done.merge_failure })
+    let (session, merge_fault) = (done.session, done.merge_failure);
+    Ok(Answered { response, session, merge_fault, partial_context: None })
 }

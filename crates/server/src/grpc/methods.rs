@@ -1,12 +1,15 @@
 //! The methods of the data services, from an encoded request to an encoded response. Unary calls
 //! and the stream of calls both run these.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use meridian_service::{CallContext, ListOutcome, MergeFailure, Outcome, Request, RequestError};
+use meridian_service::{
+    CallContext, ListOutcome, MergeFailure, Outcome, PartialContext, Request, RequestError,
+};
 use meridian_wire::client::{IntoRequest, Malformed, status_of};
 use meridian_wire::v1;
 use prost::Message;
@@ -32,6 +35,7 @@ pub(super) struct Answered<A> {
     /// The session's next token.
     pub(super) session: Option<Bytes>,
     pub(super) merge_fault: Option<MergeFailure>,
+    pub(super) partial_context: Option<PartialContext>,
 }
 
 pub(super) type Answer<A = Bytes> = Result<Answered<A>, Status>;
@@ -47,7 +51,14 @@ macro_rules! methods {
     ($($name:literal => $serve:expr,)*) => {
         &[$(Method {
             path: concat!("/meridian.v1.", $name),
-            serve: |front, asked, request| $serve(front, asked, request).boxed(),
+            serve: |front, asked, request| {
+                async move {
+                    let serving = pin!($serve(front, asked, request));
+                    let (answer, partial_context) = PartialContext::observe(serving).await;
+                    Ok(Answered { partial_context, ..answer? })
+                }
+                .boxed()
+            },
         },)*]
     };
 }
@@ -79,12 +90,17 @@ pub(super) static METHODS: &[Method] = methods! {
 
 impl<A: Message> Answered<A> {
     pub(super) const fn new(response: A, session: Option<Bytes>) -> Self {
-        Self { response, session, merge_fault: None }
+        Self { response, session, merge_fault: None, partial_context: None }
     }
 
     pub(super) fn encode(self) -> Answered<Bytes> {
-        let Self { response, session, merge_fault } = self;
-        Answered { response: response.encode_to_vec().into(), session, merge_fault }
+        let Self { response, session, merge_fault, partial_context } = self;
+        Answered {
+            response: response.encode_to_vec().into(),
+            session,
+            merge_fault,
+            partial_context,
+        }
     }
 }
 

@@ -6,7 +6,9 @@ use axum::Router;
 use axum::routing::post;
 use bytes::Bytes;
 use meridian_types::RequestId;
-use meridian_wire::client::{MERGE_FAULT, REQUEST_ID, SESSION, encode_merge_failure};
+use meridian_wire::client::{
+    MERGE_FAULT, PARTIAL_CONTEXT, REQUEST_ID, SESSION, encode_merge_failure, encode_partial_context,
+};
 use meridian_wire::operations::RawCodec;
 use tonic::codegen::BoxFuture;
 use tonic::metadata::BinaryMetadataValue;
@@ -59,7 +61,8 @@ pub(super) fn read_metadata<M>(front: &Front, request: &Request<M>) -> Result<As
 }
 
 pub(super) fn respond<A>(answer: Answer<A>, id: RequestId) -> Result<Response<A>, Status> {
-    let Answered { response, session, merge_fault } = answer.map_err(|it| with_id(it, id))?;
+    let Answered { response, session, merge_fault, partial_context } =
+        answer.map_err(|it| with_id(it, id))?;
     let mut response = Response::new(response);
     let metadata = response.metadata_mut();
     if let Ok(value) = id.to_string().parse() {
@@ -70,6 +73,9 @@ pub(super) fn respond<A>(answer: Answer<A>, id: RequestId) -> Result<Response<A>
     }
     if let Some(value) = merge_fault.and_then(|it| encode_merge_failure(&it).parse().ok()) {
         metadata.insert(MERGE_FAULT, value);
+    }
+    if let Some(value) = partial_context.and_then(|it| encode_partial_context(&it).parse().ok()) {
+        metadata.insert(PARTIAL_CONTEXT, value);
     }
     Ok(response)
 }

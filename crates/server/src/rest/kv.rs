@@ -1,5 +1,7 @@
 //! One key.
 
+use std::pin::{Pin, pin};
+
 use axum::Json;
 use axum::body::Bytes as Body;
 use axum::extract::State;
@@ -7,11 +9,13 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header}
 use axum::response::{IntoResponse, Response};
 use meridian_service::{
     Delete, Expiry, Get, GetOutcome, KeyOutcome, KeyPart, MergeFailure, Mistyped, Outcome,
-    Precondition, Put, PutItem, PutOutcome, ReadValue, ReplicaRow, Request, RequestError,
-    ValueVersion, Versions,
+    PartialContext, Precondition, Put, PutItem, PutOutcome, ReadValue, ReplicaRow, Request,
+    RequestError, ValueVersion, Versions,
 };
 use meridian_types::RequestId;
-use meridian_wire::client::{MERGE_FAULT, encode_merge_failure};
+use meridian_wire::client::{
+    MERGE_FAULT, PARTIAL_CONTEXT, encode_merge_failure, encode_partial_context,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -54,12 +58,12 @@ pub(super) fn routes() -> Vec<Route> {
             .with(&[TTL, parameters::EXPIRES, context, WRITE_ID, if_match, if_none_match])
             .takes_bytes()
             .reply(204, "Stored", None)
-            .returns_headers(&[context, etag, stamp]),
+            .returns_headers(&[context, etag, stamp, parameters::PARTIAL_CONTEXT]),
         Route::new(Method::DELETE, KEY, delete, "Delete", "Deletes a key of any type.")
             .of_data()
             .with(&[context, WRITE_ID, if_match, if_none_match])
             .reply(204, "Deleted", None)
-            .returns_headers(&[etag, stamp]),
+            .returns_headers(&[etag, stamp, parameters::PARTIAL_CONTEXT]),
         Route::new(Method::GET, REPLICAS, replicas, "GetReplicas", "Shows each replica's row.")
             .with(&[CONSISTENCY])
             .returns::<Replicas>(),
@@ -95,9 +99,23 @@ pub(super) async fn answer(
         Ok(request) => in_session(call.session.clone(), request),
         Err(refusal) => return finish(call, Err(refusal), respond),
     };
-    let (result, report) =
-        desk.front.call_reporting(call.caller.clone(), call.context, request).await;
-    with_merge_fault(finish(call, result.map_err(Refusal::Request), respond), report)
+    with_partial_context(pin!(async {
+        let (result, report) =
+            desk.front.call_reporting(call.caller.clone(), call.context, request).await;
+        with_merge_fault(finish(call, result.map_err(Refusal::Request), respond), report)
+    }))
+    .await
+}
+
+/// Serves a request, and adds the report of a partial context to its response.
+pub(super) async fn with_partial_context(
+    serving: Pin<&mut impl Future<Output = Response>>,
+) -> Response {
+    let (mut response, report) = PartialContext::observe(serving).await;
+    if let Some(value) = report.and_then(|it| encode_partial_context(&it).parse().ok()) {
+        response.headers_mut().insert(PARTIAL_CONTEXT, value);
+    }
+    response
 }
 
 pub(super) fn with_merge_fault(mut response: Response, report: Option<MergeFailure>) -> Response {
@@ -323,17 +341,22 @@ async fn put(
     call: Call,
     body: Result<Body, axum::extract::rejection::BytesRejection>,
 ) -> Response {
-    let value = body.as_ref().ok().cloned();
-    let result = match body {
-        Ok(body) => write(&desk, &call, Some(body)).await,
-        Err(rejection) => Err(rejection.into()),
-    };
-    finish(&call, result, |outcome| written(outcome, value.as_deref()))
+    match body {
+        Ok(body) => answer_write(&desk, &call, Some(body)).await,
+        Err(rejection) => with_id(Refusal::from(rejection).into_response(), call.context.id),
+    }
 }
 
 async fn delete(State(desk): State<Desk>, call: Call) -> Response {
-    let result = write(&desk, &call, None).await;
-    finish(&call, result, |outcome| written(outcome, None))
+    answer_write(&desk, &call, None).await
+}
+
+async fn answer_write(desk: &Desk, call: &Call, value: Option<Body>) -> Response {
+    with_partial_context(pin!(async {
+        let result = write(desk, call, value.clone()).await;
+        finish(call, result, |outcome| written(outcome, value.as_deref()))
+    }))
+    .await
 }
 
 /// Stores a value, or deletes the key if there is none.

@@ -43,7 +43,8 @@ pub(super) fn routes() -> Vec<Route> {
             .of_data()
             .with(&[TTL, EXPIRES, key])
             .takes::<Items>()
-            .returns::<Results<Written>>(),
+            .returns::<Results<Written>>()
+            .returns_headers(&[super::parameters::PARTIAL_CONTEXT]),
         Route::new(Method::POST, TOUCH, post, "Touch", "Sets or removes a key's expiry.")
             .of_data()
             .with(&[TTL, EXPIRES])

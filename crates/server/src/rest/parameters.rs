@@ -134,6 +134,10 @@ pub(super) const WRITE_ID: Parameter = Parameter {
 };
 pub(super) const MERGE_FAULT: Parameter =
     Parameter::header("Meridian-Merge-Fault", "Present if the merge function failed on a key.");
+pub(super) const PARTIAL_CONTEXT: Parameter = Parameter::header(
+    "Meridian-Partial-Context",
+    "Present if a context covered only part of a final fold, so that removed data stays.",
+);
 pub(super) const SESSION: Parameter =
     Parameter::header("Meridian-Session", "Comma-separated session tokens, or `new` to start one.");
 pub(super) const NODE: Parameter =

@@ -2,15 +2,17 @@
 //! one, and a node that does not know these fields skips them.
 
 use bytes::Bytes;
-use meridian_service::MergeFailure;
 use meridian_service::account::Work;
 use meridian_service::pool::Holder;
+use meridian_service::{MergeFailure, PartialContext};
 use meridian_types::RequestId;
 use prost::Message;
 
 use super::entry::{self, protobuf_of};
 use super::{BatchItem, EntryHeader, PeerMessage};
-use crate::client::{decode_merge_failure, encode_merge_failure};
+use crate::client::{
+    decode_merge_failure, decode_partial_context, encode_merge_failure, encode_partial_context,
+};
 use crate::v1;
 
 /// The field of a `PeerMessage` that names the client's request.
@@ -53,6 +55,19 @@ pub fn with_merge_failure(message: &[u8], failure: &MergeFailure) -> Bytes {
 #[must_use]
 pub fn merge_failure_of(message: &[u8]) -> Option<MergeFailure> {
     decode_merge_failure(&v1::PeerAnnex::decode(protobuf_of(message)?).ok()?.merge_fault)
+}
+
+/// Adds the report of a partial context to the reply to a forwarded write.
+#[must_use]
+pub fn with_partial_context(message: &[u8], report: &PartialContext) -> Bytes {
+    let partial_context = encode_partial_context(report);
+    append(message, &v1::PeerAnnex { partial_context, ..Default::default() })
+}
+
+/// Reverses [`with_partial_context`].
+#[must_use]
+pub fn partial_context_of(message: &[u8]) -> Option<PartialContext> {
+    decode_partial_context(&v1::PeerAnnex::decode(protobuf_of(message)?).ok()?.partial_context)
 }
 
 /// Encodes a request with the user whose share of the receiver's pools it takes.

@@ -1,22 +1,24 @@
 //! Forwards a client request to another node, which coordinates it.
 
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use futures::future::{Either, select};
 use meridian_coordinator::leadership::ForwardedTransaction;
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
 use meridian_coordinator::offer::WriteAttempt;
 use meridian_service::{
-    CallContext, Effect, MergeFailure, Outcome, Request, RequestError, TransactionOutcome,
+    CallContext, Effect, MergeFailure, Outcome, PartialContext, Request, RequestError,
+    TransactionOutcome,
 };
 use meridian_transport::Class;
 use meridian_types::{ConsistencyLevel, NodeId};
-use meridian_wire::replica::PeerBody;
+use meridian_wire::replica::{PeerBody, annex};
 
 use super::exchange::RpcError;
 use super::{Call, Rpc, encode_by};
-use crate::env::{millis, report_merge_failure};
+use crate::env::{millis, report_merge_failure, with_merge_report};
 
 /// The maximum number of forwarded requests that this node serves at once.
 pub(crate) const MAX_FORWARDED: usize = 4_096;
@@ -33,19 +35,53 @@ const PING_MS: u64 = 300;
 /// An impaired node that a majority may need gets so many times the usual patience.
 const NEEDED_PATIENCE: u64 = 10;
 
-/// The reply to a forwarded request, with the merges that failed on the other node.
-struct Reported(PeerBody, Option<MergeFailure>);
+/// What the other node reports beside the outcome of a forwarded request.
+#[derive(Default)]
+pub(crate) struct Reports {
+    merge_failure: Option<MergeFailure>,
+    partial_context: Option<PartialContext>,
+}
+
+impl Reports {
+    /// Serves a forwarded request, and collects its reports.
+    pub(crate) async fn collect<F: Future>(serving: Pin<&mut F>) -> (F::Output, Self) {
+        let ((output, partial_context), merge_failure) =
+            with_merge_report(PartialContext::observe(serving)).await;
+        (output, Self { merge_failure, partial_context })
+    }
+
+    /// The reports in an encoded reply, if it has any.
+    pub(crate) fn of(message: &[u8]) -> Option<Self> {
+        let (merge_failure, partial_context) =
+            (annex::merge_failure_of(message), annex::partial_context_of(message));
+        (merge_failure.is_some() || partial_context.is_some())
+            .then_some(Self { merge_failure, partial_context })
+    }
+
+    pub(super) fn append_to(&self, mut message: Bytes) -> Bytes {
+        if let Some(failure) = &self.merge_failure {
+            message = annex::with_merge_failure(&message, failure);
+        }
+        if let Some(report) = &self.partial_context {
+            message = annex::with_partial_context(&message, report);
+        }
+        message
+    }
+}
+
+/// The reply to a forwarded request.
+struct Reported(PeerBody, Reports);
 
 impl From<PeerBody> for Reported {
     fn from(body: PeerBody) -> Self {
-        Self(body, None)
+        Self(body, Reports::default())
     }
 }
 
 impl Rpc {
-    /// Passes a reply that reports a failed merge to the forwarded request that waits for it.
-    pub(crate) fn forward_answered(&self, call: Call, reply: PeerBody, failure: MergeFailure) {
-        self.ask_answered(call, Reported(reply, Some(failure)));
+    /// Passes a reply with reports to the forwarded request that waits for it.
+    pub(crate) fn forward_answered(&self, call: Call, reply: PeerBody, reports: Reports) {
+        self.ask_answered(call, Reported(reply, reports));
     }
 
     /// The client error for a reply of the wrong kind.
@@ -189,8 +225,9 @@ impl Rpc {
         let call = self.in_flight.next_call(context.id.to_bytes()[15]);
         let message = encode_by(call, Some(context.id), timeout, body);
         let answer = self.start_ask((call, node), Class::Foreground, timeout, message).await;
-        let answer = answer.unwrap_or(Err(RpcError::Down)).map(|Reported(reply, failure)| {
-            failure.into_iter().for_each(report_merge_failure);
+        let answer = answer.unwrap_or(Err(RpcError::Down)).map(|Reported(reply, reports)| {
+            reports.merge_failure.into_iter().for_each(report_merge_failure);
+            reports.partial_context.into_iter().for_each(PartialContext::report);
             reply
         });
         match answer {

@@ -26,7 +26,7 @@ use in_flight::InFlight;
 
 pub(crate) use awaited::Awaited;
 pub(crate) use exchange::{Exchange, RpcError};
-pub(crate) use forward::MAX_FORWARDED;
+pub(crate) use forward::{MAX_FORWARDED, Reports};
 pub(crate) use in_flight::{Call, MAX_IN_FLIGHT, UNHURRIED};
 pub(crate) use operation::operation_failed;
 pub(crate) use reply::{Caller, encode, encode_by, names_user, reports_work};

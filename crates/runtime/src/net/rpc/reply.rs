@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use meridian_coordinator::message::{Refusal, ReplicaReply, ReplicaRequest};
-use meridian_service::MergeFailure;
 use meridian_topology::Gate;
 use meridian_transport::Class;
 use meridian_types::{Epoch, Millis, Mutation, NodeId, RequestId, broken};
 use meridian_wire::replica::{CATALOG_MARKS_SINCE, PeerBody, PeerMessage, annex, with_mark};
 
 use super::Rpc;
+use super::forward::Reports;
 use super::in_flight::Call;
 use crate::env::account;
 
@@ -119,17 +119,17 @@ impl Rpc {
 
     pub(crate) fn send_back(&self, caller: Caller, body: PeerBody) {
         let is_marked = depends_on_catalog(&body);
-        self.send_reporting(caller, body, None, is_marked);
+        self.send_reporting(caller, body, &Reports::default(), is_marked);
     }
 
-    /// Sends a reply with the report of the merges that failed while this node served the request.
+    /// Sends a reply with the reports that arose while this node served the request.
     ///
     /// The receiver may discard a reply that `is_marked`, so such a reply must not report a write.
     pub(crate) fn send_reporting(
         &self,
         caller: Caller,
         body: PeerBody,
-        report: Option<MergeFailure>,
+        reports: &Reports,
         is_marked: bool,
     ) {
         self.end_span(caller, &body);
@@ -139,7 +139,7 @@ impl Rpc {
             Some(work) => annex::with_work(&message, work),
             None => message.encode_entry_for(self.cluster.protocol()),
         };
-        let mut bytes = report.map(|it| annex::with_merge_failure(&bytes, &it)).unwrap_or(bytes);
+        let mut bytes = reports.append_to(bytes);
         if is_marked && self.cluster.all_speak(CATALOG_MARKS_SINCE) {
             bytes = with_mark(bytes, self.cluster.catalog().mark);
         }

@@ -19,7 +19,7 @@ use meridian_base::poll_set::{PollSet, when_woken};
 use meridian_front::memory::Held;
 use meridian_service::CallContext;
 use meridian_types::RequestId;
-use meridian_wire::client::{REQUEST_ID, encode_merge_failure};
+use meridian_wire::client::{REQUEST_ID, encode_merge_failure, encode_partial_context};
 use meridian_wire::v1::calls_server::Calls;
 use meridian_wire::v1::{Call, CallBatch, CallFailure, CallLimits, CallReply, CallReplyBatch};
 use tokio::sync::mpsc;
@@ -297,6 +297,11 @@ impl Started {
                 reply.session = answered.session.unwrap_or_default();
                 reply.merge_fault =
                     answered.merge_fault.as_ref().map(encode_merge_failure).unwrap_or_default();
+                reply.partial_context = answered
+                    .partial_context
+                    .as_ref()
+                    .map(encode_partial_context)
+                    .unwrap_or_default();
             }
             Err(status) => {
                 let mut failure = CallFailure::default();

@@ -12,6 +12,7 @@ use super::bounded::BoundedRefusal;
 use super::items::{ItemWrite, expiry, not_null};
 use super::{Endpoint, route, write_id};
 use crate::rest::extract::{Call, Refusal};
+use crate::rest::parameters::PARTIAL_CONTEXT;
 use crate::rest::problem::invalid;
 use crate::rest::route::Route;
 use crate::rest::text::JsonBytes;
@@ -21,7 +22,8 @@ pub(super) fn routes() -> Vec<Route> {
     let summary = "Writes keys, items and bounded counters of one keyspace, all or nothing.";
     vec![
         route::<v1::CommitBatchRequest>("/v1/batches", "CommitBatch", summary)
-            .takes::<AtomicBatch>(),
+            .takes::<AtomicBatch>()
+            .returns_headers(&[PARTIAL_CONTEXT]),
     ]
 }
 

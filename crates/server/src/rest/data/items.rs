@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::{Endpoint, page, route, target, values, write_id};
 use crate::rest::extract::{Call, Refusal, parse_ttl};
 use crate::rest::kv::JsonValue;
-use crate::rest::parameters::{CURSOR, LIMIT, MERGE_FAULT, Parameter};
+use crate::rest::parameters::{CURSOR, LIMIT, MERGE_FAULT, PARTIAL_CONTEXT, Parameter};
 use crate::rest::problem::invalid;
 use crate::rest::route::Route;
 use crate::rest::text::JsonBytes;
@@ -38,7 +38,8 @@ pub(super) fn routes() -> Vec<Route> {
             "WriteItems",
             "Writes to a partition, all or nothing.",
         )
-        .takes::<ItemBatch>(),
+        .takes::<ItemBatch>()
+        .returns_headers(&[PARTIAL_CONTEXT]),
     ]
 }
 

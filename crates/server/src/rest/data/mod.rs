@@ -5,6 +5,8 @@ mod bounded;
 mod indexes;
 mod items;
 
+use std::pin::pin;
+
 use axum::Json;
 use axum::body::Bytes as Body;
 use axum::extract::State;
@@ -12,6 +14,7 @@ use axum::extract::rejection::BytesRejection;
 use axum::http::Method;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use futures::FutureExt;
 use meridian_service::{ReadValue, RequestError};
 use meridian_wire::client::consistency;
 use meridian_wire::v1;
@@ -20,7 +23,7 @@ use serde::Serialize;
 
 use super::Desk;
 use super::extract::{Call, Refusal};
-use super::kv::{JsonValue, with_id, with_merge_fault, with_session};
+use super::kv::{JsonValue, with_id, with_merge_fault, with_partial_context, with_session};
 use super::parameters::WRITE_ID;
 use super::problem::invalid;
 use super::route::Route;
@@ -63,7 +66,8 @@ async fn handle<E: Endpoint>(
         let response = with_session(Json(reply).into_response(), done.session);
         Ok::<_, Refusal>(with_merge_fault(response, done.merge_failure))
     };
-    with_id(serve.await.into_response(), call.context.id)
+    let response = with_partial_context(pin!(serve.map(IntoResponse::into_response))).await;
+    with_id(response, call.context.id)
 }
 
 /// The fields `table` and `consistency` of a message.
