@@ -78,6 +78,9 @@ func (c *call) invoke(attempt *routing.Attempt, node *routing.Node, request, res
 		c.mergeFault = parseMergeFault(e.mergeFault)
 		c.client.config.OnMergeFault(c.table, *c.mergeFault)
 	}
+	if e.partialContext != "" {
+		c.client.config.OnPartialContext(parsePartialContext(e.partialContext))
+	}
 	return quorumRefusal(response)
 }
 

@@ -50,6 +50,9 @@ type Config struct {
 	// OnMergeFault is told of each read on which a merge function failed, possibly by several
 	// goroutines at once. By default the client logs the first one with [slog].
 	OnMergeFault func(table string, fault MergeFault)
+	// OnPartialContext is told of each write whose context covered only part of a final fold, before
+	// that write returns and possibly by several goroutines at once. By default it is logged with [slog].
+	OnPartialContext func(report PartialContext)
 
 	// DialOptions are added to the client's own, for example for tracing. They must not add retries.
 	// With any of them, each call is an RPC of its own, which they can observe, and costs more CPU time.
@@ -90,6 +93,11 @@ func (c Config) withDefaults() Config {
 			once.Do(func() {
 				slog.Warn("meridian: a merge function failed", "table", table, "function", f.Function, "reason", f.Reason)
 			})
+		}
+	}
+	if c.OnPartialContext == nil {
+		c.OnPartialContext = func(report PartialContext) {
+			slog.Warn("meridian: a context covers only part of a final fold", "table", report.Table)
 		}
 	}
 	return c

@@ -22,6 +22,7 @@ var (
 	ErrSoldOut         = errors.New("meridian: all datacenters together have too little")
 	ErrNoneLeftHere    = errors.New("meridian: other datacenters hold the rest")
 	ErrCursorExpired   = errors.New("meridian: the changes since the cursor are gone")
+	ErrPartialContext  = errors.New("meridian: the context covers only part of a final fold")
 
 	ErrInvalid         = errors.New("meridian: invalid request")
 	ErrUnknownTable    = errors.New("meridian: unknown table")
@@ -58,6 +59,7 @@ var reasons = map[string]error{
 	"MER-1010": ErrWrongType,
 	"MER-1011": ErrNotCountable,
 	"MER-1012": ErrCursorExpired,
+	"MER-1013": ErrPartialContext,
 	"MER-2001": ErrUnavailable,
 	"MER-2002": ErrTimeout,
 	"MER-2004": ErrOverloaded,

@@ -25,8 +25,8 @@ type exchange struct {
 	request, response proto.Message
 	tokens            []string
 
-	wasSent               bool
-	nextToken, mergeFault string
+	wasSent                               bool
+	nextToken, mergeFault, partialContext string
 }
 
 // run returns a gRPC error, whichever way the request took.
@@ -59,7 +59,7 @@ func (e *exchange) onStream() error {
 	if err := proto.Unmarshal(reply.Response, e.response); err != nil {
 		return status.Error(codes.Internal, err.Error())
 	}
-	e.nextToken, e.mergeFault = string(reply.Session), reply.MergeFault
+	e.nextToken, e.mergeFault, e.partialContext = string(reply.Session), reply.MergeFault, reply.PartialContext
 	return nil
 }
 
@@ -79,6 +79,9 @@ func (e *exchange) unary() error {
 	}
 	if fault := header[mergeFaultHeader]; len(fault) > 0 {
 		e.mergeFault = fault[0]
+	}
+	if report := header[partialContextHeader]; len(report) > 0 {
+		e.partialContext = report[0]
 	}
 	return err
 }

@@ -17,13 +17,18 @@ type MergeFault struct {
 
 const mergeFaultHeader = "meridian-merge-fault"
 
-func parseMergeFault(header string) *MergeFault {
-	// A malformed part stays empty, because the fault must be reported anyway.
+// headerParts decodes a report. A malformed part stays empty, because the rest must be reported anyway.
+func headerParts(header string) map[string]string {
 	parts := map[string]string{}
 	for part := range strings.SplitSeq(header, "; ") {
 		name, value, _ := strings.Cut(part, "=")
 		parts[name], _ = url.PathUnescape(value)
 	}
+	return parts
+}
+
+func parseMergeFault(header string) *MergeFault {
+	parts := headerParts(header)
 	keys, _ := strconv.Atoi(parts["keys"])
 	return &MergeFault{Function: parts["function"], Reason: parts["reason"], Key: parts["key"], Keys: max(keys, 1)}
 }

@@ -113,6 +113,21 @@ func (s *streaming) put(ctx context.Context, value []byte) <-chan error {
 	return start(func() error { return s.table.Put(ctx, "k", value) })
 }
 
+func TestAPartialContextIsReportedBeforeTheWriteReturns(t *testing.T) {
+	var got meridian.PartialContext
+	withStream(t, meridian.Config{OnPartialContext: func(it meridian.PartialContext) { got = it }}, func(t *testing.T, s *streaming) {
+		put := s.put(t.Context(), nil)
+		s.node.expect(t, []uint64{1}, nil)
+		reply := appliedReply(1)
+		reply.PartialContext = "table=app.kv; key=a%3B+; keys=2"
+		s.node.reply(reply)
+		expectError(t, <-put, nil)
+		if got != (meridian.PartialContext{Table: "app.kv", Key: "a;+", Keys: 2}) {
+			t.Errorf("got %+v", got)
+		}
+	})
+}
+
 func TestRepliesComeInAnyOrderAndInParts(t *testing.T) {
 	withStream(t, meridian.Config{OnMergeFault: func(string, meridian.MergeFault) {}}, func(t *testing.T, s *streaming) {
 		session := s.client.Session([]byte("old"))

@@ -5,14 +5,13 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use meridian_client_wire::client::{MERGE_FAULT, decode_merge_failure};
+use meridian_client_wire::client::{MERGE_FAULT, PARTIAL_CONTEXT};
 use meridian_client_wire::client::{Malformed, REQUEST_ID, SESSION, error_of};
 use meridian_client_wire::operations::{NODE, RawCodec, grpc_path};
 use meridian_client_wire::v1::admin_client::AdminClient;
 use meridian_client_wire::{Message, v1, why};
 use meridian_service::{
-    AdminCall, Effect, InSession, MergeFailure, Outcome, Precondition, Request, RequestError,
-    SessionOutcome,
+    AdminCall, Effect, InSession, Outcome, Precondition, Request, RequestError, SessionOutcome,
 };
 use meridian_types::RequestId;
 use tonic::metadata::{Ascii, BinaryMetadataValue, MetadataValue};
@@ -21,6 +20,7 @@ use tonic::{Code, ConnectError, Status};
 
 use crate::ClientError;
 use crate::connection::Connection;
+use crate::observers::Observers;
 use crate::retry::{Repeat, is_idempotent, repeat, settles_unknown, without_quorum, writes};
 use crate::routing::Destination;
 
@@ -210,11 +210,8 @@ pub(crate) struct Envelope<'a> {
     pub(crate) time_left: Duration,
     pub(crate) authorization: Option<&'a MetadataValue<Ascii>>,
     pub(crate) answer_bytes: usize,
-    pub(crate) merge_observer: Option<&'a MergeObserver>,
+    pub(crate) observers: Option<&'a Observers>,
 }
-
-/// See [`crate::Client::on_merge_failure`].
-pub(crate) type MergeObserver = dyn Fn(MergeFailure) + Send + Sync;
 
 /// A call of a data service.
 pub(crate) struct DataCall<'a> {
@@ -362,8 +359,8 @@ impl Envelope<'_> {
         streamed.request_id = Bytes::copy_from_slice(self.id.0.as_bytes());
         streamed.session.clone_from(&tokens);
         if let Some(reply) = to.stream_call(streamed, self.answer_bytes, self.authorization).await {
-            let v1::CallReply { response, session, merge_fault, .. } = reply?;
-            self.report_merge_fault(&merge_fault);
+            let v1::CallReply { response, session, merge_fault, partial_context, .. } = reply?;
+            self.observers.inspect(|it| it.notify(&merge_fault, &partial_context));
             return Ok((response, (!session.is_empty()).then_some(session)));
         }
 
@@ -378,18 +375,9 @@ impl Envelope<'_> {
         let (metadata, response, _) =
             Box::pin(self.unary(to, call.path, request)).await?.into_parts();
         to.unary_call_succeeded();
-        if let Some(header) = metadata.get(MERGE_FAULT).and_then(|it| it.to_str().ok()) {
-            self.report_merge_fault(header);
-        }
+        let header = |name| metadata.get(name).and_then(|it| it.to_str().ok()).unwrap_or_default();
+        self.observers.inspect(|it| it.notify(header(MERGE_FAULT), header(PARTIAL_CONTEXT)));
         Ok((response, metadata.get_bin(SESSION).and_then(|it| it.to_bytes().ok())))
-    }
-
-    fn report_merge_fault(&self, header: &str) {
-        if let Some(observer) = self.merge_observer
-            && let Some(failure) = decode_merge_failure(header)
-        {
-            observer(failure);
-        }
     }
 
     /// Asks a node, as part of a session where the request is.

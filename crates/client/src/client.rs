@@ -14,8 +14,9 @@ use meridian_service::{
 use meridian_types::{ConsistencyLevel, KeyspaceDef, TableDef, TableName, WriteId};
 use uuid::Uuid;
 
-use crate::call::{ConditionalCall, MergeObserver, OperationCall, Sendable};
+use crate::call::{ConditionalCall, OperationCall, Sendable};
 use crate::list::ListCall;
+use crate::observers::Observers;
 use crate::routing::Router;
 use crate::session::{Kept, Session};
 use crate::{ClientBuilder, ClientError, ClientOptions, KnownNode, Security, Table};
@@ -26,7 +27,7 @@ pub struct Client {
     inner: Arc<Inner>,
     /// The session that its calls are part of.
     session: Option<Arc<Kept>>,
-    merge_observer: Option<Arc<MergeObserver>>,
+    observers: Option<Arc<Observers>>,
 }
 
 struct Inner {
@@ -57,7 +58,7 @@ impl Client {
 
     pub(crate) fn new(options: ClientOptions, router: Router) -> Self {
         let inner = Arc::new(Inner { options, router: Arc::new(router) });
-        Self { inner, session: None, merge_observer: None }
+        Self { inner, session: None, observers: None }
     }
 
     /// Connects to the first reachable endpoint and discovers the other nodes, which are connected
@@ -230,7 +231,23 @@ impl Client {
         &self,
         observer: impl Fn(crate::MergeFailure) + Send + Sync + 'static,
     ) -> Self {
-        Self { merge_observer: Some(Arc::new(observer)), ..self.clone() }
+        self.observing(|observers| observers.merge_failure = Some(Arc::new(observer)))
+    }
+
+    /// Returns a client that calls `observer` when a write succeeds although its context covered only
+    /// part of a final fold. The call happens before the write returns. The connections are shared.
+    #[must_use]
+    pub fn on_partial_context(
+        &self,
+        observer: impl Fn(crate::PartialContext) + Send + Sync + 'static,
+    ) -> Self {
+        self.observing(|observers| observers.partial_context = Some(Arc::new(observer)))
+    }
+
+    fn observing(&self, set: impl FnOnce(&mut Observers)) -> Self {
+        let mut client = self.clone();
+        set(Arc::make_mut(client.observers.get_or_insert_default()));
+        client
     }
 
     /// Starts a new [`Session`].
@@ -301,7 +318,7 @@ impl Client {
     }
 
     pub(crate) async fn send<R: Sendable>(&self, request: &R) -> Result<R::Response, ClientError> {
-        Ok(Box::pin(self.router().send(request, self.merge_observer.as_deref(), None)).await?.0)
+        Ok(Box::pin(self.router().send(request, self.observers.as_deref(), None)).await?.0)
     }
 
     /// Returns a handle for `keyspace.table` that uses the client's default consistency level.

@@ -118,6 +118,7 @@ mod index;
 mod key;
 mod list;
 mod node;
+mod observers;
 mod options;
 mod page;
 mod partition;
@@ -156,7 +157,6 @@ pub use watch::Watcher;
 pub use meridian_client_wire::operations;
 pub use meridian_crdt::typed::list::Side;
 pub use meridian_crdt::typed::{Element, Kind, Operation, Selection, Span};
-pub use meridian_service::MergeFailure;
 pub use meridian_service::{
     AcceptLoss, Aspect, AtomicBatch, Batch, BatchOutcome, Change, ChangeLayout, ChangeOutcome,
     ChangeTable, ClusterView, Condition, CreateKeyspace, CreateTable, Delete, Diagnose, Diagnosis,
@@ -170,6 +170,7 @@ pub use meridian_service::{
 };
 pub use meridian_service::{Checkpoint, KeyChange, Watch, WatchEvent, WatchedKeys, WatchedState};
 pub use meridian_service::{ListCommand, ListOperation, ListOutcome};
+pub use meridian_service::{MergeFailure, PartialContext};
 pub use meridian_tls::TlsOptions;
 pub use meridian_types::{
     ConflictPolicy, ConsistencyLevel, KeyspaceDef, Millis, ModuleId, Strength, TableDef, TableEdit,

@@ -49,6 +49,7 @@ mod merging;
 mod old_copies;
 mod operations;
 mod outages;
+mod partial_contexts;
 mod pipelines;
 mod pools;
 mod process_kills;

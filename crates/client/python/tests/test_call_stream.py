@@ -217,6 +217,25 @@ def test_concurrent_calls_get_their_own_replies_across_streams(start: Start, api
     assert max(node.stream_bytes) <= 20_000
 
 
+def test_a_partial_context_is_a_warning(start: Start, api: Any) -> None:
+    node, applied = start(), pb.WriteResponse(applied=True).SerializeToString()
+    header = "table=app.kv; key=a%3B%FF; keys=2"
+
+    def answer(call: calls_pb2.Call, _: object) -> list[CallReplyBatch]:
+        reply = CallReply(id=call.id, response=applied, partial_context=header)
+        return [CallReplyBatch(replies=[reply])]
+
+    async def test(client: Any) -> None:
+        table = await reaching(client, node)
+        node.script.append(answer)
+        with pytest.warns(meridian.PartialContextWarning) as caught:
+            assert await done(table.put("k", "v"))
+        assert isinstance(warning := caught[0].message, meridian.PartialContextWarning)
+        assert warning.report == meridian.PartialContext("app.kv", b"a;\xff", 2)
+
+    run(api, [node.address], test)
+
+
 def test_a_reply_has_what_a_unary_call_has(start: Start, api: Any) -> None:
     node, status = start(), status_pb2.Status()
     status.details.add().Pack(pb.ErrorDetail(code="MER-1004", effect=pb.EFFECT_NOT_APPLIED))

@@ -13,7 +13,8 @@ use super::probe::SILENT;
 use super::view::Target;
 use super::{Destination, Router};
 use crate::ClientError;
-use crate::call::{Envelope, Kind, MergeObserver, Sendable, error_from};
+use crate::call::{Envelope, Kind, Sendable, error_from};
+use crate::observers::Observers;
 use crate::retry::{Repeat, is_retryable, lacks_quorum};
 
 /// The number of failed nodes that puts their datacenter in doubt.
@@ -54,7 +55,7 @@ impl Router {
     pub(crate) async fn send<R: Sendable>(
         self: &Arc<Self>,
         request: &R,
-        merge_observer: Option<&MergeObserver>,
+        observers: Option<&Observers>,
         shunned: Option<Arc<Target>>,
     ) -> Result<(R::Response, Arc<Target>), ClientError> {
         let mut attempts = Attempts::new(self, request, shunned);
@@ -65,7 +66,7 @@ impl Router {
         let origin = attempts.datacenter.clone();
         let first = attempts.next().await.or_else(|| attempts.start_over());
         let mut target = first.ok_or_else(|| self.no_node())?;
-        let envelope = Envelope { merge_observer, ..self.envelope(self.options.timeout) };
+        let envelope = Envelope { observers, ..self.envelope(self.options.timeout) };
         let mut refused = None;
         let mut response = loop {
             let error = match attempts.attempt(&target, request, &envelope).await {
@@ -102,7 +103,7 @@ impl Router {
             time_left: timeout,
             authorization: self.authorization.as_ref(),
             answer_bytes: self.options.answer_bytes,
-            merge_observer: None,
+            observers: None,
         }
     }
 }

@@ -8,7 +8,7 @@ export type { Counter, Entries, FieldMap, Flag, GrowOnlyCounter, GrowOnlySet, Hy
 export { type Data, type Schemas, text } from "./encoding.js";
 export { type Effect, MeridianError } from "./errors.js";
 export type { Bounds, Index, IndexStatus } from "./indexes.js";
-export type { ClientOptions, Consistency, DatacenterChange, MergeFault } from "./options.js";
+export type { ClientOptions, Consistency, DatacenterChange, MergeFault, PartialContext } from "./options.js";
 export type { Limits, Page, PageOptions } from "./pages.js";
 export type { BatchResult, ItemConditions, ItemOptions, ItemWrite, Partition, RangeOptions, SortKeyRange } from "./partition.js";
 export { Item, Row, type Value } from "./row.js";

@@ -9,6 +9,15 @@ export interface MergeFault {
   reason: string;
 }
 
+/** A write was applied, but its context covered only part of a final fold. Data that it was to remove stays. */
+export interface PartialContext {
+  table: string;
+  /** The first affected key, or the partition key of an item, as UTF-8 text and cut to 400 bytes. */
+  key: string;
+  /** The number of affected keys and items in the request. */
+  keys: number;
+}
+
 /** The client's calls now go to another datacenter. */
 export interface DatacenterChange {
   from: string;
@@ -40,6 +49,8 @@ export interface ClientOptions {
   maxResponseBytes?: number;
   /** Called for each read on which a merge function failed. Default: a warning on the console. */
   onMergeFault?: (fault: MergeFault) => void;
+  /** Called before a write returns whose context covered only part of a final fold. Default: a warning on the console. */
+  onPartialContext?: (report: PartialContext) => void;
   /** Sends the requests, for example with a client certificate. It must not retry. Default: pooled connections on Node, or else the global `fetch`. */
   fetch?: typeof fetch;
 }

@@ -31,6 +31,14 @@ test("an update that may have been applied is not run again", async (t) => {
   }
 });
 
+test("a partial context is reported before the write returns", async (t) => {
+  const node = await start(t, answer(undefined, 204, { "meridian-partial-context": "table=app.kv; key=a%3B+; keys=2" }));
+  const reports = [];
+  const kv = table([node], { onPartialContext: (it) => reports.push(it) });
+  assert.deepEqual([await kv.put("k", "v"), await kv.put("k", "v")], [true, true]);
+  assert.deepEqual(reports, [{ table: "app.kv", key: "a;+", keys: 2 }]);
+});
+
 test("below the quorum levels, an increment moves on only while nothing can have been applied", async (t) => {
   const nodes = [await start(t), await start(t, refuse("stopping")), await start(t, answer("", 502)), await start(t)];
   nodes[0].stop();

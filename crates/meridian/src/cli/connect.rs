@@ -15,7 +15,7 @@ use meridian_types::duration::ParseDurationError;
 
 use super::credentials::{CredentialArgs, Credentials};
 use super::location;
-use super::merge::MergeWarning;
+use super::merge::{MergeWarning, warn_of_partial_context};
 use super::output::{Failure, Output};
 use super::probe::obstacle;
 use super::retry::Pace;
@@ -161,10 +161,12 @@ impl ConnectArgs {
         let client = explain(client, &addresses, &credentials).await?;
         // Only --address can name several datacenters.
         let given: &[String] = if addresses == self.address { &addresses } else { &[] };
-        location::follow(&client, given, Output { json: self.json }).await;
+        let output = Output { json: self.json };
+        location::follow(&client, given, output).await;
         let merge_warning = MergeWarning::default();
         let client = merge_warning.observe(&client);
-        let pace = Pace::new(Output { json: self.json });
+        let client = client.on_partial_context(move |it| warn_of_partial_context(it, output));
+        let pace = Pace::new(output);
         Ok(Session { client, addresses, credentials, kept: None, pace, merge_warning })
     }
 

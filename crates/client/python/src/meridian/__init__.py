@@ -30,6 +30,7 @@ from meridian.errors import (
     NoAnswerError,
     NotReachedError,
     OverloadedError,
+    PartialContextError,
     RequestTimeoutError,
     SiblingsError,
     UnavailableError,
@@ -49,6 +50,7 @@ from meridian.items import (
     TouchItem,
 )
 from meridian.merge_fault import MergeFault, MergeFaultWarning
+from meridian.partial_context import PartialContext, PartialContextWarning
 from meridian.security import Tls
 from meridian.table import Table
 from meridian.values import (
@@ -113,6 +115,9 @@ __all__ = [
     "NotReachedError",
     "OverloadedError",
     "Page",
+    "PartialContext",
+    "PartialContextError",
+    "PartialContextWarning",
     "Partition",
     "Put",
     "PutItem",

@@ -101,6 +101,8 @@ class Traffic:
                 reply.session = value
             elif name == "meridian-merge-fault" and isinstance(value, str):
                 reply.merge_fault = value
+            elif name == "meridian-partial-context" and isinstance(value, str):
+                reply.partial_context = value
         return reply
 
 

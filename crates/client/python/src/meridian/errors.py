@@ -90,6 +90,10 @@ class CursorExpiredError(MeridianError):
     """The changes since a watch cursor are gone. Start again with `initial=True`."""
 
 
+class PartialContextError(MeridianError):
+    """The table refuses a context that covers only part of a final fold. Read the key again."""
+
+
 class UnsupportedError(MeridianError):
     """The node is too old for the request, or the address is not a client listener."""
 
@@ -109,6 +113,7 @@ _BY_CODE: dict[str, type[MeridianError]] = {
     "MER-1008": InvalidRequestError,
     "MER-1010": WrongTypeError,
     "MER-1012": CursorExpiredError,
+    "MER-1013": PartialContextError,
     "MER-2001": UnavailableError,
     "MER-2002": RequestTimeoutError,
     "MER-2004": OverloadedError,

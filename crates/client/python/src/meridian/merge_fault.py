@@ -1,9 +1,9 @@
 """Reports that a table's merge function failed on a read."""
 
-import inspect
-import warnings
 from dataclasses import dataclass
 from urllib.parse import unquote, unquote_to_bytes
+
+from meridian._reports import parts_of
 
 
 @dataclass(frozen=True)
@@ -29,15 +29,7 @@ class MergeFaultWarning(UserWarning):
 
 def _parse(header: str) -> MergeFault:
     """Decodes the metadata field `meridian-merge-fault`."""
-    parts = dict(part.partition("=")[::2] for part in header.split("; "))
+    parts = parts_of(header)
     function, reason, key = (parts.get(name, "") for name in ("function", "reason", "key"))
     keys = int(parts.get("keys", "1"))
     return MergeFault(unquote(function), unquote(reason), unquote_to_bytes(key), keys)
-
-
-def _warn(fault: MergeFault) -> None:
-    """Attributes the warning to the first caller outside this package."""
-    frame, level = inspect.currentframe(), 1
-    while frame is not None and frame.f_globals.get("__name__", "").startswith("meridian."):
-        frame, level = frame.f_back, level + 1
-    warnings.warn(MergeFaultWarning(fault), stacklevel=level)

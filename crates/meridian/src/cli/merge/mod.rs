@@ -31,7 +31,7 @@ use super::wait;
 use crate::escape;
 pub(super) use function::Function;
 pub(super) use samples::read as read_samples;
-pub(super) use warning::{MergeWarning, warn_of_failure};
+pub(super) use warning::{MergeWarning, warn_of_failure, warn_of_partial_context};
 
 #[derive(Debug, Args)]
 pub(super) struct MergeArgs {

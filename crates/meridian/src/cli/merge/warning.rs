@@ -1,8 +1,9 @@
-//! Tells the user that a table's merge function failed on a read.
+//! Tells the user that a table's merge function failed on a read, or that a write could not
+//! remove what it saw.
 
 use std::sync::Arc;
 
-use meridian_client::{Client, MergeFailure};
+use meridian_client::{Client, MergeFailure, PartialContext};
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 
@@ -30,10 +31,7 @@ impl MergeWarning {
 /// Prints a report on standard error, and returns its JSON form.
 pub(crate) fn warn_of_failure(failure: MergeFailure, output: Output) -> Value {
     let MergeFailure { function, keys, key, reason, .. } = failure;
-    let others = match keys {
-        0 | 1 => String::new(),
-        keys => format!(" and {} more", keys - 1),
-    };
+    let others = and_more(keys);
     let text = format!(
         "merge function `{function}` failed on key `{}`{others}: {}; the siblings stay stored",
         show::text(&key),
@@ -46,4 +44,27 @@ pub(crate) fn warn_of_failure(failure: MergeFailure, output: Output) -> Value {
     report["reason"] = reason.into();
     output.warn_with(text, json!({ "merge_fault": report }));
     report
+}
+
+/// Prints a report on standard error.
+pub(crate) fn warn_of_partial_context(report: PartialContext, output: Output) {
+    let PartialContext { table, keys, key, .. } = report;
+    let text = format!(
+        "the context of key `{}`{} covers only part of a final fold, so removed data stays; read \
+         the key and write it again",
+        show::text(&key),
+        and_more(keys),
+    );
+    let mut report = Map::new();
+    show::put_bytes(&mut report, "key", &key);
+    let mut report = Value::from(report);
+    (report["table"], report["keys"]) = (table.into(), keys.into());
+    output.warn_with(text, json!({ "partial_context": report }));
+}
+
+fn and_more(keys: u64) -> String {
+    match keys {
+        0 | 1 => String::new(),
+        keys => format!(" and {} more", keys - 1),
+    }
 }

@@ -9,12 +9,14 @@ from google.protobuf.message import Message
 from meridian import _async_io as io
 from meridian._call import Call, Check
 from meridian._repeat import Repeat, is_declined
+from meridian._reports import warn
 from meridian._write_id import new_write_id
 from meridian.aio._attempts import Attempts, Kind
 from meridian.aio._node import Node, Response
 from meridian.aio._router import Router
 from meridian.errors import MeridianError, _from_detail, _lacks_quorum
-from meridian.merge_fault import MergeFault, _parse, _warn
+from meridian.merge_fault import MergeFault, MergeFaultWarning, _parse
+from meridian.partial_context import PartialContextWarning, _partial_context
 from meridian.v1.client_pb2 import BatchResponse, MultiGetResponse
 
 _MAX_SESSION_TOKENS = 8
@@ -80,9 +82,11 @@ class Caller:
             if session is not None and reply.session:
                 session.answered(sent, reply.session)
             if reply.merge_fault:
-                _warn(fault := _parse(reply.merge_fault))
+                warn(MergeFaultWarning(fault := _parse(reply.merge_fault)))
                 if report is not None:
                     report.merge_fault = fault
+            if reply.partial_context:
+                warn(PartialContextWarning(_partial_context(reply.partial_context)))
             if isinstance(result, _SEVERAL_KEYS) and (error := _without_quorum(result)):
                 refused = result
                 raise error
