@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -130,7 +131,8 @@ impl ModuleDef {
 pub struct ActiveModule {
     /// The one that does.
     pub module: ModuleDef,
-    /// The one that did: where a way back leads.
+    /// The one that did: where a way back leads. Its `registered` may be as late as its activation;
+    /// see [`FunctionDef::promote`].
     pub before: Option<ModuleDef>,
     /// When that was decided. Of two decisions the later one holds.
     pub version: Version,
@@ -206,11 +208,33 @@ impl FunctionDef {
         self.modules.drain(..surplus);
     }
 
+    /// Covers the time for which a module was last active, if the function still has it.
+    #[must_use]
+    pub fn active_period(&self, id: ModuleId) -> Option<RangeInclusive<Millis>> {
+        if self.active.module.id == id {
+            return Some(self.activation().stamp.millis()..=Millis(u64::MAX));
+        }
+        let module = self.active.before.iter().chain(&self.modules).find(|it| it.id == id)?;
+        Some(module.registered.stamp.millis()..=self.active.since())
+    }
+
+    /// When the active code took over. A change of the strength alone does not count.
+    fn activation(&self) -> Version {
+        let same_code = self.active.before.as_ref().filter(|it| it.id == self.active.module.id);
+        same_code.map_or(self.active.version, |it| it.registered)
+    }
+
     /// Has another module answer readers.
+    ///
+    /// A rollback must know when the replaced module became active. Released catalogs have no field
+    /// for that, so it takes the place of the registration where [`Self::modules`] has that too.
     pub fn promote(&mut self, module: ModuleDef, version: Version) {
         if version > self.active.version {
-            let before = Some(self.active.module.clone());
-            self.active = ActiveModule { module, before, version };
+            let mut before = self.active.module.clone();
+            if self.modules.iter().any(|it| it.is_same_version(&before)) {
+                before.registered = self.activation();
+            }
+            self.active = ActiveModule { module, before: Some(before), version };
         }
     }
 
@@ -317,6 +341,26 @@ mod tests {
         assert_eq!(function.active.since(), Millis(6_000));
         assert_eq!(function.active.at(Millis(5_999)), &module(1, 0));
         assert_eq!(function.active.at(Millis(6_000)), &module(2, 0));
+    }
+
+    #[test]
+    fn the_period_of_a_rolled_back_module_starts_at_its_promotion() {
+        let at = |millis| Hlc::new(Millis(millis), 0).0;
+        let period = |function: &FunctionDef, id| {
+            function.active_period(ModuleId([id; 32])).map(|it| (it.start().0, it.end().0))
+        };
+        let mut function = FunctionDef::first("cart", module(1, at(10)));
+        function.add(module(2, at(20)));
+        function.promote(module(2, at(20)), version(at(5_000)));
+        assert_eq!(period(&function, 2), Some((5_000, u64::MAX)));
+        function.promote(module(1, at(10)), version(at(7_000)));
+        assert_eq!(period(&function, 2), Some((5_000, 8_000)));
+        assert_eq!(function.modules[1], module(2, at(20)), "the registration stays");
+
+        function.add(module(3, at(9_000)));
+        function.promote(module(3, at(9_000)), version(at(9_500)));
+        assert_eq!(period(&function, 2), Some((20, 10_500)), "only the last two are exact");
+        assert_eq!(period(&function, 4), None);
     }
 
     #[test]
