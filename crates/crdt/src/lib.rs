@@ -72,6 +72,8 @@ pub mod fuzzing;
 mod packing;
 mod quorums;
 mod renewal;
+#[doc(hidden)]
+pub mod rollback;
 mod row;
 mod session;
 mod shorten;

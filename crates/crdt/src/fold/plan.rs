@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use meridian_types::{Hlc, Millis};
+use meridian_types::{Hlc, Millis, ModuleId};
 
 use super::Records;
-use super::record::{Lifetime, Record, encode_parts};
+use super::record::{Lifetime, Marks, Record, encode_parts};
 use crate::renewal::Renewals;
 use crate::write_contexts::{ranges, without_gaps};
 use crate::{Context, CounterSet, Delta, Dot, DotSet, Entry, Row, RowVersion};
@@ -32,6 +32,7 @@ pub struct Fold {
     /// Covers the parts of those that are left out.
     omitted: DotSet,
     is_provisional: bool,
+    marks: Option<Marks>,
 }
 
 impl RowVersion {
@@ -114,6 +115,7 @@ impl Fold {
             earlier,
             omitted,
             is_provisional: false,
+            marks: None,
         }
     }
 
@@ -122,6 +124,18 @@ impl Fold {
     pub fn hiding(mut self, hidden: &DotSet) -> Self {
         self.omitted.union_with(hidden);
         self
+    }
+
+    /// Records the module that merges the values, for [rollbacks](crate::rollback); `None` for a
+    /// function without modules. Nodes before protocol 6 cannot read such a record.
+    #[must_use]
+    pub fn made_by(self, module: Option<ModuleId>) -> Self {
+        let entries = self.merged_entries();
+        // Equal values are folded without a call of the function.
+        let is_merged = entries.windows(2).any(|pair| pair[0].value != pair[1].value);
+        let is_input = |it: &&Record| entries.binary_search_by_key(&it.value, |it| it.dot).is_ok();
+        let inputs = Vec::from_iter(self.earlier.iter().filter(is_input));
+        Self { marks: Some(Marks::new(module.filter(|_| is_merged), &inputs)), ..self }
     }
 
     /// Keeps the client writes as parts. `None` if an input is a final fold, or nothing would change.
@@ -266,6 +280,7 @@ impl Fold {
             replaced: if is_long { replaced.base() } else { replaced },
             renewals: self.renewals.clone(),
             lifetime: self.lifetime,
+            marks: self.marks.clone(),
         };
         let (expires, value) = (Some(Record::EXPIRES), Some(record.to_bytes()));
         let entry = Entry { dot, stamp: self.stamp(), expires, value };

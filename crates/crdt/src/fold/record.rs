@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
-use meridian_types::{Hlc, Millis};
+use meridian_types::{Hlc, Millis, ModuleId};
 
 use crate::{Dot, DotSet, Entry};
 
@@ -10,6 +10,7 @@ use crate::{Dot, DotSet, Entry};
 const MAGIC: &[u8] = b"\xfffold\x00";
 const FINAL: u8 = 1;
 const WITH_PARTS: u8 = 2;
+const MARKED: u8 = 3;
 const WHAT: &str = "fold record";
 
 #[derive(Clone, Debug)]
@@ -28,6 +29,57 @@ pub(crate) struct Record {
     pub(super) lifetime: Lifetime,
     /// The encoded client writes of a provisional fold. Most reads need not decode them.
     pub(super) parts: Bytes,
+    /// `None` in versions 1 and 2. A provisional fold stores no marks.
+    pub(super) marks: Option<Marks>,
+}
+
+/// Names the modules whose results are in a folded value, the latest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Marks(Vec<u64>);
+
+impl Marks {
+    const MAX: usize = 8;
+
+    /// Stands for the makers of an unmarked input, and for those that did not fit.
+    const UNKNOWN: u64 = 0;
+
+    fn of(module: ModuleId) -> u64 {
+        u64::from_be_bytes(module.0.first_chunk().copied().unwrap_or_default()).max(1)
+    }
+
+    /// The marks of a value that `module` made of these folded values and of client writes.
+    pub(super) fn new(module: Option<ModuleId>, inputs: &[&Record]) -> Self {
+        let lists =
+            inputs.iter().map(|it| it.marks.as_ref().map_or(&[Self::UNKNOWN][..], |it| &it.0));
+        let mut inherited = Vec::from_iter(lists.flat_map(|marks| marks.iter().enumerate()));
+        // The latest modules of every input are the likeliest to be rolled back.
+        inherited.sort_unstable();
+        let mut marks = Vec::from_iter(module.map(Self::of));
+        for (_, &mark) in inherited {
+            if marks.len() <= Self::MAX && !marks.contains(&mark) {
+                marks.push(mark);
+            }
+        }
+        if marks.len() > Self::MAX {
+            marks.retain(|&mark| mark != Self::UNKNOWN);
+            marks.truncate(Self::MAX - 1);
+            marks.push(Self::UNKNOWN);
+        }
+        Self(marks)
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        put_u64(out, self.0.len() as u64);
+        self.0.iter().for_each(|mark| out.extend_from_slice(&mark.to_be_bytes()));
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let count = reader.count(size_of::<u64>(), WHAT)?;
+        if count > Self::MAX {
+            return Err(reader.invalid(WHAT));
+        }
+        (0..count).map(|_| reader.fixed_u64(WHAT)).collect::<Result<_, _>>().map(Self)
+    }
 }
 
 /// Bounds how far repeated folds postpone the expiry of a write. Zero without a TTL.
@@ -41,7 +93,7 @@ impl Record {
     /// The [`Entry::expires`] of every record, so that no reader shows it.
     pub(crate) const EXPIRES: Millis = Millis(0);
 
-    pub(super) fn of(entry: &Entry) -> Option<Self> {
+    pub(crate) fn of(entry: &Entry) -> Option<Self> {
         let value = entry.value.as_ref().filter(|_| entry.expires == Some(Self::EXPIRES))?;
         let record = Self::decode(&value.slice_ref(value.strip_prefix(MAGIC)?)).ok()?;
         (!record.sources.is_empty()).then_some(record)
@@ -49,7 +101,11 @@ impl Record {
 
     pub(super) fn to_bytes(&self) -> Bytes {
         let mut out = MAGIC.to_vec();
-        out.push(if self.is_provisional() { WITH_PARTS } else { FINAL });
+        out.push(match self.marks {
+            _ if self.is_provisional() => WITH_PARTS,
+            Some(_) => MARKED,
+            None => FINAL,
+        });
         self.value.encode(&mut out);
         for dots in [&self.inputs, &self.sources, &self.replaced, &self.renewals] {
             put_bytes(&mut out, &dots.to_bytes());
@@ -58,6 +114,8 @@ impl Record {
         put_u64(&mut out, self.lifetime.shortest_ttl_ms);
         if self.is_provisional() {
             put_bytes(&mut out, &self.parts);
+        } else if let Some(marks) = &self.marks {
+            marks.encode(&mut out);
         }
         out.into()
     }
@@ -70,13 +128,21 @@ impl Record {
         let (inputs, sources, replaced, renewals) = (dots()?, dots()?, dots()?, dots()?);
         let first_deadline = Millis(reader.u64(WHAT)?);
         let lifetime = Lifetime { first_deadline, shortest_ttl_ms: reader.u64(WHAT)? };
-        let parts = match version {
-            FINAL => Bytes::new(),
-            WITH_PARTS => reader.shared_bytes(bytes, WHAT)?,
+        let (parts, marks) = match version {
+            FINAL => (Bytes::new(), None),
+            WITH_PARTS => (reader.shared_bytes(bytes, WHAT)?, None),
+            MARKED => (Bytes::new(), Some(Marks::decode(&mut reader)?)),
             _ => return Err(reader.invalid(WHAT)),
         };
         reader.finish()?;
-        Ok(Self { value, inputs, sources, replaced, renewals, lifetime, parts })
+        Ok(Self { value, inputs, sources, replaced, renewals, lifetime, parts, marks })
+    }
+
+    /// Whether a result of this module is in the value; `None` if the record does not say.
+    pub(crate) fn is_made_by(&self, module: ModuleId) -> Option<bool> {
+        let Marks(marks) = self.marks.as_ref()?;
+        let is_named = marks.contains(&Marks::of(module));
+        (is_named || !marks.contains(&Marks::UNKNOWN)).then_some(is_named)
     }
 
     pub(crate) const fn is_provisional(&self) -> bool {
@@ -117,4 +183,65 @@ pub(super) fn encode_parts(parts: &[Entry]) -> Bytes {
         put_bytes(&mut out, part.value.as_deref().unwrap_or_default());
     }
     out.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The fields of version 1, for the fold of two writes that expire at 100.
+    fn fields() -> Vec<u8> {
+        let actor = b"\0\0\0\0\0\0\0\0\x01";
+        let both = [&b"\x0e\x01\x01"[..], actor, b"\x01\0\x01"].concat();
+        [&actor[..], b"\x04", &both, &both, b"\x02\x01\0\x02\x01\0\x64\x64"].concat()
+    }
+
+    fn decode(version: u8, rest: &[u8]) -> Result<Record, DecodeError> {
+        Record::decode(&[&[version][..], &fields(), rest].concat().into())
+    }
+
+    fn module(number: u8) -> ModuleId {
+        ModuleId(std::array::from_fn(|at| if at < 7 { 0xa0 } else { number }))
+    }
+
+    fn folded(number: u8, inputs: &[&Record]) -> Record {
+        let marks = Some(Marks::new(Some(module(number)), inputs));
+        Record { marks, ..decode(FINAL, &[]).unwrap() }
+    }
+
+    #[test]
+    fn a_marked_record_has_a_fixed_encoding() {
+        let marks = b"\x02\xa0\xa0\xa0\xa0\xa0\xa0\xa0\x02\xa0\xa0\xa0\xa0\xa0\xa0\xa0\x01";
+        let record = folded(2, &[&folded(1, &[])]);
+        assert_eq!(record.to_bytes(), [&b"\xfffold\0\x03"[..], &fields(), marks].concat());
+        assert_eq!(decode(MARKED, marks).unwrap().marks, record.marks);
+        assert!((0..marks.len()).all(|length| decode(MARKED, &marks[..length]).is_err()));
+        assert!(decode(FINAL, marks).is_err());
+        assert!(decode(MARKED, &[&[9][..], &[1; 72]].concat()).is_err(), "too many marks");
+    }
+
+    #[test]
+    fn marks_are_inherited_once_each() {
+        let record = folded(3, &[&folded(1, &[]), &folded(3, &[&folded(2, &[])])]);
+        let made = [1, 2, 3, 4].map(|number| record.is_made_by(module(number)));
+        assert_eq!(made, [true, true, true, false].map(Some));
+        assert_eq!(record.marks.unwrap().0.len(), 3);
+    }
+
+    #[test]
+    fn any_module_may_have_made_an_unmarked_input() {
+        let unmarked = decode(FINAL, &[]).unwrap();
+        assert_eq!(unmarked.is_made_by(module(1)), None);
+        let record = folded(2, &[&folded(2, &[&unmarked])]);
+        assert_eq!([1, 2].map(|number| record.is_made_by(module(number))), [None, Some(true)]);
+    }
+
+    #[test]
+    fn the_oldest_marks_become_unknown() {
+        let after = |last| (2..=last).fold(folded(1, &[]), |input, it| folded(it, &[&input]));
+        assert_eq!([1, 9].map(|it| after(8).is_made_by(module(it))), [Some(true), Some(false)]);
+        let record = after(20);
+        assert_eq!([13, 14].map(|it| record.is_made_by(module(it))), [None, Some(true)]);
+        assert_eq!(record.marks.unwrap().0.len(), Marks::MAX);
+    }
 }

@@ -295,15 +295,19 @@ impl Folder {
     ) -> Result<Vec<Delta>, RequestError> {
         let Some(function) = self.lattice(table) else { return Ok(Vec::new()) };
         let not_merged = |why| RequestError::NotMerged { function: function.to_owned(), why };
+        let active = || self.store.catalog().function(function).map(|it| it.active.clone());
+        let version = active();
         let merged = match <[Bytes; 1]>::try_from(fold.values()) {
             Ok([only]) => Ok(only),
             Err(values) => self.merger.merge(function, values).await,
         };
         let mut merged = merged.map_err(|fault| not_merged(fault.to_string()))?;
-        // A resolver may have been promoted meanwhile, and made this value.
-        if self.lattice(table).is_none() {
+        // Another version may have been promoted meanwhile, and made this value.
+        if self.lattice(table).is_none() || active() != version {
             return Ok(Vec::new());
         }
+        let marks = self.cluster.all_speak(meridian_wire::replica::FOLD_MARKS_SINCE);
+        let fold = if marks { fold.made_by(version.map(|it| it.module.id)) } else { fold };
         let limits = &self.env.options().limits;
         // Compaction is slow, so a writer waits for it only if the fold would otherwise fail.
         if task == Task::Background || limits.check_value(merged.len()).is_err() {
