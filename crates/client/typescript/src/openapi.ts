@@ -504,8 +504,11 @@ export interface components {
             limit?: number;
             prefix_base64?: string;
             table: string;
+            unrestored_module?: string | null;
         };
         "v1.ListConflictsResponse": {
+            active_since_ms: number | null;
+            active_until_ms: number | null;
             concurrent_writes: number;
             conflicts: components["schemas"]["v1.Conflict"][];
             counts_only: boolean;

@@ -4,7 +4,9 @@
 use meridian_service::{
     ChangeTable, CreateTable, MergeFunctions, ModuleState, ModuleView, RegisterModule, TableChange,
 };
-use meridian_types::{Hlc, OnMergeFault, TableEdit, TableMerge};
+use meridian_types::{Hlc, ModuleId, OnMergeFault, TableEdit, TableMerge};
+use meridian_wire::operations::{AdminOperation, AlterTableSettingsRequest, ListConflictsRequest};
+use meridian_wire::records::from_base64;
 
 use super::across_slots::increments;
 use super::evaluation::transact;
@@ -196,4 +198,83 @@ fn a_lattice_that_is_promoted_as_a_resolver_keeps_every_sibling() {
     cluster.world.pass(60_000);
     assert_eq!(table.stored(), [20; 3]);
     assert_eq!(kinds(roll_back(&cluster, 1)), [(Resolver, Before), (Lattice, Active)]);
+}
+
+fn admin<O: AdminOperation>(cluster: &Cluster, request: &O) -> Result<O::Response, RequestError> {
+    let (node, call) = (Arc::clone(&cluster.nodes[&NodeId(2)]), request.to_call(None));
+    let context = CallContext { id: RequestId(Uuid::nil()), timeout: Duration::from_secs(5) };
+    let response = cluster.world.run(async move { node.admin(context, call).await })?;
+    Ok(O::decode_response(response).unwrap())
+}
+
+/// The keys of `geo.scores` that a rollback of the module does not restore, read one to a page.
+fn unrestored(cluster: &Cluster, module: ModuleId) -> Result<Vec<String>, RequestError> {
+    let (mut request, mut found) = (ListConflictsRequest::default(), Vec::new());
+    (request.table, request.limit) = (scores(cluster).name.to_string(), 1);
+    request.unrestored_module = Some(module.to_string());
+    loop {
+        let page = admin(cluster, &request)?;
+        assert!(page.conflicts.len() <= 1 && page.active_until_ms.is_some(), "{page:?}");
+        for it in page.conflicts {
+            let key = from_base64(&it.key_base64).unwrap();
+            found.push(format!("{} {}", key.escape_ascii(), it.kind));
+        }
+        request.cursor = page.next;
+        if request.cursor.is_none() {
+            found.sort();
+            return Ok(found);
+        }
+    }
+}
+
+#[test]
+fn a_rollback_reports_the_keys_that_were_folded_or_written_back() {
+    let cluster = Cluster::of(3);
+    begin(&cluster, MAX);
+    let table = scores(&cluster);
+    let set = [("history".to_owned(), "0".to_owned())].into();
+    let alter = AlterTableSettingsRequest { table: table.name.to_string(), set, reset: Vec::new() };
+    let read = |key: &'static str| {
+        let get = Request::Get(Get { key: key.into(), ..table.read() });
+        let Ok(Outcome::Got(got)) = cluster.world.run(cluster.call(1, get)) else { panic!() };
+        got
+    };
+    let write = |key, number, context| {
+        let Request::Put(mut write) = put(key, &document(number), ConsistencyLevel::All) else {
+            unreachable!()
+        };
+        (write.table, write.item.context) = (table.name.clone(), context);
+        cluster.world.run(cluster.call(1, Request::Put(write))).unwrap();
+    };
+    let fold = |key| {
+        (10..30).for_each(|number| write(key, number, None));
+        read(key);
+        cluster.world.pass(120_000);
+    };
+    admin(&cluster, &alter).unwrap();
+    fold("restored");
+    let wrong = register(&cluster, MIN, Strength::Lattice)[0].id;
+    write("earlier", 1, None);
+    write("earlier", 2, read("earlier").context);
+    promote(&cluster);
+
+    fold("folded");
+    for key in ["rewritten", "written"] {
+        (1..=2).for_each(|number| write(key, number, None));
+        write(key, 1, read(key).context);
+    }
+    write("restored", 3, None);
+    assert_eq!(texts(&read("restored")), [document(3)]);
+    roll_back(&cluster, 1);
+    assert_eq!(texts(&read("restored")), [document(29)]);
+    assert_eq!(texts(&read("folded")), [document(10)]);
+
+    cluster.world.pass(5_000);
+    write("rewritten", 7, read("rewritten").context);
+    // The restored version folds the wrong result again.
+    fold("folded");
+    let expected = ["folded folded", "rewritten unknown", "written written_back"];
+    assert_eq!(unrestored(&cluster, wrong).unwrap(), expected);
+    let refused = unrestored(&cluster, ModuleId([1; 32])).unwrap_err();
+    assert_eq!(refused.code().name, "invalid_argument");
 }

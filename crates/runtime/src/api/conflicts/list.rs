@@ -45,7 +45,10 @@ impl Conflicts {
         context: CallContext,
         request: ListConflictsRequest,
     ) -> Result<ListConflictsResponse, RequestError> {
-        let call = self.admit(&context, &request.table, &request.consistency)?;
+        let mut call = self.admit(&context, &request.table, &request.consistency)?;
+        if let Some(module) = &request.unrestored_module {
+            call.rolled_back = Some(self.rolled_back(&call, module)?);
+        }
         let most = self.env.options().limits.page_rows;
         let limit = match request.limit as usize {
             0 => DEFAULT_LIMIT,
@@ -83,6 +86,10 @@ impl Conflicts {
         let mut response = gathered.summary;
         response.next = next.map(|at| to_base64(&cursor_of(&at)));
         (response.conflicts, response.counts_only) = (page.conflicts, call.is_lww && !keeps);
+        if let Some(period) = call.rolled_back.map(|it| it.active) {
+            response.active_since_ms = Some(period.start().0);
+            response.active_until_ms = Some(period.end().0).filter(|&end| end != u64::MAX);
+        }
         Ok(response)
     }
 
@@ -97,8 +104,11 @@ impl Conflicts {
         let scan =
             Scan { table, cursor: None, limit: SCAN_ROWS, prefix, with_values: true, consistency };
         loop {
-            let (rows, next) =
-                self.scans.rows_with_siblings(&call.budget, (&call.table, &scan), after).await?;
+            let (rows, next) = if call.rolled_back.is_some() {
+                self.all_rows(call, &scan, after).await?
+            } else {
+                self.scans.rows_with_siblings(&call.budget, (&call.table, &scan), after).await?
+            };
             let rows = rows.into_iter().map(|(at, row)| (at, row, Discards::default())).collect();
             match self.fill(call, page, rows).await?.or(next) {
                 Some(next) if !page.must_end(self.env.now()) => after = next,
@@ -147,6 +157,9 @@ impl Conflicts {
             read = self.scans.read_unmerged((&left, call.level), &call.table, name).await?;
             &read.0
         };
+        if let Some(version) = &call.rolled_back {
+            return self.unrestored(call, version, (name, row)).await;
+        }
         let found = self.examine(call, (name, row), discarded).await?;
         Ok(found.map(|found| self.describe(call, found, discarded)))
     }

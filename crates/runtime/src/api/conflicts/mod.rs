@@ -5,10 +5,12 @@ mod conflict;
 mod list;
 mod nodes;
 mod resolve;
+mod unrestored;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_crdt::rollback::RolledBack;
 use meridian_service::{CallContext, RequestError};
 use meridian_store::Store;
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Limits, RingPosition, TableName};
@@ -44,6 +46,8 @@ struct Call {
     budget: Budget,
     /// Whether the table's keys or items have that policy.
     is_lww: bool,
+    /// Set for a listing of what a rollback does not restore.
+    rolled_back: Option<RolledBack>,
 }
 
 impl Call {
@@ -76,7 +80,7 @@ impl Conflicts {
         }
         let (budget, is_lww) =
             (Budget::new(context, self.env.now()), policy == ConflictPolicy::Lww);
-        Ok(Call { table, level, budget, is_lww })
+        Ok(Call { table, level, budget, is_lww, rolled_back: None })
     }
 }
 
