@@ -75,10 +75,51 @@ async fn rules_are_previewed_on_stored_siblings_promoted_and_kept_across_a_resta
     let rolled_back = cluster.meridian(&["merge", "rollback", "game"])?;
     assert_ne!(rolled_back["active"], promoted["active"]);
     assert_eq!(read(&cluster)?, before);
+    assert_eq!(rolled_back["unrestored"]["total"], 0, "{rolled_back}");
     // A named version stays active, where a plain rollback would return to the other one.
     let module = &rolled_back["active"].as_str().unwrap()[..12];
     let (_, text, _) = run(&cluster, &["merge", "rollback", "game", module])?;
     assert!(text.contains(&format!("game now uses module {module}, as a lattice")), "{text}");
+    assert!(text.contains("no unrestored keys in app.games"), "{text}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_lists_the_keys_and_items_that_were_written_back() -> Result<()> {
+    let cluster = Cluster::start("one-node").await?;
+    let meridian = |line: &str| cluster.meridian(&Vec::from_iter(line.split(' ')));
+    for rule in ["max", "min"] {
+        let path = cluster.folder().join(format!("{rule}.json"));
+        fs::write(&path, json!({ "n": rule }).to_string())?;
+        cluster.meridian(&["merge", "register", "game", &path.display().to_string()])?;
+    }
+    meridian("table create app.games --policy merge:game")?;
+    meridian("table create app.rounds --policy merge:game --sort-key")?;
+    let wrong = meridian("merge promote game")?["active"].take();
+    let writes = ["put app.games", "item put app.rounds ann"];
+    for write in writes {
+        for (key, number) in [("kept", 1), ("kept", 9), ("lost", 1), ("lost", 9)] {
+            meridian(&format!(r#"{write} {key} {{"n":{number}}}"#))?;
+        }
+        meridian(&format!(r#"{write} lost {{"n":1}} --replace"#))?;
+    }
+
+    let report = meridian("merge rollback game")?["unrestored"].take();
+    assert_eq!((&report["module"], &report["complete"]), (&wrong, &json!(true)), "{report}");
+    let fields = |it: &Value| json!([it["table"], it["key"], it["sort_key"], it["reason"]]);
+    let keys = Value::from_iter(report["keys"].as_array().unwrap().iter().map(fields));
+    let item = ["app.rounds", "ann", "lost", "written_back"];
+    assert_eq!(keys, json!([["app.games", "lost", null, "written_back"], item]));
+    assert_eq!(meridian("merge unrestored game")?, report);
+    let (_, text, _) = run(&cluster, &["merge", "unrestored", "game", "--limit", "1"])?;
+    assert!(text.contains("2 unrestored keys") && !text.contains("ann"), "{text}");
+
+    // Listings are refused at this level.
+    let (code, _, errors) = run(&cluster, &["merge", "rollback", "game", "--consistency", "any"])?;
+    assert!(code == Some(0) && errors.contains("meridian merge unrestored game"), "{errors}");
+    let (code, ..) = run(&cluster, &["merge", "unrestored", "game", "--consistency", "any"])?;
+    assert_eq!(code, Some(1));
+    assert_eq!(meridian("merge rollback game --no-list")?.get("unrestored"), None);
     Ok(())
 }
 

@@ -9,6 +9,7 @@ mod preview;
 mod registered;
 mod run;
 mod samples;
+mod unrestored;
 mod warning;
 
 use std::fmt::Display;
@@ -83,16 +84,14 @@ enum MergeCommand {
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Reactivate an earlier version of a function.
-    Rollback {
-        /// Function name.
-        name: String,
-        /// Prefix of the module's BLAKE3 hash. Default: the module that was active before this one.
-        #[arg(default_value = "", hide_default_value = true)]
-        module: String,
-        #[command(flatten)]
-        connect: ConnectArgs,
-    },
+    /// Reactivate an earlier version of a function, and list the keys that this does not restore.
+    ///
+    /// The rollback succeeds even if the list cannot be completed.
+    Rollback(unrestored::RollbackArgs),
+    /// List the keys that the rollback of a version does not restore.
+    ///
+    /// It reads every table that uses the function, and fails if the list is incomplete.
+    Unrestored(unrestored::UnrestoredArgs),
 }
 
 #[derive(Debug, Args)]
@@ -160,13 +159,8 @@ pub(super) fn run(args: MergeArgs, output: Output) -> Result<(), Failure> {
             let change = MergeFunctions::Promote { name: name.clone(), module };
             wait(registered::activate(&name, change, &connect, output))
         }
-        MergeCommand::Rollback { name, module, connect } => {
-            let change = match module.is_empty() {
-                true => MergeFunctions::Rollback(name.clone()),
-                false => MergeFunctions::Promote { name: name.clone(), module },
-            };
-            wait(registered::activate(&name, change, &connect, output))
-        }
+        MergeCommand::Rollback(args) => wait(unrestored::roll_back(args, output)),
+        MergeCommand::Unrestored(args) => wait(unrestored::list(args, output)),
     }
 }
 

@@ -20,7 +20,7 @@ use crate::cli::output::{Failure, Output, table};
 use crate::shell;
 
 /// How many digits of a module's identity are shown to people: enough to tell some dozen apart.
-const DIGITS: usize = 12;
+pub(super) const DIGITS: usize = 12;
 
 /// How long a cluster has to change a function by default: every node tries the module first, which may take some
 /// seconds of a processor, and more where nodes are busy.
@@ -114,21 +114,26 @@ pub(super) async fn list(connect: &ConnectArgs, output: Output) -> Result<(), Fa
     show(&ask(MergeFunctions::List, connect).await?, output)
 }
 
-/// Promotes or rolls back a function, and names the version that is active afterwards.
+/// Promotes a function.
 pub(super) async fn activate(
     name: &str,
     change: MergeFunctions,
     connect: &ConnectArgs,
     output: Output,
 ) -> Result<(), Failure> {
-    let functions = ask(change, connect).await?;
-    let (mut json, mut told) = (functions_json(&functions), listing(&functions));
-    if let Some(ModuleView { id, strength, .. }) = active_module(&functions, name) {
+    let (json, told) = activated(name, &ask(change, connect).await?);
+    output.answer(&json, told)
+}
+
+/// The answer to a promotion or rollback, which names the version that is active afterwards.
+pub(super) fn activated(name: &str, functions: &[FunctionView]) -> (Value, String) {
+    let (mut json, mut told) = (functions_json(functions), listing(functions));
+    if let Some(ModuleView { id, strength, .. }) = active_module(functions, name) {
         let id = id.to_string();
         told = format!("{told}\n{name} now uses module {}, as a {strength}", &id[..DIGITS]);
         json["active"] = json!(id);
     }
-    output.answer(&json, told)
+    (json, told)
 }
 
 fn active_module<'a>(functions: &'a [FunctionView], name: &str) -> Option<&'a ModuleView> {
@@ -149,7 +154,10 @@ pub(super) async fn inspect(
     show(&functions, output)
 }
 
-async fn ask(request: MergeFunctions, connect: &ConnectArgs) -> Result<Vec<FunctionView>, Failure> {
+pub(super) async fn ask(
+    request: MergeFunctions,
+    connect: &ConnectArgs,
+) -> Result<Vec<FunctionView>, Failure> {
     let mut connect = connect.clone();
     if !matches!(request, MergeFunctions::List) {
         connect.default_timeout(TRIED_WITHIN);

@@ -1,0 +1,319 @@
+//! `merge rollback` and `merge unrestored`: the keys that a rollback does not restore.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use meridian_client::operations::{Conflict, ListConflictsRequest};
+use meridian_service::{FunctionView, MergeFunctions, ModuleState};
+use meridian_types::{Millis, ModuleId, TableName};
+use meridian_wire::records::from_base64;
+use serde_json::{Map, Value, json};
+
+use super::registered::{self, DIGITS};
+use crate::cli::connect::{ConnectArgs, LevelArgs, Session};
+use crate::cli::data::show_sort_key;
+use crate::cli::output::{Failure, Output, table};
+use crate::cli::{schema, show};
+use crate::{escape, shell};
+
+const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+
+/// The kind of a key that a node cannot check. A busy table has many, so they are counted apart.
+const UNKNOWN: &str = "unknown";
+
+#[derive(Debug, Args)]
+pub(super) struct RollbackArgs {
+    /// Function name.
+    name: String,
+    /// Prefix of the module's BLAKE3 hash. Default: the module that was active before this one.
+    #[arg(default_value = "", hide_default_value = true)]
+    module: String,
+    /// Do not list the keys that the rollback does not restore.
+    #[arg(long, conflicts_with_all = ["limit", "show_unknown"])]
+    no_list: bool,
+    #[command(flatten)]
+    listing: ListingArgs,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct UnrestoredArgs {
+    /// Function name.
+    name: String,
+    /// Prefix of the BLAKE3 hash of the module that was rolled back. Default: the module that was
+    /// active before this one.
+    #[arg(default_value = "", hide_default_value = true)]
+    module: String,
+    /// Read only this table.
+    #[arg(long)]
+    table: Option<TableName>,
+    #[command(flatten)]
+    listing: ListingArgs,
+}
+
+#[derive(Debug, Args)]
+struct ListingArgs {
+    /// Maximum number of keys to show. All are counted.
+    #[arg(long, value_name = "KEYS", default_value_t = 100)]
+    limit: usize,
+    /// Also show the keys that cannot be checked, such as those written with a context since the
+    /// rollback.
+    #[arg(long)]
+    show_unknown: bool,
+    #[command(flatten)]
+    level: LevelArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+pub(super) async fn roll_back(args: RollbackArgs, output: Output) -> Result<(), Failure> {
+    let RollbackArgs { name, module, no_list, listing } = args;
+    let change = match module.is_empty() {
+        true => MergeFunctions::Rollback(name.clone()),
+        false => MergeFunctions::Promote { name: name.clone(), module },
+    };
+    let functions = registered::ask(change, &listing.connect).await?;
+    let (mut json, told) = registered::activated(&name, &functions);
+    let replaced = replaced_module(&functions, &name).filter(|_| !no_list);
+    let Some(module) = replaced else { return output.answer(&json, told) };
+    if !output.json {
+        // The listing can take long, and may be interrupted.
+        output.line(told)?;
+    }
+    let mut report = Report::new(&name, module, &listing, output);
+    output.note(format_args!(
+        "looking for unrestored keys; you can interrupt this, and run `{}` later",
+        report.command()
+    ));
+    report.read(None).await;
+    json["unrestored"] = report.json();
+    super::answer(output, &json, report.text())?;
+    report.problem().into_iter().for_each(|why| output.warn(why));
+    Ok(())
+}
+
+pub(super) async fn list(args: UnrestoredArgs, output: Output) -> Result<(), Failure> {
+    let UnrestoredArgs { name, module, table, listing } = args;
+    let functions = registered::ask(MergeFunctions::List, &listing.connect).await?;
+    let mut report = Report::new(&name, chosen(&functions, &name, &module)?, &listing, output);
+    report.read(table).await;
+    super::answer(output, &report.json(), report.text())?;
+    report.problem().map_or(Ok(()), |why| Err(Failure::Partial(why)))
+}
+
+/// The module that the last change replaced, unless that changed only its strength.
+fn replaced_module(functions: &[FunctionView], name: &str) -> Option<ModuleId> {
+    let modules = &functions.iter().find(|it| it.name == name)?.modules;
+    let id = |state| modules.iter().find(|it| it.state == state).map(|it| it.id);
+    id(ModuleState::Before).filter(|&before| Some(before) != id(ModuleState::Active))
+}
+
+fn chosen(functions: &[FunctionView], name: &str, digits: &str) -> Result<ModuleId, Failure> {
+    let Some(function) = functions.iter().find(|it| it.name == name) else {
+        return Err(Failure::No(format!("no function named `{name}` is registered")));
+    };
+    if digits.is_empty() {
+        let why = || Failure::No(format!("no other module of `{name}` was active before this one"));
+        return replaced_module(functions, name).ok_or_else(why);
+    }
+    let ids = function.modules.iter().map(|it| it.id);
+    let mut ids = BTreeSet::from_iter(ids.filter(|id| id.to_string().starts_with(digits)));
+    ids.pop_first().filter(|_| ids.is_empty()).ok_or_else(|| {
+        Failure::No(format!(
+            "`{digits}` does not select exactly one module of `{name}`; see `meridian merge list`"
+        ))
+    })
+}
+
+struct Report<'a> {
+    function: &'a str,
+    module: String,
+    args: &'a ListingArgs,
+    output: Output,
+    /// The start and end of the period in which the module counts as active.
+    active: [Option<u64>; 2],
+    /// The tables that were read to their end.
+    tables: Vec<String>,
+    /// The first keys, with their tables.
+    shown: Vec<(TableName, Conflict)>,
+    total: usize,
+    unknown: usize,
+    unreachable: BTreeSet<String>,
+    errors: Vec<String>,
+}
+
+impl<'a> Report<'a> {
+    fn new(function: &'a str, module: ModuleId, args: &'a ListingArgs, output: Output) -> Self {
+        let (active, tables, shown, total, unknown, unreachable, errors) = Default::default();
+        let module = module.to_string();
+        Self {
+            function,
+            module,
+            args,
+            output,
+            active,
+            tables,
+            shown,
+            total,
+            unknown,
+            unreachable,
+            errors,
+        }
+    }
+
+    /// Reads the tables that use the function. One that fails does not hide the keys of the others.
+    async fn read(&mut self, only: Option<TableName>) {
+        let (session, tables) = match self.open(only).await {
+            Ok(opened) => opened,
+            Err(failure) => return self.errors.push(failure.to_string()),
+        };
+        let mut noted = Instant::now();
+        for table in tables {
+            match self.read_table(&session, &table, &mut noted).await {
+                Ok(()) => self.tables.push(table.to_string()),
+                Err(failure) => self.errors.push(format!("{table}: {failure}")),
+            }
+        }
+    }
+
+    async fn open(&self, only: Option<TableName>) -> Result<(Session, Vec<TableName>), Failure> {
+        let session = self.args.connect.open().await?;
+        let mut tables = Vec::from_iter(only);
+        if tables.is_empty() {
+            let (_, mut all) = schema::definitions(&session).await?;
+            all.retain(|it| {
+                it.options.merge.as_ref().is_some_and(|it| it.function == self.function)
+            });
+            tables.extend(all.into_iter().map(|it| it.name));
+            tables.sort();
+        }
+        Ok((session, tables))
+    }
+
+    async fn read_table(
+        &mut self,
+        session: &Session,
+        table: &TableName,
+        noted: &mut Instant,
+    ) -> Result<(), Failure> {
+        let mut request = ListConflictsRequest::default();
+        (request.table, request.unrestored_module) = (table.to_string(), Some(self.module.clone()));
+        request.consistency = self.args.level.consistency.to_string();
+        loop {
+            let page = session.admin(None, &request).await?;
+            // An older node lists ordinary conflicts instead.
+            if page.active_since_ms.is_none() {
+                return Err(Failure::No("the node needs version 0.1.3 or later".to_owned()));
+            }
+            self.active = [page.active_since_ms, page.active_until_ms];
+            self.unreachable.extend(page.unreachable);
+            page.conflicts.into_iter().for_each(|key| self.add(table, key));
+            let Some(next) = page.next else { return Ok(()) };
+            if noted.elapsed() >= PROGRESS_EVERY {
+                *noted = Instant::now();
+                let (percent, found) = (percent_before(&next), show::count(self.total, "key"));
+                self.output.note(format_args!("{table}: {percent} % read, {found} found so far"));
+            }
+            request.cursor = Some(next);
+        }
+    }
+
+    fn add(&mut self, table: &TableName, key: Conflict) {
+        let is_unknown = key.kind == UNKNOWN;
+        *if is_unknown { &mut self.unknown } else { &mut self.total } += 1;
+        if self.shown.len() < self.args.limit && (!is_unknown || self.args.show_unknown) {
+            self.shown.push((table.clone(), key));
+        }
+    }
+
+    fn command(&self) -> String {
+        shell::command("merge unrestored", &[self.function, &self.module[..DIGITS]], &[])
+    }
+
+    /// Why the list may lack keys, and how to get them.
+    fn problem(&self) -> Option<String> {
+        let mut reasons = self.errors.clone();
+        if !self.unreachable.is_empty() {
+            let nodes = Vec::from_iter(self.unreachable.iter().cloned()).join(", ");
+            reasons.push(format!("no answer from {nodes}, which may still use that version"));
+        }
+        (!reasons.is_empty()).then(|| {
+            let (reasons, command) = (reasons.join("; "), self.command());
+            format!("the list of unrestored keys is incomplete: {reasons}; run `{command}` later")
+        })
+    }
+
+    fn json(&self) -> Value {
+        let key = |(table, it): &(TableName, Conflict)| {
+            let mut fields = Map::new();
+            fields.insert("table".to_owned(), table.as_str().into());
+            show::put_bytes(&mut fields, "key", &bytes(&it.key_base64));
+            if let Some(sort_key) = &it.sort_key_base64 {
+                show::put_bytes(&mut fields, "sort_key", &bytes(sort_key));
+            }
+            fields.insert("reason".to_owned(), it.kind.as_str().into());
+            fields.insert("written_ms".to_owned(), written_ms(it).into());
+            fields
+        };
+        json!({
+            "module": self.module, "active_since_ms": self.active[0],
+            "active_until_ms": self.active[1], "tables": self.tables,
+            "keys": Vec::from_iter(self.shown.iter().map(key)), "total": self.total,
+            "unknown": self.unknown, "complete": self.problem().is_none(),
+            "errors": self.errors, "unreachable": self.unreachable,
+        })
+    }
+
+    fn text(&self) -> String {
+        let mut rows = table(["table", "key", "sort key", "reason", "time"]);
+        for (table, it) in &self.shown {
+            let sort_key = it.sort_key_base64.as_ref().map(|it| show_sort_key(&bytes(it)));
+            rows.add_row([
+                table.to_string(),
+                show::text(&bytes(&it.key_base64)),
+                sort_key.unwrap_or_default(),
+                it.kind.replace('_', " "),
+                written_ms(it).map(|at| show::time(Millis(at))).unwrap_or_default(),
+            ]);
+        }
+        let mut lines = Vec::from_iter((!self.shown.is_empty()).then(|| rows.to_string()));
+        let (found, tables) = (show::count(self.total, "unrestored key"), self.tables.join(", "));
+        let summary = match self.total {
+            _ if self.problem().is_some() => format!("{found} found so far"),
+            _ if tables.is_empty() => {
+                format!(
+                    "no unrestored keys, because no table that you may see uses {}",
+                    self.function
+                )
+            }
+            0 => format!("no unrestored keys in {tables}"),
+            _ => format!("{found} in {tables}"),
+        };
+        lines.push(format!("module {}: {summary}", &self.module[..DIGITS]));
+        if self.unknown > 0 {
+            let mut line = format!("{} cannot be checked", show::count(self.unknown, "other key"));
+            if !self.args.show_unknown {
+                line = format!("{line}; run `{}` with --show-unknown", self.command());
+            }
+            lines.push(line);
+        }
+        let wanted = self.total + if self.args.show_unknown { self.unknown } else { 0 };
+        if wanted > self.shown.len() {
+            lines.push(format!("to see all, run `{}` with --limit {wanted}", self.command()));
+        }
+        escape::message(&lines.join("\n")).to_string()
+    }
+}
+
+fn written_ms(key: &Conflict) -> Option<u64> {
+    key.versions.first()?.written_ms
+}
+
+fn bytes(base64: &str) -> bytes::Bytes {
+    from_base64(base64).unwrap_or_default()
+}
+
+/// A cursor starts with a token, and tokens spread the keys evenly.
+fn percent_before(cursor: &str) -> u32 {
+    bytes(cursor).first().map_or(0, |&top| u32::from(top) * 100 / 256)
+}
