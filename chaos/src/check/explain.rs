@@ -1,29 +1,7 @@
 //! Puts violations in the user's terms: tables, keys, merge functions and values.
 
-use super::{Judgement, ProofLine, Violation};
-use crate::history::{CallText, History, Labels, Oracle, Told, Write, WriteKind, moment};
-use crate::run::Verdict;
-use crate::scenario::Scenario;
-
-impl Judgement {
-    /// Rewords each violation that has a proof. `scenario` adds what a history does not record: the
-    /// merge functions and their samples.
-    #[must_use]
-    pub fn explained(mut self, history: &History, scenario: Option<&Scenario>) -> Self {
-        let labels = Labels::of_history(history, scenario);
-        for check in &mut self.checks {
-            let is_overall = check.verdict == self.verdict;
-            let Verdict::Fail(violation) = &mut check.verdict else { continue };
-            let property = violation.what.split(": ").next().unwrap_or_default();
-            let Some(what) = proof_text(&labels, property, &check.proof) else { continue };
-            violation.what = what;
-            if is_overall {
-                self.verdict = check.verdict.clone();
-            }
-        }
-        self
-    }
-}
+use super::{ProofLine, Violation};
+use crate::history::{CallText, Labels, Oracle, Told, Write, WriteKind, moment};
 
 /// The property, the keys and a line for each essential call, if the proof has any.
 pub(super) fn proof_text(labels: &Labels, property: &str, proof: &[ProofLine]) -> Option<String> {

@@ -15,7 +15,7 @@ const MAX_CALLS: usize = 200;
 const RECENT_WRITES: usize = 3;
 
 /// Returns one result for each table and each contract that applies to some of its calls.
-pub(super) fn check(history: &History) -> Vec<CheckResult> {
+pub(super) fn check(history: &History, labels: &Labels) -> Vec<CheckResult> {
     let mut calls: Vec<_> = history.calls.iter().filter(|call| call.may_have_run()).collect();
     calls.sort_unstable_by_key(|call| (call.object, call.began, call.id));
     let mut results = Vec::new();
@@ -29,7 +29,9 @@ pub(super) fn check(history: &History) -> Vec<CheckResult> {
             Some((_, facts)) => {
                 let wanted =
                     Contract::ALL.into_iter().filter(|it| is_wanted(history, it.invariant()));
-                of_table.extend(wanted.filter_map(|it| check_table(history, it, facts, &objects)));
+                of_table.extend(
+                    wanted.filter_map(|it| check_table(history, labels, it, facts, &objects)),
+                );
             }
             None => of_table.push(unchecked("the table's settings are not recorded".to_owned())),
         }
@@ -51,6 +53,7 @@ pub(super) fn check(history: &History) -> Vec<CheckResult> {
 
 fn check_table(
     history: &History,
+    labels: &Labels,
     contract: Contract,
     facts: &TableFacts,
     objects: &[&[&Call]],
@@ -71,8 +74,7 @@ fn check_table(
             objects.len(),
             anomaly.property
         );
-        let labels = Labels::of_history(history, None);
-        let what = proof_text(&labels, anomaly.property, &result.proof).unwrap_or_default();
+        let what = proof_text(labels, anomaly.property, &result.proof).unwrap_or_default();
         result.verdict = failed(contract.invariant(), anomaly.call.ended, what);
     } else if !checked.applies() {
         return None;

@@ -14,9 +14,9 @@ mod tests;
 use std::collections::BTreeMap;
 
 pub(crate) use self::expectations::percentile;
-use crate::history::{Expectation, History, Object};
+use crate::history::{Expectation, History, Labels, Object};
 use crate::run::{Checked, Outcome, Verdict, Violation};
-use crate::scenario::InvariantName;
+use crate::scenario::{InvariantName, Scenario};
 use crate::sim::Micros;
 
 /// From this many attempts on, a kind of request must have succeeded at least once.
@@ -106,8 +106,8 @@ impl CheckResult {
 impl Judgement {
     /// The results of a simulated run, which include the invariants that look inside the nodes.
     #[must_use]
-    pub fn of_simulation(history: &History, outcome: &Outcome) -> Self {
-        let mut checks = contracts::check(history);
+    pub fn of_simulation(history: &History, scenario: &Scenario, outcome: &Outcome) -> Self {
+        let mut checks = contracts::check(history, &Labels::of_history(history, Some(scenario)));
         checks.extend(expectations::check(history));
         for (invariant, checked) in outcome.checked.iter().filter(|(_, it)| it.applies()) {
             if checks.iter().all(|check| check.name != invariant.name()) {
@@ -141,10 +141,11 @@ impl Judgement {
     }
 }
 
-/// Checks a history against its invariants and expectations.
+/// Checks a history against its invariants and expectations. `scenario` adds what a history does
+/// not record: the merge functions and their samples.
 #[must_use]
-pub fn judge(history: &History) -> Judgement {
-    let mut checks = contracts::check(history);
+pub fn judge(history: &History, scenario: Option<&Scenario>) -> Judgement {
+    let mut checks = contracts::check(history, &Labels::of_history(history, scenario));
     let checked_replies = !checks.is_empty();
     checks.splice(..0, application::steps(history));
     if is_wanted(history, InvariantName::Convergence) {

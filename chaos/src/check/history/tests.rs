@@ -94,8 +94,8 @@ impl Script {
     fn judged(&self) -> Judgement {
         let mut file = Vec::new();
         self.history.write_jsonl(&mut file).unwrap();
-        let saved = judge(&History::read_jsonl(&mut file.as_slice()).unwrap());
-        let judgement = judge(&self.history);
+        let saved = judge(&History::read_jsonl(&mut file.as_slice()).unwrap(), None);
+        let judgement = judge(&self.history, None);
         let results = |it: &Judgement| -> Vec<_> {
             it.checks.iter().map(|it| (it.title(), it.verdict.clone(), it.checked.times)).collect()
         };

@@ -155,8 +155,7 @@ pub(super) fn simulate_and_report(
         let history = History { incomplete, ..History::new(&case.scenario, case.seed) };
         (Outcome::panicked(&*panic), history)
     });
-    let judgement =
-        Judgement::of_simulation(&history, &outcome).explained(&history, Some(&case.scenario));
+    let judgement = Judgement::of_simulation(&history, &case.scenario, &outcome);
     reports.write(&history, &judgement, output)?;
     // Of several seeds, only one needs to show an expected violation.
     let is_due = seeds.count() == 1 || matches!(outcome.verdict, Verdict::Fail(_));
@@ -173,7 +172,7 @@ pub(super) fn finish(
     series: &mut Series<'_>,
 ) -> Result<(), Failure> {
     let Series { reports, output, .. } = *series;
-    let judgement = judge(history).explained(history, scenario);
+    let judgement = judge(history, scenario);
     let expected = scenario.and_then(|it| it.expect.violation);
     series.suites.push(Suite::of_run(history, &judgement, expected));
     // A closed pipe must neither prevent the files nor hide the verdict.
