@@ -38,7 +38,7 @@ pub use mode::Mode;
 pub(crate) use place::Ranks;
 pub use place::{Place, PlaceError};
 pub use span::SpanError;
-pub use topology::read_topology;
+pub use topology::{read_topology, read_topology_file};
 pub use workload::{OpKind, Workload};
 
 /// The most clients of a world. Each is a task and a stream of chance; beyond this many a history is

@@ -19,21 +19,32 @@ const DEFAULT: &str = "three-dc";
 /// # Errors
 /// There is no such topology, or the file is invalid.
 pub fn read_topology(named: &str, folder: &Path) -> Result<Shape, ScenarioError> {
-    let refused = |message| ScenarioError::Topology { message };
     let path = folder.join(named);
     let is_toml = path.extension().is_some_and(|it| it.eq_ignore_ascii_case("toml"));
     match Shape::named(named) {
-        Err(_) if is_toml || path.is_file() => {}
-        built_in => return built_in.map_err(|error| refused(error.to_string())),
+        Err(_) if is_toml || path.is_file() => Ok(read_topology_file(&path)?.0),
+        built_in => built_in.map_err(|error| refused(error.to_string())),
     }
+}
+
+/// Reads a topology file, and returns its text too.
+///
+/// # Errors
+/// The file cannot be read, or is invalid.
+pub fn read_topology_file(path: &Path) -> Result<(Shape, String), ScenarioError> {
     let (mut text, shown) = (String::new(), path.display());
     let limit = Shape::MAX_BYTES as u64 + 1;
-    let read = File::open(&path).and_then(|file| file.take(limit).read_to_string(&mut text));
+    let read = File::open(path).and_then(|file| file.take(limit).read_to_string(&mut text));
     read.map_err(|error| refused(format!("cannot read topology file {shown}: {error}")))?;
     if text.len() > Shape::MAX_BYTES {
         return Err(refused(format!("topology file {shown} is over {} bytes", Shape::MAX_BYTES)));
     }
-    Shape::parse(&text).map_err(|error| refused(format!("invalid topology file {shown}: {error}")))
+    let invalid = |error| refused(format!("invalid topology file {shown}: {error}"));
+    Ok((Shape::parse(&text).map_err(invalid)?, text))
+}
+
+fn refused(message: String) -> ScenarioError {
+    ScenarioError::Topology { message }
 }
 
 /// Returns `given`, or else the topology that the scenario names. A built-in name takes the place of

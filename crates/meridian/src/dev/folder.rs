@@ -7,6 +7,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use meridian_chaos::scenario::read_topology_file;
 use meridian_tls::TlsOptions;
 use meridian_topology::Shape;
 use serde::{Deserialize, Serialize};
@@ -103,12 +104,7 @@ impl Folder {
 
     pub(super) fn shape(&self) -> Result<Shape> {
         let key = &self.memory.shape;
-        if !is_path(key) {
-            return Ok(Shape::named(key)?);
-        }
-        let text =
-            fs::read_to_string(key).with_context(|| format!("cannot read topology file {key}"))?;
-        Shape::parse(&text).with_context(|| format!("invalid topology file {key}"))
+        Ok(if is_path(key) { read_topology_file(Path::new(key))?.0 } else { Shape::named(key)? })
     }
 
     /// Ports for every node, all free at this moment, and kept for the next start.

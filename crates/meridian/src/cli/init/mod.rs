@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
+use meridian_chaos::scenario::read_topology_file;
 use meridian_options::{MAX_SEEDS, Options, Sources, check_name};
 use meridian_tls::{Authority, CA_VALIDITY, CERTIFICATE_VALIDITY};
 use meridian_topology::Shape;
@@ -84,8 +85,10 @@ pub(super) fn run(args: &InitArgs, output: Output) -> Result<(), Failure> {
 
 fn new_cluster(args: &InitArgs, source: &str) -> Result<(ClusterPlan, Vec<NodePlan>)> {
     let is_file = Path::new(source).extension().is_some();
-    let text = is_file.then(|| read(Path::new(source))).transpose()?;
-    let shape = text.as_deref().map_or_else(|| Shape::named(source), Shape::parse)?;
+    let (shape, text) = match is_file {
+        true => read_topology_file(Path::new(source)).map(|(shape, text)| (shape, Some(text)))?,
+        false => (Shape::named(source)?, None),
+    };
     let topology = shape.topology();
     let setting = if is_file { TOPOLOGY } else { source };
     let places = topology.nodes().iter().map(|node| {
