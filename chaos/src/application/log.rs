@@ -6,11 +6,17 @@ use meridian_types::NodeId;
 use tokio::time::Instant;
 
 use super::grants::Grants;
+use super::journal::Journal;
+use super::tap::Scripts;
 use crate::history::{Exchange, FindingKind, Gap};
 use crate::live::Start;
 
 /// The most requests that are recorded, which bounds memory.
 const MAX_REQUESTS: usize = 2_000_000;
+
+/// The kinds of findings that need the taps.
+pub(crate) const TAPPED: [FindingKind; 2] =
+    [FindingKind::DiscardedWrites, FindingKind::DoubleGrants];
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Finished {
@@ -27,10 +33,12 @@ pub(crate) struct Log {
     pub(super) requests: Vec<Finished>,
     dropped: u64,
     pub(crate) grants: Grants,
+    pub(crate) journal: Journal,
+    pub(super) scripts: Scripts,
+    /// Whether clients may fail over, so that the process of each connection must be found.
+    pub(crate) needs_processes: bool,
     /// Connections whose bytes could not be decoded.
     pub(super) unreadable: u64,
-    /// Whether there was a `SET` without a condition in a Redis database.
-    pub(super) overwrites_typed_keys: bool,
     /// Requests that are changing the schema.
     pub(super) schema_changes: u32,
     /// When and where the last of them ended, until the run has dealt with it.
@@ -48,7 +56,7 @@ impl Log {
     /// Forgets the requests so far, but not the conditional writes among them.
     pub(crate) fn restart(&mut self) {
         (self.requests, self.dropped, self.schema_changed) = (Vec::new(), 0, None);
-        self.overwrites_typed_keys = false;
+        self.journal = Journal::default();
     }
 
     /// The node through which the application changed the schema, once it has stopped doing so.
@@ -75,11 +83,6 @@ impl Log {
             let text = "the application sent no request to the addresses in its environment";
             add(&FindingKind::ALL, text.to_owned());
         }
-        if self.overwrites_typed_keys {
-            let text = "a Redis database keeps no record of a `SET` that lost to a concurrent one; \
-                        check such keys with --verify";
-            add(&[], text.to_owned());
-        }
         if self.dropped > 0 {
             add(
                 &[],
@@ -88,7 +91,10 @@ impl Log {
         }
         if self.unreadable > 0 {
             let text = format!("{} connections could not be decoded", self.unreadable);
-            add(&[FindingKind::DoubleGrants], text);
+            add(&TAPPED, text);
+        }
+        if self.journal.is_full() {
+            add(&TAPPED, "there were too many writes to compare the later ones".to_owned());
         }
         if self.grants.is_full() {
             let text = "there were too many conditional writes to compare the later ones";

@@ -2,22 +2,25 @@
 //! that pass them. See `docs/adr/0130-applications-are-observed-from-outside.md`.
 //!
 //! Knows: the client protocols, as far as timing, errors and conditions go.
-//! Must not know: the application. It never changes or delays a byte, except during a fault.
+//! Must not know: the application. It never changes a byte.
 
 mod grants;
+mod journal;
 mod log;
+mod process;
 mod tap;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use meridian_client_wire::{SortKey, SortKeyPart};
 use meridian_types::NodeId;
 use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
 
 pub(crate) use self::grants::Context;
-pub(crate) use self::log::Log;
+pub(crate) use self::journal::{Loss, Timeline, Unrecorded, may_move_clients};
+pub(crate) use self::log::{Log, TAPPED};
 use self::tap::Reader;
 use crate::fault::Edge;
 use crate::history::escaped;
@@ -63,8 +66,16 @@ impl ClientLinks {
         target: SocketAddr,
     ) -> Result<SocketAddr, ProxyError> {
         let log = Arc::clone(&self.log);
-        let taps: Taps = Box::new(move || -> Box<dyn Tap> {
-            Box::new(Reader::new(traffic, node, Arc::clone(&log)))
+        let taps: Taps = Box::new(move |client, server| {
+            let log = Arc::clone(&log);
+            Box::pin(async move {
+                // The connection waits, or a short one could end before its process is found.
+                let is_wanted = log.lock().needs_processes;
+                let find = move || process::of_connection(client, server);
+                let process =
+                    if is_wanted { spawn_blocking(find).await.ok().flatten() } else { None };
+                Box::new(Reader::new(traffic, node, process, log)) as Box<dyn Tap>
+            })
         });
         let (from, to) = (CLIENTS.to_owned(), node.to_string());
         let spec = ProxySpec { from, node: to.clone(), to, listen, target };
@@ -98,44 +109,13 @@ pub(crate) fn shown(bytes: &[u8]) -> String {
     text
 }
 
+/// Writes a sort key as the CLI does.
+pub type ShowSortKey = fn(&[u8]) -> String;
+
 /// A key as findings name it.
-pub(crate) fn shown_key(key: &[u8], sort_key: Option<&[u8]>) -> String {
+pub(crate) fn shown_key(key: &[u8], sort_key: Option<&[u8]>, show: ShowSortKey) -> String {
     match sort_key {
-        Some(sort_key) => format!("{} / {}", shown(key), shown_sort_key(sort_key)),
+        Some(sort_key) => format!("{} / {}", shown(key), shown(show(sort_key).as_bytes())),
         None => shown(key),
-    }
-}
-
-/// The parts of an encoded tuple, unless the bytes are plain text.
-fn shown_sort_key(bytes: &[u8]) -> String {
-    let part = |part| match part {
-        SortKeyPart::Bytes(bytes) => bytes.into(),
-        SortKeyPart::Text(text) => text.into_bytes(),
-        SortKeyPart::Integer(number) => number.to_string().into_bytes(),
-        SortKeyPart::Unsigned(number) => number.to_string().into_bytes(),
-        SortKeyPart::Float(number) => number.to_string().into_bytes(),
-        SortKeyPart::Bool(value) => value.to_string().into_bytes(),
-        other => format!("{other:?}").into_bytes(),
-    };
-    match SortKey::decode(bytes).filter(|_| bytes.iter().any(u8::is_ascii_control)) {
-        Some(parts) => {
-            let parts: Vec<Vec<u8>> = parts.into_iter().map(part).collect();
-            format!("({})", shown(&parts.join(&b", "[..])))
-        }
-        None => shown(bytes),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-
-    use super::*;
-
-    #[test]
-    fn a_sort_key_is_shown_as_its_parts_or_its_text() {
-        let tuple = Bytes::from(SortKey::of("a").with(1042));
-        assert_eq!(shown_key(b"ann", Some(&tuple)), "ann / (a, 1042)");
-        assert_eq!(shown_key(b"ann", Some(b"&'")), "ann / &'");
     }
 }

@@ -16,6 +16,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{BoxFuture, OptionFuture};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
@@ -85,8 +86,9 @@ pub(crate) trait Tap: Send {
     fn refused(&mut self);
 }
 
-/// Makes the tap of each new connection.
-pub(crate) type Taps = Box<dyn Fn() -> Box<dyn Tap> + Send + Sync>;
+/// Makes the tap of each new connection from the addresses of its client and of the proxy.
+pub(crate) type Taps =
+    Box<dyn Fn(SocketAddr, SocketAddr) -> BoxFuture<'static, Box<dyn Tap>> + Send + Sync>;
 
 type Ways = BTreeMap<(String, String), Arc<Way>>;
 
@@ -268,8 +270,8 @@ async fn serve(
             accepted = listener.accept() => accepted,
             Some(_ended) = connections.join_next() => continue,
         };
-        let client = match accepted {
-            Ok((client, _)) => client,
+        let (client, peer) = match accepted {
+            Ok(accepted) => accepted,
             Err(error) => {
                 // Mostly a lack of file descriptors. The caller's redial comes back.
                 tracing::warn!(%error, %target, "link proxy: cannot accept a connection");
@@ -282,12 +284,12 @@ async fn serve(
             continue;
         }
         let connection = Connection::new(&forward, &backward, seed.wrapping_add(number));
-        let connection = connection.tapped(taps.as_ref().map(|taps| taps()));
+        let tap = taps.as_ref().map(|taps| taps(peer, client.local_addr().unwrap_or(target)));
         connections.spawn(async move {
             // A socket that does not take the option is slower, not wrong.
             let _ = client.set_nodelay(true);
             let client = client.into_split();
-            connection.run(client, dial(target)).await;
+            connection.tapped(OptionFuture::from(tap).await).run(client, dial(target)).await;
         });
     }
 }

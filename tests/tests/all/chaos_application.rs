@@ -4,11 +4,12 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use meridian_client::{Client, ClientOptions, Update};
 use meridian_tests::{binary, eventually};
 use serde_json::Value;
+use tempfile::TempDir;
 
 const ONE_NODE: &str = "topology = 'one-node'\nsim = '1s'\ntable = [{ name = 't' }]\n";
 
@@ -54,6 +55,85 @@ fn send(address: &str, request: &str) -> String {
     reply
 }
 
+/// A run on two nodes, whose application leaves the requests to the test.
+struct Run {
+    folder: TempDir,
+    process: Child,
+}
+
+impl Run {
+    fn start(scenario: &str, setup: &str, application: &str) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, topology) =
+            (folder.path(), concat!(env!("CARGO_MANIFEST_DIR"), "/chaos/two-nodes.toml"));
+        fs::write(path.join("s.toml"), scenario).unwrap();
+        let mut run = chaos(path, &["run", "s.toml", "--topology", topology, "--setup", setup]);
+        run.args(["--history", "h", "--report", "r", "--", "sh", "-c", application]);
+        let log = fs::File::create(path.join("log")).unwrap();
+        let process = run.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
+        Self { folder, process }
+    }
+
+    /// Starts with the `lww` table `app.homes`, and waits for a partition of 5 s.
+    async fn partitioned(more_faults: &str) -> Self {
+        let (scenario, _) = TWO_SITES.split_once("fault").unwrap();
+        let cut = "{ kind = 'partition', from = 'us', to = 'eu', at = '2s', for = '5s' }";
+        let setup =
+            "$MERIDIAN table create app.homes --policy lww --address $CHAOS_GRPC_US; mkfifo done";
+        let run = Self::start(
+            &format!("{scenario}fault = [{cut}, {more_faults}]"),
+            setup,
+            "env > env; cat done",
+        );
+        run.logged("fault: us-1 <-> eu-1 cut").await;
+        run
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.folder.path().join(name)).unwrap_or_default()
+    }
+
+    async fn logged(&self, line: &str) {
+        let found = eventually(line, || async { self.read("log").contains(line) }).await;
+        found.unwrap_or_else(|error| panic!("{error}: {}", self.read("log")));
+    }
+
+    fn variable(&self, name: &str) -> String {
+        let all = self.read("env");
+        all.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix('=')).unwrap().to_owned()
+    }
+
+    fn redis(&self, dc: &str, commands: &str) {
+        let encode = |line: &str| {
+            let words = Vec::from_iter(line.split(' ').map(|it| format!("${}\n{it}\n", it.len())));
+            format!("*{}\n{}", words.len(), words.concat())
+        };
+        let request = String::from_iter(commands.lines().chain(["QUIT"]).map(encode));
+        let reply = send(&self.variable(&format!("CHAOS_RESP_{dc}")), &request);
+        assert!(reply.lines().all(|line| !line.starts_with('-')), "{reply}");
+    }
+
+    /// It knows only the node in `us`, and discovers the other.
+    async fn failover_client(&self) -> Client {
+        let builder = Client::builder(ClientOptions::new([self.variable("CHAOS_GRPC_US")]));
+        builder.datacenter("us").failover(["eu"]).connect().await.unwrap()
+    }
+
+    fn finish(&mut self) -> Option<i32> {
+        fs::write(self.folder.path().join("done"), "").unwrap();
+        self.process.wait().unwrap().code()
+    }
+
+    fn assert_verdict(&self, expectation: &str, code: i32, parts: &[&str]) {
+        let (found, text) =
+            ended(chaos(self.folder.path(), &["check", "h", "--expect", expectation]));
+        assert!(found == code && parts.iter().all(|it| text.contains(it)), "{found}: {text}");
+    }
+}
+
+/// A script that takes one from a counter if it has any. The key follows.
+const TAKE: &str = "EVAL return(redis.call('GET',KEYS[1])~='0')and(redis.call('DECR',KEYS[1])) 1";
+
 /// Writes the same keys as the other datacenter does, over all protocols.
 async fn write_in(dc: &str, client: &Client, variable: impl Fn(&str) -> String) {
     let table = |name| client.table(name).unwrap();
@@ -71,36 +151,18 @@ async fn write_in(dc: &str, client: &Client, variable: impl Fn(&str) -> String) 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_over_all_protocols_and_all_kinds_of_findings_are_reported() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, topology) =
-        (folder.path(), concat!(env!("CARGO_MANIFEST_DIR"), "/chaos/two-nodes.toml"));
-    let read = |name| fs::read_to_string(path.join(name)).unwrap_or_default();
-    fs::write(path.join("s.toml"), TWO_SITES).unwrap();
-    let options = ["--topology", topology, "--history", "h", "--report", "r", "--setup", SETUP];
-    let mut run =
-        chaos(path, &[&["run", "s.toml"], &options[..], &["--", "sh", "-c", APPLICATION]].concat());
-    let log = fs::File::create(path.join("log")).unwrap();
-    let mut run = run.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
-    let logged = async |line: &str| {
-        let found = eventually(line, || async { read("log").contains(line) }).await;
-        found.unwrap_or_else(|error| panic!("{error}: {}", read("log")));
-    };
-    logged("fault: us-1 <-> eu-1 cut").await;
-    let variable = |name: &str| {
-        let all = read("env");
-        all.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix('=')).unwrap().to_owned()
-    };
-    let connect = |name| Client::builder(ClientOptions::new([variable(name)]));
-    // It knows only the node in `us`, and discovers the other.
-    let us = connect("CHAOS_GRPC_US").datacenter("us").failover(["eu"]).connect().await.unwrap();
+    let mut run = Run::start(TWO_SITES, SETUP, APPLICATION);
+    run.logged("fault: us-1 <-> eu-1 cut").await;
+    let (us, variable) = (run.failover_client().await, |name: &str| run.variable(name));
     write_in("us", &us, variable).await;
-    write_in("eu", &connect("CHAOS_GRPC_EU").connect().await.unwrap(), variable).await;
-    logged("fault: us-1 cut-clients").await;
+    let eu = Client::builder(ClientOptions::new([variable("CHAOS_GRPC_EU")]));
+    write_in("eu", &eu.connect().await.unwrap(), variable).await;
+    run.logged("fault: us-1 cut-clients").await;
     us.table("app.homes").unwrap().delete("bob").await.unwrap();
     assert_eq!(us.current_datacenter().as_deref(), Some("eu"));
-    fs::write(path.join("done"), "").unwrap();
-    assert_eq!(run.wait().unwrap().code(), Some(1), "{}", read("log"));
+    assert_eq!(run.finish(), Some(1), "{}", run.read("log"));
 
+    let read = |name| run.read(name);
     let log = read("log");
     for part in [
         "discarded writes in 1 key of table app.homes\n  key <ann>\n    current    eu",
@@ -129,8 +191,48 @@ async fn requests_over_all_protocols_and_all_kinds_of_findings_are_reported() {
     let is_cut = |it: &Value| it["call"]["node"] == "us-1" && it["call"]["result"]["ok"].is_null();
     assert!(history.iter().any(is_cut), "the built-in clients are cut too");
     assert!(read("r").contains("<td>&lt;ann&gt;</td>") && !read("r").contains("<ann>"));
-    let (code, text) = ended(chaos(path, &["check", "h", "--expect", "no failed merges"]));
-    assert!(code == 1 && text.contains("no double grants; expected no failed merges"), "{text}");
+    run.assert_verdict("no failed merges", 1, &["no double grants; expected no failed merges"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_writes_are_found_where_the_nodes_keep_no_record() {
+    let mut run = Run::partitioned("").await;
+    for dc in ["US", "EU"] {
+        run.redis(dc, &format!("SET plain {dc}\nSELECT app.homes\nSET brief {dc} EX 3"));
+    }
+    assert_eq!(run.finish(), Some(0), "{}", run.read("log"));
+    let found = [
+        "discarded writes in 1 key of table redis.db0\n  key plain\n    won        eu",
+        "discarded writes in 1 key of table app.homes\n  key brief\n    won        eu",
+        "US  (during us-1 <-> eu-1 cut)",
+    ];
+    run.assert_verdict("no findings", 1, &found);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_script_that_two_datacenters_ran_on_one_key_is_inconclusive() {
+    let mut run = Run::partitioned("").await;
+    for dc in ["US", "EU"] {
+        run.redis(dc, &format!("{TAKE} stock\n{TAKE} stock-{dc}"));
+    }
+    assert_eq!(run.finish(), Some(0), "{}", run.read("log"));
+    run.assert_verdict("no findings", 2, &["on 1 key of table redis.db0, such as `stock` in us"]);
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn own_overwrites_after_a_failover_and_scripts_on_separate_keys_pass() {
+    let mut run =
+        Run::partitioned("{ kind = 'cut-clients', node = 'us', at = '4s', for = '4s' }").await;
+    let client = run.failover_client().await;
+    let homes = client.table("app.homes").unwrap();
+    homes.put("ann", "Reno").await.unwrap();
+    run.redis("US", &format!("SET own 1\n{TAKE} stock-US"));
+    run.logged("fault: us-1 cut-clients").await;
+    homes.put("ann", "Bern").await.unwrap();
+    run.redis("EU", &format!("SET own 2\n{TAKE} stock-EU"));
+    assert_eq!(run.finish(), Some(0), "{}", run.read("log"));
+    run.assert_verdict("no findings", 0, &[]);
 }
 
 #[test]

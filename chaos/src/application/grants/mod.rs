@@ -14,7 +14,8 @@ use meridian_types::NodeId;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{shown, shown_key};
+use super::journal::{Effect, Note};
+use super::{ShowSortKey, shown, shown_key};
 use crate::history::{Finding, FindingKind, Findings, FoundWrite};
 use crate::live::Start;
 
@@ -39,6 +40,12 @@ impl Row {
 
     pub(super) fn item(&self, sort_key: &[u8]) -> Self {
         Self { sort_key: Some(sort_key.to_vec()), ..self.clone() }
+    }
+
+    /// The memory that it takes.
+    pub(super) fn bytes(&self) -> usize {
+        let sort_key = self.sort_key.as_ref().map_or(0, Vec::len);
+        size_of::<Self>() + self.table.len() + self.key.len() + sort_key
     }
 }
 
@@ -80,6 +87,8 @@ pub(super) struct Write {
     pub(super) leaves: Option<State>,
     pub(super) ttl: Option<Duration>,
     pub(super) condition: Option<Condition>,
+    /// What the journal records, if more is known than that the key changes.
+    pub(super) effect: Option<Effect>,
 }
 
 #[derive(Clone, Debug)]
@@ -99,7 +108,24 @@ impl Write {
 
     /// A put, or a delete if there is no value.
     pub(super) fn put(row: Row, value: Option<&[u8]>, ttl: Option<Duration>) -> Self {
-        Self { row: Some(row), leaves: Some(State::of(value)), ttl, condition: None }
+        let (leaves, effect) = (Some(State::of(value)), Some(Effect::put(value, ttl)));
+        Self { row: Some(row), leaves, ttl, condition: None, effect }
+    }
+
+    /// A change of a key's TTL.
+    pub(super) fn touch(row: Row, ttl: Option<Duration>) -> Self {
+        Self { effect: Some(Effect::Expire(ttl)), ..Self::change(row) }
+    }
+
+    /// A request that could not be decoded.
+    pub(super) fn unread() -> Self {
+        Self { effect: Some(Effect::Unknown), ..Self::default() }
+    }
+
+    /// Moves out what the journal records.
+    pub(super) fn take_notes(&mut self) -> impl Iterator<Item = Note> {
+        let grant = self.condition.as_ref().map(|_| Effect::Grant);
+        self.effect.take().into_iter().chain(grant).map(|effect| (self.row.clone(), effect))
     }
 
     /// Adds the condition, if there is one.
@@ -165,6 +191,7 @@ pub(crate) struct Context<'a> {
     pub(crate) start: &'a Start,
     pub(crate) datacenter: &'a dyn Fn(NodeId) -> &'a str,
     pub(crate) default_ttl: &'a dyn Fn(&str) -> Option<Duration>,
+    pub(crate) show_sort_key: ShowSortKey,
 }
 
 impl Grants {
@@ -180,7 +207,7 @@ impl Grants {
     }
 
     pub(super) fn record(&mut self, write: Write, attempt: Attempt) {
-        let Write { row, leaves, ttl, condition } = write;
+        let Write { row, leaves, ttl, condition, .. } = write;
         match &row {
             // Both can change the key at any later time.
             Some(row) if attempt.fate == Fate::Open || ttl.is_some() && leaves.is_none() => {
@@ -203,8 +230,7 @@ impl Grants {
     }
 
     fn follow(&mut self, row: &Row, began: Instant) {
-        let names = row.table.len() + row.key.len() + row.sort_key.as_ref().map_or(0, Vec::len);
-        let bytes = size_of::<Row>() + 4 * size_of::<Event>() + names;
+        let bytes = row.bytes() + 4 * size_of::<Event>();
         if !self.rows.contains_key(row) && self.reserve(bytes, began) {
             self.rows.insert(row.clone(), Vec::new());
         }
@@ -319,7 +345,7 @@ fn describe(row: &Row, pair: [&Event; 2], context: &Context<'_>) -> Finding {
         _ => "both writes required the key to be absent",
     };
     Finding {
-        key: shown_key(&row.key, row.sort_key.as_deref()),
+        key: shown_key(&row.key, row.sort_key.as_deref(), context.show_sort_key),
         reason: reason.to_owned(),
         writes: pair.map(write).into(),
     }

@@ -31,6 +31,7 @@ fn doubles(lines: impl IntoIterator<Item = Line>, default_ttl: Option<Duration>)
         start: &start,
         datacenter: &datacenter,
         default_ttl: &|_| default_ttl,
+        show_sort_key: shown,
     })
 }
 
@@ -104,6 +105,11 @@ fn nothing_is_concluded_about_the_time_after_memory_ran_out() {
     grants.record(put(None, None), Attempt { node: US, began, ended, fate: Fate::Acknowledged });
     let start = Start { instant: now, wall: Millis(0) };
     let datacenter = |node| if node == US { "us" } else { "eu" };
-    let context = Context { start: &start, datacenter: &datacenter, default_ttl: &|_| None };
+    let context = Context {
+        start: &start,
+        datacenter: &datacenter,
+        default_ttl: &|_| None,
+        show_sort_key: shown,
+    };
     assert!(grants.is_full() && grants.doubles(&context).is_empty());
 }

@@ -1,15 +1,13 @@
 //! The meaning of gRPC calls, unary or on a stream of calls.
 
-use std::time::Duration;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use bytes::{Bytes, BytesMut};
 use meridian_client_wire::{Message as _, v1};
 
+use super::grpc_requests;
 use super::message::Message;
-use super::{Intent, Outcome, Pending, Unreadable, name};
-use crate::application::grants::{Row, State, Write, until};
+use super::{Answer, Intent, Outcome, Pending, Unreadable, name};
 
 pub(super) const CALLS: &str = "/meridian.v1.Calls/Open";
 pub(super) const WATCH: &str = "/meridian.v1.Watcher/Watch";
@@ -69,7 +67,7 @@ impl Calls {
                 let id = (stream, reply.id);
                 let outcome = match &reply.failure {
                     Some(failure) => error(&failure.details, &failure.code.to_string()),
-                    None => success(&reply.response, pending.is_conditional(id)),
+                    None => success(&reply.response, pending.answer(id)),
                 };
                 pending.end(id, outcome);
             }
@@ -97,9 +95,9 @@ pub(super) fn unary_intent(request: &Message) -> Option<Intent> {
     intent(request.header(":path"), only_message(request))
 }
 
-pub(super) fn unary_outcome(response: &Message, is_conditional: bool) -> Outcome {
+pub(super) fn unary_outcome(response: &Message, answer: Answer) -> Outcome {
     match response.header("grpc-status") {
-        "0" => success(only_message(response).unwrap_or_default(), is_conditional),
+        "0" => success(only_message(response).unwrap_or_default(), answer),
         status => {
             let details = response.header("grpc-status-details-bin").trim_end_matches('=');
             error(&STANDARD_NO_PAD.decode(details).unwrap_or_default(), status)
@@ -107,8 +105,16 @@ pub(super) fn unary_outcome(response: &Message, is_conditional: bool) -> Outcome
     }
 }
 
-fn success(response: &[u8], is_conditional: bool) -> Outcome {
-    Outcome::applied(!is_conditional || response.starts_with(&APPLIED))
+fn success(response: &[u8], answer: Answer) -> Outcome {
+    let is_ok = |it: &v1::WriteResult| matches!(it.result, Some(v1::write_result::Result::Ok(_)));
+    match answer {
+        Answer::Nothing => Outcome::Done,
+        Answer::Applied => Outcome::applied(response.starts_with(&APPLIED)),
+        Answer::Results => match v1::BatchResponse::decode(response) {
+            Ok(batch) if batch.results.iter().all(is_ok) => Outcome::Done,
+            _ => Outcome::Partial,
+        },
+    }
 }
 
 fn error(details: &[u8], status: &str) -> Outcome {
@@ -125,105 +131,6 @@ fn intent(path: &str, request: Option<&[u8]>) -> Option<Intent> {
     let verb = method.rsplit('/').next().unwrap_or_default();
     let changes_schema =
         ["Create", "Alter", "Drop", "ChangeTable"].iter().any(|start| verb.starts_with(start));
-    let writes = writes(method, request).unwrap_or_else(|| vec![Write::default()]);
-    Some(Intent { operation: name(&format!("gRPC {method}")), writes, changes_schema })
-}
-
-/// `None` if the call may change any key.
-fn writes(method: &str, request: Option<&[u8]>) -> Option<Vec<Write>> {
-    let one = |write| Some(vec![write]);
-    match method {
-        "Kv/Put" => {
-            let request = v1::PutRequest::decode(request?).ok()?;
-            one(put(&request.table, request.item.as_ref()?, absent(request.condition)))
-        }
-        "Conditional/PutIf" => {
-            let v1::PutIfRequest { put: request, if_match, if_none_match, .. } =
-                v1::PutIfRequest::decode(request?).ok()?;
-            let versions = if_match.filter(|list| !list.any);
-            let expects = versions.map(|it| State::version(it.versions.iter().map(String::as_str)));
-            let expects = expects.or(if_none_match.filter(|it| it.any).map(|_| State::Absent));
-            let request = request?;
-            one(put(&request.table, request.item.as_ref()?, expects))
-        }
-        "Kv/Delete" => {
-            let request = v1::DeleteRequest::decode(request?).ok()?;
-            one(Write::put(Row::new(&request.table, &request.key), None, None))
-        }
-        "Kv/Touch" => {
-            let request = v1::TouchRequest::decode(request?).ok()?;
-            one(Write::change(Row::new(&request.table, &request.key)))
-        }
-        "Kv/Change" => {
-            let request = v1::ChangeRequest::decode(request?).ok()?;
-            let (expects, id) = (absent(request.condition), request.write_id.as_deref());
-            let write = Write::change(Row::new(&request.table, &request.key));
-            one(write.only_if(expects, Some(b"(a new collection)"), id))
-        }
-        "Kv/Batch" => {
-            let request = v1::BatchRequest::decode(request?).ok()?;
-            Some(request.items.iter().map(|item| put(&request.table, item, None)).collect())
-        }
-        "Kv/AtomicBatch" => {
-            let writes = v1::AtomicBatchRequest::decode(request?).ok()?.writes;
-            writes.iter().map(|it| Some(put(&it.table, it.item.as_ref()?, None))).collect()
-        }
-        "Items/Write" => {
-            let request = v1::WriteItemsRequest::decode(request?).ok()?;
-            let (row, id) = (Row::new(&request.table, &request.partition), &request.write_id);
-            Some(request.writes.iter().filter_map(|it| item(&row, it, id.as_deref())).collect())
-        }
-        "Batches/Commit" => {
-            let request = v1::CommitBatchRequest::decode(request?).ok()?;
-            let write =
-                |step: &v1::BatchStep| match (Row::new(&step.table, &step.key), &step.action) {
-                    (row, Some(v1::batch_step::Action::Item(it))) => {
-                        item(&row, it, request.write_id.as_deref())
-                    }
-                    (row, _) => Some(Write::change(row)),
-                };
-            Some(request.steps.iter().filter_map(write).collect())
-        }
-        _ if ["ChangeTable", "DropKeyspace", "ResolveConflict"]
-            .iter()
-            .any(|it| method.ends_with(it)) =>
-        {
-            None
-        }
-        _ => Some(Vec::new()),
-    }
-}
-
-fn put(table: &str, write: &v1::Write, expects: Option<State>) -> Write {
-    let value = write.value.as_deref();
-    let put = Write::put(Row::new(table, &write.key), value, ttl(write.expiry.as_ref()));
-    put.only_if(expects, value, write.write_id.as_deref())
-}
-
-/// `None` for a write that only checks a condition.
-fn item(partition: &Row, write: &v1::ItemWrite, write_id: Option<&[u8]>) -> Option<Write> {
-    use v1::item_write::Action;
-    let row = partition.item(&write.sort_key);
-    let value = match write.action.as_ref()? {
-        Action::Put(value) => Some(&value[..]),
-        Action::Delete(_) => None,
-        Action::Touch(_) => return Some(Write::change(row)),
-        _ => return Some(Write::default()),
-    };
-    let version = write.if_version.as_deref().map(|name| State::version([name]));
-    let put = Write::put(row, value, ttl(write.expiry.as_ref()));
-    Some(put.only_if(version.or(absent(write.condition)), value, write_id))
-}
-
-fn absent(condition: i32) -> Option<State> {
-    (condition == v1::Condition::Absent as i32).then_some(State::Absent)
-}
-
-fn ttl(expiry: Option<&v1::Expiry>) -> Option<Duration> {
-    let expiry = expiry?;
-    match expiry.kind() {
-        v1::expiry::Kind::After => Some(Duration::from_millis(expiry.millis)),
-        v1::expiry::Kind::At => Some(until(expiry.millis)),
-        _ => None,
-    }
+    let intent = grpc_requests::intent(method, request);
+    Some(Intent { operation: name(&format!("gRPC {method}")), changes_schema, ..intent })
 }

@@ -178,7 +178,7 @@ impl Decoder for Connection {
                 }
                 Part::End(response) if response.header(":status").starts_with('1') => {}
                 Part::End(response) => {
-                    pending.end(id, rest::outcome(&response, pending.is_conditional(id)));
+                    pending.end(id, rest::outcome(&response, pending.answer(id)));
                     self.is_head.pop_front();
                     self.answered += 1;
                 }

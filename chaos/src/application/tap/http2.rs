@@ -193,10 +193,10 @@ impl Decoder for Connection {
                 (Content::Data(data), None) => stream.response.append(&data),
             }
             if ends_stream {
-                let is_conditional = pending.is_conditional((id, 0));
+                let answer = pending.answer((id, 0));
                 let outcome = match stream.is_grpc() {
-                    true => grpc::unary_outcome(&stream.response, is_conditional),
-                    false => rest::outcome(&stream.response, is_conditional),
+                    true => grpc::unary_outcome(&stream.response, answer),
+                    false => rest::outcome(&stream.response, answer),
                 };
                 pending.end((id, 0), outcome);
                 self.close(id, pending);

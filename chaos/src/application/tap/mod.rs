@@ -1,12 +1,15 @@
 //! Reads the requests and replies of one connection from copies of its bytes.
 
 mod grpc;
+mod grpc_requests;
 mod http1;
 mod http2;
 mod message;
 mod resp;
 mod resp_frame;
+mod resp_notes;
 mod rest;
+mod script;
 #[cfg(test)]
 mod tests;
 
@@ -15,12 +18,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_service::ErrorCode;
-use meridian_types::NodeId;
+use meridian_types::{ConsistencyLevel, NodeId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+pub(super) use self::script::Scripts;
 use super::Traffic;
-use super::grants::{Attempt, Fate, Write};
+use super::grants::{Attempt, Fate, Row, Write};
+use super::journal::{Note, Sender};
 use super::log::{Finished, Log};
 use crate::history::{Failure, intern};
 use crate::proxy::Tap;
@@ -46,7 +51,24 @@ struct Unreadable;
 struct Intent {
     operation: &'static str,
     writes: Vec<Write>,
+    /// What the journal records besides the writes' own effects.
+    notes: Vec<Note>,
+    /// The keys that it reads. An empty one stands for a whole table.
+    reads: Vec<Row>,
+    level: Option<ConsistencyLevel>,
+    answer: Answer,
     changes_schema: bool,
+}
+
+/// What the body of a successful HTTP or gRPC response says about the request's writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Answer {
+    #[default]
+    Nothing,
+    /// Whether they were applied.
+    Applied,
+    /// The result of each.
+    Results,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +77,8 @@ enum Outcome {
     Done,
     /// It was answered, but a condition did not hold.
     Unmet,
+    /// It was answered, but some of its writes failed.
+    Partial,
     Failed(&'static str),
 }
 
@@ -85,6 +109,7 @@ fn name(text: &str) -> &'static str {
 struct Pending {
     log: Arc<Mutex<Log>>,
     node: NodeId,
+    process: Option<u32>,
     requests: BTreeMap<Id, (Instant, Intent)>,
     /// When the client closed its side.
     closed: Option<Instant>,
@@ -102,9 +127,8 @@ impl Pending {
         Ok(())
     }
 
-    fn is_conditional(&self, id: Id) -> bool {
-        let writes = self.requests.get(&id).into_iter().flat_map(|(_, intent)| &intent.writes);
-        writes.into_iter().any(|write| write.condition.is_some())
+    fn answer(&self, id: Id) -> Answer {
+        self.requests.get(&id).map_or(Answer::Nothing, |(_, intent)| intent.answer)
     }
 
     /// Drops a request from the record.
@@ -120,7 +144,10 @@ impl Pending {
 
     /// Does nothing if the request has ended already.
     fn end(&mut self, id: Id, outcome: Outcome) {
-        let Some((began, Intent { operation, writes, .. })) = self.forget(id) else { return };
+        let Some((began, Intent { operation, writes, notes, reads, level, .. })) = self.forget(id)
+        else {
+            return;
+        };
         let (outcome, ended) = match self.closed {
             Some(at) if at.elapsed() > HALF_CLOSED_FOR => (Outcome::NO_REPLY, at),
             _ => (outcome, Instant::now()),
@@ -128,6 +155,7 @@ impl Pending {
         let (error, fate) = match outcome {
             Outcome::Done => (None, Some(Fate::Acknowledged)),
             Outcome::Unmet => (None, None),
+            Outcome::Partial => (None, Some(Fate::Open)),
             Outcome::Failed(error) => {
                 let is_open = outcome == Outcome::NO_REPLY
                     || ["timeout", "failed", "owners_changed", "storage"].contains(&error);
@@ -136,8 +164,17 @@ impl Pending {
         };
         let (node, mut log) = (self.node, self.log.lock());
         log.push(Finished { operation, node, began, ended, error });
-        if let Some(attempt) = fate.map(|fate| Attempt { node, began, ended, fate }) {
-            writes.into_iter().for_each(|write| log.grants.record(write, attempt));
+        let attempt = Attempt { node, began, ended, fate: fate.unwrap_or(Fate::Failed) };
+        let sender = Sender { process: self.process, level };
+        if fate.is_some() {
+            for mut write in writes {
+                write.take_notes().for_each(|note| log.journal.record(note, sender, attempt));
+                log.grants.record(write, attempt);
+            }
+            notes.into_iter().for_each(|note| log.journal.record(note, sender, attempt));
+        }
+        if let Some(process) = self.process.filter(|_| error.is_none()) {
+            reads.into_iter().for_each(|row| log.journal.read(row, process, attempt));
         }
     }
 
@@ -174,12 +211,18 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) fn new(traffic: Traffic, node: NodeId, log: Arc<Mutex<Log>>) -> Self {
+    pub(super) fn new(
+        traffic: Traffic,
+        node: NodeId,
+        process: Option<u32>,
+        log: Arc<Mutex<Log>>,
+    ) -> Self {
+        process.into_iter().for_each(|it| log.lock().journal.connected(it, Instant::now()));
         let stage = match traffic {
             Traffic::Resp => Stage::Decoding(Box::new(resp::Connection::default())),
             _ => Stage::Undecided { sent: Vec::new(), received: Vec::new() },
         };
-        let pending = Pending { log, node, requests: BTreeMap::new(), closed: None };
+        let pending = Pending { log, node, process, requests: BTreeMap::new(), closed: None };
         Self { stage, pending, opened: Instant::now() }
     }
 

@@ -1,22 +1,29 @@
 //! The meaning of Redis commands and their replies.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::mem::take;
 use std::time::Duration;
 
+use meridian_types::ConsistencyLevel;
+
 use super::resp_frame::{Frame, Parser, number};
+use super::resp_notes::{self, REFUSABLE};
+use super::script::Scripts;
 use super::{Decoder, Intent, Outcome, Pending, Unreadable, name};
-use crate::application::grants::{Row, State, Write, until};
+use crate::application::grants::{Row, State, Write};
+use crate::application::journal::{Effect, Note};
 
 /// The most watched keys, and the most writes of a transaction, that are followed.
 const MAX_KEYS: usize = 1_024;
 
-/// Commands that change no key. A command that is missing here can only hide a double grant.
-const READS: &str = "GET MGET STRLEN GETRANGE EXISTS TYPE TTL PTTL EXPIRETIME PEXPIRETIME KEYS \
+/// Commands that change no key. A command that is missing here can only cause a doubt.
+pub(super) const READS: &str = "GET MGET STRLEN GETRANGE EXISTS TYPE TTL PTTL EXPIRETIME PEXPIRETIME KEYS \
     SCAN HGET HMGET HGETALL HEXISTS HLEN SMEMBERS SISMEMBER SCARD LRANGE LLEN ZRANGE ZSCORE \
-    MERIDIAN.GET PING ECHO AUTH HELLO CLIENT SCRIPT PUBLISH INFO";
+    MERIDIAN.GET PING ECHO AUTH HELLO CLIENT SCRIPT PUBLISH INFO TIME HKEYS HVALS ZCARD ZCOUNT \
+    ZRANGEBYSCORE EVAL_RO EVALSHA_RO";
 
 /// Commands whose keys are not just their first argument.
-const SEVERAL_KEYS: &str =
+pub(super) const SEVERAL_KEYS: &str =
     "DEL UNLINK MSET MSETNX RENAME RENAMENX COPY EVAL EVALSHA MERIDIAN.FIELD";
 
 /// Commands after which replies no longer match commands one to one.
@@ -51,6 +58,9 @@ pub(super) struct Connection {
     watched: BTreeMap<Row, Option<State>>,
     /// The writes of an open transaction.
     queued: Option<Vec<Write>>,
+    /// Its notes for the journal.
+    queued_notes: Vec<Note>,
+    level: Option<ConsistencyLevel>,
     is_streaming: bool,
 }
 
@@ -64,18 +74,65 @@ impl Default for Connection {
             table: "redis.db0".to_owned(),
             watched: BTreeMap::new(),
             queued: None,
+            queued_notes: Vec::new(),
+            level: None,
             is_streaming: false,
         }
     }
 }
 
-fn is_one_of(list: &str, command: &str) -> bool {
+pub(super) fn is_one_of(list: &str, command: &str) -> bool {
     list.split(' ').any(|it| it == command)
 }
 
 impl Connection {
     fn row(&self, key: &[u8]) -> Row {
         Row::new(&self.table, key)
+    }
+
+    /// The notes of a command when it runs. Call this before [`Self::read`].
+    fn notes(&mut self, command: &str, frame: &Frame, scripts: &mut Scripts) -> Vec<Note> {
+        let (table, arguments) = (&self.table, frame.parts.get(1..).unwrap_or_default());
+        let has = |option: &str| {
+            arguments.iter().skip(2).any(|it| it.eq_ignore_ascii_case(option.as_bytes()))
+        };
+        let is_set = is_one_of("SET MERIDIAN.SET SETNX", command);
+        let is_conditional = command.ends_with("NX") || is_set && (has("NX") || has("XX"));
+        let is_unknown = match frame.is_cut {
+            true => is_set || is_one_of("SETEX PSETEX GETSET MSET MSETNX HSET HMSET ZADD", command),
+            // The reply to `EXEC` is not searched for the result of each command.
+            false => is_conditional && self.queued.is_some(),
+        };
+        let notes = match (command, arguments) {
+            ("EXEC", _) => return self.transaction_notes(),
+            ("SCRIPT", [verb, source]) if verb.eq_ignore_ascii_case(b"LOAD") => {
+                scripts.load(source);
+                Vec::new()
+            }
+            ("EVAL" | "EVALSHA", _) => resp_notes::script(table, command, arguments, scripts),
+            _ if is_unknown => resp_notes::unknown(table, command, arguments, frame.is_cut),
+            (_, [key, ..]) if is_set && has("GET") && !has("NX") => {
+                vec![(Some(self.row(key)), Effect::Decide)]
+            }
+            _ => resp_notes::notes(table, command, arguments),
+        };
+        match self.queued {
+            None => return notes,
+            Some(_) if self.queued_notes.len() < MAX_KEYS => self.queued_notes.extend(notes),
+            Some(_) => self.queued_notes = vec![(None, Effect::Unknown)],
+        }
+        Vec::new()
+    }
+
+    /// A watched key is a condition, even if the search for double grants cannot compare it.
+    fn transaction_notes(&mut self) -> Vec<Note> {
+        let (mut notes, writes) = (take(&mut self.queued_notes), self.queued.iter().flatten());
+        if writes.clone().next().is_some() {
+            let compared = writes.filter(|it| it.condition.is_some()).flat_map(|it| &it.row);
+            let others = self.watched.keys().filter(|row| compared.clone().all(|it| it != *row));
+            notes.extend(others.map(|row| (Some(row.clone()), Effect::Decide)));
+        }
+        notes
     }
 
     /// Follows the state of the connection, and returns what the command writes when it runs.
@@ -93,11 +150,12 @@ impl Connection {
                     self.watched.entry(self.row(key)).or_default();
                 }
             }
-            ("MULTI", _) => self.queued = Some(Vec::new()),
+            ("CONSISTENCY", [level]) => self.level = String::from_utf8_lossy(level).parse().ok(),
+            ("MULTI", _) => (self.queued, self.queued_notes) = (Some(Vec::new()), Vec::new()),
             ("UNWATCH", _) => self.watched.clear(),
             ("DISCARD", _) => (self.watched, self.queued) = Default::default(),
             ("RESET", _) => {
-                (self.watched, self.queued) = Default::default();
+                (self.watched, self.queued, self.level) = Default::default();
                 self.table = Self::default().table;
             }
             ("EXEC", _) => {
@@ -119,7 +177,7 @@ impl Connection {
                 match &mut self.queued {
                     None => return (writes, reply),
                     Some(queued) if queued.len() < MAX_KEYS => queued.extend(writes),
-                    Some(queued) => *queued = vec![Write::default()],
+                    Some(queued) => *queued = vec![Write::unread()],
                 }
             }
         }
@@ -146,10 +204,8 @@ impl Connection {
             ("HSETNX", [key, field, value]) if self.queued.is_none() => {
                 let (absent, text) =
                     (State::of_field(field, None), [&field[..], value].join(&b' '));
-                return (
-                    vec![change(key).only_if(Some(absent), Some(&text), None)],
-                    Reply::Applied,
-                );
+                let write = change(key).only_if(Some(absent), Some(&text), None);
+                return (vec![write], Reply::Applied);
             }
             ("HSET" | "HMSET" | "HINCRBY", [key, pairs @ ..]) if !is_cut => {
                 let changes_read = |read: &State| {
@@ -175,7 +231,7 @@ impl Connection {
             _ if is_one_of(SEVERAL_KEYS, command) => arguments.iter().map(change).collect(),
             _ => arguments.iter().take(1).map(change).collect(),
         };
-        (writes, Reply::Success)
+        (writes, if is_one_of(REFUSABLE, command) { Reply::Applied } else { Reply::Success })
     }
 
     /// The condition that `WATCH` and a read put on a write in a transaction.
@@ -192,17 +248,20 @@ impl Connection {
     ) -> (Vec<Write>, Reply) {
         let find =
             |name: &str| options.iter().position(|it| it.eq_ignore_ascii_case(name.as_bytes()));
-        let after = |name| number(options.get(find(name)? + 1)?);
-        let ttl = after("EX").map(Duration::from_secs).or(after("PX").map(Duration::from_millis));
-        let at = after("EXAT").map(|seconds| seconds.saturating_mul(1_000)).or(after("PXAT"));
+        let after = |unit| resp_notes::ttl(unit, options.get(find(unit)? + 1)?);
+        let ttl = ["EX", "PX", "EXAT", "PXAT"].into_iter().find_map(after);
         let if_absent = command == "SETNX" || find("NX").is_some();
         let expects = match self.queued {
             None => if_absent.then_some(State::Absent),
             // `EXEC` succeeds whether or not the command's own condition holds.
             Some(_) => self.read_of(&row.key).filter(|_| !if_absent && find("XX").is_none()),
         };
-        let write = Write::put(row, Some(value), ttl.or(at.map(until)));
+        let mut write = Write::put(row, Some(value), ttl);
+        if self.queued.is_some() && (if_absent || find("XX").is_some()) {
+            write.effect = None;
+        }
         let reply = match (if_absent, find("GET")) {
+            (false, _) if find("XX").is_some() => Reply::Applied,
             (false, _) => Reply::Success,
             (true, None) => Reply::Applied,
             (true, Some(_)) => Reply::OldValue,
@@ -247,19 +306,21 @@ impl Decoder for Connection {
             let Some(command) = frame.parts.first() else { continue };
             let command = String::from_utf8_lossy(command).to_ascii_uppercase();
             self.is_streaming = is_one_of(STREAMING, &command);
+            let notes = self.notes(&command, &frame, &mut pending.log.lock().scripts);
             let (writes, reply) = self.read(&command, &frame);
+            // Any command that neither assigns nor removes may return what its key holds.
+            let is_read = notes.is_empty() && writes.iter().all(|it| it.effect.is_none());
+            let keys =
+                frame.parts.iter().skip(1).take(if command == "MGET" { MAX_KEYS } else { 1 });
+            let reads = keys.filter(|_| is_read && self.queued.is_none()).map(|it| self.row(it));
+            let (reads, level) = (reads.collect(), self.level);
             let operation = name(&format!("RESP {command}"));
             let id = (0, self.answered + self.expected.len() as u64);
             let subcommand = frame.parts.get(1).filter(|_| command == "CLIENT");
             let subcommand = subcommand.map(|it| String::from_utf8_lossy(it).to_ascii_uppercase());
-            if command == "SET"
-                && self.table.starts_with("redis.db")
-                && writes.iter().any(|it| it.condition.is_none())
-            {
-                pending.log.lock().overwrites_typed_keys = true;
-            }
             if !subcommand.is_some_and(|it| is_one_of(HANDSHAKE, &it)) {
-                pending.begin(id, Intent { operation, writes, changes_schema: false })?;
+                let intent = Intent { operation, writes, notes, reads, level, ..Intent::default() };
+                pending.begin(id, intent)?;
             }
             self.expected.push_back(reply);
         }

@@ -88,6 +88,8 @@ impl Parser {
             // An inline command.
             _ if is_first && kind.is_ascii_alphabetic() => {
                 for word in line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()) {
+                    // Quoted words are not decoded.
+                    self.frame.is_cut |= word.starts_with(b"\"") || word.starts_with(b"'");
                     self.keep(word.to_vec(), word.len());
                 }
             }

@@ -8,11 +8,15 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use super::message::Message;
-use super::{Intent, Outcome, name};
+use super::{Answer, Intent, Outcome, name};
 use crate::application::grants::{Row, State, Write, until};
+use crate::application::journal::{Effect, Note};
 
 /// The errors that only say that a key has no value, or that a condition did not hold.
 const ANSWERS: [&str; 2] = ["MER-0006", "MER-0007"];
+
+/// Stands for a body that was too long to keep.
+const LARGE: &[u8] = b"(a large value)";
 
 /// `None` for probes and pages.
 pub(super) fn intent(request: &Message) -> Option<Intent> {
@@ -21,23 +25,39 @@ pub(super) fn intent(request: &Message) -> Option<Intent> {
     let segments = Vec::from_iter(path.strip_prefix("/v1/")?.splitn(4, '/'));
     let route = *segments.first().filter(|route| **route != "routes")?;
     let is_read = ["GET", "HEAD"].contains(&method) || path.ends_with(":mget");
-    let writes = match is_read {
-        true => Vec::new(),
-        false => writes(request, &segments, query).unwrap_or_else(|| vec![Write::default()]),
+    let (mut intent, level) = (Intent::default(), parameter(query, "consistency"));
+    if is_read {
+        intent.reads.extend(read(&segments));
+    } else {
+        let writes = writes(request, &segments, query, &mut intent.notes);
+        intent.writes = writes.unwrap_or_else(|| vec![Write::unread()]);
+    }
+    intent.answer = match route {
+        "items" | "batches" if !is_read => Answer::Applied,
+        _ if path.ends_with(":batch") => Answer::Results,
+        _ => Answer::Nothing,
     };
-    let changes_schema = !is_read && ["table", "index"].iter().any(|it| route.contains(it));
-    Some(Intent { operation: name(&format!("REST {method} /v1/{route}")), writes, changes_schema })
+    Some(Intent {
+        operation: name(&format!("REST {method} /v1/{route}")),
+        level: level.and_then(|it| it.parse().ok()),
+        changes_schema: !is_read && ["table", "index"].iter().any(|it| route.contains(it)),
+        ..intent
+    })
 }
 
-pub(super) fn outcome(response: &Message, is_conditional: bool) -> Outcome {
+pub(super) fn outcome(response: &Message, answer: Answer) -> Outcome {
     let (status, code) = (response.header(":status"), response.header("meridian-error"));
+    let has_error = |body: &[u8]| body.windows(4).any(|it| it == b"MER-");
     if ANSWERS.contains(&code) || status == "412" {
-        Outcome::Unmet
+        return Outcome::Unmet;
     } else if !status.starts_with(['2', '3']) {
-        Outcome::error(code.as_bytes(), &format!("HTTP {status}"))
-    } else {
+        return Outcome::error(code.as_bytes(), &format!("HTTP {status}"));
+    }
+    match answer {
         // Items and batches report a condition that did not hold with the status 200.
-        Outcome::applied(!is_conditional || json(response).is_none_or(|it| it["applied"] != false))
+        Answer::Applied => Outcome::applied(json(response).is_none_or(|it| it["applied"] != false)),
+        Answer::Results if response.body().is_none_or(has_error) => Outcome::Partial,
+        _ => Outcome::Done,
     }
 }
 
@@ -45,52 +65,114 @@ fn json(message: &Message) -> Option<Value> {
     serde_json::from_slice(message.body()?).ok()
 }
 
-/// `None` if the request may change any key.
-fn writes(request: &Message, segments: &[&str], query: &str) -> Option<Vec<Write>> {
+fn row(keyspace: &str, table: &str, key: &str) -> Row {
+    Row::new(&format!("{keyspace}.{table}"), &Vec::from_iter(percent_decode_str(key)))
+}
+
+fn read(segments: &[&str]) -> Option<Row> {
+    match *segments {
+        ["indexes", keyspace, table, _] => Some(row(keyspace, table, "")),
+        [_, keyspace, table, key] => Some(row(keyspace, table, key)),
+        [_, keyspace, action] => Some(row(keyspace, action.split(':').next()?, "")),
+        _ => None,
+    }
+}
+
+/// `None` if the request cannot be decoded.
+fn writes(
+    request: &Message,
+    segments: &[&str],
+    query: &str,
+    notes: &mut Vec<Note>,
+) -> Option<Vec<Write>> {
     let id = Some(request.header("idempotency-key").as_bytes());
-    let row = |keyspace, table, key| {
-        Row::new(&format!("{keyspace}.{table}"), &Vec::from_iter(percent_decode_str(key)))
-    };
     match *segments {
         ["kv", keyspace, table, key] => {
-            let is_put = request.header(":method") == "PUT";
-            let value = is_put.then(|| request.body().unwrap_or(b"(a large value)"));
-            let put = Write::put(row(keyspace, table, key), value, query_ttl(query));
-            Some(vec![put.only_if(precondition(request), value, id)])
+            let (is_put, ttl) = (request.header(":method") == "PUT", query_ttl(query));
+            let value = is_put.then(|| request.body().unwrap_or(LARGE));
+            let mut put = Write::put(row(keyspace, table, key), value, ttl);
+            if is_put && request.body().is_none() {
+                put.effect = Some(Effect::rewrite(LARGE, ttl));
+            }
+            let (expects, [matches, differs]) =
+                (precondition(request), ["if-match", "if-none-match"].map(|it| request.header(it)));
+            if expects.is_none() && (!differs.is_empty() || !is_put && !matches.is_empty()) {
+                notes.push((put.row.clone(), Effect::Decide));
+            }
+            Some(vec![put.only_if(expects, value, id)])
         }
         ["kv", keyspace, action] => {
-            let (body, table) = (json(request)?, action.split(':').next()?);
-            let change = |it: &Value| {
-                // An item that names another table may change any key.
-                let key = bytes(&it["key"]).filter(|_| it["table"].is_null())?;
-                Some(Write::change(Row::new(&format!("{keyspace}.{table}"), &key)))
+            let (body, (table, verb)) = (json(request)?, action.split_once(':')?);
+            let write = |it: &Value| {
+                let table = it["table"].as_str().unwrap_or(table);
+                let (keyspace, table) = table.split_once('.').unwrap_or((keyspace, table));
+                let row = Row::new(&format!("{keyspace}.{table}"), &bytes(&it["key"])?);
+                let ttl = body_ttl(it).or(query_ttl(query));
+                Some(match verb {
+                    "touch" => Write::touch(row, ttl),
+                    _ => Write::put(row, bytes(&it["value"]).as_deref(), ttl),
+                })
             };
-            body["items"]
-                .as_array()
-                .map_or(std::slice::from_ref(&body), |it| it)
-                .iter()
-                .map(change)
-                .collect()
+            let items = body["items"].as_array().map_or(std::slice::from_ref(&body), |it| it);
+            items.iter().map(write).collect()
         }
         ["items", keyspace, table, key] => {
             let (body, row) = (json(request)?, row(keyspace, table, key));
-            Some(body["writes"].as_array()?.iter().filter_map(|it| item(&row, it, id)).collect())
+            let writes = body["writes"].as_array()?.iter();
+            Some(writes.filter_map(|it| item(&row, it, id, notes)).collect())
         }
         ["batches"] => {
             let mut writes = Vec::new();
             for step in json(request)?["steps"].as_array()? {
                 let row = Row::new(step["table"].as_str()?, &bytes(&step["key"])?);
                 writes.extend(match &step["item"] {
-                    Value::Null => Some(Write::change(row)),
-                    write => item(&row, write, id),
+                    Value::Null if !step["add"].is_null() => Some(Write::change(row)),
+                    Value::Null => {
+                        Some(Write::put(row, bytes(&step["put"]).as_deref(), body_ttl(step)))
+                    }
+                    write => item(&row, write, id, notes),
                 });
             }
             Some(writes)
         }
-        [_, keyspace, table, key] => Some(vec![Write::change(row(keyspace, table, key))]),
-        ["tables" | "keyspaces" | "conflicts", _, ..] => None,
+        [kind, keyspace, table, key] => {
+            let row = row(keyspace, table, key);
+            match json(request).filter(|_| parameter(query, "field").is_none()) {
+                Some(body) => notes.extend(collection(kind, &row, &body)),
+                None if ["maps", "sorted-sets", "lists"].contains(&kind) => {
+                    notes.push((Some(row.clone()), Effect::Unknown));
+                }
+                None => {}
+            }
+            notes.extend(query_ttl(query).map(|it| (Some(row.clone()), Effect::Expire(Some(it)))));
+            Some(vec![Write::change(row)])
+        }
+        ["tables" | "keyspaces" | "conflicts", _, ..] => Some(vec![Write::default()]),
         _ => Some(Vec::new()),
     }
+}
+
+/// What an update of a typed key assigns, removes and decides.
+fn collection(kind: &str, row: &Row, body: &Value) -> Vec<Note> {
+    let assigned = match kind {
+        _ if !body["pop"].is_null() || !body["move"].is_null() => {
+            return vec![(Some(row.clone()), Effect::Decide)];
+        }
+        "lists" if !body["set"].is_null() => return vec![(Some(row.clone()), Effect::Unknown)],
+        "maps" => &body["set"],
+        "sorted-sets" => &body["add"],
+        _ => return Vec::new(),
+    };
+    let named = assigned.as_object().into_iter().flatten();
+    let named = named.map(|(name, value)| (name.clone().into_bytes(), value));
+    let listed = assigned.as_array().into_iter().flatten();
+    let listed = listed.filter_map(|it| Some((bytes(&it["name"])?, &it["value"])));
+    let assigned = named.chain(listed).map(|(name, value)| {
+        (name, Some(bytes(value).unwrap_or_else(|| value.to_string().into_bytes())))
+    });
+    let removed = body["remove"].as_array().into_iter().flatten().filter_map(bytes);
+    let all = removed.map(|name| (name, None)).chain(assigned);
+    all.map(|(name, value)| (Some(row.item(&name)), Effect::put(value.as_deref(), None))).collect()
 }
 
 fn precondition(request: &Message) -> Option<State> {
@@ -101,26 +183,44 @@ fn precondition(request: &Message) -> Option<State> {
     }
 }
 
+fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
+    query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+}
+
 fn query_ttl(query: &str) -> Option<Duration> {
-    query.split('&').find_map(|pair| match pair.split_once('=')? {
-        ("ttl", ttl) => meridian_types::duration::parse(ttl).ok(),
-        ("expires", at) => at.parse().ok().map(until),
-        _ => None,
-    })
+    let ttl = parameter(query, "ttl").and_then(|ttl| meridian_types::duration::parse(ttl).ok());
+    ttl.or_else(|| parameter(query, "expires")?.parse().ok().map(until))
+}
+
+fn body_ttl(write: &Value) -> Option<Duration> {
+    let ttl = write["ttl"].as_str().and_then(|ttl| meridian_types::duration::parse(ttl).ok());
+    let ttl = ttl.or(write["ttl_ms"].as_u64().map(Duration::from_millis));
+    ttl.or(write["expires"].as_u64().map(until))
 }
 
 /// `None` for a write that only checks a condition.
-fn item(partition: &Row, write: &Value, write_id: Option<&[u8]>) -> Option<Write> {
-    let Some(sort_key) = bytes(&write["sort_key"]) else { return Some(Write::default()) };
+fn item(
+    partition: &Row,
+    write: &Value,
+    write_id: Option<&[u8]>,
+    notes: &mut Vec<Note>,
+) -> Option<Write> {
+    let Some(sort_key) = bytes(&write["sort_key"]) else {
+        notes.push((Some(partition.clone()), Effect::Remove));
+        return Some(Write::default());
+    };
     let (row, value) = (partition.item(&sort_key), bytes(&write["put"]));
-    if value.is_none() && write["delete"] != true {
-        return (write["touch"] == true).then(|| Write::change(row));
-    }
-    let ttl = write["ttl"].as_str().and_then(|ttl| meridian_types::duration::parse(ttl).ok());
-    let ttl = ttl.or(write["ttl_ms"].as_u64().map(Duration::from_millis));
-    let put = Write::put(row, value.as_deref(), ttl.or(write["expires"].as_u64().map(until)));
     let version = write["if_version"].as_str().map(|name| State::version([name]));
     let expects = version.or((write["condition"] == "absent").then_some(State::Absent));
+    let is_write = value.is_some() || write["delete"] == true;
+    let takes = write["delete"] == true && write["condition"] == "present";
+    if takes || !is_write && expects.is_some() {
+        notes.push((Some(row.clone()), Effect::Decide));
+    }
+    if !is_write {
+        return (write["touch"] == true).then(|| Write::touch(row, body_ttl(write)));
+    }
+    let put = Write::put(row, value.as_deref(), body_ttl(write));
     Some(put.only_if(expects, value.as_deref(), write_id))
 }
 

@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::application::grants::Context;
+use crate::application::shown;
 use crate::live::Start;
 
 /// What the client sends, and what the node answers.
@@ -20,7 +21,7 @@ fn play(traffic: Traffic, turns: &[Turn]) -> (Vec<String>, Vec<String>) {
     let (log, start) =
         (Arc::<Mutex<Log>>::default(), Start { instant: Instant::now(), wall: Millis(0) });
     for (node, size) in [(NodeId(1), 1), (NodeId(2), usize::MAX)] {
-        let mut reader = Reader::new(traffic, node, Arc::clone(&log));
+        let mut reader = Reader::new(traffic, node, None, Arc::clone(&log));
         for (sent, received) in turns {
             sent.chunks(size).for_each(|bytes| reader.sent(bytes));
             received.chunks(size).for_each(|bytes| reader.received(bytes));
@@ -33,7 +34,12 @@ fn play(traffic: Traffic, turns: &[Turn]) -> (Vec<String>, Vec<String>) {
     let (first, second) = requests.split_at(requests.len() / 2);
     assert_eq!(first, second);
     let datacenter = |node| if node == NodeId(1) { "us" } else { "eu" };
-    let context = Context { start: &start, datacenter: &datacenter, default_ttl: &|_| None };
+    let context = Context {
+        start: &start,
+        datacenter: &datacenter,
+        default_ttl: &|_| None,
+        show_sort_key: shown,
+    };
     let doubles = log.grants.doubles(&context).into_iter().flat_map(|found| {
         found.examples.into_iter().map(move |it| format!("{} {}", found.table, it.key))
     });
@@ -216,7 +222,7 @@ proptest! {
     ) {
         let log = Arc::<Mutex<Log>>::default();
         let traffic = if protocol == 0 { Traffic::Resp } else { Traffic::Http };
-        let mut reader = Reader::new(traffic, NodeId(1), Arc::clone(&log));
+        let mut reader = Reader::new(traffic, NodeId(1), None, Arc::clone(&log));
         if protocol == 2 {
             reader.sent(http2::PREFACE);
         }

@@ -145,8 +145,8 @@ impl FindingKind {
     pub(crate) fn cause(self) -> &'static str {
         match self {
             Self::DiscardedWrites => {
-                "Clients wrote a key without having seen each other's writes, and `lww` kept only \
-                 the latest."
+                "Clients wrote a key without having seen each other's writes, and the table kept \
+                 only the latest."
             }
             Self::UnresolvedSiblings => {
                 "Clients wrote a key without having seen each other's writes, and nothing merged \
@@ -241,7 +241,7 @@ pub struct Finding {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct FoundWrite {
-    /// `current`, `discarded`, `sibling` or `granted`.
+    /// `current`, `won`, `discarded`, `sibling` or `granted`.
     pub fate: String,
     /// Where it was written. Empty for a key that has no value any more.
     pub datacenter: String,

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::Runner;
 use super::step::Launcher;
+use crate::cli::data::show_sort_key;
 use crate::dev::Addresses;
 use crate::shell;
 
@@ -70,7 +71,7 @@ impl Runner<'_> {
             return Ok((faults(start).await, start));
         };
         let mut launcher = Launcher::new(environment(&self.scenario, route.addresses));
-        let inspector = Inspector::new(experiment, route.links).await;
+        let inspector = Inspector::new(experiment, route.links, show_sort_key).await;
         let inspector = inspector.context("cannot list the tables")?;
         let setup = self.shell_step(Phase::Setup, &args.setup, &mut launcher, None).await?;
         if let Some(setup) = setup.as_ref().filter(|step| step.exit != Exit::Passed) {
@@ -92,11 +93,12 @@ impl Runner<'_> {
         };
         let (step, mut history) = tokio::select! {
             ended = Box::pin(run) => ended,
-            never = Box::pin(inspector.follow_schema()) => match never {},
+            never = Box::pin(inspector.follow()) => match never {},
         };
         if history.incomplete.is_none() {
             self.output.note("examining the application's data ...");
-            if self.until_interrupted(Box::pin(inspector.examine(&start))).await.is_none() {
+            let examined = Box::pin(inspector.examine(&start, &history.faults));
+            if self.until_interrupted(examined).await.is_none() {
                 history.incomplete = Some("interrupted".to_owned());
             }
         }

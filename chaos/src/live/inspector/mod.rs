@@ -1,5 +1,8 @@
 //! Finds out what a run did to the tables of the user's application.
 
+mod arrivals;
+mod doubts;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,10 +19,14 @@ use meridian_types::{
     ConflictPolicy, ConsistencyLevel, NodeId, TableDef, TableName, TableSettings,
 };
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use self::doubts::Doubts;
 use super::{Experiment, Start};
-use crate::application::{ClientLinks, Context, Log, shown, shown_key};
+use crate::application::{
+    ClientLinks, Context, Log, Loss, ShowSortKey, TAPPED, Timeline, Unrecorded, may_move_clients,
+    shown, shown_key,
+};
 use crate::history::{
     Application, Exchange, FaultWindow, Finding, FindingKind, Findings, FoundWrite, Gap,
 };
@@ -44,12 +51,16 @@ const MAX_GAPS: usize = 64;
 const LISTED: [FindingKind; 3] =
     [FindingKind::DiscardedWrites, FindingKind::UnresolvedSiblings, FindingKind::FailedMerges];
 
-/// See the module. The application's tables are those that appear after this was made.
+/// A key and its sort key.
+type Key = (Vec<u8>, Option<Vec<u8>>);
+
+/// See the module. The application's tables are those that it creates or writes.
 pub struct Inspector<'a> {
     experiment: &'a Experiment,
     /// `None` on a user's cluster, whose requests are not seen and whose settings are not changed.
     log: Option<Arc<Mutex<Log>>>,
     others: BTreeSet<TableName>,
+    show_sort_key: ShowSortKey,
     found: Mutex<Application>,
 }
 
@@ -61,15 +72,27 @@ impl<'a> Inspector<'a> {
     pub async fn new(
         experiment: &'a Experiment,
         links: Option<&ClientLinks>,
+        show_sort_key: ShowSortKey,
     ) -> Result<Self, ClientError> {
         let log = links.map(|links| Arc::clone(&links.log));
-        let mut this = Self { experiment, log, others: BTreeSet::new(), found: Mutex::default() };
+        let mut this = Self {
+            experiment,
+            log,
+            others: BTreeSet::new(),
+            show_sort_key,
+            found: Mutex::default(),
+        };
         let (_, tables) = this.any_node().await?.list_tables().await?;
         this.others = tables.into_iter().map(|table| table.name).collect();
-        if this.log.is_none() {
+        if let Some(log) = &this.log {
+            let topology = experiment.scenario.shape.topology();
+            log.lock().needs_processes = experiment.schedule.planned().iter().any(|planned| {
+                topology.dcs().iter().any(|dc| may_move_clients(&planned.fault, dc.id, topology))
+            });
+        } else {
             let text = "with --cluster, the run does not see the application's requests, and \
                         examines only the tables that are created during the run";
-            this.gap(&[FindingKind::DoubleGrants], text.to_owned());
+            this.gap(&TAPPED, text.to_owned());
         }
         Ok(this)
     }
@@ -79,14 +102,20 @@ impl<'a> Inspector<'a> {
         let prepared = async {
             let node = self.any_node().await?;
             self.keep_discarded(node).await?;
-            await_replication(node).await
+            await_replication(node, AwaitReplicationRequest::default()).await
         };
         self.in_time("prepare the tables of the setup step", prepared).await;
         self.log.iter().for_each(|log| log.lock().restart());
     }
 
-    /// Prepares the tables that the application creates while it runs.
-    pub async fn follow_schema(&self) -> Infallible {
+    /// Follows the application's tables and the replication of its writes while it runs.
+    pub async fn follow(&self) -> Infallible {
+        tokio::join!(self.follow_schema(), self.follow_arrivals());
+        std::future::pending().await
+    }
+
+    /// Prepares the tables that the application creates.
+    async fn follow_schema(&self) {
         let mut changed_on = None;
         loop {
             sleep(POLL).await;
@@ -106,8 +135,9 @@ impl<'a> Inspector<'a> {
     }
 
     /// Waits until all datacenters have the application's writes, and then collects the findings.
-    pub async fn examine(&self, start: &Start) {
-        let replicated = async { await_replication(self.any_node().await?).await };
+    pub async fn examine(&self, start: &Start, faults: &[FaultWindow]) {
+        let everything = AwaitReplicationRequest::default();
+        let replicated = async { await_replication(self.any_node().await?, everything).await };
         self.in_time("wait for the application's writes to replicate", replicated).await;
         let listed = async {
             let node = self.any_node().await?;
@@ -118,10 +148,24 @@ impl<'a> Inspector<'a> {
         if tables.is_empty() && self.log.is_none() {
             self.gap(&LISTED, "no table was created during the run".to_owned());
         }
+        let timeline = self.timeline(start, faults);
         for table in &tables {
             let action = format!("count all conflicts of table {}", table.name);
-            self.in_time(&action, self.list_conflicts(node, table, start)).await;
+            self.in_time(&action, self.examine_table(node, table, &timeline)).await;
         }
+        let unread = self.log.as_ref().map(|log| log.lock().journal.unread(&timeline));
+        unread.into_iter().flatten().for_each(|gap| self.gap(&gap.hides, gap.text));
+    }
+
+    fn timeline<'b>(&'b self, start: &'b Start, faults: &[FaultWindow]) -> Timeline<'b> {
+        let windows = faults.iter().filter_map(|window| {
+            let planned =
+                self.experiment.schedule.planned().iter().find(|it| it.id == window.id)?;
+            let [began, ended] =
+                [window.began, window.ended].map(|at| start.instant + Duration::from_micros(at.0));
+            Some((&planned.fault, began, ended))
+        });
+        Timeline::new(start, self.experiment.scenario.shape.topology(), windows.collect())
     }
 
     /// The requests and findings so far. The caller adds the steps.
@@ -175,7 +219,11 @@ impl<'a> Inspector<'a> {
 
     async fn tables(&self, node: &Client) -> Result<Vec<TableDef>, ClientError> {
         let (_, mut tables) = node.list_tables().await?;
-        tables.retain(|table| !self.others.contains(&table.name));
+        // The nodes create the Redis databases themselves.
+        let is_written = |name: &TableName| {
+            self.log.as_ref().is_some_and(|log| log.lock().journal.has_table(&name.to_string()))
+        };
+        tables.retain(|table| !self.others.contains(&table.name) || is_written(&table.name));
         if tables.len() > MAX_TABLES {
             tables.truncate(MAX_TABLES);
             self.gap(&LISTED, format!("only the first {MAX_TABLES} tables are examined"));
@@ -209,24 +257,59 @@ impl<'a> Inspector<'a> {
             let table = tables.iter().find(|table| table.name.to_string() == name)?;
             table.options.default_ttl_ms.map(Duration::from_millis)
         };
-        let context = Context { start, datacenter: &datacenter, default_ttl: &default_ttl };
+        let context = Context {
+            start,
+            datacenter: &datacenter,
+            default_ttl: &default_ttl,
+            show_sort_key: self.show_sort_key,
+        };
         let doubles = log.lock().grants.doubles(&context);
         self.found.lock().findings.extend(doubles.into_iter().take(MAX_TABLES));
     }
 
+    async fn examine_table(
+        &self,
+        node: &Client,
+        table: &TableDef,
+        timeline: &Timeline<'_>,
+    ) -> Result<(), ClientError> {
+        let (name, policy) = (table.name.to_string(), policy_and_settings(node, table).await?.0);
+        let (is_typed, mut doubts) = (policy == ConflictPolicy::Typed, Doubts::default());
+        let listed = match is_typed {
+            true => BTreeSet::new(),
+            false => self.list_conflicts(node, table, timeline, &mut doubts).await?,
+        };
+        if let Some(log) = self.log.as_ref().filter(|_| is_typed || policy == ConflictPolicy::Lww) {
+            let default_ttl = table.options.default_ttl_ms.map(Duration::from_millis);
+            let table = Unrecorded { table: &name, is_typed, default_ttl, listed: Instant::now() };
+            for ((key, sort_key), loss, writes) in log.lock().journal.losses(table, timeline) {
+                if listed.contains(&(key.to_vec(), sort_key.map(<[u8]>::to_vec))) {
+                    continue;
+                }
+                let key = shown_key(key, sort_key, self.show_sort_key);
+                let finding = Finding { key, reason: String::new(), writes };
+                match loss {
+                    Loss::Certain => self.add(&name, (FindingKind::DiscardedWrites, finding)),
+                    _ => doubts.add(loss, finding.key),
+                }
+            }
+        }
+        doubts.texts(&name).for_each(|text| self.gap(&[FindingKind::DiscardedWrites], text));
+        Ok(())
+    }
+
+    /// Returns the keys that it has reported.
     async fn list_conflicts(
         &self,
         node: &Client,
         table: &TableDef,
-        start: &Start,
-    ) -> Result<(), ClientError> {
-        if policy_and_settings(node, table).await?.0 == ConflictPolicy::Typed {
-            return Ok(());
-        }
+        timeline: &Timeline<'_>,
+        doubts: &mut Doubts,
+    ) -> Result<BTreeSet<Key>, ClientError> {
         let (name, mut request) = (table.name.to_string(), ListConflictsRequest::default());
         request.table.clone_from(&name);
         request.consistency = ConsistencyLevel::EachQuorum.to_string();
-        let mut keys = 0;
+        let (mut keys, mut reported) = (0, BTreeSet::new());
         loop {
             let page = node.admin(&request).await?;
             if page.counts_only || !page.unreachable.is_empty() {
@@ -237,18 +320,56 @@ impl<'a> Inspector<'a> {
                 let text = format!("discarded writes of table {name} may be missing: {why}");
                 self.gap(&[FindingKind::DiscardedWrites], text);
             }
-            for conflict in &page.conflicts {
+            for mut conflict in page.conflicts {
                 keys += 1;
-                self.add(&name, finding(conflict, table, start));
+                let key = key_of(&conflict);
+                let shown = shown_key(&key.0, key.1.as_deref(), self.show_sort_key);
+                match self.drop_own_overwrites(&name, &mut conflict, timeline) {
+                    Loss::Harmless => continue,
+                    Loss::Certain => {
+                        self.add(&name, finding(&conflict, shown, table, timeline.start))
+                    }
+                    loss => doubts.add(loss, shown),
+                }
+                reported.insert(key);
             }
             request.cursor = page.next;
             if request.cursor.is_none() {
-                return Ok(());
+                return Ok(reported);
             } else if keys >= MAX_KEYS_PER_TABLE {
-                self.gap(&[], format!("table {name} has more conflicts than the {keys} counted"));
-                return Ok(());
+                // Those that were counted may all have been harmless.
+                self.gap(
+                    &LISTED,
+                    format!("table {name} has more conflicts than the {keys} counted"),
+                );
+                return Ok(reported);
             }
         }
+    }
+
+    /// Removes the discarded writes that their own clients replaced, and judges the rest.
+    fn drop_own_overwrites(
+        &self,
+        table: &str,
+        conflict: &mut Conflict,
+        timeline: &Timeline<'_>,
+    ) -> Loss {
+        let Some(log) = self.log.as_ref().filter(|_| conflict.kind == "discarded") else {
+            return Loss::Certain;
+        };
+        let (log, (key, sort_key), mut worst) = (log.lock(), key_of(conflict), Loss::Harmless);
+        conflict.versions.retain(|version| {
+            if version.number == 1 {
+                return true;
+            }
+            let value = version.value_base64.as_deref().map(bytes);
+            let write = (&*version.datacenter, version.written_ms.unwrap_or(0), value.as_deref());
+            let loss =
+                log.journal.judge_discarded((table, &key, sort_key.as_deref()), write, timeline);
+            worst = worst.max(loss);
+            loss != Loss::Harmless
+        });
+        worst
     }
 
     fn add(&self, table: &str, (kind, finding): (FindingKind, Finding)) {
@@ -275,8 +396,11 @@ fn missed_faults(requests: &[Exchange], faults: &[FaultWindow]) -> Option<Gap> {
     })
 }
 
-async fn await_replication(node: &Client) -> Result<(), ClientError> {
-    let (mut request, began) = (AwaitReplicationRequest::default(), tokio::time::Instant::now());
+async fn await_replication(
+    node: &Client,
+    mut request: AwaitReplicationRequest,
+) -> Result<(), ClientError> {
+    let began = Instant::now();
     while !node.admin(&request).await?.complete {
         sleep(POLL).await;
         request.age_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -295,8 +419,20 @@ async fn policy_and_settings(
     Ok((of_items.unwrap_or(table.options.policy), settings))
 }
 
-fn finding(conflict: &Conflict, table: &TableDef, start: &Start) -> (FindingKind, Finding) {
-    let bytes = |base64: &String| STANDARD.decode(base64).unwrap_or_default();
+fn bytes(base64: &str) -> Vec<u8> {
+    STANDARD.decode(base64).unwrap_or_default()
+}
+
+fn key_of(conflict: &Conflict) -> Key {
+    (bytes(&conflict.key_base64), conflict.sort_key_base64.as_deref().map(bytes))
+}
+
+fn finding(
+    conflict: &Conflict,
+    key: String,
+    table: &TableDef,
+    start: &Start,
+) -> (FindingKind, Finding) {
     let (kind, mut reason) = match conflict.kind.as_str() {
         "discarded" => (FindingKind::DiscardedWrites, String::new()),
         "merge_failed" => {
@@ -321,8 +457,6 @@ fn finding(conflict: &Conflict, table: &TableDef, start: &Start) -> (FindingKind
         value: version.value_base64.as_ref().map(|value| shown(&bytes(value))),
         difference: shown(version.difference.as_bytes()),
     });
-    let sort_key = conflict.sort_key_base64.as_ref().map(bytes);
-    let key = shown_key(&bytes(&conflict.key_base64), sort_key.as_deref());
     (kind, Finding { key, reason, writes: writes.collect() })
 }
 

@@ -1,0 +1,181 @@
+//! The application's writes of each key, for the questions that the nodes' conflict records leave
+//! open: what was lost without a record, whose write it was, and what could not be interpreted.
+
+mod failover;
+mod losses;
+#[cfg(test)]
+mod tests;
+mod timeline;
+mod unread;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use meridian_types::{ConsistencyLevel, DcId, NodeId};
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
+
+pub(crate) use self::losses::{Loss, Unrecorded};
+pub(crate) use self::timeline::{Timeline, may_move_clients};
+use super::grants::{Attempt, Fate, Row};
+use super::shown;
+
+/// The memory for writes and reads. Later ones are not recorded.
+const MAX_BYTES: usize = 256 << 20;
+
+/// What a request does to a key, an item or a field.
+#[derive(Clone, Debug)]
+pub(super) enum Effect {
+    /// Of two concurrent ones, only one stays.
+    Assign {
+        text: String,
+        /// `None` if the value is not known.
+        hash: Option<u64>,
+        ttl: Option<Duration>,
+    },
+    Remove,
+    /// Sets the TTL, or removes it.
+    Expire(Option<Duration>),
+    /// A condition that the search for double grants compares.
+    Grant,
+    /// A condition that it cannot compare, such as that of a pop.
+    Decide,
+    /// It may assign and decide, as a script does.
+    Unknown,
+}
+
+impl Effect {
+    /// A put, or a delete if there is no value.
+    pub(super) fn put(value: Option<&[u8]>, ttl: Option<Duration>) -> Self {
+        let assign = |value| Self::Assign { text: shown(value), hash: Some(xxh3_64(value)), ttl };
+        value.map_or(Self::Remove, assign)
+    }
+
+    /// An assignment of which only a description is known.
+    pub(super) fn rewrite(description: &[u8], ttl: Option<Duration>) -> Self {
+        Self::Assign { text: shown(description), hash: None, ttl }
+    }
+}
+
+/// An effect and its place, which is `None` if that may be any key. A field counts as an item.
+pub(super) type Note = (Option<Row>, Effect);
+
+/// Who sent a request, and how.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Sender {
+    pub(super) process: Option<u32>,
+    /// `None` for the node's default.
+    pub(super) level: Option<ConsistencyLevel>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    attempt: Attempt,
+    sender: Sender,
+    effect: Effect,
+    /// Where and when its process had last read the key.
+    read: Option<(NodeId, Instant)>,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Journal {
+    rows: BTreeMap<Row, Vec<Entry>>,
+    anywhere: Vec<Entry>,
+    /// The last read of each process, by partition. An empty key stands for a whole table.
+    reads: BTreeMap<(u32, Row), (NodeId, Instant)>,
+    /// When each process first connected.
+    processes: BTreeMap<u32, Instant>,
+    last_writes: BTreeMap<NodeId, Instant>,
+    /// By source and target: the writes before each first time had arrived at the second.
+    arrivals: BTreeMap<(DcId, DcId), Vec<(Instant, Instant)>>,
+    bytes: usize,
+}
+
+impl Journal {
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes > MAX_BYTES
+    }
+
+    pub(super) fn connected(&mut self, process: u32, at: Instant) {
+        self.processes.entry(process).or_insert(at);
+    }
+
+    pub(super) fn read(&mut self, row: Row, process: u32, attempt: Attempt) {
+        let bytes = row.bytes();
+        if !self.is_full()
+            && self.reads.insert((process, row), (attempt.node, attempt.ended)).is_none()
+        {
+            self.bytes += 2 * bytes;
+        }
+    }
+
+    pub(super) fn record(&mut self, (row, effect): Note, sender: Sender, attempt: Attempt) {
+        if attempt.fate == Fate::Failed || self.is_full() {
+            return;
+        }
+        self.last_writes.insert(attempt.node, attempt.ended);
+        let read = sender.process.zip(row.as_ref()).and_then(|(process, row)| {
+            let read = |key| self.reads.get(&(process, Row::new(&row.table, key))).copied();
+            [read(&row.key[..]), read(&[])].into_iter().flatten().max_by_key(|it| it.1)
+        });
+        let text = if let Effect::Assign { text, .. } = &effect { text.capacity() } else { 0 };
+        self.bytes += 2 * size_of::<Entry>() + text;
+        let entries = match row {
+            Some(row) => self.rows.entry(row).or_insert_with_key(|row| {
+                self.bytes += row.bytes();
+                Vec::with_capacity(1)
+            }),
+            None => &mut self.anywhere,
+        };
+        let at = entries.partition_point(|it| it.attempt.began <= attempt.began);
+        entries.insert(at, Entry { attempt, sender, effect, read });
+    }
+
+    /// When a node last answered a write.
+    pub(crate) fn last_write(&self, node: NodeId) -> Option<Instant> {
+        self.last_writes.get(&node).copied()
+    }
+
+    /// Notes that a target now has the writes that a source had acknowledged at `asked`.
+    pub(crate) fn arrived(&mut self, way: (DcId, DcId), asked: Instant, now: Instant) {
+        self.arrivals.entry(way).or_default().push((asked, now));
+    }
+
+    pub(crate) fn has_table(&self, table: &str) -> bool {
+        self.rows_of(table).next().is_some()
+    }
+
+    fn rows_of(&self, table: &str) -> impl Iterator<Item = (&Row, &Vec<Entry>)> {
+        self.rows.range(Row::new(table, &[])..).take_while(move |(row, _)| row.table == table)
+    }
+
+    /// Whether `later` certainly ran on a replica that had `earlier`.
+    fn has_seen(&self, later: &Entry, earlier: &Entry, timeline: &Timeline<'_>) -> bool {
+        use ConsistencyLevel::{All, EachQuorum, Quorum, Serial};
+        let way = (timeline.dc(earlier), timeline.dc(later));
+        let (ended, began) = (earlier.attempt.ended, later.attempt.began);
+        let levels = (earlier.sender.level, later.sender.level);
+        let is_shared = matches!(
+            levels,
+            (Some(All | EachQuorum), _) | (Some(Quorum), Some(Quorum | EachQuorum | All))
+        );
+        let arrivals = self.arrivals.get(&way).map_or(&[][..], Vec::as_slice);
+        let arrival = arrivals.get(arrivals.partition_point(|(asked, _)| *asked < ended));
+        way.0 == way.1
+            || levels == (Some(Serial), Some(Serial))
+            || is_shared && earlier.is_acknowledged() && ended <= began
+            || arrival.is_some_and(|(_, at)| *at <= began)
+    }
+}
+
+impl Entry {
+    fn is_acknowledged(&self) -> bool {
+        self.attempt.fate == Fate::Acknowledged
+    }
+
+    /// Whether it may take the place of an earlier value.
+    fn replaces(&self) -> bool {
+        matches!(self.effect, Effect::Assign { .. } | Effect::Remove | Effect::Unknown)
+    }
+}

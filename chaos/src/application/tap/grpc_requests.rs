@@ -1,0 +1,236 @@
+//! What the requests of gRPC methods read and write.
+
+use std::time::Duration;
+
+use meridian_client_wire::{Message, v1};
+use meridian_types::ConsistencyLevel;
+
+use super::{Answer, Intent};
+use crate::application::grants::{Row, State, Write, until};
+use crate::application::journal::Effect;
+
+const PRESENT: i32 = v1::Condition::Present as i32;
+
+/// `request` is `None` if it was compressed or too long to keep.
+pub(super) fn intent(method: &str, request: Option<&[u8]>) -> Intent {
+    let mut intent =
+        Intent { reads: reads(method, request).unwrap_or_default(), ..Intent::default() };
+    if writes(method, request, &mut intent).is_none() {
+        intent.writes.push(Write::unread());
+    }
+    if intent.writes.iter().any(|write| write.condition.is_some()) {
+        intent.answer = Answer::Applied;
+    }
+    intent
+}
+
+fn decode<M: Message + Default>(request: Option<&[u8]>) -> Option<M> {
+    M::decode(request?).ok()
+}
+
+fn reads(method: &str, request: Option<&[u8]>) -> Option<Vec<Row>> {
+    let row = match method {
+        "Kv/Get" | "Conditional/GetVersions" => {
+            decode(request).map(|it: v1::GetRequest| Row::new(&it.table, &it.key))
+        }
+        "Kv/ReadKey" => decode(request).map(|it: v1::ReadKeyRequest| Row::new(&it.table, &it.key)),
+        "Items/Read" => {
+            decode(request).map(|it: v1::ReadItemsRequest| Row::new(&it.table, &it.partition))
+        }
+        "Kv/Scan" => decode(request).map(|it: v1::ScanRequest| Row::new(&it.table, &[])),
+        "Indexes/Query" => {
+            decode(request).map(|it: v1::QueryIndexRequest| Row::new(&it.table, &[]))
+        }
+        "Kv/MultiGet" => {
+            let request: v1::MultiGetRequest = decode(request)?;
+            return Some(request.keys.iter().map(|key| Row::new(&request.table, key)).collect());
+        }
+        _ => None,
+    };
+    Some(vec![row?])
+}
+
+/// `None` if the request cannot be decoded.
+fn writes(method: &str, request: Option<&[u8]>, intent: &mut Intent) -> Option<()> {
+    let consistency = match method {
+        "Kv/Put" => put_request(&decode(request)?, None, intent)?,
+        "Conditional/PutIf" => put_if(decode(request)?, intent)?,
+        "Kv/Delete" => {
+            let request: v1::DeleteRequest = decode(request)?;
+            intent.writes.push(Write::put(Row::new(&request.table, &request.key), None, None));
+            request.consistency
+        }
+        "Kv/Touch" => {
+            let request: v1::TouchRequest = decode(request)?;
+            let row = Row::new(&request.table, &request.key);
+            intent.writes.push(Write::touch(row, ttl(request.expiry.as_ref())));
+            request.consistency
+        }
+        "Kv/Change" => change(&decode(request)?, intent),
+        "Lists/Run" => list(decode(request)?, intent)?,
+        "Kv/Batch" => {
+            let request: v1::BatchRequest = decode(request)?;
+            intent.writes.extend(request.items.iter().map(|item| put(&request.table, item, None)));
+            intent.answer = Answer::Results;
+            request.consistency
+        }
+        "Kv/AtomicBatch" => {
+            let request: v1::AtomicBatchRequest = decode(request)?;
+            for write in &request.writes {
+                intent.writes.push(put(&write.table, write.item.as_ref()?, None));
+            }
+            request.consistency
+        }
+        "Items/Write" => {
+            let request: v1::WriteItemsRequest = decode(request)?;
+            let (row, id) = (Row::new(&request.table, &request.partition), &request.write_id);
+            request.writes.iter().for_each(|it| item(&row, it, id.as_deref(), intent));
+            request.consistency
+        }
+        "Batches/Commit" => commit(&decode(request)?, intent),
+        _ => {
+            let changes_any_key = ["ChangeTable", "DropKeyspace", "ResolveConflict"];
+            if changes_any_key.iter().any(|it| method.ends_with(it)) {
+                intent.writes.push(Write::default());
+            }
+            return Some(());
+        }
+    };
+    intent.level = level(consistency);
+    Some(())
+}
+
+fn level(consistency: i32) -> Option<ConsistencyLevel> {
+    let name = v1::Consistency::try_from(consistency).ok()?.as_str_name();
+    name.strip_prefix("CONSISTENCY_")?.parse().ok()
+}
+
+/// This and the next functions return the request's consistency level.
+fn put_request(
+    request: &v1::PutRequest,
+    expects: Option<State>,
+    intent: &mut Intent,
+) -> Option<i32> {
+    let expects = expects.or(absent(request.condition));
+    intent.writes.push(put(&request.table, request.item.as_ref()?, expects));
+    if request.condition == PRESENT {
+        intent.answer = Answer::Applied;
+    }
+    Some(request.consistency)
+}
+
+fn put_if(request: v1::PutIfRequest, intent: &mut Intent) -> Option<i32> {
+    let v1::PutIfRequest { put, if_match, if_none_match, .. } = request;
+    let (put, versions) = (put?, if_match.filter(|list| !list.any));
+    let expects = versions.map(|it| State::version(it.versions.iter().map(String::as_str)));
+    let expects = expects.or(if_none_match.as_ref().filter(|it| it.any).map(|_| State::Absent));
+    let item = put.item.as_ref()?;
+    if expects.is_none() && (if_none_match.is_some() || item.value.is_none()) {
+        intent.notes.push((Some(Row::new(&put.table, &item.key)), Effect::Decide));
+    }
+    intent.answer = Answer::Applied;
+    put_request(&put, expects, intent)
+}
+
+fn change(request: &v1::ChangeRequest, intent: &mut Intent) -> i32 {
+    use v1::operation::Operation;
+    let row = Row::new(&request.table, &request.key);
+    for step in &request.steps {
+        let place = step.field.as_ref().map_or_else(|| row.clone(), |field| row.item(field));
+        let score =
+            |it: &v1::ScoredMember| Effect::put(Some(it.score.to_string().as_bytes()), None);
+        let (place, effect) = match step.operation.as_ref().and_then(|it| it.operation.as_ref()) {
+            Some(Operation::ExpireAtMs(at)) => (row.clone(), Effect::Expire(Some(until(*at)))),
+            Some(Operation::Persist(_)) => (row.clone(), Effect::Expire(None)),
+            Some(Operation::Set(_) | Operation::Score(_)) if step.only.is_some() => {
+                (place, Effect::Unknown)
+            }
+            _ if step.only.is_some() => (place, Effect::Decide),
+            Some(Operation::Set(value)) => (place, Effect::put(Some(&value[..]), None)),
+            Some(Operation::Clear(_) | Operation::Delete(_)) => (place, Effect::Remove),
+            Some(Operation::Score(_)) if step.field.is_some() => (place, Effect::Unknown),
+            Some(Operation::Score(it)) => (row.item(&it.member), score(it)),
+            Some(Operation::Unscore(it)) if step.field.is_none() => (row.item(it), Effect::Remove),
+            _ => continue,
+        };
+        intent.notes.push((Some(place), effect));
+    }
+    intent.notes.extend(request.pop.as_ref().map(|_| (Some(row.clone()), Effect::Decide)));
+    if request.condition == PRESENT {
+        intent.answer = Answer::Applied;
+    }
+    let (expects, id) = (absent(request.condition), request.write_id.as_deref());
+    intent.writes.push(Write::change(row).only_if(expects, Some(b"(a new collection)"), id));
+    request.consistency
+}
+
+fn list(request: v1::ListRequest, intent: &mut Intent) -> Option<i32> {
+    use v1::list_command::Operation;
+    let command = request.command?;
+    let effect = match command.operation? {
+        Operation::Pop(_) | Operation::PopExpected(_) | Operation::Move(_) => Some(Effect::Decide),
+        Operation::Set(_) => Some(Effect::Unknown),
+        _ => None,
+    };
+    intent.notes.extend(effect.map(|it| (Some(Row::new(&request.table, &command.key)), it)));
+    Some(request.consistency)
+}
+
+fn commit(request: &v1::CommitBatchRequest, intent: &mut Intent) -> i32 {
+    use v1::batch_step::Action;
+    for step in &request.steps {
+        let (row, ttl) = (Row::new(&step.table, &step.key), ttl(step.expiry.as_ref()));
+        match &step.action {
+            Some(Action::Item(it)) => item(&row, it, request.write_id.as_deref(), intent),
+            Some(Action::Put(value)) => intent.writes.push(Write::put(row, Some(&value[..]), ttl)),
+            Some(Action::Delete(_)) => intent.writes.push(Write::put(row, None, None)),
+            _ => intent.writes.push(Write::change(row)),
+        }
+    }
+    intent.answer = Answer::Applied;
+    request.consistency
+}
+
+fn put(table: &str, write: &v1::Write, expects: Option<State>) -> Write {
+    let value = write.value.as_deref();
+    let put = Write::put(Row::new(table, &write.key), value, ttl(write.expiry.as_ref()));
+    put.only_if(expects, value, write.write_id.as_deref())
+}
+
+fn item(partition: &Row, write: &v1::ItemWrite, write_id: Option<&[u8]>, intent: &mut Intent) {
+    use v1::item_write::Action;
+    let (row, ttl) = (partition.item(&write.sort_key), ttl(write.expiry.as_ref()));
+    let version = write.if_version.as_deref().map(|name| State::version([name]));
+    let expects = version.or(absent(write.condition));
+    let is_uncompared = match write.action {
+        Some(Action::Put(_)) => false,
+        Some(Action::Delete(_)) => write.condition == PRESENT,
+        _ => expects.is_some(),
+    };
+    intent.notes.extend(is_uncompared.then(|| (Some(row.clone()), Effect::Decide)));
+    intent.answer = Answer::Applied;
+    let put = |value| Write::put(row.clone(), value, ttl).only_if(expects, value, write_id);
+    intent.writes.push(match &write.action {
+        None => return,
+        Some(Action::Put(value)) => put(Some(&value[..])),
+        Some(Action::Delete(_)) => put(None),
+        Some(Action::Touch(_)) => Write::touch(row.clone(), ttl),
+        Some(_) => {
+            intent.notes.push((Some(partition.clone()), Effect::Remove));
+            Write::default()
+        }
+    });
+}
+
+fn absent(condition: i32) -> Option<State> {
+    (condition == v1::Condition::Absent as i32).then_some(State::Absent)
+}
+
+fn ttl(expiry: Option<&v1::Expiry>) -> Option<Duration> {
+    let expiry = expiry?;
+    match expiry.kind() {
+        v1::expiry::Kind::After => Some(Duration::from_millis(expiry.millis)),
+        v1::expiry::Kind::At => Some(until(expiry.millis)),
+        _ => None,
+    }
+}

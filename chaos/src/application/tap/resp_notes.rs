@@ -1,0 +1,139 @@
+//! What Redis commands assign, remove and decide, for the journal.
+
+use std::time::Duration;
+
+use super::resp::is_one_of;
+use super::resp_frame::number;
+use super::script::{Reach, Scripts};
+use crate::application::grants::{Row, until};
+use crate::application::journal::{Effect, Note};
+
+/// Commands that change nothing if they reply with null or 0.
+pub(super) const REFUSABLE: &str = "LPOP RPOP SPOP LMOVE RPOPLPUSH SMOVE BLPOP BRPOP BLMOVE \
+    BRPOPLPUSH BZPOPMIN BZPOPMAX LMPOP ZMPOP BLMPOP BZMPOP XREADGROUP GETDEL RENAMENX COPY";
+
+/// Commands that hand a part of their first key to one client only.
+const TAKING: &str = "LPOP RPOP SPOP ZPOPMIN ZPOPMAX LMOVE RPOPLPUSH SMOVE BLMOVE BRPOPLPUSH \
+    XCLAIM XAUTOCLAIM";
+
+/// Commands that change a part of a string by writing all of it.
+const REWRITING: &str = "APPEND SETRANGE SETBIT BITFIELD";
+
+/// Commands whose keys may lie beyond the kept part of a long frame.
+const LISTING_KEYS: &str = "MSET MSETNX";
+
+/// The notes of a command other than `SET` with all of its arguments.
+pub(super) fn notes(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<Note> {
+    let on = |key: &[u8], effect| (Some(Row::new(table, key)), effect);
+    let each = |keys: &[Vec<u8>], effect: Effect| -> Vec<Note> {
+        keys.iter().map(|key| on(key, effect.clone())).collect()
+    };
+    let field = |key: &[u8], name: &[u8], value: Option<&[u8]>| {
+        (Some(Row::new(table, key).item(name)), Effect::put(value, None))
+    };
+    match (command, arguments) {
+        ("SETEX" | "PSETEX", [key, time, value]) => {
+            let unit = if command == "SETEX" { "EX" } else { "PX" };
+            vec![on(key, Effect::put(Some(value), ttl(unit, time)))]
+        }
+        ("GETSET", [key, value]) => {
+            vec![on(key, Effect::put(Some(value), None)), on(key, Effect::Decide)]
+        }
+        ("GETDEL", [key]) => vec![on(key, Effect::Remove), on(key, Effect::Decide)],
+        ("DEL" | "UNLINK", keys) => each(keys, Effect::Remove),
+        ("MSET", pairs) => {
+            let pairs = pairs.as_chunks().0.iter();
+            pairs.map(|[key, value]| on(key, Effect::put(Some(value), None))).collect()
+        }
+        ("HSET" | "HMSET", [key, pairs @ ..]) => {
+            pairs.as_chunks().0.iter().map(|[name, value]| field(key, name, Some(value))).collect()
+        }
+        ("ZADD", [key, pairs @ ..]) if pairs.first().is_some_and(|it| is_score(it)) => {
+            pairs.as_chunks().0.iter().map(|[score, name]| field(key, name, Some(score))).collect()
+        }
+        ("HDEL" | "ZREM", [key, names @ ..]) => {
+            names.iter().map(|name| field(key, name, None)).collect()
+        }
+        ("PERSIST", [key]) => vec![on(key, Effect::Expire(None))],
+        ("EXPIRE" | "PEXPIRE" | "EXPIREAT" | "PEXPIREAT", [key, time, ..]) => {
+            vec![on(key, Effect::Expire(ttl(command, time).or(Some(Duration::ZERO))))]
+        }
+        ("GETEX", [key, unit, time @ ..]) => {
+            let unit = String::from_utf8_lossy(unit).to_ascii_uppercase();
+            vec![on(key, Effect::Expire(time.first().and_then(|time| ttl(&unit, time))))]
+        }
+        (_, [key, rest @ ..]) if is_one_of(REWRITING, command) => {
+            vec![on(
+                key,
+                Effect::rewrite(&[command.as_bytes(), &rest.join(&b' ')].join(&b' '), None),
+            )]
+        }
+        ("ZADD" | "LSET", [key, ..]) | ("BITOP" | "COPY", [_, key, ..]) => {
+            vec![on(key, Effect::Unknown)]
+        }
+        ("RENAME" | "RENAMENX", keys) => each(keys, Effect::Unknown),
+        (_, [key, ..]) if is_one_of(TAKING, command) => vec![on(key, Effect::Decide)],
+        ("BLPOP" | "BRPOP" | "BZPOPMIN" | "BZPOPMAX", [keys @ .., _]) => each(keys, Effect::Decide),
+        ("LMPOP" | "ZMPOP", keys) | ("BLMPOP" | "BZMPOP", [_, keys @ ..]) => {
+            each(counted(keys), Effect::Decide)
+        }
+        ("XREADGROUP", _) => {
+            let streams = arguments.rsplit(|it| it.eq_ignore_ascii_case(b"STREAMS")).next();
+            each(streams.map_or(&[][..], |it| &it[..it.len() / 2]), Effect::Decide)
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// The notes of a write whose result the reply or the kept arguments do not show.
+pub(super) fn unknown(
+    table: &str,
+    command: &str,
+    arguments: &[Vec<u8>],
+    is_cut: bool,
+) -> Vec<Note> {
+    let step = if command == "MSETNX" { 2 } else { usize::MAX };
+    match is_cut && (arguments.is_empty() || is_one_of(LISTING_KEYS, command)) {
+        true => vec![(None, Effect::Unknown)],
+        false => {
+            let keys = arguments.iter().step_by(step);
+            keys.map(|key| (Some(Row::new(table, key)), Effect::Unknown)).collect()
+        }
+    }
+}
+
+/// The notes of `EVAL` or `EVALSHA`.
+pub(super) fn script(
+    table: &str,
+    command: &str,
+    arguments: &[Vec<u8>],
+    scripts: &mut Scripts,
+) -> Vec<Note> {
+    let Some((script, rest)) = arguments.split_first() else {
+        return vec![(None, Effect::Unknown)];
+    };
+    let reach = if command == "EVAL" { scripts.load(script) } else { scripts.named(script) };
+    let keys = counted(rest);
+    let lacks_keys = rest.first().and_then(|count| number(count)) != Some(keys.len() as u64);
+    let reach = if lacks_keys { Reach::AnyKey } else { reach };
+    let rows = keys.iter().map(|key| Some(Row::new(table, key)));
+    let rows = rows.chain((reach == Reach::AnyKey).then_some(None));
+    rows.filter(|_| reach != Reach::Nothing).map(|row| (row, Effect::Unknown)).collect()
+}
+
+/// The keys that follow their number.
+fn counted(arguments: &[Vec<u8>]) -> &[Vec<u8>] {
+    let Some((count, rest)) = arguments.split_first() else { return &[] };
+    let count = number(count).and_then(|it| usize::try_from(it).ok());
+    &rest[..count.unwrap_or(0).min(rest.len())]
+}
+
+fn is_score(text: &[u8]) -> bool {
+    std::str::from_utf8(text).is_ok_and(|it| it.parse::<f64>().is_ok())
+}
+
+/// `unit` is an option such as `PXAT`, or a command such as `EXPIRE`.
+pub(super) fn ttl(unit: &str, time: &[u8]) -> Option<Duration> {
+    let millis = number(time)?.saturating_mul(if unit.starts_with('P') { 1 } else { 1_000 });
+    Some(if unit.ends_with("AT") { until(millis) } else { Duration::from_millis(millis) })
+}

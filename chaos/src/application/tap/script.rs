@@ -1,0 +1,133 @@
+//! Reads from the source of a Lua script which keys it can write. Every doubt means any key.
+
+use std::collections::BTreeMap;
+
+use super::resp::{READS, SEVERAL_KEYS, is_one_of};
+
+/// The most scripts that are remembered. A further one may write any key.
+const MAX_SCRIPTS: usize = 10_000;
+
+/// Commands that write a second key, besides those of [`SEVERAL_KEYS`].
+const MOVING: &str = "LMOVE RPOPLPUSH SMOVE BITOP LMPOP ZMPOP XREADGROUP SORT";
+
+/// What a script can write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Reach {
+    Nothing,
+    DeclaredKeys,
+    AnyKey,
+}
+
+/// The scripts that the application has sent, by their SHA-1.
+#[derive(Debug, Default)]
+pub(crate) struct Scripts(BTreeMap<Vec<u8>, Reach>);
+
+impl Scripts {
+    pub(super) fn load(&mut self, source: &[u8]) -> Reach {
+        let name = sha1_smol::Sha1::from(source).digest().to_string().into_bytes();
+        match self.0.len() < MAX_SCRIPTS {
+            true => *self.0.entry(name).or_insert_with(|| reach(source)),
+            false => reach(source),
+        }
+    }
+
+    pub(super) fn named(&self, name: &[u8]) -> Reach {
+        self.0.get(&name.to_ascii_lowercase()).copied().unwrap_or(Reach::AnyKey)
+    }
+}
+
+fn reach(source: &[u8]) -> Reach {
+    let source = String::from_utf8_lossy(source);
+    let tokens = tokens(&source);
+    let uses = tokens.iter().enumerate().map(|(at, token)| match (*token, &tokens[at + 1..]) {
+        ("redis", [".", "call" | "pcall", "(", command, arguments @ ..]) => {
+            call(command, arguments, &tokens)
+        }
+        ("redis", [".", name, ..]) if !name.ends_with("call") => Reach::Nothing,
+        ("redis" | "loadstring" | "_G", _) => Reach::AnyKey,
+        _ => Reach::Nothing,
+    });
+    uses.max().unwrap_or(Reach::Nothing)
+}
+
+fn call(command: &str, arguments: &[&str], script: &[&str]) -> Reach {
+    let (true, [",", ..] | [")", ..]) = (command.starts_with(['"', '\'']), arguments) else {
+        return Reach::AnyKey;
+    };
+    let command = command.trim_matches(['"', '\'']).to_ascii_uppercase();
+    let end = match arguments {
+        _ if is_one_of(READS, &command) => return Reach::Nothing,
+        [",", "KEYS", "[", _, "]", end, ..] => end,
+        [",", name, end, ..] if is_declared_key(name, script) => end,
+        _ => return Reach::AnyKey,
+    };
+    let has_more_keys = is_one_of(SEVERAL_KEYS, &command) || is_one_of(MOVING, &command);
+    if *end == ")" || *end == "," && !has_more_keys { Reach::DeclaredKeys } else { Reach::AnyKey }
+}
+
+/// Whether a name is only ever bound to an element of `KEYS` and passed as a key.
+fn is_declared_key(name: &str, script: &[&str]) -> bool {
+    let mut uses = (0..script.len()).filter(|at| script[*at] == name).map(|at| script.split_at(at));
+    let is_binding = |(before, from): (&[&str], &[&str])| {
+        before.last() == Some(&"local")
+            && matches!(from, [_, "=", "KEYS", "[", _, "]", next, ..] if ![".", ":", "and"].contains(next))
+    };
+    let is_passed = |before: &[&str]| matches!(before, [.., "call" | "pcall", "(", _, ","]);
+    uses.next().is_some_and(is_binding) && uses.all(|it| is_binding(it) || is_passed(it.0))
+}
+
+/// Words, quoted strings and single signs, without the comments.
+fn tokens(mut rest: &str) -> Vec<&str> {
+    let (mut tokens, is_word) = (Vec::new(), |it: char| it.is_alphanumeric() || it == '_');
+    while let Some(first) = rest.chars().next() {
+        let through = |end: &str| rest.find(end).map(|at| at + end.len());
+        let length = match first {
+            '-' if rest.starts_with("--[[") => through("]]"),
+            '-' if rest.starts_with("--") => through("\n"),
+            '[' if rest.starts_with("[[") => through("]]"),
+            '"' | '\'' => {
+                let mut is_escaped = true;
+                let closes = |it: char| {
+                    let was_escaped = is_escaped;
+                    is_escaped = it == '\\' && !was_escaped;
+                    it == first && !was_escaped
+                };
+                rest.find(closes).map(|at| at + 1)
+            }
+            _ if is_word(first) => rest.find(|it| !is_word(it)),
+            _ => Some(first.len_utf8()),
+        };
+        let token;
+        (token, rest) = rest.split_at(length.unwrap_or(rest.len()));
+        tokens.extend((!first.is_whitespace() && !token.starts_with("--")).then_some(token));
+    }
+    tokens
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_writes_any_key_unless_its_source_shows_otherwise() {
+        let cases = [
+            ("return redis.call('get', 'a') -- redis.call('DEL', 'a')", Reach::Nothing),
+            ("return redis.error_reply('redis \\' redis')", Reach::Nothing),
+            (
+                "if redis.call('GET', KEYS[1]) then redis.call('DEL', KEYS[1]) end",
+                Reach::DeclaredKeys,
+            ),
+            ("local k = KEYS[1]\nredis.pcall(\"INCRBY\", k, 2)", Reach::DeclaredKeys),
+            ("local k = KEYS[1] .. 'x' redis.call('INCR', k)", Reach::AnyKey),
+            ("local k = KEYS[1] k = 'x' redis.call('INCR', k)", Reach::AnyKey),
+            ("redis.call('SET', KEYS[1] .. 'x', 1)", Reach::AnyKey),
+            ("redis.call('DEL', KEYS[1], 'lock')", Reach::AnyKey),
+            ("redis.call('SET', 'lock', 1)", Reach::AnyKey),
+            ("redis.call(ARGV[1], KEYS[1])", Reach::AnyKey),
+            ("local call = redis.call call('SET', 'lock', 1)", Reach::AnyKey),
+        ];
+        for (source, expected) in cases {
+            assert_eq!(reach(source.as_bytes()), expected, "{source}");
+        }
+    }
+}
