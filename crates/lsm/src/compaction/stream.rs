@@ -199,22 +199,25 @@ impl Stream<'_> {
         kept.extend(self.combine(key, operands));
     }
 
-    /// Joins neighbouring operands where the operator can.
-    fn combine(&self, key: &[u8], operands: Vec<Kept>) -> Vec<Kept> {
+    /// Joins neighbouring operands where the operator can. It works in rounds of pairs, because
+    /// adding them to one result would copy that once for each.
+    fn combine(&self, key: &[u8], mut operands: Vec<Kept>) -> Vec<Kept> {
         let Some(operator) = &self.config.merge else { return operands };
-        let mut combined: Vec<Kept> = Vec::with_capacity(operands.len());
-        // From the oldest on; the newer one's seqno stands for both.
-        for (tag, operand) in operands.into_iter().rev() {
-            match combined.last_mut() {
-                Some((last_tag, last)) => match operator.partial_merge(key, last, &operand) {
-                    Some(both) => (*last_tag, *last) = (tag, Bytes::from(both)),
-                    None => combined.push((tag, operand)),
-                },
-                None => combined.push((tag, operand)),
+        loop {
+            let (count, mut combined) = (operands.len(), Vec::with_capacity(operands.len()));
+            let mut newest_first = operands.into_iter().peekable();
+            while let Some((tag, newer)) = newest_first.next() {
+                let older = newest_first.peek().map(|(_, older)| older);
+                let both = older.and_then(|older| operator.partial_merge(key, older, &newer));
+                // The newer one's seqno stands for both.
+                newest_first.next_if(|_| both.is_some());
+                combined.push((tag, both.map_or(newer, Bytes::from)));
             }
+            if combined.len() == count || combined.len() == 1 {
+                return combined;
+            }
+            operands = combined;
         }
-        combined.reverse();
-        combined
     }
 
     fn filter(&mut self, key: &[u8], bottom: bool, kept: &mut Vec<Kept>) -> Result<(), Error> {
