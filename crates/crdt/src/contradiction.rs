@@ -74,6 +74,19 @@ impl Row {
     }
 }
 
+impl Row {
+    /// The part of this row that [`Self::may_have_replaced`] looks at for one holder. Asking it about
+    /// many entries spares a pass over the whole row for each.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unseen_by(&self, holder: &impl Covers) -> Self {
+        let unseen = self.entries().iter().filter(|it| !holder.covers(it.dot) && !it.is_renewal());
+        let mut unseen = Self::new(unseen.cloned(), self.context().clone());
+        unseen.copy_write_contexts(self);
+        unseen
+    }
+}
+
 impl RowVersion {
     /// The dots of live entries that this version has and that speak against an `earlier` one of
     /// another replica: that one had seen them and lacks them without a reason, or has something

@@ -77,6 +77,8 @@ pub mod rollback;
 mod row;
 mod session;
 mod shorten;
+#[doc(hidden)]
+pub mod summary;
 mod token;
 pub mod typed;
 mod write_contexts;
@@ -93,6 +95,8 @@ pub use dotset::DotSet;
 pub use evidence::{Evidence, Promise};
 pub use fold::{Baseline, Fold, FoldedValue};
 pub use quorums::Quorums;
+#[doc(hidden)]
+pub use renewal::Renewals;
 pub use renewal::{Renewal, later_deadline};
 pub use row::{Coverage, Covers, Delta, Entry, Row, RowVersion};
 pub use session::{Demand, Session, SessionLimits, SessionToken, SessionTokenError};

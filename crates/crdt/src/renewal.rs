@@ -27,7 +27,7 @@ const VERSION_MIN_BYTES: usize = 8 + 10 + 8;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Renewal {
     until: Option<Millis>,
-    // INVARIANT: not empty.
+    // INVARIANT: not empty, and sorted by timestamp and dot.
     versions: Vec<Version>,
     /// The earlier renewals that it overrides. Its context names only the last ones, because a whole
     /// clock would also remove an old value from a replica that still lacks the new one.
@@ -77,7 +77,8 @@ impl Renewal {
     /// if there are none.
     #[must_use]
     pub fn of(row: &Row, now: Millis, until: Option<Millis>) -> Option<(Self, Context)> {
-        let versions: Vec<_> = row.live(now).map(Version::of).collect();
+        let mut versions: Vec<_> = row.live(now).map(Version::of).collect();
+        versions.sort_unstable_by_key(|it| (it.stamp, it.dot));
         if versions.is_empty() {
             return None;
         }
@@ -107,7 +108,8 @@ impl Renewal {
     /// Whether this renewal applies to `entry`.
     #[must_use]
     pub fn names(&self, entry: &Entry) -> bool {
-        self.versions.iter().any(|version| version.is(entry))
+        let from = &self.versions[self.versions.partition_point(|it| it.stamp < entry.stamp)..];
+        from.iter().take_while(|it| it.stamp == entry.stamp).any(|version| version.is(entry))
     }
 
     /// The dots of the versions that it applies to.
@@ -138,7 +140,9 @@ impl Renewal {
             put_u64(&mut out, at.0);
         }
         put_u64(&mut out, self.versions.len() as u64);
-        for version in &self.versions {
+        let mut by_dot = self.versions.clone();
+        by_dot.sort_by_key(|version| version.dot);
+        for version in &by_dot {
             out.extend_from_slice(&version.stamp.0.to_be_bytes());
             version.dot.encode(&mut out);
             out.extend_from_slice(&version.hash.to_be_bytes());
@@ -170,6 +174,7 @@ impl Renewal {
             let (stamp, dot) = (Hlc(reader.fixed_u64(WHAT)?), Dot::decode(&mut reader)?);
             versions.push(Version { stamp, dot, hash: reader.fixed_u64(WHAT)? });
         }
+        versions.sort_unstable_by_key(|it| (it.stamp, it.dot));
         let overrides = DotSet::decode(&mut reader, DOTS)?;
         let parts = match format {
             PLAIN => DotSet::default(),
@@ -197,15 +202,17 @@ impl Entry {
 
 /// The renewals and fold records of one row, decoded once. They decide when its values expire.
 #[derive(Clone)]
-pub(crate) struct Renewals<'r> {
+pub struct Renewals<'r> {
     row: &'r Row,
     all: Vec<(Dot, Renewal)>,
     folds: Records,
 }
 
 impl<'r> Renewals<'r> {
+    /// Decodes those of a row.
     #[inline]
-    pub(crate) fn of(row: &'r Row) -> Self {
+    #[must_use]
+    pub fn of(row: &'r Row) -> Self {
         // Renewals and the records of folds share this deadline, and few rows have either.
         match row.entries().iter().any(|it| it.expires == Some(Renewal::EXPIRES)) {
             true => Self::decode(row),
@@ -216,6 +223,17 @@ impl<'r> Renewals<'r> {
     fn decode(row: &'r Row) -> Self {
         let all = row.entries().iter().filter_map(|it| Some((it.dot, it.renewal()?))).collect();
         Self { row, all, folds: Records::of(row) }
+    }
+
+    /// The row.
+    #[must_use]
+    pub const fn row(&self) -> &'r Row {
+        self.row
+    }
+
+    /// The dots of the renewals that apply to an entry of the row.
+    pub fn applying_to<'a>(&'a self, entry: &'a Entry) -> impl Iterator<Item = Dot> + 'a {
+        self.all.iter().filter(|(dot, it)| self.applies(*dot, it, entry)).map(|(dot, _)| *dot)
     }
 
     pub(crate) const fn folds(&self) -> &Records {
@@ -249,7 +267,8 @@ impl<'r> Renewals<'r> {
 
     /// Of concurrent renewals the longest wins. A folded value lasts as long as its last write.
     #[inline]
-    pub(crate) fn expiry_of(&self, entry: &Entry) -> Option<Millis> {
+    #[must_use]
+    pub fn expiry_of(&self, entry: &Entry) -> Option<Millis> {
         if self.all.is_empty() && self.folds.is_empty() {
             entry.expires
         } else {

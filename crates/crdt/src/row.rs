@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::fold::Records;
 use crate::renewal::Renewals;
+use crate::summary::Summary;
 use crate::write_contexts::WriteContexts;
 use crate::{Context, Dot, DotSet, VnodeClock};
 
@@ -114,6 +115,8 @@ pub struct Row {
     entries: SmallVec<[Entry; 1]>,
     context: Context,
     pub(crate) write_contexts: WriteContexts,
+    /// Set in an outline, which is read and compared but never stored or joined as a row.
+    pub(crate) summary: Option<Box<Summary>>,
 }
 
 /// A row and the clock that it was read under: both of one storage sequence number, because a row
@@ -133,7 +136,7 @@ impl Row {
         let mut entries: SmallVec<[Entry; 1]> = entries.into_iter().collect();
         entries.sort_by_key(|entry| entry.dot);
         entries.dedup_by_key(|entry| entry.dot);
-        Self { entries, context, write_contexts: WriteContexts::default() }
+        Self { entries, context, write_contexts: WriteContexts::default(), summary: None }
     }
 
     /// A row that has one entry, which is the steady state.
@@ -142,6 +145,7 @@ impl Row {
             entries: SmallVec::from_buf([entry]),
             context,
             write_contexts: WriteContexts::default(),
+            summary: None,
         }
     }
 
@@ -195,6 +199,13 @@ impl Row {
         if !broken(Mutation::TokenWithoutRowContext) {
             context.union_with(&self.context);
         }
+        self.with_entries(context)
+    }
+
+    fn with_entries(&self, mut context: Context) -> Context {
+        if let Some(summary) = &self.summary {
+            context.seen.union_with(summary.seen());
+        }
         for entry in &self.entries {
             context.insert(entry.dot);
         }
@@ -224,10 +235,7 @@ impl Row {
     pub fn full_context(&self, clock: &VnodeClock) -> Context {
         let mut context = clock.to_context();
         context.union_with(&self.context);
-        for entry in &self.entries {
-            context.insert(entry.dot);
-        }
-        context
+        self.with_entries(context)
     }
 
     /// Joins another version of the row into this one.
@@ -272,13 +280,18 @@ impl Row {
         entries: impl IntoIterator<Item = E>,
         owned: impl Fn(E) -> Entry,
     ) {
+        let own = self.entries.len();
         for entry in entries {
             let dot = entry.borrow().dot;
-            if let Err(at) = self.entries.binary_search_by_key(&dot, |entry| entry.dot)
+            if self.entries[..own].binary_search_by_key(&dot, |entry| entry.dot).is_err()
                 && !mine.covers(dot)
             {
-                self.entries.insert(at, owned(entry));
+                self.entries.push(owned(entry));
             }
+        }
+        // Two sorted runs, which the sort merges in one pass.
+        if own > 0 && self.entries.len() > own {
+            self.entries.sort_by_key(|entry| entry.dot);
         }
     }
 
@@ -427,6 +440,31 @@ impl Row {
                 // were grouped, the bytes are the same.
                 self.context = Context::default();
             }
+        }
+    }
+
+    /// [Absorbs](Self::absorb) rows in turn. Those without a context remove nothing, so each series
+    /// of them takes one pass over this row.
+    #[doc(hidden)]
+    pub fn absorb_all(&mut self, policy: ConflictPolicy, others: impl Iterator<Item = Self>) {
+        let mut series = Self::default();
+        for other in others {
+            if policy == ConflictPolicy::Lww || !other.context.is_empty() {
+                self.absorb_series(policy, std::mem::take(&mut series));
+                self.absorb(policy, other);
+            } else {
+                series.entries.extend(other.entries);
+                series.write_contexts.append(other.write_contexts);
+            }
+        }
+        self.absorb_series(policy, series);
+    }
+
+    fn absorb_series(&mut self, policy: ConflictPolicy, series: Self) {
+        if !series.entries.is_empty() {
+            let mut sorted = Self::new(series.entries, Context::default());
+            sorted.write_contexts.join(&series.write_contexts, &sorted.entries);
+            self.absorb(policy, sorted);
         }
     }
 

@@ -14,8 +14,9 @@
 //! 2. **Writes that every replica has removed.** A replica whose durable clock includes this one's
 //!    has removed whatever this one has, and no power cut brings that back ([`RowVersion::shortening`]).
 //!
-//! The sources of a fold are removed, but live on in its value, so their gaps stay open. The context
-//! of a folded row *forgets* instead what every replica has seen its client replace.
+//! The gap of a live sibling stays open, and so does that of a fold's source, which lives on in its
+//! value. With a fold or many siblings, the context *forgets* instead what every replica has seen
+//! its client replace.
 //!
 //! The caps on siblings drop expired and repeated values without naming what those had replaced. A
 //! context may come to cover that, which is right: no write is left that would remove it.
@@ -25,6 +26,9 @@
 use crate::fold::Records;
 use crate::write_contexts::{ranges, without_gaps};
 use crate::{Context, DotSet, Row, RowVersion};
+
+/// With more siblings between its dots, closing the other gaps would not make a context short.
+const MAX_OPEN_GAPS: u64 = 8;
 
 /// A change to a client's context that is valid only once every replica has some writes.
 #[doc(hidden)]
@@ -79,7 +83,9 @@ impl RowVersion {
     #[must_use]
     pub fn shortening(&self, context: &Context) -> Shortening {
         let folds = Records::of(&self.row);
-        if folds.is_empty() {
+        let spared = self.entry_dots().difference(&context.seen);
+        let open_gaps = spared.intersection(&without_gaps(&context.seen.counted())).len();
+        if folds.is_empty() && open_gaps <= MAX_OPEN_GAPS {
             return Shortening { added: self.absent_within(context), ..Shortening::default() };
         }
         let mut needed = folds.replaced_by(&context.seen);

@@ -12,13 +12,14 @@ use meridian_types::ConflictPolicy;
 use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
 use smallvec::SmallVec;
 
+use crate::summary::Summary;
 use crate::{Context, Delta, Dot, DotSet, Entry, Row, VnodeClock};
 
 /// The first byte of a row that has write contexts.
 pub(crate) const ROW_WITH_WRITE_CONTEXTS: u8 = 3;
 
 /// The most ranges that a [lineage](Row::lineage) lists before its gaps are closed.
-const MAX_LINEAGE_RANGES: usize = 16;
+pub(crate) const MAX_LINEAGE_RANGES: usize = 16;
 
 /// The contexts that some entries of a row were written with, in dot order.
 #[derive(Clone, Debug, Default)]
@@ -45,13 +46,31 @@ impl WriteContexts {
 
     /// Adds the contexts of `other` and drops those of writes that are not among `entries`.
     pub(crate) fn join(&mut self, other: &Self, entries: &[Entry]) {
-        other.0.iter().for_each(|(dot, context)| self.insert(*dot, context));
-        self.0.retain(|(dot, _)| position(entries, *dot).is_some());
+        if !other.0.is_empty() {
+            self.0.extend_from_slice(&other.0);
+            self.0.sort_by_key(|(dot, _)| *dot);
+            self.0.dedup_by_key(|(dot, _)| *dot);
+        }
+        let mut guesses = 0..;
+        self.0.retain(|(dot, _)| position(entries, *dot, guesses.next()).is_some());
+    }
+
+    /// Adds contexts out of order. The result is fit only for being [joined](Self::join) to others.
+    pub(crate) fn append(&mut self, mut other: Self) {
+        self.0.append(&mut other.0);
+    }
+
+    /// The contexts of entries that replaced nothing.
+    pub(crate) fn empty_for(entries: &[Entry]) -> Self {
+        Self(entries.iter().map(|entry| (entry.dot, Context::default())).collect())
     }
 
     /// Appends the prefix of a row with these entries; nothing if none of them has a context.
     pub(crate) fn encode(&self, entries: &[Entry], out: &mut Vec<u8>) {
-        let listed = || self.0.iter().filter_map(|(dot, it)| Some((position(entries, *dot)?, it)));
+        let listed = || {
+            let all = self.0.iter().enumerate();
+            all.filter_map(|(guess, (dot, it))| Some((position(entries, *dot, Some(guess))?, it)))
+        };
         let count = listed().count();
         if count == 0 {
             return;
@@ -75,8 +94,10 @@ pub(crate) fn without_gaps(dots: &DotSet) -> DotSet {
     filled
 }
 
-fn position(entries: &[Entry], dot: Dot) -> Option<usize> {
-    entries.binary_search_by_key(&dot, |entry| entry.dot).ok()
+/// In a long row every entry has a context, so the `guess` spares a search for each.
+fn position(entries: &[Entry], dot: Dot, guess: Option<usize>) -> Option<usize> {
+    let guess = guess.filter(|at| entries.get(*at).is_some_and(|entry| entry.dot == dot));
+    guess.or_else(|| entries.binary_search_by_key(&dot, |entry| entry.dot).ok())
 }
 
 /// Decodes a row that starts with [`ROW_WITH_WRITE_CONTEXTS`]. `plain` decodes the bytes from a
@@ -173,7 +194,7 @@ impl Row {
     /// the replica had lost before these entries were written.
     #[must_use]
     pub fn lineage(&self, seen: &Context) -> Option<Context> {
-        let mut lineage = Context::default();
+        let mut lineage = self.summary().map_or(Some(Context::default()), Summary::lineage)?;
         for entry in self.entries() {
             lineage.union_with(self.write_contexts.get(entry.dot)?);
             lineage.insert(entry.dot);

@@ -5,9 +5,9 @@ use meridian_crdt::Entry;
 /// The number of siblings above which a write is refused.
 pub const MAX_SIBLINGS: usize = 100;
 
-/// The cap on a lattice table. It leaves room for values whose deadlines are too far apart to fold,
-/// and for logged writes, which do not wait for a fold.
-pub const MAX_LATTICE_SIBLINGS: usize = 500;
+/// The cap on a lattice table. It leaves room for a full history, for values whose deadlines are too
+/// far apart to fold, and for logged writes, which do not wait for a fold.
+pub const MAX_LATTICE_SIBLINGS: usize = 1 << 16;
 
 /// The cap on the total size of a key's siblings.
 pub const MAX_SIBLING_BYTES: usize = 32 << 20;

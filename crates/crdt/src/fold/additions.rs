@@ -1,5 +1,7 @@
 //! Finds the values that a watcher must merge into its copy of a lattice to get the row's value.
 
+use std::collections::BTreeMap;
+
 use meridian_types::Millis;
 
 use super::{Record, Records};
@@ -29,12 +31,13 @@ impl Row {
     ) -> Option<Vec<&'r Entry>> {
         let (records, seen) = (Records::of(self), baseline.seen.dots());
         let is_known = |fold: &Record| fold.inputs.is_subset(seen) || fold.sources.is_subset(seen);
+        let by_dot = BTreeMap::from_iter(visible.iter().map(|it| (it.dot, *it)));
         let mut added = Vec::new();
         for entry in self.entries().iter().filter(|it| !seen.contains(it.dot)) {
             if entry.describes_fold().is_some() {
                 continue;
             }
-            let value = *visible.iter().find(|it| it.dot == entry.dot)?;
+            let value = *by_dot.get(&entry.dot)?;
             match records.get(entry.dot) {
                 Some(fold) if baseline.may_supersede(&records, entry, fold) => return None,
                 Some(fold) if is_known(fold) => {

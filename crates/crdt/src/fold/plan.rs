@@ -138,7 +138,8 @@ impl Fold {
         Self { marks: Some(Marks::new(module.filter(|_| is_merged), &inputs)), ..self }
     }
 
-    /// Keeps the client writes as parts. `None` if an input is a final fold, or nothing would change.
+    /// Keeps the client writes as parts, as nodes before protocol 6 do. Tests make such folds, because
+    /// they are still read. `None` if an input is a final fold, or nothing would change.
     #[must_use]
     pub fn provisional(self) -> Option<Self> {
         let has_parts = |it: &Entry| self.record_of(it).is_none_or(|it| it.parts().is_some());

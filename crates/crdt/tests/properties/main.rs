@@ -6,5 +6,6 @@ mod golden;
 mod laws;
 mod mvreg;
 mod sessions;
+mod summaries;
 mod sweep;
 mod tokens;
