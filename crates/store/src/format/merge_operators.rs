@@ -65,10 +65,10 @@ impl MergeOperator for RowMerge {
         };
         let policy = self.policy.get();
         let mut joined = row(first).map_err(refused)?;
-        joined.absorb(policy, row(second).map_err(refused)?);
-        for operand in operands {
-            joined.absorb(policy, row(operand).map_err(refused)?);
-        }
+        let mut damage = Ok(());
+        let others = [row(second)].into_iter().chain(operands.map(row));
+        joined.absorb_all(policy, others.map_while(|it| it.map_err(|it| damage = Err(it)).ok()));
+        damage.map_err(refused)?;
         Ok((!joined.is_empty()).then(|| joined.to_bytes()))
     }
 
@@ -77,6 +77,31 @@ impl MergeOperator for RowMerge {
         let (mut left, right) = (row(left).ok()?, row(right).ok()?);
         left.absorb(self.policy.get(), right);
         Some(left.to_bytes())
+    }
+}
+
+/// Summaries: an operand lists additions to the row. Without a summary they are dropped.
+pub(crate) struct SummaryMerge;
+
+impl MergeOperator for SummaryMerge {
+    fn name(&self) -> &'static str {
+        "meridian.summary.1"
+    }
+
+    fn full_merge(
+        &self,
+        _key: &[u8],
+        base: Option<&[u8]>,
+        operands: &mut dyn Iterator<Item = &[u8]>,
+    ) -> Result<Option<Vec<u8>>, MergeError> {
+        let Some(base) = base else { return Ok(None) };
+        let mut parts = vec![base];
+        operands.for_each(|operand| parts.push(operand));
+        Ok(Some(parts.concat()))
+    }
+
+    fn partial_merge(&self, _key: &[u8], left: &[u8], right: &[u8]) -> Option<Vec<u8>> {
+        Some([left, right].concat())
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use meridian_crdt::typed::Horizon;
-use meridian_crdt::{ConflictPolicy, Dot, DotSet, Entry, Evidence, Row, VnodeClock};
+use meridian_crdt::{ConflictPolicy, Dot, DotSet, Entry, Evidence, Renewals, Row, VnodeClock};
 use meridian_types::{Hlc, Millis, Mutation, broken};
 
 use super::pass::{Collecting, Collector};
@@ -129,26 +129,29 @@ impl Judged {
         table.def.options.merge.is_some() && !self.has_reported_writes
             || row.has_split_fold(&DotSet::default(), self.closed)
             || row.superseded_folds().into_iter().any(|dot| {
-                let is_awaited = |entry| self.awaits_renewal(row, entry);
+                let is_awaited = |entry| self.awaits_renewal(&Renewals::of(row), entry);
                 !self.is_known(dot) || row.entry(dot).is_some_and(is_awaited)
             })
     }
 
-    fn awaits_renewal(&self, row: &Row, entry: &Entry) -> bool {
-        row.entries().iter().any(|it| row.is_renewed_by(entry, it) && !self.is_known(it.dot))
+    fn awaits_renewal(&self, row: &Renewals<'_>, entry: &Entry) -> bool {
+        row.applying_to(entry).any(|renewal| !self.is_known(renewal))
     }
 
-    pub(super) fn is_dead(&self, policy: ConflictPolicy, row: &Row, entry: &Entry) -> bool {
+    pub(super) fn is_dead(
+        &self,
+        policy: ConflictPolicy,
+        row: &Renewals<'_>,
+        entry: &Entry,
+    ) -> bool {
         if let Some(renewal) = entry.renewal() {
             // A renewal leaves with the last of its versions, and waits for those that are late.
-            let mut named =
-                row.entries().iter().filter(|it| row.is_renewed_by(it, entry) && !it.is_renewal());
             return self.is_known(entry.dot)
                 && renewal.dots().all(|dot| self.is_known(dot))
-                && named.all(|version| self.is_dead(policy, row, version));
+                && renewed_by(row, entry).all(|version| self.is_dead(policy, row, version));
         }
         // A fold record leaves with its value.
-        if let Some(value) = entry.describes_fold().and_then(|dot| row.entry(dot))
+        if let Some(value) = entry.describes_fold().and_then(|dot| row.row().entry(dot))
             && !(self.is_over(row, value) && self.is_known(value.dot))
         {
             return false;
@@ -172,7 +175,7 @@ impl Judged {
     }
 
     /// Whether the entry shows nothing to a reader by any clock of the cluster.
-    fn is_over(&self, row: &Row, entry: &Entry) -> bool {
+    fn is_over(&self, row: &Renewals<'_>, entry: &Entry) -> bool {
         entry.value.is_none()
             || row.expiry_of(entry).is_some_and(|at| at <= self.closed)
                 && !self.awaits_renewal(row, entry)
@@ -180,18 +183,21 @@ impl Judged {
 
     /// Whether an entry of an untyped row can go once the other replicas have it. One that ends
     /// with a live value waits for that value's deadline instead.
-    pub(super) fn is_spent(&self, row: &Row, entry: &Entry) -> bool {
+    pub(super) fn is_spent(&self, row: &Renewals<'_>, entry: &Entry) -> bool {
         if entry.is_renewal() {
-            return !row
-                .entries()
-                .iter()
-                .any(|it| !it.is_renewal() && row.is_renewed_by(it, entry));
+            return renewed_by(row, entry).next().is_none();
         }
         match entry.describes_fold() {
-            Some(value) => row.entry(value).is_none(),
+            Some(value) => row.row().entry(value).is_none(),
             None => {
                 entry.value.is_none() || row.expiry_of(entry).is_some_and(|at| at <= self.closed)
             }
         }
     }
+}
+
+/// The entries to which a renewal applies.
+fn renewed_by<'a>(row: &'a Renewals<'_>, renewal: &'a Entry) -> impl Iterator<Item = &'a Entry> {
+    let is_renewed = |it: &&Entry| row.applying_to(it).any(|dot| dot == renewal.dot);
+    row.row().entries().iter().filter(is_renewed).filter(|it| !it.is_renewal())
 }

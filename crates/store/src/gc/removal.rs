@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use meridian_crdt::typed::{Subkey, goes_with_row};
-use meridian_crdt::{ConflictPolicy, DotSet, Entry, Row, VnodeClock};
+use meridian_crdt::{ConflictPolicy, DotSet, Entry, Renewals, Row, VnodeClock};
 use meridian_lsm::WriteBatch;
 use meridian_types::Millis;
 
@@ -221,7 +221,10 @@ impl<'a> Removal<'a> {
                     || entry.value.is_none()
                     || verdict.masked.contains(entry.dot) && judged.awaits_fold(table, before)
             }),
-            false => after.entries().iter().any(|entry| judged.is_spent(&after, entry)),
+            false => {
+                let renewals = Renewals::of(&after);
+                after.entries().iter().any(|entry| judged.is_spent(&renewals, entry))
+            }
         };
         let deadlines = deadlines(table, stored, &after);
         let keeps_entry = match slot {
@@ -285,6 +288,7 @@ impl<'a> Removal<'a> {
         let (policy, subkey) = (table.policy(), table.subkey(&verdict.stored)?);
         let is_whole = verdict.rule == Rule::Whole && before.entries() == verdict.row.entries();
         let is_masked = |entry: &Entry| verdict.masked.contains(entry.dot);
+        let renewals = Renewals::of(before);
         let is_dead = |entry: &Entry| match &subkey {
             _ if is_whole => true,
             // Watchers need time to read it.
@@ -300,7 +304,7 @@ impl<'a> Removal<'a> {
             }
             // The folded item that this tombstone supersedes must go first.
             Some(_) if before.superseded_folds().contains(&entry.dot) => false,
-            _ => judged.is_dead(policy, before, entry) || is_masked(entry),
+            _ => judged.is_dead(policy, &renewals, entry) || is_masked(entry),
         };
         let stays = verdict.rule == Rule::Nothing || judged.awaits_fold(table, before);
         let (dead, kept): (Vec<&Entry>, Vec<&Entry>) =

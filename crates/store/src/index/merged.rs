@@ -3,11 +3,13 @@
 //! INVARIANT: a row with siblings has a mark. If its only mark names the current function, the
 //! index has the entries of its merged values. Any other mark is due.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use meridian_crdt::Entry;
 use meridian_crdt::Row;
 use meridian_lsm::WriteBatch;
 use meridian_types::Millis;
@@ -31,6 +33,11 @@ pub trait IndexMerge: Send {
 
     /// The merged value; `None` if readers get the table's fallback.
     fn merge(&self, siblings: &[Bytes]) -> Option<Bytes>;
+
+    /// Whether merged values may be merged again.
+    fn is_lattice(&self) -> bool {
+        false
+    }
 
     /// Whether a shutdown may have made a merge fail.
     fn is_cancelled(&self) -> bool;
@@ -171,16 +178,29 @@ pub(super) fn merged_values(
     bytes: &mut usize,
 ) -> impl Iterator<Item = Bytes> {
     let (view, past) = (row.for_readers(), merge.past());
-    let times = BTreeSet::from_iter(view.live(past).filter_map(|it| it.expires).chain([past]));
-    times.into_iter().filter_map(move |time| {
+    // Going back in time from the last deadline, each step only adds values.
+    let mut live = Vec::from_iter(view.live(past));
+    live.sort_by_key(|it| it.expires.map(Reverse));
+    let (mut shown, mut merged, mut results) = (Vec::<&Entry>::new(), None::<Bytes>, Vec::new());
+    for added in live.chunk_by(|one, other| one.expires == other.expires) {
+        shown.extend(added);
+        let earlier = merged.take().filter(|_| merge.is_lattice());
+        let mut inputs = if earlier.is_some() { added.to_vec() } else { shown.clone() };
+        inputs.sort_by_key(|it| it.dot);
         let (values, mut seen) =
-            (view.live(time).filter_map(|it| it.value.as_ref()), BTreeSet::new());
-        let mut siblings = Vec::from_iter(values.filter(|it| seen.insert(*it)).cloned());
+            (inputs.iter().filter_map(|it| it.value.as_ref()), BTreeSet::new());
+        let mut siblings =
+            Vec::from_iter(earlier.iter().chain(values).filter(|it| seen.insert(*it)).cloned());
         *bytes += siblings.iter().map(Bytes::len).sum::<usize>();
         if siblings.len() > 1 {
-            return merge.merge(&siblings);
+            merged = merge.merge(&siblings);
+            results.extend(merged.clone());
+        } else if inputs.iter().all(|it| row.entry(it.dot).is_none()) {
+            // A stored value has its own entries, but the last part of a split fold has none.
+            results.extend(siblings.pop());
+        } else {
+            merged = earlier;
         }
-        // A stored value has its own entries, but the last part of a split fold has none.
-        siblings.pop().filter(|_| view.live(time).all(|it| row.entry(it.dot).is_none()))
-    })
+    }
+    results.into_iter().rev()
 }

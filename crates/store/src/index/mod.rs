@@ -10,7 +10,7 @@ use std::cell::RefCell;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use meridian_crdt::{Entry, Renewal, Row};
+use meridian_crdt::{Entry, Renewal, Renewals, Row};
 use meridian_lsm::Snapshot;
 use meridian_types::{Millis, VnodeId, VnodeKind};
 
@@ -99,8 +99,9 @@ impl Indexer<'_> {
             false => self.parsed.borrow_mut().has_entry(self.index, (key, value), entry),
         };
         // A superseded fold has no deadline to rely on: a write that does not index it can reveal it.
+        let renewals = Renewals::of(row);
         let deadline =
-            |value| row.expiry_of(value).filter(|at| *at != Renewal::EXPIRES).unwrap_or(NEVER);
+            |value| renewals.expiry_of(value).filter(|at| *at != Renewal::EXPIRES).unwrap_or(NEVER);
         row.entries().iter().filter(has_entry).map(deadline).max()
     }
 

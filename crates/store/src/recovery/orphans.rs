@@ -18,7 +18,7 @@ use crate::engine::counters::Counters;
 use crate::error::StoreError;
 use crate::mint::Minter;
 use crate::tables::Tables;
-use crate::tables::table::{Table, has_orphans, proven, put_stored};
+use crate::tables::table::{Table, has_orphans, proven};
 use crate::vnode::locks::Vnodes;
 use crate::write::guard::VnodeGuard;
 
@@ -173,7 +173,7 @@ fn replace(
     (table, key): (&Table, &Bytes),
     row: &Row,
 ) -> Result<(), StoreError> {
-    put_stored(batch, &table.tree, key, row);
+    table.put(batch, key, row);
     table.indexes.note_change(batch, key);
     vnode.file_row(batch, (table, key), row, &Filed::default())
 }

@@ -184,7 +184,8 @@ impl Ownership<'_> {
     fn drop_files(&self, keyspace: KeyspaceId, vnode: VnodeId) -> Result<(), StoreError> {
         let range = self.tables.stored_range(vnode);
         for table in self.tables.of_keyspace(keyspace, None) {
-            match self.db.drop_files(&table.tree, &range) {
+            let cleared = table.summaries.clear(self.db, &range);
+            match cleared.and_then(|()| self.db.drop_files(&table.tree, &range)) {
                 Ok(rows) => table.indexes.note_removed(rows),
                 Err(meridian_lsm::Error::TreeDropped { .. }) => {}
                 // Without a vnode lock, nothing keeps the store open.

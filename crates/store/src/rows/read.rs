@@ -4,6 +4,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_crdt::summary::Summary;
 use meridian_crdt::{Row, RowVersion, VnodeClock};
 use meridian_lsm::Commit;
 use meridian_types::{RingPosition, RowKey, TableDef, TableId, VnodeId};
@@ -75,6 +76,15 @@ pub(crate) struct RowReader<'a> {
 
 impl RowReader<'_> {
     pub(crate) fn read_with_commit(&self, row: &RowKey) -> Result<Read, StoreError> {
+        self.read_or_outline(row, None)
+    }
+
+    /// Reads the row's outline if there is one that `suffices`, and otherwise the row.
+    pub(crate) fn read_or_outline(
+        &self,
+        row: &RowKey,
+        suffices: Option<&dyn Fn(&Summary) -> bool>,
+    ) -> Result<Read, StoreError> {
         let place = self.tables.locate(row)?;
         let (clock, snapshot, commit, may_have_orphans, is_sampled) = {
             let mut vnode = place.table.vnodes.lock(place.vnode);
@@ -82,7 +92,12 @@ impl RowReader<'_> {
             let snapshot = self.engine.snapshot();
             (vnode.clock().clone(), snapshot, vnode.commit(), may_have_orphans, is_sampled)
         };
-        let mut row = place.table.row_at(&place.key, &snapshot)?;
+        let outline = match suffices.filter(|_| !may_have_orphans) {
+            Some(suffices) => (place.table.summaries.outline_at(&place.key, &snapshot)?)
+                .filter(|it| it.summary().is_some_and(suffices)),
+            None => None,
+        };
+        let mut row = outline.map_or_else(|| place.table.row_at(&place.key, &snapshot), Ok)?;
         if is_sampled {
             place.table.vnodes.lock(place.vnode).load.sampled_read(&row);
             self.hot_keys.note(&place);

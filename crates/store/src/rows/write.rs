@@ -1,8 +1,9 @@
 //! Writes of plain values that this replica leads.
 
 use bytes::Bytes;
+use meridian_crdt::summary::Summary;
 use meridian_crdt::{ConflictPolicy, Context, Delta, Entry, Fold, Renewal, Row, discards};
-use meridian_lsm::Commit;
+use meridian_lsm::{Commit, WriteBatch};
 use meridian_types::{Epoch, Hlc, Limits, Millis, RowKey, WriteId};
 
 use super::bulk_reader::BulkReader;
@@ -159,6 +160,26 @@ impl LocalWrites<'_> {
             staged.add(place.clone(), delta.clone(), stored.take());
         }
         Ok((deltas, staged.store(&mut vnode, HlcBounds::default())?))
+    }
+
+    pub(crate) fn store_summary(&self, row: &RowKey, summary: Summary) -> Result<bool, StoreError> {
+        let place = self.tables.locate(row)?;
+        let vnode = self.writer.lock_owned(&place.table.vnodes, place.vnode)?;
+        if vnode.may_have_orphans() {
+            return Ok(false);
+        }
+        let (table, mut batch) = (&place.table, WriteBatch::new());
+        let outline = table.summaries.outline_at(&place.key, &self.engine.snapshot())?;
+        let outline = match outline.and_then(|it| it.under(summary.clone())) {
+            Some(outline) => Some(outline),
+            None => table.row_now(&place.key)?.under(summary),
+        };
+        let Some(outline) = outline else { return Ok(false) };
+        table.summaries.put(&mut batch, &place.key, &outline);
+        if !batch.is_empty() {
+            vnode.write_unseen(batch)?;
+        }
+        Ok(true)
     }
 
     pub(crate) fn mint_group(

@@ -159,6 +159,7 @@ impl Start<'_> {
         let has_all_acked = previous_mark.is_covered(same_start, recovery.last_seqno);
         let catalog = &found_catalog.all;
         dropped::remove(&db, catalog)?;
+        crate::tables::summaries::drop_damaged(&db, recovery)?;
         let room = Room { db: &db, clocks: &clocks, catalog, count: self.count };
         let losses = Losses::of(recovery, catalog, self.count, self.record.splits)?;
         let was_split = self.finish_split(&tree, &found, &losses)?;

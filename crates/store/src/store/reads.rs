@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_crdt::summary::Summary;
 use meridian_crdt::{Context, RowVersion, VnodeClock};
 use meridian_lsm::Commit;
 use meridian_types::{
@@ -20,6 +21,28 @@ use crate::watch::history::CollectedKeys;
 use crate::watch::retention::Retention;
 
 impl Store {
+    /// As [`Self::read_with_commit`], but returns the row's outline if its summary `suffices`.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    #[doc(hidden)]
+    pub fn read_outline(
+        &self,
+        row: &RowKey,
+        suffices: &dyn Fn(&Summary) -> bool,
+    ) -> Result<Read, StoreError> {
+        self.reader().read_or_outline(row, Some(suffices))
+    }
+
+    /// Keeps a summary of a row. Returns false if the row has had more than additions since.
+    ///
+    /// # Errors
+    /// The row cannot be read, or the store takes no writes.
+    #[doc(hidden)]
+    pub fn store_summary(&self, row: &RowKey, summary: Summary) -> Result<bool, StoreError> {
+        self.local_writes().store_summary(row, summary)
+    }
+
     /// As [`crate::SlotTransaction::watch`], for a row of any table.
     ///
     /// # Errors

@@ -335,7 +335,7 @@ pub(super) fn open(db: &Db, table: &Table, memtable_bytes: usize) -> Result<(), 
     Ok(())
 }
 
-/// Drops every index tree that none of these tables maintains.
+/// Drops every tree of an index or of summaries that none of these tables maintains.
 pub(crate) fn retain<'a>(
     db: &Db,
     tables: impl IntoIterator<Item = &'a Arc<Table>>,
@@ -345,6 +345,9 @@ pub(crate) fn retain<'a>(
     for table in tables {
         for index in table.indexes.all().iter() {
             unused.remove(index.tree.name());
+        }
+        if let Some(tree) = table.summaries.tree() {
+            unused.remove(tree.name());
         }
     }
     Ok(unused.iter().try_for_each(|name| db.drop_tree(name))?)

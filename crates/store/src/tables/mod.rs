@@ -12,6 +12,7 @@ pub(crate) mod indexes;
 pub(crate) mod masks;
 mod merge_backlog;
 pub(crate) mod skip_cleared;
+pub(crate) mod summaries;
 pub(crate) mod table;
 pub(crate) mod wanted;
 
@@ -295,6 +296,7 @@ impl Tables {
                 None => Arc::new(self.table(def, settings, known, vnodes.clone())?),
             };
             indexes::open(&self.db, &table, self.config.memtable_bytes)?;
+            summaries::open(&self.db, &table, self.config.memtable_bytes)?;
             tables.insert(def.id, table);
         }
         let dropped = catalog.dropped_tables().filter(|id| !tables.contains_key(id)).collect();
@@ -359,9 +361,10 @@ impl Tables {
         tree.set_partition_bits(self.count().get().ilog2());
         policy.set(def.options.policy);
         let indexes = before.map(|table| table.indexes.clone()).unwrap_or_default();
+        let summaries = before.map(|table| table.summaries.clone()).unwrap_or_default();
         let conflicts = TableConflicts::new(def, &settings, before.map(|it| &it.conflicts));
         let (def, memtable) = (Arc::new(def.clone()), Default::default());
-        Ok(Table { def, settings, conflicts, tree, memtable, indexes, policy, vnodes })
+        Ok(Table { def, settings, conflicts, tree, memtable, indexes, summaries, policy, vnodes })
     }
 
     /// Deletes the vnode records of dropped keyspaces. This runs at startup, when no background

@@ -13,6 +13,7 @@ use meridian_types::{Millis, RingPosition, TableDef, TableSettings, Token, Vnode
 use super::conflicts::TableConflicts;
 use super::indexes::Indexes;
 use super::masks::Cleared;
+use super::summaries::Summaries;
 use crate::error::{CorruptRow, StoreError};
 use crate::format::key::{self, StoredKey};
 use crate::format::merge_operators::SharedPolicy;
@@ -27,6 +28,7 @@ pub(crate) struct Table {
     pub(crate) tree: Tree,
     pub(crate) memtable: MemtableStart,
     pub(crate) indexes: Arc<Indexes>,
+    pub(crate) summaries: Arc<Summaries>,
     pub(crate) policy: SharedPolicy,
     pub(crate) vnodes: Arc<Vnodes>,
 }
@@ -86,6 +88,12 @@ impl Table {
             row = winner;
         }
         Ok(row)
+    }
+
+    /// Replaces a stored row.
+    pub(crate) fn put(&self, batch: &mut WriteBatch, key: &[u8], row: &Row) {
+        put_stored(batch, &self.tree, key, row);
+        self.summaries.discard(batch, key);
     }
 
     /// What a failed read of a stored key means.
@@ -216,8 +224,9 @@ pub(crate) fn has_orphans(row: &Row, clock: &VnodeClock) -> bool {
     row.entries().iter().any(|entry| !clock.contains(entry.dot))
 }
 
-/// Replaces a stored row.
+/// Replaces a stored row of a table that has no summaries.
 pub(crate) fn put_stored(batch: &mut WriteBatch, tree: &Tree, key: &[u8], row: &Row) {
+    debug_assert!(row.summary().is_none(), "an outline lacks entries");
     if row.is_empty() {
         batch.delete(tree, key);
     } else {

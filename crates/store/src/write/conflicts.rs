@@ -19,6 +19,9 @@ use crate::format::key::head_len;
 use crate::format::records::DISCARDED;
 use crate::tables::table::Place;
 
+/// The most new siblings of one joined row that count as conflicts.
+const COUNTED_PER_JOIN: usize = 128;
+
 const RECENT_ROWS: usize = 1 << 14;
 
 /// A recent write is one word: 20 bits of its row's hash, whether this node minted it, and its time.
@@ -95,6 +98,9 @@ impl ConflictTracker {
         }
         let dots = before.entries().iter().map(|it| it.dot);
         let replaced: Context = dots.filter(|dot| after.entry(*dot).is_none()).collect();
+        // Each takes a pass over the row, and a lattice's history can bring thousands.
+        let new =
+            new.take(if place.table.conflicts.keeps() { usize::MAX } else { COUNTED_PER_JOIN });
         new.flat_map(|it| self.note_sibling(place, after, it.dot, &replaced)).collect()
     }
 

@@ -27,7 +27,8 @@ use crate::format::key::{self, StoredKey};
 use crate::mint::hlc::HlcBounds;
 use crate::mint::receipts::Receipt;
 use crate::tables::indexes::IndexedRow;
-use crate::tables::table::{Place, put_stored};
+use crate::tables::summaries::is_addition;
+use crate::tables::table::Place;
 use crate::vnode::gc_state::passes;
 
 /// The approximate bytes of a batch for each row, besides its key and values.
@@ -179,13 +180,16 @@ impl Encoder {
         counter_history.record_checkpoints((&mut self.batch, vnode), (&place, &row), &dots)?;
         row.strip(&self.clock);
         let is_stored = |it: &Entry| !dots.contains(it.dot);
-        if self.rewritten.take(row.entries().iter().filter(|it| is_stored(it))) {
-            put_stored(&mut self.batch, &table.tree, &place.key, &row);
+        // A lattice's row holds its history, which additions must not write again.
+        let only_adds = table.def.options.merge.is_some() && deltas.iter().all(is_addition);
+        if !only_adds && self.rewritten.take(row.entries().iter().filter(|it| is_stored(it))) {
+            table.put(&mut self.batch, &place.key, &row);
         } else {
             let mut operand = Row::default();
             deltas.iter().for_each(|it| operand.absorb(table.policy(), it.clone().into_row()));
             operand.copy_write_contexts(&row);
             self.batch.merge(&table.tree, &place.key, operand.to_bytes());
+            deltas.iter().for_each(|it| table.summaries.follow(&mut self.batch, &place.key, it));
             // The engine cannot strip the contexts that it joins. The collector will.
             filed.has_context = false;
             vnode.file_row(&mut self.batch, (table, &place.key), &operand, &filed)?;
@@ -309,6 +313,7 @@ fn store_blind(
     } else {
         batch.merge(&table.tree, &place.key, operand);
     }
+    table.summaries.follow(batch, &place.key, delta);
     if table.indexes.has_any() && delta.entry.expires == Some(Renewal::EXPIRES) {
         table.indexes.revive_row(table, &place.key);
     }

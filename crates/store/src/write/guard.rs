@@ -23,7 +23,7 @@ use crate::mint::receipts::Receipt;
 use crate::replica_state::VnodeState;
 use crate::tables::indexes::IndexedRow;
 use crate::tables::masks::Cleared;
-use crate::tables::table::{Place, Table, put_stored};
+use crate::tables::table::{Place, Table};
 use crate::vnode::clock_history::Past;
 use crate::vnode::locks::Vnode;
 
@@ -102,7 +102,7 @@ impl<'a> VnodeGuard<'a> {
         (place, row): (&Place, &Row),
         (before, is_stored): (&Filed, &dyn Fn(&Entry) -> bool),
     ) -> Result<(), StoreError> {
-        put_stored(batch, &place.table.tree, &place.key, row);
+        place.table.put(batch, &place.key, row);
         self.derive(batch, (place, row), (before, is_stored))
     }
 
@@ -318,7 +318,7 @@ impl<'a> VnodeGuard<'a> {
         rows: &[(&[u8], &Row)],
     ) -> Result<(), StoreError> {
         for (key, row) in rows {
-            put_stored(&mut batch, &table.tree, key, row);
+            table.put(&mut batch, key, row);
             self.index_values(&mut batch, table, IndexedRow::new(key, row.entries()))?;
         }
         self.write(batch)

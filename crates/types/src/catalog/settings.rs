@@ -39,6 +39,7 @@ const KNOWN: &[(&str, Check)] = &[
 const MAX_VALUE_BYTES: usize = 1 << 10;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+const DEFAULT_HISTORY_BYTES: u64 = 1 << 20;
 const MAX_HISTORY_BYTES: u64 = 8 << 20;
 
 /// These functions record removals in the value, so a fold cannot bring removed data back.
@@ -157,7 +158,7 @@ impl TableSettings {
     #[must_use]
     pub fn history_bytes(&self) -> u64 {
         let set = self.get(Self::HISTORY_BYTES).and_then(parse_size);
-        set.map_or(MAX_HISTORY_BYTES, |bytes| bytes.min(MAX_HISTORY_BYTES))
+        set.map_or(DEFAULT_HISTORY_BYTES, |bytes| bytes.min(MAX_HISTORY_BYTES))
     }
 
     /// Whether [`Self::PARTIAL_CONTEXT`] is `refuse`.
@@ -347,7 +348,7 @@ mod tests {
         assert_eq!(unset.history_ms(&merging("union-json")), 86_400_000);
         assert_eq!(unset.history_ms(&merging("yjs")), 10_000);
         assert_eq!(unset.history_ms(&merging("automerge")), 10_000);
-        assert_eq!((unset.history_bytes(), unset.refuses_partial_context()), (8 << 20, false));
+        assert_eq!((unset.history_bytes(), unset.refuses_partial_context()), (1 << 20, false));
 
         for (text, millis) in [("0", 0), ("0s", 0), ("1h", 3_600_000)] {
             assert_eq!(with("history", text).history_ms(&merging("yjs")), millis);

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use meridian_crdt::typed::items::{self, Deleted, Position, RangeTombstone, TrimLog};
 use meridian_crdt::typed::{Reclaim, Rewrite, TOMBSTONE_EXPIRY};
-use meridian_crdt::{DotSet, Entry, Row};
+use meridian_crdt::{DotSet, Entry, Renewals, Row};
 use meridian_lsm::Snapshot;
 use meridian_types::ConflictPolicy;
 
@@ -59,12 +59,13 @@ impl<'a> ItemJudge<'a> {
         let (hidden, closed) =
             (self.deleted.at(sort_key), self.judged.closed.max(TOMBSTONE_EXPIRY));
         let hidden = items::hidden_in(row, &hidden);
-        let visible = Vec::from_iter(items::visible(policy, row, &hidden, closed));
+        let (renewals, mut needed) = (Renewals::of(row), DotSet::default());
+        for entry in items::visible(policy, row, &hidden, closed) {
+            renewals.applying_to(entry).chain([entry.dot]).for_each(|dot| _ = needed.insert(dot));
+        }
         // Renewals and fold records stay as long as their values.
         let is_dead = |entry: &&Entry| {
-            let value = entry.describes_fold().unwrap_or(entry.dot);
-            entry.value.is_some()
-                && !visible.iter().any(|it| it.dot == value || row.is_renewed_by(it, entry))
+            entry.value.is_some() && !needed.contains(entry.describes_fold().unwrap_or(entry.dot))
         };
         let mut dead = row.entries().iter().filter(is_dead).peekable();
         if dead.peek().is_none() {

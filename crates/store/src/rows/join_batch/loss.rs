@@ -1,5 +1,6 @@
 //! Keeps a join from copying a peer's silent loss, and queues the affected rows for verification.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -54,10 +55,11 @@ pub(super) fn keep_unreplaced(
     after: &mut Row,
 ) {
     let seen = Coverage { clock: Some(vnode.clock()), context: before.context() };
+    let unseen = LazyCell::new(|| other.unseen_by(&seen));
     let is_unreplaced = |entry: &&Entry| {
         after.entry(entry.dot).is_none()
             && vnode.clock().contains(entry.dot)
-            && !other.may_have_replaced(place.table.policy(), entry, &seen)
+            && !unseen.may_have_replaced(place.table.policy(), entry, &seen)
     };
     let mut dropped: Vec<&Entry> = before.entries().iter().filter(is_unreplaced).collect();
     if dropped.is_empty() {
@@ -72,7 +74,8 @@ pub(super) fn keep_unreplaced(
         let own = RowVersion { row: before.clone(), clock: vnode.clock().clone() };
         let peer = RowVersion { row: other.clone(), clock: Arc::new(clock) };
         let lost = own.contradictions(&peer, cut).unwrap_or_default();
-        dropped.retain(|entry| lost.contains(&entry.dot));
+        let lost = DotSet::from_iter(lost);
+        dropped.retain(|entry| lost.contains(entry.dot));
     }
     if dropped.is_empty() {
         return;

@@ -224,6 +224,7 @@ impl<'a> JoinBatch<'a> {
                 let filed = &Filed::of(&place.table, &place.key, &before);
                 let is_stored = &|it: &Entry| before.entry(it.dot) == Some(it);
                 vnode.put_row(batch, (&place, &after), (filed, is_stored))?;
+                place.table.summaries.carry_over(batch, (&place.key, &after), snapshot)?;
                 if place.table.may_clear(&place.key)? || holds_range_tombstones(&place.key) {
                     // Unlike a write, a join can shrink a mask.
                     joiner.caches.dead_ranges().clear_key(
