@@ -55,6 +55,8 @@ pub enum ReplicaRequest {
         seen: Option<Context>,
         /// Whether it first waits for the staged writes in its slot.
         is_isolated: bool,
+        /// Set if the row's outline will do. Only nodes of protocol 6 know it.
+        outline: Option<Box<OutlineRequest>>,
     },
     /// Join a version of a row: read repair.
     Join {
@@ -206,6 +208,15 @@ pub enum ReadKind {
     Data,
     /// A digest of the row's entries.
     Digest,
+}
+
+/// Lets a replica answer a read with an [outline](meridian_crdt::summary). A digest is then a set digest.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OutlineRequest {
+    /// The version of the merge function whose merged value the reader can use.
+    pub function: u64,
+    /// What the version that the reader has already covers. It needs none of those values.
+    pub known: Option<Context>,
 }
 
 /// Asks for a page of a table, in the order of the ring.

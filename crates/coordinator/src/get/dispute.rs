@@ -9,6 +9,8 @@
 //! lacks the value ([`RowVersion::contradictions`]), so that no delete can be outstanding. Holders
 //! are reread until their clocks prove this or the value is gone.
 
+use std::cell::LazyCell;
+
 use meridian_crdt::typed::TOMBSTONE_EXPIRY;
 use meridian_crdt::{ConflictPolicy, Coverage, Entry, Row, RowVersion};
 use meridian_types::{Millis, NodeId};
@@ -50,10 +52,14 @@ pub(super) fn disputes(policy: ConflictPolicy, versions: &Versions, cut: Millis)
     let mut found: Vec<Dispute> = Vec::new();
     for (_, holder) in versions {
         let seen = Coverage { clock: Some(&holder.clock), context: holder.row.context() };
+        let unseen = LazyCell::new(|| {
+            Vec::from_iter(versions.iter().map(|(_, it)| it.row.unseen_by(&seen)))
+        });
         for entry in holder.row.live(cut) {
-            let mut lackers = lackers(versions, entry).peekable();
+            let mut lackers =
+                (0..versions.len()).filter(|at| versions[*at].1.has_dropped(entry.dot)).peekable();
             if lackers.peek().is_some()
-                && !lackers.any(|lacker| lacker.row.may_have_replaced(policy, entry, &seen))
+                && !lackers.any(|at| unseen[at].may_have_replaced(policy, entry, &seen))
                 && found.iter().all(|dispute| dispute.entry.dot != entry.dot)
             {
                 found.push(vote(entry, versions, cut));

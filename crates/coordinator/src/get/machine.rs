@@ -6,6 +6,7 @@ use meridian_crdt::{Context, Row, RowVersion, VnodeClock};
 use meridian_types::{ConsistencyLevel, Epoch, Millis, Mutation, NodeId, broken};
 use smallvec::SmallVec;
 
+use super::complete::Completion;
 use super::dispute::{Inquiry, disputes, settle};
 use super::read_repair::Repair;
 use super::reconcile::{reader_context, reconcile};
@@ -41,6 +42,8 @@ pub struct GetMachine {
     /// The extra reads that a dispute needs while joining.
     inquiry: Option<Box<Inquiry>>,
     suspects_loss: bool,
+    /// The digest that replicas send.
+    digest: fn(&Row) -> u128,
     state: State,
 }
 
@@ -52,6 +55,8 @@ enum State {
     Joining,
     /// The rows are joined; the stale replicas are being told.
     Repairing(Box<Repair>),
+    /// The outlines are joined; the replicas are being sent what they lack.
+    Completing(Box<Completion>),
     /// Answered from one replica; others that were asked may show that somebody is stale.
     Lingering,
     Done,
@@ -85,6 +90,7 @@ impl GetMachine {
             wall: Millis(u64::MAX),
             inquiry: None,
             suspects_loss: false,
+            digest: Row::digest,
             state: State::Matching,
         }
     }
@@ -93,6 +99,17 @@ impl GetMachine {
     /// expiry is taken to have collected it.
     pub fn set_wall_clock(&mut self, wall: Millis) {
         self.wall = wall;
+    }
+
+    /// Says that the replicas are asked for outlines. Call it before the first step.
+    pub fn expect_outlines(&mut self) {
+        self.digest = Row::set_digest;
+    }
+
+    /// What the first version that has arrived covers.
+    #[must_use]
+    pub fn first_coverage(&self) -> Option<Context> {
+        self.versions.first().map(|(_, first)| first.row.full_context(&first.clock))
     }
 
     /// Whether the replicas differed in a way that no write explains. The row should then be
@@ -117,11 +134,11 @@ impl GetMachine {
                 let news = self.readers.failed(from);
                 self.read_failed(from, news, out);
             }
-            GetEvent::Repaired { from } => {
-                if let State::Repairing(repair) = &mut self.state {
-                    repair.joined_by(from, &mut self.readers);
-                }
-            }
+            GetEvent::Repaired { from } => match &mut self.state {
+                State::Repairing(repair) => repair.joined_by(from, &mut self.readers),
+                State::Completing(completion) => completion.ended(from, true, &self.readers),
+                _ => {}
+            },
             GetEvent::RepairRefused { from, refusal } => {
                 self.refusals.note(from, refusal);
                 self.repair_failed(from, out);
@@ -144,6 +161,7 @@ impl GetMachine {
         match self.state {
             State::Done => None,
             State::Lingering => Some(self.options.deadline),
+            State::Completing(ref completion) => Some(completion.until.min(self.options.deadline)),
             State::Matching | State::Joining | State::Repairing(_) => {
                 let inquiry = self.inquiry.as_ref().and_then(|inquiry| inquiry.next_wakeup());
                 [Some(self.options.deadline), self.hedge_at, inquiry].into_iter().flatten().min()
@@ -196,7 +214,7 @@ impl GetMachine {
             return;
         }
         if let State::Repairing(repair) = &mut self.state {
-            repair.late_answer(from, version.row.digest(), &self.readers, out);
+            repair.late_answer(from, (self.digest)(&version.row), &self.readers, out);
         } else {
             self.versions.push((from, version));
         }
@@ -215,14 +233,15 @@ impl GetMachine {
             }
             State::Repairing(repair) => repair.late_answer(from, digest, &self.readers, out),
             // At ONE nobody is asked for digests.
-            State::Lingering | State::Done => {}
+            State::Completing(_) | State::Lingering | State::Done => {}
         }
     }
 
     /// A replica lacks what the session has seen. At ONE another one is asked. Above, it still counts
     /// for the level: all rows are asked for, and together they cover what was seen.
     fn is_behind(&mut self, from: NodeId, out: &mut GetActions) {
-        if self.readers.asked_for(from) != Some(ReadKind::Data) {
+        let is_joined = matches!(self.state, State::Completing(_));
+        if is_joined || self.readers.asked_for(from) != Some(ReadKind::Data) {
             return;
         }
         if let State::Repairing(repair) = &mut self.state {
@@ -266,7 +285,7 @@ impl GetMachine {
             State::Repairing(repair) => {
                 repair.will_not_answer(node, &mut self.readers, out);
             }
-            State::Lingering | State::Done => {}
+            State::Completing(_) | State::Lingering | State::Done => {}
         }
     }
 
@@ -282,7 +301,7 @@ impl GetMachine {
                 push_reads(&asks, self.asks_covering(), out);
             }
             State::Repairing(repair) => repair.hedge(&mut self.readers, out),
-            State::Lingering | State::Done => {}
+            State::Completing(_) | State::Lingering | State::Done => {}
         }
     }
 
@@ -301,6 +320,11 @@ impl GetMachine {
                 Verdict::Unreachable => self.fail(out),
                 Verdict::Pending => {}
             },
+            State::Completing(completion) => {
+                if let Some(is_met) = completion.is_met(now) {
+                    self.reply_completed(is_met, out);
+                }
+            }
             State::Lingering if !self.readers.is_waiting() => self.repair_afterwards(out),
             _ => {}
         }
@@ -314,7 +338,7 @@ impl GetMachine {
         }
         // Without data there is no row yet: whoever was asked for it has not answered.
         let [(_, first), others @ ..] = self.versions.as_slice() else { return };
-        if !agree(first, others, &self.digests) {
+        if !agree(self.digest, first, others, &self.digests) {
             let mut asks = Asks::new();
             self.readers.ask_for_data(&mut asks);
             push_reads(&asks, false, out);
@@ -342,7 +366,7 @@ impl GetMachine {
             Some((_, version)) => std::mem::take(&mut version.row),
             None => Row::default(),
         };
-        GetDone { row, reader, policy: self.options.policy, differed: false }
+        GetDone { row, reader, policy: self.options.policy, differed: false, needs_rows: false }
     }
 
     fn join_answers(&mut self, now: Millis, out: &mut GetActions) {
@@ -352,14 +376,40 @@ impl GetMachine {
             Verdict::Met if !self.is_covered() => return self.ask_further(out),
             Verdict::Met => {}
         }
+        if self.has_outline() {
+            match Completion::start(&self.versions, &self.readers, now, out) {
+                Some(completion) => self.state = State::Completing(Box::new(completion)),
+                None => self.reply_completed(false, out),
+            }
+            return;
+        }
         if !self.settle_disputes(now, out) {
             return;
         }
         let versions = self.versions.iter().map(|(_, version)| version);
         let joined = reconcile(self.options.policy, versions.clone());
         let reader = self.options.with_context.then(|| reader_context(versions));
-        let repair = Repair::start(joined, reader, &self.versions, &mut self.readers, out);
+        let digest = (self.digest)(&joined.row);
+        let repair =
+            Repair::start((joined, digest), reader, &self.versions, &mut self.readers, out);
         self.state = State::Repairing(Box::new(repair));
+    }
+
+    fn has_outline(&self) -> bool {
+        self.versions.iter().any(|(_, version)| version.row.summary().is_some())
+    }
+
+    fn reply_completed(&mut self, is_met: bool, out: &mut GetActions) {
+        let (row, reader) = match std::mem::replace(&mut self.state, State::Done) {
+            State::Completing(it) if is_met => {
+                (it.row, self.options.with_context.then_some(it.reader))
+            }
+            _ => (Row::default(), None),
+        };
+        let policy = self.options.policy;
+        let done = GetDone { row, reader, policy, differed: true, needs_rows: !is_met };
+        out.push(GetAction::Reply(Ok(done)));
+        self.end(out);
     }
 
     /// Keeps a replica's loss from being joined as a delete. Returns whether the versions are ready
@@ -397,8 +447,10 @@ impl GetMachine {
     }
 
     fn repair_failed(&mut self, node: NodeId, out: &mut GetActions) {
-        if let State::Repairing(repair) = &mut self.state {
-            repair.failed(node, &mut self.readers, out);
+        match &mut self.state {
+            State::Repairing(repair) => repair.failed(node, &mut self.readers, out),
+            State::Completing(completion) => completion.ended(node, false, &self.readers),
+            _ => {}
         }
     }
 
@@ -411,6 +463,11 @@ impl GetMachine {
 
     /// At ONE the client has its answer; if another replica answered too, both get the join.
     fn repair_afterwards(&mut self, out: &mut GetActions) {
+        if self.has_outline() {
+            let now = self.options.deadline;
+            Completion::start(&self.versions, &self.readers, now, out);
+            return self.end(out);
+        }
         self.suspects_loss = !disputes(self.options.policy, &self.versions, self.wall).is_empty();
         if self.versions.len() > 1 && !self.suspects_loss {
             let joined =
@@ -431,6 +488,7 @@ impl GetMachine {
         match self.state {
             State::Done => {}
             State::Lingering => self.repair_afterwards(out),
+            State::Completing(_) => self.reply_completed(false, out),
             State::Matching | State::Joining | State::Repairing(_) => self.fail(out),
         }
     }
@@ -455,12 +513,17 @@ impl GetMachine {
 }
 
 /// Whether all answers are of one row. A single answer costs no digest.
-fn agree(first: &RowVersion, others: &[(NodeId, RowVersion)], digests: &[(NodeId, u128)]) -> bool {
+fn agree(
+    digest_of: fn(&Row) -> u128,
+    first: &RowVersion,
+    others: &[(NodeId, RowVersion)],
+    digests: &[(NodeId, u128)],
+) -> bool {
     if others.is_empty() && digests.is_empty() {
         return true;
     }
-    let digest = first.row.digest();
-    others.iter().all(|(_, version)| version.row.digest() == digest)
+    let digest = digest_of(&first.row);
+    others.iter().all(|(_, version)| digest_of(&version.row) == digest)
         && digests.iter().all(|(_, other)| *other == digest)
 }
 

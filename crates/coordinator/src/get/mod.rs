@@ -1,5 +1,6 @@
 //! One read: the nearest replica's row, the digests of others, and what is done where they differ.
 
+mod complete;
 mod dispute;
 mod hedge;
 mod machine;
@@ -126,4 +127,6 @@ pub struct GetDone {
     pub policy: ConflictPolicy,
     /// Whether the answers differed.
     pub differed: bool,
+    /// Set instead of a row if the outlines could not be joined: the read must be repeated without.
+    pub needs_rows: bool,
 }

@@ -41,14 +41,14 @@ impl Repair {
     /// Repairs those of `versions` that are stale, or spares instead of those that are out of
     /// reach by now.
     pub(super) fn start(
-        joined: Reconciled,
+        (joined, digest): (Reconciled, u128),
         reader: Option<Context>,
         versions: &[(NodeId, RowVersion)],
         readers: &mut ReadSet,
         out: &mut GetActions,
     ) -> Self {
         let mut repair = Self {
-            digest: joined.row.digest(),
+            digest,
             joined,
             reader,
             holders: readers.tally.without_acks(),
@@ -132,7 +132,13 @@ impl Repair {
     }
 
     pub(super) fn into_done(self, policy: ConflictPolicy) -> GetDone {
-        GetDone { row: self.joined.row, reader: self.reader, policy, differed: true }
+        GetDone {
+            row: self.joined.row,
+            reader: self.reader,
+            policy,
+            differed: true,
+            needs_rows: false,
+        }
     }
 
     fn will_not_hold(&mut self, node: NodeId, readers: &mut ReadSet) {

@@ -4,7 +4,7 @@
 //! read or write follow field by field, and all others as protobuf.
 
 use bytes::Bytes;
-use meridian_coordinator::message::{ReplicaReply, ReplicaRequest, Written};
+use meridian_coordinator::message::{OutlineRequest, ReplicaReply, ReplicaRequest, Written};
 use meridian_types::RequestId;
 use prost::Message;
 
@@ -25,6 +25,7 @@ const PROPOSE: u8 = 5;
 const TRANSACT: u8 = 6;
 const WRITE_GROUP: u8 = 7;
 const OFFER: u8 = 8;
+const READ_OUTLINE: u8 = 9;
 /// Kinds of replies.
 const REPLY: u8 = 64;
 const WRITTEN: u8 = 65;
@@ -138,10 +139,13 @@ fn pack_request(request: &ReplicaRequest, protocol: u32, out: &mut Vec<u8>) -> O
         ReplicaRequest::Write(write) => write.put(out).map(|()| WRITE),
         ReplicaRequest::WriteGroup(group) => group.put(out).map(|()| WRITE_GROUP),
         ReplicaRequest::Offer(offer) if protocol >= OFFERS_SINCE => offer.put(out).map(|()| OFFER),
-        ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated } => {
+        ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated, outline } => {
             row.put(out)?;
             seen.put(out)?;
-            (*kind, *class, *epoch, *is_isolated).put(out).map(|()| READ)
+            (*kind, *class, *epoch, *is_isolated).put(out)?;
+            let Some(outline) = outline else { return Some(READ) };
+            outline.function.put(out)?;
+            outline.known.put(out).map(|()| READ_OUTLINE)
         }
         ReplicaRequest::Snapshot(read) => read.put(out).map(|()| SNAPSHOT),
         ReplicaRequest::Probe(probe) => probe.put(out).map(|()| PROBE),
@@ -187,9 +191,13 @@ fn unpack_body(kind: u8, from: &mut Source<'_>) -> Option<PeerBody> {
         WRITE => Request(ReplicaRequest::Write(from.get()?)),
         WRITE_GROUP => Request(ReplicaRequest::WriteGroup(from.get()?)),
         OFFER => Request(ReplicaRequest::Offer(from.get()?)),
-        READ => {
+        READ | READ_OUTLINE => {
+            let is_outline = kind == READ_OUTLINE;
             let (row, seen, (kind, class, epoch, is_isolated)) = from.get()?;
-            Request(ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated })
+            let outline = if is_outline { Some(from.get()?) } else { None };
+            let outline =
+                outline.map(|(function, known)| Box::new(OutlineRequest { function, known }));
+            Request(ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated, outline })
         }
         SNAPSHOT => Request(ReplicaRequest::Snapshot(from.get()?)),
         PROBE => Request(ReplicaRequest::Probe(from.get()?)),

@@ -83,6 +83,9 @@ pub const CATALOG_MARKS_SINCE: u32 = 6;
 /// The first version whose nodes run merge functions in JavaScript.
 pub const JAVASCRIPT_SINCE: u32 = 6;
 
+/// The first protocol version that reads outlines, and whose nodes cope with a long history in a row.
+pub const OUTLINES_SINCE: u32 = 6;
+
 /// The first version whose nodes read a fold record that names the modules which made its value.
 pub const FOLD_MARKS_SINCE: u32 = 6;
 

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use meridian_coordinator::message::ReadKind;
+use meridian_crdt::summary::Summary;
 use meridian_crdt::{Context, Delta, Row, VnodeClock};
 use meridian_types::varint::DecodeError;
 use meridian_types::{
@@ -31,6 +32,13 @@ fn damaged(field: &'static str) -> impl Fn(DecodeError) -> WireFault {
 
 pub(super) fn row(bytes: &Bytes) -> Result<Row, WireFault> {
     Row::from_bytes(bytes).map_err(damaged("row"))
+}
+
+/// The row, or the outline that it is with a summary.
+pub(super) fn outline(row: Row, summary: Option<&Bytes>) -> Result<Row, WireFault> {
+    let Some(summary) = summary else { return Ok(row) };
+    let summary = Summary::from_bytes(summary).map_err(damaged("summary"))?;
+    Ok(Row::outline(summary, row.entries().iter().cloned()))
 }
 
 pub(super) fn delta(bytes: &Bytes) -> Result<Delta, WireFault> {

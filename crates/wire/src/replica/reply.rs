@@ -8,7 +8,7 @@ use meridian_crdt::RowVersion;
 use meridian_types::{Epoch, Hlc, Millis, StampTooFarAhead, TableId};
 
 use super::WireFault;
-use super::parts::{clock, context, delta, required, row};
+use super::parts::{clock, context, delta, outline, required, row};
 use crate::v1;
 use crate::v1::refusal::Why;
 use crate::v1::replica_reply::Reply as Kind;
@@ -22,6 +22,7 @@ impl From<&ReplicaReply> for v1::ReplicaReply {
             ReplicaReply::Row(version) => Kind::Row(v1::RowVersion {
                 row: version.row.to_bytes().into(),
                 clock: version.clock.to_bytes().into(),
+                summary: version.row.summary().map(|summary| summary.to_bytes().into()),
             }),
             ReplicaReply::Probed(reply) => Kind::Probed(reply.into()),
             ReplicaReply::Transacted(result) => Kind::Transacted((**result).clone().into()),
@@ -67,7 +68,7 @@ impl TryFrom<v1::ReplicaReply> for ReplicaReply {
                 Self::Written(Written { known, credit })
             }
             Kind::Row(version) => Self::Row(RowVersion {
-                row: row(&version.row)?,
+                row: outline(row(&version.row)?, version.summary.as_ref())?,
                 clock: Arc::new(clock(&version.clock)?),
             }),
             Kind::Probed(reply) => Self::Probed(reply.try_into()?),

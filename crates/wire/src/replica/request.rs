@@ -1,6 +1,6 @@
 //! What a coordinator asks of a replica.
 
-use meridian_coordinator::message::{PageRequest, ReplicaRequest, WriteDelta};
+use meridian_coordinator::message::{OutlineRequest, PageRequest, ReplicaRequest, WriteDelta};
 use meridian_coordinator::stage::Ticket;
 use meridian_crdt::Context;
 use meridian_types::{Epoch, KeyspaceId, NodeId, TableId, VnodeId};
@@ -30,8 +30,12 @@ impl From<&ReplicaRequest> for v1::ReplicaRequest {
             ReplicaRequest::Withdraw(asked) => Kind::Withdraw((&**asked).into()),
             ReplicaRequest::Inquire(inquiry) => Kind::Inquire((*inquiry).into()),
             ReplicaRequest::Transact(forwarded) => Kind::Transact((&**forwarded).into()),
-            ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated } => {
+            ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated, outline } => {
                 Kind::Read(v1::ReadRow {
+                    outline: outline.as_ref().map(|it| v1::OutlineRequest {
+                        function: it.function,
+                        known: it.known.as_ref().map(|known| known.to_bytes().into()),
+                    }),
                     is_isolated: *is_isolated,
                     row: Some(row.into()),
                     kind: v1::ReadKind::from(*kind).into(),
@@ -109,6 +113,7 @@ impl TryFrom<v1::ReplicaRequest> for ReplicaRequest {
                 row: required(read.row, "row of a read")?,
                 epoch: Epoch(read.epoch),
                 seen: read.seen.as_deref().map(context).transpose()?,
+                outline: read.outline.map(outline_request).transpose()?,
             },
             Kind::Join(join) => Self::Join {
                 row: required(join.row, "row of a join")?,
@@ -221,4 +226,9 @@ impl TryFrom<v1::ReadPage> for PageRequest {
             prefix: page.prefix,
         })
     }
+}
+
+fn outline_request(request: v1::OutlineRequest) -> Result<Box<OutlineRequest>, WireFault> {
+    let known = request.known.as_deref().map(context).transpose()?;
+    Ok(Box::new(OutlineRequest { function: request.function, known }))
 }

@@ -103,6 +103,7 @@ fn a_read_says_what_it_waits_for() {
             epoch,
             seen: None,
             is_isolated: false,
+            outline: None,
         }),
         "08ac021a1312110a0908011002180322016b100218012003",
     );
@@ -219,6 +220,7 @@ fn what_a_session_has_seen() {
         epoch: Epoch(1),
         seen: Some(seen),
         is_isolated: false,
+        outline: None,
     };
     golden(
         PeerBody::Request(read),

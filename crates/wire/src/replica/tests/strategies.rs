@@ -153,16 +153,37 @@ fn reserve() -> impl Strategy<Value = Reserve> {
     )
 }
 
+fn outline() -> impl Strategy<Value = Box<meridian_coordinator::message::OutlineRequest>> {
+    (any::<u64>(), option::of(context())).prop_map(|(function, known)| {
+        Box::new(meridian_coordinator::message::OutlineRequest { function, known })
+    })
+}
+
 fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
     prop_oneof![
         write().prop_map(ReplicaRequest::Write),
         (write(), any::<bool>())
             .prop_map(|(write, needs_pledge)| ReplicaRequest::FindRival { write, needs_pledge }),
-        (row_key(), kind(), class(), any::<u64>(), option::of(context()), any::<bool>()).prop_map(
-            |(row, kind, class, epoch, seen, is_isolated)| {
-                ReplicaRequest::Read { row, kind, class, epoch: Epoch(epoch), seen, is_isolated }
-            }
-        ),
+        (
+            row_key(),
+            kind(),
+            class(),
+            any::<u64>(),
+            option::of(context()),
+            any::<bool>(),
+            option::of(outline())
+        )
+            .prop_map(|(row, kind, class, epoch, seen, is_isolated, outline)| {
+                ReplicaRequest::Read {
+                    row,
+                    kind,
+                    class,
+                    epoch: Epoch(epoch),
+                    seen,
+                    is_isolated,
+                    outline,
+                }
+            }),
         (row_key(), row(), context(), any::<u64>()).prop_map(|(row, version, coverage, epoch)| {
             ReplicaRequest::Join { row, version, coverage, epoch: Epoch(epoch) }
         }),
