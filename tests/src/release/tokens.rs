@@ -49,6 +49,9 @@ pub async fn issue(node: &Node) -> Result<Value> {
 }
 
 async fn context_before_a_fold(node: &Node) -> Result<Value> {
+    // The releases that refuse this setting fold after 10 s anyway.
+    let short = json!({"table": "rf3.union", "set": {"history": "10s"}});
+    rest(node, "POST /v1/table-settings/alter", &short.to_string()).ok();
     for number in 0..8 {
         rest(node, &format!("PUT {FOLDED}"), &format!("[{number}]"))?;
     }

@@ -88,7 +88,7 @@ async fn a_partition_revives_nothing(cluster: &Cluster, main: &Node, spare: &Nod
     for path in ["posts/ann", "orders/old"] {
         write(main, path, [json!({ "delete_range": { "start": "11" } })]);
     }
-    // Without folds, the sibling limit would refuse the last ones.
+    // The sibling limit of a plain table would refuse the last ones.
     for first in (0..550).step_by(10) {
         assert!(write(spare, "posts/ann", (first..first + 10).map(|n| put(29, json!([n])))));
     }

@@ -58,7 +58,7 @@ async fn the_contexts_of_puts_stay_short() -> Result<()> {
     let nodes = cluster.nodes()?;
     let chain = |path, name| Chain { path, name, ..Chain::default() };
 
-    // Two clients share each key, and blind puts make the second one fold.
+    // Two clients share each key, and blind puts give the second one a long history.
     let (plain, folded) = ("plain/%7Bt%7Da", "folded/%7Bt%7Db");
     let mut chains =
         [(plain, "a"), (plain, "b"), (folded, "c"), (folded, "d")].map(|it| chain(it.0, it.1));

@@ -16,8 +16,8 @@ fn add(nodes: &[Node], numbers: Range<u32>) -> Result<()> {
     })
 }
 
-/// Every node reads exactly these numbers, and stores fewer values than were written.
-fn expect(nodes: &[Node], numbers: Range<u32>) -> Result<()> {
+/// Every node reads exactly these numbers.
+fn expect_values(nodes: &[Node], numbers: Range<u32>) -> Result<()> {
     let wanted = json!(Vec::from_iter(numbers)).to_string();
     for node in nodes {
         for level in ["ONE", "ALL"] {
@@ -25,9 +25,15 @@ fn expect(nodes: &[Node], numbers: Range<u32>) -> Result<()> {
             ensure!(read == wanted, "{} at {level}: {read}", node.name);
         }
     }
+    Ok(())
+}
+
+/// As [`expect_values`], and no row has more values than the previous release allows.
+fn expect(nodes: &[Node], numbers: Range<u32>) -> Result<()> {
+    expect_values(nodes, numbers)?;
     let stored = rest(&nodes[0], "GET /v1/replicas/app/tags/key", "")?;
     for replica in stored["replicas"].as_array().context("no replicas")? {
-        ensure!(replica["values"].as_array().is_some_and(|it| it.len() < 300), "{replica}");
+        ensure!(replica["values"].as_array().is_some_and(|it| it.len() < 500), "{replica}");
     }
     Ok(())
 }
@@ -51,14 +57,16 @@ async fn both_versions_use_each_others_folds_and_functions() -> Result<()> {
     servers.stop(0).await?;
     servers.start(&newer).await?;
 
-    add(&nodes[..1], 0..300)?;
-    expect(&nodes, 0..300)?;
-    replace(&nodes[1], &nodes[2], 300)?;
-    add(&nodes[1..], 301..600)?;
-    expect(&nodes, 300..600)?;
-    replace(&nodes[1], &nodes[0], 600)?;
-    add(&nodes, 601..900)?;
-    expect(&nodes, 600..900)?;
+    // Without a node of the previous release, all these writes stay in the history.
+    let expect = if older == newer { expect_values } else { expect };
+    add(&nodes[..1], 0..700)?;
+    expect(&nodes, 0..700)?;
+    replace(&nodes[1], &nodes[2], 700)?;
+    add(&nodes[1..], 701..1000)?;
+    expect(&nodes, 700..1000)?;
+    replace(&nodes[1], &nodes[0], 1000)?;
+    add(&nodes, 1001..1300)?;
+    expect(&nodes, 1000..1300)?;
 
     servers.run(&newer, "table create app.notes --policy merge:yjs")?;
     rest(&nodes[0], "DELETE /v1/tables/app.notes", "")?;
@@ -78,9 +86,9 @@ async fn both_versions_use_each_others_folds_and_functions() -> Result<()> {
         servers.stop(index).await?;
         servers.start(&newer).await?;
     }
-    add(&nodes, 900..1200)?;
+    add(&nodes, 1300..1600)?;
     servers.run(&newer, register)?;
-    expect(&nodes, 600..1200)
+    expect_values(&nodes, 1000..1600)
 }
 
 /// `0bb8e917` had no built-ins with these names, so its users may have registered them.

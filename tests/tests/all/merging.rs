@@ -94,14 +94,13 @@ async fn a_partition_undoes_no_delete_by_a_fold_or_in_a_session() -> Result<()> 
     };
     assert_eq!(query(&main)?["matches"][0]["key"], "k");
 
-    // The delete sees these, and some are folded with later ones.
     (0..150).for_each(|n| drop(put(&spare, "notes/k?consistency=ALL", &format!(r#"["{n}"]"#))));
     run(&cluster, "dev partition main spare --wait")?;
     http(&main.rest, "DELETE /v1/kv/app/notes/k", "")?;
     assert_eq!(query(&main)?["matches"], json!([]));
     let refusal = format!("{:#}", query(&spare).unwrap_err());
     assert!(refusal.contains("session"), "{refusal}");
-    // Without folds, the sibling limit would refuse the last ones.
+    // The sibling limit of a plain table would refuse the last ones.
     for n in 0..550 {
         let (status, reply) = put(&spare, "notes/k?timeout=30s", &format!("[{n}]"));
         assert!(status < 300, "{n}: {reply}");

@@ -359,7 +359,7 @@ impl RangeReader<'_> {
             &plan,
             false,
             None,
-            !table.is_typed(),
+            (!table.is_typed(), None),
         )?;
         Ok(read.answer().await?.row)
     }

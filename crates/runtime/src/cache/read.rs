@@ -48,6 +48,7 @@ impl L2 {
             reader: Some(reader),
             policy: policy.conflicts,
             differed: false,
+            needs_rows: false,
         };
         let is_fresh = |entry: &Entry| policy.max_stale.map(|max| entry.is_within(max, read_at));
         let is_one = matches!(level, ConsistencyLevel::One | ConsistencyLevel::LocalOne);

@@ -29,6 +29,7 @@ impl Subsystems {
         tasks.spawn(scope, "gauges", Arc::clone(&self.gauges).run());
         tasks.spawn(scope, "hot keys", Arc::clone(&self.hot_spots).watch());
         tasks.spawn(scope, "merge module fetch", Arc::clone(&self.merger).fetch_missing_modules());
+        tasks.spawn(scope, "row summaries", Arc::clone(&self.summariser).run());
         tasks.spawn(scope, "batch completion", Arc::clone(&self.batches).finish());
         tasks.spawn(scope, "abandoned transactions", Arc::clone(&self.stager).resolve_abandoned());
         tasks.spawn(scope, "hold resolution", Arc::clone(&self.hold_resolver).run());

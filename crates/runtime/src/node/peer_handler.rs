@@ -350,11 +350,11 @@ impl PeerHandler {
                     this.rpc.send_reporting(caller, reply, &reports, is_marked);
                 });
             }
-            ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated } => {
+            ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated, outline } => {
                 self.replica_server.serve_read(
                     caller,
                     row,
-                    (kind, class, epoch),
+                    (kind, class, epoch, outline),
                     seen,
                     is_isolated,
                 );

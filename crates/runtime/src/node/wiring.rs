@@ -46,7 +46,7 @@ use crate::write::{
     Folder, Follower, HoldResolver, IntentCalls, Intents, LeaderRouter, Leadership, LedWrites,
     LoggedWrites, Offers, PartialContexts, PendingWrites, Planner, Prober, PutContexts,
     ReplicatedParts, RequestPath, RowEvaluator, Sequencer, SerialBatches, SerialOps, SerialUpkeep,
-    SiblingCaps, StagedBatches, Stager, Surveyor, Validator, WriteCoordinator,
+    SiblingCaps, StagedBatches, Stager, Summariser, Surveyor, Validator, WriteCoordinator,
 };
 
 /// Builds a component from clones of the handles that it depends on, followed by its own arguments.
@@ -111,6 +111,7 @@ pub(super) struct Subsystems {
     pub(super) stager: Arc<Stager>,
     pub(super) hold_resolver: Arc<HoldResolver>,
     pub(super) merger: Arc<Merger>,
+    pub(super) summariser: Arc<Summariser>,
     pub(super) l2: Arc<L2>,
     pub(super) topology_changes: Arc<TopologyChanges>,
     pub(super) replication: Arc<ReplicationFactors>,
@@ -267,13 +268,15 @@ impl Subsystems {
         let surveyor = build!(Surveyor { env store cluster rpc completeness; durable_surveys });
         let folder = build!(Folder { env store cluster replica writes = write_coordinator resolver
             merger surveyor; tasks locks background });
-        let row_reader = build!(RowReader { env store read_coordinator merger resolver folder;
+        let row_reader = build!(RowReader { env store cluster read_coordinator merger resolver folder;
             failures });
+        let summariser = build!(Summariser { env store replica merger folder });
         let claims = build!(Claims { env proposer holds = hold_resolver });
         let serial = build!(SerialOps { env store cluster rpc replica evaluator modes proposer
             read_coordinator write_coordinator leaders leadership resolver merger row_reader claims;
             queues contention syncs });
-        let sibling_caps = build!(SiblingCaps { env store hints read_coordinator folder; tracker });
+        let sibling_caps =
+            build!(SiblingCaps { env store replica hints read_coordinator folder; tracker });
         let typed_reads = build!(TypedReads { env store cluster read_coordinator snapshots
             row_reader });
         let reads = build!(Reads { env l2 resolver rows = row_reader typed = typed_reads });
@@ -463,6 +466,7 @@ impl Subsystems {
             stager,
             hold_resolver,
             merger,
+            summariser,
             l2,
             topology_changes,
             replication,

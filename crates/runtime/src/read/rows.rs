@@ -8,20 +8,23 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_coordinator::GetDone;
-use meridian_crdt::Row;
+use meridian_crdt::summary::Extent;
 use meridian_crdt::typed::items::row_name;
+use meridian_crdt::{Row, VnodeClock};
+use meridian_evaluator::distinct_values;
 use meridian_service::{CallContext, ReadValue, RequestError};
 use meridian_store::Store;
 use meridian_telemetry::span::MERGE;
 use meridian_types::{
-    ConsistencyLevel, Mutation, OnMergeFault, TableDef, TableMerge, TableName, broken,
+    ConsistencyLevel, Mutation, OnMergeFault, TableDef, TableId, TableMerge, TableName, broken,
 };
+use meridian_wire::replica::OUTLINES_SINCE;
 use meridian_wire::v1::Item;
 use tracing::Instrument;
 
 use super::merge_failures::MergeFailures;
 use super::sibling_names::{SiblingName, name_sibling};
-use crate::cluster::TableRef;
+use crate::cluster::{ClusterView, TableRef};
 use crate::command::{Resolver, ValueCommand};
 use crate::coordinate::{
     MaybeSession, Merger, Need, OpenSession, ReadCoordinator, raised_read_error,
@@ -32,13 +35,14 @@ use crate::replica::last_deadline;
 
 /// Hears of the rows that reads find with several values.
 pub(crate) trait SiblingObserver: Send + Sync {
-    fn note_siblings(self: Arc<Self>, table: &TableRef, key: &[u8], values: usize);
+    fn note_siblings(self: Arc<Self>, table: &TableRef, key: &[u8], extent: Extent);
 }
 
 /// Reads rows within a session and merges their siblings for clients.
 pub(crate) struct RowReader {
     pub(crate) env: Arc<Env>,
     pub(crate) store: Store,
+    pub(crate) cluster: Arc<ClusterView>,
     pub(crate) read_coordinator: Arc<ReadCoordinator>,
     pub(crate) merger: Arc<Merger>,
     pub(crate) resolver: Arc<Resolver>,
@@ -67,15 +71,62 @@ impl RowReader {
         key: &[u8],
         values: Vec<ReadValue>,
     ) -> Result<Vec<ReadValue>, RequestError> {
+        if values.len() > 1 && !table.is_typed() && table.def.options.merge.is_some() {
+            Arc::clone(&self.folder).note_siblings(table, key, extent_of(&values));
+        }
+        self.merge_named(table, (key, key), values).await
+    }
+
+    /// Merges the values of a key or an item, whose row has the given name.
+    async fn merge_named(
+        &self,
+        table: &TableRef,
+        (key, row): (&[u8], &[u8]),
+        values: Vec<ReadValue>,
+    ) -> Result<Vec<ReadValue>, RequestError> {
         if values.len() < 2 || broken(Mutation::ShowSiblings) {
             return Ok(values);
         }
         let def = self.current_def(table);
         let Some(merge) = &def.options.merge else { return Ok(values) };
-        if !table.is_typed() {
-            Arc::clone(&self.folder).note_siblings(table, key, values.len());
+        Box::pin(self.merged((&def.name, key), (def.id, row), merge, values)).await
+    }
+
+    /// Reads the value of a key by its outline, which spares the history of a lattice. Returns the row
+    /// or outline too. `None` if only whole rows can answer: [`Self::read`] then also reports a fault.
+    pub(super) async fn read_merged(
+        &self,
+        call: &CallContext,
+        (table, get): (&TableRef, &ValueCommand),
+        session: MaybeSession<'_>,
+    ) -> Result<Option<(GetDone, Vec<ReadValue>)>, RequestError> {
+        let function_now = || self.merger.lattice_id(&self.current_def(table));
+        let is_possible = self.cluster.all_speak(OUTLINES_SINCE)
+            && table.restriction.is_none()
+            && !broken(Mutation::ShowSiblings);
+        let Some(function) = function_now().filter(|_| is_possible) else { return Ok(None) };
+        let (key, how) = (&get.key, (get.level, get.with_context));
+        let done = self.read_as(call, (table, key.clone()), how, session, Some(function)).await?;
+        if done.needs_rows {
+            return Ok(None);
         }
-        Box::pin(self.merged((&def.name, key), merge, values)).await
+        if done.row.summary().is_none() {
+            let values = self.shown_values(table, key, &done.row).await?;
+            return Ok(Some((done, values)));
+        }
+        Arc::clone(&self.folder).note_siblings(table, key, done.row.extent());
+        let (Some(inputs), Some(merge)) =
+            (done.row.merge_inputs(function, self.env.wall()), &table.def.options.merge)
+        else {
+            return Ok(None);
+        };
+        let values = distinct_values(inputs.iter());
+        let span = tracing::debug_span!(MERGE, function = merge.function, siblings = values.len());
+        let merged = self.merger.merge_row(&merge.function, (table.def.id, key), &values);
+        // The replies may have taught this node of another version.
+        let merged =
+            merged.instrument(span).await.ok().filter(|_| function_now() == Some(function));
+        Ok(merged.map(|value| (done, vec![merged_value(value, &values)])))
     }
 
     /// The table's definition after a read, whose replies may have taught this node a later one.
@@ -96,13 +147,12 @@ impl RowReader {
         let Some(policy) = table.item_policy.filter(|_| item.values.len() > 1) else {
             return Ok(());
         };
-        Arc::clone(&self.folder).note_siblings(
-            table,
-            &row_name(policy, partition, &item.sort_key),
-            item.values.len(),
+        let (name, siblings) = (
+            row_name(policy, partition, &item.sort_key),
+            Vec::from_iter(item.values.iter().cloned().map(ReadValue::from)),
         );
-        let siblings = item.values.iter().cloned().map(Into::into).collect();
-        match self.merge_values(table, partition, siblings).await {
+        Arc::clone(&self.folder).note_siblings(table, &name, extent_of(&siblings));
+        match self.merge_named(table, (partition, &name), siblings).await {
             Err(RequestError::NotMerged { .. }) if among_many => {}
             merged => item.values = merged?.into_iter().map(Into::into).collect(),
         }
@@ -112,23 +162,24 @@ impl RowReader {
     async fn merged(
         &self,
         subject: (&TableName, &[u8]),
+        row: (TableId, &[u8]),
         merge: &TableMerge,
         siblings: Vec<ReadValue>,
     ) -> Result<Vec<ReadValue>, RequestError> {
         // A module that is on its way is no reason to fall back.
         self.merger.await_active(&merge.function).await?;
-        let values = siblings.iter().map(|sibling| sibling.value.clone()).collect();
         let span =
             tracing::debug_span!(MERGE, function = merge.function, siblings = siblings.len());
-        let fault = match self.merger.merge(&merge.function, values).instrument(span).await {
+        let fault = match self
+            .merger
+            .merge_row(&merge.function, row, &siblings)
+            .instrument(span)
+            .await
+        {
             Ok(value) => {
                 let (function, count) = (&merge.function, siblings.len());
                 tracing::debug!(function, siblings = count, bytes = value.len(), "merged siblings");
-                // The key lasts as long as its last sibling. Clients write this deadline back with
-                // the merged value, so an earlier one would expire the other siblings' data.
-                let stamp = siblings.iter().map(|sibling| sibling.stamp).max().unwrap_or_default();
-                let expires = last_deadline(&siblings);
-                return Ok(vec![ReadValue { value, stamp, expires }]);
+                return Ok(vec![merged_value(value, &siblings)]);
             }
             Err(fault) => name_sibling(fault, &SiblingName::all_of(&siblings)),
         };
@@ -165,17 +216,35 @@ impl RowReader {
         with_context: bool,
         session: MaybeSession<'_>,
     ) -> Result<GetDone, RequestError> {
+        self.read_as(call, (table, key), (level, with_context), session, None).await
+    }
+
+    /// With the version of the table's merge function, an outline will do.
+    async fn read_as(
+        &self,
+        call: &CallContext,
+        (table, key): (&TableRef, Bytes),
+        (level, with_context): (ConsistencyLevel, bool),
+        session: MaybeSession<'_>,
+        function: Option<u64>,
+    ) -> Result<GetDone, RequestError> {
         let reads = &self.read_coordinator;
         let Some(session) = session else {
-            return reads.get_row(call, table, key, level, with_context, None)?.answer().await;
+            let read =
+                reads.get_row_or_outline(call, (table, key), level, with_context, None, function);
+            return read?.answer().await;
         };
         // In a typed table the key is the name of a row, which lies where its key does.
         let (keyspace, vnode) =
             (table.def.keyspace, self.store.row_key(&table.def, key.clone()).vnode);
         let Need { level: asked, dots } = session.need(keyspace, vnode, level);
         let failed = |error| raised_read_error(level, asked, error);
-        let read = reads.get_row(call, table, key, asked, true, dots.map(Arc::new));
+        let read =
+            reads.get_row_or_outline(call, (table, key), asked, true, dots.map(Arc::new), function);
         let done = read.map_err(failed)?.answer().await.map_err(failed)?;
+        if let Some(summary) = done.row.summary() {
+            session.note_clock(keyspace, vnode, &VnodeClock::from(summary.writes().clone()), asked);
+        }
         let dots = done.row.entries().iter().map(|entry| entry.dot);
         session.note(keyspace, vnode, dots, done.reader.as_ref(), asked);
         Ok(done)
@@ -198,4 +267,15 @@ impl RowReader {
         }
         Ok(part)
     }
+}
+
+fn extent_of(values: &[ReadValue]) -> Extent {
+    Extent::of(values.iter().map(|it| (it.stamp, it.value.len())))
+}
+
+/// The key lasts as long as its last sibling. Clients write this deadline back with the merged value,
+/// so an earlier one would expire the other siblings' data.
+fn merged_value(value: Bytes, siblings: &[ReadValue]) -> ReadValue {
+    let stamp = siblings.iter().map(|sibling| sibling.stamp).max().unwrap_or_default();
+    ReadValue { value, stamp, expires: last_deadline(siblings) }
 }

@@ -40,18 +40,34 @@ impl Reads {
             let context = get.with_context.then(|| self.resolver.nothing_seen(table, key));
             return Ok(ValueReply::read(values, context));
         }
-        let call = budget.left(self.env.now());
-        let done = match (&table.l2, session) {
-            (Some(policy), None) => {
-                Box::pin(self.l2.read(&call, (table, policy), key, level)).await
+        let cached = table.l2.as_ref().filter(|_| session.is_none());
+        let mut merged = None;
+        if table.def.options.merge.is_some() && cached.is_none() {
+            let call = budget.left(self.env.now());
+            merged = pin_with(|| self.rows.read_merged(&call, (table, get), session)).await?;
+        }
+        let (done, values) = match merged {
+            Some(merged) => merged,
+            None => {
+                let call = budget.left(self.env.now());
+                let done = match cached {
+                    Some(policy) => {
+                        Box::pin(self.l2.read(&call, (table, policy), key, level)).await
+                    }
+                    None => {
+                        self.rows
+                            .read(&call, table, key.clone(), level, get.with_context, session)
+                            .await
+                    }
+                }?;
+                let values = self.rows.shown_values(table, key, &done.row).await?;
+                (done, values)
             }
-            _ => self.rows.read(&call, table, key.clone(), level, get.with_context, session).await,
-        }?;
+        };
         // The context covers all siblings, also where one value is shown: a put with it replaces them.
         let seen = done.reader.filter(|_| get.with_context);
         let seen = seen.map(|seen| confirmed_context(table, level, &done.row, seen));
-        let context = seen.map(|seen| self.resolver.seal(table, key, &seen));
-        Ok(ValueReply::read(self.rows.shown_values(table, key, &done.row).await?, context))
+        Ok(ValueReply::read(values, seen.map(|seen| self.resolver.seal(table, key, &seen))))
     }
 
     /// A key's values as they were written.

@@ -29,9 +29,9 @@ pub(crate) fn key_and_sort_key(table: &TableRef, name: &Bytes) -> Option<(Bytes,
 }
 
 impl Scans {
-    /// One page of the rows that may have siblings, and where the next starts. A row on which the
+    /// One page of rows as they are stored, and where the next starts. A row on which the
     /// replicas differ comes without its contents. The scan's prefix is one of row names.
-    pub(crate) async fn rows_with_siblings(
+    pub(crate) async fn unmerged_rows(
         &self,
         budget: &Budget,
         (table, scan): (&Arc<TableRef>, &Scan),
@@ -39,9 +39,9 @@ impl Scans {
     ) -> Result<(Vec<(RingPosition, Option<Row>)>, Option<RingPosition>), RequestError> {
         let mut progress = Progress::new(self, budget, (table, scan), after.clone(), None);
         let items = progress.next_items(after, scan.limit).await?;
-        let rows = items.into_iter().filter_map(|item| match item {
-            PageItem::Agreed(at, row) => (row.entries().len() > 1).then_some((at, Some(row))),
-            PageItem::Differs(at) => Some((at, None)),
+        let rows = items.into_iter().map(|item| match item {
+            PageItem::Agreed(at, row) => (at, Some(row)),
+            PageItem::Differs(at) => (at, None),
         });
         Ok((rows.collect(), progress.at))
     }

@@ -13,6 +13,7 @@ mod fence;
 mod index;
 mod index_upkeep;
 mod lattices;
+mod outlines;
 mod read;
 mod server;
 mod session;
@@ -47,7 +48,8 @@ pub(crate) use evaluate::{
 pub(crate) use lattices::{is_lattice, is_lattice_function};
 pub(crate) use meridian_evaluator::edit::{Edit, Update, last_deadline};
 pub(crate) use meridian_evaluator::siblings::Siblings;
-pub(crate) use read::Reading;
+pub(crate) use outlines::{LISTED, LISTED_MS, is_summary_due};
+pub(crate) use read::{Reading, digest_for};
 pub(crate) use server::ReplicaServer;
 pub(crate) use sync_group::SyncGroup;
 pub(crate) use votes::{EarlierParts, Place, Voter, Votes};
@@ -71,6 +73,7 @@ pub(crate) struct Replica {
     session_waits: Pool,
     pub(crate) unapplied: UnappliedParts,
     pub(crate) disk: Arc<DiskReads>,
+    pub(crate) summaries: outlines::SummaryQueue,
 }
 
 impl Replica {
@@ -85,6 +88,7 @@ impl Replica {
             rounds,
             operations: AtomicU64::new(0),
             arranging: Arc::default(),
+            summaries: outlines::SummaryQueue::default(),
             session_waits: session::session_waits(),
             unapplied: UnappliedParts::new(Arc::clone(&env), cluster.topology().partitioner()),
             disk: Arc::new(DiskReads::new(Arc::clone(&env), store.clone())),

@@ -1,7 +1,9 @@
 //! Local reads, and whether this replica is eligible to serve them.
 
-use meridian_coordinator::message::{PageReply, PageRequest, PageRow, ReadKind, Refusal};
-use meridian_crdt::RowVersion;
+use meridian_coordinator::message::{
+    OutlineRequest, PageReply, PageRequest, PageRow, ReadKind, Refusal,
+};
+use meridian_crdt::{Row, RowVersion};
 use meridian_service::KeyVersion;
 use meridian_store::{Commit, StoreError};
 use meridian_types::{
@@ -17,6 +19,11 @@ pub(crate) struct Reading {
     /// The commit that must settle before the row is returned. Above ONE the reply counts towards a
     /// quorum, so a crash must not undo it.
     pub(crate) unsettled: Option<Commit>,
+}
+
+/// The digest that answers a read which accepts outlines, or one which does not.
+pub(crate) fn digest_for(row: &Row, accepts_outline: bool) -> u128 {
+    if accepts_outline { row.set_digest() } else { row.digest() }
 }
 
 impl Replica {
@@ -127,9 +134,13 @@ impl Replica {
         class: ReadClass,
         epoch: Epoch,
         in_session: bool,
+        outline: Option<(ReadKind, &OutlineRequest)>,
     ) -> Result<Reading, Refusal> {
         self.check_read(row.keyspace, row.vnode, epoch, class)?;
-        let read = self.timed(row, |store| store.read_with_commit(row));
+        let read = self.timed(row, |store| match outline {
+            Some(outline) => self.read_outline(store, row, outline),
+            None => store.read_with_commit(row),
+        });
         let read = read.map_err(|error| self.refusal(&error))?;
         let at_once = class == ReadClass::One && !in_session || broken(Mutation::AnswerUnsynced);
         let unsettled = (!at_once && !self.store.is_settled(&read.commit)).then_some(read.commit);

@@ -71,7 +71,7 @@ pub(crate) use batch::{Batch, Mode, Replies, RequestPath};
 pub(crate) use commit::Committer;
 pub(crate) use drain::Drain;
 pub(crate) use evaluate::RowEvaluator;
-pub(crate) use folding::Folder;
+pub(crate) use folding::{Folder, Summariser};
 pub(crate) use group::Group;
 pub(crate) use order::{
     BatchCoordinator, Batchlog, Claims, DirectWrites, Follower, HoldResolver, IntentCalls, Intents,

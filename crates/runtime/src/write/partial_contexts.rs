@@ -170,7 +170,7 @@ impl PartialContexts {
         }
         let subkey = Bytes::copy_from_slice(subkey.unwrap_or_default());
         let wanted = WantedRow::named(table.def.id, key.clone(), subkey);
-        if let Some(loading) = self.replica.disk.prefetch([wanted], || 0) {
+        if let Some(loading) = self.replica.disk.prefetch(&[wanted], || 0) {
             loading.wait_until(&self.env, budget.deadline()).await;
         }
         Some(self.store.read(&row).ok()?.row)

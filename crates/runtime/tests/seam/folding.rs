@@ -1,4 +1,4 @@
-//! Lattice tables fold their siblings, and contexts still replace what they cover.
+//! Lattice tables fold the writes that leave their history, and contexts still replace what they cover.
 
 use std::ops::Range;
 
@@ -6,40 +6,54 @@ use meridian_repair::message::RepairRequest;
 use meridian_service::{AtomicBatch, Batch, TableWrite, Touch};
 use meridian_types::ConsistencyLevel::{All, One};
 use meridian_types::OnMergeFault;
+use meridian_wire::operations::AlterTableSettingsRequest;
 
 use super::merging::{Table, texts};
 use super::*;
 
 /// Enough for two background passes.
-const QUIET_MS: u64 = 30_000;
+pub(super) const QUIET_MS: u64 = 30_000;
 
+/// A table that folds its writes as soon as they are settled.
 fn tags(cluster: &Cluster) -> Table<'_> {
-    Table::create(cluster, "geo.tags", "union-json", OnMergeFault::Siblings).unwrap()
+    tags_with(cluster, &[("history", "0")])
 }
 
-fn list(numbers: Range<u32>) -> String {
+pub(super) fn tags_with<'a>(cluster: &'a Cluster, settings: &[(&str, &str)]) -> Table<'a> {
+    let table = Table::create(cluster, "geo.tags", "union-json", OnMergeFault::Siblings).unwrap();
+    settings.iter().for_each(|(name, value)| set(cluster, &table.name, name, value));
+    table
+}
+
+pub(super) fn set(cluster: &Cluster, table: &TableName, name: &str, value: &str) {
+    let set = [(name.to_owned(), value.to_owned())].into();
+    let alter = AlterTableSettingsRequest { table: table.to_string(), set, reset: Vec::new() };
+    versions::admin(cluster, &alter).unwrap();
+}
+
+pub(super) fn list(numbers: Range<u32>) -> String {
     format!("{:?}", Vec::from_iter(numbers)).replace(' ', "")
 }
 
-fn item(number: u32) -> PutItem {
+pub(super) fn item(number: u32) -> PutItem {
     let value = Some(format!("[{number}]").into());
     PutItem { key: "key".into(), value, expiry: Expiry::Never, context: None, write_id: None }
 }
 
-fn write(Table { cluster, name }: &Table<'_>, node: u32, item: PutItem) {
+pub(super) fn write(Table { cluster, name }: &Table<'_>, node: u32, item: PutItem) {
     let batch = Batch { table: name.clone(), items: vec![item], consistency: One };
     let done = cluster.world.run(cluster.call(node, Request::Batch(batch)));
     assert!(matches!(&done, Ok(Outcome::Batch(it)) if it.results[0].is_ok()), "{done:?}");
 }
 
-fn entries(Table { cluster, name }: &Table<'_>, node: u32) -> usize {
+pub(super) fn entries(Table { cluster, name }: &Table<'_>, node: u32) -> usize {
     let store = cluster.nodes[&NodeId(node)].store();
     let row = store.row_key(store.catalog().table(name).unwrap(), "key".into());
     store.read(&row).unwrap().row.entries().len()
 }
 
 /// Three nodes that collect tombstones.
-fn collecting() -> Cluster {
+pub(super) fn collecting() -> Cluster {
     let mut cluster = Cluster::synced(3, SyncPolicy::Always);
     cluster.collects = true;
     for node in (1..=3).map(NodeId) {
@@ -65,7 +79,7 @@ fn a_quiet_key_is_folded_and_an_earlier_context_replaces_it() {
 }
 
 #[test]
-fn a_delete_wins_against_a_concurrent_fold_and_both_are_collected() {
+fn a_delete_in_a_partition_holds_and_is_collected() {
     let cluster = collecting();
     let table = tags(&cluster);
     (0..99).for_each(|n| table.put(1, &list(n..n + 1), None));
@@ -73,7 +87,6 @@ fn a_delete_wins_against_a_concurrent_fold_and_both_are_collected() {
     cluster.world.island.lock().insert(NodeId(3));
     write(&table, 1, PutItem { value: None, context, ..item(0) });
     (99..149).for_each(|n| write(&table, 3, item(n)));
-    assert!(entries(&table, 3) < 149, "node 3 has folded");
     cluster.world.pass(QUIET_MS);
     cluster.world.island.lock().clear();
     for round in 0..5 {
@@ -99,7 +112,6 @@ fn a_delete_holds_in_a_datacenter_that_gets_reports_but_no_writes() {
         write(&table, 2, item(number));
         cluster.world.pass(200);
     }
-    assert!(entries(&table, 2) < 450, "node 2 has folded");
     write(&table, 1, PutItem { value: None, context, ..item(0) });
     *cluster.world.lost.lock() = None;
     cluster.world.pass(QUIET_MS);
@@ -136,7 +148,7 @@ fn a_write_back_to_a_busy_key_replaces_exactly_what_it_read() {
 }
 
 #[test]
-fn a_tombstone_stays_until_the_fold_that_it_split_is_replaced() {
+fn what_a_delete_removed_stays_removed_after_restarts_and_collection() {
     let mut cluster = collecting();
     let table = tags(&cluster);
     (0..7).for_each(|n| write(&table, 1, item(n)));
@@ -175,7 +187,7 @@ fn a_late_touch_ends_exactly_the_writes_that_it_saw() {
 }
 
 #[test]
-fn values_with_a_ttl_are_folded_and_expire() {
+fn values_with_a_ttl_expire() {
     let cluster = Cluster::of(3);
     let table = tags(&cluster);
     write(&table, 1, item(0));
@@ -199,7 +211,8 @@ fn replicas_fold_the_atomic_batches_of_another_coordinator() {
         let batch = Request::AtomicBatch(AtomicBatch { writes, consistency: All });
         cluster.world.run(cluster.call(4, batch)).unwrap();
     }
-    assert!(entries(&table, 1) < 110);
+    cluster.world.pass(2 * QUIET_MS);
+    assert!(entries(&table, 1) < 8);
     assert_eq!(texts(&table.get_from(4).unwrap()), [list(0..200)]);
 }
 

@@ -411,6 +411,7 @@ fn a_computed_field_follows_the_expiry_of_siblings() {
 #[test]
 fn only_the_merged_value_matches_before_and_after_a_fold() {
     let cluster = merged(Some("highest"));
+    folding::set(&cluster, &cities(), "history", "0");
     for n in 10..60 {
         cluster.put(1, "k", &doc(n), All);
         assert_eq!(keys(&cluster, (2, Quorum), &format!("lt={n}")), NONE);

@@ -230,7 +230,7 @@ fn a_merge_function_resolves_each_item() {
 }
 
 #[test]
-fn a_range_tombstone_stays_until_the_fold_that_it_split_is_replaced() {
+fn a_range_tombstone_removes_exactly_the_writes_of_an_item_that_it_saw() {
     let mut room = Partition::new("merge:union-json");
     let change = |number: u32| put(20, &format!("[{number}]"));
     // Beyond 16 items, only the range tombstone hides them.
@@ -239,7 +239,6 @@ fn a_range_tombstone_stays_until_the_fold_that_it_split_is_replaced() {
     room.write(FAR, [delete_range(0, 21)]);
     (7..200).for_each(|number| room.write(1, [change(number)]));
     room.0.world.pass(1_000);
-    // No background fold survives a restart.
     for node in (1..=FAR).map(NodeId) {
         room.0.stop(node);
         room.0.start(node, 2);

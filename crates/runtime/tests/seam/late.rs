@@ -38,6 +38,7 @@ fn read(cluster: &Cluster) -> ReplicaRequest {
         epoch: Epoch(1),
         seen: None,
         is_isolated: true,
+        outline: None,
     }
 }
 

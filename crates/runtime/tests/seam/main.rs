@@ -15,6 +15,7 @@ mod expiry;
 mod failover;
 mod fields;
 mod folding;
+mod history;
 mod indexes;
 mod items;
 mod kept;

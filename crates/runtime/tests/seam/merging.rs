@@ -176,7 +176,7 @@ fn a_lattice_makes_one_value_of_too_many() {
     for n in 0..400 {
         table.put(1 + n % 3, &format!("[{n}]"), None);
     }
-    assert!(table.stored().into_iter().all(|count| count < 300), "{:?}", table.stored());
+    assert_eq!(table.stored(), [400; 3], "they are all in the history");
     let all: Vec<String> = (0..400).map(|n| n.to_string()).collect();
     assert_eq!(texts(&table.get().unwrap()), [format!("[{}]", all.join(","))]);
 }

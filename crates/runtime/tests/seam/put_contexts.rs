@@ -1,7 +1,5 @@
 //! The context that a client passes from put to put is shortened only by what a power cut leaves.
 
-use meridian_types::OnMergeFault;
-
 use super::merging::{Table, texts};
 use super::*;
 
@@ -59,10 +57,12 @@ fn a_context_does_not_cover_a_value_whose_overwrite_a_power_cut_undoes() {
 #[test]
 fn a_context_of_a_folded_key_still_replaces_what_a_power_cut_brings_back() {
     let mut cluster = Cluster::synced(3, SyncPolicy::Os);
-    let name =
-        Table::create(&cluster, "geo.tags", "union-json", OnMergeFault::Siblings).unwrap().name;
-    let mut ann = Chain::new(&name);
+    let name = folding::tags_with(&cluster, &[("history", "0")]).name;
     // The blind writes are folded, and leave gaps in Ann's context.
+    (0..10).for_each(|n| _ = Chain::new(&name).put(&cluster, &format!("[{n}]")));
+    Table { cluster: &cluster, name: name.clone() }.get_from(1).unwrap();
+    cluster.world.pass(60_000);
+    let mut ann = Chain::new(&name);
     let round = |ann: &mut Chain| {
         Chain::new(&name).put(&cluster, &format!("[{}]", cluster.world.wall().0));
         cluster.world.pass(10);

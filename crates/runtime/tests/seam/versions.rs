@@ -200,7 +200,10 @@ fn a_lattice_that_is_promoted_as_a_resolver_keeps_every_sibling() {
     assert_eq!(kinds(roll_back(&cluster, 1)), [(Resolver, Before), (Lattice, Active)]);
 }
 
-fn admin<O: AdminOperation>(cluster: &Cluster, request: &O) -> Result<O::Response, RequestError> {
+pub(super) fn admin<O: AdminOperation>(
+    cluster: &Cluster,
+    request: &O,
+) -> Result<O::Response, RequestError> {
     let (node, call) = (Arc::clone(&cluster.nodes[&NodeId(2)]), request.to_call(None));
     let context = CallContext { id: RequestId(Uuid::nil()), timeout: Duration::from_secs(5) };
     let response = cluster.world.run(async move { node.admin(context, call).await })?;

@@ -65,7 +65,7 @@ impl RepairAdmin {
         epoch: Epoch,
     ) -> Result<RowVersion, String> {
         if node == self.env.id() {
-            let read = self.replica.read_as(&row, ReadClass::One, epoch, false);
+            let read = self.replica.read_as(&row, ReadClass::One, epoch, false, None);
             return read.map(|read| read.version).map_err(|refusal| refusal.to_string());
         }
         let request = ReplicaRequest::Read {
@@ -75,6 +75,7 @@ impl RepairAdmin {
             epoch,
             seen: None,
             is_isolated: false,
+            outline: None,
         };
         let body = PeerBody::Request(request);
         let timeout = millis(context.timeout);

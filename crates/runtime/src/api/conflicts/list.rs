@@ -104,12 +104,12 @@ impl Conflicts {
         let scan =
             Scan { table, cursor: None, limit: SCAN_ROWS, prefix, with_values: true, consistency };
         loop {
-            let (rows, next) = if call.rolled_back.is_some() {
-                self.all_rows(call, &scan, after).await?
-            } else {
-                self.scans.rows_with_siblings(&call.budget, (&call.table, &scan), after).await?
-            };
-            let rows = rows.into_iter().map(|(at, row)| (at, row, Discards::default())).collect();
+            let (rows, next) =
+                self.scans.unmerged_rows(&call.budget, (&call.table, &scan), after).await?;
+            // A key that was written back has one value.
+            let is_candidate = |row: &Row| call.rolled_back.is_some() || row.entries().len() > 1;
+            let rows = rows.into_iter().filter(|(_, row)| row.as_ref().is_none_or(is_candidate));
+            let rows = rows.map(|(at, row)| (at, row, Discards::default())).collect();
             match self.fill(call, page, rows).await?.or(next) {
                 Some(next) if !page.must_end(self.env.now()) => after = next,
                 next => return Ok(next),

@@ -1,20 +1,18 @@
 //! Lists the keys and items that the rollback of a merge function does not restore.
 
 use bytes::Bytes;
-use meridian_coordinator::message::PageRequest;
-use meridian_coordinator::page::PageItem;
 use meridian_crdt::rollback::RolledBack;
 use meridian_crdt::typed::items::{Deleted, Position};
 use meridian_crdt::{DotSet, Row};
-use meridian_service::{RequestError, Scan};
-use meridian_types::{ModuleId, RingPosition, RowName};
+use meridian_service::RequestError;
+use meridian_types::{ModuleId, RowName};
 use meridian_wire::operations::{Conflict, ConflictVersion};
 use meridian_wire::records::to_base64;
 
 use super::{Call, Conflicts};
-use crate::env::{account, invalid};
+use crate::env::invalid;
 use crate::net::operation_failed;
-use crate::read::{key_and_sort_key, page_request};
+use crate::read::key_and_sort_key;
 
 const FIELD: &str = "unrestored_module";
 
@@ -28,31 +26,6 @@ impl Conflicts {
             invalid(FIELD, format!("no merge function of {} has the module {module}", table.name))
         })?;
         Ok(RolledBack::new(module, period))
-    }
-
-    /// As `Scans::rows_with_siblings`, but with every row: one that was written back has one value.
-    pub(super) async fn all_rows(
-        &self,
-        call: &Call,
-        scan: &Scan,
-        after: RingPosition,
-    ) -> Result<(Vec<(RingPosition, Option<Row>)>, Option<RingPosition>), RequestError> {
-        let (table, left) = (&call.table, call.budget.left(self.env.now()));
-        let Some(segment) = table.keyspace.segments().at(after.token) else {
-            return Ok((Vec::new(), None));
-        };
-        let (rest, level) = page_request(table, segment, call.level, after, None);
-        let request = PageRequest { limit: scan.limit, prefix: scan.prefix.clone(), ..rest };
-        let page =
-            self.scans.read_coordinator.page_of(&left, table, segment, request, level).await?;
-        account::charge_examined(page.items.len() + page.skipped as usize);
-        let rows = page.items.into_iter().map(|item| match item {
-            PageItem::Agreed(at, row) => (at, Some(row)),
-            PageItem::Differs(at) => (at, None),
-        });
-        let beyond = segment.last.checked_add(1);
-        let next = page.next.or(beyond.map(|token| RingPosition { token, key: Bytes::new() }));
-        Ok((rows.collect(), next))
     }
 
     pub(super) async fn unrestored(

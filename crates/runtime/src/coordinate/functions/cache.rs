@@ -1,4 +1,4 @@
-//! The results of merge functions, by function version and siblings.
+//! The results of merge functions, by function version and siblings, and the pieces of rows.
 //!
 //! A result depends on nothing else, so an entry never becomes stale. That includes a fault,
 //! so siblings on which a module loops cost their fuel only once. A module's failure to start may
@@ -11,6 +11,7 @@ use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
 
 use super::Merged;
+use super::pieces::Pieces;
 
 /// The size until [`MergeCache::resize`] is called.
 const DEFAULT_BYTES: u64 = 1 << 20;
@@ -25,17 +26,28 @@ const OVERHEAD: u64 = 200;
 pub(super) type Key = [u8; 32];
 
 #[derive(Clone)]
+enum Cached {
+    Result(Merged),
+    Pieces(Pieces),
+}
+
+#[derive(Clone)]
 struct Weight;
 
-impl Weighter<Key, Merged> for Weight {
-    fn weight(&self, _key: &Key, merged: &Merged) -> u64 {
-        OVERHEAD + merged.as_ref().map_or_else(|fault| fault.to_string().len(), Bytes::len) as u64
+impl Weighter<Key, Cached> for Weight {
+    fn weight(&self, _key: &Key, cached: &Cached) -> u64 {
+        let bytes = match cached {
+            Cached::Result(Ok(value)) => value.len(),
+            Cached::Result(Err(fault)) => fault.to_string().len(),
+            Cached::Pieces(pieces) => pieces.bytes(),
+        };
+        OVERHEAD + bytes as u64
     }
 }
 
 struct Results {
-    small: Cache<Key, Merged, Weight>,
-    large: Cache<Key, Merged, Weight>,
+    small: Cache<Key, Cached, Weight>,
+    large: Cache<Key, Cached, Weight>,
 }
 
 impl Results {
@@ -76,23 +88,45 @@ impl MergeCache {
         hasher.finalize().into()
     }
 
-    pub(super) fn get(&self, key: &Key) -> Option<Merged> {
+    fn find(&self, key: &Key) -> Option<Cached> {
         let results = self.results.lock();
-        let merged = results.small.get(key).or_else(|| results.large.get(key))?;
+        results.small.get(key).or_else(|| results.large.get(key)).cloned()
+    }
+
+    pub(super) fn get(&self, key: &Key) -> Option<Merged> {
+        let Cached::Result(merged) = self.find(key)? else { return None };
+        self.note_hit();
+        Some(merged)
+    }
+
+    pub(super) fn pieces(&self, key: &Key) -> Option<Pieces> {
+        let Cached::Pieces(pieces) = self.find(key)? else { return None };
+        Some(pieces)
+    }
+
+    pub(super) fn note_hit(&self) {
         self.metrics.hits.inc();
-        Some(merged.clone())
     }
 
     /// Stores the result of a merge that had to run, and counts the miss.
     pub(super) fn insert(&self, key: Key, merged: &Merged) {
         self.metrics.misses.inc();
         // A copy, because the value may be a slice of a larger message.
-        let copy = merged.clone().map(|value| Bytes::copy_from_slice(&value));
+        self.store(key, Cached::Result(merged.clone().map(|value| Bytes::copy_from_slice(&value))));
+    }
+
+    pub(super) fn insert_pieces(&self, key: Key, pieces: Pieces) {
+        self.store(key, Cached::Pieces(pieces));
+    }
+
+    fn store(&self, key: Key, cached: Cached) {
+        let is_small = Weight.weight(&key, &cached) <= MAX_SMALL_BYTES;
         let Results { small, large } = &mut *self.results.lock();
-        match Weight.weight(&key, &copy) <= MAX_SMALL_BYTES {
-            true => small.insert(key, copy),
-            false => large.insert(key, copy),
-        }
+        // The pieces of a row change in size.
+        let (fitting, other) =
+            if is_small { (&mut *small, &mut *large) } else { (&mut *large, &mut *small) };
+        other.remove(&key);
+        fitting.insert(key, cached);
         let bytes = small.weight() + large.weight();
         self.metrics.size_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
     }

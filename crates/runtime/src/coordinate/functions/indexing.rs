@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Merger;
 use super::run::Loaded;
+use crate::replica::is_lattice_function;
 
 /// How far a coordinator's clock may lag behind a replica's.
 const MAX_CLOCK_LAG_MS: u64 = 60_000;
@@ -31,11 +32,18 @@ impl Merger {
         let function = self.functions.serving(name).ok()?;
         let own = self.env.options().merge_functions.get(name).map(|it| it.version.as_deref());
         let version =
-            xxh3_64(&[&function.key(&[])[..], own.flatten().unwrap_or("").as_bytes()].concat());
+            xxh3_64(&[&function.hash[..], own.flatten().unwrap_or("").as_bytes()].concat());
         // Any restart may change an embedding program's function that has no version.
         let id = if own == Some(None) { version ^ self.started.0 } else { version };
         let id = NonZeroU64::new(id).unwrap_or(NonZeroU64::MIN);
         Some(TableFunction { merger: Arc::clone(self), function, version, id })
+    }
+
+    /// Identifies the version of a table's lattice, once it is loaded. A summary's merged value is
+    /// marked with it.
+    pub(crate) fn lattice_id(self: &Arc<Self>, table: &TableDef) -> Option<u64> {
+        let is_loaded = |it: &TableFunction| it.is_lattice() && !self.is_loading(&it.function.name);
+        self.function_of(table).filter(is_loaded).map(|it| it.id.get())
     }
 
     /// The function of a query's coordinator, if this node has the same.
@@ -60,6 +68,10 @@ impl IndexMerge for TableFunction {
     fn merge(&self, siblings: &[Bytes]) -> Option<Bytes> {
         let (Self { merger, function, .. }, key) = (self, self.function.key(siblings));
         merger.cache.get(&key).unwrap_or_else(|| merger.run(function, key, siblings)).ok()
+    }
+
+    fn is_lattice(&self) -> bool {
+        is_lattice_function(&self.merger.env, &self.merger.store, &self.function.name)
     }
 
     fn is_cancelled(&self) -> bool {

@@ -7,6 +7,7 @@
 mod cache;
 mod fetch;
 mod indexing;
+mod pieces;
 mod queue;
 mod run;
 

@@ -9,6 +9,7 @@ use meridian_merge::{Builtin, MergeFault, MergeFn};
 use meridian_merge_wasm::{Limits, MergeModule};
 use meridian_service::pool::Holder;
 use meridian_telemetry::{MergeCosts, MergeMetrics, Merges};
+use meridian_types::TableId;
 use tokio::sync::oneshot;
 
 use super::cache::{Key, MergeCache};
@@ -22,8 +23,8 @@ const MAX_INLINE_BYTES: usize = 16 << 10;
 /// Larger siblings are also hashed off the request threads.
 const MAX_INLINE_HASH_BYTES: usize = 256 << 10;
 
-/// A lattice gets more siblings in several calls. Registration tests it with this many, and a split
-/// fold can have thousands of parts.
+/// A lattice gets more siblings in several calls. Registration tests it with this many, and a row's
+/// history can have thousands.
 const SIBLINGS_PER_CALL: usize = 128;
 
 pub(super) enum Code {
@@ -35,7 +36,9 @@ pub(super) enum Code {
 
 /// A version of a function that is ready to run.
 pub(super) struct Loaded {
-    name: String,
+    pub(super) name: String,
+    /// A hash of the name and the module.
+    pub(super) hash: Key,
     code: Code,
     metrics: MergeMetrics,
     costs: MergeCosts,
@@ -44,7 +47,9 @@ pub(super) struct Loaded {
 impl Loaded {
     pub(super) fn new(name: &str, code: Code, merges: &Merges) -> Arc<Self> {
         let (metrics, costs) = (merges.function(name), merges.costs(name));
-        Arc::new(Self { name: name.to_owned(), code, metrics, costs })
+        let mut loaded = Self { name: name.to_owned(), hash: Key::default(), code, metrics, costs };
+        loaded.hash = loaded.key(&[]);
+        Arc::new(loaded)
     }
 
     const fn runs_inline(&self, bytes: usize) -> bool {
@@ -56,6 +61,15 @@ impl Loaded {
             Code::Module(module) => MergeCache::key(&self.name, &module.id().0, siblings),
             Code::Builtin(_) | Code::Own(_) => MergeCache::key(&self.name, &[], siblings),
         }
+    }
+
+    /// The key of a row's [pieces](super::pieces).
+    pub(super) fn key_of_row(&self, (table, name): (TableId, &[u8])) -> Key {
+        blake3::Hasher::new_keyed(&self.hash)
+            .update(&table.0.to_be_bytes())
+            .update(name)
+            .finalize()
+            .into()
     }
 }
 
@@ -70,21 +84,21 @@ impl Merger {
     /// # Errors
     /// Why there is no merged value. A missing function is a fault like any other.
     pub(crate) async fn merge(self: &Arc<Self>, function: &str, siblings: Vec<Bytes>) -> Merged {
-        let holder = holder_of(function);
         let function = self.active(function).await?;
-        let merged = self.merge_once(Arc::clone(&function), holder, siblings).await;
+        let merged = self.merge_with(&function, siblings).await;
         if merged.is_err() {
             function.metrics.failed.inc();
         }
         merged
     }
 
-    async fn merge_once(
+    /// Merges siblings with one version of a function.
+    pub(super) async fn merge_with(
         self: &Arc<Self>,
-        function: Arc<Loaded>,
-        holder: Holder,
+        function: &Arc<Loaded>,
         siblings: Vec<Bytes>,
     ) -> Merged {
+        let (holder, function) = (holder_of(&function.name), Arc::clone(function));
         let bytes = total_bytes(&siblings);
         let key = if bytes <= MAX_INLINE_HASH_BYTES {
             function.key(&siblings)

@@ -52,7 +52,7 @@ impl ReadCoordinator {
     ) -> Option<u128> {
         if node == self.env.id() {
             let Reading { version, unsettled } =
-                self.replica.read_as(row, class, epoch, false).ok()?;
+                self.replica.read_as(row, class, epoch, false, None).ok()?;
             if let Some(commit) = unsettled {
                 self.replica.committed(&commit).await.ok()?;
             }
@@ -66,6 +66,7 @@ impl ReadCoordinator {
             epoch,
             seen: None,
             is_isolated: false,
+            outline: None,
         });
         let timeout = millis(call.timeout);
         let reply = Box::pin(self.rpc.ask(node, Class::Foreground, Some(call.id), body, timeout));

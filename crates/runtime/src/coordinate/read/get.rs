@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_coordinator::message::{ReadKind, Refusal, ReplicaReply, ReplicaRequest};
+use meridian_coordinator::message::{
+    OutlineRequest, ReadKind, Refusal, ReplicaReply, ReplicaRequest,
+};
 use meridian_coordinator::{
     Failure, GetAction, GetActions, GetDone, GetEvent, GetMachine, GetOptions, ReadPlan,
 };
@@ -20,7 +22,7 @@ use crate::cluster::TableRef;
 use crate::coordinate::running::{Running, Waiting};
 use crate::env::{Spawner, millis};
 use crate::net::{Awaited, Call, Exchange, Rpc, encode, encode_by};
-use crate::replica::Reading;
+use crate::replica::{Reading, digest_for};
 
 pub(crate) type GetAnswer = Result<GetDone, RequestError>;
 
@@ -37,9 +39,18 @@ pub(crate) struct ReadRow {
     pub(crate) seen: Option<Arc<Context>>,
     /// Whether it waits for the staged writes in its slot.
     is_isolated: bool,
+    /// The version of the merge function, if outlines will do.
+    function: Option<u64>,
 }
 
 impl ReadRow {
+    /// What to ask a replica for, given the versions that have arrived.
+    fn outline(&self, machine: &GetMachine, kind: ReadKind) -> Option<Box<OutlineRequest>> {
+        let function = self.function?;
+        let known = (kind == ReadKind::Data).then(|| machine.first_coverage()).flatten();
+        Some(Box::new(OutlineRequest { function, known }))
+    }
+
     fn isolation(&self) -> Option<ReadClass> {
         self.is_isolated.then_some(self.class)
     }
@@ -107,9 +118,23 @@ impl ReadCoordinator {
         with_context: bool,
         seen: Option<Arc<Context>>,
     ) -> Result<Waiting<GetAnswer>, RequestError> {
+        self.get_row_or_outline(call, (table, key), level, with_context, seen, None)
+    }
+
+    /// As [`Self::get_row`]. With the version of the table's merge function, the answer may be an
+    /// outline, or say that it [needs rows](GetDone::needs_rows).
+    pub(crate) fn get_row_or_outline(
+        self: &Arc<Self>,
+        call: &CallContext,
+        (table, key): (&TableRef, Bytes),
+        level: ConsistencyLevel,
+        with_context: bool,
+        seen: Option<Arc<Context>>,
+        function: Option<u64>,
+    ) -> Result<Waiting<GetAnswer>, RequestError> {
         let row = self.store.row_key(&table.def, key);
         let plan = self.plan_read(table, row.vnode, level)?;
-        self.start_get(call, (table, row), &plan, with_context, seen, !table.is_typed())
+        self.start_get(call, (table, row), &plan, with_context, seen, (!table.is_typed(), function))
     }
 
     /// Reads a row with its context for Paxos, whose caller may itself hold the key.
@@ -122,7 +147,7 @@ impl ReadCoordinator {
     ) -> Result<Waiting<GetAnswer>, RequestError> {
         let row = self.store.row_key(&table.def, key);
         let plan = self.plan_read(table, row.vnode, level)?;
-        self.start_get(call, (table, row), &plan, true, None, false)
+        self.start_get(call, (table, row), &plan, true, None, (false, None))
     }
 
     /// Reads one row from the replicas of a plan.
@@ -133,7 +158,7 @@ impl ReadCoordinator {
         plan: &ReadPlan,
         with_context: bool,
         seen: Option<Arc<Context>>,
-        is_isolated: bool,
+        (is_isolated, function): (bool, Option<u64>),
     ) -> Result<Waiting<GetAnswer>, RequestError> {
         let class = ReadClass::of(plan.level);
         self.load.check_time(call, plan.level)?;
@@ -149,9 +174,12 @@ impl ReadCoordinator {
         let machine = GetMachine::start_in_session(plan, options, seen.clone(), &mut actions);
         let mut get = Running::new(machine, call.id, options.deadline);
         get.machine.set_wall_clock(self.env.wall());
+        if function.is_some() {
+            get.machine.expect_outlines();
+        }
         let epoch = get.machine.epoch_for(self.env.id());
         let bytes = row.key.len();
-        let target = ReadRow { row, class, epoch, seen, is_isolated };
+        let target = ReadRow { row, class, epoch, seen, is_isolated, function };
         let number = self.rpc.call_on(target.row.vnode);
         let actions = self.read_here(&mut get, &target, actions, now);
         if get.machine.is_done() {
@@ -180,7 +208,8 @@ impl ReadCoordinator {
                 GetAction::Read { from, kind, covering }
                     if from == self.env.id() && self.is_ready(target, covering) =>
                 {
-                    match at_once(|| self.read_store(target, kind)) {
+                    let outline = target.outline(&get.machine, kind);
+                    match at_once(|| self.read_store(target, kind, outline.as_deref())) {
                         Some((event, None)) => get.machine.step(event, now, &mut rest),
                         // The read is repeated once the request is registered and can wait.
                         _ => rest.push(GetAction::Read { from, kind, covering }),
@@ -203,18 +232,20 @@ impl ReadCoordinator {
         self: &Arc<Self>,
         call: Call,
         target: ReadRow,
-        kind: ReadKind,
+        (kind, outline): (ReadKind, Option<Box<OutlineRequest>>),
         covering: bool,
         until: Millis,
     ) {
         self.spawn(move |this| async move {
             let (from, seen) = (this.env.id(), target.seen.as_deref().filter(|_| covering));
             let waited = this.replica.wait_for_row(&target.row, target.isolation(), seen).await;
-            let read = match waited.map(|()| at_once(|| this.read_store(&target, kind))) {
+            let read_now = || this.read_store(&target, kind, outline.as_deref());
+            let read = match waited.map(|()| at_once(read_now)) {
                 Ok(Some(read)) => Ok(read),
                 Ok(None) => {
                     let reader = Arc::clone(&this);
-                    this.replica.disk.run(until, move || reader.read_store(&target, kind)).await
+                    let read = move || reader.read_store(&target, kind, outline.as_deref());
+                    this.replica.disk.run(until, read).await
                 }
                 Err(refusal) => Err(refusal),
             };
@@ -230,17 +261,25 @@ impl ReadCoordinator {
     }
 
     /// The local read, and the commit that must settle before it counts.
-    fn read_store(&self, target: &ReadRow, kind: ReadKind) -> (GetEvent, Option<Commit>) {
-        let from = self.env.id();
+    fn read_store(
+        &self,
+        target: &ReadRow,
+        kind: ReadKind,
+        outline: Option<&OutlineRequest>,
+    ) -> (GetEvent, Option<Commit>) {
+        let (from, ReadRow { row, class, epoch, seen, .. }) = (self.env.id(), target);
         let read =
-            self.replica.read_as(&target.row, target.class, target.epoch, target.seen.is_some());
+            self.replica.read_as(row, *class, *epoch, seen.is_some(), outline.map(|it| (kind, it)));
         let Reading { version, unsettled } = match read {
             Ok(reading) => reading,
             Err(refusal) => return (GetEvent::ReadRefused { from, refusal }, None),
         };
         let event = match kind {
             ReadKind::Data => GetEvent::DataArrived { from, version },
-            ReadKind::Digest => GetEvent::DigestArrived { from, digest: version.row.digest() },
+            ReadKind::Digest => GetEvent::DigestArrived {
+                from,
+                digest: digest_for(&version.row, outline.is_some()),
+            },
         };
         (event, unsettled)
     }
@@ -310,11 +349,13 @@ impl Performer<'_> {
     /// Reads locally or asks another replica. An immediate result is returned as an event.
     fn read(&mut self, from: NodeId, kind: ReadKind, covering: bool) -> Option<GetEvent> {
         let Self { reads, call, target, .. } = *self;
+        let outline = target.outline(&self.get.machine, kind);
         if from == reads.env.id() {
-            let read = || at_once(|| reads.read_store(target, kind));
+            let read = || at_once(|| reads.read_store(target, kind, outline.as_deref()));
             let Some((event, unsettled)) = reads.is_ready(target, covering).then(read).flatten()
             else {
-                reads.read_when_ready(call, target.clone(), kind, covering, self.get.deadline);
+                let until = self.get.deadline;
+                reads.read_when_ready(call, target.clone(), (kind, outline), covering, until);
                 return None;
             };
             let Some(commit) = unsettled else { return Some(event) };
@@ -327,7 +368,7 @@ impl Performer<'_> {
         let ReadRow { row, class, seen, is_isolated, .. } = target.clone();
         let epoch = self.get.machine.epoch_for(from);
         let seen = seen.filter(|_| covering).map(|seen| Context::clone(&seen));
-        let request = ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated };
+        let request = ReplicaRequest::Read { row, kind, class, epoch, seen, is_isolated, outline };
         let left = self.get.deadline.since(reads.env.now());
         let message = encode_by(call, Some(self.get.trace), left, PeerBody::Request(request));
         if reads.rpc.send(from, Class::Foreground, message).is_err() {
@@ -360,8 +401,7 @@ impl Performer<'_> {
     fn repair_here(&self, version: &Row, coverage: &Context) -> Option<GetEvent> {
         let (reads, from) = (self.reads, self.reads.env.id());
         let ReadRow { row, epoch, .. } = self.target;
-        let joined =
-            reads.store.join(row, version, coverage).map_err(|it| reads.replica.refusal(&it));
+        let joined = reads.replica.repair(row, version, coverage);
         let admitted =
             |commit| reads.replica.check_epoch(row.keyspace, row.vnode, *epoch).map(|()| commit);
         let commit = match joined.and_then(admitted) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use meridian_coordinator::message::{PageRequest, ReadKind, Refusal, ReplicaReply};
+use meridian_coordinator::message::{OutlineRequest, PageRequest, ReadKind, Refusal, ReplicaReply};
 use meridian_crdt::{Context, Row};
 use meridian_types::{Epoch, ReadClass, RowKey};
 use meridian_vfs::at_once;
@@ -11,18 +11,26 @@ use super::ReplicaServer;
 use crate::env::{Spawner, millis};
 use crate::load::holder_of;
 use crate::net::Caller;
-use crate::replica::read::Reading;
+use crate::replica::Replica;
+use crate::replica::read::{Reading, digest_for};
+
+/// How a row is to be read.
+type How = (ReadKind, ReadClass, Epoch, Option<Box<OutlineRequest>>);
 
 impl ReplicaServer {
     fn read_now(
         self: &Arc<Self>,
         caller: Caller,
         row: &RowKey,
-        (kind, class, epoch): (ReadKind, ReadClass, Epoch),
+        (kind, class, epoch, outline): How,
         in_session: bool,
     ) {
-        if let Some(read) = at_once(|| self.replica.read_as(row, class, epoch, in_session)) {
-            return self.answer_read(caller, kind, read);
+        let answer = (kind, outline.is_some());
+        let read_from = move |replica: &Replica, row: &RowKey| {
+            replica.read_as(row, class, epoch, in_session, outline.as_deref().map(|it| (kind, it)))
+        };
+        if let Some(read) = at_once(|| read_from(&self.replica, row)) {
+            return self.answer_read(caller, answer, read);
         }
         let Ok(permit) = self.load.peer_limits().cold_reads.try_claim(holder_of(caller.node), 1)
         else {
@@ -32,9 +40,9 @@ impl ReplicaServer {
         let until = caller.deadline.unwrap_or_else(|| self.env.now().plus(timeout));
         let (replica, row) = (Arc::clone(&self.replica), row.clone());
         self.spawn(move |this| async move {
-            let read = move || replica.read_as(&row, class, epoch, in_session);
+            let read = move || read_from(&replica, &row);
             let read = this.replica.disk.run(until, read).await;
-            this.answer_read(caller, kind, read.and_then(|read| read));
+            this.answer_read(caller, answer, read.and_then(|read| read));
             drop(permit);
         });
     }
@@ -42,7 +50,7 @@ impl ReplicaServer {
     fn answer_read(
         self: &Arc<Self>,
         caller: Caller,
-        kind: ReadKind,
+        (kind, accepts_outline): (ReadKind, bool),
         read: Result<Reading, Refusal>,
     ) {
         let Reading { version, unsettled } = match read {
@@ -54,7 +62,7 @@ impl ReplicaServer {
         }
         let reply = match kind {
             ReadKind::Data => ReplicaReply::Row(version),
-            ReadKind::Digest => ReplicaReply::Digest(version.row.digest()),
+            ReadKind::Digest => ReplicaReply::Digest(digest_for(&version.row, accepts_outline)),
         };
         match unsettled {
             None => self.rpc.answer(caller, reply),
@@ -67,11 +75,11 @@ impl ReplicaServer {
         self: &Arc<Self>,
         caller: Caller,
         row: RowKey,
-        how @ (_, class, _): (ReadKind, ReadClass, Epoch),
+        how: How,
         seen: Option<Context>,
         is_isolated: bool,
     ) {
-        let isolation = is_isolated.then_some(class);
+        let isolation = is_isolated.then_some(how.1);
         if self.replica.is_row_ready(&row, isolation, seen.as_ref()) {
             return self.read_now(caller, &row, how, seen.is_some());
         }
@@ -105,9 +113,7 @@ impl ReplicaServer {
         coverage: &Context,
         epoch: Epoch,
     ) {
-        let joined =
-            self.store.join(row, version, coverage).map_err(|error| self.replica.refusal(&error));
-        let joined = joined.and_then(|commit| {
+        let joined = self.replica.repair(row, version, coverage).and_then(|commit| {
             self.replica.check_epoch(row.keyspace, row.vnode, epoch).map(|()| commit)
         });
         match joined {

@@ -1,10 +1,12 @@
-//! Folds the siblings of lattice tables: in the background, and before a write to a full row.
+//! Folds the writes that leave the history of a lattice table: in the background, and before a write
+//! to a full row. Until then, summaries spare readers that history.
 //!
 //! Any replica may fold without coordination (`docs/internals/folding.md`).
 
 mod compact;
 mod select;
 mod settle;
+mod summaries;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -12,15 +14,18 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use meridian_command::Transaction;
 use meridian_coordinator::WritePlan;
+use meridian_crdt::summary::Extent;
 use meridian_crdt::typed::items::{self, Deleted, Position};
 use meridian_crdt::{Context, Delta, DotSet, Fold, Row, RowVersion};
 use meridian_service::RequestError;
 use meridian_store::Store;
 use meridian_types::{ConflictPolicy, ConsistencyLevel, Millis, RowKey, RowName, TableId, murmur3};
+use meridian_wire::replica::OUTLINES_SINCE;
 use parking_lot::Mutex;
 
-use self::select::{Choice, Values};
+use self::select::{History, Values};
 use self::settle::Settlement;
+pub(crate) use self::summaries::Summariser;
 use super::group::Group;
 use super::replicate::{LocalState, WriteCoordinator};
 use super::survey::Surveyor;
@@ -31,7 +36,7 @@ use crate::env::{Env, Spawner, spawner};
 use crate::read::SiblingObserver;
 use crate::replica::{Replica, is_lattice, open_item_context};
 
-/// How long every replica holds a write before its fold is final.
+/// How long every replica holds a write before a background fold takes it.
 const SETTLE_MS: u64 = 10_000;
 
 /// Added at random to each wait, so that replicas rarely fold the same values.
@@ -40,8 +45,8 @@ const JITTER_MS: u64 = 4_000;
 /// How far a background fold may postpone the expiry of a write.
 const BACKGROUND_DELAY_MS: u64 = 1_000;
 
-/// A task ends after this many passes without a change, unless parts wait to settle.
-const IDLE_PASSES: u32 = 3;
+/// A row gets a task if its writes leave the history within this time, because it may not be read again.
+const LOOKAHEAD_MS: u64 = 60_000;
 
 /// The most keys with a task. Others are found again by a later read or write.
 const MAX_TASKS: usize = 4_096;
@@ -98,6 +103,42 @@ impl Folder {
     pub(super) fn lattice<'t>(&self, table: &'t TableRef) -> Option<&'t str> {
         let function = &table.def.options.merge.as_ref()?.function;
         is_lattice(&self.env, &self.store, &table.def).then_some(function)
+    }
+
+    /// What a table keeps at a time. Its history starts again with each change of its definition or
+    /// its function, so that a wrong version folds nothing by age before it can be rolled back.
+    fn history(&self, table: &TableRef, at: Millis) -> History {
+        let (catalog, merge) = (self.store.catalog(), table.def.options.merge.as_ref());
+        let active =
+            merge.and_then(|it| catalog.function(&it.function)).map(|it| it.active.version);
+        let changed = table.def.version.max(active.unwrap_or_default()).stamp.millis();
+        let since = Millis(at.0.saturating_sub(table.settings.history_ms(&table.def.options)));
+        History {
+            since: (changed <= since).then_some(since),
+            bytes: usize::try_from(table.settings.history_bytes()).unwrap_or(usize::MAX),
+            overhead: match self.cluster.all_speak(OUTLINES_SINCE) {
+                true => select::WRITE_OVERHEAD,
+                false => select::UPGRADE_OVERHEAD,
+            },
+        }
+    }
+
+    fn history_soon(&self, table: &TableRef) -> History {
+        self.history(table, self.env.wall().plus(LOOKAHEAD_MS))
+    }
+
+    /// Whether a row of a lattice, or its outline, shows that it needs no fold before a write.
+    pub(super) fn has_room(
+        self: &Arc<Self>,
+        table: &TableRef,
+        name: &RowKey,
+        read: impl FnOnce() -> Option<Row>,
+    ) -> bool {
+        let Some(extent) = self.lattice(table).and_then(|_| read()).map(|row| row.extent()) else {
+            return false;
+        };
+        Arc::clone(self).note_siblings(table, &name.key, extent);
+        !self.history_soon(table).may_be_full(extent)
     }
 
     /// The current definition of a row's table, if this node can fold the row.
@@ -186,15 +227,13 @@ impl Folder {
 
     /// The reference is weak so that a waiting task does not keep a stopped node's store open.
     async fn fold_until_quiet(folder: Weak<Self>, name: RowKey) {
-        let (mut settlement, mut previous, mut idle) = (Settlement::default(), None, 0);
+        let (mut settlement, mut is_due) = (Settlement::default(), true);
         while let Some(this) = folder.upgrade() {
-            let values = this.fold_settled(&name, &mut settlement).await;
-            let dots = values.as_ref().map(Values::dots);
-            idle = if dots == previous { idle + 1 } else { 0 };
-            if values.is_none_or(|it| idle >= IDLE_PASSES && !it.has_parts()) {
+            // The task ends after its pause, or every read of a large row could start another.
+            if !is_due {
                 return this.end(Task::Background, name);
             }
-            previous = dots;
+            is_due = this.fold_settled(&name, &mut settlement).await.is_some();
             let delay = SETTLE_MS + this.env.random() % JITTER_MS;
             let wait = this.env.sleep(this.env.now().plus(delay));
             drop(this);
@@ -202,25 +241,27 @@ impl Folder {
         }
     }
 
-    /// Runs one background pass. Returns the remaining values, unless another pass would be useless.
+    /// Runs one background pass. Returns `None` if another would be useless.
     async fn fold_settled(
         self: &Arc<Self>,
         name: &RowKey,
         settlement: &mut Settlement,
-    ) -> Option<Values> {
+    ) -> Option<()> {
         let table = self.table_of(name)?;
+        let coming = self.load(&table, name)?.1.leaving(&self.history_soon(&table), None)?;
         let clock = self.store.clock(table.keyspace.def.id, name.vnode);
         let survey = self.surveyor.survey(&table, name.vnode, clock.dots()).await;
         // Writers do not wait for this fold. The store discards it if they fold an input first.
         let _one_at_a_time = self.background.lock().await;
-        let (mut row, before) = self.load(&table, name).filter(|(_, values)| values.is_due())?;
+        let (mut row, before) = self.load(&table, name)?;
         let settled = settlement.advance(survey, row.stored.clock.dots());
+        let leaving = before.leaving(&self.history(&table, self.env.wall()), Some(settled));
         let is_current =
-            self.fold((&table, name), &mut row, &before.settle(settled), Task::Background).await;
-        // Writers may have added values during the fold.
-        let (_, after) = self.load(&table, name)?;
-        let is_stuck = is_current && after.are_in(settled) && after.dots() == before.dots();
-        (!is_stuck).then_some(after)
+            self.fold((&table, name), &mut row, leaving.as_slice(), Task::Background).await;
+        // The merge may fail, or the deadlines may be too far apart.
+        let is_unchanged = || self.load(&table, name).is_none_or(|it| it.1.dots() == before.dots());
+        let is_stuck = is_current && leaving == Some(coming) && is_unchanged();
+        (!is_stuck).then_some(())
     }
 
     /// Folds the older values of a full row, except those that the next write replaces. Returns the
@@ -234,10 +275,10 @@ impl Folder {
         let (mut exclusive, mut attempts) = (None, 0);
         loop {
             let (mut row, values) = self.load(&table, name)?;
-            Arc::clone(self).note_siblings(&table, &name.key, values.len());
-            let chosen = values.overflow(replaced, select::SEPARABLE_BYTES, || {
-                self.surveyor.exchanged_until(&table)
-            });
+            Arc::clone(self).note_siblings(&table, &name.key, row.stored.row.extent());
+            let history = self.history(&table, self.env.wall());
+            let chosen =
+                values.overflow(replaced, &history, || self.surveyor.exchanged_until(&table));
             if chosen.is_empty() || attempts == ATTEMPTS {
                 return Some(row.stored.row);
             }
@@ -257,17 +298,13 @@ impl Folder {
         self: &Arc<Self>,
         (table, name): (&TableRef, &RowKey),
         Loaded { stored, deleted }: &mut Loaded,
-        chosen: &[Choice],
+        chosen: &[Context],
         task: Task,
     ) -> bool {
         let max_delay_ms = if task == Task::Background { BACKGROUND_DELAY_MS } else { u64::MAX };
-        let mut folds = Vec::new();
-        for Choice { dots, is_provisional } in chosen {
-            for fold in stored.plan_folds(dots, max_delay_ms, self.env.wall()) {
-                let fold = fold.hiding(deleted);
-                folds.extend(if *is_provisional { fold.provisional() } else { Some(fold) });
-            }
-        }
+        let folds =
+            chosen.iter().flat_map(|it| stored.plan_folds(it, max_delay_ms, self.env.wall()));
+        let folds = Vec::from_iter(folds.map(|fold| fold.hiding(deleted)));
         for fold in folds {
             match self.write(table, name, fold, task).await {
                 Ok(deltas) if deltas.is_empty() => return false,
@@ -332,9 +369,9 @@ impl Folder {
 }
 
 impl SiblingObserver for Folder {
-    /// Schedules background folds for a row that was seen with this many values.
-    fn note_siblings(self: Arc<Self>, table: &TableRef, key: &[u8], values: usize) {
-        if values < select::MIN_VALUES {
+    /// Schedules background folds for a row whose writes are leaving the history.
+    fn note_siblings(self: Arc<Self>, table: &TableRef, key: &[u8], extent: Extent) {
+        if extent.values < 2 || !self.history_soon(table).may_be_due(extent) {
             return;
         }
         let name = self.store.row_key(&table.def, Bytes::copy_from_slice(key));

@@ -1,195 +1,180 @@
-//! Decides when a row is folded, and which of its values.
+//! Decides which values of a row have left its history, and so are folded.
 //!
-//! A context that covers only some writes of a final fold replaces none of them. Folds therefore stay
-//! provisional until their writes are settled, or the row runs out of room.
+//! A fold is for good: a context that covers only some of its writes replaces none of them, and no
+//! other version of the function can redo it.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use meridian_crdt::summary::{DUE_SHARE, Extent};
 use meridian_crdt::typed::items;
-use meridian_crdt::{Context, Dot, DotSet, FoldedValue, Row};
+use meridian_crdt::{Context, Dot, DotSet, Row};
 use meridian_types::{Hlc, Millis};
 
-/// A row with fewer values starts no background folds.
-pub(super) const MIN_VALUES: usize = 8;
+/// A row with fewer values starts no background folds by age.
+const MIN_VALUES: usize = 8;
 
-/// A row with this many unfolded writes, or bytes, is folded before the next write.
-const FULL_VALUES: usize = 100;
+/// What a write counts beyond its size. It bounds the number of entries in a row.
+pub(super) const WRITE_OVERHEAD: usize = 256;
+
+/// The overhead beside nodes of earlier releases, which are too slow with over 500 entries in a row.
+pub(super) const UPGRADE_OVERHEAD: usize = 32 << 10;
+
+/// The room in a row for the writes that some replica may still lack.
+const ROOM: usize = 8 << 20;
+
+/// A row of this size is folded before the next write.
 const FULL_BYTES: usize = 16 << 20;
 
 /// How much of a full row stays unfolded, because a client may be about to replace it.
 const RECENT_VALUES: usize = 50;
 const RECENT_BYTES: usize = 4 << 20;
 
-/// The room in a row for older writes that stay separable.
-pub(super) const SEPARABLE_BYTES: usize = 8 << 20;
-
-/// The dot, timestamp and length of a part.
-const PART_OVERHEAD: usize = 22;
-
-/// Such a row would soon refuse writes, so it has no room for parts.
+/// Such a row would soon refuse writes, so it has no room for a history.
 const CROWDED_FOLDS: usize = 250;
 const CROWDED_BYTES: usize = 24 << 20;
 
-/// A separable value of this size is left as it is.
-const LARGE_BYTES: usize = 256 << 10;
-
-/// Folded values wait until this many of a similar size can be merged, because each fold replicates
-/// its whole content again.
-const FAN_IN: usize = 8;
-
-/// A final fold of this size is not merged with small changes.
-const LARGE_FINAL_BYTES: usize = 64 << 10;
+/// A fold of this size is not merged with small changes, but waits for so many others.
+const LARGE_FOLD_BYTES: usize = 64 << 10;
+const LARGE_FOLDS: usize = 8;
 
 /// A large document stays full, so a fold waits for this much new data.
 const WORTHWHILE_BYTES: usize = 1 << 20;
 
-/// Values to fold together.
-#[derive(Debug, PartialEq)]
-pub(super) struct Choice {
-    pub(super) dots: Context,
-    pub(super) is_provisional: bool,
+/// Which original writes a table keeps at one time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct History {
+    /// Those after this time. `None` keeps all, because the function may still be rolled back.
+    pub(super) since: Option<Millis>,
+    /// Of those, the newest that fit in so many bytes.
+    pub(super) bytes: usize,
+    pub(super) overhead: usize,
 }
 
-impl Choice {
-    /// `None` if the fold would change nothing.
-    fn of(values: &[&Value], is_provisional: bool) -> Option<Self> {
-        let is_change = values.len() > 1 || values.iter().any(|it| it.is_provisional());
-        is_change.then(|| Self { dots: values.iter().map(|it| it.dot).collect(), is_provisional })
+/// Each fold rewrites the row, so it waits until a bound is exceeded by half.
+const fn exceeds(bytes: usize, bound: usize) -> bool {
+    bytes > bound + bound / 2
+}
+
+impl History {
+    const fn cost(&self, extent: Extent) -> usize {
+        extent.bytes + extent.values * self.overhead
+    }
+
+    fn has_ended(&self, written: Millis) -> bool {
+        self.since.is_some_and(|since| written <= since)
+    }
+
+    /// Whether a row of this extent may need a background fold.
+    pub(super) fn may_be_due(&self, extent: Extent) -> bool {
+        extent.values > 1 && exceeds(self.cost(extent), self.bytes)
+            || extent.values >= MIN_VALUES
+                && extent.share_written.is_some_and(|written| self.has_ended(written))
+    }
+
+    /// Whether a row of this extent may need a fold before the next write.
+    pub(super) const fn may_be_full(&self, extent: Extent) -> bool {
+        exceeds(self.cost(extent), ROOM)
     }
 }
 
 struct Value {
     dot: Dot,
     stamp: Hlc,
-    /// Including the parts.
     bytes: usize,
-    fold: Option<FoldedValue>,
-}
-
-impl Value {
-    fn is_provisional(&self) -> bool {
-        self.fold.as_ref().is_some_and(|it| it.part_bytes > 0)
-    }
-
-    fn is_final(&self) -> bool {
-        self.fold.is_some() && !self.is_provisional()
-    }
-
-    fn is_split(&self) -> bool {
-        self.fold.as_ref().is_some_and(|it| it.is_split)
-    }
-
-    /// A final fold counts by its own dot, or replicas behind a slow link would keep merging each other's.
-    fn is_in(&self, writes: &DotSet) -> bool {
-        let provisional = self.fold.as_ref().filter(|_| self.is_provisional());
-        writes.contains(self.dot) || provisional.is_some_and(|it| it.sources.is_subset(writes))
-    }
-
-    /// What it takes to keep this value's writes separable.
-    fn cost(&self) -> usize {
-        match self.fold {
-            None if self.bytes < LARGE_BYTES => 2 * self.bytes + PART_OVERHEAD,
-            _ if self.is_final() => 0,
-            _ => self.bytes,
-        }
-    }
+    /// The size of the original writes in it: its own, those in a provisional fold, or none.
+    original: Option<usize>,
+    is_fold: bool,
 }
 
 /// The live values of a row that can be folded, oldest first.
-pub(super) struct Values {
-    values: Vec<Value>,
-    /// The size of the parts that wait for collection or expiry.
-    dead_bytes: usize,
-}
+pub(super) struct Values(Vec<Value>);
 
 impl Values {
     /// `deleted` is what range tombstones hide of an item, and the parts that have expired.
     pub(super) fn of(row: &Row, deleted: &DotSet, now: Millis) -> Self {
-        let mut hidden = items::hidden_in(row, deleted);
-        let mut folds =
-            BTreeMap::from_iter(row.folded_values(deleted).into_iter().map(|it| (it.dot, it)));
-        folds.values().filter(|it| it.is_uneven).for_each(|it| _ = hidden.to_mut().insert(it.dot));
+        let (mut hidden, folds) = (items::hidden_in(row, deleted), row.folded_values(deleted));
+        folds.iter().filter(|it| it.is_uneven).for_each(|it| _ = hidden.to_mut().insert(it.dot));
+        let folded = BTreeSet::from_iter(folds.iter().map(|it| it.dot));
         let values = row.live(now).filter(|entry| !hidden.contains(entry.dot)).map(|entry| {
-            let fold = folds.remove(&entry.dot);
-            let bytes = entry.value.as_ref().map_or(0, Bytes::len)
-                + fold.as_ref().map_or(0, |it| it.part_bytes);
-            Value { dot: entry.dot, stamp: entry.stamp, bytes, fold }
+            let (bytes, is_fold) =
+                (entry.value.as_ref().map_or(0, Bytes::len), folded.contains(&entry.dot));
+            let parts = || folds.iter().find(|it| it.dot == entry.dot).map(|it| it.part_bytes);
+            let original = if is_fold { parts().filter(|it| *it > 0) } else { Some(bytes) };
+            Value { dot: entry.dot, stamp: entry.stamp, bytes, original, is_fold }
         });
         let mut values = Vec::from_iter(values);
         values.sort_by_key(|value| value.stamp);
-        Self { values, dead_bytes: folds.values().map(|it| it.part_bytes).sum() }
-    }
-
-    pub(super) const fn len(&self) -> usize {
-        self.values.len()
+        Self(values)
     }
 
     pub(super) fn dots(&self) -> DotSet {
-        self.values.iter().map(|value| value.dot).collect()
+        let mut dots = Vec::from_iter(self.0.iter().map(|value| value.dot));
+        dots.sort_unstable();
+        dots.into_iter().collect()
     }
 
-    pub(super) fn has_parts(&self) -> bool {
-        self.values.iter().any(Value::is_provisional)
-    }
-
-    pub(super) fn are_in(&self, writes: &DotSet) -> bool {
-        self.values.iter().all(|value| value.is_in(writes))
-    }
-
-    /// Whether background folds continue. Those of two replicas can each hold a part of a document's
-    /// history, and only the whole can be compacted.
-    pub(super) fn is_due(&self) -> bool {
-        let folds = self.values.iter().filter(|value| value.fold.is_some());
-        self.len() >= MIN_VALUES || self.has_parts() || folds.count() > 1
-    }
-
-    /// What to fold in the background. Every read of a split fold merges its parts, so it does not wait.
-    pub(super) fn settle(&self, settled: &DotSet) -> Vec<Choice> {
-        let (settled, others): (Vec<_>, Vec<_>) =
-            self.values.iter().partition(|it| it.is_in(settled));
-        Choice::of(&settled, false).into_iter().chain(split_folds(&others)).collect()
+    /// The values that a background fold takes, as far as they are `settled`; nothing while too few
+    /// have left the history.
+    pub(super) fn leaving(&self, history: &History, settled: Option<&DotSet>) -> Option<Context> {
+        let all = Vec::from_iter(&self.0);
+        let aged = all.partition_point(|it| history.has_ended(it.stamp.millis()));
+        let originals =
+            |values: &[&Value]| values.iter().filter(|it| it.original.is_some()).count();
+        let (count, folds) = (originals(&all), all.len() - originals(&all));
+        let is_due = exceeds(cost(&all, history), history.bytes)
+            || all.len() >= MIN_VALUES && originals(&all[..aged]) >= (count / DUE_SHARE).max(1)
+            || all[..aged].iter().any(|it| it.is_fold && it.original.is_some())
+            // Those of two replicas can each hold a part of a document, and only the whole can be compacted.
+            || folds > 1 && history.since.is_some();
+        let end = aged.max(beyond_bytes(&all, history));
+        let leaves = |(at, it): &(usize, &&Value)| {
+            (*at < end || it.original.is_none()) && settled.is_none_or(|dots| dots.contains(it.dot))
+        };
+        let leaving = all.iter().enumerate().filter(leaves).map(|(_, it)| *it);
+        is_due.then(|| fold_of(&Vec::from_iter(leaving))).flatten()
     }
 
     /// What to fold before a write with the context `replaced`; nothing unless the row is full.
     ///
-    /// Without `room` for all separable writes, those from before `exchanged_until` get a final fold,
-    /// and then the newest ones, which the other side of a partition has not seen.
+    /// The writes from before `exchanged_until` go first, except for the history. If that leaves no
+    /// room, the newest ones follow, which the other side of a partition has not seen.
     pub(super) fn overflow(
         &self,
         replaced: &Context,
-        room: usize,
+        history: &History,
         exchanged_until: impl FnOnce() -> Millis,
-    ) -> Vec<Choice> {
-        let mut values = Vec::from_iter(self.values.iter().filter(|it| !replaced.contains(it.dot)));
+    ) -> Vec<Context> {
+        let mut values = Vec::from_iter(self.0.iter().filter(|it| !replaced.contains(it.dot)));
         let bytes = size(&values);
-        let folds = values.iter().filter(|it| it.fold.is_some()).count();
+        let folds = values.iter().filter(|it| it.is_fold).count();
         let is_crowded = folds >= CROWDED_FOLDS || bytes >= CROWDED_BYTES;
-        let is_urgent = is_crowded || values.len() - folds >= FULL_VALUES;
-        if !is_urgent && bytes < FULL_BYTES {
-            return Vec::new();
-        }
         let recent = values.iter().rev().take(RECENT_VALUES).scan(RECENT_BYTES, |left, value| {
             left.checked_sub(value.bytes).map(|rest| *left = rest)
         });
         values.truncate(values.len() - recent.count());
-
-        let mut room = if is_crowded { 0 } else { room.saturating_sub(self.dead_bytes) };
-        let is_short = values.iter().map(|it| it.cost()).sum::<usize>() >= room;
-        let cut = if is_short { exchanged_until() } else { Millis(0) };
-        let (old, newer) = values.split_at(values.partition_point(|it| it.stamp.millis() < cut));
+        let is_urgent = is_crowded || exceeds(cost(&values, history), ROOM);
+        if !is_urgent && bytes < FULL_BYTES {
+            return Vec::new();
+        }
+        let cut = exchanged_until();
+        let exchanged = values.partition_point(|it| it.stamp.millis() < cut);
+        let unneeded = if is_crowded { values.len() } else { beyond_bytes(&values, history) };
+        let (old, newer) = values.split_at(exchanged.min(unneeded));
+        let mut room = if is_crowded { 0 } else { ROOM };
         let kept = newer.iter().take_while(|value| {
             let has_room = room > 0;
-            room = room.saturating_sub(value.cost());
+            room = room.saturating_sub(cost(&[value], history));
             has_room
         });
         let (kept, newest) = newer.split_at(kept.count());
-        let mut choices = provisional_folds(kept);
-        choices.extend([old, newest].into_iter().flat_map(|it| final_folds(it, bytes)));
-        values.retain(|it| {
-            !it.is_final() && choices.iter().any(|choice| choice.dots.contains(it.dot))
-        });
-        if is_urgent || size(&values) >= WORTHWHILE_BYTES { choices } else { Vec::new() }
+        // Earlier folds need no room, and would pile up among the writes that stay.
+        let (earlier, later): (Vec<_>, Vec<_>) =
+            kept.iter().filter(|it| it.original.is_none()).partition(|it| it.stamp.millis() < cut);
+        let groups = [[old, &earlier].concat(), [&later, newest].concat()];
+        let new = groups.iter().flatten().filter(|it| it.original.is_some());
+        let is_worthwhile = is_urgent || new.map(|it| it.bytes).sum::<usize>() >= WORTHWHILE_BYTES;
+        groups.iter().filter(|_| is_worthwhile).flat_map(|it| folds_of(it, bytes)).collect()
     }
 }
 
@@ -197,30 +182,34 @@ fn size(values: &[&Value]) -> usize {
     values.iter().map(|value| value.bytes).sum()
 }
 
-fn split_folds(values: &[&Value]) -> impl Iterator<Item = Choice> {
-    values.iter().filter(|it| it.is_split()).filter_map(|it| Choice::of(&[it], true))
+/// What the original writes among these values count towards a bound.
+fn cost(values: &[&Value], history: &History) -> usize {
+    values.iter().filter_map(|value| value.original).map(|bytes| bytes + history.overhead).sum()
 }
 
-fn provisional_folds(values: &[&Value]) -> Vec<Choice> {
-    let mut tiers: BTreeMap<Option<u32>, Vec<&Value>> = BTreeMap::new();
-    for value in
-        values.iter().filter(|it| it.bytes < LARGE_BYTES && !it.is_final() && !it.is_split())
-    {
-        tiers
-            .entry(value.is_provisional().then(|| value.bytes.ilog(FAN_IN)))
-            .or_default()
-            .push(value);
-    }
-    let due = tiers.values().filter(|values| values.len() >= FAN_IN);
-    due.filter_map(|values| Choice::of(values, true)).chain(split_folds(values)).collect()
+/// The number of the oldest values that do not fit in the history's bytes.
+fn beyond_bytes(values: &[&Value], history: &History) -> usize {
+    let fitting = values.iter().rev().scan(history.bytes, |left, value| {
+        left.checked_sub(cost(&[value], history)).map(|rest| *left = rest)
+    });
+    values.len() - fitting.count()
 }
 
-fn final_folds(values: &[&Value], row_bytes: usize) -> impl Iterator<Item = Choice> {
-    let is_large =
-        |it: &&Value| it.is_final() && it.bytes >= LARGE_FINAL_BYTES && row_bytes < CROWDED_BYTES;
+/// The dots of these values; `None` if their fold would change nothing.
+fn fold_of(values: &[&Value]) -> Option<Context> {
+    let is_change = values.len() > 1 || values.iter().any(|it| it.is_fold && it.original.is_some());
+    let mut dots = Vec::from_iter(values.iter().map(|it| it.dot));
+    dots.sort_unstable();
+    is_change.then(|| dots.into_iter().collect())
+}
+
+fn folds_of(values: &[&Value], row_bytes: usize) -> impl Iterator<Item = Context> + use<> {
+    let is_large = |it: &&Value| {
+        it.original.is_none() && it.bytes >= LARGE_FOLD_BYTES && row_bytes < CROWDED_BYTES
+    };
     let (large, others): (Vec<_>, Vec<_>) = values.iter().copied().partition(is_large);
-    let is_due = large.len() >= FAN_IN || row_bytes >= FULL_BYTES;
-    Choice::of(&others, false).into_iter().chain(Choice::of(&large, false).filter(|_| is_due))
+    let is_due = large.len() >= LARGE_FOLDS || row_bytes >= FULL_BYTES;
+    fold_of(&others).into_iter().chain(fold_of(&large).filter(|_| is_due))
 }
 
 #[cfg(test)]
@@ -232,37 +221,55 @@ mod tests {
 
     use super::*;
 
+    /// An overhead by which the room holds 100 writes.
+    const UNIT: usize = ROOM / 100 + 1;
+
     fn dot(counter: u64) -> Dot {
         Dot::new(Actor { node: NodeId(1), incarnation: Incarnation(1) }, counter)
     }
 
-    fn choice(counters: RangeInclusive<u64>, is_provisional: bool) -> Choice {
-        Choice { dots: counters.map(dot).collect(), is_provisional }
+    fn dots(counters: RangeInclusive<u64>) -> Context {
+        counters.map(dot).collect()
     }
 
-    /// The folds of a row with one write for each millisecond.
-    fn choices(writes: u64, bytes: usize, room: usize, cut: u64) -> Vec<Choice> {
-        let value = |n| Value { dot: dot(n), stamp: Hlc::new(Millis(n), 0), bytes, fold: None };
-        let values = Values { values: (1..=writes).map(value).collect(), dead_bytes: 0 };
-        values.overflow(&Context::default(), room, || Millis(cut))
+    /// A row with one write for each millisecond.
+    fn row(writes: u64, bytes: usize) -> Values {
+        let value = |n| {
+            let stamp = Hlc::new(Millis(n), 0);
+            Value { dot: dot(n), stamp, bytes, original: Some(bytes), is_fold: false }
+        };
+        Values((1..=writes).map(value).collect())
+    }
+
+    fn history(since: Option<u64>, writes: usize) -> History {
+        History { since: since.map(Millis), bytes: writes * UNIT, overhead: UNIT }
     }
 
     #[test]
-    fn folds_are_final_only_when_room_runs_out() {
-        assert_eq!(choices(99, 1, SEPARABLE_BYTES, 11), []);
-        assert_eq!(choices(100, 1, SEPARABLE_BYTES, 11), [choice(1..=50, true)]);
-        assert_eq!(choices(500, 1, SEPARABLE_BYTES, 11), [choice(1..=450, true)]);
-        assert_eq!(
-            choices(100, 0, 20 * PART_OVERHEAD, 11),
-            [choice(11..=30, true), choice(1..=10, false), choice(31..=50, false)]
-        );
+    fn writes_leave_the_history_by_age_or_by_bytes_once_they_are_settled() {
+        let leaving = |writes, history| row(writes, 0).leaving(&history, None);
+        assert_eq!(leaving(7, history(Some(7), 100)), None, "too few");
+        assert_eq!(leaving(80, history(Some(9), 100)), None, "too small a share");
+        assert_eq!(leaving(80, history(Some(10), 100)), Some(dots(1..=10)));
+        assert_eq!(leaving(30, history(None, 20)), None);
+        assert_eq!(leaving(31, history(None, 20)), Some(dots(1..=11)));
+        let settled = dots(1..=5);
+        assert_eq!(row(31, 0).leaving(&history(None, 20), Some(settled.dots())), Some(settled));
+    }
+
+    #[test]
+    fn a_full_row_keeps_its_history_and_what_a_partition_may_still_replace() {
+        let overflow = |writes, cut| {
+            row(writes, 0).overflow(&Context::default(), &history(None, 20), || Millis(cut))
+        };
+        assert_eq!(overflow(199, 11), []);
+        assert_eq!(overflow(200, 200), [dots(1..=130)]);
+        assert_eq!(overflow(200, 11), [dots(1..=10), dots(111..=150)]);
     }
 
     #[test]
     fn a_crowded_row_is_not_folded_across_the_lag() {
-        assert_eq!(
-            choices(5, 5 << 20, SEPARABLE_BYTES, 3),
-            [choice(1..=2, false), choice(3..=5, false)]
-        );
+        let folds = row(5, 5 << 20).overflow(&Context::default(), &history(None, 20), || Millis(3));
+        assert_eq!(folds, [dots(1..=2), dots(3..=5)]);
     }
 }

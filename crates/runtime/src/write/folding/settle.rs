@@ -1,4 +1,4 @@
-//! Finds the writes of a vnode that no replacement can separate any more, so that their fold may be final.
+//! Finds the writes of a vnode that no replacement can separate any more, so that they may be folded.
 
 use meridian_crdt::DotSet;
 

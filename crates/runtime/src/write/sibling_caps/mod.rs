@@ -19,7 +19,7 @@ use crate::command::{KEYS_AT_ONCE, RowEdit, ValueCommand};
 use crate::coordinate::ReadCoordinator;
 use crate::env::Env;
 use crate::hints::Hints;
-use crate::replica::{Edit, Siblings};
+use crate::replica::{Edit, Replica, Siblings};
 use tracker::SiblingTracker;
 
 /// A value that a client is about to add to a row.
@@ -56,6 +56,7 @@ fn sibling_bytes(table: &TableRef, value: Option<&Bytes>) -> Option<usize> {
 pub(crate) struct SiblingCaps {
     pub(crate) env: Arc<Env>,
     pub(crate) store: Store,
+    pub(crate) replica: Arc<Replica>,
     pub(crate) hints: Arc<Hints>,
     pub(crate) read_coordinator: Arc<ReadCoordinator>,
     pub(crate) folder: Arc<Folder>,
@@ -92,7 +93,12 @@ impl SiblingCaps {
             return Ok(());
         }
         // The write itself, or the next read, reports an unreadable row.
-        let stored = self.store.read(&self.store.row_key(&table.def, key.clone()));
+        let name = self.store.row_key(&table.def, key.clone());
+        if self.folder.has_room(table, &name, || self.replica.read_to_measure(&name).ok()) {
+            self.tracker.looked(key_hash(table, key), false);
+            return Ok(());
+        }
+        let stored = self.store.read(&name);
         let (Edit::Put { value, expires }, Ok(stored)) = (&write.edit, stored) else {
             return Ok(());
         };
@@ -163,9 +169,9 @@ impl SiblingCaps {
         let has_room =
             if is_lattice { Siblings::lattice_has_room_for } else { Siblings::has_room_for };
         let (siblings, hash) = (Siblings::of(new.siblings(&view)), key_hash(table, key));
-        let fits = siblings.has_room_for(new.value.len());
+        let fits = has_room(siblings, new.value.len());
         // Before the fold, so that the key's other writers wait for it too.
-        self.tracker.looked(hash, !has_room(siblings, new.value.len()));
+        self.tracker.looked(hash, !fits);
         if is_lattice {
             self.tracker.rest(hash, Siblings::of(row.entries()).bytes);
             let name = self.store.row_key(&table.def, key.clone());

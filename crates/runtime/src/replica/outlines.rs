@@ -1,0 +1,126 @@
+//! Reads the outlines of a lattice's rows, and queues the rows whose summary is missing or behind.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use meridian_coordinator::message::{OutlineRequest, ReadKind, Refusal};
+use meridian_crdt::summary::Summary;
+use meridian_crdt::{Context, Delta, Row};
+use meridian_store::{Commit, Read, Store, StoreError};
+use meridian_types::{Millis, RowKey, TableId};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::Replica;
+
+/// A summary leaves so many of the newest additions listed, for comparing with replicas that lack them.
+pub(crate) const LISTED: usize = 64;
+
+/// An outline with this many gets a new summary.
+const MOST_LISTED: usize = LISTED + 32;
+
+/// An addition that is older than this has normally reached the other replicas of the datacenter.
+pub(crate) const LISTED_MS: u64 = 250;
+
+/// A row with fewer values and bytes is as cheap to read as an outline.
+const MIN_VALUES: usize = 16;
+const MIN_BYTES: usize = 4 << 10;
+
+/// A merged value that would expire sooner is not worth storing.
+const MIN_USE_MS: u64 = 1_000;
+
+/// The most rows that wait. Others are found again by a later read.
+const MAX_WAITING: usize = 1_024;
+
+/// The rows that wait for a new summary, each with whether readers need its merged value.
+#[derive(Default)]
+pub(crate) struct SummaryQueue {
+    rows: Mutex<BTreeMap<(TableId, Bytes), (RowKey, bool)>>,
+    added: Notify,
+}
+
+impl SummaryQueue {
+    fn add(&self, row: &RowKey, needs_value: bool) {
+        let (mut rows, name) = (self.rows.lock(), (row.table, row.key.clone()));
+        if let Some((_, needed)) = rows.get_mut(&name) {
+            *needed |= needs_value;
+        } else if rows.len() < MAX_WAITING {
+            // The key may be a slice of a large message.
+            let key = Bytes::copy_from_slice(&row.key);
+            rows.insert((row.table, key.clone()), (RowKey { key, ..*row }, needs_value));
+            self.added.notify_one();
+        }
+    }
+
+    /// Waits for rows, and takes them all.
+    pub(crate) async fn take(&self) -> Vec<(RowKey, bool)> {
+        self.added.notified().await;
+        std::mem::take(&mut *self.rows.lock()).into_values().collect()
+    }
+}
+
+/// Whether a new summary would make reads of this row or outline cheaper.
+pub(crate) fn is_summary_due(row: &Row, needs_value: bool, now: Millis) -> bool {
+    let listed = row.entries();
+    let is_quiet = || listed.iter().all(|it| it.stamp.millis().plus(LISTED_MS) < now);
+    if row.summary().is_some() {
+        return listed.len() >= MOST_LISTED || !listed.is_empty() && is_quiet();
+    }
+    let bytes = || listed.iter().flat_map(|it| &it.value).map(Bytes::len).sum::<usize>();
+    let is_long =
+        listed.len() >= MIN_VALUES || listed.len() > 1 && bytes() >= MIN_BYTES && is_quiet();
+    let soon = now.plus(MIN_USE_MS);
+    is_long && !(needs_value && row.live(now).count() != row.live(soon).count())
+}
+
+impl Replica {
+    /// Reads a row's outline, or the row if it has no outline that the request can use.
+    pub(super) fn read_outline(
+        &self,
+        store: &Store,
+        row: &RowKey,
+        (kind, request): (ReadKind, &OutlineRequest),
+    ) -> Result<Read, StoreError> {
+        let (now, needs_value) =
+            (self.env.wall(), kind == ReadKind::Data && request.known.is_none());
+        let suffices = |it: &Summary| !needs_value || it.serves(request.function, now);
+        let mut read = store.read_outline(row, &suffices)?;
+        if is_summary_due(&read.version.row, needs_value, now) {
+            self.summaries.add(row, needs_value);
+        }
+        if let Some(known) = &request.known {
+            read.version.row = read.version.row.abridged(known);
+        }
+        Ok(read)
+    }
+
+    /// Reads a lattice's row only to [measure](Row::extent) it.
+    pub(crate) fn read_to_measure(&self, row: &RowKey) -> Result<Row, StoreError> {
+        let stored = self.store.read_outline(row, &|_| true)?.version.row;
+        // Otherwise the sampled writes would read a row whole, and its first reader would merge it all.
+        if stored.entries().len() >= MOST_LISTED {
+            self.summaries.add(row, true);
+        }
+        Ok(stored)
+    }
+
+    /// Applies a read repair. One that only brings additions is stored as the writes themselves are.
+    pub(crate) fn repair(
+        &self,
+        row: &RowKey,
+        version: &Row,
+        coverage: &Context,
+    ) -> Result<Commit, Refusal> {
+        let entries = version.entries();
+        let only_adds = coverage.is_empty() && entries.iter().all(|it| version.is_addition(it));
+        let is_merged = || self.store.table(row.table).is_some_and(|it| it.options.merge.is_some());
+        let stored = match only_adds && !entries.is_empty() && is_merged() {
+            false => self.store.join(row, version, coverage),
+            true => entries.iter().try_fold(Commit::default(), |_, entry| {
+                let delta = Delta { entry: entry.clone(), context: Context::default() };
+                self.store.apply(row, &delta, None, self.env.wall()).map(|it| it.commit)
+            }),
+        };
+        stored.map_err(|error| self.refusal(&error))
+    }
+}

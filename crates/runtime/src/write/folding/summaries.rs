@@ -1,0 +1,84 @@
+//! Makes the [summaries](meridian_crdt::summary) that reads have asked for.
+
+use std::sync::Arc;
+
+use meridian_crdt::summary::{MergeResult, Summary};
+use meridian_evaluator::distinct_values;
+use meridian_store::Store;
+use meridian_types::{Millis, RowKey};
+use meridian_vfs::at_once;
+
+use super::Folder;
+use crate::coordinate::Merger;
+use crate::env::{Env, Spawner, spawner};
+use crate::read::SiblingObserver;
+use crate::replica::{LISTED, LISTED_MS, Replica, is_summary_due};
+
+/// Summarises one row at a time.
+pub(crate) struct Summariser {
+    pub(crate) env: Arc<Env>,
+    pub(crate) store: Store,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) merger: Arc<Merger>,
+    pub(crate) folder: Arc<Folder>,
+}
+
+impl Summariser {
+    /// Runs for as long as the node does. It is not throttled, because reads are slow without it.
+    pub(crate) async fn run(self: Arc<Self>) {
+        loop {
+            for (name, needs_value) in self.replica.summaries.take().await {
+                // After a failure, reads use the row and ask again.
+                self.summarise(name, needs_value).await;
+                self.host().yield_now().await;
+            }
+        }
+    }
+
+    async fn summarise(self: &Arc<Self>, name: RowKey, needs_value: bool) -> Option<()> {
+        let table = self.folder.table_of(&name)?;
+        let function_now = || self.merger.lattice_id(&*self.store.table(name.table)?);
+        let (function, now) = (function_now()?, self.env.wall());
+        let row = name.clone();
+        let read = self.with_store(move |store| {
+            store.read_outline(&row, &|it: &Summary| !needs_value || it.serves(function, now))
+        });
+        let version = read.await?.ok()?.version;
+        if !is_summary_due(&version.row, false, now) {
+            return None;
+        }
+        Arc::clone(&self.folder).note_siblings(&table, &name.key, version.row.extent());
+        // A replica that only sends digests runs no merge function.
+        let has_value = needs_value && is_summary_due(&version.row, true, now)
+            || version.row.summary().is_some();
+        let inputs = has_value.then(|| version.row.merge_inputs(function, now)).flatten();
+        let mut merged = None;
+        if let Some(inputs) = inputs.as_deref().filter(|it| !it.is_empty()) {
+            let (lattice, values) = (self.folder.lattice(&table)?, distinct_values(inputs.iter()));
+            let value = self.merger.merge_row(lattice, (name.table, &name.key), &values).await;
+            merged = value.ok().map(|value| MergeResult { function, inputs, value });
+        }
+        if function_now()? != function {
+            return None;
+        }
+        let since = Millis(now.0.saturating_sub(LISTED_MS));
+        let summary = version.summarise((LISTED, since), merged)?;
+        self.with_store(move |store| store.store_summary(&name, summary.clone()))
+            .await?
+            .ok()
+            .map(drop)
+    }
+
+    /// Runs an operation here, or on another thread if it must wait for the disk.
+    async fn with_store<T: Send + 'static>(
+        self: &Arc<Self>,
+        operate: impl Fn(&Store) -> T + Send + 'static,
+    ) -> Option<T> {
+        match at_once(|| operate(&self.store)) {
+            Some(result) => Some(result),
+            None => self.off_thread(move |this| operate(&this.store)).await.ok(),
+        }
+    }
+}
+
+spawner!(Summariser);

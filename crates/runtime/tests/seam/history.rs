@@ -1,0 +1,160 @@
+//! Lattice tables keep their original writes, and requests do not pay for them.
+
+use meridian_service::Touch;
+use meridian_types::ConsistencyLevel::{All, Quorum};
+
+use super::folding::{QUIET_MS, collecting, entries, item, list, tags_with, write};
+use super::merging::{Table, texts};
+use super::*;
+
+fn merged_values(cluster: &Cluster) -> u64 {
+    cluster.metrics.values().map(|it| it.merges().function("union-json").siblings.get()).sum()
+}
+
+fn sent_bytes(cluster: &Cluster) -> usize {
+    cluster.world.sent.lock().drain(..).map(|(_, _, message)| message.len()).sum()
+}
+
+fn quorum_read(table: &Table<'_>, node: u32) -> String {
+    let get = Request::Get(Get { consistency: Quorum, ..table.read() });
+    let got = table.cluster.world.run(table.cluster.call(node, get));
+    let Ok(Outcome::Got(got)) = got else { panic!("{got:?}") };
+    texts(&got).concat()
+}
+
+/// Reads through every node until the replicas have summarised the row.
+fn summarise(table: &Table<'_>) {
+    for _ in 0..2 {
+        table.cluster.world.pass(1_000);
+        (1..=3).for_each(|node| _ = table.get_from(node).unwrap());
+    }
+    for node in table.cluster.nodes.values() {
+        let store = node.store();
+        let row = store.row_key(store.catalog().table(&table.name).unwrap(), "key".into());
+        assert_eq!(store.read_outline(&row, &|_| true).unwrap().version.row.entries(), []);
+    }
+}
+
+#[test]
+fn an_old_context_removes_exactly_what_it_saw() {
+    let cluster = collecting();
+    let table = tags_with(&cluster, &[]);
+    (0..20).for_each(|n| table.put(1, &list(n..n + 1), None));
+    summarise(&table);
+    let context = table.get_from(1).unwrap().context;
+    (20..300).for_each(|n| table.put(2, &list(n..n + 1), None));
+    for _ in 0..4 {
+        cluster.world.pass(QUIET_MS);
+        assert_eq!(texts(&table.get_from(2).unwrap()), [list(0..300)]);
+    }
+    table.put(3, "[300]", context);
+    for node in 1..=3 {
+        assert_eq!(texts(&table.get_from(node).unwrap()), [list(20..301)]);
+    }
+}
+
+#[test]
+fn the_newest_writes_stay_when_the_history_is_full() {
+    let cluster = collecting();
+    let table = tags_with(&cluster, &[("history_bytes", "8KiB")]);
+    (0..190).for_each(|n| table.put(1, &list(n..n + 1), None));
+    let context = table.get_from(1).unwrap().context;
+    (190..200).for_each(|n| table.put(1, &list(n..n + 1), None));
+    cluster.world.pass(2 * QUIET_MS);
+    assert!((1..=3).all(|node| (30..40).contains(&entries(&table, node))), "{:?}", table.stored());
+    table.put(2, "[200]", context);
+    assert_eq!(texts(&table.get_from(3).unwrap()), [list(190..201)]);
+}
+
+#[test]
+fn a_change_and_a_read_cost_the_same_after_ten_times_the_history() {
+    let cost = |history: u32| {
+        let cluster = Cluster::of(3);
+        let table = tags_with(&cluster, &[]);
+        // The values differ, but their merge stays small.
+        let change = |n: u32| format!("[{}{}]", n % 5, " ".repeat(n as usize / 5));
+        (0..history).for_each(|n| table.put(1, &change(n + 1_000), None));
+        summarise(&table);
+        let before = merged_values(&cluster);
+        sent_bytes(&cluster);
+        for n in 0..100 {
+            // The reader's replica and another one each lack a write.
+            cluster.world.island.lock().insert(NodeId(1));
+            write(&table, 1, PutItem { value: Some(change(2 * n).into()), ..item(0) });
+            write(&table, 2, PutItem { value: Some(change(2 * n + 1).into()), ..item(0) });
+            cluster.world.pass(5);
+            cluster.world.island.lock().clear();
+            assert_eq!(quorum_read(&table, 1), list(0..5));
+        }
+        (merged_values(&cluster) - before, sent_bytes(&cluster))
+    };
+    let ((few_values, few_bytes), (values, bytes)) = (cost(100), cost(1_000));
+    // Each read merges three values, and the other replica merges each change once.
+    assert!(values <= 550 && few_values <= 550, "{few_values} and {values} values");
+    assert!(bytes < few_bytes * 3 / 2, "{few_bytes} and {bytes} bytes");
+}
+
+#[test]
+fn a_summary_outlasts_a_restart() {
+    let mut cluster = Cluster::synced(3, SyncPolicy::Always);
+    let table = tags_with(&cluster, &[]);
+    (0..100).for_each(|n| table.put(1, &list(n..n + 1), None));
+    summarise(&table);
+    table.put(1, "[100]", None);
+    let name = table.name;
+    (1..=3).for_each(|node| cluster.cut(NodeId(node), 1));
+    cluster.world.pass(QUIET_MS);
+    assert_eq!(quorum_read(&Table { cluster: &cluster, name }, 1), list(0..101));
+    assert!(merged_values(&cluster) <= 3 * 2, "each replica merges one change");
+}
+
+#[test]
+fn a_summary_hides_no_delete_expiry_or_touch() {
+    let cluster = collecting();
+    let table = tags_with(&cluster, &[]);
+    let later = |ms| Expiry::At(cluster.world.wall().plus(ms));
+    (0..20).for_each(|n| table.put(1, &list(n..n + 1), None));
+    let context = table.get_from(1).unwrap().context;
+    (20..40).for_each(|n| write(&table, 1, PutItem { expiry: later(QUIET_MS), ..item(n) }));
+    (40..60).for_each(|n| table.put(1, &list(n..n + 1), None));
+    summarise(&table);
+
+    // Only another replica knows of the delete.
+    cluster.world.island.lock().insert(NodeId(1));
+    write(&table, 2, PutItem { value: None, context, ..item(0) });
+    cluster.world.pass(5);
+    cluster.world.island.lock().clear();
+    assert_eq!(quorum_read(&table, 1), list(20..60));
+    summarise(&table);
+    cluster.world.pass(QUIET_MS);
+    assert_eq!(quorum_read(&table, 1), list(40..60));
+
+    summarise(&table);
+    let (name, expiry) = (table.name.clone(), later(QUIET_MS));
+    let touch = Touch { table: name, key: "key".into(), expiry, consistency: All };
+    cluster.world.run(cluster.call(1, Request::Touch(touch))).unwrap();
+    table.put(1, "[60]", None);
+    summarise(&table);
+    cluster.world.pass(QUIET_MS);
+    assert_eq!(quorum_read(&table, 1), "[60]");
+}
+
+#[test]
+fn a_key_that_overflows_in_a_partition_keeps_what_the_other_side_may_delete() {
+    let dcs = [(DcId(1), "us", 1), (DcId(2), "eu", 1)];
+    let cluster = Cluster::replicated(&dcs, &[("us", 1), ("eu", 1)], SyncPolicy::Always);
+    let table = tags_with(&cluster, &[]);
+    (0..5).for_each(|n| table.put(1, &list(n..n + 1), None));
+    let context = table.get_from(1).unwrap().context;
+    cluster.world.island.lock().insert(NodeId(2));
+    write(&table, 1, PutItem { value: None, context, ..item(0) });
+    for n in 5..100 {
+        let value = Some(format!("[{n}{}]", " ".repeat(200 << 10)).into());
+        write(&table, 2, PutItem { value, ..item(n) });
+        cluster.world.pass(100);
+    }
+    assert!(entries(&table, 2) < 100, "node 2 has folded");
+    cluster.world.island.lock().clear();
+    cluster.world.pass(QUIET_MS);
+    assert_eq!(texts(&table.get_from(2).unwrap()), [list(5..100)]);
+}
