@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt;
+use futures::future::join;
+
 use super::wiring::Subsystems;
 use crate::env::{Tasks, watch_pauses};
 
@@ -28,8 +31,9 @@ impl Subsystems {
         tasks.spawn(scope, "replication lag", Arc::clone(&self.completeness).run());
         tasks.spawn(scope, "gauges", Arc::clone(&self.gauges).run());
         tasks.spawn(scope, "hot keys", Arc::clone(&self.hot_spots).watch());
-        tasks.spawn(scope, "merge module fetch", Arc::clone(&self.merger).fetch_missing_modules());
-        tasks.spawn(scope, "row summaries", Arc::clone(&self.summariser).run());
+        let modules = Arc::clone(&self.merger).fetch_missing_modules();
+        let summaries = Arc::clone(&self.summariser).run();
+        tasks.spawn(scope, "merge modules and summaries", join(modules, summaries).map(drop));
         tasks.spawn(scope, "batch completion", Arc::clone(&self.batches).finish());
         tasks.spawn(scope, "abandoned transactions", Arc::clone(&self.stager).resolve_abandoned());
         tasks.spawn(scope, "hold resolution", Arc::clone(&self.hold_resolver).run());
