@@ -15,6 +15,8 @@ const UPDATES = Number(process.env.UPDATES);
 /** Paces the watched keystrokes for a measurement. From 100 ms on, each has its own checkpoint. */
 const KEYSTROKE_MS = Number(process.env.KEYSTROKE_MS ?? 0);
 const LIBRARIES = ["yjs", "automerge"];
+/** A key has room for at least so many keystrokes of either library. */
+const ROOM = 20_000;
 
 /** Fails a test that hangs; no result depends on it. */
 const PATIENCE_MS = 180_000 + 5 * UPDATES;
@@ -108,12 +110,16 @@ describe("shared documents", () => {
       typed[library] = { expected, bytes: Buffer.concat(sides.flatMap(({ updates }) => updates)).length };
 
       await cluster.meridian("dev", "partition", "eu", "*", "--wait");
+      // After a failure, later tests would otherwise wait for folds that a partition prevents.
+      t.after(() => cluster.meridian("dev", "heal"));
       await timed(t, "writing", () => Promise.all(sides.map(({ node, updates }) => putAll(node, key, updates))));
-      for (const { node, editor } of sides) {
+      for (const { node, editor, updates } of sides) {
         assert.deepEqual(open(library, [await get(node, key)]).state(), editor.state());
         const count = await siblings(node, key);
         t.diagnostic(`stored siblings: ${count}`);
-        assert.ok(count > 0 && count < 500);
+        // A key keeps each write that the other side lacks, until it is out of room.
+        if (updates.length <= ROOM) assert.equal(count, updates.length);
+        else assert.ok(count >= ROOM && count < 3 * ROOM);
       }
       await cluster.meridian("dev", "heal");
       await timed(t, "converging", async () => {
