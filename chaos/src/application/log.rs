@@ -5,10 +5,11 @@ use std::time::Duration;
 use meridian_types::NodeId;
 use tokio::time::Instant;
 
-use super::grants::Grants;
-use super::journal::Journal;
+use super::ShowSortKey;
+use super::grants::{Context, Grants};
+use super::journal::{Journal, Timeline};
 use super::tap::Scripts;
-use crate::history::{Exchange, FindingKind, Gap};
+use crate::history::{Exchange, FindingKind, Findings, Gap};
 use crate::live::Start;
 
 /// The most requests that are recorded, which bounds memory.
@@ -32,11 +33,13 @@ pub(super) struct Finished {
 pub(crate) struct Log {
     pub(super) requests: Vec<Finished>,
     dropped: u64,
-    pub(crate) grants: Grants,
+    pub(super) grants: Grants,
     pub(crate) journal: Journal,
     pub(super) scripts: Scripts,
     /// Whether clients may fail over, so that the process of each connection must be found.
     pub(crate) needs_processes: bool,
+    /// When a request last may have emptied a table.
+    pub(crate) truncated: Option<Instant>,
     /// Connections whose bytes could not be decoded.
     pub(super) unreadable: u64,
     /// Requests that are changing the schema.
@@ -74,6 +77,21 @@ impl Log {
             error,
         };
         self.requests.iter().map(exchange).collect()
+    }
+
+    /// See [`Grants::doubles`].
+    pub(crate) fn doubles(
+        &self,
+        timeline: &Timeline<'_>,
+        default_ttl: &dyn Fn(&str) -> Option<Duration>,
+        show_sort_key: ShowSortKey,
+    ) -> (Vec<Findings>, Vec<Gap>) {
+        self.grants.doubles(&Context {
+            journal: &self.journal,
+            timeline,
+            default_ttl,
+            show_sort_key,
+        })
     }
 
     pub(crate) fn gaps(&self) -> Vec<Gap> {

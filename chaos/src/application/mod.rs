@@ -9,6 +9,8 @@ mod journal;
 mod log;
 mod process;
 mod tap;
+#[cfg(test)]
+mod testing;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,8 +20,7 @@ use meridian_types::NodeId;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 
-pub(crate) use self::grants::Context;
-pub(crate) use self::journal::{Loss, Timeline, Unrecorded, may_move_clients};
+pub(crate) use self::journal::{Journal, Loss, Timeline, Unrecorded, may_move_clients};
 pub(crate) use self::log::{Log, TAPPED};
 use self::tap::Reader;
 use crate::fault::Edge;
@@ -28,6 +29,10 @@ use crate::proxy::{Conditions, LinkProxies, ProxyError, ProxySpec, Tap, Taps};
 
 /// The name of the clients' end of every link.
 const CLIENTS: &str = "clients";
+
+/// What to do about data that the run cannot judge. The expectation would stay inconclusive.
+pub(crate) const ADVICE: &str = "check the data with --verify and expect only the kinds of \
+    findings that the run can judge, in place of `no findings`";
 
 /// The most characters of a key or value that a finding shows.
 const SHOWN_CHARACTERS: usize = 300;

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use meridian_client::{Client, ClientOptions, Update};
-use meridian_tests::{binary, eventually};
+use meridian_tests::{Cluster, Node, binary, eventually};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -113,6 +113,16 @@ impl Run {
         assert!(reply.lines().all(|line| !line.starts_with('-')), "{reply}");
     }
 
+    /// Waits until the partition has ended and both nodes have noticed.
+    async fn healed(&self) {
+        self.logged("ended: us-1 <-> eu-1 cut").await;
+        for address in ["CHAOS_RESP_US", "CHAOS_RESP_EU"].map(|it| self.variable(it)) {
+            let reads =
+                async || !send(&address, "CONSISTENCY SERIAL\nGET k\nQUIT\n").contains("\n-");
+            eventually("a serial read succeeds", reads).await.unwrap();
+        }
+    }
+
     /// It knows only the node in `us`, and discovers the other.
     async fn failover_client(&self) -> Client {
         let builder = Client::builder(ClientOptions::new([self.variable("CHAOS_GRPC_US")]));
@@ -125,10 +135,13 @@ impl Run {
     }
 
     fn assert_verdict(&self, expectation: &str, code: i32, parts: &[&str]) {
-        let (found, text) =
-            ended(chaos(self.folder.path(), &["check", "h", "--expect", expectation]));
-        assert!(found == code && parts.iter().all(|it| text.contains(it)), "{found}: {text}");
+        assert_verdict(self.folder.path(), expectation, code, parts);
     }
+}
+
+fn assert_verdict(folder: &Path, expectation: &str, code: i32, parts: &[&str]) {
+    let (found, text) = ended(chaos(folder, &["check", "h", "--expect", expectation]));
+    assert!(found == code && parts.iter().all(|it| text.contains(it)), "{found}: {text}");
 }
 
 /// A script that takes one from a counter if it has any. The key follows.
@@ -217,6 +230,112 @@ async fn a_script_that_two_datacenters_ran_on_one_key_is_inconclusive() {
     }
     assert_eq!(run.finish(), Some(0), "{}", run.read("log"));
     run.assert_verdict("no findings", 2, &["on 1 key of table redis.db0, such as `stock` in us"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_behind_a_partition_does_not_excuse_a_double_grant() {
+    let mut run = Run::partitioned("").await;
+    run.redis("EU", "SET lock eu NX\nDEL lock");
+    run.redis("US", "SET lock us NX");
+    run.healed().await;
+    for dc in ["EU", "US", "EU"] {
+        run.redis(dc, "CONSISTENCY SERIAL\nSET serial me NX\nDEL serial");
+    }
+    assert_eq!(run.finish(), Some(0), "{}", run.read("log"));
+    run.assert_verdict("no double grants", 1, &["in 1 key of table redis.db0\n  key lock: both"]);
+    assert!(!run.read("log").contains("granted twice"), "{}", run.read("log"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn truncating_a_table_does_not_hide_its_lost_writes() {
+    let mut run = Run::partitioned("").await;
+    for dc in ["US", "EU"] {
+        run.redis(dc, &format!("SELECT app.homes\nSET ann {dc}"));
+    }
+    run.healed().await;
+    run.redis("US", "SELECT app.homes\nFLUSHDB");
+    assert_eq!(run.finish(), Some(0), "{}", run.read("log"));
+    run.assert_verdict("no discarded writes", 1, &["of table app.homes\n  key ann"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_was_dropped_is_inconclusive() {
+    let mut run = Run::partitioned("").await;
+    for dc in ["US", "EU"] {
+        run.redis(dc, &format!("SELECT app.homes\nSET ann {dc}"));
+    }
+    run.healed().await;
+    let mut drop = Command::new(binary().unwrap());
+    drop.args(["table", "drop", "app.homes", "--yes", "--address", &run.variable("CHAOS_GRPC_US")]);
+    let (code, text) = ended(drop);
+    assert_eq!((code, run.finish()), (0, Some(0)), "{text}{}", run.read("log"));
+    run.assert_verdict("no discarded writes", 2, &["table app.homes was not examined"]);
+}
+
+/// Runs with `--cluster`. The key `ann` is written in `us` and then in `eu` during a partition,
+/// with a pause of `us-1` in between if the client `fails_over`.
+async fn on_a_users_cluster(fails_over: bool) -> TempDir {
+    let shape = concat!(env!("CARGO_MANIFEST_DIR"), "/chaos/two-nodes.toml");
+    let cluster = Cluster::start_with(shape, &["internode.down_after_ms=2000"]).await.unwrap();
+    let (nodes, mut file) =
+        (cluster.nodes().unwrap(), "replication = { us = 1, eu = 1 }\n".to_owned());
+    for Node { name, datacenter, grpc, resp, .. } in &nodes {
+        file += &format!(
+            "[[node]]\nname = '{name}'\ndatacenter = '{datacenter}'\n\
+             grpc = '{grpc}'\nresp = '{resp}'\n"
+        );
+    }
+    // The faults' commands make the writes, which puts them in order.
+    let dev = |verb| format!("$MERIDIAN dev {verb} --data {}", cluster.folder().display());
+    let [first, second] =
+        [0, 1].map(|n| format!("$MERIDIAN put app.homes ann v{n} --address {}", nodes[n].grpc));
+    let after = |name| format!("until test -e {name}; do sleep 0.1; done");
+    let [cut, heal, pause, resume] =
+        ["partition us eu --wait", "heal --wait", "pause us-1", "resume us-1"].map(dev);
+    let mut faults =
+        "{ kind = 'partition', from = 'us', to = 'eu', at = '1s', for = '5s' }".to_owned();
+    if fails_over {
+        faults += ", { kind = 'pause', node = 'us-1', at = '1s', for = '1s' }";
+        let [is_cut, has_resumed] = ["cut", "resumed"].map(after);
+        file += &format!(
+            "[faults.partition]\nbegin = '{cut} && {first} && touch cut'\n\
+             end = '{has_resumed}; {heal}'\n\
+             [faults.pause]\nbegin = '{is_cut}; {pause} && {second}'\n\
+             end = '{resume} && touch resumed'\n"
+        );
+    } else {
+        file +=
+            &format!("[faults.partition]\nbegin = '{cut} && {first} && {second}'\nend = '{heal}'");
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let (path, (scenario, _)) = (folder.path(), TWO_SITES.split_once("fault").unwrap());
+    fs::write(path.join("s.toml"), format!("{scenario}fault = [{faults}]")).unwrap();
+    fs::write(path.join("c.toml"), file).unwrap();
+    let mut older = Command::new(binary().unwrap());
+    older.args(["table", "create", "app.older", "--policy", "siblings"]);
+    older.env("MERIDIAN_ADDRESS", &nodes[0].grpc);
+    assert_eq!(ended(older).0, 0);
+    let setup = "$MERIDIAN table create app.homes --policy lww --set keep_discarded=1h \
+                 --address $CHAOS_GRPC_US";
+    let run =
+        ["run", "s.toml", "--cluster", "c.toml", "--history", "h", "--setup", setup, "--", "true"];
+    let (code, text) = ended(chaos(path, &run));
+    assert_eq!(code, 0, "{text}");
+    folder
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn on_a_users_cluster_a_write_that_its_client_may_have_replaced_is_inconclusive() {
+    let folder = on_a_users_cluster(true).await;
+    let doubt = ["such as `ann`: the run did not see", "in place of `no findings`"];
+    assert_verdict(folder.path(), "no discarded writes", 2, &doubt);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn on_a_users_cluster_a_lost_write_is_found_and_older_tables_are_inconclusive() {
+    let folder = on_a_users_cluster(false).await;
+    assert_verdict(folder.path(), "no discarded writes", 1, &["of table app.homes\n  key ann"]);
+    assert_verdict(folder.path(), "no unresolved siblings", 2, &["app.older can have siblings"]);
 }
 
 #[cfg(target_os = "linux")]

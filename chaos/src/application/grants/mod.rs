@@ -1,9 +1,9 @@
 //! Finds conditional writes that two datacenters both granted.
 //!
 //! Two successful writes with the same condition on one key are a double grant, unless something
-//! between them may have made the condition true again: a delete, an expiry, or a write whose
-//! effect is not known. The search therefore misses some cases rather than invent one.
+//! between them made the condition true again. Where that is not known, the key is a gap.
 
+mod release;
 #[cfg(test)]
 mod tests;
 
@@ -14,10 +14,10 @@ use meridian_types::NodeId;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::journal::{Effect, Note};
-use super::{ShowSortKey, shown, shown_key};
-use crate::history::{Finding, FindingKind, Findings, FoundWrite};
-use crate::live::Start;
+use self::release::{Events, Proof};
+use super::journal::{Effect, Journal, Note, Sender, Timeline};
+use super::{ADVICE, ShowSortKey, shown, shown_key};
+use crate::history::{Finding, FindingKind, Findings, FoundWrite, Gap};
 
 /// The memory for writes. Later ones are not compared.
 const MAX_BYTES: usize = 128 << 20;
@@ -58,6 +58,8 @@ pub(super) enum State {
     Field(u64, Option<u64>),
     /// No write brings a version back.
     Version(u64),
+    /// The same as before a write that changes only its deadline.
+    Same,
 }
 
 impl State {
@@ -78,6 +80,28 @@ impl State {
     }
 }
 
+/// What a write does to the deadline of its key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Ttl {
+    #[default]
+    Keep,
+    OfTable,
+    After(Duration),
+}
+
+impl Ttl {
+    pub(super) const NEVER: Self = Self::After(FOREVER);
+
+    /// That of a put, which need not give one.
+    pub(super) fn of_put(ttl: Option<Duration>) -> Self {
+        ttl.map_or(Self::OfTable, Self::After)
+    }
+
+    pub(super) fn given(self) -> Option<Duration> {
+        if let Self::After(ttl) = self { Some(ttl) } else { None }
+    }
+}
+
 /// What a request does to one key.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Write {
@@ -85,7 +109,7 @@ pub(super) struct Write {
     pub(super) row: Option<Row>,
     /// `None` if the result is not known.
     pub(super) leaves: Option<State>,
-    pub(super) ttl: Option<Duration>,
+    pub(super) ttl: Ttl,
     pub(super) condition: Option<Condition>,
     /// What the journal records, if more is known than that the key changes.
     pub(super) effect: Option<Effect>,
@@ -107,14 +131,37 @@ impl Write {
     }
 
     /// A put, or a delete if there is no value.
-    pub(super) fn put(row: Row, value: Option<&[u8]>, ttl: Option<Duration>) -> Self {
-        let (leaves, effect) = (Some(State::of(value)), Some(Effect::put(value, ttl)));
+    pub(super) fn put(row: Row, value: Option<&[u8]>, ttl: Ttl) -> Self {
+        let (leaves, effect) = (Some(State::of(value)), Some(Effect::put(value, ttl.given())));
+        let ttl = if value.is_some() { ttl } else { Ttl::Keep };
         Self { row: Some(row), leaves, ttl, condition: None, effect }
     }
 
     /// A change of a key's TTL.
     pub(super) fn touch(row: Row, ttl: Option<Duration>) -> Self {
-        Self { effect: Some(Effect::Expire(ttl)), ..Self::change(row) }
+        let (leaves, effect) = (Some(State::Same), Some(Effect::Expire(ttl)));
+        Self { leaves, ttl: ttl.map_or(Ttl::NEVER, Ttl::After), effect, ..Self::change(row) }
+    }
+
+    /// The change that a note describes, which the journal has already. A field is part of its key.
+    pub(super) fn noted((row, effect): &Note) -> Option<Self> {
+        let row = row.as_ref()?;
+        let (key, field) = (Row::new(&row.table, &row.key), row.sort_key.as_deref().map(xxh3_64));
+        let (leaves, ttl) = match (effect, field) {
+            (Effect::Assign { hash, ttl, .. }, None) => {
+                (Some(State::Value((*hash)?)), Ttl::of_put(*ttl))
+            }
+            (Effect::Assign { hash, .. }, Some(name)) => {
+                (Some(State::Field(name, *hash)), Ttl::Keep)
+            }
+            (Effect::Remove, None) => (Some(State::Absent), Ttl::Keep),
+            (Effect::Remove, Some(name)) => (Some(State::Field(name, None)), Ttl::Keep),
+            (Effect::Expire(ttl), _) => {
+                return Some(Self { effect: None, ..Self::touch(key, *ttl) });
+            }
+            _ => return None,
+        };
+        Some(Self { leaves, ttl, ..Self::change(key) })
     }
 
     /// A request that could not be decoded.
@@ -164,20 +211,27 @@ pub(super) struct Attempt {
     pub(super) began: Instant,
     pub(super) ended: Instant,
     pub(super) fate: Fate,
+    pub(super) sender: Sender,
+}
+
+impl AsRef<Self> for Attempt {
+    fn as_ref(&self) -> &Self {
+        self
+    }
 }
 
 #[derive(Debug)]
 struct Event {
     attempt: Attempt,
     leaves: Option<State>,
-    ttl: Option<Duration>,
+    ttl: Ttl,
     /// Only if it was granted.
     condition: Option<Condition>,
 }
 
 /// The writes of the keys that have had a conditional write.
 #[derive(Debug, Default)]
-pub(crate) struct Grants {
+pub(super) struct Grants {
     rows: BTreeMap<Row, Vec<Event>>,
     /// Writes whose keys are not known.
     anywhere: Vec<Event>,
@@ -187,11 +241,11 @@ pub(crate) struct Grants {
 }
 
 /// What the search needs to know about the cluster.
-pub(crate) struct Context<'a> {
-    pub(crate) start: &'a Start,
-    pub(crate) datacenter: &'a dyn Fn(NodeId) -> &'a str,
-    pub(crate) default_ttl: &'a dyn Fn(&str) -> Option<Duration>,
-    pub(crate) show_sort_key: ShowSortKey,
+pub(super) struct Context<'a> {
+    pub(super) journal: &'a Journal,
+    pub(super) timeline: &'a Timeline<'a>,
+    pub(super) default_ttl: &'a dyn Fn(&str) -> Option<Duration>,
+    pub(super) show_sort_key: ShowSortKey,
 }
 
 impl Grants {
@@ -208,23 +262,23 @@ impl Grants {
 
     pub(super) fn record(&mut self, write: Write, attempt: Attempt) {
         let Write { row, leaves, ttl, condition, .. } = write;
+        let is_put = matches!(leaves, Some(State::Value(_)));
         match &row {
             // Both can change the key at any later time.
-            Some(row) if attempt.fate == Fate::Open || ttl.is_some() && leaves.is_none() => {
+            Some(row) if attempt.fate == Fate::Open || ttl.given().is_some() && !is_put => {
                 self.follow(row, attempt.began)
             }
             // It ended before any conditional write of its key began.
             Some(row) if !self.rows.contains_key(row) => return,
             _ => {}
         }
-        let condition = condition.filter(|_| attempt.fate == Fate::Acknowledged);
+        // A write that leaves its condition true has taken nothing.
+        let condition =
+            condition.filter(|it| attempt.fate == Fate::Acknowledged && leaves != Some(it.expects));
         let value = condition.as_ref().and_then(|it| it.value.as_ref()).map_or(0, String::len);
         if !self.reserve(size_of::<Event>() + value, attempt.began) {
             return;
         }
-        // A TTL ends a value at some later time. Only that of a compared grant is accounted for.
-        let creates = condition.as_ref().is_some_and(|it| it.expects == State::Absent);
-        let leaves = leaves.filter(|_| ttl.is_none() || creates);
         let events = row.and_then(|row| self.rows.get_mut(&row)).unwrap_or(&mut self.anywhere);
         events.push(Event { attempt, leaves, ttl, condition });
     }
@@ -244,29 +298,77 @@ impl Grants {
         self.bytes <= MAX_BYTES
     }
 
-    /// The first double grant of each key, by table.
-    pub(crate) fn doubles(&self, context: &Context<'_>) -> Vec<Findings> {
-        let anywhere = Spans::of(self.anywhere.iter());
+    /// The first double grant of each key by table, and a gap for each table that may have more.
+    pub(super) fn doubles(&self, context: &Context<'_>) -> (Vec<Findings>, Vec<Gap>) {
         let mut tables: BTreeMap<&str, Findings> = BTreeMap::new();
+        let mut doubts: BTreeMap<&str, (u64, String)> = BTreeMap::new();
         for (row, events) in &self.rows {
-            let default_ttl = (context.default_ttl)(&row.table);
-            // The deadline of a hash may have been set long before a write of its field.
-            let may_expire = default_ttl.is_some() || events.iter().any(|it| it.ttl.is_some());
-            let is_double = |a: &Event, b: &Event| {
-                let (from, to) = (a.attempt.began.min(b.attempt.began), b.attempt.ended);
-                let ttl = [a.ttl, b.ttl, default_ttl].into_iter().flatten().min();
-                (context.datacenter)(a.attempt.node) != (context.datacenter)(b.attempt.node)
-                    && !(may_expire && matches!(b.expects(), Some(State::Field(_, None))))
-                    && self.full_at.is_none_or(|at| to < at)
-                    && (matches!(b.expects(), Some(State::Version(_)))
-                        || ttl.is_none_or(|ttl| to - from < ttl) && anywhere.within(from, to) == 0)
-            };
-            if let Some(pair) = first_double(events, is_double) {
-                let new = || Findings::new(FindingKind::DoubleGrants, &row.table);
-                tables.entry(&row.table).or_insert_with(new).add(describe(row, pair, context));
+            let doubt = || Some((Proof::Maybe, uncompared_pair(events, context)?));
+            match self
+                .worst_pair(row, events, context)
+                .filter(|it| it.0 < Proof::Yes)
+                .or_else(doubt)
+            {
+                Some((Proof::No, pair)) => {
+                    let new = || Findings::new(FindingKind::DoubleGrants, &row.table);
+                    tables.entry(&row.table).or_insert_with(new).add(describe(row, pair, context));
+                }
+                Some((Proof::Maybe, pair)) => {
+                    let key = describe(row, pair, context).key;
+                    let example = format!("`{key}` {}", context.timeline.both(pair));
+                    doubts.entry(&row.table).or_insert((0, example)).0 += 1;
+                }
+                _ => {}
             }
         }
-        tables.into_values().collect()
+        let gap = |(table, (keys, example)): (&str, (u64, String))| {
+            let (table, plural) = (shown(table.as_bytes()), if keys == 1 { "" } else { "s" });
+            let text = format!(
+                "{keys} key{plural} of table {table} may have been granted twice, such as \
+                 {example}: the run cannot tell whether the first grant had ended for the \
+                 second; write such keys at `SERIAL`, or {ADVICE}"
+            );
+            Gap { hides: vec![FindingKind::DoubleGrants], text }
+        };
+        (tables.into_values().collect(), doubts.into_iter().map(gap).collect())
+    }
+
+    /// Compares each grant with the next one of the same condition, and returns the first of the
+    /// pairs with the least proof of a release.
+    fn worst_pair<'a>(
+        &self,
+        row: &Row,
+        events: &'a [Event],
+        context: &Context<'_>,
+    ) -> Option<(Proof, [&'a Event; 2])> {
+        let mut grants = Vec::from_iter(events.iter().filter(|it| it.condition.is_some()));
+        grants.sort_by_key(|it| (it.expects(), it.attempt.ended));
+        let pairs = grants.windows(2).map(|pair| [pair[0], pair[1]]).filter(|&[a, b]| {
+            let is_retry = a.write_id().is_some() && a.write_id() == b.write_id();
+            a.expects() == b.expects()
+                && !is_retry
+                && context.timeline.dc(a) != context.timeline.dc(b)
+                && self.full_at.is_none_or(|at| b.attempt.ended < at)
+        });
+        let mut pairs = Vec::from_iter(pairs);
+        pairs.sort_by_key(|[_, b]| b.attempt.ended);
+        let mut worst = (Proof::Yes, *pairs.first()?);
+        let events =
+            Events::new(events, &self.anywhere, (context.default_ttl)(&row.table), context);
+        for pair in pairs {
+            match events.are_apart(pair) {
+                Proof::No => return Some((Proof::No, pair)),
+                proof if proof < worst.0 => worst = (proof, pair),
+                _ => {}
+            }
+        }
+        Some(worst)
+    }
+}
+
+impl AsRef<Attempt> for Event {
+    fn as_ref(&self) -> &Attempt {
+        &self.attempt
     }
 }
 
@@ -280,58 +382,32 @@ impl Event {
     }
 }
 
-/// Compares each grant with the next one of the same condition.
-fn first_double(
-    events: &[Event],
-    is_double: impl Fn(&Event, &Event) -> bool,
-) -> Option<[&Event; 2]> {
-    let mut by_result: BTreeMap<Option<State>, Vec<&Event>> = BTreeMap::new();
-    events.iter().for_each(|event| by_result.entry(event.leaves).or_default().push(event));
-    let by_result: BTreeMap<_, _> =
-        by_result.into_iter().map(|(state, all)| (state, Spans::of(all.into_iter()))).collect();
-    let may_be_restored = |[a, b]: [&Event; 2]| {
-        let (from, to) = (a.attempt.began.min(b.attempt.began), b.attempt.ended);
-        let count = |state| by_result.get(&state).map_or(0, |spans| spans.within(from, to));
-        let own = [a, b].iter().filter(|it| it.leaves.is_none()).count();
-        !matches!(a.expects(), Some(State::Version(_))) && count(None) + count(a.expects()) > own
-    };
-    let mut grants = Vec::from_iter(events.iter().filter(|it| it.condition.is_some()));
-    grants.sort_by_key(|it| (it.expects(), it.attempt.ended));
-    let pairs = grants.windows(2).map(|pair| [pair[0], pair[1]]).filter(|&[a, b]| {
-        let is_retry = a.write_id().is_some() && a.write_id() == b.write_id();
-        a.expects() == b.expects() && !is_retry && is_double(a, b) && !may_be_restored([a, b])
-    });
-    pairs.min_by_key(|[_, b]| b.attempt.ended)
-}
-
-/// The sorted times at which writes began, and after which they could no longer take effect.
-struct Spans {
-    begins: Vec<Instant>,
-    ends: Vec<Instant>,
-}
-
-impl Spans {
-    fn of<'a>(events: impl Iterator<Item = &'a Event>) -> Self {
-        let span = |&Event { attempt: Attempt { began, ended, fate, .. }, .. }: &Event| {
-            (began, if fate == Fate::Open { ended + FOREVER } else { ended })
+/// Two concurrent grants whose conditions may describe one state in different ways.
+fn uncompared_pair<'a>(events: &'a [Event], context: &Context<'_>) -> Option<[&'a Event; 2]> {
+    use State::{Absent, Field, Value, Version};
+    let mut grants = Vec::from_iter(events.iter().filter_map(|it| Some((it.expects()?, it))));
+    grants.sort_by_key(|(_, it)| it.attempt.ended);
+    let mut latest = BTreeMap::new();
+    grants.into_iter().find_map(|(expects, grant)| {
+        let (form, other_form) = match expects {
+            Absent => ("key", "field"),
+            Field(_, None) => ("field", "key"),
+            Value(_) => ("value", "version"),
+            Version(_) => ("version", "value"),
+            _ => return None,
         };
-        let (mut begins, mut ends): (Vec<_>, Vec<_>) = events.map(span).unzip();
-        begins.sort_unstable();
-        ends.sort_unstable();
-        Self { begins, ends }
-    }
-
-    /// How many of them overlap a time.
-    fn within(&self, from: Instant, to: Instant) -> usize {
-        self.begins.partition_point(|it| *it <= to) - self.ends.partition_point(|it| *it < from)
-    }
+        latest.insert((form, context.timeline.dc(grant)), grant);
+        let mut others = latest.iter().filter(|(it, _)| it.0 == other_form).map(|(_, it)| *it);
+        Some([others.find(|it| !context.journal.has_seen(grant, it, context.timeline))?, grant])
+    })
 }
 
 fn describe(row: &Row, pair: [&Event; 2], context: &Context<'_>) -> Finding {
+    let start = context.timeline.start;
     let write = |Event { attempt, condition, .. }: &Event| FoundWrite {
         fate: "granted".to_owned(),
-        datacenter: (context.datacenter)(attempt.node).to_owned(),
-        at_us: (attempt.ended >= context.start.instant).then(|| context.start.at(attempt.ended).0),
+        datacenter: context.timeline.dc_name(attempt).to_owned(),
+        at_us: (attempt.ended >= start.instant).then(|| start.at(attempt.ended).0),
         value: condition.as_ref().and_then(|it| it.value.clone()),
         difference: String::new(),
     };

@@ -1,6 +1,5 @@
-use meridian_types::Millis;
-
 use super::*;
+use crate::application::testing::Run;
 
 const US: NodeId = NodeId(1);
 const EU: NodeId = NodeId(2);
@@ -10,29 +9,24 @@ type Line = (Write, NodeId, u64, Fate);
 
 fn put(value: Option<&str>, expects: Option<State>) -> Write {
     let value = value.map(str::as_bytes);
-    Write::put(Row::new("a.t", b"k"), value, None).only_if(expects, value, None)
+    Write::put(Row::new("a.t", b"k"), value, Ttl::OfTable).only_if(expects, value, None)
 }
 
 fn claim(node: NodeId, second: u64) -> Line {
     (put(Some("mine"), Some(State::Absent)), node, second, Fate::Acknowledged)
 }
 
+fn record(run: &Run, (write, node, second, fate): Line) {
+    let began = run.start.instant + Duration::from_secs(second);
+    let (ended, grants) = (began + Duration::from_millis(5), &mut run.log.lock().grants);
+    grants.announce(&write, began);
+    grants.record(write, Attempt { node, began, ended, fate, sender: Sender::default() });
+}
+
 fn doubles(lines: impl IntoIterator<Item = Line>, default_ttl: Option<Duration>) -> Vec<Findings> {
-    let (start, mut grants) =
-        (Start { instant: Instant::now(), wall: Millis(0) }, Grants::default());
-    for (write, node, second, fate) in lines {
-        let began = start.instant + Duration::from_secs(second);
-        grants.announce(&write, began);
-        grants
-            .record(write, Attempt { node, began, ended: began + Duration::from_millis(5), fate });
-    }
-    let datacenter = |node| if node == US { "us" } else { "eu" };
-    grants.doubles(&Context {
-        start: &start,
-        datacenter: &datacenter,
-        default_ttl: &|_| default_ttl,
-        show_sort_key: shown,
-    })
+    let run = Run::new();
+    lines.into_iter().for_each(|line| record(&run, line));
+    run.doubles(default_ttl).0
 }
 
 fn is_found<const N: usize>(lines: [Line; N]) -> bool {
@@ -56,7 +50,7 @@ fn a_key_that_may_have_been_free_again_is_not_found() {
         assert!(!is_found([(between.clone(), US, 0, Fate::Open), claim(US, 1), claim(EU, 3)]));
         assert!(is_found([claim(US, 1), claim(EU, 3), (between, US, 4, Fate::Acknowledged)]));
     }
-    let lease = |seconds| Write { ttl: Some(Duration::from_secs(seconds)), ..claim(US, 0).0 };
+    let lease = |seconds| Write { ttl: Ttl::After(Duration::from_secs(seconds)), ..claim(US, 0).0 };
     assert!(!is_found([(lease(1), US, 1, Fate::Acknowledged), claim(EU, 3)]));
     assert!(is_found([(lease(9), US, 1, Fate::Acknowledged), claim(EU, 3)]));
     assert!(doubles([claim(US, 1), claim(EU, 3)], Some(Duration::from_secs(1))).is_empty());
@@ -88,28 +82,119 @@ fn an_earlier_deadline_may_have_removed_a_field() {
     let absent = Some(State::of_field(b"f", None));
     let add =
         |node, second| (change().only_if(absent, None, None), node, second, Fate::Acknowledged);
-    let expire = (Write { ttl: Some(Duration::ZERO), ..change() }, US, 0, Fate::Acknowledged);
+    let expire = (
+        Write::touch(Row::new("a.t", b"k"), Some(Duration::from_secs(2))),
+        US,
+        0,
+        Fate::Acknowledged,
+    );
     assert!(is_found([add(US, 1), add(EU, 3)]) && !is_found([expire, add(US, 1), add(EU, 3)]));
 }
 
 #[test]
 fn nothing_is_concluded_about_the_time_after_memory_ran_out() {
-    let (now, mut grants) = (Instant::now(), Grants::default());
-    for (write, node, second, fate) in [claim(US, 1), claim(EU, 3)] {
-        let began = now + Duration::from_secs(second);
-        grants.announce(&write, began);
-        grants.record(write, Attempt { node, began, ended: began, fate });
+    let run = Run::new();
+    [claim(US, 1), claim(EU, 3)].into_iter().for_each(|line| record(&run, line));
+    run.log.lock().grants.bytes = MAX_BYTES;
+    record(&run, (put(None, None), US, 2, Fate::Acknowledged));
+    assert!(run.doubles(None).0.is_empty() && run.log.lock().grants.is_full());
+}
+
+#[test]
+fn a_grant_that_never_expires_outlives_the_default_ttl() {
+    let forever = (Write { ttl: Ttl::NEVER, ..claim(US, 0).0 }, US, 11, Fate::Acknowledged);
+    assert!(!doubles([forever, claim(EU, 14)], Some(Duration::from_secs(1))).is_empty());
+}
+
+const FOUND: &str = "found";
+const UNKNOWN: &str = "inconclusive";
+const PASSED: &str = "passed";
+
+/// In the lines of [`Run::of`], `take` is a grant without a TTL and `lease` one for 2 s.
+async fn assert_verdicts(cases: &[(&str, &str)]) {
+    let mut wrong = Vec::new();
+    for (lines, expected) in cases {
+        let commands = lines.replace("take", "SET k v NX").replace("lease", "SET k v NX EX 2");
+        let verdict = match Run::of(&commands).await.doubles(None) {
+            (found, _) if !found.is_empty() => FOUND,
+            (_, gaps) if !gaps.is_empty() => UNKNOWN,
+            _ => PASSED,
+        };
+        wrong.extend((verdict != *expected).then(|| format!("{lines}: {verdict}")));
     }
-    grants.bytes = MAX_BYTES;
-    let (began, ended) = (now + Duration::from_secs(2), now + Duration::from_secs(4));
-    grants.record(put(None, None), Attempt { node: US, began, ended, fate: Fate::Acknowledged });
-    let start = Start { instant: now, wall: Millis(0) };
-    let datacenter = |node| if node == US { "us" } else { "eu" };
-    let context = Context {
-        start: &start,
-        datacenter: &datacenter,
-        default_ttl: &|_| None,
-        show_sort_key: shown,
-    };
-    assert!(grants.is_full() && grants.doubles(&context).is_empty());
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_release_counts_only_if_it_can_have_reached_the_second_grant() {
+    assert_verdicts(&[
+        ("11 eu 1 take; 12 eu 1 DEL k; 13 us 2 take", FOUND),
+        ("11 eu 1 take; 12 us 2 take; 13 eu 1 DEL k", FOUND),
+        ("11 eu 1 take; 12 us 2 DEL k; 13 us 2 take", FOUND),
+        ("9.9 eu 1 take; 11 eu 1 DEL k; 13 us 2 take", FOUND),
+        ("11 eu 1 take; 12 eu 1 INCR k; 13 us 2 take", FOUND),
+        ("11 eu 1 take; 12 eu 1 FLUSHDB; 13 us 2 take", FOUND),
+        ("1 us 2 DEL k?; 11 eu 1 take; 13 us 2 take", FOUND),
+        ("11 eu 1 HSETNX k f a; 12 eu 1 HSETNX k g a; 13 us 2 HSETNX k f b", FOUND),
+        ("1 eu 1 HSETNX k f a; 1.01 eu 1 HSET k g a; 1.02 us 2 HSETNX k f b", FOUND),
+        ("9.8 eu 1 take; 9.9 eu 1 DEL k; 13 us 2 take", UNKNOWN),
+        ("11 eu 1 take; 12 eu 1 DEL k; 20.1 us 2 take", UNKNOWN),
+        ("1 eu 1 take; 1.01 eu 1 DEL k?; 1.02 us 2 take", UNKNOWN),
+        ("11 us 1 take; 16 eu 1 DEL k; 17 eu 1 take", UNKNOWN),
+    ])
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn conditions_that_may_be_the_same_are_inconclusive() {
+    let create = "WATCH k, EXISTS k!:0, MULTI, HSET k f a, EXEC";
+    assert_verdicts(&[
+        (&format!("11 eu 1 {create}; 12 us 2 HSETNX k f b"), UNKNOWN),
+        (&format!("1 eu 1 {create}; 12 us 2 HSETNX k g b"), PASSED),
+        ("11 eu 1 HSETNX k f a; 12 us 2 HSETNX k g b", PASSED),
+    ])
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_that_is_released_and_taken_again_passes() {
+    let serial = "CONSISTENCY SERIAL";
+    assert_verdicts(&[
+        (
+            "1 eu 1 take; 1.01 eu 1 DEL k; 1.02 us 2 take; 1.03 us 2 UNLINK k; 1.04 eu 1 take",
+            PASSED,
+        ),
+        ("1 eu 1 take; 1.01 us 2 GETDEL k; 1.02 us 2 take", PASSED),
+        ("1 eu 1 HSETNX k f a; 1.01 eu 1 HDEL k g f; 1.02 us 2 HSETNX k f b", PASSED),
+        ("1 eu 1 take; 2 eu 1 DEL k; 13 us 2 take", PASSED),
+        ("1 eu 1 take; 12 us 1 DEL k; 13 us 2 take", PASSED),
+        ("1 eu 1 take; 3 eu 1 DEL k?; 3.1 us 2 take", PASSED),
+        ("11 eu 1 take; 12 eu 1 DEL k; 13 eu 2 take; 14 eu 2 DEL k; 22 us 3 take", PASSED),
+        (
+            &format!("9.8 eu 1 {serial}, take; 9.9 eu 1 {serial}, DEL k; 10 us 2 {serial}, take"),
+            PASSED,
+        ),
+    ])
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_lasts_until_the_deadline_that_its_holder_last_set() {
+    assert_verdicts(&[
+        ("11 eu 1 lease; 12 us 2 lease", FOUND),
+        ("11 eu 1 take; 14 us 2 lease", FOUND),
+        ("11 eu 1 lease; 12 eu 1 EXPIRE k 5; 14 us 2 lease", FOUND),
+        ("11 eu 1 lease; 12 eu 1 SET k v XX EX 5; 14 us 2 lease", FOUND),
+        ("11 eu 1 lease; 12 eu 1 PERSIST k; 14 us 2 lease", FOUND),
+        ("8 eu 1 SET k v NX EX 4; 11 eu 1 PEXPIRE k 4000; 13 us 2 lease", FOUND),
+        ("1 eu 1 lease; 1.01 eu 1 EXPIRE k 5; 1.02 us 2 lease", FOUND),
+        ("11 eu 1 take; 12 eu 1 EXPIRE k 1?; 14 us 2 take", UNKNOWN),
+        ("11 eu 1 lease; 14 us 2 lease", PASSED),
+        ("11 eu 1 lease; 12 eu 1 SET k w XX KEEPTTL; 14 us 2 lease", PASSED),
+        ("11 eu 1 lease; 12 eu 1 EXPIRE k 5?; 14 us 2 lease", PASSED),
+        ("11 eu 1 take, EXPIRE k 2; 14 us 2 take", PASSED),
+        ("11 eu 1 lease; 12 eu 1 EXPIRE k 2; 14.5 us 2 lease", PASSED),
+        ("11 eu 1 lease; 13.5 eu 1 SET k w; 14 us 2 lease", PASSED),
+    ])
+    .await;
 }

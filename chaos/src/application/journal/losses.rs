@@ -22,6 +22,8 @@ pub(crate) enum Loss {
     UnknownOrder,
     /// The client that replaced it may or may not be its own.
     UnknownClient,
+    /// Likewise, because its request was not seen.
+    UnseenClient,
     Certain,
 }
 
@@ -32,6 +34,8 @@ pub(crate) struct Unrecorded<'a> {
     /// A typed table has no records. Otherwise a record lasts only as long as its value.
     pub(crate) is_typed: bool,
     pub(crate) default_ttl: Option<Duration>,
+    /// When the records last began, if that was during the run.
+    pub(crate) kept_since: Option<Instant>,
     /// When the records were listed.
     pub(crate) listed: Instant,
 }
@@ -82,7 +86,10 @@ impl Journal {
         }
         let has_passed = |it: &&Entry| table.deadline(it).is_some_and(|end| end <= table.listed);
         if !table.is_typed && !entries.iter().any(has_passed) {
-            return None;
+            let is_early = |it: &Entry| table.kept_since.is_some_and(|at| it.attempt.began < at);
+            let last = entries.iter().rfind(|it| is_early(it)).copied()?;
+            // The records cover the writes that follow the early ones and their rivals.
+            entries.retain(|it| is_early(it) || !self.has_seen(it, last, timeline));
         }
         let mut sides: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (at, entry) in entries.iter().enumerate() {

@@ -8,7 +8,7 @@ mod tests;
 mod timeline;
 mod unread;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use meridian_types::{ConsistencyLevel, DcId, NodeId};
@@ -71,7 +71,6 @@ pub(super) struct Sender {
 #[derive(Debug)]
 struct Entry {
     attempt: Attempt,
-    sender: Sender,
     effect: Effect,
     /// Where and when its process had last read the key.
     read: Option<(NodeId, Instant)>,
@@ -110,12 +109,12 @@ impl Journal {
         }
     }
 
-    pub(super) fn record(&mut self, (row, effect): Note, sender: Sender, attempt: Attempt) {
+    pub(super) fn record(&mut self, (row, effect): Note, attempt: Attempt) {
         if attempt.fate == Fate::Failed || self.is_full() {
             return;
         }
         self.last_writes.insert(attempt.node, attempt.ended);
-        let read = sender.process.zip(row.as_ref()).and_then(|(process, row)| {
+        let read = attempt.sender.process.zip(row.as_ref()).and_then(|(process, row)| {
             let read = |key| self.reads.get(&(process, Row::new(&row.table, key))).copied();
             [read(&row.key[..]), read(&[])].into_iter().flatten().max_by_key(|it| it.1)
         });
@@ -129,7 +128,7 @@ impl Journal {
             None => &mut self.anywhere,
         };
         let at = entries.partition_point(|it| it.attempt.began <= attempt.began);
-        entries.insert(at, Entry { attempt, sender, effect, read });
+        entries.insert(at, Entry { attempt, effect, read });
     }
 
     /// When a node last answered a write.
@@ -146,15 +145,29 @@ impl Journal {
         self.rows_of(table).next().is_some()
     }
 
+    /// The tables with a key that two datacenters have written.
+    pub(crate) fn shared_tables(&self, timeline: &Timeline<'_>) -> BTreeSet<String> {
+        let is_shared = |entries: &[Entry]| {
+            entries.windows(2).any(|it| timeline.dc(&it[0]) != timeline.dc(&it[1]))
+        };
+        self.rows.iter().filter(|(_, it)| is_shared(it)).map(|(row, _)| row.table.clone()).collect()
+    }
+
     fn rows_of(&self, table: &str) -> impl Iterator<Item = (&Row, &Vec<Entry>)> {
         self.rows.range(Row::new(table, &[])..).take_while(move |(row, _)| row.table == table)
     }
 
     /// Whether `later` certainly ran on a replica that had `earlier`.
-    fn has_seen(&self, later: &Entry, earlier: &Entry, timeline: &Timeline<'_>) -> bool {
+    pub(super) fn has_seen(
+        &self,
+        later: impl AsRef<Attempt>,
+        earlier: impl AsRef<Attempt>,
+        timeline: &Timeline<'_>,
+    ) -> bool {
         use ConsistencyLevel::{All, EachQuorum, Quorum, Serial};
+        let (later, earlier) = (later.as_ref(), earlier.as_ref());
         let way = (timeline.dc(earlier), timeline.dc(later));
-        let (ended, began) = (earlier.attempt.ended, later.attempt.began);
+        let (ended, began) = (earlier.ended, later.began);
         let levels = (earlier.sender.level, later.sender.level);
         let is_shared = matches!(
             levels,
@@ -164,8 +177,16 @@ impl Journal {
         let arrival = arrivals.get(arrivals.partition_point(|(asked, _)| *asked < ended));
         way.0 == way.1
             || levels == (Some(Serial), Some(Serial))
-            || is_shared && earlier.is_acknowledged() && ended <= began
+            || is_shared && earlier.fate == Fate::Acknowledged && ended <= began
+            // The run starts when the writes of the setup step have replicated.
+            || ended < timeline.start.instant && timeline.start.instant <= began
             || arrival.is_some_and(|(_, at)| *at <= began)
+    }
+}
+
+impl AsRef<Attempt> for Entry {
+    fn as_ref(&self) -> &Attempt {
+        &self.attempt
     }
 }
 

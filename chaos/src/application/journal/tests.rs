@@ -1,59 +1,20 @@
-use std::sync::Arc;
-
-use meridian_topology::Shape;
-use meridian_types::Millis;
-use parking_lot::Mutex;
-
 use super::*;
-use crate::application::tap::Reader;
-use crate::application::{Log, Traffic};
-use crate::fault::{Fault, NodeFault, WayFault, Ways};
+use crate::application::testing::Run;
 use crate::history::FindingKind::{self, DiscardedWrites, DoubleGrants};
-use crate::live::Start;
-use crate::proxy::Tap;
-
-const SHAPE: &str = r#"
-name = "test"
-replication = { us = 1, eu = 1 }
-datacenters = [
-  { name = "us", nodes = [{ name = "us-1", rack = "a" }] },
-  { name = "eu", nodes = [{ name = "eu-1", rack = "a" }] },
-]
-links = [{ between = ["us", "eu"], latency_ms = 40 }]
-"#;
 
 const TAKE: &str = "EVAL redis.call('DECR',KEYS[1]) 1";
 
-/// Plays lines of a second, a datacenter, a process and Redis commands, which all succeed unless
-/// they end with `?`. The datacenters are cut from 10 s to 20 s, and the clients of `us` from 15 s
-/// to 18 s. Otherwise a write is known to have arrived within a second or two.
+/// The worst loss after [`Run::of`], and the kinds of findings that may be hidden.
 async fn play(lines: &str, is_typed: bool) -> (Option<Loss>, Vec<FindingKind>) {
-    let (shape, log) = (Shape::parse(SHAPE).unwrap(), Arc::<Mutex<Log>>::default());
-    let (topology, start) = (shape.topology(), Start { instant: Instant::now(), wall: Millis(0) });
-    let node = |dc: &str| topology.node_named(&format!("{dc}-1")).unwrap();
-    let at = |seconds: f64| start.instant + Duration::from_secs_f64(seconds);
-    for line in lines.split("; ") {
-        let [second, dc, process, commands] = Vec::from_iter(line.splitn(4, ' '))[..] else {
-            panic!("{line}")
-        };
-        tokio::time::advance(at(second.parse().unwrap()) - Instant::now()).await;
-        let mut reader = Reader::new(Traffic::Resp, node(dc).id, process.parse().ok(), log.clone());
-        for command in commands.split(", ") {
-            reader.sent(format!("{}\r\n", command.trim_end_matches('?')).as_bytes());
-            reader.received(if command.ends_with('?') { b"" } else { b"+OK\r\n" });
-        }
-    }
-    let (us, eu, journal) = (node("us"), node("eu"), &mut log.lock().journal);
-    for asked in (0..10).chain(20..30).map(f64::from) {
-        journal.arrived((us.dc, eu.dc), at(asked), at(asked + 0.5));
-        journal.arrived((eu.dc, us.dc), at(asked), at(asked + 0.5));
-    }
-    let ways = Ways { from: vec![us.id], to: vec![eu.id], both: true };
-    let cut = Fault::Ways { ways, what: WayFault::Cut {} };
-    let clients = Fault::Node { node: us.id, what: NodeFault::CutClients {} };
-    let faults = vec![(&cut, at(10.0), at(20.0)), (&clients, at(15.0), at(18.0))];
-    let timeline = Timeline::new(&start, topology, faults);
-    let table = Unrecorded { table: "redis.db0", is_typed, default_ttl: None, listed: at(30.0) };
+    let run = Run::of(lines).await;
+    let (timeline, journal, listed) = (run.timeline(), &run.log.lock().journal, run.at(30.0));
+    let table = Unrecorded {
+        table: "redis.db0",
+        is_typed,
+        default_ttl: None,
+        kept_since: Some(run.at(3.0)),
+        listed,
+    };
     let loss = journal.losses(table, &timeline).map(|(_, loss, _)| loss).max();
     (loss, journal.unread(&timeline).into_iter().flat_map(|gap| gap.hides).collect())
 }
@@ -136,4 +97,67 @@ async fn what_cannot_be_interpreted_is_a_gap_only_beside_another_datacenter() {
     for (lines, expected) in cases {
         assert_eq!(play(&lines, true).await, (None, expected.to_vec()), "{lines}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_field_that_a_condition_created_can_be_lost() {
+    assert_losses(true, &[("11 us 1 HSETNX k f a; 12 eu 2 HSET k f b", LOST)]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_expiry_does_not_end_a_value() {
+    assert_losses(true, &[("11 us 1 SET k a, EXPIRE k 1 GT!:0; 14 eu 2 SET k b", LOST)]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stored_sorted_set_may_replace_scores() {
+    let lines = "11 us 1 ZADD k 1 m; 12 eu 2 ZUNIONSTORE k 1 j";
+    assert_eq!(play(lines, true).await.1, [DiscardedWrites]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_script_or_transaction_that_fails_midway_has_written() {
+    let script = |reply| format!("11 us 1 {TAKE} k!{reply}; 12 eu 2 {TAKE} k");
+    assert_eq!(play(&script("-ERR user_script:1"), true).await.1, [DiscardedWrites, DoubleGrants]);
+    for reply in ["-NOSCRIPT", "-UNAVAILABLE MER-2001 not_applied: x"] {
+        assert!(play(&script(reply), true).await.1.is_empty(), "{reply}");
+    }
+    let block = "WATCH k, GET k, MULTI, SET k a, LPUSH s a, EXEC!*2\r\n+OK\r\n-WRONGTYPE";
+    let lines = format!("11 us 1 {block}; 12 eu 2 WATCH k, GET k, MULTI, SET k b, EXEC");
+    assert_eq!(play(&lines, true).await, (Some(Loss::UnknownOrder), vec![DoubleGrants]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_on_a_subscribed_connection_is_a_gap() {
+    for (command, unreadable) in [("SET k a", 1), ("PING, GET k, UNSUBSCRIBE", 0)] {
+        let run = Run::of(&format!("11 us 1 SUBSCRIBE c, {command}")).await;
+        assert_eq!(run.log.lock().unreadable, unreadable, "{command}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_from_before_the_records_began_is_compared() {
+    let cases =
+        [("1 us 1 SET k a; 1.02 eu 2 SET k b", LOST), ("4 us 1 SET k a; 4.2 eu 2 SET k b", None)];
+    assert_losses(false, &cases).await;
+}
+
+#[test]
+fn a_discarded_write_that_was_not_seen_is_certain_only_if_no_client_can_have_failed_over() {
+    let run = Run::new();
+    let judge = |dc, written: u64, current: u64, skew| {
+        let (write, skew) = ((dc, written * 1_000, None), Duration::from_secs(skew));
+        let current = (Some(current * 1_000), skew);
+        Journal::default().judge_discarded(("a.t", b"k", None), write, current, &run.timeline())
+    };
+    let certain = [judge("us", 11, 14, 0), judge("us", 19, 20, 0), judge("eu", 11, 14, 0)];
+    assert_eq!(certain, [Loss::Certain; 3]);
+    let unseen = [judge("us", 11, 16, 0), judge("us", 11, 14, 2), judge("eu", 17, 19, 0)];
+    assert_eq!(unseen, [Loss::UnseenClient; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_condition_on_a_field_whose_value_was_not_kept_is_a_gap() {
+    let lines = "11 us 1 HSETNX k f 'a'; 12 eu 2 HSETNX k f b";
+    assert_eq!(play(lines, true).await.1, [DiscardedWrites, DoubleGrants]);
 }

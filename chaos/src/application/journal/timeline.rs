@@ -6,9 +6,10 @@ use meridian_topology::Topology;
 use meridian_types::{DcId, NodeId};
 use tokio::time::Instant;
 
-use super::Entry;
+use super::{Attempt, Entry};
 use crate::fault::{Fault, NodeFault, WayFault};
 use crate::live::Start;
+use crate::report::duration;
 
 /// A fault with the times at which it began and ended.
 type Window<'a> = (&'a Fault, Instant, Instant);
@@ -67,19 +68,27 @@ impl<'a> Timeline<'a> {
         self.topology.dc_of(node)
     }
 
-    pub(super) fn dc(&self, entry: &Entry) -> DcId {
-        self.dc_of(entry.attempt.node).unwrap_or(DcId(0))
+    pub(in crate::application) fn dc(&self, request: impl AsRef<Attempt>) -> DcId {
+        self.dc_of(request.as_ref().node).unwrap_or(DcId(0))
     }
 
-    pub(super) fn dc_name(&self, entry: &Entry) -> &str {
-        self.topology.dc_name(self.dc(entry)).unwrap_or_default()
+    pub(in crate::application) fn dc_name(&self, request: impl AsRef<Attempt>) -> &str {
+        self.topology.dc_name(self.dc(request)).unwrap_or_default()
+    }
+
+    /// Where and when two requests began.
+    pub(in crate::application) fn both(&self, pair: [impl AsRef<Attempt>; 2]) -> String {
+        let place = |it: &Attempt| {
+            format!("in {} at {}", self.dc_name(it), duration(self.start.at(it.began)))
+        };
+        pair.map(|it| place(it.as_ref())).join(" and ")
     }
 
     /// The time until which cuts keep a write from another datacenter.
-    pub(super) fn opens(&self, write: &Entry, target: DcId) -> Instant {
-        let began = write.attempt.began;
+    pub(super) fn opens(&self, write: impl AsRef<Attempt>, target: DcId) -> Instant {
+        let (began, source) = (write.as_ref().began, self.dc(write.as_ref()));
         let edge = self.edges.partition_point(|edge| *edge <= began).checked_sub(1);
-        let opens = edge.and_then(|edge| self.opens.get(&(edge, self.dc(write), target)));
+        let opens = edge.and_then(|edge| self.opens.get(&(edge, source, target)));
         opens.map_or(began, |at| began.max(*at))
     }
 
@@ -89,15 +98,61 @@ impl<'a> Timeline<'a> {
         let targets = self.topology.dcs().iter().filter(|dc| dc.id != source);
         let links = targets.filter_map(|dc| self.topology.link(source, dc.id));
         let delay = links.map(|link| link.latency.saturating_sub(link.jitter)).min();
-        let earliest = other.attempt.began + delay.unwrap_or_default();
-        write.attempt.ended < earliest.max(self.opens(other, self.dc(write)))
+        write.attempt.ended < other.attempt.began + delay.unwrap_or_default()
+            || self.is_cut_off(&write.attempt, &other.attempt)
+    }
+
+    /// Whether `write` ended before `other` began, or before cuts let `other` through.
+    pub(in crate::application) fn is_cut_off(&self, write: &Attempt, other: &Attempt) -> bool {
+        write.ended < self.opens(other, self.dc(write))
+    }
+
+    /// Whether no fault can have held up the replication from one request to a later one.
+    pub(in crate::application) fn is_calm(&self, from: &Attempt, to: &Attempt) -> bool {
+        let way = (Some(self.dc(from)), Some(self.dc(to)));
+        let delays = |fault: &Fault| match fault {
+            Fault::Node {
+                what:
+                    NodeFault::ClockStep { .. }
+                    | NodeFault::ClockDrift { .. }
+                    | NodeFault::CutClients {},
+                ..
+            } => false,
+            Fault::Node { node, .. } => [way.0, way.1].contains(&self.dc_of(*node)),
+            Fault::Ways { ways, .. } => {
+                ways.pairs().any(|(a, b)| (self.dc_of(a), self.dc_of(b)) == way)
+            }
+        };
+        !self
+            .faults
+            .iter()
+            .any(|&(fault, began, ended)| began <= to.ended && from.began <= ended && delays(fault))
+    }
+
+    /// Whether a fault may have made a client leave a datacenter in the given time, or may have
+    /// brought it there earlier, so that it can return.
+    pub(super) fn may_have_left(&self, dc: &str, after: Instant, before: Option<Instant>) -> bool {
+        self.faults.iter().any(|&(fault, began, ended)| {
+            let mut hit = self
+                .topology
+                .dcs()
+                .iter()
+                .filter(|it| may_move_clients(fault, it.id, self.topology));
+            before.is_none_or(|before| began <= before)
+                && hit.any(|it| it.name != dc || after <= ended)
+        })
     }
 
     /// Whether a fault may have driven a client away between two of its writes.
-    pub(super) fn explains_move(&self, from: &Entry, to: &Entry) -> bool {
+    pub(in crate::application) fn explains_move(
+        &self,
+        from: impl AsRef<Attempt>,
+        to: impl AsRef<Attempt>,
+    ) -> bool {
+        let (from, to) = (from.as_ref(), to.as_ref());
         self.faults.iter().any(|&(fault, began, ended)| {
-            began <= to.attempt.began
-                && from.attempt.ended <= ended
+            began <= to.began
+                && from.ended <= ended
                 && may_move_clients(fault, self.dc(from), self.topology)
         })
     }

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{Effect, Entry, Journal, Timeline};
-use crate::application::shown;
+use crate::application::{ADVICE, shown};
 use crate::history::{FindingKind, Gap};
-use crate::report::duration;
 
 /// One side of a pair of requests.
 type Role = fn(&Entry) -> bool;
@@ -42,7 +41,7 @@ impl Journal {
             let text = format!(
                 "the run cannot check scripts, pops and similar requests that met another \
                  datacenter's on {keys} key{plural} of table {table}, {text}; use each key in one \
-                 datacenter, or check it with --verify"
+                 datacenter, or {ADVICE}"
             );
             Gap { hides, text }
         };
@@ -57,8 +56,7 @@ impl Journal {
         let (hides, pair) = self.hidden(all, is_anywhere, timeline)?;
         let text = format!(
             "the run cannot tell the keys of a script or large request that ran beside another \
-             datacenter's writes, {pair}; let scripts write only `KEYS[n]`, or check the data with \
-             --verify"
+             datacenter's writes, {pair}; let scripts write only `KEYS[n]`, or {ADVICE}"
         );
         Some(Gap { hides, text })
     }
@@ -77,11 +75,7 @@ impl Journal {
             Some((*kind, pair.or_else(|| self.unordered(&entries, other, &unread, timeline))?))
         });
         let (hides, pairs): (Vec<_>, Vec<_>) = pairs.unzip();
-        let [first, second] = pairs.first()?.map(|it| {
-            let at = duration(timeline.start.at(it.attempt.began));
-            format!("in {} at {at}", timeline.dc_name(it))
-        });
-        Some((hides, format!("{first} and {second}")))
+        Some((hides, timeline.both(*pairs.first()?)))
     }
 
     /// The first request in the role `later` that may not have seen one in the role `earlier`.

@@ -132,5 +132,6 @@ fn intent(path: &str, request: Option<&[u8]>) -> Option<Intent> {
     let changes_schema =
         ["Create", "Alter", "Drop", "ChangeTable"].iter().any(|start| verb.starts_with(start));
     let intent = grpc_requests::intent(method, request);
-    Some(Intent { operation: name(&format!("gRPC {method}")), changes_schema, ..intent })
+    let (operation, truncates) = (name(&format!("gRPC {method}")), verb == "ChangeTable");
+    Some(Intent { operation, changes_schema, truncates, ..intent })
 }

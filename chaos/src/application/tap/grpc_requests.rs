@@ -6,7 +6,7 @@ use meridian_client_wire::{Message, v1};
 use meridian_types::ConsistencyLevel;
 
 use super::{Answer, Intent};
-use crate::application::grants::{Row, State, Write, until};
+use crate::application::grants::{Row, State, Ttl, Write, until};
 use crate::application::journal::Effect;
 
 const PRESENT: i32 = v1::Condition::Present as i32;
@@ -57,13 +57,13 @@ fn writes(method: &str, request: Option<&[u8]>, intent: &mut Intent) -> Option<(
         "Conditional/PutIf" => put_if(decode(request)?, intent)?,
         "Kv/Delete" => {
             let request: v1::DeleteRequest = decode(request)?;
-            intent.writes.push(Write::put(Row::new(&request.table, &request.key), None, None));
+            intent.writes.push(Write::put(Row::new(&request.table, &request.key), None, Ttl::Keep));
             request.consistency
         }
         "Kv/Touch" => {
             let request: v1::TouchRequest = decode(request)?;
             let row = Row::new(&request.table, &request.key);
-            intent.writes.push(Write::touch(row, ttl(request.expiry.as_ref())));
+            intent.writes.push(Write::touch(row, ttl(request.expiry.as_ref()).given()));
             request.consistency
         }
         "Kv/Change" => change(&decode(request)?, intent),
@@ -161,6 +161,7 @@ fn change(request: &v1::ChangeRequest, intent: &mut Intent) -> i32 {
     }
     let (expects, id) = (absent(request.condition), request.write_id.as_deref());
     intent.writes.push(Write::change(row).only_if(expects, Some(b"(a new collection)"), id));
+    intent.writes.extend(intent.notes.iter().filter_map(Write::noted));
     request.consistency
 }
 
@@ -183,7 +184,7 @@ fn commit(request: &v1::CommitBatchRequest, intent: &mut Intent) -> i32 {
         match &step.action {
             Some(Action::Item(it)) => item(&row, it, request.write_id.as_deref(), intent),
             Some(Action::Put(value)) => intent.writes.push(Write::put(row, Some(&value[..]), ttl)),
-            Some(Action::Delete(_)) => intent.writes.push(Write::put(row, None, None)),
+            Some(Action::Delete(_)) => intent.writes.push(Write::put(row, None, ttl)),
             _ => intent.writes.push(Write::change(row)),
         }
     }
@@ -214,7 +215,7 @@ fn item(partition: &Row, write: &v1::ItemWrite, write_id: Option<&[u8]>, intent:
         None => return,
         Some(Action::Put(value)) => put(Some(&value[..])),
         Some(Action::Delete(_)) => put(None),
-        Some(Action::Touch(_)) => Write::touch(row.clone(), ttl),
+        Some(Action::Touch(_)) => Write::touch(row.clone(), ttl.given()),
         Some(_) => {
             intent.notes.push((Some(partition.clone()), Effect::Remove));
             Write::default()
@@ -226,11 +227,13 @@ fn absent(condition: i32) -> Option<State> {
     (condition == v1::Condition::Absent as i32).then_some(State::Absent)
 }
 
-fn ttl(expiry: Option<&v1::Expiry>) -> Option<Duration> {
-    let expiry = expiry?;
+fn ttl(expiry: Option<&v1::Expiry>) -> Ttl {
+    let Some(expiry) = expiry else { return Ttl::OfTable };
     match expiry.kind() {
-        v1::expiry::Kind::After => Some(Duration::from_millis(expiry.millis)),
-        v1::expiry::Kind::At => Some(until(expiry.millis)),
-        _ => None,
+        v1::expiry::Kind::After => Ttl::After(Duration::from_millis(expiry.millis)),
+        v1::expiry::Kind::At => Ttl::After(until(expiry.millis)),
+        v1::expiry::Kind::Never => Ttl::NEVER,
+        v1::expiry::Kind::Keep => Ttl::Keep,
+        _ => Ttl::OfTable,
     }
 }

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 pub(super) use self::script::Scripts;
 use super::Traffic;
 use super::grants::{Attempt, Fate, Row, Write};
-use super::journal::{Note, Sender};
+use super::journal::{Effect, Note, Sender};
 use super::log::{Finished, Log};
 use crate::history::{Failure, intern};
 use crate::proxy::Tap;
@@ -58,6 +58,8 @@ struct Intent {
     level: Option<ConsistencyLevel>,
     answer: Answer,
     changes_schema: bool,
+    /// It may empty a table, which loses the records of its conflicts too.
+    truncates: bool,
 }
 
 /// What the body of a successful HTTP or gRPC response says about the request's writes.
@@ -80,6 +82,8 @@ enum Outcome {
     /// It was answered, but some of its writes failed.
     Partial,
     Failed(&'static str),
+    /// It failed, but may have written first.
+    Broken(&'static str),
 }
 
 impl Outcome {
@@ -144,7 +148,8 @@ impl Pending {
 
     /// Does nothing if the request has ended already.
     fn end(&mut self, id: Id, outcome: Outcome) {
-        let Some((began, Intent { operation, writes, notes, reads, level, .. })) = self.forget(id)
+        let Some((began, Intent { operation, writes, notes, reads, level, truncates, .. })) =
+            self.forget(id)
         else {
             return;
         };
@@ -156,6 +161,7 @@ impl Pending {
             Outcome::Done => (None, Some(Fate::Acknowledged)),
             Outcome::Unmet => (None, None),
             Outcome::Partial => (None, Some(Fate::Open)),
+            Outcome::Broken(error) => (Some(error), Some(Fate::Open)),
             Outcome::Failed(error) => {
                 let is_open = outcome == Outcome::NO_REPLY
                     || ["timeout", "failed", "owners_changed", "storage"].contains(&error);
@@ -164,14 +170,20 @@ impl Pending {
         };
         let (node, mut log) = (self.node, self.log.lock());
         log.push(Finished { operation, node, began, ended, error });
-        let attempt = Attempt { node, began, ended, fate: fate.unwrap_or(Fate::Failed) };
         let sender = Sender { process: self.process, level };
+        let attempt = Attempt { node, began, ended, fate: fate.unwrap_or(Fate::Failed), sender };
+        if truncates {
+            log.truncated = Some(ended);
+        }
         if fate.is_some() {
             for mut write in writes {
-                write.take_notes().for_each(|note| log.journal.record(note, sender, attempt));
+                write.take_notes().for_each(|note| log.journal.record(note, attempt));
+                if write.condition.is_some() && matches!(outcome, Outcome::Broken(_)) {
+                    log.journal.record((write.row.clone(), Effect::Decide), attempt);
+                }
                 log.grants.record(write, attempt);
             }
-            notes.into_iter().for_each(|note| log.journal.record(note, sender, attempt));
+            notes.into_iter().for_each(|note| log.journal.record(note, attempt));
         }
         if let Some(process) = self.process.filter(|_| error.is_none()) {
             reads.into_iter().for_each(|row| log.journal.read(row, process, attempt));

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
-use std::time::Duration;
 
 use meridian_types::ConsistencyLevel;
 
@@ -10,7 +9,7 @@ use super::resp_frame::{Frame, Parser, number};
 use super::resp_notes::{self, REFUSABLE};
 use super::script::Scripts;
 use super::{Decoder, Intent, Outcome, Pending, Unreadable, name};
-use crate::application::grants::{Row, State, Write};
+use crate::application::grants::{Row, State, Ttl, Write};
 use crate::application::journal::{Effect, Note};
 
 /// The most watched keys, and the most writes of a transaction, that are followed.
@@ -29,8 +28,9 @@ pub(super) const SEVERAL_KEYS: &str =
 /// Commands after which replies no longer match commands one to one.
 const STREAMING: &str = "SUBSCRIBE PSUBSCRIBE SSUBSCRIBE MONITOR";
 
-/// Commands that give an existing key a deadline.
-const EXPIRING: &str = "EXPIRE PEXPIRE EXPIREAT PEXPIREAT";
+/// The commands besides [`READS`] that such a connection may send without leaving a gap.
+const WHILE_STREAMING: &str =
+    "SUBSCRIBE PSUBSCRIBE SSUBSCRIBE UNSUBSCRIBE PUNSUBSCRIBE SUNSUBSCRIBE SPUBLISH QUIT RESET";
 
 /// Subcommands of `CLIENT` that libraries try on each connection, and whose errors they ignore.
 const HANDSHAKE: &str = "SETINFO MAINT_NOTIFICATIONS";
@@ -46,6 +46,8 @@ enum Reply {
     Applied,
     /// The write applied if the reply, which is the old value, is null.
     OldValue,
+    /// An error does not undo the earlier writes.
+    Script,
 }
 
 pub(super) struct Connection {
@@ -99,7 +101,11 @@ impl Connection {
         let is_set = is_one_of("SET MERIDIAN.SET SETNX", command);
         let is_conditional = command.ends_with("NX") || is_set && (has("NX") || has("XX"));
         let is_unknown = match frame.is_cut {
-            true => is_set || is_one_of("SETEX PSETEX GETSET MSET MSETNX HSET HMSET ZADD", command),
+            true => {
+                is_set
+                    || is_conditional
+                    || is_one_of("SETEX PSETEX GETSET MSET HSET HMSET ZADD", command)
+            }
             // The reply to `EXEC` is not searched for the result of each command.
             false => is_conditional && self.queued.is_some(),
         };
@@ -186,6 +192,9 @@ impl Connection {
 
     fn writes(&self, command: &str, arguments: &[Vec<u8>], is_cut: bool) -> (Vec<Write>, Reply) {
         let change = |key: &Vec<u8>| Write::change(self.row(key));
+        let notes =
+            if is_cut { Vec::new() } else { resp_notes::notes(&self.table, command, arguments) };
+        let mut noted = Vec::from_iter(notes.iter().filter_map(Write::noted));
         let writes = match (command, arguments) {
             ("SET" | "MERIDIAN.SET" | "SETNX", [key, value, options @ ..]) if !is_cut => {
                 return self.set(command, self.row(key), value, options);
@@ -196,7 +205,7 @@ impl Connection {
             }
             ("MSETNX", pairs) if !is_cut && self.queued.is_none() => {
                 let create = |[key, value]: &[Vec<u8>; 2]| {
-                    let write = Write::put(self.row(key), Some(value), None);
+                    let write = Write::put(self.row(key), Some(value), Ttl::OfTable);
                     write.only_if(Some(State::Absent), Some(value), None)
                 };
                 return (pairs.as_chunks().0.iter().map(create).collect(), Reply::Applied);
@@ -204,7 +213,8 @@ impl Connection {
             ("HSETNX", [key, field, value]) if self.queued.is_none() => {
                 let (absent, text) =
                     (State::of_field(field, None), [&field[..], value].join(&b' '));
-                let write = change(key).only_if(Some(absent), Some(&text), None);
+                let write = noted.pop().unwrap_or_else(|| change(key));
+                let write = write.only_if(Some(absent), Some(&text), None);
                 return (vec![write], Reply::Applied);
             }
             ("HSET" | "HMSET" | "HINCRBY", [key, pairs @ ..]) if !is_cut => {
@@ -219,11 +229,11 @@ impl Connection {
                 };
                 let read = self.read_of(key).filter(|it| *it == State::Absent || changes_read(it));
                 let text = [command.as_bytes(), &pairs.join(&b' ')].join(&b' ');
-                vec![change(key).only_if(read, Some(&text), None)]
+                let last = noted.pop().unwrap_or_else(|| change(key));
+                noted.push(last.only_if(read, Some(&text), None));
+                noted
             }
-            (_, [key, ..]) if is_one_of(EXPIRING, command) => {
-                vec![Write { ttl: Some(Duration::ZERO), ..change(key) }]
-            }
+            _ if !noted.is_empty() => noted,
             ("FLUSHDB" | "FLUSHALL", _) => vec![Write::default()],
             _ if is_cut && (arguments.is_empty() || is_one_of(SEVERAL_KEYS, command)) => {
                 vec![Write::default()]
@@ -231,7 +241,12 @@ impl Connection {
             _ if is_one_of(SEVERAL_KEYS, command) => arguments.iter().map(change).collect(),
             _ => arguments.iter().take(1).map(change).collect(),
         };
-        (writes, if is_one_of(REFUSABLE, command) { Reply::Applied } else { Reply::Success })
+        let reply = match command {
+            "EVAL" | "EVALSHA" => Reply::Script,
+            _ if is_one_of(REFUSABLE, command) => Reply::Applied,
+            _ => Reply::Success,
+        };
+        (writes, reply)
     }
 
     /// The condition that `WATCH` and a read put on a write in a transaction.
@@ -250,6 +265,7 @@ impl Connection {
             |name: &str| options.iter().position(|it| it.eq_ignore_ascii_case(name.as_bytes()));
         let after = |unit| resp_notes::ttl(unit, options.get(find(unit)? + 1)?);
         let ttl = ["EX", "PX", "EXAT", "PXAT"].into_iter().find_map(after);
+        let ttl = if find("KEEPTTL").is_some() { Ttl::Keep } else { Ttl::of_put(ttl) };
         let if_absent = command == "SETNX" || find("NX").is_some();
         let expects = match self.queued {
             None => if_absent.then_some(State::Absent),
@@ -273,10 +289,20 @@ impl Connection {
         let (first, is_null) = (frame.parts.first().map(Vec::as_slice), frame.kind == b'_');
         if let Some(text) = frame.error.as_deref().or(first.filter(|_| frame.kind == b'!')) {
             let word = text.split(|byte| *byte == b' ').next().unwrap_or_default();
-            return Outcome::error(text, &String::from_utf8_lossy(word));
+            let says = |part: &str| text.windows(part.len()).any(|it| it == part.as_bytes());
+            // The reply to `EXEC` has an error for each command that failed.
+            let may_have_written = frame.kind == b'*'
+                || says(" unknown: ")
+                || matches!(expected, Reply::Script)
+                    && word != b"NOSCRIPT"
+                    && !says(" not_applied: ");
+            return match Outcome::error(text, &String::from_utf8_lossy(word)) {
+                Outcome::Failed(error) if may_have_written => Outcome::Broken(error),
+                outcome => outcome,
+            };
         }
         match expected {
-            Reply::Success => Outcome::Done,
+            Reply::Success | Reply::Script => Outcome::Done,
             Reply::Value(row, field) => {
                 if let Some(read) = self.watched.get_mut(&row).filter(|_| !frame.is_cut) {
                     let value = first.filter(|_| !is_null);
@@ -300,11 +326,15 @@ impl Connection {
 
 impl Decoder for Connection {
     fn sent(&mut self, mut bytes: &[u8], pending: &mut Pending) -> Result<(), Unreadable> {
-        while !self.is_streaming
-            && let Some(frame) = self.commands.next(&mut bytes)?
-        {
+        while let Some(frame) = self.commands.next(&mut bytes)? {
             let Some(command) = frame.parts.first() else { continue };
             let command = String::from_utf8_lossy(command).to_ascii_uppercase();
+            if self.is_streaming {
+                let is_harmless =
+                    is_one_of(READS, &command) || is_one_of(WHILE_STREAMING, &command);
+                is_harmless.then_some(()).ok_or(Unreadable)?;
+                continue;
+            }
             self.is_streaming = is_one_of(STREAMING, &command);
             let notes = self.notes(&command, &frame, &mut pending.log.lock().scripts);
             let (writes, reply) = self.read(&command, &frame);
@@ -319,7 +349,16 @@ impl Decoder for Connection {
             let subcommand = frame.parts.get(1).filter(|_| command == "CLIENT");
             let subcommand = subcommand.map(|it| String::from_utf8_lossy(it).to_ascii_uppercase());
             if !subcommand.is_some_and(|it| is_one_of(HANDSHAKE, &it)) {
-                let intent = Intent { operation, writes, notes, reads, level, ..Intent::default() };
+                let truncates = command.starts_with("FLUSH");
+                let intent = Intent {
+                    operation,
+                    writes,
+                    notes,
+                    reads,
+                    level,
+                    truncates,
+                    ..Intent::default()
+                };
                 pending.begin(id, intent)?;
             }
             self.expected.push_back(reply);

@@ -10,7 +10,8 @@ use crate::application::journal::{Effect, Note};
 
 /// Commands that change nothing if they reply with null or 0.
 pub(super) const REFUSABLE: &str = "LPOP RPOP SPOP LMOVE RPOPLPUSH SMOVE BLPOP BRPOP BLMOVE \
-    BRPOPLPUSH BZPOPMIN BZPOPMAX LMPOP ZMPOP BLMPOP BZMPOP XREADGROUP GETDEL RENAMENX COPY";
+    BRPOPLPUSH BZPOPMIN BZPOPMAX LMPOP ZMPOP BLMPOP BZMPOP XREADGROUP GETDEL RENAMENX COPY \
+    EXPIRE PEXPIRE EXPIREAT PEXPIREAT PERSIST";
 
 /// Commands that hand a part of their first key to one client only.
 const TAKING: &str = "LPOP RPOP SPOP ZPOPMIN ZPOPMAX LMOVE RPOPLPUSH SMOVE BLMOVE BRPOPLPUSH \
@@ -41,11 +42,12 @@ pub(super) fn notes(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<No
         }
         ("GETDEL", [key]) => vec![on(key, Effect::Remove), on(key, Effect::Decide)],
         ("DEL" | "UNLINK", keys) => each(keys, Effect::Remove),
+        ("MERIDIAN.DEL", [key]) => vec![on(key, Effect::Remove)],
         ("MSET", pairs) => {
             let pairs = pairs.as_chunks().0.iter();
             pairs.map(|[key, value]| on(key, Effect::put(Some(value), None))).collect()
         }
-        ("HSET" | "HMSET", [key, pairs @ ..]) => {
+        ("HSET" | "HMSET" | "HSETNX", [key, pairs @ ..]) => {
             pairs.as_chunks().0.iter().map(|[name, value]| field(key, name, Some(value))).collect()
         }
         ("ZADD", [key, pairs @ ..]) if pairs.first().is_some_and(|it| is_score(it)) => {
@@ -69,6 +71,12 @@ pub(super) fn notes(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<No
             )]
         }
         ("ZADD" | "LSET", [key, ..]) | ("BITOP" | "COPY", [_, key, ..]) => {
+            vec![on(key, Effect::Unknown)]
+        }
+        ("ZUNIONSTORE" | "ZINTERSTORE" | "ZDIFFSTORE" | "ZRANGESTORE", [key, ..]) => {
+            vec![on(key, Effect::Unknown)]
+        }
+        ("MERIDIAN.FIELD", [_, verb, key, ..]) if verb.eq_ignore_ascii_case(b"ZADD") => {
             vec![on(key, Effect::Unknown)]
         }
         ("RENAME" | "RENAMENX", keys) => each(keys, Effect::Unknown),

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::message::Message;
 use super::{Answer, Intent, Outcome, name};
-use crate::application::grants::{Row, State, Write, until};
+use crate::application::grants::{Row, State, Ttl, Write, until};
 use crate::application::journal::{Effect, Note};
 
 /// The errors that only say that a key has no value, or that a condition did not hold.
@@ -41,6 +41,7 @@ pub(super) fn intent(request: &Message) -> Option<Intent> {
         operation: name(&format!("REST {method} /v1/{route}")),
         level: level.and_then(|it| it.parse().ok()),
         changes_schema: !is_read && ["table", "index"].iter().any(|it| route.contains(it)),
+        truncates: !is_read && path.ends_with(":truncate"),
         ..intent
     })
 }
@@ -92,7 +93,7 @@ fn writes(
             let value = is_put.then(|| request.body().unwrap_or(LARGE));
             let mut put = Write::put(row(keyspace, table, key), value, ttl);
             if is_put && request.body().is_none() {
-                put.effect = Some(Effect::rewrite(LARGE, ttl));
+                put.effect = Some(Effect::rewrite(LARGE, ttl.given()));
             }
             let (expects, [matches, differs]) =
                 (precondition(request), ["if-match", "if-none-match"].map(|it| request.header(it)));
@@ -107,9 +108,10 @@ fn writes(
                 let table = it["table"].as_str().unwrap_or(table);
                 let (keyspace, table) = table.split_once('.').unwrap_or((keyspace, table));
                 let row = Row::new(&format!("{keyspace}.{table}"), &bytes(&it["key"])?);
-                let ttl = body_ttl(it).or(query_ttl(query));
+                let ttl = Some(body_ttl(it)).filter(|it| *it != Ttl::OfTable);
+                let ttl = ttl.unwrap_or(query_ttl(query));
                 Some(match verb {
-                    "touch" => Write::touch(row, ttl),
+                    "touch" => Write::touch(row, ttl.given()),
                     _ => Write::put(row, bytes(&it["value"]).as_deref(), ttl),
                 })
             };
@@ -144,8 +146,8 @@ fn writes(
                 }
                 None => {}
             }
-            notes.extend(query_ttl(query).map(|it| (Some(row.clone()), Effect::Expire(Some(it)))));
-            Some(vec![Write::change(row)])
+            let touch = query_ttl(query).given().map(|it| Write::touch(row.clone(), Some(it)));
+            Some([Write::change(row)].into_iter().chain(touch).collect())
         }
         ["tables" | "keyspaces" | "conflicts", _, ..] => Some(vec![Write::default()]),
         _ => Some(Vec::new()),
@@ -187,15 +189,23 @@ fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
     query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
-fn query_ttl(query: &str) -> Option<Duration> {
-    let ttl = parameter(query, "ttl").and_then(|ttl| meridian_types::duration::parse(ttl).ok());
-    ttl.or_else(|| parameter(query, "expires")?.parse().ok().map(until))
+fn named_ttl(text: &str) -> Option<Ttl> {
+    match text {
+        "never" => Some(Ttl::NEVER),
+        "keep" => Some(Ttl::Keep),
+        _ => meridian_types::duration::parse(text).ok().map(Ttl::After),
+    }
 }
 
-fn body_ttl(write: &Value) -> Option<Duration> {
-    let ttl = write["ttl"].as_str().and_then(|ttl| meridian_types::duration::parse(ttl).ok());
-    let ttl = ttl.or(write["ttl_ms"].as_u64().map(Duration::from_millis));
-    ttl.or(write["expires"].as_u64().map(until))
+fn query_ttl(query: &str) -> Ttl {
+    let expires = parameter(query, "expires").and_then(|it| it.parse().ok()).map(until);
+    parameter(query, "ttl").and_then(named_ttl).unwrap_or(Ttl::of_put(expires))
+}
+
+fn body_ttl(write: &Value) -> Ttl {
+    let ttl = write["ttl_ms"].as_u64().map(Duration::from_millis);
+    let ttl = Ttl::of_put(ttl.or(write["expires"].as_u64().map(until)));
+    write["ttl"].as_str().and_then(named_ttl).unwrap_or(ttl)
 }
 
 /// `None` for a write that only checks a condition.
@@ -218,7 +228,7 @@ fn item(
         notes.push((Some(row.clone()), Effect::Decide));
     }
     if !is_write {
-        return (write["touch"] == true).then(|| Write::touch(row, body_ttl(write)));
+        return (write["touch"] == true).then(|| Write::touch(row, body_ttl(write).given()));
     }
     let put = Write::put(row, value.as_deref(), body_ttl(write));
     Some(put.only_if(expects, value.as_deref(), write_id))

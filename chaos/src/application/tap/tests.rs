@@ -1,11 +1,8 @@
 use meridian_client_wire::{Message as _, v1};
-use meridian_types::Millis;
 use proptest::prelude::*;
 
 use super::*;
-use crate::application::grants::Context;
-use crate::application::shown;
-use crate::live::Start;
+use crate::application::testing::Run;
 
 /// What the client sends, and what the node answers.
 type Turn = (Vec<u8>, Vec<u8>);
@@ -18,29 +15,22 @@ fn turn(sent: &str, received: &str) -> Turn {
 /// Plays a conversation in two datacenters, once in single bytes. Returns the requests of one, and
 /// the keys that both were granted.
 fn play(traffic: Traffic, turns: &[Turn]) -> (Vec<String>, Vec<String>) {
-    let (log, start) =
-        (Arc::<Mutex<Log>>::default(), Start { instant: Instant::now(), wall: Millis(0) });
-    for (node, size) in [(NodeId(1), 1), (NodeId(2), usize::MAX)] {
-        let mut reader = Reader::new(traffic, node, None, Arc::clone(&log));
+    let run = Run::new();
+    for (dc, size) in [("us", 1), ("eu", usize::MAX)] {
+        let mut reader = run.connect(traffic, dc, None);
         for (sent, received) in turns {
             sent.chunks(size).for_each(|bytes| reader.sent(bytes));
             received.chunks(size).for_each(|bytes| reader.received(bytes));
         }
     }
-    let log = log.lock();
+    let (found, _) = run.doubles(None);
+    let log = run.log.lock();
     assert_eq!((log.unreadable, log.schema_changes), (0, 0));
     let line = |it: &Finished| format!("{}: {}", it.operation, it.error.unwrap_or("ok"));
     let requests = Vec::from_iter(log.requests.iter().map(line));
     let (first, second) = requests.split_at(requests.len() / 2);
     assert_eq!(first, second);
-    let datacenter = |node| if node == NodeId(1) { "us" } else { "eu" };
-    let context = Context {
-        start: &start,
-        datacenter: &datacenter,
-        default_ttl: &|_| None,
-        show_sort_key: shown,
-    };
-    let doubles = log.grants.doubles(&context).into_iter().flat_map(|found| {
+    let doubles = found.into_iter().flat_map(|found| {
         found.examples.into_iter().map(move |it| format!("{} {}", found.table, it.key))
     });
     (first.to_vec(), doubles.collect())

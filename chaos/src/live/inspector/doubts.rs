@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::application::Loss;
+use crate::application::{ADVICE, Loss};
 
 /// The number of keys and the first of them, by the reason for the doubt.
 #[derive(Default)]
@@ -20,12 +20,16 @@ impl Doubts {
                     "a new process overwrote it in another datacenter during a fault, and may be \
                      the same client after a failover"
                 }
+                Loss::UnseenClient => {
+                    "the run did not see the write's request, and its own client may have \
+                     overwritten it after a failover"
+                }
                 _ => "another datacenter wrote it too, and may not have had the first write yet",
             };
             let plural = if keys == 1 { "" } else { "s" };
             format!(
                 "{keys} key{plural} of table {table} may have lost a write, such as `{first}`: \
-                 {why}; check such keys with --verify"
+                 {why}; {ADVICE}"
             )
         })
     }

@@ -15,17 +15,15 @@ use meridian_client::operations::{
     ListConflictsRequest,
 };
 use meridian_client::{Client, ClientError};
-use meridian_types::{
-    ConflictPolicy, ConsistencyLevel, NodeId, TableDef, TableName, TableSettings,
-};
+use meridian_types::{ConflictPolicy, ConsistencyLevel, TableDef, TableName, TableSettings};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::doubts::Doubts;
 use super::{Experiment, Start};
 use crate::application::{
-    ClientLinks, Context, Log, Loss, ShowSortKey, TAPPED, Timeline, Unrecorded, may_move_clients,
-    shown, shown_key,
+    ADVICE, ClientLinks, Journal, Log, Loss, ShowSortKey, TAPPED, Timeline, Unrecorded,
+    may_move_clients, shown, shown_key,
 };
 use crate::history::{
     Application, Exchange, FaultWindow, Finding, FindingKind, Findings, FoundWrite, Gap,
@@ -60,6 +58,8 @@ pub struct Inspector<'a> {
     /// `None` on a user's cluster, whose requests are not seen and whose settings are not changed.
     log: Option<Arc<Mutex<Log>>>,
     others: BTreeSet<TableName>,
+    /// When the run last gave each table `keep_discarded`.
+    kept_since: Mutex<BTreeMap<TableName, Instant>>,
     show_sort_key: ShowSortKey,
     found: Mutex<Application>,
 }
@@ -79,11 +79,13 @@ impl<'a> Inspector<'a> {
             experiment,
             log,
             others: BTreeSet::new(),
+            kept_since: Mutex::default(),
             show_sort_key,
             found: Mutex::default(),
         };
-        let (_, tables) = this.any_node().await?.list_tables().await?;
-        this.others = tables.into_iter().map(|table| table.name).collect();
+        let node = this.any_node().await?;
+        let (_, tables) = node.list_tables().await?;
+        this.others = tables.iter().map(|table| table.name.clone()).collect();
         if let Some(log) = &this.log {
             let topology = experiment.scenario.shape.topology();
             log.lock().needs_processes = experiment.schedule.planned().iter().any(|planned| {
@@ -93,8 +95,29 @@ impl<'a> Inspector<'a> {
             let text = "with --cluster, the run does not see the application's requests, and \
                         examines only the tables that are created during the run";
             this.gap(&TAPPED, text.to_owned());
+            this.note_older_tables(node, &tables).await;
         }
         Ok(this)
+    }
+
+    /// The application may leave siblings in a table of the user's cluster that is not examined.
+    async fn note_older_tables(&self, node: &Client, tables: &[TableDef]) {
+        let is_own = |name: &TableName| {
+            *name == self.experiment.probes
+                || self.experiment.tables.iter().any(|it| it.name == *name)
+        };
+        for table in tables.iter().filter(|it| !is_own(&it.name)) {
+            let policy = policy_and_settings(node, table).await.map(|it| it.0);
+            if !matches!(policy, Ok(ConflictPolicy::Lww | ConflictPolicy::Typed)) {
+                let text = format!(
+                    "table {} can have siblings, but is older than the run and is not examined; \
+                     {ADVICE}",
+                    table.name
+                );
+                self.gap(&LISTED, text);
+                break;
+            }
+        }
     }
 
     /// Prepares the tables of the setup step, and waits until all datacenters have its writes.
@@ -144,17 +167,15 @@ impl<'a> Inspector<'a> {
             Ok((node, self.tables(node).await?))
         };
         let Some((node, tables)) = self.in_time("list the tables", listed).await else { return };
-        self.compare_grants(&tables, start);
+        let timeline = self.timeline(start, faults);
+        self.log.iter().for_each(|log| self.compare_requests(&log.lock(), &tables, &timeline));
         if tables.is_empty() && self.log.is_none() {
             self.gap(&LISTED, "no table was created during the run".to_owned());
         }
-        let timeline = self.timeline(start, faults);
         for table in &tables {
             let action = format!("count all conflicts of table {}", table.name);
             self.in_time(&action, self.examine_table(node, table, &timeline)).await;
         }
-        let unread = self.log.as_ref().map(|log| log.lock().journal.unread(&timeline));
-        unread.into_iter().flatten().for_each(|gap| self.gap(&gap.hides, gap.text));
     }
 
     fn timeline<'b>(&'b self, start: &'b Start, faults: &[FaultWindow]) -> Timeline<'b> {
@@ -239,32 +260,34 @@ impl<'a> Inspector<'a> {
             let (policy, settings) = policy_and_settings(node, &table).await?;
             let name = TableSettings::KEEP_DISCARDED;
             if policy == ConflictPolicy::Lww && !settings.contains_key(name) {
-                let table = table.name.to_string();
-                let mut request = AlterTableSettingsRequest { table, ..Default::default() };
+                let mut request = AlterTableSettingsRequest {
+                    table: table.name.to_string(),
+                    ..Default::default()
+                };
                 request.set.insert(name.to_owned(), KEEP_DISCARDED.to_owned());
                 node.admin(&request).await?;
+                self.kept_since.lock().insert(table.name, Instant::now());
             }
         }
         Ok(())
     }
 
-    fn compare_grants(&self, tables: &[TableDef], start: &Start) {
-        let Some(log) = &self.log else { return };
-        let topology = self.experiment.scenario.shape.topology();
-        let datacenter =
-            |node: NodeId| topology.dc_of(node).and_then(|dc| topology.dc_name(dc)).unwrap_or("");
-        let default_ttl = |name: &str| {
-            let table = tables.iter().find(|table| table.name.to_string() == name)?;
-            table.options.default_ttl_ms.map(Duration::from_millis)
-        };
-        let context = Context {
-            start,
-            datacenter: &datacenter,
-            default_ttl: &default_ttl,
-            show_sort_key: self.show_sort_key,
-        };
-        let doubles = log.lock().grants.doubles(&context);
+    /// What the requests show without the tables' records.
+    fn compare_requests(&self, log: &Log, tables: &[TableDef], timeline: &Timeline<'_>) {
+        let table = |name: &str| tables.iter().find(|table| table.name.to_string() == name);
+        let default_ttl =
+            |name: &str| table(name)?.options.default_ttl_ms.map(Duration::from_millis);
+        let (doubles, gaps) = log.doubles(timeline, &default_ttl, self.show_sort_key);
         self.found.lock().findings.extend(doubles.into_iter().take(MAX_TABLES));
+        for gap in gaps.into_iter().chain(log.journal.unread(timeline)) {
+            self.gap(&gap.hides, gap.text);
+        }
+        for name in log.journal.shared_tables(timeline).iter().filter(|it| table(it).is_none()) {
+            let name = shown(name.as_bytes());
+            let text =
+                format!("table {name} was not examined; do not drop it before the verify step");
+            self.gap(&[FindingKind::DiscardedWrites], text);
+        }
     }
 
     async fn examine_table(
@@ -281,7 +304,15 @@ impl<'a> Inspector<'a> {
         };
         if let Some(log) = self.log.as_ref().filter(|_| is_typed || policy == ConflictPolicy::Lww) {
             let default_ttl = table.options.default_ttl_ms.map(Duration::from_millis);
-            let table = Unrecorded { table: &name, is_typed, default_ttl, listed: Instant::now() };
+            let kept_since = self.kept_since.lock().get(&table.name).copied();
+            let kept_since = kept_since.max(log.lock().truncated);
+            let table = Unrecorded {
+                table: &name,
+                is_typed,
+                default_ttl,
+                kept_since,
+                listed: Instant::now(),
+            };
             for ((key, sort_key), loss, writes) in log.lock().journal.losses(table, timeline) {
                 if listed.contains(&(key.to_vec(), sort_key.map(<[u8]>::to_vec))) {
                     continue;
@@ -354,18 +385,27 @@ impl<'a> Inspector<'a> {
         conflict: &mut Conflict,
         timeline: &Timeline<'_>,
     ) -> Loss {
-        let Some(log) = self.log.as_ref().filter(|_| conflict.kind == "discarded") else {
+        if conflict.kind != "discarded" {
             return Loss::Certain;
-        };
-        let (log, (key, sort_key), mut worst) = (log.lock(), key_of(conflict), Loss::Harmless);
+        }
+        let (log, empty) = (self.log.as_ref().map(|log| log.lock()), Journal::default());
+        let journal = log.as_ref().map_or(&empty, |log| &log.journal);
+        let current =
+            conflict.versions.iter().find(|it| it.number == 1).and_then(|it| it.written_ms);
+        let current = (current, Duration::from_micros(self.experiment.skew.0));
+        let ((key, sort_key), mut worst) = (key_of(conflict), Loss::Harmless);
         conflict.versions.retain(|version| {
             if version.number == 1 {
                 return true;
             }
             let value = version.value_base64.as_deref().map(bytes);
             let write = (&*version.datacenter, version.written_ms.unwrap_or(0), value.as_deref());
-            let loss =
-                log.journal.judge_discarded((table, &key, sort_key.as_deref()), write, timeline);
+            let loss = journal.judge_discarded(
+                (table, &key, sort_key.as_deref()),
+                write,
+                current,
+                timeline,
+            );
             worst = worst.max(loss);
             loss != Loss::Harmless
         });
@@ -462,6 +502,8 @@ fn finding(
 
 #[cfg(test)]
 mod tests {
+    use meridian_types::NodeId;
+
     use super::*;
     use crate::history::FaultId;
     use crate::sim::Micros;
