@@ -1,5 +1,7 @@
 //! Reads the requests and replies of one connection from copies of its bytes.
 
+#[cfg(test)]
+mod collection_tests;
 mod grpc;
 mod grpc_requests;
 mod http1;

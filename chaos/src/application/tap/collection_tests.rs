@@ -1,0 +1,111 @@
+//! What the journal learns from writes of collections over REST and gRPC.
+
+use meridian_client_wire::{Message as _, v1};
+use v1::list_command::Operation as List;
+use v1::operation::Operation;
+
+use super::message::Message;
+use super::*;
+use crate::application::journal::Effect;
+use crate::application::shown;
+
+/// One `place: effect` for each note, in which a field follows its key after a slash.
+fn notes(intent: Intent) -> String {
+    let Intent { mut writes, notes, .. } = intent;
+    let notes = writes.iter_mut().flat_map(Write::take_notes).chain(notes);
+    let line = |(row, effect): Note| {
+        let place = row.map_or("anywhere".to_owned(), |Row { table, key, sort_key }| {
+            assert_eq!(table, "a.t");
+            Vec::from_iter([key].into_iter().chain(sort_key).map(|it| shown(&it))).join("/")
+        });
+        match effect {
+            Effect::Assign { text, .. } => format!("{place}: = {text}"),
+            other => format!("{place}: {other:?}"),
+        }
+    };
+    Vec::from_iter(notes.map(line)).join(", ")
+}
+
+#[test]
+fn rest_updates_of_collections_are_noted() {
+    let cases = [
+        ("maps/a/t/k%201", r#"{"remove":["g"],"set":{"f":"v"}}"#, "k 1/g: Remove, k 1/f: = v"),
+        ("maps/a/t/k", r#"{"set":[{"name":{"base64":"/w=="},"value":"v"}]}"#, r"k/\xff: = v"),
+        ("maps/a/t/k", r#"{"increment":{"f":1}}"#, ""),
+        ("maps/a/t/k", "{", "k: Unknown"),
+        ("sorted-sets/a/t/k", r#"{"remove":["n"],"add":{"m":1.5}}"#, "k/n: Remove, k/m: = 1.5"),
+        ("sorted-sets/a/t/k?field=f", r#"{"add":{"m":1}}"#, "k: Unknown"),
+        ("sorted-sets/a/t/k", r#"{"pop":{"lowest":1}}"#, "k: Decide"),
+        ("sets/a/t/k", r#"{"add":["m"],"remove":["n"]}"#, ""),
+        ("sets/a/t/k?ttl=2s", r#"{"add":["m"]}"#, "k: Expire(Some(2s))"),
+        ("sets/a/t/k", r#"{"pop":1}"#, "k: Decide"),
+        ("counters/a/t/k", r#"{"increment":1}"#, ""),
+        ("lists/a/t/k", r#"{"push":{"values":["v"]}}"#, ""),
+        ("lists/a/t/k", r#"{"pop":{}}"#, "k: Decide"),
+        ("lists/a/t/k", r#"{"move":{"destination":"j"}}"#, "k: Decide"),
+        ("lists/a/t/k", r#"{"set":{"index":0,"value":"v"}}"#, "k: Unknown"),
+    ];
+    for (path, body, expected) in cases {
+        let mut request = Message::default();
+        request.headers.push((":method".to_owned(), "POST".to_owned()));
+        request.headers.push((":path".to_owned(), format!("/v1/{path}")));
+        request.append(body.as_bytes());
+        assert_eq!(notes(rest::intent(&request).unwrap()), expected, "{path} {body}");
+    }
+}
+
+fn change(edit: impl FnOnce(&mut v1::ChangeRequest)) -> String {
+    let mut request = v1::ChangeRequest::default();
+    (request.table, request.key) = ("a.t".to_owned(), "k".into());
+    edit(&mut request);
+    notes(grpc_requests::intent("Kv/Change", Some(&request.encode_to_vec())))
+}
+
+fn step(field: Option<&'static str>, operation: Operation) -> v1::Step {
+    let operation = Some(v1::Operation { operation: Some(operation) });
+    v1::Step { field: field.map(Into::into), operation, only: None }
+}
+
+#[test]
+fn grpc_changes_of_collections_are_noted() {
+    let score = || Operation::Score(v1::ScoredMember { member: "m".into(), score: 1.5 });
+    let only = |step| v1::Step { only: Some(v1::Only::default()), ..step };
+    let cases = [
+        (step(Some("f"), Operation::Set("v".into())), "k/f: = v"),
+        (step(Some("f"), Operation::Clear(true)), "k/f: Remove"),
+        (step(None, Operation::Delete(true)), "k: Remove"),
+        (step(None, score()), "k/m: = 1.5"),
+        (step(Some("f"), score()), "k/f: Unknown"),
+        (step(None, Operation::Unscore("m".into())), "k/m: Remove"),
+        (step(None, Operation::ExpireAtMs(0)), "k: Expire(Some(0ns))"),
+        (step(None, Operation::Persist(true)), "k: Expire(None)"),
+        (step(None, Operation::Insert("m".into())), ""),
+        (only(step(Some("f"), Operation::Set("v".into()))), "k/f: Unknown"),
+        (only(step(None, Operation::Add(1))), "k: Decide"),
+    ];
+    for (step, expected) in cases {
+        assert_eq!(change(|it| it.steps.push(step.clone())), expected, "{step:?}");
+    }
+    assert_eq!(change(|it| it.pop = Some(v1::Pop::default())), "k: Decide");
+    assert_eq!(change(|it| it.condition = v1::Condition::Absent.into()), "k: Grant");
+    assert_eq!(notes(grpc_requests::intent("Kv/Change", None)), "anywhere: Unknown");
+}
+
+#[test]
+fn grpc_commands_of_lists_are_noted() {
+    let cases = [
+        (List::Push(Default::default()), ""),
+        (List::Length(Default::default()), ""),
+        (List::Pop(Default::default()), "k: Decide"),
+        (List::PopExpected(Default::default()), "k: Decide"),
+        (List::Move(Default::default()), "k: Decide"),
+        (List::Set(Default::default()), "k: Unknown"),
+    ];
+    for (operation, expected) in cases {
+        let (mut request, mut command) = (v1::ListRequest::default(), v1::ListCommand::default());
+        (command.key, command.operation) = ("k".into(), Some(operation));
+        (request.table, request.command) = ("a.t".to_owned(), Some(command));
+        let intent = grpc_requests::intent("Lists/Run", Some(&request.encode_to_vec()));
+        assert_eq!(notes(intent), expected, "{request:?}");
+    }
+}
