@@ -53,7 +53,8 @@ impl Run {
     }
 
     /// Plays lines of a second, a datacenter, a process and Redis commands. A command gets `+OK`,
-    /// or the reply after its `!`, or none if it ends with `?`. The clock must be paused.
+    /// or the reply after its `!`, or none if it ends with `?`. A command that begins with `/` is
+    /// the path of a REST `POST` and its body. The clock must be paused.
     pub(super) async fn of(lines: &str) -> Self {
         let run = Self::new();
         for line in lines.split("; ") {
@@ -61,6 +62,12 @@ impl Run {
                 panic!("{line}")
             };
             tokio::time::advance(run.at(second.parse().unwrap()) - Instant::now()).await;
+            if commands.starts_with('/') {
+                let (path, body) = commands.split_once(' ').unwrap_or((commands, ""));
+                let length = body.len();
+                run.http(dc, &format!("POST {path} HTTP/1.1\nContent-Length: {length}\n\n{body}"));
+                continue;
+            }
             let mut reader = run.connect(Traffic::Resp, dc, process.parse().ok());
             for command in commands.split(", ") {
                 let (command, reply) = command.split_once('!').unwrap_or((command, "+OK"));
@@ -70,6 +77,13 @@ impl Run {
             }
         }
         run
+    }
+
+    /// Plays a request that succeeds.
+    pub(super) fn http(&self, dc: &str, request: &str) {
+        let mut reader = self.connect(Traffic::Http, dc, None);
+        reader.sent(request.replace('\n', "\r\n").as_bytes());
+        reader.received(b"HTTP/1.1 204 No Content\r\n\r\n");
     }
 
     pub(super) fn node(&self, dc: &str) -> NodeId {

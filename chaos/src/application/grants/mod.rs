@@ -7,10 +7,10 @@ mod release;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use meridian_types::NodeId;
+use meridian_types::{DcId, NodeId};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -76,8 +76,13 @@ impl State {
     }
 
     pub(super) fn version<'a>(names: impl IntoIterator<Item = &'a str>) -> Self {
-        Self::Version(names.into_iter().fold(0, |sum, name| sum ^ xxh3_64(name.as_bytes())))
+        Self::Version(hashed(names).iter().fold(0, |sum, name| sum ^ name))
     }
+}
+
+fn hashed<'a>(names: impl IntoIterator<Item = &'a str>) -> Box<[u64]> {
+    let hashes = names.into_iter().map(|name| xxh3_64(name.as_bytes()));
+    BTreeSet::from_iter(hashes).into_iter().collect()
 }
 
 /// What a write does to the deadline of its key.
@@ -118,6 +123,8 @@ pub(super) struct Write {
 #[derive(Clone, Debug)]
 pub(super) struct Condition {
     expects: State,
+    /// The versions of an `If-Match` list. The key need have only some of them.
+    listed: Box<[u64]>,
     /// The written value as a finding shows it.
     value: Option<String>,
     /// A retry with the same write id succeeds again without being a second grant.
@@ -183,8 +190,20 @@ impl Write {
         write_id: Option<&[u8]>,
     ) -> Self {
         let write_id = write_id.filter(|id| !id.is_empty()).map(xxh3_64);
-        let condition = |expects| Condition { expects, value: value.map(shown), write_id };
+        let condition = |expects| Condition {
+            expects,
+            listed: Box::new([]),
+            value: value.map(shown),
+            write_id,
+        };
         Self { condition: expects.map(condition), ..self }
+    }
+
+    /// Gives its condition the versions of its `If-Match` list.
+    pub(super) fn list_versions<'a>(&mut self, names: impl IntoIterator<Item = &'a str>) {
+        if let Some(condition) = &mut self.condition {
+            condition.listed = hashed(names);
+        }
     }
 }
 
@@ -275,8 +294,9 @@ impl Grants {
         // A write that leaves its condition true has taken nothing.
         let condition =
             condition.filter(|it| attempt.fate == Fate::Acknowledged && leaves != Some(it.expects));
-        let value = condition.as_ref().and_then(|it| it.value.as_ref()).map_or(0, String::len);
-        if !self.reserve(size_of::<Event>() + value, attempt.began) {
+        let bytes =
+            |it: &Condition| it.value.as_ref().map_or(0, String::len) + size_of_val(&*it.listed);
+        if !self.reserve(size_of::<Event>() + condition.as_ref().map_or(0, bytes), attempt.began) {
             return;
         }
         let events = row.and_then(|row| self.rows.get_mut(&row)).unwrap_or(&mut self.anywhere);
@@ -344,9 +364,8 @@ impl Grants {
         let mut grants = Vec::from_iter(events.iter().filter(|it| it.condition.is_some()));
         grants.sort_by_key(|it| (it.expects(), it.attempt.ended));
         let pairs = grants.windows(2).map(|pair| [pair[0], pair[1]]).filter(|&[a, b]| {
-            let is_retry = a.write_id().is_some() && a.write_id() == b.write_id();
             a.expects() == b.expects()
-                && !is_retry
+                && !b.is_retry_of(a)
                 && context.timeline.dc(a) != context.timeline.dc(b)
                 && self.full_at.is_none_or(|at| b.attempt.ended < at)
         });
@@ -377,28 +396,50 @@ impl Event {
         self.condition.as_ref().map(|it| it.expects)
     }
 
-    fn write_id(&self) -> Option<u64> {
-        self.condition.as_ref()?.write_id
+    fn is_retry_of(&self, other: &Self) -> bool {
+        let [id, other] = [self, other].map(|it| it.condition.as_ref()?.write_id);
+        id.is_some() && id == other
+    }
+}
+
+/// A way in which a condition describes a state.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Form {
+    NoKey,
+    NoField,
+    Value,
+    Version,
+    Listed(u64),
+}
+
+impl Condition {
+    /// Each of its forms, with the form of the other conditions that may describe the same state.
+    fn forms(&self) -> impl Iterator<Item = (Form, Form)> {
+        let whole = match self.expects {
+            State::Absent => Some((Form::NoKey, Form::NoField)),
+            State::Field(_, None) => Some((Form::NoField, Form::NoKey)),
+            State::Value(_) => Some((Form::Value, Form::Version)),
+            State::Version(_) => Some((Form::Version, Form::Value)),
+            _ => None,
+        };
+        self.listed.iter().map(|it| (Form::Listed(*it), Form::Listed(*it))).chain(whole)
     }
 }
 
 /// Two concurrent grants whose conditions may describe one state in different ways.
 fn uncompared_pair<'a>(events: &'a [Event], context: &Context<'_>) -> Option<[&'a Event; 2]> {
-    use State::{Absent, Field, Value, Version};
-    let mut grants = Vec::from_iter(events.iter().filter_map(|it| Some((it.expects()?, it))));
+    let grants = events.iter().filter_map(|it| Some((it.condition.as_ref()?, it)));
+    let mut grants = Vec::from_iter(grants);
     grants.sort_by_key(|(_, it)| it.attempt.ended);
-    let mut latest = BTreeMap::new();
-    grants.into_iter().find_map(|(expects, grant)| {
-        let (form, other_form) = match expects {
-            Absent => ("key", "field"),
-            Field(_, None) => ("field", "key"),
-            Value(_) => ("value", "version"),
-            Version(_) => ("version", "value"),
-            _ => return None,
-        };
+    let mut latest: BTreeMap<_, &Event> = BTreeMap::new();
+    let mut forms = grants.iter().flat_map(|&(it, grant)| it.forms().map(move |it| (it, grant)));
+    forms.find_map(|((form, other_form), grant)| {
         latest.insert((form, context.timeline.dc(grant)), grant);
-        let mut others = latest.iter().filter(|(it, _)| it.0 == other_form).map(|(_, it)| *it);
-        Some([others.find(|it| !context.journal.has_seen(grant, it, context.timeline))?, grant])
+        let others = latest.range((other_form, DcId(0))..).take_while(|(it, _)| it.0 == other_form);
+        let other = others.map(|(_, it)| *it).find(|it| {
+            !grant.is_retry_of(it) && !context.journal.has_seen(grant, it, context.timeline)
+        });
+        Some([other?, grant])
     })
 }
 

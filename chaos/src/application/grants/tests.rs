@@ -110,16 +110,20 @@ const FOUND: &str = "found";
 const UNKNOWN: &str = "inconclusive";
 const PASSED: &str = "passed";
 
+fn verdict(run: &Run) -> &'static str {
+    match run.doubles(None) {
+        (found, _) if !found.is_empty() => FOUND,
+        (_, gaps) if !gaps.is_empty() => UNKNOWN,
+        _ => PASSED,
+    }
+}
+
 /// In the lines of [`Run::of`], `take` is a grant without a TTL and `lease` one for 2 s.
 async fn assert_verdicts(cases: &[(&str, &str)]) {
     let mut wrong = Vec::new();
     for (lines, expected) in cases {
         let commands = lines.replace("take", "SET k v NX").replace("lease", "SET k v NX EX 2");
-        let verdict = match Run::of(&commands).await.doubles(None) {
-            (found, _) if !found.is_empty() => FOUND,
-            (_, gaps) if !gaps.is_empty() => UNKNOWN,
-            _ => PASSED,
-        };
+        let verdict = verdict(&Run::of(&commands).await);
         wrong.extend((verdict != *expected).then(|| format!("{lines}: {verdict}")));
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
@@ -197,4 +201,27 @@ async fn a_lease_lasts_until_the_deadline_that_its_holder_last_set() {
         ("11 eu 1 lease; 13.5 eu 1 SET k w; 14 us 2 lease", PASSED),
     ])
     .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn lists_of_versions_that_overlap_are_inconclusive() {
+    let cases = [
+        (11.0, r#""a", "b""#, r#""b", "c""#, UNKNOWN),
+        (11.0, r#""a""#, r#""a", "b""#, UNKNOWN),
+        (11.0, "\"a\"\nIf-Match: \"b\"", r#""a""#, UNKNOWN),
+        (11.0, r#""a", "b""#, r#""b", "a""#, FOUND),
+        (11.0, r#""a", "a""#, r#""a""#, FOUND),
+        (11.0, r#""a", "b""#, r#""c", "d""#, PASSED),
+        (1.0, r#""a", "b""#, r#""b", "c""#, PASSED),
+    ];
+    let mut verdicts = Vec::new();
+    for (second, first_tags, second_tags, _) in cases {
+        let run = Run::new();
+        for (dc, at, tags) in [("us", second, first_tags), ("eu", 12.0, second_tags)] {
+            tokio::time::advance(run.at(at) - Instant::now()).await;
+            run.http(dc, &format!("PUT /v1/kv/a/t/k HTTP/1.1\nIf-Match: {tags}\n\n"));
+        }
+        verdicts.push(verdict(&run));
+    }
+    assert_eq!(verdicts, cases.map(|it| it.3));
 }

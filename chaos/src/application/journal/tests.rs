@@ -20,9 +20,12 @@ async fn play(lines: &str, is_typed: bool) -> (Option<Loss>, Vec<FindingKind>) {
 }
 
 async fn assert_losses(is_typed: bool, cases: &[(&str, Option<Loss>)]) {
+    let mut wrong = Vec::new();
     for (lines, expected) in cases {
-        assert_eq!(play(lines, is_typed).await.0, *expected, "{lines}");
+        let loss = play(lines, is_typed).await.0;
+        wrong.extend((loss != *expected).then(|| format!("{lines}: {loss:?}")));
     }
+    assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 const LOST: Option<Loss> = Some(Loss::Certain);

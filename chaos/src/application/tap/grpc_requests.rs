@@ -122,14 +122,17 @@ fn put_request(
 fn put_if(request: v1::PutIfRequest, intent: &mut Intent) -> Option<i32> {
     let v1::PutIfRequest { put, if_match, if_none_match, .. } = request;
     let (put, versions) = (put?, if_match.filter(|list| !list.any));
-    let expects = versions.map(|it| State::version(it.versions.iter().map(String::as_str)));
+    let names = versions.iter().flat_map(|it| &it.versions).map(String::as_str);
+    let expects = versions.as_ref().map(|_| State::version(names.clone()));
     let expects = expects.or(if_none_match.as_ref().filter(|it| it.any).map(|_| State::Absent));
     let item = put.item.as_ref()?;
     if expects.is_none() && (if_none_match.is_some() || item.value.is_none()) {
         intent.notes.push((Some(Row::new(&put.table, &item.key)), Effect::Decide));
     }
     intent.answer = Answer::Applied;
-    put_request(&put, expects, intent)
+    let consistency = put_request(&put, expects, intent)?;
+    intent.writes.last_mut()?.list_versions(names);
+    Some(consistency)
 }
 
 fn change(request: &v1::ChangeRequest, intent: &mut Intent) -> i32 {

@@ -100,7 +100,9 @@ fn writes(
             if expects.is_none() && (!differs.is_empty() || !is_put && !matches.is_empty()) {
                 notes.push((put.row.clone(), Effect::Decide));
             }
-            Some(vec![put.only_if(expects, value, id)])
+            let mut put = put.only_if(expects, value, id);
+            put.list_versions(tags(request));
+            Some(vec![put])
         }
         ["kv", keyspace, action] => {
             let (body, (table, verb)) = (json(request)?, action.split_once(':')?);
@@ -181,8 +183,15 @@ fn precondition(request: &Message) -> Option<State> {
     match (request.header("if-match"), request.header("if-none-match")) {
         ("" | "*", "*") => Some(State::Absent),
         ("" | "*", _) => None,
-        (tags, _) => Some(State::version(tags.split(',').map(|tag| tag.trim().trim_matches('"')))),
+        _ => Some(State::version(tags(request))),
     }
+}
+
+/// The entity tags of all `If-Match` headers.
+fn tags(request: &Message) -> impl Iterator<Item = &str> {
+    let lines = request.headers.iter().filter(|(name, _)| name == "if-match");
+    let tags = lines.flat_map(|(_, line)| line.split(',')).map(|it| it.trim().trim_matches('"'));
+    tags.filter(|tag| !["", "*"].contains(tag))
 }
 
 fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
