@@ -199,6 +199,20 @@ impl Write {
         Self { condition: expects.map(condition), ..self }
     }
 
+    /// Repeats it for each of several conditions. The repeats change nothing.
+    pub(super) fn only_if_all(self, all: &[State], value: &[u8]) -> Vec<Self> {
+        let repeat = Self { row: self.row.clone(), leaves: Some(State::Same), ..Self::default() };
+        let writes = std::iter::once(self).chain(std::iter::repeat(repeat)).take(all.len().max(1));
+        writes
+            .enumerate()
+            .map(|(n, it)| it.only_if(all.get(n).copied(), Some(value), None))
+            .collect()
+    }
+
+    pub(super) fn expects(&self) -> Option<State> {
+        self.condition.as_ref().map(|it| it.expects)
+    }
+
     /// Gives its condition the versions of its `If-Match` list.
     pub(super) fn list_versions<'a>(&mut self, names: impl IntoIterator<Item = &'a str>) {
         if let Some(condition) = &mut self.condition {

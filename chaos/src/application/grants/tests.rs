@@ -225,3 +225,20 @@ async fn lists_of_versions_that_overlap_are_inconclusive() {
     }
     assert_eq!(verdicts, cases.map(|it| it.3));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_is_compared_on_each_field_that_it_read() {
+    let both = |us: &str, eu: &str, writes: &str| {
+        let block = |reads| format!("WATCH k, {reads}, MULTI, {writes}, EXEC");
+        format!("11 us 1 {}; 12 eu 2 {}", block(us), block(eu))
+    };
+    let (set, add) = ("HSET k f 0 g 0", "HINCRBY k f -1, HINCRBY k g -1");
+    assert_verdicts(&[
+        (&both("HGET k f!+1, HGET k g!+2", "HGET k g!+2, HGET k f!+1", set), FOUND),
+        (&both("HGET k f!+1, HGET k g!+2", "HGET k f!+1, HGET k g!+3", set), FOUND),
+        (&both("HGET k f!+1, HGET k g!+2", "HGET k f!+1, HGET k g!+3", add), FOUND),
+        (&both("HGET k f!+1, HGET k g!+2", "HGET k f!+1, HGET k g!+3", "HSET k f 0"), FOUND),
+        (&both("HGET k f!+1, HGET k g!+2", "HGET k f!+3, HGET k g!+4", set), PASSED),
+    ])
+    .await;
+}

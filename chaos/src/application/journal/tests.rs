@@ -164,3 +164,14 @@ async fn a_condition_on_a_field_whose_value_was_not_kept_is_a_gap() {
     let lines = "11 us 1 HSETNX k f 'a'; 12 eu 2 HSETNX k f b";
     assert_eq!(play(lines, true).await.1, [DiscardedWrites, DoubleGrants]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_read_of_a_watched_hash_that_is_not_compared_is_a_gap() {
+    let mut hidden = Vec::new();
+    for read in ["HGET k g", "HMGET k g h", "HGETALL k", "HGET k f"] {
+        let block =
+            |value| format!("WATCH k, {read}!+{value}, HGET k f!+{value}, MULTI, HSET k f 0, EXEC");
+        hidden.push(play(&format!("11 us 1 {}; 12 eu 2 {}", block(1), block(2)), true).await.1);
+    }
+    assert_eq!(hidden, [&[DoubleGrants][..], &[DoubleGrants], &[DoubleGrants], &[]]);
+}

@@ -1,6 +1,6 @@
 //! The meaning of Redis commands and their replies.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 
 use meridian_types::ConsistencyLevel;
@@ -14,6 +14,12 @@ use crate::application::journal::{Effect, Note};
 
 /// The most watched keys, and the most writes of a transaction, that are followed.
 const MAX_KEYS: usize = 1_024;
+
+/// The most reads of one watched key that are compared.
+const MAX_READS: usize = 64;
+
+/// Commands that read fields of a hash in a way that is not compared.
+const OTHER_FIELD_READS: &str = "HMGET HGETALL HEXISTS HKEYS HVALS HLEN HSTRLEN HSCAN HRANDFIELD";
 
 /// Commands that change no key. A command that is missing here can only cause a doubt.
 pub(super) const READS: &str = "GET MGET STRLEN GETRANGE EXISTS TYPE TTL PTTL EXPIRETIME PEXPIRETIME KEYS \
@@ -56,8 +62,8 @@ pub(super) struct Connection {
     expected: VecDeque<Reply>,
     answered: u64,
     table: String,
-    /// The watched keys, with what the client has read of them.
-    watched: BTreeMap<Row, Option<State>>,
+    /// The watched keys, with what the client has read of them. `None` is a read that is not known.
+    watched: BTreeMap<Row, BTreeSet<Option<State>>>,
     /// The writes of an open transaction.
     queued: Option<Vec<Write>>,
     /// Its notes for the journal.
@@ -134,9 +140,12 @@ impl Connection {
     fn transaction_notes(&mut self) -> Vec<Note> {
         let (mut notes, writes) = (take(&mut self.queued_notes), self.queued.iter().flatten());
         if writes.clone().next().is_some() {
-            let compared = writes.filter(|it| it.condition.is_some()).flat_map(|it| &it.row);
-            let others = self.watched.keys().filter(|row| compared.clone().all(|it| it != *row));
-            notes.extend(others.map(|row| (Some(row.clone()), Effect::Decide)));
+            let compared = writes.filter_map(|it| Some((it.row.as_ref()?, Some(it.expects()?))));
+            let compared = BTreeSet::from_iter(compared);
+            let others = self.watched.iter().filter(|(row, reads)| {
+                reads.is_empty() || reads.iter().any(|read| !compared.contains(&(*row, *read)))
+            });
+            notes.extend(others.map(|(row, _)| (Some(row.clone()), Effect::Decide)));
         }
         notes
     }
@@ -144,6 +153,12 @@ impl Connection {
     /// Follows the state of the connection, and returns what the command writes when it runs.
     fn read(&mut self, command: &str, frame: &Frame) -> (Vec<Write>, Reply) {
         let arguments = frame.parts.get(1..).unwrap_or_default();
+        if let [key, ..] = arguments
+            && self.queued.is_none()
+            && is_one_of(OTHER_FIELD_READS, command)
+        {
+            self.note_read(&self.row(key), None);
+        }
         match (command, arguments) {
             ("SELECT", [table]) => {
                 self.table = match number(table) {
@@ -201,7 +216,7 @@ impl Connection {
             }
             ("INCR" | "DECR" | "INCRBY" | "DECRBY", [key, amount @ ..]) => {
                 let text = [command.as_bytes(), &amount.concat()].join(&b' ');
-                vec![change(key).only_if(self.read_of(key), Some(text.trim_ascii()), None)]
+                change(key).only_if_all(&self.reads_of(key), text.trim_ascii())
             }
             ("MSETNX", pairs) if !is_cut && self.queued.is_none() => {
                 let create = |[key, value]: &[Vec<u8>; 2]| {
@@ -227,10 +242,11 @@ impl Connection {
                         }
                     })
                 };
-                let read = self.read_of(key).filter(|it| *it == State::Absent || changes_read(it));
+                let mut reads = self.reads_of(key);
+                reads.retain(|it| *it == State::Absent || changes_read(it));
                 let text = [command.as_bytes(), &pairs.join(&b' ')].join(&b' ');
                 let last = noted.pop().unwrap_or_else(|| change(key));
-                noted.push(last.only_if(read, Some(&text), None));
+                noted.extend(last.only_if_all(&reads, &text));
                 noted
             }
             _ if !noted.is_empty() => noted,
@@ -249,9 +265,16 @@ impl Connection {
         (writes, reply)
     }
 
-    /// The condition that `WATCH` and a read put on a write in a transaction.
-    fn read_of(&self, key: &[u8]) -> Option<State> {
-        self.queued.as_ref().and(*self.watched.get(&self.row(key))?)
+    fn note_read(&mut self, row: &Row, read: Option<State>) {
+        if let Some(reads) = self.watched.get_mut(row) {
+            reads.insert(read.filter(|_| reads.len() < MAX_READS));
+        }
+    }
+
+    /// The conditions that `WATCH` and the reads put on a write in a transaction.
+    fn reads_of(&self, key: &[u8]) -> Vec<State> {
+        let reads = self.queued.as_ref().and(self.watched.get(&self.row(key)));
+        reads.into_iter().flatten().flatten().copied().collect()
     }
 
     fn set(
@@ -268,9 +291,10 @@ impl Connection {
         let ttl = if find("KEEPTTL").is_some() { Ttl::Keep } else { Ttl::of_put(ttl) };
         let if_absent = command == "SETNX" || find("NX").is_some();
         let expects = match self.queued {
-            None => if_absent.then_some(State::Absent),
+            None => Vec::from_iter(if_absent.then_some(State::Absent)),
             // `EXEC` succeeds whether or not the command's own condition holds.
-            Some(_) => self.read_of(&row.key).filter(|_| !if_absent && find("XX").is_none()),
+            Some(_) if if_absent || find("XX").is_some() => Vec::new(),
+            Some(_) => self.reads_of(&row.key),
         };
         let mut write = Write::put(row, Some(value), ttl);
         if self.queued.is_some() && (if_absent || find("XX").is_some()) {
@@ -282,7 +306,7 @@ impl Connection {
             (true, None) => Reply::Applied,
             (true, Some(_)) => Reply::OldValue,
         };
-        (vec![write.only_if(expects, Some(value), None)], reply)
+        (write.only_if_all(&expects, value), reply)
     }
 
     fn outcome(&mut self, expected: Reply, frame: &Frame) -> Outcome {
@@ -304,15 +328,16 @@ impl Connection {
         match expected {
             Reply::Success | Reply::Script => Outcome::Done,
             Reply::Value(row, field) => {
-                if let Some(read) = self.watched.get_mut(&row).filter(|_| !frame.is_cut) {
+                if self.watched.contains_key(&row) {
                     let value = first.filter(|_| !is_null);
-                    *read = Some(field.map_or(State::of(value), |it| State::of_field(&it, value)));
+                    let read = field.map_or(State::of(value), |it| State::of_field(&it, value));
+                    self.note_read(&row, (!frame.is_cut).then_some(read));
                 }
                 Outcome::Done
             }
             Reply::Exists(row) => {
-                if let Some(read) = self.watched.get_mut(&row).filter(|_| first == Some(b"0")) {
-                    *read = Some(State::Absent);
+                if first == Some(b"0") {
+                    self.note_read(&row, Some(State::Absent));
                 }
                 Outcome::Done
             }
