@@ -175,3 +175,29 @@ async fn a_read_of_a_watched_hash_that_is_not_compared_is_a_gap() {
     }
     assert_eq!(hidden, [&[DoubleGrants][..], &[DoubleGrants], &[DoubleGrants], &[]]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_setting_that_the_node_refuses_changes_nothing() {
+    let serial = "CONSISTENCY SERIAL!-NOAUTH";
+    let cases = [
+        ("11 us 1 SELECT 99!-ERR, SET k a; 12 eu 2 SET k b", LOST),
+        ("11 us 1 SELECT 1, SELECT 0!-ERR, SET k a; 12 eu 2 SET k b", None),
+        (&format!("11 us 1 {serial}, SET k a; 12 eu 2 {serial}, SET k b"), LOST),
+        ("1 us 1 CONSISTENCY ALL, CONSISTENCY x!-ERR, SET k a; 1.2 eu 2 SET k b", None),
+    ];
+    assert_losses(true, &cases).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_that_were_sent_behind_a_refused_setting_are_a_gap() {
+    let cases = [
+        ("SELECT 99\r\nSET k a!-ERR\r\n+OK", 1),
+        ("CONSISTENCY ALL\r\nSET k a!-NOAUTH\r\n+OK", 1),
+        ("SELECT 1\r\nSET k a!+OK\r\n+OK", 0),
+        ("SELECT 0\r\nSET k a!-NOAUTH\r\n+OK", 0),
+    ];
+    for (commands, unreadable) in cases {
+        let run = Run::of(&format!("11 us 1 {commands}")).await;
+        assert_eq!(run.log.lock().unreadable, unreadable, "{commands}");
+    }
+}

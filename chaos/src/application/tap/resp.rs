@@ -1,7 +1,7 @@
 //! The meaning of Redis commands and their replies.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::mem::take;
+use std::mem::{replace, take};
 
 use meridian_types::ConsistencyLevel;
 
@@ -54,6 +54,8 @@ enum Reply {
     OldValue,
     /// An error does not undo the earlier writes.
     Script,
+    /// An error leaves the connection with this table and level.
+    Setting(String, Option<ConsistencyLevel>),
 }
 
 pub(super) struct Connection {
@@ -161,17 +163,21 @@ impl Connection {
         }
         match (command, arguments) {
             ("SELECT", [table]) => {
-                self.table = match number(table) {
+                let table = match number(table) {
                     Some(number) => format!("redis.db{number}"),
                     None => String::from_utf8_lossy(table).into_owned(),
                 };
+                return (Vec::new(), self.assume(table, self.level));
             }
             ("WATCH", keys) => {
                 for key in keys.iter().take(MAX_KEYS.saturating_sub(self.watched.len())) {
                     self.watched.entry(self.row(key)).or_default();
                 }
             }
-            ("CONSISTENCY", [level]) => self.level = String::from_utf8_lossy(level).parse().ok(),
+            ("CONSISTENCY", [level]) => {
+                let level = String::from_utf8_lossy(level).parse().ok();
+                return (Vec::new(), self.assume(self.table.clone(), level));
+            }
             ("MULTI", _) => (self.queued, self.queued_notes) = (Some(Vec::new()), Vec::new()),
             ("UNWATCH", _) => self.watched.clear(),
             ("DISCARD", _) => (self.watched, self.queued) = Default::default(),
@@ -203,6 +209,14 @@ impl Connection {
             }
         }
         (Vec::new(), Reply::Success)
+    }
+
+    /// Follows a setting before its reply, because the client need not wait for that.
+    fn assume(&mut self, table: String, level: Option<ConsistencyLevel>) -> Reply {
+        if (&table, level) == (&self.table, self.level) {
+            return Reply::Success;
+        }
+        Reply::Setting(replace(&mut self.table, table), replace(&mut self.level, level))
     }
 
     fn writes(&self, command: &str, arguments: &[Vec<u8>], is_cut: bool) -> (Vec<Write>, Reply) {
@@ -309,7 +323,7 @@ impl Connection {
         (write.only_if_all(&expects, value), reply)
     }
 
-    fn outcome(&mut self, expected: Reply, frame: &Frame) -> Outcome {
+    fn outcome(&mut self, expected: &Reply, frame: &Frame) -> Outcome {
         let (first, is_null) = (frame.parts.first().map(Vec::as_slice), frame.kind == b'_');
         if let Some(text) = frame.error.as_deref().or(first.filter(|_| frame.kind == b'!')) {
             let word = text.split(|byte| *byte == b' ').next().unwrap_or_default();
@@ -326,18 +340,19 @@ impl Connection {
             };
         }
         match expected {
-            Reply::Success | Reply::Script => Outcome::Done,
+            Reply::Success | Reply::Script | Reply::Setting(..) => Outcome::Done,
             Reply::Value(row, field) => {
-                if self.watched.contains_key(&row) {
+                if self.watched.contains_key(row) {
                     let value = first.filter(|_| !is_null);
-                    let read = field.map_or(State::of(value), |it| State::of_field(&it, value));
-                    self.note_read(&row, (!frame.is_cut).then_some(read));
+                    let read =
+                        field.as_ref().map_or(State::of(value), |it| State::of_field(it, value));
+                    self.note_read(row, (!frame.is_cut).then_some(read));
                 }
                 Outcome::Done
             }
             Reply::Exists(row) => {
                 if first == Some(b"0") {
-                    self.note_read(&row, Some(State::Absent));
+                    self.note_read(row, Some(State::Absent));
                 }
                 Outcome::Done
             }
@@ -398,9 +413,16 @@ impl Decoder for Connection {
                 continue;
             }
             let Some(expected) = self.expected.pop_front() else { continue };
-            let outcome = self.outcome(expected, &frame);
+            let outcome = self.outcome(&expected, &frame);
             pending.end((0, self.answered), outcome);
             self.answered += 1;
+            if let Reply::Setting(table, level) = expected
+                && outcome != Outcome::Done
+            {
+                // The commands behind it were decoded with a setting that they did not get.
+                self.expected.is_empty().then_some(()).ok_or(Unreadable)?;
+                (self.table, self.level) = (table, level);
+            }
         }
         Ok(())
     }
