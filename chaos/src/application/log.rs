@@ -38,8 +38,6 @@ pub(crate) struct Log {
     pub(super) scripts: Scripts,
     /// Whether clients may fail over, so that the process of each connection must be found.
     pub(crate) needs_processes: bool,
-    /// When a request last may have emptied a table.
-    pub(crate) truncated: Option<Instant>,
     /// Connections whose bytes could not be decoded.
     pub(super) unreadable: u64,
     /// Requests that are changing the schema.

@@ -161,6 +161,7 @@ impl<'a> Slot<'a> {
         let is_rival = |it: &usize| {
             deadline.is_none_or(|end| entries[*it].attempt.began < end)
                 && !journal.has_seen(entries[*it], write, timeline)
+                && !journal.is_truncated_between(table.table, [write, entries[*it]], timeline)
         };
         let rivals = &later[..later.partition_point(is_rival)];
         let (unaware, unknown) =
@@ -170,8 +171,12 @@ impl<'a> Slot<'a> {
             let is_replaced = next.is_some_and(|next| timeline.has_missed(entries[next], rival));
             (table.destroys(rival, write) && !is_replaced).then_some(rival)
         };
+        let is_certain = |winner| {
+            timeline.has_missed(write, winner)
+                && !journal.may_be_truncated_between(table.table, [write, winner])
+        };
         match loses_to(unaware.last()) {
-            Some(winner) if timeline.has_missed(write, winner) => Some((Loss::Certain, winner)),
+            Some(winner) if is_certain(winner) => Some((Loss::Certain, winner)),
             winner => {
                 let winner = winner.or_else(|| loses_to(unknown.first()));
                 Some((Loss::UnknownOrder, winner.or_else(|| loses_to(unknown.last()))?))

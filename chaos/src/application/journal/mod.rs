@@ -6,6 +6,7 @@ mod losses;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod truncations;
 mod unread;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::losses::{Loss, Unrecorded};
 pub(crate) use self::timeline::{Timeline, may_move_clients};
+pub(super) use self::truncations::Emptied;
 use super::grants::{Attempt, Fate, Row};
 use super::shown;
 
@@ -81,6 +83,7 @@ struct Entry {
 pub(crate) struct Journal {
     rows: BTreeMap<Row, Vec<Entry>>,
     anywhere: Vec<Entry>,
+    truncations: Vec<(Emptied, Attempt)>,
     /// The last read of each process, by partition. An empty key stands for a whole table.
     reads: BTreeMap<(u32, Row), (NodeId, Instant)>,
     /// When each process first connected.

@@ -201,3 +201,22 @@ async fn commands_that_were_sent_behind_a_refused_setting_are_a_gap() {
         assert_eq!(run.log.lock().unreadable, unreadable, "{commands}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_truncation_removes_the_writes_before_it() {
+    const UNKNOWN: Option<Loss> = Some(Loss::UnknownOrder);
+    let cases = [
+        ("11 us 1 SET k a; 12 eu 2 FLUSHDB; 13 eu 2 SET k b", None),
+        ("11 us 1 HSET k f a; 12 eu 2 SELECT 1, FLUSHALL; 13 eu 2 HSET k f b", None),
+        ("11 us 1 SET k a; 12 eu 2 /v1/tables/redis.db0:truncate; 13 eu 2 SET k b", None),
+        ("1 us 1 SET k a; 1.01 us 1 FLUSHDB; 1.02 eu 2 SET k b", None),
+        // `eu` may have written to the old table.
+        ("11 us 1 SET k a; 12 us 1 FLUSHDB; 13 eu 2 SET k b", UNKNOWN),
+        ("11 us 1 SET k a; 12 eu 2 FLUSHDB?; 13 eu 2 SET k b", UNKNOWN),
+        ("11 us 1 SET k a; 12 eu 2 FLUSHDB!-NOPERM; 13 eu 2 SET k b", LOST),
+        ("11 us 1 SET k a; 12 eu 2 SELECT 1, FLUSHDB; 13 eu 2 SET k b", LOST),
+        ("1 eu 2 FLUSHDB; 11 us 1 SET k a; 13 eu 2 SET k b", LOST),
+        ("11 us 1 SET k a; 12 eu 2 SET k b; 13 eu 2 FLUSHDB; 14 eu 2 SET k a", LOST),
+    ];
+    assert_losses(true, &cases).await;
+}

@@ -109,3 +109,18 @@ fn grpc_commands_of_lists_are_noted() {
         assert_eq!(notes(intent), expected, "{request:?}");
     }
 }
+
+#[test]
+fn grpc_changes_that_empty_a_table_are_noted() {
+    use v1::change_table_request::Change;
+    let emptied = |change| {
+        let request =
+            v1::ChangeTableRequest { name: "a.t".into(), change: Some(change), if_exists: false };
+        grpc_requests::emptied(Some(&request.encode_to_vec()))
+    };
+    for change in [Change::Truncate(Default::default()), Change::Drop(Default::default())] {
+        assert_eq!(emptied(change), Some(Emptied::Table("a.t".to_owned())));
+    }
+    assert_eq!(emptied(Change::Alter(Default::default())), None);
+    assert_eq!(grpc_requests::emptied(None), Some(Emptied::Unknown));
+}

@@ -132,6 +132,7 @@ fn intent(path: &str, request: Option<&[u8]>) -> Option<Intent> {
     let changes_schema =
         ["Create", "Alter", "Drop", "ChangeTable"].iter().any(|start| verb.starts_with(start));
     let intent = grpc_requests::intent(method, request);
-    let (operation, truncates) = (name(&format!("gRPC {method}")), verb == "ChangeTable");
+    let truncates = if verb == "ChangeTable" { grpc_requests::emptied(request) } else { None };
+    let operation = name(&format!("gRPC {method}"));
     Some(Intent { operation, changes_schema, truncates, ..intent })
 }

@@ -7,7 +7,7 @@ use meridian_types::ConsistencyLevel;
 
 use super::{Answer, Intent};
 use crate::application::grants::{Row, State, Ttl, Write, until};
-use crate::application::journal::Effect;
+use crate::application::journal::{Effect, Emptied};
 
 const PRESENT: i32 = v1::Condition::Present as i32;
 
@@ -22,6 +22,15 @@ pub(super) fn intent(method: &str, request: Option<&[u8]>) -> Intent {
         intent.answer = Answer::Applied;
     }
     intent
+}
+
+/// What a `ChangeTable` request empties.
+pub(super) fn emptied(request: Option<&[u8]>) -> Option<Emptied> {
+    use v1::change_table_request::Change;
+    let Some(v1::ChangeTableRequest { name, change, .. }) = decode(request) else {
+        return Some(Emptied::Unknown);
+    };
+    matches!(change?, Change::Truncate(_) | Change::Drop(_)).then_some(Emptied::Table(name))
 }
 
 fn decode<M: Message + Default>(request: Option<&[u8]>) -> Option<M> {

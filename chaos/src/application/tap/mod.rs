@@ -27,7 +27,7 @@ use tokio::time::Instant;
 pub(super) use self::script::Scripts;
 use super::Traffic;
 use super::grants::{Attempt, Fate, Row, Write};
-use super::journal::{Effect, Note, Sender};
+use super::journal::{Effect, Emptied, Note, Sender};
 use super::log::{Finished, Log};
 use crate::history::{Failure, intern};
 use crate::proxy::Tap;
@@ -60,8 +60,7 @@ struct Intent {
     level: Option<ConsistencyLevel>,
     answer: Answer,
     changes_schema: bool,
-    /// It may empty a table, which loses the records of its conflicts too.
-    truncates: bool,
+    truncates: Option<Emptied>,
 }
 
 /// What the body of a successful HTTP or gRPC response says about the request's writes.
@@ -174,8 +173,8 @@ impl Pending {
         log.push(Finished { operation, node, began, ended, error });
         let sender = Sender { process: self.process, level };
         let attempt = Attempt { node, began, ended, fate: fate.unwrap_or(Fate::Failed), sender };
-        if truncates {
-            log.truncated = Some(ended);
+        if let Some(emptied) = truncates {
+            log.journal.truncated(emptied, attempt);
         }
         if fate.is_some() {
             for mut write in writes {

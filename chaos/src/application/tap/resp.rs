@@ -10,7 +10,7 @@ use super::resp_notes::{self, REFUSABLE};
 use super::script::Scripts;
 use super::{Decoder, Intent, Outcome, Pending, Unreadable, name};
 use crate::application::grants::{Row, State, Ttl, Write};
-use crate::application::journal::{Effect, Note};
+use crate::application::journal::{Effect, Emptied, Note};
 
 /// The most watched keys, and the most writes of a transaction, that are followed.
 const MAX_KEYS: usize = 1_024;
@@ -389,7 +389,11 @@ impl Decoder for Connection {
             let subcommand = frame.parts.get(1).filter(|_| command == "CLIENT");
             let subcommand = subcommand.map(|it| String::from_utf8_lossy(it).to_ascii_uppercase());
             if !subcommand.is_some_and(|it| is_one_of(HANDSHAKE, &it)) {
-                let truncates = command.starts_with("FLUSH");
+                let truncates = match &*command {
+                    "FLUSHDB" => Some(Emptied::Table(self.table.clone())),
+                    "FLUSHALL" => Some(Emptied::Databases),
+                    _ => None,
+                };
                 let intent = Intent {
                     operation,
                     writes,

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::message::Message;
 use super::{Answer, Intent, Outcome, name};
 use crate::application::grants::{Row, State, Ttl, Write, until};
-use crate::application::journal::{Effect, Note};
+use crate::application::journal::{Effect, Emptied, Note};
 
 /// The errors that only say that a key has no value, or that a condition did not hold.
 const ANSWERS: [&str; 2] = ["MER-0006", "MER-0007"];
@@ -41,9 +41,20 @@ pub(super) fn intent(request: &Message) -> Option<Intent> {
         operation: name(&format!("REST {method} /v1/{route}")),
         level: level.and_then(|it| it.parse().ok()),
         changes_schema: !is_read && ["table", "index"].iter().any(|it| route.contains(it)),
-        truncates: !is_read && path.ends_with(":truncate"),
+        truncates: emptied(method, &segments),
         ..intent
     })
+}
+
+fn emptied(method: &str, segments: &[&str]) -> Option<Emptied> {
+    let ["tables", table] = segments else { return None };
+    let table = percent_decode_str(table).decode_utf8_lossy();
+    let name = match method {
+        "POST" => table.strip_suffix(":truncate")?,
+        "DELETE" => &table,
+        _ => return None,
+    };
+    Some(Emptied::Table(name.to_owned()))
 }
 
 pub(super) fn outcome(response: &Message, answer: Answer) -> Outcome {

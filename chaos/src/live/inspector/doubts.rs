@@ -24,7 +24,10 @@ impl Doubts {
                     "the run did not see the write's request, and its own client may have \
                      overwritten it after a failover"
                 }
-                _ => "another datacenter wrote it too, and may not have had the first write yet",
+                _ => {
+                    "another datacenter wrote it too, and may not have had the first write yet, \
+                     or the table may have been truncated in between"
+                }
             };
             let plural = if keys == 1 { "" } else { "s" };
             format!(

@@ -305,7 +305,7 @@ impl<'a> Inspector<'a> {
         if let Some(log) = self.log.as_ref().filter(|_| is_typed || policy == ConflictPolicy::Lww) {
             let default_ttl = table.options.default_ttl_ms.map(Duration::from_millis);
             let kept_since = self.kept_since.lock().get(&table.name).copied();
-            let kept_since = kept_since.max(log.lock().truncated);
+            let kept_since = kept_since.max(log.lock().journal.last_truncation(&name));
             let table = Unrecorded {
                 table: &name,
                 is_typed,
