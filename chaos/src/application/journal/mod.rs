@@ -53,6 +53,14 @@ impl Effect {
         value.map_or(Self::Remove, assign)
     }
 
+    /// The assignment of a score, which is the same however its number is spelled.
+    pub(super) fn score(text: &[u8]) -> Self {
+        let score = std::str::from_utf8(text).ok().and_then(|it| it.parse::<f64>().ok());
+        // The sum turns -0 into 0.
+        let score = score.map(|it| (it + 0.0).to_string());
+        Self::put(Some(score.as_ref().map_or(text, String::as_bytes)), None)
+    }
+
     /// An assignment of which only a description is known.
     pub(super) fn rewrite(description: &[u8], ttl: Option<Duration>) -> Self {
         Self::Assign { text: shown(description), hash: None, ttl }

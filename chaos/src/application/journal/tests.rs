@@ -220,3 +220,16 @@ async fn a_truncation_removes_the_writes_before_it() {
     ];
     assert_losses(true, &cases).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn scores_are_compared_as_numbers() {
+    let rest = r#"/v1/sorted-sets/redis/db0/k {"add":{"m":5.0}}"#;
+    let cases = [
+        ("11 us 1 ZADD k 5 m; 12 eu 2 ZADD k 5.0 m", None),
+        ("11 us 1 ZADD k +inf m -0 n 1e1 o; 12 eu 2 ZADD k inf m 0 n 10 o", None),
+        (&format!("11 us 1 ZADD k 5 m; 12 eu 2 {rest}"), None),
+        (&format!("11 us 1 ZADD k 5.5 m; 12 eu 2 {rest}"), LOST),
+        ("11 us 1 HSET k f 5; 12 eu 2 HSET k f 5.0", LOST),
+    ];
+    assert_losses(true, &cases).await;
+}

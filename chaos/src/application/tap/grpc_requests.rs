@@ -149,8 +149,7 @@ fn change(request: &v1::ChangeRequest, intent: &mut Intent) -> i32 {
     let row = Row::new(&request.table, &request.key);
     for step in &request.steps {
         let place = step.field.as_ref().map_or_else(|| row.clone(), |field| row.item(field));
-        let score =
-            |it: &v1::ScoredMember| Effect::put(Some(it.score.to_string().as_bytes()), None);
+        let score = |it: &v1::ScoredMember| Effect::score(it.score.to_string().as_bytes());
         let (place, effect) = match step.operation.as_ref().and_then(|it| it.operation.as_ref()) {
             Some(Operation::ExpireAtMs(at)) => (row.clone(), Effect::Expire(Some(until(*at)))),
             Some(Operation::Persist(_)) => (row.clone(), Effect::Expire(None)),

@@ -51,7 +51,8 @@ pub(super) fn notes(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<No
             pairs.as_chunks().0.iter().map(|[name, value]| field(key, name, Some(value))).collect()
         }
         ("ZADD", [key, pairs @ ..]) if pairs.first().is_some_and(|it| is_score(it)) => {
-            pairs.as_chunks().0.iter().map(|[score, name]| field(key, name, Some(score))).collect()
+            let (row, pairs) = (Row::new(table, key), pairs.as_chunks().0.iter());
+            pairs.map(|[score, name]| (Some(row.item(name)), Effect::score(score))).collect()
         }
         ("HDEL" | "ZREM", [key, names @ ..]) => {
             names.iter().map(|name| field(key, name, None)).collect()

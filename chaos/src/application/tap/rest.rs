@@ -183,11 +183,12 @@ fn collection(kind: &str, row: &Row, body: &Value) -> Vec<Note> {
     let listed = assigned.as_array().into_iter().flatten();
     let listed = listed.filter_map(|it| Some((bytes(&it["name"])?, &it["value"])));
     let assigned = named.chain(listed).map(|(name, value)| {
-        (name, Some(bytes(value).unwrap_or_else(|| value.to_string().into_bytes())))
+        let value = bytes(value).unwrap_or_else(|| value.to_string().into_bytes());
+        (name, if kind == "maps" { Effect::put(Some(&value), None) } else { Effect::score(&value) })
     });
     let removed = body["remove"].as_array().into_iter().flatten().filter_map(bytes);
-    let all = removed.map(|name| (name, None)).chain(assigned);
-    all.map(|(name, value)| (Some(row.item(&name)), Effect::put(value.as_deref(), None))).collect()
+    let all = removed.map(|name| (name, Effect::Remove)).chain(assigned);
+    all.map(|(name, effect)| (Some(row.item(&name)), effect)).collect()
 }
 
 fn precondition(request: &Message) -> Option<State> {
