@@ -144,6 +144,7 @@ async fn a_release_counts_only_if_it_can_have_reached_the_second_grant() {
         ("9.8 eu 1 take; 9.9 eu 1 DEL k; 13 us 2 take", UNKNOWN),
         ("11 eu 1 take; 12 eu 1 DEL k; 20.1 us 2 take", UNKNOWN),
         ("1 eu 1 take; 1.01 eu 1 DEL k?; 1.02 us 2 take", UNKNOWN),
+        ("1 eu 1 take; 1.01 eu 1 MERIDIAN.DEL k CTX c; 1.02 us 2 take", UNKNOWN),
         ("11 us 1 take; 16 eu 1 DEL k; 17 eu 1 take", UNKNOWN),
     ])
     .await;
@@ -169,6 +170,7 @@ async fn a_lock_that_is_released_and_taken_again_passes() {
             PASSED,
         ),
         ("1 eu 1 take; 1.01 us 2 GETDEL k; 1.02 us 2 take", PASSED),
+        ("1 eu 1 take; 1.01 eu 1 MERIDIAN.DEL k; 1.02 us 2 take", PASSED),
         ("1 eu 1 HSETNX k f a; 1.01 eu 1 HDEL k g f; 1.02 us 2 HSETNX k f b", PASSED),
         ("1 eu 1 take; 2 eu 1 DEL k; 13 us 2 take", PASSED),
         ("1 eu 1 take; 12 us 1 DEL k; 13 us 2 take", PASSED),

@@ -233,3 +233,33 @@ async fn scores_are_compared_as_numbers() {
     ];
     assert_losses(true, &cases).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_delete_with_or_without_a_context_removes_its_key() {
+    for delete in ["MERIDIAN.DEL k", "MERIDIAN.DEL k CTX c"] {
+        let own = format!("11 us 1 SET k a; 12 us 1 {delete}; 13 eu 2 SET k b");
+        assert_losses(true, &[(&own, None)]).await;
+        assert_losses(false, &[(&format!("11 us 1 SET k a EX 2; 12 eu 2 {delete}"), LOST)]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn scores_in_a_hash_field_are_a_gap() {
+    let cases: [(_, _, &[FindingKind]); 3] = [
+        ("zadd k 1 m", "ZADD k 2 m", &[DiscardedWrites, DoubleGrants]),
+        ("ZADD k 1 m", "ZADD j 2 m", &[]),
+        ("SADD k m", "SADD k n", &[]),
+    ];
+    for (us, eu, hidden) in cases {
+        let lines = format!("11 us 1 MERIDIAN.FIELD f {us}; 12 eu 2 MERIDIAN.FIELD f {eu}");
+        assert_eq!(play(&lines, true).await, (None, hidden.to_vec()), "{lines}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_whose_error_has_an_unknown_effect_may_have_run() {
+    for (effect, loss) in [("unknown", Some(Loss::UnknownOrder)), ("not_applied", None)] {
+        let lines = format!("11 us 1 SET k a!-ERR MER-1002 {effect}: x; 12 eu 2 SET k b");
+        assert_losses(true, &[(&lines, loss)]).await;
+    }
+}

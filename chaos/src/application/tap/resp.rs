@@ -263,6 +263,8 @@ impl Connection {
                 noted.extend(last.only_if_all(&reads, &text));
                 noted
             }
+            // It leaves the siblings that its context does not cover.
+            ("MERIDIAN.DEL", [key, _, ..]) => vec![change(key)],
             _ if !noted.is_empty() => noted,
             ("FLUSHDB" | "FLUSHALL", _) => vec![Write::default()],
             _ if is_cut && (arguments.is_empty() || is_one_of(SEVERAL_KEYS, command)) => {

@@ -42,7 +42,7 @@ pub(super) fn notes(table: &str, command: &str, arguments: &[Vec<u8>]) -> Vec<No
         }
         ("GETDEL", [key]) => vec![on(key, Effect::Remove), on(key, Effect::Decide)],
         ("DEL" | "UNLINK", keys) => each(keys, Effect::Remove),
-        ("MERIDIAN.DEL", [key]) => vec![on(key, Effect::Remove)],
+        ("MERIDIAN.DEL", [key, ..]) => vec![on(key, Effect::Remove)],
         ("MSET", pairs) => {
             let pairs = pairs.as_chunks().0.iter();
             pairs.map(|[key, value]| on(key, Effect::put(Some(value), None))).collect()
