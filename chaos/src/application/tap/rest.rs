@@ -100,20 +100,7 @@ fn writes(
     let id = Some(request.header("idempotency-key").as_bytes());
     match *segments {
         ["kv", keyspace, table, key] => {
-            let (is_put, ttl) = (request.header(":method") == "PUT", query_ttl(query));
-            let value = is_put.then(|| request.body().unwrap_or(LARGE));
-            let mut put = Write::put(row(keyspace, table, key), value, ttl);
-            if is_put && request.body().is_none() {
-                put.effect = Some(Effect::rewrite(LARGE, ttl.given()));
-            }
-            let (expects, [matches, differs]) =
-                (precondition(request), ["if-match", "if-none-match"].map(|it| request.header(it)));
-            if expects.is_none() && (!differs.is_empty() || !is_put && !matches.is_empty()) {
-                notes.push((put.row.clone(), Effect::Decide));
-            }
-            let mut put = put.only_if(expects, value, id);
-            put.list_versions(tags(request));
-            Some(vec![put])
+            Some(vec![put(request, row(keyspace, table, key), query, id, notes)])
         }
         ["kv", keyspace, action] => {
             let (body, (table, verb)) = (json(request)?, action.split_once(':')?);
@@ -165,6 +152,30 @@ fn writes(
         ["tables" | "keyspaces" | "conflicts", _, ..] => Some(vec![Write::default()]),
         _ => Some(Vec::new()),
     }
+}
+
+/// A put or delete of one key.
+fn put(
+    request: &Message,
+    row: Row,
+    query: &str,
+    id: Option<&[u8]>,
+    notes: &mut Vec<Note>,
+) -> Write {
+    let (is_put, ttl) = (request.header(":method") == "PUT", query_ttl(query));
+    let value = is_put.then(|| request.body().unwrap_or(LARGE));
+    let mut put = Write::put(row, value, ttl);
+    if is_put && request.body().is_none() {
+        put.effect = Some(Effect::rewrite(LARGE, ttl.given()));
+    }
+    let (expects, [matches, differs]) =
+        (precondition(request), ["if-match", "if-none-match"].map(|it| request.header(it)));
+    if expects.is_none() && (!differs.is_empty() || !is_put && !matches.is_empty()) {
+        notes.push((put.row.clone(), Effect::Decide));
+    }
+    let mut put = put.only_if(expects, value, id);
+    put.list_versions(tags(request));
+    put
 }
 
 /// What an update of a typed key assigns, removes and decides.
