@@ -72,7 +72,6 @@ impl RolledBack {
         let suspect = |it: &'r Entry| Some((self.reason(row, it, records.get(&it.dot))?, it));
         let mut suspects = Vec::from_iter(row.entries().iter().filter_map(suspect));
         suspects.sort_unstable_by_key(|(reason, it)| (*reason, Reverse((it.stamp, it.dot))));
-        // Liveness comes last, because it can take a pass over the row for each value.
         let (renewals, hidden) = (Renewals::of(row), hidden_in(row, deleted));
         suspects.into_iter().find(|(_, it)| !hidden.contains(it.dot) && renewals.shows(it, now))
     }

@@ -129,10 +129,10 @@ impl ModuleDef {
 /// The module that answers readers, and the one before it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActiveModule {
-    /// The one that does.
+    /// The one that does. Its `registered` may be as late as its first activation; see
+    /// [`FunctionDef::promote`].
     pub module: ModuleDef,
-    /// The one that did: where a way back leads. Its `registered` may be as late as its activation;
-    /// see [`FunctionDef::promote`].
+    /// The one that did: where a way back leads.
     pub before: Option<ModuleDef>,
     /// When that was decided. Of two decisions the later one holds.
     pub version: Version,
@@ -187,8 +187,7 @@ impl FunctionDef {
     /// Every module that this function needs, once each.
     pub fn needed(&self) -> impl Iterator<Item = &ModuleDef> {
         let mut seen = BTreeSet::new();
-        let chosen = std::iter::once(&self.active.module).chain(&self.active.before);
-        self.modules.iter().chain(chosen).filter(move |module| seen.insert(module.id))
+        self.modules.iter().chain(self.chosen()).filter(move |module| seen.insert(module.id))
     }
 
     /// The version of the last registration or promotion.
@@ -208,34 +207,37 @@ impl FunctionDef {
         self.modules.drain(..surplus);
     }
 
-    /// Covers the time for which a module was last active, if the function still has it.
+    /// Covers every time at which a module was active since its registration, if the function still
+    /// has it.
     #[must_use]
     pub fn active_period(&self, id: ModuleId) -> Option<RangeInclusive<Millis>> {
-        if self.active.module.id == id {
-            return Some(self.activation().stamp.millis()..=Millis(u64::MAX));
-        }
-        let module = self.active.before.iter().chain(&self.modules).find(|it| it.id == id)?;
-        Some(module.registered.stamp.millis()..=self.active.since())
+        let module = self.chosen().chain(&self.modules).find(|it| it.id == id)?;
+        let is_active = self.active.module.id == id;
+        let end = if is_active { Millis(u64::MAX) } else { self.active.since() };
+        Some(module.registered.stamp.millis()..=end)
     }
 
-    /// When the active code took over. A change of the strength alone does not count.
-    fn activation(&self) -> Version {
-        let same_code = self.active.before.as_ref().filter(|it| it.id == self.active.module.id);
-        same_code.map_or(self.active.version, |it| it.registered)
+    /// The active module, and the one before it.
+    fn chosen(&self) -> impl Iterator<Item = &ModuleDef> {
+        std::iter::once(&self.active.module).chain(&self.active.before)
     }
 
     /// Has another module answer readers.
     ///
-    /// A rollback must know when the replaced module became active. Released catalogs have no field
-    /// for that, so it takes the place of the registration where [`Self::modules`] has that too.
-    pub fn promote(&mut self, module: ModuleDef, version: Version) {
-        if version > self.active.version {
-            let mut before = self.active.module.clone();
-            if self.modules.iter().any(|it| it.is_same_version(&before)) {
-                before.registered = self.activation();
-            }
-            self.active = ActiveModule { module, before: Some(before), version };
+    /// A rollback must know when the replaced module first became active. Released catalogs have no
+    /// field for that, so it takes the place of the registration, which [`Self::modules`] keeps.
+    pub fn promote(&mut self, mut module: ModuleDef, version: Version) {
+        if version <= self.active.version {
+            return;
         }
+        if let Some(earlier) = self.chosen().find(|it| it.id == module.id) {
+            module.registered = earlier.registered;
+        } else if module.registered > self.active.version {
+            // An older module may have been active before the last two.
+            module.registered = version;
+        }
+        let before = Some(self.active.module.clone());
+        self.active = ActiveModule { module, before, version };
     }
 
     /// Takes what another node knows of the same function. A join: the order does not matter, and once is
@@ -313,7 +315,7 @@ mod tests {
         assert_eq!(function.active.before, Some(module(0, 0)));
         assert_eq!(function.needed().count(), FunctionDef::MAX_MODULES + 1, "none twice");
         function.promote(module(3, 3), version(19));
-        assert_eq!(function.active.module, module(19, 19), "an older decision changes nothing");
+        assert_eq!(function.active.module, module(19, 20), "an older decision changes nothing");
     }
 
     #[test]
@@ -361,6 +363,27 @@ mod tests {
         function.promote(module(3, at(9_000)), version(at(9_500)));
         assert_eq!(period(&function, 2), Some((20, 10_500)), "only the last two are exact");
         assert_eq!(period(&function, 4), None);
+    }
+
+    #[test]
+    fn the_period_of_a_module_covers_each_of_its_activations() {
+        let at = |millis| Hlc::new(Millis(millis), 0).0;
+        let start =
+            |function: &FunctionDef| *function.active_period(module(2, 0).id).unwrap().start();
+        let mut function = FunctionDef::first("cart", module(1, at(10)));
+        function.add(module(2, at(20)));
+        for (id, time) in [(2_u8, 100), (1, 200), (2, 300), (1, 400), (2, 500)] {
+            let registered = function.modules[usize::from(id) - 1].clone();
+            function.promote(registered, version(at(time)));
+            assert_eq!(start(&function), Millis(100), "after the promotion at {time}");
+        }
+
+        function.add(module(3, at(600)));
+        for (module, time) in [(module(3, at(600)), 700), (module(1, at(10)), 800)] {
+            function.promote(module, version(at(time)));
+        }
+        function.promote(module(2, at(20)), version(at(900)));
+        assert_eq!(start(&function), Millis(20), "its first activation is no longer known");
     }
 
     #[test]
