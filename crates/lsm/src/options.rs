@@ -32,8 +32,8 @@ pub const SEALED_STOP: usize = 6;
 pub const L0_SLOWDOWN_FACTOR: usize = 4;
 /// Level-0 tables, as a multiple of the compaction trigger, at which writers stop.
 pub const L0_STOP_FACTOR: usize = 8;
-/// Merge operands on top of each other in a memtable after which a writer collapses them, so that
-/// a read of a hot key never merges more.
+/// Merge operands on top of each other in a memtable after which a reader collapses them. A writer
+/// does so too, once they are as large as the value below them.
 pub const MAX_OPERAND_CHAIN: u32 = 32;
 /// Bytes that compactions of a tree are behind, from which writers are slowed down: the disk is
 /// filling with what will be merged away.

@@ -309,6 +309,14 @@ impl Tree {
         is_put
     }
 
+    /// How many bytes of merge operands a key can take before they are as large as its value. It is 0
+    /// unless that value is in the active memtable.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn operand_room(&self, key: &[u8]) -> usize {
+        self.view().active.operand_room(key, self.inner.shared.visible())
+    }
+
     /// Divides the keys into partitions by their first `bits` bits, at most 32. Compactions end an
     /// SSTable before an empty partition, which leaves room to ingest it.
     #[doc(hidden)]

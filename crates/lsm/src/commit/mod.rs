@@ -31,7 +31,7 @@ use crate::batch::{WriteBatch, decode_op};
 use crate::coding::Decoder;
 use crate::db::Core;
 use crate::error::Error;
-use crate::key::{Seqno, ValueKind};
+use crate::key::Seqno;
 use crate::memtable::Memtable;
 use crate::options::MAX_OPERAND_CHAIN;
 use crate::sync::MutexGuard;
@@ -118,11 +118,11 @@ impl Core {
         let commit = queue.push(batch);
         let mut flight = InFlight { core: self, done: false };
         self.log.unlock(queue)?;
-        let deep = insert(batch, commit.first, &targets);
+        let due = insert(batch, commit.first, &targets);
         self.publish(commit)?;
         flight.done = true;
-        if deep {
-            collapse(batch, commit);
+        if !due.is_empty() {
+            collapse(batch, commit, &due);
         }
         Ok(commit)
     }
@@ -158,36 +158,32 @@ impl Core {
     }
 }
 
-/// Inserts every operation; says whether some key's chain of operands should be collapsed.
-fn insert(batch: &WriteBatch, first: Seqno, targets: &Targets) -> bool {
+/// Inserts every operation, and returns the seqnos of those whose operands should be collapsed.
+fn insert(batch: &WriteBatch, first: Seqno, targets: &Targets) -> Vec<Seqno> {
     let mut decoder = Decoder::new(batch.encoded());
     let mut seqno = first;
-    let mut deep = false;
+    let mut due = Vec::new();
     while let Ok(op) = decode_op(&mut decoder) {
         let target = targets.iter().find(|(tree, _)| *tree == op.tree);
         let (_, memtable) = target.expect("a batch lists the trees of its operations");
-        let chain = memtable.insert(op.key, seqno, op.kind, op.value);
-        deep |= is_deep(chain);
+        if memtable.insert(op.key, seqno, op.kind, op.value).is_due(MAX_OPERAND_CHAIN) {
+            due.push(seqno);
+        }
         let tree = batch.trees().iter().find(|tree| tree.id() == op.tree);
         if let Some(cache) = tree.and_then(Tree::row_cache) {
             cache.write(&op, seqno);
         }
         seqno += 1;
     }
-    deep
+    due
 }
 
-const fn is_deep(chain: u32) -> bool {
-    chain > 0 && chain.is_multiple_of(MAX_OPERAND_CHAIN)
-}
-
-/// Collapses the chains that this batch made long. Amortised: one merge of `MAX_OPERAND_CHAIN`
-/// operands for as many writes.
-fn collapse(batch: &WriteBatch, commit: Commit) {
+/// Collapses the chains that end in the operations with these ascending seqnos.
+fn collapse(batch: &WriteBatch, commit: Commit, due: &[Seqno]) {
     let mut decoder = Decoder::new(batch.encoded());
     let mut seqno = commit.first;
     while let Ok(op) = decode_op(&mut decoder) {
-        if op.kind == ValueKind::Merge
+        if due.binary_search(&seqno).is_ok()
             && let Some(tree) = batch.trees().iter().find(|tree| tree.id() == op.tree)
         {
             tree.collapse_at(op.key, seqno);

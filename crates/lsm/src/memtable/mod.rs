@@ -10,6 +10,7 @@ use crate::key::{Seqno, ValueKind, seek_tag};
 use crate::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 mod arena;
+mod chain;
 mod cursor;
 mod filter;
 mod fingers;
@@ -17,10 +18,11 @@ mod overwrites;
 mod skip_list;
 mod supply;
 
+use chain::Chain;
 pub(crate) use cursor::MemCursor;
 use filter::KeyFilter;
 use overwrites::OverwriteBuffer;
-use skip_list::SkipList;
+use skip_list::{NodeRef, SkipList};
 pub(crate) use supply::Supply;
 
 /// No WAL segment: the memtable is empty.
@@ -141,8 +143,8 @@ impl Memtable {
         self.seal.load(Ordering::Acquire)
     }
 
-    /// Inserts a version; returns how many merge operands of the key lie on top of each other.
-    pub(crate) fn insert(&self, key: &[u8], seqno: Seqno, kind: ValueKind, value: &[u8]) -> u32 {
+    /// Inserts a version.
+    pub(crate) fn insert(&self, key: &[u8], seqno: Seqno, kind: ValueKind, value: &[u8]) -> Chain {
         self.entries.fetch_add(1, Ordering::Relaxed);
         if kind == ValueKind::Delete {
             self.deletes.fetch_add(1, Ordering::Relaxed);
@@ -151,7 +153,7 @@ impl Memtable {
             filter.add(key);
         }
         if self.overwrites.get().is_some_and(|buffer| buffer.absorb(key, seqno, kind, value)) {
-            return 0;
+            return Chain::default();
         }
         self.list.insert(key, seqno, kind, value)
     }
@@ -163,18 +165,29 @@ impl Memtable {
         at: Seqno,
         visit: &mut impl FnMut(Seqno, ValueKind, &[u8]) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
-        if self.filter.get().is_some_and(|filter| !filter.may_contain(key)) {
-            return ControlFlow::Continue(());
-        }
-        if let Some(&first) = key.first() {
-            self.prepare_read(&(first..=first));
-        }
-        let mut next = self.list.seek(key, seek_tag(at));
+        let mut next = self.seek(key, at);
         while let Some(node) = next.filter(|node| node.key() == key) {
             visit(node.seqno(), node.kind(), node.value())?;
             next = self.list.next(node);
         }
         ControlFlow::Continue(())
+    }
+
+    /// How many bytes larger than its operands the value of `key` is at `at`.
+    pub(crate) fn operand_room(&self, key: &[u8], at: Seqno) -> usize {
+        let newest = self.seek(key, at).filter(|node| node.key() == key);
+        newest.map_or(0, |node| node.chain().room as usize)
+    }
+
+    /// The newest version of `key` that is visible at `at`. Without one, it may be any later node.
+    fn seek(&self, key: &[u8], at: Seqno) -> Option<NodeRef<'_>> {
+        if self.filter.get().is_some_and(|filter| !filter.may_contain(key)) {
+            return None;
+        }
+        if let Some(&first) = key.first() {
+            self.prepare_read(&(first..=first));
+        }
+        self.list.seek(key, seek_tag(at))
     }
 }
 

@@ -14,6 +14,7 @@ use std::sync::{Arc, OnceLock};
 use meridian_base::random;
 
 use super::arena::Arena;
+use super::chain::Chain;
 use super::fingers::{self, Fingers};
 use super::supply::Supply;
 use crate::key::{ValueKind, kind_of, pack, prefix_of, seqno_of};
@@ -38,9 +39,10 @@ pub(crate) struct Node {
     prefix: u64,
     key_len: u32,
     value_len: u32,
-    /// Merge operands of this key on top of each other, this one included.
-    chain: u32,
-    height: u32,
+    /// The fields of a [`Chain`], whose padding would make every node larger.
+    room: u32,
+    operands: u16,
+    height: u16,
 }
 
 type Link = AtomicPtr<Node>;
@@ -63,6 +65,10 @@ impl<'a> NodeRef<'a> {
 
     pub(crate) const fn tag(self) -> u64 {
         self.node.tag
+    }
+
+    pub(super) const fn chain(self) -> Chain {
+        Chain { operands: self.node.operands, room: self.node.room }
     }
 
     pub(crate) const fn as_ptr(self) -> NonNull<Node> {
@@ -134,9 +140,8 @@ impl SkipList {
         self.arena.allocated()
     }
 
-    /// Inserts an entry; there is none with this key, seqno and kind. Returns how many merge
-    /// operands now lie on top of each other here.
-    pub(crate) fn insert(&self, key: &[u8], seqno: u64, kind: ValueKind, value: &[u8]) -> u32 {
+    /// Inserts an entry; there is none with this key, seqno and kind.
+    pub(crate) fn insert(&self, key: &[u8], seqno: u64, kind: ValueKind, value: &[u8]) -> Chain {
         let tag = pack(seqno, kind);
         let prefix = prefix_of(key);
         let height = random_height(tag ^ prefix.rotate_left(32));
@@ -145,8 +150,7 @@ impl SkipList {
             self.height.fetch_max(height, Ordering::Relaxed);
         }
         let mut splice = self.find((key, prefix, tag), height);
-        let chain =
-            if kind == ValueKind::Merge { 1 + self.chain_at(splice.after[0], key) } else { 0 };
+        let chain = Chain::of(kind, value.len(), || self.chain_at(splice.after[0], key));
         let node = self.fill(key, value, tag, prefix, height, chain);
         for level in 0..height {
             self.link(node, level, &mut splice, (key, prefix, tag));
@@ -154,11 +158,11 @@ impl SkipList {
         chain
     }
 
-    fn chain_at(&self, next: *mut Node, key: &[u8]) -> u32 {
+    fn chain_at(&self, next: *mut Node, key: &[u8]) -> Chain {
         // SAFETY: `find` returns null or published nodes of this list.
         match unsafe { NodeRef::new(next) } {
-            Some(next) if next.key() == key => next.node.chain,
-            _ => 0,
+            Some(next) if next.key() == key => next.chain(),
+            _ => Chain::default(),
         }
     }
 
@@ -170,7 +174,7 @@ impl SkipList {
         tag: u64,
         prefix: u64,
         height: usize,
-        chain: u32,
+        Chain { operands, room }: Chain,
     ) -> NonNull<Node> {
         let links = height * size_of::<Link>();
         let size = size_of::<Node>() + links + key.len() + value.len();
@@ -181,8 +185,9 @@ impl SkipList {
             prefix,
             key_len: len(key),
             value_len: len(value),
-            chain,
-            height: u32::try_from(height).expect("at most MAX_HEIGHT"),
+            room,
+            operands,
+            height: u16::try_from(height).expect("at most MAX_HEIGHT"),
         };
         // SAFETY: the arena gave `size` bytes, aligned to 8, to this call alone; header, links,
         // key and value lie in it one behind the other.

@@ -99,12 +99,12 @@ fn chains_of_operands_are_counted() {
     use ValueKind::{Merge, Put};
 
     let table = Memtable::new(Arc::default());
-    assert_eq!(table.insert(b"k", 1, Put, b""), 0);
-    assert_eq!(table.insert(b"k", 2, Merge, b""), 1);
-    assert_eq!(table.insert(b"k", 3, Merge, b""), 2);
-    assert_eq!(table.insert(b"j", 4, Merge, b""), 1);
-    assert_eq!(table.insert(b"k", 3, Put, b"both"), 0);
-    assert_eq!(table.insert(b"k", 5, Merge, b""), 1);
+    assert_eq!(table.insert(b"k", 1, Put, b"").operands, 0);
+    assert_eq!(table.insert(b"k", 2, Merge, b"").operands, 1);
+    assert_eq!(table.insert(b"k", 3, Merge, b"").operands, 2);
+    assert_eq!(table.insert(b"j", 4, Merge, b"").operands, 1);
+    assert_eq!(table.insert(b"k", 3, Put, b"both").operands, 0);
+    assert_eq!(table.insert(b"k", 5, Merge, b"").operands, 1);
     let mut kinds = Vec::new();
     let _ended = table.visit(b"k", 4, &mut |seqno, kind, _value| {
         kinds.push((seqno, kind));
@@ -193,4 +193,15 @@ fn buffered_overwrites_keep_the_last_put_and_later_operands() {
     table.insert(b"hot", 1_005, ValueKind::Delete, b"");
     drop(table);
     assert_eq!(supply.allocated(), 0);
+}
+
+#[test]
+fn a_chain_is_due_once_its_operands_are_as_large_as_their_value() {
+    let first_due = |value_bytes: usize| {
+        let table = Memtable::new(Arc::default());
+        table.insert(b"k", 1, ValueKind::Put, &vec![0; value_bytes]);
+        assert_eq!([b"j", b"k"].map(|key| table.operand_room(key, 1)), [0, value_bytes]);
+        (2..).position(|seqno| table.insert(b"k", seqno, ValueKind::Merge, &[0; 768]).is_due(32))
+    };
+    assert_eq!([0, 32 << 10, 33 << 10, 320 << 10].map(first_due), [31, 31, 63, 319].map(Some));
 }
