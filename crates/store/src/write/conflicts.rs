@@ -163,7 +163,7 @@ impl ConflictTracker {
         last
     }
 
-    fn is_own(&self, entry: &Entry) -> bool {
+    pub(super) fn is_own(&self, entry: &Entry) -> bool {
         entry.dot.actor.node == self.node
     }
 

@@ -1,7 +1,7 @@
 //! Turns deltas into the rows of a group.
 //!
-//! A single delta without a context is stored blind, as a merge operand. Any other delta is applied
-//! to the stored row, which is then replaced.
+//! A single delta is stored blind, as a merge operand, if it has no context or its row is much larger.
+//! Any other delta is applied to the stored row, which is then replaced.
 //!
 //! A group of small deltas can change many large rows, as a touch does. It replaces rows only until it
 //! has rewritten [`STORED_VALUE_BYTES`], and stores its other deltas as merge operands. With the
@@ -36,6 +36,9 @@ const ROW_OVERHEAD: usize = 128;
 
 /// The bytes of stored values that a group may keep in memory, and again that it may rewrite.
 const STORED_VALUE_BYTES: usize = 4 << 20;
+
+/// A smaller row is cheaper to replace than to leave with a context, which the collector must strip.
+const LARGE_ROW_BYTES: usize = 16 << 10;
 
 /// What is left of [`STORED_VALUE_BYTES`].
 struct Allowance(usize);
@@ -237,11 +240,14 @@ pub(crate) fn store_delta(
     let other_bytes = ROW_OVERHEAD + vnode.receipt.as_ref().map_or(0, Receipt::bytes);
     let mut batch = WriteBatch::with_capacity(place.key.len() + value_bytes + other_bytes);
     let (conflicts, is_lww) = (writer.conflicts(), table.policy() == ConflictPolicy::Lww);
-    let is_blind = (is_lww || delta.context.is_empty()) && !table.conflicts.keeps();
+    let needs_no_row = is_lww || delta.context.is_empty();
+    let is_light = !needs_no_row && is_light(place, delta);
+    let is_blind = (needs_no_row || is_light) && !table.conflicts.keeps();
     let has_caches = table.is_typed() && vnode.has_caches();
     let (mut before, mut after, mut clock) = (None, None, NewClock::With(dot));
     let mut filed = Filed::default();
-    if has_caches || !is_blind {
+    // Only the row tells whether a write with a context has made a sibling, which its minter counts.
+    if has_caches || !is_blind || is_light && conflicts.is_own(&delta.entry) {
         let row = after.insert(stored.map_or_else(|| table.row_now(&place.key), Ok)?);
         filed = if is_blind { filed } else { Filed::of(table, &place.key, row) };
         before = has_caches.then(|| row.clone());
@@ -276,8 +282,9 @@ pub(crate) fn store_delta(
     } else {
         writer.derived.counters.blind.add();
         store_blind(&mut batch, place, vnode, delta)?;
-        if table.is_typed() || passes(&delta.entry) {
-            let row = Row::new([delta.entry.clone()], Context::default());
+        if table.is_typed() || passes(&delta.entry) || is_light {
+            let context = if is_light { delta.context.clone() } else { Context::default() };
+            let row = Row::new([delta.entry.clone()], context);
             vnode.file_row(&mut batch, (table, &place.key), &row, &filed)?;
         }
     }
@@ -286,6 +293,14 @@ pub(crate) fn store_delta(
     let row = ChangedRow { place, dots, is_modified, value_bytes, versions };
     let group = Group { batch, dots, clock, top: delta.entry.stamp, bounds };
     vnode.write_group(group, std::iter::once(row), ChangeSource::Write)
+}
+
+/// Whether a value is small beside its row. The row is replaced again once its operands are about as
+/// large as it, so that a write costs a multiple of its own size.
+fn is_light(Place { table, key, .. }: &Place, delta: &Delta) -> bool {
+    !table.is_typed()
+        && delta.entry.is_plain_value()
+        && table.tree.operand_room(key) >= LARGE_ROW_BYTES + 4 * value_bytes(delta)
 }
 
 /// Adds a delta to a batch without reading its row.

@@ -19,6 +19,7 @@ mod expired_space;
 mod forgetting;
 mod groups;
 mod indexes;
+mod large_rows;
 mod large_writes;
 mod lives;
 mod lost;
