@@ -10,6 +10,7 @@ import (
 	"time"
 
 	sdk "meridian.example/meridian"
+	"meridian.example/meridian/sortkey"
 )
 
 const (
@@ -28,11 +29,15 @@ type documentLoad struct {
 	writes   int
 	step     func(documents, context.Context, int, string) error
 	isSteady bool
+	// isItem makes each document the only item of a partition.
+	isItem bool
 }
 
 var documentLoads = []documentLoad{
 	{name: "Get of a hot key", policy: mergedPolicy, keys: 1, bytes: 1000, writes: 100, step: documents.read},
 	{name: "Put and get of a hot key", policy: mergedPolicy, keys: 1, bytes: 1000, writes: 1, step: documents.writeAndRead},
+	{name: "Get of a hot item", policy: mergedPolicy, keys: 1, bytes: 1000, writes: 100, step: documents.read, isItem: true},
+	{name: "Put and get of a hot item", policy: mergedPolicy, keys: 1, bytes: 1000, writes: 1, step: documents.writeAndRead, isItem: true},
 	{name: "Read-modify-write of a hot 20 KB key with siblings", policy: "siblings", keys: 1, bytes: 20_000, writes: 1, step: documents.rewrite},
 	// Together these documents exceed the merge cache.
 	{name: "Get of unchanged 20 KB documents", policy: mergedPolicy, keys: 300, bytes: 20_000, writes: 3, step: documents.read},
@@ -42,8 +47,17 @@ var documentLoads = []documentLoad{
 // documents are JSON objects with fixed fields, so a merged one does not grow.
 type documents struct {
 	sdkStore
-	fields   int
-	isMerged bool
+	fields           int
+	isMerged, isItem bool
+}
+
+var documentSortKey = sortkey.Raw("document")
+
+func (d documents) write(ctx context.Context, table *sdk.Table, key string, fields int) error {
+	if d.isItem {
+		return table.Partition(key).Put(ctx, documentSortKey, d.encode(fields))
+	}
+	return table.Put(ctx, key, d.encode(fields))
 }
 
 // encode gives some fields a new greatest value.
@@ -57,12 +71,19 @@ func (d documents) encode(fields int) []byte {
 }
 
 func (d documents) read(ctx context.Context, client int, key string) error {
+	if d.isItem {
+		item, err := d.table(client).Partition(key).Get(ctx, documentSortKey)
+		if err == nil {
+			_, err = item.Value()
+		}
+		return err
+	}
 	_, err := d.get(ctx, client, key)
 	return err
 }
 
 func (d documents) writeAndRead(ctx context.Context, client int, key string) error {
-	return errors.Join(d.put(ctx, client, key, d.encode(d.fields)), d.read(ctx, client, key))
+	return errors.Join(d.write(ctx, d.table(client), key, d.fields), d.read(ctx, client, key))
 }
 
 func (d documents) rewrite(ctx context.Context, client int, key string) error {
@@ -80,7 +101,7 @@ func (d documents) changeSteadily(ctx context.Context, client int, key string) e
 	if d.isMerged {
 		fields = 2
 	}
-	return errors.Join(d.put(ctx, client, key, d.encode(fields)), d.read(ctx, client, key))
+	return errors.Join(d.write(ctx, d.table(client), key, fields), d.read(ctx, client, key))
 }
 
 // A stepStore runs a step for each put of the load generator.
@@ -152,17 +173,21 @@ func (m *documentMeter) compare(load documentLoad, name string) error {
 
 // prepare creates and fills a table.
 func (m *documentMeter) prepare(load documentLoad, table, policy string) (*subject, error) {
-	if err := m.commands(m.box, m.cluster, "table create "+table+" --timeout 1m --policy "+policy); err != nil {
+	create := "table create " + table + " --timeout 1m --policy " + policy
+	if load.isItem {
+		create += " --sort-key"
+	}
+	if err := m.commands(m.box, m.cluster, create); err != nil {
 		return nil, err
 	}
 	tables, err := connectSDK(m.box, m.cluster, table)
 	if err != nil {
 		return nil, err
 	}
-	d := documents{tables, load.bytes / fieldBytes, policy == mergedPolicy}
+	d := documents{tables, load.bytes / fieldBytes, policy == mergedPolicy, load.isItem}
 	everywhere := stepStore{d, func(d documents, ctx context.Context, client int, key string) (err error) {
 		for n := 0; n < load.writes && err == nil; n++ {
-			err = d.table(client).At(sdk.EachQuorum).Put(ctx, key, d.encode(d.fields))
+			err = d.write(ctx, d.table(client).At(sdk.EachQuorum), key, d.fields)
 		}
 		return err
 	}}

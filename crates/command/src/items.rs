@@ -85,6 +85,8 @@ pub struct Read {
     pub count_only: bool,
     /// Whether to return causal contexts.
     pub with_context: bool,
+    /// See [`ItemRead::function`]. Only a coordinator sets it, once no node speaks protocol 5.
+    pub function: Option<u64>,
 }
 
 impl Read {
@@ -92,6 +94,11 @@ impl Read {
     #[must_use]
     pub fn one(partition: Bytes, sort_key: Bytes) -> Self {
         Self { partition, sort_keys: vec![sort_key], ..Self::default() }
+    }
+
+    /// The sort keys that it names, if it reads no range.
+    pub fn named(&self) -> impl Iterator<Item = &Bytes> {
+        self.sort_keys.iter().chain(&self.range.equals)
     }
 
     /// The cursor of the page that follows a sort key.
@@ -105,7 +112,7 @@ impl Read {
     /// # Errors
     /// The range, the limit or the cursor is invalid.
     pub fn resolve(&self, limits: &Limits) -> Result<ItemRead, RequestError> {
-        let Self { reverse, count_only, with_context, .. } = *self;
+        let Self { reverse, count_only, with_context, function, .. } = *self;
         let rest = match &self.cursor {
             None => SortRange::default(),
             Some(cursor) if cursor.first() == Some(&cursor_tag(reverse)) => {
@@ -127,7 +134,7 @@ impl Read {
             (_, most) => return Err(invalid("limit", format!("use 1 to {most} items"))),
         };
         let range = self.range.resolve()?.within(&rest);
-        Ok(ItemRead { range, sort_keys, count_only, reverse, limit, with_context })
+        Ok(ItemRead { range, sort_keys, count_only, reverse, limit, with_context, function })
     }
 
     pub(crate) fn bytes(&self) -> usize {

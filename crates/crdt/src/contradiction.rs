@@ -30,9 +30,11 @@ pub struct LiveEntry {
 }
 
 impl LiveEntry {
-    /// The entries of the row `name` that are live at `cut`.
+    /// The entries of the row `name` that are live at `cut`. An outline has only some of them.
     pub fn of<'r>(name: &'r Bytes, row: &'r Row, cut: Millis) -> impl Iterator<Item = Self> + 'r {
-        row.live(cut).map(|entry| Self { row: name.clone(), dot: entry.dot, stamp: entry.stamp })
+        let ends = row.summary().into_iter().flat_map(|it| it.ends());
+        let live = ends.filter(move |it| it.is_visible(cut)).chain(row.live(cut));
+        live.map(|entry| Self { row: name.clone(), dot: entry.dot, stamp: entry.stamp })
     }
 }
 

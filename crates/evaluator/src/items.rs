@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use meridian_crdt::typed::items::{
-    self, Deleted, Position, RangeTombstone, SortRange, Trim, TrimLog,
+    self, Deleted, MergeInputs, Position, RangeTombstone, SortRange, Trim, TrimLog,
 };
-use meridian_crdt::typed::{DeadRows, TOMBSTONE_EXPIRY};
+use meridian_crdt::typed::{DeadRows, Subkey, TOMBSTONE_EXPIRY};
 use meridian_crdt::{Context, DotSet, Entry, Row};
 use meridian_service::account::{Account, Work};
 use meridian_service::items::{
@@ -83,7 +83,11 @@ impl<S: Snapshot> Partition<'_, '_, S> {
         'page: for part in parts {
             let (hidden, subkeys) = (self.deleted.at(&part.start), items::subkeys(policy, &part));
             let omitted = (hidden.clone().into(), DeadRows::ExpiredItems(settings.now));
-            for found in self.overlay.rows_in(self.key, &subkeys, omitted, read.reverse) {
+            let merged = read.function.map(|function| items::merge_id(function, &hidden));
+            let named = self.outline_of_only(&part, merged)?;
+            let scan = || self.overlay.rows_in(self.key, &subkeys, omitted, read.reverse);
+            let scanned = named.is_none().then(scan);
+            for found in named.map(Ok).into_iter().chain(scanned.into_iter().flatten()) {
                 if live >= limit || bytes >= max_bytes || dead >= PAGE_DEAD_ROWS {
                     page.last = passed;
                     break 'page;
@@ -91,25 +95,40 @@ impl<S: Snapshot> Partition<'_, '_, S> {
                 let (subkey, row) = found?;
                 let Some(Position::Item(_, name)) = Position::of_encoded(&subkey) else { continue };
                 let sort_key = passed.insert(subkey.slice_ref(name)).clone();
-                let visible = items::values(policy, &row, &hidden, settings.now);
-                let values = distinct_values(visible.iter());
-                if values.is_empty() {
+                // Only a trial takes an outline without the merged value, and it has no reply.
+                let inputs = MergeInputs::of(policy, &row, (merged, &hidden), settings.now);
+                let Some(inputs) = inputs.filter(|it| !it.values.is_empty()) else {
                     dead += 1;
                     continue;
-                }
+                };
+                let values = distinct_values(inputs.values.iter());
                 bytes += sort_key.len() + size_of_values(&values);
                 live += 1;
                 if read.count_only {
                     page.count += 1;
                     continue;
                 }
-                let (version, context) = (items::version(visible.iter()), context(&row));
+                let (version, context) = (inputs.version(), context(&row));
                 page.items.push(StoredItem { sort_key, values, version, context });
             }
         }
         self.charge(Work { examined: live + dead, ..Work::default() });
         self.overlay.budget.charge(live + dead, bytes);
         self.overlay.budget.check().map(|()| page)
+    }
+
+    /// The subkey and the outline or row of a range's only item, if a merged value is wanted.
+    fn outline_of_only(
+        &self,
+        range: &SortRange,
+        merged: Option<u64>,
+    ) -> Result<Option<(Bytes, Row)>, Stop> {
+        if merged.is_none() || *range != SortRange::only(range.start.clone()) {
+            return Ok(None);
+        }
+        let item = Position::Item(self.policy, &range.start);
+        let row = self.overlay.outline((self.key, &item.subkey()), merged)?;
+        Ok(row.map(|row| (item.encoded(), row)))
     }
 
     fn write(&mut self, writes: &[ItemWrite]) -> Result<ItemOutcome, Stop> {
@@ -138,6 +157,12 @@ impl<S: Snapshot> Partition<'_, '_, S> {
             ItemAction::Touch(expiry) => Edit::Touch(new_deadline(*expiry, None).flatten()),
             ItemAction::Delete => Edit::Delete,
         };
+        if let Edit::Put { value, expires: Some(expires) } = &edit
+            && self.is_addition(write, value.len())?
+        {
+            let (subkey, entry) = (self.subkey(sort_key)?, self.entry_of(value, *expires)?);
+            return self.overlay.append((self.key, &subkey), entry);
+        }
         let visible = self.visible(sort_key)?;
         let current =
             Vec::from_iter(visible.iter().map(|&Entry { stamp, expires, ref value, .. }| {
@@ -164,6 +189,28 @@ impl<S: Snapshot> Partition<'_, '_, S> {
         }
     }
 
+    /// Whether a put only adds to a long history that has room for it, and so need not read it.
+    fn is_addition(&mut self, write: &ItemWrite, bytes: usize) -> Result<bool, Stop> {
+        let is_blind = write.context.is_none() && write.if_version.is_none();
+        if !is_blind || !self.access.is_folded || !matches!(write.action, ItemAction::Put(..)) {
+            return Ok(false);
+        }
+        let subkey = Position::Item(self.policy, &write.sort_key).subkey();
+        let extent = self.overlay.measure(self.key, &subkey)?;
+        let siblings = extent.map(|it| Siblings { count: it.values, bytes: it.bytes });
+        Ok(siblings.is_some_and(|it| it.lattice_has_room_for(bytes)))
+    }
+
+    fn entry_of(
+        &self,
+        value: &Bytes,
+        expires: Option<Millis>,
+    ) -> Result<(Option<Bytes>, Option<Millis>), Stop> {
+        let limits = &self.overlay.settings.limits;
+        limits.check_value(value.len()).map_err(|error| Stop::Failed(error.into()))?;
+        Ok((Some(value.clone()), expires.map(|at| at.max(TOMBSTONE_EXPIRY))))
+    }
+
     fn visible(&mut self, sort_key: &[u8]) -> Result<Vec<Entry>, Stop> {
         let (hidden, now) = (self.deleted.at(sort_key), self.overlay.settings.now);
         let row = self.overlay.row(self.key, &Position::Item(self.policy, sort_key).subkey())?;
@@ -185,9 +232,7 @@ impl<S: Snapshot> Partition<'_, '_, S> {
         (value, expires): (&Bytes, Option<Millis>),
         mut left: Vec<Entry>,
     ) -> Result<(), Stop> {
-        let settings = self.overlay.settings;
-        settings.limits.check_value(value.len()).map_err(|error| Stop::Failed(error.into()))?;
-        let entry = (Some(value.clone()), expires.map(|at| at.max(TOMBSTONE_EXPIRY)));
+        let entry = self.entry_of(value, expires)?;
         let is_blind = write.context.is_none();
         if self.policy == ConflictPolicy::Lww || is_blind && write.if_version.is_some() {
             return self.store(&write.sort_key, entry, None);
@@ -230,13 +275,18 @@ impl<S: Snapshot> Partition<'_, '_, S> {
         entry: (Option<Bytes>, Option<Millis>),
         context: Option<Context>,
     ) -> Result<(), Stop> {
+        let subkey = self.subkey(sort_key)?;
+        self.overlay.write_entry((self.key, &subkey), entry, context)
+    }
+
+    /// The subkey of an item that is written.
+    fn subkey(&self, sort_key: &[u8]) -> Result<Subkey, Stop> {
         let bytes = self.overlay.keys[self.key].name.len() + sort_key.len();
         let limit = Limits::DEFAULT.key_bytes;
         if bytes > limit {
             return Err(Stop::Failed(KeyError::KeyTooLarge { bytes, limit }.into()));
         }
-        let subkey = Position::Item(self.policy, sort_key).subkey();
-        self.overlay.write_entry((self.key, &subkey), entry, context)
+        Ok(Position::Item(self.policy, sort_key).subkey())
     }
 
     fn delete_range(&mut self, range: &SortRange) -> Result<(), Stop> {

@@ -30,6 +30,18 @@ pub trait Snapshot {
     /// One row, masked entries included. A missing row is empty.
     fn row(&self, key: &Self::Key, subkey: &[u8]) -> Result<Row, RequestError>;
 
+    /// As [`Self::row`], but an [outline](meridian_crdt::summary) will do. If the merged value with
+    /// an ID is wanted, it must have that.
+    #[doc(hidden)]
+    fn outline(
+        &self,
+        key: &Self::Key,
+        subkey: &[u8],
+        _merged: Option<u64>,
+    ) -> Result<Row, RequestError> {
+        self.row(key, subkey)
+    }
+
     /// The rows below the head row with the subkey `head.0`, from `range.0` up to but excluding
     /// `range.1`. The scan may omit tombstones, and rows that the mask `head.1` or a field's head
     /// row hides entirely.

@@ -46,6 +46,8 @@ pub struct ItemRead {
     pub limit: usize,
     /// Whether to return causal contexts.
     pub with_context: bool,
+    /// The version of the table's lattice, if a value that it has merged may stand for siblings.
+    pub function: Option<u64>,
 }
 
 /// One write of a batch.

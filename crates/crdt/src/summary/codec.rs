@@ -5,7 +5,7 @@ use meridian_types::varint::{DecodeError, Reader, put_bytes, put_u64};
 use meridian_types::{Hlc, Millis};
 
 use super::{Extent, MergedValue, Summary};
-use crate::DotSet;
+use crate::{Context, Delta, DotSet};
 
 const VERSION: u8 = 1;
 const WHAT: &str = "summary of a row";
@@ -22,12 +22,17 @@ impl Summary {
         put_u64(&mut out, self.extent.values as u64);
         put_u64(&mut out, self.extent.bytes as u64);
         put_time(&mut out, self.extent.share_written);
+        put_u64(&mut out, self.ends.len() as u64);
+        for entry in self.ends.iter().cloned() {
+            put_bytes(&mut out, &Delta { entry, context: Context::default() }.to_bytes());
+        }
         put_optional(&mut out, self.merged.as_ref(), |out, merged| {
             out.extend_from_slice(&merged.function.to_be_bytes());
             put_bytes(out, &merged.listed.to_bytes());
             out.extend_from_slice(&merged.stamp.0.to_be_bytes());
             put_time(out, merged.expires);
             put_time(out, merged.until);
+            put_bytes(out, &merged.dots);
             put_bytes(out, &merged.value);
         });
         out
@@ -48,6 +53,11 @@ impl Summary {
         let (seen, writes, replaced) = (dots(reader)?, dots(reader)?, optional(reader, dots)?);
         let extent =
             Extent { values: size(reader)?, bytes: size(reader)?, share_written: time(reader)? };
+        let end = |reader: &mut Reader<'_>| {
+            let Delta { entry, context } = Delta::from_bytes(&reader.shared_bytes(bytes, WHAT)?)?;
+            if context.is_empty() { Ok(entry) } else { Err(reader.invalid(WHAT)) }
+        };
+        let ends = (0..reader.count(1, WHAT)?).map(|_| end(reader)).collect::<Result<_, _>>()?;
         let merged = optional(reader, |reader| {
             Ok(MergedValue {
                 function: reader.fixed_u64(WHAT)?,
@@ -55,13 +65,14 @@ impl Summary {
                 stamp: Hlc(reader.fixed_u64(WHAT)?),
                 expires: time(reader)?,
                 until: time(reader)?,
+                dots: reader.shared_bytes(bytes, WHAT)?,
                 value: reader.shared_bytes(bytes, WHAT)?,
             })
         })?;
         if reader.remaining() > 0 {
             return Err(reader.invalid(WHAT));
         }
-        Ok(Self { seen, digest, writes, replaced, extent, merged })
+        Ok(Self { seen, digest, writes, replaced, extent, ends, merged })
     }
 }
 

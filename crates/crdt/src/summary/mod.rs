@@ -35,6 +35,8 @@ pub struct Summary {
     /// What they replaced, if all have their write contexts.
     replaced: Option<DotSet>,
     extent: Extent,
+    /// The oldest and the newest of their values, emptied. A replica that has lost the row lacks one.
+    ends: Vec<Entry>,
     merged: Option<MergedValue>,
 }
 
@@ -50,6 +52,8 @@ struct MergedValue {
     expires: Option<Millis>,
     /// The first deadline of those values, which ends its use.
     until: Option<Millis>,
+    /// See [`MergeResult::dots`].
+    dots: Bytes,
 }
 
 /// The number, size and age of a row's values.
@@ -105,6 +109,14 @@ impl Summary {
     pub fn serves(&self, function: u64, now: Millis) -> bool {
         let is_current = |it: &MergedValue| it.until.is_none_or(|until| now < until);
         self.merged.as_ref().is_some_and(|it| it.function == function && is_current(it))
+    }
+
+    pub(crate) fn ends(&self) -> &[Entry] {
+        &self.ends
+    }
+
+    pub(crate) fn merged_dots(&self) -> Option<&Bytes> {
+        self.merged.as_ref().map(|it| &it.dots)
     }
 
     pub(crate) fn seen(&self) -> &DotSet {
@@ -217,6 +229,8 @@ pub struct MergeResult<'a> {
     pub inputs: &'a [Entry],
     /// Their merge.
     pub value: Bytes,
+    /// For an item, the encoded dots of all its values, which make its version. Otherwise empty.
+    pub dots: Bytes,
 }
 
 #[doc(hidden)]
@@ -261,10 +275,11 @@ impl RowVersion {
             writes.union_with(&gaps.difference(&listed));
         }
         let until = earlier.and_then(|it| it.merged.as_ref()?.until);
-        let merged = merged.map(|MergeResult { function, inputs, value }| MergedValue {
+        let merged = merged.map(|MergeResult { function, inputs, value, dots }| MergedValue {
             function,
             listed: listed.clone(),
             value,
+            dots,
             stamp: inputs.iter().map(|it| it.stamp).max().unwrap_or_default(),
             expires: inputs.iter().map(|it| it.expires).reduce(later_deadline).flatten(),
             until: inputs.iter().filter_map(|it| it.expires).chain(until).min(),
@@ -275,7 +290,17 @@ impl RowVersion {
             writes,
             replaced,
             extent: earlier.map(|it| it.extent).unwrap_or_default().and(Extent::of_entries(older)),
+            ends: ends_of(row, &listed, since),
             merged,
         })
     }
+}
+
+/// The oldest and the newest value of a row or an outline that is live at `cut` and not `listed`.
+fn ends_of(row: &Row, listed: &DotSet, cut: Millis) -> Vec<Entry> {
+    let (renewed, earlier) = (row.renewed(), row.summary().map_or(&[][..], Summary::ends));
+    let values = renewed.entries().iter().chain(earlier);
+    let values = values.filter(|it| it.is_visible(cut) && !listed.contains(it.dot));
+    let ends = [values.clone().min_by_key(|it| it.stamp), values.max_by_key(|it| it.stamp)];
+    ends.into_iter().flatten().map(|it| Entry { value: Some(Bytes::new()), ..*it }).collect()
 }

@@ -86,8 +86,8 @@ impl Replica {
     fn summarise(&mut self, keep: usize) {
         let read = self.read();
         let inputs = read.row.merge_inputs(FUNCTION, Millis(50)).expect("nothing has expired");
-        let merged =
-            MergeResult { function: FUNCTION, inputs: &inputs, value: union(&inputs).into() };
+        let (value, dots) = (union(&inputs).into(), Bytes::new());
+        let merged = MergeResult { function: FUNCTION, inputs: &inputs, value, dots };
         let summary = read.summarise((keep, Millis(0)), Some(merged)).expect("no renewals");
         assert_eq!(Summary::from_bytes(&summary.to_bytes().into()).as_ref(), Ok(&summary));
         self.outline = Some(self.whole.row.under(summary).expect("no write since"));
@@ -177,8 +177,9 @@ fn replicas_that_lack_each_others_newest_additions_have_a_union() {
     assert_eq!(
         hex,
         concat!(
-            "01ab08d3bac9ab49330377af971b61e6ae0e01010100000000000000010100000e0101010000000000000001010000",
-            "010201000101000100000000000000070e010102000000000000000101000000000000000200000000020001"
+            "01ab08d3bac9ab49330377af971b61e6ae0e01010100000000000000010100000e010101000000000000000101",
+            "000001020100010100021311010000000000000001010000000000010000131101000000000000000101000000",
+            "00000100000100000000000000070e01010200000000000000010100000000000000020000000000020001"
         )
     );
 }

@@ -4,6 +4,7 @@
 
 mod bounded;
 mod expiry;
+mod outline;
 mod remove;
 mod reset;
 mod rows;
@@ -290,13 +291,23 @@ impl<'a, S: Snapshot> Overlay<'a, S> {
         if subkey.field.is_some() && subkey.part != Part::Head {
             head = Some(self.load(key, &Subkey::head(subkey.field.clone()))?);
         }
-        let (state, encoded) = (&mut self.keys[key], encode(subkey));
+        let (state, encoded) = (&self.keys[key], encode(subkey));
         let stored = self.snapshot.row(&state.located, &encoded).map_err(Stop::Aborted)?;
-        let bytes = value_bytes(&stored);
+        Ok(self.admit(key, (subkey.clone(), encoded), head, stored))
+    }
+
+    fn admit(
+        &mut self,
+        key: KeyId,
+        name: (Subkey, Bytes),
+        head: Option<RowId>,
+        stored: Row,
+    ) -> RowId {
+        let (state, bytes) = (&mut self.keys[key], value_bytes(&stored));
         self.budget.charge(1, bytes);
-        let id = state.rows.add((subkey.clone(), encoded), head, stored);
+        let id = state.rows.add(name, head, stored);
         self.residents.admit((key, id), &mut state.rows[id], bytes);
-        Ok(id)
+        id
     }
 
     /// The result of [`Self::visible`], which stays cached unless the caller takes it.

@@ -45,7 +45,7 @@ pub(super) struct PendingRow {
 
 impl CachedRow {
     pub(super) fn current(&self) -> &Row {
-        debug_assert_ne!(self.residency, Residency::Unloaded, "the row must be loaded first");
+        debug_assert!(self.residency.is_whole(), "the row must be loaded first");
         self.pending.as_ref().map_or(&self.stored, |pending| &pending.row)
     }
 }

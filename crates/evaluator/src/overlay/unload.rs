@@ -10,7 +10,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use meridian_crdt::typed::Part;
-use meridian_crdt::{Entry, Row};
+use meridian_crdt::{ConflictPolicy, Context, Delta, Entry, Row};
 
 use super::rows::{CachedRow, RowId};
 use super::{KeyId, KeyState, Overlay};
@@ -30,6 +30,14 @@ pub(super) enum Residency {
     Loaded,
     /// Transient, with empty values in place of the stored ones.
     Unloaded,
+    /// Transient, and without any stored entry: the program has only [added](Overlay::append) one.
+    Unread,
+}
+
+impl Residency {
+    pub(super) const fn is_whole(self) -> bool {
+        matches!(self, Self::Resident | Self::Loaded)
+    }
 }
 
 /// The memory that the cached rows of a program take.
@@ -67,6 +75,14 @@ pub(super) fn with_values_of(row: &Row, stored: &Row) -> Row {
     filled
 }
 
+fn with_additions(mut row: Row, additions: &Row) -> Row {
+    for entry in additions.entries().iter().cloned() {
+        let delta = Delta { entry, context: Context::default() };
+        row.apply_keeping_context(ConflictPolicy::Siblings, delta);
+    }
+    row
+}
+
 /// Short values go too, because each keeps the buffer of the whole row alive.
 pub(super) fn without_values(row: &Row) -> Row {
     let emptied = |it: &Entry| Entry { value: it.value.as_ref().map(|_| Bytes::new()), ..*it };
@@ -76,14 +92,17 @@ pub(super) fn without_values(row: &Row) -> Row {
 impl CachedRow {
     fn set_stored(&mut self, stored: Row, residency: Residency) {
         if let Some(pending) = &mut self.pending {
-            pending.row = with_values_of(&pending.row, &stored);
+            pending.row = match self.residency {
+                Residency::Unread => with_additions(stored.clone(), &pending.row),
+                _ => with_values_of(&pending.row, &stored),
+            };
         }
         (self.stored, self.residency) = (stored, residency);
     }
 
     /// Drops the stored values of a transient row.
     pub(super) fn unload(&mut self) {
-        if self.residency != Residency::Resident {
+        if matches!(self.residency, Residency::Loaded | Residency::Unloaded) {
             self.set_stored(without_values(&self.stored), Residency::Unloaded);
         }
     }
@@ -104,7 +123,7 @@ impl<S: Snapshot> Overlay<'_, S> {
     /// Makes a cached row whole.
     pub(super) fn reload(&mut self, key: KeyId, id: RowId) -> Result<(), Stop> {
         let state = &mut self.keys[key];
-        if state.rows[id].residency == Residency::Unloaded {
+        if !state.rows[id].residency.is_whole() {
             let stored = self.snapshot.row(&state.located, &state.rows[id].encoded);
             state.rows[id].set_stored(stored.map_err(Stop::Aborted)?, Residency::Loaded);
             self.residents.loaded.push((key, id));
@@ -119,7 +138,7 @@ pub(super) fn whole<'r, S: Snapshot>(
     state: &KeyState<S::Key>,
     cached: &'r CachedRow,
 ) -> Result<Cow<'r, CachedRow>, Stop> {
-    if cached.residency != Residency::Unloaded {
+    if cached.residency.is_whole() {
         return Ok(Cow::Borrowed(cached));
     }
     let stored = snapshot.row(&state.located, &cached.encoded).map_err(Stop::Aborted)?;

@@ -379,7 +379,7 @@ impl<S: Snapshot> Overlay<'_, S> {
     pub(crate) fn into_writes(mut self) -> Vec<Write<S::Key>> {
         let write = |PendingDelta { key, row, name, delta, is_first_of_row }| {
             let state = &mut self.keys[key];
-            let is_whole = is_first_of_row && state.rows[row].residency != Residency::Unloaded;
+            let is_whole = is_first_of_row && state.rows[row].residency.is_whole();
             let stored = is_whole.then(|| std::mem::take(&mut state.rows[row].stored));
             Write { key: state.located.clone(), name, delta, stored }
         };

@@ -12,7 +12,7 @@ use meridian_wire::command::{read_of, write_of};
 use meridian_wire::v1::{ReadItemsRequest, WriteItemsRequest};
 
 use super::adapter::{transact_data, transaction_of};
-use crate::cluster::ClusterView;
+use crate::cluster::{ClusterView, TableRef};
 use crate::env::Env;
 use crate::load::Budget;
 use crate::read::RowReader;
@@ -54,21 +54,32 @@ impl Items {
 
     pub(crate) async fn read(
         &self,
-        mut context: CallContext,
+        context: CallContext,
         call: DataCall,
         request: ReadItemsRequest,
     ) -> Result<DataReply, RequestError> {
-        let (table, read) = (self.cluster.known_table(&call.table)?, read_of(request));
+        let (table, mut read) = (self.cluster.known_table(&call.table)?, read_of(request));
         let (partition, is_range) = (read.partition.clone(), read.range.equals.is_none());
-        let mut read = transaction_of(call, partition.clone(), Program::ReadItems(Arc::new(read)));
-        if let Some(quorum) = quorum_below(&read) {
+        let is_named = !read.count_only && read.named().next().is_some();
+        read.function = self.rows.outline_function(&table).filter(|_| is_named);
+        let (budget, mut read) = (Budget::new(&context, self.env.now()), Arc::new(read));
+        let mut transaction =
+            transaction_of(call, partition.clone(), Program::ReadItems(Arc::clone(&read)));
+        let run = |it| Box::pin(transact_data(&self.path, budget.left(self.env.now()), it));
+        if let Some(quorum) = quorum_below(&transaction) {
             // This only brings the partition's last decision to a quorum.
-            let budget = Budget::new(&context, self.env.now());
-            let barrier = Transaction { session: None, ..read.clone() };
-            Box::pin(transact_data(&self.path, context, barrier)).await?;
-            (context, read.consistency) = (budget.left(self.env.now()), quorum);
+            run(Transaction { session: None, ..transaction.clone() }).await?;
+            transaction.consistency = quorum;
         }
-        let mut reply = transact_data(&self.path, context, read).await?;
+        if let Some(function) = read.function {
+            let reply = run(transaction.clone()).await?;
+            if let Some(reply) = self.merge_outlines((&table, function), &partition, reply).await {
+                return Ok(reply);
+            }
+            Arc::make_mut(&mut read).function = None;
+            transaction.program = Program::ReadItems(read);
+        }
+        let mut reply = transact_data(&self.path, budget.left(self.env.now()), transaction).await?;
         // A merge function may take long, so it runs here and not under the vnode lock.
         if self.rows.current_def(&table).options.merge.is_some() {
             let mut page = ReadItemsRequest::response_of(reply.response)?;
@@ -78,6 +89,20 @@ impl Items {
             reply.response = DataResponse::of(page);
         }
         Ok(reply)
+    }
+
+    /// `None` if only whole rows can answer, which also report the fault of a merge.
+    async fn merge_outlines(
+        &self,
+        lattice: (&TableRef, u64),
+        partition: &[u8],
+        reply: DataReply,
+    ) -> Option<DataReply> {
+        let mut page = ReadItemsRequest::response_of(reply.response).ok()?;
+        for item in &mut page.items {
+            self.rows.merge_item_outline(lattice, (partition, item)).await?;
+        }
+        Some(DataReply { response: DataResponse::of(page), ..reply })
     }
 }
 

@@ -206,11 +206,11 @@ impl Query<'_> {
     }
 
     async fn read_key(&self, key: Bytes) -> Result<IndexMatch, RequestError> {
-        let Self { scans: Scans { env, row_reader, resolver, .. }, table, session, .. } = *self;
+        let Self { scans: Scans { row_reader, resolver, .. }, budget, table, session, .. } = *self;
         let IndexQuery { level, with_context, .. } = *self.request;
-        let call = self.budget.left(env.now());
-        let done = row_reader.read(&call, table, key.clone(), level, with_context, session).await?;
-        let values = match row_reader.shown_values(table, &key, &done.row).await {
+        let (done, shown) =
+            row_reader.read_shown(budget, (table, &key), (level, with_context), session).await?;
+        let values = match shown {
             // As in a scan, one key must not block all later pages.
             Err(RequestError::NotMerged { .. }) => resolver.visible_values(&done.row),
             shown => shown?,

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_base::boxed::pin_with;
 use meridian_coordinator::GetDone;
 use meridian_crdt::summary::Extent;
 use meridian_crdt::typed::items::row_name;
@@ -92,41 +93,73 @@ impl RowReader {
         Box::pin(self.merged((&def.name, key), (def.id, row), merge, values)).await
     }
 
-    /// Reads the value of a key by its outline, which spares the history of a lattice. Returns the row
-    /// or outline too. `None` if only whole rows can answer: [`Self::read`] then also reports a fault.
-    pub(super) async fn read_merged(
+    /// Reads a key for a client: its row or outline, and what [`Self::shown_values`] gives for the row.
+    pub(super) async fn read_shown(
         &self,
-        call: &CallContext,
-        (table, get): (&TableRef, &ValueCommand),
+        budget: &Budget,
+        (table, key): (&TableRef, &Bytes),
+        how: (ConsistencyLevel, bool),
         session: MaybeSession<'_>,
-    ) -> Result<Option<(GetDone, Vec<ReadValue>)>, RequestError> {
-        let function_now = || self.merger.lattice_id(&self.current_def(table));
-        let is_possible = self.cluster.all_speak(OUTLINES_SINCE)
+    ) -> Result<(GetDone, Result<Vec<ReadValue>, RequestError>), RequestError> {
+        let mut function = self.outline_function(table);
+        loop {
+            let call = budget.left(self.env.now());
+            let done = self.read_as(&call, (table, key.clone()), how, session, function).await?;
+            if !done.needs_rows && done.row.summary().is_none() {
+                let values = self.shown_values(table, key, &done.row).await;
+                return Ok((done, values));
+            }
+            // Whole rows answer where an outline cannot, and report the fault of a merge.
+            if let Some(function) = function.take().filter(|_| !done.needs_rows)
+                && let Some(inputs) = done.row.merge_inputs(function, self.env.wall())
+            {
+                Arc::clone(&self.folder).note_siblings(table, key, done.row.extent());
+                let values = distinct_values(inputs.iter());
+                if let Some(value) =
+                    pin_with(|| self.merge_outline((table, key), function, &values)).await
+                {
+                    return Ok((done, Ok(vec![value])));
+                }
+            }
+        }
+    }
+
+    /// The version of the table's lattice, if outlines with its merged values can spare its history.
+    pub(crate) fn outline_function(&self, table: &TableRef) -> Option<u64> {
+        let is_possible = table.def.options.merge.is_some()
+            && self.cluster.all_speak(OUTLINES_SINCE)
             && table.restriction.is_none()
             && !broken(Mutation::ShowSiblings);
-        let Some(function) = function_now().filter(|_| is_possible) else { return Ok(None) };
-        let (key, how) = (&get.key, (get.level, get.with_context));
-        let done = self.read_as(call, (table, key.clone()), how, session, Some(function)).await?;
-        if done.needs_rows {
-            return Ok(None);
-        }
-        if done.row.summary().is_none() {
-            let values = self.shown_values(table, key, &done.row).await?;
-            return Ok(Some((done, values)));
-        }
-        Arc::clone(&self.folder).note_siblings(table, key, done.row.extent());
-        let (Some(inputs), Some(merge)) =
-            (done.row.merge_inputs(function, self.env.wall()), &table.def.options.merge)
-        else {
-            return Ok(None);
-        };
-        let values = distinct_values(inputs.iter());
-        let span = tracing::debug_span!(MERGE, function = merge.function, siblings = values.len());
-        let merged = self.merger.merge_row(&merge.function, (table.def.id, key), &values);
-        // The replies may have taught this node of another version.
+        is_possible.then(|| self.merger.lattice_id(&self.current_def(table))).flatten()
+    }
+
+    /// Merges values of which one may be a result of `function`. `None` if that fails, or if the
+    /// replies have taught this node of another version.
+    async fn merge_outline(
+        &self,
+        (table, row): (&TableRef, &[u8]),
+        function: u64,
+        values: &[ReadValue],
+    ) -> Option<ReadValue> {
+        let name = &table.def.options.merge.as_ref()?.function;
+        let span = tracing::debug_span!(MERGE, function = name, siblings = values.len());
         let merged =
-            merged.instrument(span).await.ok().filter(|_| function_now() == Some(function));
-        Ok(merged.map(|value| (done, vec![merged_value(value, &values)])))
+            self.merger.merge_row(name, (table.def.id, row), values).instrument(span).await;
+        let value = merged.ok().filter(|_| self.outline_function(table) == Some(function))?;
+        Some(merged_value(value, values))
+    }
+
+    /// Merges an item that was read with the version `function`. `None` if it must be read without.
+    pub(crate) async fn merge_item_outline(
+        &self,
+        (table, function): (&TableRef, u64),
+        (partition, item): (&[u8], &mut Item),
+    ) -> Option<()> {
+        let name = row_name(table.item_policy?, partition, &item.sort_key);
+        let values = Vec::from_iter(item.values.drain(..).map(ReadValue::from));
+        Arc::clone(&self.folder).note_siblings(table, &name, extent_of(&values));
+        item.values.push(self.merge_outline((table, &name), function, &values).await?.into());
+        Some(())
     }
 
     /// The table's definition after a read, whose replies may have taught this node a later one.

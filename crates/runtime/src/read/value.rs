@@ -40,30 +40,19 @@ impl Reads {
             let context = get.with_context.then(|| self.resolver.nothing_seen(table, key));
             return Ok(ValueReply::read(values, context));
         }
-        let cached = table.l2.as_ref().filter(|_| session.is_none());
-        let mut merged = None;
-        if table.def.options.merge.is_some() && cached.is_none() {
-            let call = budget.left(self.env.now());
-            merged = pin_with(|| self.rows.read_merged(&call, (table, get), session)).await?;
-        }
-        let (done, values) = match merged {
-            Some(merged) => merged,
-            None => {
+        let (done, values) = match table.l2.as_ref().filter(|_| session.is_none()) {
+            Some(policy) => {
                 let call = budget.left(self.env.now());
-                let done = match cached {
-                    Some(policy) => {
-                        Box::pin(self.l2.read(&call, (table, policy), key, level)).await
-                    }
-                    None => {
-                        self.rows
-                            .read(&call, table, key.clone(), level, get.with_context, session)
-                            .await
-                    }
-                }?;
-                let values = self.rows.shown_values(table, key, &done.row).await?;
+                let done = Box::pin(self.l2.read(&call, (table, policy), key, level)).await?;
+                let values = self.rows.shown_values(table, key, &done.row).await;
                 (done, values)
             }
+            None => {
+                let how = (level, get.with_context);
+                self.rows.read_shown(budget, (table, key), how, session).await?
+            }
         };
+        let values = values?;
         // The context covers all siblings, also where one value is shown: a put with it replaces them.
         let seen = done.reader.filter(|_| get.with_context);
         let seen = seen.map(|seen| confirmed_context(table, level, &done.row, seen));

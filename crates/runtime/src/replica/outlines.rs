@@ -29,6 +29,9 @@ const MIN_BYTES: usize = 4 << 10;
 /// A merged value that would expire sooner is not worth storing.
 const MIN_USE_MS: u64 = 1_000;
 
+/// One in so many replicated writes has its row checked, so that no first reader meets a long one.
+const CHECKED_WRITES: u64 = 128;
+
 /// The most rows that wait. Others are found again by a later read.
 const MAX_WAITING: usize = 1_024;
 
@@ -85,22 +88,44 @@ impl Replica {
             (self.env.wall(), kind == ReadKind::Data && request.known.is_none());
         let suffices = |it: &Summary| !needs_value || it.serves(request.function, now);
         let mut read = store.read_outline(row, &suffices)?;
-        if is_summary_due(&read.version.row, needs_value, now) {
-            self.summaries.add(row, needs_value);
-        }
+        self.note_outline(&read.version.row, (false, needs_value), || Some(row.clone()));
         if let Some(known) = &request.known {
             read.version.row = read.version.row.abridged(known);
         }
         Ok(read)
     }
 
+    /// Queues a row or an outline that is due for a new summary. A write only measures it.
+    pub(super) fn note_outline(
+        &self,
+        row: &Row,
+        (is_measured, needs_value): (bool, bool),
+        name: impl FnOnce() -> Option<RowKey>,
+    ) {
+        let is_due = match is_measured {
+            true => row.entries().len() >= MOST_LISTED,
+            false => is_summary_due(row, needs_value, self.env.wall()),
+        };
+        if let Some(name) = is_due.then(name).flatten() {
+            self.summaries.add(&name, needs_value);
+        }
+    }
+
+    /// Samples a write of another replica.
+    pub(crate) fn note_replicated(&self, row: &RowKey, delta: &Delta) {
+        if delta.entry.dot.counter.is_multiple_of(CHECKED_WRITES)
+            && delta.context.is_empty()
+            && self.store.table(row.table).is_some_and(|it| it.options.merge.is_some())
+        {
+            self.summaries.add(row, false);
+        }
+    }
+
     /// Reads a lattice's row only to [measure](Row::extent) it.
     pub(crate) fn read_to_measure(&self, row: &RowKey) -> Result<Row, StoreError> {
         let stored = self.store.read_outline(row, &|_| true)?.version.row;
         // Otherwise the sampled writes would read a row whole, and its first reader would merge it all.
-        if stored.entries().len() >= MOST_LISTED {
-            self.summaries.add(row, true);
-        }
+        self.note_outline(&stored, (true, true), || Some(row.clone()));
         Ok(stored)
     }
 

@@ -83,9 +83,9 @@ impl RowEvaluator {
 
     /// Caches this replica's row, without blocking the other commands of the batch.
     pub(super) async fn load_row(&self, table: &TableRef, command: &ValueCommand) {
-        let row =
-            self.replica.disk.prefetch(&[WantedRow::key(table.def.id, command.key.clone())], || 0);
-        if let Some(row) = row {
+        let wanted = WantedRow::key(table.def.id, command.key.clone());
+        let wanted = wanted.or_outline(!Self::replaces_siblings(table, command));
+        if let Some(row) = self.replica.disk.prefetch(&[wanted], || 0) {
             let until = self.env.now().plus(millis(self.env.options().request_timeout));
             row.wait_until(&self.env, until).await;
         }

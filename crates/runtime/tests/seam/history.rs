@@ -7,11 +7,11 @@ use super::folding::{QUIET_MS, collecting, entries, item, list, tags_with, write
 use super::merging::{Table, texts};
 use super::*;
 
-fn merged_values(cluster: &Cluster) -> u64 {
+pub(super) fn merged_values(cluster: &Cluster) -> u64 {
     cluster.metrics.values().map(|it| it.merges().function("union-json").siblings.get()).sum()
 }
 
-fn sent_bytes(cluster: &Cluster) -> usize {
+pub(super) fn sent_bytes(cluster: &Cluster) -> usize {
     cluster.world.sent.lock().drain(..).map(|(_, _, message)| message.len()).sum()
 }
 

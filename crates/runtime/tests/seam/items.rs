@@ -13,28 +13,28 @@ use meridian_wire::v1::{self, Item, ItemWrite, ReadItemsRequest, SortKeyRange, W
 use super::across_slots::context;
 use super::*;
 
-const TABLE: &str = "geo.items";
+pub(super) const TABLE: &str = "geo.items";
 /// The only node of the second datacenter.
-const FAR: u32 = 4;
+pub(super) const FAR: u32 = 4;
 
-struct Partition(Cluster);
+pub(super) struct Partition(pub(super) Cluster);
 
-fn on(key: u8, action: Action) -> ItemWrite {
+pub(super) fn on(key: u8, action: Action) -> ItemWrite {
     let mut write = ItemWrite::default();
     (write.sort_key, write.action) = (vec![key].into(), Some(action));
     write
 }
 
-fn put(key: u8, value: &str) -> ItemWrite {
+pub(super) fn put(key: u8, value: &str) -> ItemWrite {
     on(key, Action::Put(value.to_owned().into()))
 }
 
-fn expiring(mut put: ItemWrite, millis: u64) -> ItemWrite {
+pub(super) fn expiring(mut put: ItemWrite, millis: u64) -> ItemWrite {
     put.expiry = Some(v1::Expiry { kind: v1::expiry::Kind::After.into(), millis });
     put
 }
 
-fn delete_range(start: u8, end: u8) -> ItemWrite {
+pub(super) fn delete_range(start: u8, end: u8) -> ItemWrite {
     let (mut range, mut write) = (SortKeyRange::default(), ItemWrite::default());
     (range.start, range.end) = (vec![start].into(), Some(vec![end].into()));
     write.action = Some(Action::DeleteRange(range));
@@ -42,7 +42,7 @@ fn delete_range(start: u8, end: u8) -> ItemWrite {
 }
 
 impl Partition {
-    fn new(policy: &str) -> Self {
+    pub(super) fn new(policy: &str) -> Self {
         let dcs = [(DcId(1), "dc", 3), (DcId(2), "far", 1)];
         let mut cluster = Cluster::replicated(&dcs, &[("dc", 3), ("far", 1)], SyncPolicy::Always);
         cluster.world.pass(30_000);
@@ -59,7 +59,7 @@ impl Partition {
         Self(cluster)
     }
 
-    fn call<O: DataOperation + Clone>(
+    pub(super) fn call<O: DataOperation + Clone>(
         &self,
         node: u32,
         request: &O,
@@ -84,11 +84,11 @@ impl Partition {
         Ok(self.call(node, &request)?.failed)
     }
 
-    fn write(&self, node: u32, writes: impl IntoIterator<Item = ItemWrite>) {
+    pub(super) fn write(&self, node: u32, writes: impl IntoIterator<Item = ItemWrite>) {
         assert_eq!(self.try_write(node, Vec::from_iter(writes)), Ok(Vec::new()));
     }
 
-    fn items(&self, node: u32, reverse: bool) -> Vec<Item> {
+    pub(super) fn items(&self, node: u32, reverse: bool) -> Vec<Item> {
         let (mut request, mut items) = (ReadItemsRequest::default(), Vec::new());
         (request.table, request.partition) = (TABLE.into(), "room".into());
         (request.reverse, request.limit, request.with_context) = (reverse, 70, true);
@@ -119,12 +119,12 @@ impl Partition {
         }
     }
 
-    fn split(&self) {
+    pub(super) fn split(&self) {
         self.0.world.pass(1_000);
         self.0.world.island.lock().insert(NodeId(FAR));
     }
 
-    fn heal(&self) {
+    pub(super) fn heal(&self) {
         self.0.world.island.lock().clear();
         self.0.world.pass(40_000);
     }

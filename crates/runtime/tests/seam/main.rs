@@ -17,6 +17,7 @@ mod fields;
 mod folding;
 mod history;
 mod indexes;
+mod item_history;
 mod items;
 mod kept;
 mod late;

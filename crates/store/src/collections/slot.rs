@@ -8,6 +8,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_crdt::summary::Summary;
 use meridian_crdt::typed::{DeadRows, Kind, Mask};
 use meridian_crdt::{Delta, Dot, DotSet, LiveEntry, Row, VnodeClock};
 use meridian_lsm::{Commit, Snapshot};
@@ -157,6 +158,34 @@ impl SlotTransaction<'_> {
         }
     }
 
+    /// The outline of a row if it has one that `suffices`, and otherwise the row.
+    ///
+    /// # Errors
+    /// The row cannot be read.
+    pub fn outline(
+        &self,
+        (key, subkey): (&SlotKey, &[u8]),
+        suffices: impl Fn(&Summary, Millis) -> bool,
+    ) -> Result<Row, StoreError> {
+        let outline = match self.vnode.may_have_orphans() {
+            true => None,
+            false => self.table.summaries.outline_at(&key.stored(subkey), self.snapshot())?,
+        };
+        let serves = |it: &Row| it.summary().is_some_and(|summary| suffices(summary, self.now));
+        outline.filter(serves).map_or_else(|| self.row(key, subkey), Ok)
+    }
+
+    /// The name of a row.
+    ///
+    /// # Errors
+    /// The subkey is invalid.
+    pub fn row_key(&self, key: &SlotKey, subkey: &[u8]) -> Result<RowKey, StoreError> {
+        let ((keyspace, vnode), stored) = (self.vnode.id(), key.stored(subkey));
+        let position = self.table.position(&Bytes::copy_from_slice(&stored));
+        let key = position.map_err(self.table.undecodable(&stored))?.key;
+        Ok(RowKey { keyspace, table: self.table.def.id, vnode, key })
+    }
+
     /// Whether a key is known without a scan to have no elements, or none of a kind before `below`.
     #[must_use]
     pub fn is_known_empty(&self, key: &SlotKey, below: Option<Kind>) -> bool {
@@ -253,9 +282,7 @@ impl SlotTransaction<'_> {
         let (stored, now) =
             (key.stored(subkey), self.now.max(self.store.minter.hlc().last().millis()));
         let cut = self.table.live_cut((&stored, row), now, || self.snapshot().clone())?;
-        let position = self.table.position(&Bytes::copy_from_slice(&stored));
-        let position = position.map_err(self.table.undecodable(&stored))?;
-        live.extend(LiveEntry::of(&position.key, row, cut));
+        live.extend(LiveEntry::of(&self.row_key(key, subkey)?.key, row, cut));
         Ok(())
     }
 

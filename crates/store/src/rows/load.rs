@@ -45,6 +45,9 @@ impl RowLoader<'_> {
 
     fn read(&self, table: &Table, head: &[u8], wanted: &WantedRow) -> Result<(), StoreError> {
         let (tree, stored) = (&table.tree, &key::concat([head, &wanted.subkey]));
+        if wanted.takes_outline && table.summaries.load(stored)? {
+            return Ok(());
+        }
         let seek = |start| {
             let range = (start, Bound::Excluded(end_behind(head)));
             tree.scan_cached(range, &self.engine.snapshot()).next().transpose().map(drop)

@@ -97,6 +97,12 @@ impl Summaries {
         }
     }
 
+    /// Brings a row's record into the caches, and returns whether there is one.
+    pub(crate) fn load(&self, key: &[u8]) -> Result<bool, StoreError> {
+        let Some(tree) = self.tree() else { return Ok(false) };
+        Ok(tree.get_latest(key)?.is_some())
+    }
+
     /// Deletes the records of a vnode that has left, and so gets no new ones.
     pub(crate) fn clear(&self, db: &Db, range: &(Bound<Bytes>, Bound<Bytes>)) -> Result<(), Error> {
         let Some(tree) = self.tree() else { return Ok(()) };
@@ -125,9 +131,9 @@ fn decode(record: &Bytes) -> Result<Row, DecodeError> {
     Ok(Row::outline(summary, additions))
 }
 
-/// Gives a table summaries exactly while it has a merge function for its keys.
+/// Gives a table summaries exactly while it has a merge function.
 pub(super) fn open(db: &Db, table: &Table, memtable_bytes: usize) -> Result<(), StoreError> {
-    let is_wanted = table.def.options.merge.is_some() && !table.is_typed();
+    let is_wanted = table.def.options.merge.is_some();
     match (is_wanted, table.summaries.tree()) {
         (true, None) => {
             let defaults = TreeConfig::new(format!("{TREE_PREFIX}{}", table.def.id.0));
@@ -145,12 +151,9 @@ pub(super) fn open(db: &Db, table: &Table, memtable_bytes: usize) -> Result<(), 
     Ok(())
 }
 
-/// Drops each tree that has lost a block, which may have held a change of an older record.
+/// Drops all summaries after the loss of a block, which may have held a change of a record or its row.
 pub(crate) fn drop_damaged(db: &Db, recovery: &Recovery) -> Result<(), Error> {
-    for lost in recovery.lost_tables.iter().filter(|it| it.tree.starts_with(TREE_PREFIX)) {
-        if db.tree(&lost.tree).is_some() {
-            db.drop_tree(&lost.tree)?;
-        }
-    }
-    Ok(())
+    let is_damaged =
+        |name: &String| !recovery.lost_tables.is_empty() && name.starts_with(TREE_PREFIX);
+    db.trees().into_iter().filter(is_damaged).try_for_each(|name| db.drop_tree(&name))
 }

@@ -14,6 +14,8 @@ pub struct WantedRow {
     pub(crate) subkey: Bytes,
     /// Whether a scan reads it. That seeks in every SSTable with a row of the key.
     pub(crate) is_scanned: bool,
+    /// Whether the command does without the row if that has a summary.
+    pub(crate) takes_outline: bool,
 }
 
 impl WantedRow {
@@ -26,14 +28,20 @@ impl WantedRow {
     /// A row of a typed key that is looked up by name.
     #[must_use]
     pub const fn named(table: TableId, key: Bytes, subkey: Bytes) -> Self {
-        Self { table, key, subkey, is_scanned: false }
+        Self { table, key, subkey, is_scanned: false, takes_outline: false }
     }
 
     /// A row of a typed key at which a scan starts. An empty subkey stands for [`Self::key`]
     /// and the rows beside a string.
     #[must_use]
     pub const fn scanned(table: TableId, key: Bytes, subkey: Bytes) -> Self {
-        Self { table, key, subkey, is_scanned: true }
+        Self { table, key, subkey, is_scanned: true, takes_outline: false }
+    }
+
+    /// Says whether the row's outline is enough.
+    #[must_use]
+    pub fn or_outline(self, takes_outline: bool) -> Self {
+        Self { takes_outline, ..self }
     }
 
     /// Whether both are rows of one key, which often share a block.

@@ -24,6 +24,8 @@ use crate::v1::{self, batch_step, item_write};
 
 const MARK: &[u8] = b"\xff\0op";
 
+/// The version of a merge function (u64), and the request of `Items/Read`.
+const READ_OUTLINES: &str = "Items/ReadOutlines";
 /// As `Items/Write`.
 const RESTORE_ITEMS: &str = "Items/Restore";
 /// A `CommitBatchRequest` with the steps on one vnode of a table with or without sort keys.
@@ -55,7 +57,11 @@ pub(crate) fn encode(program: &Program) -> WireProgram {
             (MERGED, list)
         }
         Program::ReadItems(read) => {
-            (v1::ReadItemsRequest::NAME, read_message(read).encode_to_vec())
+            let request = read_message(read).encode_to_vec();
+            match read.function {
+                None => (v1::ReadItemsRequest::NAME, request),
+                Some(id) => (READ_OUTLINES, [&id.to_be_bytes()[..], &request].concat()),
+            }
         }
         Program::WriteItems { partition, writes, is_restore } => {
             let mut request = v1::WriteItemsRequest::default();
@@ -96,6 +102,7 @@ pub fn decode_commands(commands: Bytes) -> Result<Program, WireFault> {
         return Ok(Program::Commands(commands));
     };
     let invalid = |why| WireFault::Invalid { field: "program", why };
+    let truncated = || invalid(format!("the request of {name} is truncated"));
     Ok(match name {
         MERGED => {
             let (mut reader, mut inputs) = (Reader::new(&request), Vec::new());
@@ -108,8 +115,10 @@ pub fn decode_commands(commands: Bytes) -> Result<Program, WireFault> {
             }
             Program::Merged(inputs)
         }
-        v1::ReadItemsRequest::NAME => {
-            Program::ReadItems(Arc::new(read_of(Message::decode(request)?)))
+        v1::ReadItemsRequest::NAME | READ_OUTLINES => {
+            let function = (name == READ_OUTLINES).then(|| request.try_get_u64()).transpose();
+            let function = function.map_err(|_short| truncated())?;
+            Program::ReadItems(Arc::new(Read { function, ..read_of(Message::decode(request)?) }))
         }
         v1::WriteItemsRequest::NAME | RESTORE_ITEMS => {
             check_list(&request, WRITES)?;
@@ -131,7 +140,7 @@ pub fn decode_commands(commands: Bytes) -> Result<Program, WireFault> {
         }
         GIVE => match (request.try_get_u16(), request.try_get_u64()) {
             (Ok(to), Ok(needed)) => Program::GiveShare { key: request, to: DcId(to), needed },
-            _ => return Err(invalid(format!("the request of {GIVE} is truncated"))),
+            _ => return Err(truncated()),
         },
         RECLAIM => Program::ReclaimShares(request),
         _ => return Err(invalid(format!("this version does not support {name}"))),
@@ -156,6 +165,7 @@ pub fn read_of(it: v1::ReadItemsRequest) -> Read {
         reverse: it.reverse,
         count_only: it.count_only,
         with_context: it.with_context,
+        function: None,
     }
 }
 

@@ -65,6 +65,7 @@ fn every_field_survives_forwarding() {
         let (reverse, count_only, with_context) = (flag == 0, flag == 1, flag == 2);
         let (range, cursor, one) = (range.clone(), Some("<".into()), Read::one(KEY, "s".into()));
         let read = Read { range, cursor, limit: 7, reverse, count_only, with_context, ..one };
+        bytes_of(&Program::ReadItems(Read { function: Some(9), ..read.clone() }.into()));
         bytes_of(&Program::ReadItems(read.into()));
     }
     let fixed = [Expiry::Never, Expiry::At(Millis(5)), Expiry::Keep].map(Lifetime::Fixed);

@@ -4,6 +4,7 @@
 //! deadlines.
 
 mod deleted;
+mod merged;
 mod range;
 mod trims;
 
@@ -13,6 +14,8 @@ use bytes::Bytes;
 use meridian_types::{ConflictPolicy, Millis, RowName};
 
 pub use self::deleted::{Deleted, RangeTombstone};
+#[doc(hidden)]
+pub use self::merged::{MergeInputs, merge_id};
 pub use self::range::SortRange;
 pub use self::trims::{Trim, TrimLog};
 use super::{Kind, Subkey, TOMBSTONE_EXPIRY};
@@ -147,9 +150,12 @@ pub fn is_sweep(entry: &Entry) -> bool {
 
 /// Identifies the [visible] entries of an item.
 pub fn version<'r>(entries: impl Iterator<Item = &'r Entry>) -> u64 {
-    let mut dots = DotSet::default();
+    xxhash_rust::xxh3::xxh3_64(&encoded_dots(DotSet::default(), entries))
+}
+
+fn encoded_dots<'r>(mut dots: DotSet, entries: impl Iterator<Item = &'r Entry>) -> Vec<u8> {
     for entry in entries {
         dots.insert(entry.dot);
     }
-    xxhash_rust::xxh3::xxh3_64(&dots.to_bytes())
+    dots.to_bytes()
 }

@@ -115,8 +115,16 @@ impl Merger {
         let key = function.key_of_row(row);
         let hash = |it: &ReadValue| xxh3_64_with_seed(&it.value, self.started.0);
         let hashes = Vec::from_iter(values.iter().map(hash));
-        let mut pieces = self.cache.pieces(&key).unwrap_or_default();
-        let (mut inputs, mut rest) = pieces.cover(&hashes);
+        let mut turn = None;
+        let (mut pieces, mut inputs, mut rest) = loop {
+            let mut pieces = self.cache.pieces(&key).unwrap_or_default();
+            let (inputs, rest) = pieces.cover(&hashes);
+            if rest.len() < 2 * RUN || turn.is_some() {
+                break (pieces, inputs, rest);
+            }
+            // The first readers of a long row come together, and one makes the pieces for all.
+            turn = Some(self.queue.lock(key).await);
+        };
         if rest.is_empty() && inputs.len() == 1 {
             self.cache.note_hit();
             return inputs.pop();

@@ -89,6 +89,23 @@ impl Snapshot for SlotSnapshot<'_, '_> {
         Ok(row)
     }
 
+    fn outline(
+        &self,
+        key: &SlotKey,
+        subkey: &[u8],
+        merged: Option<u64>,
+    ) -> Result<Row, RequestError> {
+        // A trial has no reply.
+        let needed = merged.filter(|_| self.read_entries.is_none());
+        let row =
+            self.slot.outline((key, subkey), |it, now| needed.is_none_or(|id| it.serves(id, now)));
+        let row = row.map_err(|error| self.error(&error))?;
+        self.note_read(key, subkey, &row);
+        let name = || self.slot.row_key(key, subkey).ok();
+        self.evaluator.replica.note_outline(&row, (merged.is_none(), needed.is_some()), name);
+        Ok(row)
+    }
+
     fn scan_without<'a>(
         &'a self,
         key: &SlotKey,

@@ -33,7 +33,7 @@ impl ReadEntries {
     pub(super) fn add(&mut self, slot: &SlotTransaction<'_>, row: (&SlotKey, &[u8], &Row)) {
         let listed = self.entries.len();
         // A row that cannot be read here proves nothing against the leader.
-        if row.2.entries().is_empty()
+        if row.2.entries().is_empty() && row.2.summary().is_none()
             || self.bytes > MAX_BYTES
             || slot.list_live(row, &mut self.entries).is_err()
         {

@@ -147,11 +147,16 @@ fn wanted_items(
     let mut rows: WantedRows = keys_of(transaction).map(deleted).collect();
     if let Program::ReadItems(read) = &transaction.program {
         let scanned = |it: &Bytes| WantedRow::scanned(table, read.partition.clone(), item(it));
-        rows.extend(read.sort_keys.iter().map(scanned));
+        let named = |it: &Bytes| WantedRow::named(table, read.partition.clone(), item(it));
+        match read.function {
+            Some(_) => rows.extend(read.named().map(|it| named(it).or_outline(true))),
+            None => rows.extend(read.sort_keys.iter().map(scanned)),
+        }
     }
-    let writes = transaction.program.written_items().into_iter();
-    rows.extend(
-        writes.map(|(key, write)| WantedRow::named(table, key.clone(), item(&write.sort_key))),
-    );
+    rows.extend(transaction.program.written_items().into_iter().map(|(key, write)| {
+        let is_blind = write.context.is_none() && write.if_version.is_none();
+        let row = WantedRow::named(table, key.clone(), item(&write.sort_key));
+        row.or_outline(is_blind && write.value().is_some())
+    }));
     rows
 }

@@ -58,6 +58,7 @@ impl ReplicaServer {
         if self.replica.has_left(row.keyspace, row.vnode, write.epoch) {
             return self.write_applied(caller, write, Err(None));
         }
+        self.replica.note_replicated(row, delta);
         let apply = || self.replica.timed(row, |it| it.apply(row, delta, *write_id, now));
         match self.witness.admit(&write, offer.as_ref(), now, apply) {
             Admission::Applied(applied) => self.write_applied(caller, write, applied.map_err(Some)),

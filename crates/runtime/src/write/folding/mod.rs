@@ -203,18 +203,18 @@ impl Folder {
     }
 
     pub(crate) async fn make_room_for_items(self: &Arc<Self>, transaction: &Transaction) {
+        let Some(table) = self.cluster.catalog().table(&transaction.table).cloned() else { return };
         for (name, replaced) in self.written_items(transaction) {
-            self.make_room(&name, &replaced).await;
+            if !self.has_room(&table, &name, || self.replica.read_to_measure(&name).ok()) {
+                self.make_room(&name, &replaced).await;
+            }
         }
     }
 
     fn load(&self, table: &TableRef, name: &RowKey) -> Option<(Loaded, Values)> {
         let (stored, mut deleted) = (self.store.read(name).ok()?, DotSet::default());
         if table.item_policy.is_some() && stored.row.entries().len() > 1 {
-            let (partition, sort_key) = items::split_name(&name.key)?;
-            let first =
-                RowKey { key: RowName::join(&partition, &Position::Deleted.encoded()), ..*name };
-            deleted = Deleted::of(&self.store.read(&first).ok()?.row).ok()?.at(&sort_key);
+            deleted = hidden_of_item(&self.store, name)?;
         }
         if !stored.row.parts_ended_by(self.env.wall()).is_empty() {
             // A longer renewal may still be on its way.
@@ -366,6 +366,13 @@ impl Folder {
         }
         Ok(deltas)
     }
+}
+
+/// What this replica's range tombstones hide of an item.
+fn hidden_of_item(store: &Store, name: &RowKey) -> Option<DotSet> {
+    let (partition, sort_key) = items::split_name(&name.key)?;
+    let first = RowKey { key: RowName::join(&partition, &Position::Deleted.encoded()), ..*name };
+    Some(Deleted::of(&store.read(&first).ok()?.row).ok()?.at(&sort_key))
 }
 
 impl SiblingObserver for Folder {

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use meridian_crdt::summary::{MergeResult, Summary};
+use meridian_crdt::typed::items::{MergeInputs, merge_id};
 use meridian_evaluator::distinct_values;
 use meridian_store::Store;
 use meridian_types::{Millis, RowKey};
 use meridian_vfs::at_once;
 
-use super::Folder;
+use super::{Folder, hidden_of_item};
 use crate::coordinate::Merger;
 use crate::env::{Env, Spawner, spawner};
 use crate::read::SiblingObserver;
@@ -39,11 +41,14 @@ impl Summariser {
         let table = self.folder.table_of(&name)?;
         let function_now = || self.merger.lattice_id(&*self.store.table(name.table)?);
         let (function, now) = (function_now()?, self.env.wall());
-        let row = name.clone();
+        let (row, policy) = (name.clone(), table.item_policy);
         let read = self.with_store(move |store| {
-            store.read_outline(&row, &|it: &Summary| !needs_value || it.serves(function, now))
+            let hidden = policy.map_or(Some(None), |_| hidden_of_item(store, &row).map(Some))?;
+            let id = hidden.as_ref().map_or(function, |hidden| merge_id(function, hidden));
+            let read = store.read_outline(&row, &|it: &Summary| !needs_value || it.serves(id, now));
+            Some((read.ok()?.version, id, hidden))
         });
-        let version = read.await?.ok()?.version;
+        let (version, id, hidden) = read.await??;
         if !is_summary_due(&version.row, false, now) {
             return None;
         }
@@ -51,12 +56,20 @@ impl Summariser {
         // A replica that only sends digests runs no merge function.
         let has_value = needs_value && is_summary_due(&version.row, true, now)
             || version.row.summary().is_some();
-        let inputs = has_value.then(|| version.row.merge_inputs(function, now)).flatten();
+        let inputs = match policy.zip(hidden) {
+            _ if !has_value => None,
+            Some((policy, hidden)) => {
+                MergeInputs::of(policy, &version.row, (Some(id), &hidden), now)
+                    .map(|it| (it.values, it.dots))
+            }
+            None => version.row.merge_inputs(id, now).map(|values| (values, Bytes::new())),
+        };
         let mut merged = None;
-        if let Some(inputs) = inputs.as_deref().filter(|it| !it.is_empty()) {
+        if let Some((inputs, dots)) = inputs.as_ref().filter(|it| !it.0.is_empty()) {
             let (lattice, values) = (self.folder.lattice(&table)?, distinct_values(inputs.iter()));
             let value = self.merger.merge_row(lattice, (name.table, &name.key), &values).await;
-            merged = value.ok().map(|value| MergeResult { function, inputs, value });
+            let dots = dots.clone();
+            merged = value.ok().map(|value| MergeResult { function: id, inputs, value, dots });
         }
         if function_now()? != function {
             return None;

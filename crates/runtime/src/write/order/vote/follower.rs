@@ -245,6 +245,7 @@ impl Follower {
             Err(None)
         } else {
             let now = self.env.wall();
+            self.replica.note_replicated(&last.row, &last.delta);
             self.replica
                 .timed(&last.row, |store| store.apply_group(writes, last.write_id, now))
                 .map_err(Some)
