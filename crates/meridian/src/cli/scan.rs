@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use clap::Args;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use meridian_evaluator::sibling_numbers;
 use meridian_service::{Outcome, Request, Scan, ScanRow};
 use meridian_types::{TableName, TableSettings};
 use serde_json::{Map, Value};
@@ -133,7 +134,7 @@ fn row_line(row: &ScanRow, keys_only: bool, output: Output) -> Result<(), Failur
     if keys_only {
         return output.line(key);
     }
-    for (read, number) in row.values.iter().zip(1..) {
+    for (read, number) in row.values.iter().zip(sibling_numbers(&row.values)) {
         let value = shorten(show::text(&read.value));
         match row.values.len() {
             1 => output.line(format_args!("{key}  {value}"))?,

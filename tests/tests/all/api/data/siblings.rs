@@ -72,13 +72,10 @@ async fn a_sibling_has_one_number_and_one_name() -> Result<()> {
         }
         let reason = format!("sibling 3: bad (named {})", name_of("!bad"));
         assert!(shown.contains(&reason) && listed.contains(&reason), "{shown}{listed}");
-        if !item.is_empty() {
-            assert!(
-                cli(node, "item list app.i k")
-                    .lines()
-                    .any(|it| it.contains("(3 of 3)") && it.contains("!bad"))
-            );
-        }
+        let list =
+            if item.is_empty() { format!("scan {table}") } else { format!("item list {table} k") };
+        let page = cli(node, &list);
+        assert!(page.lines().any(|it| it.contains("(3 of 3)") && it.contains("!bad")), "{page}");
 
         let resolve =
             format!("conflicts {table} --resolve={} --keep", conflict["id"].as_str().unwrap());
