@@ -111,6 +111,12 @@ impl Summary {
         self.merged.as_ref().is_some_and(|it| it.function == function && is_current(it))
     }
 
+    /// The first deadline of the values in its merged value.
+    #[must_use]
+    pub fn first_deadline(&self) -> Option<Millis> {
+        self.merged.as_ref()?.until
+    }
+
     pub(crate) fn ends(&self) -> &[Entry] {
         &self.ends
     }
@@ -274,7 +280,7 @@ impl RowVersion {
             let gaps = without_gaps(&writes).intersection(&self.clock.dots().base());
             writes.union_with(&gaps.difference(&listed));
         }
-        let until = earlier.and_then(|it| it.merged.as_ref()?.until);
+        let until = earlier.and_then(Summary::first_deadline);
         let merged = merged.map(|MergeResult { function, inputs, value, dots }| MergedValue {
             function,
             listed: listed.clone(),

@@ -307,7 +307,7 @@ impl Subsystems {
         let importer = build!(Importer { env store cluster rpc load replica modes write_coordinator
             path evaluator leadership; receipts });
         let starts = Arc::new(Starts::record(&store, env.wall()));
-        let watch_source = build!(WatchSource { env store cluster rpc replica evaluator resolver
+        let watch_source = build!(WatchSource { env store cluster rpc replica evaluator
             row_reader merger prober starts; start pools reading parked deliveries snapshots });
         let watches = build!(Watches { env store cluster rpc modes resolver source = watch_source;
             lookout });

@@ -113,10 +113,9 @@ impl RowReader {
             if let Some(function) = function.take().filter(|_| !done.needs_rows)
                 && let Some(inputs) = done.row.merge_inputs(function, self.env.wall())
             {
-                Arc::clone(&self.folder).note_siblings(table, key, done.row.extent());
-                let values = distinct_values(inputs.iter());
+                let values = (&distinct_values(inputs.iter())[..], Some(done.row.extent()));
                 if let Some(value) =
-                    pin_with(|| self.merge_outline((table, key), function, &values)).await
+                    pin_with(|| self.merge_outline((table, key), function, values)).await
                 {
                     return Ok((done, Ok(vec![value])));
                 }
@@ -134,13 +133,15 @@ impl RowReader {
     }
 
     /// Merges values of which one may be a result of `function`. `None` if that fails, or if the
-    /// replies have taught this node of another version.
-    async fn merge_outline(
+    /// replies have taught this node of another version. `extent` is that of their row, if known.
+    pub(crate) async fn merge_outline(
         &self,
         (table, row): (&TableRef, &[u8]),
         function: u64,
-        values: &[ReadValue],
+        (values, extent): (&[ReadValue], Option<Extent>),
     ) -> Option<ReadValue> {
+        let extent = extent.unwrap_or_else(|| extent_of(values));
+        Arc::clone(&self.folder).note_siblings(table, row, extent);
         let name = &table.def.options.merge.as_ref()?.function;
         let span = tracing::debug_span!(MERGE, function = name, siblings = values.len());
         let merged =
@@ -157,8 +158,8 @@ impl RowReader {
     ) -> Option<()> {
         let name = row_name(table.item_policy?, partition, &item.sort_key);
         let values = Vec::from_iter(item.values.drain(..).map(ReadValue::from));
-        Arc::clone(&self.folder).note_siblings(table, &name, extent_of(&values));
-        item.values.push(self.merge_outline((table, &name), function, &values).await?.into());
+        let merged = self.merge_outline((table, &name), function, (&values, None)).await?;
+        item.values.push(merged.into());
         Some(())
     }
 

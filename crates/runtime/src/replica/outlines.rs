@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use meridian_coordinator::message::{OutlineRequest, ReadKind, Refusal};
 use meridian_crdt::summary::Summary;
-use meridian_crdt::{Context, Delta, Row};
+use meridian_crdt::{Context, Delta, Entry, Row};
 use meridian_store::{Commit, Read, Store, StoreError};
 use meridian_types::{Millis, RowKey, TableId};
 use parking_lot::Mutex;
@@ -96,7 +96,7 @@ impl Replica {
     }
 
     /// Queues a row or an outline that is due for a new summary. A write only measures it.
-    pub(super) fn note_outline(
+    pub(crate) fn note_outline(
         &self,
         row: &Row,
         (is_measured, needs_value): (bool, bool),
@@ -109,6 +109,25 @@ impl Replica {
         if let Some(name) = is_due.then(name).flatten() {
             self.summaries.add(&name, needs_value);
         }
+    }
+
+    /// The values that readers merge of a local row at a time, and the first deadline of those that
+    /// one of them stands for. With the version of a `function`, they may come from an outline.
+    pub(crate) fn read_inputs(
+        &self,
+        name: &RowKey,
+        (function, at): (Option<u64>, Millis),
+    ) -> Result<(Vec<Entry>, Option<Millis>), StoreError> {
+        let row = match function {
+            None => self.store.read(name)?.row,
+            Some(id) => {
+                let row = self.store.read_outline(name, &|it| it.serves(id, at))?.version.row;
+                self.note_outline(&row, (false, true), || Some(name.clone()));
+                row
+            }
+        };
+        let inputs = row.merge_inputs(function.unwrap_or_default(), at).unwrap_or_default();
+        Ok((inputs, row.summary().and_then(Summary::first_deadline)))
     }
 
     /// Samples a write of another replica.

@@ -45,13 +45,21 @@ impl PartialExpiry {
                 Ok(Self::of_elements(&rows.concat(), unread, expiries))
             })?;
         }
+        let row = store.read(&store.row_key(&table.def, key.clone()))?.row;
+        Ok(Self::of_siblings(table, row.for_readers().live(at).map(|it| it.expires), expiries))
+    }
+
+    /// As [`Self::of`], from the deadlines of a plain key's values.
+    pub(super) fn of_siblings(
+        table: &TableRef,
+        deadlines: impl Iterator<Item = Option<Millis>>,
+        expiries: bool,
+    ) -> Option<Self> {
         // Siblings that are not merged each show their own deadline.
         if table.def.options.merge.is_none() && !expiries {
-            return Ok(None);
+            return None;
         }
-        let row = store.read(&store.row_key(&table.def, key.clone()))?.row;
-        let deadlines = Vec::from_iter(row.for_readers().live(at).map(|entry| entry.expires));
-        Ok(first_event(&deadlines, expiries).map(|next| Self { next, end: None }))
+        first_event(&Vec::from_iter(deadlines), expiries).map(|next| Self { next, end: None })
     }
 
     fn of_elements(

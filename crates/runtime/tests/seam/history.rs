@@ -1,10 +1,11 @@
 //! Lattice tables keep their original writes, and requests do not pay for them.
 
-use meridian_service::Touch;
+use meridian_service::{Touch, WatchedKeys};
 use meridian_types::ConsistencyLevel::{All, Quorum};
 
 use super::folding::{QUIET_MS, collecting, entries, item, list, tags_with, write};
 use super::merging::{Table, texts};
+use super::watch::Mirror;
 use super::*;
 
 pub(super) fn merged_values(cluster: &Cluster) -> u64 {
@@ -137,6 +138,33 @@ fn a_summary_hides_no_delete_expiry_or_touch() {
     summarise(&table);
     cluster.world.pass(QUIET_MS);
     assert_eq!(quorum_read(&table, 1), "[60]");
+}
+
+#[test]
+fn a_watch_of_a_summarised_key_gets_its_changes_expiries_and_faults() {
+    for deltas in [false, true] {
+        let cluster = collecting();
+        let table = tags_with(&cluster, &[]);
+        let expiry = Expiry::At(cluster.world.wall().plus(QUIET_MS));
+        write(&table, 1, PutItem { expiry, ..item(0) });
+        (1..40).for_each(|n| table.put(1, &list(n..n + 1), None));
+        summarise(&table);
+        let mut mirror = Mirror::new(WatchedKeys::Key("key".into()), true);
+        (mirror.watch.table, mirror.watch.deltas) = (table.name.clone(), deltas);
+        mirror.connect(&cluster, 1).unwrap();
+        let mut copy = || (mirror.keys(&cluster).len(), mirror.contents["key"].clone()).1;
+        assert_eq!(copy(), [list(0..40)]);
+        table.put(2, "[40]", None);
+        let changed = if deltas { vec![list(0..40), list(40..41)] } else { vec![list(0..41)] };
+        assert_eq!(copy(), changed);
+        (0..QUIET_MS / 1_000).for_each(|_| _ = copy());
+        assert_eq!(copy(), [list(1..41)]);
+
+        summarise(&table);
+        table.put(2, "not JSON", None);
+        // The fallback has the original siblings, as that of a get does.
+        assert_eq!(copy().len(), if deltas { 2 } else { 41 });
+    }
 }
 
 #[test]

@@ -100,6 +100,7 @@ pub struct VnodeView {
     pub(super) table: Arc<Table>,
     pub(super) snapshot: Snapshot,
     pub(super) clock: Arc<VnodeClock>,
+    pub(super) may_have_orphans: bool,
     pub(super) seen: VnodeClock,
     unseen: DotSet,
     /// The stored keys of the rows with unseen entries, if the index of recent dots has them all.
@@ -241,6 +242,7 @@ impl ChangeFinder<'_> {
         let needs_past = recent.as_ref().is_none_or(|rows| rows.len() > PAGE_KEYS);
         let (past, snapshot) =
             (needs_past.then(|| vnode.proven_past()).flatten(), self.engine.snapshot());
+        let may_have_orphans = vnode.may_have_orphans();
         drop(vnode);
         let written_after = match past {
             Some(past) => past.written_after(&unseen, list.0, &snapshot)?,
@@ -252,6 +254,7 @@ impl ChangeFinder<'_> {
             table,
             snapshot,
             clock,
+            may_have_orphans,
             seen: wanted.seen.clone(),
             unseen,
             recent: recent.map(|rows| rows.into_iter().filter_map(in_table).collect()),

@@ -5,6 +5,7 @@ use std::ops::Bound::{Excluded, Included};
 use std::ops::Range;
 
 use bytes::Bytes;
+use meridian_crdt::summary::Summary;
 use meridian_crdt::typed::items::Position;
 use meridian_crdt::{Entry, Row};
 use meridian_lsm::{Looked, Seqno};
@@ -37,6 +38,24 @@ impl VnodeView {
     pub fn row(&self, key: &RingPosition, subkey: &[u8]) -> Result<Row, StoreError> {
         let stored = key::concat([&key::encode(key.token, &key.key), subkey]);
         Ok(proven(self.table.row_at(&stored, &self.snapshot)?, &self.clock))
+    }
+
+    /// The outline of a plain row if it lists all that was written since the clock and its summary
+    /// `suffices`, and otherwise the row.
+    ///
+    /// # Errors
+    /// It cannot be read.
+    pub fn outline(
+        &self,
+        key: &RingPosition,
+        suffices: impl Fn(&Summary) -> bool,
+    ) -> Result<Row, StoreError> {
+        let stored = key::encode(key.token, &key.key);
+        let outline = self.table.summaries.outline_at(&stored, &self.snapshot)?;
+        let is_seen = |it: &Summary| it.writes().is_subset(self.seen.dots()) && suffices(it);
+        let outline =
+            outline.filter(|it| !self.may_have_orphans && it.summary().is_some_and(is_seen));
+        outline.map_or_else(|| self.row(key, b""), Ok)
     }
 
     /// Whether a row has an entry that was written since the clock.

@@ -25,7 +25,6 @@ use super::merging::{active_module, merge, merge_digest};
 use super::parked::Parked;
 use super::starts::Starts;
 use crate::cluster::{ClusterView, TableRef};
-use crate::command::Resolver;
 use crate::coordinate::Merger;
 use crate::env::{Env, Permits, Spawner, invalid, spawner};
 use crate::net::{Caller, Rpc, operation_failed};
@@ -64,7 +63,6 @@ pub(crate) struct WatchSource {
     pub(crate) rpc: Arc<Rpc>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) evaluator: Arc<Evaluator>,
-    pub(crate) resolver: Arc<Resolver>,
     pub(crate) prober: Arc<Prober>,
     pub(crate) row_reader: Arc<RowReader>,
     pub(crate) merger: Arc<Merger>,
@@ -167,15 +165,20 @@ impl WatchSource {
         check_merge()?;
         let confirmed = self.confirm(&table, &watch, &fetch.vnodes).await;
         let (permit, of) = (self.reading.acquire().await, Arc::clone(&table));
+        let function = self.row_reader.outline_function(&table).filter(|_| !table.is_typed());
         let read =
-            self.off_thread(move |this| this.read_vnodes(&of, &watch, &fetch, &confirmed)).await;
+            move |this: &Arc<Self>| this.read_vnodes((&of, function), &watch, &fetch, &confirmed);
+        let read = self.off_thread(read).await;
         drop(permit);
         let read = read.map_err(|_aborted| RequestError::Stopping)?;
         // A crash of this process must not expire a cursor.
         self.replica.committed(&self.store.latest()).await.map_err(failed)?;
         let mut vnodes = Vec::with_capacity(read.len());
         for (mut answer, changes) in read {
-            for change in changes {
+            for mut change in changes {
+                if let (Changed::Key(change), Some(function)) = (&mut change, function) {
+                    self.merge_outline((&table, function), change).await?;
+                }
                 answer.changes.push(self.encode(&table, change).await);
             }
             vnodes.push(answer);
@@ -208,6 +211,26 @@ impl WatchSource {
         check()?;
         self.replica.committed(&self.store.latest()).await.map_err(failed)?;
         page.map_err(|error| self.row_error(error))
+    }
+
+    /// Merges values that may be from an outline. If that fails, the key is read whole, so that the
+    /// fault and the fallback are those of a get.
+    async fn merge_outline(
+        self: &Arc<Self>,
+        (table, function): (&Arc<TableRef>, u64),
+        KeyChange { key, state, .. }: &mut KeyChange,
+    ) -> Result<(), RequestError> {
+        let WatchedState::Plain(values) = state else { return Ok(()) };
+        if let Some(merged) =
+            self.row_reader.merge_outline((table, key), function, (values, None)).await
+        {
+            *values = vec![merged];
+            return Ok(());
+        }
+        let (table, key) = (Arc::clone(table), key.clone());
+        let read = self.off_thread(move |this| this.read_plain((&table, None), &key, false)).await;
+        *state = read.map_err(|_aborted| RequestError::Stopping)??.0;
+        self.replica.committed(&self.store.latest()).await.map_err(failed)
     }
 
     /// Merges the siblings of a change, and encodes it.

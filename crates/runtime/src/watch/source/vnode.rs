@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_crdt::VnodeClock;
 use meridian_crdt::typed::items::{Deleted, Position};
 use meridian_crdt::typed::{Element, Hiding};
+use meridian_crdt::{VnodeClock, summary};
+use meridian_evaluator::distinct_values;
 use meridian_service::{
     KeyChange, KeyElement, KeyOutcome, KeyPart, ReadKey, RequestError, Watch, WatchedKeys,
     WatchedState,
@@ -43,6 +44,8 @@ struct Query<'a> {
     initial: bool,
     expired_since: Option<Millis>,
     keys_only: bool,
+    /// The version of the table's lattice, if its summaries may stand for siblings.
+    function: Option<u64>,
     /// Set if the watcher wants deltas and has the values that they add to.
     deltas: Option<Deltas>,
 }
@@ -115,7 +118,7 @@ impl WatchSource {
 
     pub(super) fn read_vnodes(
         &self,
-        table: &TableRef,
+        (table, function): (&TableRef, Option<u64>),
         watch: &Watch,
         fetch: &v1::WatchFetch,
         confirmed: &Confirmed,
@@ -127,7 +130,9 @@ impl WatchSource {
                 self.replica.check_read(keyspace, vnode, Epoch(0), ReadClass::One).map_err(failed)
             };
             let read = check()
-                .and_then(|()| self.read_vnode(table, watch, (asked, fetch), confirmed, &mut bytes))
+                .and_then(|()| {
+                    self.read_vnode((table, function), watch, (asked, fetch), confirmed, &mut bytes)
+                })
                 // Rows that a departing vnode has dropped meanwhile must not pass for deletes.
                 .and_then(|answer| check().map(|()| answer));
             answers.push(read.unwrap_or_else(|error| {
@@ -143,7 +148,7 @@ impl WatchSource {
 
     fn read_vnode(
         &self,
-        table: &TableRef,
+        (table, function): (&TableRef, Option<u64>),
         watch: &Watch,
         (asked, fetch): (&v1::watch_fetch::Vnode, &v1::WatchFetch),
         confirmed: &Confirmed,
@@ -206,6 +211,7 @@ impl WatchSource {
             initial: asked.initial,
             expired_since,
             keys_only: fetch.keys_only,
+            function,
             deltas: (watch.deltas && (!asked.initial || expired_since.is_some()))
                 .then(|| self.deltas(table)),
         };
@@ -347,7 +353,13 @@ impl WatchSource {
             return Ok(false);
         };
         let position = self.locate(key);
-        let row = view.row(&position, b"")?;
+        let serves =
+            |it: &summary::Summary| query.function.is_some_and(|id| it.serves(id, deltas.now));
+        let row = view.outline(&position, serves)?;
+        if query.function.is_some() {
+            let name = || Some(self.store.row_key(&query.table.def, key.clone()));
+            self.replica.note_outline(&row, (false, true), name);
+        }
         let shown = row.for_readers();
         let visible = Vec::from_iter(shown.live(deltas.now));
         let Some(added) = deltas.of_row(view, (&position, b""), (&row, &visible), None)? else {
@@ -356,7 +368,11 @@ impl WatchSource {
         let state = (!added.is_empty()).then_some(WatchedState::Plain(added));
         let delta =
             |state| Changed::Delta(KeyChange { key: key.clone(), state, merge_fault: None });
-        page.add((state.map(delta), visible.iter().filter_map(|it| it.expires).min()));
+        let earlier = row.summary().and_then(summary::Summary::first_deadline);
+        page.add((
+            state.map(delta),
+            visible.iter().filter_map(|it| it.expires).chain(earlier).min(),
+        ));
         Ok(true)
     }
 
@@ -467,6 +483,11 @@ impl WatchSource {
                 return Ok((None, next));
             }
         }
+        if !table.is_typed() {
+            return self
+                .read_plain((table, query.function), key, expiries)
+                .map(|(it, next)| (Some(it), next));
+        }
         let elements = if summaries { 1 } else { ELEMENTS };
         let (expiry, mut state) = (expiry_at(now)?, self.state_of(table, key, elements)?);
         // A key that is collected before the watcher returns is in no rescan.
@@ -476,24 +497,31 @@ impl WatchSource {
         Ok((Some(state), expiry.map(|it| it.next)))
     }
 
-    /// Reads a key from this replica, which has every write that the page's clock names.
+    /// Reads a plain key from this replica, which has every write that the page's clock names. Also
+    /// returns when a part of it expires next.
+    pub(super) fn read_plain(
+        &self,
+        (table, function): (&TableRef, Option<u64>),
+        key: &Bytes,
+        expiries: bool,
+    ) -> Result<(WatchedState, Option<Millis>), RequestError> {
+        let name = self.store.row_key(&table.def, key.clone());
+        let read = self.replica.read_inputs(&name, (function, self.env.wall()));
+        let (inputs, first) = read.map_err(|it| self.unreadable(&it))?;
+        let deadlines = inputs.iter().map(|it| it.expires).chain(first.map(Some));
+        let next = PartialExpiry::of_siblings(table, deadlines, expiries).map(|it| it.next);
+        let state =
+            (!inputs.is_empty()).then(|| WatchedState::Plain(distinct_values(inputs.iter())));
+        Ok((state.unwrap_or(WatchedState::Deleted), next))
+    }
+
+    /// As [`Self::read_plain`], for the state of a typed key.
     fn state_of(
         &self,
         table: &TableRef,
         key: &Bytes,
         elements: usize,
     ) -> Result<WatchedState, RequestError> {
-        if !table.is_typed() {
-            let read = self.store.read(&self.store.row_key(&table.def, key.clone()));
-            let values =
-                self.resolver.visible_values(&read.map_err(|it| self.unreadable(&it))?.row);
-            let is_deleted = values.is_empty();
-            return Ok(if is_deleted {
-                WatchedState::Deleted
-            } else {
-                WatchedState::Plain(values)
-            });
-        }
         let (limit, mut after) = (elements.min(self.env.options().limits.page_rows), None);
         loop {
             let read = ReadKey {

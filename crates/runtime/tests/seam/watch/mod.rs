@@ -159,16 +159,16 @@ impl Watched {
 }
 
 /// A client that keeps a copy of the watched keys.
-struct Mirror {
-    watch: Watch,
+pub(super) struct Mirror {
+    pub(super) watch: Watch,
     stream: Option<Box<dyn WatchStream>>,
-    contents: Contents,
+    pub(super) contents: Contents,
     changes: usize,
     initial_done: bool,
 }
 
 impl Mirror {
-    fn new(keys: WatchedKeys, initial: bool) -> Self {
+    pub(super) fn new(keys: WatchedKeys, initial: bool) -> Self {
         let mut watch = Watch::new(table(), keys);
         watch.initial = initial;
         Self { watch, stream: None, contents: Contents::new(), changes: 0, initial_done: false }
@@ -181,7 +181,7 @@ impl Mirror {
     }
 
     /// Opens a stream from the last checkpoint, and takes its first event.
-    fn connect(&mut self, cluster: &Cluster, node: u32) -> Result<(), RequestError> {
+    pub(super) fn connect(&mut self, cluster: &Cluster, node: u32) -> Result<(), RequestError> {
         let (node, watch) = (Arc::clone(&cluster.nodes[&NodeId(node)]), self.watch.clone());
         let context = CallContext { id: RequestId(Uuid::nil()), timeout: Duration::from_secs(5) };
         self.stream = None;
@@ -218,6 +218,10 @@ impl Mirror {
                     (key, WatchedState::Typed(page)) => self.contents.insert(key, members(&page)),
                 };
             }
+            WatchEvent::Delta(change) => {
+                let WatchedState::Plain(added) = change.state else { panic!("{change:?}") };
+                self.contents.entry(text(&change.key)).or_default().extend(values(&added));
+            }
             WatchEvent::Checkpoint(checkpoint) => {
                 self.watch.cursor = Some(checkpoint.cursor);
                 self.initial_done = checkpoint.initial_done;
@@ -227,7 +231,7 @@ impl Mirror {
     }
 
     /// Follows the stream for a second, and returns the keys that exist.
-    fn keys(&mut self, cluster: &Cluster) -> Vec<&str> {
+    pub(super) fn keys(&mut self, cluster: &Cluster) -> Vec<&str> {
         self.take(cluster, usize::MAX, 1_000).unwrap();
         self.contents.keys().map(String::as_str).collect()
     }
